@@ -19,7 +19,7 @@ use std::hint::black_box;
 use std::sync::Arc;
 use std::time::{Duration, Instant as Clock};
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use ringkeeper::cnxn::{Cnxns, Progress, Settings};
 use ringkeeper::jute::Write;
 use ringkeeper::log::format::SegmentLink;
@@ -30,9 +30,10 @@ use ringkeeper::proto::frame;
 use ringkeeper::proto::op::OpCode;
 use ringkeeper::proto::txn::{CreateKind, Txn, TxnHeader};
 use ringkeeper::request::containers;
-use ringkeeper::request::messages::{CommitBatch, Proposals};
+use ringkeeper::request::messages::Proposals;
 use ringkeeper::request::pipeline::Pipeline;
 use ringkeeper::request::prepare::Rules;
+use ringkeeper::request::results::CommitBatch;
 use ringkeeper::session::{self, Sessions};
 use ringkeeper::tree::DataTree;
 use ringkeeper::types::{CnxnId, Epoch, Instant, SessionId, WallMs, Zxid};
@@ -78,12 +79,12 @@ fn path(i: usize) -> String {
 fn filled(znodes: usize, bytes: usize) -> DataTree {
     let mut tree = DataTree::new();
     let parents = ["/bench".to_owned()].into_iter().chain((0..PARENTS).map(|i| format!("/bench/p{i:05}")));
-    let data = Bytes::from(vec![7; bytes]);
+    let data = vec![7; bytes];
     for (zxid, path) in (1..).zip(parents.chain((0..znodes).map(path))) {
         let header = TxnHeader { session: SessionId(1), cxid: 0, zxid: Zxid(zxid), time: WALL };
         let create = Txn::Create {
             path: path.into(),
-            data: Some(data.clone()),
+            data: Some(data.as_slice().into()),
             acl: AclList::OPEN,
             kind: CreateKind::Plain { ephemeral: false },
             with_stat: false,
@@ -152,7 +153,7 @@ impl Server {
             let batch: Arc<CommitBatch> = Arc::new(batch);
             end(commit);
             self.cnxns.committed(NOW, &batch);
-            self.pipeline.reuse(Arc::into_inner(batch).expect("nobody else has it"));
+            self.pipeline.reuse(Arc::into_inner(batch).expect("nobody else has it").results);
         }
         let mut ready: Vec<u32> = self.cnxns.take_ready().collect();
         ready.dedup();

@@ -9,12 +9,12 @@
 
 mod requests;
 
+use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Mutex, RwLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use ringkeeper::proto::client::AclList;
 use ringkeeper::proto::txn::{CreateKind, Txn, TxnHeader};
 use ringkeeper::tree::{DataTree, Tree};
@@ -26,18 +26,18 @@ const RUN: Duration = Duration::from_secs(2);
 const DATA_BYTES: usize = 100;
 const PARENTS: usize = 32;
 
-fn path(i: usize) -> Arc<str> {
-    format!("/p{:02}/n{:08}", i % PARENTS, i).into()
+fn path(i: usize) -> String {
+    format!("/p{:02}/n{:08}", i % PARENTS, i)
 }
 
 fn header(zxid: i64) -> TxnHeader {
     TxnHeader { session: SessionId(1), cxid: 0, zxid: Zxid(zxid), time: WallMs(zxid) }
 }
 
-fn create(path: Arc<str>) -> Txn {
+fn create(path: String) -> Txn<'static> {
     Txn::Create {
-        path,
-        data: Some(Bytes::from_static(&[7; DATA_BYTES])),
+        path: path.into(),
+        data: Some(Cow::Borrowed(&[7; DATA_BYTES])),
         acl: AclList::OPEN,
         kind: CreateKind::Plain { ephemeral: false },
         with_stat: false,
@@ -48,7 +48,7 @@ fn create(path: Arc<str>) -> Txn {
 fn filled(znodes: usize) -> DataTree {
     let mut tree = DataTree::new();
     let mut zxid = 0;
-    let parents = (0..PARENTS).map(|i| format!("/p{i:02}").into());
+    let parents = (0..PARENTS).map(|i| format!("/p{i:02}"));
     for path in parents.chain((0..znodes).map(path)) {
         zxid += 1;
         tree.apply(&header(zxid), &create(path));
@@ -61,12 +61,12 @@ fn scattered(n: u64) -> u64 {
     (n ^ 0x9e37_79b9).wrapping_mul(0x2545_f491_4f6c_dd1d) >> 20
 }
 
-fn set(n: u64, paths: &[Arc<str>]) -> Txn {
-    let path = Arc::clone(&paths[scattered(n) as usize % paths.len()]);
-    Txn::SetData { path, data: Some(Bytes::from_static(&[9; DATA_BYTES])), version: n as i32 }
+fn set(n: u64, paths: &[String]) -> Txn<'_> {
+    let path = paths[scattered(n) as usize % paths.len()].as_str().into();
+    Txn::SetData { path, data: Some(Cow::Borrowed(&[9; DATA_BYTES])), version: n as i32 }
 }
 
-fn read(tree: &Tree, n: u64, paths: &[Arc<str>]) -> usize {
+fn read(tree: &Tree, n: u64, paths: &[String]) -> usize {
     tree.get(&paths[scattered(n) as usize % paths.len()]).map_or(0, |node| node.stat().data_length as usize)
 }
 
@@ -115,7 +115,7 @@ fn main() {
         return requests::main(asked);
     }
     let znodes = args.first().and_then(|arg| arg.parse().ok()).unwrap_or(100_000);
-    let paths: Vec<Arc<str>> = (0..znodes).map(path).collect();
+    let paths: Vec<String> = (0..znodes).map(path).collect();
     let before = resident_bytes();
     let tree = filled(znodes);
     let one_tree = resident_bytes() - before;
@@ -143,10 +143,10 @@ fn main() {
     let mut replica = filled(znodes);
     let replica_bytes = resident_bytes().saturating_sub(before);
     let mut own = tree.clone();
-    let inbox: Mutex<Vec<Txn>> = Mutex::default();
+    let inbox: Mutex<Vec<Txn<'_>>> = Mutex::default();
     let replicas = race(
         |n| {
-            let batch: Vec<Txn> = (n..n + BATCH as u64).map(|n| set(n, &paths)).collect();
+            let batch: Vec<Txn<'_>> = (n..n + BATCH as u64).map(|n| set(n, &paths)).collect();
             batch.iter().for_each(|txn| drop(own.apply(&header(i64::MAX - 1), txn)));
             while inbox.lock().expect("no panic under the lock").len() > 16 * BATCH {
                 thread::yield_now();

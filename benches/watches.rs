@@ -5,9 +5,9 @@
 use std::process::Command;
 use std::time::Instant;
 
-use ringkeeper::proto::client::AclList;
 use ringkeeper::tree::watch::Watches;
 use ringkeeper::tree::{Change, ChangeKind};
+use ringkeeper::types::Zxid;
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -16,10 +16,6 @@ fn resident_bytes() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").expect("Linux has it");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a line");
     line.trim().trim_end_matches(" kB").parse::<usize>().expect("a number") * 1024
-}
-
-fn change(path: &str) -> Change {
-    Change { kind: ChangeKind::Data, path: path.into(), acl: AclList::OPEN, parent_acl: AclList::OPEN }
 }
 
 /// Removes the postponed watches in steps, and returns the number of steps and the longest one in ms.
@@ -67,7 +63,7 @@ fn on_one_path() {
     (0..100_000).for_each(|slot| watches.watch_data("/a", slot));
     let begin = Instant::now();
     let mut told = 0;
-    watches.trigger(&change("/a"), |slots, _, _, _| told += slots.len());
+    watches.trigger(Change::open(Zxid(1), ChangeKind::Data, "/a"), |slots, _, _, _| told += slots.len());
     println!("{told} watches on one path fire in {:.3} ms", begin.elapsed().as_secs_f64() * 1000.0);
     let (steps, longest) = tidy_up(&mut watches);
     println!("  and are forgotten in {steps} steps of at most {longest:.3} ms");

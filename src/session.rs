@@ -9,14 +9,11 @@
 //!
 //! Source: `SessionTrackerImpl.java`, `ExpiryQueue.java`, `ZooKeeperServer.generatePasswd`.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::hash::BuildHasherDefault;
-
-use siphasher::sip::SipHasher13;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::planted::{self, Bug};
 use crate::proto::client::Password;
-use crate::types::{CnxnId, Instant, SessionId, WallMs};
+use crate::types::{BySession, CnxnId, Instant, SessionId, WallMs};
 
 /// The sessions of the ensemble, and their deadlines.
 pub struct Sessions {
@@ -26,7 +23,7 @@ pub struct Sessions {
     grace_ms: u64,
     next_id: i64,
     /// Never iterated, because the order of a hash map is not defined. `buckets` has an order.
-    live: HashMap<SessionId, Session, BuildHasherDefault<SipHasher13>>,
+    live: BySession<Session>,
     buckets: BTreeMap<Instant, BTreeSet<SessionId>>,
     /// Time of the last [`Sessions::expire`], or of the first session.
     looked: Option<Instant>,
@@ -66,7 +63,7 @@ impl Sessions {
             tick_ms,
             grace_ms,
             next_id: first.0,
-            live: HashMap::default(),
+            live: BySession::default(),
             buckets: BTreeMap::new(),
             looked: None,
             allowed: None,

@@ -1,6 +1,8 @@
 //! Identifiers with a type of their own, with ZooKeeper's meanings.
 
+use std::collections::HashMap;
 use std::fmt;
+use std::hash::{BuildHasherDefault, Hasher};
 use std::net::IpAddr;
 
 /// A transaction id: the leader's epoch in the high 32 bits, a counter in the low 32.
@@ -81,6 +83,28 @@ pub struct SessionId(pub i64);
 impl SessionId {
     /// No session: in a client's request for a new one, and in the answer to a client whose session has expired.
     pub const NONE: SessionId = SessionId(0);
+}
+
+/// A table of sessions. Its order is the same in every run, but means nothing.
+pub type BySession<V> = HashMap<SessionId, V, BuildHasherDefault<SessionHasher>>;
+
+/// Servers choose the ids of sessions, so their hash need not withstand an attacker.
+#[derive(Default)]
+pub struct SessionHasher(u64);
+
+impl Hasher for SessionHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_i64((*byte).into()));
+    }
+
+    fn write_i64(&mut self, id: i64) {
+        let product = u128::from(self.0 ^ id as u64) * 0x9e37_79b9_7f4a_7c15;
+        self.0 = product as u64 ^ (product >> 64) as u64;
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
 }
 
 /// Milliseconds since 1970 on the leader's wall clock, as in transaction headers.

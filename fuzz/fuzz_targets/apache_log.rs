@@ -26,8 +26,8 @@ fuzz_target!(|data: &[u8]| {
         let history = History::open(dir.as_ref(), after).expect("the directory can be listed");
         let mut last = after;
         for record in history.map_while(Result::ok) {
-            assert!(record.logged.header.zxid > last, "what it yields is in order");
-            last = record.logged.header.zxid;
+            assert!(record.logged().header.zxid > last, "what it yields is in order");
+            last = record.logged().header.zxid;
         }
     }
     fs::remove_dir_all(&dir).expect("it is there");

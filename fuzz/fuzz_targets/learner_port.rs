@@ -134,7 +134,7 @@ fn packet(rest: &mut &[u8]) -> Packet {
     Packet { kind, zxid, data, auth: Vec::new() }
 }
 
-fn create(rest: &mut &[u8]) -> Txn {
+fn create(rest: &mut &[u8]) -> Txn<'static> {
     let path = format!("/{}", byte(rest) & 3).into();
     let kind = CreateKind::Plain { ephemeral: byte(rest) & 1 == 1 };
     Txn::Create { path, data: None, acl: AclList::OPEN, kind, with_stat: false, parent_cversion: -1 }
@@ -144,7 +144,7 @@ fn config(version: u8) -> String {
     format!("{}{:x}", THREE.trim_end_matches('0'), u64::from(version & 1) << 32 | u64::from(version))
 }
 
-fn reconfig(version: u8) -> Txn {
+fn reconfig(version: u8) -> Txn<'static> {
     Txn::Reconfig { path: "/zookeeper/config".into(), data: Some(config(version).into_bytes().into()), version: -1 }
 }
 

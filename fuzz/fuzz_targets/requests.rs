@@ -1,7 +1,6 @@
 //! The bodies of requests, reads and writes. The first 4 bytes are the operation.
 #![no_main]
 
-use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use ringkeeper::proto::keeper::Dialect;
 use ringkeeper::proto::op::{OpCode, ReadOp, WriteOp};
@@ -9,12 +8,11 @@ use ringkeeper::proto::op::{OpCode, ReadOp, WriteOp};
 fuzz_target!(|data: &[u8]| {
     let Some((code, body)) = data.split_first_chunk::<4>() else { return };
     let Some(op) = OpCode::from_wire(i32::from_be_bytes(*code)) else { return };
-    let frame = Bytes::copy_from_slice(body);
     for dialect in [Dialect::Zookeeper, Dialect::Keeper] {
         if op.is_write() {
-            let _ = WriteOp::decode_as(dialect, op, &frame, &frame);
+            let _ = WriteOp::decode_as(dialect, op, body);
         } else {
-            let _ = ReadOp::decode_as(dialect, op, &frame);
+            let _ = ReadOp::decode_as(dialect, op, body);
         }
     }
 });

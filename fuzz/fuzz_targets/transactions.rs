@@ -2,13 +2,12 @@
 //! again.
 #![no_main]
 
-use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use ringkeeper::proto::txn::{LoggedTxn, Txn};
 use ringkeeper::tree::DataTree;
 
 fuzz_target!(|data: &[u8]| {
-    let Ok(logged) = LoggedTxn::decode(&Bytes::copy_from_slice(data)) else { return };
+    let Ok(logged) = LoggedTxn::decode(data) else { return };
     DataTree::new().apply(&logged.header, &logged.txn);
     // The end of a session without a digest may decode differently, because two empty paths have the same bytes as a
     // digest. No server logs empty paths.
@@ -22,6 +21,6 @@ fuzz_target!(|data: &[u8]| {
     }
     let mut again = Vec::new();
     LoggedTxn::encode_parts(&mut again, &logged.header, &logged.txn, logged.digest);
-    let again = LoggedTxn::decode(&again.into()).expect("it was written from one that was read");
+    let again = LoggedTxn::decode(&again).expect("it was written from one that was read");
     assert_eq!((again.header, &again.txn), (logged.header, &logged.txn));
 });

@@ -628,11 +628,11 @@ mod tests {
         activity
     }
 
-    fn set(path: &str, bytes: usize) -> Txn {
+    fn set(path: &str, bytes: usize) -> Txn<'_> {
         Txn::SetData { path: path.into(), data: Some(vec![1; bytes].into()), version: 1 }
     }
 
-    fn create(path: &str) -> Txn {
+    fn create(path: &str) -> Txn<'_> {
         let kind = CreateKind::Plain { ephemeral: false };
         Txn::Create { path: path.into(), data: None, acl: AclList::OPEN, kind, with_stat: false, parent_cversion: 1 }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::locked;
 use crate::cnxn::Latency;
-use crate::request::messages::CommitBatch;
+use crate::request::results::CommitBatch;
 use crate::storage::recovery::Took;
 use crate::types::{Instant, WallMs};
 
@@ -205,8 +205,8 @@ impl LogMetrics {
 
     /// Writes become visible. `wall` is the time now.
     pub fn committed(&self, batch: &CommitBatch, wall: WallMs) {
-        self.commits.fetch_add(batch.commits.len() as u64, Relaxed);
-        locked(&self.propagation_ms).add_since(batch.times(), wall);
+        self.commits.fetch_add(batch.results.len() as u64, Relaxed);
+        locked(&self.propagation_ms).add_since(batch.results.times(), wall);
     }
 
     /// A session has ended because its client was silent.

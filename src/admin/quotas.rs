@@ -71,8 +71,6 @@ fn usage_in(text: &str) -> [i64; 2] {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
     use crate::proto::client::AclList;
     use crate::proto::txn::{CreateKind, Txn, TxnHeader};
@@ -83,7 +81,7 @@ mod tests {
         let zxid = tree.tree().zxid().next();
         let txn = Txn::Create {
             path: path.into(),
-            data: data.map(|data| Bytes::copy_from_slice(data.as_bytes())),
+            data: data.map(|data| data.as_bytes().into()),
             acl: AclList::OPEN,
             kind: CreateKind::Plain { ephemeral: false },
             with_stat: true,

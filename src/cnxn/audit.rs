@@ -10,11 +10,14 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use crate::jute::Reader;
 use crate::proto::client::{AclList, Id, perms};
-use crate::proto::op::{CreateMode, WriteOp};
+use crate::proto::op::{CreateMode, OpCode, WriteOp};
 use crate::request::keeper;
-use crate::request::messages::{Committed, SessionChange};
-use crate::tree::{self, ChangeKind, Outcome};
+use crate::request::reply::{self, Reply};
+use crate::request::results::{Committed, SessionChange};
+use crate::request::writes::{WriteRequest, Writer};
+use crate::tree::{self, Change, ChangeKind};
 use crate::types::{self, CnxnId, Instant, SessionId};
 
 /// A line of the audit log, without its time.
@@ -122,7 +125,9 @@ struct Note {
 enum Asked {
     /// Is not logged.
     Silent,
-    One(Part),
+    One(OpCode, Part),
+    /// A request of ClickHouse's Keeper alone, which has become a multi.
+    Keepers(Part),
     Multi(Vec<Option<Part>>),
     Reconfig,
 }
@@ -130,7 +135,7 @@ enum Asked {
 struct Part {
     operation: &'static str,
     /// The path without a sequence number.
-    path: Arc<str>,
+    path: String,
     mode: Option<CreateMode>,
     acl: Option<String>,
 }
@@ -149,38 +154,31 @@ impl Audit {
     }
 
     /// A write is on its way to the ordering shard.
-    pub(super) fn asked(
-        &mut self,
-        now: Instant,
-        (cnxn, ip, session): (CnxnId, IpAddr, SessionId),
-        xid: i32,
-        op: &WriteOp,
-        ids: &[Id],
-    ) {
-        let asked = match op {
-            // A request of ClickHouse's Keeper alone.
-            WriteOp::Multi(parts) if parts.len() == 1 && op.is_keepers() => {
-                part(&parts[0]).map_or(Asked::Silent, Asked::One)
+    pub(super) fn asked(&mut self, now: Instant, ip: IpAddr, request: &WriteRequest<'_>) {
+        let (&Writer { cnxn, session, ref ids, .. }, xid) = (request.writer, request.sent.xid);
+        let asked = match (&request.op, OpCode::from_wire(request.sent.op)) {
+            (WriteOp::Multi(parts), _) if parts.len() == 1 && request.op.is_keepers() => {
+                part(&parts[0]).map_or(Asked::Silent, Asked::Keepers)
             }
-            WriteOp::Multi(parts) => Asked::Multi(parts.iter().map(part).collect()),
-            WriteOp::Reconfig(_) => Asked::Reconfig,
-            op => part(op).map_or(Asked::Silent, Asked::One),
+            (WriteOp::Multi(parts), _) => Asked::Multi(parts.iter().map(part).collect()),
+            (WriteOp::Reconfig(_), _) => Asked::Reconfig,
+            (op, code) => code.zip(part(op)).map_or(Asked::Silent, |(code, part)| Asked::One(code, part)),
         };
         let note = Note { xid, at: now, session, user: users(ids), ip, asked };
         self.notes.entry(cnxn).or_default().push_back(note);
     }
 
     /// A write has become visible.
-    pub(super) fn committed(&mut self, commit: &Committed) {
-        if let SessionChange::Closed(session) = commit.session
+    pub(super) fn committed<'a>(&mut self, commit: &Committed<'_>, changes: impl Iterator<Item = Change<'a>>) {
+        if let SessionChange::Closed(session) = *commit.session
             && self.shard == 0
         {
-            for change in commit.changes.iter().filter(|change| change.kind == ChangeKind::Deleted) {
+            for change in changes.filter(|change| change.kind == ChangeKind::Deleted) {
                 self.tell(&Fields {
                     session: Some(session),
                     user: &self.settings.server_user,
                     operation: "ephemeralZNodeDeletionOnSessionCloseOrExpire",
-                    znode: Some(&change.path),
+                    znode: Some(change.path),
                     result: "success",
                     ..Fields::default()
                 });
@@ -194,43 +192,47 @@ impl Audit {
             self.notes.remove(&cnxn);
         }
         if let Some(note) = note {
-            self.tell_result(&note, &commit.outcome);
+            self.tell_result(&note, commit.reply);
         }
     }
 
-    fn tell_result(&self, note: &Note, outcome: &Outcome) {
+    fn tell_result(&self, note: &Note, reply: Reply<'_>) {
         let Note { session, user, ip, asked, .. } = note;
-        let result = if is_failure(outcome) { "failure" } else { "success" };
+        let has_failed = match asked {
+            Asked::Keepers(_) | Asked::Multi(_) => reply.failure_of_multi().is_some(),
+            _ => reply.header().err != 0,
+        };
+        let result = if has_failed { "failure" } else { "success" };
         let fields = Fields { session: Some(*session), user, ip: Some(*ip), result, ..Fields::default() };
-        match (asked, outcome) {
-            (Asked::Silent, _) => {}
-            (Asked::Reconfig, _) => {
-                let znode = (result == "success").then_some(tree::CONFIG);
+        match asked {
+            Asked::Silent => {}
+            Asked::Reconfig => {
+                let znode = (!has_failed).then_some(tree::CONFIG);
                 self.tell(&Fields { operation: "reconfig", znode, ..fields });
             }
-            (Asked::One(part), outcome) => self.tell_part(fields, part, outcome, part.mode),
-            (Asked::Multi(parts), Outcome::Multi(outcomes)) if result == "success" => {
+            Asked::One(op, part) => self.tell_part(fields, part, reply.whole(*op), part.mode),
+            // Without a change, the znode to create was there, or the one to delete was not.
+            Asked::Keepers(_) if !has_failed && reply.parts().next().is_none_or(is_check) => {}
+            Asked::Keepers(part) => self.tell_part(fields, part, reply.whole(OpCode::Multi), part.mode),
+            Asked::Multi(_) if has_failed => self.tell(&Fields { operation: "multiOperation", ..fields }),
+            Asked::Multi(parts) => {
                 let deletions = parts.iter().map(|part| part.as_ref().is_some_and(|part| part.operation == DELETE));
-                let outcomes = keeper::results(deletions, outcomes);
-                for (part, outcome) in
-                    parts.iter().zip(outcomes).filter_map(|(part, outcome)| Some((part.as_ref()?, outcome)))
-                {
-                    // Apache finds the mode by the path that was created, and not for times to live.
-                    let mode = part.mode.filter(|mode| !mode.is_sequential() && !mode.is_ttl());
-                    self.tell_part(fields, part, outcome, mode);
+                for (part, result) in parts.iter().zip(keeper::results(deletions, reply)) {
+                    if let Some(part) = part.as_ref().filter(|_| !is_check(result)) {
+                        // Apache finds the mode by the path that was created, and not for times to live.
+                        let mode = part.mode.filter(|mode| !mode.is_sequential() && !mode.is_ttl());
+                        self.tell_part(fields, part, result, mode);
+                    }
                 }
             }
-            (Asked::Multi(_), _) => self.tell(&Fields { operation: "multiOperation", result: "failure", ..fields }),
         }
     }
 
-    fn tell_part(&self, fields: Fields<'_>, part: &Part, outcome: &Outcome, mode: Option<CreateMode>) {
-        let only = if let Outcome::Multi(only) = outcome { only.first().unwrap_or(&Outcome::Checked) } else { outcome };
-        if *only == Outcome::Checked {
-            // The znode to create was there, or the one to delete was not.
-            return;
-        }
-        let path = if let Outcome::Created { path, .. } = outcome { path } else { &part.path };
+    fn tell_part(&self, fields: Fields<'_>, part: &Part, result: reply::Part<'_>, mode: Option<CreateMode>) {
+        use OpCode::{Create, Create2, CreateContainer, CreateTtl};
+        let is_create = matches!(result.op, Some(Create | Create2 | CreateContainer | CreateTtl));
+        let created = is_create.then(|| Reader::new(result.body).required_string().ok()).flatten();
+        let path = created.as_deref().unwrap_or(&part.path);
         let (znode_type, acl) = (mode.map(mode_name), part.acl.as_deref());
         self.tell(&Fields { operation: part.operation, znode: Some(path), znode_type, acl, ..fields });
     }
@@ -250,16 +252,12 @@ impl Audit {
     }
 }
 
-fn is_failure(outcome: &Outcome) -> bool {
-    match outcome {
-        Outcome::Failed(_) => true,
-        Outcome::Multi(parts) => parts.iter().any(is_failure),
-        _ => false,
-    }
+fn is_check(result: reply::Part<'_>) -> bool {
+    result.op == Some(OpCode::Check)
 }
 
-fn part(op: &WriteOp) -> Option<Part> {
-    let of = |operation, path: &Arc<str>| Part { operation, path: Arc::clone(path), mode: None, acl: None };
+fn part(op: &WriteOp<'_>) -> Option<Part> {
+    let of = |operation, path: &str| Part { operation, path: path.to_owned(), mode: None, acl: None };
     Some(match op {
         WriteOp::Create { path, flags, .. } => Part { mode: CreateMode::from_wire(*flags), ..of("create", path) },
         WriteOp::Delete { path, .. } | WriteOp::TryDelete { path, .. } | WriteOp::DeleteTree { path, .. } => {

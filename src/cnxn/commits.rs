@@ -1,18 +1,44 @@
 //! Answers of the ordering shard: commits, with their events and replies, and answers outside the order of commits.
 
-use super::Cnxns;
 use super::closing::CloseReason;
 use super::state::{Pending, Phase};
+use super::{Cnxns, Counters};
 use crate::planted::{self, Bug};
-use crate::proto::ErrorCode;
 use crate::proto::client::ConnectResponse;
 use crate::proto::keeper::Dialect;
-use crate::request::messages::{Answer, CommitBatch, Committed, SessionChange};
-use crate::request::reply;
+use crate::proto::op::OpCode;
+use crate::request::messages::Answer;
+use crate::request::results::{CommitBatch, Committed, Results, SessionChange};
 use crate::session;
 use crate::tree::watch::Slot;
-use crate::tree::{Outcome, Tree};
+use crate::tree::{Change, Tree};
 use crate::types::{CnxnId, Instant, Zxid};
+
+/// The replies of a batch of commits.
+#[derive(Default)]
+pub(super) struct Replied {
+    /// Connections that have got one, some of them several times.
+    slots: Vec<Slot>,
+    /// The time in ms and the length of the last replies, which are not counted yet. Most neighbours are alike.
+    alike: (u64, usize),
+    uncounted: u64,
+}
+
+impl Replied {
+    fn add(&mut self, ms: u64, frame_bytes: usize, counters: &mut Counters) {
+        if self.alike != (ms, frame_bytes) {
+            self.count(counters);
+            self.alike = (ms, frame_bytes);
+        }
+        self.uncounted += 1;
+    }
+
+    fn count(&mut self, counters: &mut Counters) {
+        if self.uncounted > 0 {
+            counters.wrote(self.alike.0, self.alike.1, std::mem::take(&mut self.uncounted));
+        }
+    }
+}
 
 impl Cnxns {
     /// Answers reads from this version from now on, unless a newer one is known.
@@ -36,28 +62,25 @@ impl Cnxns {
     /// Handles writes that have become visible.
     pub fn committed(&mut self, now: Instant, batch: &CommitBatch) {
         self.now = now;
-        batch.commits.iter().for_each(|commit| self.recent.add(now, commit.zxid, &commit.changes));
+        let results = &batch.results;
+        self.recent.add(now, results.last_zxid().unwrap_or_default(), &results.changes);
         if self.is_empty() && self.audit.is_none() {
             return self.catch_up(batch.tree.clone());
         }
-        self.counters.queues.batch(batch.commits.len(), &self.waiting);
-        let mut answered = std::mem::take(&mut self.answered);
-        for commit in &batch.commits {
-            self.commit(now, commit, &mut answered);
-        }
+        self.counters.queues.batch(results.len(), &self.waiting);
+        let mut replied = std::mem::take(&mut self.replied);
+        self.hand_out(now, results, &mut replied);
         self.catch_up(batch.tree.clone());
-        // Most are neighbours, and then there is little to sort.
-        answered.dedup();
-        answered.sort_unstable();
-        answered.dedup();
-        let (cnxns, mut released) = (answered.len(), 0);
-        for slot in answered.drain(..) {
+        replied.slots.sort_unstable();
+        replied.slots.dedup();
+        let (cnxns, mut released) = (replied.slots.len(), 0);
+        for slot in replied.slots.drain(..) {
             let behind = self.waiting_at(slot);
             self.answer_reads(now, slot, None);
             released += self.counters.queues.drained(behind, self.waiting_at(slot));
         }
         self.counters.queues.batch_done(cnxns, released);
-        self.answered = answered;
+        self.replied = replied;
         self.let_throttled_go();
     }
 
@@ -96,12 +119,10 @@ impl Cnxns {
                 *waiting.expect("each sync is answered once") = true;
                 self.answer_reads(now, cnxn.slot, None);
             }
-            Answer::Replied(committed) => {
-                let mut answered = Vec::new();
-                self.commit(now, committed, &mut answered);
-                for slot in answered {
-                    self.answer_reads(now, slot, None);
-                }
+            Answer::Replied(_, results) => {
+                let mut replied = Replied::default();
+                self.hand_out(now, results, &mut replied);
+                replied.slots.into_iter().for_each(|slot| self.answer_reads(now, slot, None));
             }
             Answer::Throttled(cnxn) => self.close(*cnxn, CloseReason::Throttled),
             Answer::Close(cnxn) => self.close(*cnxn, CloseReason::SessionMoved),
@@ -112,42 +133,53 @@ impl Cnxns {
         }
     }
 
-    /// Sends the events of a commit, then its reply.
-    fn commit(&mut self, now: Instant, commit: &Committed, answered: &mut Vec<Slot>) {
-        if let Some(audit) = &mut self.audit {
-            audit.committed(commit);
+    /// Sends the events and the replies of writes.
+    fn hand_out(&mut self, now: Instant, results: &Results, replied: &mut Replied) {
+        let (mut watched, mut audited) = (results.changes.iter().peekable(), results.changes.iter().peekable());
+        for commit in results.iter() {
+            if let Some(audit) = &mut self.audit {
+                audit.committed(&commit, commit.changes(&mut audited));
+            }
+            self.commit(now, &commit, commit.changes(&mut watched), replied);
         }
+        replied.count(&mut self.counters);
+    }
+
+    /// Sends the events of a commit, then its reply.
+    fn commit<'a>(
+        &mut self,
+        now: Instant,
+        commit: &Committed<'_>,
+        changes: impl Iterator<Item = Change<'a>>,
+        replied: &mut Replied,
+    ) {
         let mut own = commit.to.filter(|(cnxn, _)| cnxn.shard == self.settings.shard);
         if own.is_some_and(|(cnxn, _)| self.get(cnxn).is_none()) {
             self.counters.stale_replies += 1;
             own = None;
         }
         if let Some((cnxn, _)) = own
-            && has_moved(&commit.outcome)
+            && commit.has_moved
         {
             // For the leader, the client uses another connection. So this one is closed without a reply. If the client
             // is still here, it reconnects, which corrects the leader.
             return self.close(cnxn, CloseReason::SessionMoved);
         }
-        if let (Some((cnxn, _)), Some(before)) = (own, &commit.before) {
+        if let (Some((cnxn, _)), Some(before)) = (own, commit.before) {
             self.answer_reads(now, cnxn.slot, Some(before));
         }
         if planted::is(Bug::ReplyBeforeEvent)
             && let Some((cnxn, xid)) = own.take()
         {
-            self.reply(now, cnxn, xid, commit);
-            answered.push(cnxn.slot);
+            self.reply(now, cnxn, xid, commit, replied);
         }
         if !self.watches.is_empty() {
-            for change in &commit.changes {
-                self.fire(commit.zxid, change);
-            }
+            changes.for_each(|change| self.fire(change));
         }
         if let Some((cnxn, xid)) = own {
-            self.reply(now, cnxn, xid, commit);
-            answered.push(cnxn.slot);
+            self.reply(now, cnxn, xid, commit, replied);
         }
-        if let SessionChange::Closed(session) = commit.session
+        if let SessionChange::Closed(session) = *commit.session
             && let Some(slot) = self.by_session.remove(&session)
             && let Some(cnxn) = &mut self.slots[slot as usize]
         {
@@ -156,8 +188,12 @@ impl Cnxns {
         }
     }
 
-    fn reply(&mut self, now: Instant, id: CnxnId, xid: i32, commit: &Committed) {
-        if let SessionChange::Opened { session, password, .. } = commit.session {
+    fn reply(&mut self, now: Instant, id: CnxnId, xid: i32, commit: &Committed<'_>, replied: &mut Replied) {
+        if replied.slots.last() != Some(&id.slot) {
+            replied.slots.push(id.slot);
+            self.ready.push(id.slot);
+        }
+        if let SessionChange::Opened { session, password, .. } = *commit.session {
             let Some(cnxn) = self.get_mut(id) else { return };
             let Phase::Shaking { timeout_ms, read_only } = cnxn.phase else { return };
             self.establish(now, id, session, password, timeout_ms, read_only);
@@ -179,10 +215,11 @@ impl Cnxns {
         assert_eq!(expected, xid, "replies of {id:?} must have the order of its requests");
         let before = cnxn.out.len();
         match form {
-            Some(form) => form.encode(&mut cnxn.out, xid, commit.zxid, &commit.outcome),
-            None => reply::encode(&mut cnxn.out, xid, commit.zxid, &commit.outcome),
+            Some(form) => form.encode(&mut cnxn.out, commit.reply),
+            None => cnxn.out.extend_from_slice(commit.reply.0),
         }
-        if let Outcome::Features(_) = commit.outcome {
+        if op == OpCode::GetData && commit.reply.header().err == 0 {
+            // The client knows the features of ClickHouse's Keeper now.
             cnxn.dialect = Dialect::Keeper;
         }
         let bytes = cnxn.out.len() - before;
@@ -191,15 +228,11 @@ impl Cnxns {
         self.waiting.answer_write(left);
         self.outstanding -= usize::from(xid > 0);
         self.large_bytes -= large as usize;
-        self.counters.replied(bytes);
-        self.counters.answered(now.since_ms(since), op.is_write());
-        self.ready.push(id.slot);
+        if op.is_write() {
+            replied.add(now.since_ms(since), bytes, &mut self.counters);
+        } else {
+            self.counters.replied(bytes);
+            self.counters.answered(now.since_ms(since), false);
+        }
     }
-}
-
-/// Whether the leader refused a request because the session belongs to another connection. Apache's leader refuses each
-/// part of a multi.
-fn has_moved(outcome: &Outcome) -> bool {
-    let moved = Outcome::Failed(ErrorCode::SessionMoved.code());
-    *outcome == moved || matches!(outcome, Outcome::Multi(parts) if parts.contains(&moved))
 }

@@ -274,6 +274,16 @@ impl Counters {
         if is_write { self.writes.add(ms) } else { self.reads.add(ms) }
     }
 
+    /// Counts replies to writes that are alike: see [`Counters::replied`] and [`Counters::answered`].
+    pub(super) fn wrote(&mut self, ms: u64, frame_bytes: usize, count: u64) {
+        let bytes = frame_bytes as u64 - 4;
+        self.sent += count;
+        self.reply_bytes.add_many(bytes, count);
+        self.last_reply_bytes = Some(bytes);
+        self.latency.add_many(ms, count);
+        self.writes.add_many(ms, count);
+    }
+
     /// Counts a frame that is sent. As with Apache, its length of 4 bytes does not count.
     pub(super) fn replied(&mut self, frame_bytes: usize) {
         let bytes = frame_bytes as u64 - 4;

@@ -9,9 +9,8 @@ use super::counters::Counters;
 use super::state::Cnxn;
 use crate::proto::client::{AclList, EventType, encode_event, perms};
 use crate::proto::frame;
-use crate::tree::acl;
 use crate::tree::watch::Slot;
-use crate::types::Zxid;
+use crate::tree::{Change, acl};
 
 /// Events with more watchers than this are sent in batches.
 pub(super) const EVENTS_AT_ONCE_MAX: usize = 256;
@@ -42,7 +41,7 @@ fn event_put(cnxn: &mut Cnxn, bytes: usize, counters: &mut Counters) {
 }
 
 impl Cnxns {
-    pub(super) fn fire(&mut self, zxid: Zxid, change: &crate::tree::Change) {
+    pub(super) fn fire(&mut self, change: Change<'_>) {
         let Cnxns { watches, counters, .. } = self;
         let mut found = [0u64; 5];
         let mut events: Vec<PendingEvent> = Vec::new();
@@ -50,7 +49,7 @@ impl Cnxns {
             found[kind as usize] += slots.len() as u64;
             let mut frame = Vec::new();
             let start = frame::begin(&mut frame);
-            encode_event(&mut frame, zxid, kind, path);
+            encode_event(&mut frame, change.zxid, kind, path);
             frame::end(&mut frame, start);
             events.push(PendingEvent { frame, acl: acl.clone(), slots: slots.to_vec(), turns: 0 });
         });

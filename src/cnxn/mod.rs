@@ -32,16 +32,15 @@ mod settings;
 mod state;
 #[cfg(test)]
 mod tests;
+mod writes;
 
-use std::collections::{HashMap, VecDeque};
-use std::hash::BuildHasherDefault;
+use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use siphasher::sip::SipHasher13;
-
 use self::audit::Audit;
 pub use self::closing::CloseReason;
+use self::commits::Replied;
 pub use self::counters::{Counters, Latency, Summary};
 use self::events::PendingEvent;
 pub use self::four_letter::{Asked, FourLetter};
@@ -64,7 +63,7 @@ use crate::session;
 use crate::tree::Tree;
 use crate::tree::rate::Rates;
 use crate::tree::watch::{Place, Slot, Watches};
-use crate::types::{CnxnId, Epoch, Instant, SessionId};
+use crate::types::{BySession, CnxnId, Epoch, Instant, SessionId};
 
 /// Most watches that are removed in one step.
 const TIDY_PER_STEP_MAX: usize = 2048;
@@ -85,7 +84,7 @@ pub struct Cnxns {
     free: Vec<Slot>,
     /// How often each slot was used.
     generations: Vec<u32>,
-    by_session: HashMap<SessionId, Slot, BuildHasherDefault<SipHasher13>>,
+    by_session: BySession<Slot>,
     /// Number of unanswered requests with an xid above 0.
     outstanding: usize,
     /// Total size of large requests among them.
@@ -125,8 +124,8 @@ pub struct Cnxns {
     woke: Instant,
     asks: Vec<Ask>,
     ready: Vec<Slot>,
-    /// Connections that got replies to writes in the current batch of commits. Empty between batches.
-    answered: Vec<Slot>,
+    /// Empty between batches of commits.
+    replied: Replied,
     texts: Vec<Asked>,
     counters: Counters,
     nonces: Nonces,
@@ -155,7 +154,7 @@ impl Cnxns {
             slots: Vec::new(),
             free: Vec::new(),
             generations: Vec::new(),
-            by_session: HashMap::default(),
+            by_session: BySession::default(),
             outstanding: 0,
             large_bytes: 0,
             waiting: Waiting::default(),
@@ -177,7 +176,7 @@ impl Cnxns {
             woke: Instant(0),
             asks: Vec::new(),
             ready: Vec::new(),
-            answered: Vec::new(),
+            replied: Replied::default(),
             texts: Vec::new(),
             counters: Counters::default(),
         }
@@ -475,7 +474,7 @@ impl Cnxns {
 
     /// Number of requests for the ordering shard.
     pub fn asks(&self) -> usize {
-        self.asks.len()
+        self.asks.iter().map(Ask::requests).sum()
     }
 
     /// Takes the requests for the ordering shard, in order.

@@ -63,6 +63,12 @@ impl Waiting {
         self.cnxns += u64::from(before == 0);
     }
 
+    /// Writes begin to wait: see [`Waiting::add`].
+    pub(super) fn add_writes(&mut self, count: usize, before: usize) {
+        self.writes += count as u64;
+        self.cnxns += u64::from(before == 0);
+    }
+
     /// A request waits no more. `left` is the number of requests that still wait in its connection.
     pub(super) fn remove(&mut self, pending: &Pending, left: usize) {
         *self.of(pending) -= 1;

@@ -7,13 +7,13 @@
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::{Buf as _, BytesMut};
 
 use super::Cnxns;
 use super::namespaces;
 use super::state::{Cnxn, Phase};
 use crate::proto::client::{Id, XID_PING};
-use crate::proto::frame;
+use crate::proto::frame::{self, Request};
 use crate::proto::op::{OpCode, WriteOp};
 use crate::tree::acl;
 use crate::tree::rate::{Rate, Rates};
@@ -22,9 +22,6 @@ use crate::types::{CnxnId, Instant};
 /// Most bytes behind a waiting write that the server reads to look for pings. After that, the client's requests stay in
 /// its socket, and it is served as long as one of them has its turn within the session timeout.
 pub const AHEAD_BYTES_MAX: usize = 256 << 10;
-
-/// Length, xid and operation, which come before the body of a request.
-const HEAD_BYTES: usize = 12;
 
 /// A limit for clients: `ringkeeper.writesPerSecond.*`.
 #[derive(Clone, Debug)]
@@ -126,13 +123,10 @@ impl Cnxns {
         let Some(op) = op.filter(is_limited).filter(|_| matches!(cnxn.phase, Phase::Established { .. })) else {
             return now;
         };
-        let body = &bytes[HEAD_BYTES..length];
+        let body = &bytes[Request::HEAD_BYTES..length];
         let mut counted = Counted { rates: self.tree.rates().map(Arc::as_ref), all: 0, below: Vec::new() };
         match op {
-            OpCode::Multi => {
-                let body = Bytes::copy_from_slice(body);
-                counted.add(&WriteOp::decode_as(cnxn.dialect, op, &body, &body));
-            }
+            OpCode::Multi => counted.add(&WriteOp::decode_as(cnxn.dialect, op, body)),
             _ => counted.add_path(namespaces::path(op, body).and_then(|path| std::str::from_utf8(path).ok())),
         }
         let of_client = self.settings.client_rates.iter().filter(|limit| limit.is_for(&cnxn.ids));
@@ -173,7 +167,7 @@ struct Counted<'a> {
 }
 
 impl Counted<'_> {
-    fn add(&mut self, op: &WriteOp) {
+    fn add(&mut self, op: &WriteOp<'_>) {
         match op {
             WriteOp::Multi(parts) => parts.iter().for_each(|part| self.add(part)),
             WriteOp::Create { path, .. }
@@ -207,6 +201,6 @@ impl Counted<'_> {
 /// The operation of the complete frame at the start of the buffer, if it is known, and the frame's length.
 fn first(bytes: &[u8]) -> (Option<OpCode>, usize) {
     let length = 4 + bytes.first_chunk::<4>().map_or(0, |length| i32::from_be_bytes(*length) as usize);
-    let op = bytes[..length].get(HEAD_BYTES - 4..).and_then(<[u8]>::first_chunk::<4>);
+    let op = bytes[..length].get(Request::HEAD_BYTES - 4..).and_then(<[u8]>::first_chunk::<4>);
     (op.and_then(|op| OpCode::from_wire(i32::from_be_bytes(*op))), length)
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 
 use super::auth::Verdict;
 use super::closing::CloseReason;
@@ -13,16 +13,16 @@ use super::queues::SHARE_REQUESTS;
 use super::rates::Turn;
 use super::reads::Read;
 use super::state::{Pending, Phase};
+use super::writes::Room;
 use super::{Cnxns, RequestThrottle, auth, namespaces};
 use crate::jute::Reader as JuteReader;
 use crate::planted::{self, Bug};
 use crate::proto::client::{ConnectRequest, ConnectResponse, Id, ReplyHeader, RequestHeader, XID_PING};
 use crate::proto::frame::{self, Next};
 use crate::proto::keeper::{Dialect, Question};
-use crate::proto::op::{OpCode, ReadOp, WriteOp};
+use crate::proto::op::{OpCode, ReadOp};
 use crate::proto::{ErrorCode, client};
-use crate::request::keeper::Form;
-use crate::request::messages::{Ask, WriteRequest};
+use crate::request::messages::Ask;
 use crate::request::recent::Seen;
 use crate::request::{read, reply};
 use crate::tree::Tree;
@@ -44,10 +44,6 @@ pub const FRAMES_PER_TURN_MAX: usize = 64;
 /// others wait a quarter less.
 const BYTES_PER_TURN_MAX: usize = 32 << 10;
 
-/// A client writes one at a time if so many of its writes in a row came when it waited for nothing else. The first of
-/// many at once does not count.
-pub(super) const SINGLE_WRITES_MIN: u8 = 4;
-
 /// The result of [`Cnxns::received`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Progress {
@@ -61,6 +57,15 @@ pub enum Progress {
     Full,
     /// The connection is being closed. Read no more.
     Closing,
+}
+
+/// What has become of a frame.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Taken {
+    /// Its bytes are no longer needed.
+    Handled,
+    /// It is a write for the ordering shard.
+    Write,
 }
 
 /// The operation of the next frame, if there is enough of it. `Some(None)` is an unknown one.
@@ -89,10 +94,9 @@ impl Cnxns {
         let others_wait = self.waiting.cnxns() > u64::from(waits);
         let bytes_max = if others_wait { BYTES_PER_TURN_MAX } else { usize::MAX };
         let bytes_left = bytes.len().saturating_sub(bytes_max);
-        for _ in 0..FRAMES_PER_TURN_MAX {
-            if bytes.len() < bytes_left {
-                break;
-            }
+        let mut frames_left = FRAMES_PER_TURN_MAX;
+        while frames_left > 0 && bytes.len() >= bytes_left {
+            frames_left -= 1;
             let limit = self.settings.frame_bytes_max;
             let over = self.outstanding > self.settings.outstanding_max;
             let requests_max = self.settings.throttle.requests_max;
@@ -146,7 +150,8 @@ impl Cnxns {
                 }
                 return Progress::Paused;
             }
-            if limits_rates || cnxn.slowed.looked_at > 0 {
+            let (is_slowed, was_throttled) = (limits_rates || cnxn.slowed.looked_at > 0, cnxn.throttled.is_some());
+            if is_slowed {
                 match self.next_in_turn(now, id, bytes) {
                     Turn::Now => {}
                     Turn::Over => continue,
@@ -154,10 +159,19 @@ impl Cnxns {
                     Turn::LaterAndFull => return Progress::Paused,
                 }
             }
-            let next = frame::next(bytes, limit);
+            let next = frame::peek(bytes, limit);
             let cnxn = self.get_mut(id).expect("looked up above");
             match next {
-                Next::Frame(frame) => self.frame(now, id, frame),
+                Next::Frame(frame) => {
+                    if self.frame(now, id, frame) == Taken::Handled {
+                        bytes.advance(4 + frame.len());
+                        continue;
+                    }
+                    // Limits of rate and the time in the throttle are checked for each request.
+                    let requests = if is_slowed || was_throttled { 1 } else { self.room_for(id).min(1 + frames_left) };
+                    let room = Room { requests, bytes: bytes.len() - bytes_left };
+                    frames_left -= self.take_writes(now, id, bytes, room) - 1;
+                }
                 Next::Need(bytes) if bytes - 4 > large && bytes - 4 > large_left => {
                     cnxn.close(CloseReason::LargeRequest);
                     self.counters.large_rejected += 1;
@@ -176,6 +190,18 @@ impl Cnxns {
         Progress::Again
     }
 
+    /// After so many more requests of a connection, one of the reasons to pause in [`Cnxns::received`] may hold.
+    fn room_for(&self, id: CnxnId) -> usize {
+        let pending = self.get(id).map_or(0, |cnxn| cnxn.pending.len());
+        let pending_max = if self.batch_is_full { SHARE_REQUESTS } else { PENDING_MAX };
+        let outstanding_max =
+            match (self.settings.outstanding_max.saturating_add(1), self.settings.throttle.requests_max) {
+                (max, 0) => max,
+                (max, throttled_from) => max.min(throttled_from),
+            };
+        pending_max.saturating_sub(pending).min(outstanding_max.saturating_sub(self.outstanding))
+    }
+
     fn four_letter(&mut self, asked: Asked) -> Progress {
         self.counters.received += 1;
         self.counters.received_bytes += 4;
@@ -190,7 +216,7 @@ impl Cnxns {
         Progress::Paused
     }
 
-    fn frame(&mut self, now: Instant, id: CnxnId, frame: Bytes) {
+    fn frame(&mut self, now: Instant, id: CnxnId, frame: &[u8]) -> Taken {
         self.counters.received += 1;
         self.counters.received_bytes += 4 + frame.len() as u64;
         let cnxn = self.get_mut(id).expect("looked up by the caller");
@@ -200,10 +226,11 @@ impl Cnxns {
         }
         cnxn.counts.received += 1;
         match cnxn.phase {
-            Phase::New => self.shake_hands(id, &frame),
-            Phase::Established { session, .. } => {
-                self.request(now, id, session, frame);
+            Phase::New => {
+                self.shake_hands(id, frame);
+                Taken::Handled
             }
+            Phase::Established { session, .. } => self.request(now, id, session, frame),
             Phase::Shaking { .. } | Phase::Asked => unreachable!("frames of such a connection are not looked at"),
         }
     }
@@ -254,26 +281,33 @@ impl Cnxns {
         self.ready.push(id.slot);
     }
 
-    fn request(&mut self, now: Instant, id: CnxnId, session: SessionId, frame: Bytes) {
-        let mut r = JuteReader::new(&frame);
+    /// The header and the body of a request, and its size if it is large. `None` if it is refused.
+    fn admit<'a>(&mut self, now: Instant, id: CnxnId, frame: &'a [u8]) -> Option<(RequestHeader, &'a [u8], u32)> {
+        let mut r = JuteReader::new(frame);
         let Ok(header) = RequestHeader::decode(&mut r) else {
-            return self.close(id, CloseReason::BadRequest);
+            self.close(id, CloseReason::BadRequest);
+            return None;
         };
-        let body = r.rest();
         if !matches!(OpCode::from_wire(header.op), Some(OpCode::Auth | OpCode::Sasl)) && !self.has_shown_enough(id) {
             self.put_header(id, header.xid, Zxid::ZERO, ErrorCode::SessionClosedRequireSaslAuth.code());
-            return self.close(id, CloseReason::AuthRequired);
+            self.close(id, CloseReason::AuthRequired);
+            return None;
         }
         if self.is_refused_by_throttle(now, id, &header) {
-            return;
+            return None;
         }
         let large = if frame.len() > self.settings.large_request_bytes { frame.len() as u32 } else { 0 };
         if large as usize > self.settings.large_requests_bytes_max.saturating_sub(self.large_bytes) {
             self.counters.large_rejected += 1;
-            return self.close(id, CloseReason::LargeRequest);
+            self.close(id, CloseReason::LargeRequest);
+            return None;
         }
+        Some((header, r.rest(), large))
+    }
+
+    fn request(&mut self, now: Instant, id: CnxnId, session: SessionId, frame: &[u8]) -> Taken {
+        let Some((header, body, large)) = self.admit(now, id, frame) else { return Taken::Handled };
         let dialect = self.get(id).expect("looked up by the caller").dialect;
-        let question = self.keeper_question(id, header.op, body);
         match OpCode::from_client(header.op, dialect) {
             Some(OpCode::Ping) => self.answer_ping(now, id, header.xid),
             Some(OpCode::Auth) => self.authenticate(id, header.xid, body),
@@ -282,37 +316,9 @@ impl Cnxns {
                 self.wait(id, Pending::Refused { xid: header.xid, code: ErrorCode::NotReadOnly });
                 self.answer_reads(now, id.slot, None);
             }
-            Some(code) if code.is_write() || question.is_some() => {
-                if question.is_none() {
-                    self.counters.namespaces.write(code, body);
-                }
-                let forward = self.settings.forwards.then(|| Box::new((header.op, frame.slice_ref(body))));
-                let decode = || WriteOp::decode_as(dialect, code, &frame, body);
-                let op = question.map_or_else(decode, WriteOp::KeeperFeatures);
-                let form = if dialect == Dialect::Keeper { Form::of(code, &op) } else { None };
-                let cnxn = self.get_mut(id).expect("looked up by the caller");
-                let capture = cnxn.pending.back().is_some_and(|last| !matches!(last, Pending::Write { .. }));
-                cnxn.single_writes = if cnxn.pending.is_empty() { cnxn.single_writes.saturating_add(1) } else { 0 };
-                let is_single = cnxn.single_writes >= SINGLE_WRITES_MIN;
-                let ids = Arc::clone(&cnxn.ids);
-                if let Some(audit) = &mut self.audit {
-                    let ip = self.slots[id.slot as usize].as_ref().expect("looked up by the caller").peer.ip();
-                    audit.asked(now, (id, ip, session), header.xid, &op, &ids);
-                }
-                self.wait(id, Pending::Write { xid: header.xid, op: code, large, since: now, form });
-                self.asks.push(Ask::Write(WriteRequest {
-                    cnxn: id,
-                    session,
-                    xid: header.xid,
-                    op,
-                    ids,
-                    capture,
-                    is_single,
-                    forward,
-                }));
-            }
+            Some(code) if code.is_write() || self.asks_for_features(id, code, body) => return Taken::Write,
             Some(OpCode::Sync) => {
-                let body = frame.slice_ref(body);
+                let body = Bytes::copy_from_slice(body);
                 let forward = self.settings.forwards.then(|| Box::new((session, header.xid, body.clone())));
                 self.wait(id, Pending::Sync { xid: header.xid, body, synced: false, large, since: now });
                 self.asks.push(Ask::Sync { cnxn: id, forward });
@@ -324,7 +330,7 @@ impl Cnxns {
                     self.counters.queues.read_at_once();
                     self.answer_read(now, now, id.slot, header.xid, op, body, &ids, None);
                 } else {
-                    let body = frame.slice_ref(body);
+                    let body = Bytes::copy_from_slice(body);
                     let reply_bytes = read::reply_bytes(&self.tree, dialect, op, &body);
                     self.wait(id, Pending::Read { xid: header.xid, op, body, ids, large, reply_bytes, since: now });
                 }
@@ -335,17 +341,15 @@ impl Cnxns {
                 self.answer_reads(now, id.slot, None);
             }
         }
+        Taken::Handled
     }
 
     /// Whether a client asks for the features of ClickHouse's Keeper. A znode with that path is a normal one, and so is
     /// the answer if an earlier write may create it.
-    fn keeper_question(&self, id: CnxnId, op: i32, body: &[u8]) -> Option<Question> {
-        if op != OpCode::GetData as i32 {
-            return None;
-        }
-        let question = Question::from_body(body)?;
-        let is_idle = self.get(id).is_some_and(|cnxn| cnxn.pending.is_empty());
-        (is_idle && self.tree.get(question.path()).is_none()).then_some(question)
+    fn asks_for_features(&self, id: CnxnId, op: OpCode, body: &[u8]) -> bool {
+        let is_idle = || self.get(id).is_some_and(|cnxn| cnxn.pending.is_empty());
+        let is_missing = |question: Question| self.tree.get(question.path()).is_none();
+        op == OpCode::GetData && Question::from_body(body).is_some_and(is_missing) && is_idle()
     }
 
     /// Whether the connection has an identity that `enforce.auth.schemes` requires.

@@ -1,19 +1,23 @@
 //! Tests of a shard with the pipeline, without sockets, disk or clock.
 
+use std::collections::BTreeMap;
+
 use bytes::BytesMut;
 
 use super::events::{EVENTS_AT_ONCE_MAX, EVENTS_PER_STEP_MAX};
 use super::output::{LISTED_PER_STEP, OUTPUT_MAX_BYTES, OUTPUT_STUCK_MS, OUTPUT_TOTAL_MAX};
 use super::queues::SHARE_REQUESTS;
-use super::requests::{FRAMES_PER_TURN_MAX, LISTED_AT_ONCE_MAX, SINGLE_WRITES_MIN};
+use super::requests::{FRAMES_PER_TURN_MAX, LISTED_AT_ONCE_MAX};
+use super::writes::SINGLE_WRITES_MIN;
 use super::*;
 use crate::jute::{Reader as JuteReader, Write};
 use crate::proto::ErrorCode;
 use crate::proto::client::{AclList, ConnectRequest, ReplyHeader};
 use crate::proto::op::{MultiHeader, OpCode};
-use crate::request::messages::{Answer, Committed, Proposals, SessionChange, WriteRequest};
+use crate::request::messages::{Answer, Proposals};
 use crate::request::pipeline::Pipeline;
 use crate::request::recent::AWAY_MAX_TIMEOUTS;
+use crate::request::results::{Asker, SessionChange};
 use crate::request::{containers, lists};
 use crate::session::Sessions;
 use crate::tree::rate::Rate;
@@ -32,7 +36,7 @@ struct World {
     cnxns: Cnxns,
     pipeline: Pipeline,
     now: Instant,
-    sockets: HashMap<Slot, Socket, BuildHasherDefault<SipHasher13>>,
+    sockets: BTreeMap<Slot, Socket>,
 }
 
 impl World {
@@ -43,7 +47,7 @@ impl World {
         let now = Instant(1_000_000);
         let sessions = Sessions::new(2_000, 0, session::first_id(1, WallMs(1), 0));
         let pipeline = Pipeline::new(tree, sessions, settings.rules, containers::Settings::default(), true, now);
-        World { cnxns, pipeline, now, sockets: HashMap::default() }
+        World { cnxns, pipeline, now, sockets: BTreeMap::new() }
     }
 
     /// Opens a connection with a session.
@@ -85,8 +89,7 @@ impl World {
 
     /// The shard handles its input, and the pipeline the shard's requests. Nothing is committed.
     fn look(&mut self) {
-        let mut slots: Vec<Slot> = self.sockets.keys().copied().collect();
-        slots.sort_unstable();
+        let slots: Vec<Slot> = self.sockets.keys().copied().collect();
         for slot in slots {
             let socket = self.sockets.get_mut(&slot).unwrap();
             let id = CnxnId { shard: 0, slot, generation: 0 };
@@ -203,7 +206,7 @@ fn a_client_that_sends_one_write_at_a_time_is_recognised() {
             let socket = world.sockets.get_mut(&client.slot).unwrap();
             world.cnxns.received(world.now, client, &mut socket.input);
             for ask in world.cnxns.take_asks() {
-                single += i32::from(matches!(&ask, Ask::Write(WriteRequest { is_single: true, .. })));
+                single += i32::from(matches!(&ask, Ask::Writes(writes) if writes.is_single));
                 world.pipeline.handle(world.now, WallMs(1), ask);
             }
             world.commit();
@@ -582,8 +585,8 @@ fn a_write_after_the_session_has_moved_closes_the_connection_without_a_reply() {
         drop(world.cnxns.take_asks());
         world.settle();
         let zxid = world.pipeline.committed().next();
-        let moved = Committed::without_transaction(zxid, (a, 1), outcome, SessionChange::None);
-        world.cnxns.answer(world.now, &Answer::Replied(Arc::new(moved)));
+        let asker = Asker { to: Some((a, 1)), before: None };
+        world.cnxns.answer(world.now, &Answer::replied(zxid, asker, &outcome, SessionChange::None));
         world.look();
         assert_eq!(world.sockets[&a.slot].closed, Some(CloseReason::SessionMoved));
         assert_eq!((world.replies(a), world.replies(b)), (vec![], vec![(1, 0)]));

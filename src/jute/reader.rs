@@ -35,42 +35,50 @@ impl fmt::Display for DecodeError {
 impl std::error::Error for DecodeError {}
 
 impl<'a> Reader<'a> {
+    #[inline]
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { bytes, position: 0 }
     }
 
     /// Offset of the next field.
+    #[inline]
     pub fn position(&self) -> usize {
         self.position
     }
 
+    #[inline]
     pub fn rest(&self) -> &'a [u8] {
         &self.bytes[self.position..]
     }
 
     /// jute `byte`.
+    #[inline]
     pub fn byte(&mut self) -> Result<u8, DecodeError> {
         Ok(self.take(1, "a byte")?[0])
     }
 
     /// jute `boolean`: any non-zero byte is true.
+    #[inline]
     pub fn bool(&mut self) -> Result<bool, DecodeError> {
         Ok(self.take(1, "a boolean")?[0] != 0)
     }
 
     /// jute `int`.
+    #[inline]
     pub fn int(&mut self) -> Result<i32, DecodeError> {
         let b = self.take(4, "an int of 4 bytes")?;
         Ok(i32::from_be_bytes([b[0], b[1], b[2], b[3]]))
     }
 
     /// jute `long`.
+    #[inline]
     pub fn long(&mut self) -> Result<i64, DecodeError> {
         let b = self.take(8, "a long of 8 bytes")?;
         Ok(i64::from_be_bytes([b[0], b[1], b[2], b[3], b[4], b[5], b[6], b[7]]))
     }
 
     /// jute `buffer`: `None` is null (length -1). Errors: a length below -1 or beyond the input.
+    #[inline]
     pub fn buffer(&mut self) -> Result<Option<&'a [u8]>, DecodeError> {
         let at = self.position;
         let len = self.int()?;
@@ -82,6 +90,7 @@ impl<'a> Reader<'a> {
     }
 
     /// jute `ustring`: invalid UTF-8 becomes U+FFFD, as in Java.
+    #[inline]
     pub fn string(&mut self) -> Result<Option<Cow<'a, str>>, DecodeError> {
         // Nearly all strings are valid, and checking that is faster than a search for invalid bytes.
         Ok(self.buffer()?.map(|bytes| match std::str::from_utf8(bytes) {
@@ -91,6 +100,7 @@ impl<'a> Reader<'a> {
     }
 
     /// A `ustring` that must not be null.
+    #[inline]
     pub fn required_string(&mut self) -> Result<Cow<'a, str>, DecodeError> {
         let position = self.position;
         self.string()?.ok_or(DecodeError { position, expected: "a string, not null", got: -1 })
@@ -115,10 +125,12 @@ impl<'a> Reader<'a> {
         Ok(Some(items))
     }
 
+    #[inline]
     pub fn skip(&mut self, len: usize) -> Result<(), DecodeError> {
         self.take(len, "bytes to skip").map(drop)
     }
 
+    #[inline]
     fn take(&mut self, len: usize, expected: &'static str) -> Result<&'a [u8], DecodeError> {
         let rest = &self.bytes[self.position..];
         if rest.len() < len {

@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use super::disk_work::{Step, Work};
 use super::elections;
-use crate::request::messages::{Answer, CommitBatch};
+use crate::request::messages::Answer;
+use crate::request::results::CommitBatch;
 use crate::tree::Tree;
 use crate::tree::snapshot_format::SnapshotSource;
 use crate::types::{CnxnId, Epoch, Instant, ServerId, Zxid};
@@ -144,11 +145,7 @@ fn elect(event: election::Event) -> Action {
 fn each_outcome(output: &mut Output, until: Zxid, act: &mut impl FnMut(Action)) {
     let visible = output.batches.extract_if(.., |batch| batch.tree.zxid() <= until);
     visible.for_each(|batch| act(Action::Publish(batch)));
-    for answer in output.answers.drain(..) {
-        if let Some(cnxn) = answer.to() {
-            act(Action::Answer(cnxn, answer));
-        }
-    }
+    output.answers.drain(..).for_each(|answer| act(Action::Answer(answer.to(), answer)));
 }
 
 #[cfg(test)]
@@ -172,7 +169,7 @@ mod tests {
         let first = data_tree.tree().clone();
         let txn = Txn::Error { err: 0 };
         data_tree.apply(&TxnHeader { session: SessionId(1), cxid: 1, zxid: Zxid(1), time: WallMs(0) }, &txn);
-        let batch = CommitBatch { commits: Vec::new(), tree: data_tree.tree().clone() };
+        let batch = CommitBatch { results: Default::default(), tree: data_tree.tree().clone() };
         let effects = vec![Effect::Unserve, Effect::Serve(Mode::Observing, first, Epoch(1))];
         let mut actions = Vec::new();
         each_action(Output { effects, batches: vec![batch], ..Output::default() }, |action| {

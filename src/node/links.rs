@@ -222,7 +222,7 @@ mod tests {
         for number in 1..=5 {
             let header = TxnHeader { session: SessionId(1), cxid: 0, zxid: Zxid(number), time: WallMs(0) };
             let (path, kind) = (format!("/{number}").into(), CreateKind::Plain { ephemeral: false });
-            let (data, acl) = (Some(data.clone()), AclList::OPEN);
+            let (data, acl) = (Some(data[..].into()), AclList::OPEN);
             data_tree.apply(&header, &Txn::Create { path, data, acl, kind, with_stat: false, parent_cversion: -1 });
         }
         let mut backlog = Backlog::default();

@@ -20,9 +20,10 @@ use super::upkeep::Logged;
 use crate::log::format;
 use crate::log::{Log, Spare};
 use crate::planted::{self, Bug};
-use crate::proto::op::WriteOp;
-use crate::request::messages::{Ask, CommitBatch, Proposals, WriteRequest};
+use crate::proto::op::{OpCode, WriteOp};
+use crate::request::messages::{Ask, Proposals};
 use crate::request::pipeline::Pipeline;
+use crate::request::results::{CommitBatch, Results};
 use crate::tree::{DataTree, EXPECTED_AT_ONCE};
 use crate::types::{CnxnId, Instant, SessionId, WallMs, Zxid};
 use crate::zab::peer::{Event, Output, Peer};
@@ -94,9 +95,19 @@ impl Held {
 /// The connection that waits for the result of a request.
 fn cnxn_of(ask: &Ask) -> Option<CnxnId> {
     match ask {
-        Ask::Write(WriteRequest { cnxn, .. }) | Ask::OpenSession { cnxn, .. } => Some(*cnxn),
+        Ask::Writes(_) | Ask::OpenSession { .. } => ask.cnxn(),
         _ => None,
     }
+}
+
+/// How many of these it takes to have so many requests; all if there are fewer.
+fn enough(asks: &[Ask], requests: usize) -> usize {
+    let mut found = 0;
+    let is_last = |ask: &Ask| {
+        found += ask.requests();
+        found >= requests
+    };
+    asks.iter().position(is_last).map_or(asks.len(), |last| last + 1)
 }
 
 /// Whether a stopping server may end.
@@ -270,16 +281,17 @@ impl OrderingState {
         for (since, ask) in std::mem::take(&mut self.held).asks {
             match (ask, &mut self.engine) {
                 (ask, _) if self.held.is_behind(&ask) => self.held.push(since, ask),
-                (
-                    ask @ Ask::Write(WriteRequest {
-                        op: WriteOp::CloseSession | WriteOp::GetEphemerals { .. } | WriteOp::KeeperFeatures(_),
-                        ..
-                    }),
-                    _,
-                ) => {
-                    self.order(now, wall, vec![ask].drain(..));
+                (Ask::Writes(writes), _)
+                    if matches!(
+                        writes.first_op(),
+                        Some(OpCode::CloseSession | OpCode::GetEphemerals | OpCode::GetData)
+                    ) =>
+                {
+                    self.order(now, wall, vec![Ask::Writes(writes)].drain(..));
                 }
-                (Ask::Write(request), Engine::Standalone(pipeline)) if is_late(&since) => pipeline.decline(request),
+                (Ask::Writes(writes), Engine::Standalone(pipeline)) if is_late(&since) => {
+                    writes.iter().for_each(|request| pipeline.decline(&request));
+                }
                 // The client tries again.
                 (Ask::OpenSession { cnxn, .. }, Engine::Standalone(pipeline)) if is_late(&since) => {
                     pipeline.turn_away(cnxn);
@@ -309,7 +321,7 @@ impl OrderingState {
         let is_stalled = self.is_stalled();
         self.asked_at = now;
         while !asks.as_slice().is_empty() {
-            let next = &asks.as_slice()[..asks.len().min(EXPECTED_AT_ONCE)];
+            let next = &asks.as_slice()[..enough(asks.as_slice(), EXPECTED_AT_ONCE)];
             match &self.engine {
                 Engine::Standalone(pipeline) => pipeline.expect(next),
                 Engine::Ensemble(peer) => peer.pipeline().into_iter().for_each(|pipeline| pipeline.expect(next)),
@@ -320,9 +332,13 @@ impl OrderingState {
     }
 
     fn order_one(&mut self, now: Instant, wall: WallMs, is_stalled: bool, ask: Ask) {
-        if let Ask::Write(WriteRequest { cnxn, is_single, .. }) = &ask {
-            self.single_writes += u32::from(*is_single);
-            if self.last_writer.replace(*cnxn) != Some(*cnxn) {
+        if let Ask::Writes(writes) = &ask {
+            if writes.count() > 1 && !self.has_next_segment() {
+                // There may be room for only some of them.
+                return writes.split().for_each(|alone| self.order_one(now, wall, is_stalled, Ask::Writes(alone)));
+            }
+            self.single_writes += u32::from(writes.is_single);
+            if self.last_writer.replace(writes.writer.cnxn) != Some(writes.writer.cnxn) {
                 self.shared_at = now;
             }
         }
@@ -340,20 +356,23 @@ impl OrderingState {
     /// Whether a request must wait for another segment. An accepted write cannot be taken back, and all later ones
     /// would wait behind it.
     fn lacks_room_for(&self, ask: &Ask) -> bool {
-        // Usually, the next segment is ready.
-        if self.log.spares() > 0 && !self.out_of_segments {
+        if self.has_next_segment() {
             return false;
         }
-        let Ask::Write(WriteRequest { op, session, .. }) = ask else {
-            return self.is_short_of_room(KEPT_FOR_DELETES, 0);
-        };
-        match op {
+        let Ask::Writes(writes) = ask else { return self.is_short_of_room(KEPT_FOR_DELETES, 0) };
+        let session = writes.writer.session;
+        match writes.first().op {
             // They only read.
             WriteOp::GetEphemerals { .. } | WriteOp::KeeperFeatures(_) => false,
             WriteOp::Delete { .. } => self.is_short_of_room(KEPT_FOR_EXPIRY, 0),
-            WriteOp::CloseSession => self.is_short_of_room(KEPT_FOR_EXPIRY, 0) || self.lacks_room_for_end_of(*session),
+            WriteOp::CloseSession => self.is_short_of_room(KEPT_FOR_EXPIRY, 0) || self.lacks_room_for_end_of(session),
             op => self.is_short_of_room(KEPT_FOR_DELETES, 0) || self.is_short_of_room(KEPT_BY_LARGE_WRITES, op.bytes()),
         }
+    }
+
+    /// Whether the segment after the current one is ready, as it usually is.
+    fn has_next_segment(&self) -> bool {
+        self.log.spares() > 0 && !self.out_of_segments
     }
 
     /// Whether a standalone server has only this fraction of a segment left on a full disk, after a write with so many
@@ -482,11 +501,11 @@ impl OrderingState {
         }
     }
 
-    /// Reuses the memory of a batch after all client shards have applied it.
-    pub fn reuse(&mut self, batch: CommitBatch) {
+    /// Reuses the memory of results after all client shards have applied them.
+    pub fn reuse(&mut self, results: Results) {
         match &mut self.engine {
-            Engine::Standalone(pipeline) => pipeline.reuse(batch),
-            Engine::Ensemble(peer) => peer.reuse(batch),
+            Engine::Standalone(pipeline) => pipeline.reuse(results),
+            Engine::Ensemble(peer) => peer.reuse(results),
         }
     }
 }
@@ -496,13 +515,17 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::jute::Write as _;
     use crate::log::BATCH_BYTES_MAX;
     use crate::log::format::SegmentLink;
     use crate::proto::client::AclList;
-    use crate::proto::op::OpCode;
+    use crate::proto::frame::Request;
+    use crate::proto::keeper::Dialect;
+    use crate::proto::op::CreateMode;
     use crate::request::containers;
     use crate::request::messages::Answer;
     use crate::request::prepare::Rules;
+    use crate::request::writes::{Writer, Writes};
     use crate::session::Sessions;
     use crate::types::SessionId;
 
@@ -511,14 +534,37 @@ mod tests {
     const FILLER_BYTES: usize = 3600;
     const CNXN: CnxnId = CnxnId { shard: 0, slot: 0, generation: 0 };
 
-    fn write(session: SessionId, xid: i32, op: WriteOp) -> Ask {
-        let ids = Arc::default();
-        Ask::Write(WriteRequest { cnxn: CNXN, session, xid, op, ids, capture: false, is_single: false, forward: None })
+    /// An operation with its body.
+    type Write = (OpCode, Vec<u8>);
+
+    fn write(session: SessionId, xid: i32, op: Write) -> Ask {
+        writes(CNXN, session, xid, vec![op])
     }
 
-    fn create(path: &str, bytes: usize) -> WriteOp {
-        let (data, acl) = (Some(vec![0; bytes].into()), Some(AclList::OPEN));
-        WriteOp::Create { op: OpCode::Create, path: path.into(), data, acl, flags: 0, ttl_ms: -1 }
+    fn writes(cnxn: CnxnId, session: SessionId, first_xid: i32, ops: Vec<Write>) -> Ask {
+        let mut frames = Vec::new();
+        for (xid, (op, body)) in (first_xid..).zip(&ops) {
+            Request { xid, op: *op as i32, body }.put(&mut frames);
+        }
+        let writer = Writer { cnxn, session, ids: Arc::default(), dialect: Dialect::Zookeeper };
+        Ask::Writes(Writes::new(writer, frames.into(), ops.len()))
+    }
+
+    fn create(path: &str, bytes: usize) -> Write {
+        create_as(path, bytes, CreateMode::Persistent)
+    }
+
+    fn create_as(path: &str, bytes: usize, mode: CreateMode) -> Write {
+        let mut body = Vec::new();
+        body.put_string(path);
+        body.put_buffer(Some(&vec![0; bytes]));
+        AclList::OPEN.encode(&mut body);
+        body.put_int(mode as i32);
+        (OpCode::Create, body)
+    }
+
+    fn close() -> Write {
+        (OpCode::CloseSession, Vec::new())
     }
 
     /// A standalone server with one session, on a full disk: its last segment has room only for deletes.
@@ -529,7 +575,7 @@ mod tests {
     }
 
     /// The same, and `filler` has filled the segment.
-    fn on_a_full_disk_after(filler: WriteOp) -> (OrderingState, SessionId) {
+    fn on_a_full_disk_after(filler: Write) -> (OrderingState, SessionId) {
         let sessions = Sessions::new(500, 0, SessionId(1 << 56));
         let settings = containers::Settings::default();
         let pipeline = Pipeline::new(DataTree::new(), sessions, Rules::default(), settings, false, Instant(0));
@@ -561,9 +607,11 @@ mod tests {
         ordering.out_of_segments = false;
         ordering.log.add_spare(Spare { sequence: 2, bytes: 16 * BATCH_BYTES_MAX as u64, salt: 7 });
         let set = |slot, bytes| {
-            let op = WriteOp::SetData { path: "/filler".into(), data: Some(vec![0; bytes].into()), version: -1 };
-            let Ask::Write(request) = write(session, 1, op) else { unreachable!() };
-            Ask::Write(WriteRequest { cnxn: CnxnId { slot, ..CNXN }, ..request })
+            let mut body = Vec::new();
+            body.put_string("/filler");
+            body.put_buffer(Some(&vec![0; bytes]));
+            body.put_int(-1);
+            writes(CnxnId { slot, ..CNXN }, session, 1, vec![(OpCode::SetData, body)])
         };
         let alone = Instant(ALONE_MS);
         ordering.order(alone, WallMs(0), vec![set(0, BATCH_BYTES_MAX)].drain(..));
@@ -582,7 +630,7 @@ mod tests {
     #[test]
     fn ephemeral_znodes_can_be_listed_on_a_full_disk() {
         let (mut ordering, session) = on_a_full_disk();
-        let list = |xid| write(session, xid, WriteOp::GetEphemerals { prefix: Some("/".into()) });
+        let list = |xid| write(session, xid, (OpCode::GetEphemerals, b"\0\0\0\x01/".to_vec()));
         ordering.order(Instant(0), WallMs(0), vec![list(1)].drain(..));
         assert_eq!(ordering.held.asks.len(), 0);
         ordering.order(Instant(0), WallMs(0), vec![write(session, 2, create("/a", 0)), list(3)].drain(..));
@@ -592,7 +640,7 @@ mod tests {
     #[test]
     fn a_session_can_end_on_a_full_disk_and_replies_keep_their_order() {
         let (mut ordering, session) = on_a_full_disk();
-        let ops = [create("/a", 0), WriteOp::CloseSession, create("/b", 0)];
+        let ops = [create("/a", 0), close(), create("/b", 0)];
         let asks = ops.into_iter().zip(1..).map(|(op, xid)| write(session, xid, op));
         ordering.order(Instant(0), WallMs(0), asks.collect::<Vec<_>>().drain(..));
         assert_eq!(ordering.held.asks.len(), 3);
@@ -603,12 +651,12 @@ mod tests {
         let mut replied: Vec<i32> = Vec::new();
         let answers = take_turn(&mut ordering).answers;
         replied.extend(answers.iter().filter_map(|answer| match answer {
-            Answer::Replied(committed) => committed.to.map(|(_, xid)| xid),
+            Answer::Replied(_, results) => results.iter().next()?.to.map(|(_, xid)| xid),
             _ => None,
         }));
         let last = ordering.log.last_zxid();
         let batch = ordering.commit(Instant(0), WallMs(0), last).expect("the session has ended");
-        replied.extend(batch.commits.iter().filter_map(|commit| commit.to.map(|(_, xid)| xid)));
+        replied.extend(batch.results.iter().filter_map(|commit| commit.to.map(|(_, xid)| xid)));
         assert_eq!(replied, [1, 2, 3]);
         assert!(ordering.safe_state().unwrap().0.sessions().is_empty());
     }
@@ -636,15 +684,24 @@ mod tests {
         assert!(ordering.held.asks.is_empty() && ordering.safe_state().unwrap().0.tree().get("/a").is_some());
     }
 
+    #[test]
+    fn of_writes_that_come_together_only_those_wait_that_lack_room() {
+        let (mut ordering, session) = on_a_full_disk_after(create("/filler", FILLER_BYTES / 4));
+        let together = vec![create("/a", 0), create("/b", FILLER_BYTES), create("/c", 0)];
+        ordering.order(Instant(0), WallMs(0), vec![writes(CNXN, session, 1, together)].drain(..));
+        take_turn(&mut ordering);
+        let tree = ordering.safe_state().unwrap().0.tree();
+        assert_eq!(["/a", "/b", "/c"].map(|path| tree.get(path).is_some()), [true, false, false]);
+        assert!(ordering.held.asks.len() == 2 && !ordering.is_stalled());
+    }
+
     /// Otherwise its end would wait for a segment, and nothing else could be logged.
     #[test]
     fn a_session_whose_end_does_not_fit_waits_on_a_full_disk() {
         let path = format!("/{}", "x".repeat(FILLER_BYTES / 2));
-        let mut filler = create(&path, FILLER_BYTES / 2);
-        let WriteOp::Create { flags, .. } = &mut filler else { unreachable!() };
-        *flags = 1;
+        let filler = create_as(&path, FILLER_BYTES / 2, CreateMode::Ephemeral);
         let (mut ordering, session) = on_a_full_disk_after(filler);
-        ordering.order(Instant(0), WallMs(0), vec![write(session, 1, WriteOp::CloseSession)].drain(..));
+        ordering.order(Instant(0), WallMs(0), vec![write(session, 1, close())].drain(..));
         take_turn(&mut ordering);
         assert!(ordering.held.asks.len() == 1 && !ordering.is_stalled());
     }

@@ -1,25 +1,39 @@
 //! Framing: every message in both directions has a 4-byte big-endian length, followed by that many bytes.
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 
 /// Apache's default for `jute.maxbuffer`: the largest accepted payload of a frame, in bytes.
 pub const JUTE_MAXBUFFER_DEFAULT: usize = 0xfffff;
 
 /// The result of looking for a frame at the start of the received bytes.
 #[derive(PartialEq, Eq, Debug)]
-pub enum Next {
+pub enum Next<Frame = Bytes> {
     /// The frame is incomplete. Ask again once there are this many bytes in total.
     Need(usize),
-    /// The payload of a frame, removed from the buffer without a copy.
-    Frame(Bytes),
+    /// A complete frame.
+    Frame(Frame),
     /// A negative length, or one above the limit. The connection must be closed.
     BadLength(i32),
 }
 
-/// Removes the next complete frame from `received`.
+/// Removes the next complete frame from `received`, and returns its payload without a copy.
 ///
 /// `limit_bytes` is `jute.maxbuffer`: the longest payload that is accepted.
 pub fn next(received: &mut BytesMut, limit_bytes: usize) -> Next {
+    match peek(received, limit_bytes) {
+        Next::Frame(payload) => {
+            let bytes = payload.len();
+            received.advance(4);
+            Next::Frame(received.split_to(bytes).freeze())
+        }
+        Next::Need(bytes) => Next::Need(bytes),
+        Next::BadLength(len) => Next::BadLength(len),
+    }
+}
+
+/// Like [`next`], but the frame stays where it is.
+#[inline]
+pub fn peek(received: &[u8], limit_bytes: usize) -> Next<&[u8]> {
     let Some(head) = received.first_chunk::<4>() else {
         return Next::Need(4);
     };
@@ -28,12 +42,43 @@ pub fn next(received: &mut BytesMut, limit_bytes: usize) -> Next {
         return Next::BadLength(len);
     }
     let whole = 4 + len as usize;
-    if received.len() < whole {
-        return Next::Need(whole);
+    received.get(4..whole).map_or(Next::Need(whole), Next::Frame)
+}
+
+/// A client's request in its frame.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Request<'a> {
+    pub xid: i32,
+    pub op: i32,
+    pub body: &'a [u8],
+}
+
+impl<'a> Request<'a> {
+    /// Length, xid and operation, which come before the body.
+    pub const HEAD_BYTES: usize = 12;
+
+    /// The requests at the start of `frames`, up to the first frame that is incomplete or too short for a request.
+    pub fn all(mut frames: &'a [u8]) -> impl Iterator<Item = Request<'a>> + Clone {
+        std::iter::from_fn(move || {
+            let (head, rest) = frames.split_first_chunk::<{ Request::HEAD_BYTES }>()?;
+            let [len, xid, op] = [0, 1, 2].map(|field| i32::from_be_bytes(head.as_chunks().0[field]));
+            let body;
+            (body, frames) = rest.split_at_checked(usize::try_from(len.checked_sub(8)?).ok()?)?;
+            Some(Request { xid, op, body })
+        })
     }
-    let mut frame = received.split_to(whole).freeze();
-    bytes::Buf::advance(&mut frame, 4);
-    Next::Frame(frame)
+
+    /// The length of its frame, with the four bytes that tell it.
+    pub fn frame_bytes(&self) -> usize {
+        Request::HEAD_BYTES + self.body.len()
+    }
+
+    /// Appends its frame.
+    pub fn put(&self, out: &mut Vec<u8>) {
+        let head = [8 + self.body.len() as i32, self.xid, self.op].map(i32::to_be_bytes);
+        out.extend_from_slice(head.as_flattened());
+        out.extend_from_slice(self.body);
+    }
 }
 
 /// Whether a complete frame is there.
@@ -43,12 +88,14 @@ pub fn is_whole(received: &[u8]) -> bool {
 }
 
 /// Starts a frame in `out` with four bytes for its length. Pass the result to [`end`].
+#[inline]
 pub fn begin(out: &mut Vec<u8>) -> usize {
     out.extend_from_slice(&[0; 4]);
     out.len()
 }
 
 /// Writes the length of the frame that [`begin`] started at `start`.
+#[inline]
 pub fn end(out: &mut [u8], start: usize) {
     let len = (out.len() - start) as i32;
     out[start - 4..start].copy_from_slice(&len.to_be_bytes());

@@ -1,12 +1,8 @@
 //! Client requests: operation codes, and the bodies of writes and reads.
 //!
-//! A write is decoded into owned data ([`WriteOp`]), because it moves on to the shard or server that orders writes. Its
-//! payload remains a slice of the received frame. A read is answered at once, and borrows from the frame ([`ReadOp`]).
+//! Writes ([`WriteOp`]) and reads ([`ReadOp`]) borrow their paths and their data from the received bytes.
 
 use std::borrow::Cow;
-use std::sync::Arc;
-
-use bytes::Bytes;
 
 use super::ErrorCode;
 use super::client::{AclList, Stat};
@@ -71,6 +67,7 @@ pub enum OpCode {
 impl OpCode {
     /// The operation with this number, or `None` if it is unknown. Like Apache, the server then answers `Unimplemented`
     /// and closes the connection.
+    #[inline]
     pub fn from_wire(code: i32) -> Option<OpCode> {
         use OpCode::*;
         Some(match code {
@@ -186,6 +183,35 @@ impl OpCode {
                 | TryDelete
         )
     }
+
+    /// Whether it is a write that concerns only znodes, not the session or the ensemble.
+    pub fn writes_znodes(self) -> bool {
+        use OpCode::*;
+        self.is_write() && !matches!(self, Reconfig | GetEphemerals | CloseSession)
+    }
+}
+
+/// The znode that a write is about, as far as its first bytes tell.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Target<'a> {
+    /// Not validated.
+    pub path: &'a [u8],
+    /// Whether the write creates the znode.
+    pub is_new: bool,
+}
+
+impl<'a> Target<'a> {
+    /// `None` unless `op` creates, deletes or changes one znode.
+    #[inline]
+    pub fn of(op: i32, body: &'a [u8]) -> Option<Target<'a>> {
+        use OpCode::*;
+        let is_new = match OpCode::from_wire(op)? {
+            Create | Create2 | CreateContainer | CreateTtl => true,
+            Delete | SetData | SetAcl => false,
+            _ => return None,
+        };
+        Some(Target { path: Reader::new(body).buffer().ok()??, is_new })
+    }
 }
 
 /// The flags of a create (`CreateMode`). They are an enumeration, not a bit mask.
@@ -233,16 +259,16 @@ impl CreateMode {
 
 /// A write as the client sent it, before the validation against the tree.
 #[derive(Clone, PartialEq, Debug)]
-pub enum WriteOp {
+pub enum WriteOp<'a> {
     /// Opcodes 1, 15, 19 and 21. The validation refuses null ACLs and unknown flags. Also opcode 502, which succeeds if
     /// the znode exists, and then changes nothing.
     Create {
         /// One of these opcodes. It decides the kind of the znode and the form of the reply.
         op: OpCode,
         /// The path without a sequence number.
-        path: Arc<str>,
+        path: Cow<'a, str>,
         /// Null and empty are different.
-        data: Option<Bytes>,
+        data: Option<Cow<'a, [u8]>>,
         /// `None` is a null vector.
         acl: Option<AclList>,
         /// A [`CreateMode`], not validated.
@@ -252,21 +278,21 @@ pub enum WriteOp {
     },
     /// Opcode 2; version -1 matches any.
     Delete {
-        path: Arc<str>,
+        path: Cow<'a, str>,
         /// The expected version of the data.
         version: i32,
     },
     /// Opcode 5; version -1 matches any.
     SetData {
-        path: Arc<str>,
+        path: Cow<'a, str>,
         /// Null and empty are different.
-        data: Option<Bytes>,
+        data: Option<Cow<'a, [u8]>>,
         /// The expected version of the data.
         version: i32,
     },
     /// Opcode 7; version -1 matches any.
     SetAcl {
-        path: Arc<str>,
+        path: Cow<'a, str>,
         /// `None` is a null vector.
         acl: Option<AclList>,
         /// The expected version of the ACL.
@@ -274,34 +300,34 @@ pub enum WriteOp {
     },
     /// Opcode 13, only inside a multi.
     Check {
-        path: Arc<str>,
+        path: Cow<'a, str>,
         /// The expected version of the data.
         version: i32,
     },
     /// Opcode 501: the znode must not exist, or not with this version. -1 matches any.
-    CheckMissing { path: Arc<str>, version: i32 },
+    CheckMissing { path: Cow<'a, str>, version: i32 },
     /// Opcode 504.
     CheckStat {
-        path: Arc<str>,
+        path: Cow<'a, str>,
         /// The expected version of the data. -1 matches any, also in the fields of `stat`.
         version: i32,
         stat: Box<Stat>,
     },
     /// Opcode 505: a delete that succeeds without an effect if there is no such znode, or if it has another version or
     /// children.
-    TryDelete { path: Arc<str>, version: i32 },
+    TryDelete { path: Cow<'a, str>, version: i32 },
     /// Opcode 503: a znode with everything below it, if it exists.
     DeleteTree {
-        path: Arc<str>,
+        path: Cow<'a, str>,
         /// The request fails if there are more znodes.
         znodes_max: u32,
     },
     /// Opcode 14, or one of the opcodes 501 to 505 alone.
-    Multi(Vec<WriteOp>),
+    Multi(Vec<WriteOp<'a>>),
     /// Opcode 16 as the client sent it.
-    Reconfig(ReconfigRequest),
+    Reconfig(Box<ReconfigRequest>),
     /// Opcode 16 after the leader has worked out the next configuration: its text.
-    Configure(Bytes),
+    Configure(String),
     /// Opcode 4 for one of two paths: which features of ClickHouse's Keeper there are. It changes nothing, but only the
     /// shard that orders writes knows what the leader and the other servers can do.
     KeeperFeatures(Question),
@@ -324,14 +350,14 @@ const TXN_BYTES: usize = 128;
 /// ClickHouse then deletes them in several requests.
 pub const DELETED_TREE_BYTES_MAX: usize = 1 << 20;
 
-impl WriteOp {
+impl WriteOp<'_> {
     /// About how many bytes the transaction needs in the log, or more.
     pub fn bytes(&self) -> usize {
         let acl_bytes = |acl: &Option<AclList>| {
             let entries = acl.as_ref().and_then(AclList::entries).unwrap_or_default();
             entries.iter().map(|entry| 12 + entry.id.scheme.len() + entry.id.id.len()).sum::<usize>()
         };
-        let data_bytes = |data: &Option<Bytes>| data.as_ref().map_or(0, Bytes::len);
+        let data_bytes = |data: &Option<Cow<'_, [u8]>>| data.as_deref().map_or(0, <[u8]>::len);
         TXN_BYTES
             + match self {
                 WriteOp::Create { path, data, acl, .. } => path.len() + data_bytes(data) + acl_bytes(acl),
@@ -381,50 +407,49 @@ pub struct ReconfigRequest {
     pub config_id: i64,
 }
 
-impl WriteOp {
-    /// Decodes the body of a write. `frame` contains `body`, and payloads become slices of it. An invalid body gives
-    /// `Refused(MarshallingError)`.
-    pub fn decode(op: OpCode, frame: &Bytes, body: &[u8]) -> WriteOp {
-        WriteOp::decode_as(Dialect::Zookeeper, op, frame, body)
+impl<'a> WriteOp<'a> {
+    /// Decodes the body of a write. An invalid body gives `Refused(MarshallingError)`.
+    pub fn decode(op: OpCode, body: &'a [u8]) -> WriteOp<'a> {
+        WriteOp::decode_as(Dialect::Zookeeper, op, body)
     }
 
     /// Like `decode`, for a client that speaks this dialect.
-    pub fn decode_as(dialect: Dialect, op: OpCode, frame: &Bytes, body: &[u8]) -> WriteOp {
+    #[inline]
+    pub fn decode_as(dialect: Dialect, op: OpCode, body: &'a [u8]) -> WriteOp<'a> {
         let mut r = Reader::new(body);
         let decoded = match op {
-            OpCode::Multi => decode_multi(dialect, frame, &mut r),
-            op if op.is_keepers() => decode_single(op, frame, &mut r).map(|only| WriteOp::Multi(vec![only])),
+            OpCode::Multi => decode_multi(dialect, &mut r),
+            op if op.is_keepers() => decode_single(op, &mut r).map(|only| WriteOp::Multi(vec![only])),
             OpCode::Reconfig => decode_reconfig(&mut r),
             OpCode::GetEphemerals => Ok(WriteOp::GetEphemerals { prefix: decode_prefix(&mut r).ok() }),
             OpCode::CloseSession => Ok(WriteOp::CloseSession),
-            _ => decode_single(op, frame, &mut r),
+            _ => decode_single(op, &mut r),
         };
         decoded.unwrap_or(WriteOp::Refused(ErrorCode::MarshallingError))
     }
 }
 
-fn decode_single(op: OpCode, frame: &Bytes, r: &mut Reader<'_>) -> Result<WriteOp, DecodeError> {
-    let path: Arc<str> = match op {
+#[inline]
+fn decode_single<'a>(op: OpCode, r: &mut Reader<'a>) -> Result<WriteOp<'a>, DecodeError> {
+    let path = match op {
         // For other requests, a null may lead to a later error, or count as an invalid path.
         OpCode::Delete | OpCode::Check => r.required_string()?,
         op if op.is_keepers() => r.required_string()?,
         _ => r.string()?.unwrap_or(NO_PATH.into()),
-    }
-    .into();
-    let payload = |data: Option<&[u8]>| data.map(|data| frame.slice_ref(data));
+    };
     Ok(match op {
         OpCode::Create | OpCode::Create2 | OpCode::CreateContainer | OpCode::CreateTtl | OpCode::CreateIfMissing => {
             WriteOp::Create {
                 op,
                 path,
-                data: payload(r.buffer()?),
+                data: r.buffer()?.map(Cow::Borrowed),
                 acl: AclList::decode(r)?,
                 flags: r.int()?,
                 ttl_ms: if op == OpCode::CreateTtl { r.long()? } else { -1 },
             }
         }
         OpCode::Delete => WriteOp::Delete { path, version: r.int()? },
-        OpCode::SetData => WriteOp::SetData { path, data: payload(r.buffer()?), version: r.int()? },
+        OpCode::SetData => WriteOp::SetData { path, data: r.buffer()?.map(Cow::Borrowed), version: r.int()? },
         OpCode::SetAcl => WriteOp::SetAcl { path, acl: AclList::decode(r)?, version: r.int()? },
         OpCode::Check => WriteOp::Check { path, version: r.int()? },
         OpCode::CheckMissing => WriteOp::CheckMissing { path, version: r.int()? },
@@ -442,10 +467,10 @@ fn decode_prefix(r: &mut Reader<'_>) -> Result<String, DecodeError> {
     Ok(if all { String::new() } else { prefix.into_owned() })
 }
 
-fn decode_reconfig(r: &mut Reader<'_>) -> Result<WriteOp, DecodeError> {
+fn decode_reconfig(r: &mut Reader<'_>) -> Result<WriteOp<'static>, DecodeError> {
     let mut text = || Ok(r.string()?.map(|text| text.into_owned()));
     let (joining, leaving, new_members) = (text()?, text()?, text()?);
-    Ok(WriteOp::Reconfig(ReconfigRequest { joining, leaving, new_members, config_id: r.long()? }))
+    Ok(WriteOp::Reconfig(Box::new(ReconfigRequest { joining, leaving, new_members, config_id: r.long()? })))
 }
 
 /// The record before each part of a multi: type, done, err.
@@ -472,7 +497,7 @@ impl MultiHeader {
     }
 }
 
-fn decode_multi(dialect: Dialect, frame: &Bytes, r: &mut Reader<'_>) -> Result<WriteOp, DecodeError> {
+fn decode_multi<'a>(dialect: Dialect, r: &mut Reader<'a>) -> Result<WriteOp<'a>, DecodeError> {
     let mut ops = Vec::new();
     loop {
         let position = r.position();
@@ -494,17 +519,17 @@ fn decode_multi(dialect: Dialect, frame: &Bytes, r: &mut Reader<'_>) -> Result<W
             ) => op,
             _ => return Err(unknown),
         };
-        ops.push(in_multi(decode_single(op, frame, r)?).ok_or(unknown)?);
+        ops.push(in_multi(decode_single(op, r)?).ok_or(unknown)?);
     }
 }
 
 /// `MultiOperationRecord.deserialize` derives the opcode from the flag. With opcode 21, it leaves unknown flags to the
 /// validation; with others, it refuses them. The same applies to a time to live with an opcode that has none, and to
 /// nulls.
-fn in_multi(op: WriteOp) -> Option<WriteOp> {
+fn in_multi(op: WriteOp<'_>) -> Option<WriteOp<'_>> {
     Some(match op {
         WriteOp::Create { op, acl: None, .. } if op != OpCode::CreateTtl => return None,
-        WriteOp::SetData { path, .. } | WriteOp::Create { path, .. } if &*path == NO_PATH => return None,
+        WriteOp::SetData { path, .. } | WriteOp::Create { path, .. } if path == NO_PATH => return None,
         WriteOp::Create { op: OpCode::CreateIfMissing, .. } => op,
         WriteOp::Create { op, path, data, acl, flags, ttl_ms } => {
             let (op, ttl_ms) = match (op, CreateMode::from_wire(flags)) {
@@ -780,13 +805,11 @@ mod tests {
         body.put_string("/a");
         body.put_buffer(Some(b"data"));
         body.put_int(-1);
-        let frame = Bytes::from(body);
-        let WriteOp::SetData { data: Some(data), version: -1, .. } = WriteOp::decode(OpCode::SetData, &frame, &frame)
-        else {
+        let WriteOp::SetData { data: Some(data), version: -1, .. } = WriteOp::decode(OpCode::SetData, &body) else {
             panic!()
         };
-        assert_eq!(data, "data");
-        assert_eq!(data.as_ptr(), frame[10..].as_ptr());
+        assert_eq!(*data, *b"data");
+        assert_eq!(data.as_ptr(), body[10..].as_ptr());
     }
 
     #[test]
@@ -797,9 +820,8 @@ mod tests {
         AclList::OPEN.encode(&mut body);
         body.put_int(0);
         for len in 0..body.len() {
-            let frame = Bytes::copy_from_slice(&body[..len]);
             assert_eq!(
-                WriteOp::decode(OpCode::Create, &frame, &frame),
+                WriteOp::decode(OpCode::Create, &body[..len]),
                 WriteOp::Refused(ErrorCode::MarshallingError),
                 "cut to {len} bytes"
             );
@@ -815,8 +837,7 @@ mod tests {
         AclList::OPEN.encode(&mut body);
         body.put_int(4);
         MultiHeader::END.encode(&mut body);
-        let frame = Bytes::from(body);
-        let WriteOp::Multi(ops) = WriteOp::decode(OpCode::Multi, &frame, &frame) else { panic!() };
+        let WriteOp::Multi(ops) = WriteOp::decode(OpCode::Multi, &body) else { panic!() };
         assert!(matches!(ops[0], WriteOp::Create { op: OpCode::CreateContainer, .. }));
     }
 }

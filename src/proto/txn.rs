@@ -3,12 +3,13 @@
 //! Log records, PROPOSAL and INFORM contain the same bytes, which are Apache's: the 32-byte `TxnHeader`, the record of
 //! the transaction's type, and an optional 12-byte digest. Source: `TxnHeader`, `CreateTxn` … in `zookeeper.jute`;
 //! `SerializeUtils.serializeRequest`.
+//!
+//! A transaction borrows its paths and its data from the bytes that it was read from, or from its request.
 
-use std::sync::Arc;
-
-use bytes::Bytes;
+use std::borrow::Cow;
 
 use super::client::AclList;
+use super::op::Target;
 use crate::jute::{DecodeError, Reader, Write};
 use crate::types::{SessionId, WallMs, Zxid};
 
@@ -44,7 +45,7 @@ pub enum CreateKind {
 
 /// A change to the replicated state, as it is logged.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Txn {
+pub enum Txn<'a> {
     /// Type -10.
     CreateSession {
         /// The negotiated timeout.
@@ -53,14 +54,14 @@ pub enum Txn {
     /// Type -11: the paths of the session's ephemerals, or `None` if the leader did not list them.
     CloseSession {
         /// Deleted first, in this order. The session's other ephemerals follow.
-        paths: Option<Vec<Arc<str>>>,
+        paths: Option<Vec<Cow<'a, str>>>,
     },
     /// Types 1, 15, 19, 21.
     Create {
         /// Includes the sequence number.
-        path: Arc<str>,
+        path: Cow<'a, str>,
         /// Null and empty are different.
-        data: Option<Bytes>,
+        data: Option<Cow<'a, [u8]>>,
         /// After the validation, which replaces `auth` entries.
         acl: AclList,
         kind: CreateKind,
@@ -71,36 +72,36 @@ pub enum Txn {
     },
     /// Type 2, or type 20 if the server deletes a container or a znode whose time to live is over.
     Delete {
-        path: Arc<str>,
+        path: Cow<'a, str>,
         /// Type 20.
         by_server: bool,
     },
     /// Type 5.
     SetData {
-        path: Arc<str>,
+        path: Cow<'a, str>,
         /// Null and empty are different.
-        data: Option<Bytes>,
+        data: Option<Cow<'a, [u8]>>,
         /// The new version.
         version: i32,
     },
     /// Type 16: a new configuration of the ensemble, as the data of `/zookeeper/config`.
     Reconfig {
-        path: Arc<str>,
+        path: Cow<'a, str>,
         /// The text of the configuration. Its version is the zxid of this transaction.
-        data: Option<Bytes>,
+        data: Option<Cow<'a, [u8]>>,
         /// Always -1.
         version: i32,
     },
     /// Type 7.
     SetAcl {
-        path: Arc<str>,
+        path: Cow<'a, str>,
         acl: AclList,
         /// The new version of the ACL.
         version: i32,
     },
     /// Type 13, only inside a multi: changes nothing.
     Check {
-        path: Arc<str>,
+        path: Cow<'a, str>,
         /// The current version plus 1, as Apache logs it.
         version: i32,
     },
@@ -110,14 +111,14 @@ pub enum Txn {
         err: i32,
     },
     /// Type 14: all parts or none. A failed multi contains an `Error` and changes nothing.
-    Multi(Vec<Txn>),
+    Multi(Vec<Txn<'a>>),
 }
 
 const VERSION_OF_DIGEST: i32 = 2;
 
-impl Txn {
+impl<'a> Txn<'a> {
     /// The znode that this changes, if it is only one.
-    pub fn path(&self) -> Option<&Arc<str>> {
+    pub fn path(&self) -> Option<&str> {
         match self {
             Txn::Create { path, .. }
             | Txn::Delete { path, .. }
@@ -150,7 +151,7 @@ impl Txn {
     }
 
     /// Whether a part has failed, so that no part may be applied.
-    pub fn is_failed_multi(parts: &[Txn]) -> bool {
+    pub fn is_failed_multi(parts: &[Txn<'_>]) -> bool {
         parts.iter().any(|part| matches!(part, Txn::Error { .. }))
     }
 
@@ -160,7 +161,7 @@ impl Txn {
         let surrogates =
             |text: &str| if text.is_ascii() { 0 } else { text.bytes().filter(|byte| *byte >= 0xf0).count() };
         let text = |text: &str| 4 + text.len() + 2 * surrogates(text);
-        let buffer = |data: &Option<Bytes>| 4 + data.as_ref().map_or(0, Bytes::len);
+        let buffer = |data: &Option<Cow<'_, [u8]>>| 4 + data.as_deref().map_or(0, <[u8]>::len);
         let acl = |acl: &AclList| match acl.entries() {
             None => 27,
             Some(entries) => {
@@ -231,16 +232,15 @@ impl Txn {
         }
     }
 
-    /// Reads the record of type `code` at the start of `r`. Payloads become slices of `whole`.
-    fn decode_record(code: i32, whole: &Bytes, r: &mut Reader<'_>) -> Result<Txn, DecodeError> {
+    /// Reads the record of type `code` at the start of `r`.
+    fn decode_record(code: i32, r: &mut Reader<'a>) -> Result<Txn<'a>, DecodeError> {
         let position = r.position();
-        let payload = |data: Option<&[u8]>| data.map(|data| whole.slice_ref(data));
         Ok(match code {
             -10 => Txn::CreateSession { timeout_ms: r.int()? },
             -11 => Txn::CloseSession { paths: decode_close_session(r)? },
             1 | 15 => Txn::Create {
-                path: r.required_string()?.into(),
-                data: payload(r.buffer()?),
+                path: r.required_string()?,
+                data: r.buffer()?.map(Cow::Borrowed),
                 acl: AclList::decode(r)?.unwrap_or(AclList::OPEN),
                 kind: CreateKind::Plain { ephemeral: r.bool()? },
                 with_stat: code == 15,
@@ -248,35 +248,35 @@ impl Txn {
                 parent_cversion: if code == 1 && r.rest().is_empty() { -1 } else { r.int()? },
             },
             19 => Txn::Create {
-                path: r.required_string()?.into(),
-                data: payload(r.buffer()?),
+                path: r.required_string()?,
+                data: r.buffer()?.map(Cow::Borrowed),
                 acl: AclList::decode(r)?.unwrap_or(AclList::OPEN),
                 kind: CreateKind::Container,
                 with_stat: true,
                 parent_cversion: r.int()?,
             },
             21 => {
-                let path = r.required_string()?.into();
-                let data = payload(r.buffer()?);
+                let path = r.required_string()?;
+                let data = r.buffer()?.map(Cow::Borrowed);
                 let acl = AclList::decode(r)?.unwrap_or(AclList::OPEN);
                 let parent_cversion = r.int()?;
                 let kind = CreateKind::Ttl(r.long()?);
                 Txn::Create { path, data, acl, kind, with_stat: true, parent_cversion }
             }
-            2 | 20 => Txn::Delete { path: r.required_string()?.into(), by_server: code == 20 },
+            2 | 20 => Txn::Delete { path: r.required_string()?, by_server: code == 20 },
             5 | 16 => {
-                let (path, data, version) = (r.required_string()?.into(), payload(r.buffer()?), r.int()?);
+                let (path, data, version) = (r.required_string()?, r.buffer()?.map(Cow::Borrowed), r.int()?);
                 match code {
                     5 => Txn::SetData { path, data, version },
                     _ => Txn::Reconfig { path, data, version },
                 }
             }
             7 => Txn::SetAcl {
-                path: r.required_string()?.into(),
+                path: r.required_string()?,
                 acl: AclList::decode(r)?.unwrap_or(AclList::OPEN),
                 version: r.int()?,
             },
-            13 => Txn::Check { path: r.required_string()?.into(), version: r.int()? },
+            13 => Txn::Check { path: r.required_string()?, version: r.int()? },
             -1 => Txn::Error { err: r.int()? },
             14 => Txn::Multi(
                 r.vector(|r| {
@@ -286,7 +286,7 @@ impl Txn {
                         return Err(DecodeError { position, expected: "a part of a multi", got: code.into() });
                     }
                     let record = r.buffer()?.unwrap_or_default();
-                    Txn::decode_record(code, whole, &mut Reader::new(record))
+                    Txn::decode_record(code, &mut Reader::new(record))
                 })?
                 .unwrap_or_default(),
             ),
@@ -296,12 +296,12 @@ impl Txn {
 }
 
 /// The list may be missing. A digest may follow: 12 bytes that begin with its version, 2.
-fn decode_close_session(r: &mut Reader<'_>) -> Result<Option<Vec<Arc<str>>>, DecodeError> {
+fn decode_close_session<'a>(r: &mut Reader<'a>) -> Result<Option<Vec<Cow<'a, str>>>, DecodeError> {
     let rest = r.rest();
     if rest.is_empty() || (rest.len() == DIGEST_LEN && rest.starts_with(&VERSION_OF_DIGEST.to_be_bytes())) {
         return Ok(None);
     }
-    r.vector(|r| Ok(Arc::from(r.required_string()?)))
+    r.vector(Reader::required_string)
 }
 
 const DIGEST_LEN: usize = 12;
@@ -310,15 +310,15 @@ const HEADER_LEN: usize = 32;
 
 /// The payload of a log record: a transaction with its header, and the digest of the tree after it.
 #[derive(Clone, PartialEq, Debug)]
-pub struct LoggedTxn {
+pub struct LoggedTxn<'a> {
     pub header: TxnHeader,
-    pub txn: Txn,
+    pub txn: Txn<'a>,
     /// The digest of the whole tree after this transaction. `None` for errors, and if digests are off.
     pub digest: Option<u64>,
 }
 
-impl LoggedTxn {
-    pub fn encode_parts(out: &mut Vec<u8>, header: &TxnHeader, txn: &Txn, digest: Option<u64>) {
+impl<'a> LoggedTxn<'a> {
+    pub fn encode_parts(out: &mut Vec<u8>, header: &TxnHeader, txn: &Txn<'_>, digest: Option<u64>) {
         // Written in one piece, because every write makes a header, and this reserves space only once.
         let mut head = [0; HEADER_LEN];
         head[..8].copy_from_slice(&header.session.0.to_be_bytes());
@@ -337,11 +337,11 @@ impl LoggedTxn {
     }
 
     /// Errors: the bytes are not exactly one transaction.
-    pub fn decode(bytes: &Bytes) -> Result<LoggedTxn, DecodeError> {
+    pub fn decode(bytes: &'a [u8]) -> Result<LoggedTxn<'a>, DecodeError> {
         let mut r = Reader::new(bytes);
         let header = TxnHeader::decode(&mut r)?;
         let code = r.int()?;
-        let txn = Txn::decode_record(code, bytes, &mut r)?;
+        let txn = Txn::decode_record(code, &mut r)?;
         let digest = if r.rest().len() >= DIGEST_LEN {
             let version = r.int()?;
             let digest = r.long()?;
@@ -351,19 +351,26 @@ impl LoggedTxn {
         };
         Ok(LoggedTxn { header, txn, digest })
     }
+
+    /// The znode that an encoded transaction changes, if it is only one. This is faster than to decode it.
+    pub fn target(bytes: &'a [u8]) -> Option<Target<'a>> {
+        let mut r = Reader::new(bytes.get(HEADER_LEN - 4..)?);
+        // These types have the number of their operation, and their records begin with the path too.
+        Target::of(r.int().ok()?, r.rest())
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn unhex(s: &str) -> Bytes {
+    fn unhex(s: &str) -> Vec<u8> {
         let digits: String = s.chars().filter(|c| c.is_ascii_hexdigit()).collect();
         digits.as_bytes().chunks(2).map(|p| u8::from_str_radix(std::str::from_utf8(p).unwrap(), 16).unwrap()).collect()
     }
 
     /// Checks records that Apache wrote in both directions.
-    fn check(hex: &str, expected: Txn, digest: Option<u64>) {
+    fn check(hex: &str, expected: Txn<'_>, digest: Option<u64>) {
         let bytes = unhex(hex);
         let logged = LoggedTxn::decode(&bytes).unwrap();
         assert_eq!(logged.txn, expected);
@@ -389,7 +396,7 @@ mod tests {
              00000001 0000001f 00000005 776f726c64 00000006 616e796f6e65 00 00000001 00000002 000000022e91e849",
             Txn::Create {
                 path: "/a".into(),
-                data: Some(Bytes::from_static(b"hello")),
+                data: Some(b"hello".into()),
                 acl: AclList::OPEN,
                 kind: CreateKind::Plain { ephemeral: false },
                 with_stat: false,
@@ -436,7 +443,7 @@ mod tests {
         let header = TxnHeader { session: SessionId(7), cxid: 1, zxid: Zxid(9), time: WallMs(3) };
         let mut bytes = Vec::new();
         LoggedTxn::encode_parts(&mut bytes, &header, &Txn::Multi(vec![Txn::Multi(Vec::new())]), None);
-        let error = LoggedTxn::decode(&Bytes::from(bytes)).unwrap_err();
+        let error = LoggedTxn::decode(&bytes).unwrap_err();
         assert_eq!(error.got, 14);
     }
 
@@ -451,8 +458,8 @@ mod tests {
                 with_stat: true,
                 parent_cversion: 3,
             },
-            Txn::SetData { path: "/m".into(), data: Some(Bytes::new()), version: 1 },
-            Txn::Reconfig { path: "/zookeeper/config".into(), data: Some(Bytes::from_static(b"x")), version: -1 },
+            Txn::SetData { path: "/m".into(), data: Some(b"".into()), version: 1 },
+            Txn::Reconfig { path: "/zookeeper/config".into(), data: Some(b"x".into()), version: -1 },
             Txn::Check { path: "/m".into(), version: 1 },
             Txn::Delete { path: "/m".into(), by_server: false },
             Txn::Error { err: -2 },
@@ -471,7 +478,7 @@ mod tests {
             txn.encode_record(&mut record);
             assert_eq!(record.len(), txn.record_bytes(), "{txn:?}");
         }
-        let logged = LoggedTxn::decode(&Bytes::from(bytes)).unwrap();
+        let logged = LoggedTxn::decode(&bytes).unwrap();
         assert_eq!(logged, LoggedTxn { header, txn: Txn::Multi(parts), digest: Some(17) });
     }
 }

@@ -4,17 +4,14 @@
 //! server that only applies them cannot tell what the client had asked for, so the client's own server keeps the
 //! [`Form`] of the answer.
 
-use std::sync::Arc;
-
 use crate::jute::Write as _;
 use crate::proto::ErrorCode;
 use crate::proto::client::ReplyHeader;
 use crate::proto::frame;
 use crate::proto::keeper::Question;
 use crate::proto::op::{MultiHeader, OpCode, WriteOp};
-use crate::request::reply;
+use crate::request::reply::{self, Part, Reply};
 use crate::tree::{ExtendedTypes, Outcome};
-use crate::types::Zxid;
 
 /// Which servers know the requests of ClickHouse's Keeper.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
@@ -30,7 +27,7 @@ pub enum Support {
 }
 
 /// The answer to a client that asks for the features. Without them, the znode does not exist.
-pub fn answer(question: Question, support: Support, types: ExtendedTypes) -> Outcome {
+pub fn answer(question: Question, support: Support, types: ExtendedTypes) -> Outcome<'static> {
     match support {
         Support::Everywhere => Outcome::Features(question.answer(types != ExtendedTypes::Off)),
         _ => Outcome::Failed(ErrorCode::NoNode.code()),
@@ -43,19 +40,19 @@ pub struct Form {
     /// Whether the request was the only part itself, not inside a multi.
     is_alone: bool,
     /// The opcode of each part, with the path for the answer of a `CreateIfMissing`.
-    parts: Vec<(OpCode, Option<Arc<str>>)>,
+    parts: Vec<(OpCode, Option<String>)>,
 }
 
 impl Form {
     /// `None` if Apache has the request too.
-    pub fn of(op: OpCode, asked: &WriteOp) -> Option<Box<Form>> {
+    pub fn of(op: OpCode, asked: &WriteOp<'_>) -> Option<Box<Form>> {
         let WriteOp::Multi(parts) = asked else { return None };
         if !asked.is_keepers() {
             return None;
         }
-        let part = |part: &WriteOp| match part {
+        let part = |part: &WriteOp<'_>| match part {
             WriteOp::Create { op: OpCode::CreateIfMissing, path, .. } => {
-                (OpCode::CreateIfMissing, Some(Arc::clone(path)))
+                (OpCode::CreateIfMissing, Some(path.to_string()))
             }
             WriteOp::Create { op, .. } => (*op, None),
             WriteOp::Delete { .. } => (OpCode::Delete, None),
@@ -68,29 +65,25 @@ impl Form {
         Some(Box::new(Form { is_alone: op != OpCode::Multi, parts: parts.iter().map(part).collect() }))
     }
 
-    /// Appends the complete reply to `out`, with its frame. `zxid` is that of the write.
-    pub fn encode(&self, out: &mut Vec<u8>, xid: i32, zxid: Zxid, outcome: &Outcome) {
-        let Outcome::Multi(outcomes) = outcome else { return reply::encode(out, xid, zxid, outcome) };
-        let failure = outcomes.iter().find_map(|outcome| match outcome {
-            Outcome::Failed(err) if *err != 0 => Some(*err),
-            _ => None,
-        });
-        match failure {
+    /// Appends the complete reply to `out`, with its frame. `apaches` is the reply to the multi that it has become.
+    pub fn encode(&self, out: &mut Vec<u8>, apaches: Reply<'_>) {
+        let ReplyHeader { xid, zxid, .. } = apaches.header();
+        match apaches.failure_of_multi() {
             Some(err) if self.is_alone => return reply::encode_header(out, xid, zxid, err),
             // As with Apache, there is an error for each part.
-            Some(_) => return reply::encode(out, xid, zxid, outcome),
+            Some(_) => return out.put_raw(apaches.0),
             None => {}
         }
         let start = frame::begin(out);
         ReplyHeader { xid, zxid, err: 0 }.encode(out);
         let deletions = self.parts.iter().map(|(op, _)| is_deletion(*op));
-        for ((op, path), outcome) in self.parts.iter().zip(results(deletions, outcomes)) {
+        for ((op, path), result) in self.parts.iter().zip(results(deletions, apaches)) {
             if !self.is_alone {
                 MultiHeader { op: *op as i32, done: false, err: 0 }.encode(out);
             }
             match path {
                 Some(path) => out.put_string(path),
-                None => reply::encode_body(out, outcome),
+                None => out.put_raw(result.body),
             }
         }
         if !self.is_alone {
@@ -106,11 +99,12 @@ fn is_deletion(op: OpCode) -> bool {
 
 /// The result of each part of a successful multi. `deletions` says of each part whether it deletes: such a part may
 /// have led to any number of changes, and each other one to exactly one.
-pub fn results(deletions: impl Iterator<Item = bool>, outcomes: &[Outcome]) -> impl Iterator<Item = &Outcome> {
-    let mut others = outcomes.iter().filter(|outcome| !matches!(outcome, Outcome::Deleted));
+pub fn results(deletions: impl Iterator<Item = bool>, reply: Reply<'_>) -> impl Iterator<Item = Part<'_>> {
+    let bare = |op| Part { op: Some(op), err: 0, body: &[] };
+    let mut others = reply.parts().filter(|part| part.op != Some(OpCode::Delete));
     deletions.map(move |deletes| match deletes {
-        true => &Outcome::Deleted,
-        false => others.next().unwrap_or(&Outcome::Checked),
+        true => bare(OpCode::Delete),
+        false => others.next().unwrap_or(bare(OpCode::Check)),
     })
 }
 
@@ -118,20 +112,22 @@ pub fn results(deletions: impl Iterator<Item = bool>, outcomes: &[Outcome]) -> i
 mod tests {
     use super::*;
     use crate::proto::client::AclList;
+    use crate::types::Zxid;
 
-    fn create(op: OpCode, path: &str) -> WriteOp {
+    fn create(op: OpCode, path: &str) -> WriteOp<'_> {
         WriteOp::Create { op, path: path.into(), data: None, acl: Some(AclList::OPEN), flags: 0, ttl_ms: -1 }
     }
 
-    fn hex(op: OpCode, asked: &WriteOp, outcome: &Outcome) -> String {
-        let mut out = Vec::new();
-        Form::of(op, asked).expect("only Keeper has it").encode(&mut out, 5, Zxid(9), outcome);
+    fn hex(op: OpCode, asked: &WriteOp<'_>, outcome: &Outcome<'_>) -> String {
+        let (mut apaches, mut out) = (Vec::new(), Vec::new());
+        reply::encode(&mut apaches, 5, Zxid(9), outcome);
+        Form::of(op, asked).expect("only Keeper has it").encode(&mut out, Reply(&apaches));
         out[16..].iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
     #[test]
     fn each_part_has_its_own_answer_however_many_znodes_were_deleted() {
-        let tree = |path: &str| WriteOp::DeleteTree { path: path.into(), znodes_max: 9 };
+        let tree = |path: &'static str| WriteOp::DeleteTree { path: path.into(), znodes_max: 9 };
         let asked = WriteOp::Multi(vec![
             tree("/a"),
             create(OpCode::CreateIfMissing, "/b"),

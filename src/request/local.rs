@@ -103,7 +103,7 @@ impl LocalSessions {
     }
 
     /// Decides how to handle a write. Removes the session if it must become global.
-    pub fn admit(&mut self, session: SessionId, op: &WriteOp) -> Admission {
+    pub fn admit(&mut self, session: SessionId, op: &WriteOp<'_>) -> Admission {
         match self.sessions.timeout_ms(session) {
             Some(_) if makes_ephemeral(op) && !self.rules.upgrading => Admission::Refused,
             Some(timeout_ms) if makes_ephemeral(op) => {
@@ -116,7 +116,7 @@ impl LocalSessions {
 }
 
 /// Whether a write would create an ephemeral.
-pub fn makes_ephemeral(op: &WriteOp) -> bool {
+pub fn makes_ephemeral(op: &WriteOp<'_>) -> bool {
     match op {
         WriteOp::Create { op: OpCode::Create | OpCode::Create2 | OpCode::CreateIfMissing, flags, .. } => {
             CreateMode::from_wire(*flags).is_some_and(CreateMode::is_ephemeral)

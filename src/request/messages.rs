@@ -5,20 +5,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::proto::ErrorCode;
-use crate::proto::client::{Id, Password};
-use crate::proto::keeper::{Dialect, Question};
-use crate::proto::op::{OpCode, WriteOp};
+use super::results::{Asker, Results, SessionChange};
+use super::writes::{Writer, Writes};
+use crate::proto::client::Id;
+use crate::proto::frame::Request;
+use crate::proto::keeper::Dialect;
+use crate::proto::op::OpCode;
 use crate::proto::quorum::{ForwardedRequest, OP_CREATE_SESSION};
 use crate::session::{self, Refused};
-use crate::tree::{Changes, Outcome, Tree};
-use crate::types::{CnxnId, Instant, SessionId, WallMs, Zxid};
+use crate::tree::Outcome;
+use crate::types::{CnxnId, Instant, SessionId, Zxid};
 
 /// Requests of client shards to the shard that orders writes.
 #[derive(Debug)]
 pub enum Ask {
-    /// A write of an established session.
-    Write(WriteRequest),
+    /// Writes of an established session.
+    Writes(Writes),
     /// A new session for a connection that has just finished its handshake.
     OpenSession {
         cnxn: CnxnId,
@@ -63,7 +65,7 @@ impl Ask {
     /// The connection that a request came over.
     pub fn cnxn(&self) -> Option<CnxnId> {
         match self {
-            Ask::Write(WriteRequest { cnxn, .. })
+            Ask::Writes(Writes { writer: Writer { cnxn, .. }, .. })
             | Ask::OpenSession { cnxn, .. }
             | Ask::Revalidate { cnxn, .. }
             | Ask::Attach { cnxn, .. }
@@ -73,46 +75,26 @@ impl Ask {
         }
     }
 
-    /// A request in the form in which learners forward it. `capture`: see [`WriteRequest`].
+    /// The number of requests that this stands for.
+    pub fn requests(&self) -> usize {
+        if let Ask::Writes(writes) = self { writes.count() } else { 1 }
+    }
+
+    /// A request in the form in which learners forward it. `capture`: see [`Writes`].
     pub fn of_request(cnxn: CnxnId, request: ForwardedRequest, ids: Arc<Vec<Id>>, capture: bool) -> Ask {
         let ForwardedRequest { session, cxid, op, body } = request;
-        let op = match OpCode::from_wire(op) {
-            None if op == OP_CREATE_SESSION && cxid == 0 && body.len() >= 4 => {
-                let timeout_ms = i32::from_be_bytes(*body.first_chunk().expect("looked at just now"));
-                return Ask::OpenSession { cnxn, timeout_ms, session: Some(session) };
-            }
-            Some(OpCode::Sync) => return Ask::Sync { cnxn, forward: None },
-            // The learner has checked that the client may use it.
-            Some(op) if op.is_write() => WriteOp::decode_as(Dialect::Keeper, op, &body, &body),
-            // A learner answers this by itself, but it may have become the leader.
-            Some(OpCode::GetData) if !cnxn.is_learner() => {
-                let question = Question::from_body(&body);
-                question.map_or(WriteOp::Refused(ErrorCode::Unimplemented), WriteOp::KeeperFeatures)
-            }
-            // The client has invented this opcode, or sent a `check` alone, whose transaction no Apache server can
-            // read. Without a transaction, no later request of that server would be answered.
-            _ => WriteOp::Refused(ErrorCode::Unimplemented),
-        };
-        Ask::Write(WriteRequest { cnxn, session, xid: cxid, op, ids, capture, is_single: false, forward: None })
+        if let (OP_CREATE_SESSION, 0, Some(timeout_ms)) = (op, cxid, body.first_chunk()) {
+            return Ask::OpenSession { cnxn, timeout_ms: i32::from_be_bytes(*timeout_ms), session: Some(session) };
+        }
+        if op == OpCode::Sync as i32 {
+            return Ask::Sync { cnxn, forward: None };
+        }
+        // The learner has checked that the client may use Keeper's requests.
+        let writer = Writer { cnxn, session, ids, dialect: Dialect::Keeper };
+        let mut writes = Writes::one(writer, Request { xid: cxid, op, body: &body });
+        writes.capture = capture;
+        Ask::Writes(writes)
     }
-}
-
-#[derive(Debug)]
-pub struct WriteRequest {
-    /// The connection that waits for the reply.
-    pub cnxn: CnxnId,
-    pub session: SessionId,
-    pub xid: i32,
-    pub op: WriteOp,
-    /// The identities of the connection when the request arrived.
-    pub ids: Arc<Vec<Id>>,
-    /// Set if reads of the same session came between its previous write and this one. They need the version of the tree
-    /// before this write.
-    pub capture: bool,
-    /// Whether the client sends one write at a time.
-    pub is_single: bool,
-    /// Set on a server of an ensemble, which forwards the request: opcode and body as the client sent them.
-    pub forward: Option<Box<(i32, Bytes)>>,
 }
 
 /// A message for one client shard, outside the order of commits.
@@ -134,7 +116,7 @@ pub enum Answer {
     /// The shard has got all transactions that were under way when the client sent its `sync`.
     Synced(CnxnId),
     /// The reply to a request without a transaction, when no earlier write waits for its commit.
-    Replied(Arc<Committed>),
+    Replied(CnxnId, Arc<Results>),
     /// There are too many new connections (`connection_throttle_tokens`).
     Throttled(CnxnId),
     /// The connection has lost its session to another one, or used a session of another one.
@@ -145,61 +127,6 @@ pub enum Answer {
     TryAnother(CnxnId),
     /// The log has no space for a new session.
     NoRoom(CnxnId),
-}
-
-/// A write that clients can see now.
-#[derive(Debug)]
-pub struct Committed {
-    pub zxid: Zxid,
-    /// When the leader accepted the write, by its clock. `None` if there is no transaction.
-    pub time: Option<WallMs>,
-    /// The connection that waits for the reply, and the xid.
-    pub to: Option<(CnxnId, i32)>,
-    pub outcome: Outcome,
-    pub changes: Changes,
-    /// The version of the tree before the write, if [`WriteRequest::capture`] asked for it.
-    pub before: Option<Box<Tree>>,
-    pub session: SessionChange,
-}
-
-/// The effect of a [`Committed`] write on sessions.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SessionChange {
-    None,
-    /// The session belongs to the connection in `to`.
-    Opened {
-        session: SessionId,
-        /// The client needs it to reconnect.
-        password: Password,
-        timeout_ms: i32,
-    },
-    /// Connections with this session must be closed.
-    Closed(SessionId),
-}
-
-/// Most commits whose memory is kept for the next batch.
-const COMMITS_KEPT: usize = 4096;
-
-/// Writes that become visible together, with the version of the tree that contains all of them.
-#[derive(Debug)]
-pub struct CommitBatch {
-    pub commits: Vec<Committed>,
-    pub tree: Tree,
-}
-
-impl CommitBatch {
-    /// When the leader accepted each transaction.
-    pub fn times(&self) -> impl Iterator<Item = WallMs> {
-        self.commits.iter().filter_map(|commit| commit.time)
-    }
-
-    /// The empty memory of the commits, for reuse.
-    pub fn into_room(self) -> Vec<Committed> {
-        let mut commits = self.commits;
-        commits.clear();
-        commits.shrink_to(COMMITS_KEPT);
-        commits
-    }
 }
 
 /// Transactions accepted since the last [`Pipeline::take_proposals`](super::pipeline::Pipeline::take_proposals).
@@ -239,24 +166,31 @@ impl Answer {
     }
 
     /// The connection that gets this answer.
-    pub fn to(&self) -> Option<CnxnId> {
+    pub fn to(&self) -> CnxnId {
         match self {
             Answer::Attached { cnxn, .. }
             | Answer::Revalidated { cnxn, .. }
             | Answer::Synced(cnxn)
+            | Answer::Replied(cnxn, _)
             | Answer::Throttled(cnxn)
             | Answer::Close(cnxn)
             | Answer::Ended(cnxn)
             | Answer::TryAnother(cnxn)
-            | Answer::NoRoom(cnxn) => Some(*cnxn),
-            Answer::Replied(committed) => committed.to.map(|(cnxn, _)| cnxn),
+            | Answer::NoRoom(cnxn) => *cnxn,
         }
     }
 
     /// Reports a new session that needed no transaction. `zxid` is the one for the client.
     pub fn opened(cnxn: CnxnId, session: SessionId, timeout_ms: i32, zxid: Zxid) -> Answer {
         let session = SessionChange::Opened { session, password: session::password(session), timeout_ms };
-        Answer::Replied(Arc::new(Committed::without_transaction(zxid, (cnxn, 0), Outcome::Done, session)))
+        Answer::replied(zxid, Asker { to: Some((cnxn, 0)), before: None }, &Outcome::Done, session)
+    }
+
+    /// The reply to a request without a place in the order. Panics if no connection waits for it.
+    pub fn replied(zxid: Zxid, asker: Asker, outcome: &Outcome<'_>, session: SessionChange) -> Answer {
+        let ((cnxn, _), mut results) = (asker.to.expect("a request comes over a connection"), Results::default());
+        results.push(zxid, None, asker, outcome, session);
+        Answer::Replied(cnxn, Arc::new(results))
     }
 
     /// Reports a handshake with a local session, and closes the session's previous connection.
@@ -268,12 +202,5 @@ impl Answer {
         let before = attached.ok().flatten().map(Answer::Close);
         let attached = Answer::Attached { cnxn, session: attached.is_ok().then_some(session) };
         before.into_iter().chain([attached])
-    }
-}
-
-impl Committed {
-    /// The reply to a request without a place in the order.
-    pub fn without_transaction(zxid: Zxid, to: (CnxnId, i32), outcome: Outcome, session: SessionChange) -> Committed {
-        Committed { zxid, time: None, to: Some(to), outcome, changes: Changes::new(), before: None, session }
     }
 }

@@ -13,4 +13,6 @@ pub mod read;
 pub mod recent;
 pub mod replica;
 pub mod reply;
+pub mod results;
 pub mod throttle;
+pub mod writes;

@@ -2,12 +2,12 @@
 //!
 //! The pipeline keeps two versions of the tree. The *head* contains every accepted write, so that the next one is
 //! validated against all earlier ones. The *committed* version is the one that clients see. A write is applied once, to
-//! the head, when it is accepted. Its reply and its events wait in `outstanding` until [`Pipeline::commit`] reports
+//! the head, when it is accepted. Its reply and its events wait in `Results` until [`Pipeline::commit`] reports
 //! that the transaction is safe. The caller knows when that is: after a flush on a single server, or with a quorum in
 //! an ensemble.
 //!
 //! ```text
-//! Ask ──> validate + apply to head ──> Proposals (to the log)      outstanding: reply, events
+//! Ask ──> validate + apply to head ──> Proposals (to the log)      Results: replies, changes
 //!                                            │ flushed                   │
 //!                                            └────── commit(zxid) ───────┴──> CommitBatch (to the client shards)
 //! ```
@@ -23,10 +23,12 @@ use bytes::Bytes;
 use super::containers::{self, ContainerManager};
 use super::keeper::{self, Support};
 use super::local::{self, Admission, LocalSessions};
-use super::messages::{Answer, Ask, CommitBatch, Committed, Proposals, SessionChange, SharedProposals, WriteRequest};
+use super::messages::{Answer, Ask, Proposals, SharedProposals};
 use super::prepare::{self, Rules};
 use super::quota_log::QuotaLog;
+use super::results::{Asker, CommitBatch, Results, SessionChange};
 use super::throttle::{self, ConnectionThrottle};
+use super::writes::{WriteRequest, Writer};
 use crate::planted::{self, Bug};
 use crate::proto::ErrorCode;
 use crate::proto::client::AclList;
@@ -34,11 +36,13 @@ use crate::proto::op::WriteOp;
 use crate::proto::quorum;
 use crate::proto::txn::{LoggedTxn, Txn, TxnHeader};
 use crate::session::{self, Refused, Sessions};
-use crate::tree::{Applied, Changes, DataTree, Found, Outcome, Owner, Tree};
+use crate::tree::{DataTree, Found, Outcome, Owner, Tree};
 use crate::types::{CnxnId, Epoch, Instant, SessionId, WallMs, Zxid};
 
 /// Most bytes that the log adds to the paths in the end of a session.
 const RECORD_BYTES_MAX: usize = 128;
+/// Most empty lists of results that are kept for their memory.
+const SPARE_RESULTS_MAX: usize = 8;
 
 /// A session that has ephemerals but does not exist.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,7 +75,7 @@ pub struct Estate {
     /// The last transaction that clients have seen.
     pub shown: Zxid,
     /// The results of later transactions.
-    pub results: Vec<Committed>,
+    pub results: Results,
     /// The sessions of this server's clients, with their connections and their timeouts in ms.
     pub owners: Vec<(SessionId, CnxnId, i32)>,
     /// Clients that wait until they may continue their session.
@@ -87,11 +91,13 @@ pub struct Pipeline {
     sessions: Sessions,
     rules: Rules,
     digests: bool,
-    outstanding: VecDeque<Committed>,
-    /// How many have come into it.
+    /// The results of the writes since the last [`Pipeline::take_proposals`].
+    results: Results,
+    /// The results of earlier writes, oldest first, each with a version of the tree that a commit may show.
+    outstanding: VecDeque<CommitBatch>,
+    /// Number of writes that have got a result, and how many of these were committed.
     accepted: u64,
-    /// Versions of the tree that a commit may show, oldest first; each ends a batch.
-    marks: VecDeque<Tree>,
+    settled: u64,
     committed: Zxid,
     proposals: Proposals,
     /// Whether other servers get the proposals too.
@@ -114,7 +120,7 @@ pub struct Pipeline {
     keeper: Support,
     /// The epoch of new zxids.
     epoch: Epoch,
-    spare_commits: Vec<Committed>,
+    spare_results: Vec<Results>,
 }
 
 impl Pipeline {
@@ -143,9 +149,10 @@ impl Pipeline {
             sessions,
             rules,
             digests,
+            results: Results::default(),
             outstanding: VecDeque::new(),
             accepted: 0,
-            marks: VecDeque::new(),
+            settled: 0,
             proposals: Proposals::default(),
             shares: false,
             answers: Vec::new(),
@@ -153,7 +160,7 @@ impl Pipeline {
             containers: ContainerManager::new(containers, now),
             throttle: ConnectionThrottle::new(throttle::Settings::default(), now, 0),
             quota_log: QuotaLog::default(),
-            spare_commits: Vec::new(),
+            spare_results: Vec::new(),
         }
     }
 
@@ -194,9 +201,12 @@ impl Pipeline {
             Answer::Attached { cnxn, .. } => Some(*cnxn),
             _ => None,
         };
+        let mut results = Results::default();
+        self.outstanding.iter_mut().for_each(|batch| results.append(&mut batch.results));
+        results.append(&mut self.results);
         Estate {
             shown: self.committed,
-            results: self.outstanding.into(),
+            results,
             owners: self.sessions.owners().filter(|(_, cnxn, _)| !cnxn.is_learner()).collect(),
             attaching: self.held.iter().filter_map(attaching).collect(),
             local: self.local,
@@ -223,7 +233,7 @@ impl Pipeline {
             if Owner(session.0).looks_like_ttl() {
                 return Orphan::Kept(session);
             }
-            self.close(session, 0, wall, None, None);
+            self.close(session, 0, wall, Asker::default());
             Orphan::Closed(session)
         };
         orphans.into_iter().map(close).collect()
@@ -263,12 +273,12 @@ impl Pipeline {
 
     /// Number of accepted writes that are not committed.
     pub fn outstanding(&self) -> usize {
-        self.outstanding.len()
+        (self.accepted - self.settled) as usize
     }
 
     /// How many writes were accepted, and how many of them are committed.
     pub fn accepted(&self) -> (u64, u64) {
-        (self.accepted, self.accepted - self.outstanding.len() as u64)
+        (self.accepted, self.settled)
     }
 
     /// How many writes were refused because of a quota, by top-level znode.
@@ -279,24 +289,19 @@ impl Pipeline {
     /// Counts from here on.
     pub fn reset_figures(&mut self) {
         self.quota_log.reset_figures();
-        self.accepted = self.outstanding.len() as u64;
+        (self.accepted, self.settled) = (self.accepted - self.settled, 0);
     }
 
     /// Prepares for these requests: [`Pipeline::handle`] then finds their znodes sooner.
-    pub fn expect<'a>(&self, asks: &'a [Ask]) {
-        let path = |ask: &'a Ask| match ask {
-            Ask::Write(WriteRequest { op, .. }) => {
-                Some((&**prepare::path_of(op)?, matches!(op, WriteOp::Create { .. })))
-            }
-            _ => None,
-        };
-        self.head.tree().fetch(asks.iter().filter_map(path));
+    pub fn expect(&self, asks: &[Ask]) {
+        let writes = asks.iter().filter_map(|ask| if let Ask::Writes(writes) = ask { Some(writes) } else { None });
+        self.head.tree().fetch(writes.flat_map(|writes| writes.targets()));
     }
 
     /// Takes in what a client shard asks.
     pub fn handle(&mut self, now: Instant, wall: WallMs, ask: Ask) {
         match ask {
-            Ask::Write(request) => self.write(now, wall, request),
+            Ask::Writes(writes) => writes.iter().for_each(|request| self.write(now, wall, request)),
             // Learners have checked their own new connections.
             Ask::OpenSession { cnxn, session: None, .. } if !self.throttle.admits(now, true) => {
                 self.answers.push(Answer::Throttled(cnxn));
@@ -314,7 +319,8 @@ impl Pipeline {
                 self.sessions.insert(session, timeout_ms, Some(cnxn), now);
                 let header = self.next_header(session, 0, wall);
                 let opened = SessionChange::Opened { session, password: session::password(session), timeout_ms };
-                self.propose(header, &Txn::CreateSession { timeout_ms }, Found::Unknown, Some((cnxn, 0)), None, opened);
+                let asker = Asker { to: Some((cnxn, 0)), before: None };
+                self.propose(header, &Txn::CreateSession { timeout_ms }, Found::Unknown, asker, opened);
             }
             Ask::Attach { cnxn, session, timeout_ms, password }
                 if password == session::password(session) && self.is_local(session) =>
@@ -391,7 +397,7 @@ impl Pipeline {
         expired.retain(|(session, _)| {
             let fits = room.is_none_or(|room| self.bytes_with_end_of(*session) as u64 <= room);
             if fits {
-                self.close(*session, 0, wall, None, None);
+                self.close(*session, 0, wall, Asker::default());
             } else {
                 self.sessions.put_off(*session, now);
             }
@@ -403,7 +409,7 @@ impl Pipeline {
         for path in self.containers.step(now, wall, &self.head) {
             if let Ok(txn) = prepare::prepare_delete_container(&self.head, &path) {
                 let header = self.next_header(SessionId::NONE, 0, wall);
-                self.propose(header, &txn, Found::Unknown, None, None, SessionChange::None);
+                self.propose(header, &txn, Found::Unknown, Asker::default(), SessionChange::None);
             }
         }
         expired
@@ -420,7 +426,8 @@ impl Pipeline {
         if self.proposals.places.is_empty() {
             return spare;
         }
-        self.marks.push_back(self.head.tree().clone());
+        let results = std::mem::replace(&mut self.results, self.spare_results.pop().unwrap_or_default());
+        self.outstanding.push_back(CommitBatch { results, tree: self.head.tree().clone() });
         std::mem::replace(&mut self.proposals, spare)
     }
 
@@ -464,16 +471,18 @@ impl Pipeline {
 
     /// Commits the transactions up to `zxid`. Returns the writes that become visible now, if there are any.
     pub fn commit(&mut self, zxid: Zxid) -> Option<CommitBatch> {
-        let mut newest = None;
-        while self.marks.front().is_some_and(|mark| mark.zxid() <= zxid) {
-            newest = self.marks.pop_front();
+        let is_due = |batch: &CommitBatch| batch.tree.zxid() <= zxid;
+        let due = self.outstanding.partition_point(is_due);
+        let CommitBatch { mut results, mut tree } = self.outstanding.drain(..due.min(1)).next()?;
+        for _ in 1..due {
+            let mut later = self.outstanding.pop_front().expect("it was counted");
+            results.append(&mut later.results);
+            tree = later.tree;
+            self.reuse(later.results);
         }
-        let tree = newest?;
-        let count = self.outstanding.partition_point(|proposal| proposal.zxid <= tree.zxid());
-        let mut commits = std::mem::take(&mut self.spare_commits);
-        commits.extend(self.outstanding.drain(..count));
-        for commit in &commits {
-            match commit.session {
+        self.settled += results.len() as u64;
+        for change in results.session_changes() {
+            match change {
                 SessionChange::None => {}
                 SessionChange::Opened { session, timeout_ms, .. } => {
                     Arc::make_mut(&mut self.committed_sessions).insert(session, timeout_ms);
@@ -492,12 +501,15 @@ impl Pipeline {
         self.committed_tree = tree.clone();
         let due = self.held.partition_point(|(zxid, _)| *zxid <= self.committed);
         self.answers.extend(self.held.drain(..due).map(|(_, answer)| answer));
-        Some(CommitBatch { commits, tree })
+        Some(CommitBatch { results, tree })
     }
 
-    /// Takes back a batch that is no longer used, to reuse its memory.
-    pub fn reuse(&mut self, batch: CommitBatch) {
-        self.spare_commits = batch.into_room();
+    /// Takes back results that are no longer used, to reuse their memory.
+    pub fn reuse(&mut self, mut results: Results) {
+        if self.spare_results.len() < SPARE_RESULTS_MAX {
+            results.clear();
+            self.spare_results.push(results);
+        }
     }
 
     /// Number of this server's clients whose `sync` waits for earlier writes.
@@ -512,17 +524,17 @@ impl Pipeline {
     /// - A client must not learn too early that its session has expired. A suspended leader may have been replaced.
     ///   When it wakes, it expires all sessions, but no quorum commits that.
     fn answer_once_committed(&mut self, answer: Answer) {
-        if self.outstanding.is_empty() {
+        if self.outstanding() == 0 {
             self.answers.push(answer);
         } else {
             self.held.push_back((self.head.tree().zxid(), answer));
         }
     }
 
-    fn write(&mut self, now: Instant, wall: WallMs, request: WriteRequest) {
-        let WriteRequest { cnxn, session, xid, op, ids, capture, .. } = request;
-        let before = capture.then(|| Box::new(self.head.tree().clone()));
-        let to = Some((cnxn, xid));
+    /// Orders one write.
+    pub fn write(&mut self, now: Instant, wall: WallMs, request: WriteRequest<'_>) {
+        let WriteRequest { writer: &Writer { cnxn, session, ref ids, .. }, sent, op, capture } = request;
+        let (xid, asker) = (sent.xid, Asker::new(cnxn, sent.xid, capture, self.head.tree()));
         let checked = self.check_session(session, cnxn, &op);
         match checked {
             // The client ends its session, whichever server the leader takes for its own. A local session ends at once,
@@ -530,53 +542,54 @@ impl Pipeline {
             Err(Refused::Moved) if op == WriteOp::CloseSession && !self.is_local(session) => {}
             // A learner waits for a transaction, even if the request fails.
             Err(Refused::Moved) if cnxn.is_learner() => {
-                return self.refuse(session, xid, wall, to, before, ErrorCode::SessionMoved);
+                return self.refuse(session, xid, wall, asker, ErrorCode::SessionMoved);
             }
             Err(Refused::Moved) => return self.answers.push(Answer::Close(cnxn)),
-            Err(Refused::Expired) => return self.refuse(session, xid, wall, to, before, ErrorCode::SessionExpired),
+            Err(Refused::Expired) => return self.refuse(session, xid, wall, asker, ErrorCode::SessionExpired),
             Ok(()) => {}
         }
         match self.local.as_mut().map_or(Admission::Plain, |local| local.admit(session, &op)) {
             Admission::Plain => {}
             Admission::Refused => {
-                return self.refuse(session, xid, wall, to, before, ErrorCode::EphemeralOnLocalSession);
+                return self.refuse(session, xid, wall, asker, ErrorCode::EphemeralOnLocalSession);
             }
             Admission::Upgraded(timeout_ms) => {
                 self.sessions.insert(session, timeout_ms, Some(cnxn), now);
                 let header = self.next_header(session, 0, wall);
                 let opened = SessionChange::Opened { session, password: session::password(session), timeout_ms };
-                self.propose(header, &Txn::CreateSession { timeout_ms }, Found::Unknown, None, None, opened);
+                self.propose(header, &Txn::CreateSession { timeout_ms }, Found::Unknown, Asker::default(), opened);
             }
         }
         let mut exceeded = Vec::new();
         match op {
             WriteOp::CloseSession if self.is_local(session) => {
                 self.local.as_mut().expect("it has this session").close(session);
-                self.answer_in_turn(Outcome::Done, to, before, SessionChange::Closed(session));
+                self.answer_in_turn(&Outcome::Done, asker, SessionChange::Closed(session));
             }
-            WriteOp::CloseSession => self.close(session, xid, wall, to, before),
-            WriteOp::GetEphemerals { prefix } => self.list_ephemerals(session, prefix.as_deref(), to, before),
+            WriteOp::CloseSession => self.close(session, xid, wall, asker),
+            WriteOp::GetEphemerals { prefix } => self.list_ephemerals(session, prefix.as_deref(), asker),
             WriteOp::KeeperFeatures(question) => {
                 let outcome = keeper::answer(question, self.keeper, self.head.extended_types());
-                self.answer_in_turn(outcome, to, before, SessionChange::None);
+                self.answer_in_turn(&outcome, asker, SessionChange::None);
             }
             WriteOp::Multi(parts) => {
                 let header = self.next_header(session, xid, wall);
                 let (rules, mut bytes) = (self.rules, 0);
-                let (txn, applied) = self.head.apply_multi(&header, &parts, |head, part, txns| {
-                    prepare::prepare_part(head, part, &ids, &rules, &mut exceeded, &mut bytes, txns)
+                let changes = &mut self.results.changes;
+                let (txn, outcome) = self.head.apply_multi(&header, &parts, changes, |head, part, txns| {
+                    prepare::prepare_part(head, part, ids, &rules, &mut exceeded, &mut bytes, txns)
                 });
-                self.accept(header, &txn, applied, to, before, SessionChange::None);
+                self.accept(header, &txn, &outcome, asker, SessionChange::None);
             }
             op => {
                 let mut found = Found::Unknown;
-                let txn = &prepare::prepare(&self.head, op, &ids, &self.rules, &mut exceeded, &mut found);
+                let txn = &prepare::prepare(&self.head, op, ids, &self.rules, &mut exceeded, &mut found);
                 match txn.as_ref().map(|txn| (txn, self.rules.check_length(txn, &mut 0))) {
                     Ok((txn, Ok(()))) => {
                         let header = self.next_header(session, xid, wall);
-                        self.propose(header, txn, found, to, before, SessionChange::None);
+                        self.propose(header, txn, found, asker, SessionChange::None);
                     }
-                    Ok((_, Err(code))) | Err(&code) => self.refuse(session, xid, wall, to, before, code),
+                    Ok((_, Err(code))) | Err(&code) => self.refuse(session, xid, wall, asker, code),
                 }
             }
         }
@@ -590,10 +603,9 @@ impl Pipeline {
     }
 
     /// Refuses a write because the log has no space.
-    pub fn decline(&mut self, request: WriteRequest) {
-        let before = request.capture.then(|| Box::new(self.head.tree().clone()));
-        let outcome = Outcome::Failed(ErrorCode::OperationTimeout.code());
-        self.answer_in_turn(outcome, Some((request.cnxn, request.xid)), before, SessionChange::None);
+    pub fn decline(&mut self, request: &WriteRequest<'_>) {
+        let asker = Asker::new(request.writer.cnxn, request.sent.xid, request.capture, self.head.tree());
+        self.answer_in_turn(&Outcome::Failed(ErrorCode::OperationTimeout.code()), asker, SessionChange::None);
     }
 
     /// Closes a connection whose session cannot be opened, because the log has no space.
@@ -602,7 +614,7 @@ impl Pipeline {
     }
 
     /// Whether a write over this connection may use the session.
-    fn check_session(&mut self, session: SessionId, cnxn: CnxnId, op: &WriteOp) -> Result<(), Refused> {
+    fn check_session(&mut self, session: SessionId, cnxn: CnxnId, op: &WriteOp<'_>) -> Result<(), Refused> {
         match &mut self.local {
             Some(local) if local.contains(session) => local.check(session, cnxn),
             // It is a local session of another server, which has checked it.
@@ -618,46 +630,27 @@ impl Pipeline {
     }
 
     /// Answers from the newest state once that is committed. The request has no place in the order.
-    fn list_ephemerals(
-        &mut self,
-        session: SessionId,
-        prefix: Option<&str>,
-        to: Option<(CnxnId, i32)>,
-        before: Option<Box<Tree>>,
-    ) {
+    fn list_ephemerals(&mut self, session: SessionId, prefix: Option<&str>, asker: Asker) {
         let outcome = match prefix {
             Some(prefix) => Outcome::Paths(self.head.ephemerals_below(session, prefix).cloned().collect()),
             None => Outcome::Failed(ErrorCode::MarshallingError.code()),
         };
-        self.answer_in_turn(outcome, to, before, SessionChange::None);
+        self.answer_in_turn(&outcome, asker, SessionChange::None);
     }
 
     /// Answers a request without a place in the order, after all earlier writes.
-    fn answer_in_turn(
-        &mut self,
-        outcome: Outcome,
-        to: Option<(CnxnId, i32)>,
-        before: Option<Box<Tree>>,
-        session: SessionChange,
-    ) {
-        let (zxid, changes) = (self.head.tree().zxid(), Changes::new());
-        let answer = Committed { zxid, time: None, to, outcome, changes, before, session };
-        if self.outstanding.is_empty() {
-            self.answers.push(Answer::Replied(Arc::new(answer)));
-        } else {
-            self.accepted += 1;
-            self.outstanding.push_back(answer);
-        }
+    fn answer_in_turn(&mut self, outcome: &Outcome<'_>, asker: Asker, session: SessionChange) {
+        let zxid = self.head.tree().zxid();
+        let results = match self.outstanding.back_mut() {
+            _ if !self.results.is_empty() => &mut self.results,
+            Some(last) => &mut last.results,
+            None => return self.answers.push(Answer::replied(zxid, asker, outcome, session)),
+        };
+        results.push(zxid, None, asker, outcome, session);
+        self.accepted += 1;
     }
 
-    fn close(
-        &mut self,
-        session: SessionId,
-        xid: i32,
-        wall: WallMs,
-        to: Option<(CnxnId, i32)>,
-        before: Option<Box<Tree>>,
-    ) {
+    fn close(&mut self, session: SessionId, xid: i32, wall: WallMs, asker: Asker) {
         self.sessions.mark_closing(session);
         // Servers delete every ephemeral that they know. Only a server with an incomplete snapshot of Apache needs the
         // list, so it may be cut.
@@ -666,46 +659,29 @@ impl Pipeline {
             bytes += 4 + path.len();
             bytes <= self.rules.txn_bytes_max / 2
         };
-        let paths = self.head.ephemerals_of(session).take_while(fits).cloned().collect();
+        let paths = self.head.ephemerals_of(session).take_while(fits).map(|path| path.to_string().into()).collect();
         let header = self.next_header(session, xid, wall);
         let close = Txn::CloseSession { paths: Some(paths) };
-        self.propose(header, &close, Found::Unknown, to, before, SessionChange::Closed(session));
+        self.propose(header, &close, Found::Unknown, asker, SessionChange::Closed(session));
     }
 
     /// A refused write also gets a place in the order, as an error.
-    fn refuse(
-        &mut self,
-        session: SessionId,
-        xid: i32,
-        wall: WallMs,
-        to: Option<(CnxnId, i32)>,
-        before: Option<Box<Tree>>,
-        code: ErrorCode,
-    ) {
+    fn refuse(&mut self, session: SessionId, xid: i32, wall: WallMs, asker: Asker, code: ErrorCode) {
         let header = self.next_header(session, xid, wall);
-        self.propose(header, &Txn::Error { err: code.code() }, Found::Unknown, to, before, SessionChange::None);
+        self.propose(header, &Txn::Error { err: code.code() }, Found::Unknown, asker, SessionChange::None);
     }
 
-    fn propose(
-        &mut self,
-        header: TxnHeader,
-        txn: &Txn,
-        found: Found,
-        to: Option<(CnxnId, i32)>,
-        before: Option<Box<Tree>>,
-        session: SessionChange,
-    ) {
-        let applied = self.head.apply_found(&header, txn, found);
-        self.accept(header, txn, applied, to, before, session);
+    fn propose(&mut self, header: TxnHeader, txn: &Txn<'_>, found: Found, asker: Asker, session: SessionChange) {
+        let outcome = self.head.apply_found(&header, txn, found, &mut self.results.changes);
+        self.accept(header, txn, &outcome, asker, session);
     }
 
     fn accept(
         &mut self,
         header: TxnHeader,
-        txn: &Txn,
-        applied: Applied,
-        to: Option<(CnxnId, i32)>,
-        before: Option<Box<Tree>>,
+        txn: &Txn<'_>,
+        outcome: &Outcome<'_>,
+        asker: Asker,
         session: SessionChange,
     ) {
         let digest = self.digests.then(|| self.head.tree().digest());
@@ -714,10 +690,8 @@ impl Pipeline {
         LoggedTxn::encode_parts(out, &header, txn, digest);
         let end = if self.shares { quorum::end_proposal(out, start) } else { out.len() };
         self.proposals.places.push((header.zxid, start..end));
-        let Applied { outcome, changes } = applied;
-        let TxnHeader { zxid, time, .. } = header;
+        self.results.push(header.zxid, Some(header.time), asker, outcome, session);
         self.accepted += 1;
-        self.outstanding.push_back(Committed { zxid, time: Some(time), to, outcome, changes, before, session });
     }
 
     fn next_header(&self, session: SessionId, cxid: i32, time: WallMs) -> TxnHeader {
@@ -770,7 +744,7 @@ mod tests {
         pipeline.share_proposals();
         let mut batch = |requests: usize| {
             for xid in 0..requests as i32 {
-                pipeline.refuse(session, xid, WallMs(0), None, None, ErrorCode::NoNode);
+                pipeline.refuse(session, xid, WallMs(0), Asker::default(), ErrorCode::NoNode);
             }
             pipeline.take_shared_proposals()
         };
@@ -811,7 +785,7 @@ mod tests {
     #[test]
     fn a_client_returns_to_its_session_after_the_commit_of_its_writes() {
         let (mut pipeline, session) = with_a_session();
-        pipeline.refuse(session, 1, WallMs(0), None, None, ErrorCode::NoNode);
+        pipeline.refuse(session, 1, WallMs(0), Asker::default(), ErrorCode::NoNode);
         let now = Instant(1000);
         attach(&mut pipeline, now, 1, session);
         assert!(matches!(pipeline.take_answers()[..], [Answer::Close(before)] if before == cnxn(0)));

@@ -3,10 +3,8 @@
 //! The current state contains all earlier writes, including those that are not durable yet. The order of the checks is
 //! Apache's, because the first failing check decides the error. Source: `PrepRequestProcessor.pRequest2Txn`.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::sync::Arc;
-
-use bytes::Bytes;
 
 use crate::auth::{distinguished_name, principal};
 use crate::proto::ErrorCode;
@@ -66,7 +64,7 @@ impl Rules {
     }
 
     /// Adds the length of a transaction, or of a part of one, to `taken`. Errors if that exceeds the limit.
-    pub fn check_length(&self, txn: &Txn, taken: &mut usize) -> Result<(), ErrorCode> {
+    pub fn check_length(&self, txn: &Txn<'_>, taken: &mut usize) -> Result<(), ErrorCode> {
         *taken += PART_HEAD_BYTES + txn.record_bytes();
         if *taken + TXN_BYTES > self.txn_bytes_max { Err(ErrorCode::MarshallingError) } else { Ok(()) }
     }
@@ -81,13 +79,13 @@ impl Rules {
         head: &DataTree,
         path: &str,
         before: Option<Znode<'_>>,
-        data: Option<&Bytes>,
+        data: Option<&[u8]>,
         exceeded: &mut Vec<Exceeded>,
     ) -> Result<(), ErrorCode> {
         if !self.enforce_quota {
             return Ok(());
         }
-        for limit in head.exceeded_quotas(path, before.map(Znode::data_len), data.map_or(0, Bytes::len)) {
+        for limit in head.exceeded_quotas(path, before.map(Znode::data_len), data.map_or(0, <[u8]>::len)) {
             let hard = limit.hard;
             exceeded.push(limit);
             if hard {
@@ -104,20 +102,20 @@ impl Rules {
 /// not look for again.
 ///
 /// Panics on `Multi`, `GetEphemerals` and `CloseSession`.
-pub fn prepare(
+pub fn prepare<'a>(
     head: &DataTree,
-    op: WriteOp,
+    op: WriteOp<'a>,
     ids: &[Id],
     rules: &Rules,
     exceeded: &mut Vec<Exceeded>,
     found: &mut Found,
-) -> Result<Txn, ErrorCode> {
+) -> Result<Txn<'a>, ErrorCode> {
     Ok(match op {
         WriteOp::Create { op, path, data, acl, flags, ttl_ms } => {
             let mode = CreateMode::from_wire(flags).ok_or(ErrorCode::BadArguments)?;
             check_ttl(head.extended_types(), mode, ttl_ms)?;
             let (path, acl, parent) = prepare_create(head, path, acl.as_ref(), mode, ids, rules)?;
-            rules.check_quota(head, &path, None, data.as_ref(), exceeded)?;
+            rules.check_quota(head, &path, None, data.as_deref(), exceeded)?;
             if has_no_time_to_live(op, flags) {
                 return Err(ErrorCode::BadArguments);
             }
@@ -153,7 +151,7 @@ pub fn prepare(
             if quota::is_unreadable_count(&path, data.as_deref()) {
                 return Err(ErrorCode::BadArguments);
             }
-            rules.check_quota(head, &path, Some(node), data.as_ref(), exceeded)?;
+            rules.check_quota(head, &path, Some(node), data.as_deref(), exceeded)?;
             let version = check_version(version, node.version())?;
             *found = Found::Znode(node.id());
             Txn::SetData { path, data, version }
@@ -180,7 +178,7 @@ pub fn prepare(
         WriteOp::Configure(text) => {
             let node = head.get(tree::CONFIG).ok_or(ErrorCode::NoNode)?;
             rules.check_acl(node, perms::WRITE, ids)?;
-            Txn::Reconfig { path: tree::CONFIG.into(), data: Some(text), version: -1 }
+            Txn::Reconfig { path: tree::CONFIG.into(), data: Some(text.into_bytes().into()), version: -1 }
         }
         WriteOp::Refused(code) => return Err(code),
         WriteOp::CheckMissing { path, version } => {
@@ -194,7 +192,7 @@ pub fn prepare(
             Txn::Check { path, version }
         }
         WriteOp::CheckStat { path, version, stat } => {
-            let check = WriteOp::Check { path: Arc::clone(&path), version };
+            let check = WriteOp::Check { path: path.clone(), version };
             let checked = prepare(head, check, ids, rules, exceeded, found)?;
             if !is_as_expected(&stat, &valid_node(head, &path)?.stat()) {
                 return Err(ErrorCode::BadVersion);
@@ -214,14 +212,14 @@ pub fn prepare(
 /// far.
 ///
 /// Each part becomes one change, except for those that delete: they may find nothing to do, or a whole subtree.
-pub fn prepare_part(
+pub fn prepare_part<'a>(
     head: &DataTree,
-    part: &WriteOp,
+    part: &WriteOp<'a>,
     ids: &[Id],
     rules: &Rules,
     exceeded: &mut Vec<Exceeded>,
     bytes: &mut usize,
-    txns: &mut Vec<Txn>,
+    txns: &mut Vec<Txn<'a>>,
 ) -> Result<(), ErrorCode> {
     // Not used: each part is applied by its path.
     let mut found = Found::Unknown;
@@ -234,7 +232,7 @@ pub fn prepare_part(
             return if *bytes + TXN_BYTES > rules.txn_bytes_max { Err(ErrorCode::NotEmpty) } else { Ok(()) };
         }
         WriteOp::TryDelete { path, version } => {
-            let delete = WriteOp::Delete { path: Arc::clone(path), version: *version };
+            let delete = WriteOp::Delete { path: path.clone(), version: *version };
             match prepare(head, delete, ids, rules, exceeded, &mut found) {
                 Err(ErrorCode::NoNode | ErrorCode::BadVersion | ErrorCode::NotEmpty) => return Ok(()),
                 txn => txn?,
@@ -246,7 +244,7 @@ pub fn prepare_part(
             }
             match prepare(head, part.clone(), ids, rules, exceeded, &mut found) {
                 // Each part needs a change for its result, and this one changes nothing.
-                Err(ErrorCode::NodeExists) => Txn::Check { path: Arc::clone(path), version: -1 },
+                Err(ErrorCode::NodeExists) => Txn::Check { path: path.clone(), version: -1 },
                 txn => txn?,
             }
         }
@@ -261,11 +259,11 @@ pub fn prepare_part(
 /// permissions.
 fn prepare_delete_tree(
     head: &DataTree,
-    path: &Arc<str>,
+    path: &str,
     znodes_max: u32,
     ids: &[Id],
     rules: &Rules,
-    txns: &mut Vec<Txn>,
+    txns: &mut Vec<Txn<'_>>,
 ) -> Result<(), ErrorCode> {
     check_path_shape(path)?;
     let (parent, top) = match parent_and_node(head, path) {
@@ -279,7 +277,7 @@ fn prepare_delete_tree(
         return Err(ErrorCode::NotEmpty);
     }
     let first = txns.len();
-    let (mut open, mut bytes) = (vec![(Arc::clone(path), top)], 0);
+    let (mut open, mut bytes) = (vec![(path.to_owned(), top)], 0);
     while let Some((path, node)) = open.pop() {
         if node.child_count() > 0 {
             rules.check_acl(node, perms::DELETE, ids)?;
@@ -288,13 +286,13 @@ fn prepare_delete_tree(
             return Err(ErrorCode::BadArguments);
         }
         for child in node.children() {
-            open.push((format!("{path}/{}", String::from_utf8_lossy(child.name())).into(), child));
+            open.push((format!("{path}/{}", String::from_utf8_lossy(child.name())), child));
         }
         bytes += PART_HEAD_BYTES + path.len();
         if bytes > DELETED_TREE_BYTES_MAX {
             return Err(ErrorCode::NotEmpty);
         }
-        txns.push(Txn::Delete { path, by_server: false });
+        txns.push(Txn::Delete { path: path.into(), by_server: false });
     }
     // Each znode came before those below it.
     txns[first..].reverse();
@@ -312,18 +310,6 @@ fn is_as_expected(expected: &Stat, found: &Stat) -> bool {
     fields(expected).zip(fields(found)).all(|(expected, found)| expected == -1 || expected == found)
 }
 
-/// The path of the znode that a write changes or checks.
-pub fn path_of(op: &WriteOp) -> Option<&Arc<str>> {
-    match op {
-        WriteOp::Create { path, .. }
-        | WriteOp::Delete { path, .. }
-        | WriteOp::SetData { path, .. }
-        | WriteOp::SetAcl { path, .. }
-        | WriteOp::Check { path, .. } => Some(path),
-        _ => None,
-    }
-}
-
 /// Checks a time to live for a create mode (`EphemeralType.validateTTL`).
 fn check_ttl(types: ExtendedTypes, mode: CreateMode, ttl_ms: i64) -> Result<(), ErrorCode> {
     match mode.is_ttl() {
@@ -335,7 +321,7 @@ fn check_ttl(types: ExtendedTypes, mode: CreateMode, ttl_ms: i64) -> Result<(), 
 }
 
 /// The deletion of a container or an expired znode by the server, if it is still due.
-pub fn prepare_delete_container(head: &DataTree, path: &Arc<str>) -> Result<Txn, ErrorCode> {
+pub fn prepare_delete_container<'a>(head: &DataTree, path: &'a str) -> Result<Txn<'a>, ErrorCode> {
     let (_, node) = parent_and_node(head, path)?;
     let node = node.ok_or(ErrorCode::NoNode)?;
     if node.child_count() > 0 {
@@ -344,18 +330,18 @@ pub fn prepare_delete_container(head: &DataTree, path: &Arc<str>) -> Result<Txn,
     if node.is_ephemeral() {
         return Err(ErrorCode::BadVersion);
     }
-    Ok(Txn::Delete { path: Arc::clone(path), by_server: true })
+    Ok(Txn::Delete { path: path.into(), by_server: true })
 }
 
-fn prepare_create<'a>(
-    head: &'a DataTree,
-    asked: Arc<str>,
+fn prepare_create<'a, 'head>(
+    head: &'head DataTree,
+    asked: Cow<'a, str>,
     acl: Option<&AclList>,
     mode: CreateMode,
     ids: &[Id],
     rules: &Rules,
-) -> Result<(Arc<str>, AclList, Znode<'a>), ErrorCode> {
-    let no_parent = || if &*asked == NO_PATH { ErrorCode::MarshallingError } else { ErrorCode::BadArguments };
+) -> Result<(Cow<'a, str>, AclList, Znode<'head>), ErrorCode> {
+    let no_parent = || if asked == NO_PATH { ErrorCode::MarshallingError } else { ErrorCode::BadArguments };
     let (parent_path, _) = path::split(&asked).ok_or_else(no_parent)?;
     if asked.contains('\0') {
         return Err(ErrorCode::BadArguments);
@@ -383,7 +369,7 @@ fn prepare_create<'a>(
 }
 
 /// Whether Apache's leader accepts this write, and its servers then end. Learners must not forward it.
-pub fn ends_apaches_server(op: &WriteOp) -> bool {
+pub fn ends_apaches_server(op: &WriteOp<'_>) -> bool {
     match op {
         WriteOp::Create { op, path, flags, .. } => has_no_time_to_live(*op, *flags) || is_limit_of_nothing(path),
         WriteOp::Delete { path, .. } => is_limit_of_nothing(path),
@@ -531,25 +517,26 @@ mod tests {
     fn writes_that_end_apaches_servers_are_refused() {
         let mut head = DataTree::new();
         let header = |zxid| TxnHeader { session: SessionId(1), cxid: 0, zxid: Zxid(zxid), time: WallMs(1) };
-        let stats: Arc<str> = "/zookeeper/quota/q/zookeeper_stats".into();
-        for (zxid, path) in (1..).zip(["/zookeeper/quota/q".into(), Arc::clone(&stats)]) {
+        let stats = "/zookeeper/quota/q/zookeeper_stats";
+        for (zxid, path) in (1..).zip(["/zookeeper/quota/q".into(), stats.into()]) {
             let (acl, kind) = (AclList::OPEN, CreateKind::Plain { ephemeral: false });
             let txn = Txn::Create { path, data: None, acl, kind, with_stat: false, parent_cversion: -1 };
             head.apply(&header(zxid), &txn);
         }
-        let refused = |op: WriteOp| {
+        let refused = |op: WriteOp<'_>| {
             let rules = Rules::default();
             let result = prepare(&head, op.clone(), &[], &rules, &mut Vec::new(), &mut Found::Unknown);
             let is_refused = result == Err(ErrorCode::BadArguments);
             assert_eq!(ends_apaches_server(&WriteOp::Multi(vec![op])), is_refused);
             is_refused
         };
-        let set = |path: &Arc<str>, data: Option<&str>| {
-            let data = data.map(|text| Bytes::copy_from_slice(text.as_bytes()));
-            WriteOp::SetData { path: Arc::clone(path), data, version: -1 }
+        let set = |path: &'static str, data: Option<&'static str>| WriteOp::SetData {
+            path: path.into(),
+            data: data.map(|text| text.as_bytes().into()),
+            version: -1,
         };
-        assert!(refused(set(&stats, Some("none"))) && refused(set(&stats, None)));
-        assert!(!refused(set(&stats, Some("count=1,bytes=2"))) && !refused(set(&"/zookeeper".into(), None)));
+        assert!(refused(set(stats, Some("none"))) && refused(set(stats, None)));
+        assert!(!refused(set(stats, Some("count=1,bytes=2"))) && !refused(set("/zookeeper", None)));
         for parent in ["/zookeeper", "/zookeeper2", "/zookeeper/a", "/zookeeper/quota", "/zookeeper/quota/ "] {
             let path = format!("{parent}/zookeeper_limits").into();
             assert!(refused(WriteOp::Delete { path, version: -1 }), "{parent}");

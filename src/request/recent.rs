@@ -11,18 +11,16 @@
 use std::collections::VecDeque;
 
 use crate::proto::client::{AclList, EventType};
+use crate::tree::Changes;
 use crate::tree::watch::Watches;
-use crate::tree::{Change, ChangeKind};
 use crate::types::{Instant, Zxid};
 
 /// So many changes are kept, unless their paths are very long. At 1,000 changes a second, this is half a minute.
 const CHANGES_MIN: usize = 1 << 15;
-/// With so many more, this number of the oldest is forgotten.
+/// A part ends with the batch of writes that brings it to so many changes. The oldest part is forgotten as a whole.
 const PART: usize = 1 << 10;
 /// A part also ends when its paths take this much.
 const PATHS_BYTES_MAX: usize = 1 << 20;
-/// And this much memory for paths is kept for the next part.
-const PATHS_BYTES_KEPT: usize = 128 * PART;
 /// A returning client has received everything that is older than so many session timeouts. It closes a connection on
 /// which it hears nothing for two thirds of the timeout, and its session expires one timeout after its last request.
 pub const AWAY_MAX_TIMEOUTS: u64 = 2;
@@ -38,59 +36,23 @@ pub struct Seen {
     pub before: Instant,
 }
 
-/// A change whose path is in the text of its part.
-struct Entry {
-    zxid: Zxid,
-    at: Instant,
-    /// The end of the path. It begins where the previous one ends.
-    path_end: u32,
-    kind: ChangeKind,
-    /// Whether the part has the ACLs of this change. Otherwise both are open.
-    is_guarded: bool,
-}
-
-/// Neighbouring changes, as one piece of memory for each field: every write adds one, and few are ever read.
+/// Neighbouring changes.
 #[derive(Default)]
 struct Part {
-    entries: Vec<Entry>,
-    paths: String,
-    /// ACL and parent's ACL of the guarded entries, in order.
-    acls: VecDeque<(AclList, AclList)>,
+    changes: Changes,
+    /// The changes up to each of these transactions became visible at that time. In order.
+    times: Vec<(Zxid, Instant)>,
 }
 
 impl Part {
-    fn add(&mut self, zxid: Zxid, at: Instant, change: &Change) {
-        let Change { kind, path, acl, parent_acl } = change;
-        let is_guarded = !acl.is_open() || !parent_acl.is_open();
-        if is_guarded {
-            self.acls.push_back((acl.clone(), parent_acl.clone()));
-        }
-        self.paths.push_str(path);
-        let path_end = u32::try_from(self.paths.len()).expect("the last path is shorter than a packet");
-        self.entries.push(Entry { zxid, at, path_end, kind: *kind, is_guarded });
-    }
-
     fn is_full(&self) -> bool {
-        self.entries.len() >= PART || self.paths.len() >= PATHS_BYTES_MAX
+        self.changes.len() >= PART || self.changes.path_bytes() >= PATHS_BYTES_MAX
     }
 
-    /// The entries, each with its path and its ACLs.
-    fn changes(&self) -> impl Iterator<Item = (&Entry, &str, (AclList, AclList))> {
-        let (mut acls, mut begin) = (self.acls.iter(), 0);
-        self.entries.iter().map(move |entry| {
-            let path = &self.paths[begin..entry.path_end as usize];
-            begin = entry.path_end as usize;
-            let acls = if entry.is_guarded { acls.next().cloned() } else { None };
-            (entry, path, acls.unwrap_or((AclList::OPEN, AclList::OPEN)))
-        })
-    }
-
-    /// The empty part, with memory for the next changes.
-    fn into_room(mut self) -> Part {
-        self.entries.clear();
-        self.paths.clear();
-        self.paths.shrink_to(PATHS_BYTES_KEPT);
-        Part { acls: VecDeque::new(), ..self }
+    /// The transaction up to which a client has seen these changes, or an earlier one.
+    fn seen_up_to(&self, seen: Seen) -> Zxid {
+        let earlier = &self.times[..self.times.partition_point(|(_, at)| *at < seen.before)];
+        earlier.last().map_or(seen.zxid, |(zxid, _)| seen.zxid.max(*zxid))
     }
 }
 
@@ -110,23 +72,31 @@ impl Recent {
         Recent { parts: VecDeque::new(), forgotten: (newest, now), newest }
     }
 
-    /// Adds the next transaction.
-    pub fn add(&mut self, now: Instant, zxid: Zxid, changes: &[Change]) {
-        for change in changes {
-            if self.parts.back().is_none_or(Part::is_full) {
-                self.begin_part();
-            }
-            self.parts.back_mut().expect("it is there now").add(zxid, now, change);
+    /// Adds the changes of the next transactions, up to `last`.
+    pub fn add(&mut self, now: Instant, last: Zxid, changes: &Changes) {
+        self.newest = self.newest.max(last);
+        let Some(changed) = changes.last_zxid() else { return };
+        if self.parts.back().is_none_or(Part::is_full) {
+            self.begin_part();
         }
-        self.newest = self.newest.max(zxid);
+        let Part { changes: known, times } = self.parts.back_mut().expect("it is there now");
+        known.append(changes);
+        times.pop_if(|(_, at)| *at == now);
+        times.push((changed, now));
     }
 
+    /// Forgets the parts that are not needed, and uses the memory of one for the next changes.
     fn begin_part(&mut self) {
-        let oldest = if self.parts.len() > CHANGES_MIN / PART { self.parts.pop_front() } else { None };
-        if let Some(last) = oldest.as_ref().and_then(|part| part.entries.last()) {
-            self.forgotten = (last.zxid, last.at);
+        let weight = |part: &Part| part.changes.len().max(PART);
+        let (mut kept, mut next) = (self.parts.iter().map(weight).sum::<usize>(), Part::default());
+        while self.parts.front().is_some_and(|oldest| kept - weight(oldest) >= CHANGES_MIN) {
+            next = self.parts.pop_front().expect("looked at just now");
+            kept -= weight(&next);
+            self.forgotten = *next.times.last().expect("a part has changes");
         }
-        self.parts.push_back(oldest.map_or_else(Part::default, Part::into_room));
+        next.changes.clear(2 * PART);
+        next.times.clear();
+        self.parts.push_back(next);
     }
 
     /// The state is now that after `zxid`. Forgets everything if transactions before it were not added, or if some that
@@ -157,15 +127,15 @@ impl Recent {
         }
         let may_concern =
             |changed: &str| paths.len() > COMPARED_MAX || paths.iter().any(|path| changed.starts_with(path));
-        let is_seen = |entry: &Entry| entry.zxid <= seen.zxid || entry.at < seen.before;
-        let first = self.parts.partition_point(|part| part.entries.last().is_none_or(is_seen));
-        for (entry, path, (acl, parent_acl)) in self.parts.range(first..).flat_map(Part::changes) {
-            if entry.zxid > last {
-                return;
+        for part in &self.parts {
+            let seen_up_to = part.seen_up_to(seen);
+            if part.changes.last_zxid() <= Some(seen_up_to) {
+                continue;
             }
-            if !is_seen(entry) && may_concern(path) {
-                let change = Change { kind: entry.kind, path: path.into(), acl, parent_acl };
-                watches.trigger(&change, |_, kind, path, acl| event(entry.zxid, kind, path, acl));
+            for change in part.changes.iter().take_while(|change| change.zxid <= last) {
+                if change.zxid > seen_up_to && may_concern(change.path) {
+                    watches.trigger(change, |_, kind, path, acl| event(change.zxid, kind, path, acl));
+                }
             }
         }
     }
@@ -174,10 +144,12 @@ impl Recent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::ChangeKind;
+    use crate::tree::{Change, ChangeKind};
 
-    fn change(kind: ChangeKind, path: &str) -> Change {
-        Change { kind, path: path.into(), acl: AclList::OPEN, parent_acl: AclList::OPEN }
+    fn add(recent: &mut Recent, now: Instant, zxid: Zxid, made: &[(ChangeKind, &str)]) {
+        let mut changes = Changes::default();
+        made.iter().for_each(|(kind, path)| changes.push(Change::open(zxid, *kind, path)));
+        recent.add(now, zxid, &changes);
     }
 
     fn seen(zxid: i64, before: u64) -> Seen {
@@ -197,10 +169,10 @@ mod tests {
     #[test]
     fn events_come_in_order_and_only_those_that_may_be_new() {
         let mut recent = Recent::new(Zxid(10), Instant(0));
-        recent.add(Instant(1), Zxid(11), &[change(ChangeKind::Created, "/a/x"), change(ChangeKind::Created, "/b/y")]);
-        recent.add(Instant(2), Zxid(12), &[]);
-        recent.add(Instant(3), Zxid(13), &[change(ChangeKind::Deleted, "/a/x"), change(ChangeKind::Data, "/b/y")]);
-        recent.add(Instant(4), Zxid(14), &[change(ChangeKind::Data, "/b"), change(ChangeKind::Data, "/c")]);
+        add(&mut recent, Instant(1), Zxid(11), &[(ChangeKind::Created, "/a/x"), (ChangeKind::Created, "/b/y")]);
+        add(&mut recent, Instant(2), Zxid(12), &[]);
+        add(&mut recent, Instant(3), Zxid(13), &[(ChangeKind::Deleted, "/a/x"), (ChangeKind::Data, "/b/y")]);
+        add(&mut recent, Instant(4), Zxid(14), &[(ChangeKind::Data, "/b"), (ChangeKind::Data, "/c")]);
         let all = [
             (11, EventType::NodeCreated, "/a/x".to_owned()),
             (11, EventType::NodeChildrenChanged, "/b".to_owned()),
@@ -215,7 +187,7 @@ mod tests {
     #[test]
     fn a_gap_counts_unless_the_client_was_connected_then() {
         let mut recent = Recent::new(Zxid(1), Instant(5));
-        recent.add(Instant(6), Zxid(2), &[change(ChangeKind::Data, "/b")]);
+        add(&mut recent, Instant(6), Zxid(2), &[(ChangeKind::Data, "/b")]);
         recent.arrive_at(Instant(7), Zxid(2));
         assert!(recent.reaches(seen(1, 0)) && !recent.reaches(seen(0, 5)) && recent.reaches(seen(0, 6)));
         recent.arrive_at(Instant(8), Zxid(4));
@@ -223,7 +195,7 @@ mod tests {
         let kept = (CHANGES_MIN + PART) as i64;
         for zxid in 5..=kept + 5 {
             assert!(recent.reaches(seen(4, 9)));
-            recent.add(Instant(zxid as u64 + 4), Zxid(zxid), &[change(ChangeKind::Data, "/b")]);
+            add(&mut recent, Instant(zxid as u64 + 4), Zxid(zxid), &[(ChangeKind::Data, "/b")]);
         }
         let forgotten = 4 + PART as i64;
         let time = forgotten as u64 + 4;

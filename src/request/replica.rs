@@ -17,18 +17,17 @@
 
 mod held;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::hash::BuildHasherDefault;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-
-use siphasher::sip::SipHasher13;
 
 use self::held::Held;
 pub use self::held::Inheritance;
 use super::keeper::{self, Support};
 use super::local::{Admission, LocalSessions};
-use super::messages::{Answer, Ask, CommitBatch, Committed, SessionChange, WriteRequest};
+use super::messages::{Answer, Ask};
 use super::prepare;
+use super::results::{Asker, CommitBatch, Results, SessionChange};
+use super::writes::{WriteRequest, Writer, Writes};
 use crate::jute::Write as _;
 use crate::planted::{self, Bug};
 use crate::proto::ErrorCode;
@@ -38,10 +37,8 @@ use crate::proto::op::{OpCode, WriteOp};
 use crate::proto::quorum::{ForwardedRequest, OP_CREATE_SESSION};
 use crate::proto::txn::{LoggedTxn, Txn, TxnHeader};
 use crate::session;
-use crate::tree::{Applied, Changes, DataTree, Outcome, Tree};
-use crate::types::{CnxnId, Instant, SessionId, WallMs, Zxid};
-
-const FORWARDED: &str = "the client shards of an ensemble's server keep the body";
+use crate::tree::{DataTree, Found, Outcome, Tree};
+use crate::types::{BySession, CnxnId, Instant, SessionId, WallMs, Zxid};
 
 /// A message to the leader for this server's clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -72,9 +69,9 @@ pub struct Replica {
     /// The last connection that asked for each session: a client's here, or the link of an observer. Earlier
     /// connections of the session may not write any more. The leader cannot check this, because all requests reach it
     /// over one link. Never iterated.
-    owners: HashMap<SessionId, CnxnId, BuildHasherDefault<SipHasher13>>,
+    owners: BySession<CnxnId>,
     /// Requests without an answer, in the order of each session.
-    waiting: HashMap<SessionId, VecDeque<Waiting>, BuildHasherDefault<SipHasher13>>,
+    waiting: BySession<VecDeque<Waiting>>,
     revalidating: BTreeMap<SessionId, VecDeque<Revalidating>>,
     /// Connections that were closed, and may have requests without an answer. While clients are served, each tick
     /// forgets the others.
@@ -88,7 +85,8 @@ pub struct Replica {
     renegotiated: BTreeMap<SessionId, i32>,
     /// Since the last [`Replica::take_digest_mismatches`].
     digest_mismatches: u64,
-    commits: Vec<Committed>,
+    /// Since the last [`Replica::take_batch`].
+    results: Results,
     answers: Vec<Answer>,
     /// Answers for observers of this server, each with the last transaction before it.
     answers_to_learners: Vec<(Zxid, Answer)>,
@@ -156,15 +154,15 @@ impl Replica {
             forwarded: 0,
             local: None,
             upgrading: BTreeMap::new(),
-            owners: HashMap::default(),
-            waiting: HashMap::default(),
+            owners: BySession::default(),
+            waiting: BySession::default(),
             revalidating: BTreeMap::new(),
             gone: BTreeSet::new(),
             syncs: VecDeque::new(),
             touched: BTreeMap::new(),
             renegotiated: BTreeMap::new(),
             digest_mismatches: 0,
-            commits: Vec::new(),
+            results: Results::default(),
             answers: Vec::new(),
             answers_to_learners: Vec::new(),
             forwards: Vec::new(),
@@ -216,7 +214,7 @@ impl Replica {
     /// be served from here on.
     pub fn replace(&mut self, data_tree: DataTree) {
         if self.holds_clients() && planted::is(Bug::HeldAfterSnapshot) {
-            self.commits.clear();
+            self.results.clear();
             self.data_tree = data_tree;
             return;
         }
@@ -248,7 +246,10 @@ impl Replica {
     /// Handles a request of a client shard.
     pub fn handle(&mut self, now: Instant, ask: Ask) {
         match ask {
-            Ask::Write(request) => self.write(request),
+            Ask::Writes(writes) => {
+                writes.iter().for_each(|request| self.write(&writes, request));
+                self.touch(writes.writer.session);
+            }
             Ask::OpenSession { cnxn, timeout_ms, .. } if self.local.is_some() => {
                 let session = self.local.as_mut().expect("looked at just now").open(now, cnxn, timeout_ms);
                 self.answers.push(Answer::opened(cnxn, session, timeout_ms, self.committed()));
@@ -278,7 +279,7 @@ impl Replica {
                 }
             }
             Ask::Sync { cnxn, forward } => {
-                let (session, cxid, body) = *forward.expect(FORWARDED);
+                let (session, cxid, body) = *forward.expect("the client shards of an ensemble's server keep the body");
                 self.sync(cnxn, ForwardedRequest { session, cxid, op: OpCode::Sync as i32, body });
             }
             Ask::Touch(touched) => {
@@ -379,13 +380,8 @@ impl Replica {
         true
     }
 
-    /// See [`DataTree::expect`].
-    pub fn expect<'a>(&self, txns: impl Iterator<Item = &'a Txn>) {
-        self.data_tree.expect(txns);
-    }
-
     /// Applies the next committed transaction. If the digests differ, returns the leader's and that of the tree.
-    pub fn commit(&mut self, logged: &LoggedTxn) -> Option<(u64, u64)> {
+    pub fn commit(&mut self, logged: &LoggedTxn<'_>) -> Option<(u64, u64)> {
         let LoggedTxn { header, txn, digest } = logged;
         let is_upgrade = matches!(txn, Txn::CreateSession { .. }) && self.upgrading.contains_key(&header.session);
         let is_ignored = is_upgrade || self.holds_clients() && planted::is(Bug::WritesRepeated);
@@ -393,8 +389,8 @@ impl Replica {
         if answered.is_none() && !is_ignored && !matches!(txn, Txn::CreateSession { .. } | Txn::CloseSession { .. }) {
             self.note_other_way(header.session);
         }
-        let before = answered.filter(|(_, capture)| *capture).map(|_| Box::new(self.data_tree.tree().clone()));
-        let Applied { outcome, changes } = self.data_tree.apply(header, txn);
+        let asked = |(cnxn, capture)| Asker::new(cnxn, header.cxid, capture, self.data_tree.tree());
+        let asker = answered.map_or_else(Asker::default, asked);
         let session = match txn {
             Txn::CreateSession { timeout_ms } => SessionChange::Opened {
                 session: header.session,
@@ -404,15 +400,16 @@ impl Replica {
             Txn::CloseSession { .. } => SessionChange::Closed(header.session),
             _ => SessionChange::None,
         };
+        if let Audience::Nobody = self.audience {
+            self.data_tree.apply(header, txn);
+        } else {
+            let outcome = self.data_tree.apply_found(header, txn, Found::Unknown, &mut self.results.changes);
+            self.results.push(header.zxid, Some(header.time), asker, &outcome, session);
+        }
         if self.serves() {
             self.session_changed(session);
         }
-        let to = answered.map(|(cnxn, _)| (cnxn, header.cxid));
-        let (zxid, time) = (header.zxid, Some(header.time));
-        if !matches!(self.audience, Audience::Nobody) {
-            self.commits.push(Committed { zxid, time, to, outcome, changes, before, session });
-        }
-        if self.serves() && to.is_some() {
+        if self.serves() && answered.is_some() {
             self.answer_own(header.session);
         }
         self.limit_held();
@@ -454,17 +451,17 @@ impl Replica {
 
     /// The transactions committed since the last call, with the resulting tree.
     pub fn take_batch(&mut self) -> Option<CommitBatch> {
-        if self.commits.is_empty() {
+        if self.results.is_empty() {
             return None;
         }
-        let commits = std::mem::take(&mut self.commits);
-        Some(CommitBatch { commits, tree: self.data_tree.tree().clone() })
+        Some(CommitBatch { results: std::mem::take(&mut self.results), tree: self.data_tree.tree().clone() })
     }
 
-    /// Takes back a batch that is no longer used, to reuse its memory.
-    pub fn reuse(&mut self, batch: CommitBatch) {
-        if self.commits.is_empty() {
-            self.commits = batch.into_room();
+    /// Takes back results that are no longer used, to reuse their memory.
+    pub fn reuse(&mut self, mut results: Results) {
+        if self.results.is_empty() {
+            results.clear();
+            self.results = results;
         }
     }
 
@@ -496,8 +493,9 @@ impl Replica {
         std::mem::take(&mut self.forwards)
     }
 
-    fn write(&mut self, request: WriteRequest) {
-        let WriteRequest { cnxn, session, xid, op, ids, capture, forward, .. } = request;
+    /// `request` is one of `writes`.
+    fn write(&mut self, writes: &Writes, request: WriteRequest<'_>) {
+        let WriteRequest { writer: &Writer { cnxn, session, ref ids, .. }, sent, op, capture } = request;
         let is_local = self.is_local(session);
         let owns = match &mut self.local {
             Some(local) if is_local => local.check(session, cnxn).is_ok(),
@@ -527,8 +525,8 @@ impl Replica {
             op if prepare::ends_apaches_server(&op) => Some(Own::Refused(ErrorCode::BadArguments)),
             _ => None,
         };
-        let (op, body) = *forward.expect(FORWARDED);
-        let request = ForwardedRequest { session, cxid: xid, op, body };
+        let request = ForwardedRequest { session, cxid: sent.xid, op: sent.op, body: writes.keep(sent.body) };
+        let ids = Arc::clone(ids);
         if own.is_some() {
             let place = self.next_place();
             let queue = self.waiting.entry(session).or_default();
@@ -538,7 +536,6 @@ impl Replica {
             }
             return;
         }
-        self.touch(session);
         self.forward(request, ids, cnxn, capture);
     }
 
@@ -616,15 +613,8 @@ impl Replica {
                 }
             };
             let tree = self.data_tree.tree();
-            self.commits.push(Committed {
-                zxid: tree.zxid(),
-                time: None,
-                to: Some((waiting.cnxn, waiting.request.cxid)),
-                outcome,
-                changes: Changes::new(),
-                before: waiting.capture.then(|| Box::new(tree.clone())),
-                session: change,
-            });
+            let asker = Asker::new(waiting.cnxn, waiting.request.cxid, waiting.capture, tree);
+            self.results.push(tree.zxid(), None, asker, &outcome, change);
             let at = tree.zxid();
             self.settled(at, waiting);
         }
@@ -677,7 +667,7 @@ fn create_session(session: SessionId, timeout_ms: i32) -> ForwardedRequest {
 /// Whether each leader can read this write, and survives it.
 fn is_harmless(request: &ForwardedRequest) -> bool {
     let op = OpCode::from_wire(request.op).filter(|op| op.is_write());
-    op.is_none_or(|op| match WriteOp::decode(op, &request.body, &request.body) {
+    op.is_none_or(|op| match WriteOp::decode(op, &request.body) {
         WriteOp::Refused(_) => false,
         op => !prepare::ends_apaches_server(&op),
     })
@@ -696,8 +686,20 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::proto::frame::Request;
+    use crate::proto::keeper::Dialect;
     use crate::request::local::Rules;
     use crate::session::Sessions;
+
+    /// A write with the body of a `setData` of the root, which begins like that of `getEphemerals`.
+    fn write(cnxn: CnxnId, session: SessionId, xid: i32, op: OpCode) -> Writes {
+        let mut body = Vec::new();
+        body.put_string("/");
+        body.put_buffer(None);
+        body.put_int(-1);
+        let writer = Writer { cnxn, session, ids: Arc::default(), dialect: Dialect::Zookeeper };
+        Writes::one(writer, Request { xid, op: op as i32, body: &body })
+    }
 
     fn serving(local: Option<LocalSessions>) -> Replica {
         let mut replica = Replica::new(DataTree::new(), false);
@@ -739,19 +741,7 @@ mod tests {
     #[test]
     fn a_local_session_continues_after_its_earlier_writes() {
         let (mut replica, session, [first, second]) = with_a_local_session();
-        let forward = Some(Box::new((OpCode::SetData as i32, Bytes::new())));
-        let op = WriteOp::SetData { path: "/".into(), data: None, version: -1 };
-        let request = WriteRequest {
-            cnxn: first,
-            session,
-            xid: 1,
-            op,
-            ids: Arc::default(),
-            capture: false,
-            is_single: false,
-            forward,
-        };
-        replica.handle(Instant(1), Ask::Write(request));
+        replica.handle(Instant(1), Ask::Writes(write(first, session, 1, OpCode::SetData)));
         let password = session::password(session).to_vec();
         replica.handle(Instant(1), Ask::Attach { cnxn: second, session, timeout_ms: 30_000, password });
         assert_eq!(replica.take_answers().len(), 0);
@@ -767,11 +757,7 @@ mod tests {
         let password = session::password(session).to_vec();
         replica.handle(Instant(1), Ask::Attach { cnxn: second, session, timeout_ms: 30_000, password });
         assert!(matches!(replica.take_answers()[..], [Answer::Close(closed), _] if closed == first));
-        let close = |cnxn, xid| {
-            let forward = Some(Box::new((OpCode::CloseSession as i32, Bytes::new())));
-            let (op, ids) = (WriteOp::CloseSession, Arc::default());
-            Ask::Write(WriteRequest { cnxn, session, xid, op, ids, capture: false, is_single: false, forward })
-        };
+        let close = |cnxn, xid| Ask::Writes(write(cnxn, session, xid, OpCode::CloseSession));
         replica.handle(Instant(1), close(first, 1));
         assert!(matches!(replica.take_answers()[..], [Answer::Close(closed)] if closed == first));
         assert!(replica.take_batch().is_none());
@@ -806,26 +792,24 @@ mod tests {
         let mut replica = serving(None);
         replica.owners.insert(session, cnxn);
         let write = |replica: &mut Replica, xid, op| {
-            let forward = Some(Box::new((OpCode::SetData as i32, Bytes::new())));
-            let request =
-                WriteRequest { cnxn, session, xid, op, ids: Arc::default(), capture: true, is_single: false, forward };
-            replica.handle(Instant(1), Ask::Write(request));
+            let mut writes = write(cnxn, session, xid, op);
+            writes.capture = true;
+            replica.handle(Instant(1), Ask::Writes(writes));
         };
-        let list = || WriteOp::GetEphemerals { prefix: Some("/".to_owned()) };
         let answered = |replica: &mut Replica| -> Vec<i32> {
             let batch = replica.take_batch();
-            batch.into_iter().flat_map(|batch| batch.commits).filter_map(|it| Some(it.to?.1)).collect()
+            batch.iter().flat_map(|batch| batch.results.iter()).filter_map(|it| Some(it.to?.1)).collect()
         };
         let sync = || Ask::Sync { cnxn, forward: Some(Box::new((session, 0, Bytes::new()))) };
         replica.handle(Instant(1), sync());
-        write(&mut replica, 1, list());
+        write(&mut replica, 1, OpCode::GetEphemerals);
         assert_eq!(answered(&mut replica), [0; 0]);
         assert!(replica.synced());
         assert_eq!(answered(&mut replica), [1]);
         // A transaction of the session has the same effect as the answer to the SYNC.
         replica.handle(Instant(1), sync());
-        write(&mut replica, 2, list());
-        write(&mut replica, 3, WriteOp::SetData { path: "/".into(), data: None, version: -1 });
+        write(&mut replica, 2, OpCode::GetEphemerals);
+        write(&mut replica, 3, OpCode::SetData);
         let header = TxnHeader { session, cxid: 3, zxid: Zxid(1), time: WallMs(1) };
         replica.commit(&LoggedTxn { header, txn: Txn::Error { err: -4 }, digest: None });
         assert_eq!(answered(&mut replica), [2, 3]);

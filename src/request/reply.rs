@@ -1,16 +1,68 @@
-//! Replies to writes.
+//! Replies to writes. The shard that orders a write makes its reply, and the client's shard only copies it.
 //!
 //! Source: `FinalRequestProcessor.processRequest`, `MultiResponse.java`.
 
-use crate::jute::Write;
+use crate::jute::{Reader, Write};
 use crate::proto::client::{ReplyHeader, Stat};
 use crate::proto::frame;
 use crate::proto::op::{MultiHeader, OpCode};
 use crate::tree::Outcome;
 use crate::types::Zxid;
 
+/// A complete reply in Apache's form, with its frame.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Reply<'a>(pub &'a [u8]);
+
+/// The result of a write, or of a part of a multi.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Part<'a> {
+    /// The operation whose form the body has. `None` in a failed multi.
+    pub op: Option<OpCode>,
+    /// The error code. In a failed multi, parts before the failure have 0.
+    pub err: i32,
+    pub body: &'a [u8],
+}
+
+impl<'a> Reply<'a> {
+    const HEAD_BYTES: usize = 4 + 16;
+
+    pub fn header(self) -> ReplyHeader {
+        ReplyHeader::decode(&mut Reader::new(&self.0[4..])).expect("`encode` has written it")
+    }
+
+    /// The result of a request with this operation, as a whole.
+    pub fn whole(self, op: OpCode) -> Part<'a> {
+        Part { op: Some(op), err: self.header().err, body: &self.0[Reply::HEAD_BYTES..] }
+    }
+
+    /// The parts of the reply to a multi. There are none if the header has an error.
+    pub fn parts(self) -> impl Iterator<Item = Part<'a>> {
+        let mut r = Reader::new(&self.0[Reply::HEAD_BYTES..]);
+        std::iter::from_fn(move || {
+            let MultiHeader { op, err, .. } = MultiHeader::decode(&mut r).ok().filter(|header| !header.done)?;
+            let (op, rest) = (OpCode::from_wire(op), r.rest());
+            if matches!(op, Some(OpCode::Create | OpCode::Create2)) {
+                r.buffer().ok()?;
+            }
+            match op {
+                Some(OpCode::Create2 | OpCode::SetData) => r.skip(Stat::LEN).ok()?,
+                Some(_) => {}
+                None => r.skip(4).ok()?,
+            }
+            Some(Part { op, err, body: &rest[..rest.len() - r.rest().len()] })
+        })
+    }
+
+    /// Why a multi has failed, if it has.
+    pub fn failure_of_multi(self) -> Option<i32> {
+        let of_parts = self.parts().take_while(|part| part.op.is_none()).map(|part| part.err);
+        [self.header().err].into_iter().chain(of_parts).find(|err| *err != 0)
+    }
+}
+
 /// Appends the complete reply to `out`, with its frame. `zxid` is that of the write.
-pub fn encode(out: &mut Vec<u8>, xid: i32, zxid: Zxid, outcome: &Outcome) {
+#[inline]
+pub fn encode(out: &mut Vec<u8>, xid: i32, zxid: Zxid, outcome: &Outcome<'_>) {
     let start = frame::begin(out);
     let err = if let Outcome::Failed(err) = outcome { *err } else { 0 };
     ReplyHeader { xid, zxid, err }.encode(out);
@@ -33,7 +85,8 @@ pub fn encode_header(out: &mut Vec<u8>, xid: i32, zxid: Zxid, err: i32) {
     frame::end(out, start);
 }
 
-pub(super) fn encode_body(out: &mut Vec<u8>, outcome: &Outcome) {
+#[inline]
+pub(super) fn encode_body(out: &mut Vec<u8>, outcome: &Outcome<'_>) {
     match outcome {
         Outcome::Created { path, stat, with_stat } => {
             out.put_string(path);
@@ -57,7 +110,7 @@ pub(super) fn encode_body(out: &mut Vec<u8>, outcome: &Outcome) {
 }
 
 /// A part of a multi: its type, then its body. In a failed multi, every part is an error; 0 is possible.
-fn encode_part(out: &mut Vec<u8>, part: &Outcome) {
+fn encode_part(out: &mut Vec<u8>, part: &Outcome<'_>) {
     let (op, err) = match part {
         Outcome::Created { with_stat: false, .. } => (OpCode::Create as i32, 0),
         Outcome::Created { with_stat: true, .. } => (OpCode::Create2 as i32, 0),

@@ -27,7 +27,8 @@ use crate::node::elections::Report;
 use crate::node::ordering::{Closing, Engine, OrderingState};
 use crate::planted::{self, Bug};
 use crate::proto::election::ServerState;
-use crate::request::messages::{Answer, CommitBatch};
+use crate::request::messages::Answer;
+use crate::request::results::CommitBatch;
 use crate::runtime::{self, ListeningSocket, Rounds};
 use crate::types::{self, CnxnId, ServerId, Zxid};
 use crate::zab::effect::{LearnerLinkId, Mode};
@@ -441,7 +442,7 @@ impl OrderingShard {
         self.metrics.published(runtime::now() - begin);
         self.metrics.committed(&batch, self.clock.wall());
         if let Some(batch) = Arc::into_inner(batch) {
-            self.ordering.borrow_mut().reuse(batch);
+            self.ordering.borrow_mut().reuse(batch.results);
         }
         self.safe_some.notify();
     }

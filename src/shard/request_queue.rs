@@ -23,6 +23,8 @@ pub struct RequestQueue {
     pub(super) ordering: Rc<RefCell<OrderingState>>,
     pub(super) clock: Clock,
     pub(super) waiting: Queue<Ask>,
+    /// Memory for the waiting requests of a turn. Empty between turns.
+    taken: Cell<Vec<Ask>>,
     /// Requests that were ordered since the last turn.
     ordered: Cell<usize>,
     /// The time at which the first waiting request came.
@@ -40,6 +42,7 @@ impl RequestQueue {
             ordering: Rc::new(RefCell::new(ordering)),
             clock,
             waiting: Queue::default(),
+            taken: Cell::default(),
             ordered: Cell::new(0),
             since: Cell::new(None),
             requests: Cell::new(0),
@@ -58,7 +61,7 @@ impl RequestQueue {
 
     /// Orders requests at once, if no others wait before them. Not to be called in a turn.
     pub fn order(&self, asks: vec::Drain<'_, Ask>) {
-        let ordered = self.ordered.get() + asks.len();
+        let ordered = self.ordered.get() + asks.as_slice().iter().map(Ask::requests).sum::<usize>();
         if self.waiting.waiting() > 0 || ordered > ASKS_PER_TURN_MAX {
             return self.extend(asks);
         }
@@ -70,7 +73,8 @@ impl RequestQueue {
     fn order_now(&self, asks: vec::Drain<'_, Ask>) {
         self.times.set(self.times.get().wrapping_add(1));
         let begin = self.times.get().is_multiple_of(TIMED_ONE_OF).then(runtime::now);
-        let requests = asks.as_slice().iter().filter(|ask| !matches!(ask, Ask::Touch(_))).count();
+        let requests = asks.as_slice().iter().filter(|ask| !matches!(ask, Ask::Touch(_)));
+        let requests: usize = requests.map(Ask::requests).sum();
         self.requests.set(self.requests.get() + requests as u64);
         self.ordering.borrow_mut().order(self.clock.now(), self.clock.wall(), asks);
         if let Some(begin) = begin {
@@ -82,11 +86,17 @@ impl RequestQueue {
     pub(super) async fn turn(&self) {
         self.waiting.arrived().await;
         let waited = self.since.take().map_or(Duration::ZERO, |since| runtime::now() - since);
-        let room = ASKS_PER_TURN_MAX - self.ordered.take();
-        if self.waiting.waiting() > 0 {
-            let mut asks: Vec<Ask> = std::iter::from_fn(|| self.waiting.pop()).take(room).collect();
+        let (mut room, mut asks) = (ASKS_PER_TURN_MAX - self.ordered.take(), self.taken.take());
+        while room > 0
+            && let Some(ask) = self.waiting.pop()
+        {
+            room = room.saturating_sub(ask.requests());
+            asks.push(ask);
+        }
+        if !asks.is_empty() {
             self.order_now(asks.drain(..));
         }
+        self.taken.set(asks);
         match self.requests.take() {
             0 => {}
             requests => self.turns.borrow_mut().add(requests, waited),

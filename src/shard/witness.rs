@@ -8,7 +8,7 @@ use crate::log::group_commit::Batch;
 use crate::node::actions::{Action, Serving};
 use crate::node::disk_work::Step;
 use crate::node::ordering::OrderingState;
-use crate::request::messages::CommitBatch;
+use crate::request::results::CommitBatch;
 use crate::types::Zxid;
 use crate::zab::election::Elected;
 

@@ -25,9 +25,19 @@ const REMEDY: &str = "A standalone server needs a backup of the directory, or a 
 /// A logged transaction.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Record {
-    pub logged: LoggedTxn,
+    /// Its original bytes, which can be decoded.
+    payload: Bytes,
+}
+
+impl Record {
+    pub fn logged(&self) -> LoggedTxn<'_> {
+        LoggedTxn::decode(&self.payload).expect("it was decoded when it was read")
+    }
+
     /// Its original bytes, for logging or sending it again.
-    pub payload: Bytes,
+    pub fn payload(&self) -> &Bytes {
+        &self.payload
+    }
 }
 
 /// The next step through a log.
@@ -121,9 +131,9 @@ impl History {
     /// Checks the place of a record after the last one.
     fn check(&mut self, file: &LogFile, entry: Entry) -> Result<Record, StorageError> {
         let Entry { position, payload, .. } = entry;
-        let logged = LoggedTxn::decode(&payload)
+        let LoggedTxn { header, .. } = LoggedTxn::decode(&payload)
             .map_err(|error| damaged(&file.path, position, format!("the record is not a transaction: {error}")))?;
-        let (last, zxid) = (self.last, logged.header.zxid);
+        let (last, zxid) = (self.last, header.zxid);
         // Apache's standalone server continues counting after the end of an epoch.
         let is_next = last.0 + 1 == zxid.0;
         if let (false, Some((path, broken))) = (is_next, self.broken.take()) {
@@ -143,7 +153,7 @@ impl History {
         }
         self.broken = None;
         self.last = zxid;
-        Ok(Record { logged, payload })
+        Ok(Record { payload })
     }
 
     fn end(&mut self) -> Result<(), StorageError> {
@@ -178,12 +188,13 @@ impl Iterator for History {
 }
 
 /// The first transaction of a file, if it can be read.
-pub(super) fn first_of(path: &Path) -> Result<Option<LoggedTxn>, StorageError> {
+pub(super) fn first_of(path: &Path) -> Result<Option<Record>, StorageError> {
     let item = match ApacheReader::open(path) {
         Err(StorageError::Damaged { .. }) => return Ok(None),
         reader => reader?.read()?,
     };
-    Ok(if let Item::Txn(first) = item { LoggedTxn::decode(&first.payload).ok() } else { None })
+    let Item::Txn(Entry { payload, .. }) = item else { return Ok(None) };
+    Ok(LoggedTxn::decode(&payload).is_ok().then(|| Record { payload: payload.clone() }))
 }
 
 fn damaged(path: &Path, offset: u64, what: String) -> StorageError {
@@ -224,7 +235,7 @@ pub(super) fn replay_between(
     let mut history = History::open(dir, after)?;
     let (mut applied, mut digests, mut last, mut diverged_at) = (0, 0, after, None);
     while let Some(step) = history.step()? {
-        let Record { logged, payload } = match step {
+        let record = match step {
             Step::Txn(record) => record,
             Step::File(file) if replay.leaves_out(file.zxid) => break,
             Step::File(file) => {
@@ -233,11 +244,12 @@ pub(super) fn replay_between(
                 continue;
             }
         };
+        let logged = record.logged();
         let LoggedTxn { header, digest, .. } = &logged;
         if replay.leaves_out(header.zxid) {
             break;
         }
-        replay.apply(&logged, &payload);
+        replay.apply(&logged, record.payload());
         applied += 1;
         last = header.zxid;
         if let Some(digest) = *digest {
@@ -317,7 +329,7 @@ mod tests {
         let mut zxids = Vec::new();
         for record in &mut history {
             match record {
-                Ok(record) => zxids.push(format!("{:x}", record.logged.header.zxid.0)),
+                Ok(record) => zxids.push(format!("{:x}", record.logged().header.zxid.0)),
                 Err(StorageError::Damaged { path, offset, what, .. }) => {
                     return format!("{} at {offset}: {what}", path.file_name().unwrap().display());
                 }

@@ -305,7 +305,7 @@ mod tests {
     use crate::types::SessionId;
 
     /// A transaction that opens a session. Its id is the zxid.
-    fn txn(zxid: i64, time: i64) -> (TxnHeader, Txn) {
+    fn txn(zxid: i64, time: i64) -> (TxnHeader, Txn<'static>) {
         let session = SessionId(time * 1000 + zxid % 1000);
         let header = TxnHeader { session, cxid: 0, zxid: Zxid(zxid), time: WallMs(time) };
         (header, Txn::CreateSession { timeout_ms: 1000 })

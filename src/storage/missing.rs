@@ -50,6 +50,7 @@ pub fn check_log_alone(dirs: &DataDirs) -> Result<(), StorageError> {
 fn is_of_3_4(first: &Path) -> Result<bool, StorageError> {
     let first = apache_history::first_of(first)?;
     Ok(first.is_some_and(|first| {
+        let first = first.logged();
         let zxid = first.header.zxid;
         zxid.counter() == 1 && zxid.epoch() <= 1 && first.digest.is_none()
     }))

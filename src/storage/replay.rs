@@ -71,10 +71,10 @@ impl Replay {
     }
 
     /// Applies the next transaction. `payload` contains its original bytes.
-    pub fn apply(&mut self, logged: &LoggedTxn, payload: &Bytes) {
+    pub fn apply(&mut self, logged: &LoggedTxn<'_>, payload: &[u8]) {
         self.data_tree.apply(&logged.header, &logged.txn);
         if let Some(history) = &mut self.history {
-            history.push(logged.header.zxid, payload.clone());
+            history.push(logged.header.zxid, Bytes::copy_from_slice(payload));
         }
         self.applied += 1;
         if self.applied.is_multiple_of(TXNS_PER_LOOK) && self.pace.is_due() {

@@ -12,7 +12,6 @@ use std::sync::mpsc::{self, SyncSender};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use rustix::fs::{FlockOperation, IFlags, flock};
 use rustix::io::Errno;
 
@@ -378,7 +377,7 @@ fn replay_segment(
         // The iterator is dropped after an error, so that the other thread ends too.
         for batch in take {
             for next in batch.chunks(EXPECTED_AT_ONCE) {
-                replay.data_tree.expect(next.iter().map(|decoded| &decoded.logged.txn));
+                replay.data_tree.tree().fetch(next.iter().filter_map(|decoded| LoggedTxn::target(decoded.payload)));
                 for decoded in next {
                     if !replay.leaves_out(decoded.logged.header.zxid) {
                         apply(path, decoded, replay)?;
@@ -392,21 +391,21 @@ fn replay_segment(
     })
 }
 
-struct Decoded {
+struct Decoded<'a> {
     position: u64,
-    logged: LoggedTxn,
+    logged: LoggedTxn<'a>,
     /// The original bytes.
-    payload: Bytes,
+    payload: &'a [u8],
 }
 
 /// Decodes the transactions of a segment after `start`, with their offsets, while the receiver accepts them. Returns
 /// also the first transaction of the segment.
-fn decode(
+fn decode<'a>(
     path: &Path,
-    segment: &[u8],
+    segment: &'a [u8],
     (header, next): (&SegmentHeader, Option<SegmentLink>),
     start: Zxid,
-    give: &SyncSender<Vec<Decoded>>,
+    give: &SyncSender<Vec<Decoded<'a>>>,
 ) -> Result<(Walk, Option<Zxid>), StorageError> {
     let mut first = None;
     let mut batch = Vec::with_capacity(BATCH_TXNS);
@@ -415,8 +414,8 @@ fn decode(
         if record.zxid <= start {
             return Ok(());
         }
-        let payload = Bytes::copy_from_slice(record.payload);
-        let logged = LoggedTxn::decode(&payload)
+        let payload = record.payload;
+        let logged = LoggedTxn::decode(payload)
             .map_err(|error| damaged(path, record.position, format!("{} cannot be read: {error}", record.zxid)))?;
         batch.push(Decoded { position: record.position, logged, payload });
         if batch.len() == BATCH_TXNS {
@@ -429,7 +428,7 @@ fn decode(
     Ok((walk, first))
 }
 
-fn apply(path: &Path, decoded: &Decoded, replay: &mut Replay) -> Result<(), StorageError> {
+fn apply(path: &Path, decoded: &Decoded<'_>, replay: &mut Replay) -> Result<(), StorageError> {
     let Decoded { position, logged, payload } = decoded;
     let (zxid, last) = (logged.header.zxid, replay.last());
     if !zxid.follows(last) {
@@ -613,7 +612,7 @@ mod tests {
 
     const SEGMENT_BYTES: u64 = 2 * BLOCK_BYTES as u64;
 
-    fn open_session(zxid: i64) -> (TxnHeader, Txn) {
+    fn open_session(zxid: i64) -> (TxnHeader, Txn<'static>) {
         let header = TxnHeader { session: SessionId(zxid), cxid: 0, zxid: Zxid(zxid), time: WallMs(1) };
         (header, Txn::CreateSession { timeout_ms: 1000 })
     }

@@ -49,7 +49,7 @@ impl Drop for TempDir {
 }
 
 /// A transaction that creates a znode, whose name is `/n` and the zxid.
-pub(crate) fn create(zxid: i64) -> (TxnHeader, Txn) {
+pub(crate) fn create(zxid: i64) -> (TxnHeader, Txn<'static>) {
     let txn = Txn::Create {
         path: format!("/n{zxid}").into(),
         data: Some(vec![7; 2000].into()),

@@ -73,7 +73,8 @@ fn fill(snapshots: &[SnapshotFile], log_dir: &Path, replay: &mut Replay, file: &
 /// Whether the rest of ringkeeper's log, up to `before`, comes before a file of Apache's, as the digest of the file's
 /// first transaction shows. The snapshot with which Apache's server has begun was deleted then.
 fn needs_rest(log_dir: &Path, replay: &mut Replay, file: &LogFile, before: Zxid) -> Result<bool, StorageError> {
-    let Some(first) = apache_history::first_of(&file.path)?.filter(|first| first.digest.is_some()) else {
+    let first = apache_history::first_of(&file.path)?;
+    let Some(first) = first.as_ref().map(|first| first.logged()).filter(|first| first.digest.is_some()) else {
         return Ok(false);
     };
     let leads_there = |data_tree: &mut DataTree| {

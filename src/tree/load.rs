@@ -151,8 +151,9 @@ impl Loader {
         }
         let mut quotas = Quotas::default();
         quotas.rebuild(&mut newest);
-        let (ttls, types, digest_log) = (BTreeSet::new(), ExtendedTypes::Off, VecDeque::new());
-        Ok(DataTree { newest, sessions, ephemerals, containers, ttls, types, acls, quotas, digest_log })
+        let (ttls, types, digest_log, unwanted) =
+            (BTreeSet::new(), ExtendedTypes::Off, VecDeque::new(), Default::default());
+        Ok(DataTree { newest, sessions, ephemerals, containers, ttls, types, acls, quotas, digest_log, unwanted })
     }
 
     /// The last znode gets no more children. There must be one.

@@ -10,6 +10,7 @@
 pub mod acl;
 mod beginning;
 mod body;
+pub mod changes;
 mod children;
 mod index;
 mod load;
@@ -24,14 +25,13 @@ mod store;
 mod walk;
 pub mod watch;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use smallvec::SmallVec;
-
+pub use changes::{Change, ChangeKind, Changes};
 pub use children::LongList;
 pub use index::Id as ZnodeId;
 pub use load::{LoadError, Loader};
@@ -46,6 +46,7 @@ use self::rate::Rates;
 use self::store::View;
 use crate::proto::ErrorCode;
 use crate::proto::client::{AclList, Stat};
+use crate::proto::op::Target;
 use crate::proto::txn::{CreateKind, Txn, TxnHeader};
 use crate::types::{SessionId, WallMs, Zxid};
 
@@ -55,9 +56,6 @@ pub const ZOOKEEPER: &str = "/zookeeper";
 pub const QUOTA: &str = "/zookeeper/quota";
 /// The znode with the ensemble's configuration.
 pub const CONFIG: &str = "/zookeeper/config";
-
-/// The memory of a tree with fewer znodes is in the processor's cache anyway.
-const FETCHED_FROM: usize = 4096;
 
 /// So many requests or transactions are looked at together, so that the memory of their znodes is on its way before the
 /// first one needs it. The others follow in further groups.
@@ -81,11 +79,9 @@ impl Tree {
     }
 
     /// Asks the processor for the memory of these znodes, if they exist, so that lookups need not wait for it one after
-    /// the other. `true` stands for a path without a znode, which will get one.
-    pub fn fetch<'a>(&self, paths: impl Iterator<Item = (&'a str, bool)>) {
-        if self.znodes >= FETCHED_FROM {
-            self.view.fetch(paths.map(|(path, is_new)| (path.as_bytes(), is_new)));
-        }
+    /// the other.
+    pub fn fetch<'a>(&self, targets: impl Iterator<Item = Target<'a>>) {
+        self.view.fetch(targets);
     }
 
     fn at(&self, path: &[u8]) -> Option<Znode<'_>> {
@@ -147,7 +143,7 @@ impl fmt::Debug for DataTree {
 
 /// The result of a transaction, for the reply to its client.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Outcome {
+pub enum Outcome<'a> {
     /// A session was opened or closed.
     Done,
     Deleted,
@@ -155,7 +151,7 @@ pub enum Outcome {
     Checked,
     Created {
         /// Includes the sequence number.
-        path: Arc<str>,
+        path: Cow<'a, str>,
         /// Directly after the creation.
         stat: Stat,
         /// Whether the request's opcode returns the stat.
@@ -166,7 +162,7 @@ pub enum Outcome {
     /// The ensemble has a new configuration.
     Reconfigured {
         /// The text of the configuration.
-        data: Option<Bytes>,
+        data: Option<Cow<'a, [u8]>>,
         /// The stat of `/zookeeper/config`.
         stat: Stat,
     },
@@ -177,39 +173,7 @@ pub enum Outcome {
     /// The error code; nothing was changed.
     Failed(i32),
     /// One for each part.
-    Multi(Vec<Outcome>),
-}
-
-/// A change that may trigger watches.
-#[derive(Clone, PartialEq, Debug)]
-pub struct Change {
-    pub kind: ChangeKind,
-    pub path: Arc<str>,
-    /// The znode's ACL. Only clients that may read it get the event (CVE-2024-23944).
-    pub acl: AclList,
-    /// The parent's ACL, for the event on the parent. Unused for `Data`.
-    pub parent_acl: AclList,
-}
-
-/// Changes of one transaction, usually one.
-pub type Changes = SmallVec<[Change; 1]>;
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ChangeKind {
-    /// The znode is new, and so is an entry in its parent's list of children.
-    Created,
-    /// The znode was deleted, also from its parent's list of children.
-    Deleted,
-    /// The data of the znode changed.
-    Data,
-}
-
-/// The result of [`DataTree::apply`].
-#[derive(Clone, PartialEq, Debug)]
-pub struct Applied {
-    pub outcome: Outcome,
-    /// For watches, in order.
-    pub changes: Changes,
+    Multi(Vec<Outcome<'a>>),
 }
 
 /// What the check of a request has found in the newest version, so that its transaction need not look for it again.
@@ -237,6 +201,8 @@ pub struct DataTree {
     acls: acl::AclTable,
     quotas: Quotas,
     digest_log: VecDeque<(Zxid, u64)>,
+    /// Memory for changes that nobody looks at. Empty between transactions.
+    unwanted: Changes,
 }
 
 /// A znode that was below a deleted one.
@@ -249,6 +215,8 @@ struct Removed {
 /// Number of digests that are kept, and the number of transactions between two of them.
 const DIGESTS_MAX: usize = 1024;
 const DIGEST_INTERVAL: i64 = 128;
+/// Most changes that nobody looks at whose memory is kept for the next transaction.
+const UNWANTED_KEPT: usize = 16;
 
 impl Default for DataTree {
     fn default() -> DataTree {
@@ -385,16 +353,16 @@ impl DataTree {
 
     /// Returns to an older version of the znodes after a failed multi. Repairs the indexes after `changes` that were
     /// made for `session`.
-    fn undo(&mut self, before: &Tree, session: SessionId, changes: &[Change]) {
+    fn undo(&mut self, before: &Tree, session: SessionId, changes: &Changes) {
         self.newest.undo(before);
-        for change in changes.iter().filter(|change| change.kind != ChangeKind::Data) {
-            self.unindex(&change.path, OwnerKind::Container);
-            self.unindex(&change.path, OwnerKind::Ttl(0));
-            self.unindex(&change.path, OwnerKind::Session(session));
-            if let Some(owner) = self.get(&change.path).map(|node| node.owner()) {
-                self.index(&change.path, owner);
+        for Change { path, .. } in changes.iter().filter(|change| change.kind != ChangeKind::Data) {
+            self.unindex(path, OwnerKind::Container);
+            self.unindex(path, OwnerKind::Ttl(0));
+            self.unindex(path, OwnerKind::Session(session));
+            if let Some(owner) = self.get(path).map(|node| node.owner()) {
+                self.index(path, owner);
             }
-            self.quotas.changed(&change.path, &self.newest.tree);
+            self.quotas.changed(path, &self.newest.tree);
         }
     }
 
@@ -404,39 +372,44 @@ impl DataTree {
         self.newest.rest();
     }
 
-    /// Prepares for these transactions: [`DataTree::apply`] then finds their znodes sooner.
-    pub fn expect<'a>(&self, txns: impl Iterator<Item = &'a Txn>) {
-        self.tree().fetch(txns.filter_map(|txn| Some((&**txn.path()?, matches!(txn, Txn::Create { .. })))));
-    }
-
     /// Applies the next transaction. Never fails: like `DataTree.processTxn`, it skips changes that are impossible
     /// because a replay finds a newer state.
-    pub fn apply(&mut self, header: &TxnHeader, txn: &Txn) -> Applied {
-        self.apply_found(header, txn, Found::Unknown)
+    pub fn apply<'a>(&mut self, header: &TxnHeader, txn: &Txn<'a>) -> Outcome<'a> {
+        let mut unwanted = std::mem::take(&mut self.unwanted);
+        let outcome = self.apply_found(header, txn, Found::Unknown, &mut unwanted);
+        unwanted.clear(UNWANTED_KEPT);
+        self.unwanted = unwanted;
+        outcome
     }
 
-    /// Like [`DataTree::apply`]. `found` must be from this version of the tree.
-    pub fn apply_found(&mut self, header: &TxnHeader, txn: &Txn, found: Found) -> Applied {
+    /// Like [`DataTree::apply`], and adds to `changes`. `found` must be from this version of the tree.
+    #[inline]
+    pub fn apply_found<'a>(
+        &mut self,
+        header: &TxnHeader,
+        txn: &Txn<'a>,
+        found: Found,
+        changes: &mut Changes,
+    ) -> Outcome<'a> {
         self.newest.begin();
-        let mut changes = Changes::new();
         let outcome = match txn {
             Txn::CreateSession { timeout_ms } => {
                 self.sessions.insert(header.session, *timeout_ms);
                 Outcome::Done
             }
             Txn::CloseSession { paths } => {
-                self.close_session(header, paths.as_deref().unwrap_or_default(), &mut changes);
+                self.close_session(header, paths.as_deref().unwrap_or_default(), changes);
                 Outcome::Done
             }
             Txn::Multi(parts) if Txn::is_failed_multi(parts) => Outcome::Multi(failed_parts(parts)),
             Txn::Multi(parts) => {
-                let outcomes = parts.iter().map(|part| self.apply_part(header, part, Found::Unknown, &mut changes));
+                let outcomes = parts.iter().map(|part| self.apply_part(header, part, Found::Unknown, changes));
                 Outcome::Multi(outcomes.collect())
             }
-            txn => self.apply_part(header, txn, found, &mut changes),
+            txn => self.apply_part(header, txn, found, changes),
         };
         self.passed(header.zxid);
-        Applied { outcome, changes }
+        outcome
     }
 
     /// A transaction was applied with all its changes.
@@ -453,7 +426,13 @@ impl DataTree {
         }
     }
 
-    fn apply_part(&mut self, header: &TxnHeader, txn: &Txn, found: Found, changes: &mut Changes) -> Outcome {
+    fn apply_part<'a>(
+        &mut self,
+        header: &TxnHeader,
+        txn: &Txn<'a>,
+        found: Found,
+        changes: &mut Changes,
+    ) -> Outcome<'a> {
         let result = match txn {
             Txn::Create { path, data, acl, kind, with_stat, parent_cversion } => {
                 let owner = match kind {
@@ -464,7 +443,7 @@ impl DataTree {
                 };
                 let guarded = matches!(kind, CreateKind::Plain { .. }) && !with_stat;
                 self.create(header, path, data.as_deref(), acl, owner, *parent_cversion, guarded, found, changes)
-                    .map(|stat| Outcome::Created { path: Arc::clone(path), stat, with_stat: *with_stat })
+                    .map(|stat| Outcome::Created { path: path.clone(), stat, with_stat: *with_stat })
             }
             Txn::Delete { path, .. } => self.delete(header.zxid, path, changes).map(|()| Outcome::Deleted),
             Txn::SetData { path, data, version } => {
@@ -491,7 +470,7 @@ impl DataTree {
     fn create(
         &mut self,
         header: &TxnHeader,
-        path: &Arc<str>,
+        path: &str,
         data: Option<&[u8]>,
         acl: &AclList,
         owner: Owner,
@@ -535,11 +514,11 @@ impl DataTree {
         self.index(path, owner);
         self.quotas.changed(path, &self.newest.tree);
         self.quotas.count(&mut self.newest, path, 1, data.map_or(0, <[u8]>::len) as i64);
-        changes.push(Change { kind: ChangeKind::Created, path: Arc::clone(path), acl, parent_acl });
+        changes.push(Change { zxid: header.zxid, kind: ChangeKind::Created, path, acl: &acl, parent_acl: &parent_acl });
         Ok(self.newest.tree.znode(id).stat_of(&meta))
     }
 
-    fn delete(&mut self, zxid: Zxid, path: &Arc<str>, changes: &mut Changes) -> Result<(), ErrorCode> {
+    fn delete(&mut self, zxid: Zxid, path: &str, changes: &mut Changes) -> Result<(), ErrorCode> {
         let (parent_path, _) = path::split(path).ok_or(ErrorCode::NoNode)?;
         let parent = self.get(parent_path).ok_or(ErrorCode::NoNode)?;
         let (parent_id, parent_acl, meta) = (parent.id, parent.acl().clone(), parent.meta());
@@ -558,7 +537,7 @@ impl DataTree {
         }
         self.quotas.changed(path, &self.newest.tree);
         self.quotas.count(&mut self.newest, path, -1, -(data_len as i64));
-        changes.push(Change { kind: ChangeKind::Deleted, path: Arc::clone(path), acl, parent_acl });
+        changes.push(Change { zxid, kind: ChangeKind::Deleted, path, acl: &acl, parent_acl: &parent_acl });
         Ok(())
     }
 
@@ -584,7 +563,7 @@ impl DataTree {
     fn set_data(
         &mut self,
         header: &TxnHeader,
-        path: &Arc<str>,
+        path: &str,
         data: Option<&[u8]>,
         version: i32,
         found: Found,
@@ -594,21 +573,21 @@ impl DataTree {
             Found::Znode(id) => self.tree().znode(id),
             _ => self.get(path).ok_or(ErrorCode::NoNode)?,
         };
-        let (id, acl, before) = (znode.id, znode.acl().clone(), znode.data_len());
+        changes.push(Change { acl: znode.acl(), ..Change::open(header.zxid, ChangeKind::Data, path) });
+        let (id, before) = (znode.id, znode.data_len());
         let meta = Meta { version, mzxid: header.zxid, mtime: header.time, ..znode.meta() };
         let data_len = data.map_or(0, <[u8]>::len);
         let stat = Stat { data_length: data_len as i32, ..znode.stat_of(&meta) };
         self.newest.set_data(path, id, data, &meta);
         let grown = data_len as i64 - before as i64;
         self.quotas.count(&mut self.newest, path, 0, grown);
-        changes.push(Change { kind: ChangeKind::Data, path: Arc::clone(path), acl, parent_acl: AclList::OPEN });
         Ok(stat)
     }
 
-    fn close_session(&mut self, header: &TxnHeader, listed: &[Arc<str>], changes: &mut Changes) {
+    fn close_session(&mut self, header: &TxnHeader, listed: &[Cow<'_, str>], changes: &mut Changes) {
         self.sessions.remove(&header.session);
         let owned: Vec<Arc<str>> = self.ephemerals_of(header.session).cloned().collect();
-        for path in listed.iter().chain(&owned) {
+        for path in listed.iter().map(Cow::as_ref).chain(owned.iter().map(Arc::as_ref)) {
             // The znode may be deleted already. An owned znode may also be in the list.
             let _ = self.delete(header.zxid, path, changes);
         }
@@ -623,7 +602,7 @@ impl DataTree {
         }
     }
 
-    fn unindex(&mut self, path: &Arc<str>, owner: OwnerKind) {
+    fn unindex(&mut self, path: &str, owner: OwnerKind) {
         match owner {
             OwnerKind::None => {}
             OwnerKind::Container => drop(self.containers.remove(path)),
@@ -648,22 +627,22 @@ impl DataTree {
         let (acls, quotas, digest_log) = (self.acls.clone(), self.quotas.clone(), self.digest_log.clone());
         let seen = look(self);
         self.newest.undo(&before);
-        let DataTree { newest, types, .. } = std::mem::take(self);
-        *self = DataTree { newest, sessions, ephemerals, containers, ttls, types, acls, quotas, digest_log };
+        let DataTree { newest, types, unwanted, .. } = std::mem::take(self);
+        *self = DataTree { newest, sessions, ephemerals, containers, ttls, types, acls, quotas, digest_log, unwanted };
         seen
     }
 
     /// Applies the parts of a multi one by one, so that each sees the earlier ones. `next` adds the changes of a part
     /// to the list, usually one. If a part fails, undoes all of them. Returns the transaction to log and its result.
-    pub fn apply_multi<Part>(
+    pub fn apply_multi<'a, Part>(
         &mut self,
         header: &TxnHeader,
         parts: &[Part],
-        mut next: impl FnMut(&DataTree, &Part, &mut Vec<Txn>) -> Result<(), ErrorCode>,
-    ) -> (Txn, Applied) {
+        changes: &mut Changes,
+        mut next: impl FnMut(&DataTree, &Part, &mut Vec<Txn<'a>>) -> Result<(), ErrorCode>,
+    ) -> (Txn<'a>, Outcome<'a>) {
         self.newest.begin();
         let before = self.newest.record();
-        let mut changes = Changes::new();
         let mut txns = Vec::with_capacity(parts.len());
         let mut outcomes = Vec::with_capacity(parts.len());
         for (index, part) in parts.iter().enumerate() {
@@ -671,17 +650,16 @@ impl DataTree {
             match next(self, part, &mut txns) {
                 Ok(()) => {
                     for txn in &txns[applied..] {
-                        outcomes.push(self.apply_part(header, txn, Found::Unknown, &mut changes));
+                        outcomes.push(self.apply_part(header, txn, Found::Unknown, changes));
                     }
                 }
                 Err(code) => {
-                    self.undo(&before, header.session, &changes);
-                    changes.clear();
+                    self.undo(&before, header.session, &changes.split_off(header.zxid));
                     if code == ErrorCode::MarshallingError {
                         // `next` fails only for a request that cannot be decoded.
                         self.passed(header.zxid);
                         let err = code.code();
-                        return (Txn::Error { err }, Applied { outcome: Outcome::Failed(err), changes });
+                        return (Txn::Error { err }, Outcome::Failed(err));
                     }
                     // The result has one entry for each part, whatever led to it.
                     txns.resize(index, Txn::Error { err: 0 });
@@ -695,12 +673,12 @@ impl DataTree {
         }
         self.newest.keep();
         self.passed(header.zxid);
-        (Txn::Multi(txns), Applied { outcome: Outcome::Multi(outcomes), changes })
+        (Txn::Multi(txns), Outcome::Multi(outcomes))
     }
 }
 
 /// Results of a failed multi: 0 for each part before the failure, the error code, and -2 for each part after it.
-fn failed_parts(parts: &[Txn]) -> Vec<Outcome> {
+fn failed_parts(parts: &[Txn<'_>]) -> Vec<Outcome<'static>> {
     parts.iter().map(|part| Outcome::Failed(if let Txn::Error { err } = part { *err } else { 0 })).collect()
 }
 

@@ -277,15 +277,16 @@ mod tests {
             tree.rates().map(|rates| rates.iter().map(|(path, rate)| (path.to_owned(), rate.per_second())).collect())
         };
         let header = |zxid| TxnHeader { session: SessionId(1), cxid: 0, zxid: Zxid(zxid), time: WallMs(1) };
-        let create = |path: &str, data: &'static str| Txn::Create {
+        let create = |path: &'static str, data: &'static str| Txn::Create {
             path: path.into(),
-            data: Some(data.into()),
+            data: Some(data.as_bytes().into()),
             acl: AclList::OPEN,
             kind: CreateKind::Plain { ephemeral: false },
             with_stat: true,
             parent_cversion: -1,
         };
-        let set = |data: &'static str| Txn::SetData { path: limits.into(), data: Some(data.into()), version: 1 };
+        let set =
+            |data: &'static str| Txn::SetData { path: limits.into(), data: Some(data.as_bytes().into()), version: 1 };
         let of = |per_second: u32| Some(vec![("/q".to_owned(), per_second)]);
         data_tree.apply(&header(1), &create("/zookeeper/quota/q", ""));
         data_tree.apply(&header(2), &create(limits, "count=-1,bytes=-1=;writesPerSecond=5"));
@@ -296,7 +297,7 @@ mod tests {
         assert_eq!(rates(data_tree.clone().tree()), of(6), "a copy has it too");
 
         let parts = [Some(set("writesPerSecond=7")), None];
-        data_tree.apply_multi(&header(4), &parts, |_, part, txns| {
+        data_tree.apply_multi(&header(4), &parts, &mut Default::default(), |_, part, txns| {
             txns.push(part.clone().ok_or(crate::proto::ErrorCode::NoNode)?);
             Ok(())
         });

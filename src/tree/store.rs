@@ -31,10 +31,10 @@ use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32};
 use std::sync::{Arc, Mutex};
 
 use crossbeam_epoch::{self as epoch, Guard};
-use smallvec::SmallVec;
 
 use super::body::{Below, Body, Content, Head, Loose};
 use super::index::{self, Id, Index, Unindexed};
+use crate::proto::op::Target;
 
 pub(super) const ROOT: Id = 1;
 const NONE: Id = 0;
@@ -99,7 +99,7 @@ fn place(id: Id) -> (usize, usize) {
     }
 }
 
-/// More paths take an allocation.
+/// Lookups whose memory is on its way at the same time.
 const FETCHED_AT_ONCE: usize = 32;
 /// Usual length of a body in cache lines.
 const BODY_LINES: usize = 3;
@@ -217,21 +217,24 @@ impl View {
     }
 
     /// Fetches the cache lines that lookups of these paths need: all entries of the index, then all cells, then all
-    /// bodies. Most of the time of a lookup in a large tree is the wait for these. A new znode (`true`) needs only the
-    /// index.
-    pub(super) fn fetch<'a>(&self, paths: impl Iterator<Item = (&'a [u8], bool)>) {
-        let mut there: SmallVec<[u32; FETCHED_AT_ONCE]> = SmallVec::new();
-        for (path, is_new) in paths {
-            let hash = self.hash(path);
-            prefetch(self.index.place_of(hash), 1);
-            if !is_new {
-                there.push(hash);
+    /// bodies. Most of the time of a lookup is the wait for these. A new znode needs only the index.
+    pub(super) fn fetch<'a>(&self, mut targets: impl Iterator<Item = Target<'a>>) {
+        let mut is_more = true;
+        while is_more {
+            let (mut hashes, mut there, mut all) = ([0; FETCHED_AT_ONCE], 0, 0);
+            for Target { path, is_new } in targets.by_ref().take(FETCHED_AT_ONCE) {
+                hashes[there] = self.hash(path);
+                prefetch(self.index.place_of(hashes[there]), 1);
+                (there, all) = (there + usize::from(!is_new), all + 1);
             }
+            let mut cells = [None; FETCHED_AT_ONCE];
+            for (cell, hash) in cells.iter_mut().zip(&hashes[..there]) {
+                *cell = self.index.candidates(*hash).next().and_then(|id| self.known(id));
+                cell.inspect(|cell| prefetch(*cell, 1));
+            }
+            cells[..there].iter().flatten().for_each(|cell| prefetch(cell.body.load(Relaxed), HEAD_LINES));
+            is_more = all == FETCHED_AT_ONCE;
         }
-        let found = there.iter().filter_map(|hash| self.index.candidates(*hash).next());
-        let cells: SmallVec<[&Cell; FETCHED_AT_ONCE]> = found.filter_map(|id| self.known(id)).collect();
-        cells.iter().for_each(|cell| prefetch(*cell, 1));
-        cells.iter().for_each(|cell| prefetch(cell.body.load(Relaxed), HEAD_LINES));
     }
 
     pub(super) fn hash(&self, path: &[u8]) -> u32 {

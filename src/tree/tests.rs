@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
@@ -67,13 +66,13 @@ fn a_step() -> impl Strategy<Value = Step> {
 }
 
 /// What clients can ask for: the same checks as in `request/prepare.rs`, in short.
-fn txn(tree: &Tree, step: &Step) -> Option<Txn> {
+fn txn(tree: &Tree, step: &Step) -> Option<Txn<'static>> {
     match step {
         Step::Create(path, data, ephemeral) => {
             let parent = tree.get(path::split(path)?.0)?;
-            let data = data.clone().map(Bytes::from);
+            let data = data.clone().map(Cow::from);
             (!parent.is_ephemeral() && tree.get(path).is_none()).then(|| Txn::Create {
-                path: path.as_str().into(),
+                path: path.clone().into(),
                 data,
                 acl: AclList::OPEN,
                 kind: CreateKind::Plain { ephemeral: *ephemeral },
@@ -83,17 +82,17 @@ fn txn(tree: &Tree, step: &Step) -> Option<Txn> {
         }
         Step::Set(path, data) => {
             let version = tree.get(path)?.meta().version + 1;
-            Some(Txn::SetData { path: path.as_str().into(), data: data.clone().map(Bytes::from), version })
+            Some(Txn::SetData { path: path.clone().into(), data: data.clone().map(Cow::from), version })
         }
         Step::SetAcl(path, user) => {
             let entry = Acl { perms: 1, id: AclId::new("digest", format!("u{user}:h")) };
             let acl = if *user == 0 { AclList::OPEN } else { AclList::new(vec![entry]) };
             let version = tree.get(path)?.meta().aversion + 1;
-            Some(Txn::SetAcl { path: path.as_str().into(), acl, version })
+            Some(Txn::SetAcl { path: path.clone().into(), acl, version })
         }
         Step::Delete(path) => {
             let is_empty = tree.get(path)?.child_count() == 0;
-            is_empty.then(|| Txn::Delete { path: path.as_str().into(), by_server: false })
+            is_empty.then(|| Txn::Delete { path: path.clone().into(), by_server: false })
         }
         _ => None,
     }
@@ -177,13 +176,14 @@ fn run(steps: Vec<Step>) {
                 let mut parts: Vec<Option<Step>> = parts.into_iter().map(Some).collect();
                 parts.extend(fails.then_some(None));
                 let mut changed = model.clone();
-                let (result, _) = data_tree.apply_multi(&header(&data_tree), &parts, |head, part, txns| {
-                    let part = part.as_ref().ok_or(ErrorCode::BadVersion)?;
-                    let txn = txn(head.tree(), part).unwrap_or(Txn::Check { path: "/".into(), version: 0 });
-                    apply_to_model(&mut changed, &txn);
-                    txns.push(txn);
-                    Ok(())
-                });
+                let (result, _) =
+                    data_tree.apply_multi(&header(&data_tree), &parts, &mut Changes::default(), |head, part, txns| {
+                        let part = part.as_ref().ok_or(ErrorCode::BadVersion)?;
+                        let txn = txn(head.tree(), part).unwrap_or(Txn::Check { path: "/".into(), version: 0 });
+                        apply_to_model(&mut changed, &txn);
+                        txns.push(txn);
+                        Ok(())
+                    });
                 if !matches!(&result, Txn::Multi(parts) if Txn::is_failed_multi(parts)) {
                     model = changed;
                 }

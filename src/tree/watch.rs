@@ -312,8 +312,8 @@ impl Watches {
     /// Finds the watches that a change triggers, in the order of the events, and removes the one-shot ones. `event`
     /// gets the connections, sorted, the type and the path of the event, and the ACL that a client must be able to
     /// read.
-    pub fn trigger(&mut self, change: &Change, mut event: impl FnMut(&[Slot], EventType, &str, &AclList)) {
-        let path = &*change.path;
+    pub fn trigger(&mut self, change: Change<'_>, mut event: impl FnMut(&[Slot], EventType, &str, &AclList)) {
+        let path = change.path;
         let kind = match change.kind {
             ChangeKind::Created => EventType::NodeCreated,
             ChangeKind::Deleted => EventType::NodeDeleted,
@@ -321,13 +321,13 @@ impl Watches {
         };
         let told = self.data.fire(path, true);
         if !told.is_empty() {
-            event(&told, kind, path, &change.acl);
+            event(&told, kind, path, change.acl);
         }
         if change.kind == ChangeKind::Deleted {
             let mut others = self.child.fire(path, false);
             others.retain(|slot| told.binary_search(slot).is_err());
             if !others.is_empty() {
-                event(&others, kind, path, &change.acl);
+                event(&others, kind, path, change.acl);
             }
         }
         if change.kind != ChangeKind::Data
@@ -335,7 +335,7 @@ impl Watches {
         {
             let told = self.child.fire(parent, false);
             if !told.is_empty() {
-                event(&told, EventType::NodeChildrenChanged, parent, &change.parent_acl);
+                event(&told, EventType::NodeChildrenChanged, parent, change.parent_acl);
             }
         }
     }
@@ -579,13 +579,9 @@ impl Table {
 mod tests {
     use super::*;
 
-    fn change(kind: ChangeKind, path: &str) -> Change {
-        Change { kind, path: path.into(), acl: AclList::OPEN, parent_acl: AclList::OPEN }
-    }
-
     fn events(watches: &mut Watches, kind: ChangeKind, path: &str) -> Vec<(Slot, i32, String)> {
         let mut seen = Vec::new();
-        watches.trigger(&change(kind, path), |slots, kind, path, _| {
+        watches.trigger(Change::open(Default::default(), kind, path), |slots, kind, path, _| {
             seen.extend(slots.iter().map(|slot| (*slot, kind as i32, path.to_owned())));
         });
         seen

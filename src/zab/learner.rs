@@ -159,10 +159,15 @@ pub struct Learner {
 
 /// A transaction as the leader sent it.
 #[derive(Clone, Debug)]
-struct Proposal {
-    zxid: Zxid,
-    payload: Bytes,
-    logged: LoggedTxn,
+pub struct Proposal {
+    pub zxid: Zxid,
+    pub payload: Bytes,
+}
+
+impl Proposal {
+    pub fn decode(&self) -> LoggedTxn<'_> {
+        LoggedTxn::decode(&self.payload).expect("it was read when it arrived")
+    }
 }
 
 /// State outside the learner that it changes.
@@ -243,7 +248,8 @@ impl Learner {
 
     /// The requests of proposals without a commit, by session and xid.
     pub fn proposed(&self) -> BTreeSet<(SessionId, i32)> {
-        self.pending.iter().map(|proposal| (proposal.logged.header.session, proposal.logged.header.cxid)).collect()
+        let headers = self.pending.iter().map(|proposal| proposal.decode().header);
+        headers.map(|header| (header.session, header.cxid)).collect()
     }
 
     /// The leader's epoch, once it is known.
@@ -317,10 +323,9 @@ impl Learner {
     }
 
     /// Transactions that are in the log and not committed, to apply when the role ends.
-    pub fn take_uncommitted(&mut self) -> impl Iterator<Item = (Bytes, LoggedTxn)> + '_ {
+    pub fn take_uncommitted(&mut self) -> impl Iterator<Item = Proposal> + '_ {
         let last = if planted::is(Bug::TailDroppedAtEnd) { Zxid::ZERO } else { self.logged };
-        let logged = self.pending.drain(..).take_while(move |proposal| proposal.zxid <= last);
-        logged.map(|proposal| (proposal.payload, proposal.logged))
+        self.pending.drain(..).take_while(move |proposal| proposal.zxid <= last)
     }
 
     pub fn received(&mut self, now: Instant, packet: Packet, state: &mut State<'_>, out: &mut Out) {
@@ -676,10 +681,11 @@ impl Learner {
             self.view.see(config(data.as_deref())?);
             out.reconfigured = true;
         }
+        drop(logged);
         if self.stage == Stage::Serving {
             self.log(zxid, &payload, out);
         }
-        self.pending.push_back(Proposal { zxid, payload, logged });
+        self.pending.push_back(Proposal { zxid, payload });
         Ok(())
     }
 
@@ -747,7 +753,7 @@ impl Learner {
         {
             if committed % EXPECTED_AT_ONCE == 0 {
                 let next = self.pending.iter().take(EXPECTED_AT_ONCE);
-                state.replica.expect(next.map(|proposal| &proposal.logged.txn));
+                state.replica.tree().fetch(next.filter_map(|proposal| LoggedTxn::target(&proposal.payload)));
             }
             committed += 1;
             self.commit(oldest, state)?;
@@ -762,7 +768,8 @@ impl Learner {
             // Pending proposals stay, because they may be in the log.
             return Err(format!("{zxid} is committed, but the oldest pending proposal is {oldest:?}"));
         }
-        let Proposal { payload, mut logged, .. } = self.pending.pop_front().expect("looked at just now");
+        let proposal = self.pending.pop_front().expect("looked at just now");
+        let mut logged = proposal.decode();
         if self.stage == (Stage::Syncing { from_snapshot: true }) {
             // Apache's leader keeps working while it sends its state, so the snapshot may contain some of these
             // transactions, or parts of them. The state equals the leader's tree again once all of them are applied.
@@ -782,7 +789,8 @@ impl Learner {
         if planted::is(Bug::HoleInHistory) && matches!(self.stage, Stage::Syncing { .. }) {
             return Ok(());
         }
-        state.history.add(zxid, payload);
+        drop(logged);
+        state.history.add(zxid, proposal.payload);
         Ok(())
     }
 
@@ -923,7 +931,7 @@ impl Learner {
     /// Puts the configuration of a pending proposal in force.
     fn activate_pending(&mut self, zxid: Zxid, leader: ServerId, out: &mut Out) {
         let config = self.pending.iter().find(|proposal| proposal.zxid == zxid).and_then(|proposal| {
-            let Txn::Reconfig { data, .. } = &proposal.logged.txn else { return None };
+            let Txn::Reconfig { data, .. } = proposal.decode().txn else { return None };
             config(data.as_deref()).ok()
         });
         if let Some(config) = config {

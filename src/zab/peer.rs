@@ -38,14 +38,15 @@ use super::masters::{Master, MasterPort, Masters};
 use super::observer_master::{ObserverMaster, Source};
 use super::quorum::{QuorumVerifier, QuorumView};
 use crate::planted::{self, Bug};
-use crate::proto::op::WriteOp;
+use crate::proto::op::{OpCode, WriteOp};
 use crate::proto::quorum::{HandOver, Packet, PacketKind};
 use crate::request::containers;
 use crate::request::local::{self, LocalSessions};
-use crate::request::messages::{Answer, Ask, CommitBatch, WriteRequest};
+use crate::request::messages::{Answer, Ask};
 use crate::request::pipeline::Pipeline;
 use crate::request::prepare::Rules;
 use crate::request::replica::Replica;
+use crate::request::results::{CommitBatch, Results};
 use crate::request::throttle::{self, ConnectionThrottle};
 use crate::session;
 use crate::tree::snapshot_format::SnapshotSource;
@@ -537,15 +538,15 @@ impl Peer {
         output
     }
 
-    /// Takes back a batch that is no longer used, to reuse its memory.
-    pub fn reuse(&mut self, batch: CommitBatch) {
+    /// Takes back results that are no longer used, to reuse their memory.
+    pub fn reuse(&mut self, results: Results) {
         match &mut self.role {
             Role::Leading(leading) => {
                 if let LeaderState::Ordering(pipeline) = &mut leading.state {
-                    pipeline.reuse(batch);
+                    pipeline.reuse(results);
                 }
             }
-            Role::Following(following) => following.replica.reuse(batch),
+            Role::Following(following) => following.replica.reuse(results),
             _ => {}
         }
     }
@@ -559,7 +560,7 @@ impl Peer {
                 if learner.is_established() {
                     let batch = replica.take_batch();
                     let mode = if learner.is_observer() { Mode::Observing } else { Mode::Following };
-                    self.counts.received_commits += batch.iter().flat_map(CommitBatch::times).count() as u64;
+                    self.counts.received_commits += batch.iter().flat_map(|batch| batch.results.times()).count() as u64;
                     batch.iter().for_each(|batch| self.times.committed(self.at.1, batch, mode));
                     self.output.batches.extend(batch);
                     self.output.answers.append(&mut replica.take_answers());
@@ -731,7 +732,7 @@ impl Peer {
 
     /// Orders a request. A reconfiguration is first turned into a configuration, because only the leader knows the
     /// progress of each server. `connected` are the servers that can take part in it, if they were asked.
-    fn order_with(&mut self, now: Instant, wall: WallMs, mut ask: Ask, connected: Option<BTreeSet<ServerId>>) {
+    fn order_with(&mut self, now: Instant, wall: WallMs, ask: Ask, connected: Option<BTreeSet<ServerId>>) {
         let Role::Leading(leading) = &mut self.role else { return };
         let Leading { leader, state: LeaderState::Ordering(pipeline), full, .. } = leading.as_mut() else { return };
         if leader.has_resigned() {
@@ -744,22 +745,24 @@ impl Peer {
             self.turn_away(&ask);
             return self.end_role("too many requests wait for the next epoch");
         }
-        if let Ask::Write(WriteRequest { op: WriteOp::KeeperFeatures(_), .. }) = &ask {
-            pipeline.support_keeper(leader.keeper_support());
+        let Ask::Writes(writes) = &ask else { return pipeline.handle(now, wall, ask) };
+        match writes.first_op() {
+            Some(OpCode::Reconfig) if self.settings.reconfig => {}
+            Some(OpCode::GetData) => {
+                pipeline.support_keeper(leader.keeper_support());
+                return pipeline.handle(now, wall, ask);
+            }
+            _ => return pipeline.handle(now, wall, ask),
         }
-        let zxid = pipeline.next_zxid();
-        let mut next = None;
-        if let Ask::Write(WriteRequest { op, .. }) = &mut ask
-            && let WriteOp::Reconfig(request) = op
-            && self.settings.reconfig
-        {
+        let (zxid, mut request, mut next) = (pipeline.next_zxid(), writes.first(), None);
+        if let WriteOp::Reconfig(asked) = &request.op {
             let connected = connected.unwrap_or_else(|| leader.heard());
-            *op = match leader.next_config(request, zxid, &connected) {
-                Ok(config) => WriteOp::Configure(next.insert(config).to_string().into()),
+            request.op = match leader.next_config(asked, zxid, &connected) {
+                Ok(config) => WriteOp::Configure(next.insert(config).to_string()),
                 Err(code) => WriteOp::Refused(code),
             };
         }
-        pipeline.handle(now, wall, ask);
+        pipeline.write(now, wall, request);
         let is_accepted = || pipeline.head().tree().get(tree::CONFIG).is_some_and(|node| node.meta().mzxid == zxid);
         if let Some(config) = next.filter(|_| is_accepted()) {
             leader.reconfigure(config);

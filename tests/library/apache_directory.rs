@@ -95,7 +95,8 @@ fn a_replay_from_the_first_snapshot_has_apaches_digest_at_every_transaction() {
         let mut data_tree = load(&dir, Zxid(0));
         let mut digests = 0;
         for record in History::open(&dir, Zxid(0)).unwrap() {
-            let logged = record.unwrap().logged;
+            let record = record.unwrap();
+            let logged = record.logged();
             data_tree.apply(&logged.header, &logged.txn);
             if let Some(digest) = logged.digest {
                 assert_eq!(data_tree.tree().digest(), digest, "{version}, after {:?}", logged.header);

@@ -301,10 +301,10 @@ impl Checker {
         self.declined.insert((session, cxid));
     }
 
-    /// The committed transaction with that zxid.
-    pub fn transaction(&self, zxid: Zxid) -> Option<LoggedTxn> {
+    /// The bytes of the committed transaction with that zxid.
+    pub fn transaction(&self, zxid: Zxid) -> Option<Bytes> {
         self.committed.binary_search(&zxid).ok()?;
-        LoggedTxn::decode(&self.known[&zxid].payload).ok()
+        Some(self.known[&zxid].payload.clone())
     }
 
     /// The committed transaction before that one.

@@ -8,7 +8,7 @@ use ringkeeper::jute::{Reader, Write as _};
 use ringkeeper::proto::client::{AclList, ConnectRequest, ConnectResponse, EventType, ReplyHeader, Stat};
 use ringkeeper::proto::frame::{self, Next};
 use ringkeeper::proto::op::{MultiHeader, OpCode};
-use ringkeeper::proto::txn::Txn;
+use ringkeeper::proto::txn::{LoggedTxn, Txn};
 use ringkeeper::types::{SessionId, Zxid};
 
 use crate::checker::Sign;
@@ -618,7 +618,8 @@ impl World {
             return Ok(());
         }
         let of = format!("the write {} of session {session}, {:?},", pending.xid, pending.op);
-        let Some(logged) = self.checker.transaction(zxid) else {
+        let payload = self.checker.transaction(zxid);
+        let Some(logged) = payload.as_ref().and_then(|payload| LoggedTxn::decode(payload).ok()) else {
             self.checker.violated("Durability", format!("{of} is acknowledged at {zxid}, which is not committed"));
             return Ok(());
         };

@@ -130,7 +130,7 @@ impl Ledger {
             Seen::Serve(serving) => Told::Serves(serving.cloned()),
             Seen::Hold => Told::Holds,
             Seen::Publish(batch) => {
-                Told::Publishes(batch.commits.iter().map(|commit| commit.zxid).collect(), batch.tree.clone())
+                Told::Publishes(batch.results.iter().map(|commit| commit.zxid).collect(), batch.tree.clone())
             }
             Seen::Flushed(batch) => {
                 return self.flushed.borrow_mut().push((batch.last_zxid, (batch.segment, batch.end())));

@@ -2,6 +2,7 @@
 //! simple interpretation of transactions, which shares no code with the server's tree. It remembers all past states, so
 //! that any reply can be compared with the state that it claims to show.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -192,7 +193,7 @@ impl Model {
     }
 
     /// The ephemerals of a session are deleted with it, and no other znodes.
-    fn close(&mut self, zxid: Zxid, session: SessionId, paths: &[Arc<str>]) -> Result<(), String> {
+    fn close(&mut self, zxid: Zxid, session: SessionId, paths: &[Cow<'_, str>]) -> Result<(), String> {
         if self.sessions.remove(&session).is_none() {
             // A session can be closed twice, by its client and by its timeout. The second time, it has no ephemerals.
             return if paths.is_empty() {
@@ -203,7 +204,7 @@ impl Model {
         }
         self.closed.insert(session, zxid);
         let owned: BTreeSet<Arc<str>> = self.owned_by(session).collect();
-        let listed: BTreeSet<Arc<str>> = paths.iter().cloned().collect();
+        let listed: BTreeSet<Arc<str>> = paths.iter().map(|path| Arc::from(&**path)).collect();
         if owned != listed {
             return Err(format!("{zxid} closes session {session} with {listed:?}, but its ephemerals are {owned:?}"));
         }

@@ -419,7 +419,6 @@ fn digits(mut sequence: u32) -> [u8; SEQUENCE_DIGITS] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
     use ringkeeper::jute::Reader;
     use ringkeeper::proto::client::RequestHeader;
     use ringkeeper::proto::op::WriteOp;
@@ -443,8 +442,7 @@ mod tests {
     fn a_set_is_decoded_as_the_server_decodes_it() {
         let (xid, op, body) = request(Kind::Set, 1_234_567_890);
         assert_eq!((xid, op), (5, 5));
-        let frame = Bytes::from(body);
-        let WriteOp::SetData { path, data, version } = WriteOp::decode(OpCode::SetData, &frame, &frame) else {
+        let WriteOp::SetData { path, data, version } = WriteOp::decode(OpCode::SetData, &body) else {
             panic!("not a setData");
         };
         assert_eq!(&*path, "/r/p00007/n1234567890");
@@ -457,8 +455,7 @@ mod tests {
     fn a_create_has_the_open_acl_and_no_flags() {
         let (_, op, body) = request(Kind::Create, 3);
         assert_eq!(op, 1);
-        let frame = Bytes::from(body);
-        let WriteOp::Create { path, data, acl, flags, .. } = WriteOp::decode(OpCode::Create, &frame, &frame) else {
+        let WriteOp::Create { path, data, acl, flags, .. } = WriteOp::decode(OpCode::Create, &body) else {
             panic!("not a create");
         };
         assert_eq!(&*path, "/r/p00007/n0000000003");
@@ -485,13 +482,12 @@ mod tests {
     fn a_multi_sets_the_next_children_and_wraps_around() {
         let (_, op, body) = request(Kind::Multi, 4);
         assert_eq!(op, 14);
-        let frame = Bytes::from(body);
-        let WriteOp::Multi(parts) = WriteOp::decode(OpCode::Multi, &frame, &frame) else { panic!("not a multi") };
+        let WriteOp::Multi(parts) = WriteOp::decode(OpCode::Multi, &body) else { panic!("not a multi") };
         let set = |part: &WriteOp| match part {
-            WriteOp::SetData { path, data, version } => (path.to_string(), data.clone().unwrap(), *version),
+            WriteOp::SetData { path, data, version } => (path.to_string(), data.as_deref().unwrap().to_vec(), *version),
             other => panic!("{other:?}"),
         };
-        let key = |sequence| Bytes::copy_from_slice(Payloads::new(100).of(Key { parent: 7, sequence }));
+        let key = |sequence| Payloads::new(100).of(Key { parent: 7, sequence }).to_vec();
         let expected = [4, 5, 0].map(|sequence| (format!("/r/p00007/n{sequence:010}"), key(sequence), -1));
         assert_eq!(parts.iter().map(set).collect::<Vec<_>>(), expected);
     }

@@ -1,5 +1,6 @@
 //! The output of TxnLogToolkit of Apache 3.9, literally, for scripts that read it. 3.8 differs in one name: createTtl.
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
 
 use ringkeeper::jute::{DecodeError, Reader};
@@ -71,7 +72,7 @@ fn multi(payload: &[u8]) -> Result<String, DecodeError> {
 /// Length of a `TxnHeader`.
 const HEADER_BYTES: usize = 32;
 
-fn data_text(data: &Option<bytes::Bytes>) -> String {
+fn data_text(data: &Option<Cow<'_, [u8]>>) -> String {
     String::from_utf8_lossy(data.as_deref().unwrap_or_default()).into_owned()
 }
 

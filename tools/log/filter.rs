@@ -5,7 +5,6 @@ use ringkeeper::storage::inspect::LogFile;
 
 use crate::logged::{Logged, type_code, type_name};
 use crate::options::FilterOptions;
-use crate::text;
 
 impl FilterOptions {
     /// Whether the file may contain selected transactions, judging by the beginning of the next file.
@@ -43,7 +42,7 @@ impl FilterOptions {
         match txn {
             Txn::Multi(parts) => parts.iter().any(|part| self.has_path(part)),
             Txn::CloseSession { paths } => paths.iter().flatten().any(|path| is_wanted(path)),
-            txn => text::path(txn).is_some_and(is_wanted),
+            txn => txn.path().is_some_and(is_wanted),
         }
     }
 }

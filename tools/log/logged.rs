@@ -6,7 +6,7 @@ use ringkeeper::storage::inspect::Entry;
 /// A record and the transaction in it.
 pub struct Logged<'a> {
     pub entry: &'a Entry,
-    pub txn: LoggedTxn,
+    pub txn: LoggedTxn<'a>,
 }
 
 /// The types that a log may hold, with ZooKeeper's names (`Request.op2String`).

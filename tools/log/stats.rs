@@ -18,7 +18,6 @@ use crate::offline::output::Out;
 use crate::offline::progress::Progress;
 use crate::offline::times;
 use crate::options::StatsOptions;
-use crate::text;
 
 /// Most prefixes and sessions that are counted separately. Others are counted together.
 const KEYS_MAX: usize = 100_000;
@@ -159,7 +158,7 @@ impl Stats {
                 paths.iter().for_each(|path| add(&mut self.paths, prefix(path, depth), share));
             }
             txn => {
-                if let Some(path) = text::path(txn) {
+                if let Some(path) = txn.path() {
                     add(&mut self.paths, prefix(path, depth), bytes);
                 }
             }

@@ -1,5 +1,6 @@
 //! A transaction as a line of text, and as JSON.
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::path::Path;
 
@@ -11,19 +12,6 @@ use serde_json::{Map, Value, json};
 use crate::logged::{Logged, type_code, type_name};
 use crate::offline::output::{acl_entries, first, quoted};
 use crate::offline::times;
-
-/// The path of the znode that a transaction changes, if there is one.
-pub fn path(txn: &Txn) -> Option<&str> {
-    match txn {
-        Txn::Create { path, .. }
-        | Txn::Delete { path, .. }
-        | Txn::SetData { path, .. }
-        | Txn::Reconfig { path, .. }
-        | Txn::SetAcl { path, .. }
-        | Txn::Check { path, .. } => Some(path),
-        Txn::CreateSession { .. } | Txn::CloseSession { .. } | Txn::Error { .. } | Txn::Multi(_) => None,
-    }
-}
 
 /// A line of text without a newline.
 pub fn line(logged: &Logged<'_>, data_bytes: usize) -> String {
@@ -37,7 +25,7 @@ pub fn line(logged: &Logged<'_>, data_bytes: usize) -> String {
 
 fn put_body(text: &mut String, txn: &Txn, data_bytes: usize) {
     let mut put = |part: std::fmt::Arguments<'_>| text.write_fmt(part).expect("a string takes any text");
-    let data_of = |data: &Option<bytes::Bytes>| match data {
+    let data_of = |data: &Option<Cow<'_, [u8]>>| match data {
         None => "null".to_owned(),
         Some(data) => quoted(data, data_bytes),
     };
@@ -101,7 +89,7 @@ pub fn value(logged: &Logged<'_>, file: &Path, data_bytes: Option<usize>) -> Val
 
 fn put_fields(object: &mut Map<String, Value>, txn: &Txn, data_bytes: Option<usize>) {
     let mut put = |name: &str, value: Value| drop(object.insert(name.to_owned(), value));
-    if let Some(path) = path(txn) {
+    if let Some(path) = txn.path() {
         put("path", json!(path));
     }
     if let Txn::Create { data, .. } | Txn::SetData { data, .. } | Txn::Reconfig { data, .. } = txn {

@@ -64,18 +64,21 @@ impl<'a> Subtree<'a> {
         (self.has_changed, self.run) = (true, None);
     }
 
-    fn apply(&mut self, header: &TxnHeader, txn: &Txn) {
+    fn apply(&mut self, header: &TxnHeader, txn: &Txn<'_>) {
         match txn {
             Txn::Multi(parts) if !Txn::is_failed_multi(parts) => parts.iter().for_each(|part| self.apply(header, part)),
             Txn::Create { path, data, acl, kind, .. } if self.has(path) && !is_ephemeral(*kind) => {
                 self.change();
-                self.put(path, Saved { data: data.clone(), acl: acl.clone(), kind: *kind });
+                self.put(
+                    path,
+                    Saved { data: data.as_deref().map(Bytes::copy_from_slice), acl: acl.clone(), kind: *kind },
+                );
             }
             Txn::SetData { path, data, .. } => {
                 if let Some(known) = self.znodes.get_mut(&**path) {
                     let length = |data: &Option<Bytes>| data.as_ref().map_or(0, Bytes::len);
-                    self.bytes = self.bytes - length(&known.data) + length(data);
-                    known.data.clone_from(data);
+                    let before = std::mem::replace(&mut known.data, data.as_deref().map(Bytes::copy_from_slice));
+                    self.bytes = self.bytes - length(&before) + length(&known.data);
                     self.change();
                 }
             }
@@ -275,12 +278,12 @@ mod tests {
         subtree.apply(&header, &txn);
     }
 
-    fn create(path: &str, ephemeral: bool) -> Txn {
-        let (data, kind) = (Some(Bytes::copy_from_slice(path.as_bytes())), CreateKind::Plain { ephemeral });
+    fn create(path: &str, ephemeral: bool) -> Txn<'_> {
+        let (data, kind) = (Some(path.as_bytes().into()), CreateKind::Plain { ephemeral });
         Txn::Create { path: path.into(), data, acl: AclList::OPEN, kind, with_stat: false, parent_cversion: -1 }
     }
 
-    fn delete(path: &str) -> Txn {
+    fn delete(path: &str) -> Txn<'_> {
         Txn::Delete { path: path.into(), by_server: false }
     }
 

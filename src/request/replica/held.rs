@@ -25,8 +25,9 @@ use crate::proto::op::{OpCode, WriteOp};
 use crate::proto::quorum::ForwardedRequest;
 use crate::request::keeper::Support;
 use crate::request::local::LocalSessions;
-use crate::request::messages::{Answer, Ask, CommitBatch, SessionChange, WriteRequest};
+use crate::request::messages::{Answer, Ask};
 use crate::request::pipeline::Estate;
+use crate::request::results::{CommitBatch, SessionChange};
 use crate::session;
 use crate::tree::DataTree;
 use crate::types::{CnxnId, Instant, SessionId, Zxid};
@@ -90,7 +91,7 @@ impl Replica {
     pub fn of_leader(estate: Estate, syncs: impl IntoIterator<Item = CnxnId>, digests: bool) -> Replica {
         let Estate { data_tree, shown, results, owners, attaching, local, next_session, answers } = estate;
         let held = Held { led_until: data_tree.tree().zxid(), ..Held::after(shown) };
-        let mut replica = Replica { local, answers, commits: results, ..Replica::new(data_tree, digests) };
+        let mut replica = Replica { local, answers, results, ..Replica::new(data_tree, digests) };
         (replica.audience, replica.next_session) = (Audience::Held(held), next_session.0);
         let session_of: BTreeMap<CnxnId, (SessionId, i32)> =
             owners.into_iter().map(|(session, cnxn, timeout_ms)| (cnxn, (session, timeout_ms))).collect();
@@ -118,10 +119,10 @@ impl Replica {
         replica
     }
 
-    /// Takes over a request that this server has not ordered as leader. A request that it had forwarded to an earlier
+    /// Takes over a request that this server has not ordered as leader. A `sync` that it had forwarded to an earlier
     /// leader has no body any more, so its client is let go.
     pub fn take_over(&mut self, now: Instant, ask: Ask) {
-        let is_bare = matches!(&ask, Ask::Write(WriteRequest { forward: None, .. }) | Ask::Sync { forward: None, .. });
+        let is_bare = matches!(&ask, Ask::Sync { forward: None, .. });
         match ask.cnxn() {
             Some(cnxn) if cnxn.is_learner() => {}
             Some(cnxn) if is_bare => self.answers.push(Answer::Close(cnxn)),
@@ -131,7 +132,7 @@ impl Replica {
 
     /// There is no leader any more, and the clients stay. They must have got all results.
     pub fn lose_leader(&mut self) {
-        assert!(self.serves() && self.commits.is_empty(), "clients have seen what was committed");
+        assert!(self.serves() && self.results.is_empty(), "clients have seen what was committed");
         self.audience = Audience::Held(Held::after(self.committed()));
         self.forwarded = self.asked;
         self.forwards.clear();
@@ -156,7 +157,7 @@ impl Replica {
                     self.waiting.entry(waiting.request.session).or_default().push_front(waiting);
                 }
                 let led_until = held.led_until;
-                let lost = self.commits.split_off(self.commits.partition_point(|commit| commit.zxid <= last));
+                let lost = self.results.split_after(last);
                 let own = lost.iter().filter(|commit| commit.zxid <= led_until).filter_map(|commit| commit.to);
                 let clients = own.map(|(cnxn, _)| cnxn).filter(|cnxn| !cnxn.is_learner()).collect();
                 self.data_tree = data_tree;
@@ -171,7 +172,7 @@ impl Replica {
     pub fn serve(&mut self) -> Option<CommitBatch> {
         let Audience::Held(held) = std::mem::replace(&mut self.audience, Audience::Clients) else { return None };
         self.answers.extend(held.settled.into_iter().flat_map(|(_, waiting)| waiting.then));
-        let changes: Vec<SessionChange> = self.commits.iter().map(|commit| commit.session).collect();
+        let changes: Vec<SessionChange> = self.results.session_changes().collect();
         changes.into_iter().for_each(|change| self.session_changed(change));
         // Clients that have gone on at other servers must not be surprised by old requests.
         let gone = std::mem::take(&mut self.gone);
@@ -254,7 +255,7 @@ impl Replica {
 
     /// Gives up the clients if they have missed too much.
     pub(super) fn limit_held(&mut self) {
-        if self.holds_clients() && self.commits.len() > RESULTS_MAX {
+        if self.holds_clients() && self.results.len() > RESULTS_MAX {
             self.dismiss_clients();
         }
     }
@@ -267,7 +268,7 @@ impl Replica {
         }
         let is_keepers = |request: &ForwardedRequest| {
             let op = OpCode::from_wire(request.op).filter(|op| op.is_write());
-            op.is_some_and(|op| WriteOp::decode_as(Dialect::Keeper, op, &request.body, &request.body).is_keepers())
+            op.is_some_and(|op| WriteOp::decode_as(Dialect::Keeper, op, &request.body).is_keepers())
         };
         self.let_go(|waiting| is_keepers(&waiting.request));
     }

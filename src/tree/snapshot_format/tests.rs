@@ -1,4 +1,3 @@
-use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
@@ -51,9 +50,9 @@ fn apply(data_tree: &mut DataTree, txn: Txn) {
     data_tree.apply(&header, &txn);
 }
 
-fn create(path: &str, data: Option<&'static [u8]>, acl: AclList, kind: CreateKind) -> Txn {
-    let data = data.map(Bytes::from_static);
-    Txn::Create { path: path.into(), data, acl, kind, with_stat: false, parent_cversion: -1 }
+fn create(path: &str, data: Option<&'static [u8]>, acl: AclList, kind: CreateKind) -> Txn<'static> {
+    let data = data.map(Into::into);
+    Txn::Create { path: path.to_owned().into(), data, acl, kind, with_stat: false, parent_cversion: -1 }
 }
 
 fn acl(user: u8) -> AclList {
@@ -219,15 +218,15 @@ fn damage_is_found_wherever_it_is() {
     }
 }
 
-fn random_txn() -> impl Strategy<Value = Txn> {
+fn random_txn() -> impl Strategy<Value = Txn<'static>> {
     let path = prop::collection::vec(prop::sample::select(vec!["a", "b", "ccc", "d é"]), 1..4)
         .prop_map(|names| format!("/{}", names.join("/")));
     let data = prop::sample::select(vec![None, Some(&b""[..]), Some(b"x"), Some(&[7; 300])]);
     (0u8..8, path, data, 0u8..5).prop_map(|(op, path, data, small)| match op {
         0 => Txn::CreateSession { timeout_ms: 1000 * i32::from(small) },
-        1 => Txn::Delete { path: path.as_str().into(), by_server: false },
-        2 => Txn::SetData { path: path.as_str().into(), data: data.map(Bytes::from_static), version: small.into() },
-        3 => Txn::SetAcl { path: path.as_str().into(), acl: acl(small), version: small.into() },
+        1 => Txn::Delete { path: path.into(), by_server: false },
+        2 => Txn::SetData { path: path.into(), data: data.map(Into::into), version: small.into() },
+        3 => Txn::SetAcl { path: path.into(), acl: acl(small), version: small.into() },
         4 => create(&path, data, acl(small), CreateKind::Plain { ephemeral: true }),
         5 => create(&path, data, AclList::OPEN, CreateKind::Container),
         6 => create(&path, data, AclList::OPEN, CreateKind::Ttl(i64::from(small) + 1)),
@@ -237,7 +236,7 @@ fn random_txn() -> impl Strategy<Value = Txn> {
 
 /// The transaction that a leader would propose for a request, like Apache's processor: with the new version and count,
 /// or as an error.
-fn prepare(data_tree: &DataTree, session: SessionId, request: Txn) -> Txn {
+fn prepare(data_tree: &DataTree, session: SessionId, request: Txn<'static>) -> Txn<'static> {
     let tree = data_tree.tree();
     let error = Txn::Error { err: -1 };
     match request {
@@ -260,9 +259,9 @@ fn prepare(data_tree: &DataTree, session: SessionId, request: Txn) -> Txn {
             Some(znode) => Txn::SetAcl { version: znode.meta().aversion + 1, path, acl },
             None => error,
         },
-        Txn::CreateSession { timeout_ms: 0 } => {
-            Txn::CloseSession { paths: Some(data_tree.ephemerals_of(session).cloned().collect()) }
-        }
+        Txn::CreateSession { timeout_ms: 0 } => Txn::CloseSession {
+            paths: Some(data_tree.ephemerals_of(session).map(|path| path.to_string().into()).collect()),
+        },
         other => other,
     }
 }

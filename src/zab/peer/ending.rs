@@ -42,8 +42,7 @@ impl Peer {
                     LeaderState::Ordering(mut pipeline) => {
                         self.all_committed &= !pipeline.has_proposals();
                         self.log_unproposed(&mut pipeline);
-                        let asked =
-                            pipeline.take_answers_to_learners().into_iter().filter_map(|(_, answer)| answer.to());
+                        let asked = pipeline.take_answers_to_learners().into_iter().map(|(_, answer)| answer.to());
                         let syncs = syncs.into_iter().chain(asked.filter(|cnxn| !cnxn.is_learner()));
                         let estate = pipeline.into_estate();
                         let mut replica = Box::new(Replica::of_leader(estate, syncs, self.ordering.digests));
@@ -77,9 +76,9 @@ impl Peer {
                     self.hold_clients(&mut replica, learner.reads_until());
                 }
                 self.all_committed = learner.has_all_committed();
-                for (payload, logged) in learner.take_uncommitted() {
-                    replica.commit(&logged);
-                    self.history.push(logged.header.zxid, payload);
+                for proposal in learner.take_uncommitted() {
+                    replica.commit(&proposal.decode());
+                    self.history.push(proposal.zxid, proposal.payload);
                 }
                 self.diverged |= self.counts.note_mismatches(replica.take_digest_mismatches());
                 replica

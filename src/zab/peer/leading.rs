@@ -143,7 +143,7 @@ impl Peer {
         leader.ask(&mut out);
         if let Some(zxid) = leader.commit(now, &mut self.history, &mut out) {
             let batch = pipeline.commit(zxid);
-            self.counts.commits += batch.as_ref().map_or(0, |batch| batch.commits.len() as u64);
+            self.counts.commits += batch.as_ref().map_or(0, |batch| batch.results.len() as u64);
             batch.iter().for_each(|batch| self.times.committed(self.at.1, batch, Mode::Leading));
             self.output.batches.extend(batch);
         }

@@ -9,8 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::next_epoch::WAITING_MAX;
 use super::{Ask, Instant, LeaderState, Leading, Peer, Role, WallMs};
 use crate::planted::{self, Bug};
-use crate::proto::op::WriteOp;
-use crate::request::messages::WriteRequest;
+use crate::proto::op::{OpCode, WriteOp};
 use crate::types::ServerId;
 use crate::zab::quorum::QuorumVerifier;
 
@@ -43,11 +42,18 @@ impl Peer {
             }
             return None;
         }
-        let Ask::Write(WriteRequest { op: WriteOp::Reconfig(request), .. }) = &ask else { return Some(ask) };
+        let request = match &ask {
+            Ask::Writes(writes) if writes.first_op() == Some(OpCode::Reconfig) => match writes.first().op {
+                WriteOp::Reconfig(request) => Some(request),
+                _ => None,
+            },
+            _ => None,
+        };
+        let Some(request) = request else { return Some(ask) };
         if !self.settings.reconfig || full.is_some() || leader.has_resigned() || planted::is(Bug::MembersNotAsked) {
             return Some(ask);
         }
-        let Ok(config) = leader.next_config(request, pipeline.next_zxid(), &leader.heard()) else { return Some(ask) };
+        let Ok(config) = leader.next_config(&request, pipeline.next_zxid(), &leader.heard()) else { return Some(ask) };
         let (question, until) = (leader.need_answer(), now.after_ms(ANSWERS_MS));
         *plan = Some(Plan { config, question, until, waiting: VecDeque::from([ask]) });
         None

@@ -6,15 +6,16 @@
 //!
 //! Source: `ReadOnlyZooKeeperServer`, `ReadOnlyRequestProcessor`, `QuorumPeer.run`.
 
-use std::sync::Arc;
-
 use super::{DataTree, Effect, Instant, Peer, Role, SessionId, WallMs};
 use crate::proto::ErrorCode;
 use crate::proto::op::WriteOp;
 use crate::request::local::{self, LocalSessions};
-use crate::request::messages::{Answer, Ask, Committed, SessionChange, WriteRequest};
+use crate::request::messages::{Answer, Ask};
+use crate::request::results::{Asker, SessionChange};
+use crate::request::writes::{WriteRequest, Writer};
 use crate::session::{self, Refused, Sessions};
 use crate::tree::Outcome;
+use crate::types::Zxid;
 
 impl Peer {
     /// Starts read-only service once the search for a leader takes too long. A server whose data is in doubt does not
@@ -80,26 +81,27 @@ pub(super) fn answer_read_only(
             touched.into_iter().for_each(|(session, heard)| sessions.touch(session, heard));
             Vec::new()
         }
-        Ask::Write(WriteRequest { cnxn, session, .. }) if sessions.check(session, cnxn).is_err() => {
-            vec![Answer::Close(cnxn)]
+        Ask::Writes(writes) if sessions.check(writes.writer.session, writes.writer.cnxn).is_err() => {
+            vec![Answer::Close(writes.writer.cnxn)]
         }
-        Ask::Write(WriteRequest { cnxn, session, xid, op, .. }) => {
-            let (outcome, change) = match op {
-                WriteOp::CloseSession => {
-                    sessions.close(session);
-                    (Outcome::Done, SessionChange::Closed(session))
-                }
-                // There are no ephemeral znodes of local sessions.
-                WriteOp::GetEphemerals { prefix: Some(_) } => (Outcome::Paths(Vec::new()), SessionChange::None),
-                WriteOp::GetEphemerals { prefix: None } => {
-                    (Outcome::Failed(ErrorCode::MarshallingError.code()), SessionChange::None)
-                }
-                WriteOp::KeeperFeatures(_) => (Outcome::Failed(ErrorCode::NoNode.code()), SessionChange::None),
-                _ => (Outcome::Failed(ErrorCode::NotReadOnly.code()), SessionChange::None),
-            };
-            let committed = Committed::without_transaction(zxid, (cnxn, xid), outcome, change);
-            vec![Answer::Replied(Arc::new(committed))]
-        }
+        Ask::Writes(writes) => writes.iter().map(|request| answer_write(sessions, zxid, &request)).collect(),
         Ask::Sync { .. } | Ask::Revalidate { .. } | Ask::TouchedElsewhere(_) | Ask::Gone(_) => Vec::new(),
     }
+}
+
+fn answer_write(sessions: &mut LocalSessions, zxid: Zxid, request: &WriteRequest<'_>) -> Answer {
+    let Writer { cnxn, session, .. } = *request.writer;
+    let failed = |code: ErrorCode| (Outcome::Failed(code.code()), SessionChange::None);
+    let (outcome, change) = match request.op {
+        WriteOp::CloseSession => {
+            sessions.close(session);
+            (Outcome::Done, SessionChange::Closed(session))
+        }
+        // There are no ephemeral znodes of local sessions.
+        WriteOp::GetEphemerals { prefix: Some(_) } => (Outcome::Paths(Vec::new()), SessionChange::None),
+        WriteOp::GetEphemerals { prefix: None } => failed(ErrorCode::MarshallingError),
+        WriteOp::KeeperFeatures(_) => failed(ErrorCode::NoNode),
+        _ => failed(ErrorCode::NotReadOnly),
+    };
+    Answer::replied(zxid, Asker { to: Some((cnxn, request.sent.xid)), before: None }, &outcome, change)
 }

@@ -5,7 +5,7 @@ use crate::cnxn::Latency;
 use crate::jute::Reader;
 use crate::proto::quorum::{Packet, PacketKind};
 use crate::proto::txn::TxnHeader;
-use crate::request::messages::CommitBatch;
+use crate::request::results::CommitBatch;
 use crate::types::{WallMs, Zxid};
 
 /// State of a serving member of an ensemble. Source: `dumpMonitorValues` and `registerMetrics` of Apache's four kinds
@@ -143,7 +143,7 @@ impl Times {
     /// Transactions were committed.
     pub(super) fn committed(&mut self, wall: WallMs, batch: &CommitBatch, mode: Mode) {
         let latency = if mode == Mode::Leading { &mut self.quorum_acks } else { &mut self.commits };
-        latency.add_since(batch.times(), wall);
+        latency.add_since(batch.results.times(), wall);
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 
 use super::*;
+use crate::jute::Reader;
 use crate::node::actions::{Action, Outgoing};
 use crate::node::disk_work::{Step, Work};
 use crate::node::elections;
@@ -14,10 +15,15 @@ use crate::node::links::Incoming;
 use crate::node::ordering::Engine;
 use crate::node::testing::{Disk, Node, encode, received};
 use crate::proto::client::AclList;
+use crate::proto::client::{Id, Stat};
+use crate::proto::frame::Request;
+use crate::proto::keeper::Dialect;
 use crate::proto::op::{OpCode, WriteOp};
 use crate::proto::quorum::{self, Features, PacketKind};
 use crate::proto::txn::LoggedTxn;
-use crate::request::messages::{SessionChange, WriteRequest};
+use crate::request::reply::{Part, Reply};
+use crate::request::results::SessionChange;
+use crate::request::writes::{Writer, Writes};
 use crate::tree::{Outcome, Tree};
 use crate::types::{CnxnId, Epoch, SessionId};
 use crate::zab::effect::{LAST_COUNTER, Standing, StoredDiff};
@@ -82,7 +88,9 @@ struct Server {
     unserved: usize,
     /// The epoch that the server's election answers with.
     voted_epoch: Epoch,
-    replies: Vec<(i32, Outcome)>,
+    replies: Vec<(i32, Outcome<'static>)>,
+    /// The operation of the last request with each xid.
+    asked: BTreeMap<i32, OpCode>,
     opened: Vec<SessionId>,
     /// Sessions that ended because their clients closed them.
     closed: Vec<SessionChange>,
@@ -192,6 +200,7 @@ impl Cluster {
     fn add(&mut self, id: i64, view: QuorumView) {
         let server = Server {
             node: None,
+            asked: BTreeMap::new(),
             disk: Disk::default(),
             disk_stuck: false,
             epochs_stuck: false,
@@ -403,13 +412,13 @@ impl Cluster {
 
     fn show(&mut self, id: i64, batch: CommitBatch) {
         let server = self.server(id);
-        for commit in batch.commits {
-            if let (Some(_), SessionChange::Closed(_)) = (commit.to, commit.session) {
-                server.closed.push(commit.session);
+        for commit in batch.results.iter() {
+            if let (Some(_), SessionChange::Closed(_)) = (commit.to, *commit.session) {
+                server.closed.push(*commit.session);
             }
-            match (commit.to, commit.session) {
+            match (commit.to, *commit.session) {
                 (Some((CNXN, _)), SessionChange::Opened { session, .. }) => server.opened.push(session),
-                (Some((CNXN, xid)), _) => server.replies.push((xid, commit.outcome)),
+                (Some((CNXN, xid)), _) => server.replies.push((xid, outcome(server.asked[&xid], commit.reply))),
                 _ => {}
             }
         }
@@ -664,20 +673,19 @@ impl Cluster {
             body.put_int(flags);
             body.into()
         };
-        let op = WriteOp::decode(OpCode::Create, &body, &body);
+        let op = WriteOp::decode(OpCode::Create, &body);
         assert!(matches!(&op, WriteOp::Create { acl: Some(acl), .. } if *acl == AclList::OPEN), "{op:?}");
-        self.ask_with(at, session, xid, op, OpCode::Create, body);
+        self.ask(at, session, xid, OpCode::Create, &body);
     }
 
-    fn ask(&mut self, at: i64, session: SessionId, xid: i32, op: WriteOp, code: OpCode) {
-        self.ask_with(at, session, xid, op, code, Bytes::new());
+    fn ask(&mut self, at: i64, session: SessionId, xid: i32, op: OpCode, body: &[u8]) {
+        self.ask_as(at, session, Vec::new(), Request { xid, op: op as i32, body });
     }
 
-    fn ask_with(&mut self, at: i64, session: SessionId, xid: i32, op: WriteOp, code: OpCode, body: Bytes) {
-        let forward = Some(Box::new((code as i32, body)));
-        let ids = Arc::new(Vec::new());
-        let request = WriteRequest { cnxn: CNXN, session, xid, op, ids, capture: false, is_single: false, forward };
-        self.event(at, Event::Ask(Ask::Write(request)));
+    fn ask_as(&mut self, at: i64, session: SessionId, ids: Vec<Id>, request: Request<'_>) {
+        let writer = Writer { cnxn: CNXN, session, ids: Arc::new(ids), dialect: Dialect::Keeper };
+        self.server(at).asked.insert(request.xid, OpCode::from_wire(request.op).expect("it is known"));
+        self.event(at, Event::Ask(Ask::Writes(Writes::one(writer, request))));
     }
 
     /// Checks that all serving servers show the same tree.
@@ -695,5 +703,34 @@ impl Cluster {
                 assert_eq!(tree.get(path).is_some(), there, "{path} on {id}");
             }
         }
+    }
+}
+
+/// What a client reads from the reply to a request with this operation.
+fn outcome(op: OpCode, reply: Reply<'_>) -> Outcome<'static> {
+    let of_part = |part: Part<'_>| {
+        let mut r = Reader::new(part.body);
+        let Some(op) = part.op.filter(|_| part.err == 0) else { return Outcome::Failed(part.err) };
+        match op {
+            OpCode::Create | OpCode::CreateTtl => {
+                let path = r.required_string().unwrap().into_owned().into();
+                let stat = Stat::decode(&mut r);
+                Outcome::Created { path, with_stat: stat.is_ok(), stat: stat.unwrap_or_default() }
+            }
+            OpCode::Reconfig => {
+                let data = r.buffer().unwrap().map(|data| data.to_vec().into());
+                Outcome::Reconfigured { data, stat: Stat::decode(&mut r).unwrap() }
+            }
+            OpCode::GetData => Outcome::Features(r.buffer().unwrap().unwrap().to_vec()),
+            OpCode::Delete => Outcome::Deleted,
+            OpCode::CloseSession => Outcome::Done,
+            op => panic!("no test reads the reply to {op:?}"),
+        }
+    };
+    match op {
+        OpCode::Multi | OpCode::DeleteTree if reply.header().err == 0 => {
+            Outcome::Multi(reply.parts().map(of_part).collect())
+        }
+        op => of_part(reply.whole(op)),
     }
 }

@@ -288,7 +288,7 @@ fn creation(before: &DataTree, path: &str) -> (DataTree, Packet) {
     let mut after = before.clone();
     let header = TxnHeader { session: SessionId(77), cxid: 1, zxid: before.tree().zxid().next(), time: WallMs(1) };
     let kind = CreateKind::Plain { ephemeral: false };
-    let (data, acl) = (Some(Bytes::from_static(b"x")), AclList::OPEN);
+    let (data, acl) = (Some(b"x".into()), AclList::OPEN);
     let parent_cversion = before.tree().get("/").expect("there is a root").meta().cversion + 1;
     let txn = Txn::Create { path: path.into(), data, acl, kind, with_stat: false, parent_cversion };
     after.apply(&header, &txn);
@@ -621,7 +621,7 @@ fn session_ids_stay_unique_when_the_clock_goes_back() {
                 let session = c.open_session(at);
                 assert_eq!(session.0 >> 56, at);
                 assert!(ids.insert(session), "{session} for the second time, in round {round}");
-                c.ask(at, session, 1, WriteOp::CloseSession, OpCode::CloseSession);
+                c.ask(at, session, 1, OpCode::CloseSession, &[]);
                 c.deliver_all();
             }
         }

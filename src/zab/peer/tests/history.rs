@@ -1,6 +1,7 @@
 //! Synchronisation of servers that lack transactions, or have some that no other server has.
 
 use super::*;
+use crate::jute::Write as _;
 
 #[test]
 fn acknowledged_writes_survive_the_leader() {
@@ -170,15 +171,13 @@ fn times_to_live_work_after_a_snapshot() {
     c.run(3);
     assert_eq!(c.leader(), 3);
     let session = c.open_session(3);
-    let op = WriteOp::Create {
-        op: OpCode::CreateTtl,
-        path: "/ttl".into(),
-        data: None,
-        acl: Some(AclList::OPEN),
-        flags: 5,
-        ttl_ms: 1000,
-    };
-    c.ask(3, session, 1, op, OpCode::CreateTtl);
+    let mut body = Vec::new();
+    body.put_string("/ttl");
+    body.put_buffer(None);
+    AclList::OPEN.encode(&mut body);
+    body.put_int(5);
+    body.put_long(1000);
+    c.ask(3, session, 1, OpCode::CreateTtl, &body);
     c.deliver_all();
     assert!(matches!(c.servers[&3].replies.last(), Some((1, Outcome::Created { .. }))), "{:?}", c.servers[&3].replies);
 }

@@ -8,11 +8,13 @@ use crate::proto::keeper::Question;
 fn offers(c: &mut Cluster, at: i64) -> bool {
     let session = c.open_session(at);
     c.server(at).answers.clear();
-    c.ask(at, session, 1, WriteOp::KeeperFeatures(Question::Features), OpCode::GetData);
+    let mut body = Vec::new();
+    body.put_string(Question::Features.path());
+    c.ask(at, session, 1, OpCode::GetData, &body);
     c.deliver_all();
     // The leader answers at once, because no write is under way. A learner adds the answer to its next batch.
     let outcome = match c.servers[&at].answers.last() {
-        Some(Answer::Replied(committed)) => committed.outcome.clone(),
+        Some(Answer::Replied(_, results)) => outcome(OpCode::GetData, results.iter().next().unwrap().reply),
         _ => c.servers[&at].replies.last().expect("it answers").1.clone(),
     };
     match outcome {
@@ -29,9 +31,7 @@ fn delete_tree(c: &mut Cluster, at: i64, session: SessionId, xid: i32) {
     let mut body = Vec::new();
     body.put_string("/t");
     body.put_int(100);
-    let body = Bytes::from(body);
-    let op = WriteOp::decode_as(crate::proto::keeper::Dialect::Keeper, OpCode::DeleteTree, &body, &body);
-    c.ask_with(at, session, xid + 2, op, OpCode::DeleteTree, body);
+    c.ask(at, session, xid + 2, OpCode::DeleteTree, &body);
     c.deliver_all();
 }
 

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::proto::ErrorCode;
-use crate::request::messages::Committed;
 
 const RULES: local::Rules = local::Rules { upgrading: true };
 
@@ -25,20 +24,18 @@ fn three_that_serve_alone() -> Cluster {
     start(Cluster { read_only_after_ms: Some(TICK_MS), ..Cluster::new(THREE) })
 }
 
-/// Takes the answers that needed no transaction.
-fn replied(c: &mut Cluster, at: i64) -> Vec<Arc<Committed>> {
+/// Takes the answers that needed no transaction, and returns their effects on sessions.
+fn replied(c: &mut Cluster, at: i64) -> Vec<SessionChange> {
     let answers = std::mem::take(&mut c.server(at).answers);
-    answers.into_iter().filter_map(|answer| if let Answer::Replied(it) = answer { Some(it) } else { None }).collect()
+    let results = answers.iter().filter_map(|answer| if let Answer::Replied(_, it) = answer { Some(it) } else { None });
+    results.flat_map(|results| results.iter()).map(|result| *result.session).collect()
 }
 
 fn open_local(c: &mut Cluster, at: i64) -> SessionId {
     c.event(at, Event::Ask(Ask::OpenSession { cnxn: CNXN, timeout_ms: 6_000, session: None }));
-    match &replied(c, at)[..] {
-        [opened] => match opened.session {
-            SessionChange::Opened { session, timeout_ms: 6_000, .. } => session,
-            other => panic!("{other:?}"),
-        },
-        other => panic!("{other:?}"),
+    match replied(c, at)[..] {
+        [SessionChange::Opened { session, timeout_ms: 6_000, .. }] => session,
+        ref other => panic!("{other:?}"),
     }
 }
 
@@ -128,8 +125,8 @@ fn a_local_session_ends_with_its_client_or_its_time() {
         let closed = open_local(&mut c, at);
         let quiet = open_local(&mut c, at);
         let before = c.servers[&2].disk.log.len();
-        c.ask(at, closed, 9, WriteOp::CloseSession, OpCode::CloseSession);
-        let outcomes = replied(&mut c, at).into_iter().map(|it| it.session).chain(c.server(at).closed.drain(..));
+        c.ask(at, closed, 9, OpCode::CloseSession, &[]);
+        let outcomes = replied(&mut c, at).into_iter().chain(c.server(at).closed.drain(..));
         assert_eq!(outcomes.collect::<Vec<_>>(), [SessionChange::Closed(closed)], "at {at}");
         assert!(!attach(&mut c, at, closed));
         c.run(20);
@@ -162,8 +159,8 @@ fn a_server_without_a_leader_serves_read_only_clients() {
     let password = crate::session::password(global).to_vec();
     c.event(1, Event::Ask(Ask::Attach { cnxn: CNXN, session: global, timeout_ms: 6_000, password }));
     assert!(matches!(c.server(1).answers.drain(..).as_slice(), [Answer::TryAnother(CNXN)]), "who knows if it lives");
-    c.ask(1, session, 7, WriteOp::CloseSession, OpCode::CloseSession);
-    assert!(matches!(replied(&mut c, 1)[0].session, SessionChange::Closed(closed) if closed == session));
+    c.ask(1, session, 7, OpCode::CloseSession, &[]);
+    assert!(matches!(replied(&mut c, 1)[0], SessionChange::Closed(closed) if closed == session));
     c.start(2);
     c.run(4);
     assert_eq!(c.modes()[..2], [(1, Some(Mode::Following)), (2, Some(Mode::Leading))]);

@@ -493,8 +493,10 @@ fn local_sessions_outlast_an_epoch() {
     for at in [1, 3] {
         c.event(at, Event::Ask(Ask::OpenSession { cnxn: CNXN, timeout_ms: 30_000, session: None }));
         let answers = std::mem::take(&mut c.server(at).answers);
-        let [Answer::Replied(opened)] = &answers[..] else { panic!("{answers:?}") };
-        let SessionChange::Opened { session, .. } = opened.session else { panic!("{opened:?}") };
+        let [Answer::Replied(_, opened)] = &answers[..] else { panic!("{answers:?}") };
+        let SessionChange::Opened { session, .. } = *opened.iter().next().unwrap().session else {
+            panic!("{opened:?}")
+        };
         for xid in 1..=5 {
             c.create(at, session, xid, &format!("/{at}_{xid}"));
             c.deliver_all();

@@ -47,7 +47,7 @@ impl Cluster {
         xid: i32,
         joining: &str,
         leaving: &str,
-    ) -> Option<Outcome> {
+    ) -> Option<Outcome<'static>> {
         self.ask_to_reconfigure(at, session, xid, joining, leaving);
         self.deliver_all();
         self.reply(at, xid)
@@ -84,15 +84,12 @@ impl Cluster {
             body.put_long(request.config_id);
             body.into()
         };
-        let op = WriteOp::decode(OpCode::Reconfig, &body, &body);
-        assert_eq!(op, WriteOp::Reconfig(request.clone()), "the bytes say what was meant");
-        let forward = Some(Box::new((OpCode::Reconfig as i32, body)));
-        let ids = Arc::new(ids);
-        let request = WriteRequest { cnxn: CNXN, session, xid, op, ids, capture: false, is_single: false, forward };
-        self.event(at, Event::Ask(Ask::Write(request)));
+        let op = WriteOp::decode(OpCode::Reconfig, &body);
+        assert_eq!(op, WriteOp::Reconfig(Box::new(request.clone())), "the bytes say what was meant");
+        self.ask_as(at, session, ids, Request { xid, op: OpCode::Reconfig as i32, body: &body });
     }
 
-    fn reply(&self, at: i64, xid: i32) -> Option<Outcome> {
+    fn reply(&self, at: i64, xid: i32) -> Option<Outcome<'static>> {
         self.servers[&at].replies.iter().rev().find(|(replied, _)| *replied == xid).map(|(_, outcome)| outcome.clone())
     }
 

@@ -23,7 +23,7 @@ fn a_session_moves_to_another_server_and_its_requests_there_count() {
     c.assert_everywhere("/too_late", false);
     assert!(matches!(c.servers[&1].replies.last(), Some((1, Outcome::Failed(-118)))), "{:?}", c.servers[&1].replies);
     // A late question about the session may have moved it. Its client can end it in spite of that.
-    c.ask(1, session, 2, WriteOp::CloseSession, OpCode::CloseSession);
+    c.ask(1, session, 2, OpCode::CloseSession, &[]);
     c.deliver_all();
     assert!(!c.servers[&3].disk.state().sessions().contains_key(&session));
     c.event(2, Event::Ask(attach(SessionId(0x77))));

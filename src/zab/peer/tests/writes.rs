@@ -1,6 +1,8 @@
 //! Writes and syncs of three servers: when they are visible, and what a slow disk does to them.
 
 use super::*;
+use crate::jute::Write as _;
+use crate::proto::op::MultiHeader;
 
 #[test]
 fn three_servers_elect_write_and_agree() {
@@ -195,13 +197,19 @@ fn transactions_too_large_for_learners_are_not_proposed() {
         c.deliver_all();
     }
     c.assert_everywhere("/ephemeral-499", true);
-    let parts = (0..500).map(|number| WriteOp::Delete { path: format!("/ephemeral-{number}").into(), version: -1 });
+    let mut parts = Vec::new();
+    for number in 0..500 {
+        MultiHeader { op: OpCode::Delete as i32, done: false, err: -1 }.encode(&mut parts);
+        parts.put_string(&format!("/ephemeral-{number}"));
+        parts.put_int(-1);
+    }
+    MultiHeader::END.encode(&mut parts);
     let own = c.open_session(3);
-    c.ask(3, own, 1, WriteOp::Multi(parts.collect()), OpCode::Multi);
+    c.ask(3, own, 1, OpCode::Multi, &parts);
     c.deliver_all();
     let refused = Outcome::Failed(crate::proto::ErrorCode::MarshallingError.code());
     assert_eq!(c.servers[&3].replies.last(), Some(&(1, refused)));
-    c.ask(1, session, 500, WriteOp::CloseSession, OpCode::CloseSession);
+    c.ask(1, session, 500, OpCode::CloseSession, &[]);
     c.deliver_all();
     for number in [0, 499] {
         c.assert_everywhere(&format!("/ephemeral-{number}"), false);

@@ -1,0 +1,266 @@
+//! The results of writes, on their way from the shard that orders them to the client shards.
+//!
+//! The results of a batch share a few lists: a short record for each write, the finished replies, and the changes for
+//! watches. So a write needs no memory of its own, and a client shard reads only what it needs.
+
+use std::iter::Peekable;
+
+use super::reply::{self, Reply};
+use crate::proto::ErrorCode;
+use crate::proto::client::Password;
+use crate::tree::{Change, Changes, Outcome, Tree};
+use crate::types::{CnxnId, SessionId, WallMs, Zxid};
+
+/// Most results whose memory is kept for the next batch.
+const RESULTS_KEPT: usize = 4096;
+/// The same in bytes, for their replies.
+const REPLY_BYTES_KEPT: usize = 128 * RESULTS_KEPT;
+
+/// Writes that become visible together, with the version of the tree that contains all of them.
+#[derive(Debug)]
+pub struct CommitBatch {
+    pub results: Results,
+    pub tree: Tree,
+}
+
+/// The results of writes, in their order.
+#[derive(Default, Debug)]
+pub struct Results {
+    records: Vec<Record>,
+    replies: Vec<u8>,
+    /// For the records that have one.
+    extras: Vec<Extra>,
+    pub changes: Changes,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Record {
+    zxid: Zxid,
+    /// Unused without a transaction.
+    time: WallMs,
+    to: Option<(CnxnId, i32)>,
+    reply_bytes: u32,
+    is_transaction: bool,
+    has_moved: bool,
+    has_extra: bool,
+}
+
+/// What few results have.
+#[derive(Debug)]
+struct Extra {
+    before: Option<Box<Tree>>,
+    session: SessionChange,
+}
+
+/// Who waits for the result of a write. By default, nobody does.
+#[derive(Default, Debug)]
+pub struct Asker {
+    /// The connection, and the xid of its request.
+    pub to: Option<(CnxnId, i32)>,
+    /// The version of the tree before the write, if [reads wait for it](super::writes::Writes::capture).
+    pub before: Option<Box<Tree>>,
+}
+
+impl Asker {
+    /// `tree` is the version before the write.
+    #[inline]
+    pub fn new(cnxn: CnxnId, xid: i32, capture: bool, tree: &Tree) -> Asker {
+        Asker { to: Some((cnxn, xid)), before: capture.then(|| Box::new(tree.clone())) }
+    }
+}
+
+/// The effect of a write on sessions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SessionChange {
+    None,
+    /// The session belongs to the connection that waits for the result.
+    Opened {
+        session: SessionId,
+        /// The client needs it to reconnect.
+        password: Password,
+        timeout_ms: i32,
+    },
+    /// Connections with this session must be closed.
+    Closed(SessionId),
+}
+
+/// One of [`Results`].
+#[derive(Clone, Copy, Debug)]
+pub struct Committed<'a> {
+    /// Of its transaction, or of the last one before a request that needs none.
+    pub zxid: Zxid,
+    /// See [`Asker`].
+    pub to: Option<(CnxnId, i32)>,
+    pub before: Option<&'a Tree>,
+    /// Empty unless a client of this server waits for it.
+    pub reply: Reply<'a>,
+    /// Whether the leader refused the request because the session belongs to another connection.
+    pub has_moved: bool,
+    pub session: &'a SessionChange,
+    is_transaction: bool,
+}
+
+impl Committed<'_> {
+    /// Takes its changes from those of all results. Only if they are looked at, it passes over earlier ones.
+    pub fn changes<'a>(
+        &self,
+        all: &mut Peekable<impl Iterator<Item = Change<'a>>>,
+    ) -> impl Iterator<Item = Change<'a>> {
+        let Committed { zxid, is_transaction, .. } = *self;
+        let until_here = std::iter::from_fn(move || all.next_if(|change| change.zxid <= zxid));
+        until_here.filter(move |change| change.zxid == zxid && is_transaction)
+    }
+}
+
+impl Results {
+    /// Adds the result of a write whose changes are in `changes` already. `time` is when the leader accepted it, by its
+    /// clock, or `None` if there is no transaction.
+    #[inline]
+    pub fn push(
+        &mut self,
+        zxid: Zxid,
+        time: Option<WallMs>,
+        asker: Asker,
+        outcome: &Outcome<'_>,
+        session: SessionChange,
+    ) {
+        let (Asker { to, before }, start) = (asker, self.replies.len());
+        // A learner makes the replies for its clients from the transactions.
+        if let Some((_, xid)) = to.filter(|(cnxn, _)| !cnxn.is_learner()) {
+            reply::encode(&mut self.replies, xid, zxid, outcome);
+        }
+        let has_extra = before.is_some() || !matches!(session, SessionChange::None);
+        if has_extra {
+            self.extras.push(Extra { before, session });
+        }
+        self.records.push(Record {
+            zxid,
+            time: time.unwrap_or_default(),
+            to,
+            reply_bytes: u32::try_from(self.replies.len() - start).expect("a frame tells its length in 4 bytes"),
+            is_transaction: time.is_some(),
+            has_moved: has_moved(outcome),
+            has_extra,
+        });
+    }
+
+    /// Moves later results to the end of these.
+    pub fn append(&mut self, later: &mut Results) {
+        self.records.append(&mut later.records);
+        self.replies.append(&mut later.replies);
+        self.extras.append(&mut later.extras);
+        self.changes.append(&later.changes);
+        later.clear();
+    }
+
+    pub fn len(&self) -> usize {
+        self.records.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.records.is_empty()
+    }
+
+    pub fn last_zxid(&self) -> Option<Zxid> {
+        self.records.last().map(|record| record.zxid)
+    }
+
+    #[inline]
+    pub fn iter(&self) -> impl Iterator<Item = Committed<'_>> {
+        let (mut replies, mut extras) = (&self.replies[..], self.extras.iter());
+        self.records.iter().map(
+            move |&Record { zxid, to, reply_bytes, is_transaction, has_moved, has_extra, .. }| {
+                let reply;
+                (reply, replies) = replies.split_at(reply_bytes as usize);
+                let extra = if has_extra { extras.next() } else { None };
+                let before = extra.and_then(|extra| extra.before.as_deref());
+                let session = extra.map_or(&SessionChange::None, |extra| &extra.session);
+                Committed { zxid, to, before, reply: Reply(reply), has_moved, session, is_transaction }
+            },
+        )
+    }
+
+    /// When the leader accepted each transaction.
+    pub fn times(&self) -> impl Iterator<Item = WallMs> {
+        self.records.iter().filter(|record| record.is_transaction).map(|record| record.time)
+    }
+
+    /// The effects of all writes on sessions, perhaps without those that have none.
+    pub fn session_changes(&self) -> impl Iterator<Item = SessionChange> {
+        self.extras.iter().map(|extra| extra.session)
+    }
+
+    /// Removes the results after those of this transaction, and returns them.
+    pub fn split_after(&mut self, last: Zxid) -> Results {
+        let records = self.records.split_off(self.records.partition_point(|record| record.zxid <= last));
+        let reply_bytes: usize = records.iter().map(|record| record.reply_bytes as usize).sum();
+        let extras = records.iter().filter(|record| record.has_extra).count();
+        Results {
+            records,
+            replies: self.replies.split_off(self.replies.len() - reply_bytes),
+            extras: self.extras.split_off(self.extras.len() - extras),
+            changes: self.changes.split_off(last.next()),
+        }
+    }
+
+    /// Removes all results. Keeps the memory of a usual batch.
+    pub fn clear(&mut self) {
+        self.records.clear();
+        self.records.shrink_to(RESULTS_KEPT);
+        self.replies.clear();
+        self.replies.shrink_to(REPLY_BYTES_KEPT);
+        self.extras.clear();
+        self.extras.shrink_to(RESULTS_KEPT);
+        self.changes.clear(RESULTS_KEPT);
+    }
+}
+
+/// See [`Committed::has_moved`]. Apache's leader refuses each part of a multi.
+#[inline]
+fn has_moved(outcome: &Outcome<'_>) -> bool {
+    let is_moved =
+        |outcome: &Outcome<'_>| matches!(outcome, Outcome::Failed(err) if *err == ErrorCode::SessionMoved.code());
+    is_moved(outcome) || matches!(outcome, Outcome::Multi(parts) if parts.iter().any(is_moved))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::{Change, ChangeKind, DataTree};
+
+    /// A delete by a client, by a learner's client, and by a client with waiting reads that ends its session.
+    fn three(first: i64) -> Results {
+        let (mut results, tree) = (Results::default(), DataTree::new().tree().clone());
+        let client = CnxnId { shard: 0, slot: 0, generation: 0 };
+        let writes = [(client, false), (CnxnId::of_learner(1), false), (client, true)];
+        for (zxid, (cnxn, is_last)) in (first..).zip(writes) {
+            results.changes.push(Change::open(Zxid(zxid), ChangeKind::Deleted, &format!("/{zxid}")));
+            let session = if is_last { SessionChange::Closed(SessionId(zxid)) } else { SessionChange::None };
+            let asker = Asker::new(cnxn, zxid as i32, is_last, &tree);
+            results.push(Zxid(zxid), Some(WallMs(zxid)), asker, &Outcome::Deleted, session);
+        }
+        results
+    }
+
+    fn check(results: &Results, zxids: std::ops::Range<i64>) {
+        assert!(results.times().eq(zxids.clone().map(WallMs)));
+        assert!(results.changes.iter().map(|change| change.path).eq(zxids.clone().map(|zxid| format!("/{zxid}"))));
+        for (result, zxid) in results.iter().zip(zxids) {
+            let reply = (!result.reply.0.is_empty()).then(|| result.reply.header().zxid);
+            assert_eq!(reply, (zxid % 3 != 2).then_some(Zxid(zxid)), "only clients of this server get replies");
+            assert_eq!(result.before.is_some(), zxid % 3 == 0);
+            assert_eq!(*result.session == SessionChange::Closed(SessionId(zxid)), zxid % 3 == 0);
+        }
+    }
+
+    #[test]
+    fn results_keep_their_parts_when_lists_are_joined_and_split() {
+        for last in 0..=6 {
+            let (mut results, mut later) = (three(1), three(4));
+            results.append(&mut later);
+            check(&later, 0..0);
+            check(&results.split_after(Zxid(last)), last + 1..7);
+            check(&results, 1..last + 1);
+        }
+    }
+}

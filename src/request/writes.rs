@@ -1,0 +1,189 @@
+//! Writes on their way from a client's connection to the shard that orders them.
+//!
+//! Many clients send several writes at once. These travel together, in the bytes that the client has sent: the client's
+//! shard only counts them, and the ordering shard reads them where they are. So a write needs no memory of its own, and
+//! no count of references that two cores change.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::proto::ErrorCode;
+use crate::proto::client::Id;
+use crate::proto::frame::Request;
+use crate::proto::keeper::{Dialect, Question};
+use crate::proto::op::{OpCode, Target, WriteOp};
+use crate::types::{CnxnId, SessionId};
+
+/// Who has sent some writes.
+#[derive(Clone, Debug)]
+pub struct Writer {
+    /// The connection that waits for the replies.
+    pub cnxn: CnxnId,
+    pub session: SessionId,
+    /// The identities of the connection when the requests arrived.
+    pub ids: Arc<Vec<Id>>,
+    pub dialect: Dialect,
+}
+
+/// Writes that a session has sent one after the other, at least one. If there are several, each of them
+/// [writes znodes](OpCode::writes_znodes).
+#[derive(Clone, Debug)]
+pub struct Writes {
+    pub writer: Writer,
+    /// Set if reads of the same session came between its previous write and the first of these. They need the version
+    /// of the tree before it.
+    pub capture: bool,
+    /// Whether the client sends one write at a time.
+    pub is_single: bool,
+    /// Complete requests.
+    frames: Bytes,
+    count: usize,
+}
+
+/// One of [`Writes`].
+#[derive(Debug)]
+pub struct WriteRequest<'a> {
+    pub writer: &'a Writer,
+    /// As the client sent it.
+    pub sent: Request<'a>,
+    pub op: WriteOp<'a>,
+    /// See [`Writes::capture`].
+    pub capture: bool,
+}
+
+impl Writes {
+    /// `frames` must be exactly `count` requests.
+    pub fn new(writer: Writer, frames: Bytes, count: usize) -> Writes {
+        debug_assert_eq!(Request::all(&frames).count(), count);
+        Writes { writer, capture: false, is_single: false, frames, count }
+    }
+
+    /// A single request, which may have any operation.
+    pub fn one(writer: Writer, request: Request<'_>) -> Writes {
+        let mut frame = Vec::with_capacity(request.frame_bytes());
+        request.put(&mut frame);
+        Writes::new(writer, frame.into(), 1)
+    }
+
+    /// Frames from another server. `None` unless they are complete requests that write znodes.
+    pub fn checked(writer: Writer, frames: Bytes) -> Option<Writes> {
+        let writes_znodes = |request: &Request<'_>| OpCode::from_wire(request.op).is_some_and(OpCode::writes_znodes);
+        let valid = Request::all(&frames).take_while(writes_znodes);
+        let (count, bytes) = valid.fold((0, 0), |(count, bytes), request| (count + 1, bytes + request.frame_bytes()));
+        (count > 0 && bytes == frames.len()).then(|| Writes::new(writer, frames, count))
+    }
+
+    /// Number of requests.
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// The operation of the first request, if it is known.
+    pub fn first_op(&self) -> Option<OpCode> {
+        Request::all(&self.frames).next().and_then(|first| OpCode::from_wire(first.op))
+    }
+
+    pub fn first(&self) -> WriteRequest<'_> {
+        self.iter().next().expect("there is at least one")
+    }
+
+    /// Decodes the requests.
+    #[inline]
+    pub fn iter(&self) -> impl Iterator<Item = WriteRequest<'_>> {
+        let (writer, mut capture) = (&self.writer, self.capture);
+        Request::all(&self.frames).map(move |sent| WriteRequest {
+            writer,
+            sent,
+            op: writer.decode(sent),
+            capture: std::mem::take(&mut capture),
+        })
+    }
+
+    /// The znodes that the requests are about, without decoding them.
+    pub fn targets(&self) -> impl Iterator<Item = Target<'_>> {
+        Request::all(&self.frames).filter_map(|request| Target::of(request.op, request.body))
+    }
+
+    /// The body of one of these requests, which keeps the memory of all.
+    pub fn keep(&self, body: &[u8]) -> Bytes {
+        self.frames.slice_ref(body)
+    }
+
+    /// Each request alone.
+    pub fn split(&self) -> impl Iterator<Item = Writes> {
+        let (mut rest, mut capture) = (self.frames.clone(), self.capture);
+        Request::all(&self.frames).map(move |request| Writes {
+            capture: std::mem::take(&mut capture),
+            is_single: self.is_single,
+            ..Writes::new(self.writer.clone(), rest.split_to(request.frame_bytes()), 1)
+        })
+    }
+}
+
+impl Writer {
+    #[inline]
+    fn decode<'a>(&self, request: Request<'a>) -> WriteOp<'a> {
+        const UNKNOWN: WriteOp<'static> = WriteOp::Refused(ErrorCode::Unimplemented);
+        match OpCode::from_wire(request.op) {
+            Some(op) if op.is_write() => WriteOp::decode_as(self.dialect, op, request.body),
+            // A learner answers this by itself.
+            Some(OpCode::GetData) if !self.cnxn.is_learner() => {
+                Question::from_body(request.body).map_or(UNKNOWN, WriteOp::KeeperFeatures)
+            }
+            // A learner's client has invented this opcode, or sent a `check` alone, whose transaction no Apache server
+            // can read. Without a transaction, no later request of that server would be answered.
+            _ => UNKNOWN,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::jute::Write as _;
+
+    fn writer() -> Writer {
+        Writer { cnxn: CnxnId::of_learner(1), session: SessionId(7), ids: Arc::default(), dialect: Dialect::Keeper }
+    }
+
+    /// Requests with these operations and the body of a delete.
+    fn frames(ops: &[OpCode]) -> Bytes {
+        let mut frames = Vec::new();
+        for (xid, op) in (1..).zip(ops) {
+            let mut body = Vec::new();
+            body.put_string(&format!("/{xid}"));
+            body.put_int(-1);
+            Request { xid, op: *op as i32, body: &body }.put(&mut frames);
+        }
+        frames.into()
+    }
+
+    #[test]
+    fn only_the_first_write_follows_the_reads() {
+        let mut writes = Writes::checked(writer(), frames(&[OpCode::Delete; 3])).unwrap();
+        writes.capture = true;
+        let told = |request: WriteRequest<'_>| format!("{} {:?} {}", request.sent.xid, request.op, request.capture);
+        let expected = [(1, true), (2, false), (3, false)]
+            .map(|(xid, capture)| format!("{xid} Delete {{ path: \"/{xid}\", version: -1 }} {capture}"));
+        assert_eq!(writes.iter().map(told).collect::<Vec<_>>(), expected);
+        assert_eq!(writes.split().map(|alone| told(alone.first())).collect::<Vec<_>>(), expected);
+        assert_eq!(writes.targets().map(|target| target.path).collect::<Vec<_>>(), [b"/1", b"/2", b"/3"]);
+    }
+
+    #[test]
+    fn frames_of_another_server_must_be_whole_writes_of_znodes() {
+        let two = frames(&[OpCode::Delete; 2]);
+        for len in 0..=two.len() {
+            let count = Writes::checked(writer(), two.slice(..len)).map(|writes| writes.count());
+            assert_eq!(count, [1, 2].into_iter().find(|count| count * two.len() / 2 == len), "{len} bytes");
+        }
+        for op in [OpCode::Reconfig, OpCode::CloseSession, OpCode::GetData, OpCode::Sync] {
+            assert!(Writes::checked(writer(), frames(&[OpCode::Delete, op])).is_none(), "{op:?}");
+        }
+        for len in [i32::MIN, -1, 0, 7, i32::MAX] {
+            let frame = [len, 1, OpCode::Delete as i32].map(i32::to_be_bytes).concat();
+            assert!(Writes::checked(writer(), frame.into()).is_none(), "length {len}");
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! The changes of transactions, for watches.
+//!
+//! Every write makes a change, and most are never looked at. So a list keeps its paths in one text, and adding to it
+//! allocates nothing.
+
+use crate::proto::client::AclList;
+use crate::types::Zxid;
+
+static OPEN: AclList = AclList::OPEN;
+
+/// A change that may trigger watches.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct Change<'a> {
+    pub zxid: Zxid,
+    pub kind: ChangeKind,
+    pub path: &'a str,
+    /// The znode's ACL. Only clients that may read it get the event (CVE-2024-23944).
+    pub acl: &'a AclList,
+    /// The parent's ACL, for the event on the parent. Unused for `Data`.
+    pub parent_acl: &'a AclList,
+}
+
+impl<'a> Change<'a> {
+    /// A change of a znode that is open to everybody, like its parent.
+    pub fn open(zxid: Zxid, kind: ChangeKind, path: &'a str) -> Change<'a> {
+        Change { zxid, kind, path, acl: &OPEN, parent_acl: &OPEN }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ChangeKind {
+    /// The znode is new, and so is an entry in its parent's list of children.
+    Created,
+    /// The znode was deleted, also from its parent's list of children.
+    Deleted,
+    /// The data of the znode changed.
+    Data,
+}
+
+/// Changes in the order in which they were made.
+#[derive(Clone, Default, PartialEq, Debug)]
+pub struct Changes {
+    entries: Vec<Entry>,
+    /// The paths of the entries, one after the other.
+    paths: String,
+    /// ACL and parent's ACL of the guarded entries.
+    acls: Vec<(AclList, AclList)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+struct Entry {
+    zxid: Zxid,
+    path_bytes: u32,
+    kind: ChangeKind,
+    /// Whether the list has the ACLs of this change. Otherwise both are open.
+    is_guarded: bool,
+}
+
+impl Changes {
+    #[inline]
+    pub fn push(&mut self, change: Change<'_>) {
+        let Change { zxid, kind, path, acl, parent_acl } = change;
+        let is_guarded = !acl.is_open() || !parent_acl.is_open();
+        if is_guarded {
+            self.acls.push((acl.clone(), parent_acl.clone()));
+        }
+        self.paths.push_str(path);
+        let path_bytes = u32::try_from(path.len()).expect("a path is shorter than a packet");
+        self.entries.push(Entry { zxid, path_bytes, kind, is_guarded });
+    }
+
+    /// Adds later changes.
+    pub fn append(&mut self, later: &Changes) {
+        self.entries.extend_from_slice(&later.entries);
+        self.paths.push_str(&later.paths);
+        self.acls.extend_from_slice(&later.acls);
+    }
+
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// The length of all paths together.
+    pub fn path_bytes(&self) -> usize {
+        self.paths.len()
+    }
+
+    /// The transaction of the last change.
+    pub fn last_zxid(&self) -> Option<Zxid> {
+        self.entries.last().map(|entry| entry.zxid)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Change<'_>> + Clone {
+        let (mut paths, mut acls) = (self.paths.as_str(), self.acls.iter());
+        self.entries.iter().map(move |entry| {
+            let path;
+            (path, paths) = paths.split_at(entry.path_bytes as usize);
+            let open = Change::open(entry.zxid, entry.kind, path);
+            match entry.is_guarded.then(|| acls.next()).flatten() {
+                Some((acl, parent_acl)) => Change { acl, parent_acl, ..open },
+                None => open,
+            }
+        })
+    }
+
+    /// Removes the changes of this transaction and of later ones, and returns them.
+    pub fn split_off(&mut self, first: Zxid) -> Changes {
+        let entries = self.entries.split_off(self.entries.partition_point(|entry| entry.zxid < first));
+        let path_bytes: usize = entries.iter().map(|entry| entry.path_bytes as usize).sum();
+        let guarded = entries.iter().filter(|entry| entry.is_guarded).count();
+        let paths = self.paths.split_off(self.paths.len() - path_bytes);
+        Changes { entries, paths, acls: self.acls.split_off(self.acls.len() - guarded) }
+    }
+
+    /// Removes all changes. Keeps memory for at most so many with usual paths.
+    pub fn clear(&mut self, kept: usize) {
+        const USUAL_PATH_BYTES: usize = 128;
+        self.entries.clear();
+        self.entries.shrink_to(kept);
+        self.paths.clear();
+        self.paths.shrink_to(kept * USUAL_PATH_BYTES);
+        self.acls.clear();
+        self.acls.shrink_to(kept);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_keep_their_paths_and_acls_when_lists_are_joined_and_split() {
+        let guarded = AclList::read_only();
+        let all = [
+            Change { acl: &guarded, ..Change::open(Zxid(1), ChangeKind::Created, "/a") },
+            Change::open(Zxid(2), ChangeKind::Data, "/\u{e4}/long"),
+            Change { parent_acl: &guarded, ..Change::open(Zxid(3), ChangeKind::Deleted, "/b/c") },
+            Change::open(Zxid(3), ChangeKind::Deleted, "/b"),
+        ];
+        let (mut first, mut second) = (Changes::default(), Changes::default());
+        first.push(all[0]);
+        all[1..].iter().for_each(|change| second.push(*change));
+        first.append(&second);
+        assert_eq!(first.iter().collect::<Vec<_>>(), all);
+        let later = first.split_off(Zxid(3));
+        assert_eq!(first.iter().collect::<Vec<_>>(), all[..2]);
+        assert_eq!(later.iter().collect::<Vec<_>>(), all[2..]);
+    }
+}
