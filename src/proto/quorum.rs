@@ -9,6 +9,8 @@ use std::collections::BTreeSet;
 use bytes::{Buf as _, Bytes, BytesMut};
 
 use super::client::Id;
+use super::frame::Request;
+use super::op::OpCode;
 use crate::jute::{DecodeError, Reader, Write};
 use crate::types::{ServerId, SessionId, Zxid};
 
@@ -62,14 +64,14 @@ pub enum PacketKind {
     /// Leader: it stops with everything committed, and names its successor. Only between ringkeeper servers: a learner
     /// announces its support in its first packet. The number is "ring".
     HandOver = 0x7269_6e67,
+    /// Learner: writes of one session, for a leader with [`Features::writes`]. The data is the session, and then the
+    /// requests in the frames of a client. Each of them writes znodes.
+    Writes = 0x7269_6e68,
 }
 
 impl PacketKind {
     pub fn from_wire(code: i32) -> Option<PacketKind> {
         use PacketKind::*;
-        if code == HandOver as i32 {
-            return Some(HandOver);
-        }
         const ALL: [PacketKind; 19] = [
             Request,
             Proposal,
@@ -91,7 +93,8 @@ impl PacketKind {
             AckEpoch,
             InformAndActivate,
         ];
-        usize::try_from(code).ok().and_then(|code| ALL.get(code.checked_sub(1)?)).copied()
+        let apaches = usize::try_from(code).ok().and_then(|code| ALL.get(code.checked_sub(1)?)).copied();
+        apaches.or_else(|| [HandOver, Writes].into_iter().find(|kind| *kind as i32 == code))
     }
 }
 
@@ -102,7 +105,7 @@ pub struct Packet {
     pub zxid: Zxid,
     /// Null and empty are different.
     pub data: Option<Bytes>,
-    /// The client's identities in a REQUEST; empty in other packets.
+    /// The client's identities in REQUEST and WRITES; empty in other packets.
     pub auth: Vec<Id>,
 }
 
@@ -111,7 +114,9 @@ const FORWARDED_HEAD_BYTES: usize = 16;
 const USUAL_IDS_BYTES: usize = 64;
 /// Greatest total size of a client's identities in a packet. Apache's servers have no limit.
 const AUTH_BYTES_MAX: usize = 16 << 20;
-const KINDS: &str = "a packet's kind, 1 to 19 or 0x72696e67";
+const KINDS: &str = "a packet's kind, 1 to 19, 0x72696e67 or 0x72696e68";
+/// Greatest length of the data of WRITES. A leader accepts so much whatever its `jute.maxbuffer` is.
+const WRITES_BYTES_MAX: usize = 64 << 10;
 /// Kind, zxid and the length of the data.
 const HEAD_BYTES: usize = 4 + 8 + 4;
 /// Length of a packet without data and identities.
@@ -135,16 +140,18 @@ impl Packet {
     /// its data and each of its strings. Returns an error as soon as the bytes cannot become a valid packet.
     pub fn parse(bytes: &mut BytesMut, data_bytes_max: usize) -> Result<Option<Packet>, DecodeError> {
         let Some(len) = whole_len(bytes, data_bytes_max)? else { return Ok(None) };
-        let packet = bytes.split_to(len).freeze();
-        let mut r = Reader::new(&packet);
+        let mut r = Reader::new(&bytes[..len]);
         let code = r.int()?;
         let kind = PacketKind::from_wire(code).ok_or(DecodeError { position: 0, expected: KINDS, got: code.into() })?;
         let zxid = Zxid(r.long()?);
-        let data = r.buffer()?.map(|data| packet.slice_ref(data));
+        let data_bytes = r.buffer()?.map(<[u8]>::len);
         let auth = r.vector(|r| {
             let (scheme, id) = (r.string()?, r.string()?);
             Ok(Id::new(scheme.unwrap_or_default(), id.unwrap_or_default()))
         })?;
+        bytes.advance(HEAD_BYTES);
+        let data = data_bytes.map(|data_bytes| bytes.split_to(data_bytes).freeze());
+        bytes.advance(len - HEAD_BYTES - data_bytes.unwrap_or(0));
         Ok(Some(Packet { kind, zxid, data, auth: auth.unwrap_or_default() }))
     }
 }
@@ -170,9 +177,15 @@ pub fn begin_proposal(out: &mut Vec<u8>, zxid: Zxid) -> usize {
 
 /// Completes the PROPOSAL whose transaction begins at `start`. Returns where the transaction ends.
 pub fn end_proposal(out: &mut Vec<u8>, start: usize) -> usize {
+    let end = end_data(out, start);
+    put_ids(out, &[]);
+    end
+}
+
+/// Writes the length of the data that begins at `start`. Returns where it ends.
+fn end_data(out: &mut [u8], start: usize) -> usize {
     let end = out.len();
     out[start - 4..start].copy_from_slice(&((end - start) as i32).to_be_bytes());
-    put_ids(out, &[]);
     end
 }
 
@@ -208,7 +221,9 @@ fn whole_len(bytes: &[u8], data_bytes_max: usize) -> Result<Option<usize>, Decod
         return Err(DecodeError { position: 0, expected: KINDS, got: code.into() });
     }
     let Some(data_len) = int_at(HEAD_BYTES - 4) else { return Ok(None) };
-    let mut at = HEAD_BYTES + bounded(HEAD_BYTES - 4, data_len, data_bytes_max)?;
+    let is_writes = int_at(0) == Some(PacketKind::Writes as i32);
+    let mut at =
+        HEAD_BYTES + bounded(HEAD_BYTES - 4, data_len, if is_writes { WRITES_BYTES_MAX } else { data_bytes_max })?;
     let Some(ids) = int_at(at) else { return Ok(None) };
     // Each has two lengths.
     let ids = bounded(at, ids, AUTH_BYTES_MAX / 8)?;
@@ -250,6 +265,7 @@ const FEATURE_HAND_OVER: i32 = 1;
 const FEATURE_NEXT_EPOCH: i32 = 2;
 const FEATURE_KEEPER: i32 = 4;
 const FEATURE_BATCHES: i32 = 8;
+const FEATURE_WRITES: i32 = 16;
 
 impl LearnerInfo {
     /// Apache's 20 bytes, and ringkeeper's 8.
@@ -300,6 +316,8 @@ pub struct Features {
     pub keeper_everywhere: bool,
     /// Whether one ACK is enough for all transactions up to it.
     pub batches: bool,
+    /// Whether it understands [`PacketKind::Writes`].
+    pub writes: bool,
 }
 
 impl Features {
@@ -308,7 +326,11 @@ impl Features {
         let feature = |has, feature| if has { feature } else { 0 };
         let mut out = Vec::with_capacity(8);
         out.put_int(RINGKEEPER);
-        out.put_int(feature(self.keeper_everywhere, FEATURE_KEEPER) | feature(self.batches, FEATURE_BATCHES));
+        out.put_int(
+            feature(self.keeper_everywhere, FEATURE_KEEPER)
+                | feature(self.batches, FEATURE_BATCHES)
+                | feature(self.writes, FEATURE_WRITES),
+        );
         out.into()
     }
 
@@ -318,7 +340,11 @@ impl Features {
         let is_ringkeeper = r.int().ok()? == RINGKEEPER;
         let features = r.int().ok()?;
         let has = |feature| features & feature != 0;
-        is_ringkeeper.then(|| Features { keeper_everywhere: has(FEATURE_KEEPER), batches: has(FEATURE_BATCHES) })
+        is_ringkeeper.then(|| Features {
+            keeper_everywhere: has(FEATURE_KEEPER),
+            batches: has(FEATURE_BATCHES),
+            writes: has(FEATURE_WRITES),
+        })
     }
 }
 
@@ -430,6 +456,52 @@ impl ForwardedRequest {
         let mut r = Reader::new(data);
         let (session, cxid, op) = (SessionId(r.long()?), r.int()?, r.int()?);
         Ok(ForwardedRequest { session, cxid, op, body: data.slice(r.position()..) })
+    }
+}
+
+/// A WRITES packet at the end of a buffer, to which requests can be added.
+pub struct WritesPacket {
+    /// Where its data begins.
+    start: usize,
+}
+
+impl WritesPacket {
+    /// Whether such a packet can have this request.
+    pub fn may_have(request: &ForwardedRequest) -> bool {
+        let fits = size_of::<SessionId>() + Request::HEAD_BYTES + request.body.len() <= WRITES_BYTES_MAX;
+        fits && OpCode::from_wire(request.op).is_some_and(OpCode::writes_znodes)
+    }
+
+    /// Begins a packet with its first request, which it [may have](WritesPacket::may_have).
+    pub fn begin(out: &mut Vec<u8>, first: &ForwardedRequest) -> WritesPacket {
+        put_head(out, PacketKind::Writes, Zxid(-1), 0);
+        let packet = WritesPacket { start: out.len() };
+        out.put_long(first.session.0);
+        assert!(packet.add(out, first), "the caller has asked whether it may");
+        packet
+    }
+
+    /// Adds the next request of the same session, if that is possible.
+    pub fn add(&self, out: &mut Vec<u8>, request: &ForwardedRequest) -> bool {
+        let frame = Request { xid: request.cxid, op: request.op, body: &request.body };
+        let is_added =
+            WritesPacket::may_have(request) && out.len() - self.start + frame.frame_bytes() <= WRITES_BYTES_MAX;
+        if is_added {
+            frame.put(out);
+        }
+        is_added
+    }
+
+    /// Completes the packet with the client's identities.
+    pub fn end(self, out: &mut Vec<u8>, ids: &[Id]) {
+        end_data(out, self.start);
+        put_ids(out, ids);
+    }
+
+    /// The session and the frames in the data of a packet.
+    pub fn decode(data: &Bytes) -> Result<(SessionId, Bytes), DecodeError> {
+        let mut r = Reader::new(data);
+        Ok((SessionId(r.long()?), data.slice(r.position()..)))
     }
 }
 
@@ -597,8 +669,8 @@ mod tests {
 
     #[test]
     fn a_leader_announces_its_features() {
-        for (keeper_everywhere, batches) in [(false, false), (true, false), (false, true), (true, true)] {
-            let features = Features { keeper_everywhere, batches };
+        for bits in 0..8 {
+            let features = Features { keeper_everywhere: bits & 1 != 0, batches: bits & 2 != 0, writes: bits & 4 != 0 };
             let data = features.encode();
             assert_eq!(Features::decode(Some(&data)), Some(features));
             assert_eq!(Features::decode(Some(&data[..7])), None);

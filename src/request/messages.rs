@@ -9,7 +9,6 @@ use super::results::{Asker, Results, SessionChange};
 use super::writes::{Writer, Writes};
 use crate::proto::client::Id;
 use crate::proto::frame::Request;
-use crate::proto::keeper::Dialect;
 use crate::proto::op::OpCode;
 use crate::proto::quorum::{ForwardedRequest, OP_CREATE_SESSION};
 use crate::session::{self, Refused};
@@ -89,8 +88,7 @@ impl Ask {
         if op == OpCode::Sync as i32 {
             return Ask::Sync { cnxn, forward: None };
         }
-        // The learner has checked that the client may use Keeper's requests.
-        let writer = Writer { cnxn, session, ids, dialect: Dialect::Keeper };
+        let writer = Writer::forwarded(cnxn, session, ids);
         let mut writes = Writes::one(writer, Request { xid: cxid, op, body: &body });
         writes.capture = capture;
         Ask::Writes(writes)

@@ -122,6 +122,11 @@ impl Writes {
 }
 
 impl Writer {
+    /// The writer of requests that a learner has got. It has checked that the client may use Keeper's requests.
+    pub fn forwarded(cnxn: CnxnId, session: SessionId, ids: Arc<Vec<Id>>) -> Writer {
+        Writer { cnxn, session, ids, dialect: Dialect::Keeper }
+    }
+
     #[inline]
     fn decode<'a>(&self, request: Request<'a>) -> WriteOp<'a> {
         const UNKNOWN: WriteOp<'static> = WriteOp::Refused(ErrorCode::Unimplemented);

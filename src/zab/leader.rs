@@ -42,9 +42,10 @@ use super::own_log::OwnLog;
 use super::quorum::QuorumView;
 use crate::cnxn::Latency;
 use crate::planted::{self, Bug};
-use crate::proto::quorum::{self, Features, ForwardedRequest, Packet, PacketKind, TreeDigest};
+use crate::proto::quorum::{self, Features, ForwardedRequest, Packet, PacketKind, TreeDigest, WritesPacket};
 use crate::request::keeper::Support;
 use crate::request::messages::{Answer, Ask, SharedProposals};
+use crate::request::writes::{Writer, Writes};
 use crate::types::{CnxnId, Epoch, Instant, ServerId, Zxid};
 
 /// The sources of a learner's synchronisation.
@@ -345,7 +346,7 @@ impl Leader {
     fn news_for(&self, link: LearnerLinkId) -> Option<Bytes> {
         let keeper_everywhere = self.keeper_support() == Support::Everywhere;
         let knows_keeper = self.learners.get(&link).is_some_and(|learner| learner.knows_keeper);
-        knows_keeper.then(|| Features { keeper_everywhere, batches: true }.encode())
+        knows_keeper.then(|| Features { keeper_everywhere, batches: true, writes: true }.encode())
     }
 
     /// Sizes of the last, the smallest and the largest proposal since the election, in bytes.
@@ -474,6 +475,10 @@ impl Leader {
             (Stage::Serving, PacketKind::Request) => {
                 learner.has_asked = true;
                 Self::on_request(link, packet, out)
+            }
+            (Stage::Serving, PacketKind::Writes) => {
+                learner.has_asked = true;
+                Self::on_writes(link, packet, out)
             }
             (stage, kind) => Err(format!("unexpected {kind:?} at stage {stage:?}")),
         };
@@ -859,6 +864,16 @@ impl Leader {
         let data = packet.data.clone().unwrap_or_default();
         let request = ForwardedRequest::decode(&data).map_err(unreadable)?;
         out.asks.push(Ask::of_request(CnxnId::of_learner(link), request, Arc::new(packet.auth.clone()), false));
+        Ok(())
+    }
+
+    fn on_writes(link: LearnerLinkId, packet: &Packet, out: &mut Out) -> Result<(), Reason> {
+        let data = packet.data.clone().unwrap_or_default();
+        let (session, frames) =
+            WritesPacket::decode(&data).map_err(|error| format!("its WRITES cannot be read: {error}"))?;
+        let writer = Writer::forwarded(CnxnId::of_learner(link), session, Arc::new(packet.auth.clone()));
+        let writes = Writes::checked(writer, frames).ok_or("its WRITES has something else than writes of znodes")?;
+        out.asks.push(Ask::Writes(writes));
         Ok(())
     }
 

@@ -33,6 +33,7 @@
 //! Source: `Learner.syncWithLeader`, `Follower.processPacket`, `Observer.processPacket`.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -42,7 +43,7 @@ use super::own_log::OwnLog;
 use super::quorum::{PeerAddress, QuorumVerifier, QuorumView};
 use crate::jute::Write as _;
 use crate::planted::{self, Bug};
-use crate::proto::quorum::{self, Features, HandOver, LearnerInfo, Packet, PacketKind, TreeDigest};
+use crate::proto::quorum::{self, Features, HandOver, LearnerInfo, Packet, PacketKind, TreeDigest, WritesPacket};
 use crate::proto::txn::{LoggedTxn, Txn};
 use crate::request::keeper::Support;
 use crate::request::replica::{Forward, Replica};
@@ -138,6 +139,8 @@ pub struct Learner {
     /// Whether one ACK or COMMIT covers all transactions up to it. Otherwise each needs its own, as with Apache's
     /// leader. Known from UPTODATE on.
     in_batches: bool,
+    /// Whether the leader takes several writes in one packet. Known from UPTODATE on.
+    takes_writes: bool,
     /// What the leader has durable, if this server and the leader are a quorum. So these transactions are committed
     /// once they are durable here too.
     leader_has: Zxid,
@@ -208,6 +211,7 @@ impl Learner {
             pending: VecDeque::new(),
             unacked: VecDeque::new(),
             in_batches: false,
+            takes_writes: false,
             leader_has: Zxid::ZERO,
             committed_early: VecDeque::new(),
             deferred: VecDeque::new(),
@@ -436,11 +440,23 @@ impl Learner {
         let room =
             |forward: &Forward| if let Forward::Request(request, _) = forward { request.packet_bytes() } else { 0 };
         let mut packets = Vec::with_capacity(forwards.iter().map(room).sum());
-        for forward in forwards {
+        let mut forwards = forwards.iter().peekable();
+        while let Some(forward) = forwards.next() {
             match forward {
-                Forward::Request(request, ids) => request.put(&mut packets, &ids),
+                Forward::Request(first, ids) if self.takes_writes && WritesPacket::may_have(first) => {
+                    let packet = WritesPacket::begin(&mut packets, first);
+                    while let Some(Forward::Request(next, next_ids)) = forwards.peek()
+                        && next.session == first.session
+                        && Arc::ptr_eq(next_ids, ids)
+                        && packet.add(&mut packets, next)
+                    {
+                        forwards.next();
+                    }
+                    packet.end(&mut packets, ids);
+                }
+                Forward::Request(request, ids) => request.put(&mut packets, ids),
                 Forward::Revalidate(session, timeout_ms) => {
-                    let data = quorum::encode_revalidate(session, timeout_ms);
+                    let data = quorum::encode_revalidate(*session, *timeout_ms);
                     quorum::put(&mut packets, PacketKind::Revalidate, Zxid(-1), Some(&data), &[]);
                 }
             }
@@ -897,8 +913,9 @@ impl Learner {
         }
         self.send(&Packet::bare(PacketKind::Ack, self.epoch.zxid()), out);
         self.stage = Stage::Serving;
-        let leader_knows = Features::decode(packet.data.as_deref()).is_some_and(|leader| leader.batches);
-        self.in_batches = leader_knows && self.knows_batches();
+        let leader_knows = Features::decode(packet.data.as_deref()).unwrap_or_default();
+        self.in_batches = leader_knows.batches && self.knows_batches();
+        self.takes_writes = leader_knows.writes;
         out.established = true;
         if planted::is(Bug::PendingLostAtUpToDate) {
             self.pending.clear();

@@ -17,8 +17,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::BytesMut;
 use ringkeeper::jute::Reader;
+use ringkeeper::proto::frame::Request;
 use ringkeeper::proto::op::OpCode;
-use ringkeeper::proto::quorum::{ForwardedRequest, Packet, PacketKind, decode_revalidated, decode_touches};
+use ringkeeper::proto::quorum::{
+    ForwardedRequest, Packet, PacketKind, WritesPacket, decode_revalidated, decode_touches,
+};
 use ringkeeper::types::{SessionId, Zxid};
 
 /// A request, identified by its session and xid.
@@ -68,6 +71,10 @@ impl StrictLearner {
                     if request.op == OpCode::Sync as i32 {
                         self.syncs.push_back(asked);
                     }
+                }
+                PacketKind::Writes => {
+                    let (session, frames) = WritesPacket::decode(&data).expect("it was encoded just now");
+                    self.waiting.extend(Request::all(&frames).map(|request| (session, request.xid)));
                 }
                 PacketKind::Revalidate => self.revalidating.extend(decode_touches(&data).iter().map(|it| it.0)),
                 PacketKind::Ack if packet.zxid.counter() > 0 => {

@@ -2,6 +2,7 @@
 //! transaction.
 
 use super::*;
+use crate::jute::Write as _;
 
 const WRITES: i32 = 5;
 
@@ -44,6 +45,42 @@ fn one_acknowledgement_and_one_commit_are_enough_for_a_batch() {
     let last = c.servers[&1].disk.log.last().expect("it has the writes").0;
     assert_eq!(acks, [Packet::bare(PacketKind::Ack, last)]);
     assert_eq!(commits, [Packet::bare(PacketKind::Commit, last)]);
+}
+
+/// A client of server 2 sends creates with so much data at once. Returns the packets that the leader gets.
+fn packets_with_writes(c: &mut Cluster, data_bytes: &[usize]) -> Vec<PacketKind> {
+    c.run(3);
+    let session = c.open_session(2);
+    let mut frames = Vec::new();
+    for (xid, bytes) in (1..).zip(data_bytes) {
+        let mut body = Vec::new();
+        body.put_string(&format!("/{xid}"));
+        body.put_buffer(Some(&vec![7; *bytes]));
+        AclList::OPEN.encode(&mut body);
+        body.put_int(0);
+        Request { xid, op: OpCode::Create as i32, body: &body }.put(&mut frames);
+        c.server(2).asked.insert(xid, OpCode::Create);
+    }
+    c.cut.insert((2, 3));
+    let writes = Writes::new(Writer::forwarded(CNXN, session, Arc::default()), frames.into(), data_bytes.len());
+    c.event(2, Event::Ask(Ask::Writes(writes)));
+    let kinds = c.on_the_way(2, true).iter().map(|packet| packet.kind).collect();
+    c.cut.clear();
+    c.deliver_all();
+    let created = c.servers[&2].replies.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Created { .. }));
+    assert!(created.map(|(xid, _)| *xid as usize).eq(1..=data_bytes.len()));
+    kinds
+}
+
+#[test]
+fn writes_that_come_together_go_to_the_leader_in_one_packet() {
+    use PacketKind::{Request, Writes};
+    assert_eq!(packets_with_writes(&mut Cluster::three(), &[1, 1, 1]), [Writes]);
+    let sizes = [40_000, 1, 40_000, 70_000, 1];
+    assert_eq!(packets_with_writes(&mut Cluster::three(), &sizes), [Writes, Writes, Request, Writes]);
+    let mut c = Cluster::three();
+    c.strangers.insert(3);
+    assert_eq!(packets_with_writes(&mut c, &[1, 1, 1]), [Request; 3], "Apache's leader knows no other");
 }
 
 #[test]
