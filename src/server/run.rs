@@ -384,6 +384,8 @@ fn serve(
         let config = config.clone();
         start(executor, move || run_clients(config, remote, tree, shared, clock))?;
     }
+    // Otherwise, the tree would keep all its content of this moment as long as the server runs.
+    drop(tree);
     let ordering = OrderingParts {
         config: config.clone(),
         local,
