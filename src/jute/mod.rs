@@ -4,6 +4,7 @@
 //! in order. A string or buffer is an `int` length and the bytes; length -1 is null, which is not
 //! the same as empty. Source: `BinaryInputArchive.java`, `BinaryOutputArchive.java`.
 
+mod ascii;
 mod reader;
 mod writer;
 

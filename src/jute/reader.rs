@@ -1,6 +1,8 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use super::ascii;
+
 /// Reads jute fields in order from borrowed bytes. Ignores bytes after the last field that was read.
 ///
 /// ```
@@ -64,7 +66,7 @@ impl<'a> Reader<'a> {
     }
 
     /// jute `int`.
-    #[inline]
+    #[inline(always)]
     pub fn int(&mut self) -> Result<i32, DecodeError> {
         let b = self.take(4, "an int of 4 bytes")?;
         Ok(i32::from_be_bytes([b[0], b[1], b[2], b[3]]))
@@ -78,7 +80,7 @@ impl<'a> Reader<'a> {
     }
 
     /// jute `buffer`: `None` is null (length -1). Errors: a length below -1 or beyond the input.
-    #[inline]
+    #[inline(always)]
     pub fn buffer(&mut self) -> Result<Option<&'a [u8]>, DecodeError> {
         let at = self.position;
         let len = self.int()?;
@@ -90,17 +92,13 @@ impl<'a> Reader<'a> {
     }
 
     /// jute `ustring`: invalid UTF-8 becomes U+FFFD, as in Java.
-    #[inline]
+    #[inline(always)]
     pub fn string(&mut self) -> Result<Option<Cow<'a, str>>, DecodeError> {
-        // Nearly all strings are valid, and checking that is faster than a search for invalid bytes.
-        Ok(self.buffer()?.map(|bytes| match std::str::from_utf8(bytes) {
-            Ok(text) => Cow::Borrowed(text),
-            Err(_) => from_utf8_as_java(bytes),
-        }))
+        Ok(self.buffer()?.map(|bytes| ascii::text(bytes).map_or_else(|| from_utf8_as_java(bytes), Cow::Borrowed)))
     }
 
     /// A `ustring` that must not be null.
-    #[inline]
+    #[inline(always)]
     pub fn required_string(&mut self) -> Result<Cow<'a, str>, DecodeError> {
         let position = self.position;
         self.string()?.ok_or(DecodeError { position, expected: "a string, not null", got: -1 })
@@ -130,7 +128,7 @@ impl<'a> Reader<'a> {
         self.take(len, "bytes to skip").map(drop)
     }
 
-    #[inline]
+    #[inline(always)]
     fn take(&mut self, len: usize, expected: &'static str) -> Result<&'a [u8], DecodeError> {
         let rest = &self.bytes[self.position..];
         if rest.len() < len {

@@ -1,3 +1,5 @@
+use super::ascii;
+
 /// Appends jute fields to a byte buffer. Implemented for `Vec<u8>`; it never fails.
 pub trait Write {
     /// Raw bytes without a length.
@@ -26,6 +28,7 @@ pub trait Write {
     }
 
     /// jute `buffer`; `None` is written as null (length -1).
+    #[inline(always)]
     fn put_buffer(&mut self, value: Option<&[u8]>) {
         match value {
             Some(bytes) => {
@@ -38,24 +41,13 @@ pub trait Write {
 
     /// jute `ustring`. Characters beyond U+FFFF are written as their two surrogates, three bytes each: Java's jute
     /// encodes UTF-16 units one by one.
+    #[inline(always)]
     fn put_string(&mut self, value: &str) {
-        // Only these characters have a byte from 0xF0 on in UTF-8.
-        if value.is_ascii() || value.bytes().all(|byte| byte < 0xf0) {
-            return self.put_buffer(Some(value.as_bytes()));
+        if ascii::is_ascii(value.as_bytes()) {
+            self.put_buffer(Some(value.as_bytes()));
+        } else {
+            self.put_buffer(Some(&as_java_writes(value)));
         }
-        let mut bytes = Vec::with_capacity(value.len() * 3 / 2);
-        for unit in value.encode_utf16() {
-            match unit {
-                0..0x80 => bytes.push(unit as u8),
-                0x80..0x800 => bytes.extend([0xc0 | (unit >> 6) as u8, 0x80 | (unit & 0x3f) as u8]),
-                _ => bytes.extend([
-                    0xe0 | (unit >> 12) as u8,
-                    0x80 | (unit >> 6 & 0x3f) as u8,
-                    0x80 | (unit & 0x3f) as u8,
-                ]),
-            }
-        }
-        self.put_buffer(Some(&bytes));
     }
 
     /// jute `vector` that is not null.
@@ -68,6 +60,18 @@ pub trait Write {
             element(self, item);
         }
     }
+}
+
+fn as_java_writes(value: &str) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(value.len() * 3 / 2);
+    for unit in value.encode_utf16() {
+        match unit {
+            0..0x80 => bytes.push(unit as u8),
+            0x80..0x800 => bytes.extend([0xc0 | (unit >> 6) as u8, 0x80 | (unit & 0x3f) as u8]),
+            _ => bytes.extend([0xe0 | (unit >> 12) as u8, 0x80 | (unit >> 6 & 0x3f) as u8, 0x80 | (unit & 0x3f) as u8]),
+        }
+    }
+    bytes
 }
 
 impl Write for Vec<u8> {

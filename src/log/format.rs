@@ -158,6 +158,7 @@ pub struct Place {
 }
 
 /// Appends a record for `place`. Returns its checksum.
+#[inline]
 pub fn encode_record(out: &mut Vec<u8>, place: Place, kind: Kind, zxid: Zxid, payload: &[u8]) -> u32 {
     let header = RecordHeader {
         crc: 0.into(),

@@ -103,6 +103,7 @@ impl GroupCommit {
 
     /// Returns the buffer for the next record. The caller appends the complete record, and then calls
     /// [`GroupCommit::appended`].
+    #[inline]
     pub fn open(&mut self, segment: u64, position: u64) -> &mut Vec<u8> {
         let fits =
             |batch: &Batch| batch.segment == segment && batch.end() == position && batch.bytes.len() < BATCH_BYTES_MAX;
@@ -123,6 +124,7 @@ impl GroupCommit {
     }
 
     /// Adds the record to its batch.
+    #[inline]
     pub fn appended(&mut self, zxid: Zxid) {
         let batch = self.waiting.back_mut().expect("open comes first");
         batch.records += 1;

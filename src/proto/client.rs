@@ -153,11 +153,16 @@ pub struct ReplyHeader {
 
 impl ReplyHeader {
     pub fn encode(&self, out: &mut Vec<u8>) {
+        out.put_raw(&self.to_bytes());
+    }
+
+    #[inline]
+    pub fn to_bytes(&self) -> [u8; 16] {
         let mut bytes = [0; 16];
         bytes[..4].copy_from_slice(&self.xid.to_be_bytes());
         bytes[4..12].copy_from_slice(&self.zxid.0.to_be_bytes());
         bytes[12..].copy_from_slice(&self.err.to_be_bytes());
-        out.put_raw(&bytes);
+        bytes
     }
 
     pub fn decode(r: &mut Reader<'_>) -> Result<ReplyHeader, DecodeError> {

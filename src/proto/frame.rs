@@ -58,13 +58,14 @@ impl<'a> Request<'a> {
     pub const HEAD_BYTES: usize = 12;
 
     /// The requests at the start of `frames`, up to the first frame that is incomplete or too short for a request.
+    #[inline]
     pub fn all(mut frames: &'a [u8]) -> impl Iterator<Item = Request<'a>> + Clone {
         std::iter::from_fn(move || {
             let (head, rest) = frames.split_first_chunk::<{ Request::HEAD_BYTES }>()?;
-            let [len, xid, op] = [0, 1, 2].map(|field| i32::from_be_bytes(head.as_chunks().0[field]));
+            let field = |number: usize| i32::from_be_bytes(head.as_chunks().0[number]);
             let body;
-            (body, frames) = rest.split_at_checked(usize::try_from(len.checked_sub(8)?).ok()?)?;
-            Some(Request { xid, op, body })
+            (body, frames) = rest.split_at_checked(usize::try_from(field(0).checked_sub(8)?).ok()?)?;
+            Some(Request { xid: field(1), op: field(2), body })
         })
     }
 

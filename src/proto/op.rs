@@ -67,7 +67,7 @@ pub enum OpCode {
 impl OpCode {
     /// The operation with this number, or `None` if it is unknown. Like Apache, the server then answers `Unimplemented`
     /// and closes the connection.
-    #[inline]
+    #[inline(always)]
     pub fn from_wire(code: i32) -> Option<OpCode> {
         use OpCode::*;
         Some(match code {
@@ -414,22 +414,26 @@ impl<'a> WriteOp<'a> {
     }
 
     /// Like `decode`, for a client that speaks this dialect.
-    #[inline]
+    #[inline(always)]
     pub fn decode_as(dialect: Dialect, op: OpCode, body: &'a [u8]) -> WriteOp<'a> {
-        let mut r = Reader::new(body);
         let decoded = match op {
-            OpCode::Multi => decode_multi(dialect, &mut r),
-            op if op.is_keepers() => decode_single(op, &mut r).map(|only| WriteOp::Multi(vec![only])),
-            OpCode::Reconfig => decode_reconfig(&mut r),
-            OpCode::GetEphemerals => Ok(WriteOp::GetEphemerals { prefix: decode_prefix(&mut r).ok() }),
+            OpCode::Multi => decode_multi(dialect, &mut Reader::new(body)),
+            op if op.is_keepers() => decode_keepers(op, body),
+            OpCode::Reconfig => decode_reconfig(&mut Reader::new(body)),
+            OpCode::GetEphemerals => Ok(WriteOp::GetEphemerals { prefix: decode_prefix(&mut Reader::new(body)).ok() }),
             OpCode::CloseSession => Ok(WriteOp::CloseSession),
-            _ => decode_single(op, &mut r),
+            _ => decode_single(op, &mut Reader::new(body)),
         };
         decoded.unwrap_or(WriteOp::Refused(ErrorCode::MarshallingError))
     }
 }
 
-#[inline]
+/// A request of ClickHouse's Keeper alone becomes a multi.
+fn decode_keepers(op: OpCode, body: &[u8]) -> Result<WriteOp<'_>, DecodeError> {
+    decode_single(op, &mut Reader::new(body)).map(|only| WriteOp::Multi(vec![only]))
+}
+
+#[inline(always)]
 fn decode_single<'a>(op: OpCode, r: &mut Reader<'a>) -> Result<WriteOp<'a>, DecodeError> {
     let path = match op {
         // For other requests, a null may lead to a later error, or count as an invalid path.

@@ -9,6 +9,7 @@
 use std::borrow::Cow;
 
 use super::client::AclList;
+use super::frame;
 use super::op::Target;
 use crate::jute::{DecodeError, Reader, Write};
 use crate::types::{SessionId, WallMs, Zxid};
@@ -188,6 +189,7 @@ impl<'a> Txn<'a> {
         }
     }
 
+    #[inline(always)]
     fn encode_record(&self, out: &mut Vec<u8>) {
         match self {
             Txn::CreateSession { timeout_ms } => out.put_int(*timeout_ms),
@@ -221,15 +223,16 @@ impl<'a> Txn<'a> {
                 out.put_int(*version);
             }
             Txn::Error { err } => out.put_int(*err),
-            Txn::Multi(parts) => out.put_vector(parts, |out, part| {
-                out.put_int(part.type_code());
-                let at = out.len();
-                out.put_int(0);
-                part.encode_record(out);
-                let len = (out.len() - at - 4) as i32;
-                out[at..at + 4].copy_from_slice(&len.to_be_bytes());
-            }),
+            Txn::Multi(parts) => out.put_vector(parts, |out, part| part.encode_part(out)),
         }
+    }
+
+    /// Appends a part of a multi.
+    fn encode_part(&self, out: &mut Vec<u8>) {
+        out.put_int(self.type_code());
+        let start = frame::begin(out);
+        self.encode_record(out);
+        frame::end(out, start);
     }
 
     /// Reads the record of type `code` at the start of `r`.

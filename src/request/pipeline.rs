@@ -584,7 +584,7 @@ impl Pipeline {
             op => {
                 let mut found = Found::Unknown;
                 let txn = &prepare::prepare(&self.head, op, ids, &self.rules, &mut exceeded, &mut found);
-                match txn.as_ref().map(|txn| (txn, self.rules.check_length(txn, &mut 0))) {
+                match txn.as_ref().map(|txn| (txn, self.rules.check_length_of_one(txn))) {
                     Ok((txn, Ok(()))) => {
                         let header = self.next_header(session, xid, wall);
                         self.propose(header, txn, found, asker, SessionChange::None);
@@ -676,6 +676,7 @@ impl Pipeline {
         self.accept(header, txn, &outcome, asker, session);
     }
 
+    #[inline(always)]
     fn accept(
         &mut self,
         header: TxnHeader,

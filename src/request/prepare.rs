@@ -69,11 +69,31 @@ impl Rules {
         if *taken + TXN_BYTES > self.txn_bytes_max { Err(ErrorCode::MarshallingError) } else { Ok(()) }
     }
 
+    /// Like [`Rules::check_length`], for a whole transaction that is not a multi.
+    #[inline]
+    pub fn check_length_of_one(&self, txn: &Txn<'_>) -> Result<(), ErrorCode> {
+        /// More than the other fields of these records need, with the open ACL.
+        const FIELDS_BYTES: usize = 64;
+        let (path, data) = match txn {
+            Txn::SetData { path, data, .. } => (path, data),
+            Txn::Create { path, data, acl, .. } if acl.is_open() => (path, data),
+            txn => return self.check_length(txn, &mut 0),
+        };
+        // Usually, it is clear without counting. No character of a path needs twice its bytes.
+        let bytes_max = 2 * path.len() + data.as_deref().map_or(0, <[u8]>::len) + FIELDS_BYTES;
+        if PART_HEAD_BYTES + bytes_max + TXN_BYTES <= self.txn_bytes_max {
+            Ok(())
+        } else {
+            self.check_length(txn, &mut 0)
+        }
+    }
+
     /// Greatest length of a page of children. Java clients with the same `jute.maxbuffer` accept no longer reply.
     pub fn page_bytes_max(&self) -> usize {
         self.txn_bytes_max / 2
     }
 
+    #[inline(always)]
     fn check_quota(
         &self,
         head: &DataTree,
@@ -102,6 +122,7 @@ impl Rules {
 /// not look for again.
 ///
 /// Panics on `Multi`, `GetEphemerals` and `CloseSession`.
+#[inline(always)]
 pub fn prepare<'a>(
     head: &DataTree,
     op: WriteOp<'a>,
@@ -193,7 +214,7 @@ pub fn prepare<'a>(
         }
         WriteOp::CheckStat { path, version, stat } => {
             let check = WriteOp::Check { path: path.clone(), version };
-            let checked = prepare(head, check, ids, rules, exceeded, found)?;
+            let checked = prepare_by_path(head, check, ids, rules, exceeded)?;
             if !is_as_expected(&stat, &valid_node(head, &path)?.stat()) {
                 return Err(ErrorCode::BadVersion);
             }
@@ -206,6 +227,17 @@ pub fn prepare<'a>(
         | WriteOp::GetEphemerals { .. }
         | WriteOp::CloseSession => unreachable!("these are taken apart"),
     })
+}
+
+/// Like [`prepare`], for a transaction that looks for its znode itself.
+fn prepare_by_path<'a>(
+    head: &DataTree,
+    op: WriteOp<'a>,
+    ids: &[Id],
+    rules: &Rules,
+    exceeded: &mut Vec<Exceeded>,
+) -> Result<Txn<'a>, ErrorCode> {
+    prepare(head, op, ids, rules, exceeded, &mut Found::Unknown)
 }
 
 /// Turns a part of a multi into its changes, and adds them to `txns`. `bytes` is the length of the whole transaction so
@@ -221,8 +253,6 @@ pub fn prepare_part<'a>(
     bytes: &mut usize,
     txns: &mut Vec<Txn<'a>>,
 ) -> Result<(), ErrorCode> {
-    // Not used: each part is applied by its path.
-    let mut found = Found::Unknown;
     let txn = match part {
         WriteOp::DeleteTree { path, znodes_max } => {
             let before = txns.len();
@@ -233,7 +263,7 @@ pub fn prepare_part<'a>(
         }
         WriteOp::TryDelete { path, version } => {
             let delete = WriteOp::Delete { path: path.clone(), version: *version };
-            match prepare(head, delete, ids, rules, exceeded, &mut found) {
+            match prepare_by_path(head, delete, ids, rules, exceeded) {
                 Err(ErrorCode::NoNode | ErrorCode::BadVersion | ErrorCode::NotEmpty) => return Ok(()),
                 txn => txn?,
             }
@@ -242,13 +272,13 @@ pub fn prepare_part<'a>(
             if !matches!(CreateMode::from_wire(*flags), Some(CreateMode::Persistent | CreateMode::Ephemeral)) {
                 return Err(ErrorCode::BadArguments);
             }
-            match prepare(head, part.clone(), ids, rules, exceeded, &mut found) {
+            match prepare_by_path(head, part.clone(), ids, rules, exceeded) {
                 // Each part needs a change for its result, and this one changes nothing.
                 Err(ErrorCode::NodeExists) => Txn::Check { path: path.clone(), version: -1 },
                 txn => txn?,
             }
         }
-        part => prepare(head, part.clone(), ids, rules, exceeded, &mut found)?,
+        part => prepare_by_path(head, part.clone(), ids, rules, exceeded)?,
     };
     rules.check_length(&txn, bytes)?;
     txns.push(txn);
@@ -333,6 +363,7 @@ pub fn prepare_delete_container<'a>(head: &DataTree, path: &'a str) -> Result<Tx
     Ok(Txn::Delete { path: path.into(), by_server: true })
 }
 
+#[inline(always)]
 fn prepare_create<'a, 'head>(
     head: &'head DataTree,
     asked: Cow<'a, str>,
@@ -343,7 +374,8 @@ fn prepare_create<'a, 'head>(
 ) -> Result<(Cow<'a, str>, AclList, Znode<'head>), ErrorCode> {
     let no_parent = || if asked == NO_PATH { ErrorCode::MarshallingError } else { ErrorCode::BadArguments };
     let (parent_path, _) = path::split(&asked).ok_or_else(no_parent)?;
-    if asked.contains('\0') {
+    let is_valid = path::validate(&asked).is_ok();
+    if !is_valid && asked.contains('\0') {
         return Err(ErrorCode::BadArguments);
     }
     let acl = fix_up_acl(acl, ids, rules)?;
@@ -355,8 +387,8 @@ fn prepare_create<'a, 'head>(
     } else {
         asked
     };
-    path::validate(&path).map_err(|_| ErrorCode::BadArguments)?;
-    if is_limit_of_nothing(&path) {
+    // A sequence number keeps a path valid, and may make it so.
+    if !is_valid && path::validate(&path).is_err() || is_limit_of_nothing(&path) {
         return Err(ErrorCode::BadArguments);
     }
     if head.get(&path).is_some() {

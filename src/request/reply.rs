@@ -63,9 +63,8 @@ impl<'a> Reply<'a> {
 /// Appends the complete reply to `out`, with its frame. `zxid` is that of the write.
 #[inline]
 pub fn encode(out: &mut Vec<u8>, xid: i32, zxid: Zxid, outcome: &Outcome<'_>) {
-    let start = frame::begin(out);
-    let err = if let Outcome::Failed(err) = outcome { *err } else { 0 };
-    ReplyHeader { xid, zxid, err }.encode(out);
+    let (start, err) = (out.len() + 4, if let Outcome::Failed(err) = outcome { *err } else { 0 });
+    encode_header(out, xid, zxid, err);
     match outcome {
         Outcome::Multi(parts) => {
             for part in parts {
@@ -73,16 +72,19 @@ pub fn encode(out: &mut Vec<u8>, xid: i32, zxid: Zxid, outcome: &Outcome<'_>) {
             }
             MultiHeader::END.encode(out);
         }
+        Outcome::Stat(stat) => stat.encode(out),
         single => encode_body(out, single),
     }
     frame::end(out, start);
 }
 
 /// Appends only a header: for errors, pings and auth packets.
+#[inline]
 pub fn encode_header(out: &mut Vec<u8>, xid: i32, zxid: Zxid, err: i32) {
-    let start = frame::begin(out);
-    ReplyHeader { xid, zxid, err }.encode(out);
-    frame::end(out, start);
+    let mut head = [0; Reply::HEAD_BYTES];
+    head[..4].copy_from_slice(&(Reply::HEAD_BYTES as i32 - 4).to_be_bytes());
+    head[4..].copy_from_slice(&ReplyHeader { xid, zxid, err }.to_bytes());
+    out.put_raw(&head);
 }
 
 #[inline]

@@ -127,7 +127,7 @@ impl Writer {
         Writer { cnxn, session, ids, dialect: Dialect::Keeper }
     }
 
-    #[inline]
+    #[inline(always)]
     fn decode<'a>(&self, request: Request<'a>) -> WriteOp<'a> {
         const UNKNOWN: WriteOp<'static> = WriteOp::Refused(ErrorCode::Unimplemented);
         match OpCode::from_wire(request.op) {

@@ -9,6 +9,7 @@ use std::marker::PhantomData;
 use std::ptr::{NonNull, null_mut};
 use std::sync::atomic::AtomicPtr;
 
+use super::packed;
 use crate::proto::client::AclList;
 
 /// The beginning of a body. The other parts follow at once, from [`HEAD_BYTES`] on: see [`Body`].
@@ -40,9 +41,8 @@ const SHARED: u64 = 1 << 4;
 const POINTERS_AT: usize = 32;
 static OPEN: AclList = AclList::OPEN;
 
-/// Data that several bodies of a znode have, so that a change of the metadata does not copy it. With the CRC-32 of path
-/// and data.
-pub(super) type SharedData = triomphe::ThinArc<u32, u8>;
+/// Data that several bodies of a znode have, so that a change of the metadata does not copy it.
+pub(super) type SharedData = triomphe::ThinArc<(), u8>;
 
 /// How many znodes are below a znode.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -54,6 +54,7 @@ pub(super) struct Below {
 }
 
 impl Below {
+    #[inline]
     pub(super) fn plus(self, children: i32, all: i32) -> Below {
         Below { children: self.children.wrapping_add_signed(children), all: self.all.wrapping_add_signed(all) }
     }
@@ -79,7 +80,7 @@ pub(super) struct Content<'a> {
     pub(super) is_ttl: bool,
     pub(super) digest: u32,
     pub(super) below: Below,
-    /// See `tree/packed.rs`. The first byte is the length of the others.
+    /// See `tree/packed.rs`.
     pub(super) meta: &'a [u8],
     /// The data, if it is not shared.
     pub(super) data: &'a [u8],
@@ -136,11 +137,13 @@ impl<'a> Body<'a> {
         self.stamp() >> FLAG_BITS
     }
 
+    #[inline]
     pub(super) fn is_deleted(self) -> bool {
         self.stamp() & DELETED != 0
     }
 
     /// The pointer to the next older body. It leads to freed memory if no pinned version is older than this body.
+    #[inline]
     pub(super) fn older(self) -> &'a AtomicPtr<Head> {
         // SAFETY: as in `stamp`. The pointer is atomic.
         unsafe { &(*self.head.as_ptr()).older }
@@ -160,23 +163,23 @@ impl<'a> Body<'a> {
         self.bytes(name_at(self.stamp()), len as usize)
     }
 
+    #[inline]
     fn meta_at(self) -> usize {
         // SAFETY: as in `stamp`.
         name_at(self.stamp()) + unsafe { (*self.head.as_ptr()).name_len } as usize
     }
 
-    /// The packed metadata, and whatever follows it in the body.
+    /// The packed metadata.
     #[inline]
-    pub(super) fn meta_and_more(self) -> &'a [u8] {
+    pub(super) fn meta(self) -> &'a [u8] {
         let at = self.meta_at();
-        let meta_len = 1 + usize::from(self.bytes(at, 1)[0]);
-        self.bytes(at, meta_len + if self.shared().is_none() { self.data_len() } else { 0 })
+        self.bytes(at, packed::length(self.bytes(at, 1)[0]))
     }
 
+    /// The length of its memory.
     #[inline]
-    fn meta(self) -> &'a [u8] {
-        let both = self.meta_and_more();
-        &both[..1 + usize::from(both[0])]
+    pub(super) fn size(self) -> usize {
+        self.meta_at() + self.meta().len() + if self.shared().is_none() { self.data_len() } else { 0 }
     }
 
     #[inline]
@@ -190,8 +193,7 @@ impl<'a> Body<'a> {
         if let Some(shared) = self.shared() {
             return &shared.slice;
         }
-        let both = self.meta_and_more();
-        &both[1 + usize::from(both[0])..]
+        self.bytes(self.meta_at() + self.meta().len(), self.data_len())
     }
 
     #[inline]
@@ -203,6 +205,7 @@ impl<'a> Body<'a> {
         Some(unsafe { self.head.cast::<u8>().add(shared_at(self.stamp())).cast::<SharedData>().as_ref() })
     }
 
+    #[inline]
     pub(super) fn acl(self) -> &'a AclList {
         if self.stamp() & ACL == 0 {
             return &OPEN;
@@ -227,6 +230,7 @@ impl<'a> Body<'a> {
         unsafe { (*self.head.as_ptr()).digest }
     }
 
+    #[inline]
     pub(super) fn is_ttl(self) -> bool {
         self.stamp() & TTL != 0
     }
@@ -262,6 +266,7 @@ impl<'a> Body<'a> {
     }
 
     /// Replaces the number of znodes below this one.
+    #[inline]
     // SAFETY: the caller has asked `has_place_for`. The rest is as for `overwrite`.
     pub(super) unsafe fn count(self, below: Below) {
         if self.stamp() & PARENT != 0 {
@@ -271,6 +276,7 @@ impl<'a> Body<'a> {
         }
     }
 
+    #[inline(always)]
     pub(super) fn content(self) -> Content<'a> {
         Content {
             name: self.name(),
@@ -300,6 +306,7 @@ thread_local! {
 }
 
 impl Loose {
+    #[inline]
     pub(super) fn new(content: &Content<'_>) -> Loose {
         Loose::with(content, if content.below == Below::default() { 0 } else { PARENT })
     }
@@ -311,7 +318,7 @@ impl Loose {
 
     /// For a znode that is deleted.
     pub(super) fn deleted(name: &[u8]) -> Loose {
-        let (acl, below, meta, data) = (&OPEN, Below::default(), &[0][..], &[][..]);
+        let (acl, below, meta, data) = (&OPEN, Below::default(), packed::NOTHING, &[][..]);
         Loose::with(&Content { name, acl, is_ttl: false, digest: 0, below, meta, data, shared: None }, DELETED)
     }
 
@@ -320,6 +327,7 @@ impl Loose {
         Loose(head)
     }
 
+    #[inline(always)]
     fn with(content: &Content<'_>, flags: u64) -> Loose {
         let Content { name, acl, is_ttl, digest, below, meta, data, shared } = *content;
         let flags = flags | if is_ttl { TTL } else { 0 } | if acl.is_open() { 0 } else { ACL };
@@ -363,15 +371,18 @@ impl Loose {
         Loose(head)
     }
 
+    #[inline]
     fn layout(bytes: usize) -> Layout {
         Layout::from_size_align(bytes, align_of::<Head>()).expect("a znode is shorter than the address space")
     }
 
+    #[inline]
     pub(super) fn body(&self) -> Body<'_> {
         Body { head: self.0, lives: PhantomData }
     }
 
     /// Puts the body into a version, before an older body.
+    #[inline]
     pub(super) fn date(self, version: u64, older: *mut Head) -> *mut Head {
         let head = self.0.as_ptr();
         std::mem::forget(self);
@@ -385,9 +396,10 @@ impl Loose {
 }
 
 impl Drop for Loose {
+    #[inline]
     fn drop(&mut self) {
         let body = self.body();
-        let layout = Loose::layout(body.meta_at() + body.meta_and_more().len());
+        let layout = Loose::layout(body.size());
         #[cfg(test)]
         BODY_BYTES.set(BODY_BYTES.get() - layout.size() as isize);
         // SAFETY: ACL and shared data were written with these flags, and are dropped once. The allocation has this

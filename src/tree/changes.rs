@@ -57,7 +57,7 @@ struct Entry {
 }
 
 impl Changes {
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, change: Change<'_>) {
         let Change { zxid, kind, path, acl, parent_acl } = change;
         let is_guarded = !acl.is_open() || !parent_acl.is_open();

@@ -43,18 +43,19 @@ fn mix(a: u64, b: u64) -> u64 {
 #[inline]
 pub(super) fn hash(key: u64, path: &[u8]) -> u32 {
     const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
+    let fold = |hash: u64, words: u128| mix(hash ^ words as u64, (words >> 64) as u64 ^ key.rotate_left(32) ^ ODD);
     let mut hash = key ^ path.len() as u64;
-    // The last word may contain bytes of the one before it. This takes less time than to copy the rest.
-    let last = match path.last_chunk() {
-        Some(last) => {
-            for word in path[..path.len() - 1].as_chunks::<8>().0 {
-                hash = mix(hash ^ u64::from_le_bytes(*word), ODD ^ key);
-            }
-            u64::from_le_bytes(*last)
-        }
-        None => path.iter().fold(0, |last, byte| last << 8 | u64::from(*byte)),
+    // The last words may contain bytes of those before them. This takes less time than to copy the rest.
+    let last = if let Some(last) = path.last_chunk() {
+        let words = path[..path.len() - 1].as_chunks().0;
+        hash = words.iter().fold(hash, |hash, words| fold(hash, u128::from_le_bytes(*words)));
+        u128::from_le_bytes(*last)
+    } else if let (Some(first), Some(last)) = (path.first_chunk(), path.last_chunk()) {
+        u128::from(u64::from_le_bytes(*first)) << 64 | u128::from(u64::from_le_bytes(*last))
+    } else {
+        path.iter().fold(0, |last: u64, byte| last << 8 | u64::from(*byte)).into()
     };
-    (mix(hash ^ last, ODD) >> 32) as u32
+    (mix(fold(hash, last), ODD) >> 32) as u32
 }
 
 fn entry(hash: u32, id: Id) -> u64 {
@@ -91,17 +92,16 @@ fn start(piece: &[AtomicU64], hash: u32) -> usize {
 
 /// Makes a piece of these entries, with half as much room again.
 fn build(entries: &[u64]) -> Piece {
-    let mut numbers = vec![EMPTY; 1 + entries.len() + entries.len() / 2 + 15];
-    let empty: Piece = numbers.iter().map(|_| AtomicU64::new(EMPTY)).collect();
-    numbers[0] = entries.len() as u64;
+    let piece: Piece = (0..1 + entries.len() + entries.len() / 2 + 15).map(|_| AtomicU64::new(EMPTY)).collect();
+    piece[0].store(entries.len() as u64, Relaxed);
     for entry in entries {
-        let mut at = start(&empty, hash_of(*entry));
-        while numbers[at] != EMPTY {
-            at = after(at, numbers.len());
+        let mut at = start(&piece, hash_of(*entry));
+        while piece[at].load(Relaxed) != EMPTY {
+            at = after(at, piece.len());
         }
-        numbers[at] = *entry;
+        piece[at].store(*entry, Relaxed);
     }
-    numbers.into_iter().map(AtomicU64::new).collect()
+    piece
 }
 
 #[inline]
@@ -133,6 +133,7 @@ impl Index {
     }
 
     /// Where a search for this hash begins.
+    #[inline]
     pub(super) fn place_of(&self, hash: u32) -> &AtomicU64 {
         let piece = &self.pieces[self.place(hash)];
         &piece[start(piece, hash)]

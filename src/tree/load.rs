@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::index::{Id, Unindexed};
 use super::newest::{NewZnode, Newest};
-use super::node::Scratch;
+use super::node::Digester;
 use super::quota::Quotas;
 use super::{CONFIG, DataTree, ExtendedTypes, Meta, Owner, OwnerKind, ZOOKEEPER, acl, path};
 use crate::proto::client::AclList;
@@ -92,7 +92,7 @@ impl Loader {
 
     /// The first and larger part of [`Loader::znode`]: makes the znode. Any thread may do this, in any order.
     pub fn make(path: &str, data: Option<&[u8]>, acl: AclList, meta: Meta) -> NewZnode {
-        NewZnode::new(path, data, &acl, &meta, &mut Scratch::default())
+        NewZnode::new(path, data, &acl, &meta, &mut Digester::default())
     }
 
     /// The second part of [`Loader::znode`]: adds a znode made for this path.

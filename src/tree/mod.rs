@@ -249,6 +249,12 @@ impl DataTree {
         self.newest.tree.get(path)
     }
 
+    /// The znode with this id in the newest version, which must have it.
+    #[inline]
+    fn znode(&self, id: Id) -> Znode<'_> {
+        Znode { tree: self.tree(), id, body: self.tree().view.newest_body(id) }
+    }
+
     /// Digests of the tree after every 128th transaction: the newest 1024, oldest first. Servers with the same data
     /// have the same digests (`DataTree.logZxidDigest`).
     pub fn digest_log(&self) -> impl Iterator<Item = (Zxid, u64)> {
@@ -413,6 +419,7 @@ impl DataTree {
     }
 
     /// A transaction was applied with all its changes.
+    #[inline]
     fn passed(&mut self, zxid: Zxid) {
         if zxid <= self.tree().zxid {
             return;
@@ -456,7 +463,7 @@ impl DataTree {
                 let acl = self.acls.intern(acl);
                 self.get(path).map(|node| (node.id, node.meta())).ok_or(ErrorCode::NoNode).map(|(id, meta)| {
                     self.newest.set_acl(path, id, &acl, &Meta { aversion: *version, ..meta });
-                    Outcome::Stat(self.newest.tree.znode(id).stat())
+                    Outcome::Stat(self.znode(id).stat())
                 })
             }
             Txn::Check { .. } => Ok(Outcome::Checked),
@@ -481,7 +488,7 @@ impl DataTree {
     ) -> Result<Stat, ErrorCode> {
         let (parent_path, _) = path::split(path).ok_or(ErrorCode::NoNode)?;
         let parent = match found {
-            Found::Parent(id) => self.tree().znode(id),
+            Found::Parent(id) => self.znode(id),
             _ => self.get(parent_path).ok_or(ErrorCode::NoNode)?,
         };
         let (parent_id, parent_acl, mut parent_meta) = (parent.id, parent.acl().clone(), parent.meta());
@@ -515,7 +522,7 @@ impl DataTree {
         self.quotas.changed(path, &self.newest.tree);
         self.quotas.count(&mut self.newest, path, 1, data.map_or(0, <[u8]>::len) as i64);
         changes.push(Change { zxid: header.zxid, kind: ChangeKind::Created, path, acl: &acl, parent_acl: &parent_acl });
-        Ok(self.newest.tree.znode(id).stat_of(&meta))
+        Ok(self.znode(id).stat_of(&meta))
     }
 
     fn delete(&mut self, zxid: Zxid, path: &str, changes: &mut Changes) -> Result<(), ErrorCode> {
@@ -560,6 +567,7 @@ impl DataTree {
         found.into_iter().map(|(_, removed)| removed).collect()
     }
 
+    #[inline(always)]
     fn set_data(
         &mut self,
         header: &TxnHeader,
@@ -570,7 +578,7 @@ impl DataTree {
         changes: &mut Changes,
     ) -> Result<Stat, ErrorCode> {
         let znode = match found {
-            Found::Znode(id) => self.tree().znode(id),
+            Found::Znode(id) => self.znode(id),
             _ => self.get(path).ok_or(ErrorCode::NoNode)?,
         };
         changes.push(Change { acl: znode.acl(), ..Change::open(header.zxid, ChangeKind::Data, path) });

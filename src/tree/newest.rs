@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::body::{Below, Content, Loose, SharedData};
 use super::index::{Id, Unindexed};
-use super::node::{self, Scratch};
+use super::node::Digester;
 use super::packed::{self, Packed};
 use super::rate::Rates;
 use super::store::{ROOT, Store};
@@ -15,7 +15,7 @@ use crate::types::Zxid;
 pub(super) struct Newest {
     pub(super) tree: Tree,
     store: Store,
-    scratch: Scratch,
+    digester: Digester,
 }
 
 /// Each change below a znode also changes its counts. Longer data than this is not copied then: see [`SharedData`].
@@ -25,13 +25,19 @@ const COPIED_BYTES_MAX: usize = 256;
 pub struct NewZnode(Loose);
 
 impl NewZnode {
-    pub(super) fn new(path: &str, data: Option<&[u8]>, acl: &AclList, meta: &Meta, scratch: &mut Scratch) -> NewZnode {
+    pub(super) fn new(
+        path: &str,
+        data: Option<&[u8]>,
+        acl: &AclList,
+        meta: &Meta,
+        digester: &mut Digester,
+    ) -> NewZnode {
         let packed = Packed::new(meta, data.is_none());
         let content = Content {
             name: path::split(path).map_or("", |(_, name)| name).as_bytes(),
             acl,
             is_ttl: false,
-            digest: scratch.digest(path, data, meta),
+            digest: digester.digest(path, data, meta),
             below: Below::default(),
             meta: packed.as_bytes(),
             data: data.unwrap_or_default(),
@@ -42,7 +48,7 @@ impl NewZnode {
 
     /// The owner in its metadata.
     pub(super) fn owner(&self) -> super::Owner {
-        packed::owner(self.0.body().meta_and_more())
+        packed::owner(self.0.body().meta())
     }
 }
 
@@ -51,7 +57,7 @@ impl Default for Newest {
     fn default() -> Newest {
         let (store, view) = Store::new();
         let tree = Tree { view, zxid: Zxid::ZERO, znodes: 0, data_bytes: 0, digest: 0, rates: None };
-        Newest { tree, store, scratch: Scratch::default() }
+        Newest { tree, store, digester: Digester::default() }
     }
 }
 
@@ -73,6 +79,7 @@ impl Clone for Newest {
 
 impl Newest {
     /// Prepares for a transaction.
+    #[inline]
     pub(super) fn begin(&mut self) {
         self.store.begin(&mut self.tree.view);
     }
@@ -118,7 +125,7 @@ impl Newest {
     }
 
     pub(super) fn create(&mut self, parent: Id, path: &str, data: Option<&[u8]>, acl: &AclList, meta: &Meta) -> Id {
-        let znode = NewZnode::new(path, data, acl, meta, &mut self.scratch);
+        let znode = NewZnode::new(path, data, acl, meta, &mut self.digester);
         // A znode that was deleted a short time ago still has its cell.
         let deleted = self.store.has_deleted().then(|| self.tree.view.find(path.as_bytes()));
         let Some(deleted) = deleted.flatten() else {
@@ -156,10 +163,7 @@ impl Newest {
         if body.data_len() <= COPIED_BYTES_MAX || body.shared().is_some() {
             return;
         }
-        let mut sum = crc32fast::Hasher::new();
-        sum.update(&self.tree.view.path(id));
-        sum.update(body.data());
-        let shared = SharedData::from_header_and_slice(sum.finalize(), body.data());
+        let shared = SharedData::from_header_and_slice((), body.data());
         let new = Loose::new(&Content { shared: Some(&shared), ..body.content() });
         self.store.replace(&mut self.tree.view, id, new);
     }
@@ -169,8 +173,9 @@ impl Newest {
         self.store.count(&mut self.tree.view, id, children, all);
     }
 
+    #[inline]
     pub(super) fn set_data(&mut self, path: &str, id: Id, data: Option<&[u8]>, meta: &Meta) {
-        let digest = self.scratch.digest(path, data, meta);
+        let digest = self.digester.digest(path, data, meta);
         let body = self.tree.view.newest_body(id);
         let data_bytes = data.map_or(0, <[u8]>::len) as u64;
         self.tree.data_bytes = self.tree.data_bytes - body.data_len() as u64 + data_bytes;
@@ -194,14 +199,12 @@ impl Newest {
     }
 
     /// Counts a znode with new metadata in the digest of the tree. Returns its own digest, and the packed metadata.
+    #[inline(always)]
     fn sum_up_meta(&mut self, path: &str, id: Id, meta: &Meta) -> (u32, Packed) {
-        let znode = self.tree.znode(id);
-        let (data, before) = (znode.data(), znode.body.digest());
-        let digest = match znode.body.shared() {
-            Some(shared) => node::digest_behind(path, shared.header.header, meta),
-            None => self.scratch.digest(path, data, meta),
-        };
-        let packed = Packed::new(meta, data.is_none());
+        let body = self.tree.view.newest_body(id);
+        let before = body.digest();
+        let digest = self.digester.with_meta(path, before, &packed::meta(body.meta()), meta);
+        let packed = Packed::new(meta, packed::data_is_null(body.meta()));
         self.tree.digest = self.tree.digest.wrapping_sub(before.into()).wrapping_add(digest.into());
         (digest, packed)
     }

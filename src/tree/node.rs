@@ -1,5 +1,6 @@
 //! What a znode contains, and its digest.
 
+use crc32fast::Hasher;
 use zerocopy::big_endian::{I32, I64};
 use zerocopy::{Immutable, IntoBytes};
 
@@ -31,6 +32,7 @@ impl Owner {
 
     /// The kind of the znode (`EphemeralType.get`). While extended types are off, a number that looks like a time to
     /// live is a session id. So is a number with an unknown extended type.
+    #[inline]
     pub fn kind(self, types: ExtendedTypes) -> OwnerKind {
         let is_ttl_of_353 = types == ExtendedTypes::OnAsIn353 && self.0 < 0 && self != Owner::CONTAINER;
         let is_ttl = types != ExtendedTypes::Off && self.looks_like_ttl();
@@ -95,6 +97,7 @@ pub struct Meta {
 
 impl Meta {
     /// Metadata of a new znode.
+    #[inline]
     pub fn created(zxid: Zxid, time: WallMs, owner: Owner) -> Meta {
         Meta {
             czxid: zxid,
@@ -120,6 +123,7 @@ pub struct Znode<'a> {
 
 impl<'a> Znode<'a> {
     /// Its number, which stays the same in all versions that have this znode.
+    #[inline]
     pub fn id(self) -> Id {
         self.id
     }
@@ -130,33 +134,40 @@ impl<'a> Znode<'a> {
     }
 
     /// The data. Null and empty differ.
+    #[inline]
     pub fn data(self) -> Option<&'a [u8]> {
-        (!packed::data_is_null(self.body.meta_and_more())).then(|| self.body.data())
+        (!packed::data_is_null(self.body.meta())).then(|| self.body.data())
     }
 
     /// Bytes of data; 0 for null.
+    #[inline]
     pub fn data_len(self) -> usize {
         self.body.data_len()
     }
 
+    #[inline]
     pub fn acl(self) -> &'a AclList {
         self.body.acl()
     }
 
+    #[inline]
     pub fn meta(self) -> Meta {
-        packed::meta(self.body.meta_and_more())
+        packed::meta(self.body.meta())
     }
 
     /// The version from [`Znode::meta`], which takes longer.
+    #[inline]
     pub fn version(self) -> i32 {
-        packed::version(self.body.meta_and_more())
+        packed::version(self.body.meta())
     }
 
     /// The owner from [`Znode::meta`].
+    #[inline]
     pub(super) fn owner(self) -> Owner {
-        packed::owner(self.body.meta_and_more())
+        packed::owner(self.body.meta())
     }
 
+    #[inline]
     pub fn child_count(self) -> usize {
         self.body.below().children as usize
     }
@@ -171,6 +182,7 @@ impl<'a> Znode<'a> {
         self.tree.at(&[&self.tree.view.path(self.id)[..], b"/", name.as_bytes()].concat())
     }
 
+    #[inline]
     pub fn is_ephemeral(self) -> bool {
         !self.body.is_ttl() && matches!(self.owner().kind(ExtendedTypes::Off), OwnerKind::Session(_))
     }
@@ -181,6 +193,7 @@ impl<'a> Znode<'a> {
     }
 
     /// Like `stat`, if the metadata is already unpacked.
+    #[inline]
     pub(super) fn stat_of(self, meta: &Meta) -> Stat {
         let Meta { czxid, mzxid, pzxid, ctime, mtime, owner, version, cversion, aversion } = *meta;
         let num_children = self.child_count() as i32;
@@ -204,28 +217,22 @@ impl<'a> Znode<'a> {
 /// Apache's digest of a znode (`DigestCalculator`): the CRC-32 of path, data and stored metadata, or 0 below
 /// `/zookeeper`. The root counts with an empty path.
 pub fn digest(path: &str, data: Option<&[u8]>, meta: &Meta) -> u32 {
-    Scratch::default().digest(path, data, meta)
-}
-
-/// The same, if the CRC-32 of path and data is known.
-pub(super) fn digest_behind(path: &str, path_and_data: u32, meta: &Meta) -> u32 {
-    if path.starts_with(NOT_SUMMED) {
-        return 0;
-    }
-    let mut sum = crc32fast::Hasher::new_with_initial(path_and_data);
-    sum.update(Summed::from(meta).as_bytes());
-    sum.finalize()
+    Digester::default().digest(path, data, meta)
 }
 
 /// Apache leaves these znodes out.
 const NOT_SUMMED: &str = "/zookeeper/";
 
-/// A reusable buffer in which the bytes for a digest are assembled.
-#[derive(Default)]
-pub(super) struct Scratch(Vec<u8>);
+/// Computes digests.
+pub(super) struct Digester {
+    /// Has summed nothing. To make another one takes as long as a short sum.
+    fresh: Hasher,
+    /// The bytes for a digest are assembled here, because one short run of bytes is summed faster than three.
+    joined: [u8; JOINED_BYTES_MAX],
+}
 
-/// To copy more data takes longer than it saves.
-const COPIED_BYTES_MAX: usize = 512;
+/// To copy more takes longer than it saves.
+const JOINED_BYTES_MAX: usize = 512;
 
 /// Metadata in the form that Apache stores and sums.
 #[derive(IntoBytes, Immutable)]
@@ -259,25 +266,49 @@ impl From<&Meta> for Summed {
     }
 }
 
-impl Scratch {
-    /// See [`digest`]. The checksum of one short run of bytes is faster than of three.
+impl Default for Digester {
+    fn default() -> Digester {
+        Digester { fresh: Hasher::new(), joined: [0; JOINED_BYTES_MAX] }
+    }
+}
+
+impl Digester {
+    /// See [`digest`].
+    #[inline]
     pub(super) fn digest(&mut self, path: &str, data: Option<&[u8]>, meta: &Meta) -> u32 {
         if path.starts_with(NOT_SUMMED) {
             return 0;
         }
         let (path, data) = (if path == "/" { b"" } else { path.as_bytes() }, data.unwrap_or_default());
-        if data.len() > COPIED_BYTES_MAX {
-            let mut sum = crc32fast::Hasher::new();
+        let mut sum = self.fresh.clone();
+        if let Some(joined) = self.joined.get_mut(..path.len() + data.len() + size_of::<Summed>()) {
+            joined[..path.len()].copy_from_slice(path);
+            joined[path.len()..][..data.len()].copy_from_slice(data);
+            joined[path.len() + data.len()..].copy_from_slice(Summed::from(meta).as_bytes());
+            sum.update(joined);
+        } else {
             [path, data, Summed::from(meta).as_bytes()].into_iter().for_each(|part| sum.update(part));
-            return sum.finalize();
         }
-        let bytes = &mut self.0;
-        bytes.clear();
-        bytes.reserve(path.len() + data.len() + size_of::<Summed>());
-        bytes.extend_from_slice(path);
-        bytes.extend_from_slice(data);
-        bytes.extend_from_slice(Summed::from(meta).as_bytes());
-        crc32fast::hash(bytes)
+        sum.finalize()
+    }
+
+    /// The digest of a znode with other metadata. It needs neither path nor data, however long they are: for runs of
+    /// equal length, the XOR of two sums is the sum of the XOR of the bytes, if that sum begins and ends without
+    /// inverting its bits. And then zeros at the beginning make no difference.
+    #[inline]
+    pub(super) fn with_meta(&self, path: &str, digest: u32, before: &Meta, after: &Meta) -> u32 {
+        if path.starts_with(NOT_SUMMED) {
+            return 0;
+        }
+        let mut differences = [0; size_of::<Summed>().next_multiple_of(16)];
+        let (before, after) = (Summed::from(before), Summed::from(after));
+        let (inverted, changed) = differences.split_last_chunk_mut::<{ size_of::<Summed>() }>().expect("it is longer");
+        *changed = std::array::from_fn(|at| before.as_bytes()[at] ^ after.as_bytes()[at]);
+        // A sum begins by inverting its first four bytes.
+        inverted.copy_from_slice(&[u8::MAX; 4]);
+        let mut sum = self.fresh.clone();
+        sum.update(&differences);
+        digest ^ !sum.finalize()
     }
 }
 
@@ -311,5 +342,15 @@ mod tests {
         assert_eq!(digest("/", Some(b""), &root), 0x04128908);
         assert_eq!(digest("/zookeeper", Some(b""), &root), 0x4db44d58);
         assert_eq!(digest("/zookeeper/quota", Some(b""), &root), 0);
+    }
+
+    #[test]
+    fn the_digest_with_other_metadata_follows_from_the_last_one() {
+        let before = Meta::created(Zxid(0x100000002), WallMs(0x1a2004f6525), Owner::NONE);
+        let after = Meta { czxid: Zxid(-1), pzxid: Zxid(7), cversion: 3, owner: Owner::CONTAINER, ..before };
+        for (path, bytes) in [("/", 0), ("/a", 5), ("/a", 5000), ("/zookeeper/quota", 5)] {
+            let of = |meta| digest(path, Some(&vec![7; bytes]), meta);
+            assert_eq!(Digester::default().with_meta(path, of(&before), &before, &after), of(&after), "{path} {bytes}");
+        }
     }
 }

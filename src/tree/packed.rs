@@ -1,32 +1,94 @@
-//! A znode's metadata in few bytes. Fields with their usual value take no space.
+//! A znode's metadata in few bytes. Groups of fields that have their usual values take no space.
 //!
 //! ```text
-//! byte     length of the rest
-//! byte     which of the fields below are there, and whether the data is null rather than empty
-//! varint   version, if it is not 0. It comes first, because most writes look only at it
-//! varint   czxid
-//! varint   ctime
-//! varint   mzxid - czxid, pzxid - czxid, mtime - ctime, owner, cversion, aversion: each only if it is not 0
+//! bytes   fields                             there if
+//! 15      form, czxid, ctime                 always. The form says which groups follow, and whether the data is null
+//! 18      version, mzxid, mtime              the data was changed
+//! 12      cversion, pzxid                    the znode has had children
+//!  8      owner                              it has one
+//!  8      aversion, the tops of both times   the ACL was changed, or a time is not between 1970 and the year 10889
 //! ```
 //!
-//! A znode that was never changed needs about 13 bytes, compared with 60 in a snapshot. A varint is LEB128 over the 64
-//! bits of the number, so every value fits; a negative one takes 10 bytes.
+//! A znode that was never changed needs 15 bytes, compared with 60 in a snapshot. Numbers of variable length would save
+//! a few more, but every write packs and unpacks these, and that would take four times as long.
+
+use zerocopy::little_endian::{I16, I32, I64, U16, U32};
+use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
 use super::node::{Meta, Owner};
 use crate::types::{WallMs, Zxid};
 
-/// Greatest length: every field at its full length.
-const PACKED_MAX: usize = 2 + 6 * VARINT_MAX + 3 * 5;
-const VARINT_MAX: usize = 10;
+const CHANGED: u8 = 1;
+const CHILDREN: u8 = 1 << 1;
+const OWNED: u8 = 1 << 2;
+const RARE: u8 = 1 << 3;
+const NULL_DATA: u8 = 1 << 4;
 
-const MZXID: u8 = 1;
-const PZXID: u8 = 1 << 1;
-const MTIME: u8 = 1 << 2;
-const OWNER: u8 = 1 << 3;
-const VERSION: u8 = 1 << 4;
-const CVERSION: u8 = 1 << 5;
-const AVERSION: u8 = 1 << 6;
-const NULL_DATA: u8 = 1 << 7;
+/// The length of packed metadata, by its groups.
+const LENGTHS: [u8; NULL_DATA as usize] = {
+    let (mut lengths, mut form) = ([0; NULL_DATA as usize], 0);
+    while form < NULL_DATA {
+        lengths[form as usize] = (size_of::<Created>()
+            + if form & CHANGED != 0 { size_of::<Changed>() } else { 0 }
+            + if form & CHILDREN != 0 { size_of::<Children>() } else { 0 }
+            + if form & OWNED != 0 { size_of::<I64>() } else { 0 }
+            + if form & RARE != 0 { size_of::<Rare>() } else { 0 }) as u8;
+        form += 1;
+    }
+    lengths
+};
+const PACKED_MAX: usize = LENGTHS[LENGTHS.len() - 1] as usize;
+
+/// The metadata of a znode that is deleted.
+pub(super) const NOTHING: &[u8] = &[0; size_of::<Created>()];
+
+#[derive(FromBytes, IntoBytes, KnownLayout, Immutable)]
+#[repr(C)]
+struct Created {
+    form: u8,
+    czxid: I64,
+    ctime: Time,
+}
+
+#[derive(FromBytes, IntoBytes, KnownLayout, Immutable)]
+#[repr(C)]
+struct Changed {
+    version: I32,
+    mzxid: I64,
+    mtime: Time,
+}
+
+#[derive(FromBytes, IntoBytes, KnownLayout, Immutable)]
+#[repr(C)]
+struct Children {
+    cversion: I32,
+    pzxid: I64,
+}
+
+#[derive(FromBytes, IntoBytes, KnownLayout, Immutable)]
+#[repr(C)]
+struct Rare {
+    aversion: I32,
+    ctime_top: I16,
+    mtime_top: I16,
+}
+
+/// A time without its top 16 bits.
+#[derive(FromBytes, IntoBytes, KnownLayout, Immutable)]
+#[repr(C)]
+struct Time(U32, U16);
+
+const TIME_BITS: u32 = 48;
+
+impl Time {
+    fn new(time: WallMs) -> Time {
+        Time((time.0 as u32).into(), ((time.0 >> 32) as u16).into())
+    }
+
+    fn get(&self) -> WallMs {
+        WallMs(i64::from(self.0.get()) | i64::from(self.1.get()) << 32)
+    }
+}
 
 /// Packed metadata.
 pub(super) struct Packed {
@@ -35,110 +97,100 @@ pub(super) struct Packed {
 }
 
 impl Packed {
+    #[inline(always)]
     pub(super) fn new(meta: &Meta, data_is_null: bool) -> Packed {
-        let mut packed = Packed { bytes: [0; PACKED_MAX], len: 2 };
         let Meta { czxid, mzxid, pzxid, ctime, mtime, owner, version, cversion, aversion } = *meta;
-        let mut flags = if data_is_null { NULL_DATA } else { 0 };
-        if version != 0 {
-            flags |= VERSION;
-            packed.put(u64::from(version as u32));
+        let mut packed = Packed { bytes: [0; PACKED_MAX], len: 0 };
+        packed.put(
+            if data_is_null { NULL_DATA } else { 0 },
+            Created { form: 0, czxid: czxid.0.into(), ctime: Time::new(ctime) },
+        );
+        if (version, mzxid, mtime) != (0, czxid, ctime) {
+            packed.put(CHANGED, Changed { version: version.into(), mzxid: mzxid.0.into(), mtime: Time::new(mtime) });
         }
-        packed.put(czxid.0 as u64);
-        packed.put(ctime.0 as u64);
-        let fields = [
-            (MZXID, mzxid.0.wrapping_sub(czxid.0) as u64),
-            (PZXID, pzxid.0.wrapping_sub(czxid.0) as u64),
-            (MTIME, mtime.0.wrapping_sub(ctime.0) as u64),
-            (OWNER, owner.0 as u64),
-            (CVERSION, u64::from(cversion as u32)),
-            (AVERSION, u64::from(aversion as u32)),
-        ];
-        for (flag, value) in fields {
-            if value != 0 {
-                flags |= flag;
-                packed.put(value);
-            }
+        if (cversion, pzxid) != (0, czxid) {
+            packed.put(CHILDREN, Children { cversion: cversion.into(), pzxid: pzxid.0.into() });
         }
-        packed.bytes[0] = packed.len as u8 - 1;
-        packed.bytes[1] = flags;
+        if owner != Owner::NONE {
+            packed.put(OWNED, I64::new(owner.0));
+        }
+        if aversion != 0 || (ctime.0 | mtime.0) >> TIME_BITS != 0 {
+            let top = |time: WallMs| I16::new((time.0 >> TIME_BITS) as i16);
+            packed.put(RARE, Rare { aversion: aversion.into(), ctime_top: top(ctime), mtime_top: top(mtime) });
+        }
         packed
     }
 
+    #[inline]
     pub(super) fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
 
-    fn put(&mut self, mut value: u64) {
-        while value >= 0x80 {
-            self.bytes[self.len] = value as u8 | 0x80;
-            self.len += 1;
-            value >>= 7;
-        }
-        self.bytes[self.len] = value as u8;
-        self.len += 1;
+    #[inline(always)]
+    fn put<Group: IntoBytes + Immutable>(&mut self, flag: u8, group: Group) {
+        self.bytes[self.len..][..size_of::<Group>()].copy_from_slice(group.as_bytes());
+        self.len += size_of::<Group>();
+        self.bytes[0] |= flag;
     }
+}
+
+/// The length of packed metadata that begins with this byte.
+#[inline]
+pub(super) fn length(form: u8) -> usize {
+    LENGTHS[usize::from(form % NULL_DATA)].into()
 }
 
 /// Whether the data is null.
 #[inline]
 pub(super) fn data_is_null(packed: &[u8]) -> bool {
-    packed[1] & NULL_DATA != 0
+    packed[0] & NULL_DATA != 0
 }
 
 /// Reads only the version.
 #[inline]
-pub(super) fn version(packed: &[u8]) -> i32 {
-    if packed[1] & VERSION == 0 { 0 } else { take(packed, &mut 2) as i32 }
+pub(super) fn version(mut packed: &[u8]) -> i32 {
+    if take::<Created>(&mut packed).form & CHANGED == 0 { 0 } else { take::<Changed>(&mut packed).version.get() }
 }
 
-pub(super) fn meta(packed: &[u8]) -> Meta {
-    let (bytes, flags) = (packed, packed[1]);
-    let mut at = 2;
-    let version = if flags & VERSION == 0 { 0 } else { take(bytes, &mut at) as i32 };
-    let (czxid, ctime) = (take(bytes, &mut at) as i64, take(bytes, &mut at) as i64);
-    let mut field = |flag: u8| if flags & flag != 0 { take(bytes, &mut at) as i64 } else { 0 };
-    Meta {
-        czxid: Zxid(czxid),
-        mzxid: Zxid(czxid.wrapping_add(field(MZXID))),
-        pzxid: Zxid(czxid.wrapping_add(field(PZXID))),
-        ctime: WallMs(ctime),
-        mtime: WallMs(ctime.wrapping_add(field(MTIME))),
-        owner: Owner(field(OWNER)),
-        version,
-        cversion: field(CVERSION) as i32,
-        aversion: field(AVERSION) as i32,
+#[inline(always)]
+pub(super) fn meta(mut packed: &[u8]) -> Meta {
+    let Created { form, czxid, ctime } = take(&mut packed);
+    let mut meta = Meta::created(Zxid(czxid.get()), ctime.get(), Owner::NONE);
+    if form & CHANGED != 0 {
+        let Changed { version, mzxid, mtime } = take(&mut packed);
+        (meta.version, meta.mzxid, meta.mtime) = (version.get(), Zxid(mzxid.get()), mtime.get());
     }
+    if form & CHILDREN != 0 {
+        let Children { cversion, pzxid } = take(&mut packed);
+        (meta.cversion, meta.pzxid) = (cversion.get(), Zxid(pzxid.get()));
+    }
+    if form & OWNED != 0 {
+        meta.owner = Owner(take::<I64>(&mut packed).get());
+    }
+    if form & RARE != 0 {
+        let Rare { aversion, ctime_top, mtime_top } = take(&mut packed);
+        meta.aversion = aversion.get();
+        meta.ctime.0 |= i64::from(ctime_top.get()) << TIME_BITS;
+        meta.mtime.0 |= i64::from(mtime_top.get()) << TIME_BITS;
+    }
+    meta
 }
 
 /// Reads only the owner, which few znodes have.
 #[inline]
 pub(super) fn owner(packed: &[u8]) -> Owner {
-    if packed[1] & OWNER == 0 { Owner::NONE } else { meta(packed).owner }
+    let form = packed[0];
+    if form & OWNED == 0 {
+        return Owner::NONE;
+    }
+    Owner(take::<I64>(&mut &packed[length(form & (CHANGED | CHILDREN))..]).get())
 }
 
-#[inline]
-fn take(bytes: &[u8], at: &mut usize) -> u64 {
-    if let Some(eight) = bytes.get(*at..).and_then(|rest| rest.first_chunk::<8>())
-        && let eight = u64::from_le_bytes(*eight)
-        && let ends @ 1.. = !eight & 0x8080_8080_8080_8080
-    {
-        // Takes all bytes up to the first one without the highest bit, and joins their groups of 7 bits in pairs.
-        *at += ends.trailing_zeros() as usize / 8 + 1;
-        let groups = eight & (ends ^ (ends - 1)) & 0x7f7f_7f7f_7f7f_7f7f;
-        let groups = groups & 0x007f_007f_007f_007f | (groups & 0x7f00_7f00_7f00_7f00) >> 1;
-        let groups = groups & 0x0000_3fff_0000_3fff | (groups & 0x3fff_0000_3fff_0000) >> 2;
-        return groups & 0x0fff_ffff | (groups & 0x0fff_ffff_0000_0000) >> 4;
-    }
-    let (mut value, mut shift) = (0, 0);
-    loop {
-        let byte = bytes[*at];
-        *at += 1;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return value;
-        }
-        shift += 7;
-    }
+#[inline(always)]
+fn take<'a, Group: FromBytes + KnownLayout + Immutable>(packed: &mut &'a [u8]) -> &'a Group {
+    let Ok((group, rest)) = Group::ref_from_prefix(packed) else { unreachable!("the form names the groups") };
+    *packed = rest;
+    group
 }
 
 #[cfg(test)]
@@ -175,7 +227,7 @@ mod tests {
             };
             let packed = Packed::new(&meta_in, is_null);
             let bytes = packed.as_bytes();
-            prop_assert_eq!(usize::from(bytes[0]) + 1, bytes.len());
+            prop_assert_eq!(length(bytes[0]), bytes.len());
             prop_assert_eq!(meta(bytes), meta_in);
             prop_assert_eq!((owner(bytes), version(bytes)), (meta_in.owner, meta_in.version));
             prop_assert_eq!(data_is_null(bytes), is_null);
@@ -185,6 +237,6 @@ mod tests {
     #[test]
     fn a_new_znode_needs_few_bytes() {
         let meta = Meta::created(Zxid(3 << 32 | 1_000_000), WallMs(1_795_323_840_140), Owner::NONE);
-        assert_eq!(Packed::new(&meta, false).as_bytes().len(), 1 + 1 + 5 + 6);
+        assert_eq!(Packed::new(&meta, false).as_bytes().len(), 15);
     }
 }

@@ -28,15 +28,11 @@ pub fn validate(path: &str) -> Result<(), PathError> {
     if path.ends_with('/') {
         return Err(PathError::EndsWithSlash);
     }
-    // Nearly all paths are printable ASCII, which needs no decoding.
-    if path.bytes().fold(false, |found, byte| found | !matches!(byte, b' '..=b'~'))
-        && let Some((at, _)) = path.char_indices().find(|(_, c)| !is_allowed(*c))
-    {
-        return Err(PathError::BadCharacter(at));
-    }
-    let is_odd = |pair: &[u8; 2]| pair[0] == b'/' && matches!(pair[1], b'/' | b'.');
-    if !any_pair(path.as_bytes(), is_odd) {
+    if is_plain(path.as_bytes()) {
         return Ok(());
+    }
+    if let Some((at, _)) = path.char_indices().find(|(_, c)| !is_allowed(*c)) {
+        return Err(PathError::BadCharacter(at));
     }
     let mut at = 1;
     for name in path[1..].split('/') {
@@ -49,9 +45,15 @@ pub fn validate(path: &str) -> Result<(), PathError> {
     Ok(())
 }
 
-/// Whether two neighbours match. Checks all pairs without an early exit, so that the compiler can vectorise the loop.
-fn any_pair(bytes: &[u8], is_such: impl Fn(&[u8; 2]) -> bool) -> bool {
-    bytes.iter().zip(&bytes[1..]).fold(false, |found, (a, b)| found | is_such(&[*a, *b]))
+/// Whether all bytes after the first are printable ASCII, and no name begins with `/` or `.`, as in nearly all paths.
+fn is_plain(path: &[u8]) -> bool {
+    /// So many bytes, each with the one before it, are looked at together. The compiler vectorises that.
+    const AT_ONCE: usize = 16;
+    let is_odd = |before: u8, byte: u8| !matches!(byte, b' '..=b'~') | ((before == b'/') & matches!(byte, b'/' | b'.'));
+    let has_odd = |run: &[u8; AT_ONCE + 1]| (0..AT_ONCE).fold(false, |found, at| found | is_odd(run[at], run[at + 1]));
+    let Some(last) = path.last_chunk() else { return !path.windows(2).any(|pair| is_odd(pair[0], pair[1])) };
+    let mut runs = (0..path.len()).step_by(AT_ONCE).map_while(|at| path[at..].first_chunk());
+    !runs.any(has_odd) && !has_odd(last)
 }
 
 fn is_allowed(c: char) -> bool {
@@ -76,6 +78,19 @@ pub fn is_within(path: &str, ancestor: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_fault_is_found_at_each_place_of_a_long_path() {
+        for before in 0..40 {
+            for after in 1..40 {
+                let path = |fault: &str| format!("/x{}{fault}{}", "a".repeat(before), "b".repeat(after));
+                assert_eq!(validate(&path("/")), Ok(()));
+                assert_eq!(validate(&path("\x7f")), Err(PathError::BadCharacter(2 + before)));
+                assert_eq!(validate(&path("//")), Err(PathError::EmptyName(3 + before)));
+                assert_eq!(validate(&path("/./")), Err(PathError::RelativeName(3 + before)));
+            }
+        }
+    }
 
     #[test]
     fn invalid_paths_are_refused() {

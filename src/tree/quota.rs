@@ -79,7 +79,14 @@ impl Quotas {
     }
 
     /// Adds `znodes` and `bytes`, which may be negative, to the counts of the quota for `changed`.
+    #[inline]
     pub(super) fn count(&mut self, newest: &mut Newest, changed: &str, znodes: i64, bytes: i64) {
+        if !self.paths.is_empty() || changed.starts_with(QUOTA) {
+            self.count_slowly(newest, changed, znodes, bytes);
+        }
+    }
+
+    fn count_slowly(&mut self, newest: &mut Newest, changed: &str, znodes: i64, bytes: i64) {
         match quota_node(changed) {
             Some((quota_path, STATS))
                 if znodes == 1 || newest.tree.get(changed).is_some_and(|stats| !is_readable(stats.data())) =>
@@ -172,6 +179,7 @@ impl Quotas {
 }
 
 /// `/zookeeper/quota/a/b/zookeeper_limits` is (`/a/b`, `zookeeper_limits`). `/` cannot have a quota.
+#[inline]
 fn quota_node(path: &str) -> Option<(&str, &str)> {
     let (quota_path, name) = path::split(path.strip_prefix(QUOTA)?)?;
     (quota_path != "/" && quota_path.starts_with('/')).then_some((quota_path, name))
@@ -179,6 +187,7 @@ fn quota_node(path: &str) -> Option<(&str, &str)> {
 
 /// Whether this data is for the counts of a quota, but is not readable for Apache's servers. Once `path` has it, they
 /// end at the next write below the quota, and at each start.
+#[inline]
 pub fn is_unreadable_count(path: &str, data: Option<&[u8]>) -> bool {
     matches!(quota_node(path), Some((_, STATS))) && !is_readable(data)
 }

@@ -71,6 +71,7 @@ const _: () = assert!(size_of::<Cell>() == 24);
 
 impl Cell {
     /// The newest body, which must be there.
+    #[inline]
     fn newest(&self) -> Body<'_> {
         load(&self.body).expect("a znode has a body")
     }
@@ -83,27 +84,18 @@ impl Drop for Cell {
     }
 }
 
-/// Cells in groups, which never move. The first groups are small, because most trees in tests are.
-type Cells = Vec<Arc<[Cell]>>;
+/// Cells in groups, which never move.
+type Cells = Vec<Arc<[Cell; GROUP_CELLS]>>;
 
-const SMALL_BITS: u32 = 6;
-const LARGE_BITS: u32 = 15;
-
-/// The group of a cell, and its place there.
-#[inline]
-fn place(id: Id) -> (usize, usize) {
-    match id >> LARGE_BITS {
-        0 if id >> SMALL_BITS == 0 => (0, id as usize),
-        0 => ((id.ilog2() - SMALL_BITS + 1) as usize, id as usize - (1 << id.ilog2())),
-        large => ((LARGE_BITS - SMALL_BITS + large) as usize, id as usize % (1 << LARGE_BITS)),
-    }
-}
+/// Groups are small in tests, which make many small trees, and should have several groups all the same.
+const GROUP_CELLS: usize = if cfg!(debug_assertions) { 1 << 9 } else { 1 << 14 };
 
 /// Lookups whose memory is on its way at the same time.
 const FETCHED_AT_ONCE: usize = 32;
-/// Usual length of a body in cache lines.
-const BODY_LINES: usize = 3;
-/// Most of these contain everything but the data.
+const LINE_BYTES: usize = 64;
+/// Most cache lines of a body that are fetched. For a longer one, the processor soon fetches ahead by itself.
+const BODY_LINES_MAX: usize = 20;
+/// The cache lines of a body that usually contain everything but the data.
 const HEAD_LINES: usize = 2;
 
 /// Asks for cache lines from `at` on.
@@ -113,7 +105,7 @@ fn prefetch<T>(at: *const T, lines: usize) {
     for line in 0..lines {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
         // SAFETY: a hint, which any address may have.
-        unsafe { _mm_prefetch::<_MM_HINT_T0>(at.cast::<i8>().wrapping_add(64 * line)) };
+        unsafe { _mm_prefetch::<_MM_HINT_T0>(at.cast::<i8>().wrapping_add(LINE_BYTES * line)) };
     }
     #[cfg(not(all(target_arch = "x86_64", not(miri))))]
     let _ = (at, lines);
@@ -155,8 +147,7 @@ impl View {
     /// A cell that this view knows. It may find the numbers of later ones.
     #[inline]
     fn known(&self, id: Id) -> Option<&Cell> {
-        let (group, at) = place(id);
-        self.cells.get(group)?.get(at)
+        Some(&self.cells.get(id as usize / GROUP_CELLS)?[id as usize % GROUP_CELLS])
     }
 
     #[inline]
@@ -174,6 +165,12 @@ impl View {
     #[inline]
     pub(super) fn body(&self, id: Id) -> Option<Body<'_>> {
         let _guard = self.guard();
+        self.shown_body(id)
+    }
+
+    /// Like [`View::body`]. Only the owner may use it without a guard.
+    #[inline(always)]
+    fn shown_body(&self, id: Id) -> Option<Body<'_>> {
         let mut next = load(&self.known(id)?.body);
         while let Some(body) = next {
             if body.version() <= self.pin.version {
@@ -203,7 +200,7 @@ impl View {
     pub(super) fn get(&self, path: &[u8]) -> Option<(Id, Body<'_>)> {
         let _guard = self.guard();
         let id = self.find(path)?;
-        self.body(id).map(|body| (id, body))
+        self.shown_body(id).map(|body| (id, body))
     }
 
     /// The cell for a path, in whatever version its znode exists. Only the owner may use it without a guard.
@@ -237,6 +234,7 @@ impl View {
         }
     }
 
+    #[inline]
     pub(super) fn hash(&self, path: &[u8]) -> u32 {
         index::hash(self.key, path)
     }
@@ -262,12 +260,9 @@ impl View {
         while !left.is_empty() {
             let Some(cell) = self.known(id) else { return false };
             let Some(name) = load(&cell.body).map(Body::name) else { return false };
-            let Some((above, last)) = left.len().checked_sub(name.len()).and_then(|at| left.split_at_checked(at))
-            else {
-                return false;
-            };
-            let Some((b'/', above)) = above.split_last() else { return false };
-            if !is_same(last, name) {
+            let Some(slash) = left.len().checked_sub(name.len() + 1) else { return false };
+            let (above, last) = left.split_at(slash);
+            if last[0] != b'/' || !is_same(&last[1..], name) {
                 return false;
             }
             id = cell.parent.load(Relaxed);
@@ -279,6 +274,7 @@ impl View {
         id == ROOT
     }
 
+    #[inline]
     pub(super) fn parent(&self, id: Id) -> Id {
         self.cell(id).parent.load(Relaxed)
     }
@@ -293,7 +289,7 @@ impl View {
         loop {
             // Behind a cell that is later than this view are only later ones.
             let cell = self.known(id).filter(|_| id != NONE)?;
-            if let Some(body) = self.body(id) {
+            if let Some(body) = self.shown_body(id) {
                 return Some((id, body));
             }
             id = cell.next.load(Acquire);
@@ -302,24 +298,25 @@ impl View {
 }
 
 /// Compares names of equal length. Most are short, and then this takes less time than a call of `memcmp`.
-#[inline]
+#[inline(always)]
 fn is_same(a: &[u8], b: &[u8]) -> bool {
-    fn ends<const LEN: usize>(name: &[u8]) -> Option<(&[u8; LEN], &[u8; LEN])> {
-        (name.len() <= 2 * LEN).then_some(())?;
-        Some((name.first_chunk()?, name.last_chunk()?))
+    /// The first and the last bytes may overlap.
+    #[inline(always)]
+    fn ends_are_same<const LEN: usize>(a: &[u8], b: &[u8]) -> bool {
+        a.first_chunk::<LEN>() == b.first_chunk() && a.last_chunk::<LEN>() == b.last_chunk()
     }
-    match (ends::<8>(a), ends::<8>(b)) {
-        (Some(a), Some(b)) => a == b,
-        _ => match (ends::<4>(a), ends::<4>(b)) {
-            (Some(a), Some(b)) => a == b,
-            _ => a == b,
-        },
+    match a.len() {
+        4..8 => ends_are_same::<4>(a, b),
+        8..16 => ends_are_same::<8>(a, b),
+        16..=32 => ends_are_same::<16>(a, b),
+        _ => a == b,
     }
 }
 
 /// Something that a pinned version may show, and no later one.
 enum Replaced {
-    Body(Loose, Id),
+    /// With its cell, and its length in cache lines.
+    Body(Loose, Id, u8),
     /// A deleted znode, which is still in the index and in the list of its siblings.
     Znode(Id),
 }
@@ -327,7 +324,11 @@ enum Replaced {
 /// A queue in parts, which takes no pause to grow. Its length is limited by the znodes that its version shows, and by
 /// the changes of one batch.
 #[derive(Default)]
-struct Queue(VecDeque<Part>);
+struct Queue {
+    /// The older things, usually none.
+    full: VecDeque<Part>,
+    last: Part,
+}
 
 type Part = VecDeque<Replaced>;
 
@@ -337,29 +338,44 @@ const SPARE_PARTS_MAX: usize = 16;
 const FETCHED_AHEAD: usize = 8;
 
 impl Queue {
-    #[inline]
+    #[inline(always)]
     fn push(&mut self, what: Replaced, spare: &mut Vec<Part>) {
-        if self.0.back().is_none_or(|part| part.len() == QUEUE_PART) {
-            self.0.push_back(spare.pop().unwrap_or_default());
+        if self.last.len() == self.last.capacity().min(QUEUE_PART) {
+            self.make_room(spare);
         }
-        self.0.back_mut().expect("it is there now").push_back(what);
+        self.last.push_back(what);
     }
 
-    /// Also fetches the beginning of a body behind it, because it takes long to free a body that is not in the cache.
-    #[inline]
-    fn pop(&mut self, spare: &mut Vec<Part>) -> Option<Replaced> {
-        let part = self.0.front_mut()?;
-        let first = part.pop_front();
-        if let Some(Replaced::Body(body, _)) = part.get(FETCHED_AHEAD) {
-            prefetch(body.body().head(), BODY_LINES);
+    #[cold]
+    fn make_room(&mut self, spare: &mut Vec<Part>) {
+        if self.last.len() == QUEUE_PART {
+            self.full.push_back(std::mem::take(&mut self.last));
         }
-        if part.is_empty()
-            && let Some(empty) = self.0.pop_front()
-            && spare.len() < SPARE_PARTS_MAX
-        {
-            spare.push(empty);
+        if self.last.is_empty() {
+            self.last = spare.pop().unwrap_or_default();
+        }
+    }
+
+    /// Also fetches a body behind it, because the next new body gets its memory.
+    #[inline(always)]
+    fn pop(&mut self, spare: &mut Vec<Part>) -> Option<Replaced> {
+        let part = self.full.front_mut().unwrap_or(&mut self.last);
+        let first = part.pop_front();
+        if let Some(Replaced::Body(body, _, lines)) = part.get(FETCHED_AHEAD) {
+            prefetch(body.body().head(), usize::from(*lines));
+        }
+        if part.is_empty() {
+            self.give_up_first_part(spare);
         }
         first
+    }
+
+    #[cold]
+    fn give_up_first_part(&mut self, spare: &mut Vec<Part>) {
+        let empty = self.full.pop_front().unwrap_or_else(|| std::mem::take(&mut self.last));
+        if spare.len() < SPARE_PARTS_MAX && empty.capacity() > 0 {
+            spare.push(empty);
+        }
     }
 }
 
@@ -381,6 +397,8 @@ enum Passed {
 pub(super) struct Store {
     /// Oldest first.
     pins: VecDeque<Ended>,
+    /// The version of the last one, or 0.
+    newest_pinned: u64,
     /// The next one of these to look at: whether somebody still uses it.
     next_pin: usize,
     /// Number of versions that were ended since the last transaction.
@@ -408,16 +426,18 @@ pub(super) struct Store {
     left: Arc<Mutex<Vec<Loose>>>,
 }
 
-/// Each transaction looks at this many things more than the last one has replaced, so that the end of a long snapshot
-/// causes no pause.
+/// Each transaction frees as much as the last one has replaced, because new bodies get that memory while it is in the
+/// cache. If much waits, it frees this many things more. So the end of a long snapshot causes no pause.
 const FREED_AT_ONCE: usize = 4;
+/// Much waits if there are more unused versions than this, or a large one.
+const UNUSED_USUAL: usize = 3;
 /// Between transactions, a tick frees at most this many things, which takes less than a millisecond.
 const FREED_AT_REST: usize = 2048;
 /// For each version that was ended, the next transactions look at this many pinned ones, so these cannot become more
 /// and more.
 const PINS_FOR_EACH: usize = 2;
-/// Grace periods begin and end only with every so many transactions, because looking after them takes time.
-const GRACE_INTERVAL: u32 = 16;
+/// Only every so many transactions look after grace periods and pinned versions, because that takes time.
+const LOOK_INTERVAL: u32 = 16;
 
 impl Store {
     /// An empty store, which needs a root first.
@@ -429,6 +449,7 @@ impl Store {
         let view = View { cells: Arc::default(), index: Arc::default(), pin, key, is_owners: true };
         let store = Store {
             pins: VecDeque::new(),
+            newest_pinned: 0,
             next_pin: 0,
             ended: 0,
             unused: VecDeque::new(),
@@ -449,14 +470,20 @@ impl Store {
     /// Prepares for a transaction: frees some of what was replaced. Ids of deleted znodes are not valid afterwards.
     pub(super) fn begin(&mut self, view: &mut View) {
         self.own(view);
-        self.look_at_pins();
-        for _ in 0..FREED_AT_ONCE + std::mem::take(&mut self.replaced) {
+        self.transactions = self.transactions.wrapping_add(1);
+        let is_due = self.transactions.is_multiple_of(LOOK_INTERVAL);
+        if is_due || self.ended > 0 {
+            self.look_at_pins();
+        }
+        let is_large = |(_, shown): &(u64, Queue)| !shown.full.is_empty();
+        let is_much =
+            self.replaced == 0 || self.unused.len() > UNUSED_USUAL || self.unused.front().is_some_and(is_large);
+        for _ in 0..std::mem::take(&mut self.replaced) + if is_much { FREED_AT_ONCE } else { 0 } {
             if !self.free_one(view) {
                 break;
             }
         }
-        self.transactions = self.transactions.wrapping_add(1);
-        if self.transactions.is_multiple_of(GRACE_INTERVAL) && (self.grace.is_some() || !self.passed.is_empty()) {
+        if is_due && (self.grace.is_some() || !self.passed.is_empty()) {
             self.look_at_grace(view);
         }
     }
@@ -491,10 +518,12 @@ impl Store {
                 self.next_pin += 1;
             }
         }
+        self.newest_pinned = self.pins.back().map_or(0, |ended| ended.version);
     }
 
     /// Frees one thing that an unused version has shown, or gives it to an older version. Returns whether there was
     /// one.
+    #[inline(always)]
     fn free_one(&mut self, view: &View) -> bool {
         let Some((version, shown)) = self.unused.front_mut() else { return false };
         let version = *version;
@@ -502,16 +531,22 @@ impl Store {
             self.unused.pop_front();
             return true;
         };
-        // Usually, there is none.
-        let has_older = self.pins.front().is_some_and(|ended| ended.version < version);
-        let older = has_older.then(|| self.pins.partition_point(|ended| ended.version < version) - 1);
+        match what {
+            // The usual case. No reader gets past the newer body.
+            Replaced::Body(body, ..) if self.oldest() > version => drop(body),
+            what => self.free_with_care(view, version, what),
+        }
+        true
+    }
+
+    /// Like [`Store::free_one`], for a deleted znode, or while a version before `version` is pinned.
+    fn free_with_care(&mut self, view: &View, version: u64, what: Replaced) {
+        let older = self.pins.partition_point(|ended| ended.version < version).checked_sub(1);
         match (what, older.map(|at| &mut self.pins[at])) {
-            // No reader gets past the newer body.
-            (Replaced::Body(body, _), None) => drop(body),
-            (Replaced::Body(body, id), Some(older)) if body.body().version() <= older.version => {
-                older.shown.push(Replaced::Body(body, id), &mut self.spare);
+            (Replaced::Body(body, id, lines), Some(older)) if body.body().version() <= older.version => {
+                older.shown.push(Replaced::Body(body, id, lines), &mut self.spare);
             }
-            (Replaced::Body(body, id), Some(_)) => {
+            (Replaced::Body(body, id, _), _) => {
                 self.take_out(view, id, &body);
                 self.pass(view, Passed::Body(body));
                 self.leave(view, id);
@@ -524,7 +559,6 @@ impl Store {
                 }
             }
         }
-        true
     }
 
     /// Takes a body that no version shows out of its cell, if it is still there.
@@ -544,6 +578,7 @@ impl Store {
     }
 
     /// The oldest pinned version.
+    #[inline]
     fn oldest(&self) -> u64 {
         self.pins.front().map_or(u64::MAX, |ended| ended.version)
     }
@@ -551,7 +586,7 @@ impl Store {
     /// Whether no pinned version shows a body that is the newest of its cell.
     #[inline]
     fn is_unseen(&self, body: Body<'_>) -> bool {
-        self.pins.back().is_none_or(|ended| ended.version < body.version())
+        self.newest_pinned < body.version()
     }
 
     /// Frees something as soon as no reader can pass it.
@@ -601,6 +636,7 @@ impl Store {
     fn end_version(&mut self, view: &mut View) {
         let next = Pin { version: view.pin.version + 1, _left: Arc::clone(&self.left) };
         let pin = std::mem::replace(&mut view.pin, triomphe::Arc::new(next));
+        self.newest_pinned = pin.version;
         self.pins.push_back(Ended { version: pin.version, pin, shown: Queue::default() });
         self.ended += 1;
     }
@@ -654,10 +690,10 @@ impl Store {
         }
         let id = self.cells;
         self.cells = id.checked_add(1).expect("memory ends before 4 billion znodes");
-        let group = place(id).0;
-        if group == view.cells.len() {
-            let bits = (SMALL_BITS - 1 + group as u32).clamp(SMALL_BITS, LARGE_BITS);
-            Arc::make_mut(&mut view.cells).push((0..1 << bits).map(|_| Cell::default()).collect());
+        if id as usize / GROUP_CELLS == view.cells.len() {
+            let group: Arc<[Cell]> = (0..GROUP_CELLS).map(|_| Cell::default()).collect();
+            Arc::make_mut(&mut view.cells)
+                .push(group.try_into().unwrap_or_else(|_| unreachable!("it has that length")));
         }
         id
     }
@@ -708,25 +744,28 @@ impl Store {
     }
 
     /// Puts another body into a cell.
+    #[inline]
     pub(super) fn replace(&mut self, view: &mut View, id: Id, body: Loose) {
         self.own(view);
         let cell = view.cell(id);
         let last = cell.newest();
         self.deleted = self.deleted + u32::from(body.body().is_deleted()) - u32::from(last.is_deleted());
         let (is_unseen, head) = (self.is_unseen(last), last.head());
+        let lines = (last.size() / LINE_BYTES + 2).min(BODY_LINES_MAX) as u8;
         let older = if is_unseen { last.older().load(Relaxed) } else { head };
         cell.body.store(body.date(view.pin.version, older), Release);
         // SAFETY: the cell has another body now. Below, this one waits for those who may still read it.
         let last = unsafe { Loose::from_tree(NonNull::new_unchecked(head)) };
         self.replaced += 1;
         match self.pins.back_mut() {
-            Some(newest) if !is_unseen => newest.shown.push(Replaced::Body(last, id), &mut self.spare),
+            Some(newest) if !is_unseen => newest.shown.push(Replaced::Body(last, id, lines), &mut self.spare),
             _ => self.pass(view, Passed::Body(last)),
         }
         self.note(id);
     }
 
     /// Changes a znode, in place if possible. `data` stays if it is `None`.
+    #[inline(always)]
     pub(super) fn change(
         &mut self,
         view: &mut View,
@@ -750,7 +789,7 @@ impl Store {
     }
 
     /// Changes only the number of znodes below a znode, if this is possible in place.
-    #[inline]
+    #[inline(always)]
     pub(super) fn count_in_place(&mut self, view: &mut View, id: Id, children: i32, all: i32) -> bool {
         self.own(view);
         let body = view.cell(id).newest();
@@ -790,6 +829,7 @@ impl Store {
         }
     }
 
+    #[inline]
     fn note(&mut self, id: Id) {
         if let Some(recorded) = &mut self.recorded {
             recorded.push(id);
@@ -849,8 +889,8 @@ impl Drop for Store {
     fn drop(&mut self) {
         let pins = std::mem::take(&mut self.pins).into_iter().map(|ended| ended.shown);
         let shown = pins.chain(std::mem::take(&mut self.unused).into_iter().map(|(_, shown)| shown));
-        let shown = shown.flat_map(|queue| queue.0.into_iter().flatten());
-        let bodies = shown.filter_map(|what| if let Replaced::Body(body, _) = what { Some(body) } else { None });
+        let shown = shown.flat_map(|queue| queue.full.into_iter().flatten().chain(queue.last));
+        let bodies = shown.filter_map(|what| if let Replaced::Body(body, ..) = what { Some(body) } else { None });
         let grace = self.grace.take().into_iter().flat_map(|(_, passed)| passed);
         let passed = std::mem::take(&mut self.passed).into_iter().chain(grace);
         let passed = passed.filter_map(|what| if let Passed::Body(body) = what { Some(body) } else { None });

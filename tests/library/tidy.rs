@@ -142,8 +142,9 @@ fn the_drivers_ask_the_runtime_for_time_and_random_numbers() {
 
 #[test]
 fn unsafe_stands_where_it_is_allowed_and_says_why() {
-    const ALLOWED: [&str; 10] = [
+    const ALLOWED: [&str; 11] = [
         "src/barrier.rs",
+        "src/jute/ascii.rs",
         "src/ring.rs",
         "src/process/memory_ahead.rs",
         "src/storage/mmap.rs",
