@@ -24,6 +24,8 @@ pub enum Fault {
     /// Another program uses the ports to which this server may move, and its learner port. A leader has that open
     /// already. `FreePorts` ends this.
     TakePorts(usize),
+    /// Another program uses only the learner port. `FreePorts` ends this too.
+    TakeLearnerPort(usize),
     FreePorts(usize),
     /// Lets a client ask for other ports of the server that moves.
     Move,
@@ -95,6 +97,8 @@ pub enum Moment {
 
 /// At how many of a server's next moves another program has its ports.
 const PORTS_TAKEN: u16 = 8;
+/// How long another program uses a learner port: longer than an election, but not as long as a leader tries to open it.
+const BUSY_PORT_US: u64 = 1_200_000;
 
 impl World {
     pub fn plan_faults(&mut self) {
@@ -128,6 +132,7 @@ impl World {
             "losses",
             "wipes",
             "taken",
+            "busy_ports",
         ];
         let hurt = self.hurt();
         for (kind, name) in kinds.into_iter().enumerate() {
@@ -224,6 +229,15 @@ impl World {
                         }
                         continue;
                     }
+                    "busy_ports" => {
+                        for server in 0..self.servers.len() {
+                            self.after(at_us, Happening::Fault(Fault::Kill(server)));
+                            self.after(at_us, Happening::Fault(Fault::TakeLearnerPort(server)));
+                            self.after(at_us + 100_000, Happening::Fault(Fault::Start(server)));
+                            self.after(at_us + BUSY_PORT_US, Happening::Fault(Fault::FreePorts(server)));
+                        }
+                        continue;
+                    }
                     "hand_overs" => {
                         // The others have then committed transactions that are not in the leader's own log.
                         let ambush = Ambush { moment: Moment::NextEpochSaved, whole: true, lasting_us };
@@ -312,6 +326,10 @@ impl World {
                 let next = self.moves_of(server) + 1;
                 let taken = (next..next + PORTS_TAKEN).flat_map(|moves| PORTS.map(|port| (server, port + 10 * moves)));
                 self.faults().taken.extend(taken.chain([(server, PORTS[0] + 10 * (next - 1))]));
+            }
+            Fault::TakeLearnerPort(server) => {
+                let port = PORTS[0] + 10 * self.moves_of(server);
+                self.faults().taken.insert((server, port));
             }
             Fault::Move => {
                 self.ask_for_move(0);

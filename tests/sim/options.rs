@@ -84,6 +84,7 @@ options! {
     hasty: "Percentage of closed sessions whose clients still ask for an ephemeral znode at once.",
     taken: "Times that a server moves twice while another program uses its next election ports.",
     restarts: "Percentage of these times at which all servers restart.",
+    busy_ports: "Times that all servers restart while other programs use their learner ports for a moment.",
     proxied: "Whether one server is behind a proxy, which accepts connections to elections that the server refuses.",
     blow: "The last fault, during which the others must have a leader: see `blow::BLOWS`. 8 stands for none.",
 }
@@ -109,6 +110,7 @@ pub const SHRINKABLE: &[(&str, u64)] = &[
     ("epoch_damages", 0),
     ("restarts", 0),
     ("taken", 0),
+    ("busy_ports", 0),
     ("proxied", 0),
     ("moves", 0),
     ("reconfigs", 0),
@@ -259,6 +261,8 @@ impl Options {
             let taken = Random::new(seed ^ u64::from_le_bytes(*b"taken...")).below(4) as u64;
             options.set("taken", taken).expect("it is one of the names");
         }
+        let has_busy_ports = Random::new(seed ^ u64::from_le_bytes(*b"busyport")).chance(10);
+        options.set("busy_ports", u64::from(has_busy_ports && !options.is_alone())).expect("it is one of the names");
         let proxied = Random::new(seed ^ u64::from_le_bytes(*b"proxied.")).chance(15);
         options.set("proxied", u64::from(proxied)).expect("it is one of the names");
         let mut r_last = Random::new(seed ^ u64::from_le_bytes(*b"lastblow"));
@@ -337,6 +341,7 @@ impl Options {
             "epoch_damages",
             "reconfigs",
             "taken",
+            "busy_ports",
             "proxied",
             "hierarchy",
             "converts",
