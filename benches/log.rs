@@ -30,6 +30,7 @@ use hdrhistogram::Histogram;
 use ringkeeper::config::FlushEngine;
 use ringkeeper::log::format::BLOCK_BYTES;
 use ringkeeper::log::group_commit::Batch;
+use ringkeeper::log::records::{Allocate, Records};
 use ringkeeper::shard::disk::Disk;
 use ringkeeper::storage::segments;
 use ringkeeper::types::Zxid;
@@ -194,7 +195,7 @@ fn flush(dir: &Path, case: Case, engine: FlushEngine, time: Duration) -> io::Res
         .blocking_thread_pool_placement(PoolPlacement::Unbound(case.in_flight));
     let measure = move || async move {
         let disk = Rc::new(Disk::new(&dir, engine, true, case.in_flight));
-        disk.open(SEQUENCE).await?;
+        let allocate = disk.open(SEQUENCE).await?;
         let latency = Rc::new(RefCell::new(histogram()));
         let place = Rc::new(Cell::new(BLOCK_BYTES as u64));
         let (begin, before) = (Instant::now(), written_bytes()?);
@@ -202,11 +203,9 @@ fn flush(dir: &Path, case: Case, engine: FlushEngine, time: Duration) -> io::Res
         for _ in 0..case.in_flight {
             let (disk, latency, place) = (Rc::clone(&disk), Rc::clone(&latency), Rc::clone(&place));
             flushers.push(glommio::spawn_local(async move {
-                let mut batch = batch(case);
                 while begin.elapsed() < time {
-                    batch.position = take_place(&place, case);
                     let since = Instant::now();
-                    disk.finish(disk.begin(&batch)?).await?;
+                    disk.finish(disk.begin(&mut batch(case, allocate, take_place(&place, case)))?).await?;
                     latency.borrow_mut().saturating_record(since.elapsed().as_nanos() as u64);
                 }
                 Ok::<(), io::Error>(())
@@ -234,11 +233,12 @@ fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, 60_000_000_000, 3).expect("constant bounds")
 }
 
-fn batch(case: Case) -> Batch {
-    let bytes = (0..case.txns * TXN_BYTES).map(|at| at as u8 | 1).collect();
+fn batch(case: Case, allocate: Allocate, position: u64) -> Batch {
+    let mut bytes = Records::new(allocate, position, case.txns * TXN_BYTES);
+    bytes.add(case.txns * TXN_BYTES).fill(1);
     Batch {
         segment: SEQUENCE,
-        position: 0,
+        position,
         bytes,
         records: case.txns as u32,
         single: 0,

@@ -242,8 +242,8 @@ pub fn session_id(text: &str) -> Option<SessionId> {
 }
 
 impl Activity {
-    /// Copies flushed records while there is room. `records` is their number. Called by the ordering shard.
-    pub fn flushed(&self, bytes: &[u8], records: u32) {
+    /// Copies the records of a flush while there is room. `records` is their number. Called by the ordering shard.
+    pub fn logged(&self, bytes: &[u8], records: u32) {
         let copied = &mut *locked(&self.copied);
         copied.records += u64::from(records);
         let taken = bytes.len().min(copied.room);
@@ -682,7 +682,7 @@ mod tests {
         );
         logged(&mut bytes, 2, &Txn::Error { err: -101 });
         logged(&mut bytes, 3, &Txn::CreateSession { timeout_ms: 1 });
-        activity.flushed(&bytes, 5);
+        activity.logged(&bytes, 5);
         activity.count();
         let all = told(&activity, &[]);
         assert_eq!(names(&all["paths"], "path"), [("/app".to_owned(), 3.0), ("/old".to_owned(), 1.0)]);
@@ -733,8 +733,8 @@ mod tests {
         activity.tick();
         let mut bytes = Vec::new();
         (0..1000).for_each(|_| logged(&mut bytes, 1, &set("/app/a", 1000)));
-        activity.flushed(&bytes, 1000);
-        activity.flushed(&bytes, 1000);
+        activity.logged(&bytes, 1000);
+        activity.logged(&bytes, 1000);
         activity.count();
         let all = told(&activity, &[]);
         let writes = all["writes_per_second"].as_f64().unwrap();
@@ -743,7 +743,7 @@ mod tests {
         activity.tick();
         let mut large = Vec::new();
         logged(&mut large, 2, &set("/large", 2 * COPIED_PER_TICK));
-        activity.flushed(&large, 1);
+        activity.logged(&large, 1);
         activity.count();
         assert_eq!(told(&activity, &[("seconds", "1")])["paths"][0]["path"], json!("/large"));
     }
@@ -756,7 +756,7 @@ mod tests {
             let mut bytes = Vec::new();
             (0..400).for_each(|n| logged(&mut bytes, n, &set(&format!("/app/{second}/{}/x/y", n % 300), 1)));
             (0..50).for_each(|_| logged(&mut bytes, 9999, &set("/hot/one/znode/here", 1)));
-            activity.flushed(&bytes, 450);
+            activity.logged(&bytes, 450);
             activity.count();
         }
         let counted = locked(&activity.counted);

@@ -158,8 +158,15 @@ pub struct Place {
 }
 
 /// Appends a record for `place`. Returns its checksum.
-#[inline]
 pub fn encode_record(out: &mut Vec<u8>, place: Place, kind: Kind, zxid: Zxid, payload: &[u8]) -> u32 {
+    let start = out.len();
+    out.resize(start + record_bytes(payload.len()), 0);
+    write_record(&mut out[start..], place, kind, zxid, payload)
+}
+
+/// Like [`encode_record`], but overwrites `out`, which must have the [size of the record](record_bytes).
+#[inline]
+pub fn write_record(out: &mut [u8], place: Place, kind: Kind, zxid: Zxid, payload: &[u8]) -> u32 {
     let header = RecordHeader {
         crc: 0.into(),
         previous_crc: place.previous_crc.into(),
@@ -168,14 +175,14 @@ pub fn encode_record(out: &mut Vec<u8>, place: Place, kind: Kind, zxid: Zxid, pa
         zxid: zxid.0.into(),
         durable: place.durable.into(),
     };
-    let start = out.len();
-    out.reserve(record_bytes(payload.len()));
-    out.extend_from_slice(header.as_bytes());
-    out.extend_from_slice(payload);
+    let end = RECORD_HEADER_BYTES + payload.len();
+    // The padding is in these bytes, and a fixed number of them needs no call.
+    *out.last_chunk_mut().expect("a header is longer") = [0; RECORD_ALIGN];
+    out[..RECORD_HEADER_BYTES].copy_from_slice(header.as_bytes());
+    out[RECORD_HEADER_BYTES..end].copy_from_slice(payload);
     // The bytes that the checksum covers are contiguous here.
-    let crc = crc32c::crc32c_append(checksum_of_place(place.salt, place.position), &out[start + CRC_BYTES..]);
-    out[start..start + CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
-    out.resize(start + record_bytes(payload.len()), 0);
+    let crc = crc32c::crc32c_append(checksum_of_place(place.salt, place.position), &out[CRC_BYTES..end]);
+    out[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
     crc
 }
 

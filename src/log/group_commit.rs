@@ -16,16 +16,16 @@
 use std::collections::VecDeque;
 
 use super::format::BLOCK_BYTES;
+use super::records::{Allocate, Records, ordinary_memory};
 use crate::types::Zxid;
 
 /// Records that are flushed together.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Debug)]
 pub struct Batch {
     pub segment: u64,
     /// Position of the bytes in the segment.
     pub position: u64,
-    /// Complete records.
-    pub bytes: Vec<u8>,
+    pub bytes: Records,
     pub records: u32,
     /// How many of them come from clients that send one write at a time.
     pub single: u32,
@@ -70,8 +70,9 @@ pub struct GroupCommit {
     waiting: VecDeque<Batch>,
     /// Running flushes in the order in which they began.
     flushing: VecDeque<Running>,
-    /// Buffers for later batches.
-    spare: Vec<Vec<u8>>,
+    allocate: Allocate,
+    /// The size of the large ones among the last batches.
+    usual_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -85,8 +86,6 @@ struct Running {
 
 /// A batch of this size accepts no more records, so that the first of many writers does not wait for megabytes.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
-/// Greatest number of buffers to keep. After a disk has hung, there may be hundreds.
-const SPARES_MAX: usize = 4;
 /// A batch of at least this size may be flushed in parallel to others. Smaller ones cost more CPU time than they save.
 pub const PIPELINE_BYTES_MIN: usize = 64 << 10;
 
@@ -94,39 +93,44 @@ impl GroupCommit {
     /// `flushes_max` limits the number of parallel flushes.
     pub fn new(flushes_max: usize) -> GroupCommit {
         assert!(flushes_max > 0);
-        GroupCommit { flushes_max, waiting: VecDeque::new(), flushing: VecDeque::new(), spare: Vec::new() }
+        let (waiting, flushing) = (VecDeque::new(), VecDeque::new());
+        GroupCommit { flushes_max, waiting, flushing, allocate: ordinary_memory, usual_bytes: 0 }
+    }
+
+    /// Puts the records of further batches into such memory.
+    pub fn allocate_with(&mut self, allocate: Allocate) {
+        self.allocate = allocate;
     }
 
     pub fn flushes_max(&self) -> usize {
         self.flushes_max
     }
 
-    /// Returns the buffer for the next record. The caller appends the complete record, and then calls
-    /// [`GroupCommit::appended`].
+    /// Returns the memory for the next record, which has so many bytes. The caller writes all of them. For a
+    /// transaction, it then calls [`GroupCommit::appended`].
     #[inline]
-    pub fn open(&mut self, segment: u64, position: u64) -> &mut Vec<u8> {
+    pub fn add(&mut self, segment: u64, position: u64, bytes: usize) -> &mut [u8] {
         let fits =
             |batch: &Batch| batch.segment == segment && batch.end() == position && batch.bytes.len() < BATCH_BYTES_MAX;
         if !self.waiting.back().is_some_and(fits) {
-            let bytes = self.spare.pop().unwrap_or_default();
-            let last_zxid = Zxid::ZERO;
-            self.waiting.push_back(Batch {
-                segment,
-                position,
-                bytes,
-                records: 0,
-                single: 0,
-                last_zxid,
-                is_urgent: false,
-            });
+            self.begin_batch(segment, position, bytes);
         }
-        &mut self.waiting.back_mut().expect("pushed if there was none").bytes
+        self.waiting.back_mut().expect("begun if there was none").bytes.add(bytes)
+    }
+
+    /// A batch that outgrows its memory is copied, so it gets more than the last ones needed.
+    #[cold]
+    fn begin_batch(&mut self, segment: u64, position: u64, first_bytes: usize) {
+        let expected = (self.usual_bytes + self.usual_bytes / 2).min(BATCH_BYTES_MAX) + first_bytes;
+        let bytes = Records::new(self.allocate, position, expected);
+        let last_zxid = Zxid::ZERO;
+        self.waiting.push_back(Batch { segment, position, bytes, records: 0, single: 0, last_zxid, is_urgent: false });
     }
 
     /// Adds the record to its batch.
     #[inline]
     pub fn appended(&mut self, zxid: Zxid) {
-        let batch = self.waiting.back_mut().expect("open comes first");
+        let batch = self.waiting.back_mut().expect("add comes first");
         batch.records += 1;
         batch.last_zxid = zxid;
     }
@@ -153,6 +157,7 @@ impl GroupCommit {
             }
         }
         let batch = self.waiting.pop_front()?;
+        self.usual_bytes = batch.bytes.len().max(self.usual_bytes - self.usual_bytes / 8);
         self.flushing.push_back(Running {
             durable: Durable { zxid: batch.last_zxid, segment: batch.segment, position: batch.end() },
             has_ended: false,
@@ -168,13 +173,9 @@ impl GroupCommit {
 
     /// Handles the end of a batch's flush. Returns the durable part of the log if it has grown: a flush only counts
     /// after all earlier ones have ended.
-    pub fn flushed(&mut self, mut batch: Batch) -> Option<Durable> {
+    pub fn flushed(&mut self, batch: Batch) -> Option<Durable> {
         let of_batch = self.flushing.iter_mut().find(|running| running.durable.zxid == batch.last_zxid);
         of_batch.expect("a flush that ends has begun").has_ended = true;
-        if self.spare.len() < SPARES_MAX {
-            batch.bytes.clear();
-            self.spare.push(batch.bytes);
-        }
         let mut reached = None;
         while self.flushing.front().is_some_and(|running| running.has_ended) {
             reached = self.flushing.pop_front().map(|running| running.durable);
@@ -199,7 +200,7 @@ mod tests {
     use super::*;
 
     fn append(group: &mut GroupCommit, segment: u64, position: u64, zxid: i64, bytes: usize) {
-        group.open(segment, position).extend_from_slice(&vec![7; bytes]);
+        group.add(segment, position, bytes).fill(7);
         group.appended(Zxid(zxid));
     }
 
@@ -211,12 +212,12 @@ mod tests {
         assert_eq!((first.position, first.records, first.last_zxid), (100, 1, Zxid(1)));
         append(&mut group, 1, 110, 2, 10);
         append(&mut group, 1, 120, 3, 10);
-        assert_eq!(group.start_flush(), None, "small ones go one at a time");
+        assert!(group.start_flush().is_none(), "small ones go one at a time");
         assert_eq!(group.flushed(first), Some(Durable { zxid: Zxid(1), segment: 1, position: 110 }));
         let second = group.start_flush().unwrap();
         assert_eq!((second.position, second.bytes.len(), second.records), (110, 20, 2));
         assert_eq!(group.flushed(second).unwrap().zxid, Zxid(3));
-        assert_eq!(group.start_flush(), None);
+        assert!(group.start_flush().is_none());
     }
 
     #[test]
@@ -228,7 +229,7 @@ mod tests {
         append(&mut group, 1, 4096 + large as u64, 2, large);
         let second = group.start_flush().unwrap();
         append(&mut group, 1, 4096 + 2 * large as u64, 3, large);
-        assert_eq!(group.start_flush(), None, "not a third");
+        assert!(group.start_flush().is_none(), "not a third");
         assert_eq!(group.flushed(second), None, "the first has not ended");
         assert_eq!(group.flushed(first).unwrap().zxid, Zxid(2));
     }
@@ -240,11 +241,11 @@ mod tests {
         append(&mut group, 1, 4096, 1, large);
         let first = group.start_flush().unwrap();
         append(&mut group, 1, 4096 + large as u64, 2, large);
-        assert_eq!(group.start_flush(), None);
+        assert!(group.start_flush().is_none());
         group.flushed(first);
         let second = group.start_flush().unwrap();
         append(&mut group, 2, 4096, 3, large);
-        assert_eq!(group.start_flush(), None);
+        assert!(group.start_flush().is_none());
         group.flushed(second);
         assert_eq!(group.start_flush().unwrap().segment, 2);
     }
@@ -262,18 +263,18 @@ mod tests {
             let first = group.start_flush().unwrap();
             let next = position(large * (crowd + 1));
             append(&mut group, 1, next, 10, 10);
-            assert_eq!(group.start_flush(), None, "it may be one of many of its client");
+            assert!(group.start_flush().is_none(), "it may be one of many of its client");
             group.were_single(1);
             let second = group.start_flush();
             if crowd == 1 {
-                assert_eq!(second, None, "the flush under way is large because of one large single write");
+                assert!(second.is_none(), "the flush under way is large because of one large single write");
                 continue;
             }
             let second = second.expect("it begins at once");
             assert!(second.is_urgent && second.ends_block() && !first.is_urgent);
             append(&mut group, 1, next + BLOCK_BYTES as u64, 11, 10);
             group.were_single(1);
-            assert_eq!(group.start_flush(), None, "single writes share flushes too");
+            assert!(group.start_flush().is_none(), "single writes share flushes too");
             assert_eq!(group.flushed(second), None, "the first has not ended");
             assert_eq!(group.flushed(first).unwrap().zxid, Zxid(10));
             assert!(!group.start_flush().unwrap().is_urgent, "nothing else is written");
@@ -287,7 +288,7 @@ mod tests {
         let first = group.start_flush().unwrap();
         append(&mut group, 1, 4096 + PIPELINE_BYTES_MIN as u64, 2, 10);
         group.were_single(1);
-        assert_eq!(group.start_flush(), None, "only one at a time");
+        assert!(group.start_flush().is_none(), "only one at a time");
         group.flushed(first);
         let second = group.start_flush().unwrap();
         assert!(!second.is_urgent && !second.ends_block(), "it begins alone");
@@ -311,15 +312,18 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_of_many_batches_is_not_kept() {
+    fn a_batch_gets_the_memory_that_the_last_ones_needed() {
         let mut group = GroupCommit::new(1);
-        for zxid in 0..100 {
-            append(&mut group, zxid as u64, 0, zxid, 10);
-        }
-        while let Some(batch) = group.start_flush() {
+        let mut memory_after = |zxid: i64, bytes: usize| {
+            append(&mut group, zxid as u64, 0, zxid, bytes);
+            let mut batch = group.start_flush().unwrap();
+            let memory = batch.bytes.take_blocks(&mut Vec::new()).memory;
             group.flushed(batch);
-        }
-        assert_eq!(group.spare.len(), SPARES_MAX);
+            (*memory).as_ref().len()
+        };
+        memory_after(1, 100_000);
+        assert!((100_000..200_000).contains(&memory_after(2, 10)));
+        assert_eq!((3..100).map(|zxid| memory_after(zxid, 10)).last(), Some(BLOCK_BYTES));
     }
 
     #[test]

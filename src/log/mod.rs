@@ -10,11 +10,13 @@ use std::time::Duration;
 mod batch_limit;
 pub mod format;
 pub mod group_commit;
+pub mod records;
 
 pub use self::batch_limit::BYTES_MAX as BATCH_BYTES_MAX;
 use self::batch_limit::BatchLimit;
 use self::format::{BLOCK_BYTES, FIRST_RECORD, Kind, Place, SegmentLink};
 use self::group_commit::{Batch, GroupCommit};
+use self::records::Allocate;
 use crate::types::Zxid;
 
 /// A prepared segment: its file is filled with zeros, and its header is durable.
@@ -103,6 +105,11 @@ impl Log {
         self.spares.push_back(spare);
     }
 
+    /// Puts the records of further batches into such memory.
+    pub fn allocate_with(&mut self, allocate: Allocate) {
+        self.group.allocate_with(allocate);
+    }
+
     /// Number of prepared segments.
     pub fn spares(&self) -> usize {
         self.spares.len()
@@ -181,10 +188,9 @@ impl Log {
             previous_crc: segment.crc,
             durable: segment.durable,
         };
-        let out = self.group.open(segment.spare.sequence, segment.position);
-        let before = out.len();
-        segment.crc = format::encode_record(out, place, Kind::Txn, zxid, payload);
-        segment.position += (out.len() - before) as u64;
+        let out = self.group.add(segment.spare.sequence, segment.position, format::record_bytes(payload.len()));
+        segment.crc = format::write_record(out, place, Kind::Txn, zxid, payload);
+        segment.position += out.len() as u64;
         segment.end = segment.position;
         segment.zxid = zxid;
         self.group.appended(zxid);
@@ -253,10 +259,10 @@ impl Log {
             self.end = SegmentLink { end: segment.end, crc: segment.crc, zxid: segment.zxid };
         }
         let spare = self.spares.pop_front().expect("the caller has asked whether it fits");
-        let out = self.group.open(spare.sequence, FIRST_RECORD);
-        let before = out.len();
-        let crc = format::encode_link(out, spare.salt, self.end);
-        let position = FIRST_RECORD + (out.len() - before) as u64;
+        let mut link = Vec::new();
+        let crc = format::encode_link(&mut link, spare.salt, self.end);
+        self.group.add(spare.sequence, FIRST_RECORD, link.len()).copy_from_slice(&link);
+        let position = FIRST_RECORD + link.len() as u64;
         self.current =
             Some(Segment { spare, position, end: position, crc, zxid: self.end.zxid, durable: FIRST_RECORD });
     }

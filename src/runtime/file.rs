@@ -4,6 +4,7 @@
 
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 
+pub use glommio::allocate_dma_buffer;
 pub use glommio::io::{BufferedFile, DmaBuffer, DmaFile, OpenOptions};
 
 /// A file of glommio's, which itself gives only the number of its descriptor.

@@ -11,10 +11,11 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::segment_file::{self, Blocks, SegmentFile};
+use super::segment_file::{self, SegmentFile};
 use crate::config::FlushEngine;
 use crate::log::format::BLOCK_BYTES;
 use crate::log::group_commit::Batch;
+use crate::log::records::{Allocate, Blocks};
 use crate::runtime;
 use crate::storage::segments;
 
@@ -42,7 +43,6 @@ pub struct Flush {
     file: Rc<SegmentFile>,
     blocks: Blocks,
     position: u64,
-    size: usize,
     /// The segment of the flush before, if it was another one.
     full: Option<u64>,
 }
@@ -70,8 +70,8 @@ impl Disk {
         }
     }
 
-    /// Opens a prepared segment.
-    pub async fn open(&self, sequence: u64) -> io::Result<()> {
+    /// Opens a prepared segment. Returns where batches must get their memory, which is the same for all segments.
+    pub async fn open(&self, sequence: u64) -> io::Result<Allocate> {
         let path = segments::path(&self.dir, sequence);
         let engine = match self.usable_engine.get() {
             Some(engine) => engine,
@@ -86,8 +86,9 @@ impl Disk {
             self.unsettled.borrow_mut().insert(sequence, opened?);
         }
         self.watched.borrow_mut().insert(sequence, Arc::new(watched));
+        let allocate = file.allocator();
         self.files.borrow_mut().insert(sequence, Rc::new(file));
-        Ok(())
+        Ok(allocate)
     }
 
     /// The open segments, with a handle of each.
@@ -124,36 +125,29 @@ impl Disk {
         self.close_before(u64::MAX).await;
     }
 
-    /// Prepares the flush of a batch. Must be called in the order of the batches, because a flush continues in the last
-    /// block of the one before.
-    pub fn begin(&self, batch: &Batch) -> io::Result<Flush> {
+    /// Prepares the flush of a batch, and takes its memory. Must be called in the order of the batches, because a flush
+    /// continues in the last block of the one before.
+    pub fn begin(&self, batch: &mut Batch) -> io::Result<Flush> {
         let file = self.files.borrow().get(&batch.segment).cloned();
         let file = file.ok_or_else(|| io::Error::other(format!("segment {:x} is not open", batch.segment)))?;
         let head = batch.position as usize % BLOCK_BYTES;
-        let end = head + batch.bytes.len();
-        let size = end.next_multiple_of(BLOCK_BYTES);
-        let mut blocks = file.blocks(size);
-        let bytes = blocks.as_bytes_mut();
         let mut tail = self.tail.borrow_mut();
         // A batch that begins inside a block also writes the start of that block again.
         if head > 0 {
             assert_eq!((tail.segment, tail.bytes.len()), (batch.segment, head), "flushes go on where they ended");
-            bytes[..head].copy_from_slice(&tail.bytes);
         }
-        bytes[head..end].copy_from_slice(&batch.bytes);
-        bytes[end..size].fill(0);
+        let blocks = batch.bytes.take_blocks(&mut tail.bytes);
         let before = std::mem::replace(&mut tail.segment, batch.segment);
-        tail.bytes.clear();
-        tail.bytes.extend_from_slice(&bytes[end - end % BLOCK_BYTES..end]);
         let full = (before != batch.segment).then_some(before);
-        Ok(Flush { file, blocks, position: batch.position - head as u64, size, full })
+        Ok(Flush { file, blocks, position: batch.position - head as u64, full })
     }
 
     /// Writes the blocks and waits until they are durable. Returns the number of written bytes.
     ///
     /// After an error, the content of the disk is unknown, and the log must not be written again.
     pub async fn finish(&self, flush: Flush) -> io::Result<usize> {
-        let Flush { file, blocks, position, size, full } = flush;
+        let Flush { file, blocks, position, full } = flush;
+        let size = blocks.bytes;
         if let Some(full) = full.filter(|_| !self.force_sync) {
             self.settle(full).await?;
         }
@@ -176,6 +170,7 @@ impl Disk {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::log::records::Records;
     use crate::storage::testing::TempDir;
     use crate::types::Zxid;
 
@@ -190,18 +185,20 @@ mod tests {
             let disk = Disk::new(dir.path(), FlushEngine::Thread, force_sync, 2);
             let flushed = runtime::run(async move {
                 disk.open(1).await.unwrap();
-                disk.open(2).await.unwrap();
+                let allocate = disk.open(2).await.unwrap();
                 let batch = |segment, zxid| {
-                    let (position, bytes) = (BLOCK_BYTES as u64, vec![1; 100]);
+                    let position = BLOCK_BYTES as u64;
+                    let mut bytes = Records::new(allocate, position, 100);
+                    bytes.add(100).fill(1);
                     Batch { segment, position, bytes, records: 1, single: 0, last_zxid: Zxid(zxid), is_urgent: false }
                 };
-                disk.finish(disk.begin(&batch(1, 1)).unwrap()).await.unwrap();
+                disk.finish(disk.begin(&mut batch(1, 1)).unwrap()).await.unwrap();
                 if !force_sync {
                     // A device that cannot be flushed.
                     let before = disk.unsettled.borrow_mut().insert(1, File::open("/dev/null").unwrap());
                     assert!(before.is_some());
                 }
-                disk.finish(disk.begin(&batch(2, 2)).unwrap()).await.is_ok()
+                disk.finish(disk.begin(&mut batch(2, 2)).unwrap()).await.is_ok()
             });
             assert_eq!(flushed, force_sync);
         }

@@ -208,7 +208,8 @@ impl OrderingShard {
 
     /// Opens a prepared segment, and gives it to the log.
     pub async fn add_spare(self: &Rc<Self>, spare: Spare) -> io::Result<()> {
-        self.disk.open(spare.sequence).await?;
+        let allocate = self.disk.open(spare.sequence).await?;
+        self.ordering.borrow_mut().log.allocate_with(allocate);
         self.ordering.borrow_mut().log.add_spare(spare);
         self.witness.tell(Seen::Spare);
         self.hand_on();
@@ -292,7 +293,7 @@ impl OrderingShard {
                 Action::Note(note) => tracing::info!("{note}"),
                 Action::Serve(serving) => self.serve(serving),
                 Action::Hold(reads_until) => self.hold(reads_until),
-                Action::Publish(batch) => self.publish(batch),
+                Action::Publish(batch) => self.publish(*batch),
                 Action::Answer(cnxn, answer) => self.tell(cnxn, answer),
                 action => self.ensemble_actions.push(action),
             }
@@ -330,7 +331,7 @@ impl OrderingShard {
         if self.failed.get() {
             return false;
         }
-        let Some(batch) = self.ordering.borrow_mut().log.start_flush() else { return false };
+        let Some(mut batch) = self.ordering.borrow_mut().log.start_flush() else { return false };
         let begin = runtime::now();
         let since = self.appended.borrow().front().map(|(_, since)| *since);
         {
@@ -343,7 +344,8 @@ impl OrderingShard {
                 appended.pop_front();
             }
         }
-        let flush = self.disk.begin(&batch);
+        self.questions.activity().logged(&batch.bytes, batch.records);
+        let flush = self.disk.begin(&mut batch);
         let shard = Rc::clone(self);
         runtime::spawn(async move { shard.flush(batch, flush, begin, since).await });
         true
@@ -388,7 +390,6 @@ impl OrderingShard {
         let took = end - begin;
         self.metrics.flushed(batch.records, written as u64, took);
         since.into_iter().for_each(|since| self.metrics.durable_after(end - since));
-        self.questions.activity().flushed(&batch.bytes, batch.records);
         if took > self.flush_warning {
             self.metrics.slow_flush();
             tracing::warn!(

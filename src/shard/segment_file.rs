@@ -3,6 +3,7 @@
 //! All engines write whole blocks over blocks that were written earlier, so a flush never changes the file's size or
 //! extents. `docs/decisions/0003-flush-engine.md` has their figures, and `benches/log.rs` measures them.
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::fs::File;
 use std::io;
@@ -13,28 +14,12 @@ use std::path::Path;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::config::FlushEngine;
+use crate::log::records::{Allocate, Blocks, ordinary_memory};
 use crate::runtime;
-use crate::runtime::file::{BufferedFile, DmaBuffer, DmaFile, OpenOptions, RingFile as _};
+use crate::runtime::file::{BufferedFile, DmaBuffer, DmaFile, OpenOptions, RingFile as _, allocate_dma_buffer};
 #[cfg(any(test, debug_assertions))]
 use crate::runtime::simulated::{self, LogFile};
 use crate::storage::direct;
-
-/// Blocks to write to a segment.
-pub enum Blocks {
-    /// Aligned memory, registered with the ring if possible.
-    Direct(DmaBuffer),
-    /// Ordinary memory.
-    Plain(Vec<u8>),
-}
-
-impl Blocks {
-    pub fn as_bytes_mut(&mut self) -> &mut [u8] {
-        match self {
-            Blocks::Direct(buffer) => buffer.as_bytes_mut(),
-            Blocks::Plain(buffer) => buffer,
-        }
-    }
-}
 
 /// An open segment with its engine.
 pub enum SegmentFile {
@@ -145,25 +130,25 @@ impl SegmentFile {
         }
     }
 
-    /// Memory for `bytes` bytes, which must be whole blocks. Its content is undefined.
-    pub fn blocks(&self, bytes: usize) -> Blocks {
+    /// Where blocks for this file get their memory.
+    pub fn allocator(&self) -> Allocate {
         match self {
-            SegmentFile::Direct(file) => Blocks::Direct(file.alloc_dma_buffer(bytes)),
-            SegmentFile::Ring(_) | SegmentFile::Thread(_) => Blocks::Plain(vec![0; bytes]),
-            #[cfg(any(test, debug_assertions))]
-            SegmentFile::Simulated(_) => Blocks::Plain(vec![0; bytes]),
+            // Aligned, and registered with the ring if possible.
+            SegmentFile::Direct(_) => |bytes| Box::new(allocate_dma_buffer(bytes)),
+            _ => ordinary_memory,
         }
     }
 
     /// Writes blocks at `at`, a multiple of the block size, and waits until they are durable; without `force_sync`,
     /// until the kernel or the device has cached them. Returns the number of written bytes.
     ///
-    /// Panics if the blocks belong to another engine, or if more flushes run than [`SegmentFile::open`] was told.
+    /// Panics if the blocks are not from [`SegmentFile::allocator`], or if more flushes run than [`SegmentFile::open`]
+    /// was told.
     pub async fn write_durably(&self, blocks: Blocks, at: u64, force_sync: bool) -> io::Result<usize> {
-        match (self, blocks) {
-            (SegmentFile::Direct(file), Blocks::Direct(buffer)) => Ok(file.write_at(buffer, at).await?),
-            (SegmentFile::Ring(opened), Blocks::Plain(buffer)) => {
-                let file = opened.take();
+        match self {
+            SegmentFile::Direct(file) => Ok(file.write_at(unpack(blocks, DmaBuffer::trim_to_size), at).await?),
+            SegmentFile::Ring(opened) => {
+                let (file, buffer) = (opened.take(), unpack(blocks, Vec::<u8>::truncate));
                 let written = file.write_at(buffer, at).await?;
                 if force_sync {
                     file.fdatasync().await?;
@@ -171,16 +156,15 @@ impl SegmentFile {
                 opened.give_back(file);
                 Ok(written)
             }
-            (SegmentFile::Thread(opened), Blocks::Plain(buffer)) => {
-                let file = opened.take();
+            SegmentFile::Thread(opened) => {
+                let (file, buffer) = (opened.take(), unpack(blocks, Vec::<u8>::truncate));
                 let write = move || file.write_all_at(&buffer, at).map(|()| (file, buffer.len()));
                 let (file, written) = runtime::blocking(write).await?;
                 opened.give_back(file);
                 Ok(written)
             }
             #[cfg(any(test, debug_assertions))]
-            (SegmentFile::Simulated(file), Blocks::Plain(buffer)) => file.write_durably(buffer, at).await,
-            _ => unreachable!("blocks go to the file that gave the memory"),
+            SegmentFile::Simulated(file) => file.write_durably(unpack(blocks, Vec::<u8>::truncate), at).await,
         }
     }
 
@@ -198,6 +182,14 @@ impl SegmentFile {
             SegmentFile::Simulated(file) => drop(file),
         }
     }
+}
+
+/// The memory of blocks as its engine knows it, without what lies behind them.
+fn unpack<T: Any>(Blocks { memory, bytes }: Blocks, shorten: fn(&mut T, usize)) -> T {
+    let memory: Box<dyn Any> = memory;
+    let mut buffer = *memory.downcast().expect("blocks go to the engine that gave the memory");
+    shorten(&mut buffer, bytes);
+    buffer
 }
 
 async fn open_on_ring(path: &Path) -> io::Result<BufferedFile> {
@@ -271,7 +263,8 @@ mod tests {
                 std::fs::remove_file(&path).unwrap();
                 let flush = |at: usize| {
                     let file = Rc::clone(&file);
-                    runtime::spawn(async move { file.write_durably(file.blocks(4096), at as u64 * 4096, true).await })
+                    let blocks = Blocks { memory: file.allocator()(4096), bytes: 4096 };
+                    runtime::spawn(async move { file.write_durably(blocks, at as u64 * 4096, true).await })
                 };
                 let flushes: Vec<_> = (0..FLUSHES).map(flush).collect();
                 for flush in flushes {
