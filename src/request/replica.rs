@@ -585,7 +585,10 @@ impl Replica {
 
     /// Answers the first requests of a session that need no leader, unless an earlier SYNC is pending.
     fn answer_own(&mut self, session: SessionId) {
-        if !self.syncs.iter().any(|sync| sync.request.session == session) {
+        let first = self.waiting.get(&session).and_then(VecDeque::front);
+        if first.is_some_and(|first| first.own.is_some())
+            && !self.syncs.iter().any(|sync| sync.request.session == session)
+        {
             self.answer_own_now(session);
         }
     }
@@ -625,13 +628,17 @@ impl Replica {
     /// the state before.
     fn answered(&mut self, header: &TxnHeader) -> Option<(CnxnId, bool)> {
         let TxnHeader { session, cxid, zxid, .. } = *header;
-        let forwarded = self.waiting.get(&session)?.iter().find(|waiting| waiting.own.is_none());
-        if forwarded.is_some_and(|waiting| waiting.request.cxid == cxid) {
+        let mut queue = self.waiting.get_mut(&session)?;
+        let forwarded = queue.iter().position(|waiting| waiting.own.is_none());
+        if forwarded.is_some_and(|at| at > 0 && queue[at].request.cxid == cxid) {
             // The requests before it must be answered first.
             self.answer_own_now(session);
+            queue = self.waiting.get_mut(&session)?;
         }
-        let waiting = take_first(self.waiting.get_mut(&session)?, |waiting| waiting.request.cxid == cxid)?;
-        self.drop_if_empty(session);
+        let waiting = take_first(queue, |waiting| waiting.request.cxid == cxid)?;
+        if queue.is_empty() {
+            self.waiting.remove(&session);
+        }
         let answered = (waiting.cnxn, waiting.capture);
         self.settled(zxid, waiting);
         Some(answered)
