@@ -167,15 +167,14 @@ fn a_thousand_misbehaving_clients_do_not_disturb_others() {
     normal.assert_alive();
 }
 
-/// Also without any further requests.
+/// Also without any further requests, and also if the server has read the znodes from disk.
 #[test]
 fn memory_of_deleted_znodes_is_released() {
     const COUNT: usize = 40_000;
     const A_TURN: usize = 500;
     const BYTES: usize = 2_000;
-    let server = Server::run("");
-    let mut client = server.client();
-    let mut all = |request: &dyn Fn(usize) -> Request| {
+    let all = |server: &Server, request: &dyn Fn(usize) -> Request| {
+        let mut client = server.client();
         for first in (0..COUNT).step_by(A_TURN) {
             client.pipeline(&(first..first + A_TURN).map(request).collect::<Vec<_>>());
             for _ in 0..A_TURN {
@@ -183,13 +182,20 @@ fn memory_of_deleted_znodes_is_released() {
             }
         }
     };
-    let before = server.resident_bytes();
-    all(&|i| create(&format!("/n{i}"), Some(&[1; BYTES])));
-    let full = server.resident_bytes();
-    assert!(full > before + (COUNT * BYTES) as u64, "{full} is not {before} and the znodes");
-    all(&|i| delete(&format!("/n{i}"), -1));
-    let most = before + (full - before) / 4;
-    wait_for("memory to be given back", || (server.resident_bytes() < most).then_some(()));
+    for restarts in [false, true] {
+        let mut server = Server::run("");
+        let before = server.resident_bytes();
+        all(&server, &|i| create(&format!("/n{i}"), Some(&[1; BYTES])));
+        let full = server.resident_bytes();
+        assert!(full > before + (COUNT * BYTES) as u64, "{full} is not {before} and the znodes");
+        if restarts {
+            server.stop();
+            server.start();
+        }
+        all(&server, &|i| delete(&format!("/n{i}"), -1));
+        let most = before + (full - before) / 4;
+        wait_for("memory to be given back", || (server.resident_bytes() < most).then_some(()));
+    }
 }
 
 /// They make reads of a large tree faster, while a small server takes less memory without them.
