@@ -45,7 +45,9 @@ fn reads_and_writes_are_shown_by_path_session_and_address() {
         let rate = |row: Option<&Value>, key: &str| row.and_then(|row| row[key].as_f64()).unwrap_or(0.0);
         let is_writing = rate(row(&shown, "sessions", "session", &writes), "writes_per_second") > 0.0;
         let is_reading = rate(row(&shown, "sessions", "session", &reads), "reads_per_second") > 0.0;
-        (is_writing && is_reading).then_some(shown)
+        // The address comes later, with a tick of the client's shard.
+        let has_address = row(&shown, "sessions", "session", &writes).is_some_and(|row| row["address"] != "");
+        (is_writing && is_reading && has_address).then_some(shown)
     });
     let writer = row(&shown, "sessions", "session", &writes).expect("it is there");
     assert_eq!((&writer["path"], &writer["address"]), (&"/app/written".into(), &"127.0.0.1".into()));
