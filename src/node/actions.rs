@@ -25,8 +25,8 @@ pub enum Action {
     /// Make all client shards keep their connections and delay writes until there is a leader: see [`Effect::Hold`].
     Hold(Instant),
     /// Send committed writes to all client shards, and return the batch afterwards with
-    /// [`OrderingState::reuse`](super::ordering::OrderingState::reuse).
-    Publish(CommitBatch),
+    /// [`OrderingState::reuse`](super::ordering::OrderingState::reuse). In a box, because it is large.
+    Publish(Box<CommitBatch>),
     /// Send this answer to the connection's client shard.
     Answer(CnxnId, Answer),
     /// Pass this event to the [elections].
@@ -144,7 +144,7 @@ fn elect(event: election::Event) -> Action {
 /// Passes on the answers, and the committed transactions up to `until`.
 fn each_outcome(output: &mut Output, until: Zxid, act: &mut impl FnMut(Action)) {
     let visible = output.batches.extract_if(.., |batch| batch.tree.zxid() <= until);
-    visible.for_each(|batch| act(Action::Publish(batch)));
+    visible.for_each(|batch| act(Action::Publish(Box::new(batch))));
     output.answers.drain(..).for_each(|answer| act(Action::Answer(answer.to(), answer)));
 }
 

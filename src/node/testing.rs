@@ -137,7 +137,7 @@ impl Node {
         let durable = durable?;
         let count = self.unflushed.partition_point(|(zxid, _)| *zxid <= durable);
         disk.log.extend(self.unflushed.drain(..count));
-        let committed = self.ordering.commit(now, wall, durable).map(Action::Publish);
+        let committed = self.ordering.commit(now, wall, durable).map(Box::new).map(Action::Publish);
         Some(committed.into_iter().chain(self.turn(now)).collect())
     }
 

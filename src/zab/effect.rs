@@ -120,7 +120,7 @@ pub enum Effect {
     /// Closes every port for learners.
     Unlisten,
     /// Sends all clients these committed transactions, before any later effect.
-    Publish(CommitBatch),
+    Publish(Box<CommitBatch>),
     /// There is no leader. Clients keep their connections, and can read until this time. Their other requests wait, and
     /// so do new clients. [`Effect::Serve`] or [`Effect::Unserve`] follows.
     Hold(Instant),

@@ -99,7 +99,7 @@ impl Peer {
         self.differs = false;
         self.elected_in_vain.clear();
         let Inheritance { mut data_tree, missed, answers, asks, local: kept, timeouts_ms } = replica.lead();
-        self.output.effects.extend(missed.map(Effect::Publish));
+        self.output.effects.extend(missed.map(Box::new).map(Effect::Publish));
         self.output.answers.extend(answers);
         set_config(&mut data_tree, &self.view, wall);
         let epoch = leading.leader.epoch();

@@ -341,7 +341,7 @@ impl Cluster {
                 let (_, tree) = self.server(id).serving.take().expect("only serving servers hold clients");
                 self.server(id).held = Some(tree);
             }
-            Action::Publish(batch) => self.show(id, batch),
+            Action::Publish(batch) => self.show(id, *batch),
             Action::Answer(_, answer) => self.server(id).answers.push(answer),
             Action::Elect(elections::Event::Role(event)) => self.note_vote(id, event),
             Action::Send(link, Outgoing::Bytes(bytes)) => self.send(id, link, Sent::Bytes(bytes)),
