@@ -97,6 +97,8 @@ const LINE_BYTES: usize = 64;
 const BODY_LINES_MAX: usize = 20;
 /// The cache lines of a body that usually contain everything but the data.
 const HEAD_LINES: usize = 2;
+/// The cache lines of the index that a search usually passes if the path is not there.
+const MISSING_LINES: usize = 4;
 
 /// Asks for cache lines from `at` on.
 #[inline]
@@ -221,7 +223,7 @@ impl View {
             let (mut hashes, mut there, mut all) = ([0; FETCHED_AT_ONCE], 0, 0);
             for Target { path, is_new } in targets.by_ref().take(FETCHED_AT_ONCE) {
                 hashes[there] = self.hash(path);
-                prefetch(self.index.place_of(hashes[there]), 1);
+                prefetch(self.index.place_of(hashes[there]), if is_new { MISSING_LINES } else { 1 });
                 (there, all) = (there + usize::from(!is_new), all + 1);
             }
             let mut cells = [None; FETCHED_AT_ONCE];
