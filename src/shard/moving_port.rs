@@ -131,5 +131,13 @@ mod tests {
         // The old socket is in the way of the new one.
         move_to("0.0.0.0:2");
         assert_eq!(open(), ["[::]:2"]);
+        // Another program has the new address, and takes the old one too once it is closed.
+        faults.borrow_mut().taken.insert((0, 2));
+        move_to("h1:2");
+        wait(3600 * RETRY);
+        assert_eq!(open(), [""; 0]);
+        faults.borrow_mut().taken.clear();
+        wait(5 * RETRY);
+        assert_eq!(open(), [first[0].replace(":1", ":2")]);
     }
 }

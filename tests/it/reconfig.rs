@@ -351,8 +351,9 @@ fn a_client_port_opens_again_after_a_failed_reconfiguration() {
     let line = e.line(moved, "participant").replace(&format!(";{old}"), &format!(";{new}"));
     e.admin(leader).call(&reconfig(&[line], &[], -1)).ok();
     let at_old = wait_for("the server to close the old address", || TcpListener::bind(&old).ok());
-    // The server tries each address for 2 s.
-    thread::sleep(Duration::from_secs(5));
+    wait_for("both addresses to fail", || {
+        e.server(moved).printed().contains("the previous client port, again").then_some(())
+    });
     drop((at_new, at_old));
     wait_for("the client port", || try_ask(&new, "srvr").filter(|answer| answer.contains("Mode: follower")));
 }
