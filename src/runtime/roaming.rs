@@ -22,6 +22,10 @@ const ACCOUNT: &str = "/proc/thread-self/schedstat";
 /// Keeps the thread on `home` while it has little work, and lets it run on all of `cores` while it has much. Ends only
 /// if the kernel does not tell how busy the thread is.
 pub(super) async fn roam(home: usize, cores: Vec<usize>) {
+    roam_by(busy_time, home, cores).await;
+}
+
+async fn roam_by(busy_time: impl Fn() -> io::Result<Duration>, home: usize, cores: Vec<usize>) {
     let mut roams = false;
     let Ok(mut before) = busy_time() else { return };
     let mut since = super::now();
@@ -55,6 +59,8 @@ fn busy_time() -> io::Result<Duration> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+    use std::rc::Rc;
     use std::time::Instant;
 
     use rustix::thread::sched_getaffinity;
@@ -63,6 +69,23 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(120);
 
+    #[test]
+    fn work_counts_as_busy_time_and_sleep_does_not() {
+        let busy = || busy_time().expect("the kernel tells");
+        let (before, patience) = (busy(), Instant::now() + PATIENCE);
+        while busy() < before + PERIOD / 20 {
+            assert!(Instant::now() < patience, "the time does not grow");
+        }
+        let is_not_counted = |_| {
+            let before = busy();
+            std::thread::sleep(PERIOD / 5);
+            busy() < before + PERIOD / 10
+        };
+        // After its sleep, the thread may have to wait for its core.
+        assert!((0..100).any(is_not_counted));
+    }
+
+    /// The test says how busy the thread is. The host of a virtual machine may take so much time that no thread is.
     #[test]
     fn a_busy_thread_leaves_its_core_and_returns() {
         let cores = || {
@@ -74,16 +97,16 @@ mod tests {
         std::thread::spawn(move || {
             allow(&[home]).expect("it is one of the allowed cores");
             crate::runtime::run(async move {
-                crate::runtime::spawn(roam(home, all));
-                let patience = Instant::now() + PATIENCE;
+                let (begin, rests_since) = (Instant::now(), Rc::new(Cell::new(None)));
+                let rests = Rc::clone(&rests_since);
+                let busy_time = move || Ok(rests.get().unwrap_or_else(Instant::now) - begin);
+                crate::runtime::spawn(roam_by(busy_time, home, all));
+                let patience = begin + PATIENCE;
                 while cores() != expected {
                     assert!(Instant::now() < patience, "it stays on {:?}", cores());
-                    let turn = Instant::now();
-                    while turn.elapsed() < PERIOD / 20 {
-                        std::hint::spin_loop();
-                    }
-                    crate::runtime::sleep(Duration::from_micros(1)).await;
+                    crate::runtime::sleep(PERIOD / 20).await;
                 }
+                rests_since.set(Some(Instant::now()));
                 while cores() != [home] {
                     assert!(Instant::now() < patience, "it runs on {:?}", cores());
                     crate::runtime::sleep(PERIOD / 20).await;
