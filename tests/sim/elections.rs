@@ -94,9 +94,9 @@ impl Wiretap for Tap {
 }
 
 impl World {
-    /// Prepares the start of a process: nobody else uses its ports, and it has sent the others nothing.
+    /// Prepares the start of a process: nobody else uses its election ports, and it has sent the others nothing.
     pub fn free_ports(&mut self, server: usize) {
-        self.faults().taken.retain(|(host, _)| *host != server);
+        self.faults().taken.retain(|(host, port)| *host != server || !members::is_for_votes(*port));
         self.tap.borrow_mut().told.retain(|(from, _), _| *from != server);
     }
 
