@@ -29,6 +29,9 @@ METRICS = [
     ("set", "  p99.9", "latency_us/set/p99.9", 1e-3, "ms", False),
     ("set", "  server CPU per write", "server_cpu_us_per_op", 1, "us", False),
     ("set-calls", "  system calls per write", "calls_per_op", 1, "", False),
+    ("small", "set 100 B, 32 x 16", "operations_per_second", 1, "/s", True),
+    ("small", "  p99", "latency_us/set/p99", 1e-3, "ms", False),
+    ("small", "  server CPU per write", "server_cpu_us_per_op", 1, "us", False),
     ("create", "create 1 KB, 32 x 16", "operations_per_second", 1, "/s", True),
     ("create", "  p50", "latency_us/create/p50", 1e-3, "ms", False),
     ("create", "  p99", "latency_us/create/p99", 1e-3, "ms", False),
@@ -81,6 +84,7 @@ METRICS = [
 # Pictures show the round with the median of this value. A sweep runs in one round only, so it has none.
 REPRESENTED_BY = {
     "set": "operations_per_second",
+    "small": "operations_per_second",
     "create": "operations_per_second",
     "open": "latency_us/set/p99",
     "lone": "latency_us/set/p50",
