@@ -59,7 +59,7 @@ pub enum Progress {
     Closing,
 }
 
-/// What has become of a frame.
+/// The result of looking at a frame.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Taken {
     /// Its bytes are no longer needed.

@@ -52,7 +52,7 @@ struct Extra {
     session: SessionChange,
 }
 
-/// Who waits for the result of a write. By default, nobody does.
+/// The client that waits for the result of a write. By default, there is none.
 #[derive(Default, Debug)]
 pub struct Asker {
     /// The connection, and the xid of its request.

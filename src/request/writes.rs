@@ -15,7 +15,7 @@ use crate::proto::keeper::{Dialect, Question};
 use crate::proto::op::{OpCode, Target, WriteOp};
 use crate::types::{CnxnId, SessionId};
 
-/// Who has sent some writes.
+/// The sender of some writes.
 #[derive(Clone, Debug)]
 pub struct Writer {
     /// The connection that waits for the replies.
