@@ -460,9 +460,10 @@ impl Upkeep {
         let begin = runtime::now();
         self.ordering_shard.witness.tell(Seen::Snapshot(source.tree.zxid()));
         let write = move || {
-            taken::expect(&dir, Taken::of(&source.tree))?;
-            let written = snapshot::write_as(&dir, &source, compression, leave_disk_to_flushes(&metrics))?;
-            taken::note(&dir, Taken::of(&source.tree)).map(|()| written)
+            let taken = Taken::of(&source.tree);
+            taken::expect(&dir, taken)?;
+            let written = snapshot::write_as(&dir, source, compression, leave_disk_to_flushes(&metrics))?;
+            taken::note(&dir, taken).map(|()| written)
         };
         let written = runtime::at_leisure(write)
             .await

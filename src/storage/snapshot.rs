@@ -6,6 +6,7 @@
 //!
 //! Source: `FileSnap.java`, `FileTxnSnapLog.java`, `PurgeTxnLog.java`.
 
+use std::borrow::Borrow;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -59,9 +60,12 @@ pub struct SnapshotInfo {
 /// Calls `progress` after each chunk of about 256 KiB. It may sleep, to leave the disk to others. After an error, such
 /// as a full disk, no new file is left, and existing snapshots are unchanged. Only one call at a time is allowed for a
 /// directory and zxid.
+///
+/// A version of the tree keeps the old content of all znodes that change. So an owned `source` is dropped before the
+/// file is read back, which takes as long as writing it.
 pub fn write(
     dir: &Path,
-    source: &SnapshotSource,
+    source: impl Borrow<SnapshotSource>,
     progress: impl FnMut(Progress),
 ) -> Result<SnapshotInfo, StorageError> {
     write_as(dir, source, Compression::None, progress)
@@ -70,11 +74,11 @@ pub fn write(
 /// Like [`write()`], with compression. `progress` counts uncompressed bytes.
 pub fn write_as(
     dir: &Path,
-    source: &SnapshotSource,
+    source: impl Borrow<SnapshotSource>,
     compression: Compression,
     progress: impl FnMut(Progress),
 ) -> Result<SnapshotInfo, StorageError> {
-    let name = file_name(source.tree.zxid()) + compression.suffix();
+    let name = file_name(source.borrow().tree.zxid()) + compression.suffix();
     write_named(dir, &name, source, compression, progress)
 }
 
@@ -82,12 +86,12 @@ pub fn write_as(
 pub(super) fn write_named(
     dir: &Path,
     name: &str,
-    source: &SnapshotSource,
+    source: impl Borrow<SnapshotSource>,
     compression: Compression,
     mut progress: impl FnMut(Progress),
 ) -> Result<SnapshotInfo, StorageError> {
     let start = Instant::now();
-    let zxid = source.tree.zxid();
+    let zxid = source.borrow().tree.zxid();
     let path = dir.join(name);
     info!("Snapshotting: {zxid} to {}", path.display());
 
@@ -96,7 +100,7 @@ pub(super) fn write_named(
     let file = files::open(&temp_path, &options).map_err(StorageError::io("create", &temp_path))?;
     let temp = Temp { path: temp_path };
     let mut writer = Writer::new(compression, file);
-    let mut encoder = Encoder::new(source, Form::File);
+    let mut encoder = Encoder::new(source.borrow(), Form::File);
     let mut chunk = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 4);
     let (mut bytes, mut flushed) = (0, 0);
     while encoder.next_chunk(&mut chunk) {
@@ -110,9 +114,10 @@ pub(super) fn write_named(
         }
         progress(Progress::Written(bytes));
     }
+    let written = Written { compression, bytes, checksum: encoder.checksum() };
+    drop(source);
     let file = writer.finish().map_err(StorageError::io("write", &temp.path))?;
     files::sync(&file, &temp.path).map_err(StorageError::io("flush", &temp.path))?;
-    let written = Written { compression, bytes, checksum: encoder.checksum() };
     verify(&file, &temp.path, &written, |verified| progress(Progress::Verified(verified)))?;
     let bytes = file.metadata().map_err(StorageError::io("look at", &temp.path))?.len();
 
@@ -399,6 +404,8 @@ pub(super) fn remove_temps(dir: &Path) -> Result<(), StorageError> {
 
 #[cfg(test)]
 mod tests {
+    use std::rc::Rc;
+
     use super::*;
     use crate::storage::testing::{TempDir, create};
 
@@ -414,6 +421,16 @@ mod tests {
 
     fn write_state(dir: &TempDir, znodes: i64) -> SnapshotInfo {
         write(dir.path(), &SnapshotSource::of(&state(znodes), true), |_| {}).unwrap()
+    }
+
+    #[test]
+    fn the_tree_is_let_go_before_the_file_is_read_back() {
+        let dir = TempDir::new("snapshot-let-go");
+        let source = Rc::new(SnapshotSource::of(&state(10), true));
+        let (watched, mut held) = (Rc::downgrade(&source), Vec::new());
+        let note = |progress| held.push((matches!(progress, Progress::Written(_)), watched.strong_count()));
+        write(dir.path(), source, note).unwrap();
+        assert_eq!(held, [(true, 1), (false, 0)]);
     }
 
     #[test]
