@@ -292,10 +292,19 @@ impl View {
             // Behind a cell that is later than this view are only later ones.
             let cell = self.known(id).filter(|_| id != NONE)?;
             if let Some(body) = self.shown_body(id) {
+                self.fetch_behind(cell);
                 return Some((id, body));
             }
             id = cell.next.load(Acquire);
         }
+    }
+
+    /// Fetches the body of the next sibling, and the cell behind that. Most of the time of a list is the wait for them.
+    #[inline]
+    fn fetch_behind(&self, cell: &Cell) {
+        let Some(next) = self.known(cell.next.load(Relaxed)) else { return };
+        prefetch(next.body.load(Relaxed), HEAD_LINES);
+        self.known(next.next.load(Relaxed)).inspect(|behind| prefetch(*behind, 1));
     }
 }
 
