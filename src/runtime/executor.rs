@@ -9,7 +9,7 @@ use rustix::thread::{sched_getaffinity, sched_setaffinity};
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 
 use super::ring_check::{self, RING_DEPTH};
-use super::{choose, chosen, roaming, spawn, stalls};
+use super::{choose, chosen, roaming, stalls};
 use crate::config::Runtime;
 
 /// On epoll, an idle helper thread ends after this time. glommio's helper threads stay.
@@ -24,8 +24,6 @@ pub struct Executor {
     pub name: String,
     /// Its thread runs on this core.
     pub core: usize,
-    /// While it is busy, it may run on any of these. Empty if it has to stay.
-    pub cores_if_busy: Vec<usize>,
     /// Memory for flushes that glommio registers with each of its three rings. It counts three times as locked memory.
     pub ring_bytes: usize,
     /// Number of threads for blocking work. They run on any core.
@@ -44,13 +42,6 @@ impl Executor {
         let thread = std::thread::Builder::new().name(self.name.clone());
         let run = move || {
             choose(runtime);
-            let (core, cores) = (self.core, self.cores_if_busy.clone());
-            let shard = async move || {
-                if !cores.is_empty() {
-                    spawn(roaming::roam(core, cores));
-                }
-                shard().await;
-            };
             match runtime {
                 Runtime::IoUring => match ring_check::retry(|| self.on_ring()) {
                     Ok(executor) => {

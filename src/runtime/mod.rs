@@ -31,6 +31,7 @@ pub use giving_way::give_way_to_flushes;
 pub use glommio::sync::Semaphore;
 pub use leisure::at_leisure;
 pub use net::{AcceptedTcpStream, Closer, ListeningSocket, TcpListener, TcpStream, listen_at};
+pub use roaming::Roaming;
 use rustls::crypto::aws_lc_rs;
 pub use stalls::TURN_MAX_OF_DETECTOR;
 

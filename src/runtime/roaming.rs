@@ -5,40 +5,81 @@
 //! and again, while another core is free. The thread cannot know which core that is, or what else runs there, but the
 //! kernel does.
 
+use std::fs::File;
 use std::io;
-use std::time::Duration;
+use std::os::unix::fs::FileExt as _;
+use std::time::{Duration, Instant};
 
 use rustix::thread::{CpuSet, sched_setaffinity};
 
-/// How often the thread looks back. More often would wake up an idle server too often.
-const PERIOD: Duration = Duration::from_secs(1);
+/// The shortest time that the thread looks back on. The kernel counts its work in steps of some milliseconds.
+const PERIOD: Duration = Duration::from_millis(90);
 /// A thread that was busy for this part of a period may run on any core.
 const LEAVES_FROM: f64 = 0.85;
-/// Once it was busy for less than this, it returns.
+/// It returns once it was busy for less than this in each period of [`CALM`].
 const RETURNS_BELOW: f64 = 0.7;
-/// The kernel's account of the thread that reads it.
+/// Longer than a slow flush, during which the thread has little to do.
+const CALM: Duration = Duration::from_secs(1);
+/// The kernel's account of the thread that opens it.
 const ACCOUNT: &str = "/proc/thread-self/schedstat";
+/// It has three numbers of at most 20 digits.
+const ACCOUNT_BYTES_MAX: usize = 64;
 
-/// Keeps the thread on `home` while it has little work, and lets it run on all of `cores` while it has much. Ends only
-/// if the kernel does not tell how busy the thread is.
-pub(super) async fn roam(home: usize, cores: Vec<usize>) {
-    roam_by(busy_time, home, cores).await;
+/// Keeps a thread on its own core while it has little work, and lets it run on others while it has much.
+pub struct Roaming {
+    home: usize,
+    cores: Vec<usize>,
+    account: File,
+    load: Load,
 }
 
-async fn roam_by(busy_time: impl Fn() -> io::Result<Duration>, home: usize, cores: Vec<usize>) {
-    let mut roams = false;
-    let Ok(mut before) = busy_time() else { return };
-    let mut since = super::now();
-    loop {
-        super::sleep(PERIOD).await;
-        let Ok(busy) = busy_time() else { return };
+impl Roaming {
+    /// For this thread, which runs on `home`. Errors: the kernel does not tell how busy a thread is.
+    pub fn new(home: usize, cores: Vec<usize>) -> io::Result<Roaming> {
+        let account = File::open(ACCOUNT)?;
+        let load = Load { since: super::now(), busy: busy_time(&account)?, calm_at: None };
+        Ok(Roaming { home, cores, account, load })
+    }
+
+    /// To be called by the same thread, several times a second.
+    pub fn look(&mut self) {
         let now = super::now();
-        let part = busy.saturating_sub(before).as_secs_f64() / (now - since).as_secs_f64();
-        (before, since) = (busy, now);
-        let may_roam = part >= if roams { RETURNS_BELOW } else { LEAVES_FROM };
-        if may_roam != roams && allow(if may_roam { &cores } else { std::slice::from_ref(&home) }).is_ok() {
-            roams = may_roam;
+        if now - self.load.since >= PERIOD
+            && let Ok(busy) = busy_time(&self.account)
+        {
+            self.follow(now, busy);
         }
+    }
+
+    fn follow(&mut self, now: Instant, busy: Duration) {
+        let was_high = self.load.is_high();
+        self.load.end_period(now, busy);
+        if self.load.is_high() != was_high {
+            // If the kernel refuses these cores, the thread keeps those that it has.
+            let _ = allow(if was_high { std::slice::from_ref(&self.home) } else { &self.cores });
+        }
+    }
+}
+
+/// How busy a thread was lately.
+struct Load {
+    /// The beginning of the period, and the thread's busy time until then.
+    since: Instant,
+    busy: Duration,
+    /// A high load counts as over from then on, unless it continues.
+    calm_at: Option<Instant>,
+}
+
+impl Load {
+    fn is_high(&self) -> bool {
+        self.calm_at.is_some()
+    }
+
+    fn end_period(&mut self, now: Instant, busy: Duration) {
+        let part = busy.saturating_sub(self.busy).as_secs_f64() / (now - self.since).as_secs_f64();
+        let is_high = part >= if self.is_high() { RETURNS_BELOW } else { LEAVES_FROM };
+        let calm_at = if is_high { Some(now + CALM) } else { self.calm_at.filter(|calm_at| now < *calm_at) };
+        *self = Load { since: now, busy, calm_at };
     }
 }
 
@@ -49,20 +90,17 @@ pub(super) fn allow(cores: &[usize]) -> io::Result<()> {
     Ok(sched_setaffinity(None, &set)?)
 }
 
-/// How long this thread has worked, or waited for its core, since it began.
-fn busy_time() -> io::Result<Duration> {
-    let account = std::fs::read_to_string(ACCOUNT)?;
-    let times = account.split_ascii_whitespace().take(2).map(str::parse::<u64>);
-    let busy_ns: Result<u64, _> = times.sum();
+/// How long a thread has worked, or waited for its core, since it began.
+fn busy_time(account: &File) -> io::Result<Duration> {
+    let mut bytes = [0; ACCOUNT_BYTES_MAX];
+    let len = account.read_at(&mut bytes, 0)?;
+    let numbers = str::from_utf8(&bytes[..len]).map_err(io::Error::other)?.split_ascii_whitespace();
+    let busy_ns: Result<u64, _> = numbers.take(2).map(str::parse::<u64>).sum();
     busy_ns.map(Duration::from_nanos).map_err(io::Error::other)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
-    use std::rc::Rc;
-    use std::time::Instant;
-
     use rustix::thread::sched_getaffinity;
 
     use super::*;
@@ -71,15 +109,16 @@ mod tests {
 
     #[test]
     fn work_counts_as_busy_time_and_sleep_does_not() {
-        let busy = || busy_time().expect("the kernel tells");
+        let account = File::open(ACCOUNT).expect("the kernel has one");
+        let busy = || busy_time(&account).expect("the kernel tells");
         let (before, patience) = (busy(), Instant::now() + PATIENCE);
-        while busy() < before + PERIOD / 20 {
+        while busy() < before + PERIOD {
             assert!(Instant::now() < patience, "the time does not grow");
         }
         let is_not_counted = |_| {
             let before = busy();
-            std::thread::sleep(PERIOD / 5);
-            busy() < before + PERIOD / 10
+            std::thread::sleep(2 * PERIOD);
+            busy() < before + PERIOD
         };
         // After its sleep, the thread may have to wait for its core.
         assert!((0..100).any(is_not_counted));
@@ -87,33 +126,31 @@ mod tests {
 
     /// The test says how busy the thread is. The host of a virtual machine may take so much time that no thread is.
     #[test]
-    fn a_busy_thread_leaves_its_core_and_returns() {
+    fn a_busy_thread_leaves_its_core_at_once_and_returns_after_a_calm_second() {
         let cores = || {
             let set = sched_getaffinity(None).expect("the kernel tells");
             (0..CpuSet::MAX_CPU).filter(|core| set.is_set(*core)).collect::<Vec<usize>>()
         };
-        let all = cores();
-        let (home, expected) = (all[0], all.clone());
-        std::thread::spawn(move || {
-            allow(&[home]).expect("it is one of the allowed cores");
-            crate::runtime::run(async move {
-                let (begin, rests_since) = (Instant::now(), Rc::new(Cell::new(None)));
-                let rests = Rc::clone(&rests_since);
-                let busy_time = move || Ok(rests.get().unwrap_or_else(Instant::now) - begin);
-                crate::runtime::spawn(roam_by(busy_time, home, all));
-                let patience = begin + PATIENCE;
-                while cores() != expected {
-                    assert!(Instant::now() < patience, "it stays on {:?}", cores());
-                    crate::runtime::sleep(PERIOD / 20).await;
+        let test = move || {
+            let all = cores();
+            let home = vec![all[0]];
+            allow(&home).expect("it is one of the allowed cores");
+            let mut roaming = Roaming::new(all[0], all.clone()).expect("the kernel tells");
+            let mut cores_after = |tenths_of_a_second: u32, busy_ms_of_each: u64| {
+                for _ in 0..tenths_of_a_second {
+                    let Load { since, busy, .. } = roaming.load;
+                    roaming.follow(since + Duration::from_millis(100), busy + Duration::from_millis(busy_ms_of_each));
                 }
-                rests_since.set(Some(Instant::now()));
-                while cores() != [home] {
-                    assert!(Instant::now() < patience, "it runs on {:?}", cores());
-                    crate::runtime::sleep(PERIOD / 20).await;
-                }
-            });
-        })
-        .join()
-        .expect("it does not panic");
+                cores()
+            };
+            assert_eq!(cores_after(20, 80), home);
+            assert_eq!(cores_after(1, 90), all);
+            assert_eq!(cores_after(20, 80), all);
+            assert_eq!(cores_after(9, 0), all, "that may be one slow flush");
+            assert_eq!(cores_after(1, 80), all);
+            assert_eq!(cores_after(9, 60), all);
+            assert_eq!(cores_after(1, 60), home);
+        };
+        std::thread::spawn(test).join().expect("it does not panic");
     }
 }

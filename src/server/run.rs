@@ -388,6 +388,7 @@ fn serve(
     drop(tree);
     let ordering = OrderingParts {
         config: config.clone(),
+        plan: plan.clone(),
         local,
         ends,
         elections: peers::ElectionPort { sockets: elections, login },
@@ -403,10 +404,7 @@ fn serve(
     let tls_threads =
         if config.ensemble.as_ref().is_some_and(|ensemble| ensemble.tls.is_some()) { TLS_THREADS } else { 0 };
     let helpers = HELPER_THREADS + flush_threads + look_up_threads + login_threads + tls_threads;
-    let executor = Executor {
-        cores_if_busy: plan.cores_if_busy.iter().map(|core| core.0).collect(),
-        ..executor(plan.broadcast.0, "broadcast".to_owned(), FLUSH_RING_BYTES, helpers, config)
-    };
+    let executor = executor(plan.broadcast.0, "broadcast".to_owned(), FLUSH_RING_BYTES, helpers, config);
     start(executor, move || ordering.run())?;
     match stop.recv() {
         Ok(Stop::Fatal(what)) => Err(RunError::Fatal(what)),
@@ -444,7 +442,7 @@ fn start<F: Future<Output = ()> + 'static>(
 
 fn executor(core: usize, name: String, ring_bytes: usize, helpers: usize, config: &Config) -> Executor {
     let Config { spin_before_park, stall_detector, .. } = *config;
-    Executor { name, core, cores_if_busy: Vec::new(), ring_bytes, helpers, spin_before_park, stall_detector }
+    Executor { name, core, ring_bytes, helpers, spin_before_park, stall_detector }
 }
 
 /// The configured engine. Without io_uring, helper threads flush.

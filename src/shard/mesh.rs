@@ -173,7 +173,6 @@ mod tests {
         let other = Executor {
             name: "other".into(),
             core: 0,
-            cores_if_busy: Vec::new(),
             ring_bytes: 64 << 10,
             helpers: 1,
             spin_before_park: None,

@@ -29,7 +29,7 @@ use crate::planted::{self, Bug};
 use crate::proto::election::ServerState;
 use crate::request::messages::Answer;
 use crate::request::results::CommitBatch;
-use crate::runtime::{self, ListeningSocket, Rounds};
+use crate::runtime::{self, ListeningSocket, Roaming, Rounds};
 use crate::types::{self, CnxnId, ServerId, Zxid};
 use crate::zab::effect::{LearnerLinkId, Mode};
 use crate::zab::peer::Event;
@@ -65,6 +65,8 @@ pub struct OrderingShard {
     /// When the transactions that wait for a flush were appended: the last transaction of each turn, with its time.
     appended: RefCell<VecDeque<(Zxid, Instant)>>,
     fatal: Box<dyn Fn(String)>,
+    /// Set if the thread may leave its core.
+    roaming: RefCell<Option<Roaming>>,
     /// Notified when a record does not fit, or a segment was taken into use.
     pub segment_wanted: Notify,
     /// Notified when transactions were committed or became durable.
@@ -101,11 +103,17 @@ impl OrderingShard {
             failed: Cell::new(false),
             appended: RefCell::default(),
             fatal,
+            roaming: RefCell::default(),
             segment_wanted: Notify::default(),
             safe_some: Notify::default(),
             ticked: Notify::default(),
             witness: Witness::default(),
         }
+    }
+
+    /// Lets the thread leave its core while it is busy.
+    pub fn let_roam(&self, roaming: Roaming) {
+        self.roaming.replace(Some(roaming));
     }
 
     /// The order of transactions, and the log.
@@ -179,6 +187,7 @@ impl OrderingShard {
             self.questions.ordering_beats();
             runtime::sleep(Duration::from_millis(TICK_MS)).await;
             self.ticked.notify();
+            self.roaming.borrow_mut().iter_mut().for_each(Roaming::look);
             let now = self.clock.now();
             if self.questions.take_ensemble_reset() {
                 self.requests.turns.take();

@@ -11,12 +11,13 @@ use crate::admin::metrics::LogMetrics;
 use crate::admin::{Admin, ShardQueries};
 use crate::cnxn::Settings;
 use crate::config::Config;
+use crate::config::placement::Plan;
 use crate::log::Log;
 use crate::node::ordering;
 #[cfg(feature = "jemalloc")]
 use crate::process::memory_ahead;
 use crate::request::messages::Ask;
-use crate::runtime;
+use crate::runtime::{self, Roaming};
 use crate::shard::backups::Backups;
 use crate::shard::clients::{self, ClientShard, Uplink};
 use crate::shard::clock::Clock;
@@ -37,6 +38,7 @@ use crate::storage::recovery::Recovery;
 /// The parts of the ordering shard.
 pub(super) struct OrderingParts {
     pub(super) config: Config,
+    pub(super) plan: Plan,
     /// The client shard on the same core.
     pub(super) local: Option<(Settings, Access)>,
     pub(super) ends: Vec<Ends>,
@@ -52,8 +54,8 @@ pub(super) struct OrderingParts {
 
 impl OrderingParts {
     pub(super) async fn run(self) {
-        let OrderingParts { config, local, ends, elections, mut recovery, shared, metrics, clock, fatal, closing } =
-            self;
+        let OrderingParts { config, plan, local, ends, elections, mut recovery, .. } = self;
+        let OrderingParts { shared, metrics, clock, fatal, closing, .. } = self;
         let found = recovery.take_found();
         let Recovery { data_tree, log: recovered, borrowed, history, differs_since, .. } = recovery;
         let tree = data_tree.tree().clone();
@@ -107,6 +109,12 @@ impl OrderingParts {
             Box::new(move |what| drop(fatal.send(Stop::Fatal(what)))),
         ));
         ordering_shard.metrics().ordering_runs_here();
+        if !plan.cores_if_busy.is_empty() {
+            match Roaming::new(plan.broadcast.0, plan.cores_if_busy.iter().map(|core| core.0).collect()) {
+                Ok(roaming) => ordering_shard.let_roam(roaming),
+                Err(error) => tracing::debug!("The thread stays on its core, because its load is unknown: {error}"),
+            }
+        }
         #[cfg(feature = "jemalloc")]
         if let Err(error) = memory_ahead::begin() {
             tracing::warn!("The tree grows more slowly, because its memory cannot be prepared in advance: {error}");
