@@ -203,13 +203,13 @@ impl Cnxns {
             return;
         }
         self.deliver_all(id.slot);
-        let cnxn = self.get_mut(id).expect("looked up by the caller");
+        let cnxn = self.slots[id.slot as usize].as_mut().expect("looked up by the caller");
         if cnxn.close.is_some() {
             // A connection that is being closed gets no further replies.
             return;
         }
-        let (front, left) = (cnxn.pending.pop_front(), cnxn.pending.len());
-        let Some(Pending::Write { xid: expected, op, since, large, form }) = front else {
+        let front = self.waiting.remove(cnxn);
+        let Some(Pending::Write { xid: expected, op, since, form, .. }) = front else {
             panic!("the next reply of {id:?} belongs to {front:?}, not to a write");
         };
         assert_eq!(expected, xid, "replies of {id:?} must have the order of its requests");
@@ -225,9 +225,6 @@ impl Cnxns {
         let bytes = cnxn.out.len() - before;
         cnxn.counts.answered(op, xid, commit.zxid, since, now);
         cnxn.counts.sent += 1;
-        self.waiting.answer_write(left);
-        self.outstanding -= usize::from(xid > 0);
-        self.large_bytes -= large as usize;
         if op.is_write() {
             replied.add(now.since_ms(since), bytes, &mut self.counters);
         } else {

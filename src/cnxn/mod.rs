@@ -54,7 +54,7 @@ pub use self::requests::Progress;
 use self::sasl::Ticket;
 pub use self::settings::{RequestThrottle, Settings};
 pub use self::state::CnxnInfo;
-use self::state::{Cnxn, Counts, Pending, Phase};
+use self::state::{Cnxn, Counts, Phase};
 use crate::auth::digest_md5::Nonces;
 use crate::proto::client::Id;
 use crate::request::messages::Ask;
@@ -85,10 +85,6 @@ pub struct Cnxns {
     /// How often each slot was used.
     generations: Vec<u32>,
     by_session: BySession<Slot>,
-    /// Number of unanswered requests with an xid above 0.
-    outstanding: usize,
-    /// Total size of large requests among them.
-    large_bytes: usize,
     waiting: Waiting,
     /// The changes of the last transactions.
     recent: Recent,
@@ -155,8 +151,6 @@ impl Cnxns {
             free: Vec::new(),
             generations: Vec::new(),
             by_session: BySession::default(),
-            outstanding: 0,
-            large_bytes: 0,
             waiting: Waiting::default(),
             reads: Reads::default(),
             throttled: VecDeque::new(),
@@ -255,7 +249,7 @@ impl Cnxns {
 
     /// Number of unanswered requests.
     pub fn outstanding(&self) -> usize {
-        self.outstanding
+        self.waiting.outstanding()
     }
 
     pub fn counters(&self) -> &Counters {
@@ -366,13 +360,10 @@ impl Cnxns {
     /// The socket is closed. Removes the connection, but not its session.
     pub fn disconnected(&mut self, id: CnxnId) {
         let Some(cnxn) = self.get(id) else { return };
-        let (waiting, large_bytes) = (cnxn.outstanding(), cnxn.pending.iter().map(Pending::large_bytes).sum::<usize>());
         let heard = cnxn.heard_since(self.touches_sent_at);
         let session = cnxn.session();
         self.slowed -= usize::from(cnxn.slowed.turn.is_some());
-        self.waiting.forget(&self.slots[id.slot as usize].as_ref().expect("looked up just now").pending);
-        self.outstanding -= waiting;
-        self.large_bytes -= large_bytes;
+        self.waiting.forget(self.slots[id.slot as usize].as_mut().expect("looked up just now"));
         self.asks.extend(heard.map(|heard| Ask::Touch(vec![heard])));
         self.asks.extend(self.settings.forwards.then_some(Ask::Gone(id)));
         if let Some(session) = session
@@ -516,7 +507,7 @@ impl Cnxns {
 
     /// Lets requests continue that the throttle has stopped. Each connection checks whether it may.
     fn let_throttled_go(&mut self) {
-        let mut free = self.settings.throttle.requests_max.saturating_sub(self.outstanding);
+        let mut free = self.settings.throttle.requests_max.saturating_sub(self.outstanding());
         while free > 0
             && let Some(slot) = self.throttled.pop_front()
         {

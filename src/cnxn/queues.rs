@@ -7,11 +7,9 @@
 //!
 //! The figures are those of Apache's commit processor. Source: `CommitProcessor.run`.
 
-use std::collections::VecDeque;
-
 use super::Cnxns;
 use super::counters::{Latency, Summary};
-use super::state::Pending;
+use super::state::{Cnxn, Pending};
 use crate::types::Instant;
 
 /// While a batch is full, a connection with this many unanswered requests is not read. So many clients that each send
@@ -42,7 +40,8 @@ impl Cnxns {
     }
 }
 
-/// Requests that wait now, in all connections of a shard.
+/// Sums over the requests that wait now, in all connections of a shard. Requests enter and leave the queue of a
+/// connection only through these functions, so the sums are always right.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(super) struct Waiting {
     writes: u64,
@@ -50,6 +49,8 @@ pub(super) struct Waiting {
     reads: u64,
     /// Connections with waiting requests.
     cnxns: u64,
+    outstanding: usize,
+    large_bytes: usize,
 }
 
 impl Waiting {
@@ -57,36 +58,45 @@ impl Waiting {
         self.cnxns
     }
 
-    /// A request begins to wait. `before` is the number of requests that wait in its connection already.
-    pub(super) fn add(&mut self, pending: &Pending, before: usize) {
-        *self.of(pending) += 1;
-        self.cnxns += u64::from(before == 0);
+    /// The requests that [count](Pending::counts).
+    pub(super) fn outstanding(&self) -> usize {
+        self.outstanding
     }
 
-    /// Writes begin to wait: see [`Waiting::add`].
-    pub(super) fn add_writes(&mut self, count: usize, before: usize) {
-        self.writes += count as u64;
-        self.cnxns += u64::from(before == 0);
+    /// The size of all large requests.
+    pub(super) fn large_bytes(&self) -> usize {
+        self.large_bytes
     }
 
-    /// A request waits no more. `left` is the number of requests that still wait in its connection.
-    pub(super) fn remove(&mut self, pending: &Pending, left: usize) {
-        *self.of(pending) -= 1;
-        self.cnxns -= u64::from(left == 0);
+    /// A request begins to wait, behind all others of its connection.
+    #[inline(always)]
+    pub(super) fn add(&mut self, cnxn: &mut Cnxn, pending: Pending) {
+        *self.of(&pending) += 1;
+        self.cnxns += u64::from(cnxn.pending.is_empty());
+        self.outstanding += usize::from(pending.counts());
+        self.large_bytes += pending.large_bytes();
+        cnxn.awaited_bytes += pending.reply_bytes();
+        cnxn.pending.push_back(pending);
     }
 
-    /// A write waits no more: see [`Waiting::remove`].
-    pub(super) fn answer_write(&mut self, left: usize) {
-        self.writes -= 1;
-        self.cnxns -= u64::from(left == 0);
+    /// Takes the oldest request of a connection.
+    #[inline(always)]
+    pub(super) fn remove(&mut self, cnxn: &mut Cnxn) -> Option<Pending> {
+        let pending = cnxn.pending.pop_front()?;
+        *self.of(&pending) -= 1;
+        self.cnxns -= u64::from(cnxn.pending.is_empty());
+        self.outstanding -= usize::from(pending.counts());
+        self.large_bytes -= pending.large_bytes();
+        cnxn.awaited_bytes -= pending.reply_bytes();
+        Some(pending)
     }
 
-    /// The connection with these requests is closed.
-    pub(super) fn forget(&mut self, pending: &VecDeque<Pending>) {
-        pending.iter().for_each(|pending| *self.of(pending) -= 1);
-        self.cnxns -= u64::from(!pending.is_empty());
+    /// Drops all requests of a connection that is closed.
+    pub(super) fn forget(&mut self, cnxn: &mut Cnxn) {
+        while self.remove(cnxn).is_some() {}
     }
 
+    #[inline(always)]
     fn of(&mut self, pending: &Pending) -> &mut u64 {
         if matches!(pending, Pending::Write { .. }) { &mut self.writes } else { &mut self.reads }
     }

@@ -98,11 +98,11 @@ impl Cnxns {
         while frames_left > 0 && bytes.len() >= bytes_left {
             frames_left -= 1;
             let limit = self.settings.frame_bytes_max;
-            let over = self.outstanding > self.settings.outstanding_max;
+            let over = self.outstanding() > self.settings.outstanding_max;
             let requests_max = self.settings.throttle.requests_max;
-            let throttled = requests_max > 0 && self.outstanding >= requests_max;
+            let throttled = requests_max > 0 && self.outstanding() >= requests_max;
             let (tight, large) = (self.tight, self.settings.large_request_bytes);
-            let large_left = self.settings.large_requests_bytes_max.saturating_sub(self.large_bytes);
+            let large_left = self.settings.large_requests_bytes_max.saturating_sub(self.waiting.large_bytes());
             let (newest, held, batch_is_full) = (self.tree.zxid(), self.held, self.batch_is_full);
             let Some(cnxn) = self.get_mut(id) else { return Progress::Closing };
             if cnxn.close.is_some() {
@@ -199,7 +199,7 @@ impl Cnxns {
                 (max, 0) => max,
                 (max, throttled_from) => max.min(throttled_from),
             };
-        pending_max.saturating_sub(pending).min(outstanding_max.saturating_sub(self.outstanding))
+        pending_max.saturating_sub(pending).min(outstanding_max.saturating_sub(self.outstanding()))
     }
 
     fn four_letter(&mut self, asked: Asked) -> Progress {
@@ -297,7 +297,7 @@ impl Cnxns {
             return None;
         }
         let large = if frame.len() > self.settings.large_request_bytes { frame.len() as u32 } else { 0 };
-        if large as usize > self.settings.large_requests_bytes_max.saturating_sub(self.large_bytes) {
+        if large as usize > self.settings.large_requests_bytes_max.saturating_sub(self.waiting.large_bytes()) {
             self.counters.large_rejected += 1;
             self.close(id, CloseReason::LargeRequest);
             return None;
@@ -387,12 +387,8 @@ impl Cnxns {
     }
 
     fn wait(&mut self, id: CnxnId, pending: Pending) {
-        self.outstanding += usize::from(pending.counts());
-        self.large_bytes += pending.large_bytes();
         let cnxn = self.slots[id.slot as usize].as_mut().expect("looked up by the caller");
-        self.waiting.add(&pending, cnxn.pending.len());
-        cnxn.awaited_bytes += pending.reply_bytes();
-        cnxn.pending.push_back(pending);
+        self.waiting.add(cnxn, pending);
     }
 
     fn authenticate(&mut self, id: CnxnId, xid: i32, body: &[u8]) {
@@ -465,12 +461,8 @@ impl Cnxns {
         while let Some(cnxn) = &mut self.slots[slot as usize]
             && cnxn.close.is_none()
             && cnxn.pending.front().is_some_and(|pending| pending.is_ready(tree.is_some()))
-            && let Some(pending) = cnxn.pending.pop_front()
+            && let Some(pending) = self.waiting.remove(cnxn)
         {
-            self.waiting.remove(&pending, cnxn.pending.len());
-            self.outstanding -= usize::from(pending.counts());
-            self.large_bytes -= pending.large_bytes();
-            cnxn.awaited_bytes -= pending.reply_bytes();
             let (xid, op, body, ids, since) = match pending {
                 Pending::Read { xid, op, body, ids, since, .. } => (xid, op, body, ids, since),
                 Pending::Sync { xid, body, synced, since, .. } => {

@@ -276,10 +276,6 @@ impl Cnxn {
         Instant(now.0.saturating_sub(AWAY_MAX_TIMEOUTS * timeout_ms.max(0) as u64))
     }
 
-    pub(super) fn outstanding(&self) -> usize {
-        self.pending.iter().filter(|pending| pending.counts()).count()
-    }
-
     /// Only the first reason counts.
     pub(super) fn close(&mut self, reason: CloseReason) {
         self.close.get_or_insert(reason);

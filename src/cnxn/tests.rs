@@ -320,9 +320,9 @@ fn large_requests_share_a_budget_until_they_are_answered() {
     (1..=10).for_each(|xid| set(&mut world, c, xid, 900));
     world.look();
     assert_eq!(world.sockets[&b.slot].closed, Some(CloseReason::LargeRequest));
-    assert_eq!(world.cnxns.large_bytes / 1000, 3);
+    assert_eq!(world.cnxns.waiting.large_bytes() / 1000, 3);
     world.commit();
-    assert_eq!((world.replies(a), world.replies(c).len(), world.cnxns.large_bytes), (vec![(1, 0)], 10, 0));
+    assert_eq!((world.replies(a), world.replies(c).len(), world.cnxns.waiting.large_bytes()), (vec![(1, 0)], 10, 0));
     set(&mut world, a, 2, 3000);
     world.settle();
     assert_eq!(world.replies(a), [(2, 0)]);

@@ -50,9 +50,7 @@ impl Cnxns {
                 cnxn.counts.received += 1;
             }
             let large = if length > settings.large_request_bytes { length as u32 } else { 0 };
-            cnxn.pending.push_back(Pending::Write { xid, op, large, since: now, form: None });
-            self.outstanding += usize::from(xid > 0);
-            self.large_bytes += large as usize;
+            waiting.add(cnxn, Pending::Write { xid, op, large, since: now, form: None });
             if op.is_write() {
                 counters.namespaces.write(op, body);
             }
@@ -61,7 +59,6 @@ impl Cnxns {
                 break;
             }
         }
-        waiting.add_writes(count, before);
         let is_alone = before == 0 && count == 1;
         cnxn.single_writes = if is_alone { cnxn.single_writes.saturating_add(1) } else { 0 };
         let session = cnxn.session().expect("only connections with a session send requests");
