@@ -4,16 +4,16 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use super::cluster::Cluster;
-use super::guests::Guests;
 use super::processes::{duration_or, one_fault};
+use super::short_clients::ShortClients;
 use super::support::*;
 use super::workload::Load;
 
 const CLIENTS: u64 = 6;
 const SOME: usize = 300;
-/// Number of simultaneous guests, and the pause after each.
-const GUESTS: u64 = 3;
-const GUESTS_PAUSE: Duration = Duration::from_millis(30);
+/// Number of simultaneous short clients, and the pause after each.
+const SHORT_CLIENTS: u64 = 3;
+const SHORT_CLIENTS_PAUSE: Duration = Duration::from_millis(30);
 /// The history for learners may grow for a long time, as intended. A small limit makes it reach its full size within
 /// minutes, even after a snapshot has replaced it.
 const SETTINGS: &str = "snapCount=2000\nringkeeper.committedLogBytes=4194304\n";
@@ -68,7 +68,7 @@ fn soak() {
     let (mut faults, mut histories, mut visits) = (0, 0, 0);
     while begin.elapsed() < duration {
         let load = Load::start(&cluster, CLIENTS, &mut random);
-        let guests = Guests::start(&cluster, GUESTS, GUESTS_PAUSE, &mut random);
+        let clients = ShortClients::start(&cluster, SHORT_CLIENTS, SHORT_CLIENTS_PAUSE, &mut random);
         let started = Instant::now();
         while started.elapsed() < HISTORY {
             let what = one_fault(&mut cluster, &mut random, 1);
@@ -80,11 +80,11 @@ fn soak() {
             looks.push(look(&cluster.servers[0]));
             println!("{:7.1} s: {what}: {:?}", begin.elapsed().as_secs_f32(), looks.last().expect("just now"));
         }
-        visits += guests.stop();
+        visits += clients.stop();
         load.check(&mut cluster);
         histories += 1;
     }
-    println!("{faults} faults, {histories} histories and {visits} guests in {:?}", begin.elapsed());
+    println!("{faults} faults, {histories} histories and {visits} short clients in {:?}", begin.elapsed());
     if looks.len() >= LOOKS_MIN {
         assert_flat(1, &looks);
     }

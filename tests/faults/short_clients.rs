@@ -18,21 +18,21 @@ use super::support::*;
 use super::workload::Connection;
 
 /// The parent of their ephemerals.
-const PLACE: &str = "/guests";
+const PLACE: &str = "/short-clients";
 /// The shortest timeout, so that abandoned sessions expire soon.
 const SESSION_MS: i32 = 1000;
 const THREADS: u64 = 6;
 
-/// Threads that keep creating guests until they are stopped.
-pub struct Guests {
+/// Threads that keep creating short clients until they are stopped.
+pub struct ShortClients {
     stop: Arc<AtomicBool>,
     visits: Arc<AtomicU64>,
     workers: Vec<JoinHandle<()>>,
 }
 
-impl Guests {
-    /// Starts threads that serve one guest after the other, with a pause in between.
-    pub fn start(cluster: &Cluster, threads: u64, pause: Duration, random: &mut Random) -> Guests {
+impl ShortClients {
+    /// Starts threads that serve one short client after the other, with a pause in between.
+    pub fn start(cluster: &Cluster, threads: u64, pause: Duration, random: &mut Random) -> ShortClients {
         cluster.servers[0].client().call(&create(PLACE, None));
         let (stop, visits) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let workers = (0..threads).map(|number| {
@@ -40,20 +40,20 @@ impl Guests {
             let (stop, visits) = (Arc::clone(&stop), Arc::clone(&visits));
             thread::spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
-                    visits.fetch_add(u64::from(host.receive_guest().is_ok()), Ordering::Relaxed);
+                    visits.fetch_add(u64::from(host.visit().is_ok()), Ordering::Relaxed);
                     thread::sleep(pause);
                 }
             })
         });
-        Guests { workers: workers.collect(), stop, visits }
+        ShortClients { workers: workers.collect(), stop, visits }
     }
 
-    /// Number of guests served so far.
+    /// Number of short clients served so far.
     pub fn visits(&self) -> u64 {
         self.visits.load(Ordering::Relaxed)
     }
 
-    /// Stops creating guests. Some sessions may still have to expire. Returns the number of guests served.
+    /// Stops the threads. Some sessions may still have to expire. Returns the number of clients served.
     pub fn stop(self) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         for worker in self.workers {
@@ -63,7 +63,7 @@ impl Guests {
     }
 }
 
-/// A thread that creates guests.
+/// A thread that creates short clients.
 struct Host {
     addresses: Vec<SocketAddr>,
     random: Random,
@@ -79,8 +79,8 @@ impl Host {
         self.addresses[self.random.below(self.addresses.len() as u64) as usize]
     }
 
-    /// Runs one guest from beginning to end. Errors if it was not served, for instance because there is no leader.
-    fn receive_guest(&mut self) -> io::Result<()> {
+    /// Runs one client from beginning to end. Errors if it was not served, for instance because there is no leader.
+    fn visit(&mut self) -> io::Result<()> {
         let address = self.address();
         match self.random.below(8) {
             0..=2 => visit(address)?.close(),
@@ -188,14 +188,14 @@ fn clients_that_come_and_go_leave_nothing_behind() {
     let mut cluster = Cluster::run(3, "snapCount=2000\n4lw.commands.whitelist=*\n");
     let mut rounds: Vec<Vec<Look>> = Vec::new();
     for round in 0..ROUNDS {
-        let guests = Guests::start(&cluster, THREADS, Duration::ZERO, &mut random);
+        let clients = ShortClients::start(&cluster, THREADS, Duration::ZERO, &mut random);
         let paused = round % cluster.servers.len();
-        cluster.wait_for("half of the visits", |_| (guests.visits() >= VISITS_PER_ROUND / 2).then_some(()));
+        cluster.wait_for("half of the visits", |_| (clients.visits() >= VISITS_PER_ROUND / 2).then_some(()));
         cluster.pause(paused);
         thread::sleep(PAUSE);
         cluster.resume(paused);
-        cluster.wait_for("all visits", |_| (guests.visits() >= VISITS_PER_ROUND).then_some(()));
-        let visits = guests.stop();
+        cluster.wait_for("all visits", |_| (clients.visits() >= VISITS_PER_ROUND).then_some(()));
+        let visits = clients.stop();
         cluster.wait_until_all_serve();
         wait_until_all_have_gone(&mut cluster);
         rounds.push(cluster.servers.iter().map(look).collect());
@@ -209,7 +209,7 @@ fn clients_that_come_and_go_leave_nothing_behind() {
     }
 }
 
-/// Waits until there are no other connections, no watches, no sessions, and no znodes of guests.
+/// Waits until there are no other connections, no watches, no sessions, and no znodes of short clients.
 fn wait_until_all_have_gone(cluster: &mut Cluster) {
     let left = |cluster: &mut Cluster| {
         let counts = cluster.servers.iter().flat_map(|server| {
@@ -227,5 +227,5 @@ fn wait_until_all_have_gone(cluster: &mut Cluster) {
         });
         counts.max()
     };
-    cluster.wait_for("all guests to be gone", |cluster| (left(cluster) == Some(0)).then_some(()));
+    cluster.wait_for("all short clients to be gone", |cluster| (left(cluster) == Some(0)).then_some(()));
 }
