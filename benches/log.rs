@@ -56,7 +56,7 @@ const FLUSHERS: [(Flusher, &str); 4] = [
     (Flusher::Fio, "fio sync, fdatasync"),
     (Flusher::Ours(FlushEngine::Direct), "direct: O_DIRECT, O_DSYNC"),
     (Flusher::Ours(FlushEngine::Ring), "ring: fdatasync"),
-    (Flusher::Ours(FlushEngine::Thread), "thread: fdatasync"),
+    (Flusher::Ours(FlushEngine::Thread), "thread: O_DSYNC"),
 ];
 
 /// One line of the table.
