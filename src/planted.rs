@@ -149,10 +149,22 @@ pub enum Bug {
     OldPortOpened,
     /// An elected server ends after one failure to open its learner port.
     LearnerPortTriedOnce,
+    /// An elected server that cannot open its learner port never ends.
+    LearnerPortTriedForEver,
+    /// An elected server ends if one of several addresses of its learner port cannot be opened.
+    LearnerPortNeedsAllAddresses,
+    /// A connection that arrives while the client port closes stays open, and nobody serves it.
+    AcceptCancelled,
+    /// The election port closes only after the server has resolved its own name.
+    ClosedAfterLookUp,
+    /// A link is read as long as it has data, and other tasks wait.
+    ReadWithoutPause,
+    /// Each task begins a lookup of its own, on any helper thread.
+    LookUpsNotShared,
 }
 
 impl Bug {
-    pub const ALL: [Bug; 69] = [
+    pub const ALL: [Bug; 75] = [
         Bug::AckBeforeFlush,
         Bug::EpochBeforeHistory,
         Bug::NewLeaderAckBeforeFlush,
@@ -222,6 +234,12 @@ impl Bug {
         Bug::EndBeforeBeginning,
         Bug::OldPortOpened,
         Bug::LearnerPortTriedOnce,
+        Bug::LearnerPortTriedForEver,
+        Bug::LearnerPortNeedsAllAddresses,
+        Bug::AcceptCancelled,
+        Bug::ClosedAfterLookUp,
+        Bug::ReadWithoutPause,
+        Bug::LookUpsNotShared,
     ];
 }
 

@@ -60,8 +60,8 @@ impl PortOwner for ClientPort {
         &self.port
     }
 
-    fn backlog(&self) -> Option<u32> {
-        self.backlog
+    async fn open(&self, address: &HostPort) -> io::Result<(ListeningSocket, SocketAddr)> {
+        moving_port::open_at(address.clone(), self.backlog).await
     }
 
     fn listen(self: &Rc<Self>, address: HostPort, _: SocketAddr, socket: ListeningSocket) {

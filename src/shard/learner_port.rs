@@ -2,7 +2,9 @@
 //! connection then becomes one of the [`LearnerLinks`].
 
 use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -13,13 +15,15 @@ use super::dial::{Unreachable, dial};
 use super::learner_links::LearnerLinks;
 use super::link_owner::LinkOwner;
 use super::listener::{self, Port};
+use super::moving_port::{self, PortOwner};
 use super::names::Names;
 use super::secured::Stream;
 use super::server_login::ServerLogin;
 use crate::config::EnsembleConfig;
+use crate::node::failed_opens::FailedOpens;
 use crate::node::links::Dialling;
-use crate::planted::{self, Bug};
-use crate::runtime::{self, TcpStream};
+use crate::node::moving_port::MovingPort;
+use crate::runtime::{self, ListeningSocket, TcpListener, TcpStream};
 use crate::types::ServerId;
 use crate::zab::masters::MasterPort;
 use crate::zab::peer::Event;
@@ -30,11 +34,8 @@ use crate::zab::quorum::{Host, HostPort, PeerAddress};
 const PACKET_BYTES_MAX: usize = i32::MAX as usize;
 /// Pause after a failed TLS handshake or login, before the server looks for a leader again.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// Pause before the next attempt to open a port.
-const LISTEN_PAUSE: Duration = Duration::from_secs(1);
-/// A server that is elected ends after so many failures in a row to open its learner port. The others would elect it
-/// again and again.
-const FAILED_OPENS_MAX: u32 = 3;
+/// Pause after the system has failed to accept a connection.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 
 pub struct Settings {
     /// Time limit for a TLS handshake or login.
@@ -55,9 +56,11 @@ pub struct LearnerPort<S> {
     admission: Admission,
     /// See [`Settings`].
     packet_bytes_max: usize,
-    accepting: RefCell<Vec<Rc<Port>>>,
-    /// Failures in a row to open the learner port at any address.
-    failed_opens: Cell<u32>,
+    port: RefCell<MovingPort>,
+    /// Which of the two ports is or was last open.
+    at: Cell<MasterPort>,
+    accepting: RefCell<BTreeMap<HostPort, Rc<Port>>>,
+    failed_opens: RefCell<FailedOpens>,
 }
 
 impl<S: LinkOwner> LearnerPort<S> {
@@ -77,8 +80,10 @@ impl<S: LinkOwner> LearnerPort<S> {
             names: Rc::clone(&names),
             admission: Admission::new(ensemble, login, names, settings.admission_time),
             packet_bytes_max: settings.packet_bytes_max,
+            port: RefCell::new(MovingPort::new(BTreeSet::new(), None)),
+            at: Cell::new(MasterPort::Quorum),
             accepting: RefCell::default(),
-            failed_opens: Cell::default(),
+            failed_opens: RefCell::default(),
         }
     }
 
@@ -88,19 +93,17 @@ impl<S: LinkOwner> LearnerPort<S> {
         if self.listen_on_all_ips {
             addresses.iter_mut().for_each(|address| address.host = Host::new("0.0.0.0"));
         }
-        addresses.sort();
-        addresses.dedup();
-        let usable = Rc::new(Cell::new(addresses.len()));
-        for address in addresses {
-            let (port, usable) = (Rc::<Port>::default(), Rc::clone(&usable));
-            self.accepting.borrow_mut().push(Rc::clone(&port));
-            runtime::spawn(Rc::clone(self).accept(address, at, port, usable));
+        let addresses = BTreeSet::from_iter(addresses);
+        self.at.set(at);
+        if at == MasterPort::Quorum {
+            self.failed_opens.borrow_mut().elected(addresses.clone());
         }
+        moving_port::follow(self, addresses);
     }
 
     /// Closes the port at all addresses.
-    pub fn unlisten(&self) {
-        self.accepting.take().iter().for_each(|port| port.close());
+    pub fn unlisten(self: &Rc<Self>) {
+        moving_port::follow(self, BTreeSet::new());
     }
 
     /// The addresses of a server's learner port. If the current configuration has no line for this server, its own
@@ -144,68 +147,14 @@ impl<S: LinkOwner> LearnerPort<S> {
         self.links.server.happened([event]);
     }
 
-    /// `usable` is the number of addresses that have not failed.
-    async fn accept(self: Rc<Self>, address: HostPort, at: MasterPort, port: Rc<Port>, usable: Rc<Cell<usize>>) {
-        let (mut has_failed, mut told) = (false, false);
-        let listener = loop {
-            let error = match self.names.look_up(&address).await.map(|found| found[0]) {
-                _ if port.is_closed() => return,
-                Ok(addr) => match runtime::blocking(move || listener::open(addr, None)).await {
-                    Ok(_) if port.is_closed() => return,
-                    Ok(socket) => break port.adopt(socket),
-                    Err(error) => {
-                        if !std::mem::replace(&mut has_failed, true) {
-                            usable.set(usable.get() - 1);
-                        }
-                        // It may have stepped down already, and lead again.
-                        if at == MasterPort::Quorum && usable.get() == 0 {
-                            self.failed_opens.set(self.failed_opens.get() + 1);
-                        }
-                        let has_tried_once = self.failed_opens.get() > 0 && planted::is(Bug::LearnerPortTriedOnce);
-                        if self.failed_opens.get() >= FAILED_OPENS_MAX || has_tried_once {
-                            let why = format!("cannot listen for learners on {address}: {error}");
-                            return self.links.server.fail(why);
-                        }
-                        if port.is_closed() {
-                            // Others lead because of this.
-                            if !told {
-                                tracing::error!("Cannot listen for learners on {address}: {error}");
-                            }
-                            return;
-                        }
-                        error
-                    }
-                },
-                Err(error) => error,
-            };
-            // Report only the first failure. A name may resolve soon, and other addresses of this server may be enough.
-            if !std::mem::replace(&mut told, true) {
-                let (whom, until) = match at {
-                    MasterPort::Quorum => ("learners", "until then they cannot use this address"),
-                    MasterPort::ObserverMaster => {
-                        ("observers (observerMasterPort)", "until then they learn from other followers")
-                    }
-                };
-                tracing::error!("Cannot listen for {whom} on {address}: {error}. Trying again every second; {until}");
-            }
-            runtime::sleep(LISTEN_PAUSE).await;
-        };
-        if has_failed {
-            usable.set(usable.get() + 1);
-        }
-        if at == MasterPort::Quorum {
-            self.failed_opens.set(0);
-        }
-        if at == MasterPort::ObserverMaster {
-            tracing::info!("Starting ObserverMaster on {address}");
-        }
+    async fn accept(self: Rc<Self>, listener: TcpListener, port: Rc<Port>) {
         loop {
             match listener.accept().await {
                 _ if port.is_closed() => return,
                 Ok(stream) => drop(runtime::spawn(Rc::clone(&self).admit(stream, Rc::clone(&port)))),
                 Err(error) => {
                     tracing::warn!("Error accepting a learner's connection: {error}");
-                    runtime::sleep(Duration::from_millis(10)).await;
+                    runtime::sleep(ACCEPT_PAUSE).await;
                 }
             }
         }
@@ -239,6 +188,62 @@ impl<S: LinkOwner> LearnerPort<S> {
             Err(error) => {
                 tracing::warn!("Refused the connection of {peer} to the learner port: {error}");
             }
+        }
+    }
+}
+
+impl<S: LinkOwner> PortOwner for LearnerPort<S> {
+    fn port(&self) -> &RefCell<MovingPort> {
+        &self.port
+    }
+
+    /// Uses the last known address of this host while the name server fails. Otherwise there could be no leader.
+    async fn open(&self, address: &HostPort) -> io::Result<(ListeningSocket, SocketAddr)> {
+        let leads = self.at.get() == MasterPort::Quorum;
+        let addr = self.names.look_up(address).await?[0];
+        if !self.port.borrow().is_wanted(address) {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+        let opened = runtime::blocking(move || listener::open(addr, None)).await;
+        if let Err(error) = &opened
+            && leads
+        {
+            if self.failed_opens.borrow_mut().failed(address) {
+                self.links.server.fail(format!("cannot listen for learners on {address}: {error}"));
+            } else if !self.port.borrow().is_wanted(address) {
+                // Others lead because of this.
+                tracing::error!("Cannot listen for learners on {address}: {error}");
+            }
+        }
+        Ok((opened?, addr))
+    }
+
+    fn listen(self: &Rc<Self>, address: HostPort, _: SocketAddr, socket: ListeningSocket) {
+        match self.at.get() {
+            MasterPort::Quorum => self.failed_opens.borrow_mut().opened(address.clone()),
+            MasterPort::ObserverMaster => tracing::info!("Starting ObserverMaster on {address}"),
+        }
+        let port = Rc::<Port>::default();
+        self.accepting.borrow_mut().insert(address, Rc::clone(&port));
+        runtime::spawn(Rc::clone(self).accept(port.adopt(socket), port));
+    }
+
+    fn close(&self, address: &HostPort) {
+        if let Some(port) = self.accepting.borrow_mut().remove(address) {
+            port.close();
+        }
+    }
+
+    /// Reports only the first failure. A name may resolve soon, and other addresses of this server may be enough.
+    fn failed(&self, address: &HostPort, why: &io::Error, tries: u32, _: bool) {
+        let (whom, until) = match self.at.get() {
+            MasterPort::Quorum => ("learners", "until then they cannot use this address"),
+            MasterPort::ObserverMaster => {
+                ("observers (observerMasterPort)", "until then they learn from other followers")
+            }
+        };
+        if tries == 1 {
+            tracing::error!("Cannot listen for {whom} on {address}: {why}. Trying again every second; {until}");
         }
     }
 }

@@ -20,8 +20,10 @@ pub const RETRY: Duration = Duration::from_secs(1);
 pub trait PortOwner: 'static {
     fn port(&self) -> &RefCell<MovingPort>;
 
-    /// See [`ListeningSocket::open`].
-    fn backlog(&self) -> Option<u32>;
+    /// Tries once to open this address. Also returns the address of the socket.
+    fn open(&self, address: &HostPort) -> impl Future<Output = io::Result<(ListeningSocket, SocketAddr)>> {
+        open_at(address.clone(), None)
+    }
 
     /// Accepts connections from this socket, which is bound to `bound`.
     fn listen(self: &Rc<Self>, address: HostPort, bound: SocketAddr, socket: ListeningSocket);
@@ -31,6 +33,11 @@ pub trait PortOwner: 'static {
 
     /// Tells operators that `tries` attempts to open this address have failed. `is_last`: there will be no other one.
     fn failed(&self, address: &HostPort, why: &io::Error, tries: u32, is_last: bool);
+}
+
+/// Does [`listener::open_at`] on a helper thread.
+pub async fn open_at(address: HostPort, backlog: Option<u32>) -> io::Result<(ListeningSocket, SocketAddr)> {
+    runtime::blocking(move || listener::open_at(&address, backlog)).await
 }
 
 /// Opens the port at these addresses, and closes it at all others.
@@ -51,12 +58,14 @@ fn carry_out(owner: &Rc<impl PortOwner>, actions: Vec<Action>) {
 }
 
 async fn open(owner: Rc<impl PortOwner>, address: HostPort, pause: Duration) {
-    runtime::sleep(pause).await;
+    // Even the shortest timer would delay the learners of a new leader.
+    if !pause.is_zero() {
+        runtime::sleep(pause).await;
+    }
     if !owner.port().borrow_mut().is_due(&address) {
         return;
     }
-    let (wanted, backlog) = (address.clone(), owner.backlog());
-    let actions = match runtime::blocking(move || listener::open_at(&wanted, backlog)).await {
+    let actions = match owner.open(&address).await {
         Ok((socket, bound)) => {
             let Some(actions) = owner.port().borrow_mut().opened(&address) else { return };
             owner.listen(address, bound, socket);
@@ -89,10 +98,6 @@ mod tests {
     impl PortOwner for Owner {
         fn port(&self) -> &RefCell<MovingPort> {
             &self.port
-        }
-
-        fn backlog(&self) -> Option<u32> {
-            None
         }
 
         fn listen(self: &Rc<Self>, address: HostPort, _: SocketAddr, socket: ListeningSocket) {

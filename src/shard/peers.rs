@@ -409,19 +409,19 @@ impl PortOwner for Peers {
         &self.port
     }
 
-    fn backlog(&self) -> Option<u32> {
-        None
-    }
-
     fn listen(self: &Rc<Self>, address: HostPort, bound: SocketAddr, socket: ListeningSocket) {
         tracing::info!("{} is accepting connections now, my election bind port: {bound}", self.my_id);
         self.accept_at(address, socket);
     }
 
     fn close(&self, address: &HostPort) {
-        if let Some(port) = self.accepting.borrow_mut().remove(address) {
-            port.close();
+        let Some(port) = self.accepting.borrow_mut().remove(address) else { return };
+        if planted::is(Bug::ClosedAfterLookUp) {
+            let host = address.host.clone();
+            let look_up = runtime::blocking(move || runtime::addresses_of(host.as_str(), 0));
+            return drop(runtime::spawn(async move { look_up.await.map(|_| port.close()) }));
         }
+        port.close();
     }
 
     fn failed(&self, address: &HostPort, why: &io::Error, tries: u32, is_last: bool) {
