@@ -18,8 +18,6 @@ use crate::zab::quorum::QuorumView;
 /// One action. Those for an [`Effect`] also follow its description.
 #[derive(Debug)]
 pub enum Action {
-    /// Write this line to the log.
-    Note(String),
     /// Make all client shards serve this version of the tree, or stop serving.
     Serve(Option<Serving>),
     /// Make all client shards keep their connections and delay writes until there is a leader: see [`Effect::Hold`].
@@ -77,7 +75,6 @@ pub enum Outgoing {
 
 /// Converts the output of a turn to actions, in the order in which they must happen.
 pub fn each_action(mut output: Output, mut act: impl FnMut(Action)) {
-    output.notes.drain(..).for_each(|note| act(Action::Note(note)));
     let mut effects = std::mem::take(&mut output.effects).into_iter();
     while let Some(effect) = effects.next() {
         let action = match effect {

@@ -30,6 +30,8 @@ pub struct Disk {
     /// The durable transactions after it.
     pub log: Vec<(Zxid, Bytes)>,
     pub condition: Condition,
+    /// Whether a server has ever found its history unusable.
+    pub was_set_aside: bool,
 }
 
 impl Disk {
@@ -159,6 +161,7 @@ impl Node {
                 Step::SetAside => {
                     self.ordering.restart_log(Zxid::ZERO);
                     disk.lose_history();
+                    disk.was_set_aside = true;
                     Done::Aside(String::new())
                 }
                 Step::Tell(event) => return event,

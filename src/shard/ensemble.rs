@@ -123,7 +123,7 @@ impl<S: LinkOwner> EnsembleDriver<S> {
                     self.takes_writes.tell();
                 }
             }
-            Action::Note(_) | Action::Serve(_) | Action::Hold(_) | Action::Publish(_) | Action::Answer(..) => {
+            Action::Serve(_) | Action::Hold(_) | Action::Publish(_) | Action::Answer(..) => {
                 unreachable!("the ordering shard does this itself")
             }
         }

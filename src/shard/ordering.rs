@@ -299,7 +299,6 @@ impl OrderingShard {
         each_action(output, |action| {
             self.witness.tell(Seen::Action(&action));
             match action {
-                Action::Note(note) => tracing::info!("{note}"),
                 Action::Serve(serving) => self.serve(serving),
                 Action::Hold(reads_until) => self.hold(reads_until),
                 Action::Publish(batch) => self.publish(*batch),

@@ -127,7 +127,7 @@ impl Stored {
     }
 }
 
-/// Output of [`Peer::pump`]. `node::ordering` carries it out: notes, effects, batches, answers, and then the log.
+/// Output of [`Peer::pump`]. `node::ordering` carries it out: effects, batches, answers, and then the log.
 #[derive(Default, Debug)]
 pub struct Output {
     /// Transactions to append to the log.
@@ -137,8 +137,6 @@ pub struct Output {
     pub batches: Vec<CommitBatch>,
     /// Answers for single client shards.
     pub answers: Vec<Answer>,
-    /// Lines for the server's log, in order.
-    pub notes: Vec<String>,
 }
 
 /// Settings for ordering and applying transactions.
@@ -948,8 +946,7 @@ impl Peer {
                     && self.leaving.is_none()
                 {
                     for (session, timeout_ms) in pipeline.tick(now, wall, None) {
-                        let note = format!("Expiring session {session}, timeout of {timeout_ms}ms exceeded");
-                        self.output.notes.push(note);
+                        tracing::info!("Expiring session {session}, timeout of {timeout_ms}ms exceeded");
                         self.counts.expired_sessions += 1;
                     }
                 }

@@ -71,7 +71,6 @@ pub struct Drivers {
 enum Told {
     /// Transactions for the log, each with the one before. The flag says whether the server orders writes.
     Logs(Vec<(Zxid, Bytes, Zxid)>, bool),
-    Says(String),
     Serves(Option<Serving>),
     Holds,
     /// Clients see these transactions, and this state.
@@ -117,7 +116,6 @@ impl Ledger {
     fn see(&self, seen: Seen<'_>) {
         self.tell(match seen {
             Seen::Output(ordering) => return self.see_log(&ordering.borrow()),
-            Seen::Action(Action::Note(what)) => Told::Says(what.clone()),
             Seen::Action(Action::Elect(elections::Event::Role(election::Event::Established { epoch }))) => {
                 Told::Established(*epoch as u32)
             }
@@ -253,6 +251,9 @@ impl World {
     /// Checks what the drivers of a server have done.
     pub fn hear_drivers(&mut self, server: usize) {
         for line in said::take() {
+            if let Some(what) = line.strip_prefix(" INFO ") {
+                self.watch_note(server, what);
+            }
             let is_full = self.servers[server].disk.is_or_was_full(self.now_us);
             if !is_full && COMPLAINTS.iter().any(|complaint| line.contains(complaint)) {
                 self.checker.violated("Effects", format!("server {} says {line}", server + 1));
@@ -263,7 +264,6 @@ impl World {
             let Some(told) = told else { return };
             match told {
                 Told::Logs(transactions, leads) => self.watch_log(server, transactions, leads),
-                Told::Says(what) => self.watch_note(server, &what),
                 Told::Serves(serving) => self.serve(server, serving),
                 Told::Holds => self.hold(server),
                 Told::Publishes(zxids, tree) => self.publish(server, zxids, &tree),

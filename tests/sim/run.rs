@@ -30,10 +30,10 @@ pub fn alone() -> impl Drop {
 }
 
 /// The directory with the disks of a run, in memory if possible.
-struct Scratch(PathBuf);
+pub struct Scratch(pub PathBuf);
 
 impl Scratch {
-    fn new() -> Scratch {
+    pub fn new() -> Scratch {
         static RUNS: AtomicU64 = AtomicU64::new(0);
         let memory = PathBuf::from("/dev/shm");
         let parent = if memory.is_dir() { memory } else { std::env::temp_dir() };
@@ -53,6 +53,8 @@ impl Drop for Scratch {
 /// Runs a simulation to its end. `lines` receives the log, even if there is a panic.
 pub fn run(options: &Options, lines: Option<Lines>) -> Outcome {
     let scratch = Scratch::new();
+    // The last lines of the run before.
+    said::take();
     let world = AssertUnwindSafe(|| World::new(options, scratch.0.clone(), lines).run());
     panic::catch_unwind(world).unwrap_or_else(|payload| {
         let said = PANIC.with(RefCell::take);

@@ -1,10 +1,12 @@
-//! The warnings and errors that servers write to their logs.
+//! What servers write to their logs: warnings, errors, and why their roles change.
 
 use std::cell::RefCell;
 use std::io::{self, Write};
 use std::sync::Once;
 
 use tracing::Level;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 thread_local! {
     static SAID: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
@@ -26,8 +28,9 @@ impl Write for Listener {
 pub fn listen() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let lines = tracing_subscriber::fmt().with_max_level(Level::WARN).without_time().with_ansi(false);
-        lines.with_target(false).with_writer(|| Listener).init();
+        let lines = tracing_subscriber::fmt::layer().without_time().with_ansi(false).with_target(false);
+        let wanted = Targets::new().with_default(Level::WARN).with_target("ringkeeper::zab::peer", Level::INFO);
+        tracing_subscriber::registry().with(lines.with_writer(|| Listener)).with(wanted).init();
     });
 }
 

@@ -79,10 +79,9 @@ impl Peer {
     pub(super) fn begin_again(&mut self, data_tree: Box<DataTree>) {
         let zxid = data_tree.tree().zxid();
         if self.may_begin_again().ok().map(last_of) != Some(zxid) {
-            let note = format!(
+            return tracing::info!(
                 "Discarding the restored state at {zxid}: this server no longer leads, or leads in another epoch"
             );
-            return self.output.notes.push(note);
         }
         self.succeed_itself();
         self.begins_with = Some(data_tree);

@@ -27,7 +27,7 @@ impl Peer {
                 let Leading { mut leader, state, full, plan, .. } = *leading;
                 let reads_until = leader.reads_until(self.at.0);
                 let syncs = leader.take_own_syncs();
-                self.output.notes.push(format!("Shutdown Leader! reason: {why}"));
+                tracing::info!("Shutdown Leader! reason: {why}");
                 for link in leader.links() {
                     self.output.effects.push(Effect::Close(link, "the leader steps down".to_owned()));
                 }
@@ -57,7 +57,7 @@ impl Peer {
             }
             Role::Following(following) => {
                 let Following { mut learner, mut replica, observers, .. } = *following;
-                self.output.notes.push(format!("Shutdown Follower: {why}"));
+                tracing::info!("Shutdown Follower: {why}");
                 self.output.effects.push(Effect::Close(learner.link(), why.to_owned()));
                 if let Some(mut observers) = observers {
                     observers.tell(replica.take_answers_to_learners(), &self.history, &mut self.output.effects);
@@ -84,7 +84,7 @@ impl Peer {
                 replica
             }
             Role::Settling(replica) | Role::Looking(replica) | Role::Dialing(replica, _) => {
-                self.output.notes.push(format!("No leader yet: {why}"));
+                tracing::info!("No leader yet: {why}");
                 replica
             }
             Role::Changing => unreachable!("a role ends once"),

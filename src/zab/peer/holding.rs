@@ -50,7 +50,7 @@ impl Peer {
     /// Closes the connections of clients that wait for a leader.
     pub(super) fn let_clients_go(&mut self, why: &str) {
         if self.held_until.take().is_some() {
-            self.output.notes.push(format!("Closing the connections of all clients: {why}"));
+            tracing::info!("Closing the connections of all clients: {why}");
             self.output.effects.push(Effect::Unserve);
             self.replica_mut().into_iter().for_each(Replica::dismiss_clients);
         }

@@ -50,7 +50,7 @@ impl Peer {
         if port == MasterPort::Quorum || self.masters.failed(now, leader) || self.leaving.is_some() {
             return self.end_role(why);
         }
-        self.output.notes.push(format!("No observer master yet: {why}"));
+        tracing::info!("No observer master yet: {why}");
         let master = self.masters.next(now, self.view.current(), leader);
         if let Role::Dialing(replica, _) = std::mem::replace(&mut self.role, Role::Changing) {
             self.dial(now, replica, Dialing { master, ..dialing });
@@ -96,7 +96,7 @@ impl Peer {
         let local = self.ordering.local_sessions.map(|rules| self.new_local_sessions(rules, first_session));
         replica.begin(first_session, wall, local);
         if master.port == MasterPort::ObserverMaster {
-            self.output.notes.push(format!("Observing new leader sid={}, an observer master", master.server));
+            tracing::info!("Observing new leader sid={}, an observer master", master.server);
         }
         let following = Following { learner, replica, master: master.server, observers: None };
         self.role = Role::Following(Box::new(following));

@@ -67,7 +67,7 @@ impl Peer {
         let Leading { leader, state: LeaderState::Ordering(pipeline), full, .. } = leading.as_mut() else { return };
         let epoch = leader.epoch();
         pipeline.begin_epoch(epoch);
-        self.output.notes.push(format!("The epoch was full: this server now leads epoch {epoch}"));
+        tracing::info!("The epoch was full: this server now leads epoch {epoch}");
         self.output.effects.push(Effect::GoOn(epoch));
         let mut waiting = full.take().map(|full| full.waiting).unwrap_or_default();
         waiting.retain(|ask| leader.awaits_answer(ask));

@@ -29,7 +29,7 @@ impl Peer {
         let is_due = |after_ms| now.since_ms(since) >= after_ms;
         let is_free = self.held_until.is_none() && self.leaving.is_none();
         if self.ordering.read_only_after_ms.is_some_and(is_due) && !self.in_doubt && is_free {
-            self.output.notes.push("Read-only server started".to_owned());
+            tracing::info!("Read-only server started");
             self.output.effects.push(Effect::ServeReadOnly(replica.tree().clone()));
             let rules = local::Rules { upgrading: false };
             // These sessions end with this service. The next role reserves its ids from here on, so that it does not
@@ -43,7 +43,7 @@ impl Peer {
     pub(super) fn end_read_only(&mut self) {
         self.looking_since = None;
         if self.read_only.take().is_some() {
-            self.output.notes.push("Read-only server ended".to_owned());
+            tracing::info!("Read-only server ended");
             self.output.effects.push(Effect::Unserve);
         }
     }

@@ -95,7 +95,6 @@ struct Server {
     /// Sessions that ended because their clients closed them.
     closed: Vec<SessionChange>,
     answers: Vec<Answer>,
-    notes: Vec<String>,
 }
 
 impl Server {
@@ -189,6 +188,8 @@ impl Cluster {
             observing: Observing::default(),
             elections: 0,
         };
+        // A test that fails shows what the servers have said. Another test may have set this up already.
+        drop(tracing_subscriber::fmt().without_time().with_test_writer().try_init());
         let ids: Vec<i64> = cluster.view.current().members().map(|member| member.id.0).collect();
         for id in ids {
             cluster.add(id, cluster.view.clone());
@@ -221,7 +222,6 @@ impl Cluster {
             opened: Vec::new(),
             closed: Vec::new(),
             answers: Vec::new(),
-            notes: Vec::new(),
         };
         self.servers.insert(id, server);
     }
@@ -331,7 +331,6 @@ impl Cluster {
     /// Returns the next event for the server.
     fn perform(&mut self, id: i64, action: Action) -> Option<Event> {
         match action {
-            Action::Note(note) => self.server(id).notes.push(note),
             Action::Serve(serving) => {
                 self.server(id).held = None;
                 self.server(id).unserved += usize::from(serving.is_none());

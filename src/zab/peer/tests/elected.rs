@@ -9,11 +9,11 @@ fn a_server_that_nobody_reaches_does_not_stay_elected() {
     c.cut.extend([(1, 3), (2, 3)]);
     (1..=3).for_each(|id| c.start(id));
     c.run(3);
-    assert_eq!(c.leader(), 2, "{:?}", c.servers[&1].notes);
+    assert_eq!(c.leader(), 2);
     // This also held back what server 2 sent to it.
     c.cut.clear();
     c.run(2);
-    assert_eq!(c.modes()[2], (3, Some(Mode::Following)), "{:?}", c.servers[&3].notes);
+    assert_eq!(c.modes()[2], (3, Some(Mode::Following)));
 }
 
 /// It was suspended just after the election: its kernel accepts connections. The others waited for `initLimit`.
@@ -25,10 +25,10 @@ fn a_silent_leader_is_replaced() {
         c.cut.extend([(3, 1), (3, 2)]);
         (1..=3).for_each(|id| c.start(id));
         c.run(7);
-        assert_eq!(c.leader(), 2, "{:?}", c.servers[&1].notes);
+        assert_eq!(c.leader(), 2);
         c.cut.clear();
         c.run(2);
-        assert_eq!(c.modes()[2], (3, Some(Mode::Following)), "{:?}", c.servers[&3].notes);
+        assert_eq!(c.modes()[2], (3, Some(Mode::Following)));
     }
 }
 
@@ -39,7 +39,7 @@ fn a_silent_leader_is_kept_if_no_other_can_lead() {
     c.cut.insert((3, 1));
     [1, 3].iter().for_each(|id| c.start(*id));
     c.run(30);
-    assert_eq!(c.elections, 2, "{:?}", c.servers[&1].notes);
+    assert_eq!(c.elections, 2);
     c.cut.clear();
     c.run(1);
     assert_eq!(c.leader(), 3);

@@ -146,7 +146,7 @@ fn followers_do_not_wait_for_an_absent_successor() {
     c.kill(3);
     c.kill(2);
     c.run(1);
-    assert!(c.servers[&1].looking.is_some(), "it cannot be connected to: {:?}", c.servers[&1].notes);
+    assert!(c.servers[&1].looking.is_some(), "it cannot be connected to");
     c.start(2);
     c.run(2);
     assert!(c.modes()[..2].iter().all(|(_, mode)| mode.is_some()), "{:?}", c.modes());

@@ -73,11 +73,7 @@ fn interrupt_everywhere(id: i64, prepare: fn() -> Cluster, there: &[&str], gone:
             there.iter().for_each(|path| c.assert_everywhere(path, true));
             gone.iter().for_each(|path| c.assert_everywhere(path, false));
             if was_done {
-                assert!(
-                    steps > 5,
-                    "{context}: there was nothing to interrupt: {:?}",
-                    c.servers.values().map(|s| &s.notes).collect::<Vec<_>>()
-                );
+                assert!(steps > 5, "{context}: there was nothing to interrupt");
                 break;
             }
         }
@@ -411,12 +407,7 @@ fn servers_that_differ_from_the_digests_lead_only_if_they_must() {
         c.run(if running.len() == 3 { 0 } else { 44 });
         assert_eq!(c.leader(), leader);
         let follower = if leader == 3 { 1 } else { 3 };
-        assert_eq!(
-            c.servers[&follower].disk.condition,
-            Condition::Good,
-            "it has copied everything: {:?}",
-            c.servers[&follower].notes
-        );
+        assert_eq!(c.servers[&follower].disk.condition, Condition::Good, "it has copied everything");
         c.assert_everywhere("/a", true);
         c.assert_agreement();
     }
@@ -689,8 +680,7 @@ fn a_server_that_cannot_truncate_gets_a_snapshot() {
     (c.server(1).disk.base, c.server(1).disk.log) = (data_tree, Vec::new());
     c.start(1);
     c.run(20);
-    let notes = &c.servers[&1].notes;
-    assert!(notes.iter().any(|note| note.contains("the history on disk is unusable")), "{notes:?}");
+    assert!(c.servers[&1].disk.was_set_aside);
     c.assert_whole("afterwards");
     assert_eq!(c.servers[&1].disk.condition, Condition::Good);
     c.assert_everywhere("/kept", true);
@@ -740,7 +730,7 @@ fn a_learner_asks_for_everything_after_a_gap() {
     let (_, mut proposal) = creation(&c.servers[&3].disk.state(), "/n");
     proposal.zxid = proposal.zxid.next();
     c.event(1, Event::Packet(link, proposal));
-    assert_eq!(c.modes()[0], (1, None), "{:?}", c.servers[&1].notes);
+    assert_eq!(c.modes()[0], (1, None));
     let snapshots = c.servers[&3].peer().counts().snapshots;
     c.run(4);
     assert_eq!(c.servers[&3].peer().counts().snapshots, snapshots + 1);

@@ -44,7 +44,7 @@ fn an_uncommitted_transaction_of_a_lost_leader_is_truncated() {
     c.cut.clear();
     // It may be waiting for learners as a leader.
     c.run(50);
-    assert_eq!(c.modes()[2], (3, Some(Mode::Following)), "{:?}", c.servers[&3].notes);
+    assert_eq!(c.modes()[2], (3, Some(Mode::Following)));
     c.assert_everywhere("/nobody_knows", false);
     c.assert_everywhere("/known", true);
     c.assert_agreement();
@@ -106,7 +106,7 @@ fn a_server_that_lost_its_history_has_no_vote_until_it_has_the_leaders() {
     assert_eq!(c.modes(), [(1, None), (2, None), (3, None)], "two of three are no quorum if one is in doubt");
     c.start(3);
     c.run(60);
-    assert_eq!(c.modes()[0], (1, Some(Mode::Following)), "{:?}", c.servers[&1].notes);
+    assert_eq!(c.modes()[0], (1, Some(Mode::Following)));
     assert_eq!(c.servers[&1].disk.condition, Condition::Good);
     c.assert_everywhere("/a", true);
     c.kill(2);

@@ -387,7 +387,7 @@ fn a_leader_loses_its_followers() -> (Cluster, SessionId) {
         c.now = c.now.after_ms(TICK_MS / 4);
         c.event(3, Event::Tick);
     }
-    assert!(c.servers[&3].held.is_some(), "{:?}", c.servers[&3].notes);
+    assert!(c.servers[&3].held.is_some());
     let new = CnxnId { slot: 9, ..CNXN };
     c.event(3, Event::Ask(Ask::OpenSession { cnxn: new, timeout_ms: 30_000, session: None }));
     c.create(3, session, 2, "/b");
@@ -420,7 +420,7 @@ fn a_leader_that_follows_keeps_clients_whose_results_are_known() {
     settle(&mut c);
     c.cut.clear();
     settle(&mut c);
-    assert_eq!((c.leader(), c.modes()[2]), (2, (3, Some(Mode::Following))), "{:?}", c.servers[&3].notes);
+    assert_eq!((c.leader(), c.modes()[2]), (2, (3, Some(Mode::Following))));
     assert_eq!((results(&c, 3), c.servers[&3].unserved), (vec![], 0), "the other client stays");
     let closed: Vec<&Answer> = c.servers[&3].answers.iter().filter(|it| matches!(it, Answer::Close(_))).collect();
     assert!(matches!(closed[..], [Answer::Close(CNXN)]), "{closed:?}");

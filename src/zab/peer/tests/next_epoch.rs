@@ -175,7 +175,7 @@ fn a_leader_that_loses_its_quorum_between_two_epochs_gives_up_in_time() {
     c.run(20);
     assert_eq!(c.leader(), 3, "`syncLimit` is not over");
     c.run(2);
-    assert_eq!(c.modes()[2], (3, None), "{:?}", c.servers[&3].notes);
+    assert_eq!(c.modes()[2], (3, None));
     for id in [1, 2] {
         c.save_epochs(id);
     }
@@ -290,7 +290,7 @@ fn observers_of_a_follower_get_an_epoch_before_its_transactions() {
         c.deliver_all();
     }
     c.deliver_all();
-    assert_eq!(links(&c), before, "{:?}", c.servers[&4].notes);
+    assert_eq!(links(&c), before);
     assert_eq!(replies(&c, 4), (1..=20).collect::<Vec<_>>());
     assert!(shown(&c, 4) > 4);
     for id in [4, 5] {

@@ -143,7 +143,7 @@ fn three_become_five_and_three_others_under_load() {
     let session = c.open_session(1);
     for id in [4, 5] {
         c.join(id, &[(1, P), (2, P), (3, P), (id, P)]);
-        assert_eq!(c.modes().last(), Some(&(id, Some(Mode::Following))), "{:?}", c.servers[&id].notes);
+        assert_eq!(c.modes().last(), Some(&(id, Some(Mode::Following))));
     }
     c.create(1, session, 1, "/before");
     c.ask_to_reconfigure(1, session, 2, &format!("server.4={},server.5={}", line(4, P), line(5, P)), "");
@@ -184,7 +184,7 @@ fn a_leader_that_is_removed_names_the_next_and_follows_it() {
     c.run(3);
     let following = Some(Mode::Following);
     assert!(c.leader() != 3, "{:?}", c.modes());
-    assert_eq!(c.modes()[2], (3, following), "without a vote, until somebody stops it: {:?}", c.servers[&3].notes);
+    assert_eq!(c.modes()[2], (3, following), "without a vote, until somebody stops it");
     assert_eq!(c.elections, elections, "nobody had to look for a leader");
     assert_eq!(c.members(), "1p 2p");
     let leader = c.leader();
@@ -306,17 +306,17 @@ fn observers_become_participants_and_participants_observers() {
     let session = c.open_session(3);
     assert_done(c.reconfigure(3, session, 1, &format!("server.4={}", line(4, P)), ""));
     c.run(3);
-    assert_eq!(c.modes()[3], (4, Some(Mode::Following)), "{:?}", c.servers[&4].notes);
+    assert_eq!(c.modes()[3], (4, Some(Mode::Following)));
     assert_eq!(c.members(), "1p 2p 3p 4p");
     assert_done(c.reconfigure(3, session, 2, &format!("server.1={}", line(1, O)), ""));
     c.run(3);
-    assert_eq!(c.modes()[0], (1, Some(Mode::Observing)), "{:?}", c.servers[&1].notes);
+    assert_eq!(c.modes()[0], (1, Some(Mode::Observing)));
     assert_eq!(c.leader(), 3, "the leader stays");
     // This time the leader's own role changes.
     let elections = c.elections;
     assert_done(c.reconfigure(3, session, 3, &format!("server.3={}", line(3, O)), ""));
     c.run(4);
-    assert_eq!(c.modes()[2], (3, Some(Mode::Observing)), "{:?}", c.servers[&3].notes);
+    assert_eq!(c.modes()[2], (3, Some(Mode::Observing)));
     assert_eq!(c.members(), "1o 2p 3o 4p");
     assert_eq!(c.elections, elections);
     let session = c.open_session(1);
@@ -370,7 +370,7 @@ fn a_change_known_only_to_a_lost_leader_is_dropped() {
     c.deliver_all();
     c.start(3);
     c.run(40);
-    assert_eq!(c.modes()[2], (3, Some(Mode::Following)), "{:?}", c.servers[&3].notes);
+    assert_eq!(c.modes()[2], (3, Some(Mode::Following)));
     assert_eq!(c.members(), "1p 2p 3p");
     c.assert_agreement();
 }
@@ -391,7 +391,7 @@ fn a_joining_server_activates_a_pending_change_only_at_its_commit() {
     c.start(1);
     c.server(1).disk_stuck = true;
     c.run(2);
-    assert_eq!(c.modes()[0], (1, Some(Mode::Following)), "{:?}", c.servers[&1].notes);
+    assert_eq!(c.modes()[0], (1, Some(Mode::Following)));
     let view = c.servers[&1].peer().view();
     assert!(view.pending().is_some() && view.current().is_voter(ServerId(4)), "{view:?}");
     for id in 1..=3 {
@@ -451,7 +451,7 @@ fn a_server_that_was_away_during_a_change_learns_of_it_from_the_others() {
     c.kill(2);
     c.start(1);
     c.run(4);
-    assert_eq!(c.modes()[0], (1, Some(Mode::Following)), "{:?}", c.servers[&1].notes);
+    assert_eq!(c.modes()[0], (1, Some(Mode::Following)));
     assert_eq!(c.members(), "1p 3p 4p");
 }
 
