@@ -15,9 +15,9 @@ use std::sync::{Arc, mpsc};
 
 use rustix::fs::{FlockOperation, flock};
 
-use self::clients::{Ends, RemoteShard, accesses, run_clients, settings};
+use self::clients::{cnxns, settings};
 use self::http::serve_http;
-use self::ordering::OrderingParts;
+use self::ordering::OrderingThread;
 use self::sockets::{Sockets, bind};
 use crate::admin::announce;
 use crate::admin::audit_log::{self, AuditLog};
@@ -34,9 +34,9 @@ use crate::runtime::{self, Executor};
 use crate::shard::clock::Clock;
 use crate::shard::closing::{self, CleanStop};
 use crate::shard::gssapi;
-use crate::shard::mesh;
 use crate::shard::peers;
 use crate::shard::server_login::ServerLogin;
+use crate::shard::wiring::{Layout, Wiring};
 use crate::storage::empty;
 use crate::storage::error::StorageError;
 use crate::storage::recovery::{self, Recovery};
@@ -365,33 +365,28 @@ fn serve(
         nonce_seed().map_err(|error| RunError::Shard(format!("the system gives no random numbers: {error}")))?;
     recovery.data_tree.set_extended_types(config.extended_types);
     let tree = recovery.data_tree.tree().clone();
-    let mut ends: Vec<Ends> = Vec::new();
-    let mut local = None;
-    let accesses = accesses(clients, secured, plan, audit.is_some(), keys.as_ref());
-    for (index, (core, access)) in plan.clients.iter().zip(accesses).enumerate() {
-        let settings = Settings { audit: audit.clone(), ..settings(config, index, plan.clients.len(), nonce_seed) };
-        if *core == plan.broadcast {
-            ends.push(None);
-            local = Some((settings, access));
-            continue;
-        }
-        let (asks, ask_receiver) = runtime::channel(mesh::CHANNEL_MESSAGES_MAX);
-        let (message_sender, messages) = runtime::channel(mesh::CHANNEL_MESSAGES_MAX);
-        ends.push(Some((ask_receiver, message_sender, Arc::clone(&access.presence))));
-        let remote = RemoteShard { settings, asks, messages, access };
-        let (tree, shared) = (tree.clone(), Arc::clone(&shared));
-        let executor = executor(core.0, format!("clients-{index}"), CLIENT_RING_BYTES, CLIENTS_HELPER_THREADS, config);
-        let config = config.clone();
-        start(executor, move || run_clients(config, remote, tree, shared, clock))?;
+    let (shards, local) = (plan.clients.len(), plan.clients.iter().position(|core| *core == plan.broadcast));
+    let layout =
+        Layout { shards, local, favours_local: true, socket: clients, secured, is_audited: audit.is_some(), keys };
+    let wiring = Wiring::new(layout);
+    let settings_of = |number| Settings { audit: audit.clone(), ..settings(config, number, shards, nonce_seed) };
+    for ends in wiring.remote {
+        let (number, name) = (ends.number(), format!("clients-{}", ends.number()));
+        let executor = executor(plan.clients[number].0, name, CLIENT_RING_BYTES, CLIENTS_HELPER_THREADS, config);
+        let (config, settings, tree, shared) = (config.clone(), settings_of(number), tree.clone(), Arc::clone(&shared));
+        start(executor, move || async move {
+            let _shard = ends.start(cnxns(&config, settings, tree), &shared, clock).await;
+            std::future::pending::<()>().await;
+        })?;
     }
     // Otherwise, the tree would keep all its content of this moment as long as the server runs.
     drop(tree);
-    let ordering = OrderingParts {
+    let ordering = OrderingThread {
         config: config.clone(),
         plan: plan.clone(),
-        local,
-        ends,
-        elections: peers::ElectionPort { sockets: elections, login },
+        settings: (0..shards).map(settings_of).collect(),
+        ends: wiring.ordering,
+        election_port: peers::ElectionPort { sockets: elections, login },
         recovery,
         shared,
         metrics,

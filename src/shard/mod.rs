@@ -10,6 +10,7 @@
 //! preparing segments and writing snapshots, runs on helper threads.
 
 pub mod admission;
+pub mod assembly;
 pub mod backups;
 pub mod client_port;
 pub mod client_stream;
@@ -41,4 +42,5 @@ pub mod segment_file;
 pub mod server_login;
 pub mod tls_setup;
 pub mod upkeep;
+pub mod wiring;
 pub mod witness;

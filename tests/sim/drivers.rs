@@ -1,12 +1,14 @@
-//! The drivers of a simulated server: `shard::clients`, `shard::ordering`, `shard::disk`, `shard::upkeep` and
-//! `shard::ensemble`. They run in the simulated runtime, and the world sees what they do.
+//! The drivers of a simulated server are those of `src/shard`. They run in the simulated runtime, and the world sees
+//! what they do.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_lite::future::block_on;
 use ringkeeper::admin::ShardQueries;
 use ringkeeper::cnxn::Cnxns;
 use ringkeeper::config::{Config, FlushEngine};
@@ -17,18 +19,17 @@ use ringkeeper::node::elections;
 use ringkeeper::node::ordering::{Engine, OrderingState};
 use ringkeeper::node::upkeep::Found;
 use ringkeeper::proto::election::ServerState;
-use ringkeeper::runtime::{self, simulated};
+use ringkeeper::runtime::{self, ListeningSocket, simulated};
+use ringkeeper::shard::assembly::{Member, Parts};
 use ringkeeper::shard::clients::ClientShard;
 use ringkeeper::shard::clock::Clock;
-use ringkeeper::shard::closing::{self, CleanStop};
+use ringkeeper::shard::closing::CleanStop;
 use ringkeeper::shard::disk::Disk;
-use ringkeeper::shard::ensemble::join;
-use ringkeeper::shard::link_owner::LinkedServer;
 use ringkeeper::shard::names::Names;
 use ringkeeper::shard::ordering::OrderingShard;
 use ringkeeper::shard::peers::{self, ElectionPort, Peers};
-use ringkeeper::shard::request_queue::RequestQueue;
 use ringkeeper::shard::upkeep::Upkeep;
+use ringkeeper::shard::wiring::{Layout, RemoteEnds, Wiring};
 use ringkeeper::shard::witness::Seen;
 use ringkeeper::storage::segments;
 use ringkeeper::tree::Tree;
@@ -38,11 +39,11 @@ use ringkeeper::zab::election;
 use ringkeeper::zab::leader::Leader;
 use ringkeeper::zab::peer::Event;
 
-use crate::client_shards;
 use crate::ensemble::Deed;
 use crate::faults::Moment;
 use crate::links::Owner;
 use crate::said;
+use crate::sockets::CLIENT_PORT;
 use crate::world::{World, note};
 
 /// Lookups of names that run at the same time.
@@ -195,46 +196,51 @@ impl World {
         (tasks, clock): (simulated::Process, Clock),
         ordering: OrderingState,
         (spares, found): (Vec<Spare>, Found),
-        cnxns: Vec<Cnxns>,
+        mut cnxns: Vec<Cnxns>,
     ) -> Drivers {
         let flushes = self.options.flushes() as usize;
         let ensemble = config.ensemble.as_ref().expect("it has server lines");
         let strangers = self.options.strangers() as usize;
         let ledger = Rc::new(Ledger { appended: Cell::new(found.last), ..Ledger::default() });
         let start = || {
-            let requests = Rc::new(RequestQueue::new(ordering, clock));
-            let metrics = Arc::default();
-            let questions = Arc::new(ShardQueries::new(config, cnxns.len(), Arc::clone(&metrics)));
-            let (client_shards, downlinks) = client_shards::start(cnxns, &requests, &questions, clock);
-            let (fails, sees) = (Rc::clone(&ledger), Rc::clone(&ledger));
-            let ordering_shard = Rc::new(OrderingShard::new(
-                Rc::clone(&requests),
-                Disk::new(&config.log_dir(), FlushEngine::Thread, true, flushes),
-                downlinks,
-                config.log.flush_warning_threshold,
-                metrics,
-                questions,
-                Box::new(move |why| fails.tell(Told::Fails(why))),
-            ));
-            ordering_shard.witness.begin(move |seen| sees.see(seen));
-            let upkeep = Rc::new(Upkeep::new(Rc::clone(&ordering_shard), config, found));
-            let election_port =
-                ElectionPort { sockets: peers::bind(ensemble).expect("its ports are free"), login: None };
-            let whole =
-                Rc::new(LinkedServer { ordering_shard: Rc::clone(&ordering_shard), upkeep: Rc::clone(&upkeep) });
-            let links = Rc::new(Owner::new(server, strangers, Rc::clone(&whole)));
-            let (peers, closing) = (Rc::<OnceCell<Rc<Peers>>>::default(), Arc::<CleanStop>::default());
-            let (owner, joined, closes) = (Rc::clone(&links), Rc::clone(&peers), Arc::clone(&closing));
-            let (config, ensemble) = (config.clone(), ensemble.clone());
-            runtime::spawn(async move {
-                let LinkedServer { ordering_shard, upkeep } = &*whole;
-                if !upkeep.start(spares, &[]).await {
-                    return;
-                }
-                let names = Rc::new(Names::new(LOOK_UPS));
-                joined.get_or_init(|| join(&whole, owner, &config, &ensemble, election_port, names, clock));
-                closing::close_when_asked(&closes, Rc::clone(ordering_shard), Rc::clone(upkeep)).await;
+            let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, CLIENT_PORT));
+            let wiring = Wiring::new(Layout {
+                shards: cnxns.len(),
+                local: Some(0),
+                // It would get all clients of a run.
+                favours_local: false,
+                socket: Some(ListeningSocket::open(address, None).expect("its port is free")),
+                secured: None,
+                is_audited: false,
+                keys: None,
             });
+            let (metrics, fails, sees) = (Arc::default(), Rc::clone(&ledger), Rc::clone(&ledger));
+            let questions = Arc::new(ShardQueries::new(config, cnxns.len(), Arc::clone(&metrics)));
+            let local = cnxns.remove(0);
+            // Simulated channels connect without a wait.
+            let start = |(ends, cnxns): (RemoteEnds, Cnxns)| block_on(ends.start(cnxns, &questions, clock));
+            let mut client_shards: Vec<Rc<ClientShard>> = wiring.remote.into_iter().zip(cnxns).map(start).collect();
+            let disk = Disk::new(&config.log_dir(), FlushEngine::Thread, true, flushes);
+            let fatal = Box::new(move |why| fails.tell(Told::Fails(why)));
+            let parts = Parts { ordering, disk, found, ends: wiring.ordering, questions, metrics, clock, fatal };
+            let assembly = block_on(parts.connect(config, |_| local));
+            client_shards.extend(assembly.local.iter().map(|local| Rc::clone(&local.shard)));
+            let whole = Rc::clone(&assembly.server);
+            let (ordering_shard, upkeep) = (Rc::clone(&whole.ordering_shard), Rc::clone(&whole.upkeep));
+            ordering_shard.witness.begin(move |seen| sees.see(seen));
+            let links = Rc::new(Owner::new(server, strangers, whole));
+            let member = Member {
+                owner: Rc::clone(&links),
+                election_port: ElectionPort {
+                    sockets: peers::bind(ensemble).expect("its ports are free"),
+                    login: None,
+                },
+                names: Rc::new(Names::new(LOOK_UPS)),
+            };
+            let (peers, closing) = (Rc::<OnceCell<Rc<Peers>>>::default(), Arc::<CleanStop>::default());
+            let (config, joined, closes) = (config.clone(), Rc::clone(&peers), Arc::clone(&closing));
+            let joined = move |peers| drop(joined.set(peers));
+            runtime::spawn(async move { assembly.start(&config, (spares, &[]), member, closes, joined).await });
             let ledger = Rc::clone(&ledger);
             Drivers { ordering_shard, upkeep, peers, links, closing, client_shards, ledger }
         };

@@ -24,7 +24,6 @@ mod random;
 mod blow;
 mod checker;
 mod client;
-mod client_shards;
 mod damage;
 mod disk;
 mod drive;
