@@ -25,6 +25,7 @@ use crate::auth::{Refused, gssapi};
 use crate::cnxn::sasl::Ticket;
 use crate::cnxn::{Asked, CloseReason, Cnxns, OUTPUT_PAUSE_BYTES, Progress};
 use crate::node::actions::Serving;
+use crate::planted::{self, Bug};
 use crate::process::limits::{self, ACCEPT_PAUSE};
 use crate::request::messages::{Answer, Ask};
 use crate::request::results::CommitBatch;
@@ -227,6 +228,7 @@ impl ClientShard {
         let listener = port.adopt(socket);
         while !port.is_closed() {
             match listener.shared_accept().await {
+                Ok(stream) if port.is_closed() && planted::is(Bug::AcceptCancelled) => std::mem::forget(stream),
                 // Also if the port was closed meanwhile.
                 Ok(stream) => {
                     if let Some(new_cnxn) = distributor.send(stream, protocol) {

@@ -10,6 +10,7 @@ use futures_lite::future::poll_fn;
 use futures_lite::{AsyncRead as _, AsyncWrite as _};
 
 use super::secured::Stream;
+use crate::planted::{self, Bug};
 use crate::runtime::Rounds;
 use crate::tls::channel::BUFFER_MIN;
 
@@ -50,7 +51,7 @@ impl LearnerStream {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the other end closed the connection"));
         }
         bytes.unsplit(room.split_to(got));
-        if !waited {
+        if !waited && !planted::is(Bug::ReadWithoutPause) {
             // The next read may not wait either. Without this round, the shard would do nothing else until a whole
             // snapshot is copied.
             rounds.pass().await;

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future;
 
+use crate::planted::{self, Bug};
 use crate::runtime::{self, Semaphore};
 use crate::zab::quorum::{Host, HostPort, QuorumVerifier};
 
@@ -90,7 +91,8 @@ impl Names {
 
     /// The pending lookup of a host, or a new one. It continues without waiting tasks, for the next attempt.
     fn pending(self: &Rc<Self>, host: &Host) -> Rc<Lookup> {
-        if let Some(lookup) = self.pending.borrow().get(host) {
+        let is_shared = !planted::is(Bug::LookUpsNotShared);
+        if let Some(lookup) = self.pending.borrow().get(host).filter(|_| is_shared) {
             return Rc::clone(lookup);
         }
         let lookup = Lookup { begin: runtime::now(), result: OnceCell::new(), ended: Semaphore::new(0) };
@@ -99,7 +101,7 @@ impl Names {
         let (names, host, running) = (Rc::clone(self), host.clone(), Rc::clone(&lookup));
         runtime::spawn(async move {
             let (name, resolve) = (host.as_str().to_owned(), names.resolve);
-            let thread = names.threads.acquire_permit(1).await;
+            let thread = names.threads.acquire_permit(is_shared.into()).await;
             let found = runtime::blocking(move || resolve(&name, 0)).await;
             drop(thread);
             names.pending.borrow_mut().remove(&host);

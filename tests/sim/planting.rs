@@ -5,7 +5,7 @@ use std::thread;
 use ringkeeper::planted::{self, Bug};
 
 use crate::options::Options;
-use crate::run;
+use crate::{run, scenes};
 
 /// The bug with this name.
 pub fn named(name: &str) -> Option<Bug> {
@@ -28,9 +28,22 @@ fn find(bug: Bug, mut seeds: impl Iterator<Item = u64>) -> Option<(Options, Stri
     found
 }
 
+/// If a scene is about this bug: the property that it checks, and the first seed that finds the bug.
+fn find_in_scene(bug: Bug, seeds: u64) -> Option<(&'static str, u64)> {
+    let (property, play, _) = scenes::ALL.into_iter().find(|(_, _, about)| *about == bug)?;
+    planted::plant(Some(bug));
+    let seed = scenes::first_failure(play, 0..seeds);
+    planted::plant(None);
+    Some((property, seed?))
+}
+
 /// Searches for each bug with the same seeds, and prints the lines of `tests/sim/planted`.
 pub fn print_table(bugs: &[Bug], seeds: u64) {
     for bug in bugs {
+        if let Some((property, seed)) = find_in_scene(*bug, seeds) {
+            println!("{bug:?} {seed} # {property}");
+            continue;
+        }
         match find(*bug, 0..seeds) {
             Some((options, failure)) => {
                 let violated = failure.split([':', ' ']).next().unwrap_or_default();
@@ -67,7 +80,7 @@ mod tests {
         });
         let found: Vec<(Bug, u64)> = found.collect();
         assert!(found.len() >= 20, "{} mistakes", found.len());
-        for (bug, seed) in found {
+        for (bug, seed) in found.into_iter().filter(|(bug, _)| find_in_scene(*bug, WITHIN).is_none()) {
             // After a change of the simulator, a seed leads to another run.
             let (options, _) = find(bug, iter::once(seed).chain(0..WITHIN)).unwrap_or_else(|| {
                 println!("{bug:?} is not found within {WITHIN} seeds");
@@ -80,6 +93,15 @@ mod tests {
             // Nobody sees the messages of panics here.
             without.iter().for_each(|failure| println!("{options} fails without {bug:?} too: {failure}"));
             assert!(without.is_none());
+        }
+    }
+
+    #[test]
+    fn each_scene_fails_only_with_its_bug() {
+        let _alone = run::alone();
+        for (property, play, bug) in scenes::ALL {
+            assert_eq!(scenes::first_failure(play, 0..WITHIN), None, "{property}");
+            assert!(find_in_scene(bug, WITHIN).is_some(), "{bug:?} is not found");
         }
     }
 

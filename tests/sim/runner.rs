@@ -40,6 +40,8 @@ mod planting;
 mod power;
 mod run;
 mod said;
+#[cfg(debug_assertions)]
+mod scenes;
 mod server;
 mod sockets;
 mod strict;

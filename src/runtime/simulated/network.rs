@@ -24,6 +24,8 @@ const UNREAD_BYTES_MAX: usize = 256 << 10;
 const BACKLOG_MAX: usize = 128;
 /// How often a kernel repeats a request for a connection. The pauses grow from one second.
 const REPEATS_MAX: u32 = 6;
+/// How long a lookup waits for a name server that does not answer.
+const LOOK_UP_MAX: Duration = Duration::from_secs(30);
 
 /// A machine. The first one is `h1` with the address 10.0.0.1.
 pub type Host = usize;
@@ -45,6 +47,8 @@ pub struct Faults {
     pub filtered: BTreeSet<(Host, u16)>,
     /// Hosts behind a proxy. It accepts each connection, and closes those that the host refuses.
     pub proxied: BTreeSet<Host>,
+    /// Hosts whose name server does not answer.
+    pub without_names: BTreeSet<Host>,
 }
 
 impl Faults {
@@ -180,6 +184,12 @@ pub(super) enum Happening {
 pub(super) fn addresses_of(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = host.parse() {
         return Ok(vec![SocketAddr::new(ip, port)]);
+    }
+    let has_no_names =
+        |state: &mut State| state.network.faults.borrow().without_names.contains(&state.host_of(running()));
+    if super::is_running() && with(has_no_names) == Some(true) {
+        super::block_for(LOOK_UP_MAX);
+        return Err(io::ErrorKind::TimedOut.into());
     }
     let number = host.strip_prefix('h').and_then(|number| number.parse::<u8>().ok()).filter(|number| *number > 0);
     let number = number.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no simulated host has this name"))?;
@@ -484,10 +494,13 @@ pub struct TcpListener(pub ListeningSocket);
 
 impl TcpListener {
     pub async fn accept(&self) -> io::Result<TcpStream> {
+        let mut has_waited = false;
         let accepted = poll_fn(|cx| {
+            // As on io_uring, a waiting call gets its connection even if the port closes before the task runs.
+            let has_waited = std::mem::replace(&mut has_waited, true);
+            let is_usable = |listener: &&mut Listener| !listener.is_shut || has_waited && !listener.backlog.is_empty();
             let polled = with(|state| {
-                let Some(listener) = state.network.listeners.get_mut(&self.0.0).filter(|listener| !listener.is_shut)
-                else {
+                let Some(listener) = state.network.listeners.get_mut(&self.0.0).filter(is_usable) else {
                     return Poll::Ready(Err(io::ErrorKind::InvalidInput));
                 };
                 match listener.backlog.pop_front() {
