@@ -121,3 +121,46 @@ pub fn rules(config: &Config) -> Rules {
         txn_bytes_max: 2 * config.max_buffer_bytes as usize,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::config::testing::Scratch;
+    use crate::runtime::{self, simulated::Simulation};
+    use crate::zab::effect::Effect;
+    use crate::zab::peer::Event;
+
+    /// After how many seconds a member without a leader serves reads. `None` if it does not within an hour.
+    fn seconds_until_read_only(settings: &str) -> Option<u64> {
+        let dir = Scratch::new();
+        dir.write("myid", "1");
+        let lines = "initLimit=10\nsyncLimit=5\nserver.1=h1:1:2;3\nserver.2=h2:1:2;3";
+        let text = format!("dataDir={}\ntickTime=200\n{lines}\n{settings}", dir.path().display());
+        let config = Config::parse(text.as_bytes(), &dir.path().join("zoo.cfg")).expect("it is complete").config;
+        std::fs::create_dir(config.snapshot_dir()).expect("it is new");
+        let simulation = Simulation::new(1, 100);
+        simulation.complete(simulation.start(0), async move {
+            let (ensemble, clock) = (config.ensemble.as_ref().expect("it has server lines"), Clock::start());
+            let past = (Some(History::new(Zxid::ZERO, ensemble.history)), None);
+            let Ok(Engine::Ensemble(mut peer)) = member(&config, ensemble, DataTree::new(), past, clock) else {
+                panic!("it is a member");
+            };
+            for seconds in 0..3600 {
+                peer.handle(clock.now(), clock.wall(), Event::Tick);
+                if peer.pump(clock.now()).effects.iter().any(|effect| matches!(effect, Effect::ServeReadOnly(_))) {
+                    return Some(seconds);
+                }
+                runtime::sleep(Duration::from_secs(1)).await;
+            }
+            None
+        })
+    }
+
+    #[test]
+    fn a_member_without_a_leader_serves_reads_only_with_the_setting() {
+        assert_eq!(seconds_until_read_only("readonlymode.enabled=true"), Some(READ_ONLY_AFTER_MS / 1000));
+        assert_eq!(seconds_until_read_only(""), None);
+    }
+}

@@ -86,9 +86,12 @@ fn snapshots_need_all_permissions_and_have_a_rate_limit() {
     let admin = admin_of(&server);
     let asked = |headers: &str| transfer(&admin, "GET /commands/snapshot", headers, None).0;
     assert_eq!(asked(""), 401);
-    for login in ["Digest a:b", "Basic YTpi", "digest a:b c", "sasl bob", "world anyone", "x509", ""] {
-        assert_eq!(asked(&format!("Authorization: {login}\r\n")), 401, "{login}");
-    }
+    // At the same time, because the server waits before it refuses a login.
+    std::thread::scope(|scope| {
+        for login in ["Digest a:b", "Basic YTpi", "digest a:b c", "sasl bob", "world anyone", "x509", ""] {
+            scope.spawn(move || assert_eq!(asked(&format!("Authorization: {login}\r\n")), 401, "{login}"));
+        }
+    });
     // All permissions except one.
     let almost = Acl { perms: perms::ALL - perms::DELETE, id: Id::new("world", "anyone") };
     let local = Acl { perms: perms::DELETE, id: Id::new("ip", "127.0.0.1") };
