@@ -16,6 +16,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use ringkeeper::jute::{Reader, Write as _};
+use ringkeeper::proto::client::Stat;
+
 use super::support::*;
 
 /// A client that writes its own znode every few ms until it is stopped, and then prints its response times.
@@ -99,6 +102,27 @@ fn work_off(client: &mut Client, requests: impl Iterator<Item = Request>, check:
     }
 }
 
+/// Lists children with opcode 71, and checks that no page has more than `names_max`.
+fn children_in_pages(client: &mut Client, path: &str, names_max: usize) -> Vec<String> {
+    let (mut all, mut from, mut skipped) = (Vec::new(), 0, 0);
+    while from >= 0 {
+        let reply = client.call(&Request::new(71, |body| {
+            body.put_string(path);
+            body.put_int(names_max as i32);
+            body.put_long(from);
+            body.put_int(skipped);
+            body.put_bool(false);
+        }));
+        let mut r = Reader::new(reply.ok());
+        let names = r.vector(|r| Ok(r.required_string()?.into_owned())).expect("a vector").expect("not null");
+        assert!(names.len() <= names_max);
+        all.extend(names);
+        Stat::decode(&mut r).expect("a Stat");
+        (from, skipped) = (r.long().expect("a transaction"), r.int().expect("a number"));
+    }
+    all
+}
+
 fn a_parent_with_many_children(count: usize) {
     let server = Server::run("ringkeeper.segmentBytes=67108864\n");
     let mut client = server.client();
@@ -116,6 +140,10 @@ fn a_parent_with_many_children(count: usize) {
         assert_eq!((names[0].as_str(), names[count - 1].as_str()), ("0000000", format!("{:07}", count - 1).as_str()));
     }
     beside.tell("getChildren");
+    let beside = Beside::start(&server);
+    let names = children_in_pages(&mut client, "/parent", count / 20);
+    assert!(names.iter().map(|name| format!("/parent/{name}")).eq((0..count).map(path)), "the oldest comes first");
+    beside.tell("pages");
     let beside = Beside::start(&server);
     work_off(&mut client, (0..count).map(|i| delete(&path(i), -1)), |reply| assert_eq!(reply.err, 0));
     beside.tell("delete");
