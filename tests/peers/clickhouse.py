@@ -18,7 +18,7 @@ from pathlib import Path
 import chdb
 
 PATIENCE_S = 20
-PING, CLOSE = 11, -11
+PING, CLOSE, REMOVE_RECURSIVE = 11, -11, 503
 SERVER, DIRECTORY = sys.argv[1], Path(sys.argv[2])
 # Paths of this run.
 ROOT = f"/clickhouse-{os.getpid()}"
@@ -119,6 +119,7 @@ def main() -> int:
     engine.run("drop table map sync")
     engine.run(f"create table replicated (a UInt64) engine=ReplicatedMergeTree('{ROOT}/table', 'r1') order by a")
     engine.run("drop table replicated sync", requests=40)
+    assert engine.proxy.counts[REMOVE_RECURSIVE], f"a DROP removes no subtree at once: {engine.proxy.counts}"
     engine.run(f"select generateSerialID('{os.getpid()}')", "0")
     engine.run("create table plain (a UInt64) engine=MergeTree order by a")
     for end, expected in (("rollback", "0"), ("commit", "1")):
