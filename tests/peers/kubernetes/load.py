@@ -23,7 +23,7 @@ SESSION = 10.0
 
 
 class Writer(threading.Thread):
-    """Numbers its writes. Each must be in the tree as long as no later one is, and its ephemeral znode must stay."""
+    """Numbers its writes. Each must build on all acknowledged ones before it, and its ephemeral znode must stay."""
 
     def __init__(self, name: str, hosts: str) -> None:
         super().__init__(name=name, daemon=True)
@@ -33,6 +33,7 @@ class Writer(threading.Thread):
         self.acknowledged = 0
         self.sessions: set[int] = set()
         self.longest_gap = 0.0
+        self.lost: list[str] = []
 
     def begin(self) -> None:
         self.client.start(60)
@@ -42,15 +43,17 @@ class Writer(threading.Thread):
 
     def run(self) -> None:
         path = f"/load/{self.name}"
-        last, number = time.monotonic(), self.acknowledged
+        last, number, version = time.monotonic(), self.acknowledged, 0
         while not self.ended.is_set():
             number += 1
             try:
-                self.client.set(path, b"%d" % number)
+                stat = self.client.set(path, b"%d" % number)
             except UNCERTAIN:
                 time.sleep(0.02)
                 continue
-            self.acknowledged = number
+            if stat.version <= version:
+                self.lost.append(f"{self.name}: version {version} was acknowledged, and then {stat.version}")
+            self.acknowledged, version = number, stat.version
             if self.client.client_id:
                 self.sessions.add(self.client.client_id[0])
             now = time.monotonic()
@@ -62,7 +65,7 @@ class Writer(threading.Thread):
         """What was lost."""
         self.ended.set()
         self.join()
-        lost = []
+        lost = self.lost
         found = int(self.client.get(f"/load/{self.name}")[0])
         if found < self.acknowledged:
             lost.append(f"{self.name}: write {self.acknowledged} was acknowledged, and the tree has {found}")
