@@ -1,8 +1,13 @@
 #!/bin/bash
 # Gives all servers the state of a backup: the newest one of DAY, or that AT a time. Without DAY, it is the last day.
 set -euo pipefail
+shopt -s nullglob
 
 days=(/backup/????-??-??)
+if [ ${#days[@]} = 0 ]; then
+    echo "there is no backup yet" >&2
+    exit 1
+fi
 day=${DAY:+/backup/$DAY}
 day=${day:-${days[-1]}}
 if [ ! -d "$day" ]; then

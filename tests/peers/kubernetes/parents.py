@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from kazoo.client import KazooClient
-from release import CHART, Release, run
+from release import CHART, Release, kubectl, run
 
 logging.getLogger("kazoo").setLevel(logging.CRITICAL)
 IMAGE = {"registry": "", "repository": "ringkeeper", "tag": sys.argv[1]}
@@ -211,6 +211,11 @@ def use(parent: Parent, release: Release) -> None:
     """Writes to the address of the application, and makes room for the next one."""
     release.ready(parent.values.get("replicaCount", 1))
     write_through(parent.address)
+    if not parent.values.get("persistence", {}).get("enabled", True):
+        # The next pod has no data, and begins again.
+        kubectl("delete", "pod", f"{release.name}-0")
+        release.ready(1)
+        write_through(parent.address)
     run("helm", "uninstall", parent.name)
     print(f"{parent.name}: writes to {parent.address.partition(',')[0]}", flush=True)
 
