@@ -123,8 +123,8 @@ tls:
 
 # ----------------------------------------------------------------------------------------------------------------- pods
 
-# Empty: 256 MiB and a quarter of a core, and at most 1 GiB. 1,000,000 znodes of 100 B take 220 MiB. A limit for the CPU
-# would slow down elections.
+# Empty: 256 MiB and a quarter of a core, and at most 1 GiB, or more if Bitnami's `resourcesPreset` or `heapSize` say so.
+# 1,000,000 znodes of 100 B take 220 MiB. A limit for the CPU would slow down elections.
 resources: {}
 
 containerPorts:

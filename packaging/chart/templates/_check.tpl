@@ -21,6 +21,15 @@
 {{- fail (printf "image.repository is %s, which has Apache's server. Remove image.registry, image.repository, image.tag and image.digest from your values, or name ringkeeper's image in your registry" .Values.image.repository) -}}
 {{- end -}}
 
+{{- $tag := toString .Values.image.tag -}}
+{{- if or (contains "-debian-" $tag) (and (eq .Values.image.repository "ringkeeper") (regexMatch "^3\\.[4-9]" $tag)) -}}
+{{- fail (printf "image.tag is %s, which is a version of Apache's server. Remove it from your values" $tag) -}}
+{{- end -}}
+
+{{- if and .Values.backup.enabled (not .Values.persistence.enabled) -}}
+{{- fail "backup.enabled needs persistence.enabled, because the backup reads the volume of a server" -}}
+{{- end -}}
+
 {{- range $name := list "customStartupProbe" "customReadinessProbe" "customLivenessProbe" -}}
 {{- if contains "curl" (get $.Values $name | toJson) -}}
 {{- fail (printf "%s needs curl, which ringkeeper's image does not have. Remove it, and the chart uses its own probe" $name) -}}
@@ -45,7 +54,9 @@
 {{- end -}}
 {{- $members := get (default dict .metadata.annotations) "ringkeeper/members" | default "fixed" -}}
 {{- if and (ne $members "changeable") (ne (int .spec.replicas) (int $.Values.replicaCount)) -}}
-{{- fail (printf "the members of this ensemble are fixed. First upgrade with replicaCount=%d and reconfigEnabled=true. Then change replicaCount" (int .spec.replicas)) -}}
+{{- $also := "" -}}
+{{- with include "ringkeeper.fixedBy" $ }}{{ $also = printf ", and without %s" . }}{{ end -}}
+{{- fail (printf "the members of this ensemble are fixed. First upgrade with replicaCount=%d and reconfigEnabled=true%s. Then change replicaCount" (int .spec.replicas) $also) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

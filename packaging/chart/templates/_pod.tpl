@@ -52,13 +52,42 @@ topologySpreadConstraints:
 {{- end }}
 {{- end -}}
 
+{{/*
+What a server may use. Without `resources`, it gets as much memory as Apache's had, and at least 1 GiB. It has no limit
+for the CPU, which would slow down elections.
+*/}}
+{{- define "ringkeeper.resources" -}}
+{{- if or .Values.resources.requests .Values.resources.limits -}}
+{{- toYaml .Values.resources -}}
+{{- else -}}
+{{- /* Bitnami's larger presets: the CPU and the MiB to request, and the most MiB. */ -}}
+{{- $presets := dict "medium" (list "500m" 1024 1536) "large" (list "1" 2048 3072) "xlarge" (list "1" 3072 6144) "2xlarge" (list "1" 3072 12288) -}}
+{{- $preset := get $presets (toString .Values.resourcesPreset) | default (list "250m" 256 1024) -}}
+requests: {cpu: {{ index $preset 0 | quote }}, memory: {{ index $preset 1 }}Mi}
+{{- if ne (toString .Values.resourcesPreset) "none" }}
+limits: {memory: {{ max (index $preset 2) (int64 .Values.heapSize) }}Mi}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* security (dict "context" $ "value" CONTEXT). OpenShift chooses the user and the groups, and refuses others. */}}
+{{- define "ringkeeper.security" -}}
+{{- $adapts := dig "compatibility" "openshift" "adaptSecurityContext" "auto" (default dict .context.Values.global) -}}
+{{- $security := omit .value "enabled" -}}
+{{- if or (eq $adapts "force") (and (eq $adapts "auto") (.context.Capabilities.APIVersions.Has "security.openshift.io/v1")) -}}
+{{- $security = omit $security "runAsUser" "runAsGroup" "fsGroup" -}}
+{{- if not $security.seLinuxOptions }}{{ $security = omit $security "seLinuxOptions" }}{{ end -}}
+{{- end -}}
+{{- toYaml $security -}}
+{{- end -}}
+
 {{- define "ringkeeper.containerSecurity" -}}
 {{- if .Values.containerSecurityContext.enabled }}
 {{- $context := omit .Values.containerSecurityContext "enabled" }}
 {{- if .Values.ioUring.enabled }}
 {{- $context = set $context "seccompProfile" (dict "type" "Localhost" "localhostProfile" "ringkeeper.json") }}
 {{- end }}
-securityContext: {{- toYaml $context | nindent 2 }}
+securityContext: {{- include "ringkeeper.security" (dict "context" . "value" $context) | nindent 2 }}
 {{- end }}
 {{- end -}}
 
@@ -69,7 +98,7 @@ securityContext: {{- toYaml $context | nindent 2 }}
 {{ .name }}: {{- include "ringkeeper.render" (dict "value" .own "context" .context) | nindent 2 }}
 {{- else if $probe.enabled }}
 {{ .name }}:
-  {{- omit $probe "enabled" "probeCommandTimeout" | toYaml | nindent 2 }}
+  {{- omit $probe "enabled" "probeCommandTimeout" "useAdmin" | toYaml | nindent 2 }}
   exec: {command: [ringkeeper, health, {{ .check }}]}
 {{- end }}
 {{- end -}}
@@ -163,6 +192,7 @@ projected:
     "JVMFLAGS" .Values.jvmFlags
     "MIN_SERVER_ID" .Values.minServerId
     "MEMBERS" (include "ringkeeper.members" .)
+    "LOSES_DATA" (ternary "" "yes" .Values.persistence.enabled)
     "STATEFUL_SET" $full
     "DOMAIN" $domain
     "QUORUM_PORTS" (printf "%v:%v" $ports.follower $ports.election) -}}
@@ -208,7 +238,8 @@ projected:
   valueFrom: {fieldRef: {fieldPath: metadata.name}}
 {{- range $name, $value := $variables }}
 {{- if ne (toString $value) "" }}
-- {name: {{ $name }}, value: {{ $value | toString | quote }}}
+{{- /* Numbers from a file have a floating point, and 60000000 would become 6e+07. */}}
+- {name: {{ $name }}, value: {{ ternary (int64 $value) $value (kindIs "float64" $value) | toString | quote }}}
 {{- end }}
 {{- end }}
 {{- with .Values.extraEnvVars }}
@@ -219,7 +250,7 @@ projected:
 {{/* Jobs run as the servers' user, because they read the same volumes. */}}
 {{- define "ringkeeper.jobSecurity" -}}
 {{- if .Values.podSecurityContext.enabled -}}
-securityContext: {{- omit .Values.podSecurityContext "enabled" | toYaml | nindent 2 }}
+securityContext: {{- include "ringkeeper.security" (dict "context" . "value" .Values.podSecurityContext) | nindent 2 }}
 {{- end }}
 {{- with .Values.tolerations }}
 tolerations: {{- include "ringkeeper.render" (dict "value" . "context" $) | nindent 2 }}
@@ -244,6 +275,6 @@ command:
 
 {{- define "ringkeeper.jobContainerSecurity" -}}
 {{- if .Values.containerSecurityContext.enabled -}}
-securityContext: {{- omit .Values.containerSecurityContext "enabled" | toYaml | nindent 2 }}
+securityContext: {{- include "ringkeeper.security" (dict "context" . "value" .Values.containerSecurityContext) | nindent 2 }}
 {{- end }}
 {{- end -}}

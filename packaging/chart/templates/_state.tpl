@@ -8,6 +8,12 @@ Argo CD renders the chart without the cluster.
 {{- lookup "apps/v1" "StatefulSet" (include "ringkeeper.namespace" .) (include "ringkeeper.fullname" .) | toYaml -}}
 {{- end -}}
 
+{{/* The wanted strategy for updates. In the values of old charts, it is only a word. */}}
+{{- define "ringkeeper.strategy" -}}
+{{- $wanted := .Values.updateStrategy -}}
+{{- ternary (dict "type" $wanted) $wanted (kindIs "string" $wanted) | toYaml -}}
+{{- end -}}
+
 {{/*
 `yes` if the leader must be replaced last: because the pods are those of another chart, because their replacement by this
 one was interrupted, or because the members become fixed. A server with fixed members cannot lead the others.
@@ -17,7 +23,7 @@ one was interrupted, or because the members become fixed. A server with fixed me
 {{- $ours := hasKey (default dict .metadata.annotations) "ringkeeper/members" -}}
 {{- $fixes := and (eq (get (default dict .metadata.annotations) "ringkeeper/members") "changeable") (eq (include "ringkeeper.members" $) "fixed") -}}
 {{- $held := or (eq .spec.updateStrategy.type "OnDelete") (ge (int (default dict .spec.updateStrategy.rollingUpdate).partition) (int .spec.replicas)) -}}
-{{- if and $.Values.rbac.create (eq $.Values.updateStrategy.type "RollingUpdate") (or (not $ours) $held $fixes) }}yes{{ end -}}
+{{- if and $.Values.rbac.create (eq (include "ringkeeper.strategy" $ | fromYaml).type "RollingUpdate") (or (not $ours) $held $fixes) }}yes{{ end -}}
 {{- end -}}
 {{- end -}}
 
@@ -31,6 +37,14 @@ one was interrupted, or because the members become fixed. A server with fixed me
 {{- end -}}
 {{- end -}}
 
+{{/* The value that keeps the members fixed whatever `reconfigEnabled` says, if there is one. */}}
+{{- define "ringkeeper.fixedBy" -}}
+{{- if .Values.zooServers }}zooServers
+{{- else if .Values.configuration }}configuration
+{{- else if .Values.existingConfigmap }}existingConfigmap
+{{- else if not .Values.rbac.create }}rbac.create=false{{ end -}}
+{{- end -}}
+
 {{/* `changeable` if servers join and leave while the others run, or `fixed`. */}}
 {{- define "ringkeeper.members" -}}
 {{- $running := include "ringkeeper.running" . | fromYaml -}}
@@ -39,7 +53,7 @@ one was interrupted, or because the members become fixed. A server with fixed me
 {{- $before = get (default dict .metadata.annotations) "ringkeeper/members" | default "fixed" -}}
 {{- end -}}
 {{- $wanted := .Values.reconfigEnabled | toString -}}
-{{- if or .Values.zooServers .Values.configuration .Values.existingConfigmap (not .Values.rbac.create) (eq $wanted "false") }}fixed
+{{- if or (include "ringkeeper.fixedBy" .) (eq $wanted "false") }}fixed
 {{- else if eq $wanted "true" }}changeable
 {{- else }}{{ $before }}{{ end -}}
 {{- end -}}

@@ -37,8 +37,10 @@ metadata:
   {{- include "ringkeeper.metadata" (dict "context" $ "name" $full "component" "metrics" "namespace" .namespace "more" .additionalLabels) | nindent 2 }}
 spec:
   {{- $rules := $.Files.Get "files/monitoring/alerts.yml" | required "files/monitoring is missing: make the chart with packaging/build" }}
-  # The operator names the job after the service.
-  {{- $rules = $rules | replace "job=\"ringkeeper\"" (printf "job=\"%s-metrics\"" $full) | fromYaml }}
+  # The operator names the job after the service, or after its label `jobLabel`.
+  {{- $labels := include "ringkeeper.labels" (dict "context" $ "component" "metrics") | fromYaml }}
+  {{- $job := get $labels (default "" $metrics.serviceMonitor.jobLabel) | default (printf "%s-metrics" $full) }}
+  {{- $rules = $rules | replace "job=\"ringkeeper\"" (printf "job=%q" $job) | fromYaml }}
   groups: {{- toYaml $rules.groups | nindent 4 }}
     {{- with .rules }}
     - name: {{ $full }}

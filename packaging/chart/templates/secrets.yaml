@@ -46,7 +46,8 @@ data:
 {{- end }}
 {{- $name := printf "%s-%s-crt" $full $part }}
 {{- $before := (lookup "v1" "Secret" (include "ringkeeper.namespace" $) $name).data | default dict }}
-{{- $names := list $full "localhost" }}
+{{- $short := printf "%s.%s" $full (include "ringkeeper.namespace" $) }}
+{{- $names := list $full $short (printf "%s.svc" $short) "localhost" }}
 {{- range $service := list $full (include "ringkeeper.headless" $) }}
 {{- $long := printf "%s.%s.svc.%s" $service (include "ringkeeper.namespace" $) $.Values.clusterDomain }}
 {{- $names = concat $names (list $long (printf "*.%s" $long)) }}

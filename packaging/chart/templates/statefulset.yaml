@@ -17,7 +17,7 @@ spec:
   # The job {{ $full }}-upgrade replaces the pods, and then lets Kubernetes do so again.
   updateStrategy: {{ include "ringkeeper.heldStrategy" . }}
   {{- else }}
-  updateStrategy: {{- toYaml .Values.updateStrategy | nindent 4 }}
+  updateStrategy: {{- include "ringkeeper.strategy" . | nindent 4 }}
   {{- end }}
   selector:
     matchLabels: {{- include "ringkeeper.selector" . | nindent 6 }}
@@ -39,7 +39,7 @@ spec:
       {{- include "ringkeeper.pullSecrets" . | nindent 6 }}
       {{- include "ringkeeper.placement" . | nindent 6 }}
       {{- if .Values.podSecurityContext.enabled }}
-      securityContext: {{- omit .Values.podSecurityContext "enabled" | toYaml | nindent 8 }}
+      securityContext: {{- include "ringkeeper.security" (dict "context" . "value" .Values.podSecurityContext) | nindent 8 }}
       {{- end }}
       {{- $first := include "ringkeeper.initContainers" . }}
       {{- if trim $first }}
@@ -59,11 +59,7 @@ spec:
           args: {{- include "ringkeeper.render" (dict "value" . "context" $) | nindent 12 }}
           {{- end }}
           {{- end }}
-          {{- if or .Values.resources.requests .Values.resources.limits }}
-          resources: {{- toYaml .Values.resources | nindent 12 }}
-          {{- else }}
-          resources: {requests: {cpu: 250m, memory: 256Mi}, limits: {memory: 1Gi}}
-          {{- end }}
+          resources: {{- include "ringkeeper.resources" . | nindent 12 }}
           env: {{- include "ringkeeper.variables" . | nindent 12 }}
           {{- if or .Values.extraEnvVarsCM .Values.extraEnvVarsSecret }}
           envFrom:

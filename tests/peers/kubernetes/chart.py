@@ -14,7 +14,7 @@ from address import Address
 from certificates import Issuer
 from kazoo.client import KazooClient
 from load import Load
-from release import CHART, Release, kubectl, run
+from release import CHART, Release, kubectl, run, wait
 
 APACHE = sys.argv[1]
 IMAGE = ["--set", f"image.tag={sys.argv[2]}"]
@@ -36,11 +36,41 @@ def refusals() -> None:
         ("persistence.sizes=3Gi", "Did you mean persistence.size?"),
         ("service.port=2182", "service.port is now called service.ports.client"),
         ("image.repository=bitnami/zookeeper", "which has Apache's server"),
+        ("image.tag=3.9.3", "is a version of Apache's server"),
+        ("image.repository=mine,image.tag=3.8.1-debian-11-r0", "is a version of Apache's server"),
+        ("metrics.serviceMonitor.enable=true", "Did you mean metrics.serviceMonitor.enabled?"),
+        ("backup.enabled=true,persistence.enabled=false", "backup.enabled needs persistence.enabled"),
         ("replicaCount=three", "got string, want integer"),
         ("customLivenessProbe.exec.command={curl}", "customLivenessProbe needs curl"),
     ):
         done = subprocess.run(["helm", "template", CHART, "--set", values], capture_output=True, text=True, check=False)
         assert done.returncode != 0 and message in done.stderr, f"{values}: {done.stderr}"
+
+
+def translations() -> None:
+    """Values of Bitnami's charts keep their meaning. They are in a file, where Helm reads numbers differently."""
+    monitor = {"enabled": True, "jobLabel": "app.kubernetes.io/instance"}
+    alerts = {"metrics": {"enabled": True, "serviceMonitor": monitor, "prometheusRule": {"enabled": True}}}
+    openshift = ["--api-versions", "security.openshift.io/v1"]
+    # The values, further options, a text, and whether the result must contain it.
+    cases: list[tuple[dict[str, Any], list[str], str, bool]] = [
+        ({"maxSessionTimeout": 60_000_000}, [], '"60000000"', True),
+        ({"updateStrategy": "OnDelete"}, [], "type: OnDelete", True),
+        ({"livenessProbe": {"useAdmin": False}}, [], "useAdmin", False),
+        ({"resourcesPreset": "micro"}, [], "limits: {memory: 1024Mi}", True),
+        ({"resourcesPreset": "xlarge"}, [], "limits: {memory: 6144Mi}", True),
+        ({"resourcesPreset": "none"}, [], "limits:", False),
+        ({"heapSize": 4096}, [], "limits: {memory: 4096Mi}", True),
+        ({"backup": {"enabled": True}}, [], ": 1001", True),
+        ({"backup": {"enabled": True}}, openshift, ": 1001", False),
+        (alerts, [], 'job="prod"', True),
+    ]
+    for values, options, text, is_there in cases:
+        with tempfile.NamedTemporaryFile("w", suffix=".yaml") as file:
+            json.dump(values, file)
+            file.flush()
+            made = run("helm", "template", "prod", CHART, "-f", file.name, *options)
+        assert (text in made) == is_there, f"{values} {options}: {text}"
 
 
 def decisions() -> None:
@@ -76,6 +106,10 @@ def decisions() -> None:
             case = f"{before} {strategy} {wanted}"
             assert f"ringkeeper/members: {after}" in made, case
             assert ("helm.sh/hook: post-upgrade" in made) == by_job, case
+        options = "replicaCount=5,reconfigEnabled=true,rbac.create=false"
+        scaled = ["helm", "template", str(chart), "--set", options]
+        done = subprocess.run(scaled, capture_output=True, text=True, check=False)
+        assert "and without rbac.create=false" in done.stderr, done.stderr
         # While some servers use TLS and others do not, they accept both.
         options = "replicaCount=3,tls.quorum.enabled=true,tls.quorum.existingSecret=a"
         secure = ["helm", "template", str(chart), "--set", options]
@@ -130,7 +164,8 @@ def from_one_apache_to_three() -> None:
     """The data of a single server of Apache's is the beginning of an ensemble. The log has a volume of its own."""
     release = Release("single-zookeeper")
     log = ["--set", "dataLogDir=/bitnami/log"]
-    release.install(APACHE, *APACHE_IMAGE, *log)
+    # Never Bitnami's own chart: it leaves `dataLogDir` to Bitnami's image, which the tests do not have.
+    release.install(str(Path(__file__).parent / "bitnami"), *APACHE_IMAGE, *log)
     release.ready(1)
     client = KazooClient(release.service)
     client.start(60)
@@ -178,7 +213,7 @@ def life_of_a_release(lost: list[str]) -> None:
 
 
 def secured() -> None:
-    """Certificates, also those of cert-manager, logins and io_uring."""
+    """Certificates, also those of cert-manager, logins, io_uring, and a user that the image does not know."""
     release = Release("secured-zookeeper")
     domain = "default.svc.cluster.local"
     pods = f"{release.name}-headless.{domain}"
@@ -204,11 +239,16 @@ def secured() -> None:
         "metrics.enabled": "true",
         "metrics.serviceMonitor.enabled": "true",
         "metrics.prometheusRule.enabled": "true",
+        "metrics.dashboard.enabled": "true",
+        "containerSecurityContext.runAsUser": 4711,
+        "containerSecurityContext.runAsGroup": 4711,
+        "podSecurityContext.fsGroup": 4711,
     }
     kubectl("apply", "-f", str(Path(__file__).parent / "monitoring.yaml"))
     release.install(CHART, *IMAGE, "--set", ",".join(f"{name}={value}" for name, value in options.items()))
     release.ready(3)
     release.members(3)
+    assert release.inside(0, "id", "-u").strip() == "4711"
     # Only the user may write.
     assert "sasl:ann" in release.inside(0, "zkCli.sh", "getAcl", "/").replace("'", "").replace("sasl,", "sasl:")
     release.inside(0, "zkCli.sh", "create", "/fruit", "fig")
@@ -239,6 +279,8 @@ def monitored(release: Release) -> None:
     assert [endpoint["port"] for endpoint in spec["endpoints"]] == ports, (spec, ports)
     endpoints = json.loads(kubectl("get", "endpoints", service["metadata"]["name"], "-o", "json"))
     assert sum(len(subset["addresses"]) for subset in endpoints["subsets"]) == 3, endpoints
+    [dashboard] = json.loads(kubectl("get", "configmaps", "-l", "grafana_dashboard=1", "-o", "json"))["items"]
+    assert json.loads(dashboard["data"]["ringkeeper.json"])["panels"]
     rules = json.loads(kubectl("get", "prometheusrule", release.name, "-o", "json"))["spec"]
     asked = re.findall(r'job="([^"]*)"', json.dumps(rules).replace('\\"', '"'))
     assert set(asked) == {service["metadata"]["name"]}, set(asked)
@@ -249,23 +291,46 @@ def monitored(release: Release) -> None:
 
 
 def back_up_and_restore(release: Release) -> None:
-    """Deletes a znode, and gets it back."""
+    """Deletes a znode, backs up, and gets the znode back, also after all servers have lost their data."""
 
-    def job(name: str) -> str:
-        kubectl("create", "job", name, f"--from=cronjob/{release.name}-{name}")
+    def job(name: str, kind: str, *variables: str) -> None:
+        made = kubectl("create", "job", name, f"--from=cronjob/{release.name}-{kind}", "--dry-run=client", "-o", "json")
+        manifest = json.loads(made)
+        for variable in variables:
+            key, _, value = variable.partition("=")
+            manifest["spec"]["template"]["spec"]["containers"][0]["env"].append({"name": key, "value": value})
+        subprocess.run(["kubectl", "create", "-f", "-"], input=json.dumps(manifest), text=True, check=True)
         kubectl("wait", "--for=condition=complete", f"job/{name}", "--timeout=60s")
-        return kubectl("logs", f"job/{name}")
+        print(kubectl("logs", f"job/{name}"), flush=True)
 
     release.inside(0, "ringkeeper-cli", "create", "/fruit", "apple")
-    job("backup")
+    time.sleep(1)
+    at = time.strftime("%F %T", time.gmtime())
+    time.sleep(1)
     release.inside(0, "ringkeeper-cli", "delete", "/fruit")
-    print(job("restore"), flush=True)
+    day = time.strftime("%F", time.gmtime())
+    job("backup", "backup")
+    job("restore", "restore", f"DAY={day}", f"AT={at}")
     assert "apple" in release.inside(0, "ringkeeper-cli", "get", "/fruit")
+
+    kubectl("patch", "cronjob", f"{release.name}-backup", "-p", '{"spec": {"suspend": true}}')
+    kubectl("delete", "jobs", "--all", "--cascade=foreground")
+    kubectl("scale", f"statefulset/{release.name}", "--replicas=0")
+    kubectl("delete", "pvc", "-l", "app.kubernetes.io/component=zookeeper")
+    kubectl("scale", f"statefulset/{release.name}", "--replicas=3")
+    # No server begins with an empty tree unless somebody says so.
+    advice = wait("advice", lambda: re.search(r"begin again with: (kubectl .*)", kubectl("logs", f"{release.name}-0")))
+    run("bash", "-c", advice[1])
+    release.ready(3)
+    release.members(3)
+    job("restore", "restore", f"DAY={day}", f"AT={at}")
+    assert "apple" in release.inside(2, "ringkeeper-cli", "get", "/fruit")
 
 
 def main() -> None:
     lost: list[str] = []
     refusals()
+    translations()
     decisions()
     from_apache_and_back(lost)
     from_one_apache_to_three()
