@@ -60,18 +60,18 @@ pub struct SnapshotInfo {
 /// Calls `progress` after each chunk of about 256 KiB. It may sleep, to leave the disk to others. After an error, such
 /// as a full disk, no new file is left, and existing snapshots are unchanged. Only one call at a time is allowed for a
 /// directory and zxid.
-///
-/// A version of the tree keeps the old content of all znodes that change. So an owned `source` is dropped before the
-/// file is read back, which takes as long as writing it.
 pub fn write(
     dir: &Path,
-    source: impl Borrow<SnapshotSource>,
+    source: &SnapshotSource,
     progress: impl FnMut(Progress),
 ) -> Result<SnapshotInfo, StorageError> {
     write_as(dir, source, Compression::None, progress)
 }
 
 /// Like [`write()`], with compression. `progress` counts uncompressed bytes.
+///
+/// A version of the tree keeps the old content of all znodes that change. So an owned `source` is dropped before the
+/// file is read back, which takes as long as writing it.
 pub fn write_as(
     dir: &Path,
     source: impl Borrow<SnapshotSource>,
@@ -429,7 +429,7 @@ mod tests {
         let source = Rc::new(SnapshotSource::of(&state(10), true));
         let (watched, mut held) = (Rc::downgrade(&source), Vec::new());
         let note = |progress| held.push((matches!(progress, Progress::Written(_)), watched.strong_count()));
-        write(dir.path(), source, note).unwrap();
+        write_as(dir.path(), source, Compression::None, note).unwrap();
         assert_eq!(held, [(true, 1), (false, 0)]);
     }
 
