@@ -34,8 +34,6 @@ use crate::zab::quorum::{Host, HostPort, PeerAddress};
 const PACKET_BYTES_MAX: usize = i32::MAX as usize;
 /// Pause after a failed TLS handshake or login, before the server looks for a leader again.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// Pause after the system has failed to accept a connection.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 
 pub struct Settings {
     /// Time limit for a TLS handshake or login.
@@ -154,7 +152,7 @@ impl<S: LinkOwner> LearnerPort<S> {
                 Ok(stream) => drop(runtime::spawn(Rc::clone(&self).admit(stream, Rc::clone(&port)))),
                 Err(error) => {
                     tracing::warn!("Error accepting a learner's connection: {error}");
-                    runtime::sleep(ACCEPT_PAUSE).await;
+                    runtime::sleep(listener::ACCEPT_RETRY).await;
                 }
             }
         }

@@ -12,6 +12,8 @@ use crate::zab::quorum::HostPort;
 /// its rings.
 pub const PATIENCE: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(50);
+/// Pause after the system has failed to accept the connection of another server.
+pub const ACCEPT_RETRY: Duration = Duration::from_millis(10);
 
 /// Idle time of a connection between servers before the kernel probes it, and interval of the probes.
 const PROBE_AFTER: Duration = Duration::from_secs(3);

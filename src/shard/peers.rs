@@ -41,8 +41,6 @@ use crate::zab::quorum::HostPort;
 const FRAMES_PER_TURN_MAX: usize = 16;
 /// Attempts to bind one address before the next one has its turn, if the number of attempts has no limit.
 const TRIES_IN_TURN: u32 = 3;
-/// Pause after the system failed to accept a connection.
-const ACCEPT_RETRY: Duration = Duration::from_millis(10);
 
 /// The election port cannot be opened.
 #[derive(Debug)]
@@ -292,7 +290,7 @@ impl Peers {
                 }
                 Err(error) => {
                     tracing::warn!("Error accepting a connection to the election port: {error}");
-                    runtime::sleep(ACCEPT_RETRY).await;
+                    runtime::sleep(listener::ACCEPT_RETRY).await;
                 }
             }
         }
