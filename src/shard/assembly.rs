@@ -15,7 +15,7 @@ use super::ordering::OrderingShard;
 use super::peers::{ElectionPort, Peers};
 use super::request_queue::RequestQueue;
 use super::upkeep::Upkeep;
-use super::wiring::{ClosedShard, OrderingEnds};
+use super::wiring::{OrderingEnds, UnstartedShard};
 use crate::admin::ShardQueries;
 use crate::admin::metrics::LogMetrics;
 use crate::cnxn::Cnxns;
@@ -43,7 +43,7 @@ pub struct Parts {
 pub struct Assembly {
     pub server: Rc<LinkedServer>,
     /// The client shard on the same core.
-    pub local: Option<ClosedShard>,
+    pub local: Option<UnstartedShard>,
     clock: Clock,
 }
 
@@ -89,7 +89,7 @@ impl Assembly {
         let (ordering_shard, upkeep) = (Rc::clone(&server.ordering_shard), Rc::clone(&server.upkeep));
         runtime::spawn(async move { closing::close_when_asked(&closing, ordering_shard, upkeep).await });
         if let Some(local) = local {
-            local.open().await;
+            local.start().await;
         }
         true
     }

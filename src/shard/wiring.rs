@@ -1,4 +1,4 @@
-//! The channels between the shards of a server, and the start of a client shard at its ends of them.
+//! Makes the channels between the shards of a server, and starts the client shards.
 //!
 //! ```text
 //! first client shard --new connections--> other client shards
@@ -78,7 +78,7 @@ struct ClientSockets {
 }
 
 /// A client shard that has no tasks and no connections yet.
-pub struct ClosedShard {
+pub struct UnstartedShard {
     pub shard: Rc<ClientShard>,
     access: Access,
 }
@@ -117,10 +117,10 @@ impl OrderingEnds {
         requests: &Rc<RequestQueue>,
         cnxns: impl FnOnce(usize) -> Cnxns,
         questions: &Arc<ShardQueries>,
-    ) -> (Vec<Downlink>, Option<ClosedShard>) {
+    ) -> (Vec<Downlink>, Option<UnstartedShard>) {
         let local = self.local.map(|access| {
             let uplink = Uplink::Local(Rc::clone(requests));
-            ClosedShard::new(cnxns(access.number), uplink, access, questions, requests.clock)
+            UnstartedShard::new(cnxns(access.number), uplink, access, questions, requests.clock)
         });
         let mut downlinks = Vec::new();
         for ends in self.to_clients {
@@ -146,24 +146,30 @@ impl RemoteEnds {
     /// Starts the client shard on this core, and waits until it is connected to the other shards.
     pub async fn start(self, cnxns: Cnxns, questions: &Arc<ShardQueries>, clock: Clock) -> Rc<ClientShard> {
         let uplink = Uplink::Remote(outbox(self.asks).await);
-        let closed = ClosedShard::new(cnxns, uplink, self.access, questions, clock);
-        let (shard, taker) = (Rc::clone(&closed.shard), Rc::clone(&closed.shard));
+        let unstarted = UnstartedShard::new(cnxns, uplink, self.access, questions, clock);
+        let (shard, taker) = (Rc::clone(&unstarted.shard), Rc::clone(&unstarted.shard));
         runtime::spawn(mesh::pump_in(self.messages.connect().await, move |message| taker.take(&message)));
-        closed.open().await;
+        unstarted.start().await;
         shard
     }
 }
 
-impl ClosedShard {
-    fn new(cnxns: Cnxns, uplink: Uplink, access: Access, questions: &Arc<ShardQueries>, clock: Clock) -> ClosedShard {
+impl UnstartedShard {
+    fn new(
+        cnxns: Cnxns,
+        uplink: Uplink,
+        access: Access,
+        questions: &Arc<ShardQueries>,
+        clock: Clock,
+    ) -> UnstartedShard {
         let admin = Rc::new(Admin::new(Arc::clone(questions), access.number));
         let shard = Rc::new(ClientShard::new(cnxns, uplink, Arc::clone(&access.presence), clock, admin));
-        ClosedShard { shard, access }
+        UnstartedShard { shard, access }
     }
 
     /// Starts its tasks, and lets connections in.
-    pub async fn open(self) {
-        let ClosedShard { shard, access } = self;
+    pub async fn start(self) {
+        let UnstartedShard { shard, access } = self;
         shard.start();
         if let Some(keys) = access.keys {
             runtime::spawn(logins::judge(Rc::clone(&shard), keys));
