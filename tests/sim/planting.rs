@@ -80,7 +80,9 @@ mod tests {
         });
         let found: Vec<(Bug, u64)> = found.collect();
         assert!(found.len() >= 20, "{} mistakes", found.len());
-        for (bug, seed) in found.into_iter().filter(|(bug, _)| find_in_scene(*bug, WITHIN).is_none()) {
+        // The next test searches for the bugs of scenes.
+        let has_scene = |bug: Bug| scenes::ALL.iter().any(|(_, _, about)| *about == bug);
+        for (bug, seed) in found.into_iter().filter(|(bug, _)| !has_scene(*bug)) {
             // After a change of the simulator, a seed leads to another run.
             let (options, _) = find(bug, iter::once(seed).chain(0..WITHIN)).unwrap_or_else(|| {
                 println!("{bug:?} is not found within {WITHIN} seeds");
