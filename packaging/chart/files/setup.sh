@@ -93,9 +93,9 @@ ask() {
 founds() {
     [ "$number" = 0 ] || return 1
     [ -e $members/founder ] || head -c 16 /dev/urandom | sha1sum | cut -c 1-16 >$members/founder
-    ! ringkeeper-pods founds "$STATEFUL_SET-founder" "$(<$members/founder)" || return 0
+    if ringkeeper-pods founds "$STATEFUL_SET-founder" "$(<$members/founder)"; then return 0; fi
     # Without volumes, each new pod is empty. If there is no place for a second pod, nobody else has the data.
-    [ -z "${LOSES_DATA:-}" ] || ! ringkeeper-pods leaves "$STATEFUL_SET" "$STATEFUL_SET-1" || return 0
+    if [ -n "${LOSES_DATA:-}" ] && ringkeeper-pods leaves "$STATEFUL_SET" "$STATEFUL_SET-1"; then return 0; fi
     [ -n "${has_told:-}" ] || echo "$POD_NAME has no data, and no other server answers. Only if all have lost theirs," \
         "begin again with: kubectl patch configmap $STATEFUL_SET-founder -p '{\"data\": null}'"
     has_told=yes
