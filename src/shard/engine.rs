@@ -132,7 +132,7 @@ mod tests {
     use crate::zab::effect::Effect;
     use crate::zab::peer::Event;
 
-    /// After how many seconds a member without a leader serves reads. `None` if it does not within an hour.
+    /// After how many simulated seconds a member without a leader serves reads. `None` if it does not within an hour.
     fn seconds_until_read_only(settings: &str) -> Option<u64> {
         let dir = Scratch::new();
         dir.write("myid", "1");

@@ -71,7 +71,7 @@ pub fn write(
 /// Like [`write()`], with compression. `progress` counts uncompressed bytes.
 ///
 /// A version of the tree keeps the old content of all znodes that change. So an owned `source` is dropped before the
-/// file is read back, which takes as long as writing it.
+/// file is read back.
 pub fn write_as(
     dir: &Path,
     source: impl Borrow<SnapshotSource>,

@@ -79,7 +79,7 @@ impl Host {
         self.addresses[self.random.below(self.addresses.len() as u64) as usize]
     }
 
-    /// Runs one client from beginning to end. Errors if it was not served, for instance because there is no leader.
+    /// Runs one client from beginning to end. Returns an error if no server serves it.
     fn visit(&mut self) -> io::Result<()> {
         let address = self.address();
         match self.random.below(8) {
