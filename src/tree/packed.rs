@@ -2,15 +2,18 @@
 //!
 //! ```text
 //! bytes   fields                             there if
-//! 15      form, czxid, ctime                 always. The form says which groups follow, and whether the data is null
-//! 18      version, mzxid, mtime              the data was changed
+//! 33      form, czxid, ctime,                always. The form says which groups follow, and whether the data is null
+//!         version, mzxid, mtime
 //! 12      cversion, pzxid                    the znode has had children
 //!  8      owner                              it has one
 //!  8      aversion, the tops of both times   the ACL was changed, or a time is not between 1970 and the year 10889
 //! ```
 //!
-//! A znode that was never changed needs 15 bytes, compared with 60 in a snapshot. Numbers of variable length would save
-//! a few more, but every write packs and unpacks these, and that would take four times as long.
+//! Most znodes need 33 bytes, compared with 60 in a snapshot. Numbers of variable length would save a few more, but
+//! every write packs and unpacks these, and that would take four times as long.
+//!
+//! A new znode has the fields of a change too, so that its first change does not make it larger. The allocator keeps
+//! memory by size: after scattered changes, the few unchanged znodes would hold on to all memory of the smaller size.
 
 use zerocopy::little_endian::{I16, I32, I64, U16, U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
@@ -18,18 +21,16 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 use super::node::{Meta, Owner};
 use crate::types::{WallMs, Zxid};
 
-const CHANGED: u8 = 1;
-const CHILDREN: u8 = 1 << 1;
-const OWNED: u8 = 1 << 2;
-const RARE: u8 = 1 << 3;
-const NULL_DATA: u8 = 1 << 4;
+const CHILDREN: u8 = 1;
+const OWNED: u8 = 1 << 1;
+const RARE: u8 = 1 << 2;
+const NULL_DATA: u8 = 1 << 3;
 
 /// The length of packed metadata, by its groups.
 const LENGTHS: [u8; NULL_DATA as usize] = {
     let (mut lengths, mut form) = ([0; NULL_DATA as usize], 0);
     while form < NULL_DATA {
-        lengths[form as usize] = (size_of::<Created>()
-            + if form & CHANGED != 0 { size_of::<Changed>() } else { 0 }
+        lengths[form as usize] = (size_of::<Usual>()
             + if form & CHILDREN != 0 { size_of::<Children>() } else { 0 }
             + if form & OWNED != 0 { size_of::<I64>() } else { 0 }
             + if form & RARE != 0 { size_of::<Rare>() } else { 0 }) as u8;
@@ -40,19 +41,14 @@ const LENGTHS: [u8; NULL_DATA as usize] = {
 const PACKED_MAX: usize = LENGTHS[LENGTHS.len() - 1] as usize;
 
 /// The metadata of a znode that is deleted.
-pub(super) const NOTHING: &[u8] = &[0; size_of::<Created>()];
+pub(super) const NOTHING: &[u8] = &[0; size_of::<Usual>()];
 
 #[derive(FromBytes, IntoBytes, KnownLayout, Immutable)]
 #[repr(C)]
-struct Created {
+struct Usual {
     form: u8,
     czxid: I64,
     ctime: Time,
-}
-
-#[derive(FromBytes, IntoBytes, KnownLayout, Immutable)]
-#[repr(C)]
-struct Changed {
     version: I32,
     mzxid: I64,
     mtime: Time,
@@ -103,11 +99,15 @@ impl Packed {
         let mut packed = Packed { bytes: [0; PACKED_MAX], len: 0 };
         packed.put(
             if data_is_null { NULL_DATA } else { 0 },
-            Created { form: 0, czxid: czxid.0.into(), ctime: Time::new(ctime) },
+            Usual {
+                form: 0,
+                czxid: czxid.0.into(),
+                ctime: Time::new(ctime),
+                version: version.into(),
+                mzxid: mzxid.0.into(),
+                mtime: Time::new(mtime),
+            },
         );
-        if (version, mzxid, mtime) != (0, czxid, ctime) {
-            packed.put(CHANGED, Changed { version: version.into(), mzxid: mzxid.0.into(), mtime: Time::new(mtime) });
-        }
         if (cversion, pzxid) != (0, czxid) {
             packed.put(CHILDREN, Children { cversion: cversion.into(), pzxid: pzxid.0.into() });
         }
@@ -149,17 +149,14 @@ pub(super) fn data_is_null(packed: &[u8]) -> bool {
 /// Reads only the version.
 #[inline]
 pub(super) fn version(mut packed: &[u8]) -> i32 {
-    if take::<Created>(&mut packed).form & CHANGED == 0 { 0 } else { take::<Changed>(&mut packed).version.get() }
+    take::<Usual>(&mut packed).version.get()
 }
 
 #[inline(always)]
 pub(super) fn meta(mut packed: &[u8]) -> Meta {
-    let Created { form, czxid, ctime } = take(&mut packed);
+    let Usual { form, czxid, ctime, version, mzxid, mtime } = take(&mut packed);
     let mut meta = Meta::created(Zxid(czxid.get()), ctime.get(), Owner::NONE);
-    if form & CHANGED != 0 {
-        let Changed { version, mzxid, mtime } = take(&mut packed);
-        (meta.version, meta.mzxid, meta.mtime) = (version.get(), Zxid(mzxid.get()), mtime.get());
-    }
+    (meta.version, meta.mzxid, meta.mtime) = (version.get(), Zxid(mzxid.get()), mtime.get());
     if form & CHILDREN != 0 {
         let Children { cversion, pzxid } = take(&mut packed);
         (meta.cversion, meta.pzxid) = (cversion.get(), Zxid(pzxid.get()));
@@ -183,7 +180,7 @@ pub(super) fn owner(packed: &[u8]) -> Owner {
     if form & OWNED == 0 {
         return Owner::NONE;
     }
-    Owner(take::<I64>(&mut &packed[length(form & (CHANGED | CHILDREN))..]).get())
+    Owner(take::<I64>(&mut &packed[length(form & CHILDREN)..]).get())
 }
 
 #[inline(always)]
@@ -235,8 +232,9 @@ mod tests {
     }
 
     #[test]
-    fn a_new_znode_needs_few_bytes() {
-        let meta = Meta::created(Zxid(3 << 32 | 1_000_000), WallMs(1_795_323_840_140), Owner::NONE);
-        assert_eq!(Packed::new(&meta, false).as_bytes().len(), 15);
+    fn the_first_change_of_a_znode_needs_no_more_bytes() {
+        let new = Meta::created(Zxid(3 << 32 | 1_000_000), WallMs(1_795_323_840_140), Owner::NONE);
+        let changed = Meta { version: 1, mzxid: Zxid(4 << 32), mtime: WallMs(1_795_323_900_000), ..new };
+        assert_eq!([new, changed].map(|meta| Packed::new(&meta, false).as_bytes().len()), [33, 33]);
     }
 }

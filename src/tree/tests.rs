@@ -437,7 +437,7 @@ fn a_new_znode_takes_few_bytes_beside_its_name_and_data() {
     let before = body::BODY_BYTES.get();
     let created = Meta::created(Zxid(3 << 32 | 1_000_000), WallMs(1_795_323_840_140), Owner::NONE);
     data_tree.newest.create(store::ROOT, "/name", Some(&[7; 100]), &AclList::OPEN, &created);
-    assert_eq!(body::BODY_BYTES.get() - before, 4 + 100 + 43);
+    assert_eq!(body::BODY_BYTES.get() - before, 4 + 100 + 61);
 }
 
 /// A client can make such a tree (CVE-2026-115448).
