@@ -21,8 +21,8 @@ pub enum Support {
     Nowhere,
     /// The leader, and not all others. Clients that already use the requests may go on.
     Leader,
-    /// All that are connected to the leader. Only then, clients learn of the features, because they may move to another
-    /// server at any time.
+    /// All members, and all others that are connected to the leader. Only then, clients learn of the features, because
+    /// they may move to another server at any time.
     Everywhere,
 }
 

@@ -188,6 +188,11 @@ impl Replica {
         self.keeper = keeper;
     }
 
+    /// What the leader has said last: see [`Replica::support_keeper`].
+    pub fn keeper_support(&self) -> Support {
+        self.keeper
+    }
+
     /// Whether the leader seems to be one of Apache's.
     pub fn follows_apache(&self) -> bool {
         self.keeper == Support::Nowhere

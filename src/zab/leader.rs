@@ -22,6 +22,7 @@
 
 mod discovery;
 mod hand_over;
+mod keeper;
 mod next_epoch;
 mod question;
 mod reconfig;
@@ -220,6 +221,8 @@ pub struct Leader {
     resigned: Option<Resigned>,
     /// The current epochs of participants that looked for a leader, from their votes.
     epochs_of_data: BTreeMap<ServerId, Epoch>,
+    /// Members that may be Apache's servers, whether they are connected or not: see [`Leader::keeper_support`].
+    without_keeper: BTreeSet<ServerId>,
 }
 
 impl Leader {
@@ -259,6 +262,7 @@ impl Leader {
             change: Change::Proposed,
             resigned: None,
             epochs_of_data: BTreeMap::new(),
+            without_keeper: BTreeSet::new(),
         };
         leader.end_discovery_with_quorum(out);
         leader
@@ -333,13 +337,6 @@ impl Leader {
             learner.stage == Stage::Serving && !learner.observer && !self.view.current().is_voter(learner.sid)
         };
         self.learners.values().filter(is_one).count()
-    }
-
-    /// Which servers know the requests of ClickHouse's Keeper. Servers that are not connected do not count: all changes
-    /// are such that any server can apply them, so a client may go on when one of Apache's servers comes.
-    pub fn keeper_support(&self) -> Support {
-        let known = self.learners.values().all(|learner| learner.stage == Stage::Connected || learner.knows_keeper);
-        if known { Support::Everywhere } else { Support::Leader }
     }
 
     /// The data of UPTODATE and PING for a learner, if it understands them.

@@ -323,6 +323,8 @@ pub struct Peer {
     leaving: Option<Leaving>,
     /// Whether everything in the log was known to be committed when the last role ended.
     all_committed: bool,
+    /// Whether some server did not know the requests of ClickHouse's Keeper when the last role ended.
+    lacks_keeper: bool,
     /// The tree's digest differed from the leader's. The log is not in doubt, because it has the leader's transactions.
     /// So this server writes no snapshot of its tree, and reads the tree back from disk before it votes again.
     diverged: bool,
@@ -389,6 +391,7 @@ impl Peer {
             begins_with: None,
             leaving: None,
             all_committed: false,
+            lacks_keeper: false,
             diverged: false,
             gap_of: None,
             throttle: ConnectionThrottle::new(ordering.throttle, Instant::default(), settings.observing.seed),
@@ -811,6 +814,9 @@ impl Peer {
         let mut leader = Leader::new(self.settings, self.view.clone(), epochs, last, now, &mut out);
         if self.differs {
             leader.must_lead();
+        }
+        if self.lacks_keeper {
+            leader.expect_server_without_keeper();
         }
         if std::mem::take(&mut self.is_named) {
             leader.expect_quorum_by(now.after_ms(self.settings.tick_ms.max(HEIR_MS_MIN)));

@@ -50,6 +50,7 @@ impl Leader {
         (learner.sid, learner.observer, learner.stage) = (sid, observer, Stage::WaitsForEpoch);
         (learner.knows_hand_over, learner.knows_next_epoch) = (info.knows_hand_over, info.knows_next_epoch);
         (learner.knows_keeper, learner.knows_batches) = (info.knows_keeper, info.knows_batches);
+        self.note_keeper(sid, info.knows_keeper);
         let accepted = Epoch(packet.zxid.epoch());
         if accepted >= Epoch::MAX || accepted.0.saturating_sub(self.epoch.0) > EPOCHS_AHEAD_MAX {
             let mine = self.epoch;

@@ -3,6 +3,7 @@
 
 use super::{AVOIDED_MS, Following, LeaderState, Leading, NO_VOTE, Peer, Role};
 use crate::planted::{self, Bug};
+use crate::request::keeper::Support;
 use crate::request::pipeline::Pipeline;
 use crate::request::replica::Replica;
 use crate::types::{ServerId, Zxid};
@@ -33,6 +34,7 @@ impl Peer {
                 }
                 self.output.effects.push(Effect::Unlisten);
                 self.appointed = leader.appointed();
+                self.lacks_keeper = leader.keeper_support() != Support::Everywhere;
                 self.all_committed = led && leader.committed() == leader.last_proposed();
                 for (zxid, payload) in leader.into_outstanding() {
                     self.history.push(zxid, payload);
@@ -69,6 +71,7 @@ impl Peer {
                 reload = learner.is_ahead_of_disk();
                 self.diverged |= self.counts.note_mismatches(replica.take_digest_mismatches());
                 if replica.serves() {
+                    self.lacks_keeper = replica.keeper_support() != Support::Everywhere;
                     self.output.batches.extend(replica.take_batch());
                     self.output.answers.extend(replica.take_answers());
                     replica.lose_leader();

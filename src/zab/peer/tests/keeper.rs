@@ -61,6 +61,44 @@ fn clients_learn_of_the_features_while_every_server_has_them() {
     c.assert_agreement();
 }
 
+#[test]
+fn a_server_of_apache_also_counts_while_it_is_away() {
+    let mut c = Cluster::new(&format!("server.4=h:7:8:participant\nserver.5=h:9:10:participant\n{THREE}"));
+    c.strangers.insert(1);
+    (1..=5).for_each(|id| c.start(id));
+    c.run(2);
+    c.kill(1);
+    c.run(3);
+    assert!(!offers(&mut c, 2));
+    // The next leader has never met that server.
+    let leader = c.leader();
+    c.kill(leader);
+    c.run(10);
+    c.start(leader);
+    c.run(5);
+    assert_ne!(c.leader(), leader);
+    for at in 2..=5 {
+        assert!(!offers(&mut c, at), "server {at}");
+    }
+    c.strangers.remove(&1);
+    c.start(1);
+    c.run(5);
+    for at in 1..=5 {
+        assert!(offers(&mut c, at), "server {at}");
+    }
+}
+
+#[test]
+fn the_features_stay_when_a_leader_of_ringkeeper_dies() {
+    let mut c = Cluster::three();
+    c.run(2);
+    c.kill(3);
+    c.run(10);
+    for at in [1, 2] {
+        assert!(offers(&mut c, at), "server {at}");
+    }
+}
+
 /// An Apache leader would not answer such a request, so its learner must not forward it.
 #[test]
 fn under_a_leader_of_apache_a_client_must_ask_again() {

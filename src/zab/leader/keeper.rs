@@ -1,0 +1,31 @@
+//! Whether all servers know the requests of ClickHouse's Keeper.
+//!
+//! A learner says so when it connects. One of Apache's servers also counts while it is away, until ringkeeper connects
+//! in its place or the member is removed. See `docs/decisions/0010-keeper.md`.
+
+use super::*;
+
+impl Leader {
+    /// Which servers know the requests of ClickHouse's Keeper.
+    pub fn keeper_support(&self) -> Support {
+        let connected_know =
+            self.learners.values().all(|learner| learner.stage == Stage::Connected || learner.knows_keeper);
+        let members_know = self.without_keeper.iter().all(|sid| self.view.current().member(*sid).is_none());
+        if connected_know && members_know { Support::Everywhere } else { Support::Leader }
+    }
+
+    /// Under the last leader, some server did not know the requests. It may be any member that has not connected yet.
+    pub fn expect_server_without_keeper(&mut self) {
+        let members = self.view.current().members().map(|member| member.id);
+        self.without_keeper = members.filter(|sid| *sid != self.settings.id).collect();
+    }
+
+    /// A learner has said whether it knows the requests.
+    pub(super) fn note_keeper(&mut self, sid: ServerId, knows_keeper: bool) {
+        if knows_keeper {
+            self.without_keeper.remove(&sid);
+        } else if self.view.current().member(sid).is_some() {
+            self.without_keeper.insert(sid);
+        }
+    }
+}
