@@ -159,10 +159,17 @@ fn a_long_list_comes_in_pages() {
     let settings = Dir::new();
     let file = settings.path().join("client.cfg");
     std::fs::write(&file, "jute.maxbuffer=1048575\n").unwrap();
-    let words = ["-client-configuration", file.to_str().unwrap(), "--json", "ls", "/long"];
-    let output = shell(&server.address()).args(words).output().unwrap();
-    let answer: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let children: Vec<&str> = answer["children"].as_array().unwrap().iter().map(|it| it.as_str().unwrap()).collect();
-    let expected: Vec<&str> = paths.iter().map(|path| &path["/long/".len()..]).collect();
-    assert!(children == expected, "{} names: {answer:.300}", children.len());
+    let answer = |words: &[&str]| -> Value {
+        let options = ["-client-configuration", file.to_str().unwrap(), "--json"];
+        serde_json::from_slice(&shell(&server.address()).args(options).args(words).output().unwrap().stdout).unwrap()
+    };
+    let names: Vec<&str> = paths.iter().map(|path| &path["/long/".len()..]).collect();
+    let listed = answer(&["ls", "/long"]);
+    assert!(listed["children"] == json!(names), "{:.300}", listed.to_string());
+    let walked = answer(&["ls", "-R", "/long"]);
+    assert!(walked["paths"].as_array().is_some_and(|all| all[1..] == paths[..]), "{:.300}", walked.to_string());
+    let found = answer(&["find", "/", "*11999"]);
+    assert_eq!(found["paths"], json!([paths[CHILDREN - 1]]), "{found}");
+    let deleted = answer(&["deleteall", "/long"]);
+    assert_eq!(deleted["znodes"], CHILDREN + 1, "{deleted}");
 }

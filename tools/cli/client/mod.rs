@@ -10,10 +10,10 @@ pub mod address;
 pub mod error;
 pub mod event;
 mod link;
+mod lists;
 pub mod path;
 mod watches;
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
@@ -22,7 +22,6 @@ use std::time::Duration;
 use mio::Waker;
 use ringkeeper::jute::{DecodeError, Reader, Write};
 use ringkeeper::proto::client::{Acl, Stat};
-use ringkeeper::proto::keeper::FEATURE_FLAGS;
 use ringkeeper::proto::op::{CreateMode, MultiHeader, OpCode, Which};
 
 pub use address::Address;
@@ -30,6 +29,7 @@ pub use error::{Error, code};
 pub use event::{Level, Sink, State, WatchedEvent};
 pub use link::ask;
 use link::{Link, Message, Reply, Request, Shared};
+pub use lists::{Listing, Lists};
 use watches::Change;
 
 use crate::secured::settings::Access;
@@ -40,8 +40,6 @@ pub const TIMEOUT_MS_DEFAULT: i32 = 30_000;
 /// little for a list of many children.
 pub const FRAME_BYTES_MAX: usize = 256 << 20;
 
-/// Longer lists of children are read in pages.
-const PAGED_ABOVE: i32 = 10_000;
 /// Number of requests that may wait for others, so that they go to the server together. They leave at the latest when
 /// the caller waits for a reply.
 const GROUP_MAX: usize = 64;
@@ -127,14 +125,6 @@ pub enum Op<'a> {
     Delete { path: &'a str },
     /// Like [`Client::create`].
     Create { path: &'a str, data: Option<&'a [u8]>, acl: &'a [Acl], mode: CreateMode, ttl_ms: i64 },
-}
-
-/// Some children, from the oldest on.
-struct Page {
-    names: Vec<String>,
-    stat: Stat,
-    /// The place of the next page, unless this is the last one.
-    next: Option<(i64, i32)>,
 }
 
 /// Data and metadata of a znode.
@@ -275,59 +265,6 @@ impl Client {
     /// Names of the children, in the server's order.
     pub fn children(&self, path: &str, watch: bool) -> Result<(Vec<String>, Stat), Error> {
         self.children_later(path, watch)?.wait()
-    }
-
-    /// Like `children`, but gets a long list in pages, from a server that has them. So no frame is too large, and the
-    /// server can answer others in between. The `Stat` is that of the last page.
-    ///
-    /// A znode that is deleted meanwhile may still be in the list.
-    pub fn many_children(&self, path: &str, watch: bool) -> Result<(Vec<String>, Stat), Error> {
-        let is_long =
-            || self.exists(path, false).is_ok_and(|stat| stat.is_some_and(|stat| stat.num_children > PAGED_ABOVE));
-        if !is_long() || !self.has_pages() {
-            return self.children(path, watch);
-        }
-        let mut found = BTreeSet::new();
-        let mut last = None;
-        // The first transaction of the next page, and how many of its children are known.
-        let (mut from, mut known) = (0, 0);
-        loop {
-            // The last known child comes again. Otherwise one before it was deleted, and the next one would be missing.
-            let repeated = i32::from(known > 0);
-            let Page { names, stat, next } = self.page(path, watch, from, known - repeated)?;
-            if repeated == 1 && names.first() != last.as_ref() {
-                known = 0;
-                continue;
-            }
-            last = names.last().cloned();
-            found.extend(names);
-            let Some(next) = next else { return Ok((found.into_iter().collect(), stat)) };
-            (from, known) = next;
-        }
-    }
-
-    /// Whether the server has pages: see `docs/compat.md`. Apache's servers close the connection of a client that sends
-    /// an unknown request, so this asks for something that only the others answer.
-    fn has_pages(&self) -> bool {
-        let mut body = Vec::new();
-        body.put_string(FEATURE_FLAGS);
-        body.put_bool(false);
-        self.submit(OpCode::GetData, None, body, None, data).wait().is_ok()
-    }
-
-    fn page(&self, path: &str, watch: bool, from: i64, skipped: i32) -> Result<Page, Error> {
-        let mut body = self.path_body(path)?;
-        body.put_int(i32::MAX);
-        body.put_long(from);
-        body.put_int(skipped);
-        body.put_bool(watch);
-        let change = watch.then(|| Change::Children(path.to_owned()));
-        let decode = |_: &Client, r: &mut Reader<'_>| {
-            let (names, stat) = (strings(r)?, Stat::decode(r)?);
-            let next = (r.long()?, r.int()?);
-            Ok(Page { names, stat, next: Some(next).filter(|(from, _)| *from >= 0) })
-        };
-        self.submit(OpCode::GetChildrenPage, Some(path), body, change, decode).wait()
     }
 
     /// Like `children`, without waiting.

@@ -8,7 +8,7 @@ use ringkeeper::proto::op::CreateMode;
 use super::subtree::own_progress_of;
 use super::{Command, Context, Former, number};
 use crate::client::error::code;
-use crate::client::{Client, Error, Op, Ticket, path};
+use crate::client::{Client, Error, Lists, Op, Ticket, path};
 use crate::commands::acl;
 use crate::failure::Failure;
 use crate::flags::{self, Flag, Given, switch, valued};
@@ -132,7 +132,7 @@ fn ls(context: &mut Context<'_>, given: &Given) -> Result<(), Failure> {
             context.out.check()
         });
     }
-    let (mut children, stat) = context.client.many_children(path, watch)?;
+    let (mut children, stat) = Lists::of(context.client, path).ask(path, watch)?.wait()?;
     children.sort();
     context.out.line(format_args!("[{}]", children.join(", ")));
     context.out.put("path", path.as_str());
@@ -153,8 +153,9 @@ pub fn visit(
     on(path)?;
     // Without recursion, because trees may be deeper than the stack.
     let mut below = vec![path.to_owned()];
+    let lists = Lists::below(client, path);
     while let Some(parent) = below.pop() {
-        let mut names = match client.children(&parent, watch) {
+        let mut names = match lists.ask(&parent, watch)?.wait() {
             // The znode was deleted after it was listed.
             Err(error) if error.is(code::NO_NODE) => continue,
             result => result?.0,
@@ -311,21 +312,22 @@ fn delete_all(context: &mut Context<'_>, given: &Given) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A znode and everything below it, parents before their children, in the server's order (`ZKUtil.listSubTreeBFS`).
+/// A znode and everything below it, parents before their children (`ZKUtil.listSubTreeBFS`).
 fn subtree(client: &Client, root: &str, mut progress: Progress) -> Result<Vec<String>, Error> {
     /// Number of lists that are requested ahead.
     const AHEAD: usize = 64;
+    let lists = Lists::below(client, root);
     let mut tree = vec![root.to_owned()];
     let mut under_way = VecDeque::new();
     let mut asked = 0;
     for listed in 0.. {
         progress.at(listed as u64);
         while asked < tree.len() && under_way.len() < AHEAD {
-            under_way.push_back(client.children_later(&tree[asked], false)?);
+            under_way.push_back(lists.ask(&tree[asked], false)?);
             asked += 1;
         }
-        let Some(ticket) = under_way.pop_front() else { break };
-        let (names, _) = ticket.wait()?;
+        let Some(listing) = under_way.pop_front() else { break };
+        let (names, _) = listing.wait()?;
         let parent = tree[listed].clone();
         tree.extend(names.iter().map(|name| path::join(&parent, name)));
     }

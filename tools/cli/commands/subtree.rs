@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{Command, Context, number};
 use crate::client::error::code;
-use crate::client::{Client, Error, Ticket, path};
+use crate::client::{Client, Error, Listing, Lists, path};
 use crate::failure::Failure;
 use crate::flags::{Given, switch, valued};
 use crate::output::{Color, paint, stat_json};
@@ -56,26 +56,24 @@ pub struct Visit {
 /// Walks a subtree. Each znode comes before its children, which are sorted by name. Skips znodes that are deleted
 /// meanwhile. Requests further lists while it waits for one.
 pub struct Walk<'a> {
-    client: &'a Client,
+    lists: Lists<'a>,
     depth_max: usize,
     levels: Vec<Level<'a>>,
     /// Paths whose subtrees are skipped.
     skipped: &'static [&'static str],
 }
 
-type Listing<'a> = Result<Ticket<'a, (Vec<String>, Stat)>, Error>;
-
 struct Level<'a> {
     /// Paths to visit. The first ones are requested already.
     paths: VecDeque<String>,
-    asked: VecDeque<Listing<'a>>,
+    asked: VecDeque<Result<Listing<'a>, Error>>,
 }
 
 impl<'a> Walk<'a> {
     /// Walks from `root` to at most `depth_max` levels below it.
     pub fn new(client: &'a Client, root: &str, depth_max: usize) -> Walk<'a> {
         let level = Level { paths: VecDeque::from([root.to_owned()]), asked: VecDeque::new() };
-        Walk { client, depth_max, levels: vec![level], skipped: &[] }
+        Walk { lists: Lists::below(client, root), depth_max, levels: vec![level], skipped: &[] }
     }
 
     /// Skips the subtrees at these paths.
@@ -92,7 +90,7 @@ impl Iterator for Walk<'_> {
             let depth = self.levels.len() - 1;
             let level = self.levels.last_mut()?;
             while let Some(path) = level.paths.get(level.asked.len()).filter(|_| level.asked.len() < AHEAD) {
-                level.asked.push_back(self.client.children_later(path, false));
+                level.asked.push_back(self.lists.ask(path, false));
             }
             let (Some(path), Some(listing)) = (level.paths.pop_front(), level.asked.pop_front()) else {
                 self.levels.pop();
@@ -102,7 +100,7 @@ impl Iterator for Walk<'_> {
                 continue;
             };
             let is_last = level.paths.is_empty();
-            let stat = match listing.and_then(Ticket::wait) {
+            let stat = match listing.and_then(Listing::wait) {
                 Err(error) if error.is(code::NO_NODE) && depth > 0 => continue,
                 Err(error) => Err(error),
                 Ok((mut names, stat)) => {
