@@ -7,8 +7,8 @@ use ringkeeper::node::links::{DIAL_MS_MAX, MASTER_DIAL_MS_MAX};
 use ringkeeper::types::{ServerId, Zxid};
 
 use crate::faults::{Fault, Moment};
+use crate::host::SYNC_LIMIT;
 use crate::members::{OBSERVER_MASTER_PORT, PORTS};
-use crate::server::SYNC_LIMIT;
 use crate::world::{World, note};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -11,9 +11,9 @@ use ringkeeper::runtime::simulated::{self, Host, Wiretap, Written};
 use ringkeeper::shard::peers::Peers;
 use ringkeeper::types::ServerId;
 
+use crate::host::Process;
 use crate::members;
 use crate::random::Random;
-use crate::server::Process;
 use crate::world::{World, note};
 
 /// How long a server may look for another one only at old addresses: the time in which a configuration reaches it.

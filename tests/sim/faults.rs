@@ -5,9 +5,9 @@ use ringkeeper::runtime::simulated::Host;
 use ringkeeper::types::ServerId;
 
 use crate::client::Client;
+use crate::host::{Process, Server};
 use crate::members::PORTS;
 use crate::random::Random;
-use crate::server::{Process, Server};
 use crate::world::{Happening, World, note};
 
 /// A fault of a host, process, disk or the network, or its end.

@@ -9,8 +9,8 @@ use ringkeeper::config::{Config, ConfigError};
 use ringkeeper::types::ServerId;
 use ringkeeper::zab::quorum::{QuorumVerifier, QuorumView};
 
+use crate::host::SYNC_LIMIT;
 use crate::options::Options;
-use crate::server::SYNC_LIMIT;
 use crate::sockets::CLIENT_PORT;
 use crate::world::World;
 

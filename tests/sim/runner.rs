@@ -31,6 +31,7 @@ mod drivers;
 mod elections;
 mod ensemble;
 mod faults;
+mod host;
 mod links;
 mod members;
 mod model;
@@ -42,9 +43,9 @@ mod run;
 mod said;
 #[cfg(debug_assertions)]
 mod scenes;
-mod server;
 mod sockets;
 mod strict;
+mod watching;
 mod world;
 
 use std::process::ExitCode;

@@ -17,10 +17,10 @@ use crate::checker::Checker;
 use crate::client::Client;
 use crate::elections::Tap;
 use crate::faults::{Ambush, Fault, Moment};
+use crate::host::{SYNC_LIMIT, Server};
 use crate::members;
 use crate::options::Options;
 use crate::random::Random;
-use crate::server::{SYNC_LIMIT, Server};
 use crate::sockets::{ConnId, Sockets};
 
 /// A planned event.
