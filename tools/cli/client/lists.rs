@@ -91,8 +91,8 @@ impl Listing<'_> {
 }
 
 /// Whether the server has pages: see `docs/compat.md`. Other servers close the connection of a client that sends an
-/// unknown request, so this asks for something that only ringkeeper answers: the flags of ClickHouse's Keeper, without a
-/// znode above them.
+/// unknown request, so this asks for something that only ringkeeper answers: the flags of ClickHouse's Keeper, without
+/// a znode above them.
 fn has_pages(client: &Client) -> bool {
     // Without the client's root in front.
     let body = |path: &str| {
