@@ -58,8 +58,8 @@ debian_packages() {
     java-tests) printf '%s\n' junit4 junit5 libcommons-io-java libhamcrest-java ;;
     kerberos) printf '%s\n' krb5-kdc krb5-admin-server krb5-user ;;
     browser) printf '%s\n' chromium chromium-driver ;;
-    packages) printf '%s\n' debhelper mmdebstrap umoci runc systemd-container ;;
-    kubernetes) printf '%s\n' debhelper iproute2 mmdebstrap umoci openssl ;;
+    packages) printf '%s\n' debhelper libdeflate-tools mmdebstrap umoci runc systemd-container ;;
+    kubernetes) printf '%s\n' debhelper iproute2 libdeflate-tools mmdebstrap umoci openssl ;;
     faults) printf '%s\n' iproute2 e2fsprogs btrfs-progs libfaketime ;;
     openssl | fio) echo "$1" ;;
     esac
