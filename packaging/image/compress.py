@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Compresses the layers of an image again, to a tenth less than umoci does: compress.py LAYOUT."""
+"""Compresses the layers of an image again, which makes them a tenth smaller: compress.py LAYOUT."""
 
 import gzip
 import hashlib
