@@ -354,10 +354,13 @@ def offers_keeper(server):
 
 def with_keepers_requests(root, version):
     """Apache's server joins while a client uses requests that only ringkeeper's servers know."""
-    with Ensemble(root, ["ringkeeper", "ringkeeper", version]) as ensemble:
-        ensemble.wait_until_all_serve()
-        apache = ensemble.servers[2]
-        apache.stop()
+    with Ensemble(root, []) as ensemble:
+        ensemble.servers = [Server(root, number) for number in range(1, 4)]
+        *ours, apache = ensemble.servers
+        ensemble.lines = [server.line() for server in ensemble.servers]
+        # Nobody has seen the third member yet, so it does not count.
+        for server in ours:
+            server.start("ringkeeper", ensemble.lines)
         ensemble.wait_until_all_serve()
         for server in ensemble.running():
             wait("the features", lambda server=server: offers_keeper(server))
@@ -376,7 +379,15 @@ def with_keepers_requests(root, version):
         assert_same_digests(ensemble)
         for client in clients:
             client.close()
-        print("ClickHouse's requests: Apache's server has the same tree")
+        apache.stop()
+        ensemble.wait_until_all_serve()
+        write_through(ours[0], "without-apache")
+        assert not any(offers_keeper(server) for server in ours), "features while Apache's server is only away"
+        apache.start("ringkeeper", ensemble.lines)
+        ensemble.wait_until_all_serve()
+        for server in ensemble.running():
+            wait("the features, with ringkeeper in Apache's place", lambda server=server: offers_keeper(server))
+        print("ClickHouse's requests: Apache's server has the same tree, and counts until ringkeeper takes its place")
 
 
 class Mastered:
