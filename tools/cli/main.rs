@@ -2,7 +2,7 @@
 //!
 //! If the program is called `zkCli.sh`, its output matches the shell of Apache ZooKeeper 3.9 literally, on the same
 //! stream, so that scripts work with both. [`output::Form`] tells the two apart. [`client`] is the connection,
-//! [`shell`] executes lines, and [`commands`] has the commands.
+//! [`shell`] executes lines, and [`commands`] has the commands. Under a third name, the program is [`pods`].
 
 #[path = "../admin_server.rs"]
 mod admin_server;
@@ -18,6 +18,7 @@ mod hints;
 mod lines;
 mod options;
 mod output;
+mod pods;
 #[path = "../offline/progress.rs"]
 mod progress;
 mod screen;
@@ -63,6 +64,9 @@ const FIRST_PROMPT_PATIENCE: Duration = Duration::from_millis(500);
 const LOG_VARIABLE: &str = "RINGKEEPER_CLI_LOG";
 
 fn main() -> ExitCode {
+    if pods::is_this_process() {
+        return pods::main();
+    }
     let arguments: Result<Vec<String>, _> = std::env::args_os().skip(1).map(OsString::into_string).collect();
     let arguments = match arguments {
         Ok(arguments) => arguments,

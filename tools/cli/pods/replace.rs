@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::api::Api;
+use super::api::Api;
 
 /// How often the state of the pods is read.
 const INTERVAL: Duration = Duration::from_millis(500);

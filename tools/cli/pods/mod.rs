@@ -1,9 +1,12 @@
 //! `ringkeeper-pods`: what the Helm chart asks of Kubernetes from inside a pod.
+//!
+//! In the image, this name is a link to `ringkeeper-cli`. A program of its own would add 2 MB.
 
 mod api;
 mod replace;
 
 use std::error::Error;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
@@ -11,9 +14,11 @@ use clap::{Parser, Subcommand};
 use api::Api;
 use serde_json::json;
 
+const NAME: &str = "ringkeeper-pods";
+
 /// Asks Kubernetes about the pods of an ensemble, and replaces them. The Helm chart runs these commands.
 #[derive(Parser)]
-#[command(name = "ringkeeper-pods", version)]
+#[command(name = NAME, version)]
 struct Options {
     #[command(subcommand)]
     command: Command,
@@ -55,11 +60,16 @@ fn object(text: &str) -> serde_json::Result<serde_json::Value> {
     serde_json::from_str(text)
 }
 
-fn main() -> ExitCode {
+/// Whether the program was started under this name.
+pub fn is_this_process() -> bool {
+    std::env::args_os().next().is_some_and(|name| Path::new(&name).ends_with(NAME))
+}
+
+pub fn main() -> ExitCode {
     match run(&Options::parse().command) {
         Ok(code) => code,
         Err(error) => {
-            eprintln!("ringkeeper-pods: {error}");
+            eprintln!("{NAME}: {error}");
             ExitCode::from(2)
         }
     }
