@@ -34,8 +34,6 @@ use crate::zab::quorum::HostPort;
 /// Accepted connections that are still authenticating. Beyond this, the oldest is closed; a normal handshake takes
 /// milliseconds.
 const ENTERING_MAX: usize = 64;
-/// Greatest size of one read.
-const READ_BYTES: usize = 4 << 10;
 
 /// How one port authenticates connections.
 pub struct Admission {
@@ -225,8 +223,7 @@ async fn secure(
     turns: &Rc<Semaphore>,
     check: impl AsyncFn(&Channel) -> io::Result<()>,
 ) -> io::Result<Stream> {
-    let inbox = RefCell::new(vec![0; READ_BYTES]);
-    let (channel, early) = shake_hands(&mut stream, channel, turns, &inbox).await?;
+    let (channel, early) = shake_hands(&mut stream, channel, turns).await?;
     check(&channel).await?;
     Ok(Stream::Secured(Box::new(SecuredStream::new(stream, channel, early, None))))
 }

@@ -15,6 +15,7 @@ use super::client_stream::ClientStream;
 use super::clock::Clock;
 use super::distributor::{Distributor, NewCnxn, Place, Presence, Protocol};
 use super::handshakes::{Failure, Security};
+use super::inbox::Inbox;
 use super::listener::Port;
 use super::mesh::{Notify, Outbox, Queue};
 use super::request_queue::RequestQueue;
@@ -30,15 +31,11 @@ use crate::process::limits::{self, ACCEPT_PAUSE};
 use crate::request::messages::{Answer, Ask};
 use crate::request::results::CommitBatch;
 use crate::runtime::{self, ListeningSocket, Rounds, TcpStream};
-use crate::tls::channel::BUFFER_MIN;
 use crate::types::{CnxnId, Instant, Zxid};
 use crate::zab::effect::Mode;
 
 /// Interval of [`Cnxns::tick`], in ms. Touches of sessions wait at most this long before they are sent on.
 pub const TICK_MS: u64 = 100;
-/// Greatest size of one read.
-const READ_BYTES_MAX: usize = 256 << 10;
-const _: () = assert!(READ_BYTES_MAX >= BUFFER_MIN);
 /// After this many reads and writes in a row, other connections get their turn.
 const TURNS_MAX: usize = 4;
 /// With so many requests, a message to the ordering shard leaves at once, so that both cores work at the same time.
@@ -79,8 +76,7 @@ pub struct ClientShard {
     slow_words: Queue<Asked>,
     /// Tokens for the task `logins`.
     tickets: Queue<Ticket>,
-    /// Buffer for reads of all connections, [`READ_BYTES_MAX`] bytes that stay in the CPU cache.
-    inbox: RefCell<Vec<u8>>,
+    inbox: RefCell<Inbox>,
     /// Notified when there is more long work.
     more: Notify,
     /// Notified when requests wait for the next message to the ordering shard.
@@ -109,7 +105,7 @@ impl ClientShard {
             admin,
             slow_words: Queue::default(),
             tickets: Queue::default(),
-            inbox: RefCell::new(vec![0; READ_BYTES_MAX]),
+            inbox: RefCell::default(),
             more: Notify::default(),
             asked: Notify::default(),
             rounds: Rounds::default(),
@@ -347,7 +343,7 @@ impl ClientShard {
         };
         let secured = {
             let is_serving = || self.cnxns.borrow().welcomes();
-            security.secure(stream, peer, protocol, &self.inbox, is_serving).await
+            security.secure(stream, peer, protocol, is_serving).await
         };
         drop(place);
         match secured {
@@ -420,7 +416,9 @@ impl ClientShard {
         let why = loop {
             let turn = poll_fn(|cx| {
                 self.set_waker(id, cx.waker());
-                conversation.turn(self, &mut stream, id, cx)
+                let turn = conversation.turn(self, &mut stream, id, cx);
+                conversation.leave_inbox();
+                turn
             });
             match turn.await {
                 Ok(Some(why)) => break Ok(why),
@@ -498,6 +496,8 @@ impl ClientShard {
 #[derive(Default)]
 struct Conversation {
     input: BytesMut,
+    /// Whether the input is still in the memory of the [`Inbox`].
+    is_in_inbox: bool,
     output: Vec<u8>,
     sent: usize,
 }
@@ -591,12 +591,11 @@ impl Conversation {
     }
 
     /// Reads once, as much as the socket has. An error also ends the stream.
-    ///
-    /// The bytes go through the shard's shared buffer, so a connection needs memory only for received data, and none
-    /// while it is idle.
     fn read(&mut self, shard: &ClientShard, stream: &mut ClientStream, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
+        self.leave_inbox();
         let mut inbox = shard.inbox.borrow_mut();
-        match stream.poll_read(cx, &mut inbox) {
+        let room = inbox.room();
+        match stream.poll_read(cx, room) {
             Poll::Pending => {
                 if self.input.is_empty() {
                     self.input = BytesMut::new();
@@ -607,12 +606,19 @@ impl Conversation {
             Poll::Ready(Ok(0)) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the client closed the connection")),
             Poll::Ready(Ok(got)) => {
                 if self.input.is_empty() {
-                    self.input = BytesMut::from(&inbox[..got]);
+                    (self.input, self.is_in_inbox) = (inbox.take(got), true);
                 } else {
-                    self.input.extend_from_slice(&inbox[..got]);
+                    self.input.extend_from_slice(&room[..got]);
                 }
                 Ok(Poll::Ready(()))
             }
+        }
+    }
+
+    /// Copies what is left of the input, so that the inbox can use its place again.
+    fn leave_inbox(&mut self) {
+        if std::mem::take(&mut self.is_in_inbox) {
+            self.input = BytesMut::from(&self.input[..]);
         }
     }
 }

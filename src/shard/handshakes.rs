@@ -54,21 +54,20 @@ impl Security {
         ticket.begin_handshake(self.tls.handshakes_max)
     }
 
-    /// Runs the handshake in time, if the client uses TLS. `inbox` is a buffer for arriving bytes. `is_serving` returns
-    /// whether the server has a role at this moment.
+    /// Runs the handshake in time, if the client uses TLS. `is_serving` returns whether the server has a role at this
+    /// moment.
     pub(super) async fn secure(
         &self,
         stream: TcpStream,
         peer: SocketAddr,
         protocol: Protocol,
-        inbox: &RefCell<Vec<u8>>,
         is_serving: impl Fn() -> bool,
     ) -> Result<Stream, Failure> {
         let late = async {
             runtime::sleep(HANDSHAKE_MAX).await;
             Err(Failure::Reason(format!("it took longer than {HANDSHAKE_MAX:?}")))
         };
-        future::or(self.greet(stream, peer, protocol, inbox, is_serving), late).await
+        future::or(self.greet(stream, peer, protocol, is_serving), late).await
     }
 
     async fn greet(
@@ -76,7 +75,6 @@ impl Security {
         mut stream: TcpStream,
         peer: SocketAddr,
         protocol: Protocol,
-        inbox: &RefCell<Vec<u8>>,
         is_serving: impl Fn() -> bool,
     ) -> Result<Stream, Failure> {
         let mut first = [0];
@@ -93,7 +91,7 @@ impl Security {
         }
         let context = self.view.borrow_mut().context().clone();
         let channel = Channel::accept(context.config.clone()).map_err(io_error)?;
-        let (channel, early) = shake_hands(&mut stream, channel, &self.turns, inbox).await?;
+        let (channel, early) = shake_hands(&mut stream, channel, &self.turns).await?;
         context.check_resumed(&channel).map_err(|error| Failure::Reason(trust::explain(&error)))?;
         if let (Some(revocation), Some(shown)) = (&self.tls.revocation, context.shown(channel.peer_certificates())) {
             revocation.check(shown).await.map_err(Failure::Reason)?;
@@ -144,8 +142,8 @@ mod tests {
         let mut stream = simulation.complete(client, connect);
         let serve = async move {
             let (accepted, begin) = (listener.accept().await.expect("a client has connected"), runtime::now());
-            let (peer, inbox) = (accepted.peer_addr().expect("it is connected"), RefCell::new(vec![0; 1 << 16]));
-            match security().secure(accepted, peer, Protocol::Tls, &inbox, || true).await {
+            let peer = accepted.peer_addr().expect("it is connected");
+            match security().secure(accepted, peer, Protocol::Tls, || true).await {
                 Err(Failure::Reason(why)) => assert!(why.contains("took longer"), "{why}"),
                 _ => panic!("there was no handshake"),
             }

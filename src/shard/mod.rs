@@ -25,6 +25,7 @@ pub mod engine;
 pub mod ensemble;
 pub mod gssapi;
 pub mod handshakes;
+pub mod inbox;
 pub mod learner_links;
 pub mod learner_port;
 pub mod learner_stream;

@@ -3,7 +3,6 @@
 //! A handshake needs up to some milliseconds of computing, mostly for signatures. A helper thread does this, one
 //! handshake at a time, so that other connections do not wait.
 
-use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -47,19 +46,17 @@ async fn follow(refresh: impl FnOnce() -> Option<Result<(), Problem>> + Send + '
     }
 }
 
-/// Runs a handshake. Returns the text that has arrived behind it. `inbox` is a buffer for arriving bytes, which other
-/// connections may use meanwhile.
+/// Runs a handshake. Returns the text that has arrived behind it.
 pub async fn shake_hands(
     stream: &mut TcpStream,
     mut channel: Channel,
     turns: &Rc<Semaphore>,
-    inbox: &RefCell<Vec<u8>>,
 ) -> io::Result<(Channel, Vec<u8>)> {
     let mut early = Vec::new();
     let mut is_first_step = channel.begins();
     while channel.is_handshaking() {
         if !std::mem::take(&mut is_first_step) {
-            receive(stream, &mut channel, inbox).await?;
+            receive(stream, &mut channel).await?;
         }
         let opened;
         (channel, opened) = take_step(channel, turns).await;
@@ -89,14 +86,13 @@ async fn take_step(mut channel: Channel, turns: &Rc<Semaphore>) -> (Channel, Res
 }
 
 /// Waits for records, and stores them in `channel`.
-async fn receive(stream: &mut TcpStream, channel: &mut Channel, inbox: &RefCell<Vec<u8>>) -> io::Result<()> {
+async fn receive(stream: &mut TcpStream, channel: &mut Channel) -> io::Result<()> {
     poll_fn(|cx| {
-        let mut inbox = inbox.borrow_mut();
-        let room = READ_BYTES.min(inbox.len());
-        let got = ready!(Pin::new(&mut *stream).poll_read(cx, &mut inbox[..room]))?;
+        let mut room = [0; READ_BYTES];
+        let got = ready!(Pin::new(&mut *stream).poll_read(cx, &mut room))?;
         Poll::Ready(match got {
             0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the other end closed the connection")),
-            got => channel.keep(&inbox[..got]).map_err(io_error),
+            got => channel.keep(&room[..got]).map_err(io_error),
         })
     })
     .await

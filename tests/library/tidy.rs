@@ -142,7 +142,7 @@ fn the_drivers_ask_the_runtime_for_time_and_random_numbers() {
 
 #[test]
 fn unsafe_stands_where_it_is_allowed_and_says_why() {
-    const ALLOWED: [&str; 11] = [
+    const ALLOWED: [&str; 12] = [
         "src/barrier.rs",
         "src/jute/ascii.rs",
         "src/ring.rs",
@@ -151,6 +151,7 @@ fn unsafe_stands_where_it_is_allowed_and_says_why() {
         "src/runtime/net.rs",
         "src/runtime/file.rs",
         "src/shard/gssapi.rs",
+        "src/shard/inbox.rs",
         "src/runtime/giving_way.rs",
         "src/tree/body.rs",
         "src/tree/store.rs",
@@ -355,7 +356,6 @@ fn no_file_is_dead() {
         "tools/latency/main.rs",
         "tools/cli/main.rs",
         "tools/log/main.rs",
-        "tools/pods/main.rs",
         "tools/snapshot/main.rs",
     ];
     let mut alive: BTreeSet<String> = BTreeSet::new();
