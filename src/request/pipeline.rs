@@ -474,6 +474,7 @@ impl Pipeline {
         let is_due = |batch: &CommitBatch| batch.tree.zxid() <= zxid;
         let due = self.outstanding.partition_point(is_due);
         let CommitBatch { mut results, mut tree } = self.outstanding.drain(..due.min(1)).next()?;
+        results.reserve_for(self.outstanding.range(..due - 1).map(|later| &later.results));
         for _ in 1..due {
             let mut later = self.outstanding.pop_front().expect("it was counted");
             results.append(&mut later.results);

@@ -144,6 +144,12 @@ impl Results {
         });
     }
 
+    /// Makes room for all of these later results at once.
+    pub fn reserve_for<'a>(&mut self, later: impl Iterator<Item = &'a Results> + Clone) {
+        self.records.reserve(later.clone().map(Results::len).sum());
+        self.replies.reserve(later.map(|results| results.replies.len()).sum());
+    }
+
     /// Moves later results to the end of these.
     pub fn append(&mut self, later: &mut Results) {
         self.records.append(&mut later.records);
