@@ -66,6 +66,7 @@ wait_for official zkServer.sh status
 expect 7 "$(cat "$directory/data/myid")"
 expect snapCount=5000 "$(inside official cat /conf/zoo.cfg)"
 inside official ./bin/zkCli.sh create /fruit pear
+expect "Asks Kubernetes" "$(inside official ringkeeper-pods --help)"
 # Probes with bash alone, with netcat, and with the AdminServer.
 expect imok "$(inside official bash -c 'exec 3<>/dev/tcp/127.0.0.1/2181; printf ruok >&3; tee <&3')"
 expect imok "$(inside official bash -c 'echo ruok | timeout 5 nc -w 5 localhost 2181')"
