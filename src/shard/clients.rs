@@ -615,7 +615,7 @@ impl Conversation {
         }
     }
 
-    /// Copies what is left of the input, so that the inbox can use its place again.
+    /// Copies the unhandled input out of the inbox, so that the next read can use that memory.
     fn leave_inbox(&mut self) {
         if std::mem::take(&mut self.is_in_inbox) {
             self.input = BytesMut::from(&self.input[..]);

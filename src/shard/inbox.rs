@@ -12,6 +12,7 @@ use crate::tls::channel::BUFFER_MIN;
 /// Greatest size of one read.
 const ROOM_BYTES: usize = 256 << 10;
 const _: () = assert!(ROOM_BYTES >= BUFFER_MIN);
+/// Reads fill the first half of a block. The second half is room for the last of them.
 const BLOCK_BYTES: usize = 2 * ROOM_BYTES;
 /// One short write that waits keeps a whole block. While so many blocks are in use, further reads are copied.
 const BLOCKS_MAX: usize = 4;
@@ -19,7 +20,7 @@ const BLOCKS_MAX: usize = 4;
 /// See the module.
 pub struct Inbox {
     current: Block,
-    /// Blocks with too little room, until nobody uses their bytes any more.
+    /// Blocks with too little room, until their bytes are no longer in use.
     full: Vec<Block>,
 }
 
@@ -31,12 +32,13 @@ impl Block {
         Block(BytesMut::zeroed(BLOCK_BYTES))
     }
 
-    /// Begins at the start of the block again, if nobody has bytes of it. Returns whether it does.
+    /// Makes the whole block unused again. Returns `false` if some of its bytes are still in use.
     fn rewind(&mut self) -> bool {
         let unused = self.0.len();
         self.0.clear();
         let is_free = self.0.try_reclaim(BLOCK_BYTES);
-        // SAFETY: these are the same bytes as before, or the whole block, which `new` has filled.
+        // SAFETY: these are the same bytes as before, or the whole block, which `new` has filled. Its memory is
+        // exactly as long as the block, so `try_reclaim` finds no other bytes.
         unsafe { self.0.set_len(if is_free { BLOCK_BYTES } else { unused }) };
         is_free
     }
