@@ -69,7 +69,7 @@ struct Case {
 
 /// The results of one run, or the medians of several.
 #[derive(Clone, Copy, Default, Debug)]
-struct Figures {
+struct Results {
     p50_us: f64,
     p99_us: f64,
     flushes_per_s: f64,
@@ -142,12 +142,12 @@ fn run(options: &Options) -> io::Result<()> {
     println!("| ---: | ---: | --- | ---: | ---: | ---: | ---: | ---: | ---: |");
     let mut floor = None;
     for (case, runs) in &cases {
-        let figures = median(runs);
+        let numbers = median(runs);
         if case.flusher == Flusher::Fio {
-            floor = (!runs.is_empty()).then_some(figures);
+            floor = (!runs.is_empty()).then_some(numbers);
         }
         let name = FLUSHERS.iter().find(|(flusher, _)| *flusher == case.flusher).map_or("", |(_, name)| name);
-        let Figures { p50_us, p99_us, flushes_per_s, kib_per_flush } = figures;
+        let Results { p50_us, p99_us, flushes_per_s, kib_per_flush } = numbers;
         let ratios = floor.map_or("| |".to_owned(), |floor| {
             format!("{:.2} | {:.2} |", p50_us / floor.p50_us, flushes_per_s / floor.flushes_per_s)
         });
@@ -160,7 +160,7 @@ fn run(options: &Options) -> io::Result<()> {
 }
 
 /// Measures all cases in each round, so that other load on the machine affects all cases equally.
-fn measure_all(options: &Options, dir: &Path) -> io::Result<Vec<(Case, Vec<Figures>)>> {
+fn measure_all(options: &Options, dir: &Path) -> io::Result<Vec<(Case, Vec<Results>)>> {
     let mut cases = Vec::new();
     for &in_flight in &options.in_flight {
         for &txns in &options.txns {
@@ -186,7 +186,7 @@ fn measure_all(options: &Options, dir: &Path) -> io::Result<Vec<(Case, Vec<Figur
 }
 
 /// Measures flushes through the server's [`Disk`] for the given time.
-fn flush(dir: &Path, case: Case, engine: FlushEngine, time: Duration) -> io::Result<Figures> {
+fn flush(dir: &Path, case: Case, engine: FlushEngine, time: Duration) -> io::Result<Results> {
     let core = std::thread::available_parallelism()?.get() - 1;
     let dir = dir.to_owned();
     let executor = LocalExecutorBuilder::new(Placement::Fixed(core))
@@ -217,7 +217,7 @@ fn flush(dir: &Path, case: Case, engine: FlushEngine, time: Duration) -> io::Res
         let (took, bytes) = (begin.elapsed(), written_bytes()? - before);
         disk.close_before(u64::MAX).await;
         let latency = latency.borrow();
-        Ok(Figures {
+        Ok(Results {
             p50_us: latency.value_at_quantile(0.5) as f64 / 1e3,
             p99_us: latency.value_at_quantile(0.99) as f64 / 1e3,
             flushes_per_s: latency.len() as f64 / took.as_secs_f64(),
@@ -265,7 +265,7 @@ fn written_bytes() -> io::Result<u64> {
 }
 
 /// Measures fio on the same file. Returns `None` if fio is not installed.
-fn fio(dir: &Path, case: Case, time: Duration) -> io::Result<Option<Figures>> {
+fn fio(dir: &Path, case: Case, time: Duration) -> io::Result<Option<Results>> {
     let block = (case.txns * TXN_BYTES).next_multiple_of(BLOCK_BYTES);
     let part = SEGMENT_BYTES / case.in_flight as u64 / block as u64 * block as u64;
     let mut command = Command::new("fio");
@@ -301,16 +301,16 @@ fn fio(dir: &Path, case: Case, time: Duration) -> io::Result<Option<Figures>> {
     let (Some(p50_us), Some(p99_us), Some(flushes_per_s)) = (p50, p99, job["write"]["iops"].as_f64()) else {
         return Err(failed("a figure is missing"));
     };
-    Ok(Some(Figures { p50_us, p99_us, flushes_per_s, kib_per_flush: block as f64 / 1024.0 }))
+    Ok(Some(Results { p50_us, p99_us, flushes_per_s, kib_per_flush: block as f64 / 1024.0 }))
 }
 
-fn median(runs: &[Figures]) -> Figures {
-    let of = |figure: fn(&Figures) -> f64| {
-        let mut values: Vec<f64> = runs.iter().map(figure).collect();
+fn median(runs: &[Results]) -> Results {
+    let of = |number: fn(&Results) -> f64| {
+        let mut values: Vec<f64> = runs.iter().map(number).collect();
         values.sort_by(f64::total_cmp);
         values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
     };
-    Figures {
+    Results {
         p50_us: of(|run| run.p50_us),
         p99_us: of(|run| run.p99_us),
         flushes_per_s: of(|run| run.flushes_per_s),

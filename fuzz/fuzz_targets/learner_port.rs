@@ -107,7 +107,7 @@ fn packet(rest: &mut &[u8]) -> Packet {
                 sid: i64::from(byte(rest)),
                 protocol_version: 0x10000,
                 config_version: 0,
-                knows_hand_over: shape & 16 == 16,
+                knows_handover: shape & 16 == 16,
                 knows_next_epoch: shape & 32 == 32,
                 knows_keeper: shape & 64 == 64,
                 knows_batches: shape & 128 == 128,

@@ -61,7 +61,7 @@ pub struct TornTail {
 /// after `after`, or the first of a later epoch. Missing transactions at the end of an epoch show only in the digests,
 /// not in the log.
 ///
-/// Errors: `Io`, and `Damaged` as described in [the module](self).
+/// Errors: `Io`, and `Corrupt` as described in [the module](self).
 pub struct History {
     files: VecDeque<LogFile>,
     current: Option<(LogFile, ApacheReader)>,
@@ -132,13 +132,13 @@ impl History {
     fn check(&mut self, file: &LogFile, entry: Entry) -> Result<Record, StorageError> {
         let Entry { position, payload, .. } = entry;
         let LoggedTxn { header, .. } = LoggedTxn::decode(&payload)
-            .map_err(|error| damaged(&file.path, position, format!("the record is not a transaction: {error}")))?;
+            .map_err(|error| corrupt(&file.path, position, format!("the record is not a transaction: {error}")))?;
         let (last, zxid) = (self.last, header.zxid);
         // Apache's standalone server continues counting after the end of an epoch.
         let is_next = last.0 + 1 == zxid.0;
         if let (false, Some((path, broken))) = (is_next, self.broken.take()) {
             let what = format!("{}; the log ends here with {last} and continues with {zxid}", broken.what);
-            return Err(damaged(&path, broken.position, what));
+            return Err(corrupt(&path, broken.position, what));
         }
         let begins_epoch = zxid.epoch() > last.epoch() && zxid.counter() == 1;
         if !is_next && !begins_epoch {
@@ -149,7 +149,7 @@ impl History {
                 return Err(apache_log::missing(&file.path, last, Zxid(zxid.0 - 1), &next));
             }
             let what = format!("{zxid} follows {last} here, so the transactions between them are missing");
-            return Err(damaged(&file.path, position, what));
+            return Err(corrupt(&file.path, position, what));
         }
         self.broken = None;
         self.last = zxid;
@@ -167,7 +167,7 @@ impl History {
             }
             Some((path, broken)) => {
                 let what = format!("{}; the last transaction before it is {}", broken.what, self.last);
-                Err(damaged(&path, broken.position, what))
+                Err(corrupt(&path, broken.position, what))
             }
         }
     }
@@ -190,15 +190,15 @@ impl Iterator for History {
 /// The first transaction of a file, if it can be read.
 pub(super) fn first_of(path: &Path) -> Result<Option<Record>, StorageError> {
     let item = match ApacheReader::open(path) {
-        Err(StorageError::Damaged { .. }) => return Ok(None),
+        Err(StorageError::Corrupt { .. }) => return Ok(None),
         reader => reader?.read()?,
     };
     let Item::Txn(Entry { payload, .. }) = item else { return Ok(None) };
     Ok(LoggedTxn::decode(&payload).is_ok().then(|| Record { payload: payload.clone() }))
 }
 
-fn damaged(path: &Path, offset: u64, what: String) -> StorageError {
-    StorageError::Damaged { path: path.to_owned(), offset, what, remedy: REMEDY.to_owned() }
+fn corrupt(path: &Path, offset: u64, what: String) -> StorageError {
+    StorageError::Corrupt { path: path.to_owned(), offset, what, remedy: REMEDY.to_owned() }
 }
 
 /// Result of [`replay`].
@@ -331,7 +331,7 @@ mod tests {
         for record in &mut history {
             match record {
                 Ok(record) => zxids.push(format!("{:x}", record.logged().header.zxid.0)),
-                Err(StorageError::Damaged { path, offset, what, .. }) => {
+                Err(StorageError::Corrupt { path, offset, what, .. }) => {
                     return format!("{} at {offset}: {what}", path.file_name().unwrap().display());
                 }
                 Err(StorageError::Missing { path, what, .. }) => {
@@ -439,31 +439,31 @@ mod tests {
     }
 
     #[test]
-    fn damage_in_the_middle_of_a_file_differs_from_its_end() {
-        let damaged = |change: fn(&mut [u8])| {
+    fn corruption_in_the_middle_of_a_file_differs_from_its_end() {
+        let corrupt = |change: fn(&mut [u8])| {
             let mut files = [(1, log(1..=4).padded())];
             // The third record.
             change(&mut files[0].1.0[114..]);
             read("middle", 0, &files)
         };
         let at = |what: &str| format!("log.1 at 114: {what}; the log ends here with 0x2 and continues with 0x4");
-        assert_eq!(damaged(|record| record[20] ^= 1), at("CRC check failed, the bytes of a record have changed"));
-        assert_eq!(damaged(|record| record[3] = 1), at("CRC check failed, the bytes of a record have changed"));
-        assert_eq!(damaged(|record| record[9] = 1), at("an incomplete record begins here"));
-        assert_eq!(damaged(|record| record[8] = 0x80), at("the length of a record cannot be -2147483612"));
-        assert_eq!(damaged(|record| record[..49].fill(0)), at("the length of a record cannot be 0"));
-        assert_eq!(damaged(|record| record[48] = 0), at("a record does not end with the byte that marks its end"));
+        assert_eq!(corrupt(|record| record[20] ^= 1), at("CRC check failed, the bytes of a record have changed"));
+        assert_eq!(corrupt(|record| record[3] = 1), at("CRC check failed, the bytes of a record have changed"));
+        assert_eq!(corrupt(|record| record[9] = 1), at("an incomplete record begins here"));
+        assert_eq!(corrupt(|record| record[8] = 0x80), at("the length of a record cannot be -2147483612"));
+        assert_eq!(corrupt(|record| record[..49].fill(0)), at("the length of a record cannot be 0"));
+        assert_eq!(corrupt(|record| record[48] = 0), at("a record does not end with the byte that marks its end"));
     }
 
     #[test]
-    fn damage_to_the_last_record_differs_from_an_incomplete_one() {
-        let damaged = |at: usize, value: u8| {
+    fn corruption_to_the_last_record_differs_from_an_incomplete_one() {
+        let corrupt = |at: usize, value: u8| {
             let mut files = [(1, log(1..=3).padded())];
             files[0].1.0[114 + at] = value;
             read("last", 0, &files)
         };
         for (at, value) in [(20, 1), (3, 1), (9, 1), (11, 35), (11, 37), (8, 0x80), (48, b'C')] {
-            let what = damaged(at, value);
+            let what = corrupt(at, value);
             assert!(what.starts_with("log.1 at 114: ") && what.ends_with("before it is 0x2"), "{at}: {what}");
         }
     }
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn another_file_is_damage_only_if_transactions_are_missing() {
+    fn another_file_is_corruption_only_if_transactions_are_missing() {
         let foreign = Log(b"something else altogether".to_vec());
         let what = read("foreign", 0, &[(1, log(1..=2)), (3, foreign.clone())]);
         assert!(what.starts_with("log.3 at 0: a transaction log begins with \"ZKLG\""), "{what}");

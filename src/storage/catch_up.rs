@@ -36,14 +36,14 @@ pub struct CatchUp {
 impl CatchUp {
     /// Finds `after` in the log of a directory: the record of that transaction, or a segment that continues after it.
     ///
-    /// Errors: `Damaged` if `after` is not there, or if the log before it cannot be read, and `Io`.
+    /// Errors: `Corrupt` if `after` is not there, or if the log before it cannot be read, and `Io`.
     pub fn open(dir: &Path, after: Zxid, through: Zxid) -> Result<CatchUp, StorageError> {
         // Segments that no snapshot needs may be renamed at any time, but those are not needed here either.
         let begins = |(sequence, path): &(u64, PathBuf)| {
             segments::link_of(*sequence, path).ok().flatten().is_some_and(|link| link.zxid <= after)
         };
         let Some((sequence, path)) = segments::list(dir)?.into_iter().rev().find(begins) else {
-            return Err(damaged(dir, 0, format!("no segment has the transactions after {after}")));
+            return Err(corrupt(dir, 0, format!("no segment has the transactions after {after}")));
         };
         let mut reader = NativeReader::open(&path)?;
         let next = reader.next_written()?;
@@ -64,7 +64,7 @@ impl CatchUp {
         }
         if found.last != after && !planted::is(Bug::StoredDiffUnchecked) {
             let what = format!("{after} is not in the log, although {} and a later one are", found.last);
-            return Err(found.damaged(what));
+            return Err(found.corrupt(what));
         }
         if planted::is(Bug::StoredDiffBeginsLate) {
             found.last = found.read()?.zxid;
@@ -75,7 +75,7 @@ impl CatchUp {
     /// Appends the next transactions to `packets`, each as PROPOSAL and COMMIT, until the piece is full. Returns
     /// whether there are more.
     ///
-    /// Errors: `Damaged` if the next transaction is missing or incomplete, and `Io`. Transactions appended before are
+    /// Errors: `Corrupt` if the next transaction is missing or incomplete, and `Io`. Transactions appended before are
     /// valid.
     pub fn next_piece(&mut self, packets: &mut Vec<u8>) -> Result<bool, StorageError> {
         while packets.len() < PIECE_BYTES
@@ -96,7 +96,7 @@ impl CatchUp {
         }
         let entry = self.read()?;
         if entry.zxid > self.through {
-            return Err(self.damaged(format!("{} is not in the log, but {} is", self.through, entry.zxid)));
+            return Err(self.corrupt(format!("{} is not in the log, but {} is", self.through, entry.zxid)));
         }
         self.last = entry.zxid;
         Ok(Some(entry))
@@ -111,7 +111,7 @@ impl CatchUp {
             };
             match entry {
                 Some(entry) if entry.zxid.follows(self.last) => return Ok(entry),
-                Some(entry) => return Err(self.damaged(format!("{} comes after {}", entry.zxid, self.last))),
+                Some(entry) => return Err(self.corrupt(format!("{} comes after {}", entry.zxid, self.last))),
                 None => self.begin_next_segment()?,
             }
         }
@@ -125,24 +125,24 @@ impl CatchUp {
             *sequence > self.sequence && segments::link_of(*sequence, path).is_ok_and(|link| link.is_some())
         };
         let Some((sequence, path)) = segments::list(&self.dir)?.into_iter().find(is_next) else {
-            return Err(self.damaged(format!("nothing after {} can be read", self.last)));
+            return Err(self.corrupt(format!("nothing after {} can be read", self.last)));
         };
         let mut reader = NativeReader::open(&path)?;
         self.next = reader.next_written()?;
         if reader.previous() != Some(end) {
-            return Err(self.damaged(format!("after {}, segment {sequence:x} does not continue the log", self.last)));
+            return Err(self.corrupt(format!("after {}, segment {sequence:x} does not continue the log", self.last)));
         }
         (self.reader, self.path, self.sequence) = (reader, path, sequence);
         Ok(())
     }
 
-    fn damaged(&self, what: String) -> StorageError {
-        damaged(&self.path, self.reader.end().end, what)
+    fn corrupt(&self, what: String) -> StorageError {
+        corrupt(&self.path, self.reader.end().end, what)
     }
 }
 
-fn damaged(path: &Path, offset: u64, what: String) -> StorageError {
-    StorageError::Damaged {
+fn corrupt(path: &Path, offset: u64, what: String) -> StorageError {
+    StorageError::Corrupt {
         path: path.to_owned(),
         offset,
         what,
@@ -239,7 +239,7 @@ mod tests {
 
     /// No transaction after the damage is sent; those before it may be.
     #[test]
-    fn nothing_is_sent_after_damage() {
+    fn nothing_is_sent_after_corruption() {
         let dir = directory_of("catch-up-damage", 1..=300, &[]);
         let (_, path) = segments::list(dir.path()).unwrap().swap_remove(3);
         let whole = fs::read(&path).unwrap();

@@ -260,9 +260,9 @@ mod tests {
         let file = [&header[..], &[0, 0, 0, 6], &block].concat();
         assert_eq!(plain(Compression::Snappy, &file).unwrap(), b"ZKSN");
         for (at, value) in [(0, 0), (15, 2), (16, 0xff), (17, 9), (20, 0xff)] {
-            let mut damaged = file.clone();
-            damaged[at] = value;
-            assert!(plain(Compression::Snappy, &damaged).is_err(), "byte {at}");
+            let mut corrupt = file.clone();
+            corrupt[at] = value;
+            assert!(plain(Compression::Snappy, &corrupt).is_err(), "byte {at}");
         }
     }
 }

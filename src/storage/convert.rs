@@ -41,7 +41,7 @@ pub enum Step<'a> {
 /// Passes each transaction after `after` in these logs to `take` once, oldest first. The logs may be of either kind,
 /// and may overlap. Ignores records that were being written at a crash.
 ///
-/// Errors: `Damaged` if a transaction is missing or a durable record is damaged, and the errors of `take`. Damage
+/// Errors: `Corrupt` if a transaction is missing or a durable record is damaged, and the errors of `take`. Damage
 /// before `after` is ignored. So are missing transactions before the first segment and before each Apache file: the
 /// server may have recycled their segments, because a snapshot has them.
 pub fn each(
@@ -63,7 +63,7 @@ pub fn each(
                 Item::Txn(entry) => {
                     if let Some(last) = last.filter(|last| !entry.zxid.follows(*last) && !may_leap) {
                         let what = format!("{} follows {last} here", entry.zxid);
-                        return Err(damaged(file, entry.position, what));
+                        return Err(corrupt(file, entry.position, what));
                     }
                     (last, may_leap, is_torn) = (Some(entry.zxid), false, false);
                     take(file, Step::Txn(&entry))?;
@@ -97,7 +97,7 @@ fn check_torn(
     loop {
         match next {
             Item::Txn(entry) if entry.durable.is_none_or(|durable| durable > position) => {
-                return Err(damaged(file, position, what));
+                return Err(corrupt(file, position, what));
             }
             Item::Txn(_) | Item::Break(_) => {}
             Item::End => return Ok(()),
@@ -106,9 +106,9 @@ fn check_torn(
     }
 }
 
-fn damaged(file: &LogFile, offset: u64, what: String) -> StorageError {
+fn corrupt(file: &LogFile, offset: u64, what: String) -> StorageError {
     let remedy = "Check it with verify, and repair a copy".to_owned();
-    StorageError::Damaged { path: file.path.clone(), offset, what, remedy }
+    StorageError::Corrupt { path: file.path.clone(), offset, what, remedy }
 }
 
 /// Writes the snapshot for a log that begins with the very first transaction: the empty `snapshot.0`, which Apache's

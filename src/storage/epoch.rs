@@ -32,14 +32,14 @@ const TEMP_SUFFIX: &str = "tmp";
 /// epoch, and may crash in between. It then has the beginning of the history of that epoch's leader, like a follower
 /// that is some transactions behind. Apache refuses to start in that case.
 ///
-/// Errors: `Damaged` if a file has no valid epoch, or if the current epoch is later than the accepted one. Such a
+/// Errors: `Corrupt` if a file has no valid epoch, or if the current epoch is later than the accepted one. Such a
 /// server must not vote.
 pub fn load(dir: &Path, last: Zxid) -> Result<Epochs, StorageError> {
     let implied = Epoch(last.epoch());
     let noted = read(&dir.join(CURRENT_EPOCH))?;
     let current = noted.unwrap_or(implied);
     if current < implied && planted::is(Bug::EpochBehindRefused) {
-        return Err(damaged(
+        return Err(corrupt(
             dir.join(CURRENT_EPOCH),
             format!("the current epoch, {current}, is older than the last zxid, {last}"),
         ));
@@ -58,7 +58,7 @@ pub fn load(dir: &Path, last: Zxid) -> Result<Epochs, StorageError> {
     }
     if accepted < current {
         let what = format!("the accepted epoch, {accepted} is less than the current epoch, {current}");
-        return Err(damaged(dir.join(ACCEPTED_EPOCH), what));
+        return Err(corrupt(dir.join(ACCEPTED_EPOCH), what));
     }
     Ok(Epochs { accepted, current, session_ids: load_session_ids(dir) })
 }
@@ -140,10 +140,10 @@ fn read(path: &Path) -> Result<Option<Epoch>, StorageError> {
     let Some(text) = read_text(path)? else { return Ok(None) };
     match text.trim().parse::<u32>() {
         Ok(epoch) if Epoch(epoch) >= Epoch::MAX => {
-            Err(damaged(path.to_owned(), format!("{text:?} is not a valid epoch: it is too large")))
+            Err(corrupt(path.to_owned(), format!("{text:?} is not a valid epoch: it is too large")))
         }
         Ok(epoch) => Ok(Some(Epoch(epoch))),
-        Err(error) => Err(damaged(path.to_owned(), format!("{text:?} is not a valid epoch: {error}"))),
+        Err(error) => Err(corrupt(path.to_owned(), format!("{text:?} is not a valid epoch: {error}"))),
     }
 }
 
@@ -183,8 +183,8 @@ fn put(path: &Path, options: &OpenOptions, digits: &str) -> Result<(), StorageEr
     written.map_err(StorageError::io("write", path))
 }
 
-fn damaged(path: PathBuf, what: String) -> StorageError {
-    StorageError::Damaged {
+fn corrupt(path: PathBuf, what: String) -> StorageError {
+    StorageError::Corrupt {
         path,
         offset: 0,
         what,
@@ -317,7 +317,7 @@ mod tests {
         save(dir.path(), Epochs { accepted: Epoch(1), current: Epoch(1), session_ids: 0 }, None).unwrap();
         let error = load(dir.path(), LAST).unwrap_err();
         assert!(error.to_string().contains("remove acceptedEpoch and currentEpoch, and keep the rest"), "{error}");
-        assert!(!error.is_damage());
+        assert!(!error.is_corruption());
         [ACCEPTED_EPOCH, CURRENT_EPOCH].iter().for_each(|name| fs::remove_file(dir.path().join(name)).unwrap());
         assert_eq!(load(dir.path(), LAST).unwrap().accepted, Epoch(3));
     }

@@ -19,7 +19,7 @@ pub enum StorageError {
         source: io::Error,
     },
     /// A file has other bytes than were written.
-    Damaged {
+    Corrupt {
         path: PathBuf,
         /// Offset of the damage in the file.
         offset: u64,
@@ -60,9 +60,9 @@ impl StorageError {
     }
 
     /// Whether data on disk is damaged, missing or unreadable, so that a copy of it may help.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         match self {
-            StorageError::Damaged { .. } | StorageError::Missing { .. } | StorageError::NoValidSnapshot { .. } => true,
+            StorageError::Corrupt { .. } | StorageError::Missing { .. } | StorageError::NoValidSnapshot { .. } => true,
             StorageError::Io { source, .. } => Errno::from_io_error(source) == Some(Errno::IO),
             StorageError::Unsupported { .. } | StorageError::Renamed { .. } => false,
         }
@@ -88,7 +88,7 @@ impl fmt::Display for StorageError {
             StorageError::Io { operation, path, source } => {
                 write!(f, "cannot {operation} {}: {source}", path.display())
             }
-            StorageError::Damaged { path, offset, what, remedy } => {
+            StorageError::Corrupt { path, offset, what, remedy } => {
                 write!(f, "{} is damaged at byte {offset}: {what}. {remedy}", path.display())
             }
             StorageError::Missing { path, what, remedy } => {
@@ -113,7 +113,7 @@ impl fmt::Display for StorageError {
 
 impl From<StorageError> for Failure {
     fn from(error: StorageError) -> Failure {
-        Failure { why: error.to_string(), is_full: error.is_full(), is_damage: error.is_damage() }
+        Failure { why: error.to_string(), is_full: error.is_full(), is_corruption: error.is_corruption() }
     }
 }
 

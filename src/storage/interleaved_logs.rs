@@ -169,11 +169,11 @@ mod tests {
                     assert_eq!(is_there, *log != Lost, "{test}, from {snapshot:x}: {zxid:x}");
                 }
             }
-            damage(&dir, *snapshot);
+            corrupt(&dir, *snapshot);
         }
     }
 
-    fn damage(dir: &TempDir, snapshot: i64) {
+    fn corrupt(dir: &TempDir, snapshot: i64) {
         let path = dir.path().join(format!("snapshot.{snapshot:x}"));
         File::options().write(true).open(path).unwrap().set_len(100).unwrap();
     }
@@ -211,7 +211,7 @@ mod tests {
 
     /// A leader has sent Apache's server a snapshot. No log has the last transactions before it.
     #[test]
-    fn a_start_does_not_leave_out_what_only_a_damaged_snapshot_has() {
+    fn a_start_does_not_leave_out_what_only_a_corrupt_snapshot_has() {
         let dir = directory("gap", &[(Native, 1..=100), (Apache, EPOCH + 1..=EPOCH + 50)], &[80]);
         fs::write(dir.path().join("snapshot.69"), b"damaged").unwrap();
         let found = recovery::recover(&DataDirs::same(dir.path()), &Options::default());

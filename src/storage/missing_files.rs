@@ -61,7 +61,7 @@ fn is_of_3_4(first: &Path) -> Result<bool, StorageError> {
 /// the last transaction from all earlier files.
 pub fn explain(error: StorageError, dirs: &DataDirs, found: Zxid) -> StorageError {
     let Ok(Some((segment, link))) = segments::first_link(&dirs.log) else { return error };
-    let is_at_its_begin = matches!(&error, StorageError::Damaged { path, .. } if *path == segment);
+    let is_at_its_begin = matches!(&error, StorageError::Corrupt { path, .. } if *path == segment);
     if !is_at_its_begin || link.zxid <= found {
         return error;
     }

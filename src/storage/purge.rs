@@ -23,7 +23,7 @@ pub struct Purgeable {
     /// The oldest intact snapshot that remains. Without one, nothing can be deleted.
     pub oldest_kept: Option<Zxid>,
     /// Damaged snapshots that remain, with the error. They do not count.
-    pub damaged: Vec<String>,
+    pub corrupt: Vec<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,7 +52,7 @@ pub fn superfluous(dirs: &DataDirs, keep: usize, by: By) -> Result<Purgeable, St
                 whole += 1;
                 found.oldest_kept = Some(file.zxid);
             }
-            Err(error) if error.is_damage() => found.damaged.push(error.to_string()),
+            Err(error) if error.is_corruption() => found.corrupt.push(error.to_string()),
             Err(error) => return Err(error),
         }
     }
@@ -130,15 +130,15 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_snapshot_does_not_count_and_a_running_server_keeps_its_log() {
+    fn a_corrupt_snapshot_does_not_count_and_a_running_server_keeps_its_log() {
         let dir = directory("purge-damaged", &[50, 100, 150, 200, 250]);
-        let damaged = dir.path().join("snapshot.c8");
-        let mut bytes = fs::read(&damaged).unwrap();
+        let corrupt = dir.path().join("snapshot.c8");
+        let mut bytes = fs::read(&corrupt).unwrap();
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
-        fs::write(&damaged, bytes).unwrap();
+        fs::write(&corrupt, bytes).unwrap();
         let found = superfluous(&DataDirs::same(dir.path()), 3, By::Command { server_runs: true }).unwrap();
-        assert_eq!((found.oldest_kept, found.damaged.len()), (Some(Zxid(100)), 1));
+        assert_eq!((found.oldest_kept, found.corrupt.len()), (Some(Zxid(100)), 1));
         assert_eq!(names(&found), ["snapshot.32"]);
     }
 
@@ -161,7 +161,7 @@ mod tests {
             fs::write(dir.path().join(name), b"").unwrap();
         }
         let found = superfluous(&DataDirs::same(dir.path()), 3, By::Server).unwrap();
-        assert_eq!((found.oldest_kept, found.damaged.len()), (Some(Zxid(0x12)), 0));
+        assert_eq!((found.oldest_kept, found.corrupt.len()), (Some(Zxid(0x12)), 0));
         assert_eq!(names(&found), ["log.1", "snapshot.11", "snapshot.10", "snapshot.1"]);
         assert_eq!(superfluous(&DataDirs::same(dir.path()), 99, By::Server).unwrap().oldest_kept, Some(Zxid(0x10)));
     }

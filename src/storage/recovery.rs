@@ -132,7 +132,7 @@ pub fn recover(dirs: &DataDirs, options: &Options) -> Result<Recovery, StorageEr
     let log_goes_on = match &replayed {
         Ok(replayed) => replayed.applied > replayed.apache.applied,
         Err(StorageError::Missing { path, .. }) if apache_log::is_log(path) => false,
-        Err(error) => error.is_damage(),
+        Err(error) => error.is_corruption(),
     };
     if let Some((path, begun)) = begun.as_ref().filter(|_| log_goes_on && !trust_empty) {
         snapshot_marker::check(dirs, path, *begun)?;
@@ -209,20 +209,20 @@ fn at_its_word(loaded: Loaded, trust: bool) -> Result<Loaded, StorageError> {
             tracing::warn!("{} contains the state after {last}, which is not its name", named.path.display());
             Ok(loaded)
         }
-        Err(error) if error.is_damage() && trust => {
+        Err(error) if error.is_corruption() && trust => {
             tracing::warn!(
                 "{} may contain parts of transactions up to {last}, because their log is missing",
                 named.path.display()
             );
             snapshot::load(&named)
         }
-        Err(error) if error.is_damage() => Err(unreached(named.path, last, zxid)),
+        Err(error) if error.is_corruption() => Err(unreached(named.path, last, zxid)),
         Err(error) => Err(error),
     }
 }
 
 fn unreached(path: PathBuf, last: Zxid, end: Zxid) -> StorageError {
-    StorageError::Damaged {
+    StorageError::Corrupt {
         path,
         offset: 0,
         what: format!("the snapshot contains changes up to {last}, but the log ends at {end}"),

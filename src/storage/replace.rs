@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_files_are_set_aside_and_the_doubt_stays_until_a_new_state() {
+    fn corrupt_files_are_set_aside_and_the_doubt_stays_until_a_new_state() {
         let (dir, source) = directory("replace-aside");
         fs::write(dir.path().join("currentEpoch"), "7").unwrap();
         let aside = dir.path().join(SET_ASIDE);

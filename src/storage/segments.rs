@@ -317,9 +317,9 @@ fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) -> Result<Rec
             path: path.clone(),
             source,
         })?;
-        let header = SegmentHeader::read(&map).map_err(|what| damaged(&path, 0, what.to_owned()))?;
+        let header = SegmentHeader::read(&map).map_err(|what| corrupt(&path, 0, what.to_owned()))?;
         if header.sequence() != sequence {
-            return Err(damaged(&path, 0, format!("its header is that of segment {}", header.sequence())));
+            return Err(corrupt(&path, 0, format!("its header is that of segment {}", header.sequence())));
         }
         let begin = replay.last();
         let Replayed { walk, first, applied } = replay_segment(&path, &map, (&header, next), replay)?;
@@ -333,12 +333,12 @@ fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) -> Result<Rec
         }
         let end = match walk.end {
             End::Clean(end) => end,
-            End::Damaged { link, proof, proof_zxid } => {
+            End::Corrupt { link, proof, proof_zxid } => {
                 let what = format!(
                     "the record after {} is corrupt, although it was durable, as the record of {proof_zxid} at byte {proof} proves",
                     link.zxid
                 );
-                return Err(damaged(&path, link.end, what));
+                return Err(corrupt(&path, link.end, what));
             }
         };
         let Some(previous) = walk.previous else {
@@ -351,11 +351,11 @@ fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) -> Result<Rec
                     "segment {number:x} ends at byte {} with {}, but segment {sequence:x} continues from byte {} with {}",
                     link.end, link.zxid, previous.end, previous.zxid
                 );
-                return Err(damaged(path, link.end, what));
+                return Err(corrupt(path, link.end, what));
             }
             None if previous.zxid > start => {
                 let what = format!("the log begins after {}, but the snapshot ends at {start}", previous.zxid);
-                return Err(damaged(&path, 0, what));
+                return Err(corrupt(&path, 0, what));
             }
             _ => {}
         }
@@ -446,7 +446,7 @@ fn decode<'a>(
         }
         let payload = record.payload;
         let logged = LoggedTxn::decode(payload)
-            .map_err(|error| damaged(path, record.position, format!("{} cannot be read: {error}", record.zxid)))?;
+            .map_err(|error| corrupt(path, record.position, format!("{} cannot be read: {error}", record.zxid)))?;
         batch.push(Decoded { position: record.position, logged, payload });
         if batch.len() == BATCH_TXNS {
             // If applying has failed, the receiver is gone, and reports that error.
@@ -463,7 +463,7 @@ fn apply(path: &Path, decoded: &Decoded<'_>, replay: &mut Replay) -> Result<(), 
     let (zxid, last) = (logged.header.zxid, replay.last());
     if !zxid.follows(last) {
         let what = format!("{zxid} comes after {last}: the transactions between them are missing");
-        return Err(damaged(path, *position, what));
+        return Err(corrupt(path, *position, what));
     }
     replay.apply(logged, payload);
     let digest = replay.data_tree.tree().digest();
@@ -479,7 +479,7 @@ fn apply(path: &Path, decoded: &Decoded<'_>, replay: &mut Replay) -> Result<(), 
         }
         Some(expected) => {
             let what = format!("{zxid} leads to digest {digest:x}, but {expected:x} was logged");
-            Err(damaged(path, *position, what))
+            Err(corrupt(path, *position, what))
         }
     }
 }
@@ -607,8 +607,8 @@ fn read_head(sequence: u64, path: &Path) -> Result<(Option<SegmentLink>, u64), S
     Ok((link, bytes))
 }
 
-fn damaged(path: &Path, offset: u64, what: String) -> StorageError {
-    StorageError::Damaged { path: path.to_owned(), offset, what, remedy: remedy(path.parent().unwrap_or(path)) }
+fn corrupt(path: &Path, offset: u64, what: String) -> StorageError {
+    StorageError::Corrupt { path: path.to_owned(), offset, what, remedy: remedy(path.parent().unwrap_or(path)) }
 }
 
 /// The remedy for a damaged log, for messages.
@@ -688,7 +688,7 @@ mod tests {
                 assert_eq!(replay.data_tree.sessions().len() as i64, replay.last().0);
                 Ok(recovered)
             }
-            Err(StorageError::Damaged { path, offset, .. }) => {
+            Err(StorageError::Corrupt { path, offset, .. }) => {
                 Err((path.file_name().unwrap().to_str().unwrap().to_owned(), offset))
             }
             Err(error) => panic!("{error}"),
@@ -817,7 +817,7 @@ mod tests {
 
     /// A clean stop leaves a snapshot of the last transaction, but the next start still reads the last segment.
     #[test]
-    fn damage_before_a_transaction_of_the_snapshot_does_not_matter() {
+    fn corruption_before_a_transaction_of_the_snapshot_does_not_matter() {
         let dir = TempDir::named("segments-known");
         write_log(dir.path(), 20);
         let path = path(dir.path(), 1);
@@ -828,9 +828,9 @@ mod tests {
             Ok::<(), ()>(())
         };
         format::walk(&whole, &SegmentHeader::read(&whole).unwrap(), note).unwrap();
-        for (damaged, needed) in [(1..=1, 2), (10..=10, 11), (5..=12, 13), (19..=19, 20)] {
+        for (corrupt, needed) in [(1..=1, 2), (10..=10, 11), (5..=12, 13), (19..=19, 20)] {
             let mut bytes = whole.clone();
-            damaged.for_each(|zxid: usize| bytes[positions[zxid - 1] + 40] ^= 1);
+            corrupt.for_each(|zxid: usize| bytes[positions[zxid - 1] + 40] ^= 1);
             fs::write(&path, bytes).unwrap();
             for snapshot in 0..=20 {
                 let end = recovered(dir.path(), snapshot).ok().map(|recovered| recovered.end.zxid);
@@ -902,7 +902,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_starts_in_spite_of_damage_that_a_snapshot_covers() {
+    fn a_server_starts_in_spite_of_corruption_that_a_snapshot_covers() {
         let (dir, held) = log_of_300("damage");
         let last_of_first = held[0].1;
         let first = path(dir.path(), 1);

@@ -165,7 +165,7 @@ fn verify(
         progress(read);
     }
     if (read, found.finish()) != (bytes, checksum) {
-        return Err(StorageError::Damaged {
+        return Err(StorageError::Corrupt {
             path: path.to_owned(),
             offset: 0,
             what: format!("{bytes} bytes were written, but the {read} bytes read back differ"),
@@ -347,7 +347,7 @@ fn give_own_name(file: &SnapshotFile, state: Zxid) -> Result<bool, StorageError>
     Ok(true)
 }
 
-/// Errors: `Io`, `Damaged`, and `Renamed` if the state is earlier than the name says.
+/// Errors: `Io`, `Corrupt`, and `Renamed` if the state is earlier than the name says.
 pub fn load(file: &SnapshotFile) -> Result<Loaded, StorageError> {
     load_watched(file, |_| {})
 }
@@ -384,7 +384,7 @@ fn read(file: &SnapshotFile, mut watch: impl FnMut(u64)) -> Result<(Decoded, u64
     let decoded =
         snapshot_load::load(file.compression.reader(from), file.zxid, progress).map_err(|error| match error {
             LoadError::Io(source) => StorageError::Io { operation: "read", path: file.path.clone(), source },
-            LoadError::Format(error) => StorageError::Damaged {
+            LoadError::Format(error) => StorageError::Corrupt {
                 path: file.path.clone(),
                 offset: error.offset,
                 what: error.what,
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_snapshots_are_skipped_unless_all_are_damaged() {
+    fn corrupt_snapshots_are_skipped_unless_all_are_corrupt() {
         let dir = TempDir::named("snapshot-damaged");
         let paths = [3, 4, 5, 6].map(|znodes| write_state(&dir, znodes).path);
         // The newest is incomplete, the next is damaged inside, and the next has only the end of a seal.
@@ -517,14 +517,14 @@ mod tests {
 
     /// A member of an ensemble moves damaged data away. Data that it may not read must stay.
     #[test]
-    fn a_snapshot_that_cannot_be_opened_is_not_damaged() {
+    fn a_snapshot_that_cannot_be_opened_is_not_corrupt() {
         let dir = TempDir::named("snapshot-denied");
         write_state(&dir, 3);
         // Permissions do not stop root, but a link to itself does.
         let link = dir.path().join("snapshot.4");
         std::os::unix::fs::symlink(&link, &link).unwrap();
         let error = load_newest(dir.path(), None).err().unwrap();
-        assert!(error.is_denial() && !error.is_damage(), "{error}");
+        assert!(error.is_denial() && !error.is_corruption(), "{error}");
         write_state(&dir, 5);
         assert_eq!(load_newest(dir.path(), None).unwrap().unwrap().zxid, Zxid(5), "older ones do not matter");
     }
@@ -541,7 +541,7 @@ mod tests {
             }
         })
         .unwrap_err();
-        assert!(matches!(error, StorageError::Damaged { .. }), "{error}");
+        assert!(matches!(error, StorageError::Corrupt { .. }), "{error}");
         assert_eq!(dir.names(), ["snapshot.3"]);
         assert!(write(&dir.path().join("absent"), &SnapshotSource::of(&state(4), true), |_| {}).is_err());
     }

@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_in_any_batch_is_reported_with_its_position() {
+    fn corruption_in_any_batch_is_reported_with_its_position() {
         let bytes = encode(&state());
         let error = |bytes: &[u8]| match load(bytes, Zxid(9), |_| {}) {
             Err(LoadError::Format(error)) => error,
@@ -281,9 +281,9 @@ mod tests {
             Ok(_) => panic!("it was loaded"),
         };
         for at in (100..bytes.len()).step_by(bytes.len() / 50) {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 1;
-            error(&damaged);
+            let mut corrupt = bytes.clone();
+            corrupt[at] ^= 1;
+            error(&corrupt);
             let cut = error(&bytes[..at]);
             assert!(cut.offset <= at as u64, "{cut} where {at} bytes are left");
         }

@@ -252,14 +252,14 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_mark_blames_no_intact_snapshot() {
+    fn a_corrupt_mark_blames_no_intact_snapshot() {
         let dir = directory("taken-mark", true);
         let mark = dir.path().join(SNAPSHOT_TAKEN);
         let intact = fs::read(&mark).unwrap();
         for bit in 0..8 * intact.len() {
-            let mut damaged = intact.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            fs::write(&mark, damaged).unwrap();
+            let mut corrupt = intact.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            fs::write(&mark, corrupt).unwrap();
             assert_eq!(start(&dir).map(|recovery| recovery.data_tree.tree().zxid()), Ok(Zxid(100)), "bit {bit}");
         }
     }
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_snapshot_is_replaced_by_an_older_one_and_the_log() {
+    fn a_corrupt_snapshot_is_replaced_by_an_older_one_and_the_log() {
         let dir = directory("taken-damaged", false);
         fs::write(dir.path().join("snapshot.50"), b"damaged").unwrap();
         let recovery = start(&dir).unwrap();

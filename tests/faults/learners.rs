@@ -51,7 +51,7 @@ fn first_word(sid: i64) -> Vec<u8> {
         sid,
         protocol_version: PROTOCOL_VERSION,
         config_version: 0,
-        knows_hand_over: false,
+        knows_handover: false,
         knows_next_epoch: false,
         knows_keeper: false,
         knows_batches: false,

@@ -1,5 +1,5 @@
 //! Tests with real servers, files and kernels under real faults: killed and suspended processes, interrupted networks,
-//! lost power, and damaged, full or slow disks.
+//! lost power, and corrupt, full or slow disks.
 //!
 //! Tests that are slow or need root are ignored by default:
 //!
@@ -13,7 +13,7 @@
 
 mod checker;
 mod clock;
-mod damage;
+mod corruption;
 mod disk;
 mod files;
 mod history;

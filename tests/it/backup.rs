@@ -165,7 +165,7 @@ fn a_backup_names_transactions_that_a_restore_has_removed() {
 
 /// The server starts from a later snapshot, so it needs no repair.
 #[test]
-fn a_backup_continues_after_damage_that_a_start_ignores() {
+fn a_backup_continues_after_corruption_that_a_start_ignores() {
     let mut server = Server::run("");
     let dir = Dir::new();
     let (backup, data_dir) = (&path_in(&dir, "backup"), &path_in(&server.dir, "data"));
@@ -176,12 +176,12 @@ fn a_backup_continues_after_damage_that_a_start_ignores() {
     write(&mut client);
     let segment = server.log_dir().join("ringlog.0000000000000001");
     let log = fs::read(&segment).expect("it can be read");
-    let damaged = log.windows(10).rposition(|bytes| bytes == b"0123456789").expect("it was written") - 1000;
+    let corrupt = log.windows(10).rposition(|bytes| bytes == b"0123456789").expect("it was written") - 1000;
     write(&mut client);
     // The server writes a snapshot when it stops.
     server.stop();
     let file = fs::File::options().write(true).open(&segment).expect("it can be opened");
-    file.write_all_at(b"ZZZZ", damaged as u64).expect("it can be written");
+    file.write_all_at(b"ZZZZ", corrupt as u64).expect("it can be written");
     server.start();
     server.client().call(&set("/a", Some(b"last"))).ok();
     assert!(tool(&["export", "--path", "/a", data_dir], 0).contains("last"));

@@ -13,7 +13,7 @@ use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::*;
 use rustix::process::{Signal, kill_process};
 
-use super::observers::figure;
+use super::observers::metric;
 
 /// Kills the two followers of three servers, and sends a write to the leader, which steps down. Returns the leader and
 /// the others.
@@ -178,7 +178,7 @@ fn with_a_follower_that_is_far_behind(settings: &str) -> (Ensemble, usize, usize
         }
     }
     client.call(&set("/n", Some(b"last"))).ok();
-    let snapshots = figure(&ensemble.servers[leader], "snap_count");
+    let snapshots = metric(&ensemble.servers[leader], "snap_count");
     (ensemble, leader, away, snapshots)
 }
 
@@ -197,7 +197,7 @@ fn a_follower_that_lacks_more_than_memory_has_gets_it_from_the_log() {
     ensemble.wait_for_mode(away, "following", |mode| mode == "follower");
     let printed = ensemble.servers[leader].printed();
     assert!(printed.contains(": DIFF, up to 0x"), "{printed}");
-    assert_eq!(figure(&ensemble.servers[leader], "snap_count"), snapshots);
+    assert_eq!(metric(&ensemble.servers[leader], "snap_count"), snapshots);
     assert!(has_caught_up(&ensemble.servers[away]));
     // The server recovers the same state from its own log.
     ensemble.servers[away].kill();
@@ -212,7 +212,7 @@ fn a_follower_that_lacks_more_than_the_log_may_send_gets_a_snapshot() {
     let (mut ensemble, leader, away, snapshots) = with_a_follower_that_is_far_behind(&settings);
     ensemble.servers[away].spawn();
     ensemble.wait_for_mode(away, "following", |mode| mode == "follower");
-    assert_eq!(figure(&ensemble.servers[leader], "snap_count"), snapshots.map(|count| count + 1));
+    assert_eq!(metric(&ensemble.servers[leader], "snap_count"), snapshots.map(|count| count + 1));
     assert!(has_caught_up(&ensemble.servers[away]));
 }
 
@@ -238,7 +238,7 @@ fn a_broadcast_shard_on_its_own_core_sends_proposals_diffs_and_snapshots() {
 
 /// Part of the missing transactions was sent before the leader found the damage.
 #[test]
-fn a_follower_gets_a_snapshot_where_the_leaders_log_is_damaged() {
+fn a_follower_gets_a_snapshot_where_the_leaders_log_is_corrupt() {
     let (mut ensemble, leader, away, snapshots) = with_a_follower_that_is_far_behind(LITTLE_MEMORY);
     let dir = ensemble.servers[leader].log_dir();
     let files = fs::read_dir(&dir).expect("it is there").map(|entry| entry.expect("it can be read").path());
@@ -254,12 +254,12 @@ fn a_follower_gets_a_snapshot_where_the_leaders_log_is_damaged() {
     ensemble.wait_for_mode(away, "following", |mode| mode == "follower");
     let printed = ensemble.servers[leader].printed();
     assert_eq!(printed.matches("cannot be sent to a learner").count(), 1, "{printed}");
-    assert_eq!(figure(&ensemble.servers[leader], "snap_count"), snapshots.map(|count| count + 1));
+    assert_eq!(metric(&ensemble.servers[leader], "snap_count"), snapshots.map(|count| count + 1));
     assert!(has_caught_up(&ensemble.servers[away]));
 }
 
 #[test]
-fn damage_in_the_middle_of_a_log_is_healed_by_the_leader() {
+fn corruption_in_the_middle_of_a_log_is_healed_by_the_leader() {
     let mut ensemble = Ensemble::run(3, 0, "");
     let leader = ensemble.leader();
     let hurt = (leader + 1) % 3;
@@ -450,7 +450,7 @@ fn clients_do_not_notice_a_new_epoch() {
     let mut ensemble = Ensemble::run(3, 1, "ringkeeper.epochTransactions=1000\n4lw.commands.whitelist=*\n");
     let leader = ensemble.leader();
     let looked = |ensemble: &Ensemble| -> Vec<Option<i64>> {
-        ensemble.servers.iter().map(|server| figure(server, "looking_count")).collect()
+        ensemble.servers.iter().map(|server| metric(server, "looking_count")).collect()
     };
     let before = looked(&ensemble);
     let clients = ensemble.servers.iter().enumerate().map(|(index, server)| (index, server.client()));

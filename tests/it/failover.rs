@@ -7,7 +7,7 @@ use std::time::Duration;
 use ringkeeper_testkit::*;
 use rustix::process::{Signal, kill_process};
 
-use super::observers::figure;
+use super::observers::metric;
 
 /// Clients wait for a leader for a third of the shortest timeout, or a second. A busy machine needs all of it.
 const PATIENT: &str = "minSessionTimeout=4000\n4lw.commands.whitelist=*\n";
@@ -47,7 +47,7 @@ fn nobody_notices(end: impl Fn(&mut Server)) {
         thread::sleep(Duration::from_millis(300));
         is_over.store(true, Ordering::Relaxed);
     });
-    let kept = rest.iter().filter_map(|index| figure(&ensemble.servers[*index], "ringkeeper_clients_kept"));
+    let kept = rest.iter().filter_map(|index| metric(&ensemble.servers[*index], "ringkeeper_clients_kept"));
     assert_eq!(kept.sum::<i64>(), CLIENTS as i64);
 }
 
@@ -91,7 +91,7 @@ fn a_server_without_a_majority_lets_its_clients_go() {
     assert!(client.try_next().is_none(), "nothing was committed");
     ensemble.servers[dies].spawn();
     ensemble.wait_for_mode(stays, "serving", |_| true);
-    assert_eq!(figure(&ensemble.servers[stays], "ringkeeper_clients_let_go"), Some(1));
+    assert_eq!(metric(&ensemble.servers[stays], "ringkeeper_clients_let_go"), Some(1));
 }
 
 /// The others may have expired the session, long before `syncLimit` is over.

@@ -27,7 +27,7 @@ pub fn segments_ready(server: &Server) -> usize {
 }
 
 /// The integer figures of `mntr`.
-fn figures(server: &Server) -> BTreeMap<String, u64> {
+fn metrics(server: &Server) -> BTreeMap<String, u64> {
     let text = ask(&server.address(), "mntr");
     let pairs = text.lines().filter_map(|line| line.split_once('\t'));
     pairs.filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?))).collect()
@@ -66,13 +66,13 @@ fn quiet_server(engine: &str) -> (Server, Client) {
 /// Calls `write`. Returns the bytes counted by the kernel and by the server, the number of flushes, and the size of
 /// each record.
 fn counted(server: &Server, write: impl FnOnce()) -> (u64, u64, u64, Vec<u64>) {
-    let (records_before, figures_before, kernel_before) = (records(server).len(), figures(server), write_bytes(server));
+    let (records_before, metrics_before, kernel_before) = (records(server).len(), metrics(server), write_bytes(server));
     let printed_before = server.printed().lines().count();
     write();
     let kernel = write_bytes(server) - kernel_before;
     let printed = server.printed().lines().count() - printed_before;
-    let figures = figures(server);
-    let counted = |name: &str| figures[name] - figures_before[name];
+    let metrics = metrics(server);
+    let counted = |name: &str| metrics[name] - metrics_before[name];
     // Each line that the server has printed meanwhile counts as a page of another file.
     let kernel = kernel.saturating_sub((printed * BLOCK_BYTES) as u64);
     let records = records(server).split_off(records_before);
@@ -184,12 +184,12 @@ fn a_new_log_is_small_and_grows_with_the_load() {
 #[test]
 fn the_server_tells_of_its_flushes() {
     let (server, mut client) = quiet_server("direct");
-    let faults = figures(&server)["zk_ringkeeper_log_major_faults"];
+    let faults = metrics(&server)["zk_ringkeeper_log_major_faults"];
     for _ in 0..20 {
         client.call(&set("/a", Some(b"small"))).ok();
     }
-    let figures = figures(&server);
-    let value = |name: &str| figures[&format!("zk_ringkeeper_log_{name}")];
+    let metrics = metrics(&server);
+    let value = |name: &str| metrics[&format!("zk_ringkeeper_log_{name}")];
     let flushes = value("flushes");
     assert!(flushes >= 20);
     for name in ["flush", "flush_wait"] {

@@ -136,7 +136,7 @@ fn check_meanings(body: &str) {
 }
 
 #[test]
-fn prometheus_gets_the_figures() {
+fn prometheus_gets_the_metrics() {
     let server = Server::run(PROMETHEUS);
     let address = prometheus_port(&server);
     let mut client = server.client();
@@ -178,17 +178,17 @@ fn prometheus_gets_the_figures() {
 fn counts_stay_while_there_is_no_leader() {
     let mut ensemble = Ensemble::run(3, 0, PROMETHEUS);
     let address = prometheus_port(&ensemble.servers[0]);
-    let figure = |name: &str| -> f64 {
+    let metric = |name: &str| -> f64 {
         let (_, body) = asked(&address, &format!("GET /metrics?name[]={name}"));
         let value = body.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
         value.unwrap_or_else(|| panic!("no {name} in {body}"))
     };
     check_meanings(&asked(&address, "GET /metrics").1);
-    let before = figure("looking_count");
+    let before = metric("looking_count");
     assert!(before >= 1.0, "{before}");
     ensemble.servers[1..].iter_mut().for_each(Server::kill);
-    wait_for("the leader to be lost", || (figure("ringkeeper_serving") == 0.0).then_some(()));
-    let after = figure("looking_count");
+    wait_for("the leader to be lost", || (metric("ringkeeper_serving") == 0.0).then_some(()));
+    let after = metric("looking_count");
     assert!(after >= before, "{before}, then {after}");
 }
 

@@ -5,12 +5,12 @@ use std::time::Instant;
 use ringkeeper_core::jute::Write;
 use ringkeeper_testkit::*;
 
-use super::observers::figure;
+use super::observers::metric;
 
 /// Waits until this figure of `mntr` is at least `least`. Shards report their figures some time later.
 #[track_caller]
-fn wait_for_figure(server: &Server, name: &str, least: i64) {
-    wait_for(name, || figure(server, name).filter(|value| *value >= least));
+fn wait_for_metric(server: &Server, name: &str, least: i64) {
+    wait_for(name, || metric(server, name).filter(|value| *value >= least));
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn connects_beyond_the_bucket_are_closed_without_a_word() {
     for client in &mut clients {
         client.assert_alive();
     }
-    wait_for_figure(&server, "max_connection_token_deficit", 3);
+    wait_for_metric(&server, "max_connection_token_deficit", 3);
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn throttled_requests_are_answered_in_order() {
         let xids: Vec<(i32, i32)> = (0..50).map(|_| client.next_reply()).map(|reply| (reply.xid, reply.err)).collect();
         assert_eq!(xids, (1..=50).map(|xid| (xid, 0)).collect::<Vec<_>>());
     }
-    wait_for_figure(&server, "request_throttle_wait_count", 1);
+    wait_for_metric(&server, "request_throttle_wait_count", 1);
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn a_length_is_not_yet_memory() {
     other.wire.send_bytes(&600_000i32.to_be_bytes());
     other.wire.assert_closed();
     client.assert_alive();
-    wait_for_figure(&server, "large_requests_rejected", 1);
+    wait_for_metric(&server, "large_requests_rejected", 1);
 }
 
 /// The server accepts as many clients as its open files allow, and further ones do not affect the log.
@@ -239,6 +239,6 @@ fn the_connection_with_most_watches_is_closed_at_the_limit() {
     modest.assert_alive();
     modest.call(&Request::new(107, |body| body.put_raw(&[]))).ok();
     // It had so many watches that the server removed them in steps.
-    wait_for_figure(&server, "dead_watchers_queued", 1);
-    wait_for_figure(&server, "dead_watchers_cleared", 1);
+    wait_for_metric(&server, "dead_watchers_queued", 1);
+    wait_for_metric(&server, "dead_watchers_cleared", 1);
 }

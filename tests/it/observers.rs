@@ -7,7 +7,7 @@ pub fn host(id: usize) -> String {
     format!("127.0.0.{}", 10 + id)
 }
 
-pub fn figure(server: &Server, name: &str) -> Option<i64> {
+pub fn metric(server: &Server, name: &str) -> Option<i64> {
     let answer = try_ask(&server.address(), "mntr")?;
     let value = answer.lines().find_map(|line| line.strip_prefix("zk_")?.strip_prefix(name)?.strip_prefix('\t'))?;
     Some(value.parse().unwrap_or_else(|_| panic!("zk_{name} is {value}")))
@@ -15,7 +15,7 @@ pub fn figure(server: &Server, name: &str) -> Option<i64> {
 
 /// Waits until the observer has a server to learn from, and returns that server's index.
 pub fn master(ensemble: &Ensemble, observer: usize) -> usize {
-    let id = wait_for("a master", || figure(&ensemble.servers[observer], "observer_master_id"));
+    let id = wait_for("a master", || metric(&ensemble.servers[observer], "observer_master_id"));
     usize::try_from(id).expect("an id") - 1
 }
 
@@ -34,11 +34,11 @@ fn observers_learn_from_followers_and_no_session_is_lost_when_theirs_dies() {
     }
     wait_for("the followers to count them", || {
         let served: i64 =
-            followers.iter().map(|index| figure(&ensemble.servers[*index], "synced_observers")).sum::<Option<_>>()?;
+            followers.iter().map(|index| metric(&ensemble.servers[*index], "synced_observers")).sum::<Option<_>>()?;
         (served == 2).then_some(())
     });
-    assert_eq!(figure(&ensemble.servers[leader], "synced_observers"), Some(0));
-    assert_eq!(figure(&ensemble.servers[leader], "synced_followers"), Some(2));
+    assert_eq!(metric(&ensemble.servers[leader], "synced_observers"), Some(0));
+    assert_eq!(metric(&ensemble.servers[leader], "synced_followers"), Some(2));
 
     let mut client = ensemble.servers[3].client();
     client.call(&create("/kept", Some(b"1"))).ok();
@@ -47,7 +47,7 @@ fn observers_learn_from_followers_and_no_session_is_lost_when_theirs_dies() {
     let (session, password) = (client.session, client.password);
 
     for (index, name) in [(leader, "proposal_count"), (leader, "commit_count"), (leader, "diff_count")] {
-        assert!(figure(&ensemble.servers[index], name) > Some(0), "{name}");
+        assert!(metric(&ensemble.servers[index], name) > Some(0), "{name}");
     }
     for (index, name) in [
         (followers[0], "learner_proposal_received_count"),
@@ -56,9 +56,9 @@ fn observers_learn_from_followers_and_no_session_is_lost_when_theirs_dies() {
         (3, "looking_count"),
         (3, "cnt_sync_processor_batch_size"),
     ] {
-        assert!(figure(&ensemble.servers[index], name) > Some(0), "{name}");
+        assert!(metric(&ensemble.servers[index], name) > Some(0), "{name}");
     }
-    assert_eq!(figure(&ensemble.servers[leader], "quorum_size"), Some(3));
+    assert_eq!(metric(&ensemble.servers[leader], "quorum_size"), Some(3));
 
     let lost = master(&ensemble, 3);
     ensemble.servers[lost].kill();
@@ -67,7 +67,7 @@ fn observers_learn_from_followers_and_no_session_is_lost_when_theirs_dies() {
     wait_for("the observers to find the other follower", || {
         [3, 4]
             .iter()
-            .all(|at| figure(&ensemble.servers[*at], "observer_master_id") == Some(rest as i64 + 1))
+            .all(|at| metric(&ensemble.servers[*at], "observer_master_id") == Some(rest as i64 + 1))
             .then_some(())
     });
     let mut client = wait_for("the session to go on where it was", || {

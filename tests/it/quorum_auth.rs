@@ -17,7 +17,7 @@ use rustls::ClientConnection;
 use rustls::pki_types::ServerName;
 
 use super::kerberos::Realm;
-use super::observers::{figure, host, master};
+use super::observers::{host, master, metric};
 use super::revocation::Authority;
 use super::tls::{client, client_that, golden};
 
@@ -453,7 +453,7 @@ fn observers_learn_from_followers_by_tls() {
     let leader = ensemble.leader();
     let rest = (0..3).find(|index| ![master, leader].contains(index)).expect("a follower");
     wait_for("the observer to find the other follower", || {
-        (figure(&ensemble.servers[3], "observer_master_id") == Some(rest as i64 + 1)).then_some(())
+        (metric(&ensemble.servers[3], "observer_master_id") == Some(rest as i64 + 1)).then_some(())
     });
     assert_all_take_part(&ensemble, "after");
 }
@@ -525,7 +525,7 @@ fn a_server_whose_certificate_is_revoked_stays_outside() {
 
 /// An Apache server misreads a TLS greeting as plain text if its first read returns less than 5 bytes.
 #[test]
-fn a_greeting_leaves_in_one_write() {
+fn a_client_hello_leaves_in_one_write() {
     let record = first_words(&format!("sslQuorum=true\n{}", stores("server.p12")));
     assert_eq!(record[0], 0x16);
     assert_eq!(record.len(), 5 + usize::from(u16::from_be_bytes([record[3], record[4]])));
@@ -584,7 +584,7 @@ fn a_server_with_a_certificate_of_others_stays_outside() {
 
 /// Java's greeting has 4 KB when it resumes an earlier session.
 #[test]
-fn a_long_greeting_may_come_in_pieces() {
+fn a_long_client_hello_may_come_in_pieces() {
     let mut ensemble = Ensemble::new(3, 0, &format!("sslQuorum=true\n{}", stores("server.p12")));
     ensemble.servers[0].spawn();
     let (_, election) = ports(&ensemble.servers[0])[0];

@@ -5,7 +5,7 @@ use ringkeeper_core::proto::client::Password;
 use ringkeeper_core::types::SessionId;
 use ringkeeper_testkit::*;
 
-use super::observers::figure;
+use super::observers::metric;
 
 const WORDS: &str = "4lw.commands.whitelist=*\n";
 const RECURSIVE: i32 = 1;
@@ -118,7 +118,7 @@ fn a_gap_after_a_snapshot_from_the_leader_is_reported() {
     let former = &ensemble.servers[former];
     assert!(!away.events_at(former).contains(&"/w/lost".to_owned()));
     wait_for("the report of the gap", || former.printed().contains("may miss events").then_some(()));
-    wait_for("the metric", || figure(former, "ringkeeper_watch_replay_gaps").filter(|gaps| *gaps == 1));
+    wait_for("the metric", || metric(former, "ringkeeper_watch_replay_gaps").filter(|gaps| *gaps == 1));
 }
 
 /// A leader loses its quorum and closes its connections. It misses a write, and returns. Returns its index too.

@@ -162,8 +162,8 @@ fn a_failed_login_gets_an_error_and_ends_the_connection() {
     // A request without a token gets no answer.
     let mut client = server.client();
     assert_eq!(token(&mut client, None), None);
-    let figures = ask(&server.address(), "srvr");
-    assert!(figures.contains("Mode: standalone"), "others are served:\n{figures}");
+    let metrics = ask(&server.address(), "srvr");
+    assert!(metrics.contains("Mode: standalone"), "others are served:\n{metrics}");
 }
 
 #[test]
@@ -266,9 +266,9 @@ fn clients_of_another_ensemble_are_turned_away() {
     }
     let mut client = server.client();
     assert_eq!(client.try_call(&auth("ensemble", b" prod")), None);
-    let figures = ask(&server.address(), "mntr");
+    let metrics = ask(&server.address(), "mntr");
     for line in ["zk_ensemble_auth_success\t2", "zk_ensemble_auth_skip\t1", "zk_ensemble_auth_fail\t1"] {
-        assert!(figures.lines().any(|found| found == line), "{line} is not in\n{figures}");
+        assert!(metrics.lines().any(|found| found == line), "{line} is not in\n{metrics}");
     }
 }
 

@@ -9,7 +9,7 @@ use ringkeeper_core::types::{SessionId, Zxid};
 use ringkeeper_testkit::*;
 use rustix::process::{Signal, kill_process};
 
-use super::observers::figure;
+use super::observers::metric;
 
 /// Payloads of handshakes in hexadecimal: version, timeout, session, password, read-only.
 const REFUSED: &str = "00000000 00000000 0000000000000000 00000010 00000000000000000000000000000000 00";
@@ -194,7 +194,7 @@ fn a_client_without_a_session_is_closed_in_time() {
     let begin = Instant::now();
     wire.assert_closed();
     assert!(begin.elapsed() >= Duration::from_millis(290), "{:?}", begin.elapsed());
-    let expired = || figure(&server, "sessionless_connections_expired").filter(|count| *count > 0);
+    let expired = || metric(&server, "sessionless_connections_expired").filter(|count| *count > 0);
     wait_for("the server to count it", expired);
 }
 

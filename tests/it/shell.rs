@@ -16,7 +16,7 @@ use ringkeeper_testkit::{Dir, Ensemble, Port, Server, program_path, search_path,
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::observers::figure;
+use crate::observers::metric;
 use crate::scripts::copy_scripts;
 use crate::transfer::{ADMIN, admin_of};
 
@@ -549,7 +549,7 @@ fn a_subtree_gets_so_many_writes_a_second() {
         other.call(&set("/free", None)).ok();
     }
     assert!(begin.elapsed() < Duration::from_secs(2), "others do not wait: {:?}", begin.elapsed());
-    wait_for("the figure", || figure(&server, "ringkeeper_clients_slowed").filter(|slowed| *slowed == 1));
+    wait_for("the figure", || metric(&server, "ringkeeper_clients_slowed").filter(|slowed| *slowed == 1));
     let admin = format!("http://{}", admin_of(&server));
     let shown = done(&address, &["top", "--once", "--admin", &admin]);
     assert!(shown.contains(&format!("/q has reached its limit of {LIMIT} writes a second")), "{shown}");

@@ -265,7 +265,7 @@ fn a_certificate_may_have_to_be_for_the_clients_address() {
 }
 
 #[test]
-fn words_are_answered_by_tls_and_greetings_on_the_plain_port_are_not() {
+fn words_are_answered_by_tls_and_client_hellos_on_the_plain_port_are_not() {
     let port = Port::free();
     let server = Server::run(&secured(&port, "4lw.commands.whitelist=*\nserverCnxnFactory=x.NettyServerCnxnFactory"));
     let address = tunnel(port.number, bob());
@@ -281,8 +281,8 @@ fn words_are_answered_by_tls_and_greetings_on_the_plain_port_are_not() {
     wire.send_bytes(b"ruok");
     wire.assert_closed();
     let mntr = ask(&server.address(), "mntr");
-    for figure in ["unsuccessful_handshake\t1", "auth_failed_count\t1", "non_mtls_remote_conn_count\t0"] {
-        assert!(mntr.contains(&format!("zk_{figure}\n")), "{figure}: {mntr}");
+    for metric in ["unsuccessful_handshake\t1", "auth_failed_count\t1", "non_mtls_remote_conn_count\t0"] {
+        assert!(mntr.contains(&format!("zk_{metric}\n")), "{metric}: {mntr}");
     }
     // Each question comes without TLS. One by TLS does not count.
     let plain = |mntr: &str| {
@@ -297,8 +297,8 @@ fn words_are_answered_by_tls_and_greetings_on_the_plain_port_are_not() {
 fn operators_see_when_a_certificate_ends() {
     let port = Port::free();
     let server = Server::run(&secured(&port, "4lw.commands.whitelist=mntr"));
-    let figures = ask(&server.address(), "mntr");
-    let left = figures.lines().find_map(|line| line.strip_prefix("zk_ringkeeper_certificate_seconds_left\t"));
+    let metrics = ask(&server.address(), "mntr");
+    let left = metrics.lines().find_map(|line| line.strip_prefix("zk_ringkeeper_certificate_seconds_left\t"));
     let left: i64 = left.expect("there is one").parse().expect("a number");
     let is_over_in = |seconds: i64| {
         let mut openssl = Command::new("openssl");
@@ -348,17 +348,17 @@ fn handshakes_are_limited_in_number() {
     let silent = Wire::dial(&secure);
     let mut stuck = Wire::dial(&secure);
     stuck.send_bytes(&[0x16, 3]);
-    let figure = |name: &str| {
+    let metric = |name: &str| {
         let mntr = ask(&server.address(), "mntr");
         let line = mntr.lines().find_map(|line| line.strip_prefix(&format!("zk_{name}\t")).map(str::to_owned));
         line.unwrap_or_else(|| panic!("no {name} in {mntr}"))
     };
-    wait_for("two handshakes", || (figure("outstanding_tls_handshake") == "2").then_some(()));
+    wait_for("two handshakes", || (metric("outstanding_tls_handshake") == "2").then_some(()));
     Wire::dial(&secure).assert_closed();
-    assert_eq!(figure("tls_handshake_exceeded"), "1");
+    assert_eq!(metric("tls_handshake_exceeded"), "1");
     served.assert_alive();
     drop((silent, stuck));
-    wait_for("the end of both", || (figure("outstanding_tls_handshake") == "0").then_some(()));
+    wait_for("the end of both", || (metric("outstanding_tls_handshake") == "0").then_some(()));
     assert!(is_served(&tunnel(port.number, bob())));
 }
 

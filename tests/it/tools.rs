@@ -198,7 +198,7 @@ fn a_log_converted_there_and_back_is_the_same_and_a_server_starts_on_it() {
 }
 
 #[test]
-fn a_damaged_log_is_named_and_a_repaired_one_is_started_on() {
+fn a_corrupt_log_is_named_and_a_repaired_one_is_started_on() {
     let mut server = filled();
     let log = server.log_dir();
     let file = segments(&log)[0].clone();
@@ -254,7 +254,7 @@ fn a_damaged_log_is_named_and_a_repaired_one_is_started_on() {
 
 /// The server recommends a repair then, too.
 #[test]
-fn a_segment_with_a_damaged_header_is_moved_away() {
+fn a_segment_with_a_corrupt_header_is_moved_away() {
     let mut server = Server::run("");
     server.client().call(&create("/a", None)).ok();
     server.kill();
@@ -270,7 +270,7 @@ fn a_segment_with_a_damaged_header_is_moved_away() {
 }
 
 #[test]
-fn a_damaged_log_of_apache_is_cut_or_its_bytes_are_trusted() {
+fn a_corrupt_log_of_apache_is_cut_or_its_bytes_are_trusted() {
     let dir = Dir::new();
     for name in ["log.1", "log.3c", "snapshot.0"] {
         fs::copy(golden("apache-3.9").join(name), dir.path().join(name)).unwrap();
@@ -316,7 +316,7 @@ fn a_repair_keeps_one_copy_of_each_file() {
 
 /// A start passes over the first of two wrong checksums, because a snapshot has its transaction.
 #[test]
-fn bytes_are_trusted_behind_damage_that_a_snapshot_covers() {
+fn bytes_are_trusted_behind_corruption_that_a_snapshot_covers() {
     let dir = apaches_directory();
     let made = dir.path().join("made");
     ends_with(0, snapshot_tool(&["at", "0x14", "-o", text(&made), text(dir.path())]));
@@ -378,7 +378,7 @@ fn a_closed_output_changes_no_exit_code() {
 
 /// Old segments are kept for reuse, and no start reads them.
 #[test]
-fn damage_that_a_snapshot_covers_needs_no_repair() {
+fn corruption_that_a_snapshot_covers_needs_no_repair() {
     let mut server = filled();
     server.start();
     server.stop();
@@ -722,7 +722,7 @@ fn a_missing_command_or_option_is_named() {
 }
 
 #[test]
-fn a_damaged_snapshot_is_found_at_every_length_and_byte() {
+fn a_corrupt_snapshot_is_found_at_every_length_and_byte() {
     let dir = Dir::new();
     let file = dir.path().join("snapshot.3b");
     let whole = fs::read(golden("apache-3.9/snapshot.3b")).unwrap();
@@ -801,8 +801,8 @@ fn compressed_snapshots_are_read_and_written_like_plain_ones() {
         assert_eq!((again.code, again.err.contains("is not replaced")), (Some(2), true), "{}", again.err);
         // Incomplete and damaged snapshots are reported, and not written.
         let whole = fs::read(&file).unwrap();
-        for damaged in [whole[..whole.len() / 2].to_vec(), [&whole[..100], &[!whole[100]], &whole[101..]].concat()] {
-            fs::write(&file, damaged).unwrap();
+        for corrupt in [whole[..whole.len() / 2].to_vec(), [&whole[..100], &[!whole[100]], &whole[101..]].concat()] {
+            fs::write(&file, corrupt).unwrap();
             assert!(ends_with(1, snapshot_tool(&["verify", text(&file)])).contains("DAMAGE: "), "{method}");
             let refused = run(snapshot_tool(&["convert", "-o", text(back.path()), text(&file)]));
             assert_eq!((refused.code, fs::read_dir(back.path()).unwrap().count()), (Some(2), 1), "{}", refused.err);

@@ -112,7 +112,7 @@ fn a_server_that_does_not_answer_delays_nothing() {
 }
 
 #[test]
-fn unavailable_figures_are_explained() {
+fn unavailable_metrics_are_explained() {
     let port = Port::free();
     let nobody = format!("http://127.0.0.1:{}", port.number);
     for (arguments, expected) in [

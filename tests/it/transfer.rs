@@ -173,8 +173,8 @@ fn a_restored_state_is_there_after_a_restart_and_nothing_else() {
         client.call(&set("/kept", Some(b"new"))).ok();
         client.call(&create("/late", None)).ok();
 
-        for damaged in [&backup[..backup.len() - 3], b"", b"ZKSN"] {
-            let (status, said) = restore(&admin, damaged);
+        for corrupt in [&backup[..backup.len() - 3], b"", b"ZKSN"] {
+            let (status, said) = restore(&admin, corrupt);
             assert_eq!(status, 500, "{said}");
             assert!(said.contains("not a valid snapshot"), "{said}");
         }

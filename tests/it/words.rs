@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ringkeeper_testkit::*;
 
-use super::observers::figure;
+use super::observers::metric;
 
 const SETTINGS: &str = "tickTime=200\nmaxSessionTimeout=60000\n4lw.commands.whitelist=*\n";
 
@@ -50,7 +50,7 @@ fn cons_of(place: &Place, client: &Client, word: &str) -> String {
 }
 
 #[test]
-fn cons_lists_each_connection_and_crst_resets_the_figures() {
+fn cons_lists_each_connection_and_crst_resets_the_metrics() {
     everywhere_with_words(|place| {
         let mut client = place.client();
         let opened = cons_of(place, &client, "lop=SESS");
@@ -228,7 +228,7 @@ fn srst_resets_the_counters() {
 }
 
 #[test]
-fn mntr_has_every_figure_of_apache() {
+fn mntr_has_every_metric_of_apache() {
     let golden: BTreeSet<&str> = include_str!("../golden/apache-3.9/mntr-keys.txt").lines().collect();
     everywhere_with_words(|place| {
         let mut client = place.client();
@@ -280,8 +280,8 @@ fn mntr_has_the_quotas() {
         let name = |name: &str| format!("zk_{}_quota_{name}_per_namespace", &place.root[1..]);
         let expected = [("count_limit", "5"), ("bytes_limit", "40"), ("count_usage", "2"), ("bytes_usage", "3")];
         wait_for("the figures of the quota", || {
-            let figures = figures(&place.address);
-            expected.iter().all(|(key, value)| figures.get(&name(key)).is_some_and(|told| told == value)).then_some(())
+            let metrics = metrics(&place.address);
+            expected.iter().all(|(key, value)| metrics.get(&name(key)).is_some_and(|told| told == value)).then_some(())
         });
     });
 }
@@ -296,8 +296,8 @@ fn mntr_counts_writes_beyond_a_quota() {
         assert_eq!(client.call(&create(name, None)).err, -125);
     }
     wait_for("the figure", || {
-        let figures = try_ask(&server.address(), "mntr")?;
-        figures.contains("zk_a_quota_exceeded_error_per_namespace\t2\n").then_some(())
+        let metrics = try_ask(&server.address(), "mntr")?;
+        metrics.contains("zk_a_quota_exceeded_error_per_namespace\t2\n").then_some(())
     });
 }
 
@@ -329,13 +329,13 @@ fn collectors_take_every_line_of_mntr() {
 }
 
 /// The figures of `mntr` by name.
-fn figures(address: &str) -> std::collections::BTreeMap<String, String> {
+fn metrics(address: &str) -> std::collections::BTreeMap<String, String> {
     let text = ask(address, "mntr");
     text.lines().filter_map(|line| line.split_once('\t')).map(|(key, value)| (key.into(), value.into())).collect()
 }
 
 #[test]
-fn mntr_and_srvr_have_every_figure_of_apache_in_each_role() {
+fn mntr_and_srvr_have_every_metric_of_apache_in_each_role() {
     let standalone = include_str!("../golden/apache-3.9/mntr-keys.txt").lines();
     let roles = include_str!("../golden/apache-3.9/mntr-keys-of-roles.txt");
     let mut ensemble = Ensemble::run(3, 1, "4lw.commands.whitelist=*\n");
@@ -346,8 +346,8 @@ fn mntr_and_srvr_have_every_figure_of_apache_in_each_role() {
         let address = ensemble.servers[index].address();
         let refused = ask(&address, "mntr").lines().find(|line| !is_taken_by_collectors(line)).map(str::to_owned);
         assert_eq!(refused, None);
-        let figures = figures(&address);
-        let role = &*figures["zk_server_state"];
+        let metrics = metrics(&address);
+        let role = &*metrics["zk_server_state"];
         let of_role = roles.lines().filter_map(|line| line.strip_prefix(role)?.strip_prefix(' '));
         let golden: BTreeSet<&str> = standalone.clone().chain(of_role).collect();
         // These exist for each top-level znode, or for each follower.
@@ -361,10 +361,10 @@ fn mntr_and_srvr_have_every_figure_of_apache_in_each_role() {
         ];
         let is_of_many = |key: &str| of_many.iter().any(|name| key.ends_with(name));
         let is_of_apache = |key: &&str| !key.starts_with("zk_ringkeeper_") && !is_of_many(key);
-        let ours: BTreeSet<&str> = figures.keys().map(|key| &**key).filter(is_of_apache).collect();
+        let ours: BTreeSet<&str> = metrics.keys().map(|key| &**key).filter(is_of_apache).collect();
         let other: Vec<_> = ours.symmetric_difference(&golden).collect();
         assert!(other.is_empty(), "only one server has {other:?} as {role}");
-        let count = |name: &str| figures[&format!("zk_cnt_{name}")].parse::<u64>().expect("a number");
+        let count = |name: &str| metrics[&format!("zk_cnt_{name}")].parse::<u64>().expect("a number");
         let counted: &[&str] = match role {
             "leader" => &["election_time", "leader_unavailable_time", "quorum_ack_latency"],
             "follower" => &["election_time", "follower_sync_time", "proposal_latency", "commit_propagation_latency"],
@@ -373,25 +373,25 @@ fn mntr_and_srvr_have_every_figure_of_apache_in_each_role() {
         for name in counted.iter().chain(&["unavailable_time", "propagation_latency", "dbinittime"]) {
             assert!(count(name) > 0, "{name} of the {role}");
         }
-        let followers = (1..=3).filter(|id| figures.contains_key(&format!("zk_p99_{id}_ack_latency")));
+        let followers = (1..=3).filter(|id| metrics.contains_key(&format!("zk_p99_{id}_ack_latency")));
         assert_eq!(followers.count(), if role == "leader" { 2 } else { 0 });
-        let queues = (1..=4).filter(|id| figures.contains_key(&format!("zk_cnt_{id}_learner_handler_qp_size")));
+        let queues = (1..=4).filter(|id| metrics.contains_key(&format!("zk_cnt_{id}_learner_handler_qp_size")));
         assert_eq!(queues.count(), if role == "leader" { 3 } else { 0 });
-        let waits = (1..=4).filter_map(|id| figures.get(&format!("zk_cnt_{id}_learner_handler_qp_time_ms")));
+        let waits = (1..=4).filter_map(|id| metrics.get(&format!("zk_cnt_{id}_learner_handler_qp_time_ms")));
         assert_eq!(waits.filter(|count| *count != "0").count(), if role == "leader" { 3 } else { 0 });
-        assert_eq!(figures["zk_request_commit_queued"] != "0", role != "standalone");
+        assert_eq!(metrics["zk_request_commit_queued"] != "0", role != "standalone");
         let srvr = ask(&address, "srvr");
         let sizes = srvr.lines().find_map(|line| line.strip_prefix("Proposal sizes last/min/max: "));
         assert_eq!(sizes.is_some(), role == "leader", "{srvr}");
         if role == "leader" {
-            let name = |name: &str| &*figures[&format!("zk_{name}_proposal_size")];
+            let name = |name: &str| &*metrics[&format!("zk_{name}_proposal_size")];
             assert_eq!(sizes, Some(&*format!("{}/{}/{}", name("last"), name("min"), name("max"))));
         }
     }
 }
 
 #[test]
-fn srst_resets_the_figures_of_an_ensemble_and_dump_lists_its_sessions() {
+fn srst_resets_the_metrics_of_an_ensemble_and_dump_lists_its_sessions() {
     let mut ensemble = Ensemble::run(2, 0, "maxSessionTimeout=60000\n4lw.commands.whitelist=*\n");
     let leader = ensemble.leader();
     let addresses = [leader, 1 - leader].map(|index| ensemble.servers[index].address());
@@ -400,13 +400,13 @@ fn srst_resets_the_figures_of_an_ensemble_and_dump_lists_its_sessions() {
     let of_leader = ["zk_proposal_count", "zk_commit_count", "zk_cnt_quorum_ack_latency", "zk_last_proposal_size"];
     let of_follower = ["zk_learner_proposal_received_count", "zk_cnt_follower_sync_time"];
     let of_both = ["zk_looking_count", "zk_cnt_election_time", "zk_cnt_fsynctime", "zk_cnt_dbinittime"];
-    let is_none = |figure: &str| ["0", "-1"].contains(&figure);
+    let is_none = |metric: &str| ["0", "-1"].contains(&metric);
     for (address, names) in addresses.iter().zip([&of_leader[..], &of_follower[..]]) {
         let names = || names.iter().chain(&of_both);
-        let before = figures(address);
+        let before = metrics(address);
         names().for_each(|name| assert!(!is_none(&before[*name]), "{name}: {}", before[*name]));
         assert_eq!(ask(address, "srst"), "Server stats reset.\n");
-        let after = figures(address);
+        let after = metrics(address);
         names().for_each(|name| assert!(is_none(&after[*name]), "{name}: {}", after[*name]));
     }
     let dump = ask(&addresses[1], "dump");
@@ -428,7 +428,7 @@ fn sizes_are_counted_without_their_lengths() {
     let server = Server::run("4lw.commands.whitelist=*\n");
     let mut client = server.client();
     let told = |name: &str, value: &str| {
-        wait_for(name, || (figures(&server.address())[name] == value).then_some(()));
+        wait_for(name, || (metrics(&server.address())[name] == value).then_some(()));
     };
     client.call(&create("/n", None)).ok();
     // The header of a reply and a path.
@@ -443,22 +443,22 @@ fn sizes_are_counted_without_their_lengths() {
 #[test]
 fn a_start_reports_the_loaded_transactions_and_their_duration() {
     let mut server = Server::run("4lw.commands.whitelist=*\n");
-    assert_eq!(figures(&server.address())["zk_cnt_startup_txns_loaded"], "0", "there was no log");
+    assert_eq!(metrics(&server.address())["zk_cnt_startup_txns_loaded"], "0", "there was no log");
     let mut client = server.client();
     (0..10).for_each(|i| drop(client.call(&create(&format!("/n{i}"), None))));
     drop(client);
     wait_for("the lost connection to be counted", || {
-        (figures(&server.address())["zk_connection_drop_count"] != "0").then_some(())
+        (metrics(&server.address())["zk_connection_drop_count"] != "0").then_some(())
     });
     server.kill();
     server.start();
-    let figures = figures(&server.address());
+    let metrics = metrics(&server.address());
     // The session and its znodes.
-    assert_eq!((&*figures["zk_cnt_startup_txns_loaded"], &*figures["zk_sum_startup_txns_loaded"]), ("1", "11"));
+    assert_eq!((&*metrics["zk_cnt_startup_txns_loaded"], &*metrics["zk_sum_startup_txns_loaded"]), ("1", "11"));
     for name in ["dbinittime", "startup_snap_load_time", "startup_txns_load_time"] {
-        assert_eq!(figures[&format!("zk_cnt_{name}")], "1", "{name}");
+        assert_eq!(metrics[&format!("zk_cnt_{name}")], "1", "{name}");
     }
-    assert_eq!(figures["zk_cnt_propagation_latency"], "0", "nothing was written since");
+    assert_eq!(metrics["zk_cnt_propagation_latency"], "0", "nothing was written since");
 }
 
 #[test]
@@ -496,7 +496,7 @@ fn the_size_of_the_tree_is_the_same_after_a_restart() {
     }
     let sizes = |server: &Server| {
         ["znode_count", "ephemerals_count", "approximate_data_size"]
-            .map(|name| figure(server, name).expect("it is there"))
+            .map(|name| metric(server, name).expect("it is there"))
     };
     let before = sizes(&server);
     assert!(before[0] > 100 && before[2] > 2300, "{before:?}");

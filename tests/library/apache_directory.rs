@@ -193,7 +193,7 @@ fn a_snapshot_written_again_says_the_same() {
 }
 
 #[test]
-fn no_damage_to_a_snapshot_goes_unseen() {
+fn no_corruption_to_a_snapshot_goes_unseen() {
     for version in VERSIONS {
         let bytes = fs::read(golden(version).join("snapshot.3b")).unwrap();
         let digest = decode(&bytes).unwrap().data_tree.tree().digest();
@@ -203,9 +203,9 @@ fn no_damage_to_a_snapshot_goes_unseen() {
             }
         }
         for bit in 0..8 * bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode(&damaged).is_err(), "{version}, bit {bit}");
+            let mut corrupt = bytes.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert!(decode(&corrupt).is_err(), "{version}, bit {bit}");
         }
     }
 }
@@ -226,7 +226,7 @@ fn replay_with(version: &str, name: &str, bytes: &[u8], test: &str) -> Result<(D
 }
 
 #[test]
-fn no_damage_to_a_log_goes_unseen() {
+fn no_corruption_to_a_log_goes_unseen() {
     let version = "3.9";
     let replay_with = |name: &str, bytes: &[u8]| replay_with(version, name, bytes, "log-damage");
     for name in ["log.1", "log.3c"] {
@@ -235,9 +235,9 @@ fn no_damage_to_a_log_goes_unseen() {
         // The version and the dbid in the header are left out, because neither ringkeeper nor Apache checks them. Of
         // the other bits, only every 37th is damaged, to save time.
         for bit in (0..8 * bytes.len()).step_by(37).filter(|bit| !(4..16).contains(&(bit / 8))) {
-            let mut damaged = bytes.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            match replay_with(name, &damaged) {
+            let mut corrupt = bytes.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            match replay_with(name, &corrupt) {
                 // A wrong magic number does no harm if all records can be read.
                 Ok((data_tree, _)) => assert_eq!(data_tree.tree().digest(), whole.tree().digest(), "bit {bit}"),
                 Err(error) => assert!(error.contains(&format!("{name} is damaged at byte ")), "{error}"),

@@ -91,9 +91,9 @@ fn every_four_letter_word_has_its_row() {
 }
 
 #[test]
-fn every_figure_that_stays_0_is_listed() {
+fn every_metric_that_stays_0_is_listed() {
     let text = text("compat.md");
-    let rows = rows(section(&text, "### Figures that stay 0"));
+    let rows = rows(section(&text, "### Metrics that stay 0"));
     let listed: BTreeSet<&str> = rows.iter().flat_map(|(names, _)| names.split('`').skip(1).step_by(2)).collect();
     let [counters, summaries, latencies]: [&[&str]; 3] =
         [&monitor::ABSENT_COUNTERS, &monitor::ABSENT_SUMMARIES, &monitor::ABSENT_LATENCIES];

@@ -79,7 +79,7 @@ impl Health {
     }
 
     /// Damages a file in this directory. Returns a description and the change: the file, the offset and the new bytes.
-    pub fn damage(&mut self, dir: &Path, chance: &mut Random) -> Option<(String, PathBuf, u64, Vec<u8>)> {
+    pub fn corrupt(&mut self, dir: &Path, chance: &mut Random) -> Option<(String, PathBuf, u64, Vec<u8>)> {
         let segments = segments::list(dir).ok()?;
         let snapshots = snapshot::list(dir).ok()?;
         for _ in 0..TRIES_MAX {

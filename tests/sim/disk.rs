@@ -52,7 +52,7 @@ pub struct StartResult {
     /// For the upkeep.
     pub files: upkeep::RecoveredFiles,
     /// The reason, if all data was set aside before.
-    pub damage: Option<String>,
+    pub corruption: Option<String>,
 }
 
 impl Disk {
@@ -90,15 +90,15 @@ impl Disk {
     }
 
     /// Damages the history. Returns a description, if there was anything to damage.
-    pub fn damage(&mut self, chance: &mut Random) -> Option<String> {
-        let (what, path, at, bytes) = self.drive.health().damage(&self.dir, chance)?;
+    pub fn corrupt(&mut self, chance: &mut Random) -> Option<String> {
+        let (what, path, at, bytes) = self.drive.health().corrupt(&self.dir, chance)?;
         self.drive.device().written(&path, at, &bytes);
         Some(what)
     }
 
     /// Damages one of the two epoch files in a way that a start can detect or survive, such as a later accepted epoch.
     /// A start cannot detect other numbers; docs/testing.md describes their effects.
-    pub fn damage_epochs(&mut self, chance: &mut Random) -> Option<String> {
+    pub fn corrupt_epochs(&mut self, chance: &mut Random) -> Option<String> {
         if self.epochs_before.is_some() {
             return None;
         }
@@ -137,7 +137,7 @@ impl Disk {
     fn load_epochs(&mut self, last: Zxid) -> Result<Epochs, String> {
         let before = self.epochs_before.take();
         let loaded = match (epoch::load(&self.dir, last), before) {
-            (Err(StorageError::Damaged { .. } | StorageError::Unsupported { .. }), Some((path, bytes))) => {
+            (Err(StorageError::Corrupt { .. } | StorageError::Unsupported { .. }), Some((path, bytes))) => {
                 self.put_epoch(&path, &bytes);
                 epoch::load(&self.dir, last)
             }
@@ -179,10 +179,10 @@ impl Disk {
 
     /// The first steps of a process. See `server::run`.
     pub fn recover(&mut self) -> Result<StartResult, String> {
-        let mut damage = None;
+        let mut corruption = None;
         let recovered = match self.read_back(None) {
-            Err(error) if error.is_damage() => {
-                damage = Some(error.to_string());
+            Err(error) if error.is_corruption() => {
+                corruption = Some(error.to_string());
                 self.at_files(|| replace::set_aside(&DataDirs::same(&self.dir))).map_err(|error| error.to_string())?;
                 self.health().begins_again();
                 self.read_back(None)
@@ -201,7 +201,7 @@ impl Disk {
             end: log.end,
             spares: log.spares,
             files,
-            damage,
+            corruption,
         })
     }
 

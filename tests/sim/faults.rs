@@ -39,9 +39,9 @@ pub enum Fault {
     /// Asks a process to stop.
     Stop(usize),
     /// Kills the process, if it runs, and damages its files.
-    Damage(usize),
+    Corruption(usize),
     /// Kills the process, if it runs, and damages one of its epoch files.
-    DamageEpochs(usize),
+    CorruptEpochs(usize),
     Pause(usize),
     Resume(usize),
     Jump(usize, i64),
@@ -164,10 +164,10 @@ impl World {
                     "stops" => (Fault::Stop(server), None),
                     "full" => (Fault::Full(server), Some(Fault::Roomy(server))),
                     "damages" => match hurt {
-                        Some(hurt) => (Fault::Damage(hurt), Some(Fault::Start(hurt))),
+                        Some(hurt) => (Fault::Corruption(hurt), Some(Fault::Start(hurt))),
                         None => continue,
                     },
-                    "epoch_damages" => (Fault::DamageEpochs(server), Some(Fault::Start(server))),
+                    "epoch_damages" => (Fault::CorruptEpochs(server), Some(Fault::Start(server))),
                     "pauses" => (Fault::Pause(server), Some(Fault::Resume(server))),
                     "jumps" => (Fault::Jump(server, r.below(7_200_000) as i64 - 3_600_000), None),
                     "reconfigs" => (Fault::Reconfig(r.below(self.options.clients() as usize)), None),
@@ -356,16 +356,16 @@ impl World {
             }
             Fault::Roomy(server) => self.servers[server].disk.set_full(self.now_us, false, false),
             Fault::Stop(server) => self.stop(server),
-            Fault::Damage(server) | Fault::DamageEpochs(server) => {
+            Fault::Corruption(server) | Fault::CorruptEpochs(server) => {
                 self.kill(server);
                 let disk = &mut self.servers[server].disk;
                 let what = match fault {
-                    Fault::DamageEpochs(_) => disk.damage_epochs(&mut self.chance),
-                    _ => disk.damage(&mut self.chance),
+                    Fault::CorruptEpochs(_) => disk.corrupt_epochs(&mut self.chance),
+                    _ => disk.corrupt(&mut self.chance),
                 };
                 if let Some(what) = what {
                     note!(self, "{}: {what}", server + 1);
-                    self.counts.damages += 1;
+                    self.counts.corruptions += 1;
                 }
             }
             Fault::Pause(server) if self.servers[server].process.is_some() => self.suspend(server),
@@ -405,7 +405,7 @@ impl World {
             Fault::Wipe(server) => {
                 self.kill(server);
                 self.servers[server].disk.wipe();
-                self.counts.damages += 1;
+                self.counts.corruptions += 1;
             }
             Fault::Reconfig(client) => self.ask_for_reconfig(client),
             Fault::Snapshot(server) => {

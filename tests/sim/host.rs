@@ -197,11 +197,12 @@ impl World {
             }
             Err(why) => return self.checker.violated("Recovery", format!("server {id} does not start: {why}")),
         };
-        if let Some(damage) = &found.damage {
-            note!(self, "{id} finds damage: {damage}");
+        if let Some(corruption) = &found.corruption {
+            note!(self, "{id} finds damage: {corruption}");
             self.counts.set_aside += 1;
             if !may_be_lost {
-                self.checker.violated("Recovery", format!("server {id} finds damage where there is none: {damage}"));
+                self.checker
+                    .violated("Recovery", format!("server {id} finds damage where there is none: {corruption}"));
             }
         }
         let zxid = found.data_tree.tree().zxid();

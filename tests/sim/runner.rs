@@ -216,7 +216,7 @@ fn summary(runs: u64, counts: &Counts) -> String {
         counts.simulated_ms as f64 / 3_600_000.0,
         counts.crashes,
         counts.stops,
-        counts.damages,
+        counts.corruptions,
         counts.set_aside,
         counts.converts,
         counts.elections,
@@ -270,7 +270,7 @@ mod tests {
 
     /// Damage must be detected or harmless, and stopping a server is not a fault.
     #[test]
-    fn damaged_servers_recover_and_servers_can_stop() {
+    fn corrupt_servers_recover_and_servers_can_stop() {
         run::keep_panics_quiet();
         let _alone = run::alone();
         let mut counts = Counts::default();
@@ -285,7 +285,7 @@ mod tests {
             }
             counts.add(&outcome.counts);
         }
-        assert!(counts.set_aside > 0 && counts.set_aside < counts.damages && counts.stops > 0, "{counts:?}");
+        assert!(counts.set_aside > 0 && counts.set_aside < counts.corruptions && counts.stops > 0, "{counts:?}");
     }
 
     /// Servers are killed, and nothing else happens.

@@ -117,7 +117,7 @@ pub struct World {
 pub struct Counts {
     pub happenings: u64,
     pub crashes: u64,
-    pub damages: u64,
+    pub corruptions: u64,
     /// Logs that were converted, completely or partly.
     pub converts: u64,
     /// Logs whose newest part was moved to Apache's.
@@ -154,7 +154,7 @@ impl Counts {
     pub fn add(&mut self, other: &Counts) {
         self.happenings += other.happenings;
         self.crashes += other.crashes;
-        self.damages += other.damages;
+        self.corruptions += other.corruptions;
         self.converts += other.converts;
         self.turns += other.turns;
         self.set_aside += other.set_aside;

@@ -188,7 +188,7 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
         let deadline = (Instant::now() + answer_wait).min(progress + limit);
         let mut failed = None;
         for (i, server, begun) in dialled {
-            match begun.and_then(|(stream, greeting)| receive_handshake(stream, greeting, server, deadline)) {
+            match begun.and_then(|(stream, handshake)| receive_handshake(stream, handshake, server, deadline)) {
                 Ok(session) => {
                     if let Ok(address) = session.stream.tcp().peer_addr() {
                         servers[server].answers_at(address);
@@ -237,14 +237,14 @@ fn send_handshake(
     let stream = TcpStream::connect_timeout(&address, CONNECT_WAIT)?;
     stream.set_nodelay(true)?;
     let mut stream = server.secure(stream)?;
-    let (greeting, bytes) = SessionHandshake::begin(&ConnectRequest::new_session(timeout_ms as i32), server);
+    let (handshake, bytes) = SessionHandshake::begin(&ConnectRequest::new_session(timeout_ms as i32), server);
     stream.write_all(&bytes)?;
-    Ok((stream, greeting))
+    Ok((stream, handshake))
 }
 
 fn receive_handshake(
     mut stream: Socket<TcpStream>,
-    mut greeting: SessionHandshake,
+    mut handshake: SessionHandshake,
     server: usize,
     deadline: Instant,
 ) -> io::Result<Session> {
@@ -255,7 +255,7 @@ fn receive_handshake(
         stream.tcp().set_read_timeout(Some(wait))?;
         let next = match stream.read(&mut bytes) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(len) => greeting.take(&bytes[..len])?,
+            Ok(len) => handshake.take(&bytes[..len])?,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) => return Err(error),
         };

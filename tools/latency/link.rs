@@ -55,7 +55,7 @@ pub struct Link {
     /// When the connection was lost, until the first answer after that.
     lost_ns: Option<u64>,
     /// The handshake on the new connection.
-    greeting: SessionHandshake,
+    handshake: SessionHandshake,
 }
 
 /// The result of a dial so far.
@@ -81,7 +81,7 @@ impl Link {
             dial_ns: DIAL_NS,
             dials: 0,
             lost_ns: None,
-            greeting: SessionHandshake::default(),
+            handshake: SessionHandshake::default(),
         }
     }
 
@@ -97,7 +97,7 @@ impl Link {
             dial_ns: DIAL_NS,
             dials: 0,
             lost_ns: None,
-            greeting: SessionHandshake::default(),
+            handshake: SessionHandshake::default(),
         }
     }
 
@@ -197,8 +197,8 @@ impl Link {
                 other => other?,
             };
             stream.tcp().set_nodelay(true)?;
-            let (greeting, bytes) = SessionHandshake::begin(&self.handshake(seen), &self.servers[self.server]);
-            self.greeting = greeting;
+            let (handshake, bytes) = SessionHandshake::begin(&self.handshake(seen), &self.servers[self.server]);
+            self.handshake = handshake;
             // A new socket accepts these few bytes at once.
             stream.write_all(&bytes)?;
             self.state = State::Dialling(until_ns, true);
@@ -212,7 +212,7 @@ impl Link {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error),
             };
-            match self.greeting.take(&bytes[..len])? {
+            match self.handshake.take(&bytes[..len])? {
                 Next::Receive => {}
                 Next::Send(bytes) => stream.write_all(&bytes)?,
                 Next::Over(answer) => break answer,

@@ -184,8 +184,8 @@ fn plan(path: &Path, trust_bytes: bool, start: Option<&Start>) -> Result<Option<
     };
     let at = files.iter().position(|file| file.path == first.path).expect("the finding is about one of them");
     let (file, found) = (&files[at], &surveys[at]);
-    let damage = end.findings.iter().filter(|finding| finding.severity == Severity::Corruption);
-    let findings: Vec<String> = damage.map(finding_line).collect();
+    let corruption = end.findings.iter().filter(|finding| finding.severity == Severity::Corruption);
+    let findings: Vec<String> = corruption.map(finding_line).collect();
 
     if trust_bytes {
         let corrections = corrections(file)?;
@@ -293,13 +293,13 @@ impl Plan {
         if !matches!(self.action, Action::Correct(_)) {
             let last = self.last.map_or("none".to_owned(), |last| last.to_string());
             say(format_args!("Last transaction after the repair: {last}"));
-            let damaged = match self.is_readable {
+            let corrupt = match self.is_readable {
                 true => "the corrupt part",
                 false => "all transactions in the corrupt file, which cannot be read",
             };
             let covered = self.snapshot.as_ref().map(|path| format!(", except those in {}", path.display()));
             say(format_args!(
-                "Lost: {damaged}, and {} complete transactions after it{}",
+                "Lost: {corrupt}, and {} complete transactions after it{}",
                 self.lost,
                 covered.unwrap_or_default()
             ));

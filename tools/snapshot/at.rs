@@ -218,7 +218,7 @@ fn replay(base: Base, logs: &[LogFile], until: Option<Zxid>) -> Result<DataTree,
 
 fn apply(data_tree: &mut DataTree, has_snapshot: bool, file: &LogFile, entry: &Entry) -> Result<(), StorageError> {
     let (last, zxid, path) = (data_tree.tree().zxid(), entry.zxid, file.path.clone());
-    let damaged = |what: String| StorageError::Damaged {
+    let corrupt = |what: String| StorageError::Corrupt {
         path: path.clone(),
         offset: entry.position,
         what,
@@ -229,13 +229,13 @@ fn apply(data_tree: &mut DataTree, has_snapshot: bool, file: &LogFile, entry: &E
     let is_gap = !zxid.follows(last) || (is_first && file.after.epoch() > 1);
     if !is_gap {
         let logged =
-            LoggedTxn::decode(&entry.payload).map_err(|error| damaged(format!("{zxid} cannot be read: {error}")))?;
+            LoggedTxn::decode(&entry.payload).map_err(|error| corrupt(format!("{zxid} cannot be read: {error}")))?;
         data_tree.apply(&logged.header, &logged.txn);
         // Apache's snapshots may contain parts of later transactions, so digests may differ for a while.
         let is_exact = file.sequence.is_some();
         let found = data_tree.tree().digest();
         return match logged.digest.filter(|digest| is_exact && *digest != found) {
-            Some(digest) => Err(damaged(format!("{zxid} leads to digest {found:x}, but {digest:x} was logged"))),
+            Some(digest) => Err(corrupt(format!("{zxid} leads to digest {found:x}, but {digest:x} was logged"))),
             None => Ok(()),
         };
     }

@@ -86,7 +86,7 @@ struct Copied {
     logs: Vec<WrittenLog>,
 }
 
-/// `passes_damage`: if the log is damaged, continue with the next snapshot that the server can start from. Before that,
+/// `passes_corruption`: if the log is damaged, continue with the next snapshot that the server can start from. Before that,
 /// the reason may be a file that the server recycled during the copy.
 fn copy(source: &Path, log: Option<&Path>, output: &Path, skips_corruption: bool) -> Result<Copied, Box<dyn Error>> {
     let logs = match logs_of(source, log) {
@@ -145,7 +145,7 @@ fn copy(source: &Path, log: Option<&Path>, output: &Path, skips_corruption: bool
             Step::FileEnds(_) => Ok(()),
         });
         let error = match read {
-            Err(error) if skips_corruption && error.is_damage() => error,
+            Err(error) if skips_corruption && error.is_corruption() => error,
             read => {
                 read?;
                 copied.logs.extend(writer.finish()?);

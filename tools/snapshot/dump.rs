@@ -47,7 +47,7 @@ pub fn run(options: &DumpOptions) -> Result<Verdict, Box<dyn Error>> {
             Ok(Piece::End) => break,
             Err(error) => {
                 out.flush()?;
-                return damaged(error);
+                return corrupt(error);
             }
         }
     }
@@ -56,8 +56,8 @@ pub fn run(options: &DumpOptions) -> Result<Verdict, Box<dyn Error>> {
 }
 
 /// Reports damage found while reading. It counts as a finding, not as a failure of the command.
-pub fn damaged(error: StorageError) -> Result<Verdict, Box<dyn Error>> {
-    let StorageError::Damaged { path, offset, what, .. } = error else { return Err(error.into()) };
+pub fn corrupt(error: StorageError) -> Result<Verdict, Box<dyn Error>> {
+    let StorageError::Corrupt { path, offset, what, .. } = error else { return Err(error.into()) };
     eprintln!("ringkeeper-snapshot: {} is damaged at byte {offset}: {what}. The rest was not read", path.display());
     Ok(Verdict::Found)
 }

@@ -9,7 +9,7 @@ use ringkeeper_tools::offline::progress::Progress;
 use serde_json::json;
 
 use crate::at::{state, walk_by_name};
-use crate::dump::{damaged, is_below};
+use crate::dump::{corrupt, is_below};
 use crate::options::{SummaryOptions, newest_snapshot};
 
 /// The counts of a subtree.
@@ -38,7 +38,7 @@ pub fn run(options: &SummaryOptions) -> Result<Verdict, Box<dyn Error>> {
                 Ok(Piece::End) => break,
                 Ok(_) => {}
                 // Incomplete sums would look like complete ones.
-                Err(error) => return damaged(error),
+                Err(error) => return corrupt(error),
             }
             progress.at(reader.position());
         }

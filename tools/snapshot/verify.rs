@@ -28,9 +28,9 @@ struct Found {
 
 pub fn run(options: &FileOptions) -> Result<Verdict, Box<dyn Error>> {
     let mut found = Found::default();
-    let damage = match read(options, &mut found) {
+    let corruption = match read(options, &mut found) {
         Ok(()) => None,
-        Err(StorageError::Damaged { offset, what, .. }) => Some((offset, what)),
+        Err(StorageError::Corrupt { offset, what, .. }) => Some((offset, what)),
         Err(error) => return Err(error.into()),
     };
     let named = snapshot::of_name(&options.file).map(|(zxid, _)| zxid);
@@ -39,8 +39,8 @@ pub fn run(options: &FileOptions) -> Result<Verdict, Box<dyn Error>> {
     let is_own = |zxid: Zxid, digest: u64| Some(zxid) == named || digest == found.digest;
     let recorded = found.recorded.filter(|(zxid, version, _)| zxid.0 > 0 && *version == 2);
     let comparable = recorded.filter(|(zxid, _, digest)| is_own(*zxid, *digest));
-    let mismatch = comparable.filter(|(_, _, digest)| *digest != found.digest && damage.is_none());
-    let damage = damage.or(mismatch.map(|(_, _, digest)| {
+    let mismatch = comparable.filter(|(_, _, digest)| *digest != found.digest && corruption.is_none());
+    let corruption = corruption.or(mismatch.map(|(_, _, digest)| {
         (0, format!("the digest of the tree is {:#x}, but the snapshot says {digest:#x}", found.digest))
     }));
     let Found { znodes, data_bytes, sessions, unknown_acls, .. } = found;
@@ -60,7 +60,7 @@ pub fn run(options: &FileOptions) -> Result<Verdict, Box<dyn Error>> {
             "digest": format!("0x{:x}", found.digest),
             "digest_compared": comparable.is_some(),
             "last": found.last.or(named).map(|zxid| zxid.to_string()),
-            "damage": damage.as_ref().map(|(offset, what)| json!({ "offset": offset, "what": what })),
+            "damage": corruption.as_ref().map(|(offset, what)| json!({ "offset": offset, "what": what })),
         }))?;
     } else {
         let file = options.file.display();
@@ -69,13 +69,13 @@ pub fn run(options: &FileOptions) -> Result<Verdict, Box<dyn Error>> {
         if unknown_acls > 0 {
             out.line(&format!("note: {unknown_acls} znodes have no ACL until the log is replayed"))?;
         }
-        match &damage {
+        match &corruption {
             None => out.line(&format!("ok: the seals are right; digest {digest}"))?,
             Some((offset, what)) => out.line(&format!("DAMAGE: {file} at byte {offset}: {what}"))?,
         }
     }
     out.flush()?;
-    Ok(if damage.is_some() { Verdict::Found } else { Verdict::Fine })
+    Ok(if corruption.is_some() { Verdict::Found } else { Verdict::Fine })
 }
 
 fn read(options: &FileOptions, found: &mut Found) -> Result<(), StorageError> {

@@ -306,7 +306,7 @@ pub enum End {
     /// log ends here, or a crash interrupted a flush.
     Clean(SegmentLink),
     /// Durable bytes are damaged, as a later record proves.
-    Damaged {
+    Corrupt {
         /// End of the valid records.
         link: SegmentLink,
         /// Position of the later record, which was written when the damaged bytes were durable.
@@ -351,7 +351,7 @@ pub fn walk_with_context<'a, E>(
             break;
         }
         if found.is_none() && previous.is_some() && link.zxid < context.known {
-            found = record_behind_damage(segment, salt, link, context.known);
+            found = record_behind_corruption(segment, salt, link, context.known);
             let before = found.map(|(_, record, _)| record.zxid());
             covered.extend(before.map(|before| CoveredCorruption { position: link.end, after: link.zxid, before }));
         }
@@ -370,7 +370,7 @@ pub fn walk_with_context<'a, E>(
         link = SegmentLink { end: position + record_bytes(payload.len()) as u64, crc: record.crc.get(), zxid };
     }
     if let Some((proof, proof_zxid)) = proof(segment, salt, link.end) {
-        return Ok(Walk { previous, end: End::Damaged { link, proof, proof_zxid }, torn: None, covered });
+        return Ok(Walk { previous, end: End::Corrupt { link, proof, proof_zxid }, torn: None, covered });
     }
     Ok(Walk { previous, end: End::Clean(link), torn: torn_record(segment, link), covered })
 }
@@ -386,7 +386,7 @@ fn proof(segment: &[u8], salt: u64, end: u64) -> Option<(u64, Zxid)> {
 }
 
 /// The first intact record behind damaged ones that were durable, if its transaction is known.
-fn record_behind_damage(
+fn record_behind_corruption(
     segment: &[u8],
     salt: u64,
     link: SegmentLink,
@@ -539,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_in_durable_records_is_damage_and_in_the_last_a_torn_tail() {
+    fn a_flipped_bit_in_durable_records_is_corruption_and_in_the_last_a_torn_tail() {
         let (header, bytes, starts) = segment(&[50, 20, 30]);
         for bit in starts[0] * 8..starts[3] * 8 {
             let mut flipped = bytes.clone();
@@ -553,40 +553,40 @@ mod tests {
             if seen.len() == 2 {
                 assert!(matches!(end, End::Clean(link) if link.end == at));
             } else {
-                assert!(matches!(end, End::Damaged { link, .. } if link.end == at), "bit {bit}: {end:?}");
+                assert!(matches!(end, End::Corrupt { link, .. } if link.end == at), "bit {bit}: {end:?}");
             }
         }
     }
 
     /// With much data waiting for a flush, later records do not say yet that the flush has ended.
     #[test]
-    fn damage_differs_from_a_torn_tail_however_much_waits() {
+    fn corruption_differs_from_a_torn_tail_however_much_waits() {
         let header = SegmentHeader::new(3, SALT);
         let mut bytes = header.to_block().to_vec();
         let mut previous_crc = encode_link(&mut bytes, SALT, BEFORE);
-        let damaged = bytes.len();
+        let corrupt = bytes.len();
         let mut append = |bytes: &mut Vec<u8>, zxid, durable| {
             let place = RecordPosition { salt: SALT, position: bytes.len() as u64, previous_crc, durable };
             previous_crc = encode_record(bytes, place, Kind::Txn, Zxid(zxid), &vec![1; 1 << 20]);
         };
-        (11..51).for_each(|zxid| append(&mut bytes, zxid, damaged as u64));
+        (11..51).for_each(|zxid| append(&mut bytes, zxid, corrupt as u64));
         let durable = bytes.len() as u64;
         append(&mut bytes, 51, durable);
-        bytes[damaged + RECORD_HEADER_BYTES] ^= 1;
+        bytes[corrupt + RECORD_HEADER_BYTES] ^= 1;
         // A record that claims to be longer than the segment does not end the search.
-        let claims = damaged + RECORD_HEADER_BYTES + 64;
+        let claims = corrupt + RECORD_HEADER_BYTES + 64;
         let length = RecordHeader {
             crc: 0.into(),
             previous_crc: 0.into(),
             payload_bytes: u32::MAX.into(),
             kind: (Kind::Txn as u32).into(),
             zxid: 1.into(),
-            durable: (damaged as u64 + 8).into(),
+            durable: (corrupt as u64 + 8).into(),
         };
         bytes[claims..claims + RECORD_HEADER_BYTES].copy_from_slice(length.as_bytes());
         let (seen, end) = zxids(&bytes, &header);
         assert_eq!(seen, [0i64; 0]);
-        assert!(matches!(end, End::Damaged { proof_zxid: Zxid(51), .. }), "{end:?}");
+        assert!(matches!(end, End::Corrupt { proof_zxid: Zxid(51), .. }), "{end:?}");
     }
 
     /// Otherwise a client could make a start compute checksums of terabytes.
@@ -629,9 +629,9 @@ mod tests {
         assert!(SegmentHeader::read(&[0; BLOCK_BYTES]).is_err());
         assert!(SegmentHeader::read(&bytes[..10]).is_err());
         for byte in 0..size_of::<SegmentHeader>() {
-            let mut damaged = bytes.clone();
-            damaged[byte] ^= 4;
-            assert!(SegmentHeader::read(&damaged).is_err(), "byte {byte}");
+            let mut corrupt = bytes.clone();
+            corrupt[byte] ^= 4;
+            assert!(SegmentHeader::read(&corrupt).is_err(), "byte {byte}");
         }
         assert_eq!(header.sequence(), 3);
     }

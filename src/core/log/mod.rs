@@ -377,7 +377,7 @@ mod tests {
             // The device had only cached it when the power failed.
             file[2 * BLOCK_BYTES..3 * BLOCK_BYTES].fill(0);
             let end = format::walk(&file, &header, |_| Ok::<(), ()>(())).unwrap().end;
-            assert_eq!(matches!(end, End::Damaged { .. }), force_sync, "{end:?}");
+            assert_eq!(matches!(end, End::Corrupt { .. }), force_sync, "{end:?}");
         }
     }
 

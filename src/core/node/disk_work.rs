@@ -62,7 +62,7 @@ pub struct Failure {
     /// The disk was full.
     pub is_full: bool,
     /// Data on disk is damaged, missing or unreadable, so that a copy of it may help.
-    pub is_damage: bool,
+    pub is_corruption: bool,
 }
 
 impl fmt::Display for Failure {
@@ -157,7 +157,7 @@ impl DiskWork {
                 *self = DiskWork::Replacing { what, then: Event::Reloaded(data_tree, differs) };
                 Step::Replace(source)
             }
-            (DiskWork::Reading { .. }, Err(error)) if error.is_damage => self.set_aside(error.to_string()),
+            (DiskWork::Reading { .. }, Err(error)) if error.is_corruption => self.set_aside(error.to_string()),
             // The files may be intact, and the next start reads them.
             (DiskWork::Reading { .. }, Err(error)) => {
                 Step::Fail(format!("the state could not be read back from disk: {error}"))
@@ -190,9 +190,9 @@ impl DiskWork {
 mod tests {
     use super::*;
 
-    const DENIED: Failure = Failure { why: String::new(), is_full: false, is_damage: false };
-    const FULL: Failure = Failure { why: String::new(), is_full: true, is_damage: false };
-    const CORRUPT: Failure = Failure { why: String::new(), is_full: false, is_damage: true };
+    const DENIED: Failure = Failure { why: String::new(), is_full: false, is_corruption: false };
+    const FULL: Failure = Failure { why: String::new(), is_full: true, is_corruption: false };
+    const CORRUPT: Failure = Failure { why: String::new(), is_full: false, is_corruption: true };
 
     #[test]
     fn epochs_wait_for_room_and_any_other_failure_ends_the_server() {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn only_damage_takes_a_history_away_that_cannot_be_read() {
+    fn only_corruption_takes_a_history_away_that_cannot_be_read() {
         assert!(matches!(DiskWork::reload().0.next(Err(CORRUPT)), Step::SetAside));
         assert!(matches!(DiskWork::reload().0.next(Err(DENIED)), Step::Fail(_)));
     }

@@ -250,7 +250,7 @@ pub struct LearnerInfo {
     pub config_version: i64,
     /// Whether the learner understands [`PacketKind::HandOver`]. Stored after Apache's 20 bytes, which Apache's leader
     /// ignores.
-    pub knows_hand_over: bool,
+    pub knows_handover: bool,
     /// Whether the learner can follow its leader into another epoch, when NEWLEADER arrives while it serves. Also
     /// stored there.
     pub knows_next_epoch: bool,
@@ -280,7 +280,7 @@ impl LearnerInfo {
         out.put_int(self.protocol_version);
         out.put_long(self.config_version);
         let feature = |known, feature| if known { feature } else { 0 };
-        let features = feature(self.knows_hand_over, FEATURE_LEADER_TRANSFER)
+        let features = feature(self.knows_handover, FEATURE_LEADER_TRANSFER)
             | feature(self.knows_next_epoch, FEATURE_EPOCH_ROLLOVER)
             | feature(self.knows_keeper, FEATURE_KEEPER)
             | feature(self.knows_batches, FEATURE_SAFE_BATCHES);
@@ -300,13 +300,13 @@ impl LearnerInfo {
         let is_ringkeeper = r.rest().len() >= 8 && r.int()? == RINGKEEPER;
         let features = if is_ringkeeper { r.int()? } else { 0 };
         let knows = |feature| features & feature != 0;
-        let (knows_hand_over, knows_next_epoch) = (knows(FEATURE_LEADER_TRANSFER), knows(FEATURE_EPOCH_ROLLOVER));
+        let (knows_handover, knows_next_epoch) = (knows(FEATURE_LEADER_TRANSFER), knows(FEATURE_EPOCH_ROLLOVER));
         let (knows_keeper, knows_batches) = (knows(FEATURE_KEEPER), knows(FEATURE_BATCHES | FEATURE_SAFE_BATCHES));
         Ok(LearnerInfo {
             sid,
             protocol_version,
             config_version,
-            knows_hand_over,
+            knows_handover,
             knows_next_epoch,
             knows_keeper,
             knows_batches,
@@ -600,7 +600,7 @@ mod tests {
             sid: 1,
             protocol_version: PROTOCOL_VERSION,
             config_version: 0x1_0000_0000,
-            knows_hand_over: false,
+            knows_handover: false,
             knows_next_epoch: false,
             knows_keeper: false,
             knows_batches: false,
@@ -665,7 +665,7 @@ mod tests {
             sid: 7,
             protocol_version: PROTOCOL_VERSION,
             config_version: 3,
-            knows_hand_over: true,
+            knows_handover: true,
             knows_next_epoch: true,
             knows_keeper: true,
             knows_batches: true,
@@ -674,7 +674,7 @@ mod tests {
         assert_eq!(LearnerInfo::decode(&whole), Ok(info));
         // Like Apache's: the rest of the record is the same.
         let apaches = LearnerInfo {
-            knows_hand_over: false,
+            knows_handover: false,
             knows_next_epoch: false,
             knows_keeper: false,
             knows_batches: false,
@@ -682,7 +682,7 @@ mod tests {
         };
         assert_eq!(LearnerInfo::decode(&whole[..20]), Ok(apaches));
         for one in [
-            LearnerInfo { knows_hand_over: false, ..info },
+            LearnerInfo { knows_handover: false, ..info },
             LearnerInfo { knows_next_epoch: false, ..info },
             LearnerInfo { knows_keeper: false, ..info },
             LearnerInfo { knows_batches: false, ..info },
@@ -717,7 +717,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hand_over_names_the_successor_and_its_supporters() {
+    fn a_leader_transfer_names_the_successor_and_its_supporters() {
         let supporters = BTreeSet::from([ServerId(2), ServerId(3)]);
         let hand_over = LeaderTransfer { successor: ServerId(3), supporters };
         check(

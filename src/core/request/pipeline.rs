@@ -293,8 +293,8 @@ impl Pipeline {
     }
 
     /// Counts from here on.
-    pub fn reset_figures(&mut self) {
-        self.quota_log.reset_figures();
+    pub fn reset_metrics(&mut self) {
+        self.quota_log.reset_metrics();
         (self.accepted, self.settled) = (self.accepted - self.settled, 0);
     }
 

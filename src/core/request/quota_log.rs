@@ -28,7 +28,7 @@ impl QuotaLog {
         &self.refused
     }
 
-    pub fn reset_figures(&mut self) {
+    pub fn reset_metrics(&mut self) {
         self.refused.clear();
     }
 
@@ -100,7 +100,7 @@ mod tests {
             log.line(Instant(0), &QuotaExceeded { hard: true, ..exceeded(&format!("/{number}"), Measure::Count, 3) });
         }
         assert_eq!(log.refused().len(), QUOTAS_MAX);
-        log.reset_figures();
+        log.reset_metrics();
         assert!(log.refused().is_empty());
     }
 

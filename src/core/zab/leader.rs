@@ -152,7 +152,7 @@ struct Learner {
     /// This server's tree when it sent the history.
     tree: Option<TreeDigest>,
     /// Whether the learner understands HANDOVER.
-    knows_hand_over: bool,
+    knows_handover: bool,
     /// Whether the learner can follow this leader into another epoch.
     knows_next_epoch: bool,
     /// Whether the learner knows the requests of ClickHouse's Keeper.
@@ -376,7 +376,7 @@ impl Leader {
     }
 
     /// Resets the sizes of proposals and the times of acknowledgements.
-    pub fn reset_figures(&mut self) {
+    pub fn reset_metrics(&mut self) {
         self.proposal_bytes = None;
         self.ack_times.clear();
     }
@@ -417,7 +417,7 @@ impl Leader {
             unacked: None,
             given: Zxid::ZERO,
             tree: None,
-            knows_hand_over: false,
+            knows_handover: false,
             knows_next_epoch: false,
             knows_keeper: false,
             knows_batches: false,
@@ -493,7 +493,7 @@ impl Leader {
             }
             // Apache's observer master forwards the lease requests of its observers, and needs all replies in order.
             (Stage::Serving, PacketKind::Revalidate) => match lease::decode_request(packet) {
-                Some(touches) if learner.knows_hand_over => {
+                Some(touches) if learner.knows_handover => {
                     self.on_lease_request(link, touches, out);
                     Ok(())
                 }

@@ -228,7 +228,7 @@ impl Learner {
             sid: settings.id.0,
             protocol_version: quorum::PROTOCOL_VERSION,
             config_version: learner.view.current().version(),
-            knows_hand_over: true,
+            knows_handover: true,
             knows_next_epoch: true,
             knows_keeper: true,
             knows_batches: learner.knows_batches(),

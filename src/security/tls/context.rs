@@ -160,7 +160,7 @@ impl StoreFile {
         };
         Store::read(&file, &password).map_err(|error| match error {
             StoreError::Password => self.problem(error, format!("the store's own password by {}.{named}", self.key)),
-            StoreError::Damaged(_) | StoreError::Unsupported(_) => {
+            StoreError::Corrupt(_) | StoreError::Unsupported(_) => {
                 self.problem(error, "a complete store in the format JKS, PKCS12 or PEM")
             }
         })

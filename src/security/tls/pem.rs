@@ -57,10 +57,10 @@ mod tests {
     }
 
     #[test]
-    fn damaged_sections_are_reported() {
+    fn corrupt_sections_are_reported() {
         let error = |text: &str| sections(text.as_bytes()).unwrap_err();
         assert_eq!(error("-----BEGIN X-----\nAAEC\n"), "it ends before -----END X-----");
-        let damaged = error("-----BEGIN X-----\nA*EC\n-----END X-----\n");
-        assert!(damaged.starts_with("the section before -----END X----- is corrupt: "), "{damaged}");
+        let corrupt = error("-----BEGIN X-----\nA*EC\n-----END X-----\n");
+        assert!(corrupt.starts_with("the section before -----END X----- is corrupt: "), "{corrupt}");
     }
 }

@@ -31,7 +31,7 @@ pub enum StoreError {
     /// The password is wrong.
     Password,
     /// The file is incomplete or changed, or is not a store.
-    Damaged(String),
+    Corrupt(String),
     /// The server does not support its format.
     Unsupported(String),
 }
@@ -40,7 +40,7 @@ impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             StoreError::Password => f.write_str("Keystore was tampered with, or password was incorrect"),
-            StoreError::Damaged(what) | StoreError::Unsupported(what) => f.write_str(what),
+            StoreError::Corrupt(what) | StoreError::Unsupported(what) => f.write_str(what),
         }
     }
 }
@@ -72,7 +72,7 @@ impl Store {
     fn read_pem(file: &[u8], password: &str) -> Result<Store, StoreError> {
         let mut store = Store::default();
         let mut key = None;
-        for section in pem::sections(file).map_err(StoreError::Damaged)? {
+        for section in pem::sections(file).map_err(StoreError::Corrupt)? {
             let found: PrivateKeyDer<'static> = match section.label.as_str() {
                 "TRUSTED CERTIFICATE" => {
                     // openssl appends the uses that it trusts the certificate for.
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_password_differs_from_damage() {
+    fn a_wrong_password_differs_from_corruption() {
         for name in ["server.p12", "server.jks", "server-legacy.p12", "server-encrypted.pem", "trust.jks", "trust.p12"]
         {
             assert_eq!(read(name, "wrong").unwrap_err(), StoreError::Password, "{name}");
@@ -176,7 +176,7 @@ mod tests {
             let file = golden(name);
             for len in [5, 100, file.len() - 30, file.len() - 1] {
                 let cut = Store::read(&file[..len], "changeit");
-                assert!(matches!(cut, Err(StoreError::Damaged(_))), "{name} of {len} bytes: {cut:?}");
+                assert!(matches!(cut, Err(StoreError::Corrupt(_))), "{name} of {len} bytes: {cut:?}");
             }
         }
         for (name, expected) in

@@ -187,7 +187,7 @@ impl Routes {
                 put("timestamp", json!(seconds));
             }
             "leader" => *data = self.leader_json(total)?,
-            "monitor" => *data = self.telemetry.figures(0, |figures| figures.json()),
+            "monitor" => *data = self.telemetry.with_metrics(0, |metrics| metrics.json()),
             "observers" => {
                 let observers = self.telemetry.ask(Subject::Order).order().status.and_then(|status| status.observers);
                 let observers = observers.unwrap_or_default();

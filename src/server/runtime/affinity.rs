@@ -135,11 +135,11 @@ mod tests {
             let all = cores();
             let home = vec![all[0]];
             allow(&home).expect("it is one of the allowed cores");
-            let mut roaming = AdaptiveAffinity::new(all[0], all.clone()).expect("the kernel tells");
+            let mut affinity = AdaptiveAffinity::new(all[0], all.clone()).expect("the kernel tells");
             let mut cores_after = |tenths_of_a_second: u32, busy_ms_of_each: u64| {
                 for _ in 0..tenths_of_a_second {
-                    let Load { since, busy, .. } = roaming.load;
-                    roaming.follow(since + Duration::from_millis(100), busy + Duration::from_millis(busy_ms_of_each));
+                    let Load { since, busy, .. } = affinity.load;
+                    affinity.follow(since + Duration::from_millis(100), busy + Duration::from_millis(busy_ms_of_each));
                 }
                 cores()
             };

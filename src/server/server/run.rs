@@ -318,7 +318,7 @@ fn recover(config: &Config) -> Result<Recovery, StorageError> {
         ..recovery::Options::default()
     };
     let recovered = match recovery::recover(&dirs, &options) {
-        Err(error) if config.ensemble.is_some() && error.is_damage() => {
+        Err(error) if config.ensemble.is_some() && error.is_corruption() => {
             let aside = replace::set_aside(&dirs)?;
             tracing::error!(
                 "{error}. The data on disk is set aside in {aside}. This server copies everything from the leader, and does \

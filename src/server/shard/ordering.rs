@@ -91,7 +91,7 @@ pub struct OrderingShard {
     appended: RefCell<VecDeque<(Zxid, Instant)>>,
     fatal: Box<dyn Fn(String)>,
     /// Set if the thread may leave its core.
-    roaming: RefCell<Option<AdaptiveAffinity>>,
+    affinity: RefCell<Option<AdaptiveAffinity>>,
     /// Notified when a record does not fit, or a segment was taken into use.
     pub segment_wanted: Notify,
     /// Notified when transactions were committed or became durable.
@@ -136,7 +136,7 @@ impl OrderingShard {
             failed: Cell::new(false),
             appended: RefCell::default(),
             fatal,
-            roaming: RefCell::default(),
+            affinity: RefCell::default(),
             segment_wanted: Notify::default(),
             safe_some: Notify::default(),
             ticked: Notify::default(),
@@ -145,8 +145,8 @@ impl OrderingShard {
     }
 
     /// Lets the thread leave its core while it is busy.
-    pub fn adapt_affinity(&self, roaming: AdaptiveAffinity) {
-        self.roaming.replace(Some(roaming));
+    pub fn adapt_affinity(&self, affinity: AdaptiveAffinity) {
+        self.affinity.replace(Some(affinity));
     }
 
     /// Slows down the writers while the backlog of a broadcast shard on another core is too large.
@@ -230,13 +230,13 @@ impl OrderingShard {
             self.questions.ordering_beats();
             runtime::sleep(Duration::from_millis(TICK_MS)).await;
             self.ticked.notify();
-            self.roaming.borrow_mut().iter_mut().for_each(AdaptiveAffinity::look);
+            self.affinity.borrow_mut().iter_mut().for_each(AdaptiveAffinity::look);
             let now = self.clock.now();
             if self.questions.take_ensemble_reset() {
                 self.requests.turns.take();
                 match &mut self.ordering.borrow_mut().engine {
-                    Engine::Standalone(pipeline) => pipeline.reset_figures(),
-                    Engine::Ensemble(peer) => peer.reset_figures(),
+                    Engine::Standalone(pipeline) => pipeline.reset_metrics(),
+                    Engine::Ensemble(peer) => peer.reset_metrics(),
                 }
             }
             self.metrics.tell_turns(&mut self.requests.turns.borrow_mut(), now);

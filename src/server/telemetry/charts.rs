@@ -72,11 +72,11 @@ impl Ring {
         let at = |time: i64| -> Option<Row> {
             let place = self.place(time);
             let bytes = bytes.get(place..place + ROW_BYTES)?;
-            let (stamp, figures) = bytes.split_at(8);
+            let (stamp, metrics) = bytes.split_at(8);
             // An empty place has zeros.
             let is_here = time != 0 && stamp == time.to_le_bytes();
-            let figure = |at: usize| f32::from_le_bytes(figures[4 * at..4 * at + 4].try_into().expect("four bytes"));
-            is_here.then(|| std::array::from_fn(figure))
+            let metric = |at: usize| f32::from_le_bytes(metrics[4 * at..4 * at + 4].try_into().expect("four bytes"));
+            is_here.then(|| std::array::from_fn(metric))
         };
         let times = (1..=self.rows as i64).map(|age| now - age);
         let rows: Vec<Option<Row>> = times.map(|time| at(time).or_else(|| at(time - 1).and(at(time + 1)))).collect();

@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_figure_is_found_in_the_table() {
+    fn every_metric_is_found_in_the_table() {
         for (name, text) in HELP_TEXTS {
             assert_eq!(meaning(name), *text, "the table must be in alphabetical order");
             // A line of the text format ends at a line break, and a backslash begins an escape sequence.

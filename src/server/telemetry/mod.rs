@@ -317,10 +317,10 @@ impl Telemetry {
     /// has all.
     pub fn metrics(&self, wanted: Vec<String>, of_process: bool) -> String {
         let mut out = Exposition::new(wanted);
-        self.figures(0, |figures| {
-            figures.tell(&mut out);
+        self.with_metrics(0, |metrics| {
+            metrics.tell(&mut out);
             if of_process {
-                out.process(&Process::read(figures.open_files, figures.open_files_max, self.start_seconds));
+                out.process(&Process::read(metrics.open_files, metrics.open_files_max, self.start_seconds));
             }
         });
         out.into_text()
@@ -341,7 +341,7 @@ pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Telemetry {
-    pub(crate) fn figures<T>(&self, shard: usize, tell: impl FnOnce(&MetricsSnapshot<'_>) -> T) -> T {
+    pub(crate) fn with_metrics<T>(&self, shard: usize, tell: impl FnOnce(&MetricsSnapshot<'_>) -> T) -> T {
         let (order, tree) = (self.ask(Subject::Order), self.ask(Subject::Tree));
         let order = order.order();
         let quotas = tree.tree().map_or_else(Quotas::default, |tree| Quotas::of(&tree));

@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scraper_gets_the_requested_figures() {
+    fn a_scraper_gets_the_requested_metrics() {
         let all = |wanted: &[&str]| {
             let mut out = Exposition::new(wanted.iter().map(|name| (*name).to_owned()).collect());
             out.gauge("znode_count", Value::Int(11));

@@ -143,7 +143,7 @@ impl Telemetry {
     }
 
     fn mntr(&self, shard: usize) -> String {
-        self.figures(shard, |figures| figures.text())
+        self.with_metrics(shard, |metrics| metrics.text())
     }
 
     fn conf(&self) -> String {

@@ -29,12 +29,12 @@ struct Frame {
 }
 
 impl ApacheReader {
-    /// Opens a log that begins with "ZKLG". Errors: `Damaged` if it is shorter than its header.
+    /// Opens a log that begins with "ZKLG". Errors: `Corrupt` if it is shorter than its header.
     pub fn open(path: &Path) -> Result<ApacheReader, StorageError> {
         let mut window = Window::open(path)?;
         let head = window.at(0, FILE_HEADER_BYTES)?;
         let Some(header) = head.first_chunk::<FILE_HEADER_BYTES>() else {
-            return Err(StorageError::Damaged {
+            return Err(StorageError::Corrupt {
                 path: path.to_owned(),
                 offset: head.len() as u64,
                 what: "the file ends inside its header of 16 bytes".to_owned(),

@@ -172,7 +172,7 @@ impl LogReader {
             FileKind::NativeLog => if_there(NativeReader::open(&file.path).map(LogReader::Native)),
             FileKind::ApacheLog => if_there(ApacheReader::open(&file.path).map(LogReader::Apache)),
             FileKind::Empty => Ok(None),
-            _ => Err(StorageError::Damaged {
+            _ => Err(StorageError::Corrupt {
                 path: file.path.clone(),
                 offset: 0,
                 what: format!("its name is that of a log, but it is {}", file.kind.words()),

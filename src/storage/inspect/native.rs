@@ -44,11 +44,11 @@ pub struct NativeReader {
 }
 
 impl NativeReader {
-    /// Opens a segment. Errors: `Damaged` if its header is damaged. If the server recycles the segment meanwhile, the
+    /// Opens a segment. Errors: `Corrupt` if its header is damaged. If the server recycles the segment meanwhile, the
     /// records end there.
     pub fn open(path: &Path) -> Result<NativeReader, StorageError> {
         let mut window = Window::open(path)?;
-        let header = SegmentHeader::read(window.at(0, BLOCK_BYTES)?).map_err(|what| StorageError::Damaged {
+        let header = SegmentHeader::read(window.at(0, BLOCK_BYTES)?).map_err(|what| StorageError::Corrupt {
             path: path.to_owned(),
             offset: 0,
             what: what.to_owned(),

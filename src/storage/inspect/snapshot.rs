@@ -59,7 +59,7 @@ impl SnapshotZnode {
     }
 }
 
-/// Checks a snapshot as a start does: its seals, and the digest of the tree if the file has one. Errors: `Damaged`, or
+/// Checks a snapshot as a start does: its seals, and the digest of the tree if the file has one. Errors: `Corrupt`, or
 /// `Io`.
 pub fn check_snapshot(file: &SnapshotFile) -> Result<(), StorageError> {
     let mut reader = SnapshotReader::open(&file.path)?;
@@ -70,7 +70,7 @@ pub fn check_snapshot(file: &SnapshotFile) -> Result<(), StorageError> {
             // The digest of another moment says nothing about this tree.
             Piece::Digest(zxid, 2, recorded) if zxid == file.zxid && zxid > Zxid::ZERO && recorded != digest => {
                 let what = format!("the digest of the tree is {digest:#x}, but the snapshot says {recorded:#x}");
-                return Err(reader.damaged(0, what));
+                return Err(reader.corrupt(0, what));
             }
             Piece::End => return Ok(()),
             _ => {}
@@ -111,12 +111,12 @@ impl SnapshotReader {
         let header = reader.take(FILE_HEADER_BYTES as u64, "the header")?;
         if !header.starts_with(MAGIC) {
             return Err(
-                reader.damaged(0, "a snapshot begins with \"ZKSN\", but the compressed data here does not".to_owned())
+                reader.corrupt(0, "a snapshot begins with \"ZKSN\", but the compressed data here does not".to_owned())
             );
         }
         let version = i32::from_be_bytes(header[4..8].try_into().expect("4 bytes"));
         if version != 2 {
-            return Err(reader.damaged(0, format!("version {version} of the format is unknown, only 2 is supported")));
+            return Err(reader.corrupt(0, format!("version {version} of the format is unknown, only 2 is supported")));
         }
         let sessions = reader.count("the number of sessions")?;
         reader.stage = Stage::Sessions(sessions);
@@ -142,7 +142,7 @@ impl SnapshotReader {
         &self.seals
     }
 
-    /// The next piece. Errors: `Damaged` at the first damage; later pieces cannot be read.
+    /// The next piece. Errors: `Corrupt` at the first damage; later pieces cannot be read.
     pub fn read(&mut self) -> Result<Piece, StorageError> {
         match self.stage {
             Stage::Sessions(0) => {
@@ -215,7 +215,7 @@ impl SnapshotReader {
         };
         match follows {
             true => Ok(()),
-            false => Err(self.damaged(position, format!("the znode {path:?} does not follow its parent"))),
+            false => Err(self.corrupt(position, format!("the znode {path:?} does not follow its parent"))),
         }
     }
 
@@ -246,7 +246,7 @@ impl SnapshotReader {
             self.stage = Stage::Sections(2);
             return Ok(Piece::LastZxid(zxid));
         }
-        Err(self.damaged(self.content.position(), "more data follows the last seal".to_owned()))
+        Err(self.corrupt(self.content.position(), "more data follows the last seal".to_owned()))
     }
 
     fn check_seal(&mut self) -> Result<(), StorageError> {
@@ -255,14 +255,14 @@ impl SnapshotReader {
         let recorded = self.long("a seal")?;
         if recorded != found {
             let what = format!("CRC corruption: the checksum is {found:#x}, but the file says {recorded:#x}");
-            return Err(self.damaged(position, what));
+            return Err(self.corrupt(position, what));
         }
         match self.string("a seal")? {
             end if end == "/" => {
                 self.seals.push(self.content.position());
                 Ok(())
             }
-            end => Err(self.damaged(position, format!("a seal ends with \"/\", this one with {end:?}"))),
+            end => Err(self.corrupt(position, format!("a seal ends with \"/\", this one with {end:?}"))),
         }
     }
 
@@ -278,7 +278,7 @@ impl SnapshotReader {
         let position = self.content.position();
         match self.int(what)? {
             count @ 0.. => Ok(count),
-            count => Err(self.damaged(position, format!("{what} cannot be {count}"))),
+            count => Err(self.corrupt(position, format!("{what} cannot be {count}"))),
         }
     }
 
@@ -286,7 +286,7 @@ impl SnapshotReader {
         let position = self.content.position();
         match self.buffer(what)? {
             Some(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
-            None => Err(self.damaged(position, format!("{what} is null"))),
+            None => Err(self.corrupt(position, format!("{what} is null"))),
         }
     }
 
@@ -295,7 +295,7 @@ impl SnapshotReader {
         match self.int(what)? {
             -1 => Ok(None),
             len @ 0.. if len as u64 <= RECORD_BYTES_MAX => self.take(len as u64, what).map(Some),
-            len => Err(self.damaged(position, format!("{what} cannot have a length of {len}"))),
+            len => Err(self.corrupt(position, format!("{what} cannot have a length of {len}"))),
         }
     }
 
@@ -311,18 +311,18 @@ impl SnapshotReader {
 
     fn failed(&self, error: ContentError, what: &str) -> StorageError {
         match error {
-            ContentError::Ends(position) => self.damaged(position, format!("the file ends inside {what}")),
+            ContentError::Ends(position) => self.corrupt(position, format!("the file ends inside {what}")),
             ContentError::Compression(error) => {
                 let what = format!("cannot decompress {what}: {error}");
-                self.damaged(self.content.position(), what)
+                self.corrupt(self.content.position(), what)
             }
             ContentError::Io(error) => error,
         }
     }
 
-    fn damaged(&self, offset: u64, what: String) -> StorageError {
+    fn corrupt(&self, offset: u64, what: String) -> StorageError {
         let path: PathBuf = self.content.path().to_owned();
         let remedy = "An older snapshot and the log are used at start-up if they are there".to_owned();
-        StorageError::Damaged { path, offset, what, remedy }
+        StorageError::Corrupt { path, offset, what, remedy }
     }
 }

@@ -68,7 +68,7 @@ fn newest_whole(dir: &Path) -> Result<Option<SnapshotFile>, StorageError> {
     for file in snapshot::list(dir)? {
         match check_snapshot(&file) {
             Ok(()) => return Ok(Some(file)),
-            Err(error @ StorageError::Io { .. }) if !error.is_damage() && !error.is_absence() => return Err(error),
+            Err(error @ StorageError::Io { .. }) if !error.is_corruption() && !error.is_absence() => return Err(error),
             // The file is skipped by a start, or a running server has purged it.
             Err(_) => {}
         }
@@ -122,7 +122,7 @@ mod tests {
 
     /// A segment has about thirty transactions, and the snapshot is in the middle of one.
     #[test]
-    fn damage_that_the_newest_intact_snapshot_covers_is_harmless() {
+    fn corruption_that_the_newest_intact_snapshot_covers_is_harmless() {
         let dir = directory_of("start-covered", 1..=300, &[100, 200]);
         let segments = segments::list(dir.path()).unwrap();
         let mut harmless = 0;
@@ -150,7 +150,7 @@ mod tests {
 
     /// Apache's files remain until they are purged, and each start reads the newest.
     #[test]
-    fn damage_in_apaches_log_counts_if_it_prevents_a_start() {
+    fn corruption_in_apaches_log_counts_if_it_prevents_a_start() {
         let dir = directory_of("start-apache", 1..=300, &[40, 200]);
         let (mut ends, mut written) = (Vec::new(), Vec::new());
         for file in find_logs(dir.path()).unwrap() {
@@ -189,7 +189,7 @@ mod tests {
 
     /// Apache's server has continued after a snapshot that is damaged now, so the start needs the segments before it.
     #[test]
-    fn segments_before_apaches_log_count_if_the_snapshot_between_them_is_damaged() {
+    fn segments_before_apaches_log_count_if_the_snapshot_between_them_is_corrupt() {
         let dir = directory_of("start-turns", 1..=300, &[100, 250, 300]);
         let mut writer = ApacheLogWriter::create(dir.path(), Zxid((1 << 32) + 1)).unwrap();
         for zxid in (1 << 32) + 1..=(1 << 32) + 50 {
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_begins_after_the_snapshot_is_damaged() {
+    fn a_log_that_begins_after_the_snapshot_is_corrupt() {
         let dir = directory_of("start-behind", 1..=300, &[10]);
         assert!(!is_corrupt(&dir));
         fs::remove_file(segments::path(dir.path(), 1)).unwrap();

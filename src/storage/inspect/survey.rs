@@ -93,7 +93,7 @@ pub struct Survey {
     needs_snapshot: Option<Zxid>,
     findings: Vec<Finding>,
     findings_left_out: u64,
-    damage: bool,
+    is_corrupt: bool,
     last: Option<Zxid>,
     /// A break at the end of an Apache file. The next file may explain it.
     open: Option<(PathBuf, Break)>,
@@ -142,7 +142,7 @@ impl Survey {
                 self.add(&file.path, 0, Severity::Note, what.to_owned());
                 return Ok(survey);
             }
-            Err(StorageError::Damaged { offset, what, .. }) => {
+            Err(StorageError::Corrupt { offset, what, .. }) => {
                 survey.is_corrupt = true;
                 self.add(&file.path, offset, Severity::Corruption, what);
                 return Ok(survey);
@@ -250,7 +250,7 @@ impl Survey {
         SurveyEnd {
             findings: self.findings,
             findings_left_out: self.findings_left_out,
-            is_corrupt: self.damage,
+            is_corrupt: self.is_corrupt,
             last: self.last,
             needs_snapshot: self.needs_snapshot,
         }
@@ -364,7 +364,7 @@ impl Survey {
     }
 
     fn add(&mut self, path: &Path, offset: u64, severity: Severity, what: String) {
-        self.damage |= severity == Severity::Corruption;
+        self.is_corrupt |= severity == Severity::Corruption;
         if self.findings.len() < FINDINGS_MAX {
             self.findings.push(Finding { path: path.to_owned(), offset, severity, what });
         } else {

@@ -58,7 +58,7 @@ fn look(dir: &TempDir, bytes: &[u8]) -> Option<(FileSurvey, SurveyEnd)> {
 }
 
 #[test]
-fn a_log_cut_anywhere_has_the_records_before_the_cut_and_no_damage() {
+fn a_log_cut_anywhere_has_the_records_before_the_cut_and_no_corruption() {
     let dir = TempDir::named("inspect-cut");
     for (bytes, ends) in [segment(&dir), apache()] {
         // The header of a segment is one block, mostly zeros.
@@ -123,7 +123,7 @@ fn a_flipped_byte_and_the_records_after_it_are_found() {
 }
 
 #[test]
-fn a_damaged_first_record_of_apaches_log_is_found() {
+fn a_corrupt_first_record_of_apaches_log_is_found() {
     let dir = TempDir::named("inspect-first");
     let (mut bytes, ends) = apache();
     bytes[ends[0] as usize - 2] ^= 0x10;
@@ -163,7 +163,7 @@ fn noise_and_holes_are_read_to_the_end() {
 
 /// After the reader has read a part of the file, the server writes beyond that part.
 #[test]
-fn writes_during_the_reading_of_a_segment_are_not_damage() {
+fn writes_during_the_reading_of_a_segment_are_not_corruption() {
     let dir = TempDir::named("inspect-written");
     let mut writer = NativeLogWriter::new(dir.path(), 1, 4 << 20, || 42);
     (1..=500).for_each(|zxid| writer.append(Zxid(zxid), &payload(zxid)).unwrap());
@@ -190,7 +190,7 @@ fn writes_during_the_reading_of_a_segment_are_not_damage() {
 }
 
 #[test]
-fn a_missing_file_in_the_middle_is_damage() {
+fn a_missing_file_in_the_middle_is_corruption() {
     let dir = TempDir::named("inspect-missing");
     let mut writer = NativeLogWriter::new(dir.path(), 1, 0, || 42);
     (1..=500).for_each(|zxid| writer.append(Zxid(zxid), &payload(zxid)).unwrap());
@@ -209,7 +209,7 @@ fn a_missing_file_in_the_middle_is_damage() {
 
 /// Apache's log remains after ringkeeper has taken over, and the next segments were recycled.
 #[test]
-fn a_gap_between_apaches_log_and_the_first_segment_is_not_damage() {
+fn a_gap_between_apaches_log_and_the_first_segment_is_not_corruption() {
     let dir = TempDir::named("inspect-recycled");
     let mut apache = ApacheLogsWriter::new(dir.path());
     (1..=5).for_each(|zxid| apache.append(Zxid(zxid), &payload(zxid)).unwrap());

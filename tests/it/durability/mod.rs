@@ -1,5 +1,5 @@
 //! Acknowledged writes survive kills, torn tails and full disks, and the server reports damage.
 
-mod damage;
+mod corruption;
 mod full_disk;
 mod kills;

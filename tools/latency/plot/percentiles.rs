@@ -37,9 +37,9 @@ impl Percentiles {
     /// An entry for each curve.
     pub fn legend(&self) -> Vec<Entry> {
         let text = |LabelledResults { name, results }: &LabelledResults<Latency>| {
-            let figures = [("p50", results.p50), ("p99", results.p99), ("p99.9", results.p99_9), ("max", results.max)];
-            let figures: Vec<_> = figures.iter().map(|(label, us)| format!("{label} {}", with_unit(*us))).collect();
-            format!("{name}:  {}", figures.join(",  "))
+            let numbers = [("p50", results.p50), ("p99", results.p99), ("p99.9", results.p99_9), ("max", results.max)];
+            let numbers: Vec<_> = numbers.iter().map(|(label, us)| format!("{label} {}", with_unit(*us))).collect();
+            format!("{name}:  {}", numbers.join(",  "))
         };
         self.curves.iter().enumerate().map(|(i, curve)| Entry { colour: Some(i), text: text(curve) }).collect()
     }

@@ -199,7 +199,7 @@ fn a_znode_whose_acl_is_not_in_the_table_is_closed_until_its_replay() {
 }
 
 #[test]
-fn damage_is_found_wherever_it_is() {
+fn corruption_is_found_wherever_it_is() {
     let data_tree = small();
     let zxid = data_tree.tree().zxid();
     let bytes = encode(&SnapshotSource::of(&data_tree, true), Framing::File);
@@ -211,9 +211,9 @@ fn damage_is_found_wherever_it_is() {
         }
     }
     for bit in 0..8 * bytes.len() {
-        let mut damaged = bytes.clone();
-        damaged[bit / 8] ^= 1 << (bit % 8);
-        let error = decode(&damaged, zxid).err().unwrap_or_else(|| panic!("the flipped bit {bit} was not found"));
+        let mut corrupt = bytes.clone();
+        corrupt[bit / 8] ^= 1 << (bit % 8);
+        let error = decode(&corrupt, zxid).err().unwrap_or_else(|| panic!("the flipped bit {bit} was not found"));
         assert!(error.offset <= bytes.len() as u64, "{error}");
     }
 }

@@ -77,7 +77,7 @@ impl Leader {
         }
         let learner = self.learners.get_mut(&link).expect("looked up by the caller");
         (learner.sid, learner.observer, learner.stage) = (sid, observer, Stage::WaitsForEpoch);
-        (learner.knows_hand_over, learner.knows_next_epoch) = (info.knows_hand_over, info.knows_next_epoch);
+        (learner.knows_handover, learner.knows_next_epoch) = (info.knows_handover, info.knows_next_epoch);
         (learner.knows_keeper, learner.knows_batches) = (info.knows_keeper, info.knows_batches);
         self.note_keeper(sid, info.knows_keeper);
         let accepted = Epoch(packet.zxid.epoch());

@@ -41,7 +41,7 @@ impl Leader {
     pub fn hand_over(&self, hand_over: &LeaderTransfer, out: &mut LeaderOutput) {
         let packet = Packet::with(PacketKind::HandOver, self.committed, hand_over.encode());
         let serving = self.learners.iter().filter(|(_, learner)| learner.stage == Stage::Serving);
-        for (link, _) in serving.filter(|(_, learner)| learner.knows_hand_over) {
+        for (link, _) in serving.filter(|(_, learner)| learner.knows_handover) {
             send(*link, &packet, out);
         }
     }
@@ -58,13 +58,13 @@ impl Leader {
 
     /// Serving learners that do not understand HANDOVER: Apache's.
     fn strangers(&self) -> impl Iterator<Item = &Learner> {
-        self.learners.values().filter(|learner| learner.stage == Stage::Serving && !learner.knows_hand_over)
+        self.learners.values().filter(|learner| learner.stage == Stage::Serving && !learner.knows_handover)
     }
 
     /// Participants that understand HANDOVER.
     fn heirs(&self) -> impl Iterator<Item = &Learner> {
         let is_heir = |learner: &&Learner| {
-            learner.stage == Stage::Serving && learner.knows_hand_over && self.view.current().is_voter(learner.sid)
+            learner.stage == Stage::Serving && learner.knows_handover && self.view.current().is_voter(learner.sid)
         };
         self.learners.values().filter(is_heir)
     }

@@ -1,4 +1,4 @@
-//! Failover: keeps client connections open while there is no leader. `docs/decisions/0005-hand-over.md` has the
+//! Failover: keeps client connections open while there is no leader. `docs/decisions/0005-leader-transfer.md` has the
 //! reasons.
 //!
 //! The [`Replica`] knows what the clients wait for, and is carried from one role to the next. Their connections are

@@ -182,14 +182,14 @@ impl Peer {
         (self.throttle.drop_chance(), self.throttle.missing())
     }
 
-    pub fn reset_figures(&mut self) {
+    pub fn reset_metrics(&mut self) {
         self.counts = Counts::default();
         let Times { away_since, sync_since, awaited, .. } = self.times;
         self.times = Times { away_since, sync_since, awaited, ..Times::default() };
         if let Role::Leading(leading) = &mut self.role {
-            leading.leader.reset_figures();
+            leading.leader.reset_metrics();
             if let LeaderState::Ordering(pipeline) = &mut leading.state {
-                pipeline.reset_figures();
+                pipeline.reset_metrics();
             }
         }
     }

@@ -126,7 +126,7 @@ fn a_client_without_a_certificate_is_served_where_it_need_not_have_one() {
 }
 
 #[test]
-fn damaged_records_end_the_connection_with_an_alert() {
+fn corrupt_records_end_the_connection_with_an_alert() {
     let mut pair = Pair::new(&settings("bob.pem", "ca.pem"), &settings("server.p12", "trust.p12"));
     pair.run().unwrap();
     pair.client.seal(b"some text").unwrap();

@@ -21,15 +21,15 @@ type Entries = (Vec<KeyEntry>, Vec<Vec<u8>>);
 
 pub fn read(file: &[u8], password: &str) -> Result<Entries, StoreError> {
     let password: Vec<u8> = password.encode_utf16().flat_map(u16::to_be_bytes).collect();
-    let (text, digest) = file.split_last_chunk::<DIGEST_BYTES>().ok_or_else(damaged)?;
-    let mut r = Reader(text.strip_prefix(&MAGIC).ok_or_else(damaged)?);
+    let (text, digest) = file.split_last_chunk::<DIGEST_BYTES>().ok_or_else(corrupt)?;
+    let mut r = Reader(text.strip_prefix(&MAGIC).ok_or_else(corrupt)?);
     let entries = r.entries();
     if *digest != *Sha1::new().chain_update(&password).chain_update(WHITENER).chain_update(text).finalize() {
         // For a truncated file, the digest does not show whether the password is right.
-        return Err(if entries.is_some() { StoreError::Password } else { damaged() });
+        return Err(if entries.is_some() { StoreError::Password } else { corrupt() });
     }
     let mut found = Entries::default();
-    for entry in entries.ok_or_else(damaged)? {
+    for entry in entries.ok_or_else(corrupt)? {
         match entry {
             Entry::Key { sealed, chain } => {
                 let key = open(sealed, &password).ok_or_else(other_password)?;
@@ -47,8 +47,8 @@ fn other_password() -> StoreError {
     StoreError::Unsupported(what.to_owned())
 }
 
-fn damaged() -> StoreError {
-    StoreError::Damaged("it is not a complete JKS file".to_owned())
+fn corrupt() -> StoreError {
+    StoreError::Corrupt("it is not a complete JKS file".to_owned())
 }
 
 enum Entry<'a> {

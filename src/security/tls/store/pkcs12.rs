@@ -14,7 +14,7 @@ pub fn read(file: &[u8], password: &str) -> Result<(Vec<KeyEntry>, Vec<Vec<u8>>)
         .iter()
         .map(|bag| names(bag.cert.as_der()))
         .collect::<Option<_>>()
-        .ok_or_else(|| StoreError::Damaged("a certificate in it cannot be read".to_owned()))?;
+        .ok_or_else(|| StoreError::Corrupt("a certificate in it cannot be read".to_owned()))?;
     let chain = |id: Option<&[u8]>| {
         // The id is optional. Without it, Java takes the first certificate for the only key.
         let mut at = match id {
@@ -61,10 +61,10 @@ pub fn decrypt_key(encrypted: &[u8], password: &str) -> Result<Vec<u8>, StoreErr
     match open(&file, password) {
         Ok(archive) => {
             let key = archive.keys.first().map(|bag| bag.key.as_der().to_vec());
-            key.ok_or_else(|| StoreError::Damaged("the encrypted key in it cannot be read".to_owned()))
+            key.ok_or_else(|| StoreError::Corrupt("the encrypted key in it cannot be read".to_owned()))
         }
         // Without an integrity check, a wrong password shows only in invalid padding or content.
-        Err(StoreError::Damaged(_)) => Err(StoreError::Password),
+        Err(StoreError::Corrupt(_)) => Err(StoreError::Password),
         Err(error) => Err(error),
     }
 }
@@ -80,6 +80,6 @@ fn open(file: &[u8], password: &str) -> Result<Pkcs12Archive, StoreError> {
         Error::UnsupportedEncryptionScheme | Error::UnsupportedMacAlgorithm | Error::InvalidParameters => {
             StoreError::Unsupported(format!("its encryption is not supported: {error}"))
         }
-        error => StoreError::Damaged(format!("it is not a complete PKCS12 file: {error}")),
+        error => StoreError::Corrupt(format!("it is not a complete PKCS12 file: {error}")),
     })
 }

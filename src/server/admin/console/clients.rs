@@ -231,8 +231,8 @@ type Key = fn(&Row) -> (u64, String);
 
 /// The key by which a column is sorted.
 fn column_key(column: &str) -> Result<Key, Refusal> {
-    fn of(row: &Row, figure: fn(&Connection) -> u64) -> (u64, String) {
-        (row.connection.as_ref().map_or(0, figure), String::new())
+    fn of(row: &Row, metric: fn(&Connection) -> u64) -> (u64, String) {
+        (row.connection.as_ref().map_or(0, metric), String::new())
     }
     let key: Key = match column {
         "" | "session" => |row| ((row.session.0 as u64), String::new()),

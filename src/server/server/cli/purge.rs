@@ -103,8 +103,8 @@ fn purge_once(dirs: &DataDirs, keep: usize, console: &mut Console<'_>) -> Result
     }
     let locks = (lock(&dirs.snapshots)?, (dirs.log != dirs.snapshots).then(|| lock(&dirs.log)).transpose()?);
     let server_runs = locks.0.is_none() || locks.1.as_ref().is_some_and(Option::is_none);
-    let Purgeable { files, damaged, .. } = purge::superfluous(dirs, keep, By::Command { server_runs })?;
-    for error in damaged {
+    let Purgeable { files, corrupt, .. } = purge::superfluous(dirs, keep, By::Command { server_runs })?;
+    for error in corrupt {
         writeln!(console.err, "A snapshot that stays does not count: {error}")?;
     }
     for path in &files {

@@ -99,7 +99,7 @@ fn prepare_thread(config: &Config, plan: &Plan, ordering_shard: &OrderingShard) 
     }
     if !plan.cores_if_busy.is_empty() {
         match AdaptiveAffinity::new(plan.ordering.0, plan.cores_if_busy.iter().map(|core| core.0).collect()) {
-            Ok(roaming) => ordering_shard.adapt_affinity(roaming),
+            Ok(affinity) => ordering_shard.adapt_affinity(affinity),
             Err(error) => tracing::debug!("The thread stays on its core, because its load is unknown: {error}"),
         }
     }

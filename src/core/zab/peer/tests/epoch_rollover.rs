@@ -321,7 +321,7 @@ fn an_observer_that_cannot_change_epochs_reconnects() {
 
 /// One of five servers is Apache's, so the leader gives up leadership, with a successor and without an election.
 #[test]
-fn a_full_epoch_with_an_apache_follower_ends_in_a_hand_over() {
+fn a_full_epoch_with_an_apache_follower_ends_in_a_leader_transfer() {
     let mut c = Cluster::new(&FIVE.replace("observer", "participant"));
     c.last_counter = 5;
     c.strangers.insert(1);

@@ -793,7 +793,7 @@ fn first_words(kind: PacketKind, sid: ServerId) -> Packet {
         sid: sid.0,
         protocol_version: 0x10000,
         config_version: 0,
-        knows_hand_over: false,
+        knows_handover: false,
         knows_next_epoch: false,
         knows_keeper: false,
         knows_batches: false,

@@ -68,7 +68,7 @@ fn observers_learn_from_followers_not_from_the_leader() {
 
 /// An observer learns from servers that cannot start a later epoch for it, as a leader does for voters.
 #[test]
-fn an_observer_with_a_damaged_epoch_still_follows() {
+fn an_observer_with_a_corrupt_epoch_still_follows() {
     let mut c = five();
     let elections = c.elections;
     for (observer, accepted) in [(4, Epoch(9)), (5, Epoch(1))] {
@@ -383,7 +383,7 @@ fn an_observer_master_refuses_followers_and_invalid_packets() {
             sid: 9,
             protocol_version: crate::proto::quorum::PROTOCOL_VERSION,
             config_version: 0,
-            knows_hand_over: false,
+            knows_handover: false,
             knows_next_epoch: false,
             knows_keeper: false,
             knows_batches: false,

@@ -1,4 +1,4 @@
-//! Damages the files of one of three servers. Each time, the server must recover by itself, or end with a message that
+//! Corrupts the files of one of three servers. Each time, the server must recover by itself, or exit with a message that
 //! says what to do. No acknowledged write may be lost, and all servers must have the same tree.
 
 use std::collections::BTreeMap;
@@ -9,16 +9,16 @@ use super::disk::Disk;
 use super::files::{Files, PAGE_BYTES};
 use super::workload::{Load, NODE_EXISTS};
 
-/// Number of damages. `RINGKEEPER_TEST_DAMAGES` changes it.
-const DAMAGES: u64 = 300;
+/// Number of corruptions. `RINGKEEPER_TEST_CORRUPTIONS` changes it.
+const CORRUPTIONS: u64 = 300;
 const SETTINGS: &str = "snapCount=400\n";
 /// Large enough for several segments with data.
 const VALUE_BYTES_MAX: u64 = 4000;
-/// Index of the damaged server.
+/// Index of the corrupt server.
 const HURT: usize = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Damage {
+enum Corruption {
     Zeroed,
     BitFlipped,
     Swapped,
@@ -26,7 +26,8 @@ enum Damage {
     Unreadable,
 }
 
-const KINDS: [Damage; 5] = [Damage::Zeroed, Damage::BitFlipped, Damage::Swapped, Damage::CutThere, Damage::Unreadable];
+const KINDS: [Corruption; 5] =
+    [Corruption::Zeroed, Corruption::BitFlipped, Corruption::Swapped, Corruption::CutThere, Corruption::Unreadable];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum End {
@@ -36,8 +37,8 @@ enum End {
     Said,
 }
 
-impl Damage {
-    /// Damages a page of a file. Returns a description, or `None` if nothing would change.
+impl Corruption {
+    /// Corrupts a page of a file. Returns a description, or `None` if nothing would change.
     fn apply(self, files: &mut Files, path: &str, random: &mut Random) -> Option<String> {
         let file = files.file_at(path)?;
         let pages = file.bytes.len().div_ceil(PAGE_BYTES) as u64;
@@ -46,37 +47,38 @@ impl Damage {
         let range = page * PAGE_BYTES..end;
         let before = file.bytes.clone();
         match self {
-            Damage::Zeroed => file.bytes[range.clone()].fill(0),
-            Damage::BitFlipped => {
+            Corruption::Zeroed => file.bytes[range.clone()].fill(0),
+            Corruption::BitFlipped => {
                 let at = range.start + random.below(range.len().max(1) as u64) as usize;
                 *file.bytes.get_mut(at)? ^= 1 << random.below(8);
             }
-            Damage::Swapped => {
+            Corruption::Swapped => {
                 let other = random.below(pages.max(1)) as usize * PAGE_BYTES;
                 let len = range.len().min(before.len() - other);
                 file.bytes[range.start..range.start + len].copy_from_slice(&before[other..other + len]);
                 file.bytes[other..other + len].copy_from_slice(&before[range.start..range.start + len]);
             }
-            Damage::CutThere => file.bytes.truncate(range.start),
-            Damage::Unreadable => drop(file.unreadable.insert(page)),
+            Corruption::CutThere => file.bytes.truncate(range.start),
+            Corruption::Unreadable => drop(file.unreadable.insert(page)),
         }
-        let is_change = self == Damage::Unreadable || file.bytes != before;
+        let is_change = self == Corruption::Unreadable || file.bytes != before;
         is_change.then(|| format!("{path}, page {page} of {pages}, {self:?}"))
     }
 }
 
 #[test]
-#[ignore = "needs root and FUSE; part of the suite `damage`"]
-fn a_damaged_server_recovers_or_names_the_damage() {
-    let damages = std::env::var("RINGKEEPER_TEST_DAMAGES").ok().and_then(|damages| damages.parse().ok());
-    let damages = damages.unwrap_or(DAMAGES);
+#[ignore = "needs root and FUSE; part of the suite `corruption`"]
+fn a_corrupt_server_recovers_or_names_the_corruption() {
+    let corruptions =
+        std::env::var("RINGKEEPER_TEST_CORRUPTIONS").ok().and_then(|corruptions| corruptions.parse().ok());
+    let corruptions = corruptions.unwrap_or(CORRUPTIONS);
     let mut random = Random::from_environment();
     let (mut cluster, intact, mut kept) = cluster_with_history(&mut random);
     let data = cluster.servers[HURT].dir.path().join("data");
     let paths: Vec<String> = intact.paths().into_iter().filter(|path| path.starts_with("version-2/")).collect();
-    let mut ends: BTreeMap<(Damage, End), u64> = BTreeMap::new();
+    let mut ends: BTreeMap<(Corruption, End), u64> = BTreeMap::new();
     let mut done = 0;
-    while done < damages {
+    while done < corruptions {
         let path = &paths[random.below(paths.len() as u64) as usize];
         let kind = KINDS[(done % KINDS.len() as u64) as usize];
         let mut files = intact.clone();
@@ -93,7 +95,7 @@ fn a_damaged_server_recovers_or_names_the_damage() {
             }
             cluster.try_mode(HURT).map(|_| End::Back)
         });
-        println!("{done} of {damages}: {what}: {end:?}");
+        println!("{done} of {corruptions}: {what}: {end:?}");
         match end {
             End::Back => {
                 let tree = cluster.common_tree();
@@ -110,7 +112,7 @@ fn a_damaged_server_recovers_or_names_the_damage() {
                 let code = cluster.servers[HURT].exit_code().flatten();
                 let printed = cluster.servers[HURT].printed();
                 let name = path.rsplit('/').next().expect("a path has a name");
-                // If the two epochs contradict each other, either file may be damaged.
+                // If the two epochs contradict each other, either file may be corrupt.
                 let name = if name.ends_with("Epoch") { "Epoch" } else { name };
                 let is_named = printed.lines().any(|line| line.contains(" ERROR ") && line.contains(name));
                 assert!(code == Some(1) && is_named, "{what}: {code:?}\n{printed}");
@@ -124,7 +126,7 @@ fn a_damaged_server_recovers_or_names_the_damage() {
     assert!(ends.keys().any(|(_, end)| *end == End::Back));
 }
 
-/// Writes through one of the other servers. A damaged epoch may lead to an election.
+/// Writes through one of the other servers. A corrupt epoch may lead to an election.
 fn write(cluster: &mut Ensemble, path: &str, what: &str) {
     cluster.wait_for("a write", |cluster| {
         let wire = Wire::try_dial(&cluster.servers[(HURT + 1) % 3].address())?;
@@ -134,7 +136,7 @@ fn write(cluster: &mut Ensemble, path: &str, what: &str) {
     });
 }
 
-/// Znodes that do not change any more: those of the load, and one for each damage.
+/// Znodes that do not change any more: those of the load, and one for each corruption.
 fn lasting(tree: Znodes) -> Znodes {
     tree.into_iter().filter(|(path, _)| path.starts_with("/key") || path.starts_with("/damage")).collect()
 }
