@@ -603,8 +603,10 @@ impl Peer {
     pub fn local_sessions(&self) -> usize {
         match &self.role {
             Role::Leading(_) => self.pipeline().map_or(0, Pipeline::local_sessions),
-            _ if let Some(sessions) = &self.read_only => sessions.len(),
-            _ => self.replica().map_or(0, Replica::local_sessions),
+            _ => match &self.read_only {
+                Some(sessions) => sessions.len(),
+                None => self.replica().map_or(0, Replica::local_sessions),
+            },
         }
     }
 
