@@ -94,6 +94,11 @@ fn every_operation_is_right_and_nothing_is_left_behind() {
         let printed = latency(&format!("--servers {address} --op {op} {pace} --size 100"), 0);
         assert!(printed.contains("  faults        none\n"), "{op}: {printed}");
     }
+    // An odd count ends with an additional znode.
+    for recipe in ["lock", "queue", "discovery", "poll", "cache", "queue --rate 5000", "cache --rate 5000"] {
+        let printed = latency(&format!("--servers {address} --op {recipe} --count 21 --connections 4 --keys 120"), 0);
+        assert!(printed.contains("(21 operations in") && printed.contains("  faults        none\n"), "{printed}");
+    }
     for options in ["--op set --spread even", "--op get --spread skewed", "--op mixed --threads 2"] {
         latency(&format!("--servers {address} {options} {pace}"), 0);
     }

@@ -14,6 +14,7 @@ use std::{io, process, thread};
 
 use ringkeeper_core::proto::ErrorCode;
 
+use crate::applications;
 use crate::clock::now_ns;
 use crate::connection::{Lane, Mix};
 use crate::dial::{Control, Server, open_sessions};
@@ -40,6 +41,9 @@ pub fn run(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
     if matches!(options.op, Op::Session | Op::Resume) {
         return sessions::run(options);
     }
+    if options.op.is_recipe() {
+        return run_recipe(options);
+    }
     // The keys of a fan-out have the same parent.
     let around = match options.op {
         Op::Watch => LoadOptions { connections: 1, threads: 1, ..options.clone() },
@@ -51,6 +55,19 @@ pub fn run(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
         _ => trial.measure(options, "")?,
     };
     trial.close(&around, &mut outcome)?;
+    Ok(outcome)
+}
+
+fn run_recipe(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
+    let servers = Server::resolve_all(options)?;
+    let one_parent = LoadOptions { connections: 1, ..options.clone() };
+    let top = SubtreeRoot::make(&servers, &one_parent)?;
+    let mut outcome = applications::run(options, &servers, &parent_path(&top.root, 0))?;
+    if options.keep || !outcome.faults.is_empty() {
+        outcome.kept = Some(top.root);
+    } else {
+        top.remove(&servers, &one_parent)?;
+    }
     Ok(outcome)
 }
 
@@ -244,7 +261,9 @@ impl Shares {
             Op::Get => around(Mix::Only(Kind::Get)),
             Op::Multi => around(Mix::Only(Kind::Multi)),
             Op::Mixed => around(Mix::Reads(options.reads)),
-            Op::Watch | Op::Session | Op::Resume => unreachable!("they have loops of their own"),
+            Op::Watch | Op::Session | Op::Resume | Op::Lock | Op::Queue | Op::Discovery | Op::Poll | Op::Cache => {
+                unreachable!("they have loops of their own")
+            }
             Op::Create => Lane::growing(connection, Kind::Create, present.end, operations),
             Op::Delete => Lane::growing(connection, Kind::Delete, present.start, operations.min(present.len() as u64)),
         }

@@ -5,6 +5,7 @@
 //! in place ([`request`]), replies are checked where they were read ([`connection`]), and one wake-up of a connection
 //! costs one read and one write ([`worker`]). [`mod@load`] runs everything from beginning to end.
 
+mod applications;
 #[cfg(test)]
 mod behaviour;
 mod clock;

@@ -7,6 +7,9 @@ use ringkeeper_tools::secured::settings::{Access, Settings};
 
 use crate::thresholds::Thresholds;
 
+/// Most keys of a load that lists them. Their names must fit into one frame.
+const LISTED_KEYS_MAX: u32 = 50_000;
+
 /// Measures the latency and the throughput of a ZooKeeper server
 ///
 /// The program creates its own znodes, sends requests, checks every reply, prints a table and deletes the znodes.
@@ -112,7 +115,7 @@ pub struct LoadOptions {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=4_000_000_000))]
     pub count: Option<u64>,
     /// The number of znodes that are created before the measurement [default: 1000; for delete 100000, for watch 1, for
-    /// create, session and resume none].
+    /// discovery 100, for poll 5, for create, session, resume and lock none].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     pub keys: Option<u32>,
     /// The znode below which the program creates its own.
@@ -232,6 +235,16 @@ pub enum Op {
     Session,
     /// Resume an open session on a new connection, as clients do after a failover
     Resume,
+    /// Acquire and release one lock, for which all sessions compete
+    Lock,
+    /// Append to a queue of --keys items, list it, read the new item and remove the oldest
+    Queue,
+    /// One more than --keys members joins or leaves; all other sessions watch, and list the members again
+    Discovery,
+    /// List --keys members, and read each
+    Poll,
+    /// A znode changes in a tree of --keys; all other sessions have a recursive watch, and read it
+    Cache,
 }
 
 /// How requests choose their keys.
@@ -288,7 +301,27 @@ impl Op {
             Op::Watch => "watch",
             Op::Session => "session",
             Op::Resume => "resume",
+            Op::Lock => "lock",
+            Op::Queue => "queue",
+            Op::Discovery => "discovery",
+            Op::Poll => "poll",
+            Op::Cache => "cache",
         }
+    }
+
+    /// Whether one operation has the several requests of an application.
+    pub fn is_recipe(self) -> bool {
+        matches!(self, Op::Lock | Op::Queue | Op::Discovery | Op::Poll | Op::Cache)
+    }
+
+    /// Whether one session writes, and all others watch.
+    pub fn has_watchers(self) -> bool {
+        matches!(self, Op::Watch | Op::Discovery | Op::Cache)
+    }
+
+    /// Whether connections can have several unanswered operations, and be spread over threads.
+    fn is_pipelined(self) -> bool {
+        !self.is_recipe() && !matches!(self, Op::Watch | Op::Session | Op::Resume)
     }
 }
 
@@ -302,8 +335,11 @@ impl LoadOptions {
             let keys = multi * connections;
             return Err(format!("a multi of {multi} needs as many keys for each connection: --keys {keys}"));
         }
-        if self.op == Op::Watch && connections < 2 {
+        if self.op.has_watchers() && connections < 2 {
             return Err("a fan-out needs a connection that writes and one that watches: --connections 2".to_owned());
+        }
+        if matches!(self.op, Op::Queue | Op::Discovery | Op::Poll) && self.keys() > LISTED_KEYS_MAX {
+            return Err(format!("--op {op} lists all keys in one reply: at most --keys {LISTED_KEYS_MAX}"));
         }
         if self.sweep.is_some() && !is_plain {
             return Err(format!("a sweep cannot have --op {op}: only set, create, get, mixed and multi"));
@@ -311,7 +347,7 @@ impl LoadOptions {
         if self.during.is_some() && !is_plain {
             return Err(format!("--during cannot have --op {op}: only set, create, get, mixed and multi"));
         }
-        if self.threads > 1 && matches!(self.op, Op::Watch | Op::Session | Op::Resume) {
+        if self.threads > 1 && !self.op.is_pipelined() {
             return Err(format!("--op {op} has one thread: leave out --threads"));
         }
         for file in [&self.json, &self.hgrm, &self.timeseries].into_iter().flatten() {
@@ -340,17 +376,19 @@ impl LoadOptions {
     /// Number of znodes to create before the measurement.
     pub fn keys(&self) -> u32 {
         match (self.op, self.keys) {
-            (Op::Create | Op::Session | Op::Resume, _) => 0,
+            (Op::Create | Op::Session | Op::Resume | Op::Lock, _) => 0,
             (Op::Watch, keys) => keys.unwrap_or(1),
             (_, Some(keys)) => keys,
             (Op::Delete, None) => self.count.map_or(100_000, |count| count as u32),
+            (Op::Discovery, None) => 100,
+            (Op::Poll, None) => 5,
             (_, None) => 1_000,
         }
     }
 
     /// Unanswered requests per connection, for a closed loop.
     pub fn outstanding(&self) -> Option<u32> {
-        let is_said = self.rate.is_none() && !matches!(self.op, Op::Watch | Op::Session | Op::Resume);
+        let is_said = self.rate.is_none() && self.op.is_pipelined();
         is_said.then_some(self.outstanding)
     }
 

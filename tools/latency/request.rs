@@ -42,13 +42,15 @@ pub enum Kind {
     Resume,
     /// closeSession.
     Close,
+    /// All requests of one operation of an application.
+    Recipe,
     /// sync of the parent. Later requests on this connection see all earlier writes.
     Sync,
 }
 
 impl Kind {
     /// In the order of their discriminants.
-    pub const ALL: [Kind; 11] = [
+    pub const ALL: [Kind; 12] = [
         Kind::Set,
         Kind::Create,
         Kind::Get,
@@ -59,10 +61,11 @@ impl Kind {
         Kind::Open,
         Kind::Resume,
         Kind::Close,
+        Kind::Recipe,
         Kind::Sync,
     ];
     /// Number of kinds whose latency is recorded: the first ones of [`Kind::ALL`].
-    pub const MEASURED: usize = 10;
+    pub const MEASURED: usize = 11;
 
     /// The name in options and reports.
     pub fn name(self) -> &'static str {
@@ -77,6 +80,7 @@ impl Kind {
             Kind::Open => "open",
             Kind::Resume => "resume",
             Kind::Close => "close",
+            Kind::Recipe => "recipe",
             Kind::Sync => "sync",
         }
     }
@@ -96,7 +100,7 @@ impl Kind {
             Kind::Multi => OpCode::Multi,
             Kind::Sync => OpCode::Sync,
             Kind::Close => OpCode::CloseSession,
-            Kind::Event | Kind::Open | Kind::Resume => unreachable!("{self:?} is not a request"),
+            Kind::Event | Kind::Open | Kind::Resume | Kind::Recipe => unreachable!("{self:?} is not a request"),
         }
     }
 }

@@ -1,0 +1,251 @@
+//! A session with asynchronous calls, so that a recipe reads like the code of an application.
+//!
+//! It does no I/O and wakes no task. The driver polls the task of a session whenever that session has received frames.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::fmt;
+use std::future::poll_fn;
+use std::task::Poll;
+
+use ringkeeper_core::jute::{DecodeError, Reader, Write as _};
+use ringkeeper_core::proto::client::{AclList, EventType, ReplyHeader, XID_NOTIFICATION, XID_PING};
+use ringkeeper_core::proto::frame;
+use ringkeeper_core::proto::op::{CreateMode, MultiHeader, OpCode};
+
+/// Most events that wait for their task. More are a fault, because a recipe expects one at a time.
+const EVENTS_MAX: usize = 16;
+/// The mode of addWatch for a persistent recursive watch.
+const RECURSIVE: i32 = 1;
+const ANY_VERSION: i32 = -1;
+
+/// Why a load ends early.
+#[derive(Debug)]
+pub enum Failure {
+    /// A reply with an error code, and its request.
+    Refused(i32, String),
+    Wrong(String),
+    Lost(String),
+}
+
+/// A request, or a part of a multi.
+#[derive(Clone, Copy)]
+pub enum Request<'a> {
+    Create(&'a str, &'a [u8], CreateMode),
+    Delete(&'a str),
+    Set(&'a str, &'a [u8]),
+    Check(&'a str),
+    Multi(&'a [Request<'a>]),
+    /// `getData`, `getChildren` or `getChildren2`.
+    Read(OpCode, &'a str, Watch),
+    WatchRecursively(&'a str),
+    Sync(&'a str),
+    Close,
+}
+
+/// Whether a read sets a watch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Watch {
+    No,
+    Yes,
+}
+
+/// A reply without an error code.
+pub struct Reply(Vec<u8>);
+
+#[derive(Default)]
+pub struct Client {
+    /// Requests for the driver to send.
+    pub unsent: RefCell<Vec<u8>>,
+    sent_xid: Cell<i32>,
+    replied_xid: Cell<i32>,
+    /// Error codes and frames.
+    replies: RefCell<VecDeque<(i32, Vec<u8>)>>,
+    /// Types and paths.
+    events: RefCell<VecDeque<(i32, String)>>,
+}
+
+impl Client {
+    pub async fn call(&self, request: Request<'_>) -> Result<Reply, Failure> {
+        self.send(request);
+        self.reply(request).await
+    }
+
+    /// Sends all requests before it waits for their replies.
+    pub async fn call_all(&self, requests: impl Iterator<Item = Request<'_>> + Clone) -> Result<(), Failure> {
+        requests.clone().for_each(|request| self.send(request));
+        for request in requests {
+            self.reply(request).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the next event, which must be this one.
+    pub async fn event(&self, kind: EventType, path: &str) -> Result<(), Failure> {
+        match next(&self.events).await {
+            (got, got_path) if got == kind as i32 && got_path == path => Ok(()),
+            (got, got_path) => Err(Failure::Wrong(format!("event {got} of {got_path} instead of {kind:?} of {path}"))),
+        }
+    }
+
+    pub fn ping(&self) {
+        self.put_frame(XID_PING, OpCode::Ping, |_| {});
+    }
+
+    /// Takes a frame from the server.
+    pub fn received(&self, frame: Vec<u8>) -> Result<(), Failure> {
+        let mut reader = Reader::new(&frame);
+        let ReplyHeader { xid, err, .. } = ReplyHeader::decode(&mut reader)?;
+        match xid {
+            XID_PING => {}
+            XID_NOTIFICATION => {
+                let (kind, _state, path) = (reader.int()?, reader.int()?, reader.required_string()?);
+                if self.events.borrow().len() == EVENTS_MAX {
+                    return Err(Failure::Wrong(format!("event {kind} of {path} without a watch")));
+                }
+                self.events.borrow_mut().push_back((kind, path.into_owned()));
+            }
+            _ if self.replied_xid == self.sent_xid || xid != advance(&self.replied_xid) => {
+                return Err(Failure::Wrong(format!("an unexpected reply with xid {xid}")));
+            }
+            _ => self.replies.borrow_mut().push_back((err, frame)),
+        }
+        Ok(())
+    }
+
+    fn send(&self, request: Request<'_>) {
+        self.put_frame(advance(&self.sent_xid), request.op(), |out| request.encode(out));
+    }
+
+    fn put_frame(&self, xid: i32, op: OpCode, body: impl FnOnce(&mut Vec<u8>)) {
+        let out = &mut *self.unsent.borrow_mut();
+        let start = frame::begin(out);
+        out.put_int(xid);
+        out.put_int(op as i32);
+        body(out);
+        frame::end(out, start);
+    }
+
+    async fn reply(&self, request: Request<'_>) -> Result<Reply, Failure> {
+        let (err, frame) = next(&self.replies).await;
+        let reply = Reply(frame);
+        if err != 0 {
+            return Err(Failure::Refused(err, request.to_string()));
+        }
+        if request.op() == OpCode::Multi && MultiHeader::decode(&mut reply.body())?.op == MultiHeader::END.op {
+            return Err(Failure::Wrong("a failed multi".to_owned()));
+        }
+        Ok(reply)
+    }
+}
+
+impl Request<'_> {
+    fn op(self) -> OpCode {
+        match self {
+            Request::Create(..) => OpCode::Create,
+            Request::Delete(_) => OpCode::Delete,
+            Request::Set(..) => OpCode::SetData,
+            Request::Check(_) => OpCode::Check,
+            Request::Multi(_) => OpCode::Multi,
+            Request::Read(op, ..) => op,
+            Request::WatchRecursively(_) => OpCode::AddWatch,
+            Request::Sync(_) => OpCode::Sync,
+            Request::Close => OpCode::CloseSession,
+        }
+    }
+
+    fn path(&self) -> Option<&str> {
+        match *self {
+            Request::Create(path, ..) | Request::Set(path, _) | Request::Read(_, path, _) => Some(path),
+            Request::Delete(path) | Request::Check(path) => Some(path),
+            Request::WatchRecursively(path) | Request::Sync(path) => Some(path),
+            Request::Multi(_) | Request::Close => None,
+        }
+    }
+
+    fn encode(self, out: &mut Vec<u8>) {
+        self.path().into_iter().for_each(|path| out.put_string(path));
+        match self {
+            Request::Create(_, data, mode) => {
+                out.put_buffer(Some(data));
+                AclList::OPEN.encode(out);
+                out.put_int(mode as i32);
+            }
+            Request::Set(_, data) => {
+                out.put_buffer(Some(data));
+                out.put_int(ANY_VERSION);
+            }
+            Request::Delete(_) | Request::Check(_) => out.put_int(ANY_VERSION),
+            Request::Multi(parts) => {
+                for part in parts {
+                    MultiHeader { op: part.op() as i32, done: false, err: -1 }.encode(out);
+                    part.encode(out);
+                }
+                MultiHeader::END.encode(out);
+            }
+            Request::Read(_, _, watch) => out.put_bool(watch == Watch::Yes),
+            Request::WatchRecursively(_) => out.put_int(RECURSIVE),
+            Request::Sync(_) | Request::Close => {}
+        }
+    }
+}
+
+impl Reply {
+    /// The result of a create.
+    pub fn path(&self) -> Result<String, Failure> {
+        Ok(self.body().required_string()?.into_owned())
+    }
+
+    /// The result of a create that is the first part of a multi.
+    pub fn first_path(&self) -> Result<String, Failure> {
+        let mut body = self.body();
+        MultiHeader::decode(&mut body)?;
+        Ok(body.required_string()?.into_owned())
+    }
+
+    /// The result of getData.
+    pub fn data(&self) -> Result<&[u8], Failure> {
+        Ok(self.body().buffer()?.unwrap_or_default())
+    }
+
+    /// The result of getChildren.
+    pub fn names(&self) -> Result<Vec<&[u8]>, Failure> {
+        Ok(self.body().vector(|reader| Ok(reader.buffer()?.unwrap_or_default()))?.unwrap_or_default())
+    }
+
+    fn body(&self) -> Reader<'_> {
+        Reader::new(&self.0[ReplyHeader::LEN..])
+    }
+}
+
+impl fmt::Display for Request<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}", self.op())?;
+        self.path().map_or(Ok(()), |path| write!(f, " of {path}"))
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Failure::Refused(err, request) => write!(f, "error {err} to {request}"),
+            Failure::Wrong(what) | Failure::Lost(what) => f.write_str(what),
+        }
+    }
+}
+
+impl From<DecodeError> for Failure {
+    fn from(error: DecodeError) -> Failure {
+        Failure::Wrong(error.to_string())
+    }
+}
+
+/// Moves to the next xid, and returns it.
+fn advance(xid: &Cell<i32>) -> i32 {
+    xid.set(xid.get().wrapping_add(1).max(1));
+    xid.get()
+}
+
+async fn next<T>(queue: &RefCell<VecDeque<T>>) -> T {
+    poll_fn(|_| queue.borrow_mut().pop_front().map_or(Poll::Pending, Poll::Ready)).await
+}
