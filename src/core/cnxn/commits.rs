@@ -189,7 +189,10 @@ impl Cnxns {
             self.reply(now, cnxn, xid, commit, replied);
         }
         if !self.watches.is_empty() {
-            changes.for_each(|change| self.fire(change));
+            match commit.session {
+                SessionChange::Closed(..) => self.fire_deletions(changes),
+                _ => changes.for_each(|change| self.fire(change)),
+            }
         }
         if let Some((cnxn, xid)) = own {
             self.reply(now, cnxn, xid, commit, replied);

@@ -8,6 +8,7 @@ use super::Cnxns;
 use super::close_reason::CloseReason;
 use crate::proto::client::{EventType, encode_event, perms};
 use crate::proto::frame;
+use crate::tree::watch::SiblingFilter;
 use crate::tree::{Change, acl};
 
 /// If an event has more watchers than this, they take turns to send it.
@@ -61,6 +62,17 @@ impl Cnxns {
             match found[kind as usize] {
                 0 => {}
                 count => summary.add(count),
+            }
+        }
+    }
+
+    /// Sends the events for the ephemerals of a session, which may be very many.
+    #[cold]
+    pub(super) fn fire_deletions<'a>(&mut self, changes: impl Iterator<Item = Change<'a>>) {
+        let mut filter = SiblingFilter::new(&self.watches);
+        for change in changes {
+            if filter.passes(&self.watches, change.path) {
+                self.fire(change);
             }
         }
     }

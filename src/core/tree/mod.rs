@@ -527,15 +527,31 @@ impl DataTree {
 
     fn delete(&mut self, zxid: Zxid, path: &str, changes: &mut Changes) -> Result<(), ErrorCode> {
         let (parent_path, _) = path::split(path).ok_or(ErrorCode::NoNode)?;
-        let parent = self.get(parent_path).ok_or(ErrorCode::NoNode)?;
-        let (parent_id, parent_acl, meta) = (parent.id, parent.acl().clone(), parent.meta());
-        // The parent's pzxid changes even if the znode is gone already (see `create`).
-        self.newest.set_meta(parent_path, parent_id, &Meta { pzxid: meta.pzxid.max(zxid), ..meta });
+        let parent = self.touch_parent(zxid, parent_path).ok_or(ErrorCode::NoNode)?;
+        self.delete_child(zxid, &parent, path, changes)
+    }
+
+    /// Raises the pzxid of a parent before a deletion, even if the child is gone already (see `create`). Returns its id
+    /// and its ACL.
+    fn touch_parent(&mut self, zxid: Zxid, path: &str) -> Option<(Id, AclList)> {
+        let parent = self.get(path)?;
+        let (id, acl, meta) = (parent.id, parent.acl().clone(), parent.meta());
+        self.newest.set_meta(path, id, &Meta { pzxid: meta.pzxid.max(zxid), ..meta });
+        Some((id, acl))
+    }
+
+    fn delete_child(
+        &mut self,
+        zxid: Zxid,
+        (parent_id, parent_acl): &(Id, AclList),
+        path: &str,
+        changes: &mut Changes,
+    ) -> Result<(), ErrorCode> {
         let znode = self.get(path).ok_or(ErrorCode::NoNode)?;
         let (id, owner, acl, data_len) = (znode.id, znode.owner(), znode.acl().clone(), znode.data_len());
         let below = self.remove_below(path, id);
         self.newest.remove(path, id);
-        self.newest.count(parent_id, -1, -1 - below.len() as i32);
+        self.newest.count(*parent_id, -1, -1 - below.len() as i32);
         self.unindex(path, owner.kind(self.types));
         for Removed { path, owner, data_len } in below {
             self.unindex(&path, owner.kind(self.types));
@@ -544,7 +560,7 @@ impl DataTree {
         }
         self.quotas.changed(path, &self.newest.tree);
         self.quotas.count(&mut self.newest, path, -1, -(data_len as i64));
-        changes.push(Change { zxid, kind: ChangeKind::Deleted, path, acl: &acl, parent_acl: &parent_acl });
+        changes.push(Change { zxid, kind: ChangeKind::Deleted, path, acl: &acl, parent_acl });
         Ok(())
     }
 
@@ -594,10 +610,31 @@ impl DataTree {
 
     fn close_session(&mut self, header: &TxnHeader, listed: &[Cow<'_, str>], changes: &mut Changes) {
         self.sessions.remove(&header.session);
-        let owned: Vec<Arc<str>> = self.ephemerals_of(header.session).cloned().collect();
-        for path in listed.iter().map(Cow::as_ref).chain(owned.iter().map(Arc::as_ref)) {
-            // The znode may be deleted already. An owned znode may also be in the list.
-            let _ = self.delete(header.zxid, path, changes);
+        let owned = self.ephemerals.remove(&header.session).unwrap_or_default();
+        self.delete_all(header.zxid, listed.iter(), changes);
+        self.delete_all(header.zxid, owned.into_iter(), changes);
+        self.newest.defer_reclamation();
+    }
+
+    /// Deletes those of the znodes that exist. Sorted paths are fastest, because siblings touch their parent once.
+    fn delete_all(&mut self, zxid: Zxid, mut paths: impl Iterator<Item = impl AsRef<str>>, changes: &mut Changes) {
+        let (mut group, mut parent_path, mut parent) = (Vec::new(), String::new(), None);
+        loop {
+            group.extend(paths.by_ref().take(EXPECTED_AT_ONCE));
+            if group.is_empty() {
+                return;
+            }
+            self.tree().fetch(group.iter().map(|path| Target { path: path.as_ref().as_bytes(), is_new: false }));
+            for path in group.drain(..) {
+                let Some((above, _)) = path::split(path.as_ref()) else { continue };
+                if parent.is_none() || above != parent_path {
+                    above.clone_into(&mut parent_path);
+                    parent = self.touch_parent(zxid, above);
+                }
+                if let Some(parent) = &parent {
+                    let _ = self.delete_child(zxid, parent, path.as_ref(), changes);
+                }
+            }
         }
     }
 

@@ -89,6 +89,11 @@ impl Newest {
         self.store.rest(&mut self.tree.view);
     }
 
+    /// See [`Store::defer_reclamation`].
+    pub(super) fn defer_reclamation(&mut self) {
+        self.store.defer_reclamation();
+    }
+
     /// Adds a znode below `parent`, which does not count it yet. The path must not exist, and no znode that was there
     /// may have been deleted.
     pub(super) fn add(&mut self, parent: Option<Id>, path: &str, znode: NewZnode) -> Id {

@@ -446,6 +446,8 @@ pub(super) struct Store {
     spare: Vec<Part>,
     /// Number of things that were replaced since the last transaction.
     replaced: usize,
+    /// Number of things that earlier transactions have replaced, and that later ones free in parts.
+    deferred: usize,
     /// What was taken out since the last grace period began. Neither this list nor the next gets longer than the list
     /// of all changes during one lookup of a reader.
     passed: Vec<Garbage>,
@@ -475,6 +477,8 @@ const FREED_AT_REST: usize = 2048;
 const PINS_FOR_EACH: usize = 2;
 /// Only every so many transactions look after grace periods and pinned versions, because that takes time.
 const RECLAIM_INTERVAL: u32 = 16;
+/// Each of those transactions also frees one of so many parts of what was deferred.
+const DEFERRED_PARTS: usize = 256;
 
 impl Store {
     /// An empty store, which needs a root first.
@@ -492,6 +496,7 @@ impl Store {
             unused: VecDeque::new(),
             spare: Vec::new(),
             replaced: 0,
+            deferred: 0,
             passed: Vec::new(),
             grace: None,
             transactions: 0,
@@ -520,8 +525,30 @@ impl Store {
                 break;
             }
         }
+        if is_due && self.deferred > 0 {
+            self.free_deferred(view);
+        }
         if is_due && (self.grace.is_some() || !self.passed.is_empty()) {
             self.look_at_grace(view);
+        }
+    }
+
+    /// Lets many transactions free what this one has replaced, if that is much. Otherwise the next one would cause a
+    /// second pause.
+    pub(super) fn defer_reclamation(&mut self) {
+        if self.replaced > FREED_AT_REST {
+            self.deferred += std::mem::take(&mut self.replaced);
+        }
+    }
+
+    #[cold]
+    fn free_deferred(&mut self, view: &View) {
+        let part = (self.deferred / DEFERRED_PARTS).max(FREED_AT_REST).min(self.deferred);
+        self.deferred -= part;
+        for _ in 0..part {
+            if !self.free_one(view) {
+                break;
+            }
         }
     }
 

@@ -317,6 +317,30 @@ fn the_memory_of_deleted_znodes_is_used_again() {
     assert!(cells < 20, "{cells} cells for one znode");
 }
 
+#[test]
+fn many_transactions_free_the_ephemerals_of_a_session() {
+    const EPHEMERALS: isize = if cfg!(miri) { 10 } else { 10_000 };
+    let (mut data_tree, _) = new_tree();
+    let apply = |data_tree: &mut DataTree, step: Step| {
+        let txn = txn(data_tree.tree(), &step).unwrap();
+        data_tree.apply(&header(data_tree), &txn);
+    };
+    apply(&mut data_tree, Step::Create("/set".into(), None, false));
+    let before = body::BODY_BYTES.get();
+    (0..EPHEMERALS).for_each(|n| apply(&mut data_tree, Step::Create(format!("/n{n}"), Some(vec![1; 1000]), true)));
+    let committed = data_tree.tree().clone();
+    data_tree.apply(&header(&data_tree), &Txn::CloseSession { paths: None });
+    assert_eq!((data_tree.tree().znodes, data_tree.ephemeral_count()), (2, 0));
+    drop(committed);
+    // Without the deferral, later transactions free four bodies each, or the next one frees all.
+    for _ in 0..EPHEMERALS / 20 + 20 {
+        let bytes = body::BODY_BYTES.get();
+        apply(&mut data_tree, Step::Set("/set".into(), None));
+        assert!(bytes - body::BODY_BYTES.get() < 3_000_000, "one transaction has freed too much");
+    }
+    assert!(body::BODY_BYTES.get() - before < 1000, "{} bytes are in use", body::BODY_BYTES.get() - before);
+}
+
 /// Such as after a snapshot during which much was deleted.
 #[test]
 fn memory_becomes_free_without_transactions() {

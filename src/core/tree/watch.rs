@@ -5,6 +5,7 @@
 //! `DataTree.setWatches`.
 
 mod grow;
+mod siblings;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::Hasher;
@@ -12,6 +13,7 @@ use std::hash::Hasher;
 use siphasher::sip::SipHasher13;
 
 use self::grow::{Chunks, Numbers};
+pub use self::siblings::SiblingFilter;
 use super::{Change, ChangeKind, path};
 use crate::proto::client::{AclList, EventType};
 use crate::proto::op::WatcherType;

@@ -1,0 +1,118 @@
+//! Skips the lookups for changes of many siblings that nobody watches, as at the end of a session with a million
+//! ephemerals. Each client shard would otherwise hash all their paths several times before it serves anybody.
+
+use std::collections::BTreeSet;
+
+use super::{RECURSIVE, Watches, path};
+
+/// Filters the changes of one transaction. No watch may be added meanwhile.
+pub struct SiblingFilter {
+    /// Changes that still pass without a check. As many as there are watches, which pays for `watched_parents`.
+    unchecked: usize,
+    /// The parents of all watched paths.
+    watched_parents: Option<BTreeSet<Box<str>>>,
+    /// Of the last change.
+    parent: String,
+    /// Whether a watch may cover more children of `parent`. Unknown until its first child has used up one-shot watches.
+    is_watched: Option<bool>,
+}
+
+impl SiblingFilter {
+    pub fn new(watches: &Watches) -> SiblingFilter {
+        let unchecked = watches.data.total + watches.child.total;
+        SiblingFilter { unchecked, watched_parents: None, parent: String::new(), is_watched: None }
+    }
+
+    /// Whether the next creation or deletion may trigger a watch. If so, the caller must trigger it before the next
+    /// call.
+    pub fn passes(&mut self, watches: &Watches, path: &str) -> bool {
+        if let Some(rest) = self.unchecked.checked_sub(1) {
+            self.unchecked = rest;
+            return true;
+        }
+        let Some((parent, _)) = path::split(path) else { return true };
+        if parent != self.parent {
+            parent.clone_into(&mut self.parent);
+            self.is_watched = None;
+            return true;
+        }
+        *self.is_watched.get_or_insert_with(|| {
+            self.watched_parents.get_or_insert_with(|| watched_parents(watches)).contains(parent)
+                || watches.child.find(parent).is_some()
+                || is_watched_recursively(watches, parent)
+        })
+    }
+}
+
+fn watched_parents(watches: &Watches) -> BTreeSet<Box<str>> {
+    let paths = [&watches.data, &watches.child]
+        .into_iter()
+        .flat_map(|table| table.by_slot.values().flatten().map(|id| &*table.entries[*id].path));
+    let parents: BTreeSet<&str> = paths.filter_map(path::split).map(|(parent, _)| parent).collect();
+    parents.into_iter().map(Box::from).collect()
+}
+
+fn is_watched_recursively(watches: &Watches, path: &str) -> bool {
+    let above = |at: &&'_ str| path::split(at).map(|(parent, _)| parent.len()).filter(|len| *len < at.len());
+    std::iter::successors(Some(path), |at| above(at).map(|len| &path[..len]))
+        .filter_map(|at| watches.data.find(at))
+        .any(|id| watches.data.entries[id].watchers().iter().any(|watcher| watcher.modes() & RECURSIVE != 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::random::SplitMix64;
+    use crate::tree::{Change, ChangeKind};
+    use crate::types::Zxid;
+
+    const PARENTS: [&str; 5] = ["", "/a", "/a/b", "/a/b/c", "/ab"];
+    const SIBLINGS: u64 = 40;
+
+    /// Deletes all children of all parents. Returns the events, and the number of lookups.
+    fn delete_all(mut watches: Watches, is_filtered: bool) -> (Vec<String>, usize) {
+        let (mut filter, mut events, mut lookups) = (SiblingFilter::new(&watches), Vec::new(), 0);
+        for path in PARENTS.iter().flat_map(|parent| (0..SIBLINGS).map(move |n| format!("{parent}/{n}"))) {
+            if !is_filtered || filter.passes(&watches, &path) {
+                lookups += 1;
+                watches.trigger(Change::open(Zxid(1), ChangeKind::Deleted, &path), |slots, kind, path, _| {
+                    events.push(format!("{slots:?} {kind:?} {path}"));
+                });
+            }
+        }
+        (events, lookups)
+    }
+
+    fn random_watches(seed: u64) -> Watches {
+        let (mut watches, mut random) = (Watches::default(), SplitMix64(seed));
+        for slot in 0..3 {
+            let parent = PARENTS[random.below(PARENTS.len() as u64) as usize];
+            let path = match random.below(2) {
+                0 => format!("{parent}/{}", random.below(SIBLINGS)),
+                _ => format!("/{}", parent.trim_start_matches('/')),
+            };
+            match random.below(4) {
+                0 => watches.watch_data(&path, slot),
+                1 => watches.watch_children(&path, slot),
+                mode => watches.watch_persistently(&path, slot, mode == 2),
+            }
+        }
+        watches
+    }
+
+    #[test]
+    fn no_event_is_lost() {
+        for seed in 0..300 {
+            assert_eq!(delete_all(random_watches(seed), true).0, delete_all(random_watches(seed), false).0, "{seed}");
+        }
+    }
+
+    #[test]
+    fn unwatched_siblings_cost_one_lookup() {
+        let mut watches = Watches::default();
+        watches.watch_data("/other/znode", 1);
+        watches.watch_persistently("/other/tree", 1, true);
+        let (events, lookups) = delete_all(watches, true);
+        assert_eq!((events.len(), lookups), (0, 2 + PARENTS.len()));
+    }
+}
