@@ -21,7 +21,9 @@
 #   openssl      the command `openssl`, for some of our own tests
 #   fio          measures disks, for benches/
 #   rust-src     the source of the standard library, from conda-forge if the toolchain lacks it, for the sanitizers
-#   lint         cargo-deny, shellcheck, ruff and mypy, for .ci/lint
+#   arm64        the minimum Rust version with its ARM library, a C cross compiler, qemu, and a kernel with 16 KiB pages
+#   release      for packaging/release: compilers for glibc 2.28 and syft from conda-forge, cargo-auditable, clean roots
+#   lint         cargo-deny, actionlint, shellcheck, ruff and mypy, for .ci/lint
 #
 # Debian packages are installed in the system, as root or with sudo. Everything else goes to $PEERS_DIR (default
 # <repo>/target/peers). A further run installs only the missing parts. If nothing is missing, it uses no network and
@@ -42,10 +44,14 @@ helm_version=4.2.0
 cargo_deny_version=0.19.0
 ruff_version=0.17.5
 mypy_version=2.4.1
+actionlint_version=1.7.12
+cargo_auditable_version=0.7.7
+syft_version=1.44.0
+glibc_version=2.28
 
-all_parts=(java kazoo c node clickhouse patroni java-tests kerberos browser prometheus packages helm kubernetes faults openssl fio rust-src)
+all_parts=(java kazoo c node clickhouse patroni java-tests kerberos browser prometheus packages helm kubernetes faults openssl fio rust-src arm64)
 # Only on demand: no suite needs them. The files that golden.sh makes are in the repository.
-more_parts=(old-java lint)
+more_parts=(old-java release lint)
 
 # The Debian packages of each part.
 debian_packages() {
@@ -65,7 +71,8 @@ debian_packages() {
     java-tests) printf '%s\n' junit4 junit5 libcommons-io-java libhamcrest-java ;;
     kerberos) printf '%s\n' krb5-kdc krb5-admin-server krb5-user ;;
     browser) printf '%s\n' chromium chromium-driver ;;
-    packages) printf '%s\n' debhelper libdeflate-tools mmdebstrap umoci runc systemd-container ;;
+    packages) printf '%s\n' debhelper libdeflate-tools mmdebstrap rpm skopeo umoci runc systemd-container ;;
+    arm64) printf '%s\n' cpio gcc-aarch64-linux-gnu iproute2 libc6-dev-arm64-cross qemu-system-arm qemu-user-static xz-utils ;;
     helm) printf '%s\n' python3 python3-yaml ;;
     kubernetes) printf '%s\n' debhelper iproute2 libdeflate-tools mmdebstrap umoci openssl python3-yaml ;;
     faults) printf '%s\n' iproute2 e2fsprogs btrfs-progs libfaketime ;;
@@ -344,7 +351,7 @@ install_kubernetes() {
 }
 
 install_debian() {
-    local root=$peers_dir/debian packages=systemd-sysv,adduser,procps,zookeeperd offered=prometheus suite want
+    local root=$peers_dir/debian packages=systemd-sysv,adduser,procps,rpm,zookeeperd offered=prometheus suite want
     suite=$(. /etc/os-release && printf '%s' "$VERSION_CODENAME")
     want="$suite $packages, $offered"
     is_current "$root" "$want" && return
@@ -355,6 +362,107 @@ install_debian() {
         --customize-hook='echo 127.0.0.1 localhost >"$1/etc/hosts"' \
         --customize-hook="'$peers_source/packages/offer.sh' \"\$1\" $offered" "$suite" "$root" 9>&-
     printf '%s\n' "$want" >"$root/.complete"
+}
+
+# Debian's essential packages for both architectures, in which packaging/release installs ours.
+install_clean_roots() {
+    local architecture root suite
+    suite=$(. /etc/os-release && printf '%s' "$VERSION_CODENAME")
+    for architecture in amd64 arm64; do
+        root=$peers_dir/clean-$architecture
+        is_current "$root" "$suite" && continue
+        say "Debian for $architecture: $root"
+        rm -rf "$root"
+        "$peers_source/packages/with_qemu.sh" mmdebstrap --quiet --variant=essential --include=adduser --skip=check/qemu \
+            --architectures=$architecture "$suite" "$root" 9>&-
+        printf '%s\n' "$suite" >"$root/.complete"
+    done
+}
+
+# The Rust version that Cargo.toml states as the minimum, for x86 and ARM.
+install_minimum_rust() {
+    local root=$peers_dir/rust-minimum version
+    version=$(sed -n 's/^rust-version = "\(.*\)"/\1.0/p' "$peers_source/../../Cargo.toml")
+    is_current "$root" "$version" && return
+    say "Rust $version: $root"
+    rm -rf "$root"
+    if command -v micromamba >/dev/null; then
+        micromamba create -y -q -p "$root" -c conda-forge --no-deps "rust=$version" libgcc libzlib \
+            rust-std-{x86_64,aarch64}-unknown-linux-gnu="$version" 9>&-
+    else
+        rustup toolchain install "$version" --no-self-update --profile minimal --component llvm-tools \
+            --target aarch64-unknown-linux-gnu
+        mkdir "$root"
+        ln -s "$(rustup run "$version" rustc --print sysroot)/bin" "$root"
+    fi
+    printf '%s\n' "$version" >"$root/.complete"
+}
+
+# A kernel with 16 KiB pages, the modules of its network card, and busybox. apt uses separate lists for this, because
+# the system has neither that architecture nor the backports.
+install_arm_machine() {
+    local root=$peers_dir/arm-machine download=$peers_dir/download kernel=linux-image-arm64-16k suite module
+    is_current "$root" $kernel && return
+    say "$kernel: $root (a download of 100 MB)"
+    suite=$(. /etc/os-release && printf '%s' "$VERSION_CODENAME")
+    rm -rf "$root" "$download"
+    mkdir -p "$root" "$download"/{lists,cache/archives}/partial
+    printf 'deb http://deb.debian.org/debian %s main\n' "$suite" "$suite-backports" >"$download/sources.list"
+    local options=(-o "Dir::State::lists=$download/lists" -o "Dir::Cache=$download/cache" -o Dir::State::status=/dev/null
+        -o "Dir::Etc::sourcelist=$download/sources.list" -o Dir::Etc::sourceparts=/dev/null
+        -o APT::Architecture=arm64 -o APT::Architectures=arm64 -o APT::Sandbox::User=root)
+    (
+        cd "$download"
+        apt-get -qq "${options[@]}" update
+        apt-get -qq "${options[@]}" download busybox-static \
+            "$(apt-cache "${options[@]}" depends $kernel | sed -n 's/^ *Depends: //p')"
+        for package in *.deb; do dpkg -x "$package" files; done
+        cp files/boot/vmlinuz-* "$root/vmlinuz"
+        find files -type f -name busybox -path '*/bin/*' -exec cp {} "$root" \;
+        for module in virtio_mmio failover net_failover virtio_net; do
+            xz --decompress <"$(find files -name $module.ko.xz)" >"$root/$module.ko"
+        done
+    )
+    rm -rf "$download"
+    printf '%s\n' $kernel >"$root/.complete"
+}
+
+install_release_tools() {
+    local root=$peers_dir/release-tools want="gcc 14, glibc $glibc_version, syft $syft_version"
+    is_current "$root" "$want" && return
+    if ! command -v micromamba >/dev/null; then
+        say "a release needs micromamba, to install C compilers for glibc $glibc_version from conda-forge" >&2
+        return 1
+    fi
+    say "$want: $root"
+    rm -rf "$root"
+    micromamba create -y -q -p "$root" -c conda-forge gcc_impl_linux-{64,aarch64}=14 \
+        sysroot_linux-{64,aarch64}=$glibc_version syft=$syft_version 9>&-
+    # With these files, gcc makes each program search its libraries in $root first.
+    rm "$root"/lib/gcc/*/*/specs
+    printf '%s\n' "$want" >"$root/.complete"
+}
+
+install_cargo_auditable() {
+    local root=$peers_dir/cargo-auditable want=cargo-auditable@$cargo_auditable_version
+    is_current "$root" $want && return
+    say "$want: $root"
+    rm -rf "$root"
+    cargo install --quiet --locked --debug --root "$root" $want
+    printf '%s\n' $want >"$root/.complete"
+}
+
+install_actionlint() {
+    local root=$peers_dir/actionlint want=actionlint=$actionlint_version
+    is_current "$root" $want && return
+    if ! command -v micromamba >/dev/null; then
+        say "no micromamba, so there is no actionlint"
+        return
+    fi
+    say "$want: $root"
+    rm -rf "$root"
+    micromamba create -y -q -p "$root" -c conda-forge --no-deps $want 9>&-
+    printf '%s\n' $want >"$root/.complete"
 }
 
 install_python_linters() {
@@ -407,6 +515,7 @@ has_part() { [[ " ${parts[*]} " == *" $1 "* ]]; }
 # Dependencies between parts: kazoo has pip, and java has the compiler of ZooKeeper's records.
 if has_part c || has_part java-tests; then parts+=(java); fi
 if has_part kubernetes; then parts+=(java); fi
+if has_part release; then parts+=(packages arm64); fi
 if has_part java || has_part old-java; then parts+=(kazoo); fi
 
 mkdir -p "$peers_dir"
@@ -439,7 +548,17 @@ if has_part kubernetes; then install_kubernetes; fi
 if has_part c || has_part java-tests; then install_zookeeper_source; fi
 if has_part c; then install_c_client; fi
 if has_part rust-src; then install_rust_source; fi
+if has_part arm64; then
+    install_minimum_rust
+    install_arm_machine
+fi
+if has_part release; then
+    install_release_tools
+    install_cargo_auditable
+    install_clean_roots
+fi
 if has_part lint; then
+    install_actionlint
     install_python_linters
     install_cargo_deny
 fi

@@ -1,0 +1,45 @@
+#!/usr/bin/env bash
+# Builds the five programs for arm64 with the minimum Rust version, checks that the tree prefetches, and runs the server
+# in ensembles with x86 servers (arm64.py). Needs root.
+#
+#   arm64.sh
+#
+# With RINGKEEPER_TEST_ARM64=DIRECTORY, it tests the arm64 server in that directory instead.
+set -euo pipefail
+
+peers=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+repo=$(cd "$peers/../.." && pwd)
+installed=${PEERS_DIR:-$repo/target/peers}
+# The same number as in tests/run.
+skip_code=77
+
+if [ "$(uname -m)" != x86_64 ] || [ ! -e /dev/net/tun ]; then
+    echo "SKIPPED: the suite needs an x86 machine with /dev/net/tun"
+    exit $skip_code
+fi
+
+programs=${RINGKEEPER_TEST_ARM64:-}
+if [ -z "$programs" ]; then
+    target=${CARGO_TARGET_DIR:-$repo/target}/arm64
+    (
+        cd "$repo"
+        export PATH=$installed/rust-minimum/bin:$PATH CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
+        rustc --version
+        cargo build --locked --profile try --target aarch64-unknown-linux-gnu --target-dir "$target"
+    )
+    programs=$target/aarch64-unknown-linux-gnu/try
+fi
+
+# The C libraries have such instructions too, so only those from the tree's source count.
+aarch64-linux-gnu-objdump --disassemble --no-show-raw-insn "$programs/ringkeeper" |
+    awk -F : '/prfm\tpldl1keep/ { print $1 }' | tr -d ' ' |
+    aarch64-linux-gnu-addr2line --functions --demangle --pretty-print --exe "$programs/ringkeeper" |
+    grep --count 'tree\(::\|/\)store' | sed 's/^/prefetch instructions in the tree: /' || {
+    echo "arm64.sh: the tree has no prefetch instruction" >&2
+    exit 1
+}
+
+export PYTHONPATH=$installed/kazoo PYTHONDONTWRITEBYTECODE=1
+export QEMU_LD_PREFIX=/usr/aarch64-linux-gnu
+exec "$peers/packages/with_qemu.sh" unshare --net \
+    "$installed/venv/bin/python" "$peers/arm64.py" "$programs/ringkeeper" "$installed/arm-machine"
