@@ -6,7 +6,7 @@
 # Clients write while a release with Apache's servers becomes ringkeeper and returns, and while servers are added, removed,
 # restarted and killed. The exit code is 3 if an acknowledged write or a session was lost. $BITNAMI_CHART can name a
 # copy of Bitnami's chart, in place of the one in kubernetes/bitnami, which makes the same objects. The exit code is 77 if
-# this machine cannot run the node.
+# this machine cannot run the node. With RINGKEEPER_TEST_PACKAGES=DIRECTORY, the image is the one in that directory.
 set -euo pipefail
 
 peers=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -26,10 +26,12 @@ if [ ! -d /sys/fs/cgroup/memory ]; then
     exit $skip_code
 fi
 
-ALLOW_TEST_HOOKS=yes CHECK_IMAGE_SIZE=no "$repo/packaging/build" "$RINGKEEPER_TEST_PROGRAMS" image >/dev/null
+[ -n "${RINGKEEPER_TEST_PACKAGES:-}" ] ||
+    ALLOW_TEST_HOOKS=yes CHECK_IMAGE_SIZE=no "$repo/packaging/build" "$RINGKEEPER_TEST_PROGRAMS" image >/dev/null
 directory=$(mktemp -d)
 trap 'rm -rf "$directory"' EXIT
 export APACHE_CHART=${BITNAMI_CHART:-$peers/kubernetes/bitnami}
 export PYTHONPATH=$installed/kazoo:$peers/chart PYTHONDONTWRITEBYTECODE=1 PATH=$installed/prometheus/usr/bin:$PATH
 "$peers/kubernetes/node.sh" "$kubernetes" "$directory" "$peers/kubernetes/test.sh" \
-    "$repo"/target/packages/ringkeeper-*-oci.tar "$kubernetes/apache.tar" "$installed/venv/bin/python" "$@"
+    "${RINGKEEPER_TEST_PACKAGES:-$repo/target/packages}"/ringkeeper-*-oci.tar "$kubernetes/apache.tar" \
+    "$installed/venv/bin/python" "$@"

@@ -3,12 +3,18 @@
 # systemd. Also tests `cargo install`.
 #
 #   packages.sh
+#
+# With RINGKEEPER_TEST_PACKAGES=DIRECTORY, it tests the packages in that directory instead.
 set -euo pipefail
 
 peers=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 repo=$(cd "$peers/../.." && pwd)
 . "$peers/programs.sh"
-packages=$repo/target/packages
+packages=${RINGKEEPER_TEST_PACKAGES:-$repo/target/packages}
+debian=${PEERS_DIR:-$repo/target/peers}/debian
+version=$(cd "$repo" && cargo pkgid)
+version=${version##*[#@]}
+deb=$packages/ringkeeper_${version}_$(dpkg --print-architecture).deb
 failed=0
 
 check() {
@@ -16,11 +22,13 @@ check() {
     (cd "$peers/packages" && "./$1" "${@:2}") || failed=1
 }
 
-ALLOW_TEST_HOOKS=yes CHECK_IMAGE_SIZE=no "$repo/packaging/build" "$RINGKEEPER_TEST_PROGRAMS"
-check tarball.sh "$packages"/ringkeeper-*[0-9].tar.gz
-check service.sh "$packages"/ringkeeper-*[0-9].tar.gz "${PEERS_DIR:-$repo/target/peers}/debian"
-check image.sh "$packages"/ringkeeper-*-oci.tar
-check debian.sh "$packages"/ringkeeper_*.deb "${PEERS_DIR:-$repo/target/peers}/debian"
-check walk.sh "$packages"/ringkeeper_*.deb "${PEERS_DIR:-$repo/target/peers}/debian"
+[ -n "${RINGKEEPER_TEST_PACKAGES:-}" ] ||
+    ALLOW_TEST_HOOKS=yes CHECK_IMAGE_SIZE=no "$repo/packaging/build" "$RINGKEEPER_TEST_PROGRAMS"
+check tarball.sh "$packages/ringkeeper-$version.tar.gz"
+check service.sh "$packages/ringkeeper-$version.tar.gz" "$debian"
+check image.sh "$packages/ringkeeper-$version-oci.tar"
+check debian.sh "$deb" "$debian"
+check walk.sh "$deb" "$debian"
+check rpm.sh "$packages/ringkeeper-$version-1.$(uname -m).rpm" "$debian"
 check cargo.sh "$repo"
 exit $failed

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the server with cargo, from a checkout and from its git URL, and runs it in another directory.
+# Installs the five programs with cargo, from a checkout and from its git URL, and runs them in another directory.
 #
 #   cargo.sh CHECKOUT
 set -euo pipefail
@@ -13,13 +13,14 @@ export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$1/target}
 
 for source in "--path $1" "--git file://$1 ringkeeper"; do
     echo "cargo install $source"
+    rm -rf "${directory:?}"/{bin,.crates*}
     # shellcheck disable=SC2086
-    (cd "$directory" && cargo install --quiet --locked --debug --force --bin ringkeeper --root "$directory" $source)
+    (cd "$directory" && cargo install --quiet --locked --profile try --root "$directory" $source)
+    diff <(ls "$directory/bin") <(printf '%s\n' ringkeeper{,-cli,-latency,-log,-snapshot})
+    for program in "$directory"/bin/*; do "$program" --version; done
     free_port
     printf '%s\n' "dataDir=$directory/data" "clientPort=$port" clientPortAddress=127.0.0.1 admin.enableServer=false \
         >"$directory/zoo.cfg"
     RINGKEEPER=$directory/bin/ringkeeper "$peers/ringkeeper.sh" start "$directory/zoo.cfg"
     "$peers/ringkeeper.sh" stop "$directory/zoo.cfg"
 done
-# `cargo install` moves the program out of the target directory, where the next suites expect it.
-(cd "$1" && cargo build --quiet --workspace --bins --example sim)

@@ -22,9 +22,9 @@ fail() {
     exit 1
 }
 
-mkdir "$directory/image"
-tar -C "$directory/image" -xf "$1"
-tag=$(umoci list --layout "$directory/image")
+# Of an index, skopeo copies the image for this machine.
+tag=tested
+skopeo copy --quiet "oci-archive:$1" "oci:$directory/image:$tag"
 # Container engines provide this file.
 echo 127.0.0.1 localhost >"$directory/hosts"
 

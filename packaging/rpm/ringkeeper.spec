@@ -1,0 +1,76 @@
+# The paths are those of the .deb. packaging/build has built and stripped the programs.
+%global __os_install_post %{nil}
+%global _build_id_links none
+%global _binary_payload w6.xzdio
+
+Name: ringkeeper
+Version: %{tree_version}
+Release: 1
+Summary: Coordination server in the place of Apache ZooKeeper
+License: Apache-2.0
+Requires: bash
+Requires(pre): /usr/sbin/useradd
+# For logins by Kerberos.
+Suggests: krb5-libs
+
+%description
+ringkeeper serves the clients of ZooKeeper, from the same zoo.cfg and the same
+data directory, and is made for heavy writes.
+
+%install
+cd "%{tree}"
+root="%{buildroot}"
+install -D -t "$root/usr/bin" bin/ringkeeper*
+install -D -t "$root/usr/share/zookeeper/bin" bin/*.sh
+ln -s ../../../etc/zookeeper/conf "$root/usr/share/zookeeper/conf"
+ln -s ../../../var/log/zookeeper "$root/usr/share/zookeeper/logs"
+install -D -m 644 -t "$root/usr/share/man/man1" share/man/man1/*
+gzip -9n "$root"/usr/share/man/man1/*
+cp -r share/bash-completion share/fish "$root/usr/share"
+install -D -m 644 -t "$root/usr/share/zsh/site-functions" share/zsh/vendor-completions/*
+install -D -m 644 -t "$root/usr/share/ringkeeper/monitoring" monitoring/*.yml monitoring/*.json
+install -D -m 644 -t "$root/usr/share/licenses/ringkeeper" LICENSE LICENSES-OF-CRATES
+install -D -m 644 -t "$root/usr/share/doc/ringkeeper" README.md CHANGELOG.md
+cp -r docs "$root/usr/share/doc/ringkeeper"
+ln -s ../../ringkeeper/monitoring "$root/usr/share/doc/ringkeeper/monitoring"
+install -d "$root/etc/zookeeper/conf" "$root/usr/lib/systemd/system" "$root/var/lib/zookeeper" "$root/var/log/zookeeper"
+sed 's|^dataDir=.*|dataDir=/var/lib/zookeeper|' conf/zoo_sample.cfg >"$root/etc/zookeeper/conf/zoo.cfg"
+sed 's|/opt/ringkeeper/bin/|/usr/share/zookeeper/bin/|' conf/ringkeeper.service \
+    >"$root/usr/lib/systemd/system/ringkeeper.service"
+ln -s ringkeeper.service "$root/usr/lib/systemd/system/zookeeper.service"
+chmod -R u=rwX,go=rX "$root"
+
+%pre
+getent group zookeeper >/dev/null || groupadd --system zookeeper
+getent passwd zookeeper >/dev/null ||
+    useradd --system --gid zookeeper --comment ZooKeeper --home-dir /var/lib/zookeeper --shell /sbin/nologin zookeeper
+
+# As usual with RPM, the installation starts nothing. $1 is the number of versions that remain installed.
+%post
+[ ! -d /run/systemd/system ] || systemctl daemon-reload || :
+
+%preun
+[ "$1" -gt 0 ] || [ ! -d /run/systemd/system ] || systemctl disable --quiet --now ringkeeper || :
+
+%postun
+if [ -d /run/systemd/system ]; then
+    systemctl daemon-reload || :
+    [ "$1" -eq 0 ] || systemctl try-restart ringkeeper || :
+fi
+
+%files
+/usr/bin/ringkeeper*
+/usr/lib/systemd/system/*.service
+/usr/share/bash-completion/completions/*
+/usr/share/fish/vendor_completions.d/*
+/usr/share/zsh/site-functions/*
+/usr/share/ringkeeper
+/usr/share/zookeeper
+%doc /usr/share/man/man1/*
+%doc /usr/share/doc/ringkeeper
+%license /usr/share/licenses/ringkeeper
+%dir /etc/zookeeper
+%dir /etc/zookeeper/conf
+%config(noreplace) /etc/zookeeper/conf/zoo.cfg
+%dir %attr(750, zookeeper, zookeeper) /var/lib/zookeeper
+%dir %attr(755, zookeeper, zookeeper) /var/log/zookeeper
