@@ -15,7 +15,7 @@ use super::state::Cnxn;
 use super::{CloseReason, Cnxns};
 use crate::proto::client::Id;
 use crate::proto::op::OpCode;
-use crate::request::results::{Committed, EndedBy, Results, SessionChange};
+use crate::request::results::{EndedBy, Results, SessionChange};
 use crate::tree::{Change, ChangeKind};
 use crate::types::{CnxnId, Instant, SessionId, WallMs, Zxid};
 
@@ -222,25 +222,19 @@ impl Cnxns {
     }
 
     fn journal_removals(&mut self, now: Instant, results: &Results) {
-        let mut changes = results.changes.iter().peekable();
-        // Most neighbours are of the same connection.
-        let mut current: Option<(CnxnId, &mut Deletes)> = None;
-        for commit in results.iter() {
-            if let SessionChange::Closed(session, by) = *commit.session {
-                current = None;
-                self.journal_end(now, (session, by), &commit, commit.changes(&mut changes));
-                continue;
+        let mut changes = results.changes.iter();
+        for run in results.runs() {
+            let own = run.cnxn.filter(|id| id.shard == self.settings.shard);
+            let mut of_run = std::iter::from_fn(|| changes.next_through(run.last));
+            if let SessionChange::Closed(session, by) = *run.session {
+                self.journal_end(now, (session, by), (run.last, own.is_some()), &mut of_run);
+            } else if let Some(id) = own
+                && let Some(first) = of_run.find(|change| change.kind == ChangeKind::Deleted)
+                && let Some(deletes) = pending_deletes(&mut self.journal.deletes, now, id, self.slots.get(id))
+            {
+                deletes.add_run(now, &self.tree, first, &mut changes, run.last);
             }
-            let Some((id, _)) = commit.to.filter(|(id, _)| id.shard == self.settings.shard) else { continue };
-            for change in commit.changes(&mut changes).filter(|change| change.kind == ChangeKind::Deleted) {
-                if current.as_ref().is_none_or(|(current, _)| *current != id) {
-                    let cnxn = self.slots.get(id);
-                    current = pending_deletes(&mut self.journal.deletes, now, id, cnxn).map(|deletes| (id, deletes));
-                }
-                if let Some((_, deletes)) = &mut current {
-                    deletes.add(now, &self.tree, &change);
-                }
-            }
+            while changes.next_through(run.last).is_some() {}
         }
     }
 
@@ -249,11 +243,11 @@ impl Cnxns {
         &mut self,
         now: Instant,
         (session, by): (SessionId, EndedBy),
-        commit: &Committed<'_>,
+        (zxid, is_requested_here): (Zxid, bool),
         changes: impl Iterator<Item = Change<'a>>,
     ) {
         let cnxn = self.by_session.get(&session).and_then(|slot| self.slots.at(*slot));
-        let is_own = cnxn.is_some() || commit.to.is_some_and(|(id, _)| id.shard == self.settings.shard);
+        let is_own = cnxn.is_some() || is_requested_here;
         let mut changes = changes.filter(|change| change.kind == ChangeKind::Deleted).peekable();
         if !is_own && (self.settings.shard != 0 || by == EndedBy::Client && changes.peek().is_none()) {
             return;
@@ -265,7 +259,7 @@ impl Cnxns {
             changes.by_ref().take(room).map(|change| ZnodeRecord::of(&self.tree, &change)).collect();
         let count = (ephemerals.len() + changes.count()) as u64;
         journal.weight += ephemerals.len();
-        let kind = ClientEventKind::Ended { by, zxid: commit.zxid, ephemerals, count };
+        let kind = ClientEventKind::Ended { by, zxid, ephemerals, count };
         journal.push(now, session, cnxn.map(ClientInfo::of), kind);
     }
 

@@ -114,6 +114,16 @@ pub struct Committed<'a> {
     is_transaction: bool,
 }
 
+/// See [`Results::runs`].
+#[derive(Clone, Copy, Debug)]
+pub struct ResultRun<'a> {
+    /// The connection that waits for the results.
+    pub cnxn: Option<CnxnId>,
+    /// The zxid of the last one.
+    pub last: Zxid,
+    pub session: &'a SessionChange,
+}
+
 impl Committed<'_> {
     /// Takes its changes from those of all results. Only if they are looked at, it passes over earlier ones.
     pub fn changes<'a>(
@@ -198,6 +208,18 @@ impl Results {
                 Committed { zxid, to, before, reply: Reply(reply), has_moved, session, is_transaction }
             },
         )
+    }
+
+    /// Joins neighbouring results for the same connection. One that ends a session stays by itself.
+    #[inline]
+    pub fn runs(&self) -> impl Iterator<Item = ResultRun<'_>> {
+        let (cnxn, mut extras) = (|record: &Record| record.to.map(|(cnxn, _)| cnxn), self.extras.iter());
+        let runs = self.records.chunk_by(move |a, b| !a.has_extra && !b.has_extra && cnxn(a) == cnxn(b));
+        runs.filter_map(<[Record]>::last).map(move |last| {
+            let extra = if last.has_extra { extras.next() } else { None };
+            let session = extra.map_or(&SessionChange::None, |extra| &extra.session);
+            ResultRun { cnxn: cnxn(last), last: last.zxid, session }
+        })
     }
 
     /// When the leader accepted each transaction.

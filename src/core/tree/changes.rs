@@ -99,17 +99,8 @@ impl Changes {
         self.entries.last().map(|entry| entry.zxid)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = Change<'_>> + Clone {
-        let (mut paths, mut acls) = (self.paths.as_str(), self.acls.iter());
-        self.entries.iter().map(move |entry| {
-            let path;
-            (path, paths) = paths.split_at(entry.path_bytes as usize);
-            let open = Change::open(entry.zxid, entry.kind, path);
-            match entry.is_guarded.then(|| acls.next()).flatten() {
-                Some((acl, parent_acl)) => Change { acl, parent_acl, ..open },
-                None => open,
-            }
-        })
+    pub fn iter(&self) -> ChangesIter<'_> {
+        ChangesIter { entries: &self.entries, paths: &self.paths, acls: &self.acls }
     }
 
     /// Removes the changes of this transaction and of later ones, and returns them.
@@ -133,9 +124,82 @@ impl Changes {
     }
 }
 
+/// The remaining changes of a list.
+#[derive(Clone)]
+pub struct ChangesIter<'a> {
+    entries: &'a [Entry],
+    paths: &'a str,
+    acls: &'a [(AclList, AclList)],
+}
+
+impl<'a> ChangesIter<'a> {
+    /// The next change, unless it is of a transaction after `last`.
+    #[inline]
+    pub fn next_through(&mut self, last: Zxid) -> Option<Change<'a>> {
+        self.entries.first().filter(|entry| entry.zxid <= last).and_then(|_| self.next())
+    }
+
+    /// Skips the next changes while they are deletes below this znode, of transactions through `last`. Returns their
+    /// number, and the last one's transaction. It is much cheaper than looking at each change.
+    pub fn skip_deletes_below(&mut self, ancestor: &str, last: Zxid) -> Option<(u64, Zxid)> {
+        let prefix = if ancestor == "/" { &[] } else { ancestor.as_bytes() };
+        let (paths, mut at, mut guarded, mut count) = (self.paths.as_bytes(), 0, 0, 0);
+        for entry in self.entries {
+            let is_below = || {
+                entry.path_bytes as usize > prefix.len() && matches!(paths[at..].strip_prefix(prefix), Some([b'/', ..]))
+            };
+            if entry.zxid > last || entry.kind != ChangeKind::Deleted || !is_below() {
+                break;
+            }
+            (at, guarded, count) = (at + entry.path_bytes as usize, guarded + usize::from(entry.is_guarded), count + 1);
+        }
+        let (skipped, entries) = self.entries.split_at(count);
+        *self = ChangesIter { entries, paths: &self.paths[at..], acls: &self.acls[guarded..] };
+        skipped.last().map(|entry| (count as u64, entry.zxid))
+    }
+}
+
+impl<'a> Iterator for ChangesIter<'a> {
+    type Item = Change<'a>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Change<'a>> {
+        let entry = self.entries.split_off_first()?;
+        let (path, rest) = self.paths.split_at(entry.path_bytes as usize);
+        self.paths = rest;
+        let open = Change::open(entry.zxid, entry.kind, path);
+        Some(match entry.is_guarded.then(|| self.acls.split_off_first()).flatten() {
+            Some((acl, parent_acl)) => Change { acl, parent_acl, ..open },
+            None => open,
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn skipping_deletes_stops_at_another_znode_kind_or_transaction() {
+        let (guarded, deleted) =
+            (AclList::read_only(), |zxid, path| Change::open(Zxid(zxid), ChangeKind::Deleted, path));
+        let stoppers = [
+            deleted(3, "/ab/c"),
+            deleted(3, "/a"),
+            deleted(4, "/a/c"),
+            Change::open(Zxid(3), ChangeKind::Created, "/a/c"),
+        ];
+        for stopper in stoppers {
+            let stopper = Change { parent_acl: &guarded, ..stopper };
+            let mut changes = Changes::default();
+            let skipped = [Change { acl: &guarded, ..deleted(1, "/a/b/c") }, deleted(2, "/a/b")];
+            skipped.into_iter().chain([stopper, deleted(4, "/z")]).for_each(|change| changes.push(change));
+            let mut rest = changes.iter();
+            assert_eq!(rest.skip_deletes_below("/a", Zxid(3)), Some((2, Zxid(2))));
+            assert_eq!(rest.skip_deletes_below("/a", Zxid(3)), None);
+            assert_eq!(rest.next(), Some(stopper));
+        }
+    }
 
     #[test]
     fn changes_keep_their_paths_and_acls_when_lists_are_joined_and_split() {

@@ -31,7 +31,7 @@ use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
-pub use changes::{Change, ChangeKind, Changes};
+pub use changes::{Change, ChangeKind, Changes, ChangesIter};
 pub use children::{LongList, child_order};
 pub use index::Id as ZnodeId;
 pub use load::{LoadError, Loader};

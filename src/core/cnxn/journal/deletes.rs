@@ -4,7 +4,7 @@
 
 use crate::proto::client::{AclList, perms};
 use crate::tree::path::is_within;
-use crate::tree::{Change, Meta, Tree, Znode, acl};
+use crate::tree::{Change, ChangeKind, ChangesIter, Meta, Tree, Znode, acl};
 use crate::types::{Instant, Zxid};
 
 /// Records of one connection.
@@ -57,14 +57,28 @@ impl ZnodeRecord {
 }
 
 impl Deletes {
-    #[inline]
-    pub(super) fn add(&mut self, now: Instant, before: &Tree, change: &Change<'_>) {
-        let covers = |sum: &&mut Deletion| {
-            sum.is_below && change.path.len() > sum.znode.path.len() && is_within(change.path, &sum.znode.path)
-        };
-        match self.0.iter_mut().find(covers) {
-            Some(sum) => (sum.count, sum.at, sum.zxid) = (sum.count + 1, now, change.zxid),
-            None => self.add_record(now, before, change),
+    /// Adds the delete `first`, and takes the changes through transaction `last` from `later` to add their deletes.
+    pub(super) fn add_run<'a>(
+        &mut self,
+        now: Instant,
+        before: &Tree,
+        first: Change<'a>,
+        later: &mut ChangesIter<'a>,
+        last: Zxid,
+    ) {
+        let mut next = Some(first);
+        while let Some(change) = next {
+            let covers = |sum: &&mut Deletion| {
+                sum.is_below && change.path.len() > sum.znode.path.len() && is_within(change.path, &sum.znode.path)
+            };
+            match self.0.iter_mut().find(covers) {
+                Some(sum) => {
+                    let (more, zxid) = later.skip_deletes_below(&sum.znode.path, last).unwrap_or((0, change.zxid));
+                    (sum.count, sum.at, sum.zxid) = (sum.count + 1 + more, now, zxid);
+                }
+                None => self.add_record(now, before, &change),
+            }
+            next = std::iter::from_fn(|| later.next_through(last)).find(|change| change.kind == ChangeKind::Deleted);
         }
     }
 
@@ -82,8 +96,13 @@ impl Deletes {
     }
 
     fn join_closest(&mut self) {
-        let pairs = self.0.iter().enumerate().flat_map(|(at, a)| self.0[..at].iter().map(move |b| (a, b)));
-        let ancestors = pairs.map(|(a, b)| common_ancestor(a.container(), b.container()));
+        // Most neighbours have the same container, and need no comparison with all others.
+        let mut containers: Vec<&str> = self.0.iter().map(Deletion::container).collect();
+        let shared =
+            containers.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]).max_by_key(|it| it.len());
+        containers.dedup();
+        let pairs = containers.iter().enumerate().flat_map(|(at, a)| containers[..at].iter().map(move |b| (a, b)));
+        let ancestors = pairs.map(|(a, b)| common_ancestor(a, b)).chain(shared);
         let path = ancestors.max_by_key(|path| path.len()).unwrap_or("/").to_owned();
         let joined: Vec<Deletion> = self.0.extract_if(.., |it| is_within(it.container(), &path)).collect();
         let Some(last) = joined.iter().max_by_key(|it| it.zxid) else { return };
@@ -123,13 +142,16 @@ fn common_ancestor<'a>(mut a: &'a str, b: &str) -> &'a str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::{ChangeKind, DataTree};
+    use crate::tree::{Changes, DataTree};
 
     #[track_caller]
     fn check(paths: impl IntoIterator<Item = String>, expected: &[(&str, bool, u64)]) {
         let (mut deletes, tree) = (Deletes::default(), DataTree::new());
-        for (zxid, path) in (1..).zip(paths) {
-            deletes.add(Instant(1), tree.tree(), &Change::open(Zxid(zxid), ChangeKind::Deleted, &path));
+        let mut changes = Changes::default();
+        (1..).zip(paths).for_each(|(zxid, path)| changes.push(Change::open(Zxid(zxid), ChangeKind::Deleted, &path)));
+        let mut later = changes.iter();
+        while let Some(first) = later.next() {
+            deletes.add_run(Instant(1), tree.tree(), first, &mut later, Zxid(first.zxid.0 + 15));
         }
         let found: Vec<_> = deletes.0.iter().map(|it| (it.znode.path.as_str(), it.is_below, it.count)).collect();
         assert_eq!(found, expected);
