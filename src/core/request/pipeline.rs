@@ -449,13 +449,14 @@ impl Pipeline {
     }
 
     /// Like `take_proposals`, after [`Pipeline::share_proposals`], with bytes that the log and other servers can share.
-    /// Reserves as much memory for the next proposals as these took, which usually saves moving them.
+    /// Reserves more memory for the next proposals than these took, which usually saves moving them.
     pub fn take_shared_proposals(&mut self) -> SharedProposals {
         if self.proposals.places.is_empty() {
             return SharedProposals::default();
         }
         let Proposals { bytes, places } = &self.proposals;
-        let room = Proposals { bytes: Vec::with_capacity(bytes.len()), places: Vec::with_capacity(places.len()) };
+        let room =
+            Proposals { bytes: Vec::with_capacity(bytes.len() * 3 / 2), places: Vec::with_capacity(places.len() * 2) };
         let Proposals { mut bytes, places } = self.take_proposals(room);
         if bytes.capacity() / 2 > bytes.len() {
             // Learners that reconnect may need these bytes much later, so they must not keep the memory of a larger

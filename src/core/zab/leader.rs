@@ -663,6 +663,7 @@ impl Leader {
     fn agreed(&self, is_quorum: impl Fn(&BTreeSet<ServerId>) -> bool) -> Zxid {
         let mut candidates: Vec<Zxid> = self.acked.values().copied().filter(|acked| *acked > self.committed).collect();
         candidates.sort_unstable();
+        candidates.dedup();
         let has_quorum =
             |zxid: &Zxid| is_quorum(&self.holders(*zxid).collect()) || planted::is(Bug::CommitWithoutQuorum);
         candidates.into_iter().rev().find(has_quorum).unwrap_or(self.committed)
@@ -685,6 +686,11 @@ impl Leader {
         while let Some((next, _)) = self.outstanding.front()
             && *next <= zxid
         {
+            if some_want_informs && commits.informs.is_empty() {
+                let last = next_break.map_or(zxid, |after| after.min(zxid));
+                let piece = self.outstanding.iter().take_while(|(it, _)| *it <= last);
+                commits.informs.reserve(piece.map(|(_, payload)| quorum::PACKET_BYTES_MIN + payload.len()).sum());
+            }
             let (next, payload) = self.outstanding.pop_front().expect("looked at just now");
             if some_want_each {
                 quorum::put(&mut commits.each, PacketKind::Commit, next, None, &[]);
