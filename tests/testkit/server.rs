@@ -149,9 +149,17 @@ impl Server {
     }
 
     /// Replaces the configuration. The variable `RINGKEEPER_TEST_RUNTIME` sets `ringkeeper.runtime`.
+    ///
+    /// The server has an ordering shard and three client shards, unless `settings` name cores or shards, or the variable
+    /// `RINGKEEPER_TEST_PLACEMENT` is `default`.
     pub fn configure(&self, settings: &str) {
         let runtime = std::env::var("RINGKEEPER_TEST_RUNTIME");
-        let usual = runtime.map_or(String::new(), |runtime| format!("ringkeeper.runtime={runtime}\n"));
+        let mut usual = runtime.map_or(String::new(), |runtime| format!("ringkeeper.runtime={runtime}\n"));
+        let names_cores = ["cores", "clientCores", "broadcastCore"].map(|key| format!("ringkeeper.{key}="));
+        let is_default = std::env::var("RINGKEEPER_TEST_PLACEMENT").is_ok_and(|placement| placement == "default");
+        if !is_default && !names_cores.iter().any(|key| settings.contains(key)) {
+            usual.push_str("ringkeeper.clientShards=3\n");
+        }
         let usual = format!(
             "{usual}tickTime=2000\ndataDir={}\nclientPort={}\nclientPortAddress={}\nmaxClientCnxns=0\n\
              ringkeeper.segmentBytes=1048576\nadmin.enableServer=false\n",

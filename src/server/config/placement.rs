@@ -18,6 +18,8 @@
 //!   the sibling of the first core comes last.
 //! * Several shards are not pinned if other programs are likely to share their cores, unless the operator has named
 //!   them. A pinned shard could not leave a neighbour's busy core.
+//! * With more client shards than cores, every role gets an unpinned thread. That is slower, but it runs the plan of a
+//!   large machine on a small one.
 //!
 //! The first core differs from server to server, so that several servers on one machine do not all order their writes
 //! on the same core. A CPU quota, as containers have it, counts as that many cores: with more threads, all of them
@@ -43,9 +45,16 @@ const CORE_MAX: usize = 8191;
 /// A server spans NUMA nodes if none has this many of its cores.
 const NODE_CORES_MIN: usize = 4;
 
-/// A core by the kernel's number.
+/// A core by the kernel's number. Numbers above `CORE_MAX` identify shards that have no core of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CoreId(pub usize);
+
+impl CoreId {
+    /// The kernel's number, unless the shard runs on any core.
+    pub fn number(self) -> Option<usize> {
+        (self.0 <= CORE_MAX).then_some(self.0)
+    }
+}
 
 impl fmt::Display for CoreId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -171,7 +180,7 @@ pub enum PlacementError {
         /// The allowed cores, as a list.
         allowed: String,
     },
-    /// More client shards than cores, or than [`CLIENT_SHARDS_MAX`].
+    /// More client shards than [`CLIENT_SHARDS_MAX`], or than cores if the ordering shard's core is named.
     TooManyClients {
         key: &'static str,
         /// The requested number.
@@ -222,6 +231,11 @@ pub fn plan(machine: &Cores, overrides: &Overrides) -> Result<Plan, PlacementErr
     let named_clients = overrides.clients.as_deref().unwrap_or_default();
     within("ringkeeper.clientCores", named_clients, cores)?;
 
+    if let Overrides { client_shards: Some(shards), ordering: None, clients: None, .. } = *overrides
+        && shards as usize > cores.len()
+    {
+        return oversubscribed(cores, shards as usize, overrides.is_member);
+    }
     let cores = match overrides.cores {
         None => share(machine, overrides),
         Some(_) => cores.clone(),
@@ -239,6 +253,18 @@ pub fn plan(machine: &Cores, overrides: &Overrides) -> Result<Plan, PlacementErr
             allowed.iter().copied().filter(|core| nodes.contains(&machine.location(*core).node)).collect();
     }
     Ok(plan)
+}
+
+/// A plan in which every role has its own thread, and all threads share these cores.
+fn oversubscribed(cores: &[CoreId], shards: usize, is_member: bool) -> Result<Plan, PlacementError> {
+    if shards > CLIENT_SHARDS_MAX {
+        let key = "ringkeeper.clientShards";
+        return Err(PlacementError::TooManyClients { key, wanted: shards, most: CLIENT_SHARDS_MAX });
+    }
+    let shard = |index| CoreId(CORE_MAX + 1 + index);
+    let member = is_member.then(|| MemberPlan { broadcast: Some(shard(shards + 1)), election: None });
+    let plan = Plan::new(shard(0), member, (1..=shards).map(shard).collect(), &[]);
+    Ok(Plan { cores_if_unpinned: cores.to_vec(), ..plan })
 }
 
 /// The cores that a server uses, first core first. Cores that the operator names or requests may exceed the quota.
@@ -381,8 +407,11 @@ impl fmt::Display for Plan {
             [] => format!(" (unpinned, {})", format_cores(&self.cores_if_unpinned)),
             cores => format!(" ({} while busy)", format_cores(cores)),
         };
-        let shards: Vec<String> =
-            self.shards.iter().map(|shard| format!("core {}{busy}: {}", shard.core, shard.roles)).collect();
+        let describe = |shard: &ShardPlan| match shard.core.number() {
+            Some(core) => format!("core {core}{busy}: {}", shard.roles),
+            None => format!("any core: {}", shard.roles),
+        };
+        let shards: Vec<String> = self.shards.iter().map(describe).collect();
         let election = if self.has_unpinned_election() { "; any core: election" } else { "" };
         write!(f, "placement: {}{election}", shards.join("; "))
     }

@@ -198,6 +198,9 @@ fn prepare(config: &Config) -> Result<Prepared, RunError> {
         tracing::info!("{notice}");
     }
     tracing::info!("{plan}");
+    if plan.ordering.number().is_none() {
+        tracing::info!("ringkeeper.clientShards exceeds the number of cores. The server is faster without this key");
+    }
     config::check_data_dirs(config).map_err(RunError::Start)?;
     runtime::choose(choose_runtime(config, plan.executors())?);
     let open_files_max = raise_open_files_max();
@@ -393,7 +396,7 @@ fn serve(
     let settings_of = |number| Settings { audit: audit.clone(), ..settings(config, number, shards, nonce_seed) };
     for ends in wiring.remote {
         let (number, name) = (ends.number(), format!("clients-{}", ends.number()));
-        let executor = executor(plan.clients[number].0, name, CLIENT_RING_BYTES, CLIENTS_HELPER_THREADS, config);
+        let executor = executor(plan.clients[number], name, CLIENT_RING_BYTES, CLIENTS_HELPER_THREADS, config);
         let (config, settings, tree, shared) = (config.clone(), settings_of(number), tree.clone(), Arc::clone(&shared));
         start(executor, &plan.cores_if_unpinned, move || async move {
             let _shard = ends.start(cnxns(&config, settings, tree), &shared, clock).await;
@@ -420,7 +423,7 @@ fn serve(
     };
     // Also with the direct engine, which the file system may refuse.
     let helpers = HELPER_THREADS + flushes_in_flight(config) + port_threads;
-    let executor = executor(plan.ordering.0, "ordering".to_owned(), FLUSH_RING_BYTES, helpers, config);
+    let executor = executor(plan.ordering, "ordering".to_owned(), FLUSH_RING_BYTES, helpers, config);
     start(executor, &plan.cores_if_unpinned, move || ordering.run())?;
     match stop.recv() {
         Ok(StopReason::Fatal(what)) => Err(RunError::Fatal(what)),
@@ -466,9 +469,9 @@ fn start<F: Future<Output = ()> + 'static>(
     })
 }
 
-fn executor(core: usize, name: String, ring_bytes: usize, helpers: usize, config: &Config) -> Executor {
+fn executor(core: CoreId, name: String, ring_bytes: usize, helpers: usize, config: &Config) -> Executor {
     let Config { spin_before_park, stall_detector, .. } = *config;
-    Executor { name, core: Some(core), ring_bytes, helpers, spin_before_park, stall_detector }
+    Executor { name, core: core.number(), ring_bytes, helpers, spin_before_park, stall_detector }
 }
 
 /// The configured engine. The direct one needs io_uring.

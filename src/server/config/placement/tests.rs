@@ -194,6 +194,13 @@ fn overrides_move_roles() {
 }
 
 #[test]
+fn with_more_client_shards_than_cores_every_role_has_an_unpinned_thread() {
+    let standalone = "any core: ordering; any core: clients; any core: clients";
+    check("0", "clientShards=2", standalone);
+    check("0-7", "clientShards=2 cores=3 member=1", &format!("{standalone}; any core: broadcast; any core: election"));
+}
+
+#[test]
 fn impossible_placements_are_refused() {
     check("0-1", "cores=1-2", "ringkeeper.cores: core 2 is not among those the process may use; allowed: 0-1");
     check(
@@ -206,7 +213,9 @@ fn impossible_placements_are_refused() {
         "clientCores=1,4",
         "ringkeeper.clientCores: core 4 is not among those the process may use; allowed: 0-1",
     );
-    check("0-1", "clientShards=3", "ringkeeper.clientShards: 3 client shards are too many; allowed: 1 to 2");
+    check("0-1", "clientShards=17", "ringkeeper.clientShards: 17 client shards are too many; allowed: 1 to 16");
+    let too_many = "ringkeeper.clientShards: 3 client shards are too many; allowed: 1 to 2";
+    check("0-1", "clientShards=3 broadcastCore=0", too_many);
     check("0-31", "clientCores=0-16", "ringkeeper.clientCores: 17 client shards are too many; allowed: 1 to 16");
     check(
         "0-3",

@@ -69,7 +69,7 @@ pub(super) fn start_shards(
     if let Some(core) = cores.broadcast {
         let (shard, channels) = BroadcastShard::new();
         let helpers = port_threads + TRANSFER_THREADS;
-        let executor = executor(core.0, "broadcast".to_owned(), CLIENT_RING_BYTES, helpers, config);
+        let executor = executor(core, "broadcast".to_owned(), CLIENT_RING_BYTES, helpers, config);
         let own = (config.clone(), ensemble.clone(), login.clone(), known.clone());
         start(executor, &plan.cores_if_unpinned, move || async move {
             let (config, ensemble, login, known) = own;
