@@ -17,7 +17,8 @@ import time
 from pathlib import Path
 
 from lost import EXIT_CODE
-from partitions import ensemble, leader_of, program_of, wait_for
+from partitions import ensemble
+from servers import leader_of, wait
 
 SESSION_TIMEOUT_MS = 4000
 CONTENDERS = {
@@ -35,7 +36,7 @@ class Lock:
         # [server, from, until], in seconds. `until` is None while the contender holds the lock.
         self.terms = []
         for member in members:
-            command = [*CONTENDERS[name], member.address, str(SESSION_TIMEOUT_MS)]
+            command = [*CONTENDERS[name], member.address(), str(SESSION_TIMEOUT_MS)]
             errors = stack.enter_context((member.directory / "contenders").open("a"))
             pipe = subprocess.PIPE
             process = stack.enter_context(subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=errors, text=True))
@@ -57,7 +58,7 @@ class Lock:
         return [member for member, _, until in list(self.terms) if until is None]
 
     def wait_for_holder(self, among):
-        return wait_for(f"a holder of {self.name}", lambda: next((it for it in self.holders() if it in among), None))
+        return wait(f"a holder of {self.name}", lambda: next((it for it in self.holders() if it in among), None))
 
     def pauses(self):
         """The seconds without a holder before each new one. An overlap is negative."""
@@ -89,7 +90,7 @@ def partition(members, locks, choices):
     print(f"servers {inside} {'with' if leader in minority else 'without'} the leader, {direction}", flush=True)
     for lock in moving:
         lock.wait_for_holder(majority)
-        wait_for("the old holder to stop", lambda lock=lock: not set(lock.holders()) & set(minority))
+        wait("the old holder to stop", lambda lock=lock: not set(lock.holders()) & set(minority))
         lock.partitions += 1
     network.heal()
 
@@ -103,7 +104,7 @@ def main():
     choices = random.Random(os.environ.get("RINGKEEPER_TEST_SEED"))
     root = Path(tempfile.mkdtemp(prefix="locks.", dir=f"{os.environ['PEERS_DIR']}/tmp"))
     print(f"the logs are in {root}")
-    with ensemble(root, [program_of(kind) for kind in kinds]) as members, contextlib.ExitStack() as stack:
+    with ensemble(root, kinds) as members, contextlib.ExitStack() as stack:
         locks = [Lock(name, members, stack) for name in CONTENDERS]
         while min(lock.partitions for lock in locks) < options.partitions:
             partition(members, locks, choices)

@@ -1,14 +1,13 @@
 """Servers in network namespaces of their own, whose links can be cut or delayed. Needs root and iproute2.
 
 The namespaces share a bridge with this process, so clients reach every server. A cut gives one server a wrong Ethernet
-address for another, so its packets disappear silently. tests/faults/network.rs does the same for the Rust tests.
+address for another, so its packets disappear silently. tests/testkit/network.rs does the same for the Rust tests.
 A delay sends them through this process, so it needs no netem.
 """
 
 import collections
 import contextlib
 import os
-import re
 import select
 import signal
 import socket
@@ -18,10 +17,8 @@ import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from servers import wait as wait_for
+from servers import Ensemble, Server
 
-TIMEOUT_S = 60
-CLIENT_PORT = 2181
 # The last byte of this process's address.
 HERE = 254
 NOBODY = "02:00:00:00:ff:ff"
@@ -125,89 +122,28 @@ class Network:
         return f"neigh replace {self.host(target)} lladdr {address} dev eth0 nud permanent"
 
 
-class Member:
-    """A server in its namespace. `program` is the command that takes a zoo.cfg."""
+class Member(Server):
+    """A server in its namespace, with the ticks of Apache's sample."""
 
-    def __init__(self, network: Network, number: int, root: Path, program: list[str]) -> None:
-        self.network, self.number, self.program = network, number, program
-        self.host = network.host(number)
-        self.address = f"{self.host}:{CLIENT_PORT}"
-        self.directory = root / str(number)
-        self.directory.mkdir(parents=True)
-        self.process: subprocess.Popen[bytes] | None = None
+    tuning = ("preAllocSize=4096",)
 
-    def command(self) -> list[str]:
-        """Writes a configuration with the ticks of Apache's sample."""
-        (self.directory / "myid").write_text(f"{self.number}\n")
-        lines = ["tickTime=2000", "initLimit=10", "syncLimit=5", f"dataDir={self.directory}", "preAllocSize=4096"]
-        lines += [f"clientPort={CLIENT_PORT}", "admin.enableServer=false"]
-        lines += [f"server.{number}={self.network.host(number)}:2888:3888" for number in self.network.numbers]
-        config = self.directory / "zoo.cfg"
-        config.write_text("\n".join(lines) + "\n")
-        return [*self.program, str(config)]
-
-    def srvr(self, field: str) -> str | None:
-        """A field of the reply to `srvr`, or None while the server does not serve."""
-        try:
-            with socket.create_connection((self.host, CLIENT_PORT), timeout=1) as connection:
-                connection.sendall(b"srvr")
-                found = re.search(rf"^{field}: (\w+)", connection.makefile().read(), re.MULTILINE)
-        except OSError:
-            return None
-        return None if found is None else found[1]
-
-    def leads(self) -> bool | None:
-        """None while the server does not serve."""
-        mode = self.srvr("Mode")
-        return None if mode is None else mode == "leader"
-
-    def start(self) -> None:
-        command = ["ip", "netns", "exec", self.network.namespace(self.number), *self.command()]
-        with (self.directory / "out").open("ab") as out:
-            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=out, stderr=out)
+    def __init__(self, root: Path, number: int, network: Network) -> None:
+        super().__init__(root, number)
+        self.network, self.namespace = network, network.namespace(number)
+        self.host = self.client_host = network.host(number)
 
     def send(self, number: signal.Signals) -> None:
-        assert self.process is not None
         self.process.send_signal(number)
-
-    def stop(self, how: signal.Signals = signal.SIGKILL) -> None:
-        if self.process is not None:
-            self.process.send_signal(how)
-            self.process.wait(TIMEOUT_S)
-            self.process = None
-
-
-def program_of(kind: str) -> list[str]:
-    """The command of a server. `kind` is a version of Apache, or the path of a program `ringkeeper`."""
-    if kind not in ("3.8", "3.9"):
-        return [kind, "start-foreground"]
-    class_path = subprocess.check_output([Path(__file__).with_name("apache.sh"), "classpath", kind], text=True).strip()
-    main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
-    return ["java", "-Xmx256m", "-XX:+UseSerialGC", "-Dzookeeper.jmx.log4j.disable=true", "-cp", class_path, main]
-
-
-def leader_of(members: list[Member]) -> Member:
-    """Waits until all serve, and exactly one leads."""
-
-    def look() -> Member | None:
-        modes = {member: member.leads() for member in members}
-        leaders = [member for member in members if modes[member]]
-        return leaders[0] if len(leaders) == 1 and None not in modes.values() else None
-
-    return wait_for("all servers to serve", look)
 
 
 @contextlib.contextmanager
-def ensemble(root: Path, programs: list[list[str]], member_type: type[Member] = Member) -> Iterator[list[Member]]:
-    """Runs one server for each program. SIGTERM ends this process, after it has removed servers and namespaces."""
+def ensemble(root: Path, kinds: list[str], member_type: type[Member] = Member) -> Iterator[list[Member]]:
+    """Runs one server of each kind. SIGTERM ends this process, after it has removed servers and namespaces."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    network = Network(len(programs))
+    network = Network(len(kinds))
     with contextlib.ExitStack() as stack:
         stack.callback(network.remove)
         network.create()
-        members = [member_type(network, number, root, program) for number, program in enumerate(programs, 1)]
-        for member in members:
-            stack.callback(member.stop)
-            member.start()
-        leader_of(members)
-        yield members
+        members = stack.enter_context(Ensemble(root, kinds, lambda root, number: member_type(root, number, network)))
+        members.wait_until_all_serve()
+        yield members.servers

@@ -12,7 +12,8 @@ from pathlib import Path
 from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionLoss
 from lost import assert_kept
-from partitions import ensemble, leader_of, program_of, wait_for
+from partitions import ensemble
+from servers import leader_of, wait
 
 WRITERS = 6
 # Writes of one client that are in flight together.
@@ -32,7 +33,7 @@ class Writer(threading.Thread):
 
     def __init__(self, members, number):
         super().__init__(daemon=True)
-        self.client, self.path = connect(",".join(member.address for member in members)), f"/writer-{number}"
+        self.client, self.path = connect(",".join(member.address() for member in members)), f"/writer-{number}"
         self.client.create(self.path)
         self.client.create(f"{self.path}-alive", ephemeral=True)
         self.acknowledged, self.sent, self.done = set(), 0, threading.Event()
@@ -58,7 +59,7 @@ class Writer(threading.Thread):
 
 def main():
     logging.getLogger("kazoo").setLevel(logging.CRITICAL)
-    released, new = program_of(os.path.abspath(sys.argv[1])), program_of(os.environ["RINGKEEPER"])
+    released, new = os.path.abspath(sys.argv[1]), os.environ["RINGKEEPER"]
     root = Path(tempfile.mkdtemp(prefix="upgrade.", dir=f"{os.environ['PEERS_DIR']}/tmp"))
     print(f"the logs are in {root}")
     with ensemble(root, [released] * 3) as members:
@@ -67,18 +68,18 @@ def main():
         def wait_for_writes():
             for writer in writers:
                 goal = len(writer.acknowledged) + WRITES_MIN
-                wait_for(f"writes of {writer.path}", lambda it=writer, goal=goal: len(it.acknowledged) >= goal)
+                wait(f"writes of {writer.path}", lambda it=writer, goal=goal: len(it.acknowledged) >= goal)
 
         def restart(member, how):
             wait_for_writes()
             member.stop(how)
             wait_for_writes()
-            member.start()
+            member.restart()
             return leader_of(members)
 
         for program in (new, released):
             for member in members:
-                member.program = program
+                member.kind = program
                 # Each mixture of releases also gets a failover.
                 leader = restart(restart(member, signal.SIGTERM), signal.SIGKILL)
                 print(f"server {member.number} is {'new' if program is new else 'released'}, {leader.number} leads")
@@ -86,7 +87,7 @@ def main():
             writer.done.set()
             writer.join()
         for member in members:
-            client = connect(member.address)
+            client = connect(member.address())
             client.sync("/")
             for writer in writers:
                 writer.check(client)
