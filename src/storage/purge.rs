@@ -27,7 +27,7 @@ pub struct Purgeable {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum By {
+pub enum Purger {
     /// An operator at the command line. Only intact snapshots count, which requires reading them.
     Command {
         /// Whether a server runs. Its native log then stays.
@@ -40,13 +40,13 @@ pub enum By {
 
 /// The files that can be deleted if the newest `keep` valid snapshots remain, at least one, with all logs after them.
 ///
-pub fn superfluous(dirs: &DataDirs, keep: usize, by: By) -> Result<Purgeable, StorageError> {
+pub fn superfluous(dirs: &DataDirs, keep: usize, by: Purger) -> Result<Purgeable, StorageError> {
     let mut found = Purgeable::default();
     let mut whole = 0;
     let mut candidates = snapshot::list(&dirs.snapshots)?.into_iter();
     while whole < keep.max(1) {
         let Some(file) = candidates.next() else { break };
-        let read = if by == By::Server { Ok(()) } else { check_snapshot(&file) };
+        let read = if by == Purger::Server { Ok(()) } else { check_snapshot(&file) };
         match read {
             Ok(()) => {
                 whole += 1;
@@ -58,7 +58,7 @@ pub fn superfluous(dirs: &DataDirs, keep: usize, by: By) -> Result<Purgeable, St
     }
     let Some(oldest) = found.oldest_kept else { return Ok(found) };
     found.files = apache_log::older_than(&dirs.log, oldest)?;
-    if by == (By::Command { server_runs: false }) {
+    if by == (Purger::Command { server_runs: false }) {
         let covered = segments::covered_by(&dirs.log, oldest)?;
         found.files.extend(covered.into_iter().map(|segment| segments::path(&dirs.log, segment.sequence)));
     }
@@ -100,7 +100,7 @@ mod tests {
         directory_of(name, 1..=300, snapshots)
     }
 
-    const OFFLINE: By = By::Command { server_runs: false };
+    const OFFLINE: Purger = Purger::Command { server_runs: false };
 
     fn names(found: &Purgeable) -> Vec<String> {
         found.files.iter().map(|path| path.file_name().unwrap().to_str().unwrap().to_owned()).collect()
@@ -137,7 +137,7 @@ mod tests {
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
         fs::write(&corrupt, bytes).unwrap();
-        let found = superfluous(&DataDirs::same(dir.path()), 3, By::Command { server_runs: true }).unwrap();
+        let found = superfluous(&DataDirs::same(dir.path()), 3, Purger::Command { server_runs: true }).unwrap();
         assert_eq!((found.oldest_kept, found.corrupt.len()), (Some(Zxid(100)), 1));
         assert_eq!(names(&found), ["snapshot.32"]);
     }
@@ -146,7 +146,7 @@ mod tests {
     fn nothing_is_deleted_without_enough_snapshots() {
         let dir = directory("purge-few", &[100, 200]);
         assert_eq!(
-            names(&superfluous(&DataDirs::same(dir.path()), 3, By::Command { server_runs: true }).unwrap()),
+            names(&superfluous(&DataDirs::same(dir.path()), 3, Purger::Command { server_runs: true }).unwrap()),
             Vec::<String>::new()
         );
         let dir = directory("purge-none", &[]);
@@ -160,9 +160,9 @@ mod tests {
         for name in ["snapshot.1", "snapshot.15", "log.1", "log.12", "log.13"] {
             fs::write(dir.path().join(name), b"").unwrap();
         }
-        let found = superfluous(&DataDirs::same(dir.path()), 3, By::Server).unwrap();
+        let found = superfluous(&DataDirs::same(dir.path()), 3, Purger::Server).unwrap();
         assert_eq!((found.oldest_kept, found.corrupt.len()), (Some(Zxid(0x12)), 0));
         assert_eq!(names(&found), ["log.1", "snapshot.11", "snapshot.10", "snapshot.1"]);
-        assert_eq!(superfluous(&DataDirs::same(dir.path()), 99, By::Server).unwrap().oldest_kept, Some(Zxid(0x10)));
+        assert_eq!(superfluous(&DataDirs::same(dir.path()), 99, Purger::Server).unwrap().oldest_kept, Some(Zxid(0x10)));
     }
 }

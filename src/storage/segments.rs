@@ -166,7 +166,7 @@ fn write_in_place(file: &File) {
         let flags = rustix::fs::ioctl_getflags(file).unwrap_or(IFlags::empty());
         if let Err(error) = rustix::fs::ioctl_setflags(file, flags | IFlags::NOCOW) {
             tracing::warn!(
-                "Cannot disable copy-on-write for the log (chattr +C), so a full disk will end the server: {error}"
+                "Cannot disable copy-on-write for the log (chattr +C), so a full disk will stop the server: {error}"
             );
         }
     }

@@ -25,7 +25,7 @@ pub struct Options {
 
 const EXAMPLES: &str = "\
 Examples:
-  ringkeeper-log verify /var/lib/zookeeper          is the log complete? If not, where is the damage?
+  ringkeeper-log verify /var/lib/zookeeper          is the log complete? If not, where is it corrupt?
   ringkeeper-log dump --path /app -f /var/lib/zookeeper
                                                     see changes below /app as they happen
   ringkeeper-log dump --since 10m --type delete --json /var/lib/zookeeper | jq .path

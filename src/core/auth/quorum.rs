@@ -1,5 +1,5 @@
 //! Quorum authentication (SASL) between two servers. The connecting server proves its identity to the accepting one: on
-//! the learner port before any other data, and on the election port after the hello.
+//! the quorum port before any other data, and on the election port after `InitialMessage`.
 //!
 //! ```text
 //! packet   long magic  int status  int n  n bytes: token

@@ -1,4 +1,4 @@
-//! Pages of children from the oldest on, as LinkedIn's branch of ZooKeeper has them.
+//! Paginated getChildren, oldest first, as in LinkedIn's fork of ZooKeeper.
 //!
 //! The tree does not keep children by age. So each page looks at all of them, and keeps the oldest. This happens in
 //! steps, like the rest of a [`List`](super::lists::List).

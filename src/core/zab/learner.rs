@@ -804,7 +804,7 @@ impl Learner {
         {
             tracing::error!(
                 "Digests are not matching. Value is Zxid. {zxid}: this server's tree has {found:x}, that of the leader, server {}, \
-                 has {expected:x}. Ask all servers for hash, and restart the one whose answer differs. Until then this server \
+                 has {expected:x}. Run `hash` on all servers, and restart the one that differs. Until then this server \
                  takes no snapshot, so that its next start can repair the tree from the log",
                 self.leader
             );

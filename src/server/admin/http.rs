@@ -25,14 +25,14 @@ use tokio::sync::Semaphore;
 pub use self::body::Upload;
 use self::body::{Body, upload};
 use self::connection::{Connection, follow_stores};
-use self::crowd::{AwaitingRequest, ConnectionLimits};
+use self::connection_limits::{AwaitingRequest, ConnectionLimits};
 use crate::config::AdminTls;
 use crate::process::limits::ACCEPT_PAUSE;
 use crate::telemetry::prometheus;
 
 mod body;
 mod connection;
-mod crowd;
+mod connection_limits;
 
 /// Connections to one port, with those whose handshake is not complete. Further ones wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 64;

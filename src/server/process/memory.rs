@@ -1,7 +1,7 @@
 //! The memory of this process: how much it may use, and the size of its pages.
 //!
-//! With huge pages, the processor finds the znodes of a large tree faster. But memory that is allocated and not used
-//! then counts as well. So small servers have small pages, and so do those that use much of the memory that they may
+//! Transparent huge pages (THP) save TLB misses in a large tree. But memory that is allocated and not used
+//! then counts as RSS. So small servers have small pages, and so do those that use much of the memory that they may
 //! have. Benchmarks: `docs/decisions/0007-allocator.md`.
 
 use std::io;

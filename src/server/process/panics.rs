@@ -25,7 +25,7 @@ pub fn end_the_process(log: Arc<LogOutput>, http: &'static str) {
             std::process::abort();
         });
         tell(panic);
-        tracing::error!("{panic}. This is a bug in the server, which ends now. Acknowledged writes are safe");
+        tracing::error!("{panic}. This is a bug in the server, which exits now. Acknowledged writes are durable");
         log.flush();
         std::process::abort();
     }));

@@ -307,7 +307,7 @@ struct Parts {
 }
 
 /// Reads the data from disk. In an ensemble, damaged data is set aside, because the server can copy it from the leader.
-/// Digests that differ are no damage there: if a leader's tree was wrong, they differ on all other servers, and the
+/// Digest mismatch are no damage there: if a leader's tree was wrong, they differ on all other servers, and the
 /// ensemble needs their votes.
 fn recover(config: &Config) -> Result<Recovery, StorageError> {
     let dirs = config.data_dirs();

@@ -1,8 +1,8 @@
 //! Status gossip between the servers of an ensemble, so that operators see all of them on each one.
 //!
-//! Each server has a notice: a text that `admin/members.rs` makes and reads. It travels with the PINGs between a leader
-//! and its learners, in the list of identities, which Apache's servers ignore in a PING. A server relays the notices
-//! that it receives, except to their sender. So all servers know all notices, also behind an observer master.
+//! Each server has a notice: a text that `telemetry/members.rs` makes and reads. It travels with the PINGs between a
+//! leader and its learners, in the list of identities, which Apache's servers ignore in a PING. A server relays the
+//! notices that it receives, except to their sender. So all servers know all notices, also behind an observer master.
 //!
 //! Notices never cause a PING: a leader counts the replies to its PINGs to confirm that it still leads. So an update
 //! takes up to a tick to the leader, and as long again to another learner.

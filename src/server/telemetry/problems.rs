@@ -77,7 +77,7 @@ impl Telemetry {
         }
         if order.counts.digest_mismatches > 0 {
             let what = "The tree differed from the leader's after a transaction.".to_owned();
-            put(true, what, "Compare all servers first: see \"Digests that differ\" in docs/troubleshooting.md.");
+            put(true, what, "Compare all servers first: see \"Digest mismatch\" in docs/troubleshooting.md.");
         }
         for disk in disks {
             let free = disk.free as f64 / disk.size.max(1) as f64;

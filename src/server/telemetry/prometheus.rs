@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 use ringkeeper_core::cnxn::{Latency, Summary};
 
-use super::meanings::meaning;
+use super::metric_help::help_text;
 use super::monitor::{Part, Sink, Value};
 use crate::process::memory;
 
@@ -40,7 +40,7 @@ impl Exposition {
         self.sample("process_max_fds", "gauge", process.open_files_max as f64);
         self.sample("process_virtual_memory_bytes", "gauge", process.virtual_bytes as f64);
         self.sample("process_resident_memory_bytes", "gauge", process.resident_bytes as f64);
-        // Dashboards and alerts for Apache's server query the memory and the threads of the Java machine.
+        // Dashboards and alerts for Apache's server query the memory and the threads of the JVM.
         self.labelled("jvm_memory_bytes_used", "area", &[("heap", process.resident_bytes)]);
         self.labelled("jvm_memory_bytes_max", "area", &[("heap", process.memory_bytes_max)]);
         self.labelled("jvm_memory_pool_bytes_used", "pool", &process.resident_kinds);
@@ -86,7 +86,7 @@ impl Exposition {
     }
 
     fn head(&mut self, name: &str, kind: &str) {
-        let _ = writeln!(self.text, "# HELP {name} {}\n# TYPE {name} {kind}", meaning(name));
+        let _ = writeln!(self.text, "# HELP {name} {}\n# TYPE {name} {kind}", help_text(name));
     }
 
     fn quantiles(&mut self, name: &str, summary: &Summary, quantiles: &[(&str, f64)]) {

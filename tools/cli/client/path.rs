@@ -2,7 +2,7 @@
 
 /// Checks a path like Apache's client.
 ///
-/// The server has equivalent rules (`ringkeeper::tree::path`). This function returns Apache's text, with the first
+/// The server has equivalent rules (`ringkeeper_core::tree::path`). This function returns Apache's text, with the first
 /// error from the left and its position in UTF-16 units. Source: `PathUtils.validatePath`.
 pub fn validate(path: &str) -> Result<(), String> {
     if path.is_empty() {

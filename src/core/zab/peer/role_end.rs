@@ -1,4 +1,4 @@
-//! The end of a role. After it, the server looks for a leader again, as soon as its tree has exactly the transactions
+//! Shutdown of a leader or learner. The server returns to LOOKING as soon as its tree has exactly the transactions
 //! of its log.
 
 use super::{Following, LeaderState, Leading, LostLeader, NO_VOTE, Peer, Role};

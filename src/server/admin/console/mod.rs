@@ -30,10 +30,10 @@ mod events;
 mod guard;
 mod overview;
 mod page;
-mod past;
 mod queue;
 mod subtree;
 mod tokens;
+mod znode_history;
 mod znodes;
 
 /// Headers of every answer. With them, the browser loads nothing from other sites, runs no inline scripts, and shows

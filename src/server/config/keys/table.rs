@@ -454,7 +454,7 @@ pub(super) static PROPERTIES: &[Key] = &[
     honoured("ringkeeper.runtime", Choice(&["io_uring", "epoll"]), "io_uring, or epoll if the kernel refuses it")
         .does("I/O backend"),
     honoured("ringkeeper.writesPerSecond.*", Text, "")
-        .does("[rate limit](running.md#limit-the-writes-of-a-client) for clients").takes("`rate scheme:id`"),
+        .does("[rate limit](running.md#rate-limits-for-writes) for clients").takes("`rate scheme:id`"),
     honoured("ringkeeper.maxWatches", decimal(1, MAX_INT, "watches"), "8000000").does("limit on this server's watches"),
     in_ensemble("ringkeeper.committedLogBytes", decimal(0, MAX_LONG, "bytes"), "67108864")
         .does("cache of [recent transactions](ensembles.md#how-a-server-catches-up)"),

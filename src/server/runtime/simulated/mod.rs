@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The code of a process uses the functions of `runtime`, as on a real runtime. No task runs between two steps, so a
-//! test can kill or suspend a process at any of these moments. Release builds do not contain this module.
+//! test can kill or suspend a process at any of these moments. It needs tests or the feature `sim`.
 
 mod files;
 mod network;

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::purge::{self, By, Purgeable};
+use ringkeeper_storage::purge::{self, Purgeable, Purger};
 use rustix::fs::{FlockOperation, flock};
 
 use super::{Console, EXIT_FAILURE, EXIT_OK};
@@ -103,7 +103,7 @@ fn purge_once(dirs: &DataDirs, keep: usize, console: &mut Console<'_>) -> Result
     }
     let locks = (lock(&dirs.snapshots)?, (dirs.log != dirs.snapshots).then(|| lock(&dirs.log)).transpose()?);
     let server_runs = locks.0.is_none() || locks.1.as_ref().is_some_and(Option::is_none);
-    let Purgeable { files, corrupt, .. } = purge::superfluous(dirs, keep, By::Command { server_runs })?;
+    let Purgeable { files, corrupt, .. } = purge::superfluous(dirs, keep, Purger::Command { server_runs })?;
     for error in corrupt {
         writeln!(console.err, "A snapshot that stays does not count: {error}")?;
     }

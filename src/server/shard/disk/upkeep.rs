@@ -598,7 +598,7 @@ fn newest_bytes(snapshot_dir: &Path) -> u64 {
 /// Removes files that the newest `keep` snapshots make unnecessary. Segments of the native log are reused separately.
 fn purge_once(dirs: &DataDirs, keep: usize) -> Result<(), StorageError> {
     tracing::info!("Purge task started.");
-    let found = purge::superfluous(dirs, keep, purge::By::Server)?;
+    let found = purge::superfluous(dirs, keep, purge::Purger::Server)?;
     for path in &found.files {
         tracing::info!("Removing file: {}", path.display());
     }

@@ -55,7 +55,7 @@ pub fn serve(data_dir: &Path, shared: Arc<Telemetry>) -> io::Result<()> {
             if Arc::strong_count(&answers) > ANSWERS_MAX {
                 work();
             } else if let Err(error) = thread::Builder::new().name("health".to_owned()).spawn(work) {
-                tracing::warn!("Could not answer a question about the server's health: {error}");
+                tracing::warn!("Could not reply to a health check: {error}");
             }
         }
     };

@@ -46,7 +46,7 @@ function edit({ path, acl, stat: { aversion: version } }) {
     rows.lastElementChild.querySelector('[name=id]').focus();
   } }, 'Add an entry');
   let sure;
-  form(`Who may do what with ${path}`, 'Save', 'main', async (button) => {
+  form(`ACL of ${path}`, 'Save', 'main', async (button) => {
     const entries = [...rows.children].map((element) => element.told());
     try {
       await change('acl', { path, version, sure }, new Blob([JSON.stringify(entries)]));

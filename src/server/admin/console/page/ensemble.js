@@ -27,8 +27,8 @@ export async function show(root, parameters, signal) {
   });
 }
 
-const alone = () => [el('div', { class: 'empty' }, el('strong', {}, 'This server is alone'),
-  el('p', {}, 'It belongs to no ensemble: every write is safe on its disk, and on no other.'))];
+const alone = () => [el('div', { class: 'empty' }, el('strong', {}, 'Standalone server'),
+  el('p', {}, 'Writes are durable on its disk, but not replicated.'))];
 
 const isConnected = (member) => member.role !== 'not connected';
 

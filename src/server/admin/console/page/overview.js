@@ -15,7 +15,7 @@ const RANGES = [['300', '5 minutes'], ['3600', '1 hour'], ['86400', '1 day']];
 const us = (value) => (value === 0 ? '–' : value < 1000 ? `${count(value)} µs` : `${rate(value / 1000)} ms`);
 
 const WRITE_LATENCY = { title: 'Write latency', format: latency, least: 10, lines: [{ column: 'write_p99_ms', label: 'p99' }, { column: 'write_p50_ms', label: 'p50' }] };
-const LAG = { title: 'Time until a write is visible here', format: latency, least: 10, lines: [{ column: 'lag_p99_ms', label: 'p99' }] };
+const LAG = { title: 'Replication lag', format: latency, least: 10, lines: [{ column: 'lag_p99_ms', label: 'p99' }] };
 
 /** The latency charts. The page of the ensemble shows them too. */
 export const LATENCIES = [WRITE_LATENCY, LAG];
@@ -23,9 +23,9 @@ export const LATENCIES = [WRITE_LATENCY, LAG];
 const CHARTS = [
   { title: 'Requests a second', format: rate, least: 10, lines: [{ column: 'writes_per_second', label: 'Writes' }, { column: 'reads_per_second', label: 'Reads' }] },
   WRITE_LATENCY,
-  { title: 'Flush of the log', format: us, least: 1000, lines: [{ column: 'flush_p99_us', label: 'p99' }, { column: 'flush_p50_us', label: 'p50' }] },
+  { title: 'Log fsync latency', format: us, least: 1000, lines: [{ column: 'flush_p99_us', label: 'p99' }, { column: 'flush_p50_us', label: 'p50' }] },
   LAG,
-  { title: 'Connections', format: count, least: 10, lines: [{ column: 'connections', label: 'Open' }, { column: 'outstanding', label: 'Requests that wait' }] },
+  { title: 'Connections', format: count, least: 10, lines: [{ column: 'connections', label: 'Open' }, { column: 'outstanding', label: 'Outstanding requests' }] },
   { title: 'Written to the log', format: (value) => `${bytes(value)}/s`, least: 1024, unit: 1024, lines: [{ column: 'log_bytes_per_second', label: 'Bytes' }] },
 ];
 

@@ -156,7 +156,7 @@ function details(znode) {
     el('div', { class: 'former' }),
     znode.may_read && stat.data_length > 0 && el('button', { type: 'button', class: 'quiet aside', title: 'Save the data as a file', onclick: () => save('data', path) }, 'Download'),
     znode.may_read ? dataView(znode)
-      : empty('You may not read this znode', 'Its ACL is closed to you. Choose Identity on top to show who you are.'),
+      : empty('You may not read this znode', 'Its ACL denies you READ. Choose Identity to authenticate.'),
     hasStat && el('h2', {}, 'Stat'),
     hasStat && el('dl', { class: 'facts' },
       fact('Changed', ago(stat.mtime)), fact('Created', ago(stat.ctime)),

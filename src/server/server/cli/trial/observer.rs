@@ -12,7 +12,7 @@ use ringkeeper_common::signals;
 use ringkeeper_common::size::human_bytes;
 use ringkeeper_core::cnxn::Summary;
 use ringkeeper_core::tree::Tree;
-use ringkeeper_storage::purge::{self, By};
+use ringkeeper_storage::purge::{self, Purger};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use tracing_subscriber::filter::LevelFilter;
 
@@ -166,7 +166,7 @@ impl RunningObserver {
             }
         }
         // A failure only leaves more files, and the free space is checked.
-        if let Ok(old) = purge::superfluous(&self.config.data_dirs(), SNAPSHOTS_KEPT, By::Server) {
+        if let Ok(old) = purge::superfluous(&self.config.data_dirs(), SNAPSHOTS_KEPT, Purger::Server) {
             let _ = purge::remove(&old.files);
         }
         Ok(())

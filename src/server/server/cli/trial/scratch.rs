@@ -1,4 +1,5 @@
-//! The directory of a trial. It contains production data, so only its user can read it, and it ends with the trial.
+//! The temporary directory of `ringkeeper trial`. It contains production data, so only its owner can read it. It is
+//! removed on exit.
 
 use std::fs::{self, DirBuilder};
 use std::hash::{BuildHasher as _, RandomState};

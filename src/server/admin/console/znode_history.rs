@@ -1,4 +1,4 @@
-//! The last changes of a znode that the log still has. They can be found for deleted znodes too.
+//! A znode's change history, read from the transaction log. It works for deleted znodes too.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant as Timer};

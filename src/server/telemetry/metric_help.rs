@@ -1,11 +1,11 @@
 //! The HELP text of each metric of `/metrics`. Prometheus and Grafana show it beside the name.
 
-/// The figures by name, in alphabetical order.
+/// The metrics by name, in alphabetical order.
 const HELP_TEXTS: &[(&str, &str)] = &[
     ("ack_latency", "ms until a follower acknowledged a proposal of this leader, by its id"),
     ("add_dead_watcher_stall_time", "Always 0: no client waits while the server removes watches"),
     ("approximate_data_size", "Bytes of all paths and data"),
-    ("auth_failed_count", "Logins of clients that were refused"),
+    ("auth_failed_count", "Failed authentications of clients"),
     ("avg_latency", "ms from a request to its reply, on average"),
     ("bytes_received_count", "Bytes that clients have sent"),
     ("close_session_prep_time", "Always 0: this step takes microseconds"),
@@ -25,7 +25,7 @@ const HELP_TEXTS: &[(&str, &str)] = &[
     ("dead_watchers_cleaner_latency", "Always 0: no client waits while the server removes watches"),
     ("dead_watchers_cleared", "Closed connections whose many watches have been removed"),
     ("dead_watchers_queued", "Closed connections with too many watches to remove them at once"),
-    ("diff_count", "Followers and observers that this leader brought up to date without a snapshot"),
+    ("diff_count", "Followers and observers that this leader synchronized by a DIFF"),
     (
         "digest_mismatches_count",
         "Writes after which the tree of this server differed from that of the leader. Should be 0",
@@ -36,18 +36,18 @@ const HELP_TEXTS: &[(&str, &str)] = &[
     ("ensemble_auth_success", "Clients that named this ensemble"),
     ("ephemerals_count", "Ephemeral znodes"),
     ("follower_sync_time", "ms until this follower was up to date with a new leader"),
-    ("fsynctime", "ms that a flush of the log took"),
+    ("fsynctime", "ms that an fsync of the log took"),
     ("global_sessions", "Open sessions of all servers"),
-    ("inflight_diff_count", "Always 0: members never wait for each other to be brought up to date"),
-    ("inflight_snap_count", "Always 0: members never wait for each other to be brought up to date"),
+    ("inflight_diff_count", "Always 0: members never wait for each other to synchronize"),
+    ("inflight_snap_count", "Always 0: members never wait for each other to synchronize"),
     ("insecure_admin_count", "Requests for a snapshot or a restore that came without HTTPS"),
-    ("jvm_classes_loaded", "Always 0: there is no Java machine"),
+    ("jvm_classes_loaded", "Always 0: there is no JVM"),
     ("jvm_gc_collection_seconds_count", "Always 0: there is no garbage collection"),
     ("jvm_gc_collection_seconds_sum", "Always 0: there is no garbage collection"),
-    ("jvm_memory_bytes_max", "Memory that the server may use: the limit of its control group, or that of the machine"),
+    ("jvm_memory_bytes_max", "Memory that the server may use: the limit of its cgroup, or that of the machine"),
     ("jvm_memory_bytes_used", "Resident memory of the server"),
     ("jvm_memory_pool_bytes_used", "Resident memory of the server by kind"),
-    ("jvm_pause_time_ms", "ms by which the regular work of the thread that orders writes was late"),
+    ("jvm_pause_time_ms", "ms by which the tick of the ordering shard was late"),
     ("jvm_threads_current", "Threads of the server"),
     ("jvm_threads_deadlocked", "Always 0: /health/live finds a thread that hangs"),
     ("jvm_threads_state", "Threads of the server by state"),
@@ -114,16 +114,16 @@ const HELP_TEXTS: &[(&str, &str)] = &[
     ),
     ("quorum_ack_latency", "Age of writes in ms when a majority had them"),
     ("quorum_size", "Servers that vote"),
-    ("quota_bytes_limit_per_namespace", "Bytes that a quota allows, by znode at the top"),
-    ("quota_bytes_usage_per_namespace", "Bytes that count for a quota, by znode at the top"),
-    ("quota_count_limit_per_namespace", "Znodes that a quota allows, by znode at the top"),
-    ("quota_count_usage_per_namespace", "Znodes that count for a quota, by znode at the top"),
-    ("quota_exceeded_error_per_namespace", "Writes that a quota has refused, by znode at the top"),
+    ("quota_bytes_limit_per_namespace", "Bytes that a quota allows, by top-level znode"),
+    ("quota_bytes_usage_per_namespace", "Bytes that count for a quota, by top-level znode"),
+    ("quota_count_limit_per_namespace", "Znodes that a quota allows, by top-level znode"),
+    ("quota_count_usage_per_namespace", "Znodes that count for a quota, by top-level znode"),
+    ("quota_exceeded_error_per_namespace", "Writes that a quota has refused, by top-level znode"),
     ("read_commit_proc_issued", "Reads that were answered at once, between two commits"),
     ("read_commit_proc_req_queued", "Reads that waited at a commit"),
     ("read_commitproc_time_ms", "ms from a read to its reply"),
     ("read_final_proc_time_ms", "Always 0: this step takes microseconds"),
-    ("read_per_namespace", "Bytes that clients of this server read, by znode at the top"),
+    ("read_per_namespace", "Bytes that clients of this server read, by top-level znode"),
     ("readlatency", "ms from a read to its reply"),
     ("reads_after_write_in_session_queue", "Reads of a connection that waited behind its write"),
     ("reads_issued_from_session_queue", "Reads that a commit let go on"),
@@ -184,7 +184,7 @@ const HELP_TEXTS: &[(&str, &str)] = &[
     ("session_queues_drained", "Connections whose waiting writes a commit has answered"),
     ("sessionless_connections_expired", "Connections whose client never asked for a session"),
     ("skip_learner_request_to_next_processor_count", "Always 0: packets from other servers are handled at once"),
-    ("snap_count", "Followers and observers that this leader brought up to date with a snapshot"),
+    ("snap_count", "Followers and observers that this leader synchronized with a snapshot"),
     ("snapshot_error_count", "Snapshots that could not be written. The log grows until one can"),
     (
         "snapshot_rate_limited_count",
@@ -202,10 +202,10 @@ const HELP_TEXTS: &[(&str, &str)] = &[
     ("startup_snap_load_time", "ms that the start took to read the snapshot"),
     ("startup_txns_load_time", "ms that the start took to read the log"),
     ("startup_txns_loaded", "Writes that the start read from the log"),
-    ("sync_process_time", "ms that a flush of the log took"),
+    ("sync_process_time", "ms that an fsync of the log took"),
     ("sync_processor_batch_size", "Writes in a flush of the log"),
     ("sync_processor_queue_and_flush_time_ms", "ms from the arrival of a write to the end of its flush"),
-    ("sync_processor_queue_flush_time_ms", "ms that a flush of the log took"),
+    ("sync_processor_queue_flush_time_ms", "ms that an fsync of the log took"),
     ("sync_processor_queue_size", "Writes that waited for a flush of the log"),
     ("sync_processor_queue_time_ms", "ms for which a write waited for its flush"),
     ("sync_processor_request_queued", "Writes that are durable in the log"),
@@ -230,12 +230,12 @@ const HELP_TEXTS: &[(&str, &str)] = &[
     ("write_commit_proc_req_queued", "Writes of this server's clients that waited at a commit"),
     ("write_commitproc_time_ms", "ms from a write to its reply"),
     ("write_final_proc_time_ms", "Always 0: this step takes microseconds"),
-    ("write_per_namespace", "Bytes that clients of this server write, by znode at the top"),
+    ("write_per_namespace", "Bytes that clients of this server write, by top-level znode"),
     ("znode_count", "Znodes"),
 ];
 
 /// The meaning of the figure `name`, or the name itself if it is unknown.
-pub fn meaning(name: &str) -> &str {
+pub fn help_text(name: &str) -> &str {
     if name.starts_with("ringkeeper_log_flushes_within_") {
         return "Flushes of the log that took no longer than the time in the name";
     }
@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn every_metric_is_found_in_the_table() {
         for (name, text) in HELP_TEXTS {
-            assert_eq!(meaning(name), *text, "the table must be in alphabetical order");
+            assert_eq!(help_text(name), *text, "the table must be in alphabetical order");
             // A line of the text format ends at a line break, and a backslash begins an escape sequence.
             assert!(!text.contains(['\n', '\\']), "{name}");
         }
