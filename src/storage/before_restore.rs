@@ -55,7 +55,7 @@ fn link_log(kept: &Path, log_dir: &Path) -> Result<(), StorageError> {
 }
 
 /// Gives a file a second name in the directory `kept`. Copies it if that is impossible, as on another file system.
-fn keep(path: &Path, kept: &Path) -> Result<(), StorageError> {
+pub(crate) fn keep(path: &Path, kept: &Path) -> Result<(), StorageError> {
     let name = kept.join(path.file_name().expect("a file of a directory has a name"));
     let copy = || {
         let unfinished = kept.join(UNFINISHED);

@@ -166,7 +166,8 @@ pub fn resolve(fork: &Fork, dirs: &DataDirs) -> Result<PathBuf, StorageError> {
     Ok(aside)
 }
 
-fn make_directory(log_dir: &Path) -> Result<PathBuf, StorageError> {
+/// Creates the first free directory `older-history.N`.
+pub(crate) fn make_directory(log_dir: &Path) -> Result<PathBuf, StorageError> {
     for number in 1..=DIRECTORIES_MAX {
         let path = log_dir.join(format!("{OLDER_HISTORY}.{number}"));
         match fs::create_dir(&path) {

@@ -26,6 +26,7 @@ use super::directory::{DataDirs, IN_DOUBT, REPLACED_BY, SET_ASIDE, SNAPSHOT};
 use super::epoch;
 use super::error::StorageError;
 use super::files;
+use super::fork;
 use super::segments::{self, sync_dir};
 use super::snapshot;
 use super::snapshot_marker;
@@ -139,7 +140,25 @@ pub fn doubt_no_more(snapshot_dir: &Path) -> Result<(), StorageError> {
     sync_dir(snapshot_dir)
 }
 
-/// Moves damaged snapshots and logs to a subdirectory of their own directory, and marks the data as in doubt. An Apache
+/// Links all snapshots and logs into a new directory beside the log, where they survive a [`replace`]. Returns its path
+/// as text.
+pub fn keep_files(dirs: &DataDirs) -> Result<String, StorageError> {
+    let kept = fork::make_directory(&dirs.log)?;
+    for path in history_files(dirs)? {
+        before_restore::keep(&path, &kept)?;
+    }
+    sync_dir(&kept)?;
+    Ok(kept.display().to_string())
+}
+
+fn history_files(dirs: &DataDirs) -> Result<impl Iterator<Item = PathBuf>, StorageError> {
+    let snapshots = snapshot::list_by_name(&dirs.snapshots)?.into_iter().map(|file| file.path);
+    let segments = segments::list(&dirs.log)?.into_iter().map(|(_, path)| path);
+    let logs = apache_log::list(&dirs.log)?.into_iter().map(|file| file.path);
+    Ok(snapshots.chain(segments).chain(logs))
+}
+
+/// Moves corrupt snapshots and logs to a subdirectory of their own directory, and marks the data as in doubt. An Apache
 /// server ignores the mark, so this also resets the current epoch. Returns the new places of the files, as text.
 ///
 /// Deletes the files that were moved there earlier, unless the data is already in doubt. In that case, a crash may have
@@ -160,10 +179,7 @@ pub fn set_aside(dirs: &DataDirs) -> Result<String, StorageError> {
     }
     // The next log begins with the first transaction, so it needs no snapshot.
     snapshot_marker::forget(&dirs.snapshots)?;
-    let snapshots = snapshot::list_by_name(&dirs.snapshots)?.into_iter().map(|file| file.path);
-    let segments = segments::list(&dirs.log)?.into_iter().map(|(_, path)| path);
-    let logs = apache_log::list(&dirs.log)?.into_iter().map(|file| file.path);
-    for path in snapshots.chain(segments).chain(logs) {
+    for path in history_files(dirs)? {
         let kept = path.with_file_name(SET_ASIDE).join(path.file_name().expect("a file of a directory has a name"));
         // The file that was moved first is the damaged one. A later one belongs to a start that has not ended.
         if kept.exists() {

@@ -357,6 +357,8 @@ fn a_follower_whose_tree_is_not_the_leaders_says_so_and_copies_it() {
     ensemble.wait_for_mode(wrong, "following", |mode| mode == "follower");
     ensemble.assert_everywhere("/n", Some(b"right"));
     assert!(ensemble.servers[wrong].printed().contains("a quorum has another tree than this server"));
+    let kept = snapshot::load_newest(&dir.join("older-history.1"), None).expect("it can be read");
+    assert_eq!(kept.expect("the files are kept").data_tree.tree().digest(), data_tree.tree().digest());
     ensemble.servers[leader].client().call(&create("/after", Some(b"x"))).ok();
     ensemble.assert_everywhere("/after", Some(b"x"));
     for server in &ensemble.servers {

@@ -97,6 +97,7 @@ pub enum DiskStep {
     SavesEpochs(Epochs),
     ReadsBack(Option<Zxid>),
     Replaces(Zxid),
+    KeepsFiles,
     SetsAside,
     /// The work is done. The flag says whether a leader has saved the epoch after a full one.
     Ends(bool, Option<Zxid>),
@@ -152,6 +153,7 @@ impl DriverEvents {
                     self.appended.set(source.tree.zxid());
                     DiskStep::Replaces(source.tree.zxid())
                 }
+                Step::KeepFiles => DiskStep::KeepsFiles,
                 Step::SetAside => {
                     self.appended.set(Zxid::ZERO);
                     DiskStep::SetsAside

@@ -120,7 +120,7 @@ impl World {
                 self.may_give_up(server);
                 self.log_ends(server, Zxid::ZERO);
             }
-            DiskStep::Ends(..) => {}
+            DiskStep::KeepsFiles | DiskStep::Ends(..) => {}
         }
     }
 

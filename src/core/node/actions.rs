@@ -93,6 +93,7 @@ pub fn each_action(mut output: Output, mut act: impl FnMut(Action)) {
             Effect::Truncate { zxid, digests } => disk(DiskWork::truncate(zxid, digests)),
             Effect::Reload => disk(DiskWork::reload()),
             Effect::Install(source) => disk(DiskWork::install(*source)),
+            Effect::InstallAndKeep(source) => disk((DiskWork::Keeping { replacement: *source }, Step::KeepFiles)),
             Effect::Look(StateSummary { epoch, zxid }, avoided) => {
                 elect(election::Event::Look { last_zxid: zxid, current_epoch: epoch.0.into(), avoided })
             }

@@ -4,6 +4,7 @@
 //! ```text
 //! save_epochs: SaveEpochs -> EpochsSaved        (a full disk: the server is notified; retried every second)
 //! install:     Replace    -> Installed
+//!              KeepFiles  -> Replace -> Installed      (the files contradict the quorum's tree)
 //! reload:      ReadBack   -> Reloaded
 //! truncate:    ReadBack   -> Replace -> Reloaded
 //!                     `----> SetAside -> HistoryLost      (corruption, or another history)
@@ -35,6 +36,8 @@ pub enum Step {
     ReadBack(Option<Zxid>),
     /// Make this state durable as the only one, and begin the log after it.
     Replace(SnapshotSource),
+    /// Link or copy all files into a new subdirectory.
+    KeepFiles,
     /// Move all files to subdirectories.
     SetAside,
     /// Pass this event to the server. The work is done.
@@ -84,6 +87,10 @@ pub enum DiskWork {
         until: Option<Zxid>,
         /// Whether snapshots contain the digest of the tree.
         digests: bool,
+    },
+    /// Keeping all files, before this state replaces them.
+    Keeping {
+        replacement: SnapshotSource,
     },
     /// Replacing all files.
     Replacing {
@@ -161,6 +168,18 @@ impl DiskWork {
             // The files may be intact, and the next start reads them.
             (DiskWork::Reading { .. }, Err(error)) => {
                 Step::Fail(format!("the state could not be read back from disk: {error}"))
+            }
+            (DiskWork::Keeping { replacement }, Ok(StepResult::Aside(place))) => {
+                tracing::error!(
+                    "The leader's data replaces this server's, which differs. The old files are kept in {place}. If the \
+                     other servers have lost their data, these files may be the only copy"
+                );
+                let step;
+                (*self, step) = DiskWork::install(replacement);
+                step
+            }
+            (DiskWork::Keeping { .. }, Err(error)) => {
+                Step::Fail(format!("the data differs from the leader's, and could not be kept: {error}"))
             }
             (DiskWork::Replacing { then, .. }, Ok(StepResult::Written)) => Step::Tell(then),
             (DiskWork::Replacing { what, .. }, Err(error)) => Step::Fail(format!("{what}: {error}")),

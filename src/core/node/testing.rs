@@ -158,6 +158,7 @@ impl Node {
                     disk.condition = DataCondition::Good;
                     StepResult::Written
                 }
+                Step::KeepFiles => StepResult::Aside(String::new()),
                 Step::SetAside => {
                     self.ordering.restart_log(Zxid::ZERO);
                     disk.lose_history();

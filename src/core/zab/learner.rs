@@ -641,8 +641,8 @@ impl Learner {
             if self.epochs.current > epoch {
                 tracing::error!(
                     "Cannot follow server {}: it leads in epoch {epoch}, and the data here is of epoch {}. If the other \
-                     servers have lost their data, this server may have the only copy. Copy its data directories before \
-                     you restart any server. Then see \"A server has newer data\" in docs/troubleshooting.md",
+                     servers have lost their data, this server may have the only copy. Stop it now, and copy its data \
+                     directories. Then see \"A server has newer data\" in docs/troubleshooting.md",
                     self.leader,
                     self.epochs.current
                 );

@@ -35,8 +35,8 @@ impl Leader {
         if !is_known {
             tracing::error!(
                 "Server {sid} has data up to {last}, which this leader has not written. If the other servers have lost \
-                 their data, server {sid} may have the only copy. It stays out, and its data is unchanged. Copy its data \
-                 directories before you restart any server. Then see \"A server has newer data\" in \
+                 their data, server {sid} may have the only copy. It stays out, and its data is unchanged. Stop it now, and \
+                 copy its data directories. Then see \"A server has newer data\" in \
                  docs/troubleshooting.md"
             );
         }
@@ -109,7 +109,7 @@ impl Leader {
                         tracing::error!(
                             "Server {sid} has data of epoch {current}, and this leader is in epoch {}. If the other servers \
                              have lost their data, server {sid} may have the only copy. It stays out, and its data is \
-                             unchanged. Copy its data directories before you restart any server. Then see \"A server has \
+                             unchanged. Stop it now, and copy its data directories. Then see \"A server has \
                              newer data\" in docs/troubleshooting.md",
                             self.epoch
                         );

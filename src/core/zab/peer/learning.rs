@@ -162,7 +162,10 @@ impl Peer {
                 Effect::Truncate { .. } | Effect::Install(_) => self.disk_at_work = true,
                 _ => {}
             }
-            self.output.effects.push(effect);
+            self.output.effects.push(match effect {
+                Effect::Install(source) if self.integrity.differs() => Effect::InstallAndKeep(source),
+                effect => effect,
+            });
         }
         if established {
             self.mind_held_clients();

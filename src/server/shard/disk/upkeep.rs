@@ -440,6 +440,16 @@ impl Upkeep {
         kept.map_err(|error| error.to_string())
     }
 
+    /// See [`replace::keep_files`].
+    pub async fn keep_files(&self) -> Result<String, StorageError> {
+        let _nobody_else = (
+            self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED),
+            self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED),
+        );
+        let dirs = self.dirs.clone();
+        runtime::at_files(move || replace::keep_files(&dirs)).await
+    }
+
     /// See [`replace::set_aside`].
     pub async fn set_aside(&self) -> Result<String, StorageError> {
         let _nobody_else = (

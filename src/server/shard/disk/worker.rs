@@ -46,6 +46,7 @@ impl DiskWorker {
                     .await
                     .map(|(data_tree, differs)| StepResult::Read(Box::new(data_tree), differs)),
                 Step::Replace(source) => self.upkeep.replace(source).await.map(|()| StepResult::Written),
+                Step::KeepFiles => self.upkeep.keep_files().await.map(StepResult::Aside),
                 Step::SetAside => self.upkeep.set_aside().await.map(StepResult::Aside),
                 Step::Tell(event) => return self.ordering_shard.happened([event]),
                 Step::Fail(why) => return self.ordering_shard.fail(why),
