@@ -80,6 +80,7 @@ fn the_only_copy_is_not_truncated_by_a_leader_that_uses_its_epoch_again() {
     let before = refusals();
     wait_for("another refusal", || (refusals() > before + 1).then_some(()));
     assert!(!ensemble.servers[leader].printed().contains("Synchronizing with Learner sid: 1 "));
+    wait_for("the backoff", || ensemble.servers[0].printed().contains("keeps closing the connection").then_some(()));
 }
 
 #[test]

@@ -281,6 +281,11 @@ impl Learner {
         self.stage == Stage::AwaitsEpoch
     }
 
+    /// Whether the leader knows this server's last zxid, and has not answered yet.
+    pub fn awaits_history(&self) -> bool {
+        self.stage == Stage::AwaitsHistory
+    }
+
     /// For how many ms the leader has been silent since this server connected.
     pub fn silent_ms(&self, now: Instant) -> u64 {
         if self.awaits_epoch() { now.since_ms(self.heard) } else { 0 }

@@ -12,6 +12,8 @@ const AVOIDED_MS: u64 = 2500;
 /// How long a learner waits for the first packet of a leader if the others are a quorum without that one: it may be
 /// suspended. Each time doubles this, up to `initLimit`: Apache's leader is silent while it writes a snapshot.
 const FIRST_PACKET_TIMEOUT_MS: u64 = 2000;
+/// A leader that ends so many connections in a row after it has learned this server's last zxid refuses that history.
+const REFUSALS_MAX: u32 = 10;
 
 #[derive(Default)]
 pub(super) struct Backoff {
@@ -20,6 +22,8 @@ pub(super) struct Backoff {
     failures: BTreeMap<ServerId, u32>,
     /// The leader that closed the last connection before it sent anything, as one with an older configuration does.
     rejected_by: Option<ServerId>,
+    /// See [`REFUSALS_MAX`].
+    refusals: u32,
     /// No election begins before this time.
     not_before: Option<Instant>,
     /// Set when an observer has lost its master: how long after the next tick it looks for the leader.
@@ -35,6 +39,17 @@ impl Backoff {
     /// There is an established leader.
     pub(super) fn leader_found(&mut self) {
         self.failures.clear();
+        self.refusals = 0;
+    }
+
+    /// The leader has ended the connection instead of sending its history. From [`REFUSALS_MAX`] times on, this delays the
+    /// next election until `retry_at`. Returns whether that begins now.
+    pub(super) fn history_refused(&mut self, retry_at: Instant) -> bool {
+        self.refusals = self.refusals.saturating_add(1);
+        if self.refusals >= REFUSALS_MAX {
+            self.not_before = Some(retry_at);
+        }
+        self.refusals == REFUSALS_MAX
     }
 
     /// The link to the leader is lost. `rejected_by` is set if it had sent nothing. The second such rejection in a row

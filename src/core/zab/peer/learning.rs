@@ -71,7 +71,15 @@ impl Peer {
     pub(super) fn on_leader_lost(&mut self, now: Instant, why: &str) {
         let Role::Following(following) = &self.role else { return };
         let rejected_by = following.learner.awaits_epoch().then_some(following.master);
-        self.backoff.leader_lost(rejected_by, now.after_ms(learner::REJECTED_BACKOFF_TICKS * self.settings.tick_ms));
+        let retry_at = now.after_ms(learner::REJECTED_BACKOFF_TICKS * self.settings.tick_ms);
+        self.backoff.leader_lost(rejected_by, retry_at);
+        if following.learner.awaits_history() && self.backoff.history_refused(retry_at) {
+            tracing::error!(
+                "Cannot follow server {}: it keeps closing the connection, and its log says why. Keep this server's data, \
+                 which may be the only copy",
+                following.master
+            );
+        }
         self.end_role(&format!("the connection to the leader was lost: {why}"));
     }
 
