@@ -37,7 +37,16 @@ type Tls<'a> = Option<&'a Arc<ClientConfig>>;
 /// Executes the command. `servers` is a connection string.
 pub fn status(out: &mut Output, servers: &str, tls: Tls<'_>) -> Result<(), Failure> {
     let servers = Address::parse(servers).map_err(Failure::malformed)?.servers;
-    let views = views(&servers, tls);
+    let mut views = views(&servers, tls);
+    // A server that is cut off or refused does not know whether the others have a leader.
+    if let Some(ensemble) = best(&views).filter(|view| !is_led(view)) {
+        let others = list(&ensemble["members"]).iter().filter(|member| member["is_this"] != true);
+        let others = others.filter_map(|member| likely_client_port_of(member, &servers));
+        let is_same = |view: &Value| view["members"][0]["addresses"] == ensemble["members"][0]["addresses"];
+        let led =
+            self::views(&others.collect::<Vec<_>>(), tls).into_iter().filter(|view| is_led(view) && is_same(view));
+        views.extend(led.collect::<Vec<_>>());
+    }
     let Status { rows, summary, problems } = match best(&views) {
         Some(ensemble) => of_ensemble(out, ensemble, &views, &servers, tls),
         None => of_servers(out, &views, &servers, tls),
@@ -190,6 +199,12 @@ pub fn client_port_of(member: &Value) -> Option<Server> {
     let host = host.trim_matches(['[', ']']);
     let is_wildcard = host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
     Some(Server { host: if is_wildcard { host_of(member)? } else { host }.to_owned(), port: port.parse().ok()? })
+}
+
+/// The same, or else the port of the first named server, which members usually share. `None` for a named server.
+fn likely_client_port_of(member: &Value, named: &[Server]) -> Option<Server> {
+    let guess = || Some(Server { host: host_of(member)?.to_owned(), port: named.first()?.port });
+    client_port_of(member).or_else(guess).filter(|server| !named.contains(server))
 }
 
 fn list(value: &Value) -> &[Value] {

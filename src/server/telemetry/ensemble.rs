@@ -143,12 +143,16 @@ impl MembersView {
 
     /// Empty if it is unknown.
     fn role_of(&self, member: &Member) -> &str {
-        let is_absent = self.led.as_ref().is_some_and(|led| !led.present.contains(&member.id.0));
+        // Others relay the last status of a frozen member for some ticks. Only observers may lack a link to the leader.
+        let is_absent = self.led.as_ref().is_some_and(|led| {
+            !led.present.contains(&member.id.0) || member.votes() && !led.learners.contains_key(&member.id.0)
+        });
         let reported = self.statuses.get(&member.id).map(|status| status.role.as_deref().unwrap_or(LOOKING));
         match reported {
             Some(role) if member.id == self.me => role,
             _ if self.has_leader && member.id == self.leader => "leader",
             _ if is_absent => NOT_CONNECTED,
+            Some("leader") if self.has_leader => NOT_CONNECTED,
             Some(role) => role,
             // An Apache server, which is connected to the leader.
             None if self.led.is_some() && member.votes() => "follower",
@@ -235,7 +239,7 @@ impl MembersView {
                 format!("{count} {outlook}")
             }
             None if self.has_leader => format!("Server {} leads.", self.leader),
-            None => "No server leads, so nobody can write.".to_owned(),
+            None => format!("No server leads, as far as server {} knows. Without a leader, nobody can write.", self.me),
         };
         problems.sort_by_key(|problem| !problem.is_urgent);
         Assessment { problems, in_sync, voters_in_sync, failures_tolerated, summary }
@@ -403,6 +407,17 @@ mod tests {
         let view =
             check(|view| (1..3).for_each(|id| fill(view, id)), Some(-1), Some("1 of 3 voting servers are in sync."));
         assert!(view.assess().problems[0].is_urgent);
+    }
+
+    #[test]
+    fn the_last_status_of_a_frozen_member_does_not_count() {
+        let problem = Some("Server 2 is not connected.");
+        check(|view| view.led.as_mut().unwrap().learners.retain(|id, _| *id != 2), Some(0), problem);
+        let was_leader = |view: &mut MembersView| {
+            view.statuses.get_mut(&ServerId(2)).unwrap().role = Some("leader".to_owned());
+            view.led = None;
+        };
+        check(was_leader, Some(0), problem);
     }
 
     #[test]

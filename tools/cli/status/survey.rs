@@ -6,11 +6,12 @@ use ringkeeper_core::zab::quorum::QuorumVerifier;
 use ringkeeper_tools::counted::counted;
 use serde_json::{Value, json};
 
-use super::{Tls, ask, client_port_of, host_of, problem};
+use super::{Tls, ask, client_port_of, host_of, likely_client_port_of, problem};
 use crate::client::address::Server;
 use crate::parallel::in_parallel;
 
 const ALLOW_MEMB: &str = "Add memb to 4lw.commands.whitelist";
+const TIMED_OUT: &str = "timed out";
 
 /// The members of an ensemble, and the answers of those that could be asked.
 #[derive(Default)]
@@ -40,15 +41,11 @@ impl Survey {
     pub fn take(named: &[Server], ensemble: Option<&Value>, tls: Tls<'_>) -> Survey {
         let mut survey = Survey::new(in_parallel(named, |server| Report::ask(server, tls)), ensemble);
         let is_wanted = |member: &&Value| member["release"].is_null() && survey.report_of(member).is_none();
-        let others = survey.members.iter().filter(is_wanted).filter_map(|member| {
-            // Members usually have the same client port.
-            let guess = || Some(Server { host: host_of(member)?.to_owned(), port: named.first()?.port });
-            let server = client_port_of(member).or_else(guess).filter(|server| !named.contains(server))?;
-            Some((member, server))
-        });
+        let wanted = survey.members.iter().filter(is_wanted);
+        let others = wanted.filter_map(|member| Some((member, likely_client_port_of(member, named)?)));
         let found = in_parallel(&others.collect::<Vec<_>>(), |(member, server)| {
             let (report, id) = (Report::ask(server, tls), member["id"].as_i64());
-            let is_it = report.id == id || report.id.is_none() && client_port_of(member).is_some();
+            let is_it = report.id == id || report.id.is_none() && (client_port_of(member).is_some() || report.hangs());
             is_it.then_some(Report { is_named: false, id, ..report })
         });
         survey.reports.extend(found.into_iter().flatten());
@@ -218,7 +215,7 @@ impl Survey {
         let unseen = self.members.iter().filter(|member| member["votes"] == true && !serves(member)).count();
         let report = self.report_of(member);
         self.by_authority().find_map(|report| report.assessment_of(member)).or(match self.missing_voters() {
-            _ if report.is_some_and(|report| report.is_named || report.serves()) => Some(serves(member)),
+            _ if report.is_some_and(|it| it.is_named || it.serves() || it.hangs()) => Some(serves(member)),
             Some(0) if member["votes"] == true => Some(true),
             Some(missing) if member["votes"] == true && missing == unseen => Some(false),
             _ => report.map(|_| false),
@@ -243,7 +240,7 @@ impl Report {
         let srvr = ask(server, tls, "srvr");
         let [mntr, conf] = ["mntr", "conf"].map(|word| srvr.as_ref().ok().and_then(|_| ask(server, tls, word).ok()));
         let error = srvr.as_ref().err().map(|error| match error.kind() {
-            std::io::ErrorKind::WouldBlock => "timed out".to_owned(),
+            std::io::ErrorKind::WouldBlock => TIMED_OUT.to_owned(),
             _ => error.to_string(),
         });
         let [srvr, mntr, conf] = [srvr.ok(), mntr, conf].map(Option::unwrap_or_default);
@@ -257,6 +254,11 @@ impl Report {
 
     fn serves(&self) -> bool {
         self.role().is_some_and(|role| role != "read-only")
+    }
+
+    /// Whether it has accepted the connection, and not answered.
+    fn hangs(&self) -> bool {
+        self.error.as_deref() == Some(TIMED_OUT)
     }
 
     fn is_standalone(&self) -> bool {
