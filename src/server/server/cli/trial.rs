@@ -133,9 +133,9 @@ fn run(
     let _ = writeln!(remarks, "{}", plan(&members, &own, &config, arguments.duration));
     let observed = observer::observe(config, arguments.duration, arguments.verbose, remarks)?;
     report.add_observation(&observed, servers.resident_bytes());
-    report.problems.extend(servers::absent_voters(&members).iter().map(|id| {
+    report.problems.extend(servers.absent_voters(&members).iter().map(|id| {
         format!(
-            "Server {id} is down, or its election port is unreachable. Replacing another one could lose the quorum."
+            "Server {id} is down or hangs, or its election port is unreachable. Replacing another one could lose the quorum."
         )
     }));
     match (&moved, &observed.tree) {

@@ -49,6 +49,9 @@ pub(super) struct Observation {
     pub(super) duration: Duration,
     pub(super) traffic: Traffic,
     pub(super) digest_mismatches: u64,
+    /// How often it has looked for a leader again.
+    pub(super) leader_losses: u64,
+    lookings_at_start: Option<u64>,
     /// The age of transactions when they were applied, by the leader's clock, in ms.
     pub(super) lag_ms: Summary,
     pub(super) resident_bytes: u64,
@@ -157,6 +160,7 @@ impl RunningObserver {
         let order = self.poll(LEADER_TIMEOUT, ATTEMPTS_MAX)?;
         // The report is empty if the observer has not answered in time.
         let Some(times) = order.times else { return Ok(()) };
+        seen.leader_losses = order.counts.lookings - *seen.lookings_at_start.get_or_insert(order.counts.lookings);
         seen.digest_mismatches = order.counts.digest_mismatches;
         let (before, now) = (std::mem::replace(&mut seen.lag_ms, times.commits.summary), times.commits.summary);
         if let Some(mean_ms) = now.sum.saturating_sub(before.sum).checked_div(now.count.saturating_sub(before.count)) {

@@ -88,6 +88,9 @@ impl Report {
     pub(super) fn add_observation(&mut self, seen: &Observation, apache_memory_bytes: Option<u64>) {
         let Traffic { transactions, with_digest, peak_per_second, .. } = seen.traffic;
         self.problems.extend(seen.stopped.iter().map(|reason| format!("The trial stopped early: {reason}")));
+        if seen.leader_losses > 0 {
+            self.notes.push("The observer lost its leader during the trial. The members' logs say why.".to_owned());
+        }
         if seen.digest_mismatches > 0 {
             self.problems.push(
                 "The observer's data differs from the leader's digests. Compare the members with the four-letter word \

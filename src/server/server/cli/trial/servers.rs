@@ -1,6 +1,7 @@
 //! What the running members reveal: their versions, their Java options and their memory.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::path::Path;
 use std::time::Duration;
@@ -36,6 +37,8 @@ pub(super) struct Servers {
     /// The options that a member on this machine has beyond the trial's configuration.
     pub(super) options: Vec<LostOption>,
     local: Vec<ApacheProcess>,
+    /// The members' client ports without TLS, as far as they are known.
+    client_ports: BTreeMap<ServerId, ClientPort>,
 }
 
 impl Servers {
@@ -66,7 +69,9 @@ impl Servers {
             let lost = lost_options(&process.properties, &process.config, environment);
             servers.lost.extend(lost.into_iter().map(|option| (who.clone(), option)));
             let port = Outline::read(&process.config).ok().and_then(|outline| outline.client_port().found);
-            servers.versions.extend(port.filter(|port| !port.tls).and_then(|port| version(&port)));
+            let port = port.filter(|port| !port.tls);
+            servers.versions.extend(port.as_ref().and_then(version));
+            servers.client_ports.extend(id.zip(port));
         }
         let others: Vec<&Member> = members.members().filter(|member| !seen.contains(&member.id)).collect();
         // In parallel, because a firewall may let each request wait.
@@ -76,6 +81,7 @@ impl Servers {
         });
         for (member, (version, properties)) in others.iter().zip(answers) {
             servers.versions.extend(version);
+            servers.client_ports.extend(client_port(member, config).map(|port| (member.id, port)));
             let Some(properties) = properties else {
                 servers.unseen.push(member.id);
                 continue;
@@ -104,16 +110,19 @@ impl Servers {
     pub(super) fn resident_bytes(&self) -> Option<u64> {
         self.local.iter().find_map(ApacheProcess::resident_bytes)
     }
-}
 
-/// The voters whose election ports do not accept a connection now.
-pub(super) fn absent_voters(members: &QuorumVerifier) -> Vec<ServerId> {
-    let accepts = |address: &PeerAddress| {
-        let found = (address.host.as_str().trim_matches(['[', ']']), address.election_port).to_socket_addrs();
-        found.into_iter().flatten().any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
-    };
-    let absent = members.members().filter(|member| member.votes() && !member.addresses.iter().any(accepts));
-    absent.map(|member| member.id).collect()
+    /// The voters whose election ports do not accept a connection now, or whose client ports accept one and stay silent.
+    pub(super) fn absent_voters(&self, members: &QuorumVerifier) -> Vec<ServerId> {
+        let accepts = |address: &PeerAddress| {
+            let found = (address.host.as_str().trim_matches(['[', ']']), address.election_port).to_socket_addrs();
+            found.into_iter().flatten().any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
+        };
+        let hangs = |port| status::ask(port, "srvr").is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+        let is_absent = |member: &&Member| {
+            !member.addresses.iter().any(accepts) || self.client_ports.get(&member.id).is_some_and(hangs)
+        };
+        members.members().filter(|member| member.votes()).filter(is_absent).map(|member| member.id).collect()
+    }
 }
 
 /// Whether two files describe one ensemble. A member's own file may name it by a wildcard address.
@@ -129,13 +138,17 @@ fn are_same(one: &QuorumVerifier, other: &QuorumVerifier) -> bool {
 
 /// The version and the system properties of a member on another machine, as far as it tells them.
 fn ask(member: &Member, config: Option<&Config>) -> (Option<String>, Option<SystemProperties>) {
-    let Some(host) = member.addresses.first().map(|address| address.host.as_str().trim_matches(['[', ']'])) else {
-        return (None, None);
-    };
-    let at = |port| ClientPort { host: host.to_owned(), port, tls: false };
-    let port = member.client.as_ref().map(|client| client.port).or(config.and_then(|it| Some(it.client_addr?.port)));
-    let admin = config.and_then(|config| config.admin_server.as_ref());
-    (port.and_then(|port| version(&at(port))), admin.and_then(|admin| properties(host, admin)))
+    let admin = host_of(member).zip(config.and_then(|config| config.admin_server.as_ref()));
+    (client_port(member, config).as_ref().and_then(version), admin.and_then(|(host, admin)| properties(host, admin)))
+}
+
+fn host_of(member: &Member) -> Option<&str> {
+    Some(member.addresses.first()?.host.as_str().trim_matches(['[', ']']))
+}
+
+fn client_port(member: &Member, config: Option<&Config>) -> Option<ClientPort> {
+    let port = member.client.as_ref().map(|client| client.port).or(config.and_then(|it| Some(it.client_addr?.port)))?;
+    Some(ClientPort { host: host_of(member)?.to_owned(), port, tls: false })
 }
 
 fn version(port: &ClientPort) -> Option<String> {
