@@ -182,6 +182,15 @@ mod tests {
     }
 
     #[test]
+    fn the_end_of_a_session_with_unnamed_ephemerals_matches_every_path() {
+        let dir = TempDir::named("journal-unnamed");
+        let znodes = vec![event::ZnodeEntry { path: "/named".to_owned(), ..Default::default() }];
+        let end = |count| Event { count, znodes: znodes.clone(), ..Event::new(count as i64, Kind::SessionExpired) };
+        append(dir.path(), false, &[end(1), end(2)]).unwrap();
+        assert_eq!(times(&dir, &Filter { path: Some("/lock".to_owned()), ..Filter::default() }).0, [2]);
+    }
+
+    #[test]
     fn late_copies_displace_no_newer_event() {
         let dir = TempDir::named("journal-late");
         append(dir.path(), false, &[1, 5, 2, 3, 4].map(|time| Event::new(time, Kind::Stall))).unwrap();

@@ -14,7 +14,7 @@ pub struct Filter {
     pub until: Option<i64>,
     /// As it is printed.
     pub session: Option<String>,
-    /// Events of this znode and of those below it, and deletes of a subtree that may have contained it.
+    /// Events of this znode and of those below it, and those that may have deleted it without naming it.
     pub path: Option<String>,
     /// Events about this member, and its own events except those of clients.
     pub member: Option<i64>,
@@ -45,11 +45,12 @@ impl Filter {
             sessions.any(|session| session == wanted)
         };
         let is_of_member = |id| event.member == Some(id) || event.server == Some(id) && event.session.is_none();
+        let has_unnamed = event.kind.ends_session() && event.count > event.znodes.len() as u64;
         self.has_time(event.time)
             && !(self.incidents && event.routine)
             && self.session.as_ref().is_none_or(is_of_session)
             && self.member.is_none_or(is_of_member)
-            && (self.path.is_none() || event.znodes.iter().any(|znode| self.has_znode(event, znode)))
+            && (self.path.is_none() || has_unnamed || event.znodes.iter().any(|znode| self.has_znode(event, znode)))
     }
 
     /// Sorts the events by time, joins duplicates, and keeps the newest. Returns them, and whether there were more.
