@@ -162,7 +162,7 @@ enum Sort {
 /// A change of a znode or of a session.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Write {
-    zxid: Zxid,
+    pub zxid: Zxid,
     /// By the clock of the server that ordered it.
     pub time: WallMs,
     session: SessionId,

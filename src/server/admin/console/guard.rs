@@ -296,7 +296,11 @@ impl Viewer {
         zxid: Option<Zxid>,
         public_bytes: usize,
     ) -> String {
-        let existed = |znode: &Znode<'_>| zxid.is_none_or(|zxid| znode.meta().czxid <= zxid);
+        // One multi may have deleted the path, and then replaced a znode above it.
+        let exists = tree.get(path).is_some();
+        let existed = |znode: &Znode<'_>| {
+            zxid.is_none_or(|zxid| znode.meta().czxid < zxid || znode.meta().czxid == zxid && exists)
+        };
         if self.has_shown_enough() && (self.skip_acl || self.ids.iter().any(|id| id.scheme == "super")) {
             return path.to_owned();
         }

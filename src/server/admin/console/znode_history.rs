@@ -53,8 +53,10 @@ impl Console {
                 if first.is_none() && is_read {
                     first = writes.first().map(|write| write.time);
                 }
-                of_file
-                    .extend(writes.into_iter().filter(|write| !write.path.is_empty() && is_below(&write.path, path)));
+                writes.retain(|write| !write.path.is_empty() && is_below(&write.path, path));
+                // Otherwise the answer would confirm a name that an ACL has hidden.
+                writes.retain(|write| viewer.visible_at(&tree, path, Some(write.zxid)) == path);
+                of_file.extend(writes);
                 of_file.drain(..of_file.len().saturating_sub(FOUND_MAX));
             }
             // The server writes the log without the page cache, so it does not need the pages that this search has
