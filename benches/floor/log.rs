@@ -96,7 +96,8 @@ impl Log {
         self.flights.is_empty() && self.records == 0
     }
 
-    /// Starts a flush if there is something to write, and either none is on its way or the batch is worth one of its own.
+    /// Starts a flush if there is something to write, and either none is on its way or the batch is worth one of its
+    /// own.
     pub fn flush(&mut self, ring: &mut Ring) -> Option<u64> {
         let n = self.flights.len();
         if self.records == 0 || n >= self.most || n > 0 && self.records < self.worth {

@@ -1,5 +1,6 @@
 //! A minimal server for the ZooKeeper client protocol. It shows the lowest latency and CPU time of a durable write on a
-//! machine, and what each feature of io_uring is worth. It trusts its input, and nothing reads its log: keep no data in it.
+//! machine, and what each feature of io_uring is worth. It trusts its input, and nothing reads its log: keep no data in
+//! it.
 //!
 //! `cargo build --release --example floor`, then `benches/compare --floor target/release/examples/floor`.
 
@@ -136,7 +137,8 @@ impl<'a> Core<'a> {
         }
     }
 
-    /// Starts a flush if one is due, and gives the replies that may leave to `out`. Reads wait for the writes before them.
+    /// Starts a flush if one is due, and gives the replies that may leave to `out`. Reads wait for the writes before
+    /// them.
     fn end_of_turn(&mut self, ring: &mut Ring, mut out: impl FnMut(&mut Ring, &mut Packet)) {
         let (started, durable) = match &mut self.journal {
             Journal::Here(log) => (log.flush(ring), log.durable),

@@ -55,14 +55,15 @@ impl Ring {
 
     /// Queues a request; the next turn submits it.
     pub fn push(&mut self, e: squeue::Entry) {
-        // SAFETY: whoever pushes keeps the memory that the entry points to until its completion (or, for quiet sends, the next turn).
+        // SAFETY: whoever pushes keeps the memory that the entry points to until its completion (or, for quiet sends,
+        // the next turn).
         while unsafe { self.io.submission().push(&e) }.is_err() {
             self.enter(0);
         }
     }
 
-    /// All that there is to a turn: submits what was queued and, if `wait`, sleeps until something is done. One system call,
-    /// or none where nothing was queued and completions are there already.
+    /// All that there is to a turn: submits what was queued and, if `wait`, sleeps until something is done. One system
+    /// call, or none where nothing was queued and completions are there already.
     pub fn turn(&mut self, wait: bool) -> Vec<Done> {
         let ready = !self.io.completion().is_empty();
         let (queued, work) = {

@@ -1,5 +1,5 @@
-//! Corrupts the files of one of three servers. Each time, the server must recover by itself, or exit with a message that
-//! says what to do. No acknowledged write may be lost, and all servers must have the same tree.
+//! Corrupts the files of one of three servers. Each time, the server must recover by itself, or exit with a message
+//! that says what to do. No acknowledged write may be lost, and all servers must have the same tree.
 
 use std::collections::BTreeMap;
 

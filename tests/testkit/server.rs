@@ -150,8 +150,8 @@ impl Server {
 
     /// Replaces the configuration. The variable `RINGKEEPER_TEST_RUNTIME` sets `ringkeeper.runtime`.
     ///
-    /// The server has an ordering shard and three client shards, unless `settings` name cores or shards, or the variable
-    /// `RINGKEEPER_TEST_PLACEMENT` is `default`.
+    /// The server has an ordering shard and three client shards, unless `settings` name cores or shards, or the
+    /// variable `RINGKEEPER_TEST_PLACEMENT` is `default`.
     pub fn configure(&self, settings: &str) {
         let runtime = std::env::var("RINGKEEPER_TEST_RUNTIME");
         let mut usual = runtime.map_or(String::new(), |runtime| format!("ringkeeper.runtime={runtime}\n"));

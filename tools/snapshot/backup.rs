@@ -86,8 +86,8 @@ struct Copied {
     logs: Vec<WrittenLog>,
 }
 
-/// `passes_corruption`: if the log is damaged, continue with the next snapshot that the server can start from. Before that,
-/// the reason may be a file that the server recycled during the copy.
+/// `passes_corruption`: if the log is damaged, continue with the next snapshot that the server can start from. Before
+/// that, the reason may be a file that the server recycled during the copy.
 fn copy(source: &Path, log: Option<&Path>, output: &Path, skips_corruption: bool) -> Result<Copied, Box<dyn Error>> {
     let logs = match logs_of(source, log) {
         Err(StorageError::Unsupported { .. }) => Vec::new(),

@@ -99,8 +99,8 @@ pub enum Effect {
     /// Makes this state durable and discards all older snapshots and logs, so that the next start finds only this
     /// state.
     Install(Box<SnapshotSource>),
-    /// The same, but the older files stay in a directory that a start ignores. They contradict the quorum's tree, so they
-    /// may be the only copy of another history.
+    /// The same, but the older files stay in a directory that a start ignores. They contradict the quorum's tree, so
+    /// they may be the only copy of another history.
     InstallAndKeep(Box<SnapshotSource>),
     /// Reads the state back from disk, because the tree in memory has changes that were never durable.
     Reload,

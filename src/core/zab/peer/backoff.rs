@@ -42,8 +42,8 @@ impl Backoff {
         self.refusals = 0;
     }
 
-    /// The leader has ended the connection instead of sending its history. From [`REFUSALS_MAX`] times on, this delays the
-    /// next election until `retry_at`. Returns whether that begins now.
+    /// The leader has ended the connection instead of sending its history. From [`REFUSALS_MAX`] times on, this delays
+    /// the next election until `retry_at`. Returns whether that begins now.
     pub(super) fn history_refused(&mut self, retry_at: Instant) -> bool {
         self.refusals = self.refusals.saturating_add(1);
         if self.refusals >= REFUSALS_MAX {

@@ -111,7 +111,8 @@ impl Servers {
         self.local.iter().find_map(ApacheProcess::resident_bytes)
     }
 
-    /// The voters whose election ports do not accept a connection now, or whose client ports accept one and stay silent.
+    /// The voters whose election ports do not accept a connection now, or whose client ports accept one and stay
+    /// silent.
     pub(super) fn absent_voters(&self, members: &QuorumVerifier) -> Vec<ServerId> {
         let accepts = |address: &PeerAddress| {
             let found = (address.host.as_str().trim_matches(['[', ']']), address.election_port).to_socket_addrs();
