@@ -312,7 +312,7 @@ mod tests {
         };
         let expected = "# HELP znode_count Znodes\n# TYPE znode_count gauge\nznode_count 11.0\n\
                         # HELP quota quota\n# TYPE quota gauge\nquota{key=\"a\",} -1.0\nquota{key=\"\\\"\",} 2.0\n\
-                        # HELP diff_count Followers and observers that this leader brought up to date without a snapshot\n\
+                        # HELP diff_count Followers and observers that this leader synchronized by a DIFF\n\
                         # TYPE diff_count counter\ndiff_count 1.0\n\
                         # HELP readlatency ms from a read to its reply\n# TYPE readlatency summary\n\
                         readlatency{quantile=\"0.5\",} 2.0\nreadlatency{quantile=\"0.9\",} 3.0\n\
