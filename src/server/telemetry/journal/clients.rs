@@ -1,7 +1,7 @@
 //! Converts the events of client shards, and remembers the client of each session. So the end of a session names its
 //! client, although the connection is usually gone by then, and may have been to another server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use ringkeeper_core::cnxn::CloseReason;
 use ringkeeper_core::cnxn::auth::digest_id;
@@ -13,13 +13,19 @@ use ringkeeper_storage::journal::{Event, Kind, TimeSpent, ZnodeEntry};
 
 /// Sessions whose clients are remembered. Beyond that, the lowest ids are forgotten.
 const CLIENTS_MAX: usize = 20_000;
+/// Ended sessions whose timeouts are remembered. The oldest is forgotten.
+const ENDED_MAX: usize = 256;
 /// Longer paths and lists of identities are cut.
 const TEXT_BYTES_MAX: usize = 512;
 /// Bytes of all paths of an event. Further znodes are only counted.
 const PATHS_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Default)]
-pub struct Clients(BTreeMap<String, KnownClient>);
+pub struct Clients {
+    open: BTreeMap<String, KnownClient>,
+    /// The timeouts of the last sessions that have ended. The shard with the connection may report an end second.
+    ended: VecDeque<(String, Option<u64>)>,
+}
 
 #[derive(Default)]
 struct KnownClient {
@@ -37,12 +43,15 @@ impl Clients {
     pub fn learn(&mut self, event: &Event) {
         let Some(session) = &event.session else { return };
         match event.kind {
-            Kind::SessionClosed | Kind::SessionExpired => drop(self.0.remove(session)),
+            Kind::SessionClosed | Kind::SessionExpired => {
+                self.ended.extend(self.open.remove_entry(session).map(|(session, known)| (session, known.timeout_ms)));
+                self.ended.drain(..self.ended.len().saturating_sub(ENDED_MAX));
+            }
             Kind::SessionOpened | Kind::SessionMoved | Kind::Authenticated | Kind::Disconnected | Kind::Limit => {
-                if self.0.len() >= CLIENTS_MAX {
-                    self.0.pop_first();
+                if self.open.len() >= CLIENTS_MAX {
+                    self.open.pop_first();
                 }
-                let known = self.0.entry(session.clone()).or_default();
+                let known = self.open.entry(session.clone()).or_default();
                 // The old connection of a session may end after the new one has begun.
                 if event.last_packet.is_none() || known.address.is_none() || known.address == event.address {
                     *known = KnownClient {
@@ -61,7 +70,11 @@ impl Clients {
 
     /// Adds what is known of the client to the end of a session. Returns the client's last server.
     pub fn complete(&self, event: &mut Event) -> Option<Option<i64>> {
-        let known = self.0.get(event.session.as_ref()?).filter(|_| event.kind.ends_session())?;
+        let session = event.session.as_ref().filter(|_| event.kind.ends_session())?;
+        let Some(known) = self.open.get(session) else {
+            event.timeout_ms = self.ended.iter().rfind(|(ended, _)| ended == session)?.1;
+            return None;
+        };
         event.timeout_ms = known.timeout_ms;
         if event.address.is_none() {
             (event.address, event.identity) = (known.address.clone(), known.identity.clone());
