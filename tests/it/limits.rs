@@ -113,7 +113,8 @@ fn times_beside(client: &mut Client, count: usize) -> (f64, f64, f64) {
 fn a_thousand_misbehaving_clients_do_not_disturb_others() {
     const BIG: usize = 500_000;
     const WATCHES_MAX: usize = 100_000;
-    let server = Server::run(&format!("ringkeeper.maxWatches={WATCHES_MAX}\n"));
+    // The limit for unread replies is per shard.
+    let server = Server::run(&format!("ringkeeper.maxWatches={WATCHES_MAX}\nringkeeper.clientShards=1\n"));
     let mut normal = server.client();
     normal.call(&create("/normal", Some(b"x"))).ok();
     normal.call(&create("/big", Some(&vec![1; BIG]))).ok();

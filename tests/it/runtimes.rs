@@ -56,7 +56,8 @@ fn a_server_without_a_readable_cpu_topology_uses_io_uring_and_pins_its_shards() 
         r#"exec unshare --mount sh -ec 'echo -1 >package
             mount --bind package /sys/devices/system/cpu/cpu0/topology/physical_package_id; exec "$@"' sh "$@""#,
     ] {
-        let mut server = Server::new("ringkeeper.runtime=io_uring\nringkeeper.spinBeforeParkUs=1\n");
+        let mut server =
+            Server::new("ringkeeper.runtime=io_uring\nringkeeper.spinBeforeParkUs=1\nringkeeper.clientShards=1\n");
         server.prelude = prelude;
         server.start();
         server.client().call(&create("/made", None)).ok();

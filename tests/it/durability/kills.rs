@@ -282,8 +282,9 @@ impl Worker {
 #[test]
 fn acknowledged_writes_survive_200_kills() {
     let mut random = Random::from_environment();
-    // Small segments and many snapshots, so that kills interrupt those too.
-    let mut server = Server::run("ringkeeper.segmentBytes=1048576\nsnapCount=400\n");
+    // Small segments and many snapshots, so that kills interrupt those too. One shard, because on two cores several
+    // write too little between two kills.
+    let mut server = Server::run("ringkeeper.segmentBytes=1048576\nsnapCount=400\nringkeeper.clientShards=1\n");
     let mut workers: Vec<Worker> =
         (0..WORKERS).map(|number| Worker::new(&server, number, random.fork(number as u64))).collect();
     let begin = Instant::now();
