@@ -38,8 +38,9 @@ fn the_steps_of_the_page_secure_an_ensemble() {
         if are_settings(&block) {
             for (index, port) in secure.iter().enumerate() {
                 let server = &mut ensemble.servers[index];
-                let block = block.replace("/etc/zookeeper/conf", &dir.path().display().to_string());
+                // The port first, because the directory may have its digits.
                 let block = block.replace("2281", &port.number.to_string());
+                let block = block.replace("/etc/zookeeper/conf", &dir.path().display().to_string());
                 server.stop();
                 add_lines(server, &block.replace("zk1", &format!("zk{}", index + 1)));
                 server.start();
