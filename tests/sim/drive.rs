@@ -57,7 +57,7 @@ impl Drive {
             device: Rc::new(RefCell::new(Device::new(dir.to_owned()))),
             health: RefCell::default(),
             conditions: RefCell::new(conditions),
-            is_corrupt: options.corruptions() > 0,
+            is_corrupt: options.damages() > 0,
         }
     }
 

@@ -283,7 +283,7 @@ impl World {
     /// Whether the servers that are not missing are a quorum of the last committed configuration, and of one that is
     /// proposed. Servers that may have lost their data do not count.
     pub fn is_enough_left(&self, missing: &BTreeSet<usize>) -> bool {
-        let hurt = self.hurt().filter(|_| self.options.corruptions() + self.options.wipes() > 0 && !self.calm);
+        let hurt = self.hurt().filter(|_| self.options.damages() + self.options.wipes() > 0 && !self.calm);
         let left = (0..self.servers.len()).filter(|server| !missing.contains(server) && hurt != Some(*server));
         let left = left.map(|server| ServerId(server as i64 + 1)).collect();
         let mut peers = self.servers.iter().filter_map(|server| server.process.as_ref()?.peer());

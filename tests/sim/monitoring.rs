@@ -139,7 +139,7 @@ impl World {
             return;
         }
         // This server may have lost it since.
-        let hurt = self.hurt().filter(|_| self.options.corruptions() + self.options.wipes() > 0);
+        let hurt = self.hurt().filter(|_| self.options.damages() + self.options.wipes() > 0);
         let has = |host: &Server| {
             let flushed = host.process.as_ref().map_or(host.flushed, |process| process.durable);
             flushed >= zxid || hurt == Some(host.index)
