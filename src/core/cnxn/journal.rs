@@ -15,7 +15,7 @@ use super::state::Cnxn;
 use super::{CloseReason, Cnxns};
 use crate::proto::client::Id;
 use crate::proto::op::OpCode;
-use crate::request::results::{EndedBy, Results, SessionChange};
+use crate::request::results::{EndedBy, JOURNAL_SHARD, Results, SessionChange};
 use crate::tree::{Change, ChangeKind};
 use crate::types::{CnxnId, Instant, SessionId, WallMs, Zxid};
 
@@ -249,7 +249,9 @@ impl Cnxns {
         let cnxn = self.by_session.get(&session).and_then(|slot| self.slots.at(*slot));
         let is_own = cnxn.is_some() || is_requested_here;
         let mut changes = changes.filter(|change| change.kind == ChangeKind::Deleted).peekable();
-        if !is_own && (self.settings.shard != 0 || by == EndedBy::Client && changes.peek().is_none()) {
+        if !is_own
+            && (usize::from(self.settings.shard) != JOURNAL_SHARD || by == EndedBy::Client && changes.peek().is_none())
+        {
             return;
         }
         let journal = &mut self.journal;

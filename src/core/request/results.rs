@@ -136,6 +136,26 @@ impl Committed<'_> {
     }
 }
 
+/// The client shard that records the end of a session to which no shard of the server has a connection.
+pub const JOURNAL_SHARD: usize = 0;
+
+/// See [`Results::addressees`].
+pub struct Addressees {
+    with_replies: u64,
+    ends_session: bool,
+}
+
+impl Addressees {
+    /// Whether the shard gets a reply, or may have to act on the end of a session. May also hold for other shards.
+    pub fn include(&self, shard: usize, has_cnxns: impl FnOnce() -> bool) -> bool {
+        self.with_replies & Addressees::bit(shard) != 0 || self.ends_session && (shard == JOURNAL_SHARD || has_cnxns())
+    }
+
+    fn bit(shard: usize) -> u64 {
+        1 << (shard % 64)
+    }
+}
+
 impl Results {
     /// Adds the result of a write whose changes are in `changes` already. `time` is when the leader accepted it, by its
     /// clock, or `None` if there is no transaction.
@@ -238,16 +258,13 @@ impl Results {
         self.extras.iter().map(|extra| extra.session)
     }
 
-    /// The client shards that need these results even without watches: those with a reply, or all if a session ends.
-    /// Returns a test for the number of a shard, which may also hold for others.
-    pub fn addressees(&self) -> impl Fn(usize) -> bool + use<> {
-        let bit = |shard: usize| 1u64 << (shard % 64);
+    /// The client shards that need these results even without watches.
+    pub fn addressees(&self) -> Addressees {
         let clients = self.records.iter().filter_map(|record| record.to).filter(|(cnxn, _)| !cnxn.is_learner());
-        let shards = match self.session_changes().any(|change| matches!(change, SessionChange::Closed(..))) {
-            true => u64::MAX,
-            false => clients.fold(0, |shards, (cnxn, _)| shards | bit(cnxn.shard.into())),
-        };
-        move |shard| shards & bit(shard) != 0
+        Addressees {
+            with_replies: clients.fold(0, |shards, (cnxn, _)| shards | Addressees::bit(cnxn.shard.into())),
+            ends_session: self.session_changes().any(|change| matches!(change, SessionChange::Closed(..))),
+        }
     }
 
     /// Removes the results after those of this transaction, and returns them.

@@ -499,8 +499,8 @@ impl OrderingShard {
             match shard {
                 Downlink::Local(shard) => shard.take(&ToClients::Committed(Arc::clone(&batch))),
                 Downlink::Remote(shard) => {
-                    let is_addressed = addressees.get_or_insert_with(|| batch.results.addressees());
-                    shard.publish(runtime::now(), &batch, is_addressed(number));
+                    let addressees = addressees.get_or_insert_with(|| batch.results.addressees());
+                    shard.publish(runtime::now(), &batch, addressees.include(number, || shard.load.has_cnxns()));
                 }
             }
         }
