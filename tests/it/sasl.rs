@@ -266,9 +266,9 @@ fn clients_of_another_ensemble_are_turned_away() {
     }
     let mut client = server.client();
     assert_eq!(client.try_call(&auth("ensemble", b" prod")), None);
-    let metrics = ask(&server.address(), "mntr");
+    // Other shards report their counters at their next tick.
     for line in ["zk_ensemble_auth_success\t2", "zk_ensemble_auth_skip\t1", "zk_ensemble_auth_fail\t1"] {
-        assert!(metrics.lines().any(|found| found == line), "{line} is not in\n{metrics}");
+        wait_for(line, || ask(&server.address(), "mntr").lines().any(|found| found == line).then_some(()));
     }
 }
 

@@ -317,7 +317,7 @@ mod tests {
                         # HELP readlatency ms from a read to its reply\n# TYPE readlatency summary\n\
                         readlatency{quantile=\"0.5\",} 2.0\nreadlatency{quantile=\"0.9\",} 3.0\n\
                         readlatency{quantile=\"0.99\",} 3.0\nreadlatency_count 3.0\nreadlatency_sum 6.0\n\
-                        # HELP fsynctime ms that a flush of the log took\n# TYPE fsynctime summary\n\
+                        # HELP fsynctime ms that an fsync of the log took\n# TYPE fsynctime summary\n\
                         fsynctime{quantile=\"0.5\",} NaN\nfsynctime_count 0.0\nfsynctime_sum 0.0\n\
                         # HELP ringkeeper_read_seconds How long reads took from the request to the reply\n\
                         # TYPE ringkeeper_read_seconds histogram\n\

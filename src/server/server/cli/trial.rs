@@ -135,7 +135,7 @@ fn run(
     report.add_observation(&observed, servers.resident_bytes());
     report.problems.extend(servers.absent_voters(&members).iter().map(|id| {
         format!(
-            "Server {id} is down or hangs, or its election port is unreachable. Replacing another one could lose the quorum."
+            "Server {id} is down, hangs, or has an unreachable election port. Replacing another could lose the quorum."
         )
     }));
     match (&moved, &observed.tree) {
