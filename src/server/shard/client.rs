@@ -5,6 +5,7 @@ pub mod handshakes;
 pub mod inbox;
 pub mod logins;
 pub mod port;
+mod read_quota;
 pub mod stream;
 
 use std::cell::{Cell, RefCell};
@@ -13,7 +14,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -31,6 +32,7 @@ use ringkeeper_core::zab::effect::Mode;
 use self::distributor::{ConnectionGuard, Distributor, NewCnxn, Protocol, ShardLoad};
 use self::handshakes::{Failure, Security};
 use self::inbox::Inbox;
+use self::read_quota::{ReadQuota, ReadTicket};
 use self::stream::ClientStream;
 use crate::process::limits::{self, ACCEPT_PAUSE};
 use crate::runtime::{self, ListeningSocket, Rounds, TcpStream};
@@ -92,6 +94,7 @@ pub struct ClientShard {
     /// Notified when requests wait for the next message to the ordering shard.
     asked: Notify,
     rounds: Rounds,
+    read_quota: ReadQuota,
     security: Option<Rc<Security>>,
     accepting: RefCell<Option<Accepting>>,
 }
@@ -126,6 +129,7 @@ impl ClientShard {
             more: Notify::default(),
             asked: Notify::default(),
             rounds: Rounds::default(),
+            read_quota: ReadQuota::default(),
             security,
             accepting: RefCell::default(),
         }
@@ -137,6 +141,8 @@ impl ClientShard {
         runtime::spawn(Rc::clone(self).tick());
         runtime::spawn(Rc::clone(self).answer_slow_words());
         runtime::spawn(Rc::clone(self).do_in_steps());
+        let shard = Rc::clone(self);
+        runtime::spawn(async move { shard.read_quota.renew_forever(&shard.rounds).await });
         if let Uplink::Remote(_) = self.uplink {
             runtime::spawn(Rc::clone(self).send_asks());
         }
@@ -528,6 +534,8 @@ struct ClientBuffers {
     is_in_inbox: bool,
     output: Vec<u8>,
     sent: usize,
+    /// Set while the connection waits for the [`ReadQuota`].
+    ticket: Option<ReadTicket>,
 }
 
 impl ClientBuffers {
@@ -540,6 +548,7 @@ impl ClientBuffers {
         id: CnxnId,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<Option<CloseReason>>> {
+        let mut has_read = false;
         for _ in 0..TURNS_MAX {
             if let Some(reason) = shard.cnxns.borrow().aborted(id) {
                 return Poll::Ready(Ok(Some(reason)));
@@ -574,6 +583,9 @@ impl ClientBuffers {
                 Progress::Need(_) => {
                     if !blocked && let ClientSendResult::Closed(reason) = self.write(shard, stream, id, cx)? {
                         return Poll::Ready(Ok(Some(reason)));
+                    }
+                    if !std::mem::replace(&mut has_read, true) {
+                        ready!(shard.read_quota.poll_acquire(&mut self.ticket, cx));
                     }
                     if self.read(shard, stream, cx)?.is_pending() {
                         return Poll::Pending;
