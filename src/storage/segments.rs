@@ -32,7 +32,7 @@ use super::readahead;
 use super::replay::Replay;
 
 /// Number of zeros per write.
-const ZEROS_BYTES: usize = 256 << 10;
+pub const ZEROS_BYTES: usize = 256 << 10;
 /// Transactions per batch between decoding and applying.
 const BATCH_TXNS: usize = 256;
 /// Most bytes of the log to request from the disk while the snapshot is being read.
@@ -88,17 +88,17 @@ pub fn prepare(
     salt: u64,
     recycled: Option<&Path>,
 ) -> Result<SpareSegment, StorageError> {
-    prepare_with(dir, SpareSegment { sequence, salt, bytes }, recycled, write_zeros)
+    prepare_with(dir, SpareSegment { sequence, salt, bytes }, recycled, |path, file| {
+        write_zeros(path, file, bytes, &mut || {})
+    })
 }
 
-/// Gives a new file, with this path, the blocks for so many bytes.
-type Fill = fn(&Path, &File, u64) -> io::Result<()>;
-
+/// `fill` gives a new file its blocks.
 fn prepare_with(
     dir: &Path,
     spare: SpareSegment,
     recycled: Option<&Path>,
-    fill: Fill,
+    fill: impl FnOnce(&Path, &File) -> io::Result<()>,
 ) -> Result<SpareSegment, StorageError> {
     let SpareSegment { sequence, salt, bytes } = spare;
     let ready = path(dir, sequence);
@@ -134,7 +134,7 @@ fn prepare_with(
         Some(_) => Ok(()),
         None => {
             write_in_place(&file);
-            fill(&unready, &file, bytes)
+            fill(&unready, &file)
         }
     };
     let made = filled.and_then(|()| file.write_all_at(&header, 0)).and_then(|()| files::sync(&file, &unready));
@@ -150,11 +150,18 @@ fn prepare_with(
     Ok(spare)
 }
 
-/// Prepares a segment. After an error, the second value says whether the recycled file still exists.
-pub fn make(dir: &Path, segment: NewSegment, salt: u64) -> (Result<SpareSegment, StorageError>, bool) {
+/// Prepares a segment, and calls `pause` between writes of zeros. After an error, the second value says whether the
+/// recycled file still exists.
+pub fn make(
+    dir: &Path,
+    segment: NewSegment,
+    salt: u64,
+    pause: &mut dyn FnMut(),
+) -> (Result<SpareSegment, StorageError>, bool) {
     let old = segment.recycled.map(|sequence| path(dir, sequence));
     let spare = SpareSegment { sequence: segment.sequence, salt, bytes: segment.bytes };
-    let made = prepare_with(dir, spare, old.as_deref(), if segment.wants_zeros { write_zeros } else { allocate });
+    let fill = if segment.wants_zeros { write_zeros } else { allocate };
+    let made = prepare_with(dir, spare, old.as_deref(), |path, file| fill(path, file, segment.bytes, pause));
     let is_old_there = made.is_err() && old.is_some_and(|old| old.exists());
     (made, is_old_there)
 }
@@ -244,7 +251,7 @@ fn check_room(path: &Path, bytes: u64) -> io::Result<()> {
 
 /// Allocates blocks that read as zeros, without writing them. Only ext4 and xfs promise that a write to them succeeds
 /// on a full disk, so other file systems get zeros.
-fn allocate(path: &Path, file: &File, bytes: u64) -> io::Result<()> {
+fn allocate(path: &Path, file: &File, bytes: u64, pause: &mut dyn FnMut()) -> io::Result<()> {
     let kinds = [libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC];
     if rustix::fs::fstatfs(file).is_ok_and(|stat| kinds.contains(&stat.f_type)) {
         // A crash may have left a longer file.
@@ -253,12 +260,12 @@ fn allocate(path: &Path, file: &File, bytes: u64) -> io::Result<()> {
             return Ok(());
         }
     }
-    write_zeros(path, file, bytes)
+    write_zeros(path, file, bytes, pause)
 }
 
 /// Writes directly to the device in small pieces, so that a flush of the log waits for at most one of them. An fsync of
 /// a whole cached segment would delay flushes by tens of milliseconds.
-fn write_zeros(path: &Path, file: &File, bytes: u64) -> io::Result<()> {
+fn write_zeros(path: &Path, file: &File, bytes: u64, pause: &mut dyn FnMut()) -> io::Result<()> {
     file.set_len(bytes)?;
     let direct = direct::open(path, OpenOptions::new().write(true));
     let file = direct.as_ref().unwrap_or(file);
@@ -268,6 +275,9 @@ fn write_zeros(path: &Path, file: &File, bytes: u64) -> io::Result<()> {
         let now = (bytes - at).min(ZEROS_BYTES as u64);
         file.write_all_at(&zeros.bytes()[..now as usize], at)?;
         at += now;
+        if at < bytes {
+            pause();
+        }
     }
     Ok(())
 }
@@ -805,7 +815,7 @@ mod tests {
             remove(dir.path(), upkeep.next_surplus().as_slice()).unwrap();
             let segment = upkeep.next_segment(&log, 0).unwrap();
             assert!(segment.recycled.is_some(), "there are some");
-            make(dir.path(), segment, 1000).0.unwrap();
+            make(dir.path(), segment, 1000, &mut || {}).0.unwrap();
             upkeep.segment_made(segment);
             let files = find_logs(dir.path()).unwrap();
             let mut survey = Survey::new();

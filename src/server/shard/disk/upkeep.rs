@@ -12,7 +12,7 @@ use std::time::Duration;
 use ringkeeper_core::log::SpareSegment;
 use ringkeeper_core::node::upkeep::{self, RecoveredFiles, SEGMENT_RETRY_MS, Settings};
 use ringkeeper_core::tree::DataTree;
-use ringkeeper_core::tree::snapshot_format::{CHUNK_BYTES, SnapshotSource};
+use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_core::zab::effect::LearnerLinkId;
 use ringkeeper_core::zab::peer::{Event, Stored};
@@ -24,22 +24,12 @@ use ringkeeper_storage::snapshot::{self, SnapshotFile};
 use ringkeeper_storage::snapshot_marker::{self, SnapshotId};
 use ringkeeper_storage::{apache_log, before_restore, mtime, purge, recovery, segments};
 
+use super::pacing::{leave_disk_to_flushes, spread_zeros};
 use crate::config::Config;
 use crate::runtime::{self, Semaphore};
 use crate::shard::mesh::Notify;
 use crate::shard::ordering::OrderingShard;
 use crate::shard::test_hook::DriverEvent;
-use crate::telemetry::metrics::LogMetrics;
-
-/// Pause after each chunk of 256 KiB of a snapshot while the log is busy. It limits writing, and the later check, to 64
-/// MiB/s.
-const CHUNK_PAUSE: Duration = Duration::from_millis(4);
-/// While the log is busy, writing pauses again until the log has grown by a chunk, at most this many times in all. So a
-/// snapshot can always use 16 MiB/s, and more only if the log grows as fast. Flushes would wait longer for a faster
-/// snapshot, and a slower one would leave more transactions to replay.
-const CHUNK_PAUSES_MAX: usize = 4;
-/// The log counts as busy for this long after a flush, because on a slow disk the next flush may be running.
-const LOG_QUIET: Duration = Duration::from_secs(1);
 
 /// Interval of checks for old files.
 const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
@@ -586,7 +576,14 @@ impl Upkeep {
         };
         let Some(segment) = wanted else { return Ok(false) };
         let (dir, salt) = (self.dirs.log.clone(), salt());
-        let (made, is_old_there) = runtime::at_files(move || segments::make(&dir, segment, salt)).await;
+        // Without a spare segment, writers may soon wait for this one.
+        let has_spare = self.ordering_shard.ordering().borrow().log.spares() > 0;
+        let metrics = Arc::clone(self.ordering_shard.metrics());
+        let make = move || match has_spare {
+            true => segments::make(&dir, segment, salt, &mut spread_zeros(&metrics, runtime::block_for)),
+            false => segments::make(&dir, segment, salt, &mut || {}),
+        };
+        let (made, is_old_there) = runtime::at_files(make).await;
         if made.is_err() {
             self.rules.borrow_mut().segment_failed(segment, is_old_there);
         }
@@ -617,32 +614,6 @@ fn purge_once(dirs: &DataDirs, keep: usize) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Returns a function to call after each chunk of a snapshot. It pauses while the log is busy, so that writers keep
-/// most of the disk.
-fn leave_disk_to_flushes(metrics: &LogMetrics) -> impl FnMut(snapshot::Progress) {
-    let mut flushed = metrics.flushed_bytes();
-    let mut busy_until = runtime::now();
-    move |progress| {
-        let before = std::mem::replace(&mut flushed, metrics.flushed_bytes());
-        if flushed != before {
-            busy_until = runtime::now() + LOG_QUIET;
-        }
-        if runtime::now() >= busy_until {
-            return;
-        }
-        let pauses_max = match progress {
-            snapshot::Progress::Written(_) => CHUNK_PAUSES_MAX,
-            snapshot::Progress::Verified(_) => 1,
-        };
-        for _ in 0..pauses_max {
-            runtime::block_for(CHUNK_PAUSE);
-            if metrics.flushed_bytes().wrapping_sub(flushed) >= CHUNK_BYTES as u64 {
-                return;
-            }
-        }
-    }
-}
-
 /// A random number for the checksums of a file.
 pub fn salt() -> u64 {
     u64::from_ne_bytes(runtime::random())
@@ -666,6 +637,7 @@ mod tests {
     use crate::shard::disk::Disk;
     use crate::shard::ordering::request_queue::RequestQueue;
     use crate::telemetry::Telemetry;
+    use crate::telemetry::metrics::LogMetrics;
 
     /// The upkeep of an idle standalone server.
     fn upkeep(dir: &Path) -> Upkeep {
