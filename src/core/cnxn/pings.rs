@@ -29,6 +29,7 @@ impl Cnxn {
     }
 
     /// Removes the first request if it is a ping that has its reply. Returns whether it was one.
+    #[inline(always)]
     pub(super) fn skip_answered_ping(&mut self, bytes: &mut BytesMut) -> bool {
         if self.looked_ahead == 0 {
             return false;

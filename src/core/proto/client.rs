@@ -203,6 +203,7 @@ impl Stat {
     /// Length on the wire.
     pub const LEN: usize = 68;
 
+    #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut b = [0u8; Stat::LEN];
         b[0..8].copy_from_slice(&self.czxid.to_be_bytes());

@@ -67,6 +67,7 @@ pub enum FeatureQuery {
 
 impl FeatureQuery {
     /// The question that a getData with this body means.
+    #[inline]
     pub fn from_body(body: &[u8]) -> Option<FeatureQuery> {
         let path = Reader::new(body).buffer().ok()??;
         [FeatureQuery::Features, FeatureQuery::Version].into_iter().find(|question| question.path().as_bytes() == path)
