@@ -1,0 +1,82 @@
+"""A server whose instructions callgrind counts, and a client for it. Needs valgrind, which lacks io_uring."""
+
+import ctypes
+import errno
+import platform
+import socket
+import struct
+from pathlib import Path
+
+from harness import TIMEOUT_S, Server, fail, run
+
+# With these arguments, the server does not execute itself again.
+MAIN_CLASS = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
+CREATE, DELETE, GET_DATA, SET_DATA = 1, 2, 4, 5
+# From the kernel's headers.
+PR_SET_SECCOMP, PR_SET_NO_NEW_PRIVS, PR_GET_AUXV = 22, 38, 0x41555856
+SECCOMP_FILTER, SECCOMP_ERRNO, SECCOMP_ALLOW = 2, 0x50000, 0x7FFF0000
+
+
+def framed(data: bytes) -> bytes:
+    return struct.pack(">i", len(data)) + data
+
+
+def request(op: int, path: str, size: int = 100) -> bytes:
+    data, any_version = framed(bytes(size)), struct.pack(">i", -1)
+    open_acl = struct.pack(">ii", 1, 31) + framed(b"world") + framed(b"anyone")
+    rest = {CREATE: data + open_acl + bytes(4), SET_DATA: data + any_version, DELETE: any_version,
+            GET_DATA: bytes(1)}[op]
+    return framed(struct.pack(">ii", 1, op) + framed(path.encode()) + rest)
+
+
+class Client:
+    def __init__(self, port: int) -> None:
+        self.socket = socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT_S)
+        self.input = self.socket.makefile("rb")
+        self.socket.sendall(framed(struct.pack(">iqiq", 0, 0, 40_000, 0) + framed(bytes(16))))
+        self.receive()
+
+    def receive(self) -> bytes:
+        return self.input.read(struct.unpack(">i", self.input.read(4))[0])
+
+
+def write(clients: list[Client], outstanding: int, requests: list[bytes]) -> None:
+    unsent = iter(requests)
+    for _ in range(len(requests) // (len(clients) * outstanding)):
+        for client in clients:
+            client.socket.sendall(b"".join(next(unsent) for _ in range(outstanding)))
+        if any(client.receive()[12:16] != bytes(4) for client in clients for _ in range(outstanding)):
+            fail("a request was refused")
+
+
+def refuse_get_auxv() -> None:
+    """Makes prctl(PR_GET_AUXV) fail, as old kernels do. Its answer names the vDSO, which valgrind has unmapped."""
+    load, equals, end = 0x20, 0x15, 0x06
+    prctl = {"x86_64": 157, "aarch64": 167}[platform.machine()]
+    rules = [(load, 0, 0, 0), (equals, 0, 3, prctl), (load, 0, 0, 16), (equals, 0, 1, PR_GET_AUXV),
+             (end, 0, 0, SECCOMP_ERRNO | errno.EINVAL), (end, 0, 0, SECCOMP_ALLOW)]
+    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *rule) for rule in rules))
+    libc, program = ctypes.CDLL(None), struct.pack("HP", len(rules), ctypes.addressof(code))
+    if libc.prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) or libc.prctl(PR_SET_SECCOMP, SECCOMP_FILTER, program, 0, 0):
+        fail("the kernel refuses a seccomp filter")
+
+
+class Counted(Server):
+    tuning = ("snapCount=10000000", "minSessionTimeout=600000", "maxSessionTimeout=600000", "ringkeeper.runtime=epoll",
+              "ringkeeper.flushEngine=thread")
+
+    def command(self) -> list[str]:
+        refuse_get_auxv()
+        options = ["--tool=callgrind", "--fair-sched=yes", "--separate-threads=yes", "--dump-instr=yes",
+                   "--compress-pos=no", "--compress-strings=no", f"--callgrind-out-file={self.directory}/dump"]
+        return ["valgrind", *options, *super().command(), MAIN_CLASS, self.config]
+
+    def zero(self) -> None:
+        for dump in self.directory.glob("dump.*"):
+            dump.unlink()
+        run("callgrind_control", "--zero", self.process.pid)
+
+    def dumps(self) -> list[Path]:
+        """The counts since `zero`, in a file for each thread."""
+        run("callgrind_control", "--dump", self.process.pid)
+        return list(self.directory.glob("dump.*"))
