@@ -99,7 +99,7 @@ impl Telemetry {
         let led = self.known_to_leader(order, total, &statuses);
         statuses.insert(ensemble.my_id, self.own_status(order, total));
         let membership = order.membership.clone().unwrap_or_else(|| Arc::clone(ensemble.view.current()));
-        Some(MembersView {
+        let mut view = MembersView {
             me: ensemble.my_id,
             leader: ServerId(self.leader.load(Relaxed)),
             has_leader: total.role.is_some_and(|role| role != "read-only"),
@@ -111,7 +111,10 @@ impl Telemetry {
             statuses,
             last_statuses: self.last_news(),
             led,
-        })
+            leader_silence_ms: None,
+        };
+        view.note_leader_silence(self.notices.leader_silence().as_millis() as u64);
+        Some(view)
     }
 }
 
@@ -134,9 +137,19 @@ struct MembersView {
     last_statuses: BTreeMap<ServerId, MemberStatus>,
     /// `None` without a leader, and if that is Apache's, which sends no status.
     led: Option<LeaderView>,
+    /// Set on a learner whose leader's PING is overdue by more than [`LAG_MAX_MS`].
+    leader_silence_ms: Option<u64>,
 }
 
 impl MembersView {
+    /// All news comes through the leader. So if that is silent, the state of the other members is unknown.
+    fn note_leader_silence(&mut self, ms: u64) {
+        if ms > LAG_MAX_MS && self.has_leader && self.leader != self.me {
+            self.statuses.retain(|id, _| *id == self.me);
+            (self.led, self.is_leader_status_due, self.leader_silence_ms) = (None, false, Some(ms));
+        }
+    }
+
     fn voters(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.votes())
     }
@@ -178,7 +191,8 @@ impl MembersView {
     /// The larger of what the leader and the member itself measure.
     fn lag_ms(&self, member: &Member) -> Option<u64> {
         let of_leader = self.progress_of(member).and_then(|progress| progress.lag_ms);
-        of_leader.max(self.status_of(member).and_then(|status| status.lag_ms))
+        let silence = self.leader_silence_ms.filter(|_| member.id == self.leader);
+        of_leader.max(silence).max(self.status_of(member).and_then(|status| status.lag_ms))
     }
 
     /// Whether the leader has not finished the state transfer to this follower.
@@ -238,6 +252,7 @@ impl MembersView {
                 }
                 format!("{count} {outlook}")
             }
+            None if self.leader_silence_ms.is_some() => format!("Server {} leads, but does not answer.", self.leader),
             None if self.has_leader => format!("Server {} leads.", self.leader),
             None => format!("No server leads, as far as server {} knows. Without a leader, nobody can write.", self.me),
         };
@@ -270,6 +285,12 @@ impl MembersView {
                 format!("Server {id} is not connected."),
                 &format!("`ringkeeper-cli events --member {id}` says why. Start it if it is down. Keep its data."),
             )),
+            ("leader", Some(ms)) if self.leader_silence_ms.is_some() => Some(seen(
+                true,
+                format!("Server {id} leads, but has been silent for {:.1} s.", ms as f64 / 1000.0),
+                "Writes wait. Check its process and its network. A quorum of the others can elect a new leader.",
+            )),
+            ("", _) if self.leader_silence_ms.is_some() => None,
             ("", _) if self.has_leader => {
                 let remedy =
                     "The leader sends no status, as Apache's servers never do. Its `mntr` counts the followers.";
@@ -377,6 +398,7 @@ mod tests {
             statuses: (1..).map(ServerId).zip(["follower", "follower", "leader"].map(status)).collect(),
             last_statuses: BTreeMap::new(),
             led: Some(LeaderView { present: [1, 2].into(), learners, ..LeaderView::default() }),
+            leader_silence_ms: None,
         }
     }
 
@@ -418,6 +440,14 @@ mod tests {
             view.led = None;
         };
         check(was_leader, Some(0), problem);
+    }
+
+    #[test]
+    fn news_from_a_silent_leader_does_not_count() {
+        check(|view| view.note_leader_silence(LAG_MAX_MS), Some(1), None);
+        let problem = Some("Server 3 leads, but has been silent for 2.5 s.");
+        let view = check(|view| view.note_leader_silence(2500), None, problem);
+        assert_eq!(view.assess().in_sync.into_values().collect::<Vec<_>>(), [Some(true), None, Some(false)]);
     }
 
     #[test]

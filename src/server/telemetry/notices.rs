@@ -33,6 +33,8 @@ pub struct Notices {
     age_max: Duration,
     /// The least time between two PINGs with notices on one link. Reads can cause many PINGs.
     pause: Duration,
+    /// The longest time between two PINGs of a leader.
+    ping_interval: Duration,
     bytes_max: usize,
     table: Mutex<Table>,
 }
@@ -57,6 +59,8 @@ struct Link {
     told: Option<Instant>,
     /// When the first PING since the last reply was sent.
     unanswered_since: Option<Instant>,
+    /// When the last PING arrived.
+    pinged: Option<Instant>,
 }
 
 #[derive(Clone)]
@@ -74,7 +78,13 @@ impl Notices {
     /// Apache's servers end the connection if an identity is longer.
     pub fn new(tick: Duration, packet_bytes_max: usize) -> Notices {
         let bytes_max = NOTICE_BYTES_MAX.min(packet_bytes_max);
-        Notices { age_max: tick * TICKS_MAX, pause: tick / 4, bytes_max, table: Mutex::default() }
+        Notices {
+            age_max: tick * TICKS_MAX,
+            pause: tick / 4,
+            ping_interval: tick / 2,
+            bytes_max,
+            table: Mutex::default(),
+        }
     }
 
     /// The longest text of a notice.
@@ -109,6 +119,12 @@ impl Notices {
     pub fn silence(&self, link: LearnerLinkId) -> Duration {
         let since = self.table().links.get(&link).and_then(|link| link.unanswered_since);
         since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// On a learner: how long the next PING of its leader or observer master is overdue.
+    pub fn leader_silence(&self) -> Duration {
+        let pinged = self.table().links.values().filter(|link| !link.leads).filter_map(|link| link.pinged).max();
+        pinged.map_or(Duration::ZERO, |pinged| pinged.elapsed().saturating_sub(self.ping_interval))
     }
 
     /// Adds the notices to a message for another server if it is a PING. Returns all others as they are.
@@ -152,7 +168,7 @@ impl Notices {
         let counts = !told.is_empty() && !told.iter().any(is_echo);
         let known = table.links.entry(link).or_default();
         known.tells |= counts;
-        known.unanswered_since = None;
+        (known.unanswered_since, known.pinged) = (None, Some(Instant::now()));
         if counts {
             told.into_iter().for_each(|(server, notice)| table.take(server, notice, self.age_max));
         }

@@ -96,8 +96,9 @@ impl Survey {
         let mut members = self.members.clone();
         for member in &mut members {
             let (report, id) = (self.report_of(member), member["id"].clone());
-            if member["in_sync"].is_null() {
-                let in_sync = self.is_in_sync(member);
+            let hangs = report.is_some_and(Report::hangs);
+            if member["in_sync"].is_null() || hangs && member["in_sync"] == true && member["role"] == "leader" {
+                let in_sync = if hangs { Some(false) } else { self.is_in_sync(member) };
                 member["in_sync"] = in_sync.into();
                 member["role"] = match (report.filter(|it| it.is_named || it.serves()), in_sync) {
                     (Some(report), _) => report.state().into(),
@@ -215,7 +216,7 @@ impl Survey {
         let unseen = self.members.iter().filter(|member| member["votes"] == true && !serves(member)).count();
         let report = self.report_of(member);
         self.by_authority().find_map(|report| report.assessment_of(member)).or(match self.missing_voters() {
-            _ if report.is_some_and(|it| it.is_named || it.serves() || it.hangs()) => Some(serves(member)),
+            _ if report.is_some_and(|it| it.is_named || it.serves()) => Some(serves(member)),
             Some(0) if member["votes"] == true => Some(true),
             Some(missing) if member["votes"] == true && missing == unseen => Some(false),
             _ => report.map(|_| false),
