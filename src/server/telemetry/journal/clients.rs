@@ -29,6 +29,8 @@ pub struct Clients {
 
 #[derive(Default)]
 struct KnownClient {
+    /// When the client was last seen on this connection.
+    active: i64,
     server: Option<i64>,
     address: Option<String>,
     identity: Option<String>,
@@ -52,9 +54,13 @@ impl Clients {
                     self.open.pop_first();
                 }
                 let known = self.open.entry(session.clone()).or_default();
-                // The old connection of a session may end after the new one has begun.
-                if event.last_packet.is_none() || known.address.is_none() || known.address == event.address {
+                known.timeout_ms = known.timeout_ms.or(event.timeout_ms);
+                // The old connection of a session may end after the new one has begun, and the events of its server may
+                // arrive later still.
+                let active = event.last_packet.unwrap_or(event.time);
+                if active >= known.active || known.address == event.address {
                     *known = KnownClient {
+                        active: active.max(known.active),
                         server: event.server,
                         address: event.address.clone(),
                         identity: event.identity.clone(),
@@ -181,4 +187,29 @@ fn identity(ids: &[Id]) -> Option<String> {
     let mut names: Vec<String> = ids.iter().filter_map(named).collect();
     names.extend(ids.iter().any(|id| id.scheme == "super").then(|| "as super user".to_owned()));
     (!names.is_empty()).then(|| cut(&names.join(" ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expiry_names_the_last_connection_in_any_order_of_the_servers_events() {
+        let event = |kind, time, server: i64, last_packet| Event {
+            session: Some("0x1".to_owned()),
+            server: Some(server),
+            address: Some(format!("10.0.0.1:{server}")),
+            last_packet,
+            ..Event::new(time, kind)
+        };
+        let old = [event(Kind::SessionOpened, 100, 1, None), event(Kind::Disconnected, 400, 1, Some(200))];
+        let new = [event(Kind::SessionMoved, 300, 2, None), event(Kind::Disconnected, 900, 2, Some(500))];
+        for arrival in 0..=new.len() {
+            let mut clients = Clients::default();
+            new[..arrival].iter().chain(&old).chain(&new[arrival..]).for_each(|event| clients.learn(event));
+            let mut end = Event { session: Some("0x1".to_owned()), ..Event::new(1000, Kind::SessionExpired) };
+            assert_eq!(clients.complete(&mut end), Some(Some(2)));
+            assert_eq!((end.address.as_deref(), end.last_packet), (Some("10.0.0.1:2"), Some(500)));
+        }
+    }
 }
