@@ -857,6 +857,7 @@ impl Leader {
                 self.transfers.push((CnxnId::of_absent_learner(sid.0 as u8), CnxnId::of_learner(link)));
                 let told = TreeDigest::decode(packet.data.as_deref());
                 let agrees = self.compares_trees(now, link, told);
+                self.disconnect_other_trees(out);
                 if counts || !observer {
                     if agrees {
                         self.synced.insert(sid);

@@ -7,12 +7,13 @@
 //! - If a quorum has the tree of this server, the others copy it: they get the digest with UPTODATE.
 //! - Otherwise nobody can tell who is right, for example when one of three servers is missing. After a moment, this
 //!   server leads, and all trees stay as they are. Digests of later transactions then show the difference.
+//! - If a later learner completes a quorum for the tree of this server, those with another tree must synchronize again.
 //!
 //! Apache's servers send no digest, and count as if they agreed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Leader, LeaderOutput, Phase};
+use super::{Leader, LeaderOutput, Phase, Stage};
 use crate::planted::{self, Bug};
 use crate::proto::quorum::TreeDigest;
 use crate::types::{Instant, ServerId};
@@ -28,6 +29,8 @@ pub(super) struct LearnerDigests {
     same: BTreeSet<ServerId>,
     /// Followers with another tree, by its digest.
     other: BTreeMap<u64, BTreeSet<ServerId>>,
+    /// All learners with another tree, until a quorum has that of this server.
+    doubtful: BTreeSet<ServerId>,
     /// When a tie ends.
     until: Option<Instant>,
     /// Nobody else can lead, so this server leads whatever the others say.
@@ -48,6 +51,7 @@ impl Leader {
         if !told.contradicts(&mine) {
             if told == mine {
                 self.trees.same.insert(sid);
+                self.trees.doubtful.remove(&sid);
             }
             return true;
         }
@@ -57,6 +61,7 @@ impl Leader {
             told.digest,
             mine.digest
         );
+        self.trees.doubtful.insert(sid);
         if observer || self.phase != Phase::NewLeaderAcks || planted::is(Bug::WrongTreeLeads) {
             return true;
         }
@@ -80,8 +85,22 @@ impl Leader {
 
     /// The digest that a learner must have, if a quorum has it.
     pub(super) fn right_tree(&mut self, link: LearnerLinkId) -> Option<TreeDigest> {
-        let (mine, me) = (self.learner(link).tree, self.settings.id);
-        let same = self.trees.same.iter().copied().chain([me]).collect();
-        mine.filter(|_| self.view.contains_quorum(&same))
+        self.learner(link).tree.filter(|_| self.has_confirmed_tree())
+    }
+
+    /// Disconnects the learners that serve another tree than a quorum has. They get its digest when they return.
+    pub(super) fn disconnect_other_trees(&mut self, out: &mut LeaderOutput) {
+        if self.trees.doubtful.is_empty() || !self.has_confirmed_tree() {
+            return;
+        }
+        let doubtful = std::mem::take(&mut self.trees.doubtful);
+        let serving = self.learners.iter().filter(|(_, it)| it.stage == Stage::Serving && doubtful.contains(&it.sid));
+        for link in serving.map(|(link, _)| *link).collect::<Vec<_>>() {
+            self.refuse(link, "a quorum has another tree".to_owned(), out);
+        }
+    }
+
+    fn has_confirmed_tree(&self) -> bool {
+        self.view.contains_quorum(&self.trees.same.iter().copied().chain([self.settings.id]).collect())
     }
 }

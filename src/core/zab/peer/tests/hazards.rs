@@ -388,6 +388,27 @@ fn a_server_with_another_tree_than_the_others_copies_theirs() {
     }
 }
 
+#[test]
+fn a_follower_with_another_tree_copies_the_leaders_once_a_quorum_has_it() {
+    let mut c = Cluster::three();
+    c.run(2);
+    c.write(1, "/a");
+    let before = c.servers[&2].disk.state();
+    c.write(1, "/b");
+    [1, 2, 3].iter().for_each(|id| c.kill(*id));
+    (1..=3).for_each(|id| c.purge_log(id));
+    let disk = &mut c.server(2).disk;
+    disk.base = before.begin_at(disk.base.tree().zxid());
+    [2, 3].iter().for_each(|id| c.start(*id));
+    c.run(4);
+    assert!(c.servers[&2].serving.is_some() && c.servers[&2].disk.state().get("/b").is_none(), "it is a tie");
+    c.start(1);
+    c.run(8);
+    assert_eq!(c.leader(), 3);
+    c.assert_everywhere("/b", true);
+    c.assert_whole("after the repair");
+}
+
 /// A leader's tree was wrong. Its followers have logged its digests, and all servers are restarted.
 #[test]
 fn servers_that_differ_from_the_digests_lead_only_if_they_must() {
