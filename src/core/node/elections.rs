@@ -34,6 +34,8 @@ pub enum Event {
     Timer,
     /// The ordering shard runs. Must come several times in [`Settings::hang_timeout_ms`].
     Progress,
+    /// The leader has stepped down, and has no new role yet. Until then, it is as silent as one that hangs.
+    Resign,
     /// The server stops: it closes its election port, so that others do not wait for its vote.
     Leave,
 }
@@ -101,6 +103,8 @@ pub struct Elections {
     suspected: Option<ServerId>,
     /// The time of the last [`Event::Progress`].
     progress_at: Option<Instant>,
+    /// From [`Event::Resign`] until the next election.
+    has_resigned: bool,
     has_left: bool,
 }
 
@@ -123,6 +127,7 @@ impl Elections {
             detector: leader_timeout_ms.map(|timeout_ms| Detector::new(my_id, timeout_ms)),
             suspected: None,
             progress_at: None,
+            has_resigned: false,
             has_left: false,
         }
     }
@@ -183,6 +188,7 @@ impl Elections {
                 }
             }
             Event::Progress => self.progress_at = Some(now),
+            Event::Resign => self.has_resigned = true,
             Event::Leave => self.has_left = true,
         }
     }
@@ -196,7 +202,7 @@ impl Elections {
                 self.drive(now, Input::Detector(detector::Event::Follow(leadership)), actions);
             }
             election::Event::Look { .. } | election::Event::Appointed { .. } | election::Event::Succeed { .. } => {
-                suspected = self.suspected.take();
+                (suspected, self.has_resigned) = (self.suspected.take(), false);
                 self.drive(now, Input::Detector(detector::Event::Unfollow), actions);
             }
             _ => {}
@@ -213,8 +219,8 @@ impl Elections {
 
     /// See [`Settings::hang_timeout_ms`].
     fn is_hung_leader(&self, now: Instant) -> bool {
-        self.election.state() == ServerState::Leading
-            && self.progress_at.is_some_and(|at| now.since_ms(at) > self.settings.hang_timeout_ms)
+        let hangs = || self.progress_at.is_some_and(|at| now.since_ms(at) > self.settings.hang_timeout_ms);
+        self.election.state() == ServerState::Leading && (self.has_resigned || hangs())
     }
 
     /// Passes an event to its state machine, and each resulting event to another one, until there are none left.

@@ -106,6 +106,8 @@ pub enum Effect {
     Reload,
     /// Starts an election with this vote, which avoids some servers at first.
     Look(StateSummary, Avoided),
+    /// The leader has stepped down, and its election must wait for its disk. Until then, it answers no votes.
+    Resign,
     /// A reconfiguration names the leader: the election ends at once, with that leader.
     Appoint {
         leader: ServerId,

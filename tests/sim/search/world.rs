@@ -443,6 +443,7 @@ impl<'a> World<'a> {
                 Action::Listen(port) => process.listens = Some(port),
                 Action::Unlisten => process.listens = None,
                 Action::Backfill(_) | Action::Announce(..) => {}
+                Action::Elect(elections::Event::Resign) => {}
                 Action::Elect(_) | Action::Leave => unreachable!("no server is asked to stop"),
             }
         }

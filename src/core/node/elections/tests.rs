@@ -262,6 +262,22 @@ fn a_busy_leader_stays_and_a_hung_one_is_replaced() {
 }
 
 #[test]
+fn a_leader_that_has_stepped_down_is_not_chosen_again_while_it_waits_for_its_disk() {
+    let mut ensemble = Ensemble::new(3, None);
+    ensemble.handle(3, Event::Resign);
+    // Server 2 still follows it.
+    ensemble.look(1);
+    ensemble.run(50);
+    assert_eq!(ensemble.leader_of(1), None);
+    ensemble.look(2);
+    ensemble.run(1000);
+    assert_eq!([1, 2].map(|id| ensemble.leader_of(id)), [Some(2); 2]);
+    ensemble.look(3);
+    ensemble.run(1000);
+    assert_eq!(ensemble.leader_of(3), Some(2));
+}
+
+#[test]
 fn a_member_without_the_detector_gets_no_heartbeats_and_disables_it() {
     for without in [1, 5, 6] {
         let mut ensemble = Ensemble::new(5, Some(without));

@@ -29,6 +29,10 @@ impl Peer {
                 let reads_until = leader.reads_until(self.at.0);
                 let syncs = leader.take_own_syncs();
                 tracing::info!("Shutdown Leader! reason: {why}");
+                if self.durable < self.appended && self.leaving.is_none() && leader.appointed().is_none() {
+                    // Otherwise its followers would choose it again, for as long as its disk is full or hangs.
+                    self.output.effects.push(Effect::Resign);
+                }
                 for link in leader.links() {
                     self.output.effects.push(Effect::Close(link, "the leader steps down".to_owned()));
                 }
