@@ -93,7 +93,10 @@ fn faults_of(failure: Failure) -> Faults {
             faults.say(failure.to_string());
         }
         Failure::Wrong(_) => faults.wrong(|| failure.to_string()),
-        Failure::Lost(_) => faults.lost(|| failure.to_string()),
+        Failure::Lost(_) => {
+            faults.lost(|| failure.to_string());
+            faults.unanswered += 1;
+        }
     }
     faults
 }
