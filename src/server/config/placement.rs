@@ -200,7 +200,9 @@ impl fmt::Display for PlacementError {
                 write!(f, "{key}: core {core} is not among those the process may use; allowed: {allowed}")
             }
             PlacementError::TooManyClients { key, wanted, most } => {
-                write!(f, "{key}: {wanted} client shards are too many; allowed: 1 to {most}")
+                write!(f, "{key}: {wanted} client shards are too many; allowed: 1 to {most}")?;
+                let has_few_cores = *most < CLIENT_SHARDS_MAX;
+                f.write_str(if has_few_cores { ", because ringkeeper.broadcastCore pins them to cores" } else { "" })
             }
             PlacementError::Contradiction { shards, cores } => write!(
                 f,

@@ -214,7 +214,8 @@ fn impossible_placements_are_refused() {
         "ringkeeper.clientCores: core 4 is not among those the process may use; allowed: 0-1",
     );
     check("0-1", "clientShards=17", "ringkeeper.clientShards: 17 client shards are too many; allowed: 1 to 16");
-    let too_many = "ringkeeper.clientShards: 3 client shards are too many; allowed: 1 to 2";
+    let too_many = "ringkeeper.clientShards: 3 client shards are too many; allowed: 1 to 2, \
+                    because ringkeeper.broadcastCore pins them to cores";
     check("0-1", "clientShards=3 broadcastCore=0", too_many);
     check("0-31", "clientCores=0-16", "ringkeeper.clientCores: 17 client shards are too many; allowed: 1 to 16");
     check(
