@@ -92,6 +92,8 @@ struct Server {
     unserved: usize,
     /// The epoch that the server's election answers with.
     voted_epoch: Epoch,
+    /// How often the server has told its election to answer no votes as the leader.
+    resignations: usize,
     replies: Vec<(i32, Outcome<'static>)>,
     /// The operation of the last request with each xid.
     asked: BTreeMap<i32, OpCode>,
@@ -231,6 +233,7 @@ impl Cluster {
             held: None,
             unserved: 0,
             voted_epoch: Epoch::default(),
+            resignations: 0,
             replies: Vec::new(),
             opened: Vec::new(),
             closed: Vec::new(),
@@ -357,6 +360,7 @@ impl Cluster {
             Action::Publish(batch) => self.show(id, *batch),
             Action::Answer(_, answer) => self.server(id).answers.push(answer),
             Action::Elect(elections::Event::Role(event)) => self.note_vote(id, event),
+            Action::Elect(elections::Event::Resign) => self.server(id).resignations += 1,
             Action::Send(link, Outgoing::Bytes(bytes)) => self.send(id, link, Sent::Bytes(bytes)),
             Action::Send(link, Outgoing::Snapshot(source)) => self.send(id, link, Sent::Snapshot(source)),
             Action::Send(link, Outgoing::Log(StoredDiff { packet, after, through })) => {

@@ -90,6 +90,32 @@ fn a_leader_with_a_hanging_disk_steps_down() {
     c.assert_agreement();
 }
 
+/// Its next election waits for its disk. If it answered votes as the leader until then, it would be chosen again.
+#[test]
+fn a_leader_that_steps_down_resigns_at_once_unless_its_log_is_durable() {
+    for is_stuck in [true, false] {
+        let mut c = Cluster::three();
+        c.run(2);
+        let session = c.open_session(1);
+        c.server(3).disk_stuck = is_stuck;
+        c.create(1, session, 1, "/a");
+        c.deliver_all();
+        c.assert_everywhere("/a", true);
+        if !is_stuck {
+            // It steps down for lack of a quorum.
+            c.cut.extend([(1, 3), (3, 1), (2, 3), (3, 2)]);
+        }
+        let deadline = c.now.after_ms(2 * c.settings(3).sync_limit * TICK_MS);
+        while c.servers[&3].peer().leader().is_some() {
+            assert!(c.now < deadline, "it still leads; stuck: {is_stuck}");
+            assert_eq!(c.servers[&3].resignations, 0, "it resigns while it leads; stuck: {is_stuck}");
+            c.run(1);
+        }
+        assert_eq!(c.servers[&3].resignations, usize::from(is_stuck), "stuck: {is_stuck}");
+        assert_eq!(c.servers[&3].looking.is_none(), is_stuck, "only a stuck log delays its election");
+    }
+}
+
 /// A new leader could not commit either: this server is needed, and waits for its disk.
 #[test]
 fn a_leader_with_a_hanging_disk_stays_if_the_quorum_needs_it() {
