@@ -276,7 +276,10 @@ fn corruption_in_the_middle_of_a_log_is_healed_by_the_leader() {
         segment.filter(|path| path.file_name().unwrap().to_str().unwrap().starts_with("ringlog.")).collect();
     segments.sort();
     let mut bytes = fs::read(&segments[0]).expect("it can be read");
-    bytes[4096 + 3000] ^= 0x10;
+    // In a record: on a slow disk, a fixed position may be padding.
+    let paths = bytes.windows(6).enumerate().filter(|(_, path)| *path == b"\0\0\0\x02/n");
+    let at = paths.map(|(at, _)| at).nth(30).expect("the log has the writes");
+    bytes[at] ^= 0x10;
     fs::write(&segments[0], bytes).expect("it can be written");
     ensemble.servers[hurt].spawn();
     ensemble.wait_for_mode(hurt, "following", |mode| mode == "follower");

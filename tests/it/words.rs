@@ -234,7 +234,9 @@ fn mntr_has_every_metric_of_apache() {
         let mut client = place.client();
         client.call(&create_ephemeral(&place.path("e"))).ok();
         client.call(&get("/", true)).ok();
-        let text = told(place, "mntr");
+        // Other shards report their counters at their next tick.
+        let is_current = |text: &String| !text.contains("zk_watch_count\t0\n");
+        let text = wait_for("the watch", || Some(told(place, "mntr")).filter(is_current));
         let mut values = std::collections::BTreeMap::new();
         for line in text.lines() {
             let (key, value) = line.split_once('\t').expect("a tab");
