@@ -2,7 +2,7 @@
 //!
 //! glommio 0.9 sleeps on two rings per shard. With each wake-up, it sets, cancels and renews two timers and a link
 //! between the rings. These are most of the system calls of a lone write, and they do no work. glommio uses the rings
-//! through C functions of liburing. The linker binds eight of those to the functions here (`--wrap`, see `build.rs` and
+//! through C functions of liburing. The linker binds nine of those to the functions here (`--wrap`, see `build.rs` and
 //! `docs/decisions/0004-glommio.md`), which keep the timers and the link out of the kernel:
 //!
 //! - A timer does not reach the kernel. Instead, its time limits the wait of the ring that the shard sleeps on. This
@@ -25,7 +25,7 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::ffi::{c_int, c_uint, c_void};
+use std::ffi::{c_int, c_short, c_uint, c_void};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -489,6 +489,19 @@ unsafe extern "C" fn __wrap_rust_io_uring_cq_ready(ring: *mut Ring) -> c_uint {
         ready(ring)
             + RING_STATE.with_borrow(|kept| kept.made_up.iter().filter(|one| one.0 == (*ring).fd).count() as c_uint)
     }
+}
+
+/// Built with the headers of glibc before 2.31, liburing takes every processor for big-endian, and swaps the halves of
+/// the events. A poll then fires only when its connection ends.
+// SAFETY: the only function of this name, as above.
+#[unsafe(no_mangle)]
+// SAFETY: as glommio's function of that name.
+unsafe extern "C" fn __wrap_rust_io_uring_prep_poll_add(request: *mut Sqe, fd: c_int, events: c_short) {
+    const { assert!(cfg!(target_endian = "little")) };
+    let (opcode, op_flags) = (OP_POLL_ADD, events.cast_unsigned().into());
+    let poll = Sqe { opcode, flags: 0, ioprio: 0, fd, off: 0, addr: 0, len: 0, op_flags, user_data: 0, rest: [0; 3] };
+    // SAFETY: the caller's request, which is to be filled in.
+    unsafe { request.write(poll) }
 }
 
 #[cfg(test)]
