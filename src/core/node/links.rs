@@ -59,7 +59,7 @@ impl ConnectAttempts {
 }
 
 /// Greatest number of bytes that wait to be sent over one link. A learner that is further behind is disconnected. If it
-/// gets a snapshot of a larger tree, as many bytes as the tree has may wait. Otherwise a learner could not join under
+/// gets a snapshot that is larger, as many bytes as the snapshot has may wait. Otherwise a learner could not join under
 /// steady writes: each attempt would end during the snapshot.
 const BACKLOG_BYTES_MAX: usize = 256 << 20;
 /// A longer message has the outstanding proposals for a new learner, and does not count. Otherwise the learner could
@@ -70,7 +70,7 @@ const COUNTED_BYTES_MAX: usize = BACKLOG_BYTES_MAX / 4;
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Backlog {
     bytes: usize,
-    /// Size of the tree that the learner gets as a snapshot, if any.
+    /// Size of the snapshot that the learner gets, if any.
     snapshot_bytes: usize,
 }
 
@@ -79,7 +79,7 @@ impl Backlog {
     pub fn add(&mut self, outgoing: &Outgoing) -> Result<(), String> {
         match outgoing {
             Outgoing::Bytes(bytes) => self.bytes += counted(bytes),
-            Outgoing::Snapshot(source) => self.snapshot_bytes = source.tree.approximate_data_bytes() as usize,
+            Outgoing::Snapshot(source) => self.snapshot_bytes = source.tree.approximate_snapshot_bytes() as usize,
             Outgoing::Log(_) | Outgoing::Committed(_) => {}
         }
         let bytes_max = self.snapshot_bytes.max(BACKLOG_BYTES_MAX);
@@ -229,6 +229,7 @@ mod tests {
         for _ in 0..5 {
             assert_eq!(backlog.add(&Outgoing::Bytes(data.clone())), Ok(()));
         }
+        assert_eq!(backlog.add(&Outgoing::Bytes(data.slice(..400))), Ok(()), "the metadata of the znodes counts too");
         assert!(backlog.add(&Outgoing::Bytes(data)).is_err());
     }
 

@@ -118,6 +118,13 @@ impl Tree {
         self.data_bytes
     }
 
+    /// Size of an uncompressed snapshot, without sessions and ACLs.
+    pub fn approximate_snapshot_bytes(&self) -> u64 {
+        /// A znode without its path and data.
+        const ZNODE_BYTES: u64 = 76;
+        self.data_bytes + self.node_count() as u64 * ZNODE_BYTES
+    }
+
     /// Apache's digest of the tree: the sum of the digests of all znodes modulo 2^64.
     pub fn digest(&self) -> u64 {
         self.digest

@@ -942,6 +942,7 @@ impl Learner {
         for (zxid, payload) in &pending {
             self.log(*zxid, payload, out);
         }
+        self.own_log = FlushLag::with_backlog(pending.iter().map(|(_, payload)| payload.len() as u64).sum());
         while let Some((zxid, leader)) = self.committed_early.pop_front() {
             if let Some(leader) = leader {
                 self.activate_pending(zxid, leader, out);

@@ -7,11 +7,8 @@ use crate::planted::{self, Bug};
 use crate::proto::quorum::{self, Packet, PacketKind, TreeDigest};
 use crate::types::{Instant, ServerId, Zxid};
 use crate::zab::effect::{self, Effect, LearnerLinkId, StoredDiff};
+use crate::zab::flush_lag;
 use crate::zab::history::SyncPlan;
-
-/// A learner sends nothing while it writes a snapshot and reads it back. It gets time for that at this rate (32 MiB/s),
-/// besides `initLimit`. Otherwise a large tree on a slow disk would time out at each attempt.
-const INSTALL_BYTES_PER_MS: u64 = (32 << 20) / 1000;
 
 impl Leader {
     /// Sends a learner the history, as soon as that is safe.
@@ -129,7 +126,9 @@ impl Leader {
                 quorum::put(&mut packets, PacketKind::Snap, visible, None, &[]);
                 out.effects.push(Effect::Send(link, std::mem::take(&mut packets).into()));
                 out.snapshots.push((out.effects.len(), link));
-                self.learner(link).install_ms = past.snapshot_bytes / INSTALL_BYTES_PER_MS;
+                // The learner sends nothing while it writes the snapshot and reads it back. With only `initLimit`, a
+                // large tree on a slow disk would time out at each attempt.
+                self.learner(link).install_ms = flush_lag::write_ms(past.snapshot_bytes);
                 self.progressed(now, link);
                 from
             }
@@ -192,9 +191,9 @@ impl Leader {
         if self.phase != Phase::Broadcast {
             return;
         }
-        let deadline = now.after_ms(self.settings.init_ms() + self.settings.sync_ms());
-        // It may still have to log everything that was proposed while it copied a snapshot.
-        let begin = now.after_ms(self.settings.init_ms());
+        // It still has to apply and log what was proposed while it copied a snapshot, which may be as large.
+        let begin = now.after_ms(self.settings.init_ms() + self.learner(link).install_ms);
+        let deadline = begin.after_ms(self.settings.sync_ms());
         let last_proposed = self.last_proposed;
         let sid = self.learner(link).sid;
         let lacks_some = self.acked.get(&sid).is_some_and(|acked| *acked < last_proposed);

@@ -11,9 +11,6 @@ use crate::zab::effect::{Effect, Mode};
 use crate::zab::leader::{self, Leader, SyncSources};
 use crate::zab::quorum::QuorumView;
 
-/// Size of a znode in a snapshot, without its path and data.
-const ZNODE_SNAPSHOT_BYTES: usize = 76;
-
 impl Peer {
     /// A leader that loses its voters before they have acknowledged its history steps down at once.
     pub(super) fn on_voter_looks(&mut self, voter: ServerId, epoch: Option<Epoch>) {
@@ -47,7 +44,7 @@ impl Peer {
         let mut out = leader::LeaderOutput::default();
         let stored = self.stored.and_then(|stored| stored.for_learners(self.settings, self.durable));
         let tree = leading.state.visible();
-        let snapshot_bytes = tree.approximate_data_bytes() + (tree.node_count() * ZNODE_SNAPSHOT_BYTES) as u64;
+        let snapshot_bytes = tree.approximate_snapshot_bytes();
         let past =
             SyncSources { history: &self.history, visible: tree.zxid(), digest: tree.digest(), snapshot_bytes, stored };
         step(&mut leading.leader, past, &mut out);

@@ -208,23 +208,27 @@ fn a_slow_snapshot_does_not_time_out_while_it_progresses() {
     assert_eq!(c.modes(), [(1, Some(Mode::Following)), (2, None), (3, Some(Mode::Leading))]);
 }
 
-#[test]
-fn a_learner_has_more_time_to_save_a_larger_snapshot() {
-    let mut c = Cluster::new(THREE);
-    c.history = Limits { count_min: 2, bytes_max: 0 };
-    (2..=3).for_each(|id| c.start(id));
-    c.run(3);
+/// Writes as much as a disk gets two seconds for, which are four steps.
+fn create_large_znodes(c: &mut Cluster, prefix: &str) {
     let session = c.open_session(3);
-    // Enough for two more seconds, which are four steps.
     for number in 0..70 {
         let mut body = Vec::new();
-        body.put_string(&format!("/n{number}"));
+        body.put_string(&format!("{prefix}{number}"));
         body.put_buffer(Some(&vec![0; 1_000_000]));
         AclList::OPEN.encode(&mut body);
         body.put_int(0);
         c.ask(3, session, 1 + number, OpCode::Create, &body);
         c.deliver_all();
     }
+}
+
+#[test]
+fn a_learner_has_more_time_to_save_a_larger_snapshot() {
+    let mut c = Cluster::new(THREE);
+    c.history = Limits { count_min: 2, bytes_max: 0 };
+    (2..=3).for_each(|id| c.start(id));
+    c.run(3);
+    create_large_znodes(&mut c, "/n");
     c.snapshot_ms = TICK_MS;
     c.start(1);
     c.run(1);
@@ -241,6 +245,43 @@ fn a_learner_has_more_time_to_save_a_larger_snapshot() {
     };
     assert!(is_kept_after(4 * 10 + 2), "longer than `initLimit`");
     assert!(!is_kept_after(4), "a learner that hangs is still dropped");
+}
+
+/// A new follower of a large tree gave up just after it had joined, because its backlog took longer than `syncLimit`.
+#[test]
+fn a_learner_has_time_to_log_what_was_proposed_while_it_saved_a_snapshot() {
+    // The learner waits `syncLimit` for its disk, and the leader also `initLimit` for the acknowledgement.
+    for (is_own_timeout, steps) in [(true, 4 * 5 + 1), (false, 4 * (10 + 5))] {
+        let mut c = Cluster::new(THREE);
+        c.history = Limits { count_min: 2, bytes_max: 0 };
+        (1..=3).for_each(|id| c.start(id));
+        c.run(3);
+        c.kill(1);
+        create_large_znodes(&mut c, "/n");
+        c.server(1).epochs_stuck = true;
+        c.start(1);
+        c.run(2);
+        create_large_znodes(&mut c, "/backlog");
+        c.server(1).disk_stuck = true;
+        c.save_epochs(1);
+        c.deliver_all();
+        assert_eq!((c.servers[&1].unflushed().len(), c.modes()[0]), (71, (1, Some(Mode::Following))));
+        let link = *c.links.iter().find(|(_, link)| link.learner == 1 && link.open).expect("it has connected").0;
+        if !is_own_timeout {
+            c.cut.insert((1, 3));
+            c.server(1).disk_stuck = false;
+        }
+        let mut is_kept_after = |steps| {
+            for _ in 0..steps {
+                // Only its acknowledgements are missing.
+                c.event(3, Event::Packet(link, Packet::with(PacketKind::Ping, Zxid::ZERO, Vec::new())));
+                c.run(1);
+            }
+            c.servers[&3].peer().leader().expect("it leads").heard().contains(&ServerId(1))
+        };
+        assert!(is_kept_after(steps + 3), "own timeout: {is_own_timeout}");
+        assert!(!is_kept_after(3), "a learner that hangs still leaves; own timeout: {is_own_timeout}");
+    }
 }
 
 /// It is silent until the leader has a quorum, which may take as long as a snapshot for another server.
