@@ -69,6 +69,12 @@ impl Changes {
         self.entries.push(Entry { zxid, path_bytes, kind, is_guarded });
     }
 
+    /// Makes room for so many more changes, whose paths have this length together.
+    pub fn reserve(&mut self, count: usize, path_bytes: usize) {
+        self.entries.reserve(count);
+        self.paths.reserve(path_bytes);
+    }
+
     /// Adds later changes.
     pub fn append(&mut self, later: &Changes) {
         self.entries.extend_from_slice(&later.entries);

@@ -618,6 +618,7 @@ impl DataTree {
     fn close_session(&mut self, header: &TxnHeader, listed: &[Cow<'_, str>], changes: &mut Changes) {
         self.sessions.remove(&header.session);
         let owned = self.ephemerals.remove(&header.session).unwrap_or_default();
+        changes.reserve(owned.len(), owned.iter().map(|path| path.len()).sum());
         self.delete_all(header.zxid, listed.iter(), changes);
         self.delete_all(header.zxid, owned.into_iter(), changes);
         self.newest.defer_reclamation();
