@@ -56,9 +56,12 @@ fn start_status_restart_and_stop() {
     check("start", 1, &["already running as process"]);
     check("status", 0, &["Mode: standalone", &format!("Client port found: {}", server.port())]);
     server.client().call(&create("/kept", Some(b"x"))).ok();
-    let other = Server::new(&format!("clientPort={}\n", server.port()));
-    let (code, said) = run(&other, "start");
-    assert!(code == Some(1) && said.contains("FAILED TO START") && said.contains("cannot listen on"), "{said}");
+    // For the wildcard, the server waits for the port twice: with IPv6 and with IPv4.
+    for address in ["127.0.0.1", "0.0.0.0"] {
+        let other = Server::new(&format!("clientPort={}\nclientPortAddress={address}\n", server.port()));
+        let (code, said) = run(&other, "start");
+        assert!(code == Some(1) && said.contains("FAILED TO START") && said.contains("cannot listen on"), "{said}");
+    }
     check("restart", 0, &["STOPPED", "STARTED"]);
     let second = background.pid().expect("there is a pid file");
     assert_ne!(first, second);

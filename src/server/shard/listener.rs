@@ -11,7 +11,7 @@ use crate::runtime::{self, ListeningSocket, TcpListener, TcpStream};
 
 /// Time to wait for a port in use: a server that has just ended releases its port only after the kernel has cleaned up
 /// its rings.
-pub const BIND_TIMEOUT: Duration = Duration::from_secs(2);
+const BIND_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(50);
 /// Pause after the system has failed to accept the connection of another server.
 pub const ACCEPT_RETRY: Duration = Duration::from_millis(10);

@@ -20,7 +20,6 @@ use super::{Console, EXIT_FAILURE, EXIT_OK, ServerPaths, status};
 use crate::config::Config;
 use crate::config::check_data_dirs;
 use crate::config::running::APACHE_CLASSES;
-use crate::shard::listener;
 use crate::telemetry::audit_log;
 
 /// A server that has run for this time has started, even if it does not answer yet because it has much data.
@@ -124,9 +123,9 @@ fn try_start(site: &ServerPaths<'_>) -> Result<(), StartFailure> {
     };
     let port = site.outline.client_port().found.filter(|port| !port.tls && port.port != 0);
     // If this port answers already, it belongs to another server. Then its answers say nothing about the new one, which
-    // waits for the port, and ends if it remains in use.
+    // waits for the port at each address of the host, and ends if it remains in use.
     let is_taken = port.as_ref().is_some_and(|port| status::ask(port, "srvr").is_ok());
-    let alive_wait = if is_taken { listener::BIND_TIMEOUT + ALIVE_WAIT } else { ALIVE_WAIT };
+    let alive_wait = if is_taken { START_TIMEOUT } else { ALIVE_WAIT };
     let port = port.filter(|_| !is_taken);
 
     let said_before = fs::metadata(&site.console_log).map_or(0, |log| log.len());
