@@ -73,10 +73,13 @@ inside sh -c 'cat >/tmp/next.deb && dpkg -i /tmp/next.deb' <"$directory/next.deb
 [ "$before" != "$(inside systemctl show --property MainPID --value zookeeper)" ] || fail "the upgrade did not restart the server"
 expect pear "$(inside ringkeeper-cli get /fruit)"
 
-echo "dpkg -r: zookeeperd runs again and has the data"
+echo "dpkg -r: zookeeperd runs again and has the data, also after a crash"
+inside ringkeeper-cli create /late plum
+inside sh -c 'systemctl kill --signal KILL ringkeeper && systemctl stop ringkeeper'
 inside dpkg -r ringkeeper
 serving
 expect pear "$(inside $scripts/zkCli.sh get /fruit 2>/dev/null)"
+expect plum "$(inside $scripts/zkCli.sh get /late 2>/dev/null)"
 expect java "$(inside ps -C java -o args=)"
 
 echo "ringkeeper survives the removal of zookeeper and zookeeperd"
