@@ -30,7 +30,7 @@ cp -r share/bash-completion share/fish "$root/usr/share"
 install -D -m 644 -t "$root/usr/share/zsh/site-functions" share/zsh/vendor-completions/*
 install -D -m 644 -t "$root/usr/share/ringkeeper/monitoring" monitoring/*.yml monitoring/*.json
 install -D -m 644 -t "$root/usr/share/licenses/ringkeeper" LICENSE LICENSES-OF-CRATES
-install -D -m 644 -t "$root/usr/share/doc/ringkeeper" README.md CHANGELOG.md
+install -D -m 644 -t "$root/usr/share/doc/ringkeeper" *.md
 cp -r docs "$root/usr/share/doc/ringkeeper"
 ln -s ../../ringkeeper/monitoring "$root/usr/share/doc/ringkeeper/monitoring"
 install -d "$root/etc/zookeeper/conf" "$root/usr/lib/systemd/system" "$root/var/lib/zookeeper" "$root/var/log/zookeeper"
