@@ -117,7 +117,7 @@ pub(super) static NATIVE: &[Key] = &[
     honoured("secureClientPortAddress", Host, "all interfaces").does("its bind address"),
     honoured("clientPortListenBacklog", any_int("connections; below 0: the default of the system"), "-1")
         .does("length of the accept queue"),
-    in_ensemble("observerMasterPort", int(MIN_INT, u16::MAX as i64, "0 or less: none"), "0")
+    in_ensemble("observerMasterPort", int(MIN_INT, u16::MAX as i64, "(≤0: none)"), "0")
         .does("port where followers [serve observers](ensembles.md#many-observers)"),
     honoured("tickTime", int(1, TICK_MS_MAX, "ms"), "3000").does("length of a tick"),
     honoured("initLimit", any_int("ticks"), "").does("timeout for synchronizing with the leader"),
