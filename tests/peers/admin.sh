@@ -46,7 +46,8 @@ printf '%s\n' tickTime=2000 initLimit=10 syncLimit=5 "dataDir=$directory/data" "
     "DigestAuthenticationProvider.superDigest=$super_digest" \
     metricsProvider.className=org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider \
     metricsProvider.httpHost=127.0.0.1 "metricsProvider.httpPort=$metrics" >"$directory/zoo.cfg"
-"$peers_source/ringkeeper.sh" start "$directory/zoo.cfg" >/dev/null
+# One client shard, because `wchs` counts a path once per shard (docs/compat.md). The ensemble below has several.
+JAVA_OPTS=-Dzookeeper.ringkeeper.clientShards=1 "$peers_source/ringkeeper.sh" start "$directory/zoo.cfg" >/dev/null
 right=1
 
 export PYTHONPATH=$peers_dir/kazoo PYTHONDONTWRITEBYTECODE=1
