@@ -19,7 +19,7 @@ use crate::client::{Client, path};
 use crate::output::Colors;
 use crate::screen::Screen;
 use crate::shell::{Next, Shell, names, takes};
-use crate::words;
+use crate::{unbuffered, words};
 
 /// Length of the history.
 const HISTORY_LINES_MAX: usize = 1000;
@@ -57,7 +57,7 @@ pub fn run(shell: Shell, screen: &Arc<Screen>, colors: Colors) -> rustyline::Res
     loop {
         let (raw, styled) = shell.borrow().prompt();
         let styled = if colors.out { styled } else { raw.clone() };
-        let line = match editor.readline(&(raw, styled)) {
+        let line = match unbuffered::during(|| editor.readline(&(raw, styled))) {
             Ok(line) => line,
             Err(ReadlineError::Interrupted) => continue,
             Err(ReadlineError::Eof) => break,

@@ -22,6 +22,7 @@ mod screen;
 mod shell;
 mod status;
 mod top;
+mod unbuffered;
 mod words;
 
 use std::ffi::OsString;
