@@ -29,7 +29,7 @@ FREE = {
     "last_response_time", "last_latency", "min_latency", "avg_latency", "max_latency", "datadir_size", "logdir_size",
     "data_dir_size", "log_dir_size", "uptime", "version", "timestamp", "packets_sent", "packets_received",
     "last_processed_zxid", "last_buffer_size", "min_buffer_size", "max_buffer_size", "digest", "zxid", "last_cxid",
-    "num_alive_client_connections", "zookeeper.version", "last_operation",
+    "num_alive_client_connections", "zookeeper.version", "last_operation", "interest_ops",
 }
 # Figures that ringkeeper may lack: the traffic of each top-level znode, and figures of the JVM.
 ABSENT_FIGURES = re.compile(r"(read|write)_per_namespace|jvm_")
