@@ -162,6 +162,14 @@ def main():
         shell.wait_for("2] ")
         check(shell.quit() == 1, "the exit code is not that of the last command")
 
+        # Each line of pasted text is a command.
+        shell = Terminal(program, server, home, RINGKEEPER_CLI_HISTORY="")
+        shell.wait_for("0] ")
+        shell.type(f"\x1b[200~create /{node}/pasted\rget /{node}/pasted\r\x1b[201~\r")
+        shell.wait_for(f"Created /{node}/pasted\nnull\n")
+        shell.wait_for("2] ")
+        check(shell.quit() == 0, "a pasted command fails")
+
         # The shell answers a command even if Enter is pressed while many events arrive.
         shell = Terminal(program, server, home, RINGKEEPER_CLI_HISTORY="")
         shell.wait_for("0] ")

@@ -54,30 +54,34 @@ pub fn run(shell: Shell, screen: &Arc<Screen>, colors: Colors) -> rustyline::Res
             let _ = printer.print(text);
         })?;
     }
-    loop {
+    'input: loop {
         let (raw, styled) = shell.borrow().prompt();
         let styled = if colors.out { styled } else { raw.clone() };
-        let line = match unbuffered::during(|| editor.readline(&(raw, styled))) {
-            Ok(line) => line,
+        let text = match unbuffered::during(|| editor.readline(&(raw, styled))) {
+            Ok(text) => text,
             Err(ReadlineError::Interrupted) => continue,
             Err(ReadlineError::Eof) => break,
             Err(error) => return Err(error),
         };
-        if is_worth_keeping(&line) {
-            editor.add_history_entry(line.as_str())?;
-            if let Some(file) = &file
-                && let Err(error) = editor.append_history(file)
-            {
-                eprintln!("{}: {error}", file.display());
+        // Pasted text can have several lines.
+        for line in text.strip_suffix('\n').unwrap_or(&text).split('\n') {
+            if is_worth_keeping(line) {
+                editor.add_history_entry(line)?;
+                if let Some(file) = &file
+                    && let Err(error) = editor.append_history(file)
+                {
+                    eprintln!("{}: {error}", file.display());
+                }
             }
-        }
-        if words::last(&line).1.is_some() {
-            // Apache's shell would split the rest at spaces, and `deleteall` would delete something else.
-            eprintln!("The quote is not closed");
-            continue;
-        }
-        if shell.borrow_mut().line(&line) == Next::Quit {
-            break;
+            if words::last(line).1.is_some() {
+                // Apache's shell would split the rest at spaces, and `deleteall` would delete something else. The next
+                // lines may be the rest of the quote.
+                eprintln!("The quote is not closed");
+                continue 'input;
+            }
+            if shell.borrow_mut().line(line) == Next::Quit {
+                break 'input;
+            }
         }
     }
     drop(editor);
