@@ -76,6 +76,9 @@ expect pear "$(inside ringkeeper-cli get /fruit)"
 echo "dpkg -r: zookeeperd runs again and has the data, also after a crash"
 inside ringkeeper-cli create /late plum
 inside sh -c 'systemctl kill --signal KILL ringkeeper && systemctl stop ringkeeper'
+inside sh -c 'echo tickTime=wrong >>/etc/zookeeper/conf/zoo.cfg'
+expect "ringkeeper is not removed" "$(inside dpkg -r ringkeeper 2>&1)"
+inside sed -i /^tickTime=wrong/d /etc/zookeeper/conf/zoo.cfg
 inside dpkg -r ringkeeper
 serving
 expect pear "$(inside $scripts/zkCli.sh get /fruit 2>/dev/null)"
