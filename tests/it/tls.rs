@@ -180,10 +180,10 @@ fn long_replies_and_many_requests_come_through() {
     client.wire.assert_closed();
 }
 
-/// kazoo stalls if a record contains more than one message.
+/// kazoo polls its socket before each message, even if it has already decrypted that message.
 #[test]
-fn each_message_ends_a_record() {
-    const RECORD_TEXT_MAX: usize = 16 << 10;
+fn a_client_that_polls_before_each_message_does_not_stall() {
+    const PIPELINED: usize = 1000;
     let port = Port::free();
     let server = Server::run(&secured(&port, ""));
     // Longer than what the server encrypts at once.
@@ -193,25 +193,36 @@ fn each_message_ends_a_record() {
         let mut tls = ClientConnection::new(client(Some("bob.pem"), versions), host).expect("a valid configuration");
         let mut socket = TcpStream::connect(("127.0.0.1", port.number)).expect("the server listens");
         socket.set_read_timeout(Some(Duration::from_secs(60))).expect("it is open");
-        let mut requests = vec![create("/watched", None), get("/watched", true), delete("/watched", -1)];
-        requests.extend([get("/long", false), get("/long", false)]);
-        requests.extend(vec![exists("/long", false); 1000]);
-        let mut frames = framed(&encoded(&new_session(30_000)));
-        requests.iter().zip(1..).for_each(|(request, xid)| frames.extend(framed(&request.encoded(xid))));
-        let mut stream = rustls::Stream::new(&mut tls, &mut socket);
-        stream.write_all(&frames).and_then(|()| stream.flush()).expect("the server reads");
-        // The connect response, the replies, and one event.
-        for message in 0..requests.len() + 2 {
-            let mut text = next_record(&mut tls, &mut socket);
-            let bytes = 4 + u32::from_be_bytes(*text.first_chunk().expect("a length")) as usize;
-            let mut records = 1;
-            while text.len() < bytes {
-                text.extend(next_record(&mut tls, &mut socket));
-                records += 1;
+        // Sends frames, reads so many messages, and returns the number of their records.
+        let mut exchange = |frames: Vec<u8>, messages: usize| {
+            let mut stream = rustls::Stream::new(&mut tls, &mut socket);
+            stream.write_all(&frames).and_then(|()| stream.flush()).expect("the server reads");
+            let (mut text, mut records) = (Vec::new(), 0);
+            for message in 0..messages {
+                let is_readable = socket.peek(&mut [0]).is_ok_and(|bytes| bytes == 1);
+                assert!(is_readable, "{versions}: stalled before message {message} of {messages}");
+                let bytes = loop {
+                    match text.first_chunk().map(|length| 4 + u32::from_be_bytes(*length) as usize) {
+                        Some(bytes) if bytes <= text.len() => break bytes,
+                        _ => text.extend(next_record(&mut tls, &mut socket)),
+                    }
+                    records += 1;
+                };
+                text.drain(..bytes);
             }
-            assert_eq!(text.len(), bytes, "{versions}: message {message} shares a record with the next one");
-            assert!(records <= bytes / RECORD_TEXT_MAX + 3, "{versions}: {records} records for {bytes} bytes");
-        }
+            assert!(text.is_empty(), "{versions}: too many messages");
+            records
+        };
+        let frames_of = |requests: &[Request]| -> Vec<u8> {
+            requests.iter().zip(1..).flat_map(|(request, xid)| framed(&request.encoded(xid))).collect()
+        };
+        exchange(framed(&encoded(&new_session(600_000))), 1);
+        // The replies, and one event.
+        exchange(frames_of(&[create("/watched", None), get("/watched", true), delete("/watched", -1)]), 4);
+        exchange(frames_of(&[get("/long", false), get("/long", false), exists("/long", false)]), 3);
+        exchange(frames_of(&[exists("/long", false), get("/long", false)]), 2);
+        let records = exchange(frames_of(&vec![exists("/long", false); PIPELINED]), PIPELINED);
+        assert!(records < PIPELINED / 4, "{versions}: small replies took {records} records");
     }
 }
 

@@ -2,7 +2,7 @@
 
     kazoo_tls_records.py HOST:PORT STORES
 
-kazoo reads one message and then polls its socket, so it stalls if a TLS record contains a second one.
+kazoo reads one message and then polls its socket, so it stalls if the last TLS record contains a second one.
 """
 
 import sys

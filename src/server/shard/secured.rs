@@ -43,10 +43,11 @@ impl Stream {
         }
     }
 
-    /// Writes frames to a client. With TLS, each frame ends a record, as with Apache. The records are sent together.
+    /// Writes frames to a client. With TLS, the last frame shares no record with the others.
     ///
-    /// kazoo reads one frame and then polls its socket. It would not notice a second frame in the same record, which
-    /// waits in the buffer of OpenSSL, until more arrives.
+    /// kazoo reads one frame and then polls its socket, although further frames of the same record wait in the buffer
+    /// of OpenSSL. The last record keeps the socket readable until kazoo has read them all. A record for each frame, as
+    /// with Apache, would cost a small read a third more CPU time.
     pub fn poll_write_frames(&mut self, cx: &mut Context<'_>, frames: &[u8]) -> Poll<io::Result<usize>> {
         match self {
             Stream::Plain(stream) => Pin::new(stream).poll_write(cx, frames),
@@ -170,15 +171,16 @@ impl SecuredStream {
     fn poll_write_frames(&mut self, cx: &mut Context<'_>, frames: &[u8]) -> Poll<io::Result<usize>> {
         if self.sealed == 0 {
             let end = frames.len().min(SEAL_BYTES_MAX);
-            while self.sealed < end {
-                if self.frame_left == 0 {
-                    self.frame_left = frame_bytes(&frames[self.sealed..]);
-                }
-                let bytes = self.frame_left.min(end - self.sealed);
-                self.channel.seal(&frames[self.sealed..][..bytes]).map_err(io_error)?;
-                self.sealed += bytes;
-                self.frame_left -= bytes;
+            let (mut last, mut next) = (0, self.frame_left);
+            while next < end {
+                (last, next) = (next, next + frame_bytes(&frames[next..]));
             }
+            for text in [&frames[..last], &frames[last..end]] {
+                if !text.is_empty() {
+                    self.channel.seal(text).map_err(io_error)?;
+                }
+            }
+            (self.sealed, self.frame_left) = (end, next - end);
         }
         self.poll_send_sealed(cx)
     }
