@@ -192,7 +192,7 @@ fn a_client_that_polls_before_each_message_does_not_stall() {
         let host = ServerName::try_from("localhost").expect("a name");
         let mut tls = ClientConnection::new(client(Some("bob.pem"), versions), host).expect("a valid configuration");
         let mut socket = TcpStream::connect(("127.0.0.1", port.number)).expect("the server listens");
-        socket.set_read_timeout(Some(Duration::from_secs(60))).expect("it is open");
+        socket.set_read_timeout(Some(Duration::from_secs(20))).expect("it is open");
         // Sends frames, reads so many messages, and returns the number of their records.
         let mut exchange = |frames: Vec<u8>, messages: usize| {
             let mut stream = rustls::Stream::new(&mut tls, &mut socket);
@@ -216,7 +216,7 @@ fn a_client_that_polls_before_each_message_does_not_stall() {
         let frames_of = |requests: &[Request]| -> Vec<u8> {
             requests.iter().zip(1..).flat_map(|(request, xid)| framed(&request.encoded(xid))).collect()
         };
-        exchange(framed(&encoded(&new_session(600_000))), 1);
+        exchange(framed(&encoded(&new_session(40_000))), 1);
         // The replies, and one event.
         exchange(frames_of(&[create("/watched", None), get("/watched", true), delete("/watched", -1)]), 4);
         exchange(frames_of(&[get("/long", false), get("/long", false), exists("/long", false)]), 3);
