@@ -58,10 +58,11 @@ impl ConnectAttempts {
     }
 }
 
-/// Greatest number of bytes that wait to be sent over one link. A learner that is further behind is disconnected. If it
-/// gets a snapshot that is larger, as many bytes as the snapshot has may wait. Otherwise a learner could not join under
-/// steady writes: each attempt would end during the snapshot.
+/// Greatest number of bytes that wait to be sent over one link. A learner that is further behind is disconnected.
 const BACKLOG_BYTES_MAX: usize = 256 << 20;
+/// So many more bytes may wait for each byte of history that the learner gets first. It reads nothing while it writes a
+/// snapshot and reads it back. So this suffices for all writes that its disk can sustain.
+const BACKLOG_PER_HISTORY_BYTE: usize = 2;
 /// A longer message has the outstanding proposals for a new learner, and does not count. Otherwise the learner could
 /// not join while they exceed [`BACKLOG_BYTES_MAX`].
 const COUNTED_BYTES_MAX: usize = BACKLOG_BYTES_MAX / 4;
@@ -70,8 +71,8 @@ const COUNTED_BYTES_MAX: usize = BACKLOG_BYTES_MAX / 4;
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Backlog {
     bytes: usize,
-    /// Size of the snapshot that the learner gets, if any.
-    snapshot_bytes: usize,
+    /// Size of the snapshot and the committed transactions that the learner gets first.
+    history_bytes: usize,
 }
 
 impl Backlog {
@@ -79,10 +80,13 @@ impl Backlog {
     pub fn add(&mut self, outgoing: &Outgoing) -> Result<(), String> {
         match outgoing {
             Outgoing::Bytes(bytes) => self.bytes += counted(bytes),
-            Outgoing::Snapshot(source) => self.snapshot_bytes = source.tree.approximate_snapshot_bytes() as usize,
-            Outgoing::Log(_) | Outgoing::Committed(_) => {}
+            Outgoing::Snapshot(source) => self.history_bytes += source.tree.approximate_snapshot_bytes() as usize,
+            Outgoing::Log(diff) => self.history_bytes += diff.bytes as usize,
+            Outgoing::Committed(transactions) => {
+                self.history_bytes += transactions.iter().map(|(_, payload)| payload.len()).sum::<usize>();
+            }
         }
-        let bytes_max = self.snapshot_bytes.max(BACKLOG_BYTES_MAX);
+        let bytes_max = BACKLOG_BYTES_MAX + BACKLOG_PER_HISTORY_BYTE * self.history_bytes;
         if self.bytes > bytes_max {
             return Err(format!("more than {bytes_max} bytes wait to be sent to it"));
         }
@@ -165,6 +169,7 @@ mod tests {
     use crate::tree::DataTree;
     use crate::tree::snapshot_format::{Encoder, SnapshotSource};
     use crate::types::{SessionId, WallMs, Zxid};
+    use crate::zab::effect::StoredDiff;
 
     #[test]
     fn the_stream_of_a_snapshot_is_read_between_packets() {
@@ -215,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_that_gets_a_large_tree_may_be_as_far_behind() {
+    fn a_learner_may_be_further_behind_by_twice_the_history_that_it_gets() {
         let mut data_tree = DataTree::new();
         let data = Bytes::from(vec![0; COUNTED_BYTES_MAX]);
         for number in 1..=5 {
@@ -224,13 +229,17 @@ mod tests {
             let (data, acl) = (Some(data[..].into()), AclList::OPEN);
             data_tree.apply(&header, &Txn::Create { path, data, acl, kind, with_stat: false, parent_cversion: -1 });
         }
-        let mut backlog = Backlog::default();
-        backlog.add(&Outgoing::Snapshot(Box::new(SnapshotSource::of(&data_tree, true)))).unwrap();
-        for _ in 0..5 {
-            assert_eq!(backlog.add(&Outgoing::Bytes(data.clone())), Ok(()));
+        let bytes = 5 * data.len() as u64;
+        for history in [
+            Outgoing::Snapshot(Box::new(SnapshotSource::of(&data_tree, true))),
+            Outgoing::Committed((1..=5).map(|number| (Zxid(number), data.clone())).collect()),
+            Outgoing::Log(StoredDiff { packet: Bytes::new(), after: Zxid(0), through: Zxid(5), bytes }),
+        ] {
+            let mut backlog = Backlog::default();
+            backlog.add(&history).unwrap();
+            let accepted = (0..100).take_while(|_| backlog.add(&Outgoing::Bytes(data.clone())).is_ok()).count();
+            assert_eq!(accepted, 4 + 2 * 5);
         }
-        assert_eq!(backlog.add(&Outgoing::Bytes(data.slice(..400))), Ok(()), "the metadata of the znodes counts too");
-        assert!(backlog.add(&Outgoing::Bytes(data)).is_err());
     }
 
     #[test]

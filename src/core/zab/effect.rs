@@ -157,6 +157,8 @@ pub struct StoredDiff {
     pub after: Zxid,
     /// The last transaction to send. It is durable.
     pub through: Zxid,
+    /// The approximate size of the transactions.
+    pub bytes: u64,
 }
 
 /// The state of a server's history, as its vote gives it.

@@ -217,9 +217,14 @@ impl History {
 
     /// About how many bytes the transactions after this one take: at most `MARK_BYTES` and one transaction too many.
     fn bytes_after(&self, zxid: Zxid) -> u64 {
+        self.forgotten_bytes_after(zxid) + self.bytes as u64
+    }
+
+    /// The same for those that are no longer in memory.
+    pub(super) fn forgotten_bytes_after(&self, zxid: Zxid) -> u64 {
         let behind = self.marks.partition_point(|(mark, _)| *mark <= zxid);
         let before = behind.checked_sub(1).map_or(0, |at| self.marks[at].1);
-        self.forgotten - before + self.bytes as u64
+        self.forgotten - before
     }
 
     /// How to synchronise a learner whose last logged transaction is `last`, from memory alone.

@@ -116,7 +116,8 @@ impl Leader {
                 out.diffs += 1;
                 quorum::put(&mut packets, PacketKind::Diff, newest, None, &[]);
                 let packet = std::mem::take(&mut packets).into();
-                out.effects.push(Effect::SendLog(link, StoredDiff { packet, after: last, through }));
+                let bytes = history.forgotten_bytes_after(last);
+                out.effects.push(Effect::SendLog(link, StoredDiff { packet, after: last, through, bytes }));
                 0
             }
             SyncPlan::Snap => {

@@ -363,7 +363,7 @@ impl Cluster {
             Action::Elect(elections::Event::Resign) => self.server(id).resignations += 1,
             Action::Send(link, Outgoing::Bytes(bytes)) => self.send(id, link, Sent::Bytes(bytes)),
             Action::Send(link, Outgoing::Snapshot(source)) => self.send(id, link, Sent::Snapshot(source)),
-            Action::Send(link, Outgoing::Log(StoredDiff { packet, after, through })) => {
+            Action::Send(link, Outgoing::Log(StoredDiff { packet, after, through, .. })) => {
                 let log = &self.servers[&id].disk.log;
                 assert!(log.iter().any(|(zxid, _)| *zxid == after), "{after} is not in the log");
                 let mut packets = packet.to_vec();

@@ -171,6 +171,7 @@ impl<S: LinkOwner> LearnerLinks<S> {
                 found.out.push(Queued::Send(outgoing));
             }
             Err(why) => {
+                tracing::warn!("The other end of link {link} is too slow for the writes: check its disk and network");
                 self.close(link, &why);
                 let server = Rc::clone(&self.server);
                 // Not directly, because the server is still handling an event.
@@ -421,7 +422,7 @@ async fn send_log<S: LinkOwner>(
     diff: StoredDiff,
     mut transfer: Transfer<'_, S>,
 ) -> Result<(), SendError> {
-    let StoredDiff { packet, after, through } = diff;
+    let StoredDiff { packet, after, through, .. } = diff;
     let unread = |error: StorageError| match link.ended.get() {
         true => SendError::Gone,
         false => SendError::Unread(through, error.to_string()),
