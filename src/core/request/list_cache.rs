@@ -17,8 +17,9 @@ use crate::types::Zxid;
 
 /// Shorter lists are not cached.
 pub const CHILDREN_MIN: usize = 64;
-/// Most memory of all lists. Beyond it, the least recently used ones are evicted.
-const CACHE_BYTES_MAX: usize = 16 << 20;
+/// Most memory of all lists. Beyond it, the least recently used ones are evicted. It holds about a million names of
+/// Curator's locks.
+const CACHE_BYTES_MAX: usize = 64 << 20;
 /// An eviction leaves so much, so that it is rare. Larger lists are not cached.
 const KEPT_BYTES_MAX: usize = CACHE_BYTES_MAX / 4 * 3;
 /// A list is built again after more transactions than this for each child. Searching them would take longer.

@@ -135,8 +135,8 @@ const HELP_TEXTS: &[(&str, &str)] = &[
     ("response_bytes", "Bytes that were sent to clients"),
     ("response_packet_cache_hits", "Always 0: replies are not cached"),
     ("response_packet_cache_misses", "Always 0: replies are not cached"),
-    ("response_packet_get_children_cache_hits", "Always 0: replies are not cached"),
-    ("response_packet_get_children_cache_misses", "Always 0: replies are not cached"),
+    ("response_packet_get_children_cache_hits", "Always 0: not counted"),
+    ("response_packet_get_children_cache_misses", "Always 0: not counted"),
     ("restore_error_count", "Restores by the AdminServer that failed"),
     (
         "restore_rate_limited_count",
