@@ -10,14 +10,14 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is down or unreachable"
       - alert: RingkeeperServesNobody
         expr: ringkeeper_serving == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} takes no writes"
-          description: It loads its data, or its ensemble has no leader. Its log says which.
+          summary: "{{ $labels.instance }} accepts no writes"
+          description: It is loading its data, or its ensemble has no leader. Its log says which.
       - alert: RingkeeperNoServerToSpare
         # Only a leader has synced_followers. The last line is for servers without ringkeeper_failures_tolerated.
         expr: >-
@@ -26,8 +26,8 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: One more lost server stops all writes
-          description: The leader, {{ $labels.instance }}, has just a majority.
+          summary: One more server failure loses the quorum
+          description: The leader, {{ $labels.instance }}, has a minimal quorum.
       - alert: RingkeeperMemberMissing
         expr: >-
           (ringkeeper_voters_in_sync < quorum_size and synced_followers)
@@ -35,7 +35,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: A participant does not follow the leader, {{ $labels.instance }}
+          summary: A voter is not in sync with the leader, {{ $labels.instance }}
       - alert: RingkeeperUrgentProblem
         expr: ringkeeper_problems_urgent > 0
         for: 1m
@@ -48,12 +48,12 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not keep up with its leader, and gives old answers"
+          summary: "{{ $labels.instance }} lags behind its leader, and serves stale reads"
       - alert: RingkeeperElections
         expr: increase(looking_count[1h]) > 3
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} loses its leader again and again"
+          summary: "{{ $labels.instance }} has frequent leader elections"
       - alert: RingkeeperDiskSlow
         expr: >-
           histogram_quantile(0.99, sum by (job, instance, le) (rate(ringkeeper_log_flush_seconds_bucket[5m]))) > 0.05
@@ -61,14 +61,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The disk of {{ $labels.instance }} is slow
-          description: One flush of 100 takes {{ $value | humanizeDuration }} or longer.
+          description: The p99 flush latency is {{ $value | humanizeDuration }}.
       - alert: RingkeeperWritesSlow
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(ringkeeper_write_seconds_bucket[5m]))) > 0.5
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Clients of {{ $labels.instance }} wait for their writes
-          description: One write of 100 takes {{ $value | humanizeDuration }} or longer.
+          summary: Writes on {{ $labels.instance }} are slow
+          description: The p99 write latency is {{ $value | humanizeDuration }}.
       - alert: RingkeeperDiskFull
         # Space for two log segments (64 MiB each by default) and one snapshot. In a snapshot, each znode has 76 bytes
         # in addition to its path and data.
@@ -79,7 +79,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk space left"
-          description: Writes wait once the log has no room.
+          description: Writes stall when the disk of the log is full.
       - alert: RingkeeperSnapshotFails
         expr: increase(snapshot_error_count[1h]) > 0
         labels: {severity: warning}
@@ -89,19 +89,19 @@ groups:
         expr: digest_mismatches_count > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has another tree than its leader"
+          summary: "{{ $labels.instance }} has a digest mismatch with its leader"
       - alert: RingkeeperCertificateEnds
         expr: ringkeeper_certificate_seconds_left < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "A certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
-          description: Replace its file. The server notices without a restart.
+          summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: Replace its file. The server reloads it without a restart.
       - alert: RingkeeperMemoryShort
         expr: rate(ringkeeper_log_major_faults[5m]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} waits for memory that was swapped out"
+          summary: "{{ $labels.instance }} has major page faults, and may be swapping"
       - alert: RingkeeperConnectionsRefused
         expr: increase(connection_rejected[5m]) > 0
         labels: {severity: warning}

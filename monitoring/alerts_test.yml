@@ -18,26 +18,26 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ringkeeper, instance: a}
             exp_annotations:
-              summary: One more lost server stops all writes
-              description: The leader, a, has just a majority.
+              summary: One more server failure loses the quorum
+              description: The leader, a, has a minimal quorum.
       - eval_time: 18m
         alertname: RingkeeperMemberMissing
         exp_alerts:
           - exp_labels: {severity: warning, job: ringkeeper, instance: a}
-            exp_annotations: {summary: "A participant does not follow the leader, a"}
+            exp_annotations: {summary: "A voter is not in sync with the leader, a"}
       - {eval_time: 20m, alertname: RingkeeperDown}
       - eval_time: 23m
         alertname: RingkeeperDown
         exp_alerts:
           - exp_labels: {severity: critical, job: ringkeeper, instance: a}
-            exp_annotations: {summary: a does not answer}
+            exp_annotations: {summary: a is down or unreachable}
       - eval_time: 23m
         alertname: RingkeeperServesNobody
         exp_alerts:
           - exp_labels: {severity: critical, job: ringkeeper, instance: b}
             exp_annotations:
-              summary: b takes no writes
-              description: It loads its data, or its ensemble has no leader. Its log says which.
+              summary: b accepts no writes
+              description: It is loading its data, or its ensemble has no leader. Its log says which.
 
   - name: a follower is connected, but its disk is full
     interval: 1m
@@ -54,8 +54,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
             exp_annotations:
-              summary: One more lost server stops all writes
-              description: The leader, a, has just a majority.
+              summary: One more server failure loses the quorum
+              description: The leader, a, has a minimal quorum.
       - eval_time: 9m
         alertname: RingkeeperUrgentProblem
         exp_alerts:
@@ -79,7 +79,7 @@ tests:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations:
               summary: The disk of a is slow
-              description: One flush of 100 takes 198.5ms or longer.
+              description: The p99 flush latency is 198.5ms.
 
   - name: clients wait
     interval: 1m
@@ -94,8 +94,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations:
-              summary: Clients of a wait for their writes
-              description: One write of 100 takes 995ms or longer.
+              summary: Writes on a are slow
+              description: The p99 write latency is 995ms.
       - {eval_time: 9m, alertname: RingkeeperConnectionsRefused}
       - eval_time: 12m
         alertname: RingkeeperConnectionsRefused
@@ -132,7 +132,7 @@ tests:
           - exp_labels: {severity: critical, instance: a}
             exp_annotations:
               summary: a has 476.8MiB of disk space left
-              description: Writes wait once the log has no room.
+              description: Writes stall when the disk of the log is full.
       - eval_time: 30m
         alertname: RingkeeperSnapshotFails
         exp_alerts:
@@ -142,12 +142,12 @@ tests:
         alertname: RingkeeperDigestMismatch
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
-            exp_annotations: {summary: a has another tree than its leader}
+            exp_annotations: {summary: a has a digest mismatch with its leader}
       - eval_time: 30m
         alertname: RingkeeperMemoryShort
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: a waits for memory that was swapped out}
+            exp_annotations: {summary: "a has major page faults, and may be swapping"}
       - {eval_time: 10m, alertname: RingkeeperBehind}
       - {eval_time: 10m, alertname: RingkeeperCertificateEnds}
       - eval_time: 30m
@@ -155,15 +155,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations:
-              summary: A certificate of a ends in 1d 0h 0m 0s
-              description: Replace its file. The server notices without a restart.
+              summary: A certificate of a expires in 1d 0h 0m 0s
+              description: Replace its file. The server reloads it without a restart.
       - eval_time: 30m
         alertname: RingkeeperBehind
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: "a does not keep up with its leader, and gives old answers"}
+            exp_annotations: {summary: "a lags behind its leader, and serves stale reads"}
       - eval_time: 30m
         alertname: RingkeeperElections
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: a loses its leader again and again}
+            exp_annotations: {summary: a has frequent leader elections}
