@@ -314,12 +314,12 @@ mod tests {
                         # HELP quota quota\n# TYPE quota gauge\nquota{key=\"a\",} -1.0\nquota{key=\"\\\"\",} 2.0\n\
                         # HELP diff_count Followers and observers that this leader synchronized by a DIFF\n\
                         # TYPE diff_count counter\ndiff_count 1.0\n\
-                        # HELP readlatency ms from a read to its reply\n# TYPE readlatency summary\n\
+                        # HELP readlatency Read latency in ms\n# TYPE readlatency summary\n\
                         readlatency{quantile=\"0.5\",} 2.0\nreadlatency{quantile=\"0.9\",} 3.0\n\
                         readlatency{quantile=\"0.99\",} 3.0\nreadlatency_count 3.0\nreadlatency_sum 6.0\n\
-                        # HELP fsynctime ms that an fsync of the log took\n# TYPE fsynctime summary\n\
+                        # HELP fsynctime Latency of the log's fsync in ms\n# TYPE fsynctime summary\n\
                         fsynctime{quantile=\"0.5\",} NaN\nfsynctime_count 0.0\nfsynctime_sum 0.0\n\
-                        # HELP ringkeeper_read_seconds How long reads took from the request to the reply\n\
+                        # HELP ringkeeper_read_seconds Read latency, from request to reply\n\
                         # TYPE ringkeeper_read_seconds histogram\n\
                         ringkeeper_read_seconds_bucket{le=\"0.001\"} 1\nringkeeper_read_seconds_bucket{le=\"0.5\"} 3\n\
                         ringkeeper_read_seconds_bucket{le=\"+Inf\"} 4\nringkeeper_read_seconds_count 4\n\
