@@ -55,7 +55,10 @@ fn a_stopped_leader_answers_accepted_writes_and_names_its_successor() {
     for index in rest {
         ensemble.wait_for_mode(index, "serving", |_| true);
         let said = ensemble.servers[index].printed();
-        assert!(said.contains(&format!("the leader stops, and server {} is to lead", next + 1)), "{said}");
+        assert!(
+            said.contains(&format!("the leader steps down, with a leader transfer to server {}", next + 1)),
+            "{said}"
+        );
         let last = said.lines().rfind(|line| line.contains("LEADER ELECTION TOOK")).expect("there was one");
         assert!(last.contains("TOOK - 0 MS"), "nobody voted: {last}");
     }

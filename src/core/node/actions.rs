@@ -98,8 +98,8 @@ pub fn each_action(mut output: Output, mut act: impl FnMut(Action)) {
                 elect(election::Event::Look { last_zxid: zxid, current_epoch: epoch.0.into(), avoided })
             }
             Effect::Appoint { leader, zxid } => elect(election::Event::Appointed { leader, zxid }),
-            Effect::Succeed(hand_over, zxid) => {
-                elect(election::Event::Succeed { leader: hand_over.successor, zxid, supporters: hand_over.supporters })
+            Effect::Succeed(transfer, zxid) => {
+                elect(election::Event::Succeed { leader: transfer.successor, zxid, supporters: transfer.supporters })
             }
             Effect::Configure(view) => {
                 act(elect(election::Event::View(view.clone())));

@@ -719,13 +719,13 @@ mod tests {
     #[test]
     fn a_leader_transfer_names_the_successor_and_its_supporters() {
         let supporters = BTreeSet::from([ServerId(2), ServerId(3)]);
-        let hand_over = LeaderTransfer { successor: ServerId(3), supporters };
+        let transfer = LeaderTransfer { successor: ServerId(3), supporters };
         check(
-            &Packet::with(PacketKind::HandOver, Zxid(0x1_0000_000c), hand_over.encode()),
+            &Packet::with(PacketKind::HandOver, Zxid(0x1_0000_000c), transfer.encode()),
             "72696e67 000000010000000c 0000001c 0000000000000003 00000002 0000000000000002 0000000000000003 ffffffff",
         );
-        let data = hand_over.encode();
-        assert_eq!(LeaderTransfer::decode(&data), Ok(hand_over));
+        let data = transfer.encode();
+        assert_eq!(LeaderTransfer::decode(&data), Ok(transfer));
         for cut in 0..data.len() {
             assert!(LeaderTransfer::decode(&data[..cut]).is_err(), "cut at {cut}");
         }

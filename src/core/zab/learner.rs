@@ -77,7 +77,7 @@ pub struct LearnerOutput {
     /// The leader named by a reconfiguration, and the zxid of that. The learner ends, to follow that server or to lead.
     pub appointed: Option<(ServerId, Zxid)>,
     /// The leader stops and names its successor.
-    pub handed_over: Option<LeaderTransfer>,
+    pub leader_transfer: Option<LeaderTransfer>,
     /// The learner gives up, for this reason.
     pub failed: Option<Reason>,
     /// Set with `failed` if the leader left out a transaction.
@@ -592,7 +592,7 @@ impl Learner {
             (Stage::Serving, HandOver) => {
                 let data = packet.data.as_deref().unwrap_or_default();
                 quorum::LeaderTransfer::decode(data)
-                    .map(|hand_over| out.handed_over = Some(hand_over))
+                    .map(|transfer| out.leader_transfer = Some(transfer))
                     .map_err(|error| format!("HANDOVER cannot be read: {error}"))
             }
             (Stage::Serving, Commit) if !self.observer => self.on_commit(packet.zxid, state),

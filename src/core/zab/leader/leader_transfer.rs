@@ -38,8 +38,8 @@ impl Leader {
 
     /// Sends the name of the next leader to all learners that understand HANDOVER. Observers get it too, so that they
     /// need not search.
-    pub fn hand_over(&self, hand_over: &LeaderTransfer, out: &mut LeaderOutput) {
-        let packet = Packet::with(PacketKind::HandOver, self.committed, hand_over.encode());
+    pub fn transfer_leadership(&self, transfer: &LeaderTransfer, out: &mut LeaderOutput) {
+        let packet = Packet::with(PacketKind::HandOver, self.committed, transfer.encode());
         let serving = self.learners.iter().filter(|(_, learner)| learner.stage == Stage::Serving);
         for (link, _) in serving.filter(|(_, learner)| learner.knows_handover) {
             send(*link, &packet, out);

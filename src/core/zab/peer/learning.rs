@@ -137,7 +137,7 @@ impl Peer {
             self.times.learning(self.at.0, following.learner.has_epoch());
         }
         let learner::LearnerOutput { effects, log, established, went_on, reconfigured, activated, .. } = out;
-        let learner::LearnerOutput { appointed, handed_over, failed, has_gap, differs, look_again_at, .. } = out;
+        let learner::LearnerOutput { appointed, leader_transfer, failed, has_gap, differs, look_again_at, .. } = out;
         let master = following.master;
         if let Some(observers) = &mut following.observers {
             activated.into_iter().for_each(|(zxid, leader)| observers.activated(zxid, leader));
@@ -211,9 +211,9 @@ impl Peer {
             self.integrity.note_difference(differs);
             return self.end_role(&why);
         }
-        if let Some(hand_over) = handed_over {
-            let why = format!("the leader stops, and server {} is to lead", hand_over.successor);
-            self.succession.transfer_received(self.at.0, master, hand_over);
+        if let Some(transfer) = leader_transfer {
+            let why = format!("the leader steps down, with a leader transfer to server {}", transfer.successor);
+            self.succession.transfer_received(self.at.0, master, transfer);
             self.end_role(&why);
         }
     }

@@ -68,11 +68,11 @@ impl Peer {
     /// The others wait for this leader, which ends its role.
     fn succeed_itself(&mut self) {
         let Role::Leading(leading) = &self.role else { return };
-        let hand_over = leading.leader.own_succession();
+        let transfer = leading.leader.own_succession();
         let mut out = leader::LeaderOutput::default();
-        leading.leader.hand_over(&hand_over, &mut out);
+        leading.leader.transfer_leadership(&transfer, &mut out);
         self.output.effects.append(&mut out.effects);
-        self.succession.transfer_sent(Some(hand_over));
+        self.succession.transfer_sent(Some(transfer));
     }
 
     /// See [`Event::RestoreBackup`](super::Event::RestoreBackup).

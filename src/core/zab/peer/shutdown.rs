@@ -82,12 +82,12 @@ impl Peer {
             }
         }
         match leader.successor() {
-            Some(hand_over) => {
+            Some(transfer) => {
                 let mut out = leader::LeaderOutput::default();
-                leader.hand_over(&hand_over, &mut out);
+                leader.transfer_leadership(&transfer, &mut out);
                 self.output.effects.append(&mut out.effects);
-                let why = format!("{why}, and server {} leads", hand_over.successor);
-                self.succession.transfer_sent(Some(hand_over).filter(|_| self.leaving.is_none()));
+                let why = format!("{why}, and server {} leads", transfer.successor);
+                self.succession.transfer_sent(Some(transfer).filter(|_| self.leaving.is_none()));
                 self.end_role(&why);
             }
             None if leader.may_transfer_leadership() && !late => {}
