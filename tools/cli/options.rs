@@ -122,7 +122,7 @@ impl Options {
     }
 }
 
-pub const ABOUT: &str = "Reads and changes the znodes of a ZooKeeper server, be it ringkeeper or Apache ZooKeeper.";
+pub const ABOUT: &str = "Reads and changes the znodes of a ZooKeeper server: ringkeeper or Apache ZooKeeper.";
 pub const MODES: &str = "\
 With a COMMAND the program runs it and exits. Without one it reads commands from the terminal, or from
 standard input, one a line.";

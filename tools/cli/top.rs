@@ -57,13 +57,13 @@ struct Options {
     /// Levels below PATH that have their own lines
     #[arg(short, long, value_name = "LEVELS", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=i64::from(DEPTH_MAX)))]
     depth: u8,
-    /// The figure to sort by
+    /// The metric to sort by
     #[arg(short, long, value_enum, default_value_t = Column::Writes)]
     sort: Column,
     /// Show the rates of the last N seconds, every N seconds
     #[arg(short = 'n', long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=3600))]
     seconds: u16,
-    /// Print once, and end
+    /// Print once, and exit
     #[arg(long)]
     once: bool,
     /// A file with USER:PASSWORD, for znodes that not everybody may read
@@ -71,7 +71,7 @@ struct Options {
     login_file: Option<PathBuf>,
 }
 
-/// The figure to sort by.
+/// The metric to sort by.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Column {
     /// Writes per second

@@ -10,13 +10,13 @@ use crate::thresholds::Thresholds;
 /// Most keys of a load that lists them. Their names must fit into one frame.
 const LISTED_KEYS_MAX: u32 = 50_000;
 
-/// Measures the latency and the throughput of a ZooKeeper server
+/// A benchmark for the latency and the throughput of a ZooKeeper server
 ///
 /// The program creates its own znodes, sends requests, checks every reply, prints a table and deletes the znodes.
-/// Without --rate, each connection always has --outstanding unanswered requests. With --rate, requests are sent at
+/// Without --rate, each connection always has --outstanding requests in flight. With --rate, requests are sent at
 /// fixed times, whether the server keeps up or not.
 ///
-/// Exit codes: 0 after a measurement, 1 if it had wrong replies or lost connections, 2 if nothing was measured, 3 if
+/// Exit codes: 0 after a benchmark, 1 if it had wrong replies or lost connections, 2 if nothing was measured, 3 if
 /// it missed a threshold.
 #[derive(Parser, Debug)]
 #[command(name = "ringkeeper-latency", version, args_conflicts_with_subcommands = true, after_help = EXAMPLES)]
@@ -98,23 +98,23 @@ pub struct LoadOptions {
     /// The number of sessions, each on its own connection.
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub connections: u32,
-    /// Unanswered requests on each connection: the next is sent when one is answered.
+    /// Outstanding requests per connection: the next is sent when a reply arrives.
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub outstanding: u32,
     /// Send this many requests per second over all connections, instead of --outstanding. Latency counts from the time
     /// when a request was due.
     #[arg(long, value_name = "OPS_PER_SECOND", conflicts_with = "outstanding", value_parser = positive)]
     pub rate: Option<f64>,
-    /// The length of the measurement [default: 10, or until --count is reached].
+    /// The duration of the benchmark [default: 10, or until --count is reached].
     #[arg(long, value_name = "SECONDS", value_parser = positive)]
     pub duration: Option<f64>,
-    /// How long to send requests before the measurement begins [default: 2, or 0 with --count or --op delete].
+    /// How long to send requests before the benchmark begins [default: 2, or 0 with --count or --op delete].
     #[arg(long, value_name = "SECONDS", value_parser = not_negative)]
     pub warmup: Option<f64>,
     /// Stop after this many requests, including those of the warm-up.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=4_000_000_000))]
     pub count: Option<u64>,
-    /// The number of znodes that are created before the measurement [default: 1000; for delete 100000, for watch 1, for
+    /// The number of znodes that are created before the benchmark [default: 1000; for delete 100000, for watch 1, for
     /// discovery 100, for poll 5, for create, session, resume and lock none].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     pub keys: Option<u32>,
@@ -131,15 +131,15 @@ pub struct LoadOptions {
     /// --duration.
     #[arg(long, value_enum, conflicts_with_all = ["rate", "count", "hgrm", "timeseries", "max_latency", "min_throughput"])]
     pub sweep: Option<SweepBy>,
-    /// With --sweep: the load of each step, in requests per second or in unanswered requests [default: chosen by the
+    /// With --sweep: the load of each step, in requests per second or in outstanding requests [default: chosen by the
     /// program].
     #[arg(long, value_name = "N,..", value_delimiter = ',', requires = "sweep", value_parser = positive)]
     pub steps: Vec<f64>,
-    /// A shell command to run in the middle of the measurement, such as 'kill -9 123' for one of the servers. Lost
-    /// connections then do not count as faults, and the table shows how long there were no answers.
+    /// A shell command to run in the middle of the benchmark, such as 'kill -9 123' for one of the servers. Lost
+    /// connections then do not count as faults, and the table shows how long there were no replies.
     #[arg(long, value_name = "COMMAND", conflicts_with_all = ["sweep", "count"])]
     pub during: Option<String>,
-    /// When to run that command, from the beginning of the measurement [default: after a quarter of it].
+    /// When to run that command, from the beginning of the benchmark [default: after a quarter of it].
     #[arg(long, value_name = "SECONDS", requires = "during", value_parser = not_negative)]
     pub during_at: Option<f64>,
     /// Keep the znodes at the end.
@@ -156,7 +156,7 @@ pub struct LoadOptions {
     #[arg(long, value_name = "FILE")]
     pub hgrm: Option<PathBuf>,
     /// Write completions and latencies over time as CSV, in microseconds. A line covers 20 ms, or more if the
-    /// measurement takes more than 30 s.
+    /// benchmark takes more than 30 s.
     #[arg(long, value_name = "FILE")]
     pub timeseries: Option<PathBuf>,
     /// Print each latency with its unit, as at a terminal. Otherwise the table has plain microseconds.
@@ -172,7 +172,7 @@ pub struct ProbeOptions {
     /// A directory on the disk to measure. The program creates a file of 64 MiB there, and deletes it.
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
-    /// The length of each of the three measurements.
+    /// The duration of each of the three benchmarks.
     #[arg(long, value_name = "SECONDS", default_value_t = 3.0, value_parser = positive)]
     pub seconds: f64,
     /// Write the results as JSON.
@@ -274,7 +274,7 @@ impl Spread {
 pub enum SweepBy {
     /// More requests per second
     Rate,
-    /// More unanswered requests, up to --connections x --outstanding
+    /// More outstanding requests, up to --connections x --outstanding
     Concurrency,
 }
 

@@ -167,7 +167,7 @@ fn tls_needs_stores() {
     check(
         &format!("secureClientPort=2281\n{key}"),
         "error: zoo.cfg:3: ssl.clientAuth is need, but ssl.trustStore.location is not set: no client could connect; \
-         allowed: ssl.trustStore.location=<file with the authority's certificate>, or ssl.clientAuth=none",
+         allowed: ssl.trustStore.location=<file with the CA certificate>, or ssl.clientAuth=none",
     );
     check(&format!("secureClientPort=2281\n{key}\nssl.clientAuth=none"), "ok");
     check(&format!("client.portUnification=true\n{key}\n{trust}"), "ok");

@@ -88,7 +88,7 @@ pub(super) fn resolve(settings: &mut Settings) -> Result<Option<ClientTls>, Conf
         (None, ClientAuth::Need) => {
             return Err(missing(
                 "ssl.clientAuth is need, but ssl.trustStore.location is not set: no client could connect",
-                "ssl.trustStore.location=<file with the authority's certificate>, or ssl.clientAuth=none",
+                "ssl.trustStore.location=<file with the CA certificate>, or ssl.clientAuth=none",
             ));
         }
         (None, ClientAuth::Want) => {

@@ -55,7 +55,7 @@ enum Verb {
     Stop(File),
     /// Stop, then start
     Restart(File),
-    /// Ask the server for its mode
+    /// Print the server's mode, such as leader or follower
     Status(File),
     /// Check the health of the server on this machine, for the probes of a container
     Health(Health),

@@ -21,7 +21,7 @@ const IN_FLIGHT_MAX: usize = 500;
 
 pub const COMMANDS: &[Command] = &[
     Command::new("getAcl", "[-s] path", &[switch("s", "stats")], 1, get_acl)
-        .explained("Prints who may do what with a znode.", "getAcl /app"),
+        .explained("Prints the ACL of a znode.", "getAcl /app"),
     Command::new(
         "setAcl",
         "[-s] [-v version] [-R] path acl",
@@ -30,13 +30,13 @@ pub const COMMANDS: &[Command] = &[
         set_acl,
     )
     .explained(
-        "Sets who may do what with a znode. The letters are c (create children), d (delete children), r (read), \
+        "Sets the ACL of a znode. The permissions are c (create children), d (delete children), r (read), \
          w (write data) and a (set the access control list). HASH is the digest of a user and the password. If you \
          write the password in its place, the shell changes nothing, and prints the digest.",
         "setAcl /app world:anyone:r,digest:alice:HASH:cdrwa",
     ),
     Command::new("addauth", "scheme auth", &[], 1, add_auth)
-        .explained("Adds a user to this session.", "addauth digest alice:secret"),
+        .explained("Authenticates this session as a user.", "addauth digest alice:secret"),
     Command::new("whoami", "", &[], 0, who_am_i).explained("Lists the users of this session.", "whoami"),
 ];
 

@@ -42,7 +42,7 @@ const SET_OWN: &[Flag] = &[
     valued("b", "bytes soft quota"),
     valued("N", "num hard quota"),
     valued("B", "bytes hard quota"),
-    valued("w", "writes a second; further ones wait"),
+    valued("w", "rate limit, in writes per second"),
 ];
 const DELETE: &[Flag] = &[
     switch("n", "num soft quota"),
@@ -55,7 +55,7 @@ const DELETE_OWN: &[Flag] = &[
     switch("b", "bytes soft quota"),
     switch("N", "num hard quota"),
     switch("B", "bytes hard quota"),
-    switch("w", "writes a second"),
+    switch("w", "rate limit"),
 ];
 
 pub const COMMANDS: &[Command] = &[
@@ -65,10 +65,10 @@ pub const COMMANDS: &[Command] = &[
         ..Command::new("setquota", "-n|-b|-N|-B val path", SET, 1, set_quota)
     }
     .explained(
-        "Limits the znodes (-n, -N), the bytes (-b, -B) or the writes a second (-w) of a subtree. Above a soft quota \
+        "Limits the znodes (-n, -N), the bytes (-b, -B) or the write rate (-w) of a subtree. Above a soft quota \
          the server logs a warning. Above a hard quota it refuses writes, if its configuration has enforceQuota=true. \
-         Writes beyond -w wait for their turn. Each ringkeeper server allows its clients so many; Apache's servers do \
-         not limit them.",
+         The rate limit, in writes per second, delays writes. Each ringkeeper server applies it to its own clients; \
+         Apache's servers ignore it.",
         "setquota -N 1000 /app",
     ),
     Command::new("listquota", "path", &[], 1, list_quota)

@@ -15,7 +15,7 @@ use crate::runtime::ring_check;
 pub(super) struct Arguments {
     #[command(flatten)]
     pub(super) file: File,
-    /// End with exit code 2 if a line is ignored or misread, or a running Apache has more Java options
+    /// Exit with 2 if a line is ignored or misread, or a running Apache has more Java options
     #[arg(long)]
     strict: bool,
     /// At a terminal, also print the keys that have their defaults
