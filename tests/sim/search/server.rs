@@ -40,7 +40,7 @@ pub struct Process {
     pub cnxns: Cnxns,
     pub listens: Option<MasterPort>,
     pub dials: Option<(ServerId, MasterPort)>,
-    /// Its connections to masters since time last passed.
+    /// Its attempts to connect to masters since time last passed.
     pub recent_dials: usize,
     pub disk_work: Option<(DiskWork, Step)>,
     pub unsaved_views: VecDeque<QuorumView>,

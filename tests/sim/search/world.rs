@@ -32,8 +32,8 @@ const RUN_MS_MAX: u64 = 20_000;
 const STEPS_MAX: usize = 5_000;
 /// So does a step that causes more election messages.
 const VOTES_MAX: usize = 500;
-/// After so many connections, a learner waits until time passes. Otherwise its retries could starve the flush that they
-/// need.
+/// After so many attempts to connect, a learner waits until time passes, as it does between its retries in a server.
+/// Otherwise they could starve the flush that they need.
 const DIALS_AT_ONCE_MAX: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -351,11 +351,11 @@ impl<'a> World<'a> {
     /// Ends a learner's attempts to connect, if it makes any.
     fn dial(&mut self, id: ServerId) -> Result<(), Violation> {
         let Some((master, port)) = self.server(id).running().dials.take() else { return Ok(()) };
+        self.server(id).running().recent_dials += 1;
         if self.server(master).process.as_ref().is_none_or(|process| process.listens != Some(port)) {
             self.server(id).record("unreachable");
             return self.handle(id, Some(Event::LeaderUnreachable("refused".to_owned())));
         }
-        self.server(id).running().recent_dials += 1;
         let link = self.network.connect(id, master);
         for (end, event) in [(master, Event::LearnerConnected(link)), (id, Event::LeaderConnected(link))] {
             self.server(end).record(("connected", link));
