@@ -174,7 +174,7 @@ fn times_to_live_outlast_a_restart() {
     server.kill();
     server.configure("");
     server.start();
-    assert!(server.printed().contains("set extendedTypesEnabled=true"), "{}", server.printed());
+    wait_for("the warning", || server.printed().contains("set extendedTypesEnabled=true").then_some(()));
     let mut client = server.client();
     assert_ne!(client.call(&exists("/long", false)).stat().ephemeral_owner, 0);
     assert_eq!(client.call(&create("/long/more", None)).err, -108);
