@@ -28,7 +28,7 @@ fn lacks(condition: &str, why: &str) {
 /// The output of `check-config` for a server's file, started by the given command.
 fn check_config(server: &Server, by_way_of: &[&str]) -> String {
     let program = program().get_program().to_owned();
-    let mut command = Command::new(by_way_of.first().map_or(program.as_os_str(), |first| first.as_ref()));
+    let mut command = isolated_command(by_way_of.first().map_or(program.as_os_str(), |first| first.as_ref()));
     if !by_way_of.is_empty() {
         command.args(&by_way_of[1..]).arg(program);
     }
@@ -121,6 +121,11 @@ fn too_few_open_files_are_reported() {
 #[test]
 #[ignore = "part of the suite `sick`"]
 fn a_thread_without_rings_ends_the_server() {
+    // Enough for the port, the directories and the log. The shards fail at each of their files in turn.
+    (6..16).for_each(start_with_spare_files);
+}
+
+fn start_with_spare_files(spare: usize) {
     let mut server = Server::new("");
     let other = std::net::TcpListener::bind(server.address()).expect("the port is ours");
     server.prelude = "ulimit -Sn 256; ulimit -Hn 512";
@@ -138,8 +143,7 @@ fn a_thread_without_rings_ends_the_server() {
         thread::sleep(Duration::from_millis(100));
         (count() == before).then_some(before)
     });
-    // Enough for the port, the directories and the log.
-    run("prlimit", &["--pid", &pid.to_string(), &format!("--nofile={}", open + 6)]);
+    run("prlimit", &["--pid", &pid.to_string(), &format!("--nofile={}", open + spare)]);
     drop(other);
     let code = server.wait_for_end();
     assert_said_in_a_line(&server.printed(), &[" open files are too few for the server's threads"]);
@@ -189,6 +193,7 @@ impl Drop for OneCore {
 fn a_cpu_quota_limits_the_number_of_threads() {
     let Some(one) = OneCore::new() else { return lacks("cpu-quota", "no group with a CPU quota can be made") };
     let mut server = Server::new("");
+    server.use_default_placement();
     server.environment = vec![("GROUP", one.inner())];
     server.prelude = "echo $$ >\"$GROUP/cgroup.procs\"";
     server.start();

@@ -1,5 +1,6 @@
 //! The programs under test.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -33,9 +34,14 @@ pub fn search_path() -> String {
 
 /// The server under test.
 pub fn program() -> Command {
-    let mut command = Command::new(program_path("ringkeeper"));
-    // The developer's variables for servers must not affect the tests.
-    for name in ["SERVER_JVMFLAGS", "JVMFLAGS", "ZOOCFGDIR", "ZOOCFG", "ZOO_LOG_DIR", "ZOOPIDFILE", "ZOOMAIN"] {
+    isolated_command(program_path("ringkeeper"))
+}
+
+/// A command without the environment's variables for servers, which would override the settings of a test.
+pub fn isolated_command(program: impl AsRef<OsStr>) -> Command {
+    const FLAGS: [&str; 3] = ["SERVER_JVMFLAGS", "JVMFLAGS", "JAVA_OPTS"];
+    let mut command = Command::new(program);
+    for name in FLAGS.into_iter().chain(["ZOOCFGDIR", "ZOOCFG", "ZOO_LOG_DIR", "ZOOPIDFILE", "ZOOMAIN"]) {
         command.env_remove(name);
     }
     command.stdin(Stdio::null());

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{Read, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rustix::process::{Pid, Signal, kill_process};
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
-use super::{Client, WAIT_TIMEOUT, built_programs_dir, create, program, wait_for};
+use super::{Client, WAIT_TIMEOUT, built_programs_dir, create, isolated_command, program, wait_for};
 
 /// A directory below the build directory, on a real disk. It is deleted when the value is dropped, unless the test
 /// fails.
@@ -179,13 +179,21 @@ impl Server {
 
     /// Sets the flush engine for the next start. The engines take turns, unless `RINGKEEPER_TEST_ENGINE` names one.
     pub fn choose_engine(&self, turn: u64) {
-        const KEY: &str = "ringkeeper.flushEngine=";
+        const KEY: &str = "ringkeeper.flushEngine";
         let named = std::env::var("RINGKEEPER_TEST_ENGINE");
         let engine = named.as_deref().unwrap_or(FLUSH_ENGINES[turn as usize % FLUSH_ENGINES.len()]);
         println!("{} flushes with {engine}", self.address());
+        self.dir.write("zoo.cfg", &format!("{}{KEY}={engine}\n", self.config_without(KEY)));
+    }
+
+    /// Lets the server choose the number of its shards.
+    pub fn use_default_placement(&self) {
+        self.dir.write("zoo.cfg", &self.config_without("ringkeeper.clientShards"));
+    }
+
+    fn config_without(&self, key: &str) -> String {
         let text = fs::read_to_string(self.config_path()).expect("it was written");
-        let others: Vec<&str> = text.lines().filter(|line| !line.starts_with(KEY)).collect();
-        self.dir.write("zoo.cfg", &format!("{}\n{KEY}{engine}\n", others.join("\n")));
+        text.lines().filter(|line| line.split('=').next() != Some(key)).map(|line| format!("{line}\n")).collect()
     }
 
     pub fn config_path(&self) -> PathBuf {
@@ -225,12 +233,12 @@ impl Server {
         let out = File::create(self.out_path()).expect("its output can be kept");
         let err = out.try_clone().expect("a descriptor can be had");
         let mut command = if !self.prelude.is_empty() {
-            let mut shell = Command::new("sh");
+            let mut shell = isolated_command("sh");
             shell.args(["-c", &format!("{}; exec \"$@\"", self.prelude), "sh"]).arg(program().get_program());
             shell
         } else if let Some(namespace) = &self.namespace {
             // `ip` replaces itself with the program, so our child process is the server.
-            let mut ip = Command::new("ip");
+            let mut ip = isolated_command("ip");
             ip.args(["netns", "exec", namespace]).arg(program().get_program());
             ip
         } else {
