@@ -7,6 +7,7 @@ use std::io;
 use std::thread::sleep;
 use std::time::Duration;
 
+use glommio::channels::shared_channel;
 use io_uring::{IoUring, Probe, opcode};
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -113,7 +114,12 @@ pub fn check(shards: usize) -> Result<(), RingUnavailable> {
         Ok(true) if around.memlock_bytes < MEMLOCK_BYTES_MIN => {
             Err(RingUnavailable::LockedMemory { limit_bytes: around.memlock_bytes })
         }
-        Ok(true) => Ok(()),
+        Ok(true) => {
+            // glommio opens an eventfd when the first channel is dropped unconnected, and panics if it cannot. That
+            // would happen when a shard fails to start for lack of file descriptors.
+            drop(shared_channel::new_bounded::<()>(1));
+            Ok(())
+        }
         Ok(false) => Err(RingUnavailable::Kernel { release: around.release }),
         Err(error) => Err(reason(error, around)),
     }
