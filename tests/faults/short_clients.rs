@@ -173,18 +173,20 @@ const ROUNDS: usize = 5;
 /// Rounds until everything is allocated that a server creates only once, such as segments and buffers.
 const ROUNDS_TO_WARM_UP: usize = 2;
 const VISITS_PER_ROUND: u64 = 1500;
-/// Allowed growth during the later rounds, for transactions that are kept for learners.
+/// The committed log is small, so that it is full after the warm-up. By default it grows to 64 MiB.
+const SETTINGS: &str = "snapCount=2000\n4lw.commands.whitelist=*\nringkeeper.committedLogBytes=65536\n";
+/// Allowed growth during the later rounds.
 const MEMORY_SLACK_KIB: u64 = 8 << 10;
 /// Segments and snapshots that may be open.
 const FILES_SLACK: u64 = 6;
-/// How long a server is suspended in each round. Shorter than a leader's patience.
+/// How long a server is suspended in each round. Shorter than `syncLimit`.
 const PAUSE: Duration = Duration::from_millis(600);
 
 #[test]
 #[ignore = "takes a while; part of the suite `sick`"]
 fn clients_that_come_and_go_leave_nothing_behind() {
     let mut random = Random::from_environment();
-    let mut cluster = Ensemble::for_faults(3, "snapCount=2000\n4lw.commands.whitelist=*\n").started();
+    let mut cluster = Ensemble::for_faults(3, SETTINGS).started();
     let mut rounds: Vec<Vec<Look>> = Vec::new();
     for round in 0..ROUNDS {
         let clients = ShortClients::start(&cluster, THREADS, Duration::ZERO, &mut random);
