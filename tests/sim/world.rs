@@ -256,8 +256,12 @@ impl World {
             let behind = self.clients.iter().any(|client| client.wrote_us <= faults_end_us);
             let serves = |server: &usize| self.lost.contains(server) || self.servers[*server].serves();
             let served = self.members().keys().all(serves) && !behind;
-            served_since = if served { served_since.or(Some(self.now_us)) } else { None };
-            if served_since.is_some_and(|since| self.now_us > since + 500_000) {
+            served_since = served.then(|| served_since.unwrap_or((self.now_us, self.checker.last_committed())));
+            // A follower that has not yet noticed the loss of an earlier leader serves too, but shows nothing new.
+            let all_show = |zxid| {
+                self.members().keys().all(|server| self.lost.contains(server) || self.servers[*server].shown >= zxid)
+            };
+            if served_since.is_some_and(|(since, committed)| self.now_us > since + 500_000 && all_show(committed)) {
                 self.strike_last_blow();
                 self.settle();
                 break;
