@@ -146,28 +146,20 @@ impl Log {
             || self.spares.front().is_some_and(|spare| format::segment_bytes_for(payload_bytes) <= spare.bytes)
     }
 
-    /// Whether no prepared segment is left, and the current one has room for less than this fraction of its size after
-    /// `bytes` more bytes.
+    /// Whether less than this fraction of the last segment is left after `bytes` more bytes. See [`Log::room`].
     pub fn is_short(&self, part: u64, bytes: usize) -> bool {
-        let is_short = |segment: &Segment| {
-            let left = segment.spare.bytes.saturating_sub(segment.position + bytes as u64);
-            left < segment.spare.bytes / part
-        };
-        self.spares.is_empty() && self.current.as_ref().is_none_or(is_short)
+        let last = self.spares.back().or(self.current.as_ref().map(|segment| &segment.spare));
+        last.is_none_or(|last| self.room() < bytes as u64 + last.bytes / part)
     }
 
-    /// Whether so many bytes fit only into the next segment, and it is not ready. False if they need a
-    /// larger segment than usual, which is prepared only once its record waits.
-    pub fn needs_next(&self, bytes: usize) -> bool {
-        let is_next =
-            |segment: &Segment| !segment.fits(bytes) && format::segment_bytes_for(bytes) <= segment.spare.bytes;
-        self.spares.is_empty() && self.current.as_ref().is_some_and(is_next)
-    }
-
-    /// The bytes that fit into the log without another segment.
+    /// The bytes that fit into the log without another segment, however they are divided into records. Only the last
+    /// segment counts, because a record that does not fit leaves the rest of an earlier one unused.
     pub fn room(&self) -> u64 {
-        let left = |segment: &Segment| segment.spare.bytes.saturating_sub(segment.position);
-        self.current.as_ref().map_or(0, left) + self.spares.iter().map(|spare| spare.bytes).sum::<u64>()
+        match (self.spares.back(), &self.current) {
+            (Some(spare), _) => spare.bytes.saturating_sub(format::HEAD_BYTES as u64),
+            (None, Some(segment)) => segment.spare.bytes.saturating_sub(segment.position),
+            (None, None) => 0,
+        }
     }
 
     /// Removes and returns a prepared segment that is too small for the next record, so that a larger one can follow.

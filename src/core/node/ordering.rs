@@ -16,7 +16,7 @@ use std::vec;
 
 use bytes::Bytes;
 
-use super::upkeep::LogVolume;
+use super::upkeep::{LogVolume, SPARES_READY};
 use crate::log::format;
 use crate::log::{Log, SpareSegment};
 use crate::planted::{self, Bug};
@@ -33,8 +33,8 @@ pub const REQUESTS_PER_TURN_MAX: usize = 4096;
 /// Without a write of a second connection for this long, no batch is full. Then a single client may use all that a slow
 /// disk can take at once.
 const SINGLE_WRITER_MS: u64 = 10_000;
-/// Once the disk has no room for another segment, this fraction of the last one is reserved for deletes and closed
-/// sessions, so that locks can still be released.
+/// This fraction of the last segment is reserved for deletes and closed sessions, so that locks can still be released
+/// if the disk has no room for another one.
 const RESERVED_FOR_DELETES: u64 = 16;
 /// The last write before that may be large, and leaves at least this fraction.
 const RESERVED_AFTER_LARGE_WRITE: u64 = 64;
@@ -252,7 +252,7 @@ impl OrderingState {
         // Sessions must not expire while this server cannot log their end.
         let waits = self.is_stalled() || self.stopped_at.is_some();
         if !waits && self.out_of_segments {
-            self.decline_late(now, wall);
+            self.review_held(now, wall);
         }
         let is_scarce = self.is_scarce();
         match &mut self.engine {
@@ -271,32 +271,27 @@ impl OrderingState {
         }
     }
 
-    /// Declines the writes and new sessions that have waited too long for room. The end of a session has no time limit,
-    /// but needs less room. So it is ordered once no earlier request of its connection waits.
-    fn decline_late(&mut self, now: Instant, wall: WallMs) {
+    /// Orders the waiting requests that have room, such as a delete behind another connection's write. Declines the
+    /// writes and new sessions that have waited too long. The end of a session has no time limit.
+    fn review_held(&mut self, now: Instant, wall: WallMs) {
         let is_late = |since: &Instant| now.since_ms(*since) > LOG_SPACE_TIMEOUT_MS;
-        if !self.held.asks.front().is_some_and(|(since, _)| is_late(since)) {
-            return;
-        }
         for (since, ask) in std::mem::take(&mut self.held).asks {
-            match (ask, &mut self.engine) {
-                (ask, _) if self.held.is_behind(&ask) => self.held.push(since, ask),
-                (OrderingRequest::Writes(writes), _)
-                    if matches!(
-                        writes.first_op(),
-                        Some(OpCode::CloseSession | OpCode::GetEphemerals | OpCode::GetData)
-                    ) =>
+            if self.held.is_behind(&ask) {
+                self.held.push(since, ask);
+                continue;
+            }
+            match (self.lacks_room_for(&ask), ask, &mut self.engine) {
+                (false, ask, _) => self.order(now, wall, vec![ask].drain(..)),
+                (_, OrderingRequest::Writes(writes), Engine::Standalone(pipeline))
+                    if is_late(&since) && writes.first_op() != Some(OpCode::CloseSession) =>
                 {
-                    self.order(now, wall, vec![OrderingRequest::Writes(writes)].drain(..));
-                }
-                (OrderingRequest::Writes(writes), Engine::Standalone(pipeline)) if is_late(&since) => {
                     writes.iter().for_each(|request| pipeline.decline(&request));
                 }
                 // The client tries again.
-                (OrderingRequest::OpenSession { cnxn, .. }, Engine::Standalone(pipeline)) if is_late(&since) => {
+                (_, OrderingRequest::OpenSession { cnxn, .. }, Engine::Standalone(pipeline)) if is_late(&since) => {
                     pipeline.turn_away(cnxn);
                 }
-                (ask, _) => self.held.push(since, ask),
+                (_, ask, _) => self.held.push(since, ask),
             }
         }
     }
@@ -332,8 +327,9 @@ impl OrderingState {
     }
 
     fn order_one(&mut self, now: Instant, wall: WallMs, is_stalled: bool, ask: OrderingRequest) {
+        let has_ample_room = self.has_ample_room_for(&ask);
         if let OrderingRequest::Writes(writes) = &ask {
-            if writes.count() > 1 && !self.has_next_segment() {
+            if writes.count() > 1 && !has_ample_room {
                 // There may be room for only some of them.
                 return writes
                     .split()
@@ -344,7 +340,7 @@ impl OrderingState {
                 self.shared_at = now;
             }
         }
-        let lacks_room = is_stalled || self.lacks_room_for(&ask);
+        let lacks_room = is_stalled || (!has_ample_room && self.lacks_room_for(&ask));
         let is_behind = self.held.is_behind(&ask) && !planted::is(Bug::HeldOvertaken);
         if cnxn_of(&ask).is_some() && (lacks_room || is_behind) {
             return self.held.push(now, ask);
@@ -355,41 +351,39 @@ impl OrderingState {
         }
     }
 
-    /// Whether a request must wait for another segment. An accepted write cannot be taken back, and all later ones
-    /// would wait behind it.
+    /// The usual case: the next segment is ready, and all these requests fit without the reserve.
+    fn has_ample_room_for(&self, ask: &OrderingRequest) -> bool {
+        let (requests, bytes) = match ask {
+            OrderingRequest::Writes(writes) => (writes.count(), writes.bytes()),
+            _ => (1, 0),
+        };
+        self.log.spares() > 0 && !self.out_of_segments && !self.is_short_of_room(RESERVED_FOR_DELETES, requests, bytes)
+    }
+
+    /// Whether a request must wait for another segment, or for the next turn. An accepted write cannot be taken back,
+    /// and all later ones would wait behind it. The reserve is also kept before the disk is known to be full.
     fn lacks_room_for(&self, ask: &OrderingRequest) -> bool {
-        if self.has_next_segment() {
+        let Engine::Standalone(pipeline) = &self.engine else { return false };
+        if self.log.spares() >= SPARES_READY && !self.out_of_segments && !pipeline.has_proposals() {
+            // Waiting cannot help: a larger segment than usual is prepared only once its record waits.
             return false;
         }
-        let OrderingRequest::Writes(writes) = ask else { return self.is_short_of_room(RESERVED_FOR_DELETES, 0) };
-        let session = writes.writer.session;
+        let is_short = |part| self.is_short_of_room(part, 0, 0);
+        let OrderingRequest::Writes(writes) = ask else { return is_short(RESERVED_FOR_DELETES) };
         match writes.first().op {
             // They only read.
             WriteOp::GetEphemerals { .. } | WriteOp::KeeperFeatures(_) => false,
-            WriteOp::Delete { .. } => self.is_short_of_room(RESERVED_FOR_EXPIRY, 0),
-            WriteOp::CloseSession => {
-                self.is_short_of_room(RESERVED_FOR_EXPIRY, 0) || self.lacks_room_for_end_of(session)
-            }
-            op => {
-                self.is_short_of_room(RESERVED_FOR_DELETES, 0)
-                    || self.is_short_of_room(RESERVED_AFTER_LARGE_WRITE, op.bytes())
-            }
+            WriteOp::Delete { .. } => is_short(RESERVED_FOR_EXPIRY),
+            WriteOp::CloseSession => is_short(RESERVED_FOR_EXPIRY) || self.lacks_room_for_end_of(writes.writer.session),
+            op => is_short(RESERVED_FOR_DELETES) || self.is_short_of_room(RESERVED_AFTER_LARGE_WRITE, 0, op.bytes()),
         }
     }
 
-    /// Whether the segment after the current one is ready, as it usually is.
-    fn has_next_segment(&self) -> bool {
-        self.log.spares() > 0 && !self.out_of_segments
-    }
-
-    /// Whether a standalone server has only this fraction of a segment left on a full disk, after a write with so many
-    /// bytes. An ensemble has no such limit: a leader that cannot write its log gives up leadership.
-    fn is_short_of_room(&self, part: u64, bytes: usize) -> bool {
+    /// Whether a standalone server has less than this fraction of a segment left after its proposals and so many more
+    /// requests and bytes. An ensemble has no such limit: a leader that cannot write its log gives up leadership.
+    fn is_short_of_room(&self, part: u64, requests: usize, bytes: usize) -> bool {
         match &self.engine {
-            Engine::Standalone(pipeline) if self.is_scarce() => {
-                self.log.is_short(part, pipeline.proposed_bytes() + bytes)
-            }
-            Engine::Standalone(pipeline) => self.log.needs_next(pipeline.proposed_bytes() + bytes),
+            Engine::Standalone(pipeline) => self.log.is_short(part, pipeline.bytes_with(requests, bytes)),
             Engine::Ensemble(_) => false,
         }
     }
@@ -541,6 +535,7 @@ mod tests {
     /// With this, less than a sixteenth of the segment is left.
     const FILLER_BYTES: usize = 3600;
     const CNXN: CnxnId = CnxnId { shard: 0, slot: 0, generation: 0 };
+    const OTHER_CNXN: CnxnId = CnxnId { slot: 1, ..CNXN };
 
     /// An operation with its body.
     type Write = (OpCode, Vec<u8>);
@@ -571,6 +566,13 @@ mod tests {
         (OpCode::Create, body)
     }
 
+    fn delete(path: &str) -> Write {
+        let mut body = Vec::new();
+        body.put_string(path);
+        body.put_int(-1);
+        (OpCode::Delete, body)
+    }
+
     fn close() -> Write {
         (OpCode::CloseSession, Vec::new())
     }
@@ -578,7 +580,7 @@ mod tests {
     /// A standalone server with one session, on a full disk: its last segment has room only for deletes.
     fn on_a_full_disk() -> (OrderingState, SessionId) {
         let (ordering, session) = on_a_full_disk_after(create("/filler", FILLER_BYTES));
-        assert!(ordering.is_short_of_room(RESERVED_FOR_DELETES, 0));
+        assert!(ordering.is_short_of_room(RESERVED_FOR_DELETES, 0, 0));
         (ordering, session)
     }
 
@@ -590,17 +592,25 @@ mod tests {
         let mut log = Log::new(SegmentLink::default(), 1);
         log.add_spare(SpareSegment { sequence: 1, bytes: SEGMENT_BYTES, salt: 7 });
         let mut ordering = OrderingState::new(Engine::Standalone(Box::new(pipeline)), log);
-        let open = OrderingRequest::OpenSession { cnxn: CNXN, timeout_ms: 30_000, session: None };
-        ordering.order(Instant(0), WallMs(0), vec![open].drain(..));
-        take_turn(&mut ordering);
-        let session = *ordering.safe_state().unwrap().0.sessions().keys().next().expect("it was opened");
+        let session = open_session(&mut ordering, CNXN);
         ordering.order(Instant(0), WallMs(0), vec![write(session, 0, filler)].drain(..));
         take_turn(&mut ordering);
         ordering.out_of_segments = true;
         let last = ordering.log.last_zxid();
         ordering.commit(Instant(0), WallMs(0), last);
-        assert!(!ordering.is_short_of_room(RESERVED_FOR_EXPIRY, 0));
+        assert!(!ordering.is_short_of_room(RESERVED_FOR_EXPIRY, 0, 0));
         (ordering, session)
+    }
+
+    fn open_session(ordering: &mut OrderingState, cnxn: CnxnId) -> SessionId {
+        let open = OrderingRequest::OpenSession { cnxn, timeout_ms: 30_000, session: None };
+        ordering.order(Instant(0), WallMs(0), vec![open].drain(..));
+        take_turn(ordering);
+        *ordering.safe_state().unwrap().0.sessions().keys().max().expect("it was opened")
+    }
+
+    fn has(ordering: &OrderingState, path: &str) -> bool {
+        ordering.safe_state().unwrap().0.tree().get(path).is_some()
     }
 
     fn take_turn(ordering: &mut OrderingState) -> Output {
@@ -673,8 +683,7 @@ mod tests {
     #[test]
     fn a_large_write_waits_on_a_full_disk_while_small_ones_continue() {
         let (mut ordering, session) = on_a_full_disk_after(create("/filler", FILLER_BYTES / 4));
-        let other =
-            OrderingRequest::OpenSession { cnxn: CnxnId { slot: 1, ..CNXN }, timeout_ms: 30_000, session: None };
+        let other = OrderingRequest::OpenSession { cnxn: OTHER_CNXN, timeout_ms: 30_000, session: None };
         ordering.order(Instant(0), WallMs(0), vec![write(session, 1, create("/a", FILLER_BYTES)), other].drain(..));
         take_turn(&mut ordering);
         assert!(ordering.held.asks.len() == 1 && !ordering.is_stalled());
@@ -702,6 +711,47 @@ mod tests {
         let tree = ordering.safe_state().unwrap().0.tree();
         assert_eq!(["/a", "/b", "/c"].map(|path| tree.get(path).is_some()), [true, false, false]);
         assert!(ordering.held.asks.len() == 2 && !ordering.is_stalled());
+    }
+
+    /// The disk can be full before the server knows it, and a burst can be larger than the prepared segments.
+    #[test]
+    fn a_burst_of_writes_leaves_room_for_deletes() {
+        let disks = (0..=2).flat_map(|spares| [(spares, false), (spares, true)]);
+        for ((spares, is_known), bytes) in disks.flat_map(|disk| [(disk, 0), (disk, 900)]) {
+            let (mut ordering, session) = on_a_full_disk_after(create("/lock", 0));
+            let other = open_session(&mut ordering, OTHER_CNXN);
+            ordering.out_of_segments = is_known;
+            for spare in 0..spares {
+                ordering.log.add_spare(SpareSegment { sequence: 2 + spare, bytes: SEGMENT_BYTES, salt: 7 });
+            }
+            let burst = (0..200).map(|number| create(&format!("/{number}"), bytes)).collect();
+            let mut asks = Some(VecDeque::from([writes(CNXN, session, 1, burst)]));
+            while let Some(released) = asks {
+                ordering.order(Instant(0), WallMs(0), Vec::from(released).drain(..));
+                take_turn(&mut ordering);
+                asks = ordering.take_released();
+            }
+            let case = format!("{spares} spares, known: {is_known}, {bytes} bytes");
+            assert!(!ordering.is_stalled() && !ordering.held.asks.is_empty(), "{case}");
+            assert_eq!(ordering.log.spares(), 0, "{case}");
+            let unlock = writes(OTHER_CNXN, other, 1, vec![delete("/lock")]);
+            ordering.order(Instant(0), WallMs(0), vec![unlock].drain(..));
+            take_turn(&mut ordering);
+            assert!(!ordering.is_stalled() && !has(&ordering, "/lock"), "{case}");
+        }
+    }
+
+    #[test]
+    fn a_delete_does_not_wait_behind_a_write_of_another_connection() {
+        let (mut ordering, session) = on_a_full_disk_after(create("/lock", 0));
+        let other = open_session(&mut ordering, OTHER_CNXN);
+        // As after a turn in which neither had room.
+        ordering.held.push(Instant(0), write(session, 1, create("/a", 2 * FILLER_BYTES)));
+        ordering.held.push(Instant(0), writes(OTHER_CNXN, other, 1, vec![delete("/lock")]));
+        assert!(ordering.take_released().is_none());
+        ordering.tick(Instant(1), WallMs(0));
+        take_turn(&mut ordering);
+        assert!(ordering.held.asks.len() == 1 && !has(&ordering, "/lock"));
     }
 
     /// Otherwise its end would wait for a segment, and nothing else could be logged.

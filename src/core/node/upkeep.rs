@@ -20,7 +20,7 @@ use crate::zab::effect::LearnerLinkId;
 use crate::zab::peer::Stored;
 
 /// Prepared segments, so that a commit never waits for one.
-const SPARES_READY: usize = 2;
+pub(super) const SPARES_READY: usize = 2;
 /// Old segments that are kept for reuse, besides the prepared ones. Further ones are removed, unless the log needs as
 /// many between two snapshots: a new segment must be filled with zeros, which doubles the writes to the disk.
 const RECYCLED_MIN: usize = 8;

@@ -40,7 +40,7 @@ use crate::session::{self, SessionError, Sessions};
 use crate::tree::{DataTree, LookupHint, Outcome, Owner, Tree};
 use crate::types::{CnxnId, Epoch, Instant, SessionId, WallMs, Zxid};
 
-/// Most bytes that the log adds to the paths in the end of a session.
+/// Most bytes that the log adds to the body of a request, or to the paths in the end of a session.
 const RECORD_BYTES_MAX: usize = 128;
 /// Most empty lists of results that are kept for their memory.
 const SPARE_RESULTS_MAX: usize = 8;
@@ -435,7 +435,12 @@ impl Pipeline {
     /// Log space for all proposals and the end of this session.
     pub fn bytes_with_end_of(&self, session: SessionId) -> usize {
         let paths = self.head.ephemerals_of(session).map(|path| 4 + path.len()).sum::<usize>();
-        self.proposals.bytes.len() + RECORD_BYTES_MAX * (self.proposals.places.len() + 1) + paths
+        self.bytes_with(1, paths)
+    }
+
+    /// Log space for all proposals and so many more requests, whose bodies have so many bytes in total.
+    pub fn bytes_with(&self, requests: usize, bytes: usize) -> usize {
+        self.proposals.bytes.len() + RECORD_BYTES_MAX * (self.proposals.places.len() + requests) + bytes
     }
 
     /// The transactions to log. The caller must flush them in order before it calls [`Pipeline::commit`].

@@ -79,6 +79,11 @@ impl Writes {
         self.count
     }
 
+    /// Size of the requests on the wire.
+    pub fn bytes(&self) -> usize {
+        self.frames.len()
+    }
+
     /// The operation of the first request, if it is known.
     pub fn first_op(&self) -> Option<OpCode> {
         Request::all(&self.frames).next().and_then(|first| OpCode::from_wire(first.op))
