@@ -1,5 +1,5 @@
-//! Samples reads, for a thread that counts them by session and path. The buffer for samples between two ticks of a
-//! client shard (a tenth of a second) is small, so that they never take memory or time from replies.
+//! Samples reads, for a thread that counts them by session and path. Each client shard has a small buffer, drained
+//! every 100 ms, so that samples never take memory or time from replies.
 
 use crate::types::SessionId;
 

@@ -1,4 +1,4 @@
-//! The changes of transactions, for watches.
+//! Znode changes that may trigger watches.
 //!
 //! Every write makes a change, and most trigger no watch. So a list keeps its paths in one string, and adding to it
 //! allocates nothing.

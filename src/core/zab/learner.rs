@@ -6,8 +6,8 @@
 //!   ──UPTODATE──> Serving
 //! ```
 //!
-//! Safety depends on the order on disk (ZOOKEEPER-4643, -4646, -4685): history, then current epoch, then the ACK of
-//! NEWLEADER, then the ACK of any proposal. While the disk works, packets wait in `deferred`.
+//! Safety depends on the order on disk (ZOOKEEPER-4643, -4646): history, then current epoch, then the ACK of NEWLEADER.
+//! ACKs of proposals follow that (ZOOKEEPER-4685). While the disk works, packets wait in `deferred`.
 //!
 //! After DIFF and TRUNC, committed transactions are logged as they arrive. After SNAP, they are applied only in memory,
 //! until NEWLEADER makes the whole state durable at once. Proposals without a commit stay in `pending`, and are logged
@@ -22,12 +22,12 @@
 //! Serving ──NEWLEADER──> EndingEpoch ──the log is durable──> SavingNext ──ACK──> Serving
 //! ```
 //!
-//! Before UPTODATE, a second NEWLEADER only ends the history again, and is handled like the first.
+//! Before UPTODATE, a second NEWLEADER only ends the sync again, and is handled like the first.
 //!
 //! # Reconfiguration
 //!
 //! The learner remembers a proposed configuration as the last seen one; COMMITANDACTIVATE or INFORMANDACTIVATE
-//! activates it. If that gives this server another role or another leader, the link ends: see
+//! activates it. If that gives this server another role or another leader, it disconnects: see
 //! [`LearnerOutput::appointed`]. Without `reconfigEnabled` such transactions are like any other.
 //!
 //! Source: `Learner.syncWithLeader`, `Follower.processPacket`, `Observer.processPacket`.

@@ -1,5 +1,5 @@
-//! Apache's server reads its logging configuration from `logback.xml` beside zoo.cfg. This server does not, so a log
-//! shipper that reads the log file, or an alert on a level, would stop working without a warning.
+//! Warns about settings in `logback.xml`, which Apache's server reads and this server ignores. Without the warning, a
+//! log shipper that reads the log file, or an alert on a level, would stop working unnoticed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

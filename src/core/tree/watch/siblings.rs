@@ -1,4 +1,4 @@
-//! Skips the lookups for changes of many siblings that nobody watches, as at the end of a session with a million
+//! Skips the watch lookups when many unwatched siblings change, as at the end of a session with a million
 //! ephemerals. Each client shard would otherwise hash all their paths several times before it serves anybody.
 
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
 //! Read-only mode without a leader, for clients that accept it (`readonlymode.enabled`).
 //!
 //! It begins when the server has looked for a leader for some time, and ends with the election. Nothing is written to
-//! disk, and all sessions are local. Clients may see stale data, and transactions at its end may never have been
+//! disk, and all sessions are local. Clients may see stale data, and the log's last transactions may never have been
 //! committed.
 //!
 //! Source: `ReadOnlyZooKeeperServer`, `ReadOnlyRequestProcessor`, `QuorumPeer.run`.

@@ -1,4 +1,4 @@
-//! Changes of access control lists.
+//! The console's ACL editor.
 //!
 //! The page sends the entries as JSON. It never sees the digests of passwords: an entry with `user:x` keeps the one
 //! that the znode has for this user, and for a new user the page sends the password.
