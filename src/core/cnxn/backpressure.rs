@@ -1,4 +1,4 @@
-//! Backpressure: throttled connections, listed by cause.
+//! Backpressure: connections whose reads are paused, listed by cause.
 //!
 //! Each list has one method that fills it, and one that moves its connections to `ready`. A listed connection may be
 //! gone by then, and another may use its slot.
