@@ -1,7 +1,7 @@
 //! The command line for operators, and four-letter words.
 
 use std::fs::{self, File};
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::process::{Command, Output, Stdio};
 
@@ -40,6 +40,16 @@ impl Drop for Background<'_> {
 
 #[test]
 fn start_status_restart_and_stop() {
+    use_the_verbs();
+}
+
+/// As on RHEL 8.
+#[test]
+fn the_verbs_need_no_system_call_of_linux_5_1() {
+    without_system_calls(libc::SYS_pidfd_send_signal..512, libc::ENOSYS, use_the_verbs);
+}
+
+fn use_the_verbs() {
     let server = Server::new("");
     let background = Background(&server);
     let check = |verb: &str, code: i32, words: &[&str]| {
@@ -69,6 +79,24 @@ fn start_status_restart_and_stop() {
     check("stop", 0, &["STOPPED"]);
     assert_eq!(background.pid(), None);
     check("status", 1, &[]);
+}
+
+/// An exiting server loses its command line before it closes its files. This process does so for half a second.
+#[test]
+fn stop_waits_until_the_process_has_exited() {
+    let server = Server::new("");
+    let script = "trap 'exec sleep 0.5' TERM; echo; read line";
+    let mut command = Command::new("sh");
+    command.args(["-c", script, "org.apache.zookeeper.server.quorum.QuorumPeerMain"]);
+    let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("sh can be run");
+    process.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("the trap is set");
+    let data_dir = server.dir.path().join("data");
+    fs::create_dir_all(&data_dir).expect("it can be made");
+    fs::write(data_dir.join("zookeeper_server.pid"), process.id().to_string()).expect("it can be written");
+    let (code, said) = run(&server, "stop");
+    let has_exited = process.try_wait().expect("it is our child").is_some();
+    process.wait().expect("it is our child");
+    assert!(code == Some(0) && said.contains("STOPPED") && has_exited, "{said}");
 }
 
 /// As with Apache 3.9 (ZOOKEEPER-4303).

@@ -440,9 +440,17 @@ pub fn everywhere_with(settings: &str, variable: &str, check: impl Fn(&Place)) {
 /// Runs `work` in a thread in which the system calls of io_uring fail with `errno`. They also fail in programs that the
 /// thread starts.
 pub fn without_ring<T: Send>(errno: i32, work: impl FnOnce() -> T + Send) -> T {
-    let calls = [libc::SYS_io_uring_setup, libc::SYS_io_uring_enter, libc::SYS_io_uring_register];
+    without_system_calls([libc::SYS_io_uring_setup, libc::SYS_io_uring_enter, libc::SYS_io_uring_register], errno, work)
+}
+
+/// Like [`without_ring`], for any system calls.
+pub fn without_system_calls<T: Send>(
+    calls: impl IntoIterator<Item = i64>,
+    errno: i32,
+    work: impl FnOnce() -> T + Send,
+) -> T {
     let arch = std::env::consts::ARCH.try_into().expect("seccompiler knows it");
-    let refused = calls.map(|call| (call, Vec::new())).into_iter().collect();
+    let refused = calls.into_iter().map(|call| (call, Vec::new())).collect();
     let filter = SeccompFilter::new(refused, SeccompAction::Allow, SeccompAction::Errno(errno as u32), arch);
     let filter: BpfProgram = filter.and_then(TryInto::try_into).expect("it is a filter");
     // A thread cannot remove its filter, so `work` runs in a new thread.

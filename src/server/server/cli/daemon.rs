@@ -14,7 +14,8 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Console, EXIT_FAILURE, EXIT_OK, ServerPaths, status};
 use crate::config::Config;
@@ -84,7 +85,7 @@ pub(super) fn stop(site: &ServerPaths<'_>, console: &mut Console<'_>) -> io::Res
         fs::remove_file(pid_file)?;
         return Ok(EXIT_OK);
     };
-    if let Err(cause) = terminate(site, pid) {
+    if let Err(cause) = terminate(pid) {
         writeln!(console.out, "FAILED TO STOP process {pid}: {cause}")?;
         return Ok(EXIT_FAILURE);
     }
@@ -225,15 +226,14 @@ fn tail(file: &Path, from: u64) -> String {
     lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
 }
 
-fn terminate(site: &ServerPaths<'_>, pid: Pid) -> io::Result<()> {
-    // The descriptor names the process even if the number is given to another one meanwhile.
-    let process = pidfd_open(pid, PidfdFlags::empty())?;
-    if !is_server(site, pid) {
-        return Ok(());
+/// Sends SIGTERM and waits for the exit. It uses no pidfd, because Linux 4.18 (RHEL 8) may lack it.
+fn terminate(pid: Pid) -> io::Result<()> {
+    match kill_process(pid, Signal::TERM) {
+        Err(Errno::SRCH) => return Ok(()),
+        sent => sent?,
     }
-    pidfd_send_signal(&process, Signal::TERM)?;
     let told = Instant::now();
-    while is_server(site, pid) {
+    while !has_exited(pid) {
         if told.elapsed() >= STOP_TIMEOUT {
             let what = format!("still running after {} s", STOP_TIMEOUT.as_secs());
             return Err(io::Error::new(io::ErrorKind::TimedOut, what));
@@ -241,6 +241,16 @@ fn terminate(site: &ServerPaths<'_>, pid: Pid) -> io::Result<()> {
         thread::sleep(POLL_INTERVAL);
     }
     Ok(())
+}
+
+/// Whether all threads of the process have exited. Only then are its ports and file locks free. [`is_server`] turns
+/// false earlier, when the main thread begins to exit.
+fn has_exited(pid: Pid) -> bool {
+    let Ok(status) = fs::read(format!("/proc/{}/status", pid.as_raw_nonzero())) else {
+        return true;
+    };
+    let status = String::from_utf8_lossy(&status);
+    status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n")
 }
 
 /// The process that the pid file names, if it runs and is a server.
