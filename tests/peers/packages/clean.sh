@@ -58,6 +58,17 @@ serves() {
     echo "$architecture, ${root##*/}: serves"
 }
 
+# Checks that the links of the manual in directory $1 of $root lead to files.
+check_links() {
+    local page link
+    for page in "$root$1"/{README,CHANGELOG}.md "$root$1"/docs/*.md; do
+        [ -f "$page" ] || fail "there is no $page"
+        while read -r link; do
+            [ -e "${page%/*}/$link" ] || fail "$page has a broken link to $link"
+        done < <(grep -oP '\]\(\K(?!https?:)[^)#]+' "$page")
+    done
+}
+
 # Starts the server as the installed unit of systemd would, which cannot run under qemu.
 serves_as_service() {
     local command
@@ -80,6 +91,7 @@ fi
 serves /opt/ringkeeper/bin /usr/bin/python3 "$peers/container.py" --rhel-8 \
     chroot "$root" /opt/ringkeeper/bin/ringkeeper start-foreground /opt/ringkeeper/conf/zoo_sample.cfg
 grep 'Serving without io_uring' "$root.log" || fail "the server has used io_uring"
+check_links /opt/ringkeeper
 
 root=$directory/deb
 cp -a "$installed/clean-$architecture" "$root"
@@ -87,6 +99,7 @@ mount_kernel_directories
 cp "$dist/ringkeeper_${version}_$architecture.deb" "$root/ringkeeper.deb"
 chroot "$root" dpkg --install /ringkeeper.deb >"$root.log" 2>&1 || fail "the installation fails"
 serves_as_service
+check_links /usr/share/doc/ringkeeper
 
 root=$directory/rpm
 cp -a "$installed/clean-$architecture" "$root"
@@ -94,6 +107,7 @@ mount_kernel_directories
 rpm --root "$root" --install --nodeps --ignorearch "$dist/ringkeeper-$version-1.$cpu.rpm" >"$root.log" 2>&1 ||
     fail "the installation fails"
 serves_as_service
+check_links /usr/share/doc/ringkeeper
 
 root=$directory/image
 skopeo --override-arch "$architecture" copy --quiet "oci-archive:$dist/ringkeeper-$version-oci.tar" "oci:$root.oci:$version"
