@@ -194,7 +194,7 @@ fn flush(dir: &Path, case: Case, engine: FlushEngine, time: Duration) -> io::Res
         .io_memory(RING_BUFFER_BYTES)
         .blocking_thread_pool_placement(PoolPlacement::Unbound(case.in_flight));
     let measure = move || async move {
-        let disk = Rc::new(Disk::new(&dir, engine, true, case.in_flight));
+        let disk = Rc::new(Disk::new(&dir, Some(engine), true, case.in_flight));
         let allocate = disk.open(SEQUENCE).await?;
         let latency = Rc::new(RefCell::new(histogram()));
         let place = Rc::new(Cell::new(BLOCK_BYTES as u64));

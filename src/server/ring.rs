@@ -18,6 +18,9 @@
 //! For each ring, this file compares the fields of liburing's `struct io_uring` that it uses with the kernel's answer.
 //! It leaves rings that do not match alone, and all rings before Linux 5.11.
 //!
+//! Linux counts each wait in `io_uring_enter` as iowait, also one for sockets. So unless a flush is in flight, a shard
+//! waits with `IORING_ENTER_NO_IOWAIT` (Linux 6.15), or else in `ppoll` on its ring.
+//!
 //! Rings are also created with `IORING_SETUP_COOP_TASKRUN` (Linux 5.19): the kernel then does not interrupt a running
 //! shard for each completion, but delivers it when the shard next enters the kernel.
 
@@ -29,7 +32,7 @@ use std::ffi::{c_int, c_short, c_uint, c_void};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ringkeeper::runtime::{TURN_MAX, TURN_MAX_OF_DETECTOR};
+use ringkeeper::runtime::{TURN_MAX, TURN_MAX_OF_DETECTOR, file};
 
 const IORING_SETUP_IOPOLL: u32 = 1;
 const IORING_SETUP_COOP_TASKRUN: u32 = 1 << 8;
@@ -39,8 +42,10 @@ const OP_ASYNC_CANCEL: u8 = 14;
 const SQE_LINK: u8 = 1 << 2;
 const ENTER_GETEVENTS: c_uint = 1;
 const ENTER_EXT_ARG: c_uint = 1 << 3;
+const ENTER_NO_IOWAIT: c_uint = 1 << 7;
 /// The kernel accepts a timeout for the wait (Linux 5.11).
 const FEATURE_EXT_ARG: u32 = 1 << 8;
+const FEATURE_NO_IOWAIT: u32 = 1 << 17;
 /// User data of the poll that links the rings. glommio's own indexes never get that high.
 const LINK: u64 = u64::MAX - 7;
 /// User data of the guard.
@@ -396,6 +401,10 @@ unsafe extern "C" fn __wrap_io_uring_wait_cqes(
     // SAFETY: the caller's ring; the argument and the time outlive the call.
     unsafe {
         if !RING_STATE.with_borrow(|kept| kept.rings.contains(&(*ring).fd)) {
+            if wanted > 0 && !file::is_writing() && submit(ring) >= 0 {
+                // After an error, the next call waits instead.
+                poll_ring((*ring).fd, None);
+            }
             return wait(ring, cqe, wanted, time, mask);
         }
         let (left, stays_awake) = RING_STATE.with_borrow_mut(|kept| {
@@ -408,17 +417,42 @@ unsafe extern "C" fn __wrap_io_uring_wait_cqes(
             left.map(|left| Timespec { seconds: left.as_secs() as i64, nanoseconds: left.subsec_nanos().into() });
         let timeout = time.as_ref().map_or(0, |time| std::ptr::from_ref(time) as u64);
         let argument = WaitArgument { sigmask: 0, sigmask_bytes: 8, min_wait_us: 0, timeout };
-        let flags = ENTER_GETEVENTS | ENTER_EXT_ARG;
-        let fd = (*ring).fd;
-        let bytes = size_of::<WaitArgument>();
-        let done = libc::syscall(libc::SYS_io_uring_enter, fd, requests, wanted, flags, &raw const argument, bytes);
-        let failed = if done < 0 { *libc::__errno_location() } else { 0 };
+        let (fd, bytes) = ((*ring).fd, size_of::<WaitArgument>());
+        let enter = |wanted: c_uint, flags: c_uint| {
+            let flags = flags | ENTER_GETEVENTS | ENTER_EXT_ARG;
+            let done = libc::syscall(libc::SYS_io_uring_enter, fd, requests, wanted, flags, &raw const argument, bytes);
+            if done < 0 { *libc::__errno_location() } else { 0 }
+        };
+        let failed = if wanted == 0 || file::is_writing() {
+            enter(wanted, 0)
+        } else if (*ring).features & FEATURE_NO_IOWAIT != 0 {
+            enter(wanted, ENTER_NO_IOWAIT)
+        } else {
+            match if requests > 0 { enter(0, 0) } else { 0 } {
+                0 if ready(ring) == 0 => poll_ring(fd, left),
+                failed => failed,
+            }
+        };
         RING_STATE.with_borrow_mut(RingState::submitted);
         match failed {
             0 => 0,
             libc::ETIME => -libc::EINTR, // which glommio handles correctly
             other => -other,
         }
+    }
+}
+
+/// Waits until a ring has a completion. Returns 0, `ETIME` after the timeout, or another error number.
+fn poll_ring(fd: c_int, timeout: Option<Duration>) -> c_int {
+    let mut ring = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
+    let timeout =
+        timeout.map(|left| libc::timespec { tv_sec: left.as_secs() as _, tv_nsec: left.subsec_nanos().into() });
+    let timeout = timeout.as_ref().map_or(std::ptr::null(), std::ptr::from_ref);
+    // SAFETY: the one entry and the timeout outlive the call.
+    match unsafe { libc::ppoll(&raw mut ring, 1, timeout, std::ptr::null()) } {
+        0 => libc::ETIME,
+        1.. => 0,
+        _ => std::io::Error::last_os_error().raw_os_error().unwrap_or(libc::EINTR),
     }
 }
 

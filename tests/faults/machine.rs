@@ -235,8 +235,8 @@ fn the_server_works_without_o_direct() {
     let _mounted = Mounted(data);
     server.start();
     let printed = write_much(&server);
-    assert_said_in_a_line(&printed, &["its file system has no O_DIRECT", "ringkeeper.flushEngine=thread"]);
-    assert_eq!(printed.matches("WARN").count(), 1, "{printed}");
+    assert_said_in_a_line(&printed, &["uses the flush engine thread", "its file system has no O_DIRECT"]);
+    assert!(!printed.contains("WARN"), "{printed}");
     server.kill();
 }
 

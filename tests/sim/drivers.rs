@@ -226,7 +226,7 @@ impl World {
             // Simulated channels connect without a wait.
             let start = |(ends, cnxns): (RemoteEnds, Cnxns)| block_on(ends.start(cnxns, &questions, clock));
             let mut client_shards: Vec<Rc<ClientShard>> = wiring.remote.into_iter().zip(cnxns).map(start).collect();
-            let disk = Disk::new(&config.log_dir(), FlushEngine::Thread, true, flushes);
+            let disk = Disk::new(&config.log_dir(), Some(FlushEngine::Thread), true, flushes);
             let fatal = Box::new(move |why| fails.tell(Told::Fails(why)));
             let telemetry = Arc::clone(&questions);
             let parts = Parts { ordering, disk, found, ends: wiring.ordering, questions, metrics, clock, fatal };

@@ -185,8 +185,8 @@ pub struct LogConfig {
     pub flush_warning_threshold: Duration,
     /// `ringkeeper.flushesInFlight`, 1 to 16; `None`: the server chooses.
     pub flushes_in_flight: Option<u32>,
-    /// `ringkeeper.flushEngine`.
-    pub flush_engine: FlushEngine,
+    /// `ringkeeper.flushEngine`. `None`: the file system decides.
+    pub flush_engine: Option<FlushEngine>,
 }
 
 /// How shards do I/O (`docs/decisions/0004-glommio.md`).
@@ -199,16 +199,24 @@ pub enum Runtime {
 }
 
 /// How a flush of the log makes its bytes durable (`docs/decisions/0003-flush-engine.md`).
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FlushEngine {
     /// One write through the ring that bypasses the page cache and is durable when it ends (`O_DIRECT`, `O_DSYNC`).
-    #[default]
     Direct,
-    /// One write into the page cache on a helper thread, durable when it ends (`O_DSYNC`): for file systems without
-    /// `O_DIRECT`, and without io_uring.
+    /// One write into the page cache on a helper thread, durable when it ends (`O_DSYNC`).
     Thread,
     /// A copy into a shared mapping and one `msync`, on a helper thread.
     Mmap,
+}
+
+impl std::fmt::Display for FlushEngine {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            FlushEngine::Direct => "direct",
+            FlushEngine::Thread => "thread",
+            FlushEngine::Mmap => "mmap",
+        })
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

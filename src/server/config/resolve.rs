@@ -359,10 +359,11 @@ fn log(settings: &Settings) -> LogConfig {
         force_sync: settings.is_on("forceSync"),
         flush_warning_threshold: millis(settings, "fsync.warningthresholdms"),
         flushes_in_flight: settings.set_number("ringkeeper.flushesInFlight"),
-        flush_engine: match settings.text("ringkeeper.flushEngine").to_ascii_lowercase().as_str() {
-            "thread" | "ring" => FlushEngine::Thread,
-            "mmap" => FlushEngine::Mmap,
-            _ => FlushEngine::Direct,
+        flush_engine: match settings.set_text("ringkeeper.flushEngine").map(str::to_ascii_lowercase).as_deref() {
+            Some("direct") => Some(FlushEngine::Direct),
+            Some("thread" | "ring") => Some(FlushEngine::Thread),
+            Some("mmap") => Some(FlushEngine::Mmap),
+            _ => None,
         },
     }
 }

@@ -465,7 +465,7 @@ fn defaults() {
         force_sync: true,
         flush_warning_threshold: ms(1000),
         flushes_in_flight: None,
-        flush_engine: FlushEngine::Direct,
+        flush_engine: None,
     };
     assert_eq!(config.log, log);
     let snapshot = SnapshotConfig {
@@ -499,7 +499,7 @@ fn values_reach_their_fields() {
     assert_eq!((config.log.pre_alloc_bytes, config.log.segment_bytes), (1024, 1 << 20));
     assert!(config.stall_detector);
     assert_eq!(config.log.flushes_in_flight, Some(4));
-    assert_eq!(config.log.flush_engine, FlushEngine::Thread);
+    assert_eq!(config.log.flush_engine, Some(FlushEngine::Thread));
     assert_eq!(config.runtime, Some(Runtime::Epoll));
     assert_eq!(config.snapshot.log_bytes, None);
     assert_eq!(config.snapshot.purge_interval, Some(ms(2 * 3600 * 1000)));
@@ -516,7 +516,7 @@ fn values_reach_their_fields() {
     let client = config.client_addr.unwrap();
     assert_eq!(client.bind_candidates(), ["[::1]:2181".parse().unwrap()]);
     assert_eq!(config.client_auth.super_digest.as_deref(), Some("super:YW0smZw1fP8Plz4LetS54OLjO/8="));
-    assert_eq!(parse("ringkeeper.flushEngine=ring").log.flush_engine, FlushEngine::Thread);
+    assert_eq!(parse("ringkeeper.flushEngine=ring").log.flush_engine, Some(FlushEngine::Thread));
     assert_eq!(parse("ringkeeper.segmentBytes=1048577").log.segment_bytes, (1 << 20) + 4096);
     assert_eq!(
         parse("clientPort=5").client_addr.unwrap().bind_candidates(),

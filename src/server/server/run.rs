@@ -30,7 +30,7 @@ use self::http::serve_http;
 use self::ordering::OrderingThread;
 use self::sockets::{Sockets, bind};
 use crate::config::placement::{self, CoreId, Plan};
-use crate::config::{self, AdminServer, Config, FlushEngine, Runtime};
+use crate::config::{self, AdminServer, Config, Runtime};
 use crate::runtime::ring_check::{self, RingUnavailable};
 use crate::runtime::{self, Executor};
 use crate::shard::clock::Clock;
@@ -472,14 +472,6 @@ fn start<F: Future<Output = ()> + 'static>(
 fn executor(core: CoreId, name: String, ring_bytes: usize, helpers: usize, config: &Config) -> Executor {
     let Config { spin_before_park, stall_detector, .. } = *config;
     Executor { name, core: core.number(), ring_bytes, helpers, spin_before_park, stall_detector }
-}
-
-/// The configured engine. The direct one needs io_uring.
-fn flush_engine(config: &Config) -> FlushEngine {
-    match (runtime::chosen(), config.log.flush_engine) {
-        (Runtime::Epoll, FlushEngine::Direct) => FlushEngine::Thread,
-        (_, engine) => engine,
-    }
 }
 
 fn flushes_in_flight(config: &Config) -> usize {

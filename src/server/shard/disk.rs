@@ -3,6 +3,7 @@
 //! This module decides which blocks are written, and where. The engine ([`SegmentFile`]) makes them durable, while the
 //! shard continues.
 
+mod engine_choice;
 mod pacing;
 pub mod segment_file;
 pub mod upkeep;
@@ -28,10 +29,10 @@ use crate::runtime;
 /// The open segments of one log.
 pub struct Disk {
     dir: PathBuf,
-    /// The configured engine.
-    engine: FlushEngine,
-    /// The engine that the directory supports; known after the first segment is opened.
-    usable_engine: Cell<Option<FlushEngine>>,
+    /// `ringkeeper.flushEngine`.
+    configured_engine: Option<FlushEngine>,
+    /// The engine in use, which is chosen when the first segment is opened.
+    engine: Cell<Option<FlushEngine>>,
     force_sync: bool,
     flushes_max: usize,
     files: RefCell<BTreeMap<u64, Rc<SegmentFile>>>,
@@ -62,11 +63,11 @@ struct Tail {
 impl Disk {
     /// `force_sync` false: a flush ends when the kernel or the device has cached the bytes, and a power failure can
     /// lose acknowledged writes. At most `flushes_max` flushes run at a time.
-    pub fn new(dir: &Path, engine: FlushEngine, force_sync: bool, flushes_max: usize) -> Disk {
+    pub fn new(dir: &Path, configured_engine: Option<FlushEngine>, force_sync: bool, flushes_max: usize) -> Disk {
         Disk {
             dir: dir.to_owned(),
-            engine,
-            usable_engine: Cell::new(None),
+            configured_engine,
+            engine: Cell::new(None),
             force_sync,
             flushes_max,
             files: RefCell::default(),
@@ -79,11 +80,11 @@ impl Disk {
     /// Opens a prepared segment. Returns where batches must get their memory, which is the same for all segments.
     pub async fn open(&self, sequence: u64) -> io::Result<Allocate> {
         let path = segments::path(&self.dir, sequence);
-        let engine = match self.usable_engine.get() {
+        let engine = match self.engine.get() {
             Some(engine) => engine,
-            None => segment_file::usable_engine(&path, self.engine).await,
+            None => engine_choice::choose_engine(&path, self.configured_engine).await,
         };
-        self.usable_engine.set(Some(engine));
+        self.engine.set(Some(engine));
         let file = SegmentFile::open(&path, engine, self.force_sync, self.flushes_max).await?;
         let watched = path.clone();
         let watched = runtime::blocking(move || File::open(watched)).await?;
@@ -189,7 +190,7 @@ mod tests {
             for segment in [1, 2] {
                 std::fs::write(path(segment), [0; 2 * BLOCK_BYTES]).unwrap();
             }
-            let disk = Disk::new(dir.path(), FlushEngine::Thread, force_sync, 2);
+            let disk = Disk::new(dir.path(), Some(FlushEngine::Thread), force_sync, 2);
             let flushed = runtime::run(async move {
                 disk.open(1).await.unwrap();
                 let allocate = disk.open(2).await.unwrap();

@@ -449,8 +449,8 @@ pub(super) static PROPERTIES: &[Key] = &[
         .does("verbosity").takes("error, warn, info, debug, trace, or a `tracing` filter"),
     honoured("ringkeeper.logFormat", Choice(&["text", "json"]), "text").does("format of log lines"),
     honoured("ringkeeper.flushesInFlight", decimal(1, 16, "flushes"), "3").does("limit on concurrent flushes"),
-    honoured("ringkeeper.flushEngine", Choice(&["direct", "thread", "mmap", "ring"]), "direct")
-        .does("[how the log is flushed](decisions/0003-flush-engine.md)"),
+    honoured("ringkeeper.flushEngine", Choice(&["direct", "thread", "mmap", "ring"]), "direct on ext4 and XFS, otherwise thread")
+        .does("[how the log is flushed](running.md#file-systems)"),
     honoured("ringkeeper.runtime", Choice(&["io_uring", "epoll"]), "io_uring, or epoll if the kernel refuses it")
         .does("I/O backend"),
     honoured("ringkeeper.writesPerSecond.*", Text, "")

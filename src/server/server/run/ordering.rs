@@ -12,7 +12,7 @@ use ringkeeper_storage::recovery::Recovery;
 
 use super::clients::cnxns;
 use super::member::MemberEnds;
-use super::{StopReason, flush_engine, flushes_in_flight};
+use super::{StopReason, flushes_in_flight};
 use crate::config::Config;
 use crate::config::placement::Plan;
 #[cfg(feature = "jemalloc")]
@@ -70,7 +70,7 @@ impl OrderingThread {
                 engine,
                 Log::new(recovered.end, flushes).with_force_sync(force_sync).with_overlap(true),
             ),
-            disk: Disk::new(&config.log_dir(), flush_engine(&config), force_sync, flushes),
+            disk: Disk::new(&config.log_dir(), config.log.flush_engine, force_sync, flushes),
             found,
             ends,
             questions: Arc::clone(&shared),

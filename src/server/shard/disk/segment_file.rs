@@ -8,13 +8,14 @@ use std::cell::RefCell;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use ringkeeper_core::log::records::{Allocate, Blocks, ordinary_memory};
-use ringkeeper_storage::direct;
 use ringkeeper_storage::mmap::MappedWriter;
 use rustix::fs::{FlockOperation, flock};
+use tracing::Dispatch;
+use tracing::instrument::WithSubscriber as _;
 
 use crate::config::FlushEngine;
 use crate::runtime;
@@ -75,42 +76,6 @@ impl<F: Send + 'static> Opened<F> {
     }
 }
 
-/// The engine for the files in the directory of `path`. If the system does not support [`FlushEngine::Direct`], this is
-/// [`FlushEngine::Thread`], with a warning.
-pub async fn usable_engine(path: &Path, asked: FlushEngine) -> FlushEngine {
-    let file = path.to_owned();
-    if asked != FlushEngine::Direct {
-        return asked;
-    }
-    let Some(obstacle) = runtime::blocking(move || obstacle_to_direct(&file)).await else { return asked };
-    tracing::warn!(
-        "The log in {} is flushed with fdatasync, which takes longer than writes with O_DIRECT: {obstacle}. \
-         Set ringkeeper.flushEngine=thread to use it without this warning",
-        path.parent().unwrap_or(path).display()
-    );
-    FlushEngine::Thread
-}
-
-fn obstacle_to_direct(path: &Path) -> Option<String> {
-    if let Err(error) = direct::open(path, File::options().write(true))
-        && error.raw_os_error() == Some(libc::EINVAL)
-        && !is_tmpfs(path)
-    {
-        return Some("its file system has no O_DIRECT".to_owned());
-    }
-    // glommio expects the device with minor number 0 to be a disk, and panics if it is a partition. The first partition
-    // with a device number from the extended range, as with software RAID, is 259:0.
-    let major = rustix::fs::major(path.metadata().ok()?.dev());
-    let disk = Path::new("/sys/dev/block").join(format!("{major}:0"));
-    let is_partition = disk.join("partition").exists();
-    is_partition.then(|| format!("the device {major}:0 is a partition, not a whole disk, which glommio cannot handle"))
-}
-
-/// On tmpfs, glommio works without the flag.
-fn is_tmpfs(path: &Path) -> bool {
-    rustix::fs::statfs(path).is_ok_and(|stat| stat.f_type == libc::TMPFS_MAGIC)
-}
-
 impl SegmentFile {
     /// Opens a prepared segment for at most `flushes_max` flushes at a time. `force_sync` as for
     /// [`SegmentFile::write_durably`].
@@ -127,11 +92,14 @@ impl SegmentFile {
         match engine {
             FlushEngine::Direct => {
                 let mut options = OpenOptions::new();
-                options.read(true).write(true);
+                // Write-only, so that glommio's probe for polled I/O fails. Linux 6.1 accepts the probe on every device,
+                // and the shard would then busy-poll during each flush.
+                options.write(true);
                 if force_sync {
                     options.custom_flags(libc::O_DSYNC);
                 }
-                let file = options.dma_open(path).await?;
+                // glommio would log the failed probe as an error.
+                let file = options.dma_open(path).with_subscriber(Dispatch::none()).await?;
                 lock(file::descriptor(&file));
                 Ok(SegmentFile::Direct(file))
             }
@@ -160,7 +128,7 @@ impl SegmentFile {
     /// was told.
     pub async fn write_durably(&self, blocks: Blocks, at: u64, force_sync: bool) -> io::Result<usize> {
         match self {
-            SegmentFile::Direct(file) => Ok(file.write_at(unpack(blocks, DmaBuffer::trim_to_size), at).await?),
+            SegmentFile::Direct(file) => file::write_at(file, unpack(blocks, DmaBuffer::trim_to_size), at).await,
             SegmentFile::Thread(opened) => opened.flush(blocks, move |file, bytes| file.write_all_at(bytes, at)).await,
             SegmentFile::Mmap(opened) => opened.flush(blocks, move |map, bytes| map.write(at, bytes, force_sync)).await,
             #[cfg(any(test, feature = "sim"))]
@@ -206,6 +174,7 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
+    use crate::shard::disk::engine_choice::choose_engine;
 
     #[test]
     fn a_start_waits_while_a_segment_is_open_for_writing() {
@@ -214,7 +183,7 @@ mod tests {
         std::fs::write(&path, [0; 2 * 4096]).unwrap();
         let dir = dir.path().to_owned();
         runtime::run(async move {
-            let fastest = usable_engine(&path, FlushEngine::Direct).await;
+            let fastest = choose_engine(&path, None).await;
             for engine in [fastest, FlushEngine::Thread, FlushEngine::Mmap] {
                 let file = SegmentFile::open(&path, engine, true, 2).await.unwrap();
                 let other = SegmentFile::open(&path, engine, true, 2).await.unwrap();
