@@ -68,6 +68,11 @@ impl StorageError {
         }
     }
 
+    /// Whether another attempt fails in the same way until somebody changes the files.
+    pub fn is_permanent(&self) -> bool {
+        !matches!(self, StorageError::Io { .. })
+    }
+
     /// Whether the system denied access to a file that may be intact.
     pub fn is_denial(&self) -> bool {
         const DENIALS: [Errno; 6] = [Errno::ACCESS, Errno::PERM, Errno::LOOP, Errno::MFILE, Errno::NFILE, Errno::NOMEM];

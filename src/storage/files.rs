@@ -1,7 +1,7 @@
 //! The file operations whose order matters after a crash: create, flush, rename, remove, and flush the directory.
 //!
-//! In a release build, each function only calls the standard library. In a debug build, a thread can [`observe`] its
-//! own steps, and make all fail from some step on. So the simulator can crash between any two steps, and knows what a
+//! Each function only calls the standard library. With the feature `sim`, a thread can also `observe` its own steps,
+//! and make all fail from some step on. So the simulator can crash between any two steps, and knows what a
 //! power loss may undo. Flushes of the log are not here, because they use io_uring (`shard::disk`).
 
 use std::fs::{self, File, OpenOptions};

@@ -54,7 +54,8 @@ impl MappedFile {
         let file = File::open(path)?;
         let len = file.metadata()?.len().min(most);
         // SAFETY: a mapping is unsound if the file changes. The data directory is locked for this process. Segments are
-        // mapped during recovery, before the first write, or once they are full, and are never shortened.
+        // mapped during recovery, before the first write, or once they are full. Only a start shortens them, after
+        // its recovery.
         let map = unsafe { MmapOptions::new().len(len as usize).map(&file)? };
         if !map.is_empty() {
             map.advise(Advice::PopulateRead).or_else(|error| match Errno::from_io_error(&error) {

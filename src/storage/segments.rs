@@ -54,6 +54,8 @@ pub struct Recovered {
     pub applied: u64,
     /// An incomplete record at the end: the file, the offset, and its transaction.
     pub torn: Option<(PathBuf, u64, Zxid)>,
+    /// For each replayed segment that a later one continues: its number, and the end of its last record.
+    pub ends: BTreeMap<u64, u64>,
 }
 
 /// The file of a segment: `ringlog.` and its number as 16 hex digits. Apache ignores such names.
@@ -210,6 +212,20 @@ pub fn remove(dir: &Path, sequences: &[u64]) -> Result<(), StorageError> {
     sync_dir(dir)
 }
 
+/// Truncates the recovered segments that are mostly unused, after their last record. Each start begins a segment, so a
+/// crash loop would otherwise leave a whole one each time. A segment that cannot be truncated stays as it is.
+pub fn trim(dir: &Path, recovered: &mut Recovered) {
+    for segment in &mut recovered.filled {
+        let used = recovered.ends.get(&segment.sequence).map(|end| file_bytes(*end));
+        let Some(used) = used.filter(|used| *used < segment.bytes / 2) else { continue };
+        let path = path(dir, segment.sequence);
+        match OpenOptions::new().write(true).open(&path).and_then(|file| file.set_len(used)) {
+            Ok(()) => segment.bytes = used,
+            Err(error) => tracing::warn!("Cannot free the unused part of {}: {error}", path.display()),
+        }
+    }
+}
+
 /// Waits until no segment is open for writing. The caller must have locked the directory, so only the kernel can still
 /// write: it finishes the last flush of a process that has ended. Without this wait, the log might lack a record that
 /// appears later, or the flush might overwrite new records.
@@ -240,13 +256,18 @@ pub fn sync_dir(dir: &Path) -> Result<(), StorageError> {
 /// Errors: `StorageFull` if there is no room for a new file of this size. Without this check, each attempt on a full
 /// disk would write zeros until the last block is used, and free them again.
 fn check_room(path: &Path, bytes: u64) -> io::Result<()> {
-    let Ok(system) = rustix::fs::statvfs(path.parent().unwrap_or(path)) else { return Ok(()) };
-    let free = if rustix::process::geteuid().is_root() { system.f_bfree } else { system.f_bavail };
     // A crash may have left the beginning of the file.
     let present = path.metadata().map_or(0, |file| 512 * file.blocks());
+    let free = free_bytes(path.parent().unwrap_or(path));
+    if free.saturating_add(present) < bytes { Err(Errno::NOSPC.into()) } else { Ok(()) }
+}
+
+/// The space that this process can use on the disk of a directory; `u64::MAX` if it is unknown.
+pub fn free_bytes(dir: &Path) -> u64 {
     // Some file systems do not know their size.
-    let is_known = system.f_blocks > 0;
-    if is_known && free.saturating_mul(system.f_frsize) + present < bytes { Err(Errno::NOSPC.into()) } else { Ok(()) }
+    let Some(system) = rustix::fs::statvfs(dir).ok().filter(|system| system.f_blocks > 0) else { return u64::MAX };
+    let free = if rustix::process::geteuid().is_root() { system.f_bfree } else { system.f_bavail };
+    free.saturating_mul(system.f_frsize)
 }
 
 /// Allocates blocks that read as zeros, without writing them. Only ext4 and xfs promise that a write to them succeeds
@@ -316,6 +337,7 @@ fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) -> Result<Rec
         end: SegmentLink { zxid: start, ..SegmentLink::default() },
         applied: 0,
         torn: None,
+        ends: BTreeMap::new(),
     };
     let mut last_used: Option<(u64, PathBuf, SegmentLink)> = None;
     for (index, (sequence, path)) in needed.iter().enumerate() {
@@ -384,7 +406,8 @@ fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) -> Result<Rec
         recovered.filled.push(SealedSegment { sequence, before, last: end.zxid, bytes });
         recovered.end = end;
         recovered.torn = walk.torn.map(|zxid| (path.clone(), end.end, zxid));
-        last_used = Some((sequence, path, end));
+        let continued = last_used.replace((sequence, path, end));
+        recovered.ends.extend(continued.map(|(sequence, _, link)| (sequence, link.end)));
         if end.zxid >= through {
             break;
         }
@@ -811,7 +834,7 @@ mod tests {
         let log = Log::new(SegmentLink::default(), 1);
         for end in ends[..ends.len() - 3].iter().step_by(4) {
             // A snapshot releases some segments. One is removed, and one recycled, before the others.
-            upkeep.release(&log, &[Zxid(1000), Zxid(1000), *end], false);
+            upkeep.release(&log, &[Zxid(1000), Zxid(1000), *end]);
             remove(dir.path(), upkeep.next_surplus().as_slice()).unwrap();
             let segment = upkeep.next_segment(&log, 0).unwrap();
             assert!(segment.recycled.is_some(), "there are some");

@@ -62,6 +62,22 @@ pub fn note(snapshot_dir: &Path, taken: SnapshotId) -> Result<(), StorageError> 
     write(snapshot_dir, &taken.to_text())
 }
 
+/// Like [`note`], for the snapshot that a start has loaded. On a full disk, a marker stays if [`check`] accepts it.
+pub fn note_loaded(snapshot_dir: &Path, loaded: SnapshotId) -> Result<(), StorageError> {
+    match note(snapshot_dir, loaded) {
+        Err(error) if error.is_full() && agrees(snapshot_dir, &noted(snapshot_dir), loaded)? => Ok(()),
+        noted => noted,
+    }
+}
+
+/// Whether the log may be applied to the snapshot `loaded`, according to the snapshots in the marker.
+fn agrees(snapshot_dir: &Path, noted: &[SnapshotId], loaded: SnapshotId) -> Result<bool, StorageError> {
+    let Some(last) = noted.first() else { return Ok(true) };
+    // If it is there, but corrupt, an older one and the log lead to the same state.
+    let is_there = || snapshot::list_by_name(snapshot_dir).map(|all| all.iter().any(|file| file.zxid == last.zxid));
+    Ok(noted.contains(&loaded) || loaded.zxid != last.zxid && is_there()?)
+}
+
 /// Notes that this snapshot is about to be written. The process may end before [`note`], and the next start finds the
 /// snapshot then.
 pub fn expect(snapshot_dir: &Path, next: SnapshotId) -> Result<(), StorageError> {
@@ -144,9 +160,7 @@ pub fn check(dirs: &DataDirs, file: &Path, begun: SnapshotId) -> Result<(), Stor
     let name = file.file_name().unwrap_or_default().display();
     let other =
         if begun.zxid == last.zxid { "another file of this name".to_owned() } else { snapshot::file_name(last.zxid) };
-    // If it is there, but damaged, an older one and the log lead to the same state.
-    let is_there = || snapshot::list_by_name(&dirs.snapshots).map(|all| all.iter().any(|file| file.zxid == last.zxid));
-    if noted.contains(&begun) || begun.zxid != last.zxid && is_there()? {
+    if agrees(&dirs.snapshots, &noted, begun)? {
         return Ok(());
     }
     let log = dirs.log.join(SEGMENT);

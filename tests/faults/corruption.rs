@@ -115,7 +115,9 @@ fn a_corrupt_server_recovers_or_names_the_corruption() {
                 // If the two epochs contradict each other, either file may be corrupt.
                 let name = if name.ends_with("Epoch") { "Epoch" } else { name };
                 let is_named = printed.lines().any(|line| line.contains(" ERROR ") && line.contains(name));
-                assert!(code == Some(1) && is_named, "{what}: {code:?}\n{printed}");
+                // An I/O error may be transient, so systemd should try again.
+                let expected = if kind == Corruption::Unreadable { 1 } else { 3 };
+                assert!(code == Some(expected) && is_named, "{what}: {code:?}\n{printed}");
             }
         }
         *ends.entry((kind, end)).or_default() += 1;

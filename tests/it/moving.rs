@@ -162,7 +162,7 @@ fn a_log_without_snapshots_prevents_the_start_with_advice() {
     server.kill();
     remove_all(&server.log_dir(), "snapshot.");
     let (code, said) = server.start_in_vain();
-    assert_eq!(code, Some(1), "{said}");
+    assert_eq!(code, Some(3), "{said}");
     for words in ["No snapshot found, but there are log entries", "may be the only copy", "ringlog.*"] {
         assert!(said.contains(words), "{words:?} is not said: {said}");
     }
@@ -214,7 +214,7 @@ fn a_log_of_apache_that_went_missing_is_named() {
         fs::remove_file(server.log_dir().join(name)).expect("it is there");
     }
     let (code, said) = server.start_in_vain();
-    assert_eq!(code, Some(1), "{said}");
+    assert_eq!(code, Some(3), "{said}");
     assert!(said.contains("log.3c is missing") && !said.contains("damaged"), "{said}");
 }
 
@@ -249,7 +249,7 @@ fn a_restore_by_file_names_is_not_undone_by_the_log() {
     remove_all(&server.log_dir(), "snapshot.");
     fs::write(&backup, bytes).expect("it can be written");
     let (code, said) = server.start_in_vain();
-    assert_eq!(code, Some(1), "{said}");
+    assert_eq!(code, Some(3), "{said}");
     assert!(said.contains("To return to the state in snapshot.") && !said.contains("damaged"), "{said}");
     remove_all(&server.log_dir(), "ringlog.");
     server.start();

@@ -112,9 +112,8 @@ impl Log {
 
     /// Adds a prepared segment. Segments are used in this order.
     pub fn add_spare(&mut self, spare: SpareSegment) {
-        let last = self.spares.back().or(self.current.as_ref().map(|segment| &segment.spare));
         assert!(
-            last.is_none_or(|last| last.sequence < spare.sequence),
+            self.last_segment().is_none_or(|last| last.sequence < spare.sequence),
             "segments are used in the order of their numbers"
         );
         self.spares.push_back(spare);
@@ -148,8 +147,16 @@ impl Log {
 
     /// Whether less than this fraction of the last segment is left after `bytes` more bytes. See [`Log::room`].
     pub fn is_short(&self, part: u64, bytes: usize) -> bool {
-        let last = self.spares.back().or(self.current.as_ref().map(|segment| &segment.spare));
-        last.is_none_or(|last| self.room() < bytes as u64 + last.bytes / part)
+        self.last_segment().is_none_or(|last| self.room() < bytes as u64 + last.bytes / part)
+    }
+
+    /// The size of the last segment, prepared or current; 0 without one.
+    pub fn last_segment_bytes(&self) -> u64 {
+        self.last_segment().map_or(0, |last| last.bytes)
+    }
+
+    fn last_segment(&self) -> Option<&SpareSegment> {
+        self.spares.back().or(self.current.as_ref().map(|segment| &segment.spare))
     }
 
     /// The bytes that fit into the log without another segment, however they are divided into records. Only the last

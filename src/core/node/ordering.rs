@@ -146,6 +146,8 @@ pub struct OrderingState {
     passed_over: Vec<SpareSegment>,
     /// Size of the next segment, if the next record does not fit into one of the usual size.
     wanted_segment_bytes: u64,
+    /// A request has begun to wait for a larger segment than usual, and the driver does not know yet.
+    wants_larger_segment: bool,
 }
 
 impl OrderingState {
@@ -166,6 +168,7 @@ impl OrderingState {
             logged: LogVolume::default(),
             passed_over: Vec::new(),
             wanted_segment_bytes: 0,
+            wants_larger_segment: false,
         }
     }
 
@@ -226,9 +229,22 @@ impl OrderingState {
         std::mem::take(&mut self.passed_over)
     }
 
-    /// Size of the next segment; 0 for the usual size.
+    /// The least size of the next segment, for a transaction or a request that waits for it; 0 for the usual size.
     pub fn wanted_segment_bytes(&self) -> u64 {
-        self.wanted_segment_bytes
+        let held = self.held.asks.iter().filter_map(|(_, ask)| self.oversized_bytes(ask));
+        // Twice the reserve for deletes, which is a fraction of the whole segment.
+        let with_reserve = |bytes| format::segment_bytes_for(bytes + 2 * bytes / RESERVED_FOR_DELETES as usize);
+        held.map(with_reserve).fold(self.wanted_segment_bytes, u64::max)
+    }
+
+    /// The log space for a write of a standalone server, if it is larger than the last prepared segment.
+    fn oversized_bytes(&self, ask: &OrderingRequest) -> Option<usize> {
+        let (Engine::Standalone(pipeline), OrderingRequest::Writes(writes)) = (&self.engine, ask) else { return None };
+        let write = writes.first();
+        // The first is an upper bound, which is far too high for a multi of recursive deletes.
+        let payload_bytes = write.op.bytes().min(2 * write.sent.body.len());
+        let bytes = pipeline.bytes_with(1, payload_bytes) - pipeline.bytes_with(0, 0);
+        (self.log.spares() > 0 && bytes as u64 > self.log.room()).then_some(bytes)
     }
 
     /// Starts the log again after `zxid`, because all files were replaced.
@@ -343,6 +359,7 @@ impl OrderingState {
         let lacks_room = is_stalled || (!has_ample_room && self.lacks_room_for(&ask));
         let is_behind = self.held.is_behind(&ask) && !planted::is(Bug::HeldOvertaken);
         if cnxn_of(&ask).is_some() && (lacks_room || is_behind) {
+            self.wants_larger_segment |= self.oversized_bytes(&ask).is_some();
             return self.held.push(now, ask);
         }
         match &mut self.engine {
@@ -365,8 +382,8 @@ impl OrderingState {
     fn lacks_room_for(&self, ask: &OrderingRequest) -> bool {
         let Engine::Standalone(pipeline) = &self.engine else { return false };
         if self.log.spares() >= SPARES_READY && !self.out_of_segments && !pipeline.has_proposals() {
-            // Waiting cannot help: a larger segment than usual is prepared only once its record waits.
-            return false;
+            // Only a larger segment than usual would add room.
+            return self.oversized_bytes(ask).is_some();
         }
         let is_short = |part| self.is_short_of_room(part, 0, 0);
         let OrderingRequest::Writes(writes) = ask else { return is_short(RESERVED_FOR_DELETES) };
@@ -443,11 +460,12 @@ impl OrderingState {
         let before = self.log.current_sequence();
         while let Some((proposals, logged)) = self.unlogged.front_mut() {
             while let Some((zxid, payload)) = proposals.get(*logged) {
-                if !self.log.fits(payload.len()) {
-                    self.wanted_segment_bytes = format::segment_bytes_for(payload.len());
-                    // Remove prepared segments that are too small for it.
-                    self.passed_over.extend(std::iter::from_fn(|| self.log.pass_over_spare()));
-                    return true;
+                while !self.log.fits(payload.len()) {
+                    let Some(too_small) = self.log.pass_over_spare() else {
+                        self.wanted_segment_bytes = format::segment_bytes_for(payload.len());
+                        return true;
+                    };
+                    self.passed_over.push(too_small);
                 }
                 self.log.append(zxid, payload);
                 self.logged.transactions += 1;
@@ -462,7 +480,7 @@ impl OrderingState {
         if is_rolled {
             self.wanted_segment_bytes = 0;
         }
-        is_rolled
+        std::mem::take(&mut self.wants_larger_segment) || is_rolled
     }
 
     /// Reuses the memory of logged proposals.
@@ -700,6 +718,34 @@ mod tests {
         ordering.order(Instant(0), WallMs(0), Vec::from(released).drain(..));
         take_turn(&mut ordering);
         assert!(ordering.held.asks.is_empty() && ordering.safe_state().unwrap().0.tree().get("/a").is_some());
+    }
+
+    /// The disk may be full, although the server has all its segments.
+    #[test]
+    fn a_write_larger_than_a_segment_is_accepted_only_once_its_segment_exists() {
+        let (mut ordering, session) = on_a_full_disk_after(create("/lock", 0));
+        let other = open_session(&mut ordering, OTHER_CNXN);
+        ordering.out_of_segments = false;
+        for sequence in [2, 3] {
+            ordering.log.add_spare(SpareSegment { sequence, bytes: SEGMENT_BYTES, salt: 7 });
+        }
+        let large = write(session, 1, create("/large", 3 * SEGMENT_BYTES as usize));
+        ordering.order(Instant(0), WallMs(0), vec![large].drain(..));
+        ordering.pump(Instant(0));
+        assert!(ordering.write_log() && !ordering.is_stalled(), "it asks for a segment");
+        ordering.order(Instant(0), WallMs(0), vec![writes(OTHER_CNXN, other, 1, vec![delete("/lock")])].drain(..));
+        take_turn(&mut ordering);
+        assert!(!has(&ordering, "/lock") && !has(&ordering, "/large") && ordering.take_released().is_none());
+
+        let bytes = ordering.wanted_segment_bytes();
+        ordering.log.add_spare(SpareSegment { sequence: 4, bytes, salt: 7 });
+        assert_eq!(ordering.wanted_segment_bytes(), 0);
+        let released = ordering.take_released().expect("there is room");
+        ordering.order(Instant(0), WallMs(0), Vec::from(released).drain(..));
+        take_turn(&mut ordering);
+        assert!(has(&ordering, "/large") && !ordering.is_stalled());
+        assert_eq!((ordering.log.current_sequence(), ordering.take_passed_over().len()), (Some(4), 2));
+        assert!(!ordering.is_short_of_room(RESERVED_FOR_DELETES, 0, 0));
     }
 
     #[test]

@@ -8,6 +8,9 @@
 //! | prepare a segment | [`Upkeep::next_segment`] | [`Upkeep::segment_made`] or [`Upkeep::segment_failed`] |
 //! | remove segments | [`Upkeep::next_surplus`], [`Upkeep::make_room`] | |
 //! | write a snapshot | [`Upkeep::next_snapshot`] | [`Upkeep::snapshot_written`] or [`Upkeep::snapshot_failed`] |
+//!
+//! While [space is low](Upkeep::is_space_low), the log shrinks in this order: released segments are removed, the log of
+//! older snapshots is released, and a new snapshot is taken. New segments are smaller then.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -37,9 +40,15 @@ const SNAPSHOT_RETRY_MAX_MS: u64 = 3_600_000;
 /// log is no larger than the snapshot, which bounds the time of its replay.
 const SMALL_SNAPSHOT_BYTES: u64 = 16 << 20;
 /// A snapshot is due when more full-size segments than this follow the newest one, unless it is larger than they are.
-/// Each start begins a segment, so a server that crashes often would otherwise fill the disk before `snapCount` is
-/// reached.
+/// This bounds the log of large transactions, and of a server that crashes often: each start begins a segment.
 const SEGMENTS_AFTER_SNAPSHOT_MAX: u64 = 8;
+/// For that limit, a segment counts as at least this fraction of a full-size one, which bounds the number of files.
+const SEGMENT_WEIGHT_MIN: u64 = 16;
+/// Space is low if less than this fraction of the log's size is free. A new segment takes at most this fraction of the
+/// free space, so that a snapshot has room.
+const FREE_FRACTION: u64 = 4;
+/// Low space makes no segment smaller than this, because a fraction of each is the reserve for deletes.
+const LOW_SPACE_SEGMENT_BYTES_MIN: u64 = 4 << 20;
 /// With flushes of this mean size, new segments are not filled with zeros. Each flush then also commits the file
 /// system's journal, which costs a disk about as much time as writing so many zeros.
 const LARGE_FLUSH_BYTES: u64 = 256 << 10;
@@ -106,7 +115,11 @@ pub struct Upkeep {
     next_bytes: u64,
     /// Segments with transactions, oldest first, without the current one.
     filled: VecDeque<SealedSegment>,
+    /// The total size of `filled`.
+    log_bytes: u64,
     recyclable: Recyclable,
+    /// Free space on the disk of the log; `u64::MAX` if it is unknown.
+    free_bytes: u64,
     /// Number of segments that were filled between the two newest snapshots.
     interval_segments: usize,
     /// For each link that is sending the log: the transaction after which the log must stay.
@@ -151,8 +164,10 @@ impl Upkeep {
             settings,
             next_sequence: found.next_sequence,
             next_bytes: largest.clamp(settings.first_segment_bytes, settings.segment_bytes),
+            log_bytes: found.filled.iter().map(|segment| segment.bytes).sum(),
             filled: found.filled.into(),
             recyclable: Recyclable::default(),
+            free_bytes: u64::MAX,
             interval_segments: 0,
             pins: BTreeMap::new(),
             stored: Stored { after, snapshot_bytes: found.snapshot_bytes },
@@ -173,14 +188,35 @@ impl Upkeep {
         self.stored
     }
 
-    /// The next segment to prepare, if one is missing. The next record needs at least `bytes_min`.
+    /// Sets the free space on the disk of the log: 0 after the disk has refused a segment, `u64::MAX` if it is unknown.
+    pub fn set_free_bytes(&mut self, free_bytes: u64) {
+        self.free_bytes = free_bytes;
+    }
+
+    /// Whether the disk has no room for a snapshot and the prepared segments, or the log has taken most of it.
+    pub fn is_space_low(&self) -> bool {
+        let needed = self.stored.snapshot_bytes + SPARES_READY as u64 * self.next_bytes;
+        self.free_bytes < needed.max(self.log_bytes / FREE_FRACTION)
+    }
+
+    /// Whether space is low, and [`Upkeep::release`] or [`Upkeep::make_room`] may free some.
+    pub fn can_make_room(&self) -> bool {
+        let is_covered = |oldest: &SealedSegment| Some(oldest.last) <= self.newest_snapshot;
+        self.is_space_low() && (self.recyclable.len() > 1 || self.filled.front().is_some_and(is_covered))
+    }
+
+    /// The next segment to prepare, if one is missing, or if the last one is smaller than `bytes_min`, which a waiting
+    /// write needs.
     pub fn next_segment(&mut self, log: &Log, bytes_min: u64) -> Option<NewSegment> {
-        if log.spares() >= SPARES_READY {
+        if log.spares() >= SPARES_READY && log.last_segment_bytes() >= bytes_min {
             return None;
         }
-        let bytes = self.next_bytes.max(bytes_min);
+        let usual = self.next_bytes.max(bytes_min);
+        let recycled = self.recyclable.take(usual);
+        let affordable = 1 << (self.free_bytes / FREE_FRACTION).max(LOW_SPACE_SEGMENT_BYTES_MIN).ilog2();
+        let bytes = if recycled.is_some() { usual } else { self.next_bytes.min(affordable).max(bytes_min) };
         let wants_zeros = log.mean_flush_bytes() < LARGE_FLUSH_BYTES;
-        Some(NewSegment { sequence: self.next_sequence, bytes, recycled: self.recyclable.take(bytes), wants_zeros })
+        Some(NewSegment { sequence: self.next_sequence, bytes, recycled, wants_zeros })
     }
 
     pub fn segment_made(&mut self, segment: NewSegment) {
@@ -205,6 +241,7 @@ impl Upkeep {
         let is_any = !filled.is_empty();
         for segment in filled {
             self.next_bytes = (2 * self.next_bytes).min(self.settings.segment_bytes);
+            self.log_bytes += segment.bytes;
             self.filled.push_back(segment);
         }
         // Flushes of older segments than the current one may be pending.
@@ -214,42 +251,67 @@ impl Upkeep {
     /// Releases segments that no start needs, whichever of the newest snapshots it loads, and that no link is sending.
     /// `snapshots` are those on disk, newest first. Pass [`Upkeep::stored`] on before removing or reusing a segment.
     ///
-    /// `is_full`: the disk is full, so no segment stays that is older than all snapshots.
-    ///
     /// A clean-up job may always leave fewer than [`SNAPSHOTS_COVERED`]. Then the segments that are older than all
     /// snapshots are released once there are too many of them.
-    pub fn release(&mut self, log: &Log, snapshots: &[Zxid], is_full: bool) {
+    ///
+    /// While space is low, fewer snapshots keep their log, down to the newest one. Returns the oldest that does, if an
+    /// older one has lost its log that way.
+    pub fn release(&mut self, log: &Log, snapshots: &[Zxid]) -> Option<Zxid> {
         if let [newest, before, ..] = snapshots {
             let is_between = |segment: &&SealedSegment| *before < segment.last && segment.last <= *newest;
             self.interval_segments = self.filled.iter().filter(is_between).count();
         }
-        let older_max = if is_full { 0 } else { SNAPSHOTS_COVERED * self.segments_after_snapshot_max() };
+        let is_low = self.is_space_low();
+        let older_max = if is_low { 0 } else { SNAPSHOTS_COVERED * self.segments_after_snapshot_max() };
         let has_more_before =
             |oldest: &&Zxid| self.filled.get(older_max).is_some_and(|segment| segment.last <= **oldest);
-        let oldest = snapshots.get(SNAPSHOTS_COVERED - 1).or_else(|| snapshots.last().filter(has_more_before));
-        let Some(oldest) = oldest else { return };
-        let zxid = self.pins.values().fold(*oldest, |zxid, pinned| zxid.min(*pinned));
-        for segment in take_covered(&mut self.filled, zxid, log.oldest_segment_in_use()) {
+        if let Some(oldest) = snapshots.get(SNAPSHOTS_COVERED - 1).or_else(|| snapshots.last().filter(has_more_before))
+        {
+            self.release_through(log, *oldest);
+        }
+        // A later file than `newest_snapshot` may be corrupt: the start has passed over it.
+        let newest = self.newest_snapshot.filter(|newest| is_low && snapshots.contains(newest))?;
+        let mut oldest_with_log = None;
+        for zxid in snapshots.iter().take(SNAPSHOTS_COVERED - 1).rev().filter(|zxid| **zxid <= newest) {
+            if self.recyclable.len() <= 1 && self.release_through(log, *zxid) {
+                oldest_with_log = Some(*zxid);
+            }
+        }
+        oldest_with_log
+    }
+
+    /// Releases the segments that a start from this snapshot does not need. Returns whether there were any.
+    fn release_through(&mut self, log: &Log, snapshot: Zxid) -> bool {
+        let zxid = self.pins.values().fold(snapshot, |zxid, pinned| zxid.min(*pinned));
+        let covered = take_covered(&mut self.filled, zxid, log.oldest_segment_in_use());
+        for segment in &covered {
             if !planted::is(Bug::ReleasedLogOffered) {
                 self.stored.after = self.stored.after.max(segment.last);
             }
+            self.log_bytes -= segment.bytes;
             self.recyclable.keep(segment.sequence, segment.bytes);
         }
+        !covered.is_empty()
     }
 
     /// The next segment to remove, if more are released than will be reused, or if the log has outgrown it. Removing
     /// one at a time spares the disk, and the others can still be reused meanwhile.
     pub fn next_surplus(&mut self) -> Option<u64> {
         let outgrown = self.recyclable.take_smaller(self.next_bytes);
-        outgrown.or_else(|| self.recyclable.take_surplus(RECYCLED_MIN.max(self.interval_segments)))
+        outgrown.or_else(|| Some(self.recyclable.take_surplus(RECYCLED_MIN.max(self.interval_segments))?.0))
     }
 
-    /// Handles a full disk: returns all surplus segments, and old ones whose size does not fit the next one, to be
-    /// removed in this order.
+    /// Handles low space or a failed segment. Returns the released segments to remove, in this order: surplus ones, old
+    /// ones whose size does not fit the next one, and more until space is no longer low. The last one stays for reuse.
     pub fn make_room(&mut self, bytes_min: u64) -> Vec<u64> {
-        let mut gone: Vec<u64> = std::iter::from_fn(|| self.recyclable.take_surplus(RECYCLED_MIN)).collect();
-        gone.extend(self.recyclable.take_unfit(self.next_bytes.max(bytes_min)));
-        gone
+        let (mut gone, usual) = (Vec::new(), self.next_bytes.max(bytes_min));
+        loop {
+            let kept = if self.is_space_low() { 1 } else { RECYCLED_MIN };
+            let next = self.recyclable.take_surplus(kept).or_else(|| self.recyclable.take_unfit(usual));
+            let Some((sequence, bytes)) = next else { return gone };
+            self.free_bytes = self.free_bytes.saturating_add(bytes);
+            gone.push(sequence);
+        }
     }
 
     /// Keeps the log after this transaction until [`Upkeep::needs_log_no_more`] for this link.
@@ -288,8 +350,7 @@ impl Upkeep {
 
     /// The segments that a start from the newest snapshot needs, without the current one.
     pub fn needed_segments(&self) -> impl Iterator<Item = u64> {
-        let newest = self.newest_snapshot.unwrap_or(Zxid::ZERO);
-        self.filled.iter().filter(move |segment| segment.last > newest).map(|segment| segment.sequence)
+        self.after_newest_snapshot().map(|segment| segment.sequence)
     }
 
     /// Whether the newest snapshot ends with this transaction.
@@ -341,6 +402,19 @@ impl Upkeep {
             || is_due(transactions, count, written, self.stored.snapshot_bytes)
             || bytes.is_some_and(|bytes| written > bytes)
             || self.has_many_segments()
+            || self.is_space_low() && !self.is_newest(newest) && self.would_free_space()
+    }
+
+    /// Whether no released segment can be removed, and a snapshot would release more than twice its size of log.
+    fn would_free_space(&self) -> bool {
+        let uncovered = || self.after_newest_snapshot().map(|segment| segment.bytes).sum::<u64>();
+        self.recyclable.len() <= 1 && uncovered() > 2 * self.stored.snapshot_bytes
+    }
+
+    /// The full segments that a start from the newest snapshot needs, newest first.
+    fn after_newest_snapshot(&self) -> impl Iterator<Item = &SealedSegment> {
+        let newest = self.newest_snapshot.unwrap_or(Zxid::ZERO);
+        self.filled.iter().rev().take_while(move |segment| segment.last > newest)
     }
 
     fn segments_after_snapshot_max(&self) -> usize {
@@ -349,9 +423,9 @@ impl Upkeep {
 
     /// Whether too many full segments follow the newest snapshot. Small ones count by their size.
     fn has_many_segments(&self) -> bool {
-        let (newest, full_size) = (self.newest_snapshot.unwrap_or(Zxid::ZERO), self.settings.segment_bytes);
-        let after = self.filled.iter().rev().take_while(|segment| segment.last > newest);
-        let bytes: u64 = after.map(|segment| segment.bytes.min(full_size)).sum();
+        let full_size = self.settings.segment_bytes;
+        let weight = |segment: &SealedSegment| segment.bytes.clamp(full_size / SEGMENT_WEIGHT_MIN, full_size);
+        let bytes: u64 = self.after_newest_snapshot().map(weight).sum();
         bytes > self.segments_after_snapshot_max() as u64 * full_size
     }
 
@@ -390,6 +464,7 @@ impl Upkeep {
     /// Call this before all files are replaced or moved.
     pub fn forget_files(&mut self) {
         self.filled.clear();
+        self.log_bytes = 0;
         self.recyclable = Recyclable::default();
         self.newest_snapshot = None;
     }
@@ -432,12 +507,13 @@ impl Recyclable {
         self.segments.insert(sequence, bytes);
     }
 
-    /// Removes and returns the oldest segment, if there are more than `kept`.
-    fn take_surplus(&mut self, kept: usize) -> Option<u64> {
-        let oldest = self.segments.first_key_value().filter(|_| self.segments.len() > kept);
-        let sequence = *oldest?.0;
-        self.segments.remove(&sequence);
-        Some(sequence)
+    fn len(&self) -> usize {
+        self.segments.len()
+    }
+
+    /// Removes and returns the oldest segment and its size, if there are more than `kept`.
+    fn take_surplus(&mut self, kept: usize) -> Option<(u64, u64)> {
+        if self.segments.len() > kept { self.segments.pop_first() } else { None }
     }
 
     /// Removes and returns the oldest segment, if it has this size. One of another size stays until there are too many.
@@ -452,11 +528,9 @@ impl Recyclable {
         Some(oldest.remove_entry().0)
     }
 
-    /// Removes and returns the segments before the first one of this size, oldest first, to be deleted in this order.
-    fn take_unfit(&mut self, bytes: u64) -> Vec<u64> {
-        let unfit = self.segments.iter().take_while(|(_, size)| **size != bytes);
-        let count = unfit.count();
-        (0..count).filter_map(|_| self.segments.pop_first()).map(|(sequence, _)| sequence).collect()
+    /// Removes and returns the oldest segment and its size, unless it has this size.
+    fn take_unfit(&mut self, bytes: u64) -> Option<(u64, u64)> {
+        Some(self.segments.first_entry().filter(|oldest| *oldest.get() != bytes)?.remove_entry())
     }
 }
 
@@ -544,9 +618,8 @@ mod tests {
     fn the_log_stays_for_the_snapshots_that_are_left() {
         let log = Log::new(crate::log::format::SegmentLink::default(), 1);
         let left = |segments: u64, snapshots: &[i64]| {
-            let mut upkeep = upkeep(4096);
-            upkeep.filled = (1..=segments).map(segment).collect();
-            upkeep.release(&log, &snapshots.iter().copied().map(Zxid).collect::<Vec<_>>(), false);
+            let mut upkeep = growing(1 << 16, (1..=segments).map(segment).collect(), 4096);
+            upkeep.release(&log, &snapshots.iter().copied().map(Zxid).collect::<Vec<_>>());
             upkeep.filled.len()
         };
         assert_eq!([left(5, &[500, 400, 300]), left(5, &[500, 400]), left(5, &[])], [2, 5, 5]);
@@ -579,10 +652,9 @@ mod tests {
     #[test]
     fn as_many_segments_are_kept_for_reuse_as_the_last_interval_needed() {
         let log = Log::new(crate::log::format::SegmentLink::default(), 1);
-        let mut upkeep = upkeep(4096);
-        upkeep.filled = (1..=90).map(segment).collect();
+        let mut upkeep = growing(1 << 16, (1..=90).map(segment).collect(), 4096);
         let mut removed = |snapshots: [i64; 3]| {
-            upkeep.release(&log, &snapshots.map(Zxid), false);
+            upkeep.release(&log, &snapshots.map(Zxid));
             std::iter::from_fn(|| upkeep.next_surplus()).count()
         };
         assert_eq!(removed([9000, 6000, 3500]), 35 - 30);
@@ -590,6 +662,57 @@ mod tests {
         upkeep.interval_segments = 30;
         upkeep.recyclable.keep(61, 1 << 16);
         assert_eq!(upkeep.make_room(0).len(), 1, "a full disk needs the room");
+    }
+
+    #[test]
+    fn low_space_releases_the_log_of_older_snapshots_and_then_takes_a_new_one() {
+        let log = Log::new(crate::log::format::SegmentLink::default(), 1);
+        let mut upkeep = growing(1 << 16, (1..=8).map(segment).collect(), 4096);
+        let (snapshots, data_tree) = ([500, 200, 0].map(Zxid), state(800));
+        upkeep.snapshot_written(Zxid(500), 4096, 50);
+        let is_due = |upkeep: &Upkeep| upkeep.is_due(data_tree.tree().zxid(), logged(0));
+        assert_eq!((upkeep.release(&log, &snapshots), upkeep.filled.len(), is_due(&upkeep)), (None, 8, false));
+
+        upkeep.set_free_bytes(0);
+        assert_eq!((upkeep.release(&log, &snapshots), upkeep.filled.len()), (Some(Zxid(200)), 6));
+        assert_eq!(upkeep.make_room(0), [1], "one stays for reuse");
+        assert_eq!((upkeep.release(&log, &snapshots), upkeep.filled.len()), (Some(Zxid(500)), 3));
+        assert_eq!((upkeep.make_room(0), upkeep.is_space_low()), (vec![2, 3], false), "no more than needed");
+        assert_eq!(upkeep.stored().after, Zxid(500));
+
+        upkeep.set_free_bytes(0);
+        assert!(!is_due(&upkeep), "released segments are left");
+        upkeep.recyclable = Recyclable::default();
+        assert!(is_due(&upkeep));
+        upkeep.stored.snapshot_bytes = 2 << 16;
+        assert!(!is_due(&upkeep), "it would take most of the space that it frees");
+    }
+
+    #[test]
+    fn low_space_keeps_the_log_of_the_snapshot_that_was_loaded() {
+        let log = Log::new(crate::log::format::SegmentLink::default(), 1);
+        let left = |loaded: i64, on_disk: &[i64]| {
+            let mut upkeep = growing(1 << 16, (1..=8).map(segment).collect(), 4096);
+            upkeep.newest_snapshot = Some(Zxid(loaded));
+            upkeep.set_free_bytes(0);
+            upkeep.release(&log, &on_disk.iter().copied().map(Zxid).collect::<Vec<_>>());
+            upkeep.filled.len()
+        };
+        assert_eq!(left(700, &[700, 100, 0]), 1);
+        assert_eq!(left(100, &[700, 100, 0]), 7, "the later one is corrupt");
+        assert_eq!(left(700, &[100, 0]), 8, "it was deleted");
+    }
+
+    #[test]
+    fn a_new_segment_takes_at_most_a_quarter_of_the_free_space() {
+        let log = Log::new(crate::log::format::SegmentLink::default(), 1);
+        let mut upkeep = growing(64 << 20, Vec::new(), 4096);
+        upkeep.next_bytes = 64 << 20;
+        let mut mib = |free_mib: u64, bytes_min| {
+            upkeep.set_free_bytes(free_mib << 20);
+            upkeep.next_segment(&log, bytes_min).unwrap().bytes >> 20
+        };
+        assert_eq!([mib(256, 0), mib(255, 0), mib(57, 0), mib(0, 0), mib(57, 20 << 20)], [64, 32, 8, 4, 20]);
     }
 
     /// Logs and flushes transactions of this size until so many more segments were prepared. Returns those.
@@ -625,7 +748,7 @@ mod tests {
         };
         assert_eq!([0, 3, 5, 9].map(restarted), [1, 1, 4, 6], "a start continues with the size that it finds");
 
-        upkeep.release(&log, &[log.last_zxid(); SNAPSHOTS_COVERED], false);
+        upkeep.release(&log, &[log.last_zxid(); SNAPSHOTS_COVERED]);
         assert_eq!(std::iter::from_fn(|| upkeep.next_surplus()).collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
         assert_eq!(prepared(&mut upkeep, &mut log, 10_000, 1)[0].recycled, Some(6));
     }

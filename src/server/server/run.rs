@@ -91,6 +91,7 @@ impl RunError {
             RunError::Start(error) => error.exit_code(),
             RunError::Elections(_) => election_links::BindError::EXIT_CODE,
             RunError::Admin(_) => ADMIN_EXIT_CODE,
+            RunError::Storage(error) if error.is_permanent() => UNUSABLE_DATA_EXIT_CODE,
             _ => 1,
         }
     }
@@ -124,6 +125,8 @@ impl fmt::Display for RunError {
 
 /// Exit code if the AdminServer of a standalone server cannot start, as with Apache.
 const ADMIN_EXIT_CODE: u8 = 4;
+/// Exit code for corrupt or missing data, as for an unusable data directory. The systemd unit does not restart after it.
+const UNUSABLE_DATA_EXIT_CODE: u8 = 3;
 /// Memory for flushes that is registered with the rings of the ordering shard; larger flushes use other memory. It
 /// counts three times against the limit on locked memory, which is 8 MiB on most systems.
 const FLUSH_RING_BYTES: usize = 2 << 20;
@@ -320,7 +323,7 @@ fn recover(config: &Config) -> Result<Recovery, StorageError> {
         reads_before_snapshot: true,
         ..recovery::Options::default()
     };
-    let recovered = match recovery::recover(&dirs, &options) {
+    let mut recovered = match recovery::recover(&dirs, &options) {
         Err(error) if config.ensemble.is_some() && error.is_corruption() => {
             let aside = replace::set_aside(&dirs)?;
             tracing::error!(
@@ -340,8 +343,9 @@ fn recover(config: &Config) -> Result<Recovery, StorageError> {
     let may_begin = config.ensemble.as_ref().is_none_or(|ensemble| ensemble.db_autocreate);
     empty_dir::judge(&dirs, recovered.data_tree.tree().zxid(), may_begin)?;
     if let Some(begun) = recovered.begun {
-        snapshot_marker::note(&dirs.snapshots, begun)?;
+        snapshot_marker::note_loaded(&dirs.snapshots, begun)?;
     }
+    segments::trim(&dirs.log, &mut recovered.log);
     Ok(recovered)
 }
 
@@ -352,6 +356,8 @@ pub enum StopReason {
     Signal(i32),
     /// An error after which the server cannot continue.
     Fatal(String),
+    /// The start has found a file that cannot be used.
+    Storage(StorageError),
 }
 
 /// Locks the data directories for this process. The lock ends when the files are dropped.
@@ -427,6 +433,7 @@ fn serve(
     start(executor, &plan.cores_if_unpinned, move || ordering.run())?;
     match stop.recv() {
         Ok(StopReason::Fatal(what)) => Err(RunError::Fatal(what)),
+        Ok(StopReason::Storage(error)) => Err(RunError::Storage(error)),
         Ok(StopReason::Signal(_)) | Err(_) => close(&closing, stop),
     }
 }
@@ -438,6 +445,7 @@ fn close(closing: &GracefulShutdown, stop: &mpsc::Receiver<StopReason>) -> Resul
     while !closing.is_done() {
         match stop.recv_timeout(shutdown::POLL) {
             Ok(StopReason::Fatal(what)) => return Err(RunError::Fatal(what)),
+            Ok(StopReason::Storage(error)) => return Err(RunError::Storage(error)),
             Ok(StopReason::Signal(_)) => {
                 tracing::warn!("A second signal: ending without the last snapshot");
                 return Ok(());

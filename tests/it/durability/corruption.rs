@@ -291,7 +291,7 @@ fn a_server_goes_on_after_a_torn_tail() {
 #[track_caller]
 fn check_refused(server: &mut Server, file: &Path, at: Option<u64>, zxid: Option<i64>) {
     let (code, said) = server.start_in_vain();
-    assert_eq!(code, Some(1), "{said}");
+    assert_eq!(code, Some(3), "systemd would restart it: {said}");
     let name = file.file_name().expect("a file").to_str().expect("UTF-8");
     let mut words = vec![name.to_owned()];
     words.extend(at.map(|at| format!("at byte {at}:")));

@@ -364,6 +364,23 @@ fn segments_are_used_again_and_the_log_stays_in_one_piece() {
     assert!(segment_numbers(&server)[0] > 1, "{:?}", segment_numbers(&server));
 }
 
+#[test]
+fn a_crash_loop_does_not_leave_a_whole_segment_each_time() {
+    const SEGMENT_BYTES: u64 = 4 << 20;
+    let mut server = Server::run(&format!("ringkeeper.segmentBytes={SEGMENT_BYTES}\n"));
+    for round in 0..15 {
+        server.client().call(&create(&format!("/{round}"), None)).ok();
+        server.kill();
+        server.start();
+    }
+    assert_eq!(server.client().call(&exists("/", false)).stat().num_children, 1 + 15);
+    server.kill();
+    let files = segments::list(&server.log_dir()).expect("it can be listed");
+    let bytes: u64 = files.iter().map(|(_, path)| path.metadata().expect("it is there").len()).sum();
+    // The last two that were used, and two prepared ones.
+    assert!(bytes < 5 * SEGMENT_BYTES, "{bytes} bytes in {} files", files.len());
+}
+
 fn segment_numbers(server: &Server) -> Vec<u64> {
     segments::list(&server.log_dir()).expect("it can be listed").into_iter().map(|(number, _)| number).collect()
 }

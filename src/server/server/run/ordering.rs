@@ -61,7 +61,7 @@ impl OrderingThread {
             None => engine::standalone(&config, data_tree, clock),
             Some(ensemble) => match engine::member(&config, ensemble, data_tree, (history, differs_since), clock) {
                 Ok(engine) => engine,
-                Err(error) => return drop(fatal.send(StopReason::Fatal(error.to_string()))),
+                Err(error) => return drop(fatal.send(StopReason::Storage(error))),
             },
         };
         let (flushes, force_sync) = (flushes_in_flight(&config), config.log.force_sync);

@@ -34,9 +34,13 @@ use crate::shard::test_hook::DriverEvent;
 /// Interval of checks for old files.
 const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Interval of checks for deleted log files. A crash within this time, and before the next snapshot, loses the
-/// transactions in them.
-const DELETED_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval of checks for free space and for deleted log files. A crash within this time, and before the next snapshot,
+/// loses the transactions in those.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// After a snapshot has failed on a full disk, the next attempt comes early if the free space has doubled, and has grown
+/// by this much.
+const FREED_BYTES_MIN: u64 = 1 << 20;
 
 /// Pause after removing a segment, for each MiB of the usual size. Freeing the blocks of a file needs a flush of the
 /// file system's journal, which delays flushes of the log: by 280 ms after removing 30 segments of 64 MiB at once, on a
@@ -60,6 +64,7 @@ pub struct Upkeep {
     /// The prepared snapshot for the next [`Upkeep::replace`].
     prepared: Cell<Option<StagedSnapshot>>,
     rules: RefCell<upkeep::Upkeep>,
+    has_warned_of_space: Cell<bool>,
     /// Segments whose files somebody has deleted, and which are still in use.
     deleted: RefCell<BTreeSet<u64>>,
     /// Wakes [`Upkeep::remove_surplus`].
@@ -82,6 +87,8 @@ impl Upkeep {
             digests: config.digest_enabled,
         };
         let found = RecoveredFiles { snapshot_bytes: newest_bytes(&config.snapshot_dir()), ..found };
+        let mut rules = upkeep::Upkeep::new(settings, found, salt());
+        rules.set_free_bytes(segments::free_bytes(&config.log_dir()));
         Upkeep {
             ordering_shard,
             dirs: config.data_dirs(),
@@ -91,7 +98,8 @@ impl Upkeep {
             compression: config.snapshot.compression,
             prepared: Cell::default(),
             removal_pause: REMOVAL_PAUSE_PER_MIB * (settings.segment_bytes >> 20) as u32,
-            rules: RefCell::new(upkeep::Upkeep::new(settings, found, salt())),
+            rules: RefCell::new(rules),
+            has_warned_of_space: Cell::new(false),
             deleted: RefCell::default(),
             released: Notify::default(),
             segment_files: Semaphore::new(1),
@@ -137,23 +145,26 @@ impl Upkeep {
         runtime::spawn(Rc::clone(self).purge());
         runtime::spawn(Rc::clone(self).take_snapshots());
         runtime::spawn(Rc::clone(self).stay_fresh());
-        runtime::spawn(Rc::clone(self).replace_deleted());
+        runtime::spawn(Rc::clone(self).watch_disk());
         true
     }
 
     /// Keeps segments prepared. Never returns.
     async fn keep_segments_ready(self: Rc<Self>) {
         // Segments that the snapshot of the last stop has made unnecessary.
-        self.release_covered(false).await;
+        self.release_covered().await;
         loop {
             loop {
                 // For each segment: writers may use them as fast as they are prepared, and then this loop never ends.
                 self.note_filled().await;
+                self.make_room_if_low().await;
                 match self.prepare_one().await {
-                    Ok(false) => break,
-                    Ok(true) => {
+                    Ok(is_made) => {
                         if self.set_out_of_segments(false) {
                             tracing::info!("The log has room again: writes continue");
+                        }
+                        if !is_made {
+                            break;
                         }
                     }
                     Err(error) => {
@@ -183,15 +194,34 @@ impl Upkeep {
             self.ordering_shard.safe_some.notified().await;
             let Some(source) = self.next_snapshot() else { continue };
             let last = source.tree.zxid();
+            if self.purge_interval.is_some() && self.rules.borrow().is_space_low() {
+                self.purge_now().await;
+            }
             if let Err(error) = self.snapshot(source).await {
                 self.ordering_shard.metrics().snapshot_failed();
                 let retry = Duration::from_millis(self.rules.borrow_mut().snapshot_failed());
                 tracing::error!(
                     "The snapshot at {last} failed: {error}. The log is kept; the next attempt is in {retry:?}"
                 );
-                runtime::sleep(retry).await;
+                match error.is_full() {
+                    true => self.wait_for_space(retry).await,
+                    false => runtime::sleep(retry).await,
+                }
                 self.rules.borrow_mut().retry_snapshot();
+                self.ordering_shard.safe_some.notify();
             }
+        }
+    }
+
+    /// Waits until somebody has freed space for snapshots, or until the timeout.
+    async fn wait_for_space(&self, timeout: Duration) {
+        let free_bytes = || {
+            let dir = self.dirs.snapshots.clone();
+            runtime::blocking(move || segments::free_bytes(&dir))
+        };
+        let (begin, enough) = (runtime::now(), free_bytes().await.saturating_mul(2).saturating_add(FREED_BYTES_MIN));
+        while runtime::now() - begin < timeout && free_bytes().await <= enough {
+            runtime::sleep(DISK_CHECK_INTERVAL).await;
         }
     }
 
@@ -232,16 +262,17 @@ impl Upkeep {
         }
     }
 
-    /// Replaces log files that somebody has deleted. Never returns.
-    async fn replace_deleted(self: Rc<Self>) {
+    /// Replaces log files that somebody has deleted, and frees space if others have used it up. Never returns.
+    async fn watch_disk(self: Rc<Self>) {
         loop {
-            runtime::sleep(DELETED_INTERVAL).await;
+            runtime::sleep(DISK_CHECK_INTERVAL).await;
             self.look_for_deleted().await;
+            self.make_room_if_low().await;
         }
     }
 
     /// The transactions of deleted log files are still in memory. So takes a snapshot of them, and continues the log in
-    /// new files.
+    /// new files. Also notes the free space.
     async fn look_for_deleted(&self) {
         let alone = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
         let mut in_use: BTreeMap<u64, Option<Arc<File>>> =
@@ -253,7 +284,9 @@ impl Upkeep {
         }
         in_use.retain(|sequence, _| !self.deleted.borrow().contains(sequence));
         let dir = self.dirs.log.clone();
-        let deleted = runtime::blocking(move || segments::deleted(&dir, &in_use)).await;
+        let look = move || (segments::deleted(&dir, &in_use), segments::free_bytes(&dir));
+        let (deleted, free_bytes) = runtime::blocking(look).await;
+        self.rules.borrow_mut().set_free_bytes(free_bytes);
         if deleted.is_empty() {
             return;
         }
@@ -289,17 +322,17 @@ impl Upkeep {
     async fn purge(self: Rc<Self>) {
         let Some(interval) = self.purge_interval else { return };
         loop {
-            if let Err(error) = self.purge_now().await {
-                tracing::warn!("Could not purge old snapshots: {error}");
-            }
+            self.purge_now().await;
             runtime::sleep(interval).await;
         }
     }
 
-    async fn purge_now(&self) -> Result<(), StorageError> {
+    async fn purge_now(&self) {
         let _nobody_else = self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED);
         let (dirs, keep) = (self.dirs.clone(), self.snapshots_kept);
-        runtime::at_files(move || purge_once(&dirs, keep)).await
+        if let Err(error) = runtime::at_files(move || purge_once(&dirs, keep)).await {
+            tracing::warn!("Could not purge old snapshots: {error}");
+        }
     }
 
     /// The part of the history that learners can get from files.
@@ -474,12 +507,12 @@ impl Upkeep {
         self.ordering_shard.metrics().snapshot_written(runtime::now() - begin);
         self.rules.borrow_mut().snapshot_written(written.zxid, written.bytes, salt());
         self.tell_stored();
-        self.release_covered(false).await;
+        self.release_covered().await;
         Ok(())
     }
 
     /// Releases segments that no start needs, from whichever of the last snapshots.
-    async fn release_covered(&self, is_full: bool) {
+    async fn release_covered(&self) {
         let dir = self.dirs.snapshots.clone();
         let kept = match runtime::blocking(move || snapshot::list(&dir)).await {
             Ok(kept) => kept.iter().map(|snapshot| snapshot.zxid).collect::<Vec<_>>(),
@@ -487,7 +520,14 @@ impl Upkeep {
         };
         let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
         self.note_filled().await;
-        self.rules.borrow_mut().release(&self.ordering_shard.ordering().borrow().log, &kept, is_full);
+        let oldest_with_log = self.rules.borrow_mut().release(&self.ordering_shard.ordering().borrow().log, &kept);
+        if let Some(zxid) = oldest_with_log.filter(|_| !self.has_warned_of_space.replace(true)) {
+            tracing::warn!(
+                "Space is low in {}, so the log is kept only from the snapshot at {zxid} on. Until there is more space, \
+                 a start cannot fall back to an older snapshot, and a restore cannot reach the moments between those",
+                self.dirs.log.display()
+            );
+        }
         // Before any of them is removed.
         self.tell_stored();
         self.released.notify();
@@ -507,9 +547,19 @@ impl Upkeep {
         }
     }
 
-    /// Frees space on a full disk by removing old segments.
+    /// While space is low, removes old segments, or lets a snapshot make them unnecessary.
+    async fn make_room_if_low(&self) {
+        if self.rules.borrow().can_make_room() {
+            self.make_room().await;
+        }
+        if self.rules.borrow().is_space_low() {
+            self.ordering_shard.safe_some.notify();
+        }
+    }
+
+    /// Frees space by removing old segments.
     async fn make_room(&self) {
-        self.release_covered(true).await;
+        self.release_covered().await;
         let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
         let bytes_min = self.ordering_shard.ordering().borrow().wanted_segment_bytes();
         let gone = self.rules.borrow_mut().make_room(bytes_min);
@@ -579,11 +629,17 @@ impl Upkeep {
         // Without a spare segment, writers may soon wait for this one.
         let has_spare = self.ordering_shard.ordering().borrow().log.spares() > 0;
         let metrics = Arc::clone(self.ordering_shard.metrics());
-        let make = move || match has_spare {
-            true => segments::make(&dir, segment, salt, &mut spread_zeros(&metrics, runtime::block_for)),
-            false => segments::make(&dir, segment, salt, &mut || {}),
+        let make = move || {
+            let made = match has_spare {
+                true => segments::make(&dir, segment, salt, &mut spread_zeros(&metrics, runtime::block_for)),
+                false => segments::make(&dir, segment, salt, &mut || {}),
+            };
+            (made, segments::free_bytes(&dir))
         };
-        let (made, is_old_there) = runtime::at_files(make).await;
+        let ((made, is_old_there), free_bytes) = runtime::at_files(make).await;
+        // The free space does not show a quota.
+        let is_full = made.as_ref().is_err_and(StorageError::is_full);
+        self.rules.borrow_mut().set_free_bytes(if is_full { 0 } else { free_bytes });
         if made.is_err() {
             self.rules.borrow_mut().segment_failed(segment, is_old_there);
         }
