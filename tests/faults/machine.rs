@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use ringkeeper_testkit::*;
 
-use super::sick::{SmallDisk, run, text};
+use super::commands::{run, text};
+use super::sick::SmallDisk;
 
 /// Skips a restriction that this machine cannot set up, if the variable allows it.
 #[track_caller]

@@ -13,12 +13,17 @@
 
 mod checker;
 mod clock;
+mod commands;
 mod corruption;
+mod device;
 mod disk;
+mod file_systems;
 mod files;
 mod history;
+mod host_load;
 mod kept;
 mod learners;
+mod low_space;
 mod machine;
 mod power;
 mod processes;
@@ -26,4 +31,5 @@ mod short_clients;
 mod sick;
 mod soak;
 mod storm;
+mod volume;
 mod workload;

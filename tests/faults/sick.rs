@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use ringkeeper_testkit::*;
 
+use super::commands::{run, text};
 use super::disk::Disk;
 use super::files::Files;
 use super::workload::Load;
@@ -16,7 +17,7 @@ const CLIENTS: u64 = 6;
 const SOME: usize = 200;
 /// Enough for a few segments.
 const DISK_BYTES: u64 = 24 << 20;
-const EXT4: [&str; 5] = ["mkfs.ext4", "-q", "-F", "-m", "0"];
+pub const EXT4: [&str; 5] = ["mkfs.ext4", "-q", "-F", "-m", "0"];
 
 /// Three servers, whose leader has a test disk and a random flush engine.
 struct Sick {
@@ -129,7 +130,7 @@ impl SmallDisk {
     }
 
     pub fn fill(&self) {
-        let mut filler = File::create(self.filler()).expect("it can be made");
+        let mut filler = File::options().create(true).append(true).open(self.filler()).expect("it can be made");
         while filler.write_all(&[1; 4096]).is_ok() {}
     }
 
@@ -146,19 +147,6 @@ impl Drop for SmallDisk {
             let _ = fs::remove_file(&self.image);
         }
     }
-}
-
-pub fn text(path: &Path) -> &str {
-    path.to_str().expect("it is ASCII")
-}
-
-/// Runs a command and returns its output.
-#[track_caller]
-pub fn run(program: &str, arguments: &[&str]) -> String {
-    let done = Command::new(program).args(arguments).output();
-    let done = done.unwrap_or_else(|error| panic!("{program}: {error}; tests/peers/install.sh installs it"));
-    assert!(done.status.success(), "{program}: {} (as root?)", String::from_utf8_lossy(&done.stderr).trim());
-    String::from_utf8_lossy(&done.stdout).trim().to_owned()
 }
 
 /// Writes must wait, while everything else works. Once there is space, they continue by themselves, and no session is

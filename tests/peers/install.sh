@@ -18,6 +18,8 @@
 #   helm         Helm, from conda-forge, and a YAML parser for Python
 #   kubernetes   the programs of a Kubernetes node, from conda-forge, and an image with Apache's server
 #   faults       tools for networks, file systems and clocks
+#   kernels      QEMU, and the kernels of Debian 11, 12 and 13
+#   nextest      cargo-nextest from conda-forge, for .ci/run
 #   openssl      the command `openssl`, for some of our own tests
 #   fio          measures disks, for benches/
 #   rust-src     the source of the standard library, from conda-forge if the toolchain lacks it, for the sanitizers
@@ -45,13 +47,14 @@ cargo_deny_version=0.19.0
 ruff_version=0.17.5
 mypy_version=2.4.1
 actionlint_version=1.7.12
+nextest_version=0.9.132
 cargo_auditable_version=0.7.7
 syft_version=1.44.0
 glibc_version=2.28
 
-all_parts=(java kazoo c node clickhouse patroni java-tests kerberos browser prometheus packages helm kubernetes faults openssl fio rust-src arm64)
+all_parts=(java kazoo c node clickhouse patroni java-tests kerberos browser prometheus packages helm kubernetes faults kernels openssl fio rust-src arm64)
 # Only on demand: no suite needs them. The files that golden.sh makes are in the repository.
-more_parts=(old-java release lint)
+more_parts=(old-java release lint nextest)
 
 # The Debian packages of each part.
 debian_packages() {
@@ -75,7 +78,8 @@ debian_packages() {
     arm64) printf '%s\n' cpio gcc-aarch64-linux-gnu iproute2 libc6-dev-arm64-cross qemu-system-arm qemu-user-static xz-utils ;;
     helm) printf '%s\n' python3 python3-yaml ;;
     kubernetes) printf '%s\n' debhelper iproute2 libdeflate-tools mmdebstrap umoci openssl python3-yaml ;;
-    faults) printf '%s\n' iproute2 e2fsprogs btrfs-progs libfaketime ;;
+    faults) printf '%s\n' iproute2 e2fsprogs btrfs-progs xfsprogs libfaketime strace ;;
+    kernels) printf '%s\n' busybox-static cpio kmod nbd-client qemu-system-x86 xz-utils ;;
     lint) printf '%s\n' python3 python3-venv shellcheck ;;
     openssl | fio) echo "$1" ;;
     esac
@@ -427,6 +431,51 @@ install_arm_machine() {
     printf '%s\n' $kernel >"$root/.complete"
 }
 
+# The kernel of the Debian release $1, and the modules that kernels.sh needs, named in the order of loading.
+install_kernel() {
+    local root=$peers_dir/kernels/$1 download=$peers_dir/download-kernel version module count=100
+    local modules='virtio_pci virtio_blk 9pnet_virtio 9p crc32c_generic ext4 xfs btrfs overlay fuse loop nbd veth bridge'
+    is_current "$root" "$modules" && return
+    say "the kernel of Debian $1: $root (a download of up to 110 MB)"
+    rm -rf "$root" "$download"
+    mkdir -p "$root/modules" "$download"/{lists,cache/archives}/partial
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian $1 main" >"$download/sources.list"
+    local options=(-o "Dir::State::lists=$download/lists" -o "Dir::Cache=$download/cache" -o Dir::State::status=/dev/null
+        -o "Dir::Etc::sourcelist=$download/sources.list" -o Dir::Etc::sourceparts=/dev/null -o APT::Sandbox::User=root)
+    (
+        cd "$download"
+        apt-get -qq "${options[@]}" update
+        apt-get -qq "${options[@]}" download "$(apt-cache "${options[@]}" depends linux-image-amd64 | sed -n 's/^ *Depends: //p')"
+        dpkg-deb --fsys-tarfile ./*.deb | tar -x --exclude='*/drivers/gpu' --exclude='*/drivers/media' \
+            --exclude='*/drivers/net/*/*' --exclude='*/kernel/sound'
+        [ -e lib ] || ln -s usr/lib lib
+        version=$(ls lib/modules)
+        cp boot/vmlinuz-* "$root/vmlinuz"
+        depmod --basedir . "$version"
+        # shellcheck disable=SC2086
+        for module in $(modprobe --dirname . --set-version "$version" --show-depends --all $modules |
+            awk '$1 == "insmod" && !seen[$2]++ { print $2 }'); do
+            xz --decompress --stdout --force "$module" >"$root/modules/$count-$(basename "$module" .xz)"
+            count=$((count + 1))
+        done
+    )
+    rm -rf "$download"
+    printf '%s\n' "$modules" >"$root/.complete"
+}
+
+install_nextest() {
+    local root=$peers_dir/nextest want=cargo-nextest=$nextest_version
+    is_current "$root" $want && return
+    if ! command -v micromamba >/dev/null; then
+        say "no micromamba, so cargo runs the tests without nextest"
+        return
+    fi
+    say "$want: $root"
+    rm -rf "$root"
+    micromamba create -y -q -p "$root" -c conda-forge $want 9>&-
+    printf '%s\n' $want >"$root/.complete"
+}
+
 install_release_tools() {
     local root=$peers_dir/release-tools want="gcc 14, glibc $glibc_version, syft $syft_version"
     is_current "$root" "$want" && return
@@ -547,6 +596,10 @@ if has_part helm; then install_helm; fi
 if has_part kubernetes; then install_kubernetes; fi
 if has_part c || has_part java-tests; then install_zookeeper_source; fi
 if has_part c; then install_c_client; fi
+if has_part kernels && [ "$(uname -m)" = x86_64 ]; then
+    for release in bullseye bookworm trixie; do install_kernel $release; done
+fi
+if has_part nextest; then install_nextest; fi
 if has_part rust-src; then install_rust_source; fi
 if has_part arm64; then
     install_minimum_rust

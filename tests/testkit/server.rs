@@ -179,11 +179,17 @@ impl Server {
 
     /// Sets the flush engine for the next start. The engines take turns, unless `RINGKEEPER_TEST_ENGINE` names one.
     pub fn choose_engine(&self, turn: u64) {
-        const KEY: &str = "ringkeeper.flushEngine";
         let named = std::env::var("RINGKEEPER_TEST_ENGINE");
         let engine = named.as_deref().unwrap_or(FLUSH_ENGINES[turn as usize % FLUSH_ENGINES.len()]);
-        println!("{} flushes with {engine}", self.address());
-        self.dir.write("zoo.cfg", &format!("{}{KEY}={engine}\n", self.config_without(KEY)));
+        self.set_engine(Some(engine));
+    }
+
+    /// Sets the flush engine for the next start. `None` leaves the choice to the server.
+    pub fn set_engine(&self, engine: Option<&str>) {
+        const KEY: &str = "ringkeeper.flushEngine";
+        println!("{} flushes with {}", self.address(), engine.unwrap_or("the default engine"));
+        let line = engine.map(|engine| format!("{KEY}={engine}\n")).unwrap_or_default();
+        self.dir.write("zoo.cfg", &(self.config_without(KEY) + &line));
     }
 
     /// Lets the server choose the number of its shards.

@@ -1,0 +1,95 @@
+//! A server finds its way out of a full disk, on a real file system.
+
+use std::fs;
+
+use ringkeeper_storage::{segments, snapshot};
+use ringkeeper_testkit::*;
+
+use super::sick::{EXT4, SmallDisk};
+
+/// A started server on a new file system of this size. Drop the server first.
+fn on_small_disk(mebibytes: u64, settings: &str) -> (SmallDisk, Server) {
+    let mut server = Server::new(settings);
+    let data = server.dir.path().join("data");
+    fs::create_dir(&data).expect("it can be made");
+    let disk = SmallDisk::mount(&server.dir.path().join("disk"), &data, mebibytes << 20, &EXT4);
+    server.start();
+    server.client().call(&create("/a", None)).ok();
+    (disk, server)
+}
+
+fn write_mebibytes(client: &mut Client, mebibytes: usize) {
+    for _ in 0..mebibytes * 8 {
+        client.call(&set("/a", Some(&[7; 128 << 10]))).ok();
+    }
+}
+
+fn log_bytes(server: &Server) -> u64 {
+    let files = segments::list(&server.log_dir()).expect("it can be listed");
+    files.iter().filter_map(|(_, path)| path.metadata().ok()).map(|file| file.len()).sum()
+}
+
+#[test]
+#[ignore = "needs root and loop devices; part of the suite `sick`"]
+fn the_log_alone_never_fills_a_disk() {
+    // The second segment size is larger than the disk.
+    for segment_mib in [8, 128] {
+        let (disk, mut server) = on_small_disk(96, &format!("ringkeeper.segmentBytes={}\n", segment_mib << 20));
+        write_mebibytes(&mut server.client(), 300);
+        assert!(!server.printed().contains(" ERROR "), "{}", server.printed());
+        server.kill();
+        server.start();
+        assert_eq!(server.client().call(&exists("/a", false)).stat().version, 300 * 8);
+        server.kill();
+        drop(disk);
+    }
+}
+
+#[test]
+#[ignore = "needs root and loop devices; part of the suite `sick`"]
+fn an_idle_server_frees_its_log_when_others_fill_the_disk() {
+    let (disk, mut server) = on_small_disk(64, "");
+    write_mebibytes(&mut server.client(), 20);
+    assert!(log_bytes(&server) > 16 << 20);
+    let before = log_bytes(&server);
+    disk.fill();
+    wait_for("old segments to be removed", || (log_bytes(&server) < before).then_some(()));
+    write_mebibytes(&mut server.client(), 20);
+    assert_eq!(server.printed().matches("Space is low").count(), 1, "{}", server.printed());
+    server.kill();
+    drop(disk);
+}
+
+#[test]
+#[ignore = "needs root and loop devices; part of the suite `sick`"]
+fn after_a_failed_snapshot_a_server_starts_and_takes_one_once_there_is_space() {
+    let (disk, mut server) = on_small_disk(24, "snapCount=100\n");
+    let mut client = server.client();
+    client.call(&set("/a", Some(&[7; 500_000]))).ok();
+    wait_for("the first snapshot", || server.printed().contains("Snapshot taken").then_some(()));
+    wait_for("segments", || (log_bytes(&server) >= 3 << 20).then_some(()));
+    // Room for the marker, but not for the snapshot.
+    let small = server.dir.write("data/small", &"x".repeat(50_000));
+    disk.fill();
+    fs::remove_file(small).expect("it is there");
+    let fail_a_snapshot = |server: &Server, client: &mut Client| {
+        wait_for("a snapshot to fail", || {
+            client.call(&set("/", None)).ok();
+            server.printed().contains("The snapshot at").then_some(())
+        });
+    };
+    fail_a_snapshot(&server, &mut client);
+    server.kill();
+    disk.fill();
+    server.start();
+    let mut client = Client::attach(&server.address(), client.session, &client.password).expect("it has a session");
+    assert_eq!(client.call(&exists("/a", false)).stat().data_length, 500_000);
+
+    fail_a_snapshot(&server, &mut client);
+    let snapshots = || snapshot::list(&server.log_dir()).expect("it can be listed").len();
+    let before = snapshots();
+    disk.make_room();
+    wait_for("a snapshot before the backoff ends", || (snapshots() > before).then_some(()));
+    server.kill();
+    drop(disk);
+}

@@ -1,0 +1,19 @@
+#!/busybox sh
+# The first process of a guest of kernels.sh: runs the tests in the host's root directory, and powers off.
+# shellcheck shell=dash disable=SC1091,SC2154,SC2086 # kernels.sh writes /settings, whose filters are words.
+
+. /settings
+/busybox mkdir /host
+for module in /modules/*; do /busybox insmod "$module"; done
+/busybox mount -t 9p -o ro,trans=virtio,version=9p2000.L,cache=loose,msize=512000 host /host
+/busybox mount -t proc none /host/proc
+/busybox mount -t sysfs none /host/sys
+/busybox mount -t devtmpfs none /host/dev
+/busybox mount -t tmpfs none /host/run
+/busybox mount -t ext4 -o noinit_itable /host/dev/vda "/host$scratch"
+/busybox ip link set lo up
+echo "Linux $(/busybox uname -r)"
+export TMPDIR=/run
+# The end of this process is a panic, after which QEMU exits.
+exec /busybox switch_root /host /bin/sh -c '"$@" && echo "the tests have passed"; sleep 1' sh \
+    "$tests" --ignored --test-threads 1 --show-output $filters
