@@ -97,7 +97,7 @@ fn the_drivers_ask_the_runtime_for_time_and_random_numbers() {
 
 #[test]
 fn unsafe_stands_where_it_is_allowed_and_says_why() {
-    const ALLOWED: [&str; 14] = [
+    const ALLOWED: [&str; 15] = [
         "src/server/barrier.rs",
         "src/core/jute/ascii.rs",
         "src/server/ring.rs",
@@ -111,6 +111,7 @@ fn unsafe_stands_where_it_is_allowed_and_says_why() {
         "src/server/runtime/time_slice.rs",
         "src/core/tree/body.rs",
         "src/core/tree/store.rs",
+        "tests/scan/callgrind.rs",
         "tools/cli/unbuffered.rs",
     ];
     let mut found = Vec::new();

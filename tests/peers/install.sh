@@ -21,6 +21,7 @@
 #   kernels      QEMU, and the kernels of Debian 11, 12 and 13
 #   nextest      cargo-nextest from conda-forge, for .ci/run
 #   openssl      the command `openssl`, for some of our own tests
+#   valgrind     counts instructions, for the scan
 #   fio          measures disks, for benches/
 #   rust-src     the source of the standard library, from conda-forge if the toolchain lacks it, for the sanitizers
 #   arm64        the minimum Rust version with its ARM library, a C cross compiler, qemu, and a kernel with 16 KiB pages
@@ -52,7 +53,7 @@ cargo_auditable_version=0.7.7
 syft_version=1.44.0
 glibc_version=2.28
 
-all_parts=(java kazoo c node clickhouse patroni java-tests kerberos browser prometheus packages helm kubernetes faults kernels openssl fio rust-src arm64)
+all_parts=(java kazoo c node clickhouse patroni java-tests kerberos browser prometheus packages helm kubernetes faults kernels openssl valgrind fio rust-src arm64)
 # Only on demand: no suite needs them. The files that golden.sh makes are in the repository.
 more_parts=(old-java release lint nextest)
 
@@ -81,7 +82,7 @@ debian_packages() {
     faults) printf '%s\n' iproute2 e2fsprogs btrfs-progs xfsprogs libfaketime strace ;;
     kernels) printf '%s\n' busybox-static cpio kmod nbd-client qemu-system-x86 xz-utils ;;
     lint) printf '%s\n' python3 python3-venv shellcheck ;;
-    openssl | fio) echo "$1" ;;
+    openssl | valgrind | fio) echo "$1" ;;
     esac
 }
 
