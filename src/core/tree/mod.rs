@@ -78,6 +78,21 @@ impl Tree {
         self.at(path.as_bytes())
     }
 
+    /// The root and the znodes on the way to `path`, as far as they exist. A lookup of each would take the square of
+    /// the depth.
+    pub fn descent(&self, path: &str) -> Vec<Znode<'_>> {
+        let deepest = self.get(path).unwrap_or_else(|| {
+            let ends: Vec<usize> = path.match_indices('/').map(|(slash, _)| slash).collect();
+            let existing = ends.partition_point(|end| self.get(&path[..*end]).is_some());
+            ends[..existing].last().and_then(|end| self.get(&path[..*end])).unwrap_or_else(|| self.root())
+        });
+        let parent = |znode: &Znode<'_>| (znode.id != store::ROOT).then(|| self.znode(self.view.parent(znode.id)));
+        let _guard = self.view.guard();
+        let mut znodes: Vec<Znode<'_>> = std::iter::successors(Some(deepest), parent).collect();
+        znodes.reverse();
+        znodes
+    }
+
     /// Asks the processor for the memory of these znodes, if they exist, so that lookups need not wait for it one after
     /// the other.
     pub fn fetch<'a>(&self, targets: impl Iterator<Item = Target<'a>>) {

@@ -341,6 +341,17 @@ fn many_transactions_free_the_ephemerals_of_a_session() {
     assert!(body::BODY_BYTES.get() - before < 1000, "{} bytes are in use", body::BODY_BYTES.get() - before);
 }
 
+#[test]
+fn a_descent_ends_at_the_last_znode_that_exists() {
+    let data_tree = DataTree::new();
+    let names = |path| data_tree.tree().descent(path).iter().map(|znode| znode.name()).collect::<Vec<_>>().join(&b'/');
+    for (path, expected) in
+        [("/", ""), ("/no/no", ""), (QUOTA, QUOTA), ("/zookeeper/no", ZOOKEEPER), ("/zookeeper/quota/a/b/c", QUOTA)]
+    {
+        assert_eq!(names(path), expected.as_bytes(), "{path}");
+    }
+}
+
 /// Such as after a snapshot during which much was deleted.
 #[test]
 fn memory_becomes_free_without_transactions() {

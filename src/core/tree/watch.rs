@@ -361,6 +361,16 @@ fn hash(path: &str) -> u32 {
     hasher.finish() as u32
 }
 
+/// The root, the further ancestors of a path, and the path itself, each with its hash. Reads each byte only once.
+pub fn hashed_prefixes(path: &str) -> impl Iterator<Item = (&str, u32)> {
+    let slashes = path.bytes().enumerate().filter(|(_, byte)| *byte == b'/').map(|(at, _)| at.max(1));
+    let (mut hasher, mut hashed) = (SipHasher13::new(), 0);
+    slashes.filter(|end| *end < path.len()).chain([path.len()]).map(move |end| {
+        hasher.write(&path.as_bytes()[std::mem::replace(&mut hashed, end)..end]);
+        (&path[..end], hasher.finish() as u32)
+    })
+}
+
 /// Spreads a hash over the bits that the index uses.
 fn spread(hash: u32) -> u64 {
     u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -371,7 +381,10 @@ impl Table {
         if self.index.len() == 0 {
             return None;
         }
-        let wanted = hash(path);
+        self.find_hashed(path, hash(path))
+    }
+
+    fn find_hashed(&self, path: &str, wanted: u32) -> Option<EntryId> {
         self.index.find(spread(wanted), |id| {
             let entry = &self.entries[id];
             entry.hash == wanted && &*entry.path == path
@@ -534,6 +547,13 @@ impl Table {
         self.shrink_if_empty();
     }
 
+    /// The connections with a recursive watch on this path or above it. One may come several times.
+    fn recursive_watchers(&self, path: &str) -> impl Iterator<Item = Slot> {
+        let entries = hashed_prefixes(path).filter_map(|(prefix, hash)| self.find_hashed(prefix, hash));
+        let watchers = entries.flat_map(|id| self.entries[id].watchers());
+        watchers.filter(|watcher| watcher.modes() & RECURSIVE != 0).map(|watcher| watcher.slot())
+    }
+
     /// How many of these connections are closed, so that their watches do not count.
     fn count_leaving(&self, slots: &[Slot]) -> usize {
         self.leaving.iter().filter(|(slot, _)| slots.binary_search(slot).is_ok()).count()
@@ -561,15 +581,7 @@ impl Table {
             }
         }
         if ancestors && self.recursive > 0 {
-            let mut at = path;
-            while let Some((parent, _)) = path::split(at)
-                && parent != at
-            {
-                at = parent;
-                let Some(id) = self.find(at) else { continue };
-                let above = self.entries[id].watchers().iter();
-                slots.extend(above.filter(|watcher| watcher.modes() & RECURSIVE != 0).map(|watcher| watcher.slot()));
-            }
+            slots.extend(self.recursive_watchers(path));
             slots.sort_unstable();
             slots.dedup();
         }

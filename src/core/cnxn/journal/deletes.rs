@@ -39,7 +39,8 @@ impl ZnodeRecord {
     /// `before` is a version of the tree shortly before the change.
     pub(super) fn of(before: &Tree, change: &Change<'_>) -> ZnodeRecord {
         let is_public = |list: &AclList| acl::check(list, perms::READ, &[]).is_ok();
-        let (mut znode, mut end, mut public_bytes) = (Some(before.root()), 0, 0);
+        let mut descent = before.descent(change.path).into_iter();
+        let (mut znode, mut end, mut public_bytes) = (descent.next(), 0, 0);
         for name in change.path.split('/').skip(1) {
             let next = end + 1 + name.len();
             let is_listed = match znode {
@@ -50,7 +51,7 @@ impl ZnodeRecord {
             if is_listed && public_bytes == end {
                 public_bytes = next;
             }
-            (znode, end) = (znode.and_then(|parent| parent.child(name)), next);
+            (znode, end) = (if name.is_empty() { znode } else { descent.next() }, next);
         }
         ZnodeRecord { path: change.path.to_owned(), public_bytes, meta: znode.map(Znode::meta) }
     }
@@ -132,11 +133,14 @@ fn parent(path: &str) -> &str {
     crate::tree::path::split(path).map_or("/", |(parent, _)| parent)
 }
 
-fn common_ancestor<'a>(mut a: &'a str, b: &str) -> &'a str {
-    while !is_within(b, a) {
-        a = parent(a);
+fn common_ancestor<'a>(a: &'a str, b: &str) -> &'a str {
+    if is_within(b, a) {
+        return a;
     }
-    a
+    // Each path counts with a slash at its end.
+    let same = a.bytes().zip(b.bytes().chain([b'/'])).take_while(|(a, b)| a == b).count();
+    let slash = a.as_bytes()[..same].iter().rposition(|byte| *byte == b'/');
+    slash.filter(|slash| *slash > 0).map_or("/", |slash| &a[..slash])
 }
 
 #[cfg(test)]
@@ -155,6 +159,15 @@ mod tests {
         }
         let found: Vec<_> = deletes.0.iter().map(|it| (it.znode.path.as_str(), it.is_below, it.count)).collect();
         assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn the_common_ancestor_ends_with_a_whole_name() {
+        for (a, b, expected) in
+            [("/a/b", "/a", "/a"), ("/a/bc", "/a/b", "/a"), ("/a/b/c", "/a/b/d", "/a/b"), ("/ab", "/a", "/")]
+        {
+            assert_eq!([common_ancestor(a, b), common_ancestor(b, a)], [expected; 2]);
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{RECURSIVE, Watches, path};
+use super::{Watches, path};
 
 /// Filters the changes of one transaction. No watch may be added meanwhile.
 pub struct SiblingFilter {
@@ -39,7 +39,7 @@ impl SiblingFilter {
         *self.is_watched.get_or_insert_with(|| {
             self.watched_parents.get_or_insert_with(|| watched_parents(watches)).contains(parent)
                 || watches.child.find(parent).is_some()
-                || is_watched_recursively(watches, parent)
+                || watches.data.recursive_watchers(parent).next().is_some()
         })
     }
 }
@@ -50,13 +50,6 @@ fn watched_parents(watches: &Watches) -> BTreeSet<Box<str>> {
         .flat_map(|table| table.by_slot.values().flatten().map(|id| &*table.entries[*id].path));
     let parents: BTreeSet<&str> = paths.filter_map(path::split).map(|(parent, _)| parent).collect();
     parents.into_iter().map(Box::from).collect()
-}
-
-fn is_watched_recursively(watches: &Watches, path: &str) -> bool {
-    let above = |at: &&'_ str| path::split(at).map(|(parent, _)| parent.len()).filter(|len| *len < at.len());
-    std::iter::successors(Some(path), |at| above(at).map(|len| &path[..len]))
-        .filter_map(|at| watches.data.find(at))
-        .any(|id| watches.data.entries[id].watchers().iter().any(|watcher| watcher.modes() & RECURSIVE != 0))
 }
 
 #[cfg(test)]

@@ -235,9 +235,7 @@ impl Viewer {
         if self.ids.iter().any(|id| id.scheme == "super" || (is_own(id) && Some(&*id.id) == console_login)) {
             return true;
         }
-        let mut names = path.split('/').filter(|name| !name.is_empty());
-        let mut on_the_way = std::iter::successors(Some(tree.root()), |znode| znode.child(names.next()?));
-        on_the_way.any(is_named)
+        tree.descent(path).into_iter().any(is_named)
     }
 
     /// Whether the viewer has an identity that clients need too.
@@ -304,7 +302,8 @@ impl Viewer {
         if self.has_shown_enough() && (self.skip_acl || self.ids.iter().any(|id| id.scheme == "super")) {
             return path.to_owned();
         }
-        let mut parent = Some(tree.root());
+        let mut descent = tree.descent(path).into_iter();
+        let mut parent = descent.next();
         let mut end = 0;
         for name in path.split('/').skip(1).filter(|name| !name.is_empty()) {
             let was_public = end + 1 + name.len() <= public_bytes && self.has_shown_enough();
@@ -312,7 +311,7 @@ impl Viewer {
                 return format!("{}{HIDDEN}", &path[..end]);
             }
             end += 1 + name.len();
-            parent = parent.and_then(|parent| parent.child(name)).filter(existed);
+            parent = parent.and(descent.next()).filter(existed);
         }
         path.to_owned()
     }
