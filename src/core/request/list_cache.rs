@@ -15,14 +15,14 @@ use crate::jute::Write as _;
 use crate::tree::{ChangeKind, Znode, child_order, path};
 use crate::types::Zxid;
 
-/// Shorter lists are not cached.
+/// A list is cached if it takes so many znodes to build it. Deleted ones count: a short queue can have a million.
 pub const CHILDREN_MIN: usize = 64;
 /// Most memory of all lists. Beyond it, the least recently used ones are evicted. It holds about a million names of
 /// Curator's locks.
 const CACHE_BYTES_MAX: usize = 64 << 20;
 /// An eviction leaves so much, so that it is rare. Larger lists are not cached.
 const KEPT_BYTES_MAX: usize = CACHE_BYTES_MAX / 4 * 3;
-/// A list is built again after more transactions than this for each child. Searching them would take longer.
+/// A list is built again after more transactions than this for each of these znodes. Searching them would take longer.
 const TRANSACTIONS_PER_CHILD_MAX: i64 = 16;
 /// Or if more of its names have changed. Patching so many takes about 1 ms.
 const EDITS_MAX: usize = 1024;
@@ -55,9 +55,12 @@ pub struct ListKey {
     version: ListVersion,
     zxid: Zxid,
     generation: u64,
+    /// See [`Znode::children_and_cost`].
+    cost: usize,
 }
 
 struct CachedList {
+    cost: usize,
     version: ListVersion,
     /// The newest tree that is known to have this version.
     zxid: Zxid,
@@ -82,23 +85,27 @@ impl ListCache {
 
     /// The encoded names of the children of `parent`, which has this path in the tree after `zxid`.
     pub fn get(&mut self, path: &str, parent: Znode<'_>, zxid: Zxid, recent: &SharedRecent) -> Option<&[u8]> {
-        let version = ListVersion::of(parent, zxid)?;
         let list = self.lists.get_mut(path)?;
+        let version = ListVersion::of(parent, zxid)?;
         self.uses += 1;
         list.last_use = self.uses;
         if list.version == version {
             list.zxid = list.zxid.max(zxid);
-        } else {
-            let names = list.patched(path, version, zxid, recent)?;
-            self.store(ListKey { path: path.into(), version, zxid, generation: self.generation }, names);
+        } else if let Some(names) = list.patched(path, version, zxid, recent) {
+            let cost = list.cost.max(version.count);
+            self.store(ListKey { path: path.into(), version, zxid, generation: self.generation, cost }, names);
+        } else if list.zxid < zxid {
+            // The new list may be too short to replace it.
+            self.bytes -= list.bytes(path);
+            self.lists.remove(path);
         }
         self.lists.get(path).filter(|list| list.version == version).map(|list| &list.names.bytes[..])
     }
 
-    /// `None` if the list is not to be cached. The arguments are those of [`ListCache::get`].
-    pub fn key(&self, path: &str, parent: Znode<'_>, zxid: Zxid) -> Option<ListKey> {
-        let version = ListVersion::of(parent, zxid)?;
-        Some(ListKey { path: path.into(), version, zxid, generation: self.generation })
+    /// `None` if the list is not to be cached. `cost` is that of [`Znode::children_and_cost`].
+    pub fn key(&self, path: &str, parent: Znode<'_>, zxid: Zxid, cost: usize) -> Option<ListKey> {
+        let version = (cost >= CHILDREN_MIN).then(|| ListVersion::of(parent, zxid))??;
+        Some(ListKey { path: path.into(), version, zxid, generation: self.generation, cost })
     }
 
     /// Adds a list. `encoded` begins with its names.
@@ -109,8 +116,8 @@ impl ListCache {
         }
     }
 
-    fn store(&mut self, ListKey { path, version, zxid, .. }: ListKey, names: EncodedNames) {
-        let list = CachedList { version, zxid, names, last_use: self.uses };
+    fn store(&mut self, ListKey { path, version, zxid, cost, .. }: ListKey, names: EncodedNames) {
+        let list = CachedList { cost, version, zxid, names, last_use: self.uses };
         if list.bytes(&path) > KEPT_BYTES_MAX || self.lists.get(&path).is_some_and(|newer| newer.zxid > zxid) {
             return;
         }
@@ -138,10 +145,10 @@ impl ListCache {
 }
 
 impl ListVersion {
-    /// `None` for a short list. Also if `pzxid` is later than the tree, as after a fuzzy snapshot of Apache, because it
-    /// then stays the same at a deletion.
+    /// `None` if `pzxid` is later than the tree, as after a fuzzy snapshot of Apache, because it then stays the same at
+    /// a deletion.
     fn of(parent: Znode<'_>, zxid: Zxid) -> Option<ListVersion> {
-        let count = Some(parent.child_count()).filter(|count| *count >= CHILDREN_MIN)?;
+        let count = parent.child_count();
         let meta = parent.meta();
         (meta.pzxid <= zxid).then_some(ListVersion { czxid: meta.czxid, pzxid: meta.pzxid, count })
     }
@@ -157,7 +164,7 @@ impl CachedList {
 
     /// The names of a later version, if the changes until then are known and few.
     fn patched(&self, path: &str, version: ListVersion, zxid: Zxid, recent: &SharedRecent) -> Option<EncodedNames> {
-        let is_near = (1..=TRANSACTIONS_PER_CHILD_MAX * version.count as i64).contains(&(zxid.0 - self.zxid.0));
+        let is_near = (1..=TRANSACTIONS_PER_CHILD_MAX * self.cost as i64).contains(&(zxid.0 - self.zxid.0));
         if version.czxid != self.version.czxid || !is_near {
             return None;
         }
@@ -283,7 +290,8 @@ mod tests {
                 assert_eq!(cached, expected);
                 return true;
             }
-            self.cache.insert(self.cache.key(path, parent, tree.zxid()).unwrap(), &expected);
+            self.cache
+                .insert(self.cache.key(path, parent, tree.zxid(), parent.children_and_cost().1).unwrap(), &expected);
             false
         }
 
@@ -317,6 +325,19 @@ mod tests {
     }
 
     #[test]
+    fn a_short_list_behind_deleted_children_is_cached_and_patched() {
+        let mut shard = Shard::new("/q");
+        let _snapshot = shard.data_tree.tree().clone();
+        (0..CHILDREN_MIN).for_each(|n| shard.delete(&format!("/q/first{n}")));
+        assert_eq!(shard.data_tree.get("/q").unwrap().children_and_cost().1, 0);
+        shard.create("/q/a", -1);
+        assert!(!shard.is_hit("/q"));
+        shard.create("/q/b", -1);
+        shard.delete("/q/a");
+        assert!(shard.is_hit("/q"));
+    }
+
+    #[test]
     fn other_versions_are_never_answered_from_a_list() {
         let mut shard = Shard::new("/q");
         let old = shard.data_tree.tree().clone();
@@ -339,7 +360,7 @@ mod tests {
         let mut shard = Shard::new("/q");
         let tree = shard.data_tree.tree().clone();
         assert!(!shard.is_hit("/q"));
-        let unfinished = shard.cache.key("/q", tree.get("/q").unwrap(), tree.zxid()).unwrap();
+        let unfinished = shard.cache.key("/q", tree.get("/q").unwrap(), tree.zxid(), CHILDREN_MIN).unwrap();
         let names = shard.cache.lists["/q"].names.bytes.clone();
         shard.cache.clear();
         shard.cache.insert(unfinished, &names);
@@ -357,7 +378,7 @@ mod tests {
         assert!(!shard.is_hit("/hot") && !shard.is_hit("/long"));
         let names = shard.cache.lists["/long"].names.bytes.clone();
         for n in 0..20 {
-            let key = shard.cache.key(&format!("/{n}"), tree.get("/long").unwrap(), tree.zxid()).unwrap();
+            let key = shard.cache.key(&format!("/{n}"), tree.get("/long").unwrap(), tree.zxid(), CHILDREN_MIN).unwrap();
             shard.cache.insert(key, &names);
             let bytes: usize = shard.cache.lists.iter().map(|(path, list)| list.bytes(path)).sum();
             assert!(bytes == shard.cache.bytes && bytes <= CACHE_BYTES_MAX);

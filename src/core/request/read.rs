@@ -177,7 +177,11 @@ impl Reader<'_> {
         if watch {
             self.watches.watch_children(path, self.slot);
         }
-        Some((parent.long_list(), form, self.lists.key(path, parent, self.tree.zxid()).filter(|_| is_names)))
+        Some((
+            parent.long_list(),
+            form,
+            self.lists.key(path, parent, self.tree.zxid(), parent.child_count()).filter(|_| is_names),
+        ))
     }
 
     fn body(&mut self, op: &ReadOp<'_>, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
@@ -288,10 +292,11 @@ impl Reader<'_> {
             return out.put_raw(names);
         }
         let start = out.len();
-        for child in node.children() {
+        let (children, cost) = node.children_and_cost();
+        for child in children {
             out.put_buffer(Some(child.name()));
         }
-        if let Some(key) = self.lists.key(path, node, self.tree.zxid()) {
+        if let Some(key) = self.lists.key(path, node, self.tree.zxid(), cost) {
             self.lists.insert(key, &out[start..]);
         }
     }

@@ -75,14 +75,25 @@ fn sort(tree: &Tree, children: &mut [OrderedChild]) {
 impl<'a> Znode<'a> {
     /// The children, in an order that depends only on their names.
     pub fn children(self) -> impl Iterator<Item = Znode<'a>> {
-        let guard = self.tree.view.guard();
-        let mut children: Vec<OrderedChild> = Vec::with_capacity(self.child_count());
-        children.extend(self.unsorted_children().map(OrderedChild::of));
+        self.children_and_cost().0
+    }
+
+    /// Also returns how many znodes that has visited. Deleted children count while an older version shows them, and
+    /// until they are reclaimed.
+    pub fn children_and_cost(self) -> (impl Iterator<Item = Znode<'a>>, usize) {
+        let (guard, count) = (self.tree.view.guard(), self.child_count());
+        let (mut children, mut skipped) = (Vec::<OrderedChild>::with_capacity(count), 0);
+        while children.len() < count
+            && let Some((id, body)) = self.tree.view.next_child(self.id, children.last().map(|it| it.id), &mut skipped)
+        {
+            children.push(OrderedChild::of(Znode { tree: self.tree, id, body }));
+        }
         sort(self.tree, &mut children);
-        children.into_iter().map(move |placed| {
+        let children = children.into_iter().map(move |placed| {
             let _within = &guard;
             self.tree.znode(placed.id)
-        })
+        });
+        (children, count + skipped)
     }
 
     /// The children in the order of this server. Needs no memory.
@@ -94,13 +105,15 @@ impl<'a> Znode<'a> {
             last = Some(next.id);
             Some(next)
         })
+        .take(self.child_count())
     }
 
     /// The same children as a list that can be read in steps.
     pub fn long_list(self) -> LongList {
         // Two parts of the usual length, so that few become much longer.
         let parts = (2 * self.child_count() / PART).next_power_of_two();
-        LongList { tree: self.tree.clone(), parent: self.id, last: None, parts: vec![Vec::new(); parts], shown: None }
+        let (tree, parts) = (self.tree.clone(), vec![Vec::new(); parts]);
+        LongList { tree, parent: self.id, last: None, uncollected: self.child_count(), parts, shown: None }
     }
 }
 
@@ -115,6 +128,7 @@ pub struct LongList {
     parent: Id,
     /// The last child that was collected.
     last: Option<Id>,
+    uncollected: usize,
     parts: Vec<Vec<OrderedChild>>,
     /// Once all are collected, the place of the next child: its part, and the index there.
     shown: Option<(usize, usize)>,
@@ -143,7 +157,10 @@ impl LongList {
                 return true;
             }
             left -= 1;
-            if let Some(child) = self.tree.child_after(self.parent, self.last) {
+            if self.uncollected > 0
+                && let Some(child) = self.tree.child_after(self.parent, self.last)
+            {
+                self.uncollected -= 1;
                 let placed = OrderedChild::of(child);
                 self.last = Some(child.id);
                 let part = (u64::from(placed.order) * self.parts.len() as u64) >> 32;

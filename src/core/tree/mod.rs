@@ -110,7 +110,7 @@ impl Tree {
 
     /// The child behind `last`, or the first one, in the order of creation.
     fn child_after(&self, parent: Id, last: Option<Id>) -> Option<Znode<'_>> {
-        self.view.next_child(parent, last).map(|(id, body)| Znode { tree: self, id, body })
+        self.view.next_child(parent, last, &mut 0).map(|(id, body)| Znode { tree: self, id, body })
     }
 
     pub fn root(&self) -> Znode<'_> {

@@ -306,8 +306,10 @@ impl View {
         self.cell(id).parent.load(Relaxed)
     }
 
-    /// The child behind `last`, or the first one, in the order of creation.
-    pub(super) fn next_child(&self, parent: Id, last: Option<Id>) -> Option<(Id, Body<'_>)> {
+    /// The child behind `last`, or the first one, in the order of creation. Adds to `skipped` the siblings on the way
+    /// that this version does not show.
+    #[inline]
+    pub(super) fn next_child(&self, parent: Id, last: Option<Id>, skipped: &mut usize) -> Option<(Id, Body<'_>)> {
         let guard = self.guard();
         let mut id = match last {
             Some(last) => self.cell(last).next.load(Acquire),
@@ -320,6 +322,7 @@ impl View {
                 self.fetch_behind(cell);
                 return Some((id, body));
             }
+            *skipped += 1;
             id = cell.next.load(Acquire);
         }
     }
