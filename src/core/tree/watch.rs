@@ -6,6 +6,7 @@
 
 mod grow;
 mod siblings;
+mod watchers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::Hasher;
@@ -14,6 +15,7 @@ use siphasher::sip::SipHasher13;
 
 use self::grow::{Chunks, Numbers};
 pub use self::siblings::SiblingFilter;
+use self::watchers::Watchers;
 use super::{Change, ChangeKind, path};
 use crate::proto::client::{AclList, EventType};
 use crate::proto::op::WatcherType;
@@ -70,117 +72,18 @@ struct Table {
     /// Entries without watchers, with connections whose `by_slot` still contains them.
     spent: VecDeque<(EntryId, Vec<Slot>)>,
     /// Closed connections, with entries that still contain them.
-    leaving: VecDeque<(Slot, std::collections::btree_set::IntoIter<EntryId>)>,
+    leaving: BTreeMap<Slot, std::collections::btree_set::IntoIter<EntryId>>,
+    /// Watches that were removed with their connections since the last batch.
+    removed_at_once: usize,
 }
 
-/// Larger numbers of watches are removed in batches.
+/// Larger numbers of watches are removed in batches, also if they are of many connections that close together.
 const AT_ONCE_MAX: usize = 1024;
 
-/// A path and its watchers: [`Watcher::NONE`] for a free entry, one watcher in place, more in a list.
+/// A free entry has no watchers.
 struct Entry {
     path: Box<str>,
-    hash: u32,
-    one: Watcher,
-    /// Two or more, sorted.
-    #[allow(clippy::box_collection)] // 8 bytes in every entry instead of 24, because few have a list.
-    more: Option<Box<Vec<Watcher>>>,
-}
-
-/// A connection's slot, with its modes at one path in the low bits, so that watchers sort by slot.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Watcher(u32);
-
-const MODE_BITS: u32 = 3;
-/// Greatest slot that a watcher can have.
-const SLOT_MAX: Slot = Slot::MAX >> MODE_BITS;
-
-impl Watcher {
-    const NONE: Watcher = Watcher(0);
-
-    fn new(slot: Slot, modes: u8) -> Watcher {
-        assert!(slot <= SLOT_MAX, "a shard has fewer connections");
-        Watcher(slot << MODE_BITS | u32::from(modes))
-    }
-
-    fn slot(self) -> Slot {
-        self.0 >> MODE_BITS
-    }
-
-    fn modes(self) -> u8 {
-        (self.0 & ((1 << MODE_BITS) - 1)) as u8
-    }
-}
-
-impl Entry {
-    fn watchers(&self) -> &[Watcher] {
-        match &self.more {
-            Some(more) => more,
-            None if self.one == Watcher::NONE => &[],
-            None => std::slice::from_ref(&self.one),
-        }
-    }
-
-    fn modes(&self, slot: Slot) -> u8 {
-        let watchers = self.watchers();
-        watchers.binary_search_by_key(&slot, |watcher| watcher.slot()).map_or(0, |at| watchers[at].modes())
-    }
-
-    /// Sets a connection's modes. 0 removes it.
-    fn set(&mut self, slot: Slot, modes: u8) {
-        let new = Watcher::new(slot, modes);
-        match &mut self.more {
-            None if self.one == Watcher::NONE || self.one.slot() == slot => {
-                self.one = if modes == 0 { Watcher::NONE } else { new };
-            }
-            None if modes == 0 => {}
-            None => {
-                let both = if self.one < new { vec![self.one, new] } else { vec![new, self.one] };
-                (self.one, self.more) = (Watcher::NONE, Some(Box::new(both)));
-            }
-            Some(more) => {
-                match more.binary_search_by_key(&slot, |watcher| watcher.slot()) {
-                    Ok(at) if modes == 0 => drop(more.remove(at)),
-                    Ok(at) => more[at] = new,
-                    Err(_) if modes == 0 => {}
-                    Err(at) => more.insert(at, new),
-                }
-                self.shrink();
-            }
-        }
-    }
-
-    /// Removes one-shot watches. Returns the connections without any other.
-    fn use_up(&mut self) -> Vec<Slot> {
-        let mut gone = Vec::new();
-        let mut keep = |watcher: Watcher| {
-            let modes = watcher.modes() & !STANDARD;
-            if modes == 0 {
-                gone.push(watcher.slot());
-            }
-            (modes != 0).then(|| Watcher::new(watcher.slot(), modes))
-        };
-        match &mut self.more {
-            None if self.one == Watcher::NONE => {}
-            None => self.one = keep(self.one).unwrap_or(Watcher::NONE),
-            Some(more) => {
-                let left = more.iter().filter_map(|watcher| keep(*watcher)).collect();
-                **more = left;
-                self.shrink();
-            }
-        }
-        gone
-    }
-
-    /// Replaces a list with fewer than two watchers, and frees unused capacity.
-    fn shrink(&mut self) {
-        let Some(more) = &mut self.more else { return };
-        match more[..] {
-            [] => (self.one, self.more) = (Watcher::NONE, None),
-            [one] => (self.one, self.more) = (one, None),
-            _ if more.capacity() > 4 * more.len() => more.shrink_to(2 * more.len()),
-            _ => {}
-        }
-    }
+    watchers: Watchers,
 }
 
 impl Watches {
@@ -244,7 +147,7 @@ impl Watches {
     }
 
     fn is_leaving(&self, slot: Slot) -> bool {
-        [&self.data, &self.child].iter().any(|table| table.leaving.iter().any(|(leaving, _)| *leaving == slot))
+        [&self.data, &self.child].iter().any(|table| table.leaving.contains_key(&slot))
     }
 
     /// The connection with the most watches.
@@ -272,7 +175,7 @@ impl Watches {
                 }
                 left -= 1;
                 let entry = &self.data.entries[*id];
-                if entry.modes(*slot) != 0 {
+                if entry.watchers.modes(*slot) != 0 {
                     found.push((*slot, &*entry.path));
                 }
             }
@@ -289,7 +192,7 @@ impl Watches {
     pub fn paths_of(&self, slot: Slot, max: usize) -> impl Iterator<Item = (&str, bool)> {
         [(&self.data, false), (&self.child, true)].into_iter().flat_map(move |(table, of_children)| {
             let ids = table.by_slot.get(&slot).into_iter().flatten().take(max);
-            let entries = ids.map(|id| &table.entries[*id]).filter(move |entry| entry.modes(slot) != 0);
+            let entries = ids.map(|id| &table.entries[*id]).filter(move |entry| entry.watchers.modes(slot) != 0);
             entries.map(move |entry| (&*entry.path, of_children))
         })
     }
@@ -297,9 +200,7 @@ impl Watches {
     /// Connections with a watch at exactly this path, at most `max` for data and as many for children.
     pub fn watchers(&self, path: &str, max: usize) -> BTreeSet<Slot> {
         let found = [&self.data, &self.child].into_iter().filter_map(|table| Some((table, table.find(path)?)));
-        found
-            .flat_map(|(table, id)| table.entries[id].watchers().iter().take(max).map(|watcher| watcher.slot()))
-            .collect()
+        found.flat_map(|(table, id)| table.entries[id].watchers.slots().take(max)).collect()
     }
 
     /// Number of watches in both tables (`zk_watch_count`).
@@ -387,19 +288,19 @@ impl Table {
     fn find_hashed(&self, path: &str, wanted: u32) -> Option<EntryId> {
         self.index.find(spread(wanted), |id| {
             let entry = &self.entries[id];
-            entry.hash == wanted && &*entry.path == path
+            entry.watchers.hash == wanted && &*entry.path == path
         })
     }
 
     fn modes(&self, path: &str, slot: Slot) -> u8 {
-        self.find(path).map_or(0, |id| self.entries[id].modes(slot))
+        self.find(path).map_or(0, |id| self.entries[id].watchers.modes(slot))
     }
 
     fn add(&mut self, path: &str, slot: Slot, mode: Mode) {
         let id = self.find(path).unwrap_or_else(|| self.insert(path));
         let entry = &mut self.entries[id];
-        let modes = entry.modes(slot);
-        entry.set(slot, modes | mode as u8);
+        let modes = entry.watchers.modes(slot);
+        entry.watchers.set(slot, modes | mode as u8);
         if modes == 0 {
             self.total += 1;
             self.by_slot.entry(slot).or_default().insert(id);
@@ -410,8 +311,8 @@ impl Table {
     }
 
     fn insert(&mut self, path: &str) -> EntryId {
-        let entry = Entry { path: path.into(), hash: hash(path), one: Watcher::NONE, more: None };
-        let at = spread(entry.hash);
+        let entry = Entry { path: path.into(), watchers: Watchers::none(hash(path)) };
+        let at = spread(entry.watchers.hash);
         let id = match self.free.pop() {
             Some(id) => {
                 self.entries[id] = entry;
@@ -420,14 +321,14 @@ impl Table {
             None => EntryId::try_from(self.entries.push(entry)).expect("memory runs out first"),
         };
         let entries = &self.entries;
-        self.index.insert(at, id, |id| spread(entries[id].hash));
+        self.index.insert(at, id, |id| spread(entries[id].watchers.hash));
         id
     }
 
     /// Frees an entry without watchers.
     fn release(&mut self, id: EntryId) {
         let entry = &mut self.entries[id];
-        if entry.watchers().is_empty() {
+        if entry.watchers.is_empty() {
             self.unlist(id);
             self.put_back(id);
         }
@@ -435,7 +336,7 @@ impl Table {
 
     /// Removes an entry from the index.
     fn unlist(&mut self, id: EntryId) {
-        self.index.remove(spread(self.entries[id].hash), id);
+        self.index.remove(spread(self.entries[id].watchers.hash), id);
     }
 
     /// Makes an entry that is not in the index reusable.
@@ -458,6 +359,7 @@ impl Table {
     /// Continues pending removals. `done` gets connections that are completely removed.
     fn tidy_up(&mut self, max: usize, done: &mut Vec<Slot>) {
         let mut left = max;
+        self.removed_at_once = 0;
         while left > 0
             && let Some((id, slots)) = self.spent.front_mut()
         {
@@ -473,13 +375,13 @@ impl Table {
             }
         }
         while left > 0
-            && let Some((slot, ids)) = self.leaving.front_mut()
+            && let Some(mut first) = self.leaving.first_entry()
         {
-            let (slot, some) = (*slot, ids.by_ref().take(left).collect::<Vec<_>>());
+            let (slot, some) = (*first.key(), first.get_mut().take(left).collect::<Vec<_>>());
             let ended = some.len() < left;
             left -= some.len();
             if ended {
-                self.leaving.pop_front();
+                first.remove();
                 done.push(slot);
             }
             for id in some {
@@ -492,12 +394,12 @@ impl Table {
     /// Removes a closed connection from an entry. It no longer counts already.
     fn take_out(&mut self, id: EntryId, slot: Slot) {
         let entry = &mut self.entries[id];
-        let modes = entry.modes(slot);
+        let modes = entry.watchers.modes(slot);
         if modes == 0 {
             // The entry has triggered meanwhile.
             return;
         }
-        entry.set(slot, 0);
+        entry.watchers.set(slot, 0);
         self.recursive -= usize::from(modes & RECURSIVE != 0);
         self.release(id);
     }
@@ -506,12 +408,12 @@ impl Table {
     fn remove(&mut self, path: &str, slot: Slot, mask: u8) -> bool {
         let Some(id) = self.find(path) else { return false };
         let entry = &mut self.entries[id];
-        let modes = entry.modes(slot);
+        let modes = entry.watchers.modes(slot);
         if modes & mask == 0 {
             return false;
         }
         self.recursive -= usize::from(modes & mask & RECURSIVE != 0);
-        entry.set(slot, modes & !mask);
+        entry.watchers.set(slot, modes & !mask);
         if modes & !mask == 0 {
             self.total -= 1;
             self.forget(id, slot);
@@ -533,13 +435,14 @@ impl Table {
 
     fn remove_all(&mut self, slot: Slot) {
         let Some(ids) = self.by_slot.remove(&slot) else { return };
-        let spent = |id: &&EntryId| self.entries[**id].modes(slot) == 0;
-        if ids.len() > AT_ONCE_MAX {
+        let spent = |id: &&EntryId| self.entries[**id].watchers.modes(slot) == 0;
+        if self.removed_at_once + ids.len() > AT_ONCE_MAX {
             let spent = if self.spent.is_empty() { 0 } else { ids.iter().filter(spent).count() };
             self.total -= ids.len() - spent;
-            self.leaving.push_back((slot, ids.into_iter()));
+            self.leaving.insert(slot, ids.into_iter());
             return;
         }
+        self.removed_at_once += ids.len();
         self.total -= ids.len() - ids.iter().filter(spent).count();
         for id in ids {
             self.take_out(id, slot);
@@ -550,13 +453,12 @@ impl Table {
     /// The connections with a recursive watch on this path or above it. One may come several times.
     fn recursive_watchers(&self, path: &str) -> impl Iterator<Item = Slot> {
         let entries = hashed_prefixes(path).filter_map(|(prefix, hash)| self.find_hashed(prefix, hash));
-        let watchers = entries.flat_map(|id| self.entries[id].watchers());
-        watchers.filter(|watcher| watcher.modes() & RECURSIVE != 0).map(|watcher| watcher.slot())
+        entries.flat_map(|id| self.entries[id].watchers.recursive_slots())
     }
 
     /// How many of these connections are closed, so that their watches do not count.
     fn count_leaving(&self, slots: &[Slot]) -> usize {
-        self.leaving.iter().filter(|(slot, _)| slots.binary_search(slot).is_ok()).count()
+        slots.iter().filter(|slot| self.leaving.contains_key(slot)).count()
     }
 
     /// The connections that get an event about `path`, sorted. Removes one-shot watches there. With `ancestors`,
@@ -565,9 +467,9 @@ impl Table {
         let mut slots = Vec::new();
         if let Some(id) = self.find(path) {
             let entry = &mut self.entries[id];
-            slots.extend(entry.watchers().iter().map(|watcher| watcher.slot()));
-            let gone = entry.use_up();
-            let none_left = entry.watchers().is_empty();
+            slots.extend(entry.watchers.slots());
+            let gone = entry.watchers.use_up();
+            let none_left = entry.watchers.is_empty();
             self.total -= gone.len() - self.count_leaving(&gone);
             if none_left && gone.len() > AT_ONCE_MAX {
                 self.unlist(id);
@@ -692,6 +594,7 @@ mod tests {
                 }
                 _ => {
                     table.remove_all(slot);
+                    table.tidy_up(usize::MAX, &mut Vec::new());
                     naive.0.retain(|(_, of), _| *of != slot);
                 }
             }
@@ -740,6 +643,17 @@ mod tests {
         assert_eq!(told, [0, 1, 2, 4]);
         assert!(w.remove_all(2));
         assert!(w.is_empty() && w.data.entries.is_empty() && w.data.by_slot.is_empty());
+    }
+
+    #[test]
+    fn the_watches_of_many_connections_are_removed_in_batches() {
+        let (mut w, slots) = (Watches::default(), 0..AT_ONCE_MAX as Slot);
+        slots.clone().for_each(|slot| ["/a", "/b", "/c", "/d"].into_iter().for_each(|path| w.watch_data(path, slot)));
+        let deferred: Vec<Slot> = slots.filter(|slot| !w.remove_all(*slot)).collect();
+        assert_eq!((deferred.len(), w.count()), (AT_ONCE_MAX / 4 * 3, 0));
+        events(&mut w, ChangeKind::Data, "/a");
+        assert_eq!(w.tidy_up(usize::MAX), deferred);
+        assert!(w.is_empty() && w.data.entries.is_empty());
     }
 
     /// Otherwise, two connections would get its slot.
