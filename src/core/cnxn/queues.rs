@@ -16,6 +16,11 @@ use crate::types::Instant;
 /// some requests at once still share a flush.
 pub(super) const SHARE_REQUESTS: usize = 64;
 
+/// A write behind a waiting read pins the version of the tree before it, and a read passes one body of its znode for
+/// each later version. With so many such writes in a shard, connections whose last request is a waiting read are not
+/// read.
+pub(super) const PINNING_WRITES_MAX: usize = 512;
+
 impl Cnxns {
     /// Tells whether the next batch of writes is full.
     pub fn batch_is_full(&mut self, is_full: bool) {
@@ -33,6 +38,13 @@ impl Cnxns {
     }
 }
 
+impl Cnxn {
+    #[inline(always)]
+    fn next_write_pins(&self) -> bool {
+        self.pending.back().is_some_and(|last| !matches!(last, Pending::Write { .. }))
+    }
+}
+
 /// Sums over the requests that wait now, in all connections of a shard. Requests enter and leave the queue of a
 /// connection only through these functions, so the sums are always right.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -44,6 +56,8 @@ pub(super) struct QueuedTotals {
     cnxns: u64,
     outstanding: usize,
     large_bytes: usize,
+    /// Writes directly behind another kind of request.
+    pinning_writes: usize,
 }
 
 impl QueuedTotals {
@@ -59,6 +73,20 @@ impl QueuedTotals {
     /// The size of all large requests.
     pub(super) fn large_bytes(&self) -> usize {
         self.large_bytes
+    }
+
+    /// Whether the next write of this connection would pin a version too many.
+    #[inline(always)]
+    pub(super) fn pins_too_many(&self, cnxn: &Cnxn) -> bool {
+        self.pinning_writes >= PINNING_WRITES_MAX && cnxn.next_write_pins()
+    }
+
+    /// Must precede [`QueuedTotals::add`] of one or more writes. Returns whether the first pins a version.
+    #[inline(always)]
+    pub(super) fn begin_writes(&mut self, cnxn: &Cnxn) -> bool {
+        let pins = cnxn.next_write_pins();
+        self.pinning_writes += usize::from(pins);
+        pins
     }
 
     /// A request begins to wait, behind all others of its connection.
@@ -77,6 +105,9 @@ impl QueuedTotals {
     pub(super) fn remove(&mut self, cnxn: &mut Cnxn) -> Option<Pending> {
         let pending = cnxn.pending.pop_front()?;
         *self.of(&pending) -= 1;
+        if !matches!(pending, Pending::Write { .. }) && matches!(cnxn.pending.front(), Some(Pending::Write { .. })) {
+            self.pinning_writes -= 1;
+        }
         self.cnxns -= u64::from(cnxn.pending.is_empty());
         self.outstanding -= usize::from(pending.counts());
         self.large_bytes -= pending.large_bytes();

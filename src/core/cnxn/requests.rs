@@ -105,7 +105,7 @@ impl Cnxns {
             let (tight, large) = (self.tight, self.settings.large_request_bytes);
             let large_left = self.settings.large_requests_bytes_max.saturating_sub(self.waiting.large_bytes());
             let (newest, held, batch_is_full) = (self.tree.zxid(), self.held, self.backpressure.batch_is_full());
-            let Some(cnxn) = self.get_mut(id) else { return Progress::Closing };
+            let Some(cnxn) = self.slots.get_mut(id) else { return Progress::Closing };
             if cnxn.close.is_some() {
                 // The last reply may be incomplete.
                 return if cnxn.is_listing() { Progress::Paused } else { Progress::Closing };
@@ -115,7 +115,7 @@ impl Cnxns {
             }
             // A write answers all reads that wait for it at once.
             let awaits_much = cnxn.awaited_bytes > OUTPUT_PAUSE_BYTES || cnxn.pending.len() >= PENDING_MAX;
-            cnxn.is_held_up = awaits_much || (over && !cnxn.pending.is_empty());
+            cnxn.is_held_up = awaits_much || !cnxn.pending.is_empty() && (over || self.waiting.pins_too_many(cnxn));
             let waits = matches!(cnxn.phase, Phase::Shaking { .. } | Phase::Asked) || !cnxn.listings.is_empty();
             if waits {
                 return Progress::Paused;

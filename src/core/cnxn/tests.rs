@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use super::events::{EVENTS_AT_ONCE_MAX, EVENTS_DEFERRED_MAX, EVENTS_PER_STEP_MAX};
 use super::listing::LISTED_PER_STEP;
 use super::output::{OUTPUT_KEPT_BYTES, OUTPUT_MAX_BYTES, OUTPUT_STUCK_MS, OUTPUT_TOTAL_MAX, PENDING_KEPT};
-use super::queues::SHARE_REQUESTS;
+use super::queues::{PINNING_WRITES_MAX, SHARE_REQUESTS};
 use super::requests::{FRAMES_PER_TURN_MAX, LISTED_AT_ONCE_MAX};
 use super::writes::SINGLE_WRITES_MIN;
 use super::*;
@@ -262,6 +262,22 @@ fn at_the_limit_only_connections_without_pending_requests_are_read() {
     }
     let all: Vec<(i32, i32)> = (1..=5).map(|xid| (xid, 0)).collect();
     assert_eq!(replies, (all.clone(), all));
+}
+
+#[test]
+fn writes_behind_reads_pin_a_limited_number_of_versions() {
+    const PAIRS: usize = 3 * PINNING_WRITES_MAX;
+    let mut world = World::new(Settings { outstanding_max: usize::MAX, ..Settings::default() });
+    let (mixed, writer) = (world.client(), world.client());
+    for xid in 1..=PAIRS as i32 {
+        world.create(mixed, xid, &format!("/mixed{xid}"));
+        get(&mut world, mixed, xid, false);
+        world.create(writer, xid, &format!("/writer{xid}"));
+    }
+    world.look();
+    assert_eq!(world.cnxns.outstanding(), 2 * (1 + PINNING_WRITES_MAX) + PAIRS);
+    (0..3).for_each(|_| world.settle());
+    assert_eq!((world.replies(mixed).len(), world.cnxns.waiting), (2 * PAIRS, QueuedTotals::default()));
 }
 
 #[test]

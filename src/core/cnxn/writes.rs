@@ -41,7 +41,7 @@ impl Cnxns {
         let Cnxns { slots, settings, counters, waiting, tree, .. } = self;
         let cnxn = slots.at_mut(id.slot).expect("looked up by the caller");
         let (before, dialect) = (cnxn.pending.len(), cnxn.dialect);
-        let capture = cnxn.pending.back().is_some_and(|last| !matches!(last, Pending::Write { .. }));
+        let capture = waiting.begin_writes(cnxn);
         // Larger requests have their own checks.
         let usual_bytes_max = settings.frame_bytes_max.min(settings.large_request_bytes);
         let (mut count, mut taken) = (0, 0);
