@@ -1,16 +1,13 @@
 //! Finds the znodes that the server deletes by itself: empty containers, and znodes whose TTL has expired.
 //!
-//! A scan visits all candidates in the order of their paths. Each step visits a limited number, so that a million
-//! candidates delay nothing, and deletions are rate-limited. The next scan begins one interval after the start of the
-//! last one, or when that has ended, if it takes longer.
+//! A sweep follows the tree's [index](crate::tree::expiry) of these znodes, so it visits only those that are due.
+//! Deletions are rate-limited. The next sweep begins one interval after the start of the last one, or when that has
+//! ended, if it takes longer.
 //!
 //! Source: `ContainerManager.java`.
 
-use std::collections::{BTreeSet, VecDeque};
-use std::ops::Bound;
-use std::sync::Arc;
-
-use crate::tree::{DataTree, OwnerKind, Znode};
+use crate::tree::expiry::{Expiring, Expiry};
+use crate::tree::{DataTree, ExtendedTypes};
 use crate::types::{Instant, WallMs};
 
 /// Interval and rate of the deletions (`znode.container.*`).
@@ -31,104 +28,76 @@ impl Default for Settings {
     }
 }
 
-/// Most candidates per step.
-const CANDIDATES_PER_STEP_MAX: usize = 1000;
-/// Most znodes that may wait for their deletion. With more, the search pauses.
-const DUE_MAX: usize = 1000;
+/// Most deletions per step, whatever the rate allows.
+const DELETIONS_PER_STEP_MAX: usize = 1000;
 
 const MINUTE_MS: u64 = 60_000;
 
 pub struct ContainerManager {
     settings: Settings,
-    /// When the last search began.
+    /// When the last sweep began.
     began: Instant,
-    look: Option<Scan>,
-    due: VecDeque<Arc<str>>,
+    sweep: Option<Sweep>,
     /// Deletions that the rate allows now, in units of 1/60,000.
     allowance: u64,
     stepped: Instant,
 }
 
-/// The candidates of a search, and the last path.
-#[derive(Clone)]
-struct Scan {
-    at_ttls: bool,
-    after: Option<Arc<str>>,
+struct Sweep {
+    /// Its start. Znodes that expire later wait for the next sweep, so that this one ends.
+    wall: WallMs,
+    /// Its place in the index.
+    last: Expiring,
 }
 
 impl ContainerManager {
-    /// The first search begins one interval after `now`.
+    /// The first sweep begins one interval after `now`.
     pub fn new(settings: Settings, now: Instant) -> ContainerManager {
-        ContainerManager { settings, began: now, look: None, due: VecDeque::new(), allowance: 0, stepped: now }
+        ContainerManager { settings, began: now, sweep: None, allowance: 0, stepped: now }
     }
 
     /// The znodes to delete now. Must be called every few dozen ms.
-    pub fn step(&mut self, now: Instant, wall: WallMs, tree: &DataTree) -> Vec<Arc<str>> {
-        let passed_ms = now.since_ms(self.stepped);
+    pub fn step(&mut self, now: Instant, wall: WallMs, tree: &DataTree) -> Vec<Box<str>> {
+        let earned = now.since_ms(self.stepped).saturating_mul(self.settings.per_minute_max);
         self.stepped = now;
-        if self.look.is_none() && self.due.is_empty() {
-            if now.since_ms(self.began) < self.settings.check_interval_ms {
-                return Vec::new();
-            }
+        if self.sweep.is_some() {
+            self.allowance = self.allowance.saturating_add(earned).min(MINUTE_MS.max(earned));
+        } else if now.since_ms(self.began) >= self.settings.check_interval_ms {
             self.began = now;
-            self.look = Some(Scan { at_ttls: false, after: None });
+            self.sweep = Some(Sweep { wall, last: (Expiry::Unused(WallMs(i64::MIN)), Box::default()) });
             // The first deletion needs no wait.
             self.allowance = MINUTE_MS;
-        } else {
-            self.allowance = (self.allowance + passed_ms.saturating_mul(self.settings.per_minute_max))
-                .min(MINUTE_MS.max(passed_ms.saturating_mul(self.settings.per_minute_max)));
         }
-        self.look_on(wall, tree);
-        let count = (self.allowance / MINUTE_MS).min(self.due.len() as u64);
-        self.allowance -= count * MINUTE_MS;
-        // The znode may have waited, and have changed or been replaced meanwhile.
-        let is_still_due =
-            |path: &Arc<str>| tree.tree().get(path).is_some_and(|node| self.settings.is_due(node, tree, wall));
-        self.due.drain(..count as usize).filter(is_still_due).collect()
-    }
-
-    fn look_on(&mut self, wall: WallMs, tree: &DataTree) {
-        let mut looks = CANDIDATES_PER_STEP_MAX;
-        while looks > 0
-            && self.due.len() < DUE_MAX
-            && let Some(look) = &mut self.look
-        {
-            let candidates = if look.at_ttls { tree.ttls() } else { tree.containers() };
-            match after(candidates, look.after.as_ref()) {
-                Some(path) => {
-                    looks -= 1;
-                    look.after = Some(Arc::clone(path));
-                    let node = tree.tree().get(path);
-                    if node.is_some_and(|node| self.settings.is_due(node, tree, wall)) {
-                        self.due.push_back(Arc::clone(path));
-                    }
+        let mut due = Vec::new();
+        while let Some(sweep) = &mut self.sweep {
+            // The wall clock may have been set back.
+            match self.settings.next_due(tree, &sweep.last, sweep.wall.min(wall)) {
+                None => self.sweep = None,
+                Some(_) if self.allowance < MINUTE_MS || due.len() == DELETIONS_PER_STEP_MAX => break,
+                Some(next) => {
+                    self.allowance -= MINUTE_MS;
+                    sweep.last = next.clone();
+                    due.push(next.1.clone());
                 }
-                None if look.at_ttls => self.look = None,
-                None => *look = Scan { at_ttls: true, after: None },
             }
         }
+        due
     }
-}
-
-fn after<'a>(paths: &'a BTreeSet<Arc<str>>, last: Option<&Arc<str>>) -> Option<&'a Arc<str>> {
-    let from = last.map_or(Bound::Unbounded, Bound::Excluded);
-    paths.range::<Arc<str>, _>((from, Bound::Unbounded)).next()
 }
 
 impl Settings {
-    /// Whether a znode without children must be deleted: a container that has had children, or was unused for long
-    /// enough, or a znode that was unchanged for longer than its time to live.
-    fn is_due(&self, node: Znode<'_>, tree: &DataTree, wall: WallMs) -> bool {
-        let unchanged_ms = wall.0.saturating_sub(node.meta().mtime.0);
-        node.child_count() == 0
-            && match node.meta().owner.kind(tree.extended_types()) {
-                OwnerKind::Container => {
-                    // A new container needs time to get its first child.
-                    node.meta().cversion > 0 || (self.never_used_ms != 0 && unchanged_ms > self.never_used_ms)
-                }
-                OwnerKind::Ttl(ttl_ms) => ttl_ms != 0 && unchanged_ms > ttl_ms,
-                OwnerKind::None | OwnerKind::Session(_) => false,
+    /// The next znode that must be deleted at the time `wall`.
+    fn next_due<'a>(&self, tree: &'a DataTree, last: &Expiring, wall: WallMs) -> Option<&'a Expiring> {
+        let next = tree.expiries().after(last)?;
+        match next.0 {
+            Expiry::Unused(since) if self.never_used_ms != 0 && wall.0.saturating_sub(since.0) > self.never_used_ms => {
+                Some(next)
             }
+            // A new container needs time to get its first child. The other unused ones are newer still.
+            Expiry::Unused(_) => self.next_due(tree, &(Expiry::Emptied, Box::default()), wall),
+            Expiry::Emptied => Some(next),
+            Expiry::Ttl(until) => (wall > until && tree.extended_types() != ExtendedTypes::Off).then_some(next),
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
+use super::expiry::Expiries;
 use super::index::{Id, Unindexed};
 use super::newest::{NewZnode, Newest};
 use super::node::Digester;
@@ -29,7 +30,7 @@ use crate::types::{SessionId, WallMs, Zxid};
 pub struct Loader {
     sessions: BTreeMap<SessionId, i32>,
     ephemerals: BTreeMap<SessionId, BTreeSet<Arc<str>>>,
-    containers: BTreeSet<Arc<str>>,
+    containers: Vec<Box<str>>,
     acls: acl::AclTable,
     newest: Newest,
     /// The index of `newest` follows at the end.
@@ -113,7 +114,7 @@ impl Loader {
         }
         // `DataTree::set_extended_types` later finds the znodes with a time to live.
         match znode.owner().kind(ExtendedTypes::Off) {
-            OwnerKind::Container => drop(self.containers.insert(path.into())),
+            OwnerKind::Container => self.containers.push(path.into()),
             OwnerKind::Session(session) => drop(self.ephemerals.entry(session).or_default().insert(path.into())),
             OwnerKind::None | OwnerKind::Ttl(_) => {}
         }
@@ -151,9 +152,10 @@ impl Loader {
         }
         let mut quotas = Quotas::default();
         quotas.rebuild(&mut newest);
-        let (ttls, types, digest_log, unwanted) =
-            (BTreeSet::new(), ExtendedTypes::Off, VecDeque::new(), Default::default());
-        Ok(DataTree { newest, sessions, ephemerals, containers, ttls, types, acls, quotas, digest_log, unwanted })
+        let mut expiries = Expiries::default();
+        containers.iter().for_each(|path| expiries.insert(path, newest.tree.get(path)));
+        let (types, digest_log, unwanted) = (ExtendedTypes::Off, VecDeque::new(), Default::default());
+        Ok(DataTree { newest, sessions, ephemerals, expiries, types, acls, quotas, digest_log, unwanted })
     }
 
     /// The last znode gets no more children. There must be one.

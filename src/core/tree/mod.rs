@@ -11,6 +11,7 @@ pub mod acl;
 mod body;
 pub mod changes;
 mod children;
+pub mod expiry;
 mod index;
 mod load;
 mod newest;
@@ -39,6 +40,7 @@ pub use newest::NewZnode;
 pub use node::{ExtendedTypes, Meta, Owner, OwnerKind, Znode, digest};
 pub use walk::Walk;
 
+use self::expiry::Expiries;
 use self::index::Id;
 use self::newest::Newest;
 use self::quota::Quotas;
@@ -216,9 +218,7 @@ pub struct DataTree {
     newest: Newest,
     sessions: BTreeMap<SessionId, i32>,
     ephemerals: BTreeMap<SessionId, BTreeSet<Arc<str>>>,
-    containers: BTreeSet<Arc<str>>,
-    /// Znodes with a time to live. Empty while `types` is off.
-    ttls: BTreeSet<Arc<str>>,
+    expiries: Expiries,
     types: ExtendedTypes,
     acls: acl::AclTable,
     quotas: Quotas,
@@ -322,14 +322,9 @@ impl DataTree {
         self.ephemerals.values().map(BTreeSet::len).sum()
     }
 
-    /// Containers, sorted by path. An empty one can be deleted.
-    pub fn containers(&self) -> &BTreeSet<Arc<str>> {
-        &self.containers
-    }
-
-    /// Znodes with a time to live, sorted by path. One without children can be deleted after that time.
-    pub fn ttls(&self) -> &BTreeSet<Arc<str>> {
-        &self.ttls
+    /// The containers and TTL znodes without children.
+    pub fn expiries(&self) -> &Expiries {
+        &self.expiries
     }
 
     /// Whether znodes may have a time to live.
@@ -348,9 +343,9 @@ impl DataTree {
             for path in &paths {
                 if let Some(id) = self.get(path).map(|znode| znode.id) {
                     self.newest.mark_ttl(id);
+                    self.index_expiry(path, id);
                 }
             }
-            self.ttls.extend(paths);
         }
     }
 
@@ -382,10 +377,12 @@ impl DataTree {
     /// Returns to an older version of the znodes after a failed multi. Repairs the indexes after `changes` that were
     /// made for `session`.
     fn undo(&mut self, before: &Tree, session: SessionId, changes: &Changes) {
+        let with_parent = |path| [Some(path), path::split(path).map(|(parent, _)| parent)].into_iter().flatten();
+        let touched = || changes.iter().flat_map(|change| with_parent(change.path));
+        touched().for_each(|path| self.expiries.remove(path, self.newest.tree.get(path)));
         self.newest.undo(before);
+        touched().for_each(|path| self.expiries.insert(path, self.newest.tree.get(path)));
         for Change { path, .. } in changes.iter().filter(|change| change.kind != ChangeKind::Data) {
-            self.unindex(path, OwnerKind::Container);
-            self.unindex(path, OwnerKind::Ttl(0));
             self.unindex(path, OwnerKind::Session(session));
             if let Some(owner) = self.get(path).map(|node| node.owner()) {
                 self.index(path, owner);
@@ -532,6 +529,9 @@ impl DataTree {
         }
         let is_ttl = matches!(owner.kind(self.types), OwnerKind::Ttl(_));
         let meta = Meta::created(header.zxid, header.time, owner);
+        if parent_meta.owner != Owner::NONE {
+            self.unindex_expiry(parent_path, parent_id);
+        }
         let id = self.newest.create(parent_id, path, data, &acl, &meta);
         if is_ttl {
             self.newest.mark_ttl(id);
@@ -540,7 +540,10 @@ impl DataTree {
         if is_later {
             self.newest.set_meta(parent_path, parent_id, &parent_meta);
         }
-        self.index(path, owner);
+        if owner != Owner::NONE {
+            self.index(path, owner);
+            self.index_expiry(path, id);
+        }
         self.quotas.changed(path, &self.newest.tree);
         self.quotas.count(&mut self.newest, path, 1, data.map_or(0, <[u8]>::len) as i64);
         changes.push(Change { zxid: header.zxid, kind: ChangeKind::Created, path, acl: &acl, parent_acl: &parent_acl });
@@ -571,9 +574,17 @@ impl DataTree {
     ) -> Result<(), ErrorCode> {
         let znode = self.get(path).ok_or(ErrorCode::NoNode)?;
         let (id, owner, acl, data_len) = (znode.id, znode.owner(), znode.acl().clone(), znode.data_len());
+        if owner != Owner::NONE {
+            self.unindex_expiry(path, id);
+        }
         let below = self.remove_below(path, id);
         self.newest.remove(path, id);
         self.newest.count(*parent_id, -1, -1 - below.len() as i32);
+        if self.znode(*parent_id).child_count() == 0
+            && let Some((parent_path, _)) = path::split(path)
+        {
+            self.index_expiry(parent_path, *parent_id);
+        }
         self.unindex(path, owner.kind(self.types));
         for Removed { path, owner, data_len } in below {
             self.unindex(&path, owner.kind(self.types));
@@ -597,8 +608,9 @@ impl DataTree {
         let (mut walk, mut found) = (Walk::from(top, path), Vec::new());
         walk.next();
         while let Some((path, znode)) = walk.next() {
-            let (owner, data_len) = (znode.owner(), znode.data_len());
-            found.push((znode.id, Removed { path: String::from_utf8_lossy(path).into(), owner, data_len }));
+            let (path, owner, data_len) = (String::from_utf8_lossy(path), znode.owner(), znode.data_len());
+            self.expiries.remove(&path, Some(znode));
+            found.push((znode.id, Removed { path: path.into(), owner, data_len }));
         }
         // Each znode goes before its parent.
         found.iter().rev().for_each(|(id, removed)| self.newest.remove(&removed.path, *id));
@@ -624,10 +636,22 @@ impl DataTree {
         let meta = Meta { version, mzxid: header.zxid, mtime: header.time, ..znode.meta() };
         let data_len = data.map_or(0, <[u8]>::len);
         let stat = Stat { data_length: data_len as i32, ..znode.stat_of(&meta) };
-        self.newest.set_data(path, id, data, &meta);
+        if meta.owner == Owner::NONE {
+            self.newest.set_data(path, id, data, &meta);
+        } else {
+            self.set_data_of_owned(path, id, data, &meta);
+        }
         let grown = data_len as i64 - before as i64;
         self.quotas.count(&mut self.newest, path, 0, grown);
         Ok(stat)
+    }
+
+    /// The new data may begin a new time to live.
+    #[inline(never)]
+    fn set_data_of_owned(&mut self, path: &str, id: Id, data: Option<&[u8]>, meta: &Meta) {
+        self.unindex_expiry(path, id);
+        self.newest.set_data(path, id, data, meta);
+        self.index_expiry(path, id);
     }
 
     fn close_session(&mut self, header: &TxnHeader, listed: &[Cow<'_, str>], changes: &mut Changes) {
@@ -662,27 +686,26 @@ impl DataTree {
     }
 
     fn index(&mut self, path: &str, owner: Owner) {
-        match owner.kind(self.types) {
-            OwnerKind::None => {}
-            OwnerKind::Container => drop(self.containers.insert(path.into())),
-            OwnerKind::Ttl(_) => drop(self.ttls.insert(path.into())),
-            OwnerKind::Session(session) => drop(self.ephemerals.entry(session).or_default().insert(path.into())),
+        if let OwnerKind::Session(session) = owner.kind(self.types) {
+            self.ephemerals.entry(session).or_default().insert(path.into());
         }
     }
 
     fn unindex(&mut self, path: &str, owner: OwnerKind) {
-        match owner {
-            OwnerKind::None => {}
-            OwnerKind::Container => drop(self.containers.remove(path)),
-            OwnerKind::Ttl(_) => drop(self.ttls.remove(path)),
-            OwnerKind::Session(session) => {
-                let Some(paths) = self.ephemerals.get_mut(&session) else { return };
-                paths.remove(path);
-                if paths.is_empty() {
-                    self.ephemerals.remove(&session);
-                }
-            }
+        let OwnerKind::Session(session) = owner else { return };
+        let Some(paths) = self.ephemerals.get_mut(&session) else { return };
+        paths.remove(path);
+        if paths.is_empty() {
+            self.ephemerals.remove(&session);
         }
+    }
+
+    fn index_expiry(&mut self, path: &str, id: Id) {
+        self.expiries.insert(path, Some(self.newest.tree.znode(id)));
+    }
+
+    fn unindex_expiry(&mut self, path: &str, id: Id) {
+        self.expiries.remove(path, Some(self.newest.tree.znode(id)));
     }
 
     /// Lets `look` apply transactions and look at the result, then undoes them all. Copies the lists of ephemerals and
@@ -691,12 +714,12 @@ impl DataTree {
         self.newest.begin();
         let before = self.newest.record();
         let sessions = self.sessions.clone();
-        let (ephemerals, containers, ttls) = (self.ephemerals.clone(), self.containers.clone(), self.ttls.clone());
+        let (ephemerals, expiries) = (self.ephemerals.clone(), self.expiries.clone());
         let (acls, quotas, digest_log) = (self.acls.clone(), self.quotas.clone(), self.digest_log.clone());
         let seen = look(self);
         self.newest.undo(&before);
         let DataTree { newest, types, unwanted, .. } = std::mem::take(self);
-        *self = DataTree { newest, sessions, ephemerals, containers, ttls, types, acls, quotas, digest_log, unwanted };
+        *self = DataTree { newest, sessions, ephemerals, expiries, types, acls, quotas, digest_log, unwanted };
         seen
     }
 

@@ -37,7 +37,7 @@ fn assert_same(a: &DataTree, b: &DataTree) {
     assert_eq!(a.tree().node_count(), b.tree().node_count());
     assert_eq!(a.tree().approximate_data_bytes(), b.tree().approximate_data_bytes());
     assert_eq!(a.sessions(), b.sessions());
-    assert_eq!(a.containers(), b.containers());
+    assert_eq!(a.expiries(), b.expiries());
     assert_eq!(a.ephemeral_count(), b.ephemeral_count());
     for session in a.sessions().keys() {
         assert!(a.ephemerals_of(*session).eq(b.ephemerals_of(*session)));
