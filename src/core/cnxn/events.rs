@@ -4,10 +4,12 @@
 //! hundred times as much. So many watchers take turns, and each sends all its events together. Other clients are served
 //! in between.
 
-use super::Cnxns;
 use super::close_reason::CloseReason;
+use super::state::Cnxn;
+use super::{Cnxns, Counters};
 use crate::proto::client::{EventType, encode_event, perms};
 use crate::proto::frame;
+use crate::request::recent_changes::Replay;
 use crate::tree::watch::SiblingFilter;
 use crate::tree::{Change, acl};
 
@@ -20,6 +22,19 @@ pub(super) const EVENTS_PER_STEP_MAX: usize = 64;
 /// A connection sends out of turn when more events than this wait. So a high write rate cannot delay events: the sends
 /// slow down the writers instead.
 pub(super) const EVENTS_DEFERRED_MAX: u8 = 64;
+
+impl Cnxn {
+    /// To be called once, when the replay is complete.
+    pub(super) fn report_gap(&self, replay: &Replay, counters: &mut Counters) {
+        let Some(seen) = replay.gap() else { return };
+        counters.replay_gaps += 1;
+        tracing::info!(
+            "The client {} may miss events of its persistent watches after {seen}, because this server cannot replay \
+             all changes since then",
+            self.peer
+        );
+    }
+}
 
 impl Cnxns {
     pub(super) fn fire(&mut self, change: Change<'_>) {
@@ -36,10 +51,11 @@ impl Cnxns {
                 if !settings.rules.skip_acl && acl::check(acl, perms::READ, &cnxn.ids).is_err() {
                     continue;
                 }
+                cnxn.spill_if_full();
                 cnxn.out.extend_from_slice(&event);
                 cnxn.counts.sent += 1;
                 counters.told(event.len());
-                if cnxn.is_overfull() {
+                if cnxn.queued_besides_largest() > settings.output_bytes_max {
                     cnxn.abort(CloseReason::NotReading);
                 }
                 if watchers.len() <= EVENTS_AT_ONCE_MAX || cnxn.abort || cnxn.deferred_events == EVENTS_DEFERRED_MAX {

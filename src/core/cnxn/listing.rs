@@ -11,6 +11,7 @@ use crate::request::list_cache::{ListCache, ListKey};
 use crate::request::lists::{List, ListFormat};
 use crate::request::long_read::{LongRead, ShardState};
 use crate::request::prepare::Rules;
+use crate::request::recent_changes::Replay;
 use crate::request::reply;
 use crate::tree::LongList;
 use crate::types::Instant;
@@ -40,6 +41,8 @@ pub(super) enum Content {
     List(Option<ListReply>),
     /// Reaches the output step by step.
     Read(LongRead),
+    /// Events that reach the output step by step, and then the reply.
+    Replay(Box<Replay>),
 }
 
 /// A reply with very many children.
@@ -60,9 +63,18 @@ impl Listing {
         Listing { at, op, header, since, bytes: 0, is_parked: false, content }
     }
 
-    /// Returns the next bytes of the frame, which may be none, and whether it is complete.
-    pub(super) fn step(&mut self, shard: ShardState<'_>) -> (Vec<u8>, bool) {
+    /// Returns the next bytes, which may be none, and whether the reply is complete. A replay takes some of the `work`
+    /// of the shard's step, and other replies take all.
+    pub(super) fn step(&mut self, shard: ShardState<'_>, work: &mut usize) -> (Vec<u8>, bool) {
+        if !matches!(self.content, Content::Replay(_)) {
+            *work = 0;
+        }
         match &mut self.content {
+            Content::Replay(replay) => {
+                let mut out = Vec::new();
+                let is_complete = replay.step(shard.recent, work, &mut out);
+                (out, is_complete)
+            }
             Content::List(list) => match list.take_if(ListReply::step) {
                 Some(complete) => (complete.into_frame(self.header, shard.lists), true),
                 None => (Vec::new(), false),

@@ -49,11 +49,12 @@ use self::backpressure::Backpressure;
 pub use self::close_reason::CloseReason;
 use self::commits::ReplyCounts;
 pub use self::counters::{Counters, Latency, Summary};
+use self::events::EVENTS_PER_STEP_MAX;
 pub use self::four_letter::{FourLetter, PendingCommand};
 use self::journal::EventCollector;
 use self::leases::Leases;
 pub use self::namespaces::{Namespace, Namespaces};
-pub use self::output::OUTPUT_PAUSE_BYTES;
+pub use self::output::{OUTPUT_BUDGET_BYTES_MIN, OUTPUT_PAUSE_BYTES};
 pub use self::queues::QueueMetrics;
 use self::queues::QueuedTotals;
 pub use self::rate_limits::ClientRateLimit;
@@ -69,7 +70,7 @@ use crate::auth::digest_md5::Nonces;
 use crate::proto::client::Id;
 use crate::request::list_cache::ListCache;
 use crate::request::messages::OrderingRequest;
-use crate::request::recent_changes::SharedRecent;
+use crate::request::recent_changes::{REPLAY_WORK_PER_STEP, SharedRecent};
 use crate::session;
 use crate::tree::Tree;
 use crate::tree::watch::{Slot, WatchCursor, Watches};
@@ -166,6 +167,7 @@ impl Cnxns {
 
     /// Replays the events of persistent watches from this history. Without one, every replay has a gap.
     pub fn replay_from(&mut self, recent: SharedRecent) {
+        recent.lock().allow_bytes(self.settings.history_bytes_max);
         self.recent = recent;
     }
 
@@ -377,8 +379,10 @@ impl Cnxns {
     /// Continues work that is done in steps: long replies, events for many connections, and the removal of
     /// many watches.
     pub fn do_some(&mut self) {
-        if let Some(id) = self.listings.pop_front() {
-            self.list_some(id);
+        let mut work = REPLAY_WORK_PER_STEP;
+        for _ in 0..EVENTS_PER_STEP_MAX {
+            let Some(id) = self.listings.pop_front_if(|_| work > 0) else { break };
+            self.list_some(id, &mut work);
         }
         let tidied = self.watches.tidy_up(WATCH_REMOVALS_PER_STEP_MAX);
         self.counters.dead_watchers_cleared += tidied.len() as u64;
@@ -430,6 +434,7 @@ impl Cnxns {
         }
         self.journal_tick(now);
         self.relieve_output();
+        self.recent.expire(now, self.settings.timeout_max_ms.max(0) as u64);
         self.let_slowed_go(now);
         self.wake_stalled(now);
         // In case that the server has changed its role, and the batch will never be written.

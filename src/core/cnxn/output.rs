@@ -10,12 +10,12 @@ use crate::types::CnxnId;
 
 /// The server stops reading a connection whose unsent output is larger than this, until the client reads some.
 pub const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
-/// A connection with more unsent output is closed, because the client does not read its events. Its largest reply does
-/// not count.
+/// A connection with more unsent output, besides its largest reply, counts as not reading. It is closed if it asks for
+/// more, or if its shard exceeds its memory for output.
 pub const OUTPUT_MAX_BYTES: usize = 64 << 20;
-/// If the unsent output of all connections of a shard exceeds this, connections whose clients do not read are closed,
-/// the largest first. From half of it on, a connection gets its next reply only after the client has read the last one.
-pub const OUTPUT_TOTAL_MAX: usize = 256 << 20;
+/// The least memory for the unsent output of a shard. From half of this on, a connection gets its next reply only after
+/// the client has read the last one. So the rest is for events, which backpressure cannot stop.
+pub const OUTPUT_BUDGET_BYTES_MIN: usize = 256 << 20;
 /// A client that reads none of its output for this long counts as not reading.
 pub const OUTPUT_STUCK_MS: u64 = 5_000;
 /// An idle connection keeps output buffers up to this size. Larger ones are freed at the next tick.
@@ -29,7 +29,21 @@ pub(super) const STREAMED_MS_MAX: u64 = 60_000;
 impl Cnxn {
     /// Whether the connection has too much output besides its largest reply, which has no limit.
     pub(super) fn is_overfull(&self) -> bool {
-        self.out.len() - self.out_largest > OUTPUT_MAX_BYTES
+        self.queued_besides_largest() > OUTPUT_MAX_BYTES
+    }
+
+    pub(super) fn queued_besides_largest(&self) -> usize {
+        self.queued() - self.out_largest
+    }
+
+    /// Begins a new buffer if this one is large. Long replies have places in it, so it stays while there are any.
+    #[inline]
+    pub(super) fn spill_if_full(&mut self) {
+        if self.out.len() - self.out_largest > OUTPUT_PAUSE_BYTES && self.listings.is_empty() {
+            self.out.shrink_to_fit();
+            (self.spilled_bytes, self.out_largest) = (self.queued(), 0);
+            self.spilled.push_back(std::mem::take(&mut self.out));
+        }
     }
 
     /// Frees large buffers that are empty. A busy connection allocates them again.
@@ -43,6 +57,9 @@ impl Cnxn {
         if self.listings.is_empty() {
             self.listings.shrink_to_fit();
         }
+        if self.spilled.is_empty() {
+            self.spilled.shrink_to_fit();
+        }
     }
 }
 
@@ -52,18 +69,24 @@ impl Cnxns {
     pub fn take_output(&mut self, id: CnxnId, out: &mut Vec<u8>) -> Option<CloseReason> {
         let now = self.now;
         let cnxn = self.get_mut(id)?;
+        if let Some(mut oldest) = cnxn.spilled.pop_front() {
+            cnxn.spilled_bytes -= oldest.len();
+            // The client reads, and its pings wait until it has caught up.
+            (cnxn.in_flight, cnxn.output_read_at, cnxn.heard) = (oldest.len(), now, now);
+            out.append(&mut oldest);
+            return None;
+        }
         cnxn.out_largest = 0;
         // While a reply is incomplete, nothing after it is sent, and the connection is not closed.
         if cnxn.is_listing() {
             let at = cnxn.listings[0].at;
             cnxn.listings.iter_mut().for_each(|listing| listing.at -= at);
-            let behind = cnxn.out.split_off(at);
-            let mut before = std::mem::replace(&mut cnxn.out, behind);
-            (cnxn.in_flight, cnxn.output_read_at) = (before.len(), now);
+            out.extend_from_slice(&cnxn.out[..at]);
+            cnxn.out.drain(..at);
+            (cnxn.in_flight, cnxn.output_read_at) = (at, now);
             if std::mem::take(&mut cnxn.listings[0].is_parked) {
                 self.listings.push_back(id);
             }
-            out.append(&mut before);
             return None;
         }
         (cnxn.in_flight, cnxn.output_read_at) = (cnxn.out.len(), now);
@@ -102,25 +125,27 @@ impl Cnxns {
         for cnxn in self.slots.iter_mut() {
             cnxn.trim_buffers();
             total += cnxn.unsent();
-            if cnxn.listings.front().is_some_and(|it| it.is_parked && now.since_ms(it.since) > STREAMED_MS_MAX) {
+            let pins_tree = |it: &&Listing| it.is_parked && matches!(it.content, Content::Read(_));
+            if cnxn.listings.front().filter(pins_tree).is_some_and(|it| now.since_ms(it.since) > STREAMED_MS_MAX) {
                 cnxn.abort(CloseReason::NotReading);
                 self.ready.push(cnxn.id.slot);
             }
         }
-        self.tight = total > OUTPUT_TOTAL_MAX / 2;
+        self.tight = total > OUTPUT_BUDGET_BYTES_MIN / 2;
         // Connections that are being closed do not delay this either, unless they wait for a reply.
         let is_left = |cnxn: &&mut Cnxn| cnxn.close.is_some() && !cnxn.is_listing();
         for cnxn in self.slots.iter_mut().filter(is_stuck).filter(is_left) {
             cnxn.abort = true;
             self.ready.push(cnxn.id.slot);
         }
-        if total <= OUTPUT_TOTAL_MAX {
+        let total_max = self.settings.output_bytes_max;
+        if total <= total_max {
             return;
         }
-        let mut stuck: Vec<&mut Cnxn> = self.slots.iter_mut().filter(is_stuck).collect();
+        let mut stuck: Vec<&mut Cnxn> = self.slots.iter_mut().filter(|it| is_stuck(it) || it.is_overfull()).collect();
         stuck.sort_by_key(|cnxn| std::cmp::Reverse(cnxn.unsent()));
         for cnxn in stuck {
-            if total <= OUTPUT_TOTAL_MAX {
+            if total <= total_max {
                 break;
             }
             total -= cnxn.unsent();
@@ -130,12 +155,12 @@ impl Cnxns {
     }
 
     /// Continues the first long reply of a connection.
-    pub(super) fn list_some(&mut self, id: CnxnId) {
+    pub(super) fn list_some(&mut self, id: CnxnId, work: &mut usize) {
         let now = self.now;
         let cnxn = self.slots.at_mut(id.slot);
         let Some(cnxn) = cnxn.filter(|cnxn| cnxn.id == id && !cnxn.abort) else { return };
         let Some(listing) = cnxn.listings.front_mut() else { return };
-        if matches!(listing.content, Content::Read(_)) {
+        if !matches!(listing.content, Content::List(_)) {
             listing.is_parked = listing.at >= BYTES_PER_STEP;
             if listing.is_parked {
                 return;
@@ -144,7 +169,7 @@ impl Cnxns {
             cnxn.heard = now;
         }
         let shard = ShardState { watches: &mut self.watches, lists: &mut self.lists, recent: &self.recent };
-        let (mut next, is_complete) = listing.step(shard);
+        let (mut next, is_complete) = listing.step(shard, work);
         let added = next.len();
         listing.bytes += added;
         if added > 0 {
@@ -160,8 +185,12 @@ impl Cnxns {
             self.listings.push_back(id);
         }
         let Some(Listing { op, header, since, bytes, content, .. }) = complete else { return };
-        if let Content::Read(read) = content {
-            self.counters.namespaces.read(op, read.body(), bytes, |path| self.tree.get(path).is_some());
+        match content {
+            Content::List(_) => {}
+            Content::Read(read) => {
+                self.counters.namespaces.read(op, read.body(), bytes, |path| self.tree.get(path).is_some())
+            }
+            Content::Replay(replay) => cnxn.report_gap(&replay, &mut self.counters),
         }
         cnxn.counts.answered(op, header.xid, header.zxid, since, now);
         self.journal.answered(cnxn, op, header.zxid, since, now);

@@ -24,6 +24,7 @@ use crate::proto::op::{OpCode, ReadOp};
 use crate::proto::{ErrorCode, client};
 use crate::request::long_read::LongRead;
 use crate::request::messages::OrderingRequest;
+use crate::request::recent_changes::REPLAY_WORK_AT_ONCE;
 use crate::request::{read, reply};
 use crate::tree::Tree;
 use crate::tree::watch::Slot;
@@ -127,7 +128,7 @@ impl Cnxns {
                 self.backpressure.wait_for_batch(&mut self.slots, id.slot);
                 return self.pause(now, id, bytes);
             }
-            if cnxn.out.len() > OUTPUT_PAUSE_BYTES || (tight && cnxn.unsent() > 0) {
+            if cnxn.queued() > OUTPUT_PAUSE_BYTES || (tight && cnxn.unsent() > 0) {
                 return Progress::Full;
             }
             if cnxn.phase == Phase::New
@@ -513,30 +514,22 @@ impl Cnxns {
         let before = cnxn.out.len();
         match ReadOp::decode_as(cnxn.dialect, op, body) {
             Ok(asked) => {
-                let missed = match &asked {
-                    ReadOp::SetWatches(restored) if restored.is_persistent() => {
-                        Some(recent.lock().missed(now, restored.relative_zxid, cnxn.timeout_ms(), tree.zxid()))
-                    }
-                    _ => None,
-                };
-                if let ReadOp::SetWatches(restored) = &asked
-                    && missed.as_ref().is_some_and(|missed| missed.has_gap)
-                {
-                    counters.replay_gaps += 1;
-                    tracing::info!(
-                        "The client {} may miss events of its persistent watches after {}, because this server no \
-                         longer knows all changes since then",
-                        cnxn.peer,
-                        restored.relative_zxid
-                    );
-                }
                 let rules = &settings.rules;
                 let request_bytes_max = (cnxn.dialect == Dialect::Keeper)
                     .then_some(Dialect::Keeper.frame_bytes_max(settings.frame_bytes_max));
-                let mut reader =
-                    read::Reader { tree, watches, lists, recent, slot, ids, rules, missed, request_bytes_max };
+                let mut reader = read::Reader { tree, watches, lists, recent, slot, ids, rules, request_bytes_max };
                 let header = ReplyHeader { xid, zxid: tree.zxid(), err: 0 };
-                let in_steps = if cnxn.listings.is_empty()
+                let in_steps = if let ReadOp::SetWatches(restored) = &asked
+                    && restored.is_persistent()
+                {
+                    let mut replay = reader.replay(now, xid, restored, cnxn.timeout_ms());
+                    if replay.step(recent, &mut { REPLAY_WORK_AT_ONCE }, &mut cnxn.out) {
+                        cnxn.report_gap(&replay, counters);
+                        None
+                    } else {
+                        Some(Content::Replay(Box::new(replay)))
+                    }
+                } else if cnxn.listings.is_empty()
                     && let Some(list) = reader.long_list(&asked, LISTED_AT_ONCE_MAX)
                 {
                     Some(Content::List(Some(ListReply::new(header, list, ids, rules))))
@@ -549,7 +542,7 @@ impl Cnxns {
                     if cnxn.listings.is_empty() {
                         self.listings.push_back(cnxn.id);
                     }
-                    cnxn.listings.push_back(Listing::new(before, op, header, since, content));
+                    cnxn.listings.push_back(Listing::new(cnxn.out.len(), op, header, since, content));
                     return self.mind_watches();
                 }
             }

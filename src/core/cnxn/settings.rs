@@ -1,9 +1,11 @@
 //! The settings of a shard for its clients.
 
 use super::four_letter::FourLetter;
+use super::output::OUTPUT_BUDGET_BYTES_MIN;
 use super::rate_limits::ClientRateLimit;
 use super::{audit, auth};
 use crate::request::prepare::Rules;
+use crate::request::recent_changes::HISTORY_BYTES_MIN;
 
 /// Settings of a shard.
 #[derive(Clone, Debug)]
@@ -28,6 +30,11 @@ pub struct Settings {
     pub large_requests_bytes_max: usize,
     /// This shard's part of `ringkeeper.maxWatches`.
     pub watches_max: usize,
+    /// Memory for the unsent output of this shard's connections. Beyond it, those that do not read are closed, the
+    /// largest first.
+    pub output_bytes_max: usize,
+    /// Memory for the server's history of changes, from which it replays events.
+    pub history_bytes_max: usize,
     pub rules: Rules,
     /// Settings for authentication.
     pub auth: auth::Settings,
@@ -56,6 +63,8 @@ impl Default for Settings {
             large_request_bytes: usize::MAX,
             large_requests_bytes_max: usize::MAX,
             watches_max: 1 << 20,
+            output_bytes_max: OUTPUT_BUDGET_BYTES_MIN,
+            history_bytes_max: HISTORY_BYTES_MIN,
             rules: Rules::default(),
             auth: auth::Settings::default(),
             audit: None,

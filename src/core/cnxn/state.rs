@@ -44,6 +44,9 @@ pub(super) struct Cnxn {
     pub(super) overtaken_syncs: u32,
     /// Frames to send.
     pub(super) out: Vec<u8>,
+    /// Earlier output, in parts, oldest first. One buffer for all events of a paused client would be copied to grow.
+    pub(super) spilled: VecDeque<Vec<u8>>,
+    pub(super) spilled_bytes: usize,
     /// Size of the largest reply in `out`.
     pub(super) out_largest: usize,
     /// Set once, when the connection must be closed after its output.
@@ -239,6 +242,8 @@ impl Cnxn {
             must_see: Zxid::ZERO,
             overtaken_syncs: 0,
             out: Vec::new(),
+            spilled: VecDeque::new(),
+            spilled_bytes: 0,
             out_largest: 0,
             close: None,
             abort: false,
@@ -294,7 +299,12 @@ impl Cnxn {
 
     /// Number of bytes that the client has not read.
     pub(super) fn unsent(&self) -> usize {
-        self.out.len() + self.in_flight
+        self.queued() + self.in_flight
+    }
+
+    /// Number of bytes that the driver has not taken.
+    pub(super) fn queued(&self) -> usize {
+        self.spilled_bytes + self.out.len()
     }
 
     pub(super) fn put_frame(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {

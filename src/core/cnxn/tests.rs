@@ -6,7 +6,7 @@ use bytes::BytesMut;
 
 use super::events::{EVENTS_AT_ONCE_MAX, EVENTS_DEFERRED_MAX, EVENTS_PER_STEP_MAX};
 use super::listing::LISTED_PER_STEP;
-use super::output::{OUTPUT_KEPT_BYTES, OUTPUT_MAX_BYTES, OUTPUT_STUCK_MS, OUTPUT_TOTAL_MAX, PENDING_KEPT};
+use super::output::{OUTPUT_BUDGET_BYTES_MIN, OUTPUT_KEPT_BYTES, OUTPUT_MAX_BYTES, OUTPUT_STUCK_MS, PENDING_KEPT};
 use super::queues::{PINNING_WRITES_MAX, SHARE_REQUESTS};
 use super::requests::{FRAMES_PER_TURN_MAX, LISTED_AT_ONCE_MAX};
 use super::writes::SINGLE_WRITES_MIN;
@@ -29,6 +29,7 @@ use crate::types::{WallMs, Zxid};
 
 mod leases;
 mod long_reads;
+mod watchers;
 
 /// The data in a client's socket.
 #[derive(Default)]
@@ -423,7 +424,7 @@ fn clients_that_do_not_read_are_closed_at_the_common_limit() {
         }
     }
     let unsent: usize = world.cnxns.slots.iter().filter(|c| !c.abort).map(Cnxn::unsent).sum();
-    assert!(unsent <= OUTPUT_TOTAL_MAX, "{unsent}");
+    assert!(unsent <= OUTPUT_BUDGET_BYTES_MIN, "{unsent}");
     let ended = clients.iter().filter(|id| world.cnxns.aborted(**id) == Some(CloseReason::NotReading)).count();
     assert!(ended > 0 && ended < 300, "{ended} of 300 were closed: no more than necessary");
     for client in &clients[..readers] {
@@ -478,10 +479,11 @@ fn a_client_that_returns_gets_the_events_of_its_persistent_watches() {
     world.create(writer, 5, "/a/z");
     world.settle();
     assert_eq!(world.replies(watcher), [EVENT]);
-    assert_eq!(restore(&mut world, Zxid::ZERO), [EVENT, (-8, 0)]);
     assert_eq!(world.cnxns.counters().replay_gaps, 0);
+    assert_eq!(restore(&mut world, Zxid::ZERO), [EVENT, (-8, 0)]);
+    assert_eq!(world.cnxns.counters().replay_gaps, 1, "failed handshakes may have kept its session alive");
     world.cnxns.replay_from(SharedRecent::default());
-    assert_eq!((restore(&mut world, seen), world.cnxns.counters().replay_gaps), (vec![(-8, 0)], 1));
+    assert_eq!((restore(&mut world, seen), world.cnxns.counters().replay_gaps), (vec![(-8, 0)], 2));
 }
 
 #[test]

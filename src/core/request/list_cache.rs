@@ -24,6 +24,8 @@ const CACHE_BYTES_MAX: usize = 64 << 20;
 const KEPT_BYTES_MAX: usize = CACHE_BYTES_MAX / 4 * 3;
 /// A list is built again after more transactions than this for each of these znodes. Searching them would take longer.
 const TRANSACTIONS_PER_CHILD_MAX: i64 = 16;
+/// Or after more changes than this, which take about 1 ms to search.
+const SEARCHED_CHANGES_MAX: usize = 1 << 16;
 /// Or if more of its names have changed. Patching so many takes about 1 ms.
 const EDITS_MAX: usize = 1024;
 /// Size of the length before a name.
@@ -168,10 +170,7 @@ impl CachedList {
         if version.czxid != self.version.czxid || !is_near {
             return None;
         }
-        let missed = recent.lock().between(self.zxid, zxid);
-        if missed.has_gap {
-            return None;
-        }
+        let missed = recent.lock().between(self.zxid, zxid, SEARCHED_CHANGES_MAX)?;
         // The root is also known by the empty path.
         let path = if path.is_empty() { "/" } else { path };
         let mut edits = NameEdits::new();

@@ -127,7 +127,7 @@ impl LongRead {
         let (dialect, is_multi) = (self.dialect, self.op == OpCode::MultiRead);
         let ShardState { watches, lists, recent } = shard;
         let (slot, request_bytes_max) = (self.slot, self.request_bytes_max);
-        let mut reader = Reader { tree, watches, lists, recent, slot, ids, rules, missed: None, request_bytes_max };
+        let mut reader = Reader { tree, watches, lists, recent, slot, ids, rules, request_bytes_max };
         let fail = |code, error, out: &mut Vec<u8>| match is_multi {
             true => {
                 read::put_failed_part(dialect, code, error, out);

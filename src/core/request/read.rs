@@ -5,7 +5,7 @@
 use super::list_cache::{ListCache, ListKey};
 use super::lists::{List, ListFormat, REPLY_BYTES_MAX};
 use super::prepare::Rules;
-use super::recent_changes::{Missed, SharedRecent};
+use super::recent_changes::{Replay, ReplayRequest, SharedRecent, WatchKind};
 use super::reply;
 use crate::jute::Write;
 use crate::planted::{self, Bug};
@@ -14,8 +14,8 @@ use crate::proto::keeper::{self, Dialect, ListDetails};
 use crate::proto::op::{MultiHeader, NO_PATH, OpCode, Paths, ReadOp, ReadParts, SetWatches};
 use crate::proto::{ErrorCode, frame};
 use crate::tree::watch::{Slot, Watches};
-use crate::tree::{LongList, Outcome, Tree, Znode, acl};
-use crate::types::Zxid;
+use crate::tree::{LongList, Outcome, Tree, Znode};
+use crate::types::{Instant, Zxid};
 
 /// Most znodes that a read of several looks at in one step. With more, it becomes a [long read](super::long_read).
 const AT_ONCE_ZNODES_MAX: usize = 8192;
@@ -39,8 +39,6 @@ pub struct Reader<'a> {
     pub ids: &'a [Id],
     /// Decides whether ACLs count.
     pub rules: &'a Rules,
-    /// Set if the request restores persistent watches.
-    pub missed: Option<Missed>,
     /// The longest request, for a client that uses the features of ClickHouse's Keeper.
     pub request_bytes_max: Option<usize>,
 }
@@ -65,10 +63,15 @@ pub fn reply_bytes(tree: &Tree, dialect: Dialect, op: OpCode, body: &[u8]) -> us
 
 impl Reader<'_> {
     /// Appends the complete reply to `out`, with its frame. Missed events from `setWatches` come before it. Returns
-    /// false if the reply needs a [long read](super::long_read). Then it has only set the watches.
+    /// false if the reply needs a [long read](super::long_read). Then it has only set the watches. Persistent watches
+    /// need [`Reader::replay`] instead.
     pub fn answer(&mut self, xid: i32, op: &ReadOp<'_>, out: &mut Vec<u8>) -> bool {
         let refused = match op {
-            ReadOp::SetWatches(watches) => self.set_watches(watches, out),
+            ReadOp::SetWatches(asked) => self.set_watches(asked, &mut Vec::new(), |_, kind, path| {
+                let start = frame::begin(out);
+                encode_event(out, Zxid(-1), kind, path);
+                frame::end(out, start);
+            }),
             _ => Ok(()),
         };
         let start = frame::begin(out);
@@ -301,26 +304,37 @@ impl Reader<'_> {
         }
     }
 
-    /// Restores the watches of a reconnecting client. One-shot watches whose event the client has missed trigger now,
-    /// and persistent ones for each change since then, but none for a znode that the client may not read. Ends at a
-    /// null, which no real client sends, without undoing earlier watches.
-    fn set_watches(&mut self, asked: &SetWatches<'_>, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
+    /// Restores the watches of a reconnecting client that has persistent ones. The result sends events and reply.
+    pub fn replay(&mut self, now: Instant, xid: i32, asked: &SetWatches<'_>, timeout_ms: u64) -> Replay {
+        let (mut watches, mut one_shots) = (Vec::new(), Vec::new());
+        let result = self.set_watches(asked, &mut watches, |watch, event, path| one_shots.push((watch, event, path)));
+        let reply = ReplyHeader { xid, zxid: self.tree.zxid(), err: result.err().map_or(0, ErrorCode::code) };
+        let (seen, ids) = (asked.relative_zxid, (!self.rules.skip_acl).then_some(self.ids));
+        Replay::new(now, self.recent, self.tree, ReplayRequest { reply, seen, timeout_ms, watches, one_shots, ids })
+    }
+
+    /// Restores the watches of a reconnecting client. Calls `trigger` instead for one-shot watches whose event it has
+    /// missed, but not for a znode that it may not read. `persistent` gets those watches, and whether each is
+    /// recursive. Ends at a null, which no real client sends, without undoing earlier watches.
+    fn set_watches<'p>(
+        &mut self,
+        asked: &'p SetWatches<'_>,
+        persistent: &mut Vec<(&'p str, bool)>,
+        mut trigger: impl FnMut(WatchKind, EventType, &'p str),
+    ) -> Result<(), ErrorCode> {
         let (tree, seen) = (self.tree, asked.relative_zxid);
         let (rules, ids) = (self.rules, self.ids);
-        let mut tell = |kind, path: &str, node: Option<Znode<'_>>| {
-            if node.is_some_and(|node| rules.check_acl(node, perms::READ, ids).is_err()) {
-                return;
+        let mut tell = |watch, event, path, node: Option<Znode<'_>>| {
+            if node.is_none_or(|node| rules.check_acl(node, perms::READ, ids).is_ok()) {
+                trigger(watch, event, path);
             }
-            let start = frame::begin(out);
-            encode_event(out, Zxid(-1), kind, path);
-            frame::end(out, start);
         };
         for path in listed(&asked.data)? {
             let path = path?;
             match tree.get(path) {
-                None => tell(EventType::NodeDeleted, path, None),
+                None => tell(WatchKind::Data, EventType::NodeDeleted, path, None),
                 Some(node) if node.meta().mzxid > seen && !planted::is(Bug::WatchLostOnReconnect) => {
-                    tell(EventType::NodeDataChanged, path, Some(node));
+                    tell(WatchKind::Data, EventType::NodeDataChanged, path, Some(node));
                 }
                 Some(_) => self.watches.watch_data(path, self.slot),
             }
@@ -329,35 +343,27 @@ impl Reader<'_> {
             let path = path?;
             match tree.get(path) {
                 None => self.watches.watch_data(path, self.slot),
-                node => tell(EventType::NodeCreated, path, node),
+                node => tell(WatchKind::Exist, EventType::NodeCreated, path, node),
             }
         }
         for path in listed(&asked.child)? {
             let path = path?;
             match tree.get(path) {
-                None => tell(EventType::NodeDeleted, path, None),
-                Some(node) if node.meta().pzxid > seen => tell(EventType::NodeChildrenChanged, path, Some(node)),
+                None => tell(WatchKind::Child, EventType::NodeDeleted, path, None),
+                Some(node) if node.meta().pzxid > seen => {
+                    tell(WatchKind::Child, EventType::NodeChildrenChanged, path, Some(node));
+                }
                 Some(_) => self.watches.watch_children(path, self.slot),
             }
         }
-        let (mut restored, mut restored_paths) = (Watches::default(), Vec::new());
-        for (paths, recursive) in [(&asked.persistent, false), (&asked.recursive, true)] {
+        for (paths, is_recursive) in [(&asked.persistent, false), (&asked.recursive, true)] {
             for path in listed(paths)? {
                 // A null here means a watch that never triggers.
                 let path = path.unwrap_or(NO_PATH);
-                self.watches.watch_persistently(path, self.slot, recursive);
-                restored.watch_persistently(path, self.slot, recursive);
-                restored_paths.push(path);
+                self.watches.watch_persistently(path, self.slot, is_recursive);
+                persistent.push((path, is_recursive));
             }
         }
-        let Some(missed) = &self.missed else { return Ok(()) };
-        missed.events(&restored_paths, &mut restored, |zxid, kind, path, acl| {
-            if self.rules.skip_acl || acl::check(acl, perms::READ, self.ids).is_ok() {
-                let start = frame::begin(out);
-                encode_event(out, zxid, kind, path);
-                frame::end(out, start);
-            }
-        });
         Ok(())
     }
 }

@@ -8,49 +8,74 @@
 //! begins with the end of the log, also [before the snapshot](BeforeSnapshot). Then it gets each published batch, and a
 //! [`Backlog`] of the transactions that were applied while no clients were served.
 //!
-//! For the client, only replies count as seen. If it has sent no request for long, the transaction that it names is
-//! old, and it already has nearly all events since then. `timeline` limits how many it gets again.
+//! The history keeps a change for as long as a client can be away with its session (`timeline`), unless it reaches its
+//! memory limit first. Changes are numbered, so that a [`Replay`] can read them in steps. Writes only append: readers
+//! build the `index` when they need it.
 
 mod before_snapshot;
+mod index;
+mod replay;
 #[cfg(test)]
 mod tests;
 mod timeline;
 
+use std::cell::LazyCell;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use self::before_snapshot::BeforeSnapshot;
+use self::index::SharedIndex;
+pub use self::replay::{REPLAY_WORK_AT_ONCE, REPLAY_WORK_PER_STEP, Replay, ReplayRequest, WatchKind};
 pub use self::timeline::AWAY_MAX_TIMEOUTS;
 use self::timeline::Timeline;
 use crate::planted::{self, Bug};
-use crate::proto::client::{AclList, EventType};
 use crate::proto::txn::LoggedTxn;
-use crate::tree::watch::Watches;
 use crate::tree::{Change, Changes, DataTree, LookupHint};
 use crate::types::{Instant, Zxid};
 
-/// So many changes are kept, unless their paths are very long. At 1,000 changes a second, this is half a minute.
+/// So many changes are kept however old they are, within the memory limit.
 const CHANGES_MIN: usize = 1 << 15;
+/// The least memory limit. It also holds during the start, and for a [`Backlog`].
+pub const HISTORY_BYTES_MIN: usize = 32 << 20;
 /// A part ends with the batch of writes that brings it to so many changes. The oldest part is forgotten as a whole.
 const PART: usize = 1 << 10;
 /// A part also ends when its paths take this much.
 const PATHS_BYTES_MAX: usize = 1 << 20;
-/// With at most so many watches, paths are compared before the watches are searched, which is faster.
-const COMPARED_MAX: usize = 8;
+/// More changes than this at once are divided into parts, because a reader skips over the beginning of a part.
+const UNDIVIDED_MAX: usize = 4 * PART;
 
 /// The last changes of the tree, without a gap.
 #[derive(Default, Debug)]
 pub struct RecentChanges {
-    /// Neighbouring changes, oldest first. All parts but the last are full. A [`Missed`] shares them.
-    parts: VecDeque<Arc<Changes>>,
+    /// Oldest first. All parts but the last are full.
+    parts: VecDeque<Part>,
+    /// The number of the oldest change.
+    first: u64,
+    /// Memory of the full parts, with their share of the index.
+    bytes: usize,
+    /// Above this and [`HISTORY_BYTES_MIN`], the oldest parts are forgotten.
+    bytes_max: usize,
     /// The last transaction whose changes may be missing.
     forgotten: Zxid,
     /// The last transaction, perhaps without changes.
     newest: Zxid,
     timeline: Timeline,
+    /// It is replaced whenever a number may come to mean another change.
+    index: SharedIndex,
 }
 
-/// The history of a server. Readers hold the lock only to take a [`Missed`], not to search it.
+/// Consecutive changes. Those of one transaction may be in several parts.
+#[derive(Debug)]
+struct Part {
+    /// The number of its first change.
+    first: u64,
+    changes: Arc<Changes>,
+    /// What it adds to [`RecentChanges::bytes`].
+    bytes: usize,
+}
+
+/// The history of a server. Readers hold the lock only to take an [`Excerpt`], not to read it.
 #[derive(Clone, Default, Debug)]
 pub struct SharedRecent(Arc<Mutex<RecentChanges>>);
 
@@ -64,15 +89,11 @@ pub struct Backlog {
     later: RecentChanges,
 }
 
-/// The changes that a returning client may not have seen.
-pub struct Missed {
-    parts: Vec<Arc<Changes>>,
-    /// The client has the events up to this transaction.
-    after: Zxid,
-    /// The last transaction of the tree on which the client's watches are set.
-    last: Zxid,
-    /// Whether some of them are unknown.
-    pub has_gap: bool,
+/// Consecutive changes, which share their memory with the history.
+pub struct Excerpt {
+    /// Each with the index of its first change in the excerpt.
+    parts: Vec<(Arc<Changes>, usize)>,
+    count: usize,
 }
 
 impl SharedRecent {
@@ -83,6 +104,16 @@ impl SharedRecent {
     pub fn lock(&self) -> MutexGuard<'_, RecentChanges> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    /// Forgets the changes that all clients have received, if no session timeout is longer than `timeout_ms_max`.
+    pub fn expire(&self, now: Instant, timeout_ms_max: u64) {
+        let (index, first) = {
+            let mut recent = self.lock();
+            recent.expire(now, timeout_ms_max);
+            (recent.index.clone(), recent.first)
+        };
+        index.forget_before(first);
+    }
 }
 
 impl RecentChanges {
@@ -91,9 +122,19 @@ impl RecentChanges {
         RecentChanges { forgotten: newest, newest, ..RecentChanges::default() }
     }
 
+    /// Raises the memory limit above [`HISTORY_BYTES_MIN`].
+    pub fn allow_bytes(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
+    }
+
     /// Applies the next transaction of a log to the tree, and adds its changes.
     pub fn apply(&mut self, data_tree: &mut DataTree, LoggedTxn { header, txn, .. }: &LoggedTxn<'_>) {
-        data_tree.apply_found(header, txn, LookupHint::Unknown, self.open_part());
+        let part = self.open_part();
+        data_tree.apply_found(header, txn, LookupHint::Unknown, part);
+        if part.len() > UNDIVIDED_MAX {
+            let changes = std::mem::take(part);
+            self.add_divided(&changes);
+        }
         self.newest = header.zxid;
         self.timeline.logged(header.zxid, header.time);
     }
@@ -110,11 +151,11 @@ impl RecentChanges {
             return;
         }
         if self.newest != from || later.forgotten != kept {
-            *self = later;
+            *self = RecentChanges { bytes_max: self.bytes_max, ..later };
             return;
         }
         self.truncate(kept);
-        later.parts.iter().for_each(|part| self.extend(later.newest, part));
+        later.parts.iter().for_each(|part| self.extend(later.newest, &part.changes));
         self.newest = later.newest;
         self.timeline.append(later.timeline);
     }
@@ -123,7 +164,7 @@ impl RecentChanges {
     /// does not end there.
     pub fn begin_term(&mut self, now: Instant, zxid: Zxid) {
         if zxid != self.newest {
-            *self = RecentChanges::new(zxid);
+            *self = RecentChanges { bytes_max: self.bytes_max, ..RecentChanges::new(zxid) };
         }
         self.timeline.begin_term(now, zxid);
     }
@@ -138,59 +179,115 @@ impl RecentChanges {
         self.forgotten = self.forgotten.max(through);
     }
 
-    /// What a client may have missed up to the transaction `last`. It has seen `seen`, and has this session timeout.
-    pub fn missed(&self, now: Instant, seen: Zxid, timeout_ms: u64, last: Zxid) -> Missed {
-        let after = self.timeline.received(now, timeout_ms).map_or(seen, |received| seen.max(received));
-        self.between(after, last)
+    /// The changes after one transaction, up to another. `None` if some are unknown, or if there are more than `max`.
+    pub fn between(&self, after: Zxid, last: Zxid, max: usize) -> Option<Excerpt> {
+        let numbers = self.number_after(after)..self.number_after(last);
+        (self.knows(after, last) && numbers.end <= numbers.start + max as u64).then(|| self.excerpt(numbers))
     }
 
-    /// The changes after one transaction, up to another.
-    pub fn between(&self, after: Zxid, last: Zxid) -> Missed {
-        let parts = self.parts.iter().filter(|part| part.last_zxid() > Some(after)).cloned().collect();
-        Missed { parts, after, last, has_gap: after < last && (after < self.forgotten || self.newest < last) }
+    /// Whether it has all changes after one transaction, up to another.
+    fn knows(&self, after: Zxid, last: Zxid) -> bool {
+        after >= last || self.forgotten <= after && last <= self.newest
+    }
+
+    /// The number of the first change after this transaction, even if that change is still to come.
+    fn number_after(&self, zxid: Zxid) -> u64 {
+        let later = self.parts.partition_point(|part| part.changes.last_zxid().is_some_and(|last| last <= zxid));
+        self.parts.get(later).map_or(self.end(), |part| part.first + part.changes.count_through(zxid) as u64)
+    }
+
+    /// The number of the next change.
+    fn end(&self) -> u64 {
+        self.parts.back().map_or(self.first, Part::end)
+    }
+
+    /// The history must have these changes.
+    fn excerpt(&self, numbers: Range<u64>) -> Excerpt {
+        let parts = self.parts.range(self.parts.partition_point(|part| part.end() <= numbers.start)..);
+        let parts = parts.take_while(|part| part.first < numbers.end);
+        let shared = |part: &Part| (Arc::clone(&part.changes), numbers.start.saturating_sub(part.first) as usize);
+        Excerpt { parts: parts.map(shared).collect(), count: numbers.end.saturating_sub(numbers.start) as usize }
     }
 
     fn extend(&mut self, last: Zxid, changes: &Changes) {
         self.newest = self.newest.max(last);
-        if !changes.is_empty() {
-            self.open_part().append(changes);
+        match changes.len() {
+            0 => {}
+            1..=UNDIVIDED_MAX => self.open_part().append(changes),
+            _ => self.add_divided(changes),
+        }
+    }
+
+    #[cold]
+    fn add_divided(&mut self, changes: &Changes) {
+        let mut rest = changes.iter();
+        for _ in 0..changes.len().div_ceil(PART) {
+            self.open_part().append_next(&mut rest, PART);
         }
     }
 
     /// The part for the next changes. It is copied if a client shard is reading it.
     fn open_part(&mut self) -> &mut Changes {
-        if self.parts.back().is_none_or(|part| part.len() >= PART || part.path_bytes() >= PATHS_BYTES_MAX) {
+        let is_full = |part: &Part| part.changes.len() >= PART || part.changes.path_bytes() >= PATHS_BYTES_MAX;
+        if self.parts.back().is_none_or(is_full) {
             self.begin_part();
         }
-        Arc::make_mut(self.parts.back_mut().expect("it is there now"))
+        Arc::make_mut(&mut self.parts.back_mut().expect("it is there now").changes)
     }
 
-    /// Forgets the parts that are not needed, and uses the memory of one for the next changes.
+    #[cold]
     fn begin_part(&mut self) {
-        let weight = |part: &Arc<Changes>| part.len().max(PART);
-        let (mut kept, mut next) = (self.parts.iter().map(weight).sum::<usize>(), Changes::default());
-        while self.parts.front().is_some_and(|oldest| kept - weight(oldest) >= CHANGES_MIN) {
-            let oldest = self.parts.pop_front().expect("looked at just now");
-            kept -= weight(&oldest);
-            self.distrust(oldest.last_zxid().expect("a full part has changes"));
-            next = Arc::into_inner(oldest).unwrap_or_default();
+        let mut changes = Changes::default();
+        if let Some(full) = self.parts.back_mut() {
+            let bytes = full.changes.memory_bytes() + index::BYTES_PER_CHANGE * full.changes.len();
+            self.bytes = self.bytes + bytes - std::mem::replace(&mut full.bytes, bytes);
+            // The next part is probably alike. Growing would copy it, and double its memory.
+            let with_margin = |length: usize| length + length / 8;
+            changes
+                .reserve(with_margin(full.changes.len()), with_margin(full.changes.path_bytes().min(PATHS_BYTES_MAX)));
         }
-        next.clear(2 * PART);
-        self.parts.push_back(Arc::new(next));
+        while self.bytes > self.bytes_max.max(HISTORY_BYTES_MIN) {
+            self.forget_oldest();
+        }
+        self.parts.push_back(Part { first: self.end(), changes: Arc::new(changes), bytes: 0 });
+    }
+
+    fn expire(&mut self, now: Instant, timeout_ms_max: u64) {
+        let received = LazyCell::new(|| self.timeline.received(now, timeout_ms_max));
+        let is_old =
+            |part: &&Part| self.end() - part.end() >= CHANGES_MIN as u64 && part.changes.last_zxid() <= *received;
+        let old = self.parts.iter().take_while(is_old).count();
+        (0..old).for_each(|_| self.forget_oldest());
+    }
+
+    fn forget_oldest(&mut self) {
+        let oldest = self.parts.pop_front().expect("the caller has looked");
+        (self.first, self.bytes) = (oldest.end(), self.bytes - oldest.bytes);
+        self.distrust(oldest.changes.last_zxid().expect("a full part has changes"));
     }
 
     /// Removes the transactions after `last`.
     fn truncate(&mut self, last: Zxid) {
         while let Some(part) = self.parts.back_mut()
-            && part.last_zxid().is_none_or(|changed| changed > last)
+            && part.changes.last_zxid().is_none_or(|changed| changed > last)
         {
-            Arc::make_mut(part).split_off(last.next());
-            if part.is_empty() {
+            if !part.changes.is_empty() {
+                self.index = SharedIndex::default();
+            }
+            self.bytes -= std::mem::take(&mut part.bytes);
+            Arc::make_mut(&mut part.changes).split_off(last.next());
+            if part.changes.is_empty() {
                 self.parts.pop_back();
             }
         }
         (self.forgotten, self.newest) = (self.forgotten.min(last), last);
         self.timeline.truncate(last);
+    }
+}
+
+impl Part {
+    fn end(&self) -> u64 {
+        self.first + self.changes.len() as u64
     }
 }
 
@@ -223,27 +320,8 @@ impl Backlog {
     }
 }
 
-impl Missed {
-    /// The known changes, in order.
+impl Excerpt {
     pub fn changes(&self) -> impl Iterator<Item = Change<'_>> {
-        let all = self.parts.iter().flat_map(|part| part.iter());
-        all.skip_while(|change| change.zxid <= self.after).take_while(|change| change.zxid <= self.last)
-    }
-
-    /// Finds the events of `watches`, whose paths are `paths`. `event` gets the transaction, the type and the path of
-    /// the event, and the ACL that a client must be able to read.
-    pub fn events(
-        &self,
-        paths: &[&str],
-        watches: &mut Watches,
-        mut event: impl FnMut(Zxid, EventType, &str, &AclList),
-    ) {
-        let may_concern =
-            |changed: &str| paths.len() > COMPARED_MAX || paths.iter().any(|path| changed.starts_with(path));
-        for change in self.changes() {
-            if may_concern(change.path) {
-                watches.trigger(change, |_, kind, path, acl| event(change.zxid, kind, path, acl));
-            }
-        }
+        self.parts.iter().flat_map(|(part, first)| part.iter_from(*first)).take(self.count)
     }
 }

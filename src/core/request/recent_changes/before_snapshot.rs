@@ -16,7 +16,7 @@ use crate::types::Zxid;
 
 /// Collects transactions in order, up to the last one of a snapshot.
 pub struct BeforeSnapshot {
-    /// At most as many as [`RecentChanges`] keeps. Older ones are forgotten.
+    /// At most as many as [`RecentChanges`] keeps at any age. Older ones are forgotten.
     steps: VecDeque<Step>,
     path_bytes: usize,
     forgotten: Zxid,
@@ -151,7 +151,8 @@ mod tests {
             delete("/old/a"),
         ];
         let (actual, reconstructed) = histories(txns, 1);
-        let [actual, reconstructed] = [actual, reconstructed].map(|recent| recent.between(Zxid(1), Zxid(7)));
+        let [actual, reconstructed] =
+            [actual, reconstructed].map(|recent| recent.between(Zxid(1), Zxid(7), usize::MAX / 2).unwrap());
         let facts = |change: Change<'_>| {
             let parent_acl = (change.kind != ChangeKind::Data).then(|| change.parent_acl.clone());
             (change.zxid, change.kind, change.path.to_owned(), change.acl.clone(), parent_acl)
@@ -160,17 +161,17 @@ mod tests {
             reconstructed.changes().map(facts).collect::<Vec<_>>(),
             actual.changes().map(facts).collect::<Vec<_>>()
         );
-        assert_eq!((reconstructed.changes().count(), reconstructed.has_gap), (5, false));
+        assert_eq!(reconstructed.changes().count(), 5);
     }
 
     #[test]
     fn a_change_with_an_unknown_acl_is_hidden_and_a_gap() {
         let txns = vec![create("/secret", AclList::read_only()), set("/secret"), delete("/secret")];
         let (_, recent) = histories(txns, 1);
-        let missed = recent.between(Zxid(1), Zxid(3));
+        let missed = recent.excerpt(0..2);
         let perms = |change: Change<'_>| change.acl.entries().map(|entries| entries[0].perms);
         // The root is open, so everybody may know of the deletion.
         assert_eq!(missed.changes().map(perms).collect::<Vec<_>>(), [Some(0), None]);
-        assert_eq!([1, 2].map(|seen| recent.between(Zxid(seen), Zxid(3)).has_gap), [true, false]);
+        assert_eq!([1, 2].map(|seen| recent.knows(Zxid(seen), Zxid(3))), [false, true]);
     }
 }

@@ -1,4 +1,5 @@
-//! Tells which changes are so old that every client with a session has received them.
+//! Tells which changes are so old that a client with a session has received them, unless only failed handshakes have
+//! kept its session alive.
 //!
 //! A client closes a connection on which it hears nothing for two thirds of its session timeout, and the leader expires
 //! the session one timeout after its last request. But a new leader renews all sessions. So a client has received a
@@ -83,7 +84,7 @@ impl Timeline {
         self.logged_at = None;
     }
 
-    /// The last transaction that a client with this session timeout has certainly received, if it returns now.
+    /// The last transaction that a client with this session timeout has received, if it returns now.
     pub(super) fn received(&self, now: Instant, timeout_ms: u64) -> Option<Zxid> {
         let mut term_end_ms = self.is_live.then_some(now.0);
         for mark in self.marks.iter().rev() {

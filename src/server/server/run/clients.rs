@@ -1,17 +1,25 @@
 //! The settings and connections with which a client shard begins.
 
 use ringkeeper_core::auth::digest_md5::Seed;
-use ringkeeper_core::cnxn::{Cnxns, RequestThrottle, Settings, auth};
+use ringkeeper_core::cnxn::{Cnxns, OUTPUT_BUDGET_BYTES_MIN, RequestThrottle, Settings, auth};
 use ringkeeper_core::tree::Tree;
 use ringkeeper_core::types::Epoch;
 use ringkeeper_core::zab::effect::Mode;
 
 use crate::config::Config;
+use crate::process::memory;
 use crate::shard::ordering::engine::rules;
+
+/// Unsent output may take this fraction of the memory.
+const OUTPUT_FRACTION: usize = 8;
+/// The history of changes may take this fraction of the memory, up to [`HISTORY_BYTES_MAX`].
+const HISTORY_FRACTION: usize = 32;
+/// About a million and a half changes.
+const HISTORY_BYTES_MAX: usize = 128 << 20;
 
 pub(super) fn settings(config: &Config, shard: usize, shards: usize, nonce_seed: Seed) -> Settings {
     // A few clients are all on one shard. With an equal part of a limit for each shard, they would reach it too early.
-    let parts = shards.min(2);
+    let (parts, memory_bytes) = (shards.min(2), memory::bytes_max() as usize);
     Settings {
         shard: shard as u16,
         frame_bytes_max: config.max_buffer_bytes as usize,
@@ -30,6 +38,8 @@ pub(super) fn settings(config: &Config, shard: usize, shards: usize, nonce_seed:
         large_request_bytes: config.large_request_bytes.map_or(usize::MAX, |bytes| bytes as usize),
         large_requests_bytes_max: config.large_requests_bytes_max as usize / parts,
         watches_max: (config.watches_max as usize / parts).max(1),
+        output_bytes_max: (memory_bytes / OUTPUT_FRACTION / parts).max(OUTPUT_BUDGET_BYTES_MIN),
+        history_bytes_max: (memory_bytes / HISTORY_FRACTION).min(HISTORY_BYTES_MAX),
         forwards: config.ensemble.is_some(),
         keeper_features: config.keeper_features,
         four_letter_words: config.four_letter_words.iter().copied().collect(),

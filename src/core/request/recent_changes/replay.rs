@@ -1,0 +1,238 @@
+//! Sends a client the events that its persistent watches have missed, in steps, and then the reply to `setWatches2`.
+//!
+//! For the client, only replies count as seen. If it has sent no request for long, the transaction that it names is
+//! old, and it has nearly all events since then. So the replay leaves out the changes that the timeline calls received.
+//! But that is no proof: failed handshakes keep a session alive too. So a change that is left out is a *gap*, like one
+//! that the history lacks, unless it has no event for this client.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use super::index::{self, BLOCK, SharedIndex, VOLUME};
+use super::{Excerpt, SharedRecent};
+use crate::proto::client::{EventType, Id, ReplyHeader, encode_event, perms};
+use crate::proto::frame;
+use crate::tree::watch::Watches;
+use crate::tree::{Change, Tree, Znode, acl};
+use crate::types::{Instant, Zxid};
+
+/// The work of all replays of a shard in one step, about 1 ms. A unit is a change that is indexed or matched.
+pub const REPLAY_WORK_PER_STEP: usize = 2048;
+/// The work that a replay does in the turn of its request. That completes one without events, once the index is there.
+pub const REPLAY_WORK_AT_ONCE: usize = 256;
+/// Each such part of a path is one more unit of work.
+const PATH_BYTES_PER_UNIT: usize = 64;
+/// So many lookups in the index are one unit of work.
+const KEYS_PER_UNIT: usize = 8;
+/// Most znodes below recursive watches that are checked to rule out a gap.
+const CHECKED_ZNODES_MAX: usize = 256;
+
+/// The lists of one-shot watches in a `setWatches`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum WatchKind {
+    Data,
+    Exist,
+    Child,
+}
+
+pub struct ReplayRequest<'a> {
+    pub reply: ReplyHeader,
+    /// The last transaction that the client has seen.
+    pub seen: Zxid,
+    pub timeout_ms: u64,
+    /// The persistent watches, and whether each is recursive. They are set on the tree of the reply.
+    pub watches: Vec<(&'a str, bool)>,
+    /// The events of the one-shot watches in the same request.
+    pub one_shots: Vec<(WatchKind, EventType, &'a str)>,
+    /// The client's identities. `None` if ACLs do not count.
+    pub ids: Option<&'a [Id]>,
+}
+
+pub struct Replay {
+    reply: ReplyHeader,
+    seen: Zxid,
+    watches: Watches,
+    keys: Vec<u32>,
+    ids: Option<Vec<Id>>,
+    /// They follow the replayed events, unless one of those has triggered the watch in the client.
+    one_shots: BTreeMap<Box<str>, Vec<(WatchKind, EventType)>>,
+    /// The index of the history in which the numbers below count.
+    index: SharedIndex,
+    /// The numbers of the changes that are left.
+    left: Range<u64>,
+    /// The events of changes before this number are not sent.
+    first_sent: u64,
+    /// Of the changes before this number, only those in `blocks` may have events.
+    searched: u64,
+    blocks: BTreeSet<u64>,
+    has_gap: bool,
+}
+
+impl Replay {
+    pub fn new(now: Instant, recent: &SharedRecent, tree: &Tree, request: ReplayRequest<'_>) -> Replay {
+        let ReplayRequest { reply, seen, timeout_ms, watches: paths, ids, .. } = request;
+        let (index, is_known, [first, first_sent, end]) = {
+            let recent = recent.lock();
+            let received = recent.timeline.received(now, timeout_ms).map_or(seen, |received| seen.max(received));
+            let numbers = [seen, received, reply.zxid].map(|zxid| recent.number_after(zxid));
+            (recent.index.clone(), recent.knows(seen, reply.zxid), numbers)
+        };
+        let mut replay = Replay {
+            reply,
+            seen,
+            watches: Watches::default(),
+            keys: paths.iter().flat_map(|(path, is_recursive)| index::keys_of_watch(path, *is_recursive)).collect(),
+            ids: ids.map(<[Id]>::to_vec),
+            one_shots: BTreeMap::new(),
+            index,
+            left: if is_known { first..end } else { first_sent..end },
+            first_sent,
+            searched: 0,
+            blocks: BTreeSet::new(),
+            has_gap: !is_known && !is_unchanged(tree, &paths, seen),
+        };
+        replay.keys.sort_unstable();
+        replay.keys.dedup();
+        paths.iter().for_each(|(path, is_recursive)| replay.watches.watch_persistently(path, 0, *is_recursive));
+        for (watch, event, path) in request.one_shots {
+            replay.one_shots.entry(path.into()).or_default().push((watch, event));
+        }
+        replay
+    }
+
+    /// If the client may miss events, the last transaction that it has seen. Final after the last step.
+    pub fn gap(&self) -> Option<Zxid> {
+        self.has_gap.then_some(self.seen)
+    }
+
+    /// Appends the next frames, until `work` is used up. Returns whether the last of them is the reply.
+    pub fn step(&mut self, recent: &SharedRecent, work: &mut usize, out: &mut Vec<u8>) -> bool {
+        while !self.left.is_empty() {
+            if *work == 0 {
+                return false;
+            }
+            let done = if self.left.start >= self.searched {
+                self.search(recent)
+            } else if let Some(block) = self.blocks.pop_first().filter(|block| *block < self.searched) {
+                self.send(recent, block.max(self.left.start)..(block + BLOCK).min(self.searched), out)
+            } else {
+                self.left.start = self.searched;
+                0
+            };
+            *work = work.saturating_sub(done);
+        }
+        for (path, events) in std::mem::take(&mut self.one_shots) {
+            events.into_iter().for_each(|(_, event)| put_event(out, Zxid(-1), event, &path));
+        }
+        let start = frame::begin(out);
+        self.reply.encode(out);
+        frame::end(out, start);
+        true
+    }
+
+    /// Finds the blocks in the next volume, or indexes one more of its blocks. Returns the work.
+    fn search(&mut self, recent: &SharedRecent) -> usize {
+        let first = self.left.start - self.left.start % VOLUME;
+        let (index, end) = (self.index.clone(), self.left.end.min(first + VOLUME));
+        let mut volumes = index.lock();
+        let volume = volumes.entry(first).or_default();
+        let Some(oldest) = self.oldest(recent) else { return 1 };
+        if volume.end >= end {
+            (self.blocks, self.searched) = (volume.blocks(&self.keys, self.left.start), end);
+            return 1 + (self.keys.len() + self.blocks.len()) / KEYS_PER_UNIT;
+        }
+        let from = volume.end.max(first).max(oldest);
+        let numbers = from..(from - from % BLOCK + BLOCK).min(end);
+        let Some(excerpt) = self.excerpt(recent, numbers.clone()) else { return 1 };
+        volume.add(numbers, excerpt.changes());
+        excerpt.changes().map(work_of).sum()
+    }
+
+    /// Appends the events of these changes. Returns the work.
+    fn send(&mut self, recent: &SharedRecent, numbers: Range<u64>, out: &mut Vec<u8>) -> usize {
+        if numbers.is_empty() || self.oldest(recent).is_none() {
+            return 1;
+        }
+        let Some(excerpt) = self.excerpt(recent, numbers.clone()) else {
+            self.searched = 0;
+            return 1;
+        };
+        let Replay { watches, ids, one_shots, has_gap, first_sent, .. } = self;
+        for (number, change) in numbers.clone().zip(excerpt.changes()) {
+            watches.trigger(change, |_, event, path, acl| {
+                if ids.as_ref().is_some_and(|ids| acl::check(acl, perms::READ, ids).is_err()) {
+                    return;
+                }
+                if number < *first_sent {
+                    *has_gap = true;
+                    return;
+                }
+                put_event(out, change.zxid, event, path);
+                one_shots.get_mut(path).into_iter().for_each(|due| due.retain(|(watch, _)| !watch.ends_with(event)));
+            });
+        }
+        // One gap is enough to report.
+        self.left.start = if self.has_gap { numbers.end.max(self.first_sent) } else { numbers.end };
+        excerpt.changes().map(work_of).sum()
+    }
+
+    /// The number of the oldest change in the history. If the history has lost the next change of this replay, skips
+    /// what is lost, and returns `None`.
+    fn oldest(&mut self, recent: &SharedRecent) -> Option<u64> {
+        let recent = recent.lock();
+        let oldest = if recent.index.is(&self.index) { recent.first } else { self.left.end };
+        if oldest <= self.left.start {
+            return Some(oldest);
+        }
+        (self.left.start, self.searched, self.has_gap) = (oldest.max(self.first_sent), 0, true);
+        None
+    }
+
+    /// `None` if the ordering shard has just removed some of these changes.
+    fn excerpt(&self, recent: &SharedRecent, numbers: Range<u64>) -> Option<Excerpt> {
+        let recent = recent.lock();
+        (recent.index.is(&self.index) && recent.first <= numbers.start).then(|| recent.excerpt(numbers))
+    }
+}
+
+impl WatchKind {
+    /// Whether a client ends such a watch at this event of its path.
+    fn ends_with(self, event: EventType) -> bool {
+        match self {
+            WatchKind::Data => matches!(event, EventType::NodeDataChanged | EventType::NodeDeleted),
+            WatchKind::Exist => event != EventType::NodeChildrenChanged,
+            WatchKind::Child => matches!(event, EventType::NodeChildrenChanged | EventType::NodeDeleted),
+        }
+    }
+}
+
+fn work_of(change: Change<'_>) -> usize {
+    1 + change.path.len() / PATH_BYTES_PER_UNIT
+}
+
+fn put_event(out: &mut Vec<u8>, zxid: Zxid, event: EventType, path: &str) {
+    let start = frame::begin(out);
+    encode_event(out, zxid, event, path);
+    frame::end(out, start);
+}
+
+/// Whether the tree shows that none of these watches has had an event after `seen`.
+fn is_unchanged(tree: &Tree, watches: &[(&str, bool)], seen: Zxid) -> bool {
+    let is_old = |znode: Znode<'_>| znode.meta().mzxid.max(znode.meta().pzxid) <= seen;
+    let mut checked = 0;
+    watches.iter().all(|&(path, is_recursive)| {
+        let Some(top) = tree.get(path) else {
+            // Nothing was created or deleted where the path ends.
+            return tree.descent(path).last().is_some_and(|last| last.meta().pzxid <= seen);
+        };
+        let mut open = vec![top];
+        checked += if is_recursive { top.descendant_count() } else { 0 };
+        while let Some(znode) = open.pop() {
+            if checked > CHECKED_ZNODES_MAX || !is_old(znode) {
+                return false;
+            }
+            open.extend(is_recursive.then(|| znode.unsorted_children()).into_iter().flatten());
+        }
+        true
+    })
+}
