@@ -142,8 +142,8 @@ pub struct Config {
     pub large_request_bytes: Option<u32>,
     /// `largeRequestMaxBytes`: greatest size of all large requests that wait for their replies.
     pub large_requests_bytes_max: u32,
-    /// `ringkeeper.maxWatches`: greatest number of watches of all connections.
-    pub watches_max: u32,
+    /// `ringkeeper.maxWatches`: greatest number of watches of all connections. `None` follows the memory.
+    pub watches_max: Option<u32>,
     /// `multiRead.maxOps`.
     pub multi_read_ops_max: Option<u32>,
     /// `multiRead.maxResponseBytes`.

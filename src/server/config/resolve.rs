@@ -135,7 +135,7 @@ pub(super) fn resolve(text: &[u8], path: &Path, options: JavaOptions) -> Result<
         client_rates: rate_limits::read(&settings)?,
         large_request_bytes: settings.limit("largeRequestThreshold"),
         large_requests_bytes_max: settings.number("largeRequestMaxBytes"),
-        watches_max: settings.number("ringkeeper.maxWatches"),
+        watches_max: settings.set_number("ringkeeper.maxWatches"),
         multi_read_ops_max: settings.limit("multiRead.maxOps"),
         multi_read_reply_bytes_max: settings.limit("multiRead.maxResponseBytes"),
         keeper_features: settings.is_on("ringkeeper.keeperFeatures"),
