@@ -54,6 +54,20 @@ fn the_limits_of_apaches_multi_read_can_be_set() {
     let codes =
         [("/", 3), ("/", 4), ("/a", 2), ("/a", 3)].map(|(path, reads)| client.call(&multi_read(path, reads)).err);
     assert_eq!(codes, [0, BAD_ARGUMENTS, 0, BAD_ARGUMENTS]);
+    for key in ["multiRead.maxOps", "multiRead.maxResponseBytes"] {
+        let is_warning = |line: &str| ["WARN", "multiRead of 127.0.0.1:", key].iter().all(|part| line.contains(part));
+        wait_for(key, || server.printed().lines().any(is_warning).then_some(()));
+    }
+}
+
+/// Pulsar's batches count only the bytes of their requests. After an error it fails all their reads.
+#[test]
+fn a_multi_read_has_no_limit_by_default() {
+    let server = Server::run("");
+    let mut client = server.client();
+    client.call(&create("/ledger", Some(&[0; 70_000]))).ok();
+    let reply = client.call(&multi_read("/ledger", 1000));
+    assert_eq!((reply.err, reply.body.len() / 70_000), (0, 1001));
 }
 
 #[test]

@@ -227,6 +227,9 @@ fn the_connection_with_most_watches_is_closed_at_the_limit() {
     watch(&mut greedy, 900, "a");
     watch(&mut modest, 101, "b");
     greedy.wire.assert_closed();
+    let is_warning =
+        |line: &str| ["WARN", "127.0.0.1:", "ringkeeper.maxWatches"].iter().all(|part| line.contains(part));
+    wait_for("the warning", || server.printed().lines().any(is_warning).then_some(()));
     watch(&mut modest, 500, "c");
     server.client().call(&create("/c499", None)).ok();
     assert_eq!(modest.next_event().path, "/c499");

@@ -64,6 +64,14 @@ pub enum CloseReason {
     TooManyWatches,
 }
 
+impl CloseReason {
+    /// Whether the client has reached a limit of the server, which an operator should know.
+    pub fn is_limit(self) -> bool {
+        use CloseReason::{LargeRequest, NotReading, Stale, TooManyIdentities, TooManyWatches};
+        matches!(self, LargeRequest | NotReading | Stale | TooManyIdentities | TooManyWatches)
+    }
+}
+
 impl fmt::Display for CloseReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -105,7 +113,9 @@ impl fmt::Display for CloseReason {
             CloseReason::NotReading => write!(f, "the client does not read its replies"),
             CloseReason::NotServing => write!(f, "ZooKeeperServer not running"),
             CloseReason::Throttled => write!(f, "too many new connections (connection_throttle_tokens)"),
-            CloseReason::Stale => write!(f, "a request waited for longer than the session timeout"),
+            CloseReason::Stale => {
+                write!(f, "a request waited for longer than the session timeout (request_throttle_drop_stale)")
+            }
             CloseReason::LargeRequest => {
                 write!(f, "waiting large requests exceed largeRequestMaxBytes")
             }

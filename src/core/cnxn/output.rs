@@ -188,6 +188,7 @@ impl Cnxns {
         match content {
             Content::List(_) => {}
             Content::Read(read) => {
+                cnxn.report_limit(read.exceeded());
                 self.counters.namespaces.read(op, read.body(), bytes, |path| self.tree.get(path).is_some())
             }
             Content::Replay(replay) => cnxn.report_gap(&replay, &mut self.counters),

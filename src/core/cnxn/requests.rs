@@ -517,7 +517,8 @@ impl Cnxns {
                 let rules = &settings.rules;
                 let request_bytes_max = (cnxn.dialect == Dialect::Keeper)
                     .then_some(Dialect::Keeper.frame_bytes_max(settings.frame_bytes_max));
-                let mut reader = read::Reader { tree, watches, lists, recent, slot, ids, rules, request_bytes_max };
+                let mut reader =
+                    read::Reader { tree, watches, lists, recent, slot, ids, rules, request_bytes_max, exceeded: None };
                 let header = ReplyHeader { xid, zxid: tree.zxid(), err: 0 };
                 let in_steps = if let ReadOp::SetWatches(restored) = &asked
                     && restored.is_persistent()
@@ -534,6 +535,7 @@ impl Cnxns {
                 {
                     Some(Content::List(Some(ListReply::new(header, list, ids, rules))))
                 } else if reader.answer(xid, &asked, &mut cnxn.out) {
+                    cnxn.report_limit(reader.exceeded);
                     None
                 } else {
                     Some(Content::Read(LongRead::new(&reader, xid, cnxn.dialect, op, body)))

@@ -16,6 +16,7 @@ use crate::proto::keeper::Dialect;
 use crate::proto::op::OpCode;
 use crate::proto::{ErrorCode, frame};
 use crate::request::keeper::KeeperReplyFormat;
+use crate::request::read::ReadLimit;
 use crate::types::{self, CnxnId, Instant, SessionId, Zxid};
 
 pub(super) struct Cnxn {
@@ -79,6 +80,8 @@ pub(super) struct Cnxn {
     pub(super) counts: CnxnStats,
     /// Whether the connection uses TLS.
     pub(super) secured: bool,
+    /// The last limit that a read has exceeded. It is logged only once.
+    exceeded: Option<ReadLimit>,
 }
 
 /// The figures of a connection in `cons`, since its start or the last `crst`.
@@ -261,6 +264,7 @@ impl Cnxn {
             accepted: now,
             counts: CnxnStats::default(),
             secured: false,
+            exceeded: None,
         }
     }
 
@@ -279,6 +283,15 @@ impl Cnxn {
     /// The session timeout, or 0 without a session.
     pub(super) fn timeout_ms(&self) -> u64 {
         if let Phase::Established { timeout_ms, .. } = self.phase { timeout_ms.max(0) as u64 } else { 0 }
+    }
+
+    #[inline]
+    pub(super) fn report_limit(&mut self, exceeded: Option<ReadLimit>) {
+        if let Some(limit) = exceeded
+            && self.exceeded.replace(limit) != exceeded
+        {
+            tracing::warn!("Refused a multiRead of {}: {limit}", self.peer);
+        }
     }
 
     /// Only the first reason counts.

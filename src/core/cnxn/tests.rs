@@ -766,7 +766,8 @@ fn a_client_whose_session_cannot_be_opened_is_closed_in_time() {
 #[test]
 fn a_multi_read_with_too_long_a_reply_is_refused() {
     const DATA_BYTES: usize = 1_000_000;
-    let mut world = World::new(Settings::default());
+    let rules = Rules { multi_read_reply_bytes_max: 8 * DATA_BYTES as u32, ..Rules::default() };
+    let mut world = World::new(Settings { rules, ..Settings::default() });
     let id = world.client();
     world.request(id, 1, OpCode::SetData, |body| {
         body.put_string("/");
@@ -784,7 +785,7 @@ fn a_multi_read_with_too_long_a_reply_is_refused() {
         });
     };
     read(&mut world, 2, 3);
-    read(&mut world, 3, 2 + Rules::default().multi_read_reply_bytes_max as usize / DATA_BYTES);
+    read(&mut world, 3, 8);
     world.settle();
     let frames = world.frames(id, 3);
     let errors: Vec<i32> = frames.iter().map(|it| ReplyHeader::decode(&mut JuteReader::new(it)).unwrap().err).collect();

@@ -7,7 +7,7 @@
 use super::list_cache::ListCache;
 use super::lists::{List, ListData, ListFormat};
 use super::prepare::Rules;
-use super::read::{self, Reader};
+use super::read::{self, MULTI_READ_CHILDREN_MAX, ReadLimit, Reader};
 use super::recent_changes::SharedRecent;
 use super::reply;
 use crate::jute::{self, Write as _};
@@ -24,8 +24,6 @@ pub const BYTES_PER_STEP: usize = 256 << 10;
 const ZNODES_PER_STEP: usize = 4096;
 /// The first pass keeps a reply up to this length, which then needs no second one.
 const KEPT_BYTES_MAX: usize = 1 << 20;
-/// Most children in all lists of a multiRead, which fails with more. A filtered list may be short and take long.
-const CHILDREN_MAX: usize = 1 << 24;
 
 /// A reply in progress. The watches of its request are already set.
 pub struct LongRead {
@@ -45,6 +43,7 @@ pub struct LongRead {
     part: Part,
     /// Children in the lists of this pass so far.
     children: usize,
+    exceeded: Option<ReadLimit>,
 }
 
 enum Pass {
@@ -80,12 +79,18 @@ impl LongRead {
             next: 0,
             part: Part::None,
             children: 0,
+            exceeded: None,
         }
     }
 
     /// The body of the request.
     pub fn body(&self) -> &[u8] {
         &self.body
+    }
+
+    /// The limit because of which the request has failed.
+    pub fn exceeded(&self) -> Option<ReadLimit> {
+        self.exceeded
     }
 
     /// Appends the next bytes of the frame, if there are any yet. Returns whether the frame is complete.
@@ -95,8 +100,9 @@ impl LongRead {
         };
         let result = self.put_some(shard, &mut kept);
         let bytes = dropped + kept.len();
-        let is_too_long = bytes > read::reply_bytes_max(self.dialect, &self.rules) + MultiHeader::LEN;
-        match if is_too_long { Err(ErrorCode::BadArguments) } else { result } {
+        let results_bytes = bytes.saturating_sub(MultiHeader::LEN);
+        self.exceeded = self.exceeded.or(read::exceeded_by_reply(results_bytes, self.dialect, &self.rules));
+        match if self.exceeded.is_some() { Err(ErrorCode::BadArguments) } else { result } {
             Err(error) => {
                 reply::encode_header(out, self.xid, self.tree.zxid(), error.code());
                 true
@@ -127,7 +133,7 @@ impl LongRead {
         let (dialect, is_multi) = (self.dialect, self.op == OpCode::MultiRead);
         let ShardState { watches, lists, recent } = shard;
         let (slot, request_bytes_max) = (self.slot, self.request_bytes_max);
-        let mut reader = Reader { tree, watches, lists, recent, slot, ids, rules, request_bytes_max };
+        let mut reader = Reader { tree, watches, lists, recent, slot, ids, rules, request_bytes_max, exceeded: None };
         let fail = |code, error, out: &mut Vec<u8>| match is_multi {
             true => {
                 read::put_failed_part(dialect, code, error, out);
@@ -174,7 +180,8 @@ impl LongRead {
                     match read::readable(tree, path, ids, rules) {
                         Ok(parent) => {
                             self.children += parent.child_count();
-                            if is_multi && self.children > CHILDREN_MAX {
+                            if is_multi && self.children > MULTI_READ_CHILDREN_MAX {
+                                self.exceeded = Some(ReadLimit::Children);
                                 return Err(ErrorCode::BadArguments);
                             }
                             znodes += parent.child_count();

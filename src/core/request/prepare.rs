@@ -58,7 +58,7 @@ impl Default for Rules {
             reconfig: false,
             txn_bytes_max: 2 * JUTE_MAXBUFFER_DEFAULT,
             multi_read_ops_max: u32::MAX,
-            multi_read_reply_bytes_max: 64 << 20,
+            multi_read_reply_bytes_max: u32::MAX,
         }
     }
 }

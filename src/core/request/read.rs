@@ -2,6 +2,8 @@
 //!
 //! Source: `FinalRequestProcessor.processRequest`, `DataTree.setWatches`.
 
+use std::fmt;
+
 use super::list_cache::{ListCache, ListKey};
 use super::lists::{List, ListFormat, REPLY_BYTES_MAX};
 use super::prepare::Rules;
@@ -23,6 +25,8 @@ const AT_ONCE_ZNODES_MAX: usize = 8192;
 const AT_ONCE_BYTES_MAX: usize = 1 << 20;
 /// Most watches in a multiRead, which fails with more. They are set in one step, like those of a `setWatches`.
 const MULTI_READ_WATCHES_MAX: usize = 100_000;
+/// Most children in all lists of a multiRead, which fails with more. A filtered list may be short and take long.
+pub(super) const MULTI_READ_CHILDREN_MAX: usize = 1 << 24;
 /// Average length of a name in a list, for reserving memory.
 const USUAL_NAME_BYTES: usize = 20;
 /// Usual length of a reply without its data: the header and a `Stat`.
@@ -41,6 +45,30 @@ pub struct Reader<'a> {
     pub rules: &'a Rules,
     /// The longest request, for a client that uses the features of ClickHouse's Keeper.
     pub request_bytes_max: Option<usize>,
+    /// Set when a read fails because of a limit.
+    pub exceeded: Option<ReadLimit>,
+}
+
+/// A limit on a read of several znodes. Its text names the key, if it has one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReadLimit {
+    Reads,
+    ReplyBytes,
+    FrameBytes,
+    Watches,
+    Children,
+}
+
+impl fmt::Display for ReadLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ReadLimit::Reads => write!(f, "it has more reads than multiRead.maxOps"),
+            ReadLimit::ReplyBytes => write!(f, "its reply is longer than multiRead.maxResponseBytes"),
+            ReadLimit::FrameBytes => write!(f, "its reply is longer than {} MiB", REPLY_BYTES_MAX >> 20),
+            ReadLimit::Watches => write!(f, "it sets more than {MULTI_READ_WATCHES_MAX} watches"),
+            ReadLimit::Children => write!(f, "it lists more than {MULTI_READ_CHILDREN_MAX} children"),
+        }
+    }
 }
 
 /// An estimate of the length of a reply, for the current state.
@@ -104,6 +132,7 @@ impl Reader<'_> {
     fn multi_read(&mut self, parts: &ReadParts<'_>, out: &mut Vec<u8>) -> Result<bool, ErrorCode> {
         let has_too_many = parts.dialect != Dialect::Keeper && parts.count > self.rules.multi_read_ops_max as usize;
         if has_too_many || parts.watches > MULTI_READ_WATCHES_MAX {
+            self.exceeded = Some(if has_too_many { ReadLimit::Reads } else { ReadLimit::Watches });
             return Err(ErrorCode::BadArguments);
         }
         let (begin, mut znodes) = (out.len(), parts.count);
@@ -118,7 +147,8 @@ impl Reader<'_> {
                 return Ok(false);
             }
             self.part(parts.dialect, code, &op, out);
-            if out.len() - begin > reply_bytes_max(parts.dialect, self.rules) {
+            self.exceeded = exceeded_by_reply(out.len() - begin, parts.dialect, self.rules);
+            if self.exceeded.is_some() {
                 return Err(ErrorCode::BadArguments);
             }
         }
@@ -380,12 +410,12 @@ pub(super) fn readable<'a>(tree: &'a Tree, path: &str, ids: &[Id], rules: &Rules
     Ok(node)
 }
 
-/// The limit for the results of a multiRead.
-pub(super) fn reply_bytes_max(dialect: Dialect, rules: &Rules) -> usize {
-    match dialect {
-        Dialect::Keeper => REPLY_BYTES_MAX,
-        Dialect::Zookeeper => REPLY_BYTES_MAX.min(rules.multi_read_reply_bytes_max as usize),
+/// The limit that results of this length exceed.
+pub(super) fn exceeded_by_reply(bytes: usize, dialect: Dialect, rules: &Rules) -> Option<ReadLimit> {
+    if dialect == Dialect::Zookeeper && bytes > rules.multi_read_reply_bytes_max as usize {
+        return Some(ReadLimit::ReplyBytes);
     }
+    (bytes > REPLY_BYTES_MAX).then_some(ReadLimit::FrameBytes)
 }
 
 pub(super) fn put_failed_part(dialect: Dialect, code: OpCode, error: ErrorCode, out: &mut Vec<u8>) {

@@ -435,6 +435,7 @@ impl ClientShard {
             drop(held);
             match why {
                 Ok(CloseReason::FourLetter | CloseReason::SessionClosed) => {}
+                Ok(reason) if reason.is_limit() => tracing::warn!("Closed the connection of {peer}: {reason}"),
                 Ok(reason) => tracing::info!("Closed the connection of {peer}: {reason}"),
                 Err(error) => {
                     shard.cnxns.borrow_mut().lost();

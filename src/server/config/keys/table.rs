@@ -245,7 +245,7 @@ pub(super) static PROPERTIES: &[Key] = &[
     honoured("largeRequestThreshold", property(-1, MAX_INT, "bytes; -1: off"), "-1")
         .does("size above which requests are large"),
     honoured("multiRead.maxOps", property(0, MAX_INT, "reads; 0: no limit"), "0").does("limit on a multiRead"),
-    honoured("multiRead.maxResponseBytes", property(0, MAX_INT, "bytes; 0: no limit"), "67108864")
+    honoured("multiRead.maxResponseBytes", property(0, MAX_INT, "bytes; 0: no limit"), "0")
         .does("limit on its reply"),
     honoured("largeRequestMaxBytes", property(1, MAX_INT, "bytes"), "104857600")
         .does("limit on outstanding large requests"),
