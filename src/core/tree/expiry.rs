@@ -110,6 +110,7 @@ mod tests {
                 expected.insert(str::from_utf8(path).unwrap(), Some(znode));
             }
             assert_eq!(*tree.expiries(), expected, "after {zxid}");
+            assert_eq!(tree.ephemeral_count(), tree.ephemerals_of(SessionId(1)).count());
             entries += expected.0.len();
         }
         assert!(entries > 5000, "{entries}");

@@ -155,7 +155,19 @@ impl Loader {
         let mut expiries = Expiries::default();
         containers.iter().for_each(|path| expiries.insert(path, newest.tree.get(path)));
         let (types, digest_log, unwanted) = (ExtendedTypes::Off, VecDeque::new(), Default::default());
-        Ok(DataTree { newest, sessions, ephemerals, expiries, types, acls, quotas, digest_log, unwanted })
+        let ephemeral_count = ephemerals.values().map(BTreeSet::len).sum();
+        Ok(DataTree {
+            newest,
+            sessions,
+            ephemerals,
+            ephemeral_count,
+            expiries,
+            types,
+            acls,
+            quotas,
+            digest_log,
+            unwanted,
+        })
     }
 
     /// The last znode gets no more children. There must be one.

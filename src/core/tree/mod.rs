@@ -218,6 +218,8 @@ pub struct DataTree {
     newest: Newest,
     sessions: BTreeMap<SessionId, i32>,
     ephemerals: BTreeMap<SessionId, BTreeSet<Arc<str>>>,
+    /// Number of paths in `ephemerals`.
+    ephemeral_count: usize,
     expiries: Expiries,
     types: ExtendedTypes,
     acls: acl::AclTable,
@@ -319,7 +321,7 @@ impl DataTree {
 
     /// Number of ephemerals of all sessions.
     pub fn ephemeral_count(&self) -> usize {
-        self.ephemerals.values().map(BTreeSet::len).sum()
+        self.ephemeral_count
     }
 
     /// The containers and TTL znodes without children.
@@ -339,7 +341,7 @@ impl DataTree {
         let is_ttl = |session: &SessionId| matches!(Owner(session.0).kind(types), OwnerKind::Ttl(_));
         let owners: Vec<SessionId> = self.ephemerals.keys().copied().filter(is_ttl).collect();
         for owner in owners {
-            let paths = self.ephemerals.remove(&owner).unwrap_or_default();
+            let paths = self.take_ephemerals(owner);
             for path in &paths {
                 if let Some(id) = self.get(path).map(|znode| znode.id) {
                     self.newest.mark_ttl(id);
@@ -656,7 +658,7 @@ impl DataTree {
 
     fn close_session(&mut self, header: &TxnHeader, listed: &[Cow<'_, str>], changes: &mut Changes) {
         self.sessions.remove(&header.session);
-        let owned = self.ephemerals.remove(&header.session).unwrap_or_default();
+        let owned = self.take_ephemerals(header.session);
         changes.reserve(owned.len(), owned.iter().map(|path| path.len()).sum());
         self.delete_all(header.zxid, listed.iter(), changes);
         self.delete_all(header.zxid, owned.into_iter(), changes);
@@ -687,17 +689,23 @@ impl DataTree {
 
     fn index(&mut self, path: &str, owner: Owner) {
         if let OwnerKind::Session(session) = owner.kind(self.types) {
-            self.ephemerals.entry(session).or_default().insert(path.into());
+            self.ephemeral_count += usize::from(self.ephemerals.entry(session).or_default().insert(path.into()));
         }
     }
 
     fn unindex(&mut self, path: &str, owner: OwnerKind) {
         let OwnerKind::Session(session) = owner else { return };
         let Some(paths) = self.ephemerals.get_mut(&session) else { return };
-        paths.remove(path);
+        self.ephemeral_count -= usize::from(paths.remove(path));
         if paths.is_empty() {
             self.ephemerals.remove(&session);
         }
+    }
+
+    fn take_ephemerals(&mut self, session: SessionId) -> BTreeSet<Arc<str>> {
+        let paths = self.ephemerals.remove(&session).unwrap_or_default();
+        self.ephemeral_count -= paths.len();
+        paths
     }
 
     fn index_expiry(&mut self, path: &str, id: Id) {
@@ -714,12 +722,24 @@ impl DataTree {
         self.newest.begin();
         let before = self.newest.record();
         let sessions = self.sessions.clone();
-        let (ephemerals, expiries) = (self.ephemerals.clone(), self.expiries.clone());
+        let (ephemerals, ephemeral_count, expiries) =
+            (self.ephemerals.clone(), self.ephemeral_count, self.expiries.clone());
         let (acls, quotas, digest_log) = (self.acls.clone(), self.quotas.clone(), self.digest_log.clone());
         let seen = look(self);
         self.newest.undo(&before);
         let DataTree { newest, types, unwanted, .. } = std::mem::take(self);
-        *self = DataTree { newest, sessions, ephemerals, expiries, types, acls, quotas, digest_log, unwanted };
+        *self = DataTree {
+            newest,
+            sessions,
+            ephemerals,
+            ephemeral_count,
+            expiries,
+            types,
+            acls,
+            quotas,
+            digest_log,
+            unwanted,
+        };
         seen
     }
 
