@@ -41,6 +41,17 @@ is_standalone() {
     [ "${enabled,,}" != false ] && [ "$(grep -o '^[[:space:]]*server\.[0-9]\+' <<<"$lines" | sort -u | wc -l)" -lt 2 ]
 }
 
+has_member_list() { [ -n "${given[$servers_variable]:-}" ] || [[ ${ZOO_CFG_EXTRA:-} == *server.[0-9]* ]]; }
+
+# A list with only this server asks for a standalone server on purpose. So this removes the file by which the server
+# recognizes a member's data.
+leave_ensemble() {
+    local listed
+    is_generated && is_standalone && has_member_list || return 0
+    listed=$(sed -n 's/^[[:space:]]*server\.\([0-9]*\).*/\1/p' <<<"$config" | tail -n 1)
+    [ "${listed:-$id}" != "$id" ] || rm -f "$(setting dataDir)/version-2/currentEpoch"
+}
+
 check_members() {
     local name remedy data refusal='but the server would run standalone'
     [ -n "$config" ] && is_standalone || return 0
@@ -61,8 +72,8 @@ check_members() {
     fi
     [ "$(setting peerType)" != observer ] || fail "peerType (ZOO_PEER_TYPE) is observer, $refusal. $remedy"
 
-    # The user's own zoo.cfg and a list with one server ask for a standalone server.
-    is_generated && [ -z "${given[$servers_variable]:-}" ] && [[ ${ZOO_CFG_EXTRA:-} != *server.[0-9]* ]] || return 0
+    # With the user's own zoo.cfg, the server itself refuses a member's data.
+    is_generated && ! has_member_list || return 0
     data=$(setting dataDir)
     if [ -e "$data/version-2/currentEpoch" ]; then
         fail "the data in $data is from a member of an ensemble, and $servers_variable is not set, so the server" \

@@ -10,3 +10,4 @@ pub mod quorum;
 pub mod signals;
 pub mod size;
 pub mod spelling;
+pub mod terminal;

@@ -44,11 +44,13 @@ pub const APACHE_LOGS: &str = "apacheLogs";
 
 // Beside the directories.
 pub const INITIALIZE: &str = "initialize";
+pub const MY_ID: &str = "myid";
 
 // Directories that the server never reads.
 pub const OLDER_HISTORY: &str = "older-history";
 pub const SET_ASIDE: &str = "set-aside";
 pub const BEFORE_APACHE: &str = "before-apache";
+pub const BEFORE_TRUNCATION: &str = "before-truncation";
 pub const BEFORE_RESTORE: &str = "before-restore";
 pub const BEFORE_RESTORE_OLD: &str = "before-restore.old";
 

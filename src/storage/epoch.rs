@@ -97,10 +97,11 @@ pub fn save(dir: &Path, epochs: Epochs, saved: Option<Epochs>) -> Result<(), Sto
     write(dir, CURRENT_EPOCH, epochs.current.0.into(), saved.map(|saved| saved.current.0.into()))
 }
 
-/// Raises both epochs to at least this one, if the files exist.
+/// Raises both epochs to at least this one. Does not create the file of the current epoch, which marks a member's data.
 pub fn raise(dir: &Path, epoch: Epoch) -> Result<(), StorageError> {
-    if ![ACCEPTED_EPOCH, CURRENT_EPOCH].iter().any(|name| dir.join(name).exists()) {
-        return Ok(());
+    if !dir.join(CURRENT_EPOCH).exists() {
+        let Some(accepted) = read(&dir.join(ACCEPTED_EPOCH))? else { return Ok(()) };
+        return write(dir, ACCEPTED_EPOCH, accepted.max(epoch).0.into(), None);
     }
     let Epochs { accepted, current, session_ids } = load(dir, Zxid::ZERO)?;
     save(dir, Epochs { accepted: accepted.max(epoch), current: current.max(epoch), session_ids }, None)

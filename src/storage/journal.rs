@@ -52,6 +52,14 @@ pub fn exists(dir: &Path) -> bool {
     [false, true].into_iter().flat_map(|is_routine| files(dir, is_routine)).any(|path| path.is_file())
 }
 
+/// The incident that was appended last, whatever its time.
+pub fn last_incident(dir: &Path) -> Option<Event> {
+    files(dir, false).iter().find_map(|path| {
+        let bytes = fs::read(path).ok()?;
+        bytes.rsplit(|byte| *byte == b'\n').find_map(|line| serde_json::from_slice(line).ok())
+    })
+}
+
 /// Appends those events that are routine, or those that are not. After an error, none of them is in the file.
 pub fn append(dir: &Path, is_routine: bool, events: &[Event]) -> Result<(), StorageError> {
     let mut lines = Vec::new();

@@ -3,6 +3,7 @@
 pub mod apache_history;
 pub mod apache_log;
 pub mod before_restore;
+pub mod before_truncation;
 pub mod catch_up;
 pub mod compression;
 pub mod convert;
@@ -17,6 +18,7 @@ pub mod fork;
 pub mod inspect;
 pub mod interleaved_logs;
 pub mod journal;
+pub mod member_data;
 pub mod missing_files;
 pub mod mmap;
 pub mod mtime;

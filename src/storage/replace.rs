@@ -21,6 +21,7 @@ use ringkeeper_core::types::Zxid;
 
 use super::apache_log;
 use super::before_restore;
+use super::before_truncation;
 use super::compression::Compression;
 use super::directory::{DataDirs, IN_DOUBT, REPLACED_BY, SET_ASIDE, SNAPSHOT};
 use super::epoch;
@@ -140,15 +141,25 @@ pub fn doubt_no_more(snapshot_dir: &Path) -> Result<(), StorageError> {
     sync_dir(snapshot_dir)
 }
 
-/// Links all snapshots and logs into a new directory beside the log, where they survive a [`replace`]. Returns its path
-/// as text.
+/// Keeps all snapshots and logs [for a while](before_truncation), before a TRUNC replaces them. A failure is only logged,
+/// because a TRUNC usually discards nothing of value.
+pub fn keep_before_truncation(dirs: &DataDirs) {
+    if let Err(error) = history_files(dirs).and_then(|files| before_truncation::keep(dirs, files)) {
+        tracing::warn!("The files before the truncation are not kept: {error}");
+    }
+}
+
+/// Links all snapshots and logs into a new directory beside the log, where they survive a [`replace`]. The files before
+/// recent truncations get such directories too. Returns the paths as text, the oldest first.
 pub fn keep_files(dirs: &DataDirs) -> Result<String, StorageError> {
+    let earlier = before_truncation::keep_for_good(dirs)?;
     let kept = fork::make_directory(&dirs.log)?;
     for path in history_files(dirs)? {
         before_restore::keep(&path, &kept)?;
     }
     sync_dir(&kept)?;
-    Ok(kept.display().to_string())
+    let places: Vec<String> = earlier.iter().chain([&kept]).map(|place| place.display().to_string()).collect();
+    Ok(places.join(" and "))
 }
 
 fn history_files(dirs: &DataDirs) -> Result<impl Iterator<Item = PathBuf>, StorageError> {

@@ -47,6 +47,7 @@ mod shell;
 mod shell_json;
 mod shell_limits;
 mod stalls;
+mod standalone;
 mod status;
 mod surface;
 mod tls;

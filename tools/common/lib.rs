@@ -4,7 +4,6 @@ pub mod admin_server;
 pub mod offline;
 pub mod say;
 pub mod secured;
-pub mod terminal;
 pub mod text;
 
-pub use ringkeeper_common::{counted, size};
+pub use ringkeeper_common::{counted, size, terminal};

@@ -11,7 +11,7 @@ use std::{fs, io};
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::directory::{APACHE_LOG, LOG_DIR, LOG_MOUNT, SEGMENT, SNAPSHOT, noted, noted_log_dir};
 use ringkeeper_storage::inspect::{FileKind, Item, LogReader, find_logs};
-use ringkeeper_storage::snapshot;
+use ringkeeper_storage::{member_data, snapshot};
 use rustix::fs::{Access, access};
 
 use super::Config;
@@ -24,11 +24,17 @@ use super::error::{DirKind, StartError};
 /// nearest existing parent is writable.
 ///
 /// Source: the constructor of `FileTxnSnapLog`, in its order: the log directory, the snapshot directory, then their
-/// contents. Only this server also finds a log in the previous `dataLogDir`.
+/// contents. Only this server also finds a log in the previous `dataLogDir`, and a member's data under a standalone
+/// configuration.
 pub fn check_data_dirs(config: &Config) -> Result<(), StartError> {
     let (log, snapshot) = (config.log_dir(), config.snapshot_dir());
     check_dir(DirKind::Log, &log, config.data_dir_autocreate)?;
     check_dir(DirKind::Snapshot, &snapshot, config.data_dir_autocreate)?;
+    if config.ensemble.is_none()
+        && let Some(mark) = member_data::mark(&config.data_dirs())
+    {
+        return Err(StartError::MemberData { mark });
+    }
     let has_segments = first_named(&log, SEGMENT).is_some();
     if !is_same_dir(&log, &snapshot) {
         if let Some(file) = first_named(&log, SNAPSHOT) {

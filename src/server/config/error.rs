@@ -8,6 +8,8 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
+use ringkeeper_common::terminal::shell_word;
+
 /// The place where a key is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyLocation {
@@ -245,6 +247,11 @@ pub enum StartError {
         /// The file that says so.
         note: PathBuf,
     },
+    /// The configuration is that of a standalone server, but a member of an ensemble has last used the data.
+    MemberData {
+        /// The file that shows it.
+        mark: PathBuf,
+    },
 }
 
 impl StartError {
@@ -298,6 +305,13 @@ impl fmt::Display for StartError {
                  log, remove {}",
                 mount.display(),
                 note.display()
+            ),
+            StartError::MemberData { mark } => write!(
+                f,
+                "The data belongs to a member of an ensemble, but this configuration is standalone. The server would \
+                 acknowledge writes that the ensemble lacks. Restore the server.N lines. For an ensemble of one, also set \
+                 standaloneEnabled=false. To serve this data standalone on purpose, run: rm {}",
+                shell_word(&std::path::absolute(mark).as_ref().unwrap_or(mark).to_string_lossy())
             ),
         }
     }

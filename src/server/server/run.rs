@@ -22,7 +22,7 @@ use ringkeeper_core::request::recent_changes::SharedRecent;
 use ringkeeper_security::gssapi;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::recovery::{self, Recovery};
-use ringkeeper_storage::{empty_dir, replace, segments, snapshot_marker};
+use ringkeeper_storage::{empty_dir, member_data, replace, segments, snapshot_marker};
 use rustix::fs::{FlockOperation, flock};
 
 use self::clients::{cnxns, settings};
@@ -339,6 +339,9 @@ fn recover(config: &Config) -> Result<Recovery, StorageError> {
             "The data differs from the leader's digests since {since}. This server copies everything from a leader, and lets others \
              lead first"
         );
+    }
+    if config.ensemble.is_none() {
+        member_data::remove_obsolete_mark(&dirs)?;
     }
     let may_begin = config.ensemble.as_ref().is_none_or(|ensemble| ensemble.db_autocreate);
     empty_dir::judge(&dirs, recovered.data_tree.tree().zxid(), may_begin)?;

@@ -7,7 +7,8 @@ use ringkeeper_common::counted::counted;
 use super::{Console, EXIT_OK, File};
 use crate::config::running::{ApacheProcess, lost_options};
 use crate::config::{
-    Config, ConfigError, Effective, Environment, Loaded, Runtime, allowed_cores, check_data_dirs, keys, placement,
+    Config, ConfigError, Effective, Environment, Loaded, Runtime, StartError, allowed_cores, check_data_dirs, keys,
+    placement,
 };
 use crate::runtime::ring_check;
 
@@ -15,7 +16,7 @@ use crate::runtime::ring_check;
 pub(super) struct Arguments {
     #[command(flatten)]
     pub(super) file: File,
-    /// Exit with 2 if a line is ignored or misread, or a running Apache has more Java options
+    /// Exit with 2 if a line is ignored or misread, a running Apache has more Java options, or a member would run standalone
     #[arg(long)]
     strict: bool,
     /// At a terminal, also print the keys that have their defaults
@@ -35,8 +36,11 @@ pub(super) fn check(
         writeln!(console.err, "WARN {warning}")?;
     }
     // This is only a warning, because the file may be for another machine.
-    if let Err(error) = check_data_dirs(&config) {
-        writeln!(console.err, "WARN {error}")?;
+    let mut member_data = None;
+    match check_data_dirs(&config) {
+        Err(error @ StartError::MemberData { .. }) => member_data = Some(error),
+        Err(error) => writeln!(console.err, "WARN {error}")?,
+        Ok(()) => {}
     }
     let cores = allowed_cores()?;
     let plan = placement::plan(&cores, &config.overrides());
@@ -64,7 +68,10 @@ pub(super) fn check(
     }
     // These warnings come last, so that they are noticed.
     let loses_options = print_lost_options(&config, environment, console.err)?;
-    if misleading.is_empty() && !loses_options {
+    if let Some(error) = &member_data {
+        writeln!(console.err, "WARN The server will not start. {error}")?;
+    }
+    if misleading.is_empty() && !loses_options && member_data.is_none() {
         writeln!(console.out, "The configuration is valid, {}.", counted(plain.len() + hazards.len(), "warning"))?;
         return Ok(EXIT_OK);
     }

@@ -22,7 +22,7 @@ use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::replace::{self, StagedSnapshot};
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 use ringkeeper_storage::snapshot_marker::{self, SnapshotId};
-use ringkeeper_storage::{apache_log, before_restore, mtime, purge, recovery, segments};
+use ringkeeper_storage::{apache_log, before_restore, before_truncation, mtime, purge, recovery, segments};
 
 use super::pacing::{leave_disk_to_flushes, spread_zeros};
 use crate::config::Config;
@@ -372,9 +372,14 @@ impl Upkeep {
         );
         let dirs = self.dirs.clone();
         let options = recovery::Options { until, ignores_digests: true, ..recovery::Options::default() };
-        runtime::at_files(move || recovery::recover(&dirs, &options))
-            .await
-            .map(|recovery| (recovery.data_tree, recovery.differs_since.is_some()))
+        let read = move || {
+            let recovery = recovery::recover(&dirs, &options)?;
+            if until == Some(recovery.data_tree.tree().zxid()) {
+                replace::keep_before_truncation(&dirs);
+            }
+            Ok((recovery.data_tree, recovery.differs_since.is_some()))
+        };
+        runtime::at_files(read).await
     }
 
     /// Makes `source` durable as the only state, and starts the log again after it.
@@ -490,7 +495,7 @@ impl Upkeep {
 
     async fn snapshot(&self, source: SnapshotSource) -> Result<(), StorageError> {
         let _nobody_else = self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED);
-        let dir = self.dirs.snapshots.clone();
+        let (dirs, dir) = (self.dirs.clone(), self.dirs.snapshots.clone());
         let metrics = Arc::clone(self.ordering_shard.metrics());
         let compression = self.compression;
         let begin = runtime::now();
@@ -499,6 +504,7 @@ impl Upkeep {
             let taken = SnapshotId::of(&source.tree);
             snapshot_marker::expect(&dir, taken)?;
             let written = snapshot::write_as(&dir, source, compression, leave_disk_to_flushes(&metrics))?;
+            before_truncation::discard(&dirs);
             snapshot_marker::note(&dir, taken).map(|()| written)
         };
         let written = runtime::in_background(write)

@@ -19,6 +19,26 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     escaped(text, |rest| rest.starts_with(['\n', '\t']) || rest.starts_with("\r\n"))
 }
 
+/// One word for a POSIX shell, in a command that the reader can paste.
+pub fn shell_word(text: &str) -> Cow<'_, str> {
+    if !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "%+,-./:=@_".contains(c)) {
+        return text.into();
+    }
+    let mut word = String::from("'");
+    for c in text.chars() {
+        match c {
+            '\'' => word.push_str(r"'\''"),
+            // Command substitution would drop a line feed.
+            c if is_control(c) && c != '\n' => {
+                let octal: String = c.to_string().bytes().map(|byte| format!("\\{byte:03o}")).collect();
+                write!(word, r#"'"$(printf '{octal}')"'"#).expect("a string takes any text");
+            }
+            c => word.push(c),
+        }
+    }
+    (word + "'").into()
+}
+
 /// `keeps` gets the text from a control character on.
 fn escaped(text: &str, keeps: impl Fn(&str) -> bool) -> Cow<'_, str> {
     if !text.contains(is_control) {
@@ -38,6 +58,16 @@ fn escaped(text: &str, keeps: impl Fn(&str) -> bool) -> Cow<'_, str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_shell_reads_a_word_back() {
+        for text in ["/a/b.cfg", "", "it's $HOME `x` \\ \"*\" !", "é\x1b[2J\u{202e}\n"] {
+            let word = shell_word(text);
+            assert_eq!(printable(&word), word);
+            let output = std::process::Command::new("sh").args(["-c", &format!("printf %s. {word}")]).output().unwrap();
+            assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("{text}."));
+        }
+    }
 
     #[test]
     fn control_characters_are_escaped() {

@@ -1,0 +1,85 @@
+//! A member's data and a standalone server.
+
+use std::fs;
+
+use ringkeeper_storage::directory::DataDirs;
+use ringkeeper_storage::recovery;
+use ringkeeper_testkit::*;
+
+#[test]
+fn a_members_data_is_served_standalone_only_on_purpose() {
+    let mut ensemble = Ensemble::run(1, 0, "standaloneEnabled=false\n");
+    let one_line = format!("{}\n", ensemble.line(0, "127.0.0.1"));
+    let server = &mut ensemble.servers[0];
+    let as_member = fs::read_to_string(server.config_path()).expect("it was written");
+    let mark = server.log_dir().join("currentEpoch");
+    server.client().call(&create("/shared", Some(b"x"))).ok();
+    server.stop();
+    for lines in ["", &one_line] {
+        server.configure(lines);
+        let (code, said) = server.start_in_vain();
+        assert_eq!(code, Some(3), "{said}");
+        assert!(said.contains(&format!("on purpose, run: rm {}", mark.display())), "{said}");
+        for verb in [&["check-config", "--strict"][..], &["start"]] {
+            let mut command = program();
+            let output = command.args(verb).arg(server.config_path()).env("ZOO_LOG_DIR", server.dir.path()).output();
+            let output = output.expect("it can be run");
+            assert!(!output.status.success(), "{verb:?}");
+            assert!(String::from_utf8_lossy(&output.stderr).contains("belongs to a member of an ensemble"), "{verb:?}");
+        }
+    }
+
+    fs::remove_file(&mark).expect("it is there");
+    server.start();
+    server.client().call(&create("/shared/alone", None)).ok();
+    server.stop();
+    // Release 0.2.0 left the file in place.
+    fs::write(&mark, "1").expect("it can be written");
+    server.start();
+    server.stop();
+
+    server.dir.write("zoo.cfg", &as_member);
+    server.start();
+    server.kill();
+    server.configure("");
+    assert_eq!(server.start_in_vain().0, Some(3), "it has been a member again");
+}
+
+/// A TRUNC came before the comparison of digests, so the kept files lacked most of these writes.
+#[test]
+fn the_kept_files_have_all_writes_of_a_server_that_ran_alone() {
+    const WRITES: usize = 50;
+    let mut ensemble = Ensemble::run(3, 0, "");
+    let leader = ensemble.leader();
+    let alone = (leader + 1) % 3;
+    let mut client = ensemble.servers[leader].client();
+    client.call(&create("/shared", Some(b"x"))).ok();
+    ensemble.assert_everywhere("/shared", Some(b"x"));
+    let server = &mut ensemble.servers[alone];
+    let (as_member, dir) = (fs::read_to_string(server.config_path()).expect("it was written"), server.log_dir());
+    server.stop();
+    fs::remove_file(dir.join("currentEpoch")).expect("it is there");
+    server.configure("");
+    server.start();
+    let mut lonely = server.client();
+    (0..WRITES).for_each(|number| drop(lonely.call(&create(&format!("/alone-{number}"), None)).ok()));
+    server.stop();
+    server.dir.write("zoo.cfg", &as_member);
+
+    // The ensemble uses some of the same zxids, and then a new epoch.
+    (0..10).for_each(|number| drop(client.call(&create(&format!("/together-{number}"), None)).ok()));
+    let others = ensemble.others(alone);
+    others.iter().for_each(|index| ensemble.servers[*index].kill());
+    others.iter().for_each(|index| ensemble.servers[*index].spawn());
+    others.iter().for_each(|index| ensemble.wait_for_mode(*index, "serving", |_| true));
+    ensemble.servers[leader].client().call(&create("/later", Some(b"x"))).ok();
+    ensemble.servers[alone].spawn();
+    ensemble.wait_for_mode(alone, "following", |mode| mode == "follower");
+    ensemble.assert_everywhere("/later", Some(b"x"));
+
+    let (printed, kept) = (ensemble.servers[alone].printed(), dir.join("older-history.1"));
+    assert!(printed.contains("Truncating log"), "{printed}");
+    assert!(printed.contains(&format!("kept in {}", kept.display())), "{printed}");
+    let kept = recovery::recover(&DataDirs::same(&kept), &recovery::Options::default()).expect("it is whole");
+    assert!((0..WRITES).all(|number| kept.data_tree.tree().get(&format!("/alone-{number}")).is_some()));
+}
