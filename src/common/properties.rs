@@ -190,6 +190,13 @@ pub fn escape(value: &str) -> String {
     escaped
 }
 
+/// The line, without its end, that sets a key to a value.
+pub fn line(key: &str, value: &str) -> String {
+    let key =
+        [" ", ":", "="].iter().fold(escape(key), |key, separator| key.replace(separator, &format!("\\{separator}")));
+    format!("{key}={}", escape(value))
+}
+
 /// One line after joining continued lines; it still contains its escapes.
 struct LogicalLine {
     text: String,

@@ -278,7 +278,7 @@ fn a_configuration_that_is_shown_has_no_password() {
     let jaas: PathBuf = server.dir.write("jaas.conf", JAAS);
     server.environment.push(("JVMFLAGS", format!("-Djava.security.auth.login.config={}", jaas.display()).into()));
     server.configure(
-        "SASLAuthenticationProvider.superPassword=othersecret\n4lw.commands.whitelist=*\nadmin.enableServer=true\n\
+        "SASLAuthenticationProvider.superPassword=othersecret\nsasl.own=secret\nown=secret\n4lw.commands.whitelist=*\nadmin.enableServer=true\n\
          admin.serverAddress=127.0.0.1\nadmin.serverPort=0\n",
     );
     server.start();

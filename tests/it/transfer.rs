@@ -120,9 +120,12 @@ fn a_proxy_may_say_whose_address_counts() {
     let admin = admin_of(&server);
     let list = AclList::new(vec![Acl { perms: perms::ALL, id: Id::new("ip", "10.0.0.1") }]);
     server.client().call(&set_acl("/", &list)).ok();
-    for (header, expected) in
-        [("", 403), ("X-Forwarded-For: 10.0.0.2, 10.0.0.1\r\n", 403), ("X-Forwarded-For: 10.0.0.1, 10.0.0.2\r\n", 200)]
-    {
+    for (header, expected) in [
+        ("", 403),
+        ("X-Forwarded-For: 10.0.0.2, 10.0.0.1\r\n", 200),
+        ("X-Forwarded-For: 10.0.0.1, 10.0.0.2\r\n", 403),
+        ("X-Forwarded-For: 10.0.0.1\r\nX-Forwarded-For: 10.0.0.2\r\n", 403),
+    ] {
         let headers = format!("Authorization: ip\r\n{header}");
         assert_eq!(transfer(&admin, "GET /commands/snapshot", &headers, None).0, expected, "{header}");
     }

@@ -26,9 +26,8 @@ pub(super) fn identities(config: &Config, authorization: &str, asked: &Request) 
         }
         ["ip"] | ["ip", _] => {
             let trusts = config.admin_server.as_ref().is_some_and(|admin| admin.trusts_forwarded);
-            let forwarded = asked.forwarded_for.as_deref().filter(|_| trusts);
-            let first = forwarded.and_then(|list| list.split(',').next()).map(|first| first.trim().to_owned());
-            Some(vec![Id::new("ip", first.unwrap_or_else(|| asked.client.ip.to_string()))])
+            let forwarded = forwarded_for(asked).filter(|_| trusts);
+            Some(vec![Id::new("ip", forwarded.unwrap_or_else(|| asked.client.ip.to_string()))])
         }
         ["x509"] | ["x509", _] => {
             // The certificate must be valid by the trust store for clients, not by the one for servers.
@@ -45,4 +44,13 @@ pub(super) fn identities(config: &Config, authorization: &str, asked: &Request) 
         }
         _ => None,
     }
+}
+
+/// The address that the nearest proxy has appended to `X-Forwarded-For`. The client may have forged all earlier ones.
+///
+/// Source: `IPAuthenticationProvider.getClientIPAddress`.
+fn forwarded_for(asked: &Request) -> Option<String> {
+    // Some proxies append another header instead.
+    let list = String::from_utf8_lossy(asked.headers.get_all("x-forwarded-for").iter().next_back()?.as_bytes());
+    list.trim_end_matches(',').rsplit(',').next().map(|last| last.trim().to_owned())
 }

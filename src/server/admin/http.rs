@@ -63,8 +63,6 @@ pub struct HttpRequest {
     pub query: Vec<(String, String)>,
     /// The header `Authorization`.
     pub authorization: Option<String>,
-    /// The header `X-Forwarded-For`.
-    pub forwarded_for: Option<String>,
     /// All headers.
     pub headers: HeaderMap,
     /// The client.
@@ -292,7 +290,6 @@ async fn answer(
         path: decoded(request.uri().path()),
         query: form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes()).into_owned().collect(),
         authorization: text("authorization"),
-        forwarded_for: text("x-forwarded-for"),
         headers: request.headers().clone(),
         client,
         upload: is_post.then_some(brought),

@@ -8,7 +8,9 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
-use ringkeeper_common::terminal::shell_word;
+use ringkeeper_common::terminal::{one_line, shell_word};
+
+use super::secrets;
 
 /// The place where a key is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -130,12 +132,14 @@ impl fmt::Display for ConfigError {
 impl fmt::Display for InvalidValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let InvalidValue { place, key, value, what, allowed } = self;
-        match has_comment(value) {
+        let (value, what) = (secrets::redacted(value), secrets::redacted(what));
+        let (key, what) = (one_line(key), one_line(&what));
+        match has_comment(&value) {
             true if what.starts_with("For input string") => {
-                write!(f, "{place}: {key} = {}: {COMMENT_HINT}", as_utf_8(value))
+                write!(f, "{place}: {key} = {}: {COMMENT_HINT}", one_line(&as_utf_8(&value)))
             }
-            true => write!(f, "{place}: {key} = {}: {what}; {COMMENT_HINT}", as_utf_8(value)),
-            false => write!(f, "{place}: {key} = {value}: {what}"),
+            true => write!(f, "{place}: {key} = {}: {what}; {COMMENT_HINT}", one_line(&as_utf_8(&value))),
+            false => write!(f, "{place}: {key} = {}: {what}", one_line(&value)),
         }?;
         match allowed.as_str() {
             "" => Ok(()),
@@ -187,7 +191,7 @@ impl Warning {
 
 impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.place, self.what)
+        write!(f, "{}: {}", self.place, one_line(&secrets::redacted(&self.what)))
     }
 }
 

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use java_options::JavaOptions;
 use ringkeeper_common::properties;
+use ringkeeper_common::terminal::shell_word;
 use ringkeeper_core::auth::kerberos::Keytab;
 use ringkeeper_core::cnxn::{ClientRateLimit, FourLetter, RequestThrottle, auth};
 use ringkeeper_core::request::{containers, throttle};
@@ -47,6 +48,7 @@ mod quorum_tls;
 mod rate_limits;
 mod resolve;
 pub mod running;
+mod secrets;
 mod settings;
 pub mod tls;
 pub mod trial;
@@ -62,7 +64,7 @@ pub use environment::{Environment, allowed_cores};
 pub use error::{ConfigError, DirKind, InvalidValue, KeyLocation, StartError, Warning};
 pub use outline::Outline;
 pub use quorum_tls::QuorumTls;
-pub use settings::without_secrets;
+pub use secrets::without_secrets;
 pub use tls::ClientTls;
 
 pub use ringkeeper_core::zab::quorum::PeerType;
@@ -355,10 +357,11 @@ impl Config {
         self.data_dir.join(VERSION_DIR)
     }
 
-    /// The `-D` options for settings that Apache's server does not read from zoo.cfg.
+    /// The `-D` options for settings that Apache's server does not read from zoo.cfg, as words for a shell.
     pub fn java_options_for_apache(&self) -> Vec<String> {
         let needs_option = |line: &&Effective| line.place.is_some() && java_options::UNPREFIXED.contains(&&*line.key);
-        self.effective.iter().filter(needs_option).map(|line| format!("-D{}={}", line.key, line.value)).collect()
+        let option = |line: &Effective| format!("-D{}={}", line.key, shell_word(&line.value));
+        self.effective.iter().filter(needs_option).map(option).collect()
     }
 
     /// Every honoured key with its value in effect, in the order of the table. Keys without a value are left out.

@@ -8,13 +8,14 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use ringkeeper_common::properties;
+use ringkeeper_common::terminal::one_line;
 use ringkeeper_core::types::ServerId;
 
 use super::environment::Environment;
 use super::java_options::{self, JavaOptions};
 use super::keys::{self, Key, Support};
 use super::outline::Outline;
-use super::settings;
+use super::secrets;
 use super::values::Kind;
 
 /// Main classes of Apache's server.
@@ -62,10 +63,10 @@ impl ApacheProcess {
         let variables = list("environ");
         let variable = |name: &str| {
             let value = variables.iter().find_map(|variable| variable.strip_prefix(name)?.strip_prefix('='));
-            split(value.unwrap_or_default())
+            split(value.unwrap_or_default(), false)
         };
         let typed = words[1..class].iter().flat_map(|word| match word.strip_prefix('@') {
-            Some(file) => split(&fs::read_to_string(reach(file)).unwrap_or_default()),
+            Some(file) => split(&fs::read_to_string(reach(file)).unwrap_or_default(), true),
             None => vec![word.clone()],
         });
         let options = WEAK_VARIABLES.into_iter().flat_map(variable).chain(typed).chain(variable(STRONG_VARIABLE));
@@ -112,10 +113,29 @@ fn identity(path: &Path) -> Option<(u64, u64)> {
     fs::metadata(path).ok().map(|file| (file.dev(), file.ino()))
 }
 
-/// The options in a variable or an argument file, without comments and quotes.
-fn split(text: &str) -> Vec<String> {
-    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    lines.flat_map(str::split_ascii_whitespace).map(|word| word.replace(['"', '\''], "")).collect()
+/// The options in a variable or an argument file, without quotes. A file also has comments, and escapes within quotes.
+fn split(text: &str, is_file: bool) -> Vec<String> {
+    let (mut options, mut option, mut quote) = (Vec::new(), String::new(), None);
+    let mut chars = text.chars().peekable();
+    while let Some(c) = chars.next() {
+        match (quote, c) {
+            (Some(open), _) if c == open => quote = None,
+            (None, '"' | '\'') => quote = Some(c),
+            (Some(_), '\\') if is_file => match chars.next() {
+                Some('\n' | '\r') => while chars.next_if(char::is_ascii_whitespace).is_some() {},
+                Some('n') => option.push('\n'),
+                Some('r') => option.push('\r'),
+                Some('t') => option.push('\t'),
+                Some('f') => option.push('\u{c}'),
+                escaped => option.extend(escaped),
+            },
+            (None, '#') if is_file => while chars.next_if(|c| *c != '\n').is_some() {},
+            (None, _) if c.is_ascii_whitespace() => options.push(std::mem::take(&mut option)),
+            _ => option.push(c),
+        }
+    }
+    options.push(option);
+    options
 }
 
 /// A Java option of a running server that ringkeeper would not get from the configuration.
@@ -151,14 +171,15 @@ impl LostOption {
     /// The option, and what to do about it.
     pub fn advice(&self) -> String {
         let LostOption { name, key, shown, .. } = self;
-        match &self.loss {
+        let advice = match &self.loss {
             Loss::NeedsLine if *shown != self.value => {
                 format!("-D{name}: add the key {key} with the same secret value")
             }
-            Loss::NeedsLine => format!("-D{name}={shown}: add the line {key}={shown}"),
+            Loss::NeedsLine => format!("-D{name}={shown}: add the line {}", properties::line(key, shown)),
             Loss::Refused(why) => format!("-D{name}={shown} is not supported: {why}"),
             Loss::NoEffect(why) => format!("-D{name}={shown} has no effect: {why}"),
-        }
+        };
+        one_line(&advice).into_owned()
     }
 }
 
@@ -184,7 +205,7 @@ pub fn lost_options(running: &SystemProperties, path: &Path, environment: &Envir
             Some(kept) => is_overridden || is_same(known, kept, value),
             None => known.is_some_and(|known| is_same(Some(known), known.default, value)),
         };
-        let shown = settings::shown(key, known.map_or(Kind::Text, |known| known.kind), value).to_owned();
+        let shown = secrets::shown(key, value).to_owned();
         let loss = loss(known, key, value).filter(|_| !is_kept)?;
         Some(LostOption { name: name.clone(), key: key.to_owned(), value: value.clone(), shown, loss })
     };
@@ -243,6 +264,20 @@ mod tests {
         check("snapCount=7", "", &[("zookeeper.snapCount", "5")], &[]);
         let harmless = [("zookeeper.enforceQuota", "FALSE"), ("zookeeper.log.dir", "/l"), ("user.language", "de")];
         check("", "", &harmless, &[]);
+    }
+
+    #[test]
+    fn the_advised_line_has_the_value_of_the_option() {
+        let options = r#"-Da="CN=x, O=y\\z" # -Db=1"#;
+        assert_eq!(split(options, true).concat(), r"-Da=CN=x, O=y\z");
+        assert_eq!(split(options, false)[0], r"-Da=CN=x, O=y\\z");
+        for (key, value) in [("superUser", "CN=é\\,\u{1b}[2J\nx=1\\"), ("superUser.a:b c", "=x")] {
+            let running = SystemProperties::from([(format!("zookeeper.{key}"), value.to_owned())]);
+            let advice = lost_options(&running, Path::new("/none/zoo.cfg"), &Environment::default())[0].advice();
+            assert_eq!(one_line(&advice), advice);
+            let line = advice.split_once("add the line ").unwrap().1;
+            assert_eq!(properties::parse(line.as_bytes()).unwrap().get(key), Some(value));
+        }
     }
 
     #[test]

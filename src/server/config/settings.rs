@@ -12,6 +12,7 @@ use ringkeeper_common::properties::{self, SyntaxWarning};
 use super::error::{ConfigError, InvalidValue, KeyLocation, Warning};
 use super::java_options::JavaOption;
 use super::keys::{self, Key, Support};
+use super::secrets;
 use super::values::{Fallback, Kind};
 use crate::config::placement::{self, CoreId};
 
@@ -26,7 +27,7 @@ pub(super) struct Setting {
 impl Setting {
     /// The value for messages; secrets are hidden.
     pub fn shown(&self) -> &str {
-        shown(&self.key, self.kind, &self.value)
+        secrets::shown(&self.key, &self.value)
     }
 
     /// An error about this value.
@@ -35,60 +36,20 @@ impl Setting {
             place: self.place.clone(),
             key: self.key.clone(),
             value: self.shown().to_string(),
-            what: what.into(),
+            what: self.without_secret(what.into()),
             allowed: allowed.into(),
         }
         .into()
     }
-}
 
-pub(super) fn shown<'a>(key: &str, kind: Kind, value: &'a str) -> &'a str {
-    let key = key.to_ascii_lowercase();
-    // Shorter than `password`, for misspelt keys.
-    let secret = kind == Kind::Secret || ["pas", "pwd", "secret"].iter().any(|part| key.contains(part));
-    match value {
-        "" => "",
-        _ if secret => "(hidden)",
-        value => value,
-    }
-}
-
-/// The text of a configuration file with all secrets hidden, including the values of keys that are misspelt or
-/// commented out.
-pub fn without_secrets(text: &[u8]) -> String {
-    let mut shown_text = String::new();
-    let mut from = 0;
-    for line in properties::lines(text).unwrap_or_default() {
-        put_comments(&mut shown_text, &text[from..line.span.start]);
-        match hidden(&line) {
-            Some(hidden) => shown_text.push_str(&hidden),
-            None => shown_text.push_str(&String::from_utf8_lossy(&text[line.span.clone()])),
+    /// A message that may quote the value, with the value hidden if it is secret.
+    fn without_secret(&self, message: String) -> String {
+        if self.shown() == self.value {
+            return message;
         }
-        from = line.span.end;
+        let message = message.replace(&format!("{:?}", self.value), secrets::HIDDEN) + " ";
+        message.replace(&format!(" {} ", self.value), &format!(" {} ", secrets::HIDDEN)).trim_end().to_owned()
     }
-    put_comments(&mut shown_text, &text[from..]);
-    shown_text
-}
-
-/// Adds the comments and blank lines between settings.
-fn put_comments(shown_text: &mut String, text: &[u8]) {
-    // A line ends with LF, CRLF or CR.
-    for line in text.chunk_by(|byte, next| *byte != b'\n' && (*byte != b'\r' || *next == b'\n')) {
-        let start = line.iter().position(|byte| !b"#! \t".contains(byte)).unwrap_or(line.len());
-        let (marks, setting) = line.split_at(start);
-        let setting = properties::lines(setting).ok().and_then(|lines| hidden(lines.first()?));
-        match setting {
-            Some(hidden) => shown_text.extend([&*String::from_utf8_lossy(marks), &hidden]),
-            None => shown_text.push_str(&String::from_utf8_lossy(line)),
-        }
-    }
-}
-
-/// The line with its value hidden, if the value is secret.
-fn hidden(line: &properties::Property) -> Option<String> {
-    let key = keys::find(&line.key).or_else(|| keys::nearest(&line.key).map(|miss| miss.key));
-    let value = shown(&line.key, key.map_or(Kind::Text, |key| key.kind), &line.value);
-    (value != line.value).then(|| format!("{}={value}\n", line.key))
 }
 
 pub(super) struct Settings {
@@ -108,7 +69,13 @@ pub(super) fn oddities<'a>(
     properties: &'a properties::Properties,
     place: impl Fn(u32) -> KeyLocation + 'a,
 ) -> impl Iterator<Item = Warning> + 'a {
-    properties.oddities.iter().map(move |oddity| {
+    let is_about_a_setting = |oddity: &&SyntaxWarning| {
+        let (SyntaxWarning::Duplicate { key, .. }
+        | SyntaxWarning::TrailingComment { key, .. }
+        | SyntaxWarning::NotAscii { key, .. }) = oddity;
+        !secrets::is_stray(key, properties.get(key).unwrap_or_default())
+    };
+    properties.oddities.iter().filter(is_about_a_setting).map(move |oddity| {
         let misleads = matches!(oddity, SyntaxWarning::Duplicate { key, .. } if key.starts_with("server."));
         Warning { misleads, ..Warning::new(place(oddity.line()), oddity.to_string()) }
     })
@@ -133,6 +100,9 @@ impl Settings {
         for (name, value, place) in options.chain(lines) {
             match keys::find(&name) {
                 Some(key) => settings.take(key, Setting { key: name, value, place, kind: key.kind })?,
+                None if secrets::is_stray(&name, &value) => {
+                    settings.warn(place, "unknown key without a value, ignored")
+                }
                 None => unknown.push((name, place)),
             }
         }
@@ -175,7 +145,8 @@ impl Settings {
             let comment = if setting.value.contains('#') { "; comments need their own line" } else { "" };
             if !setting.value.eq_ignore_ascii_case(holds) {
                 let holds = if holds.is_empty() { "not set" } else { holds };
-                self.mislead(setting.place.clone(), format!("{written}: {}{comment}; it counts as {holds}", bad.what));
+                let what = setting.without_secret(bad.what);
+                self.mislead(setting.place.clone(), format!("{written}: {what}{comment}; it counts as {holds}"));
             }
             if key.kind.instead() == Some(Fallback::Default) {
                 // It also overrides a Java option.
@@ -255,6 +226,11 @@ impl Settings {
     /// Whether the configuration selects Apache's Netty connections. Only these support TLS in Apache.
     pub fn has_netty(&self) -> bool {
         self.single.get("serverCnxnFactory").is_some_and(|factory| factory.value.contains("Netty"))
+    }
+
+    /// The value of a key without effect, or its default.
+    pub fn ineffective(&self, key: &'static Key) -> (&str, Option<KeyLocation>) {
+        self.single.get(key.name).map_or((key.default, None), |setting| (setting.shown(), Some(setting.place.clone())))
     }
 
     /// Sets an honoured key to its value from a server line or the dynamic file.

@@ -53,7 +53,7 @@ enum Verb {
     StartForeground(Foreground),
     /// Stop the server that start has started
     Stop(File),
-    /// Stop, then start
+    /// Check the configuration, stop, and start
     Restart(File),
     /// Print the server's mode, such as leader or follower
     Status(File),
@@ -183,10 +183,7 @@ pub fn run(cli: &Cli, environment: &Environment, console: &mut Console<'_>) -> i
     let code = match cli.verb {
         Verb::Start(_) => daemon::start(&site, console)?,
         Verb::Stop(_) => daemon::stop(&site, console)?,
-        Verb::Restart(_) => match daemon::stop(&site, console)? {
-            EXIT_OK => daemon::start(&site, console)?,
-            failure => failure,
-        },
+        Verb::Restart(_) => daemon::restart(&site, console)?,
         Verb::Status(_) => status::status(&site.outline, console)?,
         Verb::Health(Health { probe, .. }) => status::health(&site.outline, probe, console)?,
         Verb::PrintCmd(_) => {

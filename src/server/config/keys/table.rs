@@ -343,7 +343,7 @@ pub(super) static PROPERTIES: &[Key] = &[
     honoured("SASLAuthenticationProvider.superPassword", Secret, "")
         .does("password of the SASL user `super`, who matches every `sasl` ACL entry"),
     honoured("IPAuthenticationProvider.usexforwardedfor", Flag, "false")
-        .does("the AdminServer trusts `X-Forwarded-For`"),
+        .does("the AdminServer trusts the last address in `X-Forwarded-For`"),
     honoured("ensembleAuthName", Text, "").does("names for the scheme `ensemble`").takes("list"),
     honoured("sessionRequireClientSASLAuth", Flag, "false")
         .does("requires SASL: earlier requests get error -124 and a closed connection"),

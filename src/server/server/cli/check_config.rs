@@ -3,6 +3,7 @@
 use std::io;
 
 use ringkeeper_common::counted::counted;
+use ringkeeper_common::terminal::one_line;
 
 use super::{Console, EXIT_OK, File};
 use crate::config::running::{ApacheProcess, lost_options};
@@ -93,7 +94,7 @@ fn print_settings(config: &Config, is_complete: bool, out: &mut dyn io::Write) -
     let (changed, defaults): (Vec<_>, Vec<_>) = config.effective().iter().partition(differs);
     for line in changed.iter().chain(defaults.iter().filter(|_| is_complete)) {
         let place = line.place.as_ref().map_or_else(|| "default".to_owned(), ToString::to_string);
-        writeln!(out, "{} = {} ({place})", line.key, line.value)?;
+        writeln!(out, "{} = {} ({place})", one_line(&line.key), one_line(&line.value))?;
     }
     if is_complete { Ok(()) } else { writeln!(out, "{} keys have their defaults: --all prints them.", defaults.len()) }
 }

@@ -18,9 +18,8 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Console, EXIT_FAILURE, EXIT_OK, ServerPaths, status};
-use crate::config::Config;
-use crate::config::check_data_dirs;
 use crate::config::running::APACHE_CLASSES;
+use crate::config::{Config, allowed_cores, check_data_dirs, placement};
 use crate::telemetry::audit_log;
 
 /// A server that has run for this time has started, even if it does not answer yet because it has much data.
@@ -92,6 +91,32 @@ pub(super) fn stop(site: &ServerPaths<'_>, console: &mut Console<'_>) -> io::Res
     fs::remove_file(pid_file)?;
     writeln!(console.out, "STOPPED")?;
     Ok(EXIT_OK)
+}
+
+/// Stops and starts the server. A running server is left alone if the start would fail at its configuration.
+pub(super) fn restart(site: &ServerPaths<'_>, console: &mut Console<'_>) -> io::Result<u8> {
+    if let Some(pid) = running_server(site)
+        && let Err(why) = check_start(site)
+    {
+        writeln!(console.out, "NOT RESTARTED: process {pid} keeps running, because a new server would not start")?;
+        writeln!(console.err, "{why}")?;
+        return Ok(EXIT_FAILURE);
+    }
+    match stop(site, console)? {
+        EXIT_OK => start(site, console),
+        failure => Ok(failure),
+    }
+}
+
+/// The checks of a start that work beside a running server.
+fn check_start(site: &ServerPaths<'_>) -> Result<(), Box<dyn std::error::Error>> {
+    if let Some(what) = missing_without_autocreate(site) {
+        return Err(what.into());
+    }
+    let config = Config::load(&site.path, site.environment)?.config;
+    check_data_dirs(&config)?;
+    placement::plan(&allowed_cores()?, &config.overrides()).map_err(|error| error.to_string())?;
+    Ok(())
 }
 
 /// The message of zkServer.sh if a directory is missing and may not be created.

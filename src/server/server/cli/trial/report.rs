@@ -5,6 +5,7 @@ use std::path::Path;
 
 use ringkeeper_common::counted::counted;
 use ringkeeper_common::size::human_bytes;
+use ringkeeper_common::terminal::{printable, shell_word};
 use serde::Serialize;
 
 use super::super::data_needs::DataNeeds;
@@ -144,11 +145,11 @@ impl Report {
                 text,
                 "\nReady. Next, run `ringkeeper check-config {}` on each member.\nThen replace one follower: see \"An \
                  ensemble\" in docs/moving.md.",
-                self.config
+                shell_word(&self.config)
             ),
             None => Ok(()),
         };
-        text.trim_end().to_owned()
+        printable(text.trim_end()).into_owned()
     }
 }
 
