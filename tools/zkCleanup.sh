@@ -5,7 +5,7 @@
 #
 # Variables: ZOOCFGDIR, and ZOOCFG, the name of the configuration file in it, zoo.cfg by default.
 
-. "$(dirname "$(readlink -f "$0")")/zkEnv.sh" || exit 1
+. "$(dirname "$(readlink -f "$0")")/zkFunctions.sh" || exit 1
 program=$(find_program ringkeeper) || exit 1
 
 if [ "$1" = "--config" ] && [ $# -gt 1 ]; then
@@ -13,7 +13,7 @@ if [ "$1" = "--config" ] && [ $# -gt 1 ]; then
   shift 2
 fi
 read_environment
-config=$ZOOCFGDIR/${ZOOCFG:-zoo.cfg}
+config=$ZOOCFG
 [ -r "$config" ] || { echo "Error: the configuration file $config cannot be read." >&2; exit 1; }
 
 data=$(value dataDir "$config")

@@ -8,7 +8,7 @@
 # Variables: ZOOCFGDIR, and of CLIENT_JVMFLAGS and JVMFLAGS every -D that a client has a use for.
 # <conf-dir>/zookeeper-env.sh and <conf-dir>/java.env may set them.
 
-. "$(dirname "$(readlink -f "$0")")/zkEnv.sh" || exit 1
+. "$(dirname "$(readlink -f "$0")")/zkFunctions.sh" || exit 1
 program=$(find_program ringkeeper-cli) || exit 1
 
 if [ "$1" = "--config" ] && [ $# -gt 1 ]; then

@@ -1,69 +1,57 @@
 #!/usr/bin/env bash
-# What the scripts beside this one have in common, as in Apache ZooKeeper; each reads it in. It sets
+# zkEnv.sh of Apache ZooKeeper, without its variables for Java. Scripts source it, and an installation may replace it.
 #
-#   here       the directory of the script, links followed
+#   . zkEnv.sh [--config <conf-dir>]
 #
-# and the functions below. A script that is moved takes this one along.
+# Sets ZOOBINDIR, ZOOKEEPER_PREFIX, ZOOCFGDIR, ZOOCFG (a path) and ZOO_LOG_DIR. Sources those of these files that exist:
+# <conf-dir>/environment and /etc/default/zookeeper, which Debian's package has, <conf-dir>/zookeeper-env.sh and
+# <conf-dir>/java.env.
 
-# Prints the path of a program of ringkeeper: beside the script, as a package installs it, as cargo builds it, or in PATH.
-find_program() {
-  for candidate in "$here/$1" "$here/../bin/$1" "$here"/../target/{release,debug,try}/"$1"; do
-    if [ -x "$candidate" ] && [ ! -d "$candidate" ]; then
-      printf '%s\n' "$candidate"
-      return
-    fi
-  done
-  command -v "$1" || {
-    echo "Error: $1 could not be found beside $0, in ../bin, in ../target or in PATH. In a checkout, build all programs: cargo build --release" >&2
-    return 1
-  }
-}
-
-# Sets ZOOCFGDIR and ZOOCFG where they are not set, and reads what is there of <conf-dir>/environment and /etc/default/zookeeper,
-# which Debian's package has, <conf-dir>/zookeeper-env.sh and <conf-dir>/java.env. What these set need not be exported by them.
-read_environment() {
-  if [ -z "$ZOOCFGDIR" ]; then
-    if [ -e "$here/../conf" ]; then
-      ZOOCFGDIR=$here/../conf
-    else
-      ZOOCFGDIR=$here/../etc/zookeeper
-    fi
+zk_source() {
+  [ -f "$1" ] || return 0
+  # systemd reads such a line as one value, but a shell takes the second option for a program.
+  if grep -q "^[^#\"';]*\(JAVA_OPTS\|JVMFLAGS\)=[^#\"';&|(\`]*[[:blank:]]-" "$1"; then
+    echo "Warning: in $1, the value of JAVA_OPTS or JVMFLAGS has no effect: put it in quotes, because it contains a blank" >&2
   fi
-  # The slash keeps `.` from searching PATH.
-  case $ZOOCFGDIR in
-    /*) environment=$ZOOCFGDIR ;;
-    *) environment=$PWD/$ZOOCFGDIR ;;
-  esac
-  # Debian's file names the package's own configuration, wherever it is copied to.
-  asked_dir=$ZOOCFGDIR asked_file=$ZOOCFG
-  set -a
-  read_file "$environment/environment"
-  case $environment/ in
-    */etc/*) read_file "${environment%/etc/*}/etc/default/zookeeper" ;;
-  esac
-  ZOOCFGDIR=$asked_dir ZOOCFG=$asked_file
-  read_file "$environment/zookeeper-env.sh"
-  read_file "$environment/java.env"
-  # The programs need not look for these files.
-  RINGKEEPER_ENVIRONMENT_READ=1
-  set +a
+  # shellcheck disable=SC1090 # The operator's file.
+  . "$1"
 }
 
-# Reads in file $1 if it is there.
-read_file() {
-  if [ -f "$1" ]; then
-    # systemd reads such a line as one value, but a shell takes the second option for a program.
-    if grep -q "^[^#\"';]*\(JAVA_OPTS\|JVMFLAGS\)=[^#\"';&|(\`]*[[:blank:]]-" "$1"; then
-      echo "Warning: in $1, the value of JAVA_OPTS or JVMFLAGS has no effect: put it in quotes, because it contains a blank" >&2
-    fi
-    . "$1"
-  fi
-}
+# shellcheck disable=SC2128 # Without an index, other shells accept it too.
+ZOOBINDIR=${ZOOBINDIR:-$(dirname "$(readlink -f "${BASH_SOURCE:-$0}")")}
+ZOOKEEPER_PREFIX=$ZOOBINDIR/..
 
-# Prints the value of key $1 in the configuration file $2.
-value() {
-  sed -e $'1s/^\xef\xbb\xbf//' -e 's/[[:space:]]*$//' "$2" | sed -n "s/^[[:space:]]*$1[[:space:]=:][[:space:]=:]*//p" | tail -n 1
-}
+if [ $# -gt 1 ] && [ "$1" = --config ]; then
+  ZOOCFGDIR=$2
+  shift 2
+fi
+if [ -z "${ZOOCFGDIR:-}" ]; then
+  ZOOCFGDIR=$ZOOKEEPER_PREFIX/conf
+  [ -e "$ZOOCFGDIR" ] || ZOOCFGDIR=$ZOOKEEPER_PREFIX/etc/zookeeper
+fi
 
-self=$(readlink -f "$0" 2>/dev/null) || self=$0
-here=$(cd "$(dirname "$self")" && pwd) || exit 1
+# The slash keeps `.` from searching PATH.
+case $ZOOCFGDIR in
+  /*) zk_dir=$ZOOCFGDIR ;;
+  *) zk_dir=$PWD/$ZOOCFGDIR ;;
+esac
+# Debian's file names the package's own configuration, wherever it is copied to.
+zk_asked_dir=$ZOOCFGDIR zk_asked_file=${ZOOCFG:-}
+zk_source "$zk_dir/environment"
+case $zk_dir/ in
+  */etc/*) zk_source "${zk_dir%/etc/*}/etc/default/zookeeper" ;;
+esac
+ZOOCFGDIR=$zk_asked_dir ZOOCFG=$zk_asked_file
+zk_source "$zk_dir/zookeeper-env.sh"
+zk_source "$zk_dir/java.env"
+
+case $ZOOCFG in
+  /*) ;;
+  */*) [ -f "$ZOOCFG" ] || ZOOCFG=$ZOOCFGDIR/$ZOOCFG ;;
+  *) ZOOCFG=$ZOOCFGDIR/${ZOOCFG:-zoo.cfg} ;;
+esac
+ZOO_LOG_DIR=${ZOO_LOG_DIR:-$ZOOKEEPER_PREFIX/logs}
+# shellcheck disable=SC2034 # Tells the programs that they need not read the files.
+RINGKEEPER_ENVIRONMENT_READ=1
+unset zk_dir zk_asked_dir zk_asked_file
+unset -f zk_source

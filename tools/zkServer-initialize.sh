@@ -8,13 +8,13 @@
 #
 # Variables: ZOOCFGDIR, and ZOOCFG, the name of the configuration file in it, zoo.cfg by default.
 
-. "$(dirname "$(readlink -f "$0")")/zkEnv.sh" || exit 1
+. "$(dirname "$(readlink -f "$0")")/zkFunctions.sh" || exit 1
 if [ "$1" = "--config" ] && [ $# -gt 1 ]; then
   ZOOCFGDIR=$2
   shift 2
 fi
 read_environment
-config=$ZOOCFGDIR/${ZOOCFG:-zoo.cfg}
+config=$ZOOCFG
 myid='' force=''
 
 usage() {

@@ -6,7 +6,7 @@
 # Variables: ZOOCFGDIR, ZOOCFG, ZOO_LOG_DIR, ZOOPIDFILE, ZOO_DATADIR_AUTOCREATE_DISABLE, and of JAVA_OPTS, SERVER_JVMFLAGS and
 # JVMFLAGS every -Dzookeeper.<key>=<value>. The files that zkEnv.sh reads may set them.
 
-. "$(dirname "$(readlink -f "$0")")/zkEnv.sh" || exit 1
+. "$(dirname "$(readlink -f "$0")")/zkFunctions.sh" || exit 1
 program=$(find_program ringkeeper) || exit 1
 
 if [ "$1" = "--config" ] && [ $# -gt 1 ]; then

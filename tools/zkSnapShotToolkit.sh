@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # zkSnapShotToolkit.sh of Apache ZooKeeper, carried out by ringkeeper-snapshot: [-d] FILE. Same text, siblings in file order.
 
-. "$(dirname "$(readlink -f "$0")")/zkEnv.sh" || exit 1
+. "$(dirname "$(readlink -f "$0")")/zkFunctions.sh" || exit 1
 program=$(find_program ringkeeper-snapshot) || exit 1
 
 usage() {

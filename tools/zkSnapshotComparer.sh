@@ -3,7 +3,7 @@
 #
 #   zkSnapshotComparer.sh -l LEFT -r RIGHT -b BYTES -n NODES [-d] [-i]
 
-. "$(dirname "$(readlink -f "$0")")/zkEnv.sh" || exit 1
+. "$(dirname "$(readlink -f "$0")")/zkFunctions.sh" || exit 1
 program=$(find_program ringkeeper-snapshot) || exit 1
 
 usage() {

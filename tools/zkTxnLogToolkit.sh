@@ -7,7 +7,7 @@
 #
 # LOG may be one of ringkeeper's too; what is written is one of Apache's.
 
-. "$(dirname "$(readlink -f "$0")")/zkEnv.sh" || exit 1
+. "$(dirname "$(readlink -f "$0")")/zkFunctions.sh" || exit 1
 program=$(find_program ringkeeper-log) || exit 1
 
 usage() {

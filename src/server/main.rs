@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use ringkeeper::admin::http;
 use ringkeeper::config::{Config, Environment, TraceFormat};
+use ringkeeper::process::apache_layout::ApacheLayout;
 use ringkeeper::process::log_output::LogOutput;
 use ringkeeper::process::{log_filter, memory, panics};
 use ringkeeper::server::cli::{self, Cli, Console, Outcome};
@@ -97,6 +98,10 @@ fn start(cli: &Cli) -> Result<u8, Box<dyn std::error::Error>> {
     let subscriber = tracing_subscriber::registry().with(tap.clone().with_filter(LevelFilter::INFO));
     match loaded.config.trace_format {
         TraceFormat::Text => subscriber.with(output.with_filter(levels)).init(),
+        TraceFormat::Apache => {
+            let layout = ApacheLayout { my_id: loaded.config.ensemble.as_ref().map(|ensemble| ensemble.my_id) };
+            subscriber.with(output.with_ansi(false).event_format(layout).with_filter(levels)).init();
+        }
         TraceFormat::Json => subscriber.with(output.json().with_filter(levels)).init(),
     }
     panics::end_the_process(Arc::clone(&log), http::THREAD);

@@ -216,3 +216,13 @@ fn a_server_is_found_in_the_list_of_processes() {
         assert_eq!(code, Some(0), "{said}");
     }
 }
+
+#[test]
+fn log_shippers_can_get_apaches_layout() {
+    let ensemble = Ensemble::run(1, 0, "standaloneEnabled=false\nringkeeper.logFormat=apache\n");
+    let printed = ensemble.servers[0].printed();
+    let line = printed.lines().find(|line| line.contains("binding to port")).expect(&printed);
+    let (time, rest) = line.split_once(" [myid:1] - INFO  [main:announce@").expect(line);
+    assert_eq!(time.replace(|c: char| c.is_ascii_digit(), "0"), "0000-00-00 00:00:00,000");
+    assert!(rest.trim_start_matches(|c: char| c.is_ascii_digit()).starts_with("] - binding to port"), "{line}");
+}

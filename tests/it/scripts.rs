@@ -158,6 +158,28 @@ fn the_environment_files_may_be_bash() {
 }
 
 #[test]
+fn zkenv_sets_apaches_variables_and_may_be_replaced() {
+    let scripts = Scripts::new();
+    let root = scripts.dir.path().to_str().unwrap();
+    scripts.dir.write("site/zookeeper-env.sh", "ZOOPIDFILE=run/zk.pid\n");
+    let init = r#"set -eu; . ./zkEnv.sh; echo "$ZOOBINDIR $ZOOCFG $ZOO_LOG_DIR $ZOOPIDFILE $*""#;
+    for shell in ["bash", "sh"] {
+        let mut command = Command::new(shell);
+        command.args(["-c", init, "./init", "--config", "site", "start"]).env_clear().current_dir(root);
+        let said = String::from_utf8(command.output().unwrap().stdout).unwrap();
+        assert_eq!(said.replace(root, "@"), "@ site/zoo.cfg @/../logs run/zk.pid start\n", "{shell}");
+    }
+
+    scripts.dir.write("own.cfg", &format!("dataDir={root}/data\n"));
+    scripts.dir.write("zkEnv.sh", "ZOOCFG=own.cfg\nZOO_LOG_DIR=own\nJVMFLAGS=\"-Da='1' -Db=2\"\nfalse\n");
+    scripts.ends_with(0, "zkServer-initialize.sh", "--myid=1");
+    assert!(scripts.path("data/myid").exists());
+    let line = scripts.ends_with(0, "zkServer.sh", "print-cmd").out;
+    assert!(line.contains(r"JVMFLAGS='-Da='\''1'\'' -Db=2' "), "{line}");
+    assert!(line.contains(" start-foreground @/own.cfg >>@/own/zookeeper-") && scripts.path("own").is_dir(), "{line}");
+}
+
+#[test]
 fn options_without_quotes_cause_a_warning() {
     let scripts = Scripts::new();
     let root = scripts.dir.path().to_str().unwrap();

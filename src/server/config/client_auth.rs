@@ -168,10 +168,8 @@ fn login(
         what: format!("section {section}: {what}"),
         allowed: allowed.to_string(),
     };
-    if let Some(module) = modules
-        .iter()
-        .find(|module| module.class != KERBEROS_MODULE && !PASSWORD_MODULES.contains(&module.class.as_str()))
-    {
+    let has_users = !users(modules).0.is_empty();
+    if let Some(module) = modules.iter().find(|it| it.class != KERBEROS_MODULE && !is_for_passwords(it, has_users)) {
         return Err(refused(format!("{} is not known", module.class), &format!("{DIGEST_MODULE}, {KERBEROS_MODULE}")));
     }
     let keytab =
@@ -207,6 +205,16 @@ fn login(
         keeps_failed: settings.is_on("allowSaslFailedClients"),
     };
     Ok(Some((login, keytab)))
+}
+
+/// Whether Apache would use only the `user_` options with this module. It uses Kerberos instead if a module's login
+/// yields a principal, as those of the JDK do. An unknown module in a section without users probably exists for that.
+fn is_for_passwords(module: &Module, has_users: bool) -> bool {
+    let class = module.class.to_ascii_lowercase();
+    let yields_principal = [".security.auth.module.", "krb5", "kerberos"].iter().any(|part| class.contains(part))
+        || ["keyTab", "principal"].iter().any(|option| module.options.contains_key(*option));
+    PASSWORD_MODULES.contains(&module.class.as_str())
+        || !yields_principal && (has_users || class.starts_with("org.apache.kafka."))
 }
 
 /// Path and content of the JAAS file that a setting names. `section` is the section that the caller needs.
@@ -352,6 +360,19 @@ mod tests {
             "error: @/jaas.conf: section Server: my.Module is not known; allowed: \
              org.apache.zookeeper.server.auth.DigestLoginModule, com.sun.security.auth.module.Krb5LoginModule",
         );
+    }
+
+    #[test]
+    fn any_module_may_list_users_unless_it_is_for_kerberos() {
+        let has_bob = |module: &str| {
+            let jaas = format!("Server {{ {module} user_bob=\"b\"; }};");
+            let (_, config) = load(&jaas, "java.security.auth.login.config=@/jaas.conf", "");
+            config.map(|config| config.client_auth.sasl.unwrap().users.as_ref().unwrap().0.contains_key("bob"))
+        };
+        assert_eq!(has_bob("org.apache.kafka.common.security.scram.ScramLoginModule required"), Some(true));
+        assert_eq!(has_bob("my.Module required"), Some(true));
+        assert_eq!(has_bob("my.Module required keyTab=\"/k\""), None);
+        assert_eq!(has_bob("com.ibm.security.auth.module.Krb5LoginModule required"), None);
     }
 
     #[test]

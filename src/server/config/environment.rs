@@ -12,6 +12,18 @@ use crate::config::placement::{CoreId, CoreLocation, Cores, parse_cores};
 /// Default name of the configuration file.
 pub const DEFAULT_FILE: &str = "zoo.cfg";
 
+/// The variables that `java_options.rs` and the Kerberos library read.
+const SERVER_VARIABLES: [&str; 8] = [
+    "JAVA_OPTS",
+    "SERVER_JVMFLAGS",
+    "JVMFLAGS",
+    "ZOO_DATADIR_AUTOCREATE_DISABLE",
+    "ZOO_LOG_DIR",
+    "RINGKEEPER_ENVIRONMENT_READ",
+    "KRB5_CONFIG",
+    "KRB5_KTNAME",
+];
+
 /// The environment of a process, read once.
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
@@ -47,6 +59,11 @@ impl Environment {
     pub fn get(&self, name: &str) -> Option<&str> {
         let value = self.variables.get(name).map(String::as_str);
         value.filter(|value| !value.is_empty())
+    }
+
+    /// The variables that are set, and that affect the behaviour of a server.
+    pub fn of_the_server(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        SERVER_VARIABLES.into_iter().filter_map(|name| Some((name, self.get(name)?)))
     }
 
     /// Finds the configuration file for `argument`.

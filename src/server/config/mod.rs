@@ -280,8 +280,10 @@ pub struct MetricsPort {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TraceFormat {
-    /// Lines in Apache's layout.
+    /// Time in UTC, level and message.
     Text,
+    /// The layout of Apache's `logback.xml`.
+    Apache,
     /// One JSON object for each line.
     Json,
 }

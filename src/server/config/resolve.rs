@@ -148,6 +148,7 @@ pub(super) fn resolve(text: &[u8], path: &Path, options: JavaOptions) -> Result<
         trace_filter,
         trace_format: match settings.text("ringkeeper.logFormat") {
             word if word.eq_ignore_ascii_case("json") => TraceFormat::Json,
+            word if word.eq_ignore_ascii_case("apache") => TraceFormat::Apache,
             _ => TraceFormat::Text,
         },
         runtime: settings.set_text("ringkeeper.runtime").map(|word| match word.eq_ignore_ascii_case("epoll") {

@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use clap::{Parser, Subcommand};
+use ringkeeper_common::terminal::shell_word;
 
 use crate::config::{Config, ConfigError, Environment, Outline};
 use crate::telemetry::health::Probe;
@@ -187,6 +188,8 @@ pub fn run(cli: &Cli, environment: &Environment, console: &mut Console<'_>) -> i
         Verb::Status(_) => status::status(&site.outline, console)?,
         Verb::Health(Health { probe, .. }) => status::health(&site.outline, probe, console)?,
         Verb::PrintCmd(_) => {
+            // As in zkServer.sh. If this fails, the printed command reports the missing directory.
+            let _ = site.console_log.parent().map(|dir| std::fs::create_dir_all(environment.working_dir.join(dir)));
             writeln!(console.out, "{}", site.command_line())?;
             EXIT_OK
         }
@@ -238,14 +241,14 @@ impl<'a> ServerPaths<'a> {
         }
     }
 
-    /// The command of `start`, as a line for a shell.
+    /// The command of `start` with the variables that affect the server, as a line for any POSIX shell.
     fn command_line(&self) -> String {
-        format!(
-            "nohup \"{}\" \"start-foreground\" \"{}\" &>>\"{}\" </dev/null",
-            self.environment.program.display(),
-            self.path.display(),
-            self.console_log.display()
-        )
+        let word = |path: &Path| shell_word(&self.environment.working_dir.join(path).to_string_lossy()).into_owned();
+        let assignment = |(name, value)| format!("{name}={} ", shell_word(value));
+        let assignments: String = self.environment.of_the_server().map(assignment).collect();
+        let env = if assignments.is_empty() { "" } else { "env " };
+        let (program, config, log) = (word(&self.environment.program), word(&self.path), word(&self.console_log));
+        format!("nohup {env}{assignments}{program} start-foreground {config} >>{log} 2>&1 </dev/null")
     }
 }
 

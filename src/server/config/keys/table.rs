@@ -447,7 +447,7 @@ pub(super) static PROPERTIES: &[Key] = &[
         .does("busy-polls before sleeping: trades CPU time for latency"),
     honoured("ringkeeper.logLevel", Text, "info")
         .does("verbosity").takes("error, warn, info, debug, trace, or a `tracing` filter"),
-    honoured("ringkeeper.logFormat", Choice(&["text", "json"]), "text").does("format of log lines"),
+    honoured("ringkeeper.logFormat", Choice(&["text", "json", "apache"]), "text").does("format of log lines"),
     honoured("ringkeeper.flushesInFlight", decimal(1, 16, "flushes"), "3").does("limit on concurrent flushes"),
     honoured("ringkeeper.flushEngine", Choice(&["direct", "thread", "mmap", "ring"]), "direct on ext4 and XFS, otherwise thread")
         .does("[how the log is flushed](running.md#file-systems)"),

@@ -168,7 +168,7 @@ fn version_print_cmd_and_start_foreground() {
     setup.check("version", &format!("{VERSION_LINE}\nexit 0"));
     setup.check(
         "print-cmd",
-        "nohup \"/bin/sh\" \"start-foreground\" \"@/conf/zoo.cfg\" &>>\"@/logs/zookeeper-zk-server-h.out\" </dev/null\n\
+        "nohup env ZOO_LOG_DIR=@/logs /bin/sh start-foreground @/conf/zoo.cfg >>@/logs/zookeeper-zk-server-h.out 2>&1 </dev/null\n\
          exit 0",
     );
     for (program, dir) in [("/usr/bin/x", "/var/log/zookeeper"), ("/opt/x/bin/x", "/opt/x/logs"), ("/x", "./logs")] {
