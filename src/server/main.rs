@@ -89,7 +89,7 @@ fn start(cli: &Cli) -> Result<u8, Box<dyn std::error::Error>> {
         gssapi::read_settings_from(file);
     }
     let levels = log_filter::parse(&loaded.config.trace_filter)?;
-    let log = LogOutput::start()?;
+    let log = LogOutput::start(std::io::stdout())?;
     let output = tracing_subscriber::fmt::layer()
         .with_target(false)
         .with_writer(Arc::clone(&log))

@@ -115,6 +115,14 @@ def changes_nothing(ensemble):
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
         assert "No transaction arrived" in Trial(server).finish(1, signal.SIGHUP)
     Trial(server).finish(-signal.SIGKILL, signal.SIGKILL)
+    # The leader would keep all writes for a suspended trial.
+    for how in signal.SIGTSTP, signal.SIGSTOP:
+        assert "No transaction arrived" in Trial(server).finish(1, how)
+    one, other = Trial(server), Trial(server)
+    assert "as observer 100," in one.said and "as observer 119," in other.said, one.said + other.said
+    wait("the leader to count both", lambda: ensemble.leader().metric("synced_observers") == 2)
+    other.process.send_signal(signal.SIGINT)
+    assert "lost its leader" not in one.finish(1, signal.SIGINT) + other.finish(1)
     after = state_of(ensemble)
     assert_kept(before == after, f"changed: {[key for key in before | after if before.get(key) != after.get(key)]}")
     assert_kept(tree == tree_of(server), "the data has changed")

@@ -96,10 +96,10 @@ impl<'a> Original<'a> {
         })
     }
 
-    /// Whether this user can read a member's id in `dataDir`.
-    pub fn has_my_id(&self) -> bool {
-        let dir = Outline::read(self.path).ok().and_then(|outline| outline.data_dir());
-        dir.is_some_and(|dir| std::fs::read(dir.join("myid")).is_ok())
+    /// The member's id in `dataDir`, if this user can read it.
+    pub fn my_id(&self) -> Option<ServerId> {
+        let dir = Outline::read(self.path).ok()?.data_dir()?;
+        properties::first_line(&std::fs::read(dir.join("myid")).ok()?).parse().ok().map(ServerId)
     }
 
     /// The configuration that a member would have after a move, but with `dir` as its data directory.

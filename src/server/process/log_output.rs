@@ -30,11 +30,11 @@ struct Queue {
 }
 
 impl LogOutput {
-    /// Starts the thread.
-    pub fn start() -> io::Result<Arc<LogOutput>> {
+    /// Starts the thread that writes to `out`.
+    pub fn start(out: impl Write + Send + 'static) -> io::Result<Arc<LogOutput>> {
         let output = Arc::new(LogOutput::default());
         let writer = Arc::clone(&output);
-        std::thread::Builder::new().name("log".to_owned()).spawn(move || writer.write_to(io::stdout()))?;
+        std::thread::Builder::new().name("log".to_owned()).spawn(move || writer.write_to(out))?;
         Ok(output)
     }
 

@@ -13,22 +13,16 @@ use std::time::Duration;
 const HUGE_PAGES_FROM_BYTES: u64 = 128 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The memory that this process may use.
+/// The memory of the machine, or the limit of a control group if that is less.
 pub fn bytes_max() -> u64 {
-    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    smallest_limit(&groups, "/sys/fs/cgroup")
+    let machine = rustix::system::sysinfo();
+    own_groups().iter().map(|group| group.limit).fold(machine.totalram as u64 * u64::from(machine.mem_unit), u64::min)
 }
 
-/// The memory that the machine, or the container, can still give without swapping.
+/// The memory that the machine and the control groups can still give without swapping.
 pub fn bytes_available() -> Option<u64> {
-    let number = |file: &str, name: &str| {
-        let text = std::fs::read_to_string(file).ok()?;
-        text.lines().find_map(|line| line.strip_prefix(name))?.trim_end_matches("kB").trim().parse::<u64>().ok()
-    };
-    let of_machine = number("/proc/meminfo", "MemAvailable:").map(|kib| kib * 1024);
-    // Only a container's root group has a limit.
-    let of_container = number("/sys/fs/cgroup/memory.max", "").zip(number("/sys/fs/cgroup/memory.stat", "anon "));
-    of_machine.into_iter().chain(of_container.map(|(max, used)| max.saturating_sub(used))).min()
+    let of_machine = number_in("/proc/meminfo", "MemAvailable:").map(|kib| kib * 1024);
+    own_groups().iter().map(|group| group.limit.saturating_sub(group.used)).chain(of_machine).min()
 }
 
 /// What this process has mapped, what of that is resident, and what of that belongs to files, in bytes.
@@ -63,26 +57,41 @@ fn allow_huge_pages(allowed: bool) {
     }
 }
 
-/// The memory of the machine, or the limit of a control group if that is less. The limits of all groups above the
-/// process' own count too, such as that of a systemd slice. `groups` is the text of `/proc/self/cgroup`, and `dir` is
-/// where the control groups are.
-fn smallest_limit(groups: &str, dir: &str) -> u64 {
-    let machine = rustix::system::sysinfo();
-    let limits = groups.lines().flat_map(|line| {
-        let (controllers, group) = line.split_once(':').and_then(|(_, line)| line.split_once(':')).unwrap_or(("-", ""));
-        let (dir, file) = match controllers {
-            "" => (dir.to_owned(), "memory.max"),
-            "memory" => (format!("{dir}/memory"), "memory.limit_in_bytes"),
-            _ => (String::new(), ""),
+/// A control group with a limit on memory, in bytes.
+struct Group {
+    limit: u64,
+    /// Without the page cache, which the kernel can reclaim.
+    used: u64,
+}
+
+fn own_groups() -> Vec<Group> {
+    limiting_groups(&std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default(), "/sys/fs/cgroup")
+}
+
+/// The groups above the process' own count too, such as a systemd slice. `groups` is the text of `/proc/self/cgroup`,
+/// and `dir` is where the control groups are.
+fn limiting_groups(groups: &str, dir: &str) -> Vec<Group> {
+    let mut found = Vec::new();
+    for (controllers, group) in groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':')) {
+        let (dir, limit, used) = match controllers {
+            "" => (dir.to_owned(), "memory.max", ["anon ", "shmem "]),
+            "memory" => (format!("{dir}/memory"), "memory.limit_in_bytes", ["total_rss ", "total_shmem "]),
+            _ => continue,
         };
         // In a container, the path can be that of the host, while only the container's own group is there, at the top.
-        let limit = |group: &Path| {
-            let text = std::fs::read_to_string(format!("{dir}{}/{file}", group.display())).ok()?;
-            text.trim().parse::<u64>().ok()
-        };
-        Path::new(group).ancestors().filter_map(limit).collect::<Vec<_>>()
-    });
-    limits.fold(machine.totalram as u64 * u64::from(machine.mem_unit), u64::min)
+        found.extend(Path::new(group).ancestors().filter_map(|group| {
+            let number = |file, name| number_in(&format!("{dir}{}/{file}", group.display()), name);
+            let limit = number(limit, "")?;
+            Some(Group { limit, used: used.iter().filter_map(|name| number("memory.stat", name)).sum() })
+        }));
+    }
+    found
+}
+
+/// The number in the first line that begins with `name`.
+fn number_in(file: &str, name: &str) -> Option<u64> {
+    let text = std::fs::read_to_string(file).ok()?;
+    text.lines().find_map(|line| line.strip_prefix(name))?.trim_end_matches("kB").trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -98,10 +107,15 @@ mod tests {
         dir.write("memory/here/memory.limit_in_bytes", "4096\n");
         dir.write("slice/memory.max", "12288\n");
         dir.write("slice/service/memory.max", "max\n");
-        let max = |groups| smallest_limit(groups, dir.path().to_str().unwrap());
-        assert_eq!(max("5:cpu:/docker/0a\n4:memory:/docker/0a\n0::/\n"), 8192);
-        assert_eq!(max("4:memory:/here\n"), 4096);
-        assert_eq!(max("0::/slice/service\n"), 12288);
-        assert!(max("0::/none\n") > 12288);
+        dir.write("memory/memory.stat", "rss 1\ntotal_cache 900\ntotal_rss 70\ntotal_rss_huge 9\ntotal_shmem 3\n");
+        dir.write("slice/memory.stat", "anon 50\nfile 900\nshmem 2\n");
+        let found = |groups| {
+            let groups = limiting_groups(groups, dir.path().to_str().unwrap());
+            groups.iter().map(|group| (group.limit, group.used)).collect::<Vec<_>>()
+        };
+        assert_eq!(found("5:cpu:/docker/0a\n4:memory:/docker/0a\n0::/\n"), [(8192, 73)]);
+        assert_eq!(found("4:memory:/here\n"), [(4096, 0), (8192, 73)]);
+        assert_eq!(found("0::/slice/service\n"), [(12288, 52)]);
+        assert_eq!(found("0::/none\n"), []);
     }
 }

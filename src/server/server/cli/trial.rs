@@ -4,6 +4,7 @@
 //! The members answer an unknown server's notification with their leader, and a leader accepts any observer. Neither
 //! counts for a quorum. The trial only reads the member's files, and keeps its own in a scratch directory.
 
+mod id;
 mod observer;
 mod report;
 mod scratch;
@@ -16,7 +17,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jiff::{Span, SpanRelativeTo};
-use ringkeeper_core::types::ServerId;
 use ringkeeper_core::zab::quorum::QuorumVerifier;
 use ringkeeper_security::gssapi;
 
@@ -30,14 +30,12 @@ use crate::config::{Config, ConfigError, Environment, Loaded};
 
 const EXIT_NOT_READY: u8 = 1;
 const EXIT_NO_TRIAL: u8 = 2;
-/// The first id that the observer may choose. It is far from usual ids, and the same in each trial, because Apache's
-/// servers keep metrics for each id.
-const ID_MIN: i64 = 100;
 
 pub(super) const HELP: &str = "\
 The trial changes no file, member or znode of the ensemble. The leader sends it one snapshot, and then each
 transaction. Run it on a member's machine as the server's user, so that it sees the Java options and can read the
-keys for TLS and SASL. It stops by itself if it falls behind, or if memory or disk space run low.
+keys for TLS and SASL. It stops by itself if it falls behind, if memory or disk space run low,
+or if it is suspended, because the leader would keep all writes for it.
 
 Exit codes: 0 ready; 1 not ready; 2 the trial could not run.
 
@@ -60,7 +58,7 @@ pub(super) struct Arguments {
     /// Serve clients, without TLS [default address: 127.0.0.1]. Their sessions and writes reach the ensemble
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = client_address)]
     serve: Option<SocketAddr>,
-    /// The observer's server id, higher than all others [default: 100, or the next free one]
+    /// The observer's server id, higher than all others [default: from 100 on, different for each machine and trial]
     #[arg(long, value_name = "N")]
     id: Option<i64>,
     /// Print the observer's log on standard error
@@ -112,7 +110,8 @@ fn run(
         "this is a standalone server, which accepts no observer. Run `ringkeeper check-config` beside it, and try \
          ringkeeper on a copy of its data directory",
     )?;
-    let id = observer_id(&members, arguments.id)?;
+    let reserved = id::reserve(&members, original.my_id(), arguments.id)?;
+    let id = reserved.id;
     let scratch = Scratch::create(arguments.dir.as_deref(), environment)?;
     let moved = moved_config(path, environment, &original, &members, &scratch);
     report.add_config(&moved);
@@ -155,30 +154,11 @@ fn moved_config(
     scratch: &Scratch,
 ) -> Result<Loaded, ConfigError> {
     let as_member = |id| scratch.write_id(id).ok().map(|()| original.with_data_dir(scratch.path()));
-    if original.has_my_id() {
+    if original.my_id().is_some() {
         return Config::load(path, environment);
     }
     let tried: Vec<_> = members.members().filter_map(|member| as_member(member.id)).collect();
     tried.into_iter().min_by_key(Result::is_err).unwrap_or_else(|| Config::load(path, environment))
-}
-
-/// An id above all members', so that the observer dials them and none dials back. Its lowest byte begins the ids of
-/// its clients' sessions, so no member may have the same, and it keeps those ids positive.
-fn observer_id(members: &QuorumVerifier, wanted: Option<i64>) -> Result<ServerId, String> {
-    let highest = members.members().map(|member| member.id.0).max().unwrap_or(0);
-    let is_free = |id: &i64| {
-        let is_shared = members.members().any(|member| member.id.0 & 0xff == id & 0xff);
-        *id > highest && (1..0x80).contains(&(id & 0xff)) && !is_shared
-    };
-    let first = ID_MIN.max(highest);
-    let free = (first..first.saturating_add(0x100)).find(is_free).ok_or("no server id is free for an observer")?;
-    match wanted {
-        Some(id) if !is_free(&id) => Err(format!(
-            "--id {id}: the id must be above {highest}, and its lowest byte must be 1 to 127 and unlike each member's. \
-             {free} is free"
-        )),
-        _ => Ok(ServerId(wanted.unwrap_or(free))),
-    }
 }
 
 fn free_ports() -> io::Result<[u16; 2]> {
@@ -212,17 +192,6 @@ fn plan(members: &QuorumVerifier, own: &Observer<'_>, config: &Config, duration:
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_observer_has_the_highest_id_and_its_own_sessions() {
-        let id = |ids: &[i64], wanted| {
-            let lines: Vec<String> = ids.iter().map(|id| format!("server.{id}=h{id}:1:2")).collect();
-            observer_id(&QuorumVerifier::parse(&lines.join("\n")).unwrap(), wanted).map(|id| id.0).ok()
-        };
-        assert_eq!([id(&[0, 1, 2], None), id(&[1, 100, 101], None), id(&[1, 2, 200], None)], [100, 102, 259].map(Some));
-        assert_eq!([3, 4, 257].map(|wanted| id(&[1, 2, 3], Some(wanted))), [None, Some(4), None]);
-        assert_eq!(id(&[1, 2, i64::MAX], None), None);
-    }
 
     #[test]
     fn a_duration_needs_its_unit() {

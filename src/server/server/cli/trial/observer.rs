@@ -13,11 +13,12 @@ use ringkeeper_common::size::human_bytes;
 use ringkeeper_core::cnxn::Summary;
 use ringkeeper_core::tree::Tree;
 use ringkeeper_storage::purge::{self, Purger};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGTSTP};
 use tracing_subscriber::filter::LevelFilter;
 
 use super::traffic::{Tail, Traffic};
 use crate::config::Config;
+use crate::process::log_output::LogOutput;
 use crate::process::memory;
 use crate::server::run::{self, RunError};
 use crate::telemetry::queries::{OrderingReport, Subject};
@@ -112,12 +113,16 @@ struct RunningObserver {
 impl RunningObserver {
     fn start(config: Config, is_verbose: bool) -> io::Result<RunningObserver> {
         let (warnings, interrupted) = (Arc::new(Warnings::default()), Arc::new(AtomicBool::new(false)));
-        for signal in [SIGINT, SIGTERM, SIGHUP].into_iter().filter(|it| *it != SIGHUP || !signals::is_ignored(SIGHUP)) {
+        // Ctrl-Z ends the trial too, because Apache's leader would queue all writes for a suspended observer.
+        for signal in
+            [SIGINT, SIGTERM, SIGTSTP, SIGHUP].into_iter().filter(|it| *it != SIGHUP || !signals::is_ignored(SIGHUP))
+        {
             signal_hook::flag::register(signal, Arc::clone(&interrupted))?;
         }
         let log = tracing_subscriber::fmt().with_target(false).with_ansi(false);
         match is_verbose {
-            true => log.with_writer(io::stderr).init(),
+            // A terminal or a pager that stops reading must not stop the observer.
+            true => log.with_writer(LogOutput::start(io::stderr())?).init(),
             false => log.with_max_level(LevelFilter::WARN).without_time().with_writer(Arc::clone(&warnings)).init(),
         }
         let report_panic = std::panic::take_hook();

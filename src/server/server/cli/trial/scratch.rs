@@ -1,5 +1,5 @@
 //! The temporary directory of `ringkeeper trial`. It contains production data, so only its owner can read it. It is
-//! removed on exit.
+//! removed on exit, by a process that also ends a suspended trial.
 
 use std::fs::{self, DirBuilder};
 use std::hash::{BuildHasher as _, RandomState};
@@ -14,7 +14,27 @@ use crate::config::Environment;
 
 /// Waits until its input ends, which it does however the trial ends, and removes the directory. The observer may still
 /// create a file during the first attempts.
-const CLEAN_UP: &str = r#"trap '' HUP INT TERM; read -r _; for _ in 1 2 3 4 5; do rm -rf -- "$0" && break; done"#;
+///
+/// Meanwhile it ends a trial that stays stopped, as by SIGSTOP or a debugger: Apache's leader queues all writes for an
+/// observer that does not read, without a limit. It sends SIGTERM after 2 s, and SIGKILL after 4 s.
+const CLEAN_UP: &str = r#"
+trap '' HUP INT TERM TSTP TTOU
+(
+    stopped=0
+    while sleep 1 2>/dev/null && read -r stat 2>/dev/null <"/proc/$PPID/stat"; do
+        case ${stat##*) } in [Tt]*) stopped=$((stopped + 1)) ;; *) stopped=0 ;; esac
+        if [ $stopped -eq 2 ]; then
+            echo "The trial was suspended. It ends, because the leader would keep all writes for it." >&2 &
+            kill -TERM $PPID
+            kill -CONT $PPID
+        fi
+        [ $stopped -lt 4 ] || kill -KILL $PPID
+    done
+) &
+read -r _
+kill -KILL $! 2>/dev/null
+exec 2>/dev/null
+for _ in 1 2 3 4 5; do rm -rf -- "$0" && break; done"#;
 
 /// Dropping the value removes the directory. So does the end of the process, even by SIGKILL.
 pub(super) struct Scratch {
@@ -36,7 +56,7 @@ impl Scratch {
         DirBuilder::new().mode(0o700).create(&path).map_err(|error| failed(&error))?;
         let mut command = Command::new("/bin/sh");
         command.args(["-c", CLEAN_UP]).arg(&path).env("PATH", "/usr/bin:/bin").process_group(0);
-        match command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn() {
+        match command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn() {
             Ok(cleaner) => Ok(Scratch { path, cleaner }),
             Err(error) => {
                 let _ = fs::remove_dir(&path);
