@@ -226,3 +226,33 @@ fn log_shippers_can_get_apaches_layout() {
     assert_eq!(time.replace(|c: char| c.is_ascii_digit(), "0"), "0000-00-00 00:00:00,000");
     assert!(rest.trim_start_matches(|c: char| c.is_ascii_digit()).starts_with("] - binding to port"), "{line}");
 }
+
+/// The keys of their files, with free ports. Relative directories are below the server's working directory.
+#[test]
+fn the_files_of_kafka_pulsar_bookkeeper_and_hbase_work() {
+    let ports = [(); 3].map(|()| Port::free());
+    let [metrics, quorum, election] = ports.each_ref().map(|port| port.number);
+    let usual = "initLimit=10\nsyncLimit=5\nautopurge.snapRetainCount=3\nautopurge.purgeInterval=1\n";
+    let kafka = "maxClientCnxns=0\nadmin.enableServer=false\n".to_owned();
+    let pulsar = format!(
+        "{usual}dataDir=data/zookeeper\nforceSync=yes\nsslQuorum=false\nportUnification=false\n\
+         metricsProvider.className=org.apache.pulsar.metrics.prometheus.zookeeper.PrometheusMetricsProvider\n\
+         metricsProvider.httpHost=127.0.0.1\nmetricsProvider.httpPort={metrics}\nmetricsProvider.exportJvmInfo=true\n"
+    );
+    let bookkeeper = format!(
+        "{usual}dataDir=data/zookeeper\ndataLogDir=data/zookeeper/txlog\nadminPort=9990\nzookeeper.admin.enableServer=true\n\
+         globalOutstandingLimit=1000\nsnapCount=100000\nelectionAlg=3\nleaderServes=yes\nskipACL=no\n\
+         standaloneEnabled=false\nserver.1=127.0.0.1:{quorum}:{election}:participant\n"
+    );
+    let hbase = format!("{usual}maxClientCnxns=300\nmaxSessionTimeout=90000\nserver.0=localhost:{quorum}:{election}\n");
+    for settings in [&kafka, &pulsar, &bookkeeper, &hbase] {
+        let mut server = Server::new(settings);
+        server.dir.write("data/zookeeper/myid", "1");
+        server.start();
+        server.client().call(&create("/works", None)).ok();
+        if *settings == pulsar {
+            let answer = ask(&format!("127.0.0.1:{metrics}"), "GET /metrics HTTP/1.0\r\n\r\n");
+            assert!(answer.contains("\nznode_count "), "{answer}");
+        }
+    }
+}

@@ -117,7 +117,11 @@ impl Settings {
     }
 
     fn take(&mut self, key: &'static Key, mut setting: Setting) -> Result<(), ConfigError> {
-        if let Err(bad) = key.kind.check(&setting.key, &setting.value) {
+        // Pulsar has a copy of Apache's provider, with the same keys and metrics.
+        let is_copy = is_foreign_class(key, &setting.value) && setting.value.ends_with(".PrometheusMetricsProvider");
+        if let Err(bad) = key.kind.check(&setting.key, &setting.value)
+            && !is_copy
+        {
             let written = format!("{} = {}", setting.key, setting.shown());
             let holds = match (key.kind.instead(), key.support) {
                 (_, Support::NoEffect(why)) if key.kind.instead().is_some() => {
