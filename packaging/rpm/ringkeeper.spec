@@ -10,6 +10,9 @@ Summary: Coordination server in the place of Apache ZooKeeper
 License: Apache-2.0
 Requires: bash
 Requires(pre): /usr/sbin/useradd
+# Since version 4.19, rpm requires a provider for the owners of files.
+Provides: user(zookeeper)
+Provides: group(zookeeper)
 # For logins by Kerberos.
 Suggests: krb5-libs
 
@@ -34,7 +37,9 @@ install -D -m 644 -t "$root/usr/share/doc/ringkeeper" *.md
 cp -r --parents benches conf/zoo_sample.cfg docs packaging src tests "$root/usr/share/doc/ringkeeper"
 ln -s ../../ringkeeper/monitoring "$root/usr/share/doc/ringkeeper/monitoring"
 install -d "$root/etc/zookeeper/conf" "$root/usr/lib/systemd/system" "$root/var/lib/zookeeper" "$root/var/log/zookeeper"
-sed 's|^dataDir=.*|dataDir=/var/lib/zookeeper|' conf/zoo_sample.cfg >"$root/etc/zookeeper/conf/zoo.cfg"
+sed 's|^dataDir=.*|dataDir=/var/lib/zookeeper|' conf/zoo_sample.cfg >"$root/usr/share/ringkeeper/zoo.cfg"
+touch "$root/etc/zookeeper/conf/zoo.cfg"
+install -D -m 644 "%{_sourcedir}/sysusers.conf" "$root/usr/lib/sysusers.d/ringkeeper.conf"
 sed 's|/opt/ringkeeper/bin/|/usr/share/zookeeper/bin/|' conf/ringkeeper.service \
     >"$root/usr/lib/systemd/system/ringkeeper.service"
 ln -s ringkeeper.service "$root/usr/lib/systemd/system/zookeeper.service"
@@ -47,7 +52,16 @@ getent passwd zookeeper >/dev/null ||
 
 # As usual with RPM, the installation starts nothing. $1 is the number of versions that remain installed.
 %post
+# In Bigtop's package, conf is a link to a directory with its own zoo.cfg, which ringkeeper then uses.
+if [ ! -e /etc/zookeeper/conf/zoo.cfg ] && [ ! -L /etc/zookeeper/conf ]; then
+    mkdir -p /etc/zookeeper/conf
+    cp /usr/share/ringkeeper/zoo.cfg /etc/zookeeper/conf
+fi
 [ ! -d /run/systemd/system ] || systemctl daemon-reload || :
+
+# Bigtop's package removes the link when it is removed itself. zoo.cfg stays, because this package owns it too.
+%triggerpostun -- zookeeper
+[ -e /etc/zookeeper/conf ] || [ ! -e /etc/zookeeper/conf.dist/zoo.cfg ] || ln -sfn conf.dist /etc/zookeeper/conf
 
 %preun
 [ "$1" -gt 0 ] || [ ! -d /run/systemd/system ] || systemctl disable --quiet --now ringkeeper || :
@@ -61,6 +75,7 @@ fi
 %files
 /usr/bin/ringkeeper*
 /usr/lib/systemd/system/*.service
+/usr/lib/sysusers.d/ringkeeper.conf
 /usr/share/bash-completion/completions/*
 /usr/share/fish/vendor_completions.d/*
 /usr/share/zsh/site-functions/*
@@ -70,7 +85,7 @@ fi
 %doc /usr/share/doc/ringkeeper
 %license /usr/share/licenses/ringkeeper
 %dir /etc/zookeeper
-%dir /etc/zookeeper/conf
-%config(noreplace) /etc/zookeeper/conf/zoo.cfg
+# rpm never removes or replaces such a file, and it conflicts with no other package's.
+%ghost %config(noreplace) /etc/zookeeper/conf/zoo.cfg
 %dir %attr(750, zookeeper, zookeeper) /var/lib/zookeeper
 %dir %attr(755, zookeeper, zookeeper) /var/log/zookeeper

@@ -526,7 +526,7 @@ fn the_version_line_tells_when_the_server_was_built() {
     let srvr = ask(&Server::run("").address(), "srvr");
     let line = srvr.lines().next().expect("a line");
     let (version, built) = line.split_once(", built on ").expect("as Apache tells it");
-    assert!(version.starts_with("Zookeeper version: 3.9.5-ringkeeper-"), "{line}");
+    assert!(version.starts_with("Zookeeper version: 3.9.7-ringkeeper-"), "{line}");
     let built = jiff::civil::DateTime::strptime("%Y-%m-%d %H:%M UTC", built).expect("a date");
     let built = built.to_zoned(jiff::tz::TimeZone::UTC).expect("in UTC").timestamp().as_second() as u64;
     let seconds = |time: std::time::SystemTime| time.duration_since(std::time::UNIX_EPOCH).expect("later").as_secs();

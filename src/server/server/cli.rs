@@ -23,7 +23,7 @@ mod trial;
 
 /// The output of `version`.
 pub const VERSION_LINE: &str =
-    concat!("ringkeeper, version ", env!("CARGO_PKG_VERSION"), " (compatible with Apache ZooKeeper 3.9.5)");
+    concat!("ringkeeper, version ", env!("CARGO_PKG_VERSION"), " (compatible with Apache ZooKeeper 3.9.7)");
 
 /// Exit code after success.
 pub const EXIT_OK: u8 = 0;

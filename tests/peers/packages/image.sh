@@ -183,6 +183,11 @@ expect 2199 "$(inside own zkServer.sh status 2>&1)"
 runc kill "own-$$" TERM
 wait "$pid" || fail "the server ended with code $?"
 
+echo "scanners find its packages"
+expect "Source: glibc" "$(cat "$directory/own/rootfs/var/lib/dpkg/status.d/libc6")"
+expect ID=debian "$(cat "$directory/own/rootfs/etc/os-release")"
+[ ! -e "$directory/own/rootfs/var/lib/dpkg/status.d/dpkg" ] || fail "it lists a package that it lacks"
+
 echo "without a writable /conf"
 start unsaid --user 1000:1000
 ! wait "$pid" || fail "it starts though /conf cannot be written"

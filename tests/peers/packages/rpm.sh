@@ -40,3 +40,16 @@ inside rpm --erase ringkeeper
 inside rpm --install --nodeps "$package"
 inside systemctl start ringkeeper
 has_data
+
+echo "it is installed beside Bigtop's package, and keeps that configuration when the other is removed"
+inside rpm --erase ringkeeper
+inside rm -rf /etc/zookeeper
+rpmbuild -bb --quiet --define "_topdir $directory/bigtop" --define "_dbpath $directory/bigtop/db" "$peers/packages/bigtop.spec"
+inside sh -c 'cat >/bigtop.rpm' <"$directory/bigtop/RPMS/noarch/zookeeper-1-1.noarch.rpm"
+inside rpm --install --nodeps /bigtop.rpm
+inside sh -c 'echo snapCount=6000 >>/etc/zookeeper/conf/zoo.cfg'
+inside rpm --install --nodeps "$package" || fail "the packages conflict"
+inside rpm --erase zookeeper
+inside grep -q snapCount=6000 /etc/zookeeper/conf/zoo.cfg || fail "Bigtop's configuration is lost"
+inside systemctl start ringkeeper
+has_data
