@@ -42,7 +42,7 @@ def main() -> None:
         sys.exit(__doc__)
     with tempfile.TemporaryDirectory() as layout:
         join(Path(layout), sys.argv[2:])
-        subprocess.run(["tar", "-C", layout, "-cf", sys.argv[1], "."], check=True)
+        subprocess.run(["tar", "-C", layout, "-cf", sys.argv[1], "oci-layout", "index.json", "blobs"], check=True)
 
 
 if __name__ == "__main__":
