@@ -335,7 +335,6 @@ mod tests {
                 path: "/console/api/znode".to_owned(),
                 query: Vec::new(),
                 authorization: None,
-                forwarded_for: None,
                 headers,
                 client: Client { ip: ip.into(), certificates: Arc::new([]) },
                 upload: None,
