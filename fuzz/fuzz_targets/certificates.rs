@@ -33,7 +33,7 @@ fuzz_target!(|data: &[u8]| {
         let _ = list::points(&parsed);
         let _ = ocsp::responders(&parsed);
         if let Some(id) = ocsp::CertificateId::new(&parsed, parsed.public_key().raw) {
-            let _ = id.read(data, parsed.public_key().raw, now.as_secs() as i64, TRUST.algorithms());
+            let _ = id.read(data, &parsed, now.as_secs() as i64, TRUST.algorithms());
         }
     }
 });

@@ -12,6 +12,7 @@
 #   patroni      Patroni, with a PostgreSQL server
 #   java-tests   for Apache's own tests: the source of Debian's zookeeper, and JUnit
 #   kerberos     a Kerberos key server
+#   certificates Python's package cryptography, which signs certificates
 #   browser      Chromium, for the console
 #   prometheus   Prometheus and promtool, from Debian's package
 #   packages     tools that build and run our packages, and a Debian with systemd and zookeeperd to install them in
@@ -53,7 +54,7 @@ cargo_auditable_version=0.7.7
 syft_version=1.44.0
 glibc_version=2.28
 
-all_parts=(java kazoo c node clickhouse patroni java-tests kerberos browser prometheus packages helm kubernetes faults kernels openssl valgrind fio rust-src arm64)
+all_parts=(java kazoo c node clickhouse patroni java-tests kerberos certificates browser prometheus packages helm kubernetes faults kernels openssl valgrind fio rust-src arm64)
 # Only on demand: no suite needs them. The files that golden.sh makes are in the repository.
 more_parts=(old-java release lint nextest)
 
@@ -74,6 +75,7 @@ debian_packages() {
     node) command -v npm >/dev/null || printf '%s\n' nodejs npm ;;
     java-tests) printf '%s\n' junit4 junit5 libcommons-io-java libhamcrest-java ;;
     kerberos) printf '%s\n' krb5-kdc krb5-admin-server krb5-user ;;
+    certificates) printf '%s\n' python3 python3-cryptography ;;
     browser) printf '%s\n' chromium chromium-driver ;;
     packages) printf '%s\n' debhelper libdeflate-tools mmdebstrap rpm skopeo umoci runc systemd-container ;;
     arm64) printf '%s\n' cpio gcc-aarch64-linux-gnu iproute2 libc6-dev-arm64-cross qemu-system-arm qemu-user-static xz-utils ;;

@@ -19,6 +19,7 @@ use rustls::{ClientConfig, ServerConfig, SupportedCipherSuite, SupportedProtocol
 
 use super::channel::Channel;
 use super::options::{self, ClientAuth};
+use super::signature::check_key;
 use super::store::{Store, StoreError};
 use super::trust::{ClientCheck, PresentedChain, Role, ServerCheck, Trust};
 
@@ -104,6 +105,10 @@ pub struct Identity {
     /// Expiry of the certificate, as text.
     pub end_text: String,
     pub certificate: CertificateDer<'static>,
+    /// The other certificates that are sent with it.
+    pub chain: Vec<CertificateDer<'static>>,
+    /// Whether it is for other servers and is itself in their truststore, so that they accept it after its expiry.
+    pub is_pinned: bool,
 }
 
 impl ServerContext {
@@ -178,10 +183,12 @@ impl StoreFile {
         let Some(certificate) = chain.first().cloned() else {
             return Err(self.problem("its private key has no certificate", REMEDY));
         };
-        let key = provider.key_provider.load_private_key(key);
-        let key = key.map_err(|error| self.problem(format!("its private key cannot be used: {error}"), REMEDY))?;
         let (_, parsed) = x509_parser::parse_x509_certificate(&certificate)
             .map_err(|_| self.problem("its certificate cannot be read", REMEDY))?;
+        check_key(parsed.public_key().raw, &provider.signature_verification_algorithms)
+            .map_err(|what| self.problem(format!("its certificate has {what}"), REMEDY))?;
+        let key = provider.key_provider.load_private_key(key);
+        let key = key.map_err(|error| self.problem(format!("its private key cannot be used: {error}"), REMEDY))?;
         if key.public_key().is_some_and(|public| public.as_ref() != parsed.public_key().raw) {
             return Err(self.problem("its first certificate is not that of the private key", REMEDY));
         }
@@ -205,7 +212,15 @@ impl StoreFile {
     fn identity(&self, key: &CertifiedKey, key_file: PathBuf) -> Identity {
         let certificate = key.end_entity_cert().expect("it was read before").clone().into_owned();
         let end = x509_parser::parse_x509_certificate(&certificate).expect("it was read before").1.validity().not_after;
-        Identity { file: self.path.clone(), key_file, end: end.timestamp(), end_text: end.to_string(), certificate }
+        Identity {
+            file: self.path.clone(),
+            key_file,
+            end: end.timestamp(),
+            end_text: end.to_string(),
+            certificate,
+            chain: key.cert[1..].to_vec(),
+            is_pinned: false,
+        }
     }
 
     fn trust(&self, provider: &Arc<CryptoProvider>) -> Result<Arc<Trust>, Problem> {
@@ -354,6 +369,11 @@ impl Source {
         locked(&self.newest).identity.clone()
     }
 
+    /// The current truststore; `None` if clients are not asked for certificates.
+    pub fn trust(&self) -> Option<Arc<Trust>> {
+        locked(&self.newest).check.as_ref().map(|check| Arc::clone(&check.trust))
+    }
+
     /// Reads the stores again if a file has changed since the last call; otherwise returns `None`. After an error, the
     /// previous configuration stays in use. Blocks.
     pub fn refresh(&self) -> Option<Result<(), Problem>> {
@@ -385,9 +405,15 @@ impl PeerSource {
         Ok(PeerSource { accepting: Source::new(settings)?, connecting })
     }
 
-    /// The server's current certificate.
+    /// The server's current certificate. Assumes that all servers have the same truststore.
     pub fn identity(&self) -> Identity {
-        self.accepting.identity()
+        let identity = self.accepting.identity();
+        Identity { is_pinned: self.trust().is_pinned(&identity.certificate), ..identity }
+    }
+
+    /// The current truststore.
+    pub fn trust(&self) -> Arc<Trust> {
+        Arc::clone(&locked(&self.connecting).1)
     }
 
     /// The configuration for accepted connections.

@@ -49,8 +49,8 @@ pub fn text(name: &[u8]) -> Option<String> {
     Some(texts.join(","))
 }
 
-/// Whether two names in DER are equal as for Java: neither the types of strings count, nor case, nor repeated blanks
-/// (`X500Name.equals`). Each tool writes names with other types of strings.
+/// Whether two names in DER are equal as for Java (`X500Name.equals`). In a UTF8String or a PrintableString, neither the
+/// type counts, nor case, nor repeated blanks. Each tool chooses between these types differently.
 pub fn is_same(one: &[u8], other: &[u8]) -> bool {
     one == other || parts(one).is_some_and(|one| parts(other) == Some(one))
 }
@@ -61,9 +61,10 @@ pub fn is_below(name: &[u8], base: &[u8]) -> bool {
 }
 
 /// A part of a name in a form that can be compared: attributes with their kind and value.
-type Part = BTreeSet<(Vec<u8>, String)>;
+pub(super) type Part = BTreeSet<(Vec<u8>, Vec<u8>)>;
 
-fn parts(name: &[u8]) -> Option<Vec<Part>> {
+/// A name in a form that can be compared. `None` if it is damaged.
+pub(super) fn parts(name: &[u8]) -> Option<Vec<Part>> {
     let mut rest = der::expect(&mut &name[..], der::SEQUENCE)?;
     let mut parts = Vec::new();
     while !rest.is_empty() {
@@ -72,32 +73,30 @@ fn parts(name: &[u8]) -> Option<Vec<Part>> {
         while !attributes.is_empty() {
             let mut attribute = der::expect(&mut attributes, der::SEQUENCE)?;
             let kind = der::expect(&mut attribute, der::OID)?.to_vec();
-            part.insert((kind, comparable(der::next(&mut attribute)?)));
+            let value = comparable(&kind, der::next(&mut attribute)?);
+            part.insert((kind, value));
         }
         parts.push(part);
     }
     Some(parts)
 }
 
-fn comparable(value: Element<'_>) -> String {
-    const BMP: u8 = 0x1e;
-    let text = match value.tag {
-        BMP => {
-            let units: Vec<u16> =
-                value.body.chunks(2).map(|unit| unit.iter().fold(0, |all, byte| all << 8 | u16::from(*byte))).collect();
-            String::from_utf16_lossy(&units)
-        }
-        tag if TEXTS.contains(&tag) => String::from_utf8_lossy(value.body).into_owned(),
-        _ => return value.whole.iter().map(|byte| format!("#{byte:02x}")).collect(),
-    };
-    text.to_lowercase().split_whitespace().collect::<Vec<_>>().join(" ")
+fn comparable(kind: &[u8], value: Element<'_>) -> Vec<u8> {
+    const UTF8: u8 = 0x0c;
+    const PRINTABLE: u8 = 0x13;
+    if ![UTF8, PRINTABLE].contains(&value.tag) || !WORDS.iter().any(|(oid, _)| *oid == kind) {
+        return value.whole.to_vec();
+    }
+    let text = String::from_utf8_lossy(value.body).to_lowercase();
+    let words: Vec<&str> = text.split(' ').filter(|word| !word.is_empty()).collect();
+    der::wrap(UTF8, &[words.join(" ").as_bytes()])
 }
 
 fn put_attribute(text: &mut String, kind: &[u8], value: Element<'_>) {
     let word = WORDS.iter().find(|(oid, _)| *oid == kind).map(|(_, word)| *word);
     match word {
         Some(word) => text.push_str(word),
-        None => put_oid(text, kind),
+        None => text.push_str(&oid_text(kind)),
     }
     text.push('=');
     if word.is_some() && TEXTS.contains(&value.tag) {
@@ -109,7 +108,9 @@ fn put_attribute(text: &mut String, kind: &[u8], value: Element<'_>) {
     }
 }
 
-fn put_oid(text: &mut String, oid: &[u8]) {
+/// An OID with dots.
+pub(super) fn oid_text(oid: &[u8]) -> String {
+    let mut text = String::new();
     let mut number: u128 = 0;
     let mut is_first = true;
     for byte in oid {
@@ -125,6 +126,7 @@ fn put_oid(text: &mut String, oid: &[u8]) {
         };
         number = 0;
     }
+    text
 }
 
 fn put_escaped(text: &mut String, value: &str) {
@@ -172,10 +174,10 @@ mod tests {
             der::wrap(der::SEQUENCE, &[&der::wrap(der::SET, &[&attribute])])
         };
         let utf8 = name(0x0c, b"Root  CA");
-        for same in [name(0x13, b"root ca"), name(0x16, b" Root CA "), name(0x1e, b"\0R\0o\0o\0t\0 \0C\0A")] {
+        for same in [name(0x13, b"root ca"), name(0x0c, b" Root CA ")] {
             assert!(is_same(&utf8, &same) && is_below(&same, &utf8));
         }
-        for other in [name(0x0c, b"RootCA"), name(0x04, b"Root  CA"), vec![0x30, 0], vec![0x30, 2]] {
+        for other in [name(0x0c, b"RootCA"), name(0x14, b"Root  CA"), vec![0x30, 0], vec![0x30, 2]] {
             assert!(!is_same(&utf8, &other));
         }
     }

@@ -1,11 +1,36 @@
 //! Signatures in DER. Certificates, CRLs and OCSP responses have the same structure: content, algorithm, and signature.
 
+use aws_lc_rs::signature::{self as primitives, UnparsedPublicKey, VerificationAlgorithm};
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::SignatureVerificationAlgorithm;
+use rustls::pki_types::{SignatureVerificationAlgorithm, alg_id};
 
-use super::der;
+use super::{der, name};
 
 type Algorithm = &'static dyn SignatureVerificationAlgorithm;
+
+/// The sizes of RSA keys that are supported.
+const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
+/// The first byte of a point on an elliptic curve that is not compressed.
+const UNCOMPRESSED: u8 = 4;
+const RSA_WITH_SHA1: &str = "1.2.840.113549.1.1.5";
+const ECDSA_WITH_SHA1: &str = "1.2.840.10045.4.1";
+const ELLIPTIC_CURVE_KEY: &str = "1.2.840.10045.2.1";
+
+/// Whether a signature may use SHA-1.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Sha1Use {
+    /// For certificates. Their owners choose much of the content, and could forge a second one by a collision.
+    Refused,
+    /// For CRLs and OCSP responses, where SHA-1 is still common.
+    Accepted,
+}
+
+pub enum SignatureError {
+    /// The key has not made the signature.
+    Wrong,
+    /// It cannot be verified. The text follows "is signed with".
+    Unsupported(String),
+}
 
 pub struct Signed<'a> {
     /// The signed content, including tag and length.
@@ -25,11 +50,92 @@ impl<'a> Signed<'a> {
         Some(Signed { text, algorithm, signature: bits(&mut parts)?, rest: parts })
     }
 
-    /// Whether the owner of `key` (a `SubjectPublicKeyInfo`) has signed it, with one of these algorithms.
-    pub fn is_by(&self, key: &[u8], algorithms: &WebPkiSupportedAlgorithms) -> bool {
-        let fitting = algorithms.all.iter().filter(|known| known.signature_alg_id().as_ref() == self.algorithm);
-        is_signed_by(key, fitting.copied(), self.text, self.signature)
+    /// Verifies that the owner of `key` (a `SubjectPublicKeyInfo`) has signed it.
+    pub fn verify(
+        &self,
+        key: &[u8],
+        algorithms: &WebPkiSupportedAlgorithms,
+        sha1: Sha1Use,
+    ) -> Result<(), SignatureError> {
+        check_key(key, algorithms).map_err(SignatureError::Unsupported)?;
+        let is_right = if sha1 == Sha1Use::Accepted && self.uses_sha1() {
+            self.is_by_sha1(key)?
+        } else {
+            let fitting = algorithms.all.iter().filter(|known| known.signature_alg_id().as_ref() == self.algorithm);
+            if fitting.clone().next().is_none() {
+                return Err(SignatureError::Unsupported(unsupported(self.algorithm)));
+            }
+            is_signed_by(key, fitting.copied(), self.text, self.signature)
+        };
+        if is_right { Ok(()) } else { Err(SignatureError::Wrong) }
     }
+
+    pub fn uses_sha1(&self) -> bool {
+        [RSA_WITH_SHA1, ECDSA_WITH_SHA1].contains(&&*oid(self.algorithm))
+    }
+
+    fn is_by_sha1(&self, key: &[u8]) -> Result<bool, SignatureError> {
+        let (kind, key) = key_parts(key).ok_or(SignatureError::Wrong)?;
+        let algorithm: &'static dyn VerificationAlgorithm = match oid(self.algorithm) == RSA_WITH_SHA1 {
+            true if kind == &*alg_id::RSA_ENCRYPTION => &primitives::RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY,
+            false if kind == &*alg_id::ECDSA_P256 => &primitives::ECDSA_P256_SHA1_ASN1,
+            false if kind == &*alg_id::ECDSA_P521 => &primitives::ECDSA_P521_SHA1_ASN1,
+            false if kind == &*alg_id::ECDSA_P384 => {
+                return Err(SignatureError::Unsupported(
+                    "SHA-1 and the curve P-384, which is not supported".to_owned(),
+                ));
+            }
+            _ => return Ok(false),
+        };
+        Ok(UnparsedPublicKey::new(algorithm, key).verify(self.text, self.signature).is_ok())
+    }
+}
+
+/// Checks that signatures can be verified with a key. An error describes the key, and follows "has".
+pub fn check_key(key: &[u8], algorithms: &WebPkiSupportedAlgorithms) -> Result<(), String> {
+    let malformed = || "a malformed key".to_owned();
+    let (kind, bits) = key_parts(key).ok_or_else(malformed)?;
+    if !algorithms.all.iter().any(|known| known.public_key_alg_id().as_ref() == kind) {
+        return Err(format!("a key for {}", unsupported(kind)));
+    }
+    if oid(kind) == ELLIPTIC_CURVE_KEY && bits.first() != Some(&UNCOMPRESSED) {
+        return Err("a compressed elliptic curve key, which is not supported".to_owned());
+    }
+    if kind == &*alg_id::RSA_ENCRYPTION {
+        let mut numbers = der::expect(&mut &bits[..], der::SEQUENCE).ok_or_else(malformed)?;
+        let modulus = der::expect(&mut numbers, der::INTEGER).ok_or_else(malformed)?;
+        let first = modulus.iter().position(|byte| *byte != 0).ok_or_else(malformed)?;
+        let size = 8 * (modulus.len() - first) - modulus[first].leading_zeros() as usize;
+        if !RSA_BITS.contains(&size) {
+            return Err(format!(
+                "an RSA key of {size} bits, but {} to {} are needed",
+                RSA_BITS.start(),
+                RSA_BITS.end()
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The OID in the content of an `AlgorithmIdentifier`.
+fn oid(mut algorithm: &[u8]) -> String {
+    name::oid_text(der::expect(&mut algorithm, der::OID).unwrap_or_default())
+}
+
+/// Names an algorithm of a signature or a key, and why it is refused.
+fn unsupported(algorithm: &[u8]) -> String {
+    let oid = oid(algorithm);
+    let name = match &*oid {
+        RSA_WITH_SHA1 | ECDSA_WITH_SHA1 => return "SHA-1, which is not safe".to_owned(),
+        "1.2.840.113549.1.1.4" => return "MD5, which is not safe".to_owned(),
+        "1.2.840.113549.1.1.14" | "1.2.840.10045.4.3.1" => "SHA-224",
+        "1.2.840.113549.1.1.10" => "a variant of RSASSA-PSS",
+        "1.2.840.10040.4.1" | "1.2.840.10040.4.3" | "2.16.840.1.101.3.4.3.2" => "DSA",
+        "1.3.101.113" => "Ed448",
+        ELLIPTIC_CURVE_KEY => "a curve other than P-256, P-384 and P-521",
+        _ => &format!("the algorithm {oid}"),
+    };
+    format!("{name}, which is not supported")
 }
 
 fn bits<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {

@@ -1,52 +1,50 @@
-//! Validates certificates like Apache on Java, where webpki alone would be stricter.
+//! Validates certificates as Apache does on Java. `tests/peers/certificates.py` compares the two.
 //!
-//! webpki checks first, and then `chain`, which handles what enterprise CAs issue. A certificate that both reject is
-//! still accepted if it is itself in the truststore, as a self-signed certificate is, or if a CA of the truststore has
-//! signed it, and it has X.509 version 1 or is a CA too. All of this is common in ensembles with certificates made by
-//! hand.
+//! A certificate that is itself in the truststore is *pinned*: neither its dates nor its usages count. Any other one
+//! needs a valid path to the truststore. webpki cannot decide that, because it refuses much of what enterprise CAs
+//! issue, and accepts some paths that Java refuses.
 
+use std::collections::BTreeMap;
 use std::error::Error as StdError;
-use std::fmt;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::{fmt, iter};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::verify_tls13_signature_with_raw_key;
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore, SignatureScheme,
-};
-use webpki::EndEntityCert;
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
-use x509_parser::public_key::PublicKey;
 use x509_parser::time::ASN1Time;
-use x509_parser::x509::X509Version;
+use x509_parser::x509::X509Name;
 
 use super::name;
-use super::signature::{Signed, is_signed_by};
+use super::signature::{Signed, check_key, is_signed_by};
 
+mod certificate;
 mod chain;
 mod path;
 
+use certificate::Certificate;
+pub(super) use certificate::key_identifier;
 pub use path::Link;
+use path::PathError;
 
-/// Least size of RSA keys in bits.
-const RSA_BITS_MIN: usize = 2048;
+/// Most subjects that a remark names.
+const REMARKED_SUBJECTS_MAX: usize = 3;
 
 pub struct Trust {
-    certificates: Vec<CertificateDer<'static>>,
-    /// The authorities among them. The owners of other certificates must not vouch for anybody else.
-    roots: RootCertStore,
+    /// The certificates of the truststore, by subject.
+    certificates: BTreeMap<Vec<name::Part>, Vec<CertificateDer<'static>>>,
     subjects: Vec<DistinguishedName>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl fmt::Debug for Trust {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Trust").field("certificates", &self.certificates.len()).finish_non_exhaustive()
+        f.debug_struct("Trust").field("certificates", &self.subjects.len()).finish_non_exhaustive()
     }
 }
 
@@ -101,41 +99,36 @@ pub fn explain(error: &Error) -> String {
     }
 }
 
-/// Whether the owner of a trusted certificate may sign others. Certificates of version 1 do not say that, and Java
-/// allows it.
-fn is_authority(certificate: &X509Certificate<'_>) -> bool {
-    certificate.version() == X509Version::V1 || certificate.is_ca()
+fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<Certificate<'a>, Error> {
+    Certificate::parse(certificate).ok_or_else(|| CertificateError::BadEncoding.into())
 }
 
-fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Error> {
-    match x509_parser::parse_x509_certificate(certificate) {
-        Ok((_, parsed)) => Ok(parsed),
-        Err(_) => Err(CertificateError::BadEncoding.into()),
-    }
+fn time(now: UnixTime) -> ASN1Time {
+    ASN1Time::from_timestamp(now.as_secs() as i64).expect("the year is below 10000")
 }
 
 impl Trust {
     /// Trusts these certificates, at least one. Errors with the reason if one cannot be used.
     pub fn new(certificates: Vec<CertificateDer<'static>>, provider: &Arc<CryptoProvider>) -> Result<Trust, String> {
-        let (mut all, mut roots) = (RootCertStore::empty(), RootCertStore::empty());
-        for certificate in &certificates {
-            let unreadable = |error: Error| format!("a certificate in it cannot be read: {error}");
-            all.add(certificate.clone()).map_err(unreadable)?;
-            if is_authority(&parse(certificate).map_err(unreadable)?) {
-                roots.add(certificate.clone()).map_err(unreadable)?;
-            }
+        let algorithms = provider.signature_verification_algorithms;
+        let mut trust = Trust { certificates: BTreeMap::new(), subjects: Vec::new(), algorithms };
+        for certificate in certificates {
+            let unreadable = || "a certificate in it cannot be read".to_owned();
+            let subject = Certificate::parse(&certificate).ok_or_else(unreadable)?.subject().as_raw().to_vec();
+            trust.certificates.entry(name::parts(&subject).ok_or_else(unreadable)?).or_default().push(certificate);
+            trust.subjects.push(subject.into());
         }
-        Ok(Trust {
-            certificates,
-            subjects: all.subjects(),
-            roots,
-            algorithms: provider.signature_verification_algorithms,
-        })
+        Ok(trust)
     }
 
     /// The supported signature algorithms.
     pub fn algorithms(&self) -> &WebPkiSupportedAlgorithms {
         &self.algorithms
+    }
+
+    /// Whether the certificate is itself in the truststore.
+    pub fn is_pinned(&self, certificate: &CertificateDer<'_>) -> bool {
+        parse(certificate).is_ok_and(|parsed| self.anchors(parsed.subject()).any(|anchor| anchor.der == parsed.der))
     }
 
     /// Checks a certificate, with `others` as possible parts of its chain.
@@ -146,88 +139,100 @@ impl Trust {
         now: UnixTime,
         role: Role,
     ) -> Result<(), Error> {
-        let parsed = parse(certificate)?;
-        let refuse = |why: String| {
-            let subject = name::text(parsed.subject().as_raw()).unwrap_or_default();
-            Err(Rejection { subject, why }.into())
-        };
-        if let Ok(PublicKey::RSA(key)) = parsed.public_key().parsed()
-            && key.key_size() < RSA_BITS_MIN
-        {
-            let bits = key.key_size();
-            return refuse(format!("its RSA key has {bits} bits, and at least {RSA_BITS_MIN} are needed"));
-        }
-        let is_version1 = parsed.version() == X509Version::V1;
-        let is_accepted = |error: &webpki::Error| {
-            let is_usual = is_version1 || matches!(error, webpki::Error::CaUsedAsEndEntity);
-            self.certificates.contains(certificate) || is_usual && self.signer(certificate, &parsed).is_some()
-        };
-        if let Err(error) = self.chain(certificate, others, now)
-            && !is_accepted(&error)
-        {
-            let is_own_issuer = name::is_same(parsed.issuer().as_raw(), parsed.subject().as_raw());
-            let is_named = |it: &X509Certificate<'_>| name::is_same(it.subject().as_raw(), parsed.issuer().as_raw());
-            let named = self.certificates.iter().filter_map(|it| parse(it).ok()).find(is_named);
-            return refuse(match (error, named) {
-                _ if is_own_issuer => "it is self-signed, and not in the trust store".to_owned(),
-                (webpki::Error::UnknownIssuer, Some(signer)) if !is_authority(&signer) => {
-                    "its signer is in the trust store, but is not a CA (CA:TRUE is missing)".to_owned()
-                }
-                (error, _) => why(&error, is_version1),
-            });
-        }
-        let now = ASN1Time::from_timestamp(now.as_secs() as i64).map_err(|_| CertificateError::BadEncoding)?;
-        if now > parsed.validity().not_after {
-            return refuse(EXPIRED.to_owned());
-        }
-        if now < parsed.validity().not_before {
-            return refuse(NOT_YET.to_owned());
-        }
-        let usage = parsed.extended_key_usage().map_err(|_| CertificateError::BadEncoding)?;
-        let is_for = |usage: &x509_parser::extensions::ExtendedKeyUsage<'_>| match role {
-            Role::Client => usage.any || usage.client_auth,
-            Role::Server => usage.any || usage.server_auth,
-        };
-        if usage.is_some_and(|usage| !is_for(usage.value)) {
-            return refuse(USAGE.to_owned());
-        }
-        let usage = parsed.key_usage().map_err(|_| CertificateError::BadEncoding)?;
-        if usage.is_some_and(|usage| !usage.value.digital_signature()) {
-            return refuse("its key usage does not allow digital signatures".to_owned());
-        }
-        Ok(())
+        self.validate(certificate, others, now, Some(role)).map(drop).map_err(|error| rejection(certificate, error))
     }
 
-    /// The key of the authority in the trust store that has signed the certificate.
-    fn signer(&self, certificate: &CertificateDer<'_>, parsed: &X509Certificate<'_>) -> Option<Vec<u8>> {
-        let signed = Signed::read(certificate)?;
-        let authorities = self.certificates.iter().filter_map(|authority| parse(authority).ok());
-        let mut fitting =
-            authorities.filter(|it| is_authority(it) && name::is_same(it.subject().as_raw(), parsed.issuer().as_raw()));
-        let authority = fitting.find(|authority| signed.is_by(authority.public_key().raw, &self.algorithms))?;
-        Some(authority.public_key().raw.to_vec())
+    /// The path from a presented certificate up to the truststore, for revocation checks. It is empty for a pinned
+    /// certificate.
+    pub fn path(
+        &self,
+        certificate: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<Vec<Link>, Error> {
+        self.validate(certificate, others, now, None).map_err(|error| rejection(certificate, error))
+    }
+
+    /// Why a certificate of this server is invalid in this role. `None` also if it has no path to this truststore,
+    /// because the other end may have another one.
+    pub fn fault_of_own(
+        &self,
+        certificate: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+        role: Role,
+    ) -> Option<String> {
+        match self.validate(certificate, others, now, Some(role)) {
+            Err(PathError::Invalid(why)) => Some(why),
+            Ok(_) | Err(PathError::Untrusted(_)) => None,
+        }
+    }
+
+    /// What an operator should know about the certificates in the truststore: where Java is less strict, and which
+    /// ones have expired.
+    pub fn remarks(&self, now: UnixTime) -> Vec<String> {
+        let mut subjects: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for anchor in self.certificates.values().flatten().filter_map(|it| Certificate::parse(it)) {
+            let mut remark =
+                |what: &str| subjects.entry(what.to_owned()).or_default().push(format!("{:?}", anchor.name()));
+            if let Err(what) = check_key(anchor.public_key().raw, &self.algorithms) {
+                remark(&format!(
+                    "has {what}. It is refused, and so is each certificate that it has signed, though Java may accept them"
+                ));
+            }
+            if anchor.is_ca() && Signed::read(anchor.der).is_some_and(|signed| signed.uses_sha1()) {
+                remark(
+                    "is a CA that is signed with SHA-1. If it has also signed other certificates with SHA-1, they are \
+                     refused, though Java accepts them",
+                );
+            }
+            if anchor.name_constraints().is_ok_and(|constraints| constraints.is_some()) {
+                remark("has name constraints. Certificates that break them are refused, though Java accepts them");
+            }
+            if anchor.validity().not_after < time(now) {
+                remark("has expired. As in Java, it is trusted until you remove it from the truststore");
+            }
+        }
+        let remark = |(what, subjects): (String, Vec<String>)| {
+            let (named, more) = subjects.split_at(subjects.len().min(REMARKED_SUBJECTS_MAX));
+            let more = if more.is_empty() { String::new() } else { format!(", and of {} more,", more.len()) };
+            format!("the certificate of {}{more} {what}", named.join(", of "))
+        };
+        subjects.into_iter().map(remark).collect()
+    }
+
+    fn validate(
+        &self,
+        certificate: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+        role: Option<Role>,
+    ) -> Result<Vec<Link>, PathError> {
+        let presented = iter::once(&certificate[..]).chain(others.iter().map(|it| &it[..])).map(Certificate::parse);
+        let presented: Vec<Certificate<'_>> = presented
+            .collect::<Option<_>>()
+            .ok_or_else(|| PathError::Invalid("a certificate of its chain is malformed".to_owned()))?;
+        let own = &presented[0];
+        check_key(own.public_key().raw, &self.algorithms)
+            .map_err(|what| PathError::Invalid(format!("it has {what}")))?;
+        if self.is_pinned(certificate) {
+            return Ok(Vec::new());
+        }
+        let links = path::find(self, &presented, time(now))?;
+        role.map_or(Ok(()), |role| own.check_usage(role)).map_err(PathError::Invalid)?;
+        Ok(links)
+    }
+
+    /// The certificates of the truststore with this subject.
+    fn anchors(&self, subject: &X509Name<'_>) -> impl Iterator<Item = Certificate<'_>> + use<'_> {
+        let found = name::parts(subject.as_raw()).and_then(|subject| self.certificates.get(&subject));
+        found.into_iter().flatten().filter_map(|it| Certificate::parse(it))
     }
 }
 
-const EXPIRED: &str = "it has expired";
-const NOT_YET: &str = "it is not valid yet";
-const USAGE: &str = "its extended key usage does not allow this use of it";
-
-/// The reason as a clause for the log.
-fn why(error: &webpki::Error, is_version1: bool) -> String {
-    match error {
-        webpki::Error::CertExpired { .. } | webpki::Error::InvalidCertValidity => EXPIRED.to_owned(),
-        webpki::Error::CertNotValidYet { .. } => NOT_YET.to_owned(),
-        webpki::Error::UnknownIssuer | webpki::Error::CaUsedAsEndEntity => {
-            "no certificate of the trust store has signed it".to_owned()
-        }
-        webpki::Error::UnsupportedSignatureAlgorithmContext(_)
-        | webpki::Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
-            "it is signed with an unsafe or unsupported algorithm, such as SHA-1".to_owned()
-        }
-        _ if is_version1 => "it is of X.509 v1, and no CA of the trust store has signed it".to_owned(),
-        error => error.to_string(),
-    }
+fn rejection(certificate: &CertificateDer<'_>, error: PathError) -> Error {
+    let (PathError::Untrusted(why) | PathError::Invalid(why)) = error;
+    Rejection { subject: name::of_certificate(certificate).unwrap_or_default(), why }.into()
 }
 
 /// Verifies with TLS 1.2 that the other end has the certificate's private key. rustls cannot do this for certificates
@@ -239,9 +244,6 @@ fn check_tls12(
     signed: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
     let parsed = parse(certificate)?;
-    if EndEntityCert::try_from(certificate).is_ok() {
-        return verify_tls12_signature(message, certificate, signed, algorithms);
-    }
     let fitting =
         algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme).flat_map(|(_, known)| *known);
     match is_signed_by(parsed.public_key().raw, fitting.copied(), message, signed.signature()) {
@@ -355,8 +357,7 @@ impl ServerCertVerifier for ServerCheck {
         self.trust.judge(certificate, others, now, Role::Server)?;
         let parsed = parse(certificate)?;
         if self.names_host && !is_named(&parsed, host) {
-            let subject = name::text(parsed.subject().as_raw()).unwrap_or_default();
-            return Err(Rejection { subject, why: format!("it is not for {}", host.to_str()) }.into());
+            return Err(Rejection { subject: parsed.name(), why: format!("it is not for {}", host.to_str()) }.into());
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -470,6 +471,7 @@ mod tests {
     /// The left column is what Apache accepts on Java 17, except for SHA-1 and short keys.
     #[test]
     fn certificates_are_judged_as_by_apache() {
+        const NO_CA: &str = "its signer is in the trust store, but is not a CA (CA:TRUE is missing)";
         for (trusted, name, expected) in [
             ("ca.pem", "bob.pem", ""),
             ("ca.pem", "version1.pem", ""),
@@ -477,17 +479,17 @@ mod tests {
             ("bob.pem", "bob.pem", ""),
             ("ca.pem", "self.pem", "it is self-signed, and not in the trust store"),
             ("ca.pem", "stranger.pem", "no certificate of the trust store has signed it"),
-            ("ca.pem", "forged.pem", "it is of X.509 v1, and no CA of the trust store has signed it"),
+            ("ca.pem", "forged.pem", "no certificate of the trust store has signed it"),
             ("self.pem", "authority.pem", ""),
             ("ca.pem", "authority.pem", "no certificate of the trust store has signed it"),
-            ("bob.pem", "by-bob.pem", "its signer is in the trust store, but is not a CA (CA:TRUE is missing)"),
-            ("bob.pem", "version1-by-bob.pem", "it is of X.509 v1, and no CA of the trust store has signed it"),
-            ("ca.pem", "expired.pem", EXPIRED),
-            ("expired.pem", "expired.pem", EXPIRED),
-            ("ca.pem", "server-only.pem", USAGE),
-            ("server-only.pem", "server-only.pem", USAGE),
-            ("ca.pem", "sha1.pem", "it is signed with an unsafe or unsupported algorithm, such as SHA-1"),
-            ("ca.pem", "rsa1024.pem", "its RSA key has 1024 bits, and at least 2048 are needed"),
+            ("bob.pem", "by-bob.pem", NO_CA),
+            ("bob.pem", "version1-by-bob.pem", NO_CA),
+            ("ca.pem", "expired.pem", "it has expired"),
+            ("expired.pem", "expired.pem", ""),
+            ("ca.pem", "server-only.pem", "its extended key usage lacks clientAuth"),
+            ("server-only.pem", "server-only.pem", ""),
+            ("ca.pem", "sha1.pem", "it is signed with SHA-1, which is not safe"),
+            ("ca.pem", "rsa1024.pem", "it has an RSA key of 1024 bits, but 2048 to 8192 are needed"),
         ] {
             let found = judge(&[trusted], name, Role::Client);
             let why = found.split_once(" is refused: ").map_or(&*found, |(_, why)| why);

@@ -54,15 +54,17 @@ impl Config {
 }
 
 /// Risks of a private key and its certificate.
-fn of_key(Identity { file, key_file, end, end_text, .. }: &Identity) -> Vec<String> {
+fn of_key(Identity { file, key_file, end, end_text, is_pinned, .. }: &Identity) -> Vec<String> {
     let mut hazards = Vec::new();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    if *end <= now.as_secs() as i64 {
+    // If a pinned certificate has expired, the truststore causes a remark.
+    let end = if *is_pinned { i64::MAX } else { *end };
+    if end <= now.as_secs() as i64 {
         hazards.push(format!(
             "The certificate in {} expired at {end_text}. Connections that check it fail",
             file.display()
         ));
-    } else if *end <= (now + NOTICE).as_secs() as i64 {
+    } else if end <= (now + NOTICE).as_secs() as i64 {
         hazards.push(format!(
             "The certificate in {} expires at {end_text}. After that, connections that check it will fail",
             file.display()

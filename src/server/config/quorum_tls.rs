@@ -10,7 +10,7 @@ use ringkeeper_core::zab::member::Member;
 use ringkeeper_security::tls::context::{self, PeerSource};
 use ringkeeper_security::tls::options::ClientAuth;
 use ringkeeper_security::tls::revocation::Revocation;
-use ringkeeper_security::tls::trust;
+use ringkeeper_security::tls::trust::{self, Role};
 
 use super::error::ConfigError;
 use super::settings::Settings;
@@ -71,10 +71,18 @@ pub(super) fn read(settings: &mut Settings) -> Result<Option<QuorumTls>, ConfigE
     });
     let source = source.map_err(|problem| tls::told(settings, problem))?;
     let keys = ["ssl.quorum.crl", "ssl.quorum.ocsp", "ringkeeper.ssl.quorum.crlLocation"];
+    let revocation = tls::revocation(settings, keys, client_auth)?;
+    let (identity, trust) = (source.identity(), source.trust());
+    tls::remark_on(settings, "ssl.quorum.trustStore.location", &trust);
+    let roles: &[Role] = if client_auth == ClientAuth::None { &[Role::Server] } else { &[Role::Server, Role::Client] };
+    if let Some(why) = tls::fault_of_own(&identity, &trust, revocation.as_deref(), roles) {
+        let what = format!("ringkeeper servers will refuse the certificate in {}: {why}", identity.file.display());
+        settings.mislead(settings.place("ssl.quorum.keyStore.location"), what);
+    }
     let checks_names = settings.is_on(NAMES_KEY);
     Ok(Some(QuorumTls {
         source: Arc::new(source),
-        revocation: tls::revocation(settings, keys, client_auth)?,
+        revocation,
         connects,
         accepts_plain: unified,
         needs_certificates: client_auth == ClientAuth::Need,

@@ -3,10 +3,12 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use ringkeeper_security::tls::context::{Password, Problem, Source, StoreFile};
+use ringkeeper_security::tls::context::{Identity, Password, Problem, Source, StoreFile};
 use ringkeeper_security::tls::options::{self, ClientAuth, Picked};
 use ringkeeper_security::tls::revocation::files::Location;
 use ringkeeper_security::tls::revocation::{self, Revocation};
+use ringkeeper_security::tls::trust::{Role, Trust};
+use rustls::pki_types::UnixTime;
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
 use super::error::{ConfigError, InvalidValue, KeyLocation};
@@ -108,6 +110,16 @@ pub(super) fn resolve(settings: &mut Settings) -> Result<Option<ClientTls>, Conf
     };
     let source = Source::new(tls).map_err(|problem| told(settings, problem))?;
     let revocation = revocation(settings, ["ssl.crl", "ssl.ocsp", "ringkeeper.ssl.crlLocation"], client_auth)?;
+    if let Some(trust) = source.trust() {
+        remark_on(settings, "ssl.trustStore.location", &trust);
+        // The certificates of clients are not known here, but often come from the same CA as that of the server.
+        let identity = source.identity();
+        if let Some(why) = fault_of_own(&identity, &trust, revocation.as_deref(), &[Role::Server]) {
+            let file = identity.file.display();
+            let what = format!("clients will be refused if their certificate is like that in {file}: {why}");
+            settings.warn(settings.place("ssl.keyStore.location"), what);
+        }
+    }
     Ok(Some(ClientTls {
         source: Arc::new(source),
         revocation,
@@ -179,6 +191,32 @@ pub(super) fn revocation(
         settings.mislead(settings.place(location), format!("{location}: {warning}"));
     }
     Ok(Some(Arc::new(revocation)))
+}
+
+/// Warns of the certificates in the truststore at `key` that have expired, or that Java treats differently.
+pub(super) fn remark_on(settings: &mut Settings, key: &str, trust: &Trust) {
+    for remark in trust.remarks(UnixTime::now()) {
+        settings.warn(settings.place(key), format!("{key}: {remark}"));
+    }
+}
+
+/// Why a server with this truststore would refuse this one's certificate in one of the roles. An expiry is left to
+/// [`Config::hazards`].
+pub(super) fn fault_of_own(
+    identity: &Identity,
+    trust: &Trust,
+    revocation: Option<&Revocation>,
+    roles: &[Role],
+) -> Option<String> {
+    let (Identity { certificate, chain, end, .. }, now) = (identity, UnixTime::now());
+    if *end <= now.as_secs() as i64 {
+        return None;
+    }
+    roles.iter().find_map(|role| trust.fault_of_own(certificate, chain, now, *role)).or_else(|| {
+        let (revocation, path) = (revocation?, trust.path(certificate, chain, now).ok()?);
+        let address = path.iter().find_map(|link| revocation.unsupported_addresses(&link.certificate).pop())?;
+        Some(format!("its revocation status is at {address:?}, but only http: and file: are supported"))
+    })
 }
 
 pub(super) fn store(settings: &Settings, key: &'static str) -> Option<StoreFile> {

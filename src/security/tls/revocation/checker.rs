@@ -12,13 +12,14 @@ use rustls::pki_types::UnixTime;
 use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::task::LocalSet;
 use x509_parser::certificate::X509Certificate;
+use x509_parser::parse_x509_certificate;
 
 use super::fetch::fetch;
 use super::list::{self, Crl};
 use super::ocsp::{self, CertificateId, OcspResponse};
 use super::{CheckRequest, Settings, THREAD, files};
 use crate::tls::name;
-use crate::tls::trust::{Link, PresentedChain, Trust, explain};
+use crate::tls::trust::{PresentedChain, Trust, explain};
 
 /// How long a downloaded list or an OCSP answer is used before it is requested again.
 const CACHE_TTL: Duration = Duration::from_secs(5 * 60);
@@ -85,14 +86,16 @@ impl RevocationChecker {
         // The answer is about the certificate itself, the first one of the path.
         let mut stapled = Some(&stapled[..]).filter(|answer| !answer.is_empty());
         for link in &path {
-            let Ok((_, parsed)) = x509_parser::parse_x509_certificate(&link.certificate) else {
+            let [Ok((_, parsed)), Ok((_, issuer))] =
+                [&link.certificate, &link.issuer].map(|it| parse_x509_certificate(it))
+            else {
                 return Err("its certificate is malformed".to_owned());
             };
             let refused = |why: &str| {
                 let subject = name::text(parsed.subject().as_raw()).unwrap_or_default();
                 format!("the certificate of {subject:?} is refused: {why}")
             };
-            match self.is_revoked(&parsed, link, trust, lists, stapled.take()).await {
+            match self.is_revoked(&parsed, &issuer, link.may_sign_crls, trust, lists, stapled.take()).await {
                 Ok(false) => {}
                 Ok(true) => return Err(refused("it is revoked")),
                 Err(why) => return Err(refused(&format!("its revocation status is unknown: {why}"))),
@@ -105,13 +108,14 @@ impl RevocationChecker {
     async fn is_revoked(
         &self,
         certificate: &X509Certificate<'_>,
-        link: &Link,
+        issuer: &X509Certificate<'_>,
+        may_sign_crls: bool,
         trust: &Trust,
         lists: &[Crl],
         stapled: Option<&[u8]>,
     ) -> Result<bool, String> {
         let now = UnixTime::now().as_secs() as i64;
-        let has = |list: &Crl| list.has(certificate, &link.issuer_key, now, trust.algorithms());
+        let has = |list: &Crl| list.has(certificate, issuer.public_key().raw, now, trust.algorithms());
         let mut reasons = Vec::new();
         let mut is_good = false;
         for list in lists.iter().filter(|list| list.is_of_issuer(certificate)) {
@@ -123,8 +127,8 @@ impl RevocationChecker {
         }
         if self.settings.by_responder {
             let answer = match stapled {
-                Some(answer) => read_stapled(answer, certificate, link, trust, now),
-                None => self.ask(certificate, link, trust, now).await,
+                Some(answer) => read_stapled(answer, certificate, issuer, trust, now),
+                None => self.ask(certificate, issuer, trust, now).await,
             };
             match answer {
                 Ok(answer) if answer.is_revoked => return Ok(true),
@@ -146,9 +150,12 @@ impl RevocationChecker {
             }
             return Err(reasons.join("; "));
         }
-        let addresses = list::points(certificate);
+        let mut addresses = list::points(certificate);
         if addresses.is_empty() {
-            reasons.push("it names no address of a revocation list".to_owned());
+            reasons.push("it names no address of a revocation list for all reasons".to_owned());
+        } else if !may_sign_crls {
+            reasons.push("its CA lacks the key usage cRLSign".to_owned());
+            addresses.clear();
         }
         for address in addresses {
             match self.list(&address).await.and_then(|list| has(&list)) {
@@ -159,17 +166,16 @@ impl RevocationChecker {
         if is_good { Ok(false) } else { Err(reasons.join("; ")) }
     }
 
-    /// Asks the certificate's responders.
+    /// Asks the certificate's responder. Like Java, asks only the first one.
     async fn ask(
         &self,
         certificate: &X509Certificate<'_>,
-        link: &Link,
+        issuer: &X509Certificate<'_>,
         trust: &Trust,
         now: i64,
     ) -> Result<OcspResponse, String> {
-        let responders = ocsp::responders(certificate);
-        let id = CertificateId::new(certificate, &link.issuer_key);
-        let Some(id) = id.filter(|_| !responders.is_empty()) else {
+        let id = CertificateId::new(certificate, issuer.public_key().raw);
+        let Some((id, responder)) = id.zip(ocsp::responders(certificate).into_iter().next()) else {
             return Err("it names no responder (OCSP)".to_owned());
         };
         if let Some((at, answer)) = self.answers.borrow().get(&id)
@@ -180,19 +186,9 @@ impl RevocationChecker {
         {
             return answer.clone();
         }
-        let mut reasons = Vec::new();
-        let mut said = None;
-        for responder in responders {
-            let answer = fetch(&responder, Some(&id.request())).await;
-            match answer.and_then(|answer| id.read(&answer, &link.issuer_key, now, trust.algorithms())) {
-                Ok(answer) => {
-                    said = Some(answer);
-                    break;
-                }
-                Err(why) => reasons.push(format!("{responder}: {why}")),
-            }
-        }
-        let said = said.ok_or_else(|| reasons.join("; "));
+        let answer = fetch(&responder, Some(&id.request())).await;
+        let said = answer.and_then(|answer| id.read(&answer, issuer, now, trust.algorithms()));
+        let said = said.map_err(|why| format!("{responder}: {why}"));
         let mut answers = self.answers.borrow_mut();
         if answers.len() >= OCSP_RESPONSES_MAX {
             answers.clear();
@@ -238,11 +234,11 @@ impl RevocationChecker {
 fn read_stapled(
     answer: &[u8],
     certificate: &X509Certificate<'_>,
-    link: &Link,
+    issuer: &X509Certificate<'_>,
     trust: &Trust,
     now: i64,
 ) -> Result<OcspResponse, String> {
-    let id = CertificateId::new(certificate, &link.issuer_key).ok_or("the key of its CA is malformed")?;
-    let said = id.read(answer, &link.issuer_key, now, trust.algorithms());
+    let id = CertificateId::new(certificate, issuer.public_key().raw).ok_or("the key of its CA is malformed")?;
+    let said = id.read(answer, issuer, now, trust.algorithms());
     said.map_err(|why| format!("the stapled OCSP answer cannot be used: {why}"))
 }

@@ -22,6 +22,11 @@ const FETCH_MAX: Duration = Duration::from_secs(4);
 /// Greatest number of redirects.
 const REDIRECTS_MAX: usize = 3;
 
+/// Whether [`fetch`] supports the scheme of an address.
+pub fn is_supported(address: &str) -> bool {
+    address.get(..5).is_some_and(|scheme| ["http:", "file:"].iter().any(|known| scheme.eq_ignore_ascii_case(known)))
+}
+
 /// Downloads a list, or sends `request` to an OCSP responder. Errors with the reason.
 pub async fn fetch(address: &str, request: Option<&[u8]>) -> Result<Vec<u8>, String> {
     let fetched = match address.get(..5) {

@@ -1,8 +1,5 @@
 //! Certificate revocation lists (CRLs).
 //!
-//! webpki does not read CRLs of version 1. `openssl ca -gencrl` creates these if its configuration has no `crlnumber`,
-//! and Java accepts them.
-//!
 //! Follows RFC 5280, section 5, and rejects the CRLs that Java 17 rejects (`DistributionPointFetcher`,
 //! `X509CRLSelector`).
 
@@ -17,7 +14,7 @@ use x509_parser::time::ASN1Time;
 
 use super::CLOCK_SKEW_SECS;
 use crate::tls::name;
-use crate::tls::signature::Signed;
+use crate::tls::signature::{Sha1Use, SignatureError, Signed};
 
 pub struct Crl {
     whole: Vec<u8>,
@@ -113,8 +110,11 @@ impl Crl {
             return Err(format!("it is the list of another CA, {:?}", self.issuer()));
         }
         if self.signer.get().is_none_or(|key| key != issuer_key) {
-            if !Signed::read(&self.whole).is_some_and(|signed| signed.is_by(issuer_key, algorithms)) {
-                return Err("the list is not signed by the CA, or with an unsupported algorithm".to_owned());
+            let signed = Signed::read(&self.whole).ok_or(SignatureError::Wrong);
+            match signed.and_then(|signed| signed.verify(issuer_key, algorithms, Sha1Use::Accepted)) {
+                Ok(()) => {}
+                Err(SignatureError::Wrong) => return Err("the list is not signed by the CA".to_owned()),
+                Err(SignatureError::Unsupported(what)) => return Err(format!("the list is signed with {what}")),
             }
             let _ = self.signer.set(issuer_key.to_vec());
         }
@@ -135,14 +135,15 @@ impl Crl {
     }
 }
 
-/// The addresses of revocation lists in a certificate.
+/// The addresses of revocation lists in a certificate, without indirect lists and those for only some reasons.
 pub fn points(certificate: &X509Certificate<'_>) -> Vec<String> {
     let extensions = certificate.extensions().iter();
     let points = extensions.filter_map(|extension| match extension.parsed_extension() {
         ParsedExtension::CRLDistributionPoints(points) => Some(&points.points),
         _ => None,
     });
-    points.flatten().filter_map(|point| point.distribution_point.as_ref()).flat_map(addresses).collect()
+    let complete = points.flatten().filter(|point| point.reasons.is_none() && point.crl_issuer.is_none());
+    complete.filter_map(|point| point.distribution_point.as_ref()).flat_map(addresses).collect()
 }
 
 fn addresses(point: &DistributionPointName<'_>) -> Vec<String> {

@@ -105,6 +105,18 @@ impl Revocation {
             .collect()
     }
 
+    /// The addresses in a certificate, if none of them can be used for the configured checks. Java also supports
+    /// `ldap:` and `https:`.
+    pub fn unsupported_addresses(&self, certificate: &[u8]) -> Vec<String> {
+        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return Vec::new() };
+        let Settings { by_address, by_responder, .. } = self.settings;
+        let responder = ocsp::responders(&parsed).into_iter().next().filter(|_| by_responder);
+        let points = list::points(&parsed).into_iter().filter(|_| by_address || by_responder);
+        let addresses: Vec<String> = responder.into_iter().chain(points).collect();
+        let has_list = self.lists().iter().any(|list| list.is_of_issuer(&parsed));
+        if has_list || addresses.iter().any(|address| fetch::is_supported(address)) { Vec::new() } else { addresses }
+    }
+
     fn lists(&self) -> Arc<Vec<Crl>> {
         Arc::clone(&self.lists.lock().unwrap_or_else(PoisonError::into_inner))
     }

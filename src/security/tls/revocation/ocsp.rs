@@ -1,6 +1,6 @@
 //! OCSP requests and responses.
 //!
-//! Source: RFC 6960; `OCSPResponse` of Java 17 for the times.
+//! Source: RFC 6960; `OCSPResponse` of Java 17.
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use sha1::{Digest as _, Sha1};
@@ -11,7 +11,9 @@ use x509_parser::time::ASN1Time;
 
 use super::CLOCK_SKEW_SECS;
 use crate::tls::der::{self, INTEGER, OCTET_STRING, OID, SEQUENCE};
-use crate::tls::signature::{Signed, key_parts};
+use crate::tls::name;
+use crate::tls::signature::{Sha1Use, SignatureError, Signed, key_parts};
+use crate::tls::trust::key_identifier;
 
 /// 1.3.14.3.2.26.
 const SHA1: [u8; 5] = [0x2b, 0x0e, 3, 2, 0x1a];
@@ -23,9 +25,14 @@ const NULL: [u8; 2] = [5, 0];
 const ENUMERATED: u8 = 0x0a;
 /// The tag `[0]` around an element.
 const FIRST: u8 = 0xa0;
+/// The tags `[1]` and `[2]`.
+const SECOND: u8 = 0xa1;
+const THIRD: u8 = 0xa2;
+const BOOLEAN: u8 = 0x01;
 /// Tags of a certificate's status.
 const GOOD: u8 = 0x80;
 const REVOKED: u8 = 0xa1;
+const FOREIGN: &str = "its answer is not signed by the CA, or by a responder that the CA has certified";
 
 /// Identifies a certificate in OCSP: digests of its issuer's name and key, and its serial number.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -74,7 +81,7 @@ impl CertificateId {
     pub fn read(
         &self,
         answer: &[u8],
-        issuer_key: &[u8],
+        issuer: &X509Certificate<'_>,
         now: i64,
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> Result<OcspResponse, String> {
@@ -87,27 +94,33 @@ impl CertificateId {
         }
         let basic = basic(parts).ok_or_else(malformed)?;
         let signed = Signed::read(basic).ok_or_else(malformed)?;
-        if !is_from_responder(&signed, issuer_key, now, algorithms) {
-            return Err("its answer is not signed by the CA, or by a responder that the CA has certified".to_owned());
-        }
-        let mut singles = singles(signed.text).ok_or_else(malformed)?;
+        let ResponseData { responder, mut singles, extensions } = response_data(signed.text).ok_or_else(malformed)?;
+        verify(&signed, responder, issuer, now, algorithms)?;
+        check_extensions(extensions)?;
+        let mut found: Option<OcspResponse> = None;
         while !singles.is_empty() {
             let mut single = der::expect(&mut singles, SEQUENCE).ok_or_else(malformed)?;
-            if !self.is(der::expect(&mut single, SEQUENCE).ok_or_else(malformed)?) {
-                continue;
-            }
+            let id = der::expect(&mut single, SEQUENCE).ok_or_else(malformed)?;
             let status = der::next(&mut single).ok_or_else(malformed)?.tag;
             let begin = time(&mut single).ok_or_else(malformed)?;
-            let end = der::expect(&mut single, FIRST).and_then(|mut end| time(&mut end)).unwrap_or(begin);
+            let end = match single.first() {
+                Some(&FIRST) => {
+                    der::expect(&mut single, FIRST).and_then(|mut end| time(&mut end)).ok_or_else(malformed)?
+                }
+                _ => begin,
+            };
+            check_extensions(single)?;
             if now + CLOCK_SKEW_SECS < begin || end + CLOCK_SKEW_SECS < now {
                 return Err("its answer is too old, or the clocks differ".to_owned());
             }
-            return match status {
-                GOOD | REVOKED => Ok(OcspResponse { is_revoked: status == REVOKED, until: end }),
-                _ => Err("it does not know the certificate".to_owned()),
-            };
+            match status {
+                _ if !self.is(id) => {}
+                REVOKED => found = Some(OcspResponse { is_revoked: true, until: end }),
+                GOOD => found = found.or(Some(OcspResponse { is_revoked: false, until: end })),
+                _ => return Err("it does not know the certificate".to_owned()),
+            }
         }
-        Err("it answers about other certificates".to_owned())
+        found.ok_or_else(|| "it answers about other certificates".to_owned())
     }
 }
 
@@ -119,39 +132,90 @@ fn basic(mut parts: &[u8]) -> Option<&[u8]> {
     (kind == BASIC).then_some(basic)
 }
 
-/// Whether the authority has signed the answer, or a responder with a certificate of the authority for this purpose.
-fn is_from_responder(signed: &Signed<'_>, issuer_key: &[u8], now: i64, algorithms: &WebPkiSupportedAlgorithms) -> bool {
-    if signed.is_by(issuer_key, algorithms) {
-        return true;
-    }
+/// Verifies that the responder that the answer names has signed it, and that this is the CA, or has a certificate of
+/// the CA for this purpose.
+fn verify(
+    signed: &Signed<'_>,
+    responder: der::Element<'_>,
+    issuer: &X509Certificate<'_>,
+    now: i64,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<(), String> {
+    let explain = |what: &str, error| match error {
+        SignatureError::Wrong => FOREIGN.to_owned(),
+        SignatureError::Unsupported(how) => format!("{what} is signed with {how}"),
+    };
     let certificates = der::expect(&mut &signed.rest[..], FIRST);
     let mut certificates = certificates.and_then(|mut it| der::expect(&mut it, SEQUENCE)).unwrap_or_default();
-    while let Some(certificate) = der::next(&mut certificates) {
-        let Ok((_, parsed)) = X509Certificate::from_der(certificate.whole) else { return false };
-        let validity = parsed.validity();
-        let is_valid = (validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&now);
-        let usage = parsed.extended_key_usage().ok().flatten();
-        if is_valid
-            && usage.is_some_and(|usage| usage.value.ocsp_signing)
-            && Signed::read(certificate.whole).is_some_and(|it| it.is_by(issuer_key, algorithms))
-            && signed.is_by(parsed.public_key().raw, algorithms)
-        {
-            return true;
+    let mut enclosed = std::iter::from_fn(|| der::next(&mut certificates))
+        .filter_map(|it| Some((it.whole, X509Certificate::from_der(it.whole).ok()?.1)));
+    let signer = enclosed.find(|(_, it)| is_responder(responder, it));
+    let key = match &signer {
+        Some((whole, signer)) if signer.public_key().raw != issuer.public_key().raw => {
+            let certificate = Signed::read(whole).ok_or(FOREIGN)?;
+            let certified = certificate.verify(issuer.public_key().raw, algorithms, Sha1Use::Refused);
+            certified.map_err(|error| explain("the responder's certificate", error))?;
+            if !name::is_same(signer.issuer().as_raw(), issuer.subject().as_raw()) {
+                return Err(FOREIGN.to_owned());
+            }
+            if !signer.extended_key_usage().is_ok_and(|usage| usage.is_some_and(|usage| usage.value.ocsp_signing)) {
+                return Err("the responder's certificate lacks the extended key usage OCSPSigning".to_owned());
+            }
+            let validity = signer.validity();
+            if !(validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&now) {
+                return Err("the responder's certificate has expired, or is not valid yet".to_owned());
+            }
+            signer.public_key().raw
         }
-    }
-    false
+        _ if is_responder(responder, issuer) => issuer.public_key().raw,
+        _ => return Err(FOREIGN.to_owned()),
+    };
+    signed.verify(key, algorithms, Sha1Use::Accepted).map_err(|error| explain("its answer", error))
 }
 
-/// The part with the answers about each certificate.
-fn singles(mut text: &[u8]) -> Option<&[u8]> {
+/// Whether a `ResponderID` has the name or the key of this certificate.
+fn is_responder(mut id: der::Element<'_>, certificate: &X509Certificate<'_>) -> bool {
+    match id.tag {
+        SECOND => name::is_same(id.body, certificate.subject().as_raw()),
+        THIRD => der::expect(&mut id.body, OCTET_STRING).is_some_and(|digest| {
+            key_identifier(certificate) == Some(digest)
+                || key_parts(certificate.public_key().raw).is_some_and(|(_, bits)| *Sha1::digest(bits) == *digest)
+        }),
+        _ => false,
+    }
+}
+
+/// The signed part of an answer.
+struct ResponseData<'a> {
+    responder: der::Element<'a>,
+    /// The answers about each certificate.
+    singles: &'a [u8],
+    /// Empty, or the element `[1]`.
+    extensions: &'a [u8],
+}
+
+fn response_data(mut text: &[u8]) -> Option<ResponseData<'_>> {
     let mut parts = der::expect(&mut text, SEQUENCE)?;
-    let first = der::next(&mut parts)?;
-    if first.tag == FIRST {
-        // This was the version. The responder's name follows.
-        der::next(&mut parts)?;
+    let mut responder = der::next(&mut parts)?;
+    if responder.tag == FIRST {
+        // This was the version.
+        responder = der::next(&mut parts)?;
     }
     let _when = der::next(&mut parts)?;
-    der::expect(&mut parts, SEQUENCE)
+    Some(ResponseData { responder, singles: der::expect(&mut parts, SEQUENCE)?, extensions: parts })
+}
+
+/// Refuses critical extensions, because none is supported.
+fn check_extensions(mut tagged: &[u8]) -> Result<(), String> {
+    let list = der::expect(&mut tagged, SECOND).and_then(|mut list| der::expect(&mut list, SEQUENCE));
+    let mut list = list.unwrap_or_default();
+    while let Some(mut extension) = der::expect(&mut list, SEQUENCE) {
+        let oid = der::expect(&mut extension, OID).unwrap_or_default();
+        if der::expect(&mut extension, BOOLEAN).is_some_and(|critical| critical != [0]) {
+            return Err(format!("its answer has a critical extension that is not supported, {}", name::oid_text(oid)));
+        }
+    }
+    Ok(())
 }
 
 fn time(rest: &mut &[u8]) -> Option<i64> {

@@ -75,20 +75,29 @@ fn an_ocsp_answer_needs_a_signature_of_the_authority() {
     let key = authority.public_key().raw;
     let begin = revoked.validity().not_before.timestamp();
     let id = CertificateId::new(&revoked, key).unwrap();
-    let read = |id: &CertificateId, key: &[u8], now| id.read(&input("answer"), key, now, &algorithms);
-    assert!(matches!(read(&id, key, begin + DAY), Ok(OcspResponse { is_revoked: true, until }) if until > begin + DAY));
+    let read =
+        |id: &CertificateId, issuer: &X509Certificate<'_>, now| id.read(&input("answer"), issuer, now, &algorithms);
+    assert!(
+        matches!(read(&id, &authority, begin + DAY), Ok(OcspResponse { is_revoked: true, until }) if until > begin + DAY)
+    );
     for (refused, expected) in [
-        (read(&id, key, begin - DAY), "its answer is too old, or the clocks differ"),
-        (read(&id, key, begin + 40_000 * DAY), "its answer is too old, or the clocks differ"),
+        (read(&id, &authority, begin - DAY), "its answer is too old, or the clocks differ"),
+        (read(&id, &authority, begin + 40_000 * DAY), "its answer is too old, or the clocks differ"),
         (
-            read(&id, stranger.public_key().raw, begin + DAY),
+            read(&id, &stranger, begin + DAY),
             "its answer is not signed by the CA, or by a responder that the CA has certified",
         ),
-        (read(&CertificateId::new(&stranger, key).unwrap(), key, begin + DAY), "it answers about other certificates"),
+        (
+            read(&CertificateId::new(&stranger, key).unwrap(), &authority, begin + DAY),
+            "it answers about other certificates",
+        ),
     ] {
         assert_eq!(refused, Err(expected.to_owned()));
     }
     // An answer with an error has no content: the responder asks for a later request.
-    assert_eq!(id.read(&[0x30, 3, 0x0a, 1, 3], key, begin, &algorithms), Err("it answers with the error 3".to_owned()));
+    assert_eq!(
+        id.read(&[0x30, 3, 0x0a, 1, 3], &authority, begin, &algorithms),
+        Err("it answers with the error 3".to_owned())
+    );
     assert_eq!(ocsp::responders(&revoked), ["http://127.0.0.1/ocsp"]);
 }

@@ -1,166 +1,115 @@
-//! Certificate chains that Java accepts and webpki does not, as enterprise CAs issue them:
+//! Validates a certification path whose signatures are right: dates, basic constraints, name constraints and policies.
 //!
-//! - with critical policies, which webpki does not know,
-//! - with a CA that has name constraints for e-mail addresses,
-//! - with an issuer whose name has other string types than the CA's certificate, which then seems unknown.
-//!
-//! Checks everything that RFC 5280, section 6, demands, as Java 17 does with its default parameters (`PKIX`).
+//! Follows RFC 5280, section 6, as Java 17 does with its default parameters (`PKIX`). Unlike Java, it also enforces the
+//! name constraints of a trust anchor.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
-use rustls::pki_types::CertificateDer;
-use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{GeneralName, NameConstraints, ParsedExtension};
 use x509_parser::time::ASN1Time;
 use x509_parser::x509::X509Version;
 
-use super::{Link, Trust, is_authority, parse};
+use super::certificate::Certificate;
 use crate::tls::name;
-use crate::tls::signature::Signed;
 
-/// Most certificates in a chain, without that of the trust store.
-const LENGTH_MAX: usize = 6;
-/// Most signatures to check. The other end chooses the certificates, and could make a search long.
-const SIGNATURES_MAX: u32 = 50;
 /// The policy that stands for all.
 const ANY_POLICY: &str = "2.5.29.32.0";
 
-/// A certificate that the other end has sent.
-struct PresentedCertificate<'a> {
-    der: &'a CertificateDer<'a>,
-    parsed: X509Certificate<'a>,
-}
-
-struct Search<'a> {
-    trust: &'a Trust,
-    others: &'a [PresentedCertificate<'a>],
-    now: ASN1Time,
-    signatures_left: u32,
-}
-
-/// The chain from a certificate up to the trust store, if there is a valid one.
-pub(super) fn find(
-    trust: &Trust,
-    certificate: &CertificateDer<'_>,
-    others: &[CertificateDer<'_>],
-    now: ASN1Time,
-) -> Option<Vec<Link>> {
-    let read = |der| Some(PresentedCertificate { der, parsed: parse(der).ok()? });
-    let others: Vec<PresentedCertificate<'_>> = others.iter().filter_map(read).collect();
-    let first = PresentedCertificate { der: certificate, parsed: parse(certificate).ok()? };
-    let mut search = Search { trust, others: &others, now, signatures_left: SIGNATURES_MAX };
-    let mut path = vec![&first];
-    let keys = search.climb(&mut path)?;
-    let links = path.iter().zip(keys);
-    Some(links.map(|(it, issuer_key)| Link { certificate: it.der.clone().into_owned(), issuer_key }).collect())
-}
-
-impl<'a> Search<'a> {
-    /// Extends the path up to the trust store. Returns the keys of the issuers, that of the first certificate first.
-    fn climb(&mut self, path: &mut Vec<&'a PresentedCertificate<'a>>) -> Option<Vec<Vec<u8>>> {
-        let last = *path.last()?;
-        let signed = Signed::read(last.der)?;
-        let issuer = last.parsed.issuer().as_raw();
-        for anchor in self.trust.certificates.iter().filter_map(|it| parse(it).ok()) {
-            let key = anchor.public_key().raw;
-            let may_vouch = is_authority(&anchor) && name::is_same(anchor.subject().as_raw(), issuer);
-            if may_vouch && self.has_signed(key, &signed) && self.is_valid(path, &anchor) {
-                return Some(vec![key.to_vec()]);
-            }
-        }
-        for other in self.others {
-            let key = other.parsed.public_key().raw;
-            let may_vouch = path.len() < LENGTH_MAX
-                && path.iter().all(|it| it.der != other.der)
-                && is_between(&other.parsed)
-                && name::is_same(other.parsed.subject().as_raw(), issuer);
-            if may_vouch && self.has_signed(key, &signed) {
-                path.push(other);
-                if let Some(mut keys) = self.climb(path) {
-                    keys.insert(0, key.to_vec());
-                    return Some(keys);
-                }
-                path.pop();
-            }
-        }
-        None
+/// `path` begins with the presented certificate, and ends below the anchor. An error is a clause for the log.
+pub(super) fn validate(path: &[&Certificate<'_>], anchor: &Certificate<'_>, now: ASN1Time) -> Result<(), String> {
+    // Older versions cannot say whether their owner is a CA, and Java lets such an anchor be one.
+    if anchor.version() == X509Version::V3 {
+        anchor.check_authority().map_err(|why| format!("its signer is in the trust store, but {why}"))?;
     }
-
-    fn has_signed(&mut self, key: &[u8], signed: &Signed<'_>) -> bool {
-        let Some(left) = self.signatures_left.checked_sub(1) else { return false };
-        self.signatures_left = left;
-        signed.is_by(key, &self.trust.algorithms)
+    if !path[path.len() - 1].identifies_issuer(anchor) {
+        let (it, anchor) = (path[path.len() - 1].in_path(path.len() - 1), anchor.name());
+        return Err(format!("{it} has the authority key identifier of another certificate of {anchor:?}"));
     }
+    for (at, certificate) in path.iter().enumerate() {
+        let refused = |why: &str| format!("{} {why}", certificate.in_path(at));
+        certificate.check(now).map_err(|why| refused(&why))?;
+        if at == 0 {
+            continue;
+        }
+        certificate.check_authority().map_err(refused)?;
+        // A certificate that a CA renews for itself does not count.
+        let cas_below = path[1..at].iter().filter(|it| !it.is_self_issued()).count();
+        let cas_max = certificate.basic_constraints().ok().flatten().and_then(|it| it.value.path_len_constraint);
+        if let Some(cas_max) = cas_max.filter(|cas_max| cas_below > *cas_max as usize) {
+            return Err(refused(&format!("allows only {cas_max} CAs below it (pathlen)")));
+        }
+        check_names(certificate, &path[..at], CommonName::IsHost)?;
+    }
+    check_names(anchor, path, CommonName::IsText)?;
+    check_policies(path)
+}
 
-    /// Checks all certificates of a complete path, whose signatures are right.
-    fn is_valid(&self, path: &[&PresentedCertificate<'_>], anchor: &X509Certificate<'_>) -> bool {
-        let below = |at: usize| path[..at].iter().map(|it| &it.parsed);
-        let is_sound = |(at, it): (usize, &&PresentedCertificate<'_>)| {
-            // A certificate that an authority renews for itself does not count.
-            let between = below(at).skip(1).filter(|it| !is_own(it)).count();
-            let longest = it.parsed.basic_constraints().ok().flatten().and_then(|it| it.value.path_len_constraint);
-            it.parsed.validity().is_valid_at(self.now)
-                && has_known_extensions(&it.parsed)
-                && (at == 0 || longest.is_none_or(|longest| between <= longest as usize))
-                && below(at).all(|other| allows(&it.parsed, other))
+/// How name constraints treat the common name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CommonName {
+    /// As in Java: it is a host name or an address if it looks like one, and there is no alternative name of that kind.
+    IsHost,
+    /// As in RFC 5280. For trust anchors, whose constraints Java ignores.
+    IsText,
+}
+
+/// Checks that a CA may vouch for all names in the certificates below it.
+fn check_names(ca: &Certificate<'_>, below: &[&Certificate<'_>], common_name: CommonName) -> Result<(), String> {
+    let constraints = ca.name_constraints().map_err(|_| format!("its CA {:?} has malformed constraints", ca.name()))?;
+    let Some(constraints) = constraints else { return Ok(()) };
+    for (at, certificate) in below.iter().enumerate().filter(|(at, it)| *at == 0 || !it.is_self_issued()) {
+        let subject = certificate.subject();
+        let common = subject.iter_common_name().last().and_then(|it| it.as_str().ok());
+        let common = common.filter(|_| common_name == CommonName::IsHost);
+        let address = common.and_then(|it| it.parse().ok()).map(|address| match address {
+            IpAddr::V4(address) => address.octets().to_vec(),
+            IpAddr::V6(address) => address.octets().to_vec(),
+        });
+        let mut names = match certificate.subject_alternative_name() {
+            Ok(Some(names)) => names.value.general_names.clone(),
+            _ => subject.iter_email().filter_map(|it| it.as_str().ok()).map(GeneralName::RFC822Name).collect(),
         };
-        path.iter().enumerate().all(is_sound)
-            && path.iter().all(|it| allows(anchor, &it.parsed))
-            && has_policy(path.iter().rev().map(|it| &it.parsed))
+        let host = match &address {
+            Some(address) => Some(GeneralName::IPAddress(address)),
+            None => common.filter(|it| is_host_name(it)).map(GeneralName::DNSName),
+        };
+        let host = host.filter(|host| !names.iter().any(|name| is_same_kind(name, host)));
+        names.extend(host);
+        if subject.iter().next().is_some() {
+            names.push(GeneralName::DirectoryName(subject.clone()));
+        }
+        if let Some(name) = names.iter().find(|name| !is_allowed(constraints.value, name)) {
+            let (it, name, ca) = (certificate.in_path(at), name.to_string(), ca.name());
+            return Err(format!("{it} has the name {name:?}, which the name constraints of {ca:?} do not allow"));
+        }
     }
+    Ok(())
 }
 
-/// Whether subject and issuer are the same.
-fn is_own(certificate: &X509Certificate<'_>) -> bool {
-    name::is_same(certificate.subject().as_raw(), certificate.issuer().as_raw())
+fn is_host_name(text: &str) -> bool {
+    let is_label = |label: &str| {
+        label.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+    };
+    text.split('.').all(is_label)
 }
 
-/// Whether this may be an authority between the trust store and another certificate.
-fn is_between(certificate: &X509Certificate<'_>) -> bool {
-    let may_sign = certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()));
-    certificate.version() == X509Version::V3 && certificate.is_ca() && may_sign
+fn is_same_kind(one: &GeneralName<'_>, other: &GeneralName<'_>) -> bool {
+    std::mem::discriminant(one) == std::mem::discriminant(other)
 }
 
-fn has_known_extensions(certificate: &X509Certificate<'_>) -> bool {
-    certificate.extensions().iter().all(|extension| match extension.parsed_extension() {
-        ParsedExtension::ParseError { .. } => false,
-        ParsedExtension::KeyUsage(_)
-        | ParsedExtension::ExtendedKeyUsage(_)
-        | ParsedExtension::BasicConstraints(_)
-        | ParsedExtension::SubjectAlternativeName(_)
-        | ParsedExtension::NameConstraints(_)
-        | ParsedExtension::CertificatePolicies(_)
-        | ParsedExtension::PolicyMappings(_)
-        | ParsedExtension::PolicyConstraints(_)
-        | ParsedExtension::InhibitAnyPolicy(_) => true,
-        _ => !extension.critical,
-    })
-}
-
-/// Whether an authority may vouch for all names in a certificate below it.
-fn allows(authority: &X509Certificate<'_>, certificate: &X509Certificate<'_>) -> bool {
-    let Ok(constraints) = authority.name_constraints() else { return false };
-    let Some(constraints) = constraints.map(|it| it.value) else { return true };
-    let Ok(names) = certificate.subject_alternative_name() else { return false };
-    let mut names: Vec<GeneralName<'_>> = names.map_or(Vec::new(), |names| names.value.general_names.clone());
-    if !names.iter().any(|name| matches!(name, GeneralName::RFC822Name(_))) {
-        names.extend(certificate.subject().iter_email().filter_map(|it| it.as_str().ok()).map(GeneralName::RFC822Name));
-    }
-    if certificate.subject().iter().next().is_some() {
-        names.push(GeneralName::DirectoryName(certificate.subject().clone()));
-    }
-    names.iter().all(|name| is_allowed(constraints, name))
-}
-
+/// A name that cannot be compared with a constraint of its kind is not allowed.
 fn is_allowed(constraints: &NameConstraints<'_>, name: &GeneralName<'_>) -> bool {
-    let excluded = constraints.excluded_subtrees.iter().flatten();
-    let permitted = constraints.permitted_subtrees.iter().flatten();
-    let mut of_its_kind = permitted.filter_map(|subtree| is_within(name, &subtree.base)).peekable();
-    !excluded.filter_map(|subtree| is_within(name, &subtree.base)).any(|is_within| is_within)
-        && (of_its_kind.peek().is_none() || of_its_kind.any(|is_within| is_within))
+    let excluded = constraints.excluded_subtrees.iter().flatten().map(|subtree| &subtree.base);
+    let permitted = constraints.permitted_subtrees.iter().flatten().map(|subtree| &subtree.base);
+    let mut permitted = permitted.filter(|base| is_same_kind(name, base)).peekable();
+    !matches!(name, GeneralName::Invalid(..))
+        && excluded.filter(|base| is_same_kind(name, base)).all(|base| is_within(name, base) == Some(false))
+        && (permitted.peek().is_none() || permitted.any(|base| is_within(name, base) == Some(true)))
 }
 
-/// Whether a name belongs to a subtree. `None` if they are of different kinds.
+/// Whether a name belongs to a subtree. `None` if they cannot be compared.
 fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> Option<bool> {
     let lower = |text: &str| text.to_ascii_lowercase();
     let is_host = |host: &str, base: &str| match base.strip_prefix('.') {
@@ -190,52 +139,63 @@ fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> Option<bool> {
         (GeneralName::DirectoryName(name), GeneralName::DirectoryName(base)) => {
             name::is_below(name.as_raw(), base.as_raw())
         }
-        // An unknown kind of name may be anything.
-        (name, base) if std::mem::discriminant(name) == std::mem::discriminant(base) => return Some(true),
         _ => return None,
     })
 }
 
-/// Whether the certificates, the highest authority first, have a policy in common, if an authority demands that.
-fn has_policy<'a>(path: impl Iterator<Item = &'a X509Certificate<'a>>) -> bool {
+/// Checks that the certificates have a policy in common, if a CA demands that.
+fn check_policies(path: &[&Certificate<'_>]) -> Result<(), String> {
     // `None`: all policies.
     let mut common: Option<BTreeSet<String>> = None;
-    // How many more certificates need no common policy, and may use the one that stands for all.
-    let (mut free, mut any) = (u32::MAX, u32::MAX);
-    let mut path = path.peekable();
-    while let Some(certificate) = path.next() {
-        let is_last = path.peek().is_none();
+    // How many more certificates need no common policy, may use the one that stands for all, and may map policies.
+    let (mut free, mut any, mut mapping) = (u32::MAX, u32::MAX, u32::MAX);
+    for (at, certificate) in path.iter().enumerate().rev() {
+        let refused = |why: &str| Err(format!("{} {why}", certificate.in_path(at)));
+        let is_empty = |common: &Option<BTreeSet<String>>| common.as_ref().is_some_and(BTreeSet::is_empty);
         let (mut own, mut mappings) = (BTreeSet::new(), Vec::new());
-        let (mut free_below, mut any_below) = (u32::MAX, u32::MAX);
+        let (mut free_below, mut any_below, mut mapping_below) = (u32::MAX, u32::MAX, u32::MAX);
         for extension in certificate.extensions() {
             match extension.parsed_extension() {
                 ParsedExtension::CertificatePolicies(policies) => {
+                    let qualified = policies.iter().filter(|it| it.policy_qualifiers.is_some());
+                    let mut qualified = qualified.filter(|it| it.policy_id.to_id_string() != ANY_POLICY);
+                    if extension.critical && !is_empty(&common) && qualified.next().is_some() {
+                        return refused("has a critical policy with qualifiers");
+                    }
                     own = policies.iter().map(|policy| policy.policy_id.to_id_string()).collect();
                 }
-                ParsedExtension::PolicyMappings(all) => mappings.clone_from(&all.mappings),
-                ParsedExtension::PolicyConstraints(it) => free_below = it.require_explicit_policy.unwrap_or(u32::MAX),
+                ParsedExtension::PolicyMappings(all) if at > 0 => {
+                    let pairs = all.mappings.iter().map(|it| [&it.issuer_domain_policy, &it.subject_domain_policy]);
+                    mappings = pairs.map(|pair| pair.map(|policy| policy.to_id_string())).collect();
+                }
+                ParsedExtension::PolicyConstraints(it) => {
+                    free_below = it.require_explicit_policy.unwrap_or(u32::MAX);
+                    mapping_below = it.inhibit_policy_mapping.unwrap_or(u32::MAX);
+                }
                 ParsedExtension::InhibitAnyPolicy(it) => any_below = it.skip_certs,
                 _ => {}
             }
         }
-        if !own.remove(ANY_POLICY) || any == 0 && (is_last || !is_own(certificate)) {
+        if !own.remove(ANY_POLICY) || any == 0 && (at == 0 || !certificate.is_self_issued()) {
             common = Some(common.map_or(own.clone(), |common| common.intersection(&own).cloned().collect()));
         }
-        let has_none = common.as_ref().is_some_and(BTreeSet::is_empty);
-        if has_none && (free == 0 || is_last && free_below == 0) {
-            return false;
+        if !is_empty(&common) && mappings.iter().flatten().any(|policy| policy == ANY_POLICY) {
+            return refused("has a policy mapping with anyPolicy");
         }
         if let Some(common) = &mut common {
-            let is_there = |policy: &String| common.contains(policy);
-            let mapped = mappings.iter().map(|it| (it.issuer_domain_policy.to_id_string(), &it.subject_domain_policy));
-            let mapped: Vec<_> = mapped.filter(|(from, _)| is_there(from)).collect();
-            common.retain(|policy| !mapped.iter().any(|(from, _)| from == policy));
-            common.extend(mapped.into_iter().map(|(_, to)| to.to_id_string()));
+            mappings.retain(|[from, _]| common.contains(from));
+            common.retain(|policy| !mappings.iter().any(|[from, _]| from == policy));
+            common.extend(mappings.into_iter().filter(|_| mapping > 0).map(|[_, to]| to));
         }
-        if !is_own(certificate) {
-            (free, any) = (free.saturating_sub(1), any.saturating_sub(1));
+        let mut is_required = free == 0;
+        if !certificate.is_self_issued() {
+            [free, any, mapping] = [free, any, mapping].map(|count| count.saturating_sub(1));
         }
-        (free, any) = (free.min(free_below), any.min(any_below));
+        is_required |= at == 0 && (free == 0 || free_below == 0);
+        if is_required && is_empty(&common) {
+            return refused("has none of the policies that its CAs require");
+        }
+        (free, any, mapping) = (free.min(free_below), any.min(any_below), mapping.min(mapping_below));
     }
-    true
+    Ok(())
 }

@@ -1,77 +1,158 @@
-//! The certification path up to a trust anchor in the truststore.
+//! Finds the certification path from a presented certificate up to a trust anchor.
+//!
+//! As in Java, a chain that is presented in order is the only candidate. Otherwise, the presented certificates are
+//! searched for a valid path.
+//!
+//! Source: `PKIXValidator`, `PKIXCertPathValidator` and `SunCertPathBuilder` of Java 17.
 
-use rustls::Error;
-use rustls::pki_types::{CertificateDer, UnixTime};
-use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, VerifiedPath};
+use rustls::pki_types::CertificateDer;
 use x509_parser::time::ASN1Time;
 
-use super::{Trust, chain, parse};
+use super::certificate::Certificate;
+use super::{Trust, chain};
+use crate::tls::name;
+use crate::tls::signature::{Sha1Use, SignatureError, Signed};
 
-/// Accepts every use, because Java looks only at the use of the certificate itself, not at those of authorities.
-struct AnyUse;
+/// Most certificates that the other end may send, as in Java. More are refused.
+const PRESENTED_MAX: usize = 10;
+/// Most certificates in a path that is not presented in order, without the trust anchor, as in Java.
+const SEARCHED_LENGTH_MAX: usize = 6;
+/// Most paths to try, and most signatures to verify. The other end chooses the certificates, and could make a search
+/// long. At the limit, the certificate is refused.
+const STEPS_MAX: u32 = 100;
 
-impl ExtendedKeyUsageValidator for AnyUse {
-    fn validate(&self, _: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
-        Ok(())
-    }
-}
-
-/// A certificate, and the key of its issuer.
+/// A certificate of a valid path, and that of its issuer.
 #[derive(Clone, Debug)]
 pub struct Link {
-    /// In DER.
     pub certificate: CertificateDer<'static>,
-    /// A `SubjectPublicKeyInfo` in DER.
-    pub issuer_key: Vec<u8>,
+    pub issuer: CertificateDer<'static>,
+    /// Whether Java accepts CRLs of the issuer: it is a trust anchor, or has the key usage `cRLSign`.
+    pub may_sign_crls: bool,
 }
 
-impl Trust {
-    /// The chain from a presented certificate up to the trust store, without the certificates in the store, which are
-    /// trusted anyway. Only for certificates that [`Trust::judge`] accepts.
-    pub fn path(
-        &self,
-        certificate: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<Vec<Link>, Error> {
-        if self.certificates.contains(certificate) {
-            return Ok(Vec::new());
+/// Why there is no valid path, as a clause for the log.
+#[derive(Debug)]
+pub(super) enum PathError {
+    /// No signatures lead to the truststore.
+    Untrusted(String),
+    /// A certificate of the path breaks a rule.
+    Invalid(String),
+}
+
+struct Search<'a> {
+    trust: &'a Trust,
+    now: ASN1Time,
+    steps_left: u32,
+    /// The most specific reason so far.
+    error: Option<PathError>,
+}
+
+/// The path of the first presented certificate, which is not itself in the truststore.
+pub(super) fn find(trust: &Trust, presented: &[Certificate<'_>], now: ASN1Time) -> Result<Vec<Link>, PathError> {
+    if presented.len() > PRESENTED_MAX {
+        return Err(PathError::Invalid(format!("its chain has more than {PRESENTED_MAX} certificates")));
+    }
+    let mut search = Search { trust, now, steps_left: STEPS_MAX, error: None };
+    let links = match ordered_path(trust, presented) {
+        Some(path) => search.complete(&path.iter().collect::<Vec<_>>()),
+        None => search.climb(&mut vec![&presented[0]], &presented[1..]),
+    };
+    links.ok_or_else(|| match search.error {
+        Some(error @ PathError::Invalid(_)) => error,
+        _ if search.steps_left == 0 => PathError::Invalid("its chain has too many possible paths".to_owned()),
+        _ if presented[0].is_self_issued() => {
+            PathError::Untrusted("it is self-signed, and not in the trust store".to_owned())
         }
-        if let Some(key) = self.signer(certificate, &parse(certificate)?) {
-            return Ok(vec![Link { certificate: certificate.clone().into_owned(), issuer_key: key }]);
+        Some(error) => error,
+        None => PathError::Untrusted("no certificate of the trust store has signed it".to_owned()),
+    })
+}
+
+/// The certificates below the first trusted one, if each is followed by its issuer.
+fn ordered_path<'a, 'b>(trust: &Trust, presented: &'a [Certificate<'b>]) -> Option<&'a [Certificate<'b>]> {
+    for (at, pair) in presented.windows(2).enumerate() {
+        let (below, above) = (&pair[0], &pair[1]);
+        if !name::is_same(below.issuer().as_raw(), above.subject().as_raw()) {
+            return None;
         }
-        self.chain(certificate, others, now)
-            .map_err(|error| Error::General(format!("there is no certificate chain to the trust store: {error}")))
+        if trust.anchors(above.subject()).any(|anchor| anchor.public_key().raw == above.public_key().raw) {
+            return Some(&presented[..=at]);
+        }
+    }
+    trust.anchors(presented.last()?.issuer()).next().map(|_| presented)
+}
+
+impl Search<'_> {
+    /// Extends the path with `others` until it is valid.
+    fn climb<'a, 'b>(
+        &mut self,
+        path: &mut Vec<&'a Certificate<'b>>,
+        others: &'a [Certificate<'b>],
+    ) -> Option<Vec<Link>> {
+        self.steps_left = self.steps_left.checked_sub(1)?;
+        if let Some(links) = self.complete(path) {
+            return Some(links);
+        }
+        let last = *path.last()?;
+        for other in others {
+            let may_be_issuer = path.len() < SEARCHED_LENGTH_MAX
+                && path.iter().all(|it| it.der != other.der)
+                && name::is_same(other.subject().as_raw(), last.issuer().as_raw())
+                && last.identifies_issuer(other);
+            if may_be_issuer {
+                path.push(other);
+                if let Some(links) = self.climb(path, others) {
+                    return Some(links);
+                }
+                path.pop();
+            }
+        }
+        None
     }
 
-    /// The chain that webpki finds, or one that only Java accepts. Errors with webpki's reason.
-    pub(super) fn chain(
-        &self,
-        certificate: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<Vec<Link>, webpki::Error> {
-        use webpki::Error::{CaUsedAsEndEntity, NameConstraintViolation, UnknownIssuer, UnsupportedCriticalExtension};
-        let found = EndEntityCert::try_from(certificate).and_then(|shown| {
-            let roots = &self.roots.roots;
-            let path = shown.verify_for_usage(self.algorithms.all, roots, others, now, AnyUse, None, None)?;
-            Ok(links(&path))
-        });
-        let error = match found {
-            Err(
-                error @ (CaUsedAsEndEntity | NameConstraintViolation | UnknownIssuer | UnsupportedCriticalExtension),
-            ) => error,
-            found => return found,
+    /// The links of the path, if a trust anchor has issued its last certificate and it is valid.
+    fn complete(&mut self, path: &[&Certificate<'_>]) -> Option<Vec<Link>> {
+        let trust = self.trust;
+        for anchor in trust.anchors(path.last()?.issuer()) {
+            match self.validate(path, &anchor) {
+                Ok(links) => return Some(links),
+                Err(_) if matches!(self.error, Some(PathError::Invalid(_))) => {}
+                Err(error) => self.error = Some(error),
+            }
+        }
+        None
+    }
+
+    fn validate(&mut self, path: &[&Certificate<'_>], anchor: &Certificate<'_>) -> Result<Vec<Link>, PathError> {
+        let mut links = Vec::new();
+        // From the anchor down, so that only keys which a CA has certified are used.
+        for (at, certificate) in path.iter().enumerate().rev() {
+            let issuer = path.get(at + 1).map_or(anchor, |it| *it);
+            self.verify(certificate, at, issuer)?;
+            links.push(Link {
+                certificate: CertificateDer::from(certificate.der.to_vec()),
+                issuer: CertificateDer::from(issuer.der.to_vec()),
+                may_sign_crls: at + 1 == path.len()
+                    || issuer.key_usage().is_ok_and(|usage| usage.is_some_and(|usage| usage.value.crl_sign())),
+            });
+        }
+        chain::validate(path, anchor, self.now).map_err(PathError::Invalid)?;
+        links.reverse();
+        Ok(links)
+    }
+
+    fn verify(&mut self, certificate: &Certificate<'_>, at: usize, issuer: &Certificate<'_>) -> Result<(), PathError> {
+        let wrong = || {
+            let (it, issuer) = (certificate.in_path(at), issuer.name());
+            PathError::Untrusted(format!("{it} is not signed with the key of its issuer, {issuer:?}"))
         };
-        let now = ASN1Time::from_timestamp(now.as_secs() as i64).ok();
-        now.and_then(|now| chain::find(self, certificate, others, now)).ok_or(error)
+        self.steps_left = self.steps_left.checked_sub(1).ok_or_else(wrong)?;
+        let signed = Signed::read(certificate.der).ok_or_else(wrong)?;
+        signed.verify(issuer.public_key().raw, &self.trust.algorithms, Sha1Use::Refused).map_err(|error| match error {
+            SignatureError::Wrong => wrong(),
+            SignatureError::Unsupported(what) => {
+                PathError::Invalid(format!("{} is signed with {what}", certificate.in_path(at)))
+            }
+        })
     }
-}
-
-fn links(path: &VerifiedPath<'_>) -> Vec<Link> {
-    let between: Vec<_> = path.intermediate_certificates().collect();
-    let certificates = [path.end_entity().der()].into_iter().chain(between.iter().map(|it| it.der()));
-    let keys = between.iter().map(|it| it.subject_public_key_info()).chain([webpki::spki_for_anchor(path.anchor())]);
-    let pairs = certificates.zip(keys);
-    pairs.map(|(it, key)| Link { certificate: it.into_owned(), issuer_key: key.to_vec() }).collect()
 }
