@@ -31,7 +31,6 @@ pub use executor::{Executor, TURN_MAX, run};
 /// Grants permits in order. It needs no executor, so both runtimes share it.
 pub use glommio::sync::Semaphore;
 pub use net::{AcceptedTcpStream, Closer, ListeningSocket, TcpListener, TcpStream, listen_at};
-use rustls::crypto::aws_lc_rs;
 pub use stalls::TURN_MAX_OF_DETECTOR;
 pub use time_slice::give_way_to_flushes;
 
@@ -133,7 +132,7 @@ pub fn random<const BYTES: usize>() -> [u8; BYTES] {
         return simulated::random();
     }
     let mut bytes = [0; BYTES];
-    aws_lc_rs::default_provider().secure_random.fill(&mut bytes).expect("the kernel has random numbers");
+    getrandom::fill(&mut bytes).expect("the kernel has random numbers");
     bytes
 }
 
