@@ -7,4 +7,6 @@
 pub mod gssapi;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "only command-line programs use it")]
 pub mod http;
+#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "it reads the files at the start")]
+pub mod krb5_conf;
 pub mod tls;

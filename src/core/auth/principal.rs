@@ -4,6 +4,13 @@
 //!
 //! Source: `org.apache.zookeeper.server.auth.KerberosName`, `SaslServerCallbackHandler`.
 
+use super::AuthError;
+
+mod auth_to_local;
+mod java_regex;
+
+pub use auth_to_local::AuthToLocal;
+
 /// The parts of a name; `None` if it has another form.
 fn split(name: &str) -> Option<(&str, Option<&str>, &str)> {
     let (owner, realm) = name.split_once('@')?;
@@ -22,41 +29,43 @@ pub fn is_valid(name: &str) -> bool {
     !name.contains('@') || split(name).is_some()
 }
 
-/// The default realm in the text of a `krb5.conf`.
-pub fn default_realm(krb5_conf: &str) -> Option<&str> {
-    let defaults = krb5_conf.lines().map(str::trim).skip_while(|line| *line != "[libdefaults]").skip(1);
-    let mut settings = defaults.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once('='));
-    settings.find(|(name, _)| name.trim() == "default_realm").map(|(_, realm)| realm.trim())
-}
-
 /// The rules for turning a name into an identity.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct NameRules {
     /// `kerberos.removeHostFromPrincipal`.
     pub remove_host: bool,
     /// `kerberos.removeRealmFromPrincipal`.
     pub remove_realm: bool,
-    /// Only names of this realm are shortened: `alice` of another realm is another user.
+    /// A name to which none of these applies stays as it is.
+    pub auth_to_local: AuthToLocal,
+    /// The rule `DEFAULT` applies only to names of this realm: `alice` of another realm is another user.
     pub default_realm: String,
 }
 
 impl NameRules {
-    /// The identity for a proved name; `None` if the name is not valid.
-    pub fn identity(&self, name: &str) -> Option<String> {
-        match split(name) {
-            None => is_valid(name).then(|| name.to_owned()),
-            Some((_, _, realm)) if realm != self.default_realm => Some(name.to_owned()),
-            Some((service, host, realm)) => {
-                let mut identity = service.to_owned();
-                if let Some(host) = host.filter(|_| !self.remove_host) {
-                    identity.extend(["/", host]);
-                }
-                if !self.remove_realm {
-                    identity.extend(["@", realm]);
-                }
-                Some(identity)
-            }
+    /// Whether any identity depends on [`NameRules::default_realm`].
+    pub fn needs_default_realm(&self) -> bool {
+        let shortens = self.remove_host || self.remove_realm;
+        shortens && self.auth_to_local.has_default() || self.auth_to_local.has_rule_after_default()
+    }
+
+    /// The identity for a proved name. Errors if the name is not valid, or a rule fails on it.
+    pub fn identity(&self, name: &str) -> Result<String, AuthError> {
+        let Some((service, host, realm)) = split(name) else {
+            let malformed = || AuthError(format!("Malformed Kerberos name: {}", name.escape_debug()));
+            return is_valid(name).then(|| name.to_owned()).ok_or_else(malformed);
+        };
+        let parts: Vec<&str> = [realm, service].into_iter().chain(host).collect();
+        let short = self.auth_to_local.short_name(&parts, &self.default_realm);
+        let failed = |why| AuthError(format!("security.auth_to_local fails for {}: {why}", name.escape_debug()));
+        let Some(mut identity) = short.map_err(failed)? else { return Ok(name.to_owned()) };
+        if let Some(host) = host.filter(|_| !self.remove_host) {
+            identity.extend(["/", host]);
         }
+        if !self.remove_realm {
+            identity.extend(["@", realm]);
+        }
+        Ok(identity)
     }
 }
 
@@ -69,7 +78,8 @@ mod tests {
         let check = |name: &str, expected: [Option<&str>; 4]| {
             let rules = [(false, false), (true, false), (false, true), (true, true)];
             let found = rules.map(|(remove_host, remove_realm)| {
-                NameRules { remove_host, remove_realm, default_realm: "EXAMPLE.COM".to_owned() }.identity(name)
+                let default_realm = "EXAMPLE.COM".to_owned();
+                NameRules { remove_host, remove_realm, default_realm, ..NameRules::default() }.identity(name).ok()
             });
             assert_eq!(found.each_ref().map(Option::as_deref), expected, "{name}");
         };
@@ -80,6 +90,39 @@ mod tests {
         check("bob@EXAMPLE.COM", [Some("bob@EXAMPLE.COM"), Some("bob@EXAMPLE.COM"), Some("bob"), Some("bob")]);
         check("bob/host@OTHER.ORG", [Some("bob/host@OTHER.ORG"); 4]);
         check("a@b@c", [None; 4]);
+    }
+
+    /// Apache's results. `tests/library/kerberos_names.rs` compares generated rules.
+    #[test]
+    fn the_first_rule_that_applies_gives_the_short_name() {
+        let hdfs = r"RULE:[2:$1@$0]([nd]n@R\.COM)s/.*/hdfs/";
+        for (rules, name, expected) in [
+            (&*format!("{hdfs} DEFAULT"), "nn/h@R.COM", Some("hdfs")),
+            (&format!("{hdfs}DEFAULT"), "snn/h@R.COM", Some("snn")),
+            (&format!("DEFAULT\n{hdfs}"), "nn/h@R.COM", Some("nn")),
+            (hdfs, "nn@R.COM", Some("nn@R.COM")),
+            (r"RULE:[1:$1@$0](.*@\QAD.ORG\E$)s/@.*//", "alice@AD.ORG", Some("alice")),
+            (r"RULE:[1:$1](svc-.*)s/svc-(\w+)-(\d+)/$2$1/", "svc-hive-7@R.COM", Some("7hive")),
+            ("RULE:[2:$1](rm|nm)s/.*/yarn/g", "rm/h@R.COM", Some("yarnyarn")),
+            ("RULE:[1:$1@$0] DEFAULT", "alice@R.COM", Some("alice@R.COM")),
+            ("RULE:[1:$3] DEFAULT", "alice@R.COM", Some("alice@R.COM")),
+            ("RULE:[1:$2]", "alice@R.COM", None),
+        ] {
+            let (auth_to_local, default_realm) = (rules.parse().unwrap(), "R.COM".to_owned());
+            let names = NameRules { remove_host: true, remove_realm: true, auth_to_local, default_realm };
+            assert_eq!(names.identity(name).ok().as_deref(), expected, "{rules} {name}");
+        }
+    }
+
+    #[test]
+    fn invalid_and_unsupported_rules_are_refused() {
+        for (rules, expected) in [
+            ("RULE:[1:$1]s/@.*///L", "Invalid rule: /L"),
+            ("RULE:[2:$1]((rm|nm))", "in the pattern (rm|nm, a ( has no )"),
+            (r"RULE:[1:$1]s/(a)\1//", r"in the pattern (a)\1, \1 is not supported here"),
+        ] {
+            assert_eq!(rules.parse::<AuthToLocal>().unwrap_err(), expected);
+        }
     }
 
     #[test]

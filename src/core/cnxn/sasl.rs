@@ -99,11 +99,7 @@ impl Cnxns {
     fn answer_login(&mut self, id: CnxnId, xid: i32, before: Option<Exchange>, step: Result<Step, AuthError>) {
         let login = Arc::clone(self.settings.auth.sasl.as_ref().expect("there are no logins without one"));
         let step = step.and_then(|step| match step {
-            Step::Proved(name, answer) => {
-                let identity = login.names.identity(&name);
-                let malformed = || AuthError(format!("Malformed Kerberos name: {}", name.escape_debug()));
-                Ok(Step::Proved(identity.ok_or_else(malformed)?, answer))
-            }
+            Step::Proved(name, answer) => Ok(Step::Proved(login.names.identity(&name)?, answer)),
             token => Ok(token),
         });
         match step {

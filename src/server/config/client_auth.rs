@@ -4,20 +4,20 @@
 //! `SaslServerCallbackHandler`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::{env, fs};
 
 use ringkeeper_common::properties;
 use ringkeeper_core::auth::digest_md5::Users;
 use ringkeeper_core::auth::jaas::{self, Module, Sections};
 use ringkeeper_core::auth::kerberos::{Keytab, MODULE as KERBEROS_MODULE};
-use ringkeeper_core::auth::principal::{self, NameRules};
 use ringkeeper_core::cnxn::auth;
 use ringkeeper_core::cnxn::auth::Login;
 
 use super::error::{ConfigError, KeyLocation, Warning};
+use super::principals;
 use super::settings::{Setting, Settings};
 
 pub(super) struct ClientAuth {
@@ -46,11 +46,6 @@ pub(super) fn read(
     schemes.extend((by_tls || has(".x509authenticationprovider")).then_some("x509"));
     let (sasl, keytab) = login(settings, properties, schemes.contains("sasl"))?.unzip();
     let keytab = keytab.flatten();
-    if let Some(rules) =
-        settings.get("security.auth_to_local").filter(|rules| keytab.is_some() && rules.value != "DEFAULT")
-    {
-        return Err(rules.invalid("only the rule DEFAULT is supported", "DEFAULT"));
-    }
     schemes.extend(sasl.is_some().then_some("sasl"));
     let enforced_schemes = enforced_schemes(settings, &schemes)?;
     if sasl.is_none() && enforced_schemes == ["sasl"] {
@@ -196,12 +191,13 @@ fn login(
     if users.is_some() {
         warn_of_readers(settings, path);
     }
+    let names = principals::read(settings, properties, users.as_ref())?;
     let is_super = |key: &str| key == "superUser" || key.starts_with("superUser.");
     let super_users = settings.latest("superUser*").into_iter().filter(|(key, _)| is_super(key));
     let login = Login {
         users,
         super_users: super_users.map(|(_, setting)| setting.value.clone()).collect(),
-        names: names(settings),
+        names,
         keeps_failed: settings.is_on("allowSaslFailedClients"),
     };
     Ok(Some((login, keytab)))
@@ -258,26 +254,6 @@ pub(super) fn users(modules: &[Module]) -> Users {
     Users(named.map(|(user, password)| (user.to_string(), password.clone())).collect())
 }
 
-fn names(settings: &mut Settings) -> NameRules {
-    let (remove_host, remove_realm) =
-        (settings.is_on("kerberos.removeHostFromPrincipal"), settings.is_on("kerberos.removeRealmFromPrincipal"));
-    if !remove_host && !remove_realm {
-        return NameRules::default();
-    }
-    // The Kerberos library reads the files of this variable, if it is set.
-    let files = env::var("KRB5_CONFIG").unwrap_or_else(|_| settings.text("java.security.krb5.conf").to_string());
-    let realm_in = |file: &str| {
-        let text = fs::read(file).unwrap_or_default();
-        principal::default_realm(&properties::text(&text)).map(str::to_string)
-    };
-    let default_realm = files.split(':').find_map(realm_in).unwrap_or_else(|| {
-        let what = format!("names of Kerberos stay as they are: there is no default_realm in {files}");
-        settings.warnings.push(Warning::new(KeyLocation::File(settings.path.clone()), what));
-        String::new()
-    });
-    NameRules { remove_host, remove_realm, default_realm }
-}
-
 #[cfg(test)]
 mod tests {
     use ringkeeper_core::auth::kerberos::Keytab;
@@ -329,14 +305,40 @@ mod tests {
             assert!(sasl.super_users.contains(&"admin".to_string()));
         }
         let (_, config) = load(
-            JAAS,
+            &JAAS.replace("user_bob", "\"user_bob/h@EXAMPLE.COM\""),
             "java.security.auth.login.config=@/jaas.conf\njava.security.krb5.conf=@/krb5.conf\n\
              SASLAuthenticationProvider.superPassword=other\nkerberos.removeRealmFromPrincipal=true\nallowSaslFailedClients=true",
             "",
         );
         let sasl = config.unwrap().client_auth.sasl.unwrap();
         assert_eq!((sasl.users.as_ref().unwrap().0["super"].as_str(), sasl.keeps_failed), ("other", true));
-        assert_eq!(sasl.names.identity("bob/h@EXAMPLE.COM").as_deref(), Some("bob/h"));
+        assert_eq!(sasl.names.identity("bob/h@EXAMPLE.COM").as_deref(), Ok("bob/h"));
+    }
+
+    #[test]
+    fn an_identity_that_cannot_be_determined_stops_the_start() {
+        let jaas = "Server { com.sun.security.auth.module.Krb5LoginModule required keyTab=\"/dev/null\"; };";
+        let identity = |lines: &str, options: &str| {
+            let text = format!("java.security.auth.login.config=@/jaas.conf\njava.security.krb5.conf=@/none\n{lines}");
+            let (said, config) = load(jaas, &text, options);
+            config.map_or(said, |config| config.client_auth.sasl.unwrap().names.identity("nn/h@EXAMPLE.COM").unwrap())
+        };
+        let short = "kerberos.removeRealmFromPrincipal=true";
+        let realm = "-Djava.security.krb5.realm=EXAMPLE.COM";
+        for (lines, options, expected) in [
+            ("", "", "nn/h@EXAMPLE.COM"),
+            (short, "", "cannot be determined: there is no default_realm in @/none"),
+            ("security.auth_to_local=DEFAULT RULE:[2:x]", "", "there is no default_realm"),
+            (short, realm, "only one of java.security.krb5.realm and java.security.krb5.kdc is set"),
+            ("security.auth_to_local=RULE:[2:x]/L", "", "Invalid rule: /L"),
+        ] {
+            let found = identity(lines, options);
+            assert!(found.contains(expected), "{lines} {options}: {found}");
+        }
+        assert_eq!(identity(short, &format!("{realm} -Djava.security.krb5.kdc=localhost")), "nn/h");
+        assert_eq!(identity(short, "-Dzookeeper.security.auth_to_local=RULE:[2:hdfs]"), "hdfs/h");
+        // Apache reads it only with its prefix.
+        assert_eq!(identity("", "-Dsecurity.auth_to_local=RULE:[2:hdfs]"), "nn/h@EXAMPLE.COM");
     }
 
     #[test]

@@ -40,7 +40,7 @@ const SETTING_COMMANDS: [&str; 3] = [".", "source", "eval"];
 const COMMANDS: [&str; 9] = ["if", "case", "for", "while", "&&", "||", "{", "eval", "unset"];
 
 /// System properties that Apache reads without the prefix `zookeeper.`.
-pub(super) const UNPREFIXED: [&str; 11] = [
+pub(super) const UNPREFIXED: [&str; 10] = [
     "fsync.warningthresholdms",
     "follower.nodelay",
     "java.security.auth.login.config",
@@ -48,7 +48,6 @@ pub(super) const UNPREFIXED: [&str; 11] = [
     "jute.maxbuffer",
     "leader.nodelay",
     "readonlymode.enabled",
-    "security.auth_to_local",
     "znode.container.checkIntervalMs",
     "znode.container.maxNeverUsedIntervalMs",
     "znode.container.maxPerMinute",
@@ -145,7 +144,7 @@ fn meant_by(name: &str) -> Option<String> {
 /// The standard properties of a Java program, as far as this process knows their values.
 fn properties_of_java(environment: &Environment) -> BTreeMap<String, String> {
     let dir = environment.working_dir.display().to_string();
-    let of_process = [("user.home", "HOME"), ("user.name", "USER")];
+    let of_process = [("java.home", "JAVA_HOME"), ("user.home", "HOME"), ("user.name", "USER")];
     let of_process = of_process.into_iter().filter_map(|(name, variable)| Some((name, environment.get(variable)?)));
     let fixed = [("user.dir", dir.as_str()), ("java.io.tmpdir", "/tmp"), ("file.separator", "/")];
     fixed.into_iter().chain(of_process).map(|(name, value)| (name.to_string(), value.to_string())).collect()

@@ -43,6 +43,7 @@ pub mod keys;
 mod logback;
 pub mod outline;
 pub mod placement;
+mod principals;
 mod quorum_auth;
 mod quorum_tls;
 mod rate_limits;

@@ -425,7 +425,7 @@ pub(super) static PROPERTIES: &[Key] = &[
     honoured("kerberos.removeRealmFromPrincipal", Either("true", "false"), "false")
         .does("drops the default realm from identities"),
     no_effect("kerberos.*", Text, "", CLIENTS_SASL),
-    honoured("security.auth_to_local", Text, "DEFAULT").does("maps principals to identities").takes("DEFAULT"),
+    honoured("security.auth_to_local", Text, "DEFAULT").does("maps principals to identities").takes("rules"),
     no_effect("letAnySaslUserDoX", Text, "", "it would give each user with a login the rights of one of them"),
 
     // System properties that start scripts set.
