@@ -190,6 +190,8 @@ pub enum Bug {
     PingsWaitUnderBackpressure,
     /// A server that becomes the leader forgets which sessions its own clients have.
     OwnersLostOnPromotion,
+    /// A leader's snapshot has the timeout that a session was opened with, not the longer one that was logged later.
+    SnapshotHasFirstTimeout,
 }
 
 impl Bug {

@@ -32,11 +32,11 @@ use super::throttle::{self, ConnectionThrottle};
 use super::writes::{WriteRequest, Writer};
 use crate::planted::{self, Bug};
 use crate::proto::ErrorCode;
-use crate::proto::client::AclList;
 use crate::proto::op::WriteOp;
 use crate::proto::quorum::{self, Revalidation};
 use crate::proto::txn::{LoggedTxn, Txn, TxnHeader};
 use crate::session::{self, SessionError, Sessions};
+use crate::tree::snapshot_format::SnapshotSource;
 use crate::tree::{DataTree, LookupHint, Outcome, Owner, Tree};
 use crate::types::{CnxnId, Epoch, Instant, SessionId, WallMs, Zxid};
 
@@ -114,7 +114,8 @@ pub struct Pipeline {
     held: VecDeque<(Zxid, OrderingReply)>,
     /// The committed version, for learners that need a snapshot.
     committed_tree: Tree,
-    committed_sessions: Arc<BTreeMap<SessionId, i32>>,
+    /// The uncommitted transactions that change the head's sessions, each with the session's timeout before it.
+    session_undo: VecDeque<(Zxid, SessionId, Option<i32>)>,
     /// Set if new sessions are local.
     local: Option<LocalSessions>,
     /// Whether clients may use the requests of ClickHouse's Keeper.
@@ -141,7 +142,7 @@ impl Pipeline {
         Pipeline {
             committed: data_tree.tree().zxid(),
             committed_tree: data_tree.tree().clone(),
-            committed_sessions: Arc::new(data_tree.sessions().clone()),
+            session_undo: VecDeque::new(),
             local: None,
             keeper: KeeperSupport::Everywhere,
             epoch: Epoch::default(),
@@ -222,10 +223,21 @@ impl Pipeline {
         }
     }
 
-    /// The committed state: znodes, sessions with their timeouts in ms, and ACLs.
-    pub fn committed_state(&self) -> (Tree, Arc<BTreeMap<SessionId, i32>>, Vec<AclList>) {
-        let acls = self.head.acls().iter().cloned().collect();
-        (self.committed_tree.clone(), Arc::clone(&self.committed_sessions), acls)
+    /// The committed state. Its sessions are those of the head, without the uncommitted changes.
+    pub fn committed_snapshot(&self) -> SnapshotSource {
+        let mut sessions = self.head.sessions().clone();
+        for (_, session, before_ms) in self.session_undo.iter().rev() {
+            match before_ms {
+                Some(timeout_ms) => sessions.insert(*session, *timeout_ms),
+                None => sessions.remove(session),
+            };
+        }
+        SnapshotSource {
+            tree: self.committed_tree.clone(),
+            sessions: sessions.into_iter().collect(),
+            acls: self.head.acls().iter().cloned().collect(),
+            digest_enabled: self.digests,
+        }
     }
 
     /// Deletes ephemerals without a session by closing the session again. An interrupted change of leader or an old bug
@@ -506,23 +518,18 @@ impl Pipeline {
         }
         self.settled += results.len() as u64;
         for change in results.session_changes() {
-            match change {
-                SessionChange::None => {}
-                SessionChange::Opened { session, timeout_ms, .. } => {
-                    Arc::make_mut(&mut self.committed_sessions).insert(session, timeout_ms);
-                }
-                SessionChange::Closed(session, _) => {
-                    for (_, answer) in &mut self.held {
-                        answer.end_attached(session);
-                    }
-                    self.sessions.remove(session);
-                    Arc::make_mut(&mut self.committed_sessions).remove(&session);
-                }
+            if let SessionChange::Closed(session, _) = change {
+                self.held.iter_mut().for_each(|(_, answer)| answer.end_attached(session));
+                self.sessions.remove(session);
             }
         }
         assert!(self.committed < tree.zxid(), "commits must move on");
         self.committed = tree.zxid();
         self.committed_tree = tree.clone();
+        self.session_undo.retain(|(zxid, session, before_ms)| {
+            let is_raise = || before_ms.is_some() && self.head.sessions().contains_key(session);
+            *zxid > self.committed || planted::is(Bug::SnapshotHasFirstTimeout) && is_raise()
+        });
         let due = self.held.partition_point(|(zxid, _)| *zxid <= self.committed);
         self.answers.extend(self.held.drain(..due).map(|(_, answer)| answer));
         Some(CommitBatch { results, tree })
@@ -723,6 +730,10 @@ impl Pipeline {
         asker: Requester,
         session: SessionChange,
     ) {
+        if let Txn::CreateSession { .. } | Txn::CloseSession { .. } = txn {
+            let before_ms = self.head.sessions().get(&header.session).copied();
+            self.session_undo.push_back((header.zxid, header.session, before_ms));
+        }
         let outcome = self.head.apply_found(&header, txn, found, &mut self.results.changes);
         self.accept(header, txn, &outcome, asker, session);
     }
@@ -788,6 +799,21 @@ mod tests {
             password: session::password(session).to_vec(),
         };
         pipeline.handle(now, WallMs(0), ask);
+    }
+
+    #[test]
+    fn a_snapshot_has_the_committed_sessions_and_timeouts() {
+        let (mut pipeline, session) = with_a_session();
+        pipeline.log_longer_timeout(session, 30_000, WallMs(0));
+        assert_eq!(pipeline.committed_snapshot().sessions, [(session, TIMEOUT_MS)]);
+        commit_all(&mut pipeline);
+        let open = OrderingRequest::OpenSession { cnxn: cnxn(1), timeout_ms: 5000, session: Some(SessionId(7)) };
+        pipeline.handle(Instant(0), WallMs(0), open);
+        pipeline.log_longer_timeout(session, 40_000, WallMs(0));
+        pipeline.close(session, 0, WallMs(0), Requester::default());
+        assert_eq!(pipeline.committed_snapshot().sessions, [(session, 30_000)]);
+        commit_all(&mut pipeline);
+        assert_eq!(pipeline.committed_snapshot().sessions, [(SessionId(7), 5000)]);
     }
 
     #[test]

@@ -244,14 +244,10 @@ impl LeaderState {
     }
 
     /// A snapshot of the committed state.
-    fn snapshot(&self, digest_enabled: bool) -> SnapshotSource {
+    fn snapshot(&self) -> SnapshotSource {
         match self {
-            LeaderState::Waiting(replica) => SnapshotSource::of(replica.data_tree(), digest_enabled),
-            LeaderState::Ordering(pipeline) => {
-                let (tree, sessions, acls) = pipeline.committed_state();
-                let sessions = sessions.iter().map(|(session, timeout_ms)| (*session, *timeout_ms)).collect();
-                SnapshotSource { tree, sessions, acls, digest_enabled }
-            }
+            LeaderState::Waiting(replica) => SnapshotSource::of(replica.data_tree(), replica.digests()),
+            LeaderState::Ordering(pipeline) => pipeline.committed_snapshot(),
         }
     }
 }

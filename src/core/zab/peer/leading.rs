@@ -70,7 +70,7 @@ impl Peer {
         let mut snapshots = snapshots.into_iter().peekable();
         for (place, effect) in effects.into_iter().enumerate() {
             while let Some((_, link)) = snapshots.next_if(|(before, _)| *before == place) {
-                let source = leading.state.snapshot(self.ordering.digests);
+                let source = leading.state.snapshot();
                 self.output.effects.push(Effect::SendSnapshot(link, Box::new(source)));
             }
             if let Effect::SaveEpochs(epochs) = &effect {

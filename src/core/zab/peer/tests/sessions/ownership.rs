@@ -231,6 +231,20 @@ fn a_longer_timeout_is_logged_before_the_handshake_ends() {
     }
 }
 
+#[test]
+fn a_longer_timeout_is_part_of_a_snapshot() {
+    let mut c = Cluster { history: Limits { count_min: 0, bytes_max: 0 }, ..Cluster::new(THREE) };
+    (2..=3).for_each(|id| c.start(id));
+    c.run(2);
+    c.event(3, Event::Request(OrderingRequest::OpenSession { cnxn: CNXN, timeout_ms: 4_000, session: None }));
+    c.deliver_all();
+    let session = c.servers[&3].opened[0];
+    move_to(&mut c, 3, session);
+    c.start(1);
+    settle(&mut c);
+    assert_eq!(c.servers[&1].disk.base.sessions().get(&session), Some(&30_000));
+}
+
 /// The client opens its session with 4 s, continues it with 40 s under a leader that does not log that, and pings much
 /// later than the election.
 #[test]
