@@ -31,6 +31,9 @@ const MASTER_DIALS_MAX: usize = 5;
 pub struct ObserverSettings {
     /// Whether `observerMasterPort` is set, so that followers serve observers.
     pub masters: bool,
+    /// `enableEagerACLCheck`: an observer learns only from the leader. With that key, a forwarded write without
+    /// permission ends a thread of Apache's observer master, and an observer cannot tell whose master it has.
+    pub leader_only: bool,
     /// `observer.reconnectDelayMs`: the longest pause before a round, or before connecting to the leader.
     pub reconnect_delay_ms: u64,
     /// `observer.election.DelayMs`: the longest pause between losing a master and looking for the leader.
@@ -105,6 +108,7 @@ impl Masters {
         self.follow(config);
         self.alone_since.get_or_insert(now);
         if !self.observing.masters
+            || self.observing.leader_only
             || self.order.iter().all(|server| self.is_left_out(*server, leader))
             || std::mem::take(&mut self.is_late)
         {
@@ -180,7 +184,7 @@ mod tests {
                         server.4=h:7:8:observer";
 
     fn masters(seed: u64) -> Masters {
-        Masters::new(ObserverSettings { masters: true, reconnect_delay_ms: 1000, election_delay_ms: 200, seed })
+        Masters::new(ObserverSettings { masters: true, leader_only: false, reconnect_delay_ms: 1000, election_delay_ms: 200, seed })
     }
 
     #[test]

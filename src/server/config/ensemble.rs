@@ -76,6 +76,8 @@ pub struct EnsembleConfig {
     pub read_only: bool,
     /// `observerMasterPort`: followers serve observers on this port, and observers connect to it.
     pub observer_master_port: Option<u16>,
+    /// `enableEagerACLCheck`: as an observer, this server uses no observer master.
+    pub eager_acl_check: bool,
     /// `observer.reconnectDelayMs` and `observer.election.DelayMs`: the longest pauses of an observer.
     pub observer_delays_ms: (u64, u64),
     /// `quorum.auth.*`; `None` if servers do not log in to each other.
@@ -298,6 +300,7 @@ pub(super) fn config(
             .then(|| local::Rules { upgrading: settings.is_on("localSessionsUpgradingEnabled") }),
         read_only: settings.is_on("readonlymode.enabled"),
         observer_master_port: settings.limit("observerMasterPort"),
+        eager_acl_check: settings.is_on("enableEagerACLCheck"),
         observer_delays_ms: (
             settings.limit("observer.reconnectDelayMs").unwrap_or(0),
             settings.limit("observer.election.DelayMs").unwrap_or(0),

@@ -114,6 +114,8 @@ fn observers_may_have_masters_of_their_own_and_pauses() {
     let settings = "observerMasterPort=2191\nobserver.reconnectDelayMs=70\nobserver.election.DelayMs=-1";
     let found = ensemble(&format!("{THREE}{settings}"), &[("d/myid", "1")]);
     assert_eq!((found.observer_master_port, found.observer_delays_ms), (Some(2191), (70, 0)));
+    assert!(!found.eager_acl_check);
+    assert!(ensemble(&format!("{THREE}enableEagerACLCheck=true"), &[("d/myid", "1")]).eager_acl_check);
 }
 
 #[test]

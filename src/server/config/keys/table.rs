@@ -352,7 +352,8 @@ pub(super) static PROPERTIES: &[Key] = &[
     honoured("allowSaslFailedClients", Flag, "false").does("a client continues anonymously after failed SASL"),
     honoured("authProvider.*", AUTH_PROVIDERS, "").does("adds a [scheme](security.md#authentication-providers)"),
     no_effect("serverCnxnFactory", Text, "org.apache.zookeeper.server.NIOServerCnxnFactory", SHARDS),
-    no_effect("enableEagerACLCheck", Flag, "false", "only the leader checks the ACLs for a write"),
+    in_ensemble("enableEagerACLCheck", Flag, "false")
+        .does("an observer [uses no observer master](ensembles.md#many-observers); the leader still checks all ACLs"),
     no_effect("pathStats.enabled", Flag, "false", PATH_STATS),
     no_effect("pathStats.*", Text, "", PATH_STATS),
     no_effect("traceFile", Text, "", LOGGING),

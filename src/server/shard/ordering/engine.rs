@@ -83,6 +83,7 @@ pub fn member(
         },
         observing: ObserverSettings {
             masters: ensemble.observer_master_port.is_some(),
+            leader_only: ensemble.eager_acl_check,
             reconnect_delay_ms: ensemble.observer_delays_ms.0,
             election_delay_ms: ensemble.observer_delays_ms.1,
             seed: clock.wall().0 as u64 ^ (ensemble.my_id.0 as u64).rotate_right(8),

@@ -66,6 +66,14 @@ fn observers_learn_from_followers_not_from_the_leader() {
     c.assert_agreement();
 }
 
+/// Apache's observer master does not survive a forwarded write without permission.
+#[test]
+fn with_eager_acl_checks_observers_learn_from_the_leader() {
+    let c = five_with(ObserverSettings { leader_only: true, ..ObserverSettings::default() }, false);
+    assert_eq!([master(&c, 4), master(&c, 5)], [3, 3]);
+    assert_eq!(observers(&c, 1), Some(0), "followers still serve Apache's observers");
+}
+
 /// An observer learns from servers that cannot start a later epoch for it, as a leader does for voters.
 #[test]
 fn an_observer_with_a_corrupt_epoch_still_follows() {
