@@ -243,6 +243,7 @@ impl Elections {
                     let context = detector::Context {
                         view: self.election.view(),
                         leader: (self.election.state() != ServerState::Looking).then(|| self.election.vote().leader),
+                        epoch: Epoch(self.election.vote().peer_epoch as u32),
                         is_everywhere: self.links.is_detector_everywhere(),
                     };
                     let mut effects = Vec::new();
@@ -280,7 +281,7 @@ impl Elections {
                 inputs.extend(self.links.connected().map(|to| send(to, heartbeat)));
             }
             detector::Effect::Leave(leader) => {
-                self.suspected = Some(leader);
+                self.suspected = Some(leader).filter(|leader| *leader != self.settings.my_id);
                 actions.push(Action::Report(Report::LeaderSuspected(leader)));
             }
         }

@@ -25,7 +25,7 @@ pub struct Leadership {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(i32)]
 pub enum HeartbeatKind {
-    /// From a follower to its leader.
+    /// From a follower to its leader, and to the other participants while the leader does not reply.
     Ping = 1,
     /// The reply to a ping, if all members have the detector.
     Pong = 2,

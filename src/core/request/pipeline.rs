@@ -29,10 +29,10 @@ use super::prepare::{self, Rules};
 use super::quota_log::QuotaLog;
 use super::results::{CommitBatch, EndedBy, Requester, Results, SessionChange};
 use super::throttle::{self, ConnectionThrottle};
-use super::writes::{WriteRequest, Writer};
+use super::writes::{WriteRequest, Writer, Writes};
 use crate::planted::{self, Bug};
 use crate::proto::ErrorCode;
-use crate::proto::op::WriteOp;
+use crate::proto::op::{OpCode, WriteOp};
 use crate::proto::quorum::{self, Revalidation};
 use crate::proto::txn::{LoggedTxn, Txn, TxnHeader};
 use crate::session::{self, SessionError, Sessions};
@@ -77,6 +77,8 @@ pub struct DemotedState {
     pub shown: Zxid,
     /// The results of later transactions.
     pub results: Results,
+    /// Writes among them that can be sent to the next leader, each with the zxid of its first request.
+    pub own_writes: VecDeque<(Zxid, Writes)>,
     /// The sessions of this server's clients, with their connections and their timeouts in ms.
     pub owners: Vec<(SessionId, CnxnId, i32)>,
     /// Clients that wait until they may continue their session.
@@ -103,6 +105,8 @@ pub struct Pipeline {
     proposals: Proposals,
     /// Whether other servers get the proposals too.
     shares: bool,
+    /// See [`DemotedState::own_writes`]. Empty on a standalone server.
+    own_writes: VecDeque<(Zxid, Writes)>,
     answers: Vec<OrderingReply>,
     /// Answers for learners and to each `sync` in an ensemble, with the transaction whose commit must precede them.
     answers_to_learners: Vec<(Zxid, OrderingReply)>,
@@ -157,6 +161,7 @@ impl Pipeline {
             settled: 0,
             proposals: Proposals::default(),
             shares: false,
+            own_writes: VecDeque::new(),
             answers: Vec::new(),
             answers_to_learners: Vec::new(),
             containers: ContainerManager::new(containers, now),
@@ -214,6 +219,7 @@ impl Pipeline {
         DemotedState {
             shown: self.committed,
             results,
+            own_writes: self.own_writes,
             owners: self.sessions.owners().filter(|(_, cnxn, _)| !cnxn.is_learner()).collect(),
             attaching: self.held.iter().filter_map(attaching).collect(),
             local: self.local,
@@ -320,7 +326,7 @@ impl Pipeline {
     /// Takes in what a client shard asks.
     pub fn handle(&mut self, now: Instant, wall: WallMs, ask: OrderingRequest) {
         match ask {
-            OrderingRequest::Writes(writes) => writes.iter().for_each(|request| self.write(now, wall, request)),
+            OrderingRequest::Writes(writes) => self.write_all(now, wall, writes),
             // Learners have checked their own new connections.
             OrderingRequest::OpenSession { cnxn, session: None, .. } if !self.throttle.admits(now, true) => {
                 self.answers.push(OrderingReply::Throttled(cnxn));
@@ -393,7 +399,8 @@ impl Pipeline {
             }
             OrderingRequest::Sync { cnxn, .. } => self.answer_once_committed(OrderingReply::Synced(cnxn)),
             OrderingRequest::TouchedElsewhere(touched) => self.renegotiate(now, touched),
-            OrderingRequest::Gone(_) | OrderingRequest::Lease(_) => {}
+            OrderingRequest::Gone(cnxn) => self.own_writes.retain(|(_, writes)| writes.writer.cnxn != cnxn),
+            OrderingRequest::Lease(_) => {}
             OrderingRequest::Touch(touched) => {
                 for (session, heard) in touched {
                     self.sessions.touch(session, heard);
@@ -526,6 +533,7 @@ impl Pipeline {
         assert!(self.committed < tree.zxid(), "commits must move on");
         self.committed = tree.zxid();
         self.committed_tree = tree.clone();
+        while self.own_writes.pop_front_if(|(first, _)| *first <= self.committed).is_some() {}
         self.session_undo.retain(|(zxid, session, before_ms)| {
             let is_raise = || before_ms.is_some() && self.head.sessions().contains_key(session);
             *zxid > self.committed || planted::is(Bug::SnapshotHasFirstTimeout) && is_raise()
@@ -559,6 +567,18 @@ impl Pipeline {
             self.answers.push(answer);
         } else {
             self.held.push_back((self.head.tree().zxid(), answer));
+        }
+    }
+
+    /// Orders writes. A leader keeps those of its own clients until their commit, if each is one transaction on znodes.
+    fn write_all(&mut self, now: Instant, wall: WallMs, writes: Writes) {
+        let Writer { cnxn, session, .. } = writes.writer;
+        let is_own = self.shares && !cnxn.is_learner() && !self.is_local(session);
+        let first = self.next_zxid();
+        writes.iter().for_each(|request| self.write(now, wall, request));
+        let is_ordered = || self.next_zxid().0 - first.0 == writes.count() as i64;
+        if is_own && is_ordered() && writes.first_op().is_some_and(OpCode::writes_znodes) {
+            self.own_writes.push_back((first, writes));
         }
     }
 

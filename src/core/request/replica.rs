@@ -119,6 +119,23 @@ struct Waiting {
     then: Vec<OrderingReply>,
 }
 
+impl Waiting {
+    /// A request for the leader, which has not got it yet.
+    fn new(place: u64, cnxn: CnxnId, request: ForwardedRequest, ids: Arc<Vec<Id>>, capture: bool) -> Waiting {
+        Waiting {
+            place,
+            cnxn,
+            request,
+            ids,
+            capture,
+            is_forwarded: false,
+            is_fence: false,
+            own: None,
+            then: Vec::new(),
+        }
+    }
+}
+
 /// A client that wants to continue its session.
 struct Revalidating {
     place: u64,
@@ -533,17 +550,7 @@ impl Replica {
         if own.is_some() {
             let place = self.next_place();
             let queue = self.waiting.entry(session).or_default();
-            queue.push_back(Waiting {
-                place,
-                cnxn,
-                request,
-                ids,
-                capture,
-                is_forwarded: false,
-                is_fence: false,
-                own,
-                then: Vec::new(),
-            });
+            queue.push_back(Waiting { own, ..Waiting::new(place, cnxn, request, ids, capture) });
             if queue.len() == 1 && self.serves() {
                 self.answer_own(session);
             }
@@ -585,8 +592,7 @@ impl Replica {
         if is_forwarded {
             self.forwards.push(Forward::Request(request.clone(), Arc::clone(&ids)));
         }
-        let waiting =
-            Waiting { place, cnxn, request, ids, capture, is_forwarded, is_fence: false, own: None, then: Vec::new() };
+        let waiting = Waiting { is_forwarded, ..Waiting::new(place, cnxn, request, ids, capture) };
         self.waiting.entry(session).or_default().push_back(waiting);
         if !is_forwarded {
             self.reacquire(session);

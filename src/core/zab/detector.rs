@@ -13,7 +13,11 @@
 //! ```
 //!
 //! A server leaves only when a quorum suspects the leader or does not follow it. Observers send no pings, and leave
-//! with the others.
+//! with the others, and the leader steps down.
+//!
+//! Silence says something about the leader only while the network works. So a follower that misses replies also pings
+//! the other participants. If no quorum of them replies either, it is cut off itself, and suspects nobody. Afterwards
+//! the leader gets as long again, because TCP doubles its pauses and each connection resumes at another time.
 //!
 //! A suspicion was false if the leader replies within one more timeout. That doubles the timeout for a while.
 //!
@@ -23,9 +27,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::quorum::QuorumView;
 use crate::proto::heartbeat::{Heartbeat, HeartbeatKind, Leadership};
-use crate::types::{Instant, ServerId};
+use crate::types::{Epoch, Instant, ServerId};
 
 const PINGS_PER_TIMEOUT: u64 = 10;
+/// From this unanswered ping on, a follower pings the other participants too.
+const PROBE_FROM_PING: u64 = 3;
+/// A participant that has not replied during so many pings is unreachable. With [`PROBE_FROM_PING`], that is known
+/// before the timeout ends.
+const UNREACHABLE_PINGS: u64 = 6;
 /// Shortest interval of pings. A shorter timeout is raised to ten of them.
 const INTERVAL_MS_MIN: u64 = 10;
 /// The suspicion of another server counts for this many intervals. It is repeated in each.
@@ -53,7 +62,7 @@ pub enum Effect {
     Send(ServerId, Heartbeat),
     /// Send this to all connected servers.
     Broadcast(Heartbeat),
-    /// A quorum suspects this leader, so this server must look for another one.
+    /// A quorum suspects this leader, so this server must look for another one. It may be this server.
     Leave(ServerId),
 }
 
@@ -63,6 +72,8 @@ pub struct Context<'a> {
     pub view: &'a QuorumView,
     /// The result of the last election, or `None` during one.
     pub leader: Option<ServerId>,
+    /// The epoch of that leader, once it is established.
+    pub epoch: Epoch,
     /// Whether no server is known to lack the detector. Such a server would stay with a replaced leader for
     /// `syncLimit`, and the sessions of its connected clients could expire meanwhile.
     pub is_everywhere: bool,
@@ -91,6 +102,10 @@ struct Monitor {
     last_reply: Option<HeartbeatKind>,
     /// Pings since the last reply. `None` until the leader has replied that all members have the detector.
     unanswered: Option<u64>,
+    /// The value of `unanswered` at the last reply of each other participant.
+    reached: BTreeMap<ServerId, u64>,
+    /// So many unanswered pings prove nothing, because this server was cut off.
+    excused: u64,
     /// The other participants that suspect the leader or do not follow it, and until when that counts.
     suspicions: BTreeMap<ServerId, Instant>,
 }
@@ -120,6 +135,8 @@ impl Detector {
                     ping_at: now,
                     last_reply: None,
                     unanswered: None,
+                    reached: BTreeMap::new(),
+                    excused: 0,
                     suspicions: BTreeMap::new(),
                 });
             }
@@ -141,13 +158,26 @@ impl Detector {
         }
         let about = monitor.leadership;
         effects.push(Effect::Send(about.leader, Heartbeat { kind: HeartbeatKind::Ping, about }));
-        let Some(unanswered) = &mut monitor.unanswered else { return };
-        *unanswered += 1;
-        if *unanswered == pings_max + 1 {
+        let Some(unanswered) = monitor.unanswered.map(|before| before + 1) else { return };
+        monitor.unanswered = Some(unanswered);
+        if unanswered >= PROBE_FROM_PING {
+            let others: Vec<ServerId> = view.voters().into_iter().filter(|id| *id != about.leader).collect();
+            let is_reachable = |id: &ServerId| {
+                *id == self.my_id
+                    || unanswered - monitor.reached.get(id).unwrap_or(&PROBE_FROM_PING) < UNREACHABLE_PINGS
+            };
+            if !view.contains_quorum(&others.iter().copied().filter(is_reachable).collect()) {
+                monitor.excused = 2 * unanswered + PROBE_FROM_PING;
+            }
+            let probe = |id| Effect::Send(id, Heartbeat { kind: HeartbeatKind::Ping, about });
+            effects.extend(others.into_iter().filter(|id| *id != self.my_id).map(probe));
+        }
+        let pings_max = pings_max.max(monitor.excused);
+        if unanswered == pings_max + 1 {
             tracing::warn!("The leader, server {}, has not replied to heartbeats for {timeout_ms} ms", about.leader);
             self.suspected = Some((about, now.after_ms(timeout_ms)));
         }
-        if *unanswered > pings_max {
+        if unanswered > pings_max {
             effects.push(Effect::Broadcast(Heartbeat { kind: HeartbeatKind::Suspect, about }));
             self.leave_if_agreed(now, view, effects);
         }
@@ -158,7 +188,7 @@ impl Detector {
         now: Instant,
         from: ServerId,
         Heartbeat { kind, about }: Heartbeat,
-        Context { view, leader, is_everywhere }: Context<'_>,
+        Context { view, leader, epoch, is_everywhere }: Context<'_>,
         effects: &mut Vec<Effect>,
     ) {
         let monitor = self.monitor.as_mut().filter(|monitor| monitor.leadership == about && view.is_voter(from));
@@ -173,6 +203,9 @@ impl Detector {
                 }
                 self.adapt_timeout(now, about);
             }
+            (HeartbeatKind::Pong | HeartbeatKind::PongDisabled, Some(monitor)) => {
+                monitor.reached.extend(monitor.unanswered.map(|unanswered| (from, unanswered)));
+            }
             (HeartbeatKind::Suspect | HeartbeatKind::NotFollowing, Some(monitor)) => {
                 monitor.suspicions.insert(from, now.after_ms(SUSPICION_INTERVALS * self.interval_ms));
                 self.leave_if_agreed(now, view, effects);
@@ -181,6 +214,10 @@ impl Detector {
                 effects.push(Effect::Send(from, Heartbeat { kind: HeartbeatKind::NotFollowing, about }));
             }
             (HeartbeatKind::Replace, Some(_)) => self.leave(about, effects),
+            (HeartbeatKind::Replace, None) => {
+                let is_about_me = leader == Some(self.my_id) && about == Leadership { leader: self.my_id, epoch };
+                effects.extend((is_about_me && view.is_voter(from)).then_some(Effect::Leave(self.my_id)));
+            }
             _ => {}
         }
     }
@@ -198,7 +235,8 @@ impl Detector {
     fn leave_if_agreed(&mut self, now: Instant, view: &QuorumView, effects: &mut Vec<Effect>) {
         let Some(monitor) = &self.monitor else { return };
         let others = monitor.suspicions.iter().filter(|(_, until)| now <= **until).map(|(id, _)| *id);
-        let own = monitor.unanswered.is_some_and(|pings| pings > self.pings_max()).then_some(self.my_id);
+        let own =
+            monitor.unanswered.is_some_and(|pings| pings > self.pings_max().max(monitor.excused)).then_some(self.my_id);
         if view.contains_quorum(&others.chain(own).collect::<BTreeSet<_>>()) {
             self.leave(monitor.leadership, effects);
         }
@@ -223,6 +261,8 @@ impl Detector {
 impl Monitor {
     fn on_reply(&mut self, kind: HeartbeatKind) {
         self.unanswered = (kind == HeartbeatKind::Pong).then_some(0);
+        self.reached.clear();
+        self.excused = 0;
         if self.last_reply.replace(kind) == Some(kind) {
             return;
         }

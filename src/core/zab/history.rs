@@ -196,6 +196,15 @@ impl History {
         }
     }
 
+    /// TRUNC for a learner whose log goes beyond the end of its last epoch here, as that of a replaced leader does. An
+    /// epoch has one leader and no gaps, so the learner has the last transaction that this history has of it, and the
+    /// same ones before. Epoch 0 is that of standalone servers, and proves nothing.
+    pub fn plan_across_epochs(&self, last: Zxid) -> Option<SyncPlan> {
+        let is_common = |end: &Zxid| self.base <= *end && *end < last && end.epoch() > 0 && end.counter() > 0;
+        let to = self.last_of(Epoch(last.epoch())).filter(is_common).filter(|_| last.counter() < u32::MAX)?;
+        Some(SyncPlan::Trunc { to, from: self.entries.partition_point(|(zxid, _)| *zxid <= to) })
+    }
+
     /// Whether `last` is part of this history, and `log` has all that follows it, within the size limit.
     fn is_stored(&self, log: StoredLog, last: Zxid) -> bool {
         let is_there = last >= log.after && self.base <= log.durable;
@@ -302,6 +311,15 @@ mod tests {
             "the very first election"
         );
         assert_eq!(History::new(z(3, 7), Limits::default()).plan(Zxid::ZERO), SyncPlan::Snap, "a fresh learner");
+    }
+
+    #[test]
+    fn a_log_is_cut_at_the_end_of_an_epoch_only_if_it_has_that_transaction() {
+        let h = history(&[z(0, 5), z(1, 1), z(1, 2), z(3, 1)]);
+        assert_eq!(h.plan_across_epochs(z(1, 3)), Some(SyncPlan::Trunc { to: z(1, 2), from: 3 }));
+        for last in [z(0, 6), z(1, 2), z(2, 1), z(1, 0xffff_ffff)] {
+            assert_eq!(h.plan_across_epochs(last), None, "{last}");
+        }
     }
 
     /// As `LearnerHandler.syncFollower` does it, except that it never leads to a TRUNC, because epochs have no gaps.

@@ -184,7 +184,13 @@ mod tests {
                         server.4=h:7:8:observer";
 
     fn masters(seed: u64) -> Masters {
-        Masters::new(ObserverSettings { masters: true, leader_only: false, reconnect_delay_ms: 1000, election_delay_ms: 200, seed })
+        Masters::new(ObserverSettings {
+            masters: true,
+            leader_only: false,
+            reconnect_delay_ms: 1000,
+            election_delay_ms: 200,
+            seed,
+        })
     }
 
     #[test]

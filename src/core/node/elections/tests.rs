@@ -195,6 +195,43 @@ fn a_minority_does_not_leave() {
     assert_eq!(ensemble.departures(), 0);
 }
 
+/// The connections to the leader resume last, as after TCP's backoff.
+#[test]
+fn a_blackout_that_is_over_causes_no_election() {
+    for voters in [3, 5] {
+        for blackout_ms in [700, 1000, 3000] {
+            let mut ensemble = Ensemble::new(voters, None);
+            ensemble.cuts = (1..=voters).flat_map(|from| (1..=voters).map(move |to| (from, to))).collect();
+            ensemble.run(blackout_ms);
+            ensemble.cuts.retain(|(from, to)| *from == voters || *to == voters);
+            ensemble.run(blackout_ms);
+            ensemble.cuts.clear();
+            ensemble.run(2000);
+            assert_eq!(ensemble.departures(), 0, "{voters} voters, {blackout_ms} ms");
+            ensemble.server(voters).is_paused = true;
+            ensemble.assert_replaced(voters, FAILOVER_MS);
+        }
+    }
+}
+
+#[test]
+fn a_leader_that_stays_silent_after_a_blackout_is_replaced() {
+    let mut ensemble = Ensemble::new(3, None);
+    ensemble.server(3).is_paused = true;
+    ensemble.cuts.extend([(1, 2), (2, 1)]);
+    ensemble.run(1000);
+    ensemble.cuts.clear();
+    ensemble.assert_replaced(3, 1000 + FAILOVER_MS);
+}
+
+#[test]
+fn a_replaced_leader_follows_as_soon_as_it_returns() {
+    let mut ensemble = Ensemble::new(3, None);
+    ensemble.pause(&[3], 1000);
+    ensemble.run(50);
+    assert_eq!(ensemble.leader_of(3), Some(2));
+}
+
 #[test]
 fn a_server_without_a_leader_counts_for_the_quorum() {
     let mut ensemble = Ensemble::new(3, None);

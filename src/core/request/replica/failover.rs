@@ -13,12 +13,13 @@
 //! So each request is applied exactly once, and gets its result. If its transaction is in that history, the result is
 //! there too. Otherwise it can never be committed, and the request goes to the next leader.
 //!
-//! A leader that steps down keeps its clients in the same way ([`Replica::of_leader`]), but not their requests. So if a
-//! transaction of its own is rolled back, it closes the connection of the client that waits for the result.
+//! A leader that steps down keeps its clients in the same way ([`Replica::of_leader`]), and their writes of znodes.
+//! If the transaction of another request is rolled back, it closes the connection that waits for the result.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use super::{ClientsState, Forward, Replica, Revalidating, Syncing, Waiting, create_session};
+use super::{ClientsState, Forward, Replica, Revalidating, Syncing, Waiting, create_session, is_harmless};
 use crate::planted::{self, Bug};
 use crate::proto::keeper::Dialect;
 use crate::proto::op::{OpCode, WriteOp};
@@ -30,6 +31,7 @@ use crate::request::messages::{OrderingReply, OrderingRequest};
 use crate::request::pipeline::DemotedState;
 use crate::request::recent_changes::Backlog;
 use crate::request::results::{CommitBatch, SessionChange};
+use crate::request::writes::{WriteRequest, Writer, Writes};
 use crate::session;
 use crate::tree::DataTree;
 use crate::types::{CnxnId, Instant, SessionId, Zxid};
@@ -91,7 +93,8 @@ impl Replica {
 
     /// The state of a server that has led, with its clients. `syncs` are those that wait for the answer to a `sync`.
     pub fn of_leader(demoted: DemotedState, syncs: impl IntoIterator<Item = CnxnId>, digests: bool) -> Replica {
-        let DemotedState { data_tree, shown, results, owners, attaching, local, next_session, answers } = demoted;
+        let DemotedState { data_tree, shown, results, own_writes, owners, attaching, local, next_session, answers } =
+            demoted;
         let held = FailoverState { led_until: data_tree.tree().zxid(), ..FailoverState::after(shown) };
         let mut replica = Replica { local, answers, results, ..Replica::new(data_tree, digests) };
         (replica.audience, replica.next_session) = (ClientsState::Held(held), next_session.0);
@@ -101,6 +104,9 @@ impl Replica {
             replica.owners.insert(*session, *cnxn);
             replica.renegotiated.insert(*session, *timeout_ms);
         }
+        // Only an owner is closed by a later fence.
+        let of_owners = own_writes.iter().filter(|(_, writes)| session_of.contains_key(&writes.writer.cnxn));
+        of_owners.for_each(|(first, writes)| replica.keep_ordered(*first, writes));
         for cnxn in attaching {
             match session_of.get(&cnxn) {
                 Some((session, timeout_ms)) => replica.attach(cnxn, *session, *timeout_ms),
@@ -119,6 +125,19 @@ impl Replica {
         }
         replica.limit_held();
         replica
+    }
+
+    /// Keeps writes that this server has ordered as leader, from the transaction `first` on, as if it had forwarded
+    /// them.
+    fn keep_ordered(&mut self, first: Zxid, writes: &Writes) {
+        for (zxid, WriteRequest { writer, sent, capture, .. }) in (first.0..).map(Zxid).zip(writes.iter()) {
+            let &Writer { cnxn, session, ref ids, .. } = writer;
+            let request = ForwardedRequest { session, cxid: sent.xid, op: sent.op, body: writes.keep(sent.body) };
+            if is_harmless(&request) {
+                let waiting = Waiting::new(self.next_place(), cnxn, request, Arc::clone(ids), capture);
+                self.settled(zxid, Waiting { is_forwarded: true, ..waiting });
+            }
+        }
     }
 
     /// Takes over a request that this server has not ordered as leader. A `sync` that it had forwarded to an earlier
@@ -167,12 +186,15 @@ impl Replica {
         let (last, newest) = (data_tree.tree().zxid(), self.committed());
         match &mut self.audience {
             ClientsState::Held(held) if held.shown <= last && last <= newest => {
-                while let Some((_, waiting)) = held.settled.pop_if(|(at, _)| *at > last) {
+                let mut repeated = BTreeSet::new();
+                while let Some((at, waiting)) = held.settled.pop_if(|(at, _)| *at > last) {
+                    repeated.insert((at, Some((waiting.cnxn, waiting.request.cxid))));
                     self.waiting.entry(waiting.request.session).or_default().push_front(waiting);
                 }
                 let led_until = held.led_until;
                 let lost = self.results.split_after(last);
-                let own = lost.iter().filter(|commit| commit.zxid <= led_until).filter_map(|commit| commit.to);
+                let own = lost.iter().filter(|it| it.zxid <= led_until && !repeated.contains(&(it.zxid, it.to)));
+                let own = own.filter_map(|commit| commit.to);
                 let clients = own.map(|(cnxn, _)| cnxn).filter(|cnxn| !cnxn.is_learner()).collect();
                 self.data_tree = data_tree;
                 self.close(&clients);

@@ -95,7 +95,12 @@ impl Leader {
             *acked = given.min(*acked);
         }
         let SyncSources { history, visible, stored, .. } = past;
-        let plan = if keeps_all { history.plan(newest) } else { history.plan_with(stored, last) };
+        let plan = match history.plan_across_epochs(last) {
+            _ if keeps_all => history.plan(newest),
+            // Apache's learners do not check the result of a TRUNC.
+            Some(plan) if self.learner(link).knows_handover => plan,
+            _ => history.plan_with(stored, last),
+        };
         tracing::info!(
             "Synchronizing with Learner sid: {} peerLastZxid={last} lastProcessedZxid={newest}: {plan}",
             sid.0

@@ -35,9 +35,11 @@ impl Peer {
         }
     }
 
-    /// Leaves the leader, unless this server has left it since the report.
+    /// Leaves the leader or steps down, unless the role has ended since the report.
     pub(super) fn on_leader_suspected(&mut self, leader: ServerId) {
-        if matches!(&self.role, Role::Following(following) if following.learner.leader() == leader) {
+        if leader == self.settings.id && self.leader().is_some() {
+            self.end_role("a quorum has got no heartbeats from this server, and replaces it");
+        } else if matches!(&self.role, Role::Following(following) if following.learner.leader() == leader) {
             self.end_role(&format!("a quorum gets no heartbeats from the leader, server {leader}"));
         }
     }

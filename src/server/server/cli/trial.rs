@@ -170,7 +170,8 @@ fn free_ports() -> io::Result<[u16; 2]> {
 /// What the trial is going to do.
 fn plan(members: &QuorumVerifier, own: &Observer<'_>, config: &Config, duration: Option<Duration>) -> String {
     let ids: Vec<String> = members.members().map(|member| member.id.to_string()).collect();
-    let has_masters = config.ensemble.as_ref().is_some_and(|it| it.observer_master_port.is_some() && !it.eager_acl_check);
+    let has_masters =
+        config.ensemble.as_ref().is_some_and(|it| it.observer_master_port.is_some() && !it.eager_acl_check);
     let source = if has_masters { "A follower" } else { "The leader" };
     let clients = match own.clients {
         Some(address) => format!("It never votes. It serves clients at {address}, whose writes reach the ensemble."),

@@ -424,9 +424,9 @@ fn a_leader_that_leads_again_keeps_its_clients() {
     c.assert_agreement();
 }
 
-/// Its last write is cut from the log, and the server has not kept the request.
+/// Its last write is cut from the log.
 #[test]
-fn a_leader_that_follows_keeps_clients_whose_results_are_known() {
+fn a_leader_that_follows_sends_its_lost_writes_to_the_next() {
     let (mut c, _) = a_leader_loses_its_followers();
     c.cut = BTreeSet::from([(1, 3), (2, 3), (3, 1), (3, 2)]);
     [1, 2].into_iter().for_each(|id| c.start(id));
@@ -434,10 +434,81 @@ fn a_leader_that_follows_keeps_clients_whose_results_are_known() {
     c.cut.clear();
     settle(&mut c);
     assert_eq!((c.leader(), c.modes()[2]), (2, (3, Some(Mode::Following))));
-    assert_eq!((results(&c, 3), c.servers[&3].unserved), (vec![], 0), "the other client stays");
-    let closed: Vec<&OrderingReply> =
-        c.servers[&3].answers.iter().filter(|it| matches!(it, OrderingReply::Close(_))).collect();
-    assert!(matches!(closed[..], [OrderingReply::Close(CNXN)]), "{closed:?}");
-    c.assert_everywhere("/a", false);
+    assert_eq!((results(&c, 3), c.servers[&3].unserved), (vec![(1, true), (2, true)], 0));
+    assert!(!has_closed(&c, 3));
+    c.assert_everywhere("/a", true);
     c.assert_agreement();
+}
+
+fn has_closed(c: &Cluster, id: i64) -> bool {
+    c.servers[&id].answers.iter().any(|answer| matches!(answer, OrderingReply::Close(CNXN)))
+}
+
+/// Server 3 is cut off, and orders what its client asks. The others replace it and commit more. Then it hears of that.
+fn a_leader_is_falsely_suspected(
+    ask: impl Fn(&mut Cluster, SessionId),
+    meanwhile: impl Fn(&mut Cluster, SessionId),
+) -> Cluster {
+    let mut c = Cluster::three();
+    c.run(2);
+    let session = c.open_session(3);
+    c.cut.extend([(3, 1), (3, 2)]);
+    ask(&mut c, session);
+    c.deliver_all();
+    let serving = c.server(3).serving.take();
+    [1, 2].into_iter().for_each(|id| c.event(id, Event::LeaderSuspected(ServerId(3))));
+    c.hang_up();
+    c.cut.clear();
+    settle(&mut c);
+    c.write(1, "/meanwhile");
+    meanwhile(&mut c, session);
+    c.server(3).serving = serving;
+    c.event(3, Event::LeaderSuspected(ServerId(3)));
+    settle(&mut c);
+    assert_eq!((c.leader(), c.modes()[2], c.servers[&3].unserved), (2, (3, Some(Mode::Following)), 0));
+    c.assert_agreement();
+    c
+}
+
+fn two_writes(c: &mut Cluster, session: SessionId) {
+    c.create(3, session, 1, "/a");
+    c.create(3, session, 2, "/a/b");
+}
+
+#[test]
+fn a_falsely_suspected_leader_keeps_its_clients_and_their_writes() {
+    let c = a_leader_is_falsely_suspected(two_writes, |_, _| {});
+    assert_eq!((results(&c, 3), has_closed(&c, 3)), (vec![(1, true), (2, true)], false));
+}
+
+#[test]
+fn a_replaced_leader_repeats_no_write_of_a_client_that_has_left() {
+    let moves = |c: &mut Cluster, session| {
+        let password = crate::session::password(session).to_vec();
+        c.event(1, Event::Request(OrderingRequest::Attach { cnxn: CNXN, session, timeout_ms: 30_000, password }));
+        c.deliver_all();
+    };
+    a_leader_is_falsely_suspected(two_writes, moves).assert_everywhere("/a", false);
+    // Its tail has the move, so the history tells it nothing about the old connection.
+    let moves_at_once = |c: &mut Cluster, session| {
+        two_writes(c, session);
+        let link = *c.links.iter().find(|(_, link)| link.learner == 1).unwrap().0;
+        let data = quorum::Revalidation { session, timeout_ms: 30_000, sends_fence: true }.encode();
+        c.event(3, Event::Packet(link, Packet::with(PacketKind::Revalidate, Zxid(-1), data)));
+    };
+    assert!(has_closed(&a_leader_is_falsely_suspected(moves_at_once, moves), 3));
+    let leaves = |c: &mut Cluster, _| c.event(3, Event::Request(OrderingRequest::Gone(CNXN)));
+    a_leader_is_falsely_suspected(two_writes, leaves).assert_everywhere("/a", false);
+}
+
+/// A request that Apache's leader cannot read is not sent on, and no later write may overtake it.
+#[test]
+fn a_replaced_leader_closes_a_connection_whose_request_it_cannot_repeat() {
+    let ask = |c: &mut Cluster, session| {
+        c.ask(3, session, 1, OpCode::Create, &[]);
+        c.create(3, session, 2, "/a");
+    };
+    let c = a_leader_is_falsely_suspected(ask, |_, _| {});
+    assert_eq!((results(&c, 3), has_closed(&c, 3)), (vec![], true));
+    c.assert_everywhere("/a", false);
 }
