@@ -139,7 +139,7 @@ impl Sessions {
     /// sessions of dead clients would live longer than with Apache: the report may come just after the begin of a tick.
     ///
     /// A client of this server keeps the timeout that it has negotiated here, because its lease depends on it. A report
-    /// about it is late, and comes from the server that it has left.
+    /// about it is late, and comes from the server that it has left. A lease there depends on the reported timeout.
     pub fn renegotiate(&mut self, id: SessionId, timeout_ms: i32, now: Instant) {
         if let Some(session) = self.live.get_mut(&id)
             && timeout_ms > 0
@@ -147,7 +147,7 @@ impl Sessions {
         {
             session.timeout_ms = timeout_ms as u64;
         }
-        self.touch_in_steps(id, now, self.tick_ms.div_ceil(2));
+        self.touch_in_steps(id, now, self.tick_ms.div_ceil(2), timeout_ms.max(0) as u64);
     }
 
     /// Whether the session exists, closing or not.
@@ -185,13 +185,13 @@ impl Sessions {
 
     /// Records a sign of life at `heard`. Ignores unknown and closing sessions.
     pub fn touch(&mut self, id: SessionId, heard: Instant) {
-        self.touch_in_steps(id, heard, self.tick_ms);
+        self.touch_in_steps(id, heard, self.tick_ms, 0);
     }
 
-    fn touch_in_steps(&mut self, id: SessionId, heard: Instant, step_ms: u64) {
+    fn touch_in_steps(&mut self, id: SessionId, heard: Instant, step_ms: u64, reported_ms: u64) {
         let Some(session) = self.live.get_mut(&id).filter(|session| !session.closing) else { return };
         session.spared = false;
-        let expires = deadline(step_ms, heard, session.timeout_ms.max(self.timeout_ms_min));
+        let expires = deadline(step_ms, heard, session.timeout_ms.max(reported_ms).max(self.timeout_ms_min));
         if expires > session.expires {
             self.move_to(id, expires);
         }
@@ -415,6 +415,14 @@ mod tests {
         s.touch(SessionId(1), Instant(15_000));
         assert_eq!(s.expire(Instant(35_000)), []);
         assert_eq!(s.timeout_ms(SessionId(1)), Some(20_000));
+    }
+
+    #[test]
+    fn a_late_report_counts_with_its_own_timeout() {
+        let mut s = sessions();
+        s.insert(SessionId(1), 5000, Some(CNXN), Instant(1000));
+        s.renegotiate(SessionId(1), 20_000, Instant(3000));
+        assert_eq!(s.buckets().map(|(deadline, _)| deadline).collect::<Vec<_>>(), [Instant(24_000)]);
     }
 
     #[test]

@@ -5,12 +5,10 @@ use super::close_reason::CloseReason;
 use super::state::{Pending, Phase};
 use super::{Cnxns, Counters};
 use crate::planted::{self, Bug};
-use crate::proto::client::ConnectResponse;
 use crate::proto::keeper::Dialect;
 use crate::proto::op::OpCode;
 use crate::request::messages::OrderingReply;
 use crate::request::results::{CommitBatch, Committed, Results, SessionChange};
-use crate::session;
 use crate::tree::watch::Slot;
 use crate::tree::{Change, Tree};
 use crate::types::{CnxnId, Instant, Zxid};
@@ -99,21 +97,7 @@ impl Cnxns {
     /// Handles an answer of the ordering shard outside the order of commits.
     pub fn answer(&mut self, now: Instant, answer: &OrderingReply) {
         match answer {
-            OrderingReply::Attached { cnxn, session } => {
-                let Some(found) = self.get_mut(*cnxn) else { return };
-                let Phase::Shaking { timeout_ms, read_only } = found.phase else { return };
-                match session {
-                    Some(session) => {
-                        self.establish(now, *cnxn, *session, session::password(*session), timeout_ms, read_only);
-                        self.journal_established(now, *cnxn, false);
-                    }
-                    None => {
-                        found.put_frame(|out| ConnectResponse::invalid(read_only).encode(out));
-                        found.close(CloseReason::InvalidSession);
-                        self.ready.push(cnxn.slot);
-                    }
-                }
-            }
+            OrderingReply::Attached { cnxn, session } => self.attached(now, *cnxn, *session),
             OrderingReply::Synced(cnxn) => {
                 let Some(found) = self.get_mut(*cnxn) else { return };
                 if let Some(rest) = found.overtaken_syncs.checked_sub(1) {
@@ -135,6 +119,7 @@ impl Cnxns {
             }
             OrderingReply::Throttled(cnxn) => self.close(*cnxn, CloseReason::Throttled),
             OrderingReply::Close(cnxn) => self.close(*cnxn, CloseReason::SessionMoved),
+            OrderingReply::Moved(cnxn) => self.moved(*cnxn),
             OrderingReply::Ended(cnxn) => self.close(*cnxn, CloseReason::SessionClosed),
             OrderingReply::TryAnother(cnxn) => self.close(*cnxn, CloseReason::SessionInReadOnlyMode),
             OrderingReply::NoRoom(cnxn) => self.close(*cnxn, CloseReason::NoAnswer),
@@ -143,6 +128,7 @@ impl Cnxns {
                 let timeout_ms = u32::try_from(*timeout_ms).ok();
                 self.get_mut(*cnxn).into_iter().for_each(|cnxn| cnxn.lease.first_timeout_ms = timeout_ms);
             }
+            OrderingReply::Revalidated { cnxn, session, valid: true } => self.revalidated(*cnxn, *session),
             OrderingReply::Revalidated { .. } => {}
         }
     }

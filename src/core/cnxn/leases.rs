@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use super::Cnxns;
 use super::close_reason::CloseReason;
-use super::state::{Cnxn, Lease, Pending};
+use super::state::{Cnxn, Lease, Pending, Reconnect};
 use crate::planted::{self, Bug};
 use crate::request::lease::{Grantor, LeaseGrant, LeaseRequest, TIMEOUT_MS_MIN};
 use crate::request::messages::OrderingRequest;
@@ -33,10 +33,11 @@ impl Leases {
         if cnxn.session().is_none() || cnxn.abort || planted::is(Bug::LeaseIgnored) {
             return None;
         }
-        let Lease { confirmed, first_timeout_ms, .. } = cnxn.lease;
+        let Lease { confirmed, first_timeout_ms, is_last, .. } = cnxn.lease;
         let is_over = |since: Instant, timeout_ms: u64| now.since_ms(since) >= self.grantor.lease_ms(timeout_ms);
         if is_over(confirmed, cnxn.timeout_ms()) {
-            return Some(if cnxn.heard > confirmed { CloseReason::LeaseExpired } else { CloseReason::Silent });
+            let reason = if cnxn.heard > confirmed { CloseReason::LeaseExpired } else { CloseReason::Silent };
+            return Some(if is_last { CloseReason::SessionMoved } else { reason });
         }
         let may_have_new_leader = first_timeout_ms.is_some_and(|ms| is_over(confirmed.max(self.granted_at), ms.into()));
         let is_closed_at_apache = match self.grantor {
@@ -91,10 +92,18 @@ impl Cnxns {
         self.check_leases(now);
         let is_open = |cnxn: &Cnxn| cnxn.session().is_some() && !cnxn.abort;
         let is_due = |cnxn: &Cnxn| is_open(cnxn) && self.leases.is_due(now, cnxn);
-        if self.held.is_some() || self.leases.requests.len() >= REQUESTS_MAX || !self.slots.iter().any(is_due) {
+        let needs_request =
+            |cnxn: &Cnxn| is_due(cnxn) || cnxn.has_slow_handshake(now) && matches!(cnxn.reconnect, Reconnect::Valid(_));
+        if self.held.is_some() || self.leases.requests.len() >= REQUESTS_MAX || !self.slots.iter().any(needs_request) {
             return;
         }
         let mut touches = Vec::new();
+        for cnxn in self.slots.iter_mut().filter(|cnxn| cnxn.has_slow_handshake(now)) {
+            if let Reconnect::Valid(session) = cnxn.reconnect {
+                cnxn.reconnect = Reconnect::Leasing(session);
+                touches.push((cnxn.id, cnxn.lease.confirmed));
+            }
+        }
         for cnxn in self.slots.iter_mut().filter(|cnxn| is_open(cnxn) && cnxn.heard > cnxn.lease.requested) {
             cnxn.lease.requested = cnxn.heard;
             touches.push((cnxn.id, cnxn.heard));
@@ -111,7 +120,9 @@ impl Cnxns {
         while let Some((at, touches)) = self.leases.requests.pop_front_if(|(at, _)| *at <= request.at) {
             self.leases.granted_at = at;
             for (id, heard) in touches {
-                self.get_mut(id).into_iter().for_each(|cnxn| cnxn.lease.confirmed = heard);
+                let renewed = self.get_mut(id).filter(|cnxn| !cnxn.lease.is_last);
+                renewed.into_iter().for_each(|cnxn| cnxn.lease.confirmed = heard);
+                self.end_handshake_early(now, id);
             }
         }
     }
@@ -120,6 +131,11 @@ impl Cnxns {
     pub(super) fn restart_leases(&mut self) {
         self.leases.requests.clear();
         self.leases.requested_at = Instant(0);
+        for cnxn in
+            self.slots.iter_mut().filter(|it| matches!(it.reconnect, Reconnect::Valid(_) | Reconnect::Leasing(_)))
+        {
+            cnxn.reconnect = Reconnect::Asked;
+        }
         let mut touches = Vec::new();
         for cnxn in self.slots.iter_mut().filter(|cnxn| cnxn.lease.confirmed < cnxn.heard) {
             cnxn.lease.requested = cnxn.lease.confirmed;
@@ -138,7 +154,7 @@ impl Cnxns {
     }
 
     /// A standalone or read-only server expires its sessions itself.
-    fn needs_leases(&self) -> bool {
+    pub(super) fn needs_leases(&self) -> bool {
         self.settings.forwards && !self.read_only
     }
 }

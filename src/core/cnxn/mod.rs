@@ -31,6 +31,7 @@ mod pings;
 mod queues;
 mod rate_limits;
 mod read_samples;
+mod reconnects;
 mod requests;
 pub mod sasl;
 mod settings;

@@ -12,7 +12,7 @@ use super::output::OUTPUT_PAUSE_BYTES;
 use super::queues::SHARE_REQUESTS;
 use super::rate_limits::RateDecision;
 use super::read_samples::ReadSample;
-use super::state::{Lease, Pending, Phase};
+use super::state::{Lease, Pending, Phase, Reconnect};
 use super::writes::WriteBudget;
 use super::{Cnxns, RequestThrottle, auth, namespaces};
 use crate::jute::Reader as JuteReader;
@@ -119,7 +119,12 @@ impl Cnxns {
             cnxn.is_held_up = awaits_much || !cnxn.pending.is_empty() && (over || self.waiting.pins_too_many(cnxn));
             let waits = matches!(cnxn.phase, Phase::Shaking { .. } | Phase::Asked) || !cnxn.listings.is_empty();
             if waits {
-                return Progress::Paused;
+                // The end of the stream prevents the fence.
+                let may_be_abandoned = cnxn.reconnect != Reconnect::None && bytes.is_empty();
+                return if may_be_abandoned { Progress::Need(1) } else { Progress::Paused };
+            }
+            if cnxn.reconnect == Reconnect::Fencing {
+                return self.look_ahead(now, id, bytes);
             }
             if cnxn.is_held_up {
                 return self.pause(now, id, bytes);
@@ -237,6 +242,7 @@ impl Cnxns {
         // Apache's leader answers with the beginning of its epoch until it has committed a transaction.
         let (newest, read_only) = (self.tree.zxid().max(self.epoch.zxid()), self.read_only);
         let (min, max) = (self.settings.timeout_min_ms, self.settings.timeout_max_ms);
+        let is_fenced = self.needs_leases();
         let cnxn = self.get_mut(id).expect("looked up by the caller");
         if frame.starts_with(&PROTOCOL_VERSION_XID_64.to_be_bytes()) {
             return cnxn.close(CloseReason::Xid64);
@@ -253,6 +259,9 @@ impl Cnxns {
         let timeout_ms = request.timeout_ms.clamp(min, max);
         cnxn.phase = Phase::Shaking { timeout_ms, read_only: request.read_only.map(|_| read_only) };
         cnxn.lease = Lease::starting(cnxn.heard);
+        if is_fenced && request.session != SessionId::NONE {
+            cnxn.reconnect = Reconnect::Asked;
+        }
         self.counters.connects += 1;
         self.counters.renewals += u64::from(request.session != SessionId::NONE);
         self.asks.push(match request.session {
@@ -276,7 +285,10 @@ impl Cnxns {
         cnxn.put_frame(|out| ConnectResponse { timeout_ms, session, password, read_only }.encode(out));
         cnxn.counts.sent += 1;
         self.counters.sent += 1;
-        self.by_session.insert(session, id.slot);
+        // An earlier connection may still be open, if the session has been at another server since.
+        if let Some(before) = self.by_session.insert(session, id.slot).and_then(|slot| self.slots.at(slot)) {
+            self.close(before.id, CloseReason::SessionMoved);
+        }
         self.ready.push(id.slot);
     }
 

@@ -75,6 +75,7 @@ pub(super) struct Cnxn {
     /// When bytes last arrived.
     pub(super) heard: Instant,
     pub(super) lease: Lease,
+    pub(super) reconnect: Reconnect,
     /// When the connection was accepted.
     pub(super) accepted: Instant,
     pub(super) counts: CnxnStats,
@@ -133,6 +134,21 @@ pub(super) enum Phase {
     Shaking { timeout_ms: i32, read_only: Option<bool> },
     /// Open, with a session.
     Established { session: SessionId, timeout_ms: i32 },
+}
+
+/// The progress of a reconnect in an ensemble: see `reconnects.rs`.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(super) enum Reconnect {
+    #[default]
+    None,
+    /// The handshake is on its way to the leader.
+    Asked,
+    /// The present leader has said that the session exists.
+    Valid(SessionId),
+    /// A lease request has followed that.
+    Leasing(SessionId),
+    /// The handshake is answered, and requests wait for the fence.
+    Fencing,
 }
 
 /// An unanswered request.
@@ -261,6 +277,7 @@ impl Cnxn {
             looked_ahead: 0,
             heard: now,
             lease: Lease::default(),
+            reconnect: Reconnect::None,
             accepted: now,
             counts: CnxnStats::default(),
             secured: false,
@@ -355,11 +372,13 @@ pub(super) struct Lease {
     /// The timeout in ms that the session was opened with, if it is shorter than that of this connection. A new leader
     /// knows only this one.
     pub(super) first_timeout_ms: Option<u32>,
+    /// The session has moved to another server, so no grant renews this lease.
+    pub(super) is_last: bool,
 }
 
 impl Lease {
     /// The lease of a connection whose handshake goes to the leader after `now`.
     pub(super) fn starting(now: Instant) -> Lease {
-        Lease { confirmed: now, requested: now, first_timeout_ms: None }
+        Lease { confirmed: now, requested: now, first_timeout_ms: None, is_last: false }
     }
 }

@@ -29,6 +29,7 @@ use crate::types::{WallMs, Zxid};
 
 mod leases;
 mod long_reads;
+mod reconnects;
 mod watchers;
 
 /// The data in a client's socket.

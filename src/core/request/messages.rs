@@ -109,9 +109,9 @@ pub enum OrderingReply {
         /// `None` if the session does not exist or the password is wrong.
         session: Option<SessionId>,
     },
-    /// The answer to [`OrderingRequest::Revalidate`].
+    /// The answer to [`OrderingRequest::Revalidate`]. A client's connection may get it too, before `Attached`.
     Revalidated {
-        /// The link to the learner.
+        /// The link to the learner, or that connection.
         cnxn: CnxnId,
         session: SessionId,
         valid: bool,
@@ -124,6 +124,8 @@ pub enum OrderingReply {
     Throttled(CnxnId),
     /// The connection has lost its session to another one, or used a session of another one.
     Close(CnxnId),
+    /// The connection has lost its session to another server. It gets no further result of a write.
+    Moved(CnxnId),
     /// The connection's session has expired, without a transaction that reports it.
     Ended(CnxnId),
     /// A read-only server cannot know whether the session exists.
@@ -181,6 +183,7 @@ impl OrderingReply {
             | OrderingReply::Replied(cnxn, _)
             | OrderingReply::Throttled(cnxn)
             | OrderingReply::Close(cnxn)
+            | OrderingReply::Moved(cnxn)
             | OrderingReply::Ended(cnxn)
             | OrderingReply::TryAnother(cnxn)
             | OrderingReply::NoRoom(cnxn)

@@ -108,7 +108,7 @@ pub struct Pipeline {
     /// See [`DemotedState::own_writes`]. Empty on a standalone server.
     own_writes: VecDeque<(Zxid, Writes)>,
     answers: Vec<OrderingReply>,
-    /// Answers for learners and to each `sync` in an ensemble, with the transaction whose commit must precede them.
+    /// Answers for learners, and those that need a leadership check, with the transaction whose commit must precede them.
     answers_to_learners: Vec<(Zxid, OrderingReply)>,
     containers: ContainerManager,
     throttle: ConnectionThrottle,
@@ -368,6 +368,12 @@ impl Pipeline {
                 if attached.is_ok() && self.shares {
                     self.log_longer_timeout(session, timeout_ms, wall);
                     self.fence(session, fence::xid(self.sessions.server(), 0), wall);
+                    let revalidated = OrderingReply::Revalidated { cnxn, session, valid: true };
+                    self.answers.extend(self.is_committed(session).then_some(revalidated));
+                } else if self.shares {
+                    // A later leader may have this session, so this one first makes sure that it still leads.
+                    let expired = OrderingReply::Attached { cnxn, session: None };
+                    return self.answers_to_learners.push((self.head.tree().zxid(), expired));
                 }
                 let attached = OrderingReply::Attached { cnxn, session: attached.is_ok().then_some(session) };
                 if planted::is(Bug::AttachedTooEarly) {
@@ -380,7 +386,7 @@ impl Pipeline {
                 if let Ok(Some(before)) = attached
                     && !before.is_learner()
                 {
-                    self.answers.push(OrderingReply::Close(before));
+                    self.answers.push(OrderingReply::Moved(before));
                 }
                 let valid = attached.is_ok();
                 if valid {
@@ -389,7 +395,9 @@ impl Pipeline {
                 if valid && !sends_fence {
                     self.fence(session, fence::ANONYMOUS, wall);
                 }
-                let is_early = valid && planted::is(Bug::AttachedTooEarly);
+                // A learner's own fence follows the session's earlier writes, so it need not wait for them here.
+                let is_early =
+                    valid && (sends_fence && self.is_committed(session) || planted::is(Bug::AttachedTooEarly));
                 let behind = if is_early { self.committed } else { self.head.tree().zxid() };
                 self.answers_to_learners.push((behind, OrderingReply::Revalidated { cnxn, session, valid }));
             }
@@ -505,7 +513,7 @@ impl Pipeline {
         std::mem::take(&mut self.answers)
     }
 
-    /// Answers for learners and to each `sync` in an ensemble, in the order of the requests, each with the transaction
+    /// Answers for learners, and those that need a leadership check, in the order of the requests, each with the transaction
     /// whose commit must precede it.
     pub fn take_answers_to_learners(&mut self) -> Vec<(Zxid, OrderingReply)> {
         std::mem::take(&mut self.answers_to_learners)
@@ -653,6 +661,11 @@ impl Pipeline {
         for line in exceeded.iter().filter_map(|exceeded| self.quota_log.line(now, exceeded)) {
             tracing::warn!("{line}");
         }
+    }
+
+    /// Whether the session and its logged timeout are the same in the committed state as in the head.
+    fn is_committed(&self, session: SessionId) -> bool {
+        self.session_undo.iter().all(|(_, changed, _)| *changed != session)
     }
 
     fn is_local(&self, session: SessionId) -> bool {
@@ -889,14 +902,14 @@ mod tests {
         attach(&mut pipeline, now, 1, session);
         assert!(matches!(pipeline.take_answers()[..], [OrderingReply::Close(before)] if before == cnxn(0)));
         let learner = CnxnId::of_learner(2);
-        let revalidation = Revalidation { session, timeout_ms: TIMEOUT_MS, sends_fence: true };
+        let revalidation = Revalidation { session, timeout_ms: TIMEOUT_MS, sends_fence: false };
         pipeline.handle(now, WallMs(0), OrderingRequest::Revalidate { cnxn: learner, revalidation });
         let (end, answers) = (pipeline.head().tree().zxid(), pipeline.take_answers_to_learners());
         assert!(matches!(answers[..], [(behind, OrderingReply::Revalidated { valid: true, .. })] if behind == end));
         commit_all(&mut pipeline);
         let answers = pipeline.take_answers();
         assert!(
-            matches!(answers[..], [OrderingReply::Close(_), OrderingReply::Attached { session: Some(_), .. }]),
+            matches!(answers[..], [OrderingReply::Moved(_), OrderingReply::Attached { session: Some(_), .. }]),
             "{answers:?}"
         );
     }

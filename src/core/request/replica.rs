@@ -820,7 +820,7 @@ mod tests {
             if !is_answered_first {
                 replica.revalidated(session, true);
             }
-            assert!(matches!(replica.take_answers()[..], [OrderingReply::Attached { session: None, .. }]));
+            assert!(matches!(replica.take_answers()[..], [.., OrderingReply::Attached { session: None, .. }]));
         }
     }
 

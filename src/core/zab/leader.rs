@@ -220,8 +220,8 @@ pub struct Leader {
     trees: LearnerDigests,
     questions: LeadershipChecks,
     leases: LeaseRequests,
-    /// Clients of this server whose `sync` is not answered yet.
-    own_syncs: VecDeque<(ReplyBarrier, CnxnId)>,
+    /// Answers for clients of this server that wait for a leadership check.
+    own_answers: VecDeque<(ReplyBarrier, OrderingReply)>,
     next_ping: Instant,
     /// Toggles with each ping: two pings are one tick.
     is_tick: bool,
@@ -269,7 +269,7 @@ impl Leader {
             trees: LearnerDigests::default(),
             questions: LeadershipChecks::default(),
             leases: LeaseRequests::default(),
-            own_syncs: VecDeque::new(),
+            own_answers: VecDeque::new(),
             next_ping: now.after_ms(settings.tick_ms / 2),
             is_tick: false,
             change: ReconfigProgress::Proposed,
@@ -750,25 +750,22 @@ impl Leader {
 
     /// Sends a learner the pipeline's answer: after the commit of the transaction `behind`, before any later commit,
     /// and in the order of the requests. Apache's learners match every answer with the oldest request of all their
-    /// clients. A `sync` is only answered if this server still leads, also one of an own client. Must be called before
+    /// clients. Answers that need a leadership check wait for it, also those for own clients. Must be called before
     /// [`Leader::ask`] and [`Leader::commit`].
-    pub fn answer(&mut self, behind: Zxid, answer: &OrderingReply) {
-        let due = self.due(behind, answer);
-        match answer {
-            OrderingReply::Synced(cnxn) if !cnxn.is_learner() => self.own_syncs.push_back((due, *cnxn)),
-            _ => {
-                if let Some((link, packet)) = effect::packet_of_answer(answer)
-                    && let Some(learner) = self.learners.get_mut(&link)
-                {
-                    learner.answers.push_back((due, packet));
-                }
-            }
+    pub fn answer(&mut self, behind: Zxid, answer: OrderingReply) {
+        let due = self.due(behind, &answer);
+        if !answer.to().is_learner() {
+            self.own_answers.push_back((due, answer));
+        } else if let Some((link, packet)) = effect::packet_of_answer(&answer)
+            && let Some(learner) = self.learners.get_mut(&link)
+        {
+            learner.answers.push_back((due, packet));
         }
     }
 
-    /// Ends the wait of this server's clients for the answer to a `sync`. Returns them in the order of their requests.
-    pub fn take_own_syncs(&mut self) -> Vec<CnxnId> {
-        self.own_syncs.drain(..).map(|(_, cnxn)| cnxn).collect()
+    /// Ends the wait of this server's clients for a leadership check. Returns their unconfirmed answers, in order.
+    pub fn take_own_answers(&mut self) -> Vec<OrderingReply> {
+        self.own_answers.drain(..).map(|(_, answer)| answer).collect()
     }
 
     /// Until when clients may read if this server steps down now. A follower may serve them for `syncLimit` after its
@@ -789,7 +786,8 @@ impl Leader {
     /// Number of `sync` requests that wait for a commit or for a quorum.
     pub fn pending_syncs(&self) -> usize {
         let answers = self.learners.values().flat_map(|learner| &learner.answers);
-        answers.filter(|(_, packet)| packet.kind == PacketKind::Sync).count() + self.own_syncs.len()
+        let own = self.own_answers.iter().filter(|(_, answer)| matches!(answer, OrderingReply::Synced(_)));
+        answers.filter(|(_, packet)| packet.kind == PacketKind::Sync).count() + own.count()
     }
 
     /// Handles timeouts. Must be called several times a tick.

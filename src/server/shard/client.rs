@@ -563,6 +563,10 @@ impl ClientBuffers {
             if !shard.was_active.replace(true) {
                 shard.catch_up(shard.presence.wake());
             }
+            if shard.cnxns.borrow().begins_reconnect(id, &self.input) {
+                // Fails if the client has closed the connection meanwhile.
+                let _more = self.read(shard, stream, cx)?;
+            }
             let progress = {
                 let mut cnxns = shard.cnxns.borrow_mut();
                 cnxns.batch_is_full(shard.is_batch_full());

@@ -39,7 +39,7 @@ pub struct Connection {
     pub server: ServerId,
     cnxn: CnxnId,
     pub is_open: bool,
-    /// Whether the server has closed it as moved, although the client gave no reason.
+    /// Whether the server has taken its session, although the client gave no reason.
     pub is_displaced: bool,
     /// The last transaction that the server showed when it answered the handshake.
     pub established_at: Option<Zxid>,
@@ -174,12 +174,19 @@ impl Clients {
                 }
             }
             if let Some(reason) = closed {
-                self.connections[id].is_displaced = reason == CloseReason::SessionMoved && !self.may_have_moved(id);
+                self.connections[id].is_displaced |= reason == CloseReason::SessionMoved && !self.may_have_moved(id);
                 cnxns.disconnected(cnxn);
                 self.connections[id].close();
             }
         }
         Ok(acknowledged)
+    }
+
+    /// A server takes the session from one of its connections, which may stay open.
+    pub fn note_move(&mut self, server: ServerId, cnxn: CnxnId) {
+        if let Some(id) = self.connections.iter().position(|it| it.is_open && (it.server, it.cnxn) == (server, cnxn)) {
+            self.connections[id].is_displaced |= !self.may_have_moved(id);
+        }
     }
 
     /// Whether the session has a later connection, or a request without a reply, which may look like a move.

@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use ringkeeper_core::node::actions::{Action, Serving};
 use ringkeeper_core::node::elections::{self, Report};
 use ringkeeper_core::proto::election::Vote;
+use ringkeeper_core::request::messages::OrderingReply;
 use ringkeeper_core::tree::Tree;
 use ringkeeper_core::types::{Instant, ServerId, WallMs};
 use ringkeeper_core::zab::effect::LearnerLinkId;
@@ -433,7 +434,12 @@ impl<'a> World<'a> {
                 Action::Serve(None) => process.cnxns.unserve(),
                 Action::Hold(reads_until) => process.cnxns.hold(reads_until),
                 Action::Publish(batch) => process.cnxns.committed(self.now, &batch),
-                Action::Answer(_, answer) => process.cnxns.answer(self.now, &answer),
+                Action::Answer(_, answer) => {
+                    if let OrderingReply::Moved(cnxn) = answer {
+                        self.clients.note_move(id, cnxn);
+                    }
+                    process.cnxns.answer(self.now, &answer);
+                }
                 Action::Elect(elections::Event::Role(event)) => self.votes.push_back((id, event)),
                 Action::Disk(work) => assert!(process.disk_work.replace(*work).is_none(), "one at a time"),
                 Action::Configure(view) => process.unsaved_views.push_back(view),

@@ -7,7 +7,7 @@ use crate::request::lease::{Grantor, LeaseGrant, LeaseRequest};
 const LEASE_MS: u64 = 9_500;
 const LEGACY: Grantor = Grantor::Legacy { tick_ms: 2_000, doubt_ms: 0 };
 
-fn member() -> (World, CnxnId) {
+pub(super) fn member() -> (World, CnxnId) {
     let mut world = World::new(Settings { forwards: true, ..Settings::default() });
     let client = world.client();
     (world, client)
@@ -15,7 +15,7 @@ fn member() -> (World, CnxnId) {
 
 impl World {
     /// Runs the ticks of so many ms. Returns the lease requests, which `grantor` grants at once if there is one.
-    fn run(&mut self, ms: u64, grantor: Option<Grantor>) -> Vec<LeaseRequest> {
+    pub(super) fn run(&mut self, ms: u64, grantor: Option<Grantor>) -> Vec<LeaseRequest> {
         let mut requests = Vec::new();
         for _ in 0..ms / 100 {
             self.pass(100);
@@ -28,12 +28,12 @@ impl World {
         requests
     }
 
-    fn grant(&mut self, request: LeaseRequest, grantor: Grantor) {
+    pub(super) fn grant(&mut self, request: LeaseRequest, grantor: Grantor) {
         self.cnxns.answer(self.now, &OrderingReply::Lease(LeaseGrant { request, grantor }));
     }
 
     /// Returns whether the ping is answered.
-    fn ping(&mut self, id: CnxnId) -> bool {
+    pub(super) fn ping(&mut self, id: CnxnId) -> bool {
         self.request(id, -2, OpCode::Ping, |_| {});
         self.look();
         self.replies(id) == [(-2, 0)]

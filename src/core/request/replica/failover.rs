@@ -91,8 +91,12 @@ impl Replica {
         matches!(self.audience, ClientsState::Held(_))
     }
 
-    /// The state of a server that has led, with its clients. `syncs` are those that wait for the answer to a `sync`.
-    pub fn of_leader(demoted: DemotedState, syncs: impl IntoIterator<Item = CnxnId>, digests: bool) -> Replica {
+    /// The state of a server that has led, with its clients. The `unconfirmed` answers lack their leadership check.
+    pub fn of_leader(
+        demoted: DemotedState,
+        unconfirmed: impl Iterator<Item = OrderingReply>,
+        digests: bool,
+    ) -> Replica {
         let DemotedState { data_tree, shown, results, own_writes, owners, attaching, local, next_session, answers } =
             demoted;
         let held = FailoverState { led_until: data_tree.tree().zxid(), ..FailoverState::after(shown) };
@@ -113,8 +117,9 @@ impl Replica {
                 None => replica.answers.push(OrderingReply::Close(cnxn)),
             }
         }
-        for cnxn in syncs {
-            match session_of.get(&cnxn) {
+        for answer in unconfirmed {
+            let cnxn = answer.to();
+            match session_of.get(&cnxn).filter(|_| matches!(answer, OrderingReply::Synced(_))) {
                 // Leaders need no more of it.
                 Some((session, _)) => {
                     let (op, body) = (OpCode::Sync as i32, Default::default());

@@ -10,7 +10,7 @@
 //!                    └──────────next write────── Unconfirmed <─────┘
 //! ```
 //!
-//! A transaction of the session that no request here explains was asked for elsewhere, so the connection is closed. A
+//! A transaction of the session that no request here explains was asked for elsewhere, so the connection loses it. A
 //! connection in its handshake is exempt: everything before its fence belongs to earlier connections.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -212,6 +212,7 @@ impl Replica {
         } else if is_owner {
             let xid = self.next_fence();
             self.owners.set_state(session, State::Fencing { xid, is_handshake });
+            self.answers.extend(is_handshake.then_some(OrderingReply::Revalidated { cnxn, session, valid }));
             self.tell_leader(Forward::Request(fence::refused_request(session, xid), Arc::default()));
         }
     }
@@ -275,13 +276,13 @@ impl Replica {
         }
     }
 
-    /// The session is used elsewhere. Closes its connection here, and forgets its requests: the leader refuses them,
+    /// The session is used elsewhere. Takes it from its connection here, and forgets its requests: the leader refuses them,
     /// and later transactions with their xids may belong to the new connection.
     fn evict(&mut self, session: SessionId) {
         let Some(&Owner { cnxn, state }) = self.owners.by_session.get(&session) else { return };
         if state != State::Closed && !cnxn.is_learner() {
             self.owners.close(cnxn);
-            self.answers.push(OrderingReply::Close(cnxn));
+            self.answers.push(OrderingReply::Moved(cnxn));
         }
         self.waiting.remove(&session);
         self.renegotiated.remove(&session);
@@ -342,7 +343,8 @@ impl Replica {
 
     fn take_session(&mut self, session: SessionId, owner: Owner) {
         if let Some(before) = self.owners.replace(session, owner) {
-            self.answers.push(OrderingReply::Close(before));
+            let is_here = !owner.cnxn.is_learner();
+            self.answers.push(if is_here { OrderingReply::Close(before) } else { OrderingReply::Moved(before) });
             self.drop_unforwarded(session);
         }
     }

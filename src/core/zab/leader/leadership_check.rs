@@ -1,5 +1,5 @@
 //! The leadership check: a leader confirms with a quorum that it still leads, before it answers a `sync`, grants a
-//! lease or proposes a reconfiguration.
+//! lease, reports that a session does not exist, or proposes a reconfiguration.
 //!
 //! ```text
 //! sync, sync ──> PING to all followers ──replies of a quorum──> SYNC, SYNC
@@ -20,7 +20,7 @@ use super::{Leader, LeaderOutput, Learner, Stage, send};
 use crate::planted::{self, Bug};
 use crate::proto::quorum::{Packet, PacketKind};
 use crate::request::messages::OrderingReply;
-use crate::types::{ServerId, Zxid};
+use crate::types::{ServerId, SessionId, Zxid};
 use crate::zab::effect::LearnerLinkId;
 
 /// Questions have numbers. Only one is open at a time: `answered <= asked <= answered + 1` and `asked <= needed`.
@@ -61,8 +61,13 @@ pub(super) struct Pings {
 impl Leader {
     /// The conditions for the answer to a request that has arrived after the transaction `behind`.
     pub(super) fn due(&mut self, behind: Zxid, answer: &OrderingReply) -> ReplyBarrier {
-        let is_sync = matches!(answer, OrderingReply::Synced(_)) && !planted::is(Bug::SyncWithoutQuorum);
-        ReplyBarrier { behind, question: if is_sync { self.need_answer() } else { 0 } }
+        let needs_check = match answer {
+            OrderingReply::Synced(_) => !planted::is(Bug::SyncWithoutQuorum),
+            OrderingReply::Attached { session, .. } => session.is_none(),
+            OrderingReply::Revalidated { session, valid, .. } => !valid && *session != SessionId::NONE,
+            _ => false,
+        };
+        ReplyBarrier { behind, question: if needs_check { self.need_answer() } else { 0 } }
     }
 
     /// The number of the next question, which is asked as soon as the last one is answered.
@@ -151,11 +156,10 @@ impl Leader {
                 send(*link, &packet, out);
             }
         }
-        while let Some((due, _)) = self.own_syncs.front()
+        while let Some((due, _)) = self.own_answers.front()
             && due.is_met(self.committed, agreed, self.questions.answered)
         {
-            let (_, cnxn) = self.own_syncs.pop_front().expect("looked at just now");
-            out.answers.push(OrderingReply::Synced(cnxn));
+            out.answers.extend(self.own_answers.pop_front().map(|(_, answer)| answer));
         }
     }
 }

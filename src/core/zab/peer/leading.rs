@@ -152,7 +152,7 @@ impl Peer {
         leader.propose(now, &proposals, &mut out);
         self.output.log.append(&mut proposals.transactions);
         for (behind, answer) in pipeline.take_answers_to_learners() {
-            leader.answer(behind, &answer);
+            leader.answer(behind, answer);
         }
         leader.release_answers(leader.committed(), &mut out);
         leader.ask(&mut out);

@@ -27,7 +27,7 @@ impl Peer {
             Role::Leading(leading) => {
                 let Leading { mut leader, state, full, plan, .. } = *leading;
                 let reads_until = leader.reads_until(self.at.0);
-                let syncs = leader.take_own_syncs();
+                let unconfirmed = leader.take_own_answers();
                 tracing::info!("Shutdown Leader! reason: {why}");
                 if self.durable < self.appended && self.leaving.is_none() && leader.appointed().is_none() {
                     // Otherwise its followers would choose it again, for as long as its disk is full or hangs.
@@ -48,10 +48,10 @@ impl Peer {
                     LeaderState::Ordering(mut pipeline) => {
                         self.all_committed &= !pipeline.has_proposals();
                         self.log_unproposed(&mut pipeline);
-                        let asked = pipeline.take_answers_to_learners().into_iter().map(|(_, answer)| answer.to());
-                        let syncs = syncs.into_iter().chain(asked.filter(|cnxn| !cnxn.is_learner()));
+                        let asked = pipeline.take_answers_to_learners().into_iter().map(|(_, answer)| answer);
+                        let unconfirmed = unconfirmed.into_iter().chain(asked.filter(|it| !it.to().is_learner()));
                         let demoted = pipeline.into_demoted();
-                        let mut replica = Box::new(Replica::of_leader(demoted, syncs, self.ordering.digests));
+                        let mut replica = Box::new(Replica::of_leader(demoted, unconfirmed, self.ordering.digests));
                         let waiting = plan.map(|plan| plan.waiting).into_iter().chain(full.map(|full| full.waiting));
                         waiting.flatten().for_each(|ask| replica.take_over(self.at.0, ask));
                         self.output.answers.extend(replica.take_answers());

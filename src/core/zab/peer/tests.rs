@@ -101,6 +101,8 @@ struct Server {
     /// Sessions that ended because their clients closed them.
     closed: Vec<SessionChange>,
     answers: Vec<OrderingReply>,
+    /// How many handshakes have heard that their session exists. These are not among the `answers`.
+    revalidated: usize,
 }
 
 impl Server {
@@ -238,6 +240,7 @@ impl Cluster {
             opened: Vec::new(),
             closed: Vec::new(),
             answers: Vec::new(),
+            revalidated: 0,
         };
         self.servers.insert(id, server);
     }
@@ -358,6 +361,7 @@ impl Cluster {
                 self.server(id).held = Some(tree);
             }
             Action::Publish(batch) => self.show(id, *batch),
+            Action::Answer(_, OrderingReply::Revalidated { .. }) => self.server(id).revalidated += 1,
             Action::Answer(_, answer) => self.server(id).answers.push(answer),
             Action::Elect(elections::Event::Role(event)) => self.note_vote(id, event),
             Action::Elect(elections::Event::Resign) => self.server(id).resignations += 1,

@@ -248,7 +248,7 @@ fn a_client_that_has_gone_on_elsewhere_is_let_go_without_its_old_requests() {
     settle(&mut c);
     c.assert_everywhere("/new", true);
     c.assert_everywhere("/too_late", false);
-    assert!(c.servers[&1].answers.iter().any(|answer| matches!(answer, OrderingReply::Close(CNXN))));
+    assert!(c.servers[&1].answers.iter().any(|answer| matches!(answer, OrderingReply::Moved(CNXN))));
     assert_kept(&c);
 }
 

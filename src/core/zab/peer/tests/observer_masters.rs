@@ -187,7 +187,7 @@ fn a_session_moves_between_an_observer_and_its_master() {
         let answers = std::mem::take(&mut c.server(at).answers);
         assert!(matches!(answers[..], [OrderingReply::Attached { cnxn: CNXN, session: Some(_) }]), "{at}: {answers:?}");
         let closed = std::mem::take(&mut c.server(before).answers);
-        assert!(matches!(closed[..], [OrderingReply::Close(CNXN)]), "{closed:?}");
+        assert!(matches!(closed[..], [OrderingReply::Moved(CNXN)]), "{closed:?}");
         c.create(at, session, 1, &format!("/by_{at}"));
         c.deliver_all();
         c.assert_everywhere(&format!("/by_{at}"), true);
@@ -211,7 +211,7 @@ fn a_client_of_an_observer_can_write_after_its_master_has_changed() {
     c.create(at, session, 1, "/still_here");
     c.deliver_all();
     assert!(matches!(c.servers[&at].replies[..], [(1, Outcome::Created { .. })]), "{:?}", c.servers[&at].replies);
-    assert!(matches!(c.server(1).answers[..], [OrderingReply::Close(CNXN)]), "the old connection is closed");
+    assert!(matches!(c.server(1).answers[..], [OrderingReply::Moved(CNXN)]), "the old connection has lost the session");
 }
 
 /// To the leader, a request of an observer looks like one of the master's own clients. Only the master can tell that
@@ -244,8 +244,8 @@ fn late_requests_of_an_observer_fail_after_the_session_has_moved_to_its_master()
         // Apache's observers need a transaction for the request. The new connection must not take that for a result.
         let log = &c.servers[&4].disk.log;
         assert!(log.iter().any(|(_, payload)| LoggedTxn::decode(payload).unwrap().header.cxid == 1));
-        assert_eq!(matches!(answers[1..], [OrderingReply::Close(CNXN)]), known, "{answers:?}");
-        assert!(matches!(c.servers[&4].answers[..], [OrderingReply::Close(CNXN)]) && c.servers[&4].replies.is_empty());
+        assert_eq!(matches!(answers[1..], [OrderingReply::Moved(CNXN)]), known, "{answers:?}");
+        assert!(matches!(c.servers[&4].answers[..], [OrderingReply::Moved(CNXN)]) && c.servers[&4].replies.is_empty());
         if known {
             attach(&mut c, master, session);
             c.deliver_all();

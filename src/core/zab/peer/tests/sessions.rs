@@ -25,7 +25,7 @@ fn a_session_moves_to_another_server_and_its_requests_there_count() {
     c.deliver_all();
     c.assert_everywhere("/moved", true);
     c.assert_everywhere("/too_late", false);
-    assert!(matches!(c.servers[&1].answers[..], [OrderingReply::Close(CNXN), ..]) && c.servers[&1].replies.is_empty());
+    assert!(matches!(c.servers[&1].answers[..], [OrderingReply::Moved(CNXN), ..]) && c.servers[&1].replies.is_empty());
     // A late question about the session may have moved it. Its client can end it in spite of that.
     c.ask(1, session, 2, OpCode::CloseSession, &[]);
     c.deliver_all();

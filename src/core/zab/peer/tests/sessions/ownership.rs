@@ -49,8 +49,9 @@ fn move_to(c: &mut Cluster, at: i64, session: SessionId) {
     assert!(matches!(answers[..], [OrderingReply::Attached { session: Some(_), .. }]), "{answers:?}");
 }
 
+/// Whether the connection has lost its session.
 fn is_closed(c: &Cluster, at: i64) -> bool {
-    c.servers[&at].answers.iter().any(|answer| matches!(answer, OrderingReply::Close(CNXN)))
+    c.servers[&at].answers.iter().any(|it| matches!(it, OrderingReply::Close(CNXN) | OrderingReply::Moved(CNXN)))
 }
 
 /// The connection at `old` is fenced off, and the one at `new` works. Both use the same xid.
@@ -213,6 +214,51 @@ fn a_handshake_whose_fence_is_lost_with_the_leader_starts_again() {
     settle(&mut c);
     assert!(matches!(c.servers[&1].answers[..], [OrderingReply::Attached { session: Some(_), .. }]));
     assert_moved(&mut c, session, 2, 1);
+}
+
+#[test]
+fn a_reconnect_hears_of_its_session_without_a_flush() {
+    for at in [1, 3] {
+        let mut c = three();
+        let session = c.open_session(2);
+        (1..=3).for_each(|id| c.server(id).disk_stuck = true);
+        c.create(2, session, 1, "/a");
+        c.deliver_all();
+        shake_hands(&mut c, at, CNXN, session, 30_000);
+        c.deliver_all();
+        assert_eq!((c.servers[&at].revalidated, c.servers[&at].answers.len()), (1, 0), "server {at}");
+        // The next leader would not know a longer timeout.
+        shake_hands(&mut c, at, CNXN, session, 40_000);
+        c.deliver_all();
+        assert_eq!(c.servers[&at].revalidated, 1, "server {at}");
+    }
+}
+
+#[test]
+fn a_move_does_not_close_the_old_connection_at_another_server() {
+    for (old, new) in [(1, 2), (1, 3), (3, 1)] {
+        let mut c = three();
+        let session = c.open_session(old);
+        move_to(&mut c, new, session);
+        assert!(matches!(c.servers[&old].answers[..], [OrderingReply::Moved(CNXN)]), "{old} to {new}");
+    }
+}
+
+/// The others may have elected a leader that has the session.
+#[test]
+fn a_leader_that_is_cut_off_reports_no_expired_session() {
+    for at in [1, 3] {
+        let mut c = Cluster::new(&THREE.replace("version", "server.4=h:7:8:participant\nversion"));
+        (1..=3).for_each(|id| c.start(id));
+        c.run(2);
+        c.cut.insert((2, 3));
+        shake_hands(&mut c, at, CNXN, SessionId(77), 30_000);
+        c.deliver_all();
+        assert_eq!(c.servers[&at].answers.len(), 0, "server {at}");
+        c.cut.clear();
+        c.deliver_all();
+        assert!(matches!(c.servers[&at].answers[..], [OrderingReply::Attached { session: None, .. }]), "server {at}");
+    }
 }
 
 /// The client's server dies, so nobody can tell the next leader. The client may wait for it for two thirds of 30 s.

@@ -1,0 +1,86 @@
+//! Connections of a session that moves within an ensemble: the new one until its [fence](crate::request::fence) is
+//! committed, and the old one afterwards.
+//!
+//! Usually the commit of the fence ends the handshake. But a client gives each server only a part of its timeout, and a
+//! slow disk may need longer. So after [`STALLED_MS`], a lease is enough to end the handshake. Then pings are answered,
+//! and all other requests still wait for the fence.
+//!
+//! ```text
+//! Asked ──the session exists──> Valid ──lease request──> Leasing ──grant──> Fencing
+//!   └─────────────────────────────┴──────the fence is committed──────┴─────────┴──> None
+//! ```
+
+use super::Cnxns;
+use super::close_reason::CloseReason;
+use super::pings::STALLED_MS;
+use super::state::{Cnxn, Phase, Reconnect};
+use crate::proto::client::{ConnectRequest, ConnectResponse};
+use crate::proto::frame::{self, Next};
+use crate::session;
+use crate::types::{CnxnId, Instant, SessionId};
+
+impl Cnxn {
+    pub(super) fn has_slow_handshake(&self, now: Instant) -> bool {
+        matches!(self.phase, Phase::Shaking { .. }) && self.close.is_none() && now.since_ms(self.heard) >= STALLED_MS
+    }
+}
+
+impl Cnxns {
+    /// Whether `bytes` are only the handshake of a reconnect. The driver must then look for the end of the stream
+    /// first: a client that has given up this server would lose its session on the next one.
+    pub fn begins_reconnect(&self, id: CnxnId, bytes: &[u8]) -> bool {
+        if !self.settings.forwards || self.get(id).is_none_or(|cnxn| cnxn.phase != Phase::New) {
+            return false;
+        }
+        let Next::Frame(frame) = frame::peek(bytes, self.settings.frame_bytes_max) else { return false };
+        bytes.len() == 4 + frame.len() && ConnectRequest::decode(frame).is_ok_and(|it| it.session != SessionId::NONE)
+    }
+
+    /// The leader has touched the session, and has given it to this connection.
+    pub(super) fn revalidated(&mut self, id: CnxnId, session: SessionId) {
+        if let Some(cnxn) = self.get_mut(id).filter(|cnxn| cnxn.reconnect == Reconnect::Asked) {
+            cnxn.reconnect = Reconnect::Valid(session);
+        }
+    }
+
+    /// A grant proves that this leader had not been replaced at the time of the handshake.
+    pub(super) fn end_handshake_early(&mut self, now: Instant, id: CnxnId) {
+        let Some(cnxn) = self.get_mut(id).filter(|cnxn| cnxn.close.is_none()) else { return };
+        if let (Reconnect::Leasing(session), Phase::Shaking { timeout_ms, read_only }) = (cnxn.reconnect, cnxn.phase) {
+            cnxn.reconnect = Reconnect::Fencing;
+            self.establish(now, id, session, session::password(session), timeout_ms, read_only);
+            self.journal_established(now, id, false);
+        }
+    }
+
+    /// The fence is committed, or the session does not exist.
+    pub(super) fn attached(&mut self, now: Instant, id: CnxnId, session: Option<SessionId>) {
+        let Some(cnxn) = self.get_mut(id) else { return };
+        let is_answered = std::mem::take(&mut cnxn.reconnect) == Reconnect::Fencing;
+        match (cnxn.phase, session) {
+            (Phase::Shaking { timeout_ms, read_only }, Some(session)) => {
+                self.establish(now, id, session, session::password(session), timeout_ms, read_only);
+                self.journal_established(now, id, false);
+            }
+            (Phase::Shaking { read_only, .. }, None) => {
+                cnxn.put_frame(|out| ConnectResponse::invalid(read_only).encode(out));
+                self.close(id, CloseReason::InvalidSession);
+            }
+            (_, Some(_)) if is_answered => self.ready.push(id.slot),
+            (_, None) if is_answered => self.close(id, CloseReason::SessionClosed),
+            _ => {}
+        }
+    }
+
+    /// The session has moved to another server. An idle connection stays until its next write, as with Apache, but no
+    /// longer than its lease. If it were closed, its client would take the session back at once. Tests rely on that
+    /// time: they expire a session by opening it a second time and closing it.
+    pub(super) fn moved(&mut self, id: CnxnId) {
+        let Some(cnxn) = self.get_mut(id) else { return };
+        if cnxn.session().is_some() && cnxn.reconnect == Reconnect::None && cnxn.pending.is_empty() {
+            cnxn.lease.is_last = true;
+        } else {
+            self.close(id, CloseReason::SessionMoved);
+        }
+    }
+}

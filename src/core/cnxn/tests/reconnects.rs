@@ -1,0 +1,101 @@
+//! The old and the new connection of a session that moves within an ensemble.
+
+use super::leases::member;
+use super::*;
+use crate::request::lease::Grantor;
+use crate::types::SessionId;
+
+const HANDSHAKE_REPLY_BYTES: usize = 4 + 37;
+
+impl World {
+    /// Sends the handshake of a reconnect, which the shard has not read yet.
+    fn reconnect(&mut self, session: SessionId) -> CnxnId {
+        let id = self.cnxns.accept(self.now, "127.0.0.1:1".parse().unwrap());
+        self.sockets.insert(id.slot, Socket::default());
+        let (password, mut payload) = (session::password(session).to_vec(), Vec::new());
+        ConnectRequest { session, password, ..ConnectRequest::new_session(10_000) }.encode(&mut payload);
+        self.send(id, &payload);
+        id
+    }
+}
+
+/// A reconnect at the leader, whose fence is not committed.
+fn with_a_slow_disk() -> (World, CnxnId) {
+    let (mut world, old) = member();
+    world.pipeline.share_proposals();
+    let new = world.reconnect(world.cnxns.get(old).unwrap().session().unwrap());
+    world.look();
+    (world, new)
+}
+
+#[test]
+fn a_lease_ends_a_slow_handshake_and_requests_wait_for_the_fence() {
+    let (mut world, client) = with_a_slow_disk();
+    let request = *world.run(500, None).last().unwrap();
+    assert_eq!(world.taken(client).len(), 0, "the leader may have been replaced");
+    world.grant(request, Grantor::Quorum);
+    assert_eq!(world.taken(client).len(), HANDSHAKE_REPLY_BYTES);
+    world.request(client, 1, OpCode::Exists, |body| {
+        body.put_string("/");
+        body.put_bool(false);
+    });
+    assert!(world.ping(client), "only the ping is answered");
+    world.commit();
+    world.look();
+    world.look();
+    assert_eq!(world.replies(client), [(1, 0)]);
+}
+
+#[test]
+fn the_grant_of_another_leader_ends_no_handshake() {
+    let (mut world, client) = with_a_slow_disk();
+    world.cnxns.hold(world.now);
+    world.cnxns.serve("follower", world.cnxns.tree().clone(), Epoch(2));
+    world.run(1_000, Some(Grantor::Quorum));
+    assert_eq!(world.taken(client).len(), 0);
+}
+
+#[test]
+fn the_driver_looks_for_the_end_of_the_stream_during_a_reconnect() {
+    let (mut world, _) = member();
+    for (session, is_read) in [(SessionId(7), true), (SessionId::NONE, false)] {
+        let id = world.reconnect(session);
+        let input = &mut world.sockets.get_mut(&id.slot).unwrap().input;
+        assert_eq!(world.cnxns.begins_reconnect(id, input), is_read);
+        assert_eq!(
+            world.cnxns.received(world.now, id, input),
+            if is_read { Progress::Need(1) } else { Progress::Paused }
+        );
+    }
+}
+
+#[test]
+fn an_idle_connection_of_a_moved_session_stays_until_its_lease_ends() {
+    let (mut world, client) = member();
+    world.cnxns.answer(world.now, &OrderingReply::Moved(client));
+    for _ in 0..3 {
+        world.run(3_000, Some(Grantor::Quorum));
+        assert!(world.ping(client));
+    }
+    world.run(500, Some(Grantor::Quorum));
+    assert_eq!(world.cnxns.aborted(client), Some(CloseReason::SessionMoved));
+}
+
+#[test]
+fn a_connection_of_a_moved_session_is_closed_if_it_waits_or_is_replaced() {
+    for waits in [true, false] {
+        let (mut world, client) = member();
+        let session = world.cnxns.get(client).unwrap().session();
+        if waits {
+            world.create(client, 1, "/a");
+            world.look();
+        }
+        world.cnxns.answer(world.now, &OrderingReply::Moved(client));
+        if !waits {
+            let cnxn = world.reconnect(session.unwrap());
+            world.cnxns.received(world.now, cnxn, &mut world.sockets.get_mut(&cnxn.slot).unwrap().input);
+            world.cnxns.answer(world.now, &OrderingReply::Attached { cnxn, session });
+        }
+        assert_eq!(world.cnxns.get(client).unwrap().close, Some(CloseReason::SessionMoved));
+    }
+}
