@@ -15,6 +15,8 @@ use crate::types::{CnxnId, Instant};
 const RENEWAL_FRACTION: u64 = 16;
 /// With so many requests without a grant, the shard makes no further one.
 const REQUESTS_MAX: usize = 32;
+/// A server whose requests have had no reply for this long refuses handshakes, so that clients try another one at once.
+const CUT_OFF_MS: u64 = 2000;
 
 /// The lease requests of a shard.
 #[derive(Default)]
@@ -25,6 +27,10 @@ pub(super) struct Leases {
     /// The time of the last granted request.
     granted_at: Instant,
     grantor: Grantor,
+    /// When the last reply arrived.
+    replied_at: Instant,
+    /// See [`CUT_OFF_MS`].
+    pub(super) is_cut_off: bool,
 }
 
 impl Leases {
@@ -90,10 +96,15 @@ impl Cnxns {
             return;
         }
         self.check_leases(now);
+        let silent_since = self.leases.requests.front().map(|(at, _)| self.leases.replied_at.max(self.woke).max(*at));
+        self.leases.is_cut_off = silent_since.is_some_and(|since| now.since_ms(since) >= CUT_OFF_MS);
         let is_open = |cnxn: &Cnxn| cnxn.session().is_some() && !cnxn.abort;
         let is_due = |cnxn: &Cnxn| is_open(cnxn) && self.leases.is_due(now, cnxn);
-        let needs_request =
-            |cnxn: &Cnxn| is_due(cnxn) || cnxn.has_slow_handshake(now) && matches!(cnxn.reconnect, Reconnect::Valid(_));
+        let needs_request = |cnxn: &Cnxn| {
+            // Without any request, a server would not notice that it is cut off.
+            let helps_handshake = self.leases.requests.is_empty() || matches!(cnxn.reconnect, Reconnect::Valid(_));
+            is_due(cnxn) || helps_handshake && cnxn.has_slow_handshake(now)
+        };
         if self.held.is_some() || self.leases.requests.len() >= REQUESTS_MAX || !self.slots.iter().any(needs_request) {
             return;
         }
@@ -116,7 +127,7 @@ impl Cnxns {
     pub(super) fn lease_granted(&mut self, now: Instant, LeaseGrant { request, grantor }: LeaseGrant) {
         // A late grant revives nothing: the leader may have expired the session before it got the touch.
         self.check_leases(now);
-        self.leases.grantor = grantor;
+        (self.leases.grantor, self.leases.replied_at, self.leases.is_cut_off) = (grantor, now, false);
         while let Some((at, touches)) = self.leases.requests.pop_front_if(|(at, _)| *at <= request.at) {
             self.leases.granted_at = at;
             for (id, heard) in touches {
@@ -130,7 +141,7 @@ impl Cnxns {
     /// The server has a new role or a new link. Unconfirmed touches may have been lost, so they are sent again.
     pub(super) fn restart_leases(&mut self) {
         self.leases.requests.clear();
-        self.leases.requested_at = Instant(0);
+        (self.leases.requested_at, self.leases.is_cut_off) = (Instant(0), false);
         for cnxn in
             self.slots.iter_mut().filter(|it| matches!(it.reconnect, Reconnect::Valid(_) | Reconnect::Leasing(_)))
         {

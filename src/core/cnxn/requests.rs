@@ -236,13 +236,13 @@ impl Cnxns {
     }
 
     fn shake_hands(&mut self, id: CnxnId, frame: &[u8]) {
-        if self.role.is_none() {
+        let is_fenced = self.needs_leases();
+        if self.role.is_none() || is_fenced && self.leases.is_cut_off {
             return self.close_unserved(id);
         }
         // Apache's leader answers with the beginning of its epoch until it has committed a transaction.
         let (newest, read_only) = (self.tree.zxid().max(self.epoch.zxid()), self.read_only);
         let (min, max) = (self.settings.timeout_min_ms, self.settings.timeout_max_ms);
-        let is_fenced = self.needs_leases();
         let cnxn = self.get_mut(id).expect("looked up by the caller");
         if frame.starts_with(&PROTOCOL_VERSION_XID_64.to_be_bytes()) {
             return cnxn.close(CloseReason::Xid64);

@@ -11,10 +11,10 @@ use crate::tree::Tree;
 use crate::tree::snapshot_format::SnapshotSource;
 use crate::types::{CnxnId, Epoch, Instant, ServerId, Zxid};
 use crate::zab::effect::{Effect, LearnerLinkId, Mode, StateSummary, StoredDiff};
-use crate::zab::election;
 use crate::zab::masters::MasterPort;
 use crate::zab::peer::Output;
 use crate::zab::quorum::QuorumView;
+use crate::zab::{election, links};
 
 /// One action. Those for an [`Effect`] also follow its description.
 #[derive(Debug)]
@@ -88,6 +88,7 @@ pub fn each_action(mut output: Output, mut act: impl FnMut(Action)) {
             Effect::SendSnapshot(link, source) => Action::Send(link, Outgoing::Snapshot(source)),
             Effect::SendLog(link, diff) => Action::Send(link, Outgoing::Log(diff)),
             Effect::SendCommitted(link, transactions) => Action::Send(link, Outgoing::Committed(transactions)),
+            Effect::SendGrant(to, token) => Action::Elect(elections::Event::Port(links::Event::SendGrant(to, token))),
             Effect::Close(link, why) => Action::Close(link, why),
             Effect::SaveEpochs(epochs) => disk(DiskWork::save_epochs(epochs)),
             Effect::Truncate { zxid, digests } => disk(DiskWork::truncate(zxid, digests)),

@@ -16,6 +16,7 @@ use crate::planted::{self, Bug};
 use crate::proto::election::{FRAME_BYTES_MAX, Hello, ServerState};
 use crate::proto::frame;
 use crate::proto::heartbeat::Leadership;
+use crate::proto::quorum::lease::Token;
 use crate::types::{Epoch, Instant, ServerId};
 use crate::zab::detector::{self, Detector};
 use crate::zab::election::{self, Elected, Election, Timing};
@@ -62,6 +63,8 @@ pub enum Report {
     VoterLooks(ServerId, Option<Epoch>),
     /// A quorum suspects this leader.
     LeaderSuspected(ServerId),
+    /// The leader has granted this lease request.
+    LeaseGranted(Token),
 }
 
 impl From<Report> for peer::Event {
@@ -71,6 +74,7 @@ impl From<Report> for peer::Event {
             Report::Adopt(config) => peer::Event::Adopted(config),
             Report::VoterLooks(voter, epoch) => peer::Event::VoterLooks(voter, epoch),
             Report::LeaderSuspected(leader) => peer::Event::LeaderSuspected(leader),
+            Report::LeaseGranted(token) => peer::Event::LeaseGranted(token),
         }
     }
 }
@@ -306,6 +310,7 @@ impl Elections {
                 }
                 election::Event::LinkUp(peer)
             }
+            links::Effect::ReceivedGrant(token) => return actions.push(Action::Report(Report::LeaseGranted(token))),
             links::Effect::Refused(peer) => election::Event::Refused(peer),
             links::Effect::Received { .. } | links::Effect::ReceivedHeartbeat(..) if self.is_hung_leader(now) => return,
             links::Effect::ReceivedHeartbeat(from, heartbeat) => {

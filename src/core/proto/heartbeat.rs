@@ -3,17 +3,21 @@
 //! ```text
 //! announcement  after a notification: int "ring"  int features
 //! message       int "ring"  int kind  long leader  int epoch
+//! grant         int "ring"  int 7     long token
 //! ```
 //!
 //! A message is a frame of its own, and is sent only over a connection on which the other end has announced the
 //! detector. No notification begins with "ring", because that is no server state.
 
+use super::quorum::lease::Token;
 use crate::jute::{Reader, Write};
 use crate::types::{Epoch, ServerId};
 
 const RINGKEEPER: i32 = i32::from_be_bytes(*b"ring");
 /// The feature bit of the failure detector.
 const DETECTOR: i32 = 1;
+/// The kind of a frame that grants a lease. Only a learner whose request has a token gets one.
+const GRANT: i32 = 7;
 
 /// A leader, and the epoch in which it is established.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +70,20 @@ impl Heartbeat {
         let about = Leadership { leader: ServerId(reader.long().ok()?), epoch: Epoch(reader.int().ok()? as u32) };
         Some(Heartbeat { kind, about })
     }
+}
+
+/// Appends the payload of a frame that grants this lease request, and the earlier ones on its link.
+pub fn encode_grant(token: Token, out: &mut Vec<u8>) {
+    out.put_int(RINGKEEPER);
+    out.put_int(GRANT);
+    out.put_long(token.0);
+}
+
+/// `None` for any other frame.
+pub fn decode_grant(frame: &[u8]) -> Option<Token> {
+    let mut reader = Reader::new(frame);
+    let is_grant = reader.int() == Ok(RINGKEEPER) && reader.int() == Ok(GRANT);
+    reader.long().ok().filter(|_| is_grant).map(Token)
 }
 
 /// Appends the announcement of the detector to a notification.

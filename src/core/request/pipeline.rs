@@ -428,6 +428,11 @@ impl Pipeline {
         }
     }
 
+    /// Lets all sessions live as if they were touched at this time.
+    pub fn touch_all(&mut self, at: Instant) {
+        self.head.sessions().keys().for_each(|session| self.sessions.touch(*session, at));
+    }
+
     /// Handles timeouts: closes expired sessions, and deletes containers. Returns the sessions with their timeouts in
     /// ms, for the log.
     ///

@@ -6,6 +6,7 @@ use super::election::Avoided;
 use super::masters::{MasterPort, ObserverSettings};
 use super::quorum::QuorumView;
 use super::{history, reconfig};
+use crate::proto::quorum::lease::Token;
 use crate::proto::quorum::{self, LeaderTransfer, Packet, PacketKind};
 use crate::request::messages::OrderingReply;
 use crate::request::recent_changes::Backlog;
@@ -86,6 +87,8 @@ pub enum Effect {
     SendLog(LearnerLinkId, StoredDiff),
     /// Like [`Effect::SendLog`], for transactions in memory. The link encodes them as it gets on.
     SendCommitted(LearnerLinkId, Vec<(Zxid, Bytes)>),
+    /// Sends the grant of a lease over the election connection to this learner, if there is one.
+    SendGrant(ServerId, Token),
     /// Closes a link once everything sent earlier is out. No event follows.
     Close(LearnerLinkId, String),
     /// Makes these numbers durable.

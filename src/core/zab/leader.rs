@@ -488,13 +488,15 @@ impl Leader {
                 if !touched.is_empty() && !planted::is(Bug::TouchesLost) {
                     out.asks.push(OrderingRequest::TouchedElsewhere(touched));
                 }
-                self.ping_answered(link, out);
+                if !lease::is_unsolicited(packet) {
+                    self.ping_answered(link, out);
+                }
                 Ok(())
             }
             // Apache's observer master forwards the lease requests of its observers, and needs all replies in order.
             (Stage::Serving, PacketKind::Revalidate) => match lease::decode_request(packet) {
                 Some(touches) if learner.knows_handover => {
-                    self.on_lease_request(link, touches, out);
+                    self.on_lease_request(link, lease::token(packet), touches, out);
                     Ok(())
                 }
                 _ => Self::on_revalidate(link, packet, out),

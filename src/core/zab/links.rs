@@ -16,7 +16,8 @@
 //! waits, and the newest heartbeat of each kind. Heartbeats go only to servers that have announced the detector.
 //!
 //! The server that has to dial connects to participants ahead of need, so that connections exist when an election
-//! starts. The pauses between failed attempts grow; they start again when an election has a message for that server.
+//! starts. A participant with the detector also connects to observers, because they must hear that the leader is
+//! replaced. The pauses between failed attempts grow; they start again when an election has a message for that server.
 //!
 //! A proxy accepts connections also for a server that does not run. So two more signs count as a refusal
 //! ([`Effect::Refused`]): a dialled connection ends at once without a message, or a server whose connection has broken
@@ -31,6 +32,7 @@ use super::quorum::{HostPort, QuorumView};
 use crate::proto::election::{HELLO_ADDRESS_BYTES_MAX, Hello, HelloVersion, Notification, ServerState};
 use crate::proto::frame;
 use crate::proto::heartbeat::{self, Heartbeat, HeartbeatKind};
+use crate::proto::quorum::lease::Token;
 use crate::types::{Instant, ServerId};
 
 /// Most connections that have not identified themselves. Beyond it the oldest is closed: honest servers send their
@@ -99,6 +101,8 @@ pub enum Event {
     },
     /// Send a heartbeat if there is a connection that takes it.
     SendHeartbeat(ServerId, Heartbeat),
+    /// Send the grant of a lease if there is a connection.
+    SendGrant(ServerId, Token),
     /// The election is over, and no server waits for a notification.
     Settled,
     /// The configuration has changed, or a new one was proposed.
@@ -133,6 +137,7 @@ pub enum Effect {
         notification: Notification,
     },
     ReceivedHeartbeat(ServerId, Heartbeat),
+    ReceivedGrant(Token),
 }
 
 /// The election connections of one server, in both directions.
@@ -161,6 +166,8 @@ struct Peer {
     next: Option<Notification>,
     /// The heartbeats to write after that.
     heartbeats: BTreeMap<HeartbeatKind, Heartbeat>,
+    /// The newest grant, to write after those.
+    grant: Option<Token>,
     /// Whether the peer has announced the failure detector on this connection.
     takes_heartbeats: bool,
     /// Whether its last notification, on any connection, came without that announcement.
@@ -197,13 +204,15 @@ impl Links {
             next_anonymous: -1,
             has_detector: false,
         };
-        links.expect_voters();
+        links.expect_members();
         links
     }
 
     /// Announces the failure detector in each notification, if the server has one.
     pub fn with_detector(self, has_detector: bool) -> Links {
-        Links { has_detector, ..self }
+        let mut links = Links { has_detector, ..self };
+        links.expect_members();
+        links
     }
 
     /// Whether no member and no connected server is known to lack the failure detector.
@@ -244,6 +253,12 @@ impl Links {
                     peer.write_next(self.has_detector, effects);
                 }
             }
+            Event::SendGrant(to, token) => {
+                if let Some(peer) = self.peers.get_mut(&to).filter(|peer| peer.link.is_some()) {
+                    peer.grant = Some(token);
+                    peer.write_next(self.has_detector, effects);
+                }
+            }
             Event::Settled => self.peers.values_mut().for_each(|peer| peer.eager = false),
             Event::View(view) => {
                 // Others must be able to dial back to a server that joins, although its own line is not in force yet.
@@ -251,7 +266,7 @@ impl Links {
                     self.hello = hello(self.my_id, &view, self.hello.version == HelloVersion::V2);
                 }
                 self.view = view;
-                self.expect_voters();
+                self.expect_members();
                 for id in self.peers.keys().copied().collect::<Vec<_>>() {
                     self.forget_stranger(id);
                 }
@@ -375,6 +390,9 @@ impl Links {
             (peer.takes_heartbeats, peer.lacks_detector) = (true, false);
             return effects.push(Effect::ReceivedHeartbeat(from, heartbeat));
         }
+        if let Some(token) = heartbeat::decode_grant(payload) {
+            return effects.extend(self.view.is_voter(from).then_some(Effect::ReceivedGrant(token)));
+        }
         match Notification::decode_with_trailer(payload) {
             Ok((notification, trailer)) => {
                 let has_detector = heartbeat::is_announced(trailer);
@@ -459,7 +477,7 @@ impl Links {
     fn release(&mut self, id: ServerId) -> Option<ElectionLinkId> {
         let peer = self.peers.get_mut(&id)?;
         let link = peer.link.take()?;
-        (peer.writing, peer.next, peer.takes_heartbeats) = (false, None, false);
+        (peer.writing, peer.next, peer.grant, peer.takes_heartbeats) = (false, None, None, false);
         peer.heartbeats.clear();
         self.owners.remove(&link);
         Some(link)
@@ -493,7 +511,7 @@ impl Links {
     }
 
     fn wants_dial(&self, id: ServerId, peer: &Peer) -> bool {
-        let is_its_client = id < self.my_id && self.view.is_voter(id);
+        let is_its_client = id < self.my_id && self.is_expected(id);
         let has_address = self.view.current().member(id).or(self.view.last_seen().member(id)).is_some();
         peer.link.is_none() && !peer.dialling && has_address && (peer.eager || is_its_client)
     }
@@ -512,10 +530,18 @@ impl Links {
         addresses
     }
 
-    fn expect_voters(&mut self) {
-        for id in self.view.voters().into_iter().filter(|id| *id != self.my_id) {
+    fn expect_members(&mut self) {
+        let members = self.view.current().members().map(|member| member.id).chain(self.view.voters());
+        let expected: Vec<ServerId> = members.filter(|id| *id != self.my_id && self.is_expected(*id)).collect();
+        for id in expected {
             self.peers.entry(id).or_default();
         }
+    }
+
+    /// Whether there should always be a connection with this server.
+    fn is_expected(&self, id: ServerId) -> bool {
+        let notifies_observers = self.has_detector && self.view.is_voter(self.my_id);
+        self.view.is_voter(id) || notifies_observers && self.view.current().is_observer(id)
     }
 
     fn is_stranger(&self, id: ServerId) -> bool {
@@ -548,6 +574,8 @@ impl Peer {
             }
         } else if let Some((_, heartbeat)) = self.heartbeats.pop_first() {
             heartbeat.encode(&mut bytes);
+        } else if let Some(token) = self.grant.take() {
+            heartbeat::encode_grant(token, &mut bytes);
         } else {
             return;
         }

@@ -46,6 +46,7 @@ use super::observer_master::{ObserverMaster, Source};
 use super::quorum::{QuorumVerifier, QuorumView};
 use crate::planted::{self, Bug};
 use crate::proto::op::{OpCode, WriteOp};
+use crate::proto::quorum::lease::Token;
 use crate::proto::quorum::{Packet, PacketKind};
 use crate::request::containers;
 use crate::request::local::{self, LocalSessions};
@@ -73,6 +74,8 @@ pub enum Event {
     VoterLooks(ServerId, Option<Epoch>),
     /// The [failure detector](super::detector) reports that a quorum suspects this leader.
     LeaderSuspected(ServerId),
+    /// The grant of [`Effect::SendGrant`] has arrived.
+    LeaseGranted(Token),
     /// The connection of [`Effect::Dial`] is up.
     LeaderConnected(LearnerLinkId),
     /// The connection of [`Effect::Dial`] has failed, for this reason.
@@ -277,6 +280,8 @@ pub struct Peer {
     forwarded_to: Option<LostLeader>,
     /// The learner's leader and epoch, if that may be the same leadership.
     lost_leader: Option<(ServerId, Epoch)>,
+    /// Whether this server has left a silent leader, and has had no other since. That one may still have clients.
+    has_left_silent_leader: bool,
     /// Number of [`Effect::Configure`] under way. Nothing is logged meanwhile.
     unconfigured: usize,
     /// Events about durable data that wait for [`Effect::Configure`]: no acknowledgement may precede the configuration.
@@ -341,6 +346,7 @@ impl Peer {
             held_until: None,
             forwarded_to: None,
             lost_leader: None,
+            has_left_silent_leader: false,
             unconfigured: 0,
             held: Vec::new(),
             redials: Redials::default(),
@@ -379,6 +385,7 @@ impl Peer {
             Event::Elected(leader, supporters) => self.on_elected(now, wall, leader, supporters),
             Event::VoterLooks(voter, epoch) => self.on_voter_looks(voter, epoch),
             Event::LeaderSuspected(leader) => self.on_leader_suspected(leader),
+            Event::LeaseGranted(token) => self.on_early_grant(token),
             Event::LeaderConnected(link) => self.on_leader_connected(now, wall, link),
             Event::LeaderUnreachable(why) => self.on_dial_failed(now, &why),
             Event::LearnerConnected(link) => match &mut self.role {

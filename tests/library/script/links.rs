@@ -105,6 +105,7 @@ impl Stage {
                 Effect::Up(peer) => format!("{peer} is connected"),
                 Effect::Refused(peer) => format!("{peer} does not run"),
                 Effect::ReceivedHeartbeat(from, heartbeat) => format!("{from} says {:?}", heartbeat.kind),
+                Effect::ReceivedGrant(token) => format!("{token:?} is granted"),
                 Effect::Received { from, notification } => {
                     format!("{from} says {} {}", notification.state, notification.vote.leader)
                 }

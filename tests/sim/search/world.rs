@@ -449,7 +449,8 @@ impl<'a> World<'a> {
                 Action::Listen(port) => process.listens = Some(port),
                 Action::Unlisten => process.listens = None,
                 Action::Backfill(_) | Action::Announce(..) => {}
-                Action::Elect(elections::Event::Resign) => {}
+                // Grants arrive on the link too.
+                Action::Elect(elections::Event::Resign | elections::Event::Port(_)) => {}
                 Action::Elect(_) | Action::Leave => unreachable!("no server is asked to stop"),
             }
         }

@@ -99,3 +99,19 @@ fn a_connection_of_a_moved_session_is_closed_if_it_waits_or_is_replaced() {
         assert_eq!(world.cnxns.get(client).unwrap().close, Some(CloseReason::SessionMoved));
     }
 }
+
+#[test]
+fn a_server_without_grants_refuses_handshakes_until_the_next_one() {
+    let (mut world, _) = with_a_slow_disk();
+    let is_refused = |world: &mut World| {
+        let id = world.reconnect(SessionId::NONE);
+        world.look();
+        world.cnxns.get(id).unwrap().close == Some(CloseReason::NotServing)
+    };
+    let request = world.run(2_000, None)[0];
+    assert!(!is_refused(&mut world));
+    world.run(300, None);
+    assert!(is_refused(&mut world));
+    world.grant(request, Grantor::Quorum);
+    assert!(!is_refused(&mut world));
+}

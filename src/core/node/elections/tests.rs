@@ -21,6 +21,7 @@ struct Server {
     /// How often it has left a suspected leader.
     departures: u32,
     heartbeats_received: u32,
+    granted: Option<Token>,
 }
 
 type Segment = (Instant, ElectionLinkId, Vec<u8>);
@@ -53,7 +54,15 @@ impl Ensemble {
                 hang_timeout_ms: HANG_TIMEOUT_MS,
             };
             let (elections, links) = (Elections::new(settings, &view), BTreeMap::new());
-            Server { elections, links, is_paused: false, is_hung: false, departures: 0, heartbeats_received: 0 }
+            Server {
+                elections,
+                links,
+                is_paused: false,
+                is_hung: false,
+                departures: 0,
+                heartbeats_received: 0,
+                granted: None,
+            }
         };
         let servers = (1..=voters + 1).map(|id| (id, server(id))).collect();
         let (network, cuts) = Default::default();
@@ -143,6 +152,7 @@ impl Ensemble {
                     self.server(id).departures += 1;
                     self.look(id);
                 }
+                Action::Report(Report::LeaseGranted(token)) => self.server(id).granted = Some(token),
                 _ => {}
             }
         }
@@ -334,4 +344,23 @@ fn heartbeats_continue_over_a_new_connection() {
     assert_eq!(ensemble.departures(), 0);
     ensemble.server(3).is_paused = true;
     ensemble.assert_replaced(3, FAILOVER_MS);
+}
+
+#[test]
+fn a_grant_reaches_an_observer() {
+    let mut ensemble = Ensemble::new(3, None);
+    ensemble.handle(3, Event::Port(links::Event::SendGrant(ServerId(4), Token(-7))));
+    ensemble.run(STEP_MS);
+    assert_eq!(ensemble.servers[&4].granted, Some(Token(-7)));
+}
+
+/// The observer has no message for them, so it would never restore these connections.
+#[test]
+fn participants_connect_to_an_observer_with_a_smaller_id() {
+    let members = "server.1=h1:1:2:observer\nserver.2=h2:1:2\nserver.3=h3:1:2\nversion=0";
+    let view = QuorumView::new(QuorumVerifier::parse(members).unwrap());
+    let settings = Ensemble::new(3, None).servers[&2].elections.settings;
+    let mut actions = Vec::new();
+    Elections::new(settings, &view).handle(Instant(1), Event::Timer, &mut actions);
+    assert!(matches!(actions[..], [Action::Dial(ServerId(1), _)]), "{actions:?}");
 }

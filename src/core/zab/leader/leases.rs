@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Leader, LeaderOutput, send};
 use crate::planted::{self, Bug};
-use crate::proto::quorum::lease;
+use crate::proto::quorum::lease::{self, Token};
 use crate::request::lease::{Grantor, LeaseGrant, LeaseRequest};
 use crate::request::messages::{OrderingReply, OrderingRequest};
 use crate::types::{Instant, SessionId};
-use crate::zab::effect::LearnerLinkId;
+use crate::zab::effect::{Effect, LearnerLinkId};
 
 /// Requests by the question whose answer they wait for. There are at most two such questions: the open one and the
 /// next.
@@ -20,8 +20,8 @@ pub(super) struct LeaseRequests(BTreeMap<u64, Requesters>);
 struct Requesters {
     /// The last request of each client shard of this server.
     shards: BTreeMap<u16, Instant>,
-    /// The number of requests of each learner.
-    learners: BTreeMap<LearnerLinkId, usize>,
+    /// The number of requests of each learner, and the token of the last one.
+    learners: BTreeMap<LearnerLinkId, (usize, Option<Token>)>,
 }
 
 impl Leader {
@@ -34,6 +34,7 @@ impl Leader {
     pub(super) fn on_lease_request(
         &mut self,
         link: LearnerLinkId,
+        token: Option<Token>,
         touches: Vec<(SessionId, i32)>,
         out: &mut LeaderOutput,
     ) {
@@ -44,9 +45,10 @@ impl Leader {
         let (me, learner) = (self.settings.id, &self.learners[&link]);
         let is_quorum = !learner.observer && self.view.contains_quorum(&BTreeSet::from([me, learner.sid]));
         if is_quorum || planted::is(Bug::LeaseWithoutQuorum) {
-            return send(link, &lease::reply(true), out);
+            return self.send_grants(link, 1, token, out);
         }
-        *self.next_requesters().learners.entry(link).or_default() += 1;
+        let (count, last) = self.next_requesters().learners.entry(link).or_default();
+        (*count, *last) = (*count + 1, token);
     }
 
     /// Grants the requests that waited for this question or an earlier one.
@@ -55,10 +57,15 @@ impl Leader {
             let Requesters { shards, learners } = first.remove();
             let grant = |(shard, at)| LeaseGrant { request: LeaseRequest { shard, at }, grantor: Grantor::Quorum };
             out.answers.extend(shards.into_iter().map(grant).map(OrderingReply::Lease));
-            for (link, count) in learners.into_iter().filter(|(link, _)| self.learners.contains_key(link)) {
-                (0..count).for_each(|_| send(link, &lease::reply(true), out));
-            }
+            learners.into_iter().for_each(|(link, (count, last))| self.send_grants(link, count, last, out));
         }
+    }
+
+    /// Replies to so many requests of a learner. The last grant also takes the way that no transaction takes.
+    fn send_grants(&self, link: LearnerLinkId, count: usize, last: Option<Token>, out: &mut LeaderOutput) {
+        let Some(learner) = self.learners.get(&link) else { return };
+        (0..count).for_each(|_| send(link, &lease::reply(true), out));
+        out.effects.extend(last.map(|token| Effect::SendGrant(learner.sid, token)));
     }
 
     fn next_requesters(&mut self) -> &mut Requesters {

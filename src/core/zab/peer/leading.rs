@@ -11,6 +11,10 @@ use crate::zab::effect::{Effect, Mode};
 use crate::zab::leader::{self, Leader, SyncSources};
 use crate::zab::quorum::QuorumView;
 
+/// After the replacement of a silent leader, sessions live so much longer. Clients in its partition stay there until
+/// their leases end, and then need time to find another server. Without the detector they would have `syncLimit`.
+const MOVE_TICKS: u64 = 2;
+
 impl Peer {
     /// A leader that loses its voters before they have acknowledged its history steps down at once.
     pub(super) fn on_voter_looks(&mut self, voter: ServerId, epoch: Option<Epoch>) {
@@ -126,6 +130,10 @@ impl Peer {
         pipeline.share_proposals();
         pipeline.renegotiate(now, timeouts_ms);
         pipeline.inherit_owners(owners);
+        if std::mem::take(&mut self.has_left_silent_leader) {
+            let move_ms = (MOVE_TICKS * self.settings.tick_ms).min(self.settings.sync_ms() / 2);
+            pipeline.touch_all(now.after_ms(move_ms));
+        }
         if let Some(local) = kept.or(local) {
             pipeline.keep_local_sessions(local);
         }

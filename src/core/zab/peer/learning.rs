@@ -1,6 +1,6 @@
 //! The learner's part of a peer: connects to the leader or an observer master, and runs its [`Learner`].
 
-use super::{Dialing, Following, Peer, RESTORE_RETRY_MS, Role};
+use super::{Dialing, Following, Peer, RESTORE_RETRY_MS, Renewals, Role};
 use crate::request::replica::Replica;
 use crate::types::{Instant, ServerId, WallMs, Zxid};
 use crate::zab::effect::{Effect, LearnerLinkId, Mode};
@@ -40,6 +40,7 @@ impl Peer {
         if leader == self.settings.id && self.leader().is_some() {
             self.end_role("a quorum has got no heartbeats from this server, and replaces it");
         } else if matches!(&self.role, Role::Following(following) if following.learner.leader() == leader) {
+            self.has_left_silent_leader = true;
             self.end_role(&format!("a quorum gets no heartbeats from the leader, server {leader}"));
         }
     }
@@ -110,8 +111,13 @@ impl Peer {
         if master.port == MasterPort::ObserverMaster {
             tracing::info!("Observing new leader sid={}, an observer master", master.server);
         }
-        let following =
-            Following { learner, replica, master: master.server, observers: None, renewals: Default::default() };
+        let following = Following {
+            learner,
+            replica,
+            master: master.server,
+            observers: None,
+            renewals: Renewals::new(first_session),
+        };
         self.role = Role::Following(Box::new(following));
         self.after_learner(out);
     }
@@ -187,7 +193,7 @@ impl Peer {
             self.backoff.leader_found();
             let Following { learner, replica, observers, master, .. } = following.as_mut();
             self.masters.found(learner.leader());
-            self.held_until = None;
+            (self.held_until, self.has_left_silent_leader) = (None, false);
             self.output.effects.extend(replica.take_backlog().map(Effect::Backfill));
             self.output.effects.extend(replica.serve().map(Box::new).map(Effect::Publish));
             let goes_on = self.lost_leader == Some((learner.leader(), learner.epoch()));

@@ -2,15 +2,17 @@
 //! combines those of its client shards and of its observers.
 //!
 //! Requests carry touches only after the first grant on a link, because earlier releases would close the link. Until
-//! then, touches travel only in the replies to PINGs, and a reply confirms those up to the last PING.
+//! then, touches travel only in the replies to PINGs, and a reply confirms those up to the last PING. Apache's servers take
+//! a PING at any time, so they get one before each request.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{Following, Peer, Role};
-use crate::proto::quorum::{Packet, PacketKind, lease};
+use crate::proto::quorum::lease::{self, Token};
+use crate::proto::quorum::{Packet, PacketKind};
 use crate::request::lease::{Grantor, LeaseGrant, LeaseRequest};
 use crate::request::messages::OrderingReply;
-use crate::types::{Instant, ServerId};
+use crate::types::{Instant, ServerId, SessionId};
 use crate::zab::effect::{Effect, LearnerLinkId, Settings};
 use crate::zab::learner::Learner;
 
@@ -18,17 +20,27 @@ use crate::zab::learner::Learner;
 const IN_FLIGHT_MAX: usize = 64;
 
 /// The lease requests on one link to a leader or an observer master.
-#[derive(Default)]
 pub(super) struct Renewals {
     next: Renewal,
     is_due: bool,
     /// Requests without a reply, oldest first.
     in_flight: VecDeque<Renewal>,
+    /// So many replies on the link are obsolete, because their grants have come over the election connection.
+    overtaken: usize,
+}
+
+impl Renewals {
+    /// Tokens count from the role's first session id, because no other role of this server has that range.
+    pub(super) fn new(first_session: SessionId) -> Renewals {
+        let next = Renewal { token: Token(first_session.0), ..Renewal::default() };
+        Renewals { next, is_due: false, in_flight: VecDeque::new(), overtaken: 0 }
+    }
 }
 
 /// What the reply to a request confirms.
 #[derive(Clone, Default)]
 struct Renewal {
+    token: Token,
     /// The last request of each client shard.
     requested: BTreeMap<u16, Instant>,
     /// The same at the time of the last reply to a PING.
@@ -66,7 +78,7 @@ impl Peer {
     /// Looks at a packet that a learner has received. Returns whether it was about leases, and needs no more handling.
     pub(super) fn takes_lease_packet(&mut self, link: LearnerLinkId, packet: &Packet) -> bool {
         let Role::Following(following) = &mut self.role else { return false };
-        let Following { learner, replica, master, observers, renewals, .. } = following.as_mut();
+        let Following { learner, replica, observers, renewals, .. } = following.as_mut();
         if !matches!(packet.kind, PacketKind::Ping | PacketKind::Revalidate) || !learner.is_established() {
             return false;
         }
@@ -85,7 +97,28 @@ impl Peer {
             return false;
         }
         let Some(is_granted) = lease::decode_reply(packet) else { return false };
-        let Some(replied) = renewals.in_flight.pop_front() else { return false };
+        match renewals.overtaken.checked_sub(1) {
+            Some(rest) => renewals.overtaken = rest,
+            None => self.on_lease_reply(is_granted),
+        }
+        true
+    }
+
+    /// A grant has arrived over the election connection. It counts if its request has had no reply on the link yet.
+    pub(super) fn on_early_grant(&mut self, token: Token) {
+        let Role::Following(following) = &mut self.role else { return };
+        let renewals = &mut following.renewals;
+        let Some(last) = renewals.in_flight.iter().position(|renewal| renewal.token == token) else { return };
+        renewals.overtaken += last + 1;
+        (0..=last).for_each(|_| self.on_lease_reply(true));
+    }
+
+    /// Passes on the reply to the oldest request.
+    fn on_lease_reply(&mut self, is_granted: bool) {
+        let Role::Following(following) = &mut self.role else { return };
+        let Following { learner, master, observers, renewals, .. } = following.as_mut();
+        let is_observer = |link| observers.as_ref().is_some_and(|observers| observers.serves(link));
+        let Some(replied) = renewals.in_flight.pop_front() else { return };
         let grantor = if is_granted { Grantor::Quorum } else { legacy_grantor(learner, *master, &self.settings) };
         for (shard, at) in replied.requested {
             let at = if replied.has_touches { at } else { replied.pinged.get(&shard).copied().unwrap_or_default() };
@@ -101,7 +134,6 @@ impl Peer {
                 self.output.effects.extend((0..count).map(|_| Effect::packet(link, &lease::reply(is_granted))));
             }
         }
-        true
     }
 
     /// Sends a learner's next request, if one is due.
@@ -112,9 +144,16 @@ impl Peer {
             return;
         }
         renewals.is_due = false;
+        // A ringkeeper leader with features counts the replies to its PINGs, and one without does not.
+        if replica.follows_apache() && !renewals.next.has_touches {
+            renewals.next.pinged.clone_from(&renewals.next.requested);
+            self.output.effects.push(Effect::packet(learner.link(), &lease::unsolicited_ping(replica.take_touched())));
+        }
+        let token = renewals.next.token;
         renewals.in_flight.push_back(renewals.next.clone());
+        renewals.next.token = Token(token.0.wrapping_add(1));
         renewals.next.observers.clear();
         let touches = if renewals.next.has_touches { replica.take_touched() } else { BTreeMap::new() };
-        self.output.effects.push(Effect::packet(learner.link(), &lease::request(touches)));
+        self.output.effects.push(Effect::packet(learner.link(), &lease::request(token, touches)));
     }
 }

@@ -27,10 +27,10 @@ use crate::request::writes::{Writer, Writes};
 use crate::tree::{Outcome, Tree};
 use crate::types::{CnxnId, Epoch, SessionId};
 use crate::zab::effect::{LAST_COUNTER, StateSummary, StoredDiff};
-use crate::zab::election;
 use crate::zab::history::Limits;
 use crate::zab::masters::ObserverSettings;
 use crate::zab::quorum::QuorumVerifier;
+use crate::zab::{election, links};
 
 mod batches;
 mod durability;
@@ -103,6 +103,8 @@ struct Server {
     answers: Vec<OrderingReply>,
     /// How many handshakes have heard that their session exists. These are not among the `answers`.
     revalidated: usize,
+    /// Grants on their way to this server over election connections. Only a test delivers them.
+    early_grants: Vec<Token>,
 }
 
 impl Server {
@@ -241,6 +243,7 @@ impl Cluster {
             closed: Vec::new(),
             answers: Vec::new(),
             revalidated: 0,
+            early_grants: Vec::new(),
         };
         self.servers.insert(id, server);
     }
@@ -365,6 +368,9 @@ impl Cluster {
             Action::Answer(_, answer) => self.server(id).answers.push(answer),
             Action::Elect(elections::Event::Role(event)) => self.note_vote(id, event),
             Action::Elect(elections::Event::Resign) => self.server(id).resignations += 1,
+            Action::Elect(elections::Event::Port(links::Event::SendGrant(to, token))) => {
+                self.server(to.0).early_grants.push(token);
+            }
             Action::Send(link, Outgoing::Bytes(bytes)) => self.send(id, link, Sent::Bytes(bytes)),
             Action::Send(link, Outgoing::Snapshot(source)) => self.send(id, link, Sent::Snapshot(source)),
             Action::Send(link, Outgoing::Log(StoredDiff { packet, after, through, .. })) => {

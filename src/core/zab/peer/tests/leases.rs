@@ -67,6 +67,57 @@ fn a_cut_in_either_direction_stops_grants() {
 }
 
 #[test]
+fn a_grant_overtakes_the_transactions_on_the_link() {
+    let mut c = five_with_observers(false);
+    let session = c.open_session(4);
+    c.renew(4, session);
+    let earlier = std::mem::take(&mut c.server(4).early_grants);
+    c.cut.insert((3, 4));
+    c.run(1);
+    c.granted(4);
+    let now = c.renew(4, session);
+    c.events(4, earlier.into_iter().map(Event::LeaseGranted));
+    assert_eq!(c.granted(4), None, "those grants are for earlier requests");
+    let token = c.server(4).early_grants.pop().unwrap();
+    c.event(4, Event::LeaseGranted(token));
+    assert_eq!(c.granted(4), Some((now, Grantor::Quorum)));
+    // The late reply on the link must not count for the next request.
+    c.cut = BTreeSet::from([(4, 3)]);
+    c.renew(4, session);
+    assert_eq!(c.granted(4), None);
+}
+
+#[test]
+fn a_grant_for_an_earlier_link_does_not_count() {
+    let mut c = five_with_observers(false);
+    let session = c.open_session(4);
+    c.renew(4, session);
+    super::failover::hang_up_on(&mut c, 4);
+    c.cut.insert((4, 3));
+    c.granted(4);
+    c.renew(4, session);
+    let earlier = std::mem::take(&mut c.server(4).early_grants);
+    c.events(4, earlier.into_iter().map(Event::LeaseGranted));
+    assert_eq!((c.modes()[3].1, c.granted(4)), (Some(Mode::Observing), None));
+}
+
+#[test]
+fn sessions_get_time_to_move_only_after_a_silent_leader() {
+    for (is_killed, extra_ms) in [(true, 0), (false, 2 * TICK_MS)] {
+        let mut c = Cluster::three();
+        c.run(2);
+        let session = c.open_session(3);
+        if !is_killed {
+            [1, 2].into_iter().for_each(|id| c.event(id, Event::LeaderSuspected(ServerId(3))));
+        }
+        c.kill(3);
+        super::failover::settle(&mut c);
+        let beyond_ms = c.deadline(session).since_ms(c.now.after_ms(30_000));
+        assert!((extra_ms..=extra_ms + TICK_MS).contains(&beyond_ms), "{beyond_ms} ms");
+    }
+}
+
+#[test]
 fn a_leader_in_a_minority_grants_nothing() {
     let mut c = Cluster::new(FIVE_VOTERS);
     (1..=5).for_each(|id| c.start(id));
@@ -94,7 +145,7 @@ fn an_observer_and_the_leader_are_no_quorum() {
 }
 
 #[test]
-fn apaches_leader_confirms_touches_only_after_a_ping() {
+fn apaches_leader_gets_touches_without_its_ping() {
     let mut c = Cluster::new(THREE);
     c.strangers.insert(3);
     (1..=3).for_each(|id| c.start(id));
@@ -102,8 +153,6 @@ fn apaches_leader_confirms_touches_only_after_a_ping() {
     let session = c.open_session(1);
     c.run(10);
     let (now, legacy) = (c.renew(1, session), Grantor::Legacy { tick_ms: TICK_MS, doubt_ms: 0 });
-    assert_eq!(c.granted(1), Some((Instant(0), legacy)));
-    c.run(2);
     assert_eq!(c.granted(1), Some((now, legacy)));
     assert!(c.deadline(session) >= now.after_ms(30_000));
 }
