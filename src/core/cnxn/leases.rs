@@ -131,8 +131,11 @@ impl Cnxns {
         while let Some((at, touches)) = self.leases.requests.pop_front_if(|(at, _)| *at <= request.at) {
             self.leases.granted_at = at;
             for (id, heard) in touches {
-                let renewed = self.get_mut(id).filter(|cnxn| !cnxn.lease.is_last);
-                renewed.into_iter().for_each(|cnxn| cnxn.lease.confirmed = heard);
+                if let Some(Cnxn { lease, .. }) = self.get_mut(id).filter(|cnxn| !cnxn.lease.is_last) {
+                    assert!(heard <= lease.requested, "a grant confirms only what was requested: {lease:?}");
+                    assert!(heard <= at, "a grant confirms only touches before its request");
+                    lease.confirmed = heard;
+                }
                 self.end_handshake_early(now, id);
             }
         }

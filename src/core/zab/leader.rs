@@ -544,7 +544,8 @@ impl Leader {
 
     pub fn propose(&mut self, now: Instant, proposals: &SharedProposals, out: &mut LeaderOutput) {
         for (zxid, payload) in proposals.transactions.iter().cloned() {
-            assert!(zxid > self.last_proposed, "{zxid} is proposed after {}", self.last_proposed);
+            assert!(zxid.follows(self.last_proposed), "{zxid} is proposed after {}", self.last_proposed);
+            assert_eq!(zxid.epoch(), self.epoch.0, "a leader proposes only in its own epoch");
             let bytes = payload.len();
             let [_, least, most] = self.proposal_bytes.unwrap_or([bytes; 3]);
             self.proposal_bytes = Some([bytes, least.min(bytes), most.max(bytes)]);
@@ -790,6 +791,23 @@ impl Leader {
         let answers = self.learners.values().flat_map(|learner| &learner.answers);
         let own = self.own_answers.iter().filter(|(_, answer)| matches!(answer, OrderingReply::Synced(_)));
         answers.filter(|(_, packet)| packet.kind == PacketKind::Sync).count() + own.count()
+    }
+
+    /// Panics unless the state is consistent. Packets are validated before they change any of it.
+    pub fn assert_invariants(&self) {
+        let (committed, last_proposed) = (self.committed, self.last_proposed);
+        let end = self.outstanding.back().map_or(committed, |(zxid, _)| *zxid);
+        assert_eq!(end, last_proposed, "each proposal is outstanding or committed");
+        assert!(self.outstanding.front().is_none_or(|(zxid, _)| zxid.follows(committed)), "a gap after {committed}");
+        assert!(self.epochs.current <= self.epochs.accepted, "{:?}", self.epochs);
+        let durable = self.acked.get(&self.settings.id).copied().unwrap_or_default();
+        for Learner { sid, stage, given, knows_durable, .. } in self.learners.values() {
+            assert!(*given <= last_proposed, "server {sid} got {given}, which was never proposed");
+            assert!(*stage != Stage::Serving || *given <= committed, "server {sid} serves before {given} is committed");
+            assert!(*knows_durable <= durable, "server {sid} was told that {knows_durable} is durable here");
+            assert!(self.acked.get(sid).is_none_or(|acked| *acked <= last_proposed), "server {sid} is ahead");
+        }
+        self.assert_checks_are_in_order();
     }
 
     /// Handles timeouts. Must be called several times a tick.

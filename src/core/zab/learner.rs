@@ -478,6 +478,18 @@ impl Learner {
         }
     }
 
+    /// Panics unless the state of an established learner is consistent. Packets are validated before they change it.
+    pub fn assert_invariants(&self, replica: &Replica, history: &History) {
+        let (applied, logged) = (replica.committed(), self.logged);
+        assert!(applied <= logged, "{applied} is applied, but the log ends at {logged}");
+        assert_eq!(history.newest(), applied, "the history ends where the tree does");
+        assert!(self.pending.front().is_none_or(|oldest| oldest.zxid > applied), "{applied} is applied and pending");
+        assert!(self.unacked.back().is_none_or(|newest| *newest <= logged), "only logged proposals get an ACK");
+        assert!(!self.observer || self.unacked.is_empty(), "an observer acknowledges nothing");
+        assert!(self.epoch <= self.epochs.current, "epoch {} is saved before it is served", self.epoch);
+        assert!(self.epochs.current <= self.epochs.accepted, "{:?}", self.epochs);
+    }
+
     /// Handles timeouts.
     pub fn tick(&mut self, now: Instant, out: &mut LearnerOutput) {
         let limit_ms = match self.stage {

@@ -523,6 +523,7 @@ impl Peer {
                 let Following { learner, replica, observers, .. } = following.as_mut();
                 self.integrity.note_divergence(self.counts.note_mismatches(replica.take_digest_mismatches()));
                 if learner.is_established() {
+                    learner.assert_invariants(replica, &self.history);
                     let batch = replica.take_batch();
                     let mode = if learner.is_observer() { Mode::Observing } else { Mode::Following };
                     self.counts.received_commits += batch.iter().flat_map(|batch| batch.results.times()).count() as u64;

@@ -139,6 +139,13 @@ impl Leader {
         }
     }
 
+    pub(super) fn assert_checks_are_in_order(&self) {
+        let LeadershipChecks { asked, needed, answered, .. } = self.questions;
+        assert!((answered..=answered + 1).contains(&asked), "one check is open at most: {:?}", self.questions);
+        assert!(asked <= needed, "{:?}", self.questions);
+        assert!(self.leases.questions().all(|it| answered < it && it <= needed), "{:?}", self.leases);
+    }
+
     /// The servers that have answered this poll, this one included. Later questions may have been asked since.
     pub fn answered_by(&self, poll: u64) -> BTreeSet<ServerId> {
         let has_answered = |it: &&Learner| it.pings.polled.0 == poll && it.pings.polled.1 <= it.pings.answered;

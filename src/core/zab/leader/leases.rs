@@ -24,6 +24,12 @@ struct Requesters {
     learners: BTreeMap<LearnerLinkId, (usize, Option<Token>)>,
 }
 
+impl LeaseRequests {
+    pub(super) fn questions(&self) -> impl Iterator<Item = u64> {
+        self.0.keys().copied()
+    }
+}
+
 impl Leader {
     /// A client shard of this server requests a lease.
     pub fn request_lease(&mut self, LeaseRequest { shard, at }: LeaseRequest) {

@@ -170,6 +170,10 @@ impl Peer {
             batch.iter().for_each(|batch| self.times.committed(self.at.1, batch, Mode::Leading));
             self.output.batches.extend(batch);
         }
+        leader.assert_invariants();
+        assert_eq!(pipeline.head().tree().zxid(), leader.last_proposed(), "the head has exactly the proposals");
+        assert!(pipeline.committed() <= leader.committed(), "clients see only what a quorum has");
+        assert_eq!(self.history.newest(), leader.committed(), "learners get exactly what is committed");
         self.output.answers.append(&mut pipeline.take_answers());
         self.output.answers.append(&mut out.answers);
         self.output.effects.append(&mut out.effects);
