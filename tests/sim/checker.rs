@@ -23,6 +23,7 @@
 //! | `SessionLife` | no session ends before its timeout; ephemerals end exactly with their session |
 //! | `Lease` | a client is disconnected before its session expires (`leases.rs`) |
 //! | `Holding` | clients stay connected while there is no leader, but not for long |
+//! | `Undisturbed` | a short disturbance closes no connection (`hiccups.rs`) |
 //! | `Protocol` | servers of one kind accept all messages of each other |
 //! | `AnswerOrder` | a learner gets answers in the order of its requests, as Apache's learners need it (`strict.rs`) |
 //! | `Liveness` | after the last fault, all clients are served again within a time limit |

@@ -451,6 +451,9 @@ impl World {
             return;
         }
         let closed = client.pending.iter().any(|pending| pending.op == Op::Close);
+        if self.in_hiccup && client.state == State::Connected && client.session.is_some() && !closed {
+            self.checker.violated("Undisturbed", format!("client {} loses its connection", index + 1));
+        }
         client.conn = None;
         client.state = State::Idle;
         client.pending.clear();

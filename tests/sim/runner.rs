@@ -25,6 +25,7 @@ mod elections;
 mod ensemble;
 mod faults;
 mod final_fault;
+mod hiccups;
 mod host;
 mod leases;
 mod links;
@@ -295,6 +296,17 @@ mod tests {
             SHRINKABLE.iter().filter(|(_, least)| *least == 0).map(|(name, _)| format!("{name}=0 ")).collect();
         let counts = ten_runs(&format!("{none} blow=8 voters=3 clients=6 kills=8 history=1000000"));
         assert!(counts.kept > 50, "{counts:?}");
+    }
+
+    #[test]
+    fn a_short_disturbance_closes_no_connection() {
+        let none: String =
+            SHRINKABLE.iter().filter(|(_, least)| *least == 0).map(|(name, _)| format!("{name}=0 ")).collect();
+        let healthy = "blow=8 seconds=3 tick_ms=2000 history=1000000 detector=1 delay_us=300 flush_us=500 think_ms=50";
+        for members in ["voters=3", "voters=5 observers=1"] {
+            let counts = ten_runs(&format!("{none} {healthy} {members} clients=6 hiccups=5"));
+            assert!(counts.false_suspicions > 0, "{counts:?}");
+        }
     }
 
     /// Runs ten seeds with these options, which must succeed.

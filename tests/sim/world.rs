@@ -109,6 +109,8 @@ pub struct World {
     pub trace: Trace,
     /// Whether all faults have ended.
     pub calm: bool,
+    /// Whether no client may lose its connection.
+    pub in_hiccup: bool,
     pub counts: Counts,
 }
 
@@ -127,6 +129,8 @@ pub struct Counts {
     /// Processes that ended on request.
     pub stops: u64,
     pub elections: u64,
+    /// Hiccups that have led to an election.
+    pub false_suspicions: u64,
     /// Clients that stayed connected from one leader to the next.
     pub kept: u64,
     /// Epochs that followed a full one under the same leader.
@@ -160,6 +164,7 @@ impl Counts {
         self.set_aside += other.set_aside;
         self.stops += other.stops;
         self.elections += other.elections;
+        self.false_suspicions += other.false_suspicions;
         self.kept += other.kept;
         self.epochs += other.epochs;
         self.snapshots_sent += other.snapshots_sent;
@@ -218,6 +223,7 @@ impl World {
             checker: Checker::new(),
             trace: Trace::new(&scratch, lines),
             calm: false,
+            in_hiccup: false,
             counts: Counts::default(),
         };
         for index in 0..options.servers() {
@@ -262,6 +268,7 @@ impl World {
                 self.members().keys().all(|server| self.lost.contains(server) || self.servers[*server].shown >= zxid)
             };
             if served_since.is_some_and(|(since, committed)| self.now_us > since + 500_000 && all_show(committed)) {
+                self.ride_out_hiccups();
                 self.strike_last_blow();
                 self.settle();
                 break;

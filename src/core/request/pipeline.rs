@@ -108,7 +108,7 @@ pub struct Pipeline {
     /// See [`DemotedState::own_writes`]. Empty on a standalone server.
     own_writes: VecDeque<(Zxid, Writes)>,
     answers: Vec<OrderingReply>,
-    /// Answers for learners, and those that need a leadership check, with the transaction whose commit must precede them.
+    /// Answers for learners, and those that need a leadership check, each with the commit that must precede it.
     answers_to_learners: Vec<(Zxid, OrderingReply)>,
     containers: ContainerManager,
     throttle: ConnectionThrottle,

@@ -10,6 +10,7 @@ pub enum DeviationKind {
     /// Another link breaks.
     Break,
     Crash,
+    Partition,
 }
 
 #[derive(Clone, Copy)]
@@ -32,7 +33,7 @@ impl Bound {
         let may_follow_delays = match next {
             DeviationKind::Delay => count < self.delays_before_crash.max(self.delays_before_loss),
             DeviationKind::Loss => count <= self.delays_before_loss,
-            DeviationKind::Break => false,
+            DeviationKind::Break | DeviationKind::Partition => false,
             DeviationKind::Crash => count <= self.delays_before_crash,
         };
         count < self.deviations || count > 0 && has_only_delays && may_follow_delays

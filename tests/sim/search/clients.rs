@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use bytes::BytesMut;
 use ringkeeper_core::cnxn::{CloseReason, Cnxns, Progress};
 use ringkeeper_core::jute::{Reader, Write as _};
-use ringkeeper_core::proto::client::{ConnectRequest, ConnectResponse, ReplyHeader};
+use ringkeeper_core::proto::client::{ConnectRequest, ConnectResponse, ReplyHeader, XID_PING};
 use ringkeeper_core::proto::frame::{self, Next};
 use ringkeeper_core::proto::op::OpCode;
 use ringkeeper_core::types::{CnxnId, Instant, ServerId, SessionId, Zxid};
@@ -17,8 +17,8 @@ use ringkeeper_testkit::{Request, create_sequential};
 
 use crate::properties::{Violation, ensure};
 
-/// Longer than any run, so clients need no pings.
-const SESSION_TIMEOUT_MS: i32 = 40_000;
+/// After this time, a server may answer a handshake before its fence is committed.
+const SLOW_HANDSHAKE_MS: u64 = 200;
 
 /// An index of [`Clients::connections`].
 pub type ConnectionId = usize;
@@ -27,6 +27,8 @@ pub type ConnectionId = usize;
 pub struct Clients {
     /// For each client: its session and password, once it has them.
     sessions: [Option<(SessionId, Vec<u8>)>; 2],
+    /// The sessions whose expiry is committed.
+    expired: Vec<SessionId>,
     /// In the order in which they were opened.
     pub connections: Vec<Connection>,
     /// In the order in which they were sent.
@@ -41,8 +43,11 @@ pub struct Connection {
     pub is_open: bool,
     /// Whether the server has taken its session, although the client gave no reason.
     pub is_displaced: bool,
-    /// The last transaction that the server showed when it answered the handshake.
-    pub established_at: Option<Zxid>,
+    opened_ms: u64,
+    /// Set once the handshake is answered.
+    pub session: Option<SessionId>,
+    /// The last transaction that the server showed at that time, or with the first reply after a slow handshake.
+    pub fenced_at: Option<Zxid>,
     /// Frames. `None` is the end of the connection.
     in_flight: VecDeque<Option<Vec<u8>>>,
     /// Bytes that have arrived, and that the server has not read.
@@ -68,8 +73,8 @@ impl Clients {
     }
 
     /// Opens a connection, and sends the handshake.
-    pub fn connect(&mut self, client: usize, server: ServerId, cnxn: CnxnId) {
-        let mut request = ConnectRequest::new_session(SESSION_TIMEOUT_MS);
+    pub fn connect(&mut self, now: Instant, client: usize, server: ServerId, cnxn: CnxnId, timeouts_ms: [i32; 2]) {
+        let mut request = ConnectRequest::new_session(timeouts_ms[usize::from(self.current(client).is_some())]);
         if let Some((session, password)) = self.sessions[client].clone() {
             (request.session, request.password) = (session, password);
         }
@@ -81,7 +86,9 @@ impl Clients {
             cnxn,
             is_open: true,
             is_displaced: false,
-            established_at: None,
+            opened_ms: now.0,
+            session: None,
+            fenced_at: None,
             in_flight: VecDeque::from([Some(handshake)]),
             unread: BytesMut::new(),
             last_xid: 0,
@@ -94,6 +101,21 @@ impl Clients {
         if let Some(connection) = self.connections.iter_mut().rfind(|it| it.client == client).filter(|it| it.is_open) {
             connection.in_flight.push_back(None);
         }
+    }
+
+    /// Sends a ping on each established connection.
+    pub fn ping(&mut self) {
+        let ping = Request::new(OpCode::Ping as i32, |_| {}).encoded(XID_PING);
+        let established = self.connections.iter_mut().filter(|it| it.is_open && it.session.is_some());
+        established.for_each(|connection| connection.in_flight.push_back(Some(ping.clone())));
+    }
+
+    /// The expiry of a session is committed.
+    pub fn expire(&mut self, session: SessionId) -> Result<(), Violation> {
+        let holder = self.connections.iter().position(|it| it.is_open && it.session == Some(session));
+        ensure!(holder.is_none(), "Lease", "session {session} has expired, and connection {holder:?} is open");
+        self.expired.push(session);
+        Ok(())
     }
 
     pub fn write(&mut self, client: usize) {
@@ -168,9 +190,17 @@ impl Clients {
             let mut rest = &output[..];
             while let Next::Frame(reply) = frame::peek(rest, output.len()) {
                 rest = &rest[4 + reply.len()..];
-                match self.connections[id].established_at {
-                    None => self.on_handshake_reply(id, reply, cnxns.tree().zxid())?,
-                    Some(_) => acknowledged.extend(self.on_reply(id, reply)?),
+                let connection = &mut self.connections[id];
+                let is_handshake = connection.session.is_none();
+                if !is_handshake && reply.starts_with(&XID_PING.to_be_bytes()) {
+                    continue;
+                }
+                if !is_handshake || now.0 < connection.opened_ms + SLOW_HANDSHAKE_MS {
+                    connection.fenced_at.get_or_insert(cnxns.tree().zxid());
+                }
+                match is_handshake {
+                    true => self.on_handshake_reply(id, reply)?,
+                    false => acknowledged.extend(self.on_reply(id, reply)?),
                 }
             }
             if let Some(reason) = closed {
@@ -196,10 +226,15 @@ impl Clients {
         of_session.any(|(other, connection)| other > id || connection.lacks_reply())
     }
 
-    fn on_handshake_reply(&mut self, id: ConnectionId, reply: &[u8], shown: Zxid) -> Result<(), Violation> {
+    fn on_handshake_reply(&mut self, id: ConnectionId, reply: &[u8]) -> Result<(), Violation> {
         let ConnectResponse { session, password, .. } = ConnectResponse::decode(reply).expect("a handshake reply");
-        ensure!(session != SessionId::NONE, "SessionLife", "connection {id} is told that its session has expired");
-        self.connections[id].established_at = Some(shown);
+        if session == SessionId::NONE {
+            let before = self.sessions[self.connections[id].client].take();
+            let has_expired = before.is_some_and(|(session, _)| self.expired.contains(&session));
+            ensure!(has_expired, "SessionLife", "connection {id} is told that its session has expired");
+            return Ok(());
+        }
+        self.connections[id].session = Some(session);
         self.sessions[self.connections[id].client] = Some((session, password.to_vec()));
         Ok(())
     }
@@ -222,7 +257,7 @@ impl Clients {
 
 impl Connection {
     fn lacks_reply(&self) -> bool {
-        self.established_at.is_none() || !self.unanswered.is_empty()
+        self.session.is_none() || !self.unanswered.is_empty()
     }
 
     fn close(&mut self) {

@@ -12,6 +12,10 @@ use crate::bound::Bound;
 const ONE_DELAY: Bound = Bound { deviations: 1, delays_before_crash: 1, delays_before_loss: 1 };
 const TWO_DELAYS: Bound = Bound { deviations: 1, delays_before_crash: 0, delays_before_loss: 2 };
 
+/// Longer than any run, so clients need no pings.
+pub const LONG_TIMEOUT_MS: i32 = 40_000;
+pub const SHORT_TIMEOUT_MS: i32 = 1000;
+
 pub struct Configuration {
     pub name: &'static str,
     /// Each server with the members in its configuration file.
@@ -22,6 +26,12 @@ pub struct Configuration {
     /// For each client, the server at which it opens its session.
     pub clients: Vec<i64>,
     pub operations: Vec<Operation>,
+    /// The timeouts that a client asks for: with its first handshake, and with later ones.
+    pub timeouts_ms: [i32; 2],
+    /// A server that starts for the first time while the clients work.
+    pub latecomer: Option<ServerId>,
+    /// How long a partition lasts. Without it there are none.
+    pub partition_ms: Option<u64>,
     /// The bounds of the search that runs with each change, and of `--long`.
     pub short: Bound,
     pub long: Bound,
@@ -86,6 +96,15 @@ impl Configuration {
         let mut remove = new("remove-leader", &[1, 2], vec![write(0), reconfigure(&[1, 2]), write(0)]);
         remove.long = ONE_DELAY;
 
+        // A leader is replaced, and returns while it still has its clients.
+        let mut partition = new("partition", &[3, 1], vec![two_writes(0), write(1)]);
+        partition.partition_ms = Some(1000);
+        let mut expiry = new("expiry", &[1, 3], vec![write(0)]);
+        (expiry.timeouts_ms, expiry.partition_ms) = ([SHORT_TIMEOUT_MS; 2], Some(3000));
+        let mut longer = new("longer-timeout", &[3], vec![Operation::Move { client: 0, to: 3, hangs_up: true }]);
+        (longer.timeouts_ms, longer.partition_ms) = ([SHORT_TIMEOUT_MS, LONG_TIMEOUT_MS], Some(3000));
+        (longer.history, longer.latecomer) = (snapshot.history, Some(ServerId(2)));
+
         vec![
             commit,
             snapshot,
@@ -97,6 +116,9 @@ impl Configuration {
             add_one,
             add_two,
             remove,
+            partition,
+            expiry,
+            longer,
         ]
     }
 
@@ -113,6 +135,9 @@ impl Configuration {
             history: Limits::default(),
             clients: clients.to_vec(),
             operations,
+            timeouts_ms: [LONG_TIMEOUT_MS; 2],
+            latecomer: None,
+            partition_ms: None,
             short: Bound::any(1),
             long: Bound { deviations: 2, ..TWO_DELAYS },
         }

@@ -1,7 +1,7 @@
 //! Systematic search: runs small ensembles of the real state machines under every schedule within a bound.
 //!
-//! A schedule is the default order of deliveries and flushes (`world.rs`) with a few deviations: a delay, a broken link
-//! or a crash. `configurations.rs` lists the ensembles with their bounds, and `properties.rs` the checked properties.
+//! A schedule is the default order of deliveries and flushes (`world.rs`) with a few deviations: a delay, a broken link,
+//! a crash or a partition. `configurations.rs` lists the ensembles with their bounds, and `properties.rs` the checked properties.
 //! Nothing is random, so the same command fails in the same way.
 //!
 //! Exit code 0: no violation, or each planted bug is found; 1: otherwise.
@@ -29,11 +29,13 @@ use crate::explorer::{Explorer, Schedule};
 use crate::properties::Violation;
 
 /// The bugs that the short search must find, each with the property that it violates.
-const PLANTED: [(Bug, &str); 4] = [
+const PLANTED: [(Bug, &str); 6] = [
     (Bug::AcknowledgedTailTruncated, "Durability"),
     (Bug::FenceIgnored, "OwnResult"),
     (Bug::RolloverTakenForFailover, "ExactlyOnce"),
     (Bug::ClosedSessionsClaimed, "Ownership"),
+    (Bug::LeaseIgnored, "Lease"),
+    (Bug::SnapshotHasFirstTimeout, "Lease"),
 ];
 
 #[derive(Parser)]

@@ -4,7 +4,8 @@
 //! | --- | --- | --- |
 //! | `Durability` | an acknowledged write is durable on a quorum, and no participant ever removes it | in each step |
 //! | `OwnResult` | a reply has the xid, the path and the zxid of its own request | in each step |
-//! | `SessionLife` | no session is lost | in each step |
+//! | `SessionLife` | no client is told that its session has expired, unless it has | in each step |
+//! | `Lease` | no session expires while one of its connections is established | in each step |
 //! | `Assertion` | no server panics | in each step |
 //! | `Liveness` | all requests are answered or disconnected, and all members serve the same tree | at the end |
 //! | `ExactlyOnce` | an acknowledged write is applied once, and any other at most once | at the end |
@@ -87,7 +88,7 @@ pub fn check_history(clients: &Clients, tree: &Tree) -> Result<(), Violation> {
                 );
             }
             let later = clients.connections[write.connection + 1..].iter().filter(|it| it.client == client);
-            for moved in later.filter_map(|connection| connection.established_at) {
+            for moved in later.filter_map(|connection| connection.fenced_at) {
                 ensure!(zxid <= moved, "Fencing", "write {index} is applied at {zxid}, after a move at {moved}");
             }
         }

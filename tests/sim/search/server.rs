@@ -18,7 +18,7 @@ use ringkeeper_core::zab::peer::{Event, OrderingSettings, Peer};
 use ringkeeper_core::zab::quorum::QuorumView;
 use ringkeeper_core::zab::reconfig;
 
-use crate::configurations::Configuration;
+use crate::configurations::{Configuration, SHORT_TIMEOUT_MS};
 use crate::fingerprint;
 
 pub const TICK_MS: u64 = 200;
@@ -58,7 +58,8 @@ impl Server {
             id: self.id,
             tick_ms: TICK_MS,
             init_limit: 10,
-            sync_limit: 5,
+            // As with the usual settings, the failure detector acts long before it.
+            sync_limit: if configuration.partition_ms.is_some() { 25 } else { 5 },
             last_counter: configuration.epoch_transactions,
             history: configuration.history,
             snapshot_size_factor: -1.0,
@@ -81,10 +82,12 @@ impl Server {
         let (data_tree, history) = self.disk.recover(configuration.history);
         let (tree, view, disk) = (data_tree.tree().clone(), self.view.clone(), &self.disk);
         let peer = Peer::new(settings, ordering, view.clone(), disk.epochs, data_tree, history, disk.condition);
+        let cnxn_settings =
+            cnxn::Settings { rules, forwards: true, timeout_min_ms: SHORT_TIMEOUT_MS, ..cnxn::Settings::default() };
         self.process = Some(Process {
             node: Node::new(Engine::Ensemble(Box::new(peer)), tree.zxid()),
             election: Election::new(self.id, view, Timing::default(), reconfig),
-            cnxns: Cnxns::new(cnxn::Settings { rules, forwards: true, ..cnxn::Settings::default() }, tree),
+            cnxns: Cnxns::new(cnxn_settings, tree),
             listens: None,
             dials: None,
             recent_dials: 0,

@@ -4,7 +4,8 @@
 //! the disks, clients continue when the servers are idle, and time passes only if nothing else can happen. A
 //! [`Deviation`] changes that.
 //!
-//! Votes and replies to clients arrive at once. There are no partitions: a broken link can be opened again.
+//! Votes and replies to clients arrive at once. A broken link can be opened again. During a partition, the packets of one
+//! server wait, and its votes are lost. Its clients still reach it. If it leads, the others suspect it after a while.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -13,6 +14,7 @@ use ringkeeper_core::node::actions::{Action, Serving};
 use ringkeeper_core::node::elections::{self, Report};
 use ringkeeper_core::proto::election::Vote;
 use ringkeeper_core::request::messages::OrderingReply;
+use ringkeeper_core::request::results::{EndedBy, SessionChange};
 use ringkeeper_core::tree::Tree;
 use ringkeeper_core::types::{Instant, ServerId, WallMs};
 use ringkeeper_core::zab::effect::LearnerLinkId;
@@ -21,7 +23,7 @@ use ringkeeper_core::zab::peer::Event;
 
 use crate::bound::DeviationKind;
 use crate::clients::{Clients, ConnectionId};
-use crate::configurations::{Configuration, Operation};
+use crate::configurations::{Configuration, LONG_TIMEOUT_MS, Operation};
 use crate::fingerprint;
 use crate::network::{Channel, Network};
 use crate::properties::{self, Violation, ensure};
@@ -36,6 +38,10 @@ const VOTES_MAX: usize = 500;
 /// After so many attempts to connect, a learner waits until time passes, as it does between its retries in a server.
 /// Otherwise they could starve the flush that they need.
 const DIALS_AT_ONCE_MAX: usize = 4;
+/// The timeout of the failure detector.
+const SUSPICION_MS: u64 = 800;
+/// Clients with a short timeout ping at this interval.
+const PING_MS: u64 = 300;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Step {
@@ -65,6 +71,16 @@ pub enum Deviation {
     Break(LearnerLinkId),
     /// The server loses what is not durable, and the packets that it has sent.
     Crash(ServerId),
+    /// The server is cut off from all others, for the time in the configuration.
+    Partition(ServerId),
+}
+
+#[derive(Clone, Copy, Hash)]
+struct Partition {
+    server: ServerId,
+    lasted_ms: u64,
+    /// Whether the others have left it as their leader.
+    is_replaced: bool,
 }
 
 pub struct World<'a> {
@@ -75,6 +91,7 @@ pub struct World<'a> {
     /// The operations that the clients have not begun.
     operations: &'a [Operation],
     delayed: Vec<Step>,
+    partition: Option<Partition>,
     /// Events for the elections of servers. Empty between steps.
     votes: VecDeque<(ServerId, election::Event)>,
     now: Instant,
@@ -93,25 +110,29 @@ impl<'a> World<'a> {
             clients: Clients::default(),
             operations: &[],
             delayed: Vec::new(),
+            partition: None,
             votes: VecDeque::new(),
             now: START,
             steps: 0,
             possible: Vec::new(),
         };
-        world.servers.iter_mut().for_each(|server| server.start(configuration));
-        for (id, _) in &configuration.servers {
-            world.handle(*id, None)?;
+        let is_early = |server: &Server| Some(server.id) != configuration.latecomer;
+        world.servers.iter_mut().filter(|it| is_early(it)).for_each(|server| server.start(configuration));
+        for id in world.running() {
+            world.handle(id, None)?;
         }
+        // Only the latecomer's start is left out.
+        let next = |world: &World<'_>| world.possible.iter().copied().find(|step| !matches!(step, Step::Restart(_)));
         world.end_step()?;
-        while !world.possible.is_empty() || world.servers.iter().any(|server| server.served_tree().is_none()) {
-            world.take(world.possible.first().copied().unwrap_or(Step::Time))?;
+        while next(&world).is_some() || world.servers.iter().any(|it| is_early(it) && it.served_tree().is_none()) {
+            world.take(next(&world).unwrap_or(Step::Time))?;
         }
         for (client, server) in configuration.clients.iter().enumerate() {
             world.connect(client, ServerId(*server));
         }
         world.end_step()?;
-        while let Some(step) = world.next_step() {
-            world.take(step)?;
+        while next(&world).is_some() || world.clients.wait() {
+            world.take(next(&world).unwrap_or(Step::Time))?;
         }
         world.operations = &configuration.operations;
         world.end_step()?;
@@ -120,14 +141,15 @@ impl<'a> World<'a> {
 
     /// The step of the default schedule. `None` at the end of the run.
     pub fn next_step(&self) -> Option<Step> {
-        let is_over = || self.operations.is_empty() && !self.clients.wait() && self.common_tree().is_some();
+        let is_done = self.operations.is_empty() && self.partition.is_none();
+        let is_over = || is_done && !self.clients.wait() && self.common_tree().is_some();
         self.possible.first().copied().or_else(|| (!is_over()).then_some(Step::Time))
     }
 
     /// The deviations that are possible instead of `next`.
     ///
     /// While packets are in flight, these are the faults that lose the next one. When only delayed packets are left,
-    /// any link may break and any server may crash.
+    /// any link may break, and any server may crash or be cut off.
     pub fn deviations(&self, next: Step) -> Vec<Deviation> {
         let mut deviations = Vec::from_iter((self.possible.len() > 1).then_some(Deviation::Delay));
         let running = self.servers.iter().filter(|server| server.process.is_some()).map(|server| server.id);
@@ -138,12 +160,16 @@ impl<'a> World<'a> {
             Step::Receive(channel) if !self.delayed.contains(&next) => {
                 if self.network.open().any(|open| open.link == channel.link) {
                     deviations.extend([Deviation::Break(channel.link), Deviation::Crash(channel.from)]);
+                    deviations.push(Deviation::Partition(channel.from));
                 }
             }
             _ => {
                 deviations.extend(self.network.open().map(|open| Deviation::Break(open.link)));
-                deviations.extend(running.map(Deviation::Crash));
+                deviations.extend(running.flat_map(|id| [Deviation::Crash(id), Deviation::Partition(id)]));
             }
+        }
+        if self.configuration.partition_ms.is_none() || self.partition.is_some() {
+            deviations.retain(|deviation| !matches!(deviation, Deviation::Partition(_)));
         }
         deviations
     }
@@ -155,12 +181,20 @@ impl<'a> World<'a> {
             Deviation::Break(link) if is_delayed(link) => DeviationKind::Loss,
             Deviation::Break(_) => DeviationKind::Break,
             Deviation::Crash(_) => DeviationKind::Crash,
+            Deviation::Partition(_) => DeviationKind::Partition,
         }
     }
 
     /// Equal for two runs if each server has had the same inputs in the same order, and the same steps are to come.
     pub fn fingerprint(&self) -> u64 {
-        fingerprint::of((&self.servers, &self.network, &self.clients, self.operations.len(), &self.delayed))
+        fingerprint::of((
+            &self.servers,
+            &self.network,
+            &self.clients,
+            self.operations.len(),
+            &self.delayed,
+            self.partition,
+        ))
     }
 
     pub fn take(&mut self, step: Step) -> Result<(), Violation> {
@@ -233,6 +267,10 @@ impl<'a> World<'a> {
                 }
                 self.network.remove(id)
             }
+            Deviation::Partition(server) => {
+                self.partition = Some(Partition { server, lasted_ms: 0, is_replaced: false });
+                Vec::new()
+            }
         };
         self.delayed.retain(|step| !matches!(step, Step::Receive(channel) if broken.contains(&channel.link)));
         self.end_step()
@@ -266,14 +304,16 @@ impl<'a> World<'a> {
         ensure!(self.votes.is_empty(), "Liveness", "servers exchange votes without end");
         let mut possible = std::mem::take(&mut self.possible);
         possible.clear();
-        possible.extend(self.clients.busy().map(Step::Request).chain(self.network.busy().map(Step::Receive)));
+        let deliverable = self.network.busy().filter(|channel| !self.is_cut(channel.from, channel.to));
+        possible.extend(self.clients.busy().map(Step::Request).chain(deliverable.map(Step::Receive)));
         for Server { id, process, .. } in &self.servers {
             let Some(process) = process else {
                 possible.push(Step::Restart(*id));
                 continue;
             };
             let has_answer = |(master, port): (ServerId, _)| {
-                self.servers[index(master)].process.as_ref().is_none_or(|master| master.listens == Some(port))
+                let process = self.servers[index(master)].process.as_ref();
+                !self.is_cut(*id, master) && process.is_none_or(|master| master.listens == Some(port))
             };
             let may_dial = process.dials.is_some_and(has_answer) && process.recent_dials < DIALS_AT_ONCE_MAX;
             possible.extend(may_dial.then_some(Step::Dial(*id)));
@@ -302,7 +342,7 @@ impl<'a> World<'a> {
         let connection = self.clients.current(operation.client()).expect("all clients connect first");
         match self.destination(operation) {
             Some(first) => self.first_to_accept(first).is_some(),
-            None => connection.established_at.is_some(),
+            None => connection.session.is_some(),
         }
     }
 
@@ -311,9 +351,7 @@ impl<'a> World<'a> {
         let connection = self.clients.current(operation.client())?;
         match operation {
             // A client gives up no handshake.
-            Operation::Move { to, .. } if !connection.is_open || connection.established_at.is_some() => {
-                Some(ServerId(*to))
-            }
+            Operation::Move { to, .. } if !connection.is_open || connection.session.is_some() => Some(ServerId(*to)),
             _ => (!connection.is_open).then_some(ServerId(connection.server.0 + 1)),
         }
     }
@@ -346,14 +384,16 @@ impl<'a> World<'a> {
         let (now, server) = (self.now, self.server(id));
         server.record("accept");
         let cnxn = server.running().cnxns.accept(now, SocketAddr::from(([127, 0, 0, 1], 1)));
-        self.clients.connect(client, id, cnxn);
+        self.clients.connect(now, client, id, cnxn, self.configuration.timeouts_ms);
     }
 
     /// Ends a learner's attempts to connect, if it makes any.
     fn dial(&mut self, id: ServerId) -> Result<(), Violation> {
         let Some((master, port)) = self.server(id).running().dials.take() else { return Ok(()) };
         self.server(id).running().recent_dials += 1;
-        if self.server(master).process.as_ref().is_none_or(|process| process.listens != Some(port)) {
+        if self.is_cut(id, master)
+            || self.server(master).process.as_ref().is_none_or(|process| process.listens != Some(port))
+        {
             self.server(id).record("unreachable");
             return self.handle(id, Some(Event::LeaderUnreachable("refused".to_owned())));
         }
@@ -389,7 +429,41 @@ impl<'a> World<'a> {
             self.dial(id)?;
             self.handle(id, Some(Event::Tick))?;
         }
-        Ok(())
+        if self.configuration.timeouts_ms[1] < LONG_TIMEOUT_MS && self.now.0.is_multiple_of(PING_MS) {
+            self.clients.ping();
+        }
+        self.continue_partition()
+    }
+
+    /// Half a tick has passed. Does what the failure detector would, and ends the partition in time.
+    fn continue_partition(&mut self) -> Result<(), Violation> {
+        let Some(Partition { server, lasted_ms, mut is_replaced }) = self.partition else { return Ok(()) };
+        let lasted_ms = lasted_ms + TICK_MS / 2;
+        let leads = self.server(server).process.as_ref().is_some_and(|it| it.node.peer().leader().is_some());
+        let others: Vec<ServerId> = self.running().into_iter().filter(|id| *id != server).collect();
+        if leads && lasted_ms == SUSPICION_MS {
+            is_replaced = true;
+            others.iter().try_for_each(|id| self.suspect(*id, server))?;
+        }
+        let goes_on = self.configuration.partition_ms.is_some_and(|ms| lasted_ms < ms);
+        self.partition = goes_on.then_some(Partition { server, lasted_ms, is_replaced });
+        if goes_on || self.server(server).process.is_none() {
+            return Ok(());
+        }
+        for (id, peer) in others.into_iter().flat_map(|other| [(server, other), (other, server)]) {
+            self.server(id).record(("healed", peer));
+            self.votes.push_back((id, election::Event::LinkUp(peer)));
+        }
+        if is_replaced { self.suspect(server, server) } else { Ok(()) }
+    }
+
+    fn suspect(&mut self, id: ServerId, leader: ServerId) -> Result<(), Violation> {
+        self.server(id).record(("suspected", leader));
+        self.handle(id, Some(Event::LeaderSuspected(leader)))
+    }
+
+    fn is_cut(&self, from: ServerId, to: ServerId) -> bool {
+        self.partition.is_some_and(|partition| [from, to].contains(&partition.server))
     }
 
     fn vote(&mut self, id: ServerId, event: election::Event) -> Result<(), Violation> {
@@ -402,6 +476,7 @@ impl<'a> World<'a> {
         server.running().election.handle(now, event, &mut effects);
         for effect in effects {
             let report = match effect {
+                election::Effect::Send { to, .. } if self.is_cut(id, to) => continue,
                 election::Effect::Send { to, .. } if self.server(to).process.is_none() => {
                     self.server(id).record(("refused", to));
                     self.votes.push_back((id, election::Event::Refused(to)));
@@ -433,7 +508,14 @@ impl<'a> World<'a> {
                 Action::Serve(Some(Serving { mode, tree, epoch })) => process.cnxns.serve(mode.name(), tree, epoch),
                 Action::Serve(None) => process.cnxns.unserve(),
                 Action::Hold(reads_until) => process.cnxns.hold(reads_until),
-                Action::Publish(batch) => process.cnxns.committed(self.now, &batch),
+                Action::Publish(batch) => {
+                    for change in batch.results.session_changes() {
+                        if let SessionChange::Closed(session, EndedBy::Expiry) = change {
+                            self.clients.expire(session)?;
+                        }
+                    }
+                    process.cnxns.committed(self.now, &batch);
+                }
                 Action::Answer(_, answer) => {
                     if let OrderingReply::Moved(cnxn) = answer {
                         self.clients.note_move(id, cnxn);

@@ -2,8 +2,8 @@
 //! combines those of its client shards and of its observers.
 //!
 //! Requests carry touches only after the first grant on a link, because earlier releases would close the link. Until
-//! then, touches travel only in the replies to PINGs, and a reply confirms those up to the last PING. Apache's servers take
-//! a PING at any time, so they get one before each request.
+//! then, touches travel only in the replies to PINGs, and a reply confirms those up to the last PING. Apache's
+//! servers take a PING at any time, so they get one before each request.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
