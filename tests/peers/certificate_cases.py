@@ -54,7 +54,11 @@ def below(name, why, of_cas, *extensions, **options):
 
 
 def validity():
-    for name, days, why in ("valid", (-1, 1), ""), ("expired", EXPIRED, "has expired"), ("future", FUTURE, "is not valid yet"):
+    for name, days, why in (
+        ("valid", (-1, 1), ""),
+        ("expired", EXPIRED, "has expired"),
+        ("future", FUTURE, "is not valid yet"),
+    ):
         yield direct(f"{name} leaf", why and f"it {why}", days=days)
         yield direct(f"{name} anchor", "", anchor=root(days=days))
         middle = ca(anchor := root(), days=days)
@@ -126,7 +130,11 @@ def chains():
     anchor = Certificate("CN=twin", None, basic_constraints())
     twin = Certificate("CN=twin", other := root(), basic_constraints())
     yield Case("wrong intermediate in order", [leaf(anchor), twin], [anchor, other], "not signed with the key")
-    for name, key_id, step, why in ("right", b"1", 0, ""), ("other key", b"2", 0, "key identifier"), ("other serial", b"1", 1, None):
+    for name, key_id, step, why in (
+        ("right", b"1", 0, ""),
+        ("other key", b"2", 0, "key identifier"),
+        ("other serial", b"1", 1, None),
+    ):
         anchor = root(pki.subject_key_id(b"1"))
         identifier = pki.authority_key_id(key_id, anchor.issuer, anchor.serial + step)
         yield direct(f"authority key identifier: {name}", why, identifier, anchor=anchor)
@@ -139,18 +147,25 @@ def usages(role):
         ("keyEncipherment", [key_usage("keyEncipherment")], "digital signatures"),
         ("both purposes, critical", [purposes("serverAuth", "clientAuth", critical=True)], ""),
         ("any purpose", [purposes("any")], ""),
-        *((it, [purposes(it)], "" if it == f"{role}Auth" else f"lacks {role}Auth") for it in ("serverAuth", "clientAuth")),
+        *(
+            (it, [purposes(it)], "" if it == f"{role}Auth" else f"lacks {role}Auth")
+            for it in ("serverAuth", "clientAuth")
+        ),
         ("msSGC", [purposes("msSGC")], "" if role == "server" else "lacks clientAuth"),
         *((f"Netscape {it}", [pki.netscape_type(it)], "" if it == role else "Netscape") for it in ("server", "client")),
         ("Netscape, critical", [pki.netscape_type("server", "client", critical=True)], "critical extension"),
     ]:
         yield direct(name, why, LOCALHOST, *extensions)
-    pinned = leaf(None, LOCALHOST, key_usage("keyEncipherment"), purposes("codeSigning"), UNKNOWN_CRITICAL, days=EXPIRED)
+    pinned = leaf(
+        None, LOCALHOST, key_usage("keyEncipherment"), purposes("codeSigning"), UNKNOWN_CRITICAL, days=EXPIRED
+    )
     yield Case("pinned, expired and for other usages", [pinned], [pinned])
 
 
 def algorithms():
-    for key, digest in itertools.product(["rsa2048", "p256", "p384", "p521"], ["SHA1", "SHA224", "SHA256", "SHA384", "SHA512"]):
+    for key, digest in itertools.product(
+        ["rsa2048", "p256", "p384", "p521"], ["SHA1", "SHA224", "SHA256", "SHA384", "SHA512"]
+    ):
         why = {"SHA1": "signed with SHA-1", "SHA224": "signed with SHA-224"}.get(digest, "")
         yield direct(f"{key} with {digest}", why, anchor=root(key=key), digest=digest, is_stricter=bool(why))
     for digest, why in ("MD5", "signed with MD5"), ("PSS32", ""), ("PSS64", "RSASSA-PSS"):
@@ -172,11 +187,22 @@ def algorithms():
 def names():
     for string in pki.PRINTABLE, pki.TELETEX, pki.IA5, pki.BMP:
         anchor = Certificate(f"CN=Strings {string}", None, basic_constraints())
-        yield direct(f"issuer in string type {string}", None, anchor=anchor, issuer_name=pki.name(f"CN=Strings {string}", string))
+        yield direct(
+            f"issuer in string type {string}", None, anchor=anchor, issuer_name=pki.name(f"CN=Strings {string}", string)
+        )
     anchor = Certificate("CN=Upper Case", None, basic_constraints())
     yield direct("issuer in other case", "", anchor=anchor, issuer_name=pki.name("CN= upper  case"))
     for base, subjects in {
-        "DNS:ex.com": ["DNS:ex.com", "DNS:a.EX.com", "DNS:aex.com", "DNS:*.ex.com", "IP:10.0.0.1", "CN=a.ex.com", "CN=bob", "CN=B B"],
+        "DNS:ex.com": [
+            "DNS:ex.com",
+            "DNS:a.EX.com",
+            "DNS:aex.com",
+            "DNS:*.ex.com",
+            "IP:10.0.0.1",
+            "CN=a.ex.com",
+            "CN=bob",
+            "CN=B B",
+        ],
         "IP:10.0.0.0/8": ["IP:10.0.0.1", "IP:11.0.0.1", "IP:::1", "CN=10.0.0.1", "CN=11.0.0.1"],
         "email:ex.com": ["email:a@ex.com", "email:a@b.ex.com", "E=a@ex.com", "E=a@ex.org"],
         "email:.ex.com": ["email:a@ex.com", "email:a@b.ex.com"],
@@ -186,7 +212,9 @@ def names():
     }.items():
         for subject, kind in itertools.product(subjects, ["permitted", "excluded"]):
             extensions, options = ([], {"subject": subject}) if "=" in subject else ([alternative_names(subject)], {})
-            yield below(f"{subject} with {kind} {base}", None, [[name_constraints(**{kind: [base]})]], *extensions, **options)
+            yield below(
+                f"{subject} with {kind} {base}", None, [[name_constraints(**{kind: [base]})]], *extensions, **options
+            )
     constraints, outside = name_constraints(["DNS:ex.com"]), alternative_names("DNS:ex.org")
     yield below("constraints of a higher CA", "name constraints", [[constraints], []], outside)
     yield direct("constraints of the anchor", "name constraints", outside, anchor=root(constraints), is_stricter=True)
@@ -194,9 +222,13 @@ def names():
 
 
 def policy_cases():
-    for explicit, own, critical in itertools.product([0, 1, 2], [POLICY, OTHER_POLICY, ANY_POLICY, None], [False, True]):
+    for explicit, own, critical in itertools.product(
+        [0, 1, 2], [POLICY, OTHER_POLICY, ANY_POLICY, None], [False, True]
+    ):
         of_ca = [policies(POLICY), pki.policy_constraints(explicit, critical=critical)]
-        yield below(f"policy {own}, required after {explicit}, {critical=}", None, [of_ca], *[policies(own)] if own else [])
+        yield below(
+            f"policy {own}, required after {explicit}, {critical=}", None, [of_ca], *[policies(own)] if own else []
+        )
     required = pki.policy_constraints(0)
     for count in 0, 1:
         upper = [policies(POLICY), pki.policy_constraints(0, count)]
@@ -207,7 +239,9 @@ def policy_cases():
         yield below(f"anyPolicy inhibited after {count}", None, [of_ca], policies(ANY_POLICY))
     yield below("mapping of anyPolicy", "anyPolicy", [[policies(POLICY), pki.policy_mapping(POLICY, ANY_POLICY)]])
     for own, critical in itertools.product([POLICY, ANY_POLICY], [False, True]):
-        yield direct(f"policy {own} with qualifiers, {critical=}", None, policies(own, critical=critical, qualified=True))
+        yield direct(
+            f"policy {own} with qualifiers, {critical=}", None, policies(own, critical=critical, qualified=True)
+        )
 
 
 def of_clients():
@@ -241,7 +275,12 @@ def with_crls(web):
 
     yield case("good", "")
     yield case("revoked", "it is revoked", lambda anchor, own, _: pki.crl(anchor, revoked=[own]))
-    yield case("revoked tomorrow", "it is revoked", lambda anchor, own, _: pki.crl(anchor, revoked=[own], revoked_at=1), is_stricter=True)
+    yield case(
+        "revoked tomorrow",
+        "it is revoked",
+        lambda anchor, own, _: pki.crl(anchor, revoked=[own], revoked_at=1),
+        is_stricter=True,
+    )
     yield case("another one revoked", "", lambda anchor, *_: pki.crl(anchor, revoked=[anchor]))
     yield case("missing list", "404", lambda *_: None)
     yield case("list of another CA", "another CA", lambda *_: pki.crl(root()))
@@ -282,7 +321,9 @@ def with_ocsp(web):
         return Case(name, [own], [anchor], why, is_stricter)
 
     def with_status(name, why, **options):
-        return case(name, why, lambda anchor, _, own: pki.ocsp_response(anchor, pki.ocsp_status(own, anchor, **options)))
+        return case(
+            name, why, lambda anchor, _, own: pki.ocsp_response(anchor, pki.ocsp_status(own, anchor, **options))
+        )
 
     def with_options(name, why, key="p256", is_stricter=False, **options):
         return case(name, why, lambda anchor, good, _: pki.ocsp_response(anchor, good, **options), key, is_stricter)
@@ -305,25 +346,52 @@ def with_ocsp(web):
     yield with_options("MD5", "signed with MD5", key="rsa2048", digest="MD5")
     for key, why in ("rsa2048", ""), ("p256", ""), ("p384", "SHA-1 and the curve P-384"), ("p521", ""):
         yield with_options(f"{key} and SHA1", why, key=key, digest="SHA1", is_stricter=bool(why))
-    yield case("forged", "not signed by the CA", lambda anchor, good, _: pki.ocsp_response(anchor, good, key=root().key))
-    yield case("forged with SHA1", "not signed by the CA", lambda anchor, good, _: pki.ocsp_response(anchor, good, key=root().key, digest="SHA1"))
-    yield case("wrong responder name", "not signed by the CA", lambda anchor, good, _: pki.ocsp_response(root(), good, key=anchor.key))
+    yield case(
+        "forged", "not signed by the CA", lambda anchor, good, _: pki.ocsp_response(anchor, good, key=root().key)
+    )
+    yield case(
+        "forged with SHA1",
+        "not signed by the CA",
+        lambda anchor, good, _: pki.ocsp_response(anchor, good, key=root().key, digest="SHA1"),
+    )
+    yield case(
+        "wrong responder name",
+        "not signed by the CA",
+        lambda anchor, good, _: pki.ocsp_response(root(), good, key=anchor.key),
+    )
     yield case("CA enclosed", "", lambda anchor, good, _: pki.ocsp_response(anchor, good, enclosed=[anchor]))
-    yield case("other certificate", "other certificates", lambda anchor, *_: pki.ocsp_response(anchor, pki.ocsp_status(anchor, anchor)))
-    yield case("good, then revoked", "it is revoked",
-               lambda anchor, good, own: pki.ocsp_response(anchor, good, pki.ocsp_status(own, anchor, "revoked")))
-    yield case("beside an old status", "too old",
-               lambda anchor, good, _: pki.ocsp_response(anchor, good, pki.ocsp_status(anchor, anchor, days=EXPIRED)))
+    yield case(
+        "other certificate",
+        "other certificates",
+        lambda anchor, *_: pki.ocsp_response(anchor, pki.ocsp_status(anchor, anchor)),
+    )
+    yield case(
+        "good, then revoked",
+        "it is revoked",
+        lambda anchor, good, own: pki.ocsp_response(anchor, good, pki.ocsp_status(own, anchor, "revoked")),
+    )
+    yield case(
+        "beside an old status",
+        "too old",
+        lambda anchor, good, _: pki.ocsp_response(anchor, good, pki.ocsp_status(anchor, anchor, days=EXPIRED)),
+    )
     yield case("try later", "the error 3", lambda *_: pki.sequence(pki.integer(3, 0x0A)))
     signing = purposes("OCSPSigning")
     yield delegated("of the CA", "", lambda anchor: leaf(anchor, signing))
-    yield delegated("by key, with SHA1", "", lambda anchor: leaf(anchor, signing, key="rsa2048"), by_key=True, digest="SHA1")
+    yield delegated(
+        "by key, with SHA1", "", lambda anchor: leaf(anchor, signing, key="rsa2048"), by_key=True, digest="SHA1"
+    )
     yield delegated("not enclosed", "not signed by the CA", lambda anchor: leaf(anchor, signing), is_enclosed=False)
     yield delegated("for any purpose", "OCSPSigning", lambda anchor: leaf(anchor, purposes("any")))
     yield delegated("expired", "has expired", lambda anchor: leaf(anchor, signing, days=EXPIRED))
     yield delegated("of another CA", "not signed by the CA", lambda _: leaf(root(), signing))
     yield delegated("forged", "not signed by the CA", lambda anchor: leaf(anchor, signing, signing_key=root().key))
-    yield delegated("certified with SHA1", "signed with SHA-1", lambda anchor: leaf(anchor, signing, digest="SHA1"), is_stricter=True)
+    yield delegated(
+        "certified with SHA1",
+        "signed with SHA-1",
+        lambda anchor: leaf(anchor, signing, digest="SHA1"),
+        is_stricter=True,
+    )
     anchor, missing, second = root(), web.new_url(), web.new_url()
     own = leaf(anchor, pki.responders(missing, second))
     web.answers[second] = pki.ocsp_response(anchor, pki.ocsp_status(own, anchor))

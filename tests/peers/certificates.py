@@ -65,8 +65,11 @@ def stores(directory, prefix, chain, cases):
     """The lines for a keystore with `chain`, and for a truststore for all cases."""
     path = directory / "trusted.pem"
     path.write_text("".join(it.pem() for case in cases for it in case.trusted))
-    return [f"{prefix}.keyStore.location={key_store(directory, chain)}", f"{prefix}.trustStore.location={path}",
-            f"{prefix}.enabledProtocols=TLSv1.2,TLSv1.3"]
+    return [
+        f"{prefix}.keyStore.location={key_store(directory, chain)}",
+        f"{prefix}.trustStore.location={path}",
+        f"{prefix}.enabledProtocols=TLSv1.2,TLSv1.3",
+    ]
 
 
 def context_of(directory, case, side):
@@ -80,14 +83,22 @@ def context_of(directory, case, side):
 
 def reason(server, mark):
     """What ringkeeper has logged about the connection with this mark."""
-    return wait(f"a line with {mark}", lambda: next((it for it in server.output().splitlines() if mark in it and "refused" in it), None))
+    return wait(
+        f"a line with {mark}",
+        lambda: next((it for it in server.output().splitlines() if mark in it and "refused" in it), None),
+    )
 
 
 def judge_clients(directory, kind, cases, lines):
     """For each case, the verdicts with both versions of TLS: `None` if it is accepted, or else the reason, if known."""
     port = free_port()
-    lines = [f"secureClientPort={port}", "secureClientPortAddress=127.0.0.1", *stores(directory, "ssl", [OWN], cases),
-             "serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory", *lines]
+    lines = [
+        f"secureClientPort={port}",
+        "secureClientPortAddress=127.0.0.1",
+        *stores(directory, "ssl", [OWN], cases),
+        "serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory",
+        *lines,
+    ]
 
     def verdict(context, version):
         context.minimum_version = context.maximum_version = version
@@ -150,12 +161,25 @@ def difference(case, of_apache, own):
 def unannounced(directory, case, *lines):
     """What is wrong with `check-config` for a server of an ensemble with this certificate, if anything."""
     config = directory / "check.cfg"
-    lines = [f"dataDir={directory}", "clientPort=2181", "initLimit=5", "syncLimit=2", "sslQuorum=true", *lines,
-             *stores(directory, "ssl.quorum", case.chain, [case]), *(f"server.{it}=127.0.0.{it}:2888:3888" for it in (1, 2, 3))]
+    lines = [
+        f"dataDir={directory}",
+        "clientPort=2181",
+        "initLimit=5",
+        "syncLimit=2",
+        "sslQuorum=true",
+        *lines,
+        *stores(directory, "ssl.quorum", case.chain, [case]),
+        *(f"server.{it}=127.0.0.{it}:2888:3888" for it in (1, 2, 3)),
+    ]
     config.write_text("\n".join(lines))
     (directory / "myid").write_text("1")
-    said = subprocess.run([RINGKEEPER, "check-config", config], capture_output=True, text=True, timeout=TIMEOUT_S, check=False).stderr
-    return not any(case.why in line and "certificate" in line for line in said.splitlines()) and f"check-config lacks {case.why!r}: {said}"
+    said = subprocess.run(
+        [RINGKEEPER, "check-config", config], capture_output=True, text=True, timeout=TIMEOUT_S, check=False
+    ).stderr
+    return (
+        not any(case.why in line and "certificate" in line for line in said.splitlines())
+        and f"check-config lacks {case.why!r}: {said}"
+    )
 
 
 def main():
@@ -179,7 +203,10 @@ def main():
     pinned = matrix.leaf(None, days=matrix.EXPIRED)
     announced = [(case, []) for case in of_clients if case.is_stricter] + [
         (matrix.Case("expired and pinned", [pinned], [pinned], "has expired. As in Java, it is trusted"), []),
-        (matrix.direct("CRL by LDAP", "only http: and file:", pki.crl_points("ldap://127.0.0.1/")), ["ssl.quorum.crl=true"]),
+        (
+            matrix.direct("CRL by LDAP", "only http: and file:", pki.crl_points("ldap://127.0.0.1/")),
+            ["ssl.quorum.crl=true"],
+        ),
     ]
     faults += [f"{case.name}: {it}" for case, lines in announced if (it := unannounced(root, case, *lines))]
     print(f"check-config: {len(announced)} cases", *(f"FAILED: {it}" for it in faults), sep="\n")

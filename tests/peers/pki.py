@@ -14,10 +14,23 @@ DAY = 24 * 3600
 UTF8, PRINTABLE, TELETEX, IA5, BMP = 0x0C, 0x13, 0x14, 0x16, 0x1E
 NULL, TRUE = b"\x05\x00", b"\x01\x01\xff"
 ATTRIBUTES = {"CN": "2.5.4.3", "O": "2.5.4.10", "OU": "2.5.4.11", "E": "1.2.840.113549.1.9.1"}
-KEY_USAGES = ["digitalSignature", "nonRepudiation", "keyEncipherment", "dataEncipherment", "keyAgreement",
-              "keyCertSign", "cRLSign"]
-PURPOSES = {"serverAuth": "1.3.6.1.5.5.7.3.1", "clientAuth": "1.3.6.1.5.5.7.3.2", "codeSigning": "1.3.6.1.5.5.7.3.3",
-            "OCSPSigning": "1.3.6.1.5.5.7.3.9", "any": "2.5.29.37.0", "msSGC": "1.3.6.1.4.1.311.10.3.3"}
+KEY_USAGES = [
+    "digitalSignature",
+    "nonRepudiation",
+    "keyEncipherment",
+    "dataEncipherment",
+    "keyAgreement",
+    "keyCertSign",
+    "cRLSign",
+]
+PURPOSES = {
+    "serverAuth": "1.3.6.1.5.5.7.3.1",
+    "clientAuth": "1.3.6.1.5.5.7.3.2",
+    "codeSigning": "1.3.6.1.5.5.7.3.3",
+    "OCSPSigning": "1.3.6.1.5.5.7.3.9",
+    "any": "2.5.29.37.0",
+    "msSGC": "1.3.6.1.4.1.311.10.3.3",
+}
 SIGNATURES = {
     "rsa": {"MD5": "4", "SHA1": "5", "SHA256": "11", "SHA384": "12", "SHA512": "13", "SHA224": "14"},
     "ec": {"SHA1": "1", "SHA224": "3.1", "SHA256": "3.2", "SHA384": "3.3", "SHA512": "3.4"},
@@ -39,8 +52,8 @@ def contents(element):
     """The contents of the elements in `element`."""
     while element:
         digits = element[1] - 128 if element[1] > 127 else 0
-        end = 2 + digits + (int.from_bytes(element[2:2 + digits], "big") if digits else element[1])
-        yield element[2 + digits:end]
+        end = 2 + digits + (int.from_bytes(element[2 : 2 + digits], "big") if digits else element[1])
+        yield element[2 + digits : end]
         element = element[end:]
 
 
@@ -69,6 +82,7 @@ def moment(days, generalized=False):
 
 def name(text, string=UTF8):
     """A name such as `O=Example/CN=bob`."""
+
     def attribute(kind, value):
         value = der(IA5 if kind == "E" else string, value.encode("utf-16-be" if string == BMP else "utf-8"))
         return der(0x31, sequence(oid(ATTRIBUTES[kind]), value))
@@ -84,7 +98,9 @@ def general_name(text):
         return der(0x87, network.network_address.packed, network.netmask.packed if "/" in value else b"")
     if kind == "other":
         return der(0xA0, oid("1.2.3.9"), der(0xA0, der(UTF8, value.encode())))
-    return der(0xA4, name(value)) if kind == "DN" else der({"email": 0x81, "DNS": 0x82, "URI": 0x86}[kind], value.encode())
+    return (
+        der(0xA4, name(value)) if kind == "DN" else der({"email": 0x81, "DNS": 0x82, "URI": 0x86}[kind], value.encode())
+    )
 
 
 def extension(identifier, value, critical=False):
@@ -112,8 +128,11 @@ def alternative_names(*names, critical=False):
 
 
 def name_constraints(permitted=(), excluded=()):
-    lists = [der(0xA0 + tag, *(sequence(general_name(it)) for it in names))
-             for tag, names in enumerate([permitted, excluded]) if names]
+    lists = [
+        der(0xA0 + tag, *(sequence(general_name(it)) for it in names))
+        for tag, names in enumerate([permitted, excluded])
+        if names
+    ]
     return extension("2.5.29.30", sequence(*lists), True)
 
 
@@ -149,7 +168,9 @@ def point_name(url):
 
 
 def crl_points(*urls, reasons=None):
-    return extension("2.5.29.31", sequence(*(sequence(point_name(it), flags(reasons, 0x81) if reasons else b"") for it in urls)))
+    return extension(
+        "2.5.29.31", sequence(*(sequence(point_name(it), flags(reasons, 0x81) if reasons else b"") for it in urls))
+    )
 
 
 def issuing_point(url=None, only=None):
@@ -207,18 +228,41 @@ def tagged_extensions(tag, extensions):
 class Certificate:
     """Self-signed without `issuer`. `key` is a kind of key, or a key. `days` is its validity, in days from now."""
 
-    def __init__(self, subject, issuer=None, *extensions, key="p256", days=(-1, 1), digest="SHA256", version=3,
-                 issuer_name=None, signing_key=None):
+    def __init__(
+        self,
+        subject,
+        issuer=None,
+        *extensions,
+        key="p256",
+        days=(-1, 1),
+        digest="SHA256",
+        version=3,
+        issuer_name=None,
+        signing_key=None,
+    ):
         self.common_name = subject.rpartition("CN=")[2]
         self.subject, self.serial = name(subject), next(SERIALS)
         self.key = new_key(key, issuer is None) if isinstance(key, str) else key
         self.issuer = issuer_name or (issuer or self).subject
         signing_key = signing_key or (issuer or self).key
-        public = self.key.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+        public = self.key.public_key().public_bytes(
+            serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
+        )
         self.key_hash = hashlib.sha1(list(contents(next(contents(public))))[1][1:]).digest()
-        self.der = signed(signing_key, digest, sequence(
-            der(0xA0, integer(2)) if version == 3 else b"", integer(self.serial), signer(signing_key, digest)[0],
-            self.issuer, sequence(*map(moment, days)), self.subject, public, tagged_extensions(0xA3, extensions)))
+        self.der = signed(
+            signing_key,
+            digest,
+            sequence(
+                der(0xA0, integer(2)) if version == 3 else b"",
+                integer(self.serial),
+                signer(signing_key, digest)[0],
+                self.issuer,
+                sequence(*map(moment, days)),
+                self.subject,
+                public,
+                tagged_extensions(0xA3, extensions),
+            ),
+        )
 
     def pem(self):
         return f"-----BEGIN CERTIFICATE-----\n{base64.encodebytes(self.der).decode()}-----END CERTIFICATE-----\n"
@@ -231,21 +275,42 @@ class Certificate:
 def crl(issuer, *extensions, revoked=(), revoked_at=-1, days=(-1, 1), digest="SHA256", key=None):
     key = key or issuer.key
     entries = sequence(*(sequence(integer(it.serial), moment(revoked_at)) for it in revoked)) if revoked else b""
-    return signed(key, digest, sequence(integer(1) if extensions else b"", signer(key, digest)[0], issuer.subject,
-                                        *map(moment, days), entries, tagged_extensions(0xA0, extensions)))
+    return signed(
+        key,
+        digest,
+        sequence(
+            integer(1) if extensions else b"",
+            signer(key, digest)[0],
+            issuer.subject,
+            *map(moment, days),
+            entries,
+            tagged_extensions(0xA0, extensions),
+        ),
+    )
 
 
 def ocsp_status(certificate, issuer, status="good", days=(-1, 1), extensions=()):
     """A SingleResponse. `days` may lack the time of the next update."""
-    identifier = sequence(sequence(oid("1.3.14.3.2.26"), NULL), der(0x04, hashlib.sha1(issuer.subject).digest()),
-                          der(0x04, issuer.key_hash), integer(certificate.serial))
+    identifier = sequence(
+        sequence(oid("1.3.14.3.2.26"), NULL),
+        der(0x04, hashlib.sha1(issuer.subject).digest()),
+        der(0x04, issuer.key_hash),
+        integer(certificate.serial),
+    )
     status = {"good": der(0x80), "revoked": der(0xA1, moment(-1, True)), "unknown": der(0x82)}[status]
-    return sequence(identifier, status, moment(days[0], True), *(der(0xA0, moment(it, True)) for it in days[1:]),
-                    tagged_extensions(0xA1, extensions))
+    return sequence(
+        identifier,
+        status,
+        moment(days[0], True),
+        *(der(0xA0, moment(it, True)) for it in days[1:]),
+        tagged_extensions(0xA1, extensions),
+    )
 
 
 def ocsp_response(responder, *statuses, by_key=False, key=None, digest="SHA256", enclosed=(), extensions=()):
     identifier = der(0xA2, der(0x04, responder.key_hash)) if by_key else der(0xA1, responder.subject)
     text = sequence(identifier, moment(0, True), sequence(*statuses), tagged_extensions(0xA1, extensions))
-    basic = signed(key or responder.key, digest, text, der(0xA0, sequence(*(it.der for it in enclosed))) if enclosed else b"")
+    basic = signed(
+        key or responder.key, digest, text, der(0xA0, sequence(*(it.der for it in enclosed))) if enclosed else b""
+    )
     return sequence(integer(0, 0x0A), der(0xA0, sequence(oid("1.3.6.1.5.5.7.48.1.1"), der(0x04, basic))))
