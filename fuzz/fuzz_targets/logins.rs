@@ -58,6 +58,7 @@ fuzz_target!(|data: &[u8]| {
     let text = String::from_utf8_lossy(data);
     log_in_by_kerberos(data);
     let _ = distinguished_name::is_valid(&text);
-    let rules = NameRules { remove_host: true, remove_realm: true, default_realm: "R".to_owned() };
-    assert_eq!(rules.identity(&text).is_some(), principal::is_valid(&text));
+    let rules =
+        NameRules { remove_host: true, remove_realm: true, default_realm: "R".to_owned(), ..NameRules::default() };
+    assert_eq!(rules.identity(&text).is_ok(), principal::is_valid(&text));
 });
