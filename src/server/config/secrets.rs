@@ -22,16 +22,21 @@ const HARMLESS: [&str; 9] = ["true", "false", "yes", "no", "JKS", "PKCS12", "PEM
 
 /// The value of the key with this name, or [`HIDDEN`].
 pub(super) fn shown<'a>(name: &str, value: &'a str) -> &'a str {
-    let key = keys::find(name).or_else(|| keys::nearest(name).map(|miss| miss.key));
-    let is_understood = key.is_some_and(|key| match (key.kind, key.support) {
-        (Kind::Secret, _) => false,
-        (Kind::Text, Support::NoEffect(_)) => is_harmless(value),
-        // A number with a unit, or a misspelt boolean.
-        (_, Support::NoEffect(_)) => key.kind.check(name, value).is_ok() || is_number_with_unit(value),
-        _ => true,
+    let known = keys::find(name);
+    let key = known.or_else(|| keys::nearest(name).map(|miss| miss.key));
+    let is_understood = key.is_some_and(|key| {
+        let is_used = known.is_some() && !matches!(key.support, Support::NoEffect(_));
+        match key.kind {
+            Kind::Secret => false,
+            _ if is_used => true,
+            Kind::Text => is_harmless(value),
+            kind => kind.check(name, value).is_ok() || is_number_with_unit(value),
+        }
     });
-    // Shorter than `password`, for misspelt keys.
-    let is_named_secret = ["pas", "pwd", "secret"].iter().any(|part| name.to_ascii_lowercase().contains(part));
+    let has_part = |parts: &[&str]| parts.iter().any(|part| name.to_ascii_lowercase().contains(part));
+    // Shorter than `password`, for misspelt keys. A family such as `superUser*` accepts any name.
+    let is_named_secret =
+        has_part(&["pas", "pwd", "secret"]) || key.is_some_and(|key| key.family().is_some()) && has_part(&SECRET_NAMES);
     let has_secret = secret_start(value).is_some() || value.split_once('#').is_some_and(|(_, it)| mentions_secret(it));
     let is_shown = (is_understood || key.is_none() && is_harmless(value)) && !is_named_secret && !has_secret;
     if is_shown || value.is_empty() { value } else { HIDDEN }
@@ -147,6 +152,8 @@ mod tests {
             "flushDelay=hunter2",
             "jvm.pause.monitor=hunter2",
             "my.own=hunter2",
+            "tickTim=hunter2",
+            "superUserToken=hunter2",
             "hunter2\nhunter2",
             "hunter2==",
             "ssl.keystore.pasword=hunter2",
