@@ -62,12 +62,16 @@ fn the_kept_files_have_all_writes_of_a_server_that_ran_alone() {
     server.configure("");
     server.start();
     let mut lonely = server.client();
-    (0..WRITES).for_each(|number| drop(lonely.call(&create(&format!("/alone-{number}"), None)).ok()));
+    for number in 0..WRITES {
+        lonely.call(&create(&format!("/alone-{number}"), None)).ok();
+    }
     server.stop();
     server.dir.write("zoo.cfg", &as_member);
 
     // The ensemble uses some of the same zxids, and then a new epoch.
-    (0..10).for_each(|number| drop(client.call(&create(&format!("/together-{number}"), None)).ok()));
+    for number in 0..10 {
+        client.call(&create(&format!("/together-{number}"), None)).ok();
+    }
     let others = ensemble.others(alone);
     others.iter().for_each(|index| ensemble.servers[*index].kill());
     others.iter().for_each(|index| ensemble.servers[*index].spawn());
