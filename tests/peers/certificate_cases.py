@@ -21,7 +21,7 @@ class Case:
     trusted: list
     # A part of ringkeeper's reason for a refusal. Empty if it accepts, and `None` if only Apache's verdict counts.
     why: str | None = ""
-    # Whether ringkeeper refuses on purpose what Apache accepts. docs/security.md lists these cases.
+    # Whether ringkeeper refuses on purpose what Java may accept. docs/security.md lists these cases.
     is_stricter: bool = False
     # For the certificate of a server: its host in the line `server.N`.
     host: str = "localhost"
@@ -305,7 +305,7 @@ def with_crls(web):
         ("good intermediate", [key_usage("keyCertSign", "cRLSign")], False, ""),
         ("revoked intermediate", [key_usage("keyCertSign", "cRLSign")], True, "it is revoked"),
         ("intermediate without cRLSign", [key_usage("keyCertSign")], False, "cRLSign"),
-        ("intermediate without a key usage", [], False, "cRLSign"),
+        ("intermediate without a key usage", [], False, ""),
     ]:
         anchor, upper, lower = root(key_usage("keyCertSign")), web.new_url(), web.new_url()
         middle = ca(anchor, pki.crl_points(upper), *usage)

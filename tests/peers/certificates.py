@@ -54,6 +54,12 @@ class Web(http.server.ThreadingHTTPServer):
         return self.url(next(matrix.NUMBERS))
 
 
+class Judge(Server):
+    def settings(self, _kind):
+        # The optimizing compiler would take more time than the handshakes.
+        return [], ["-XX:TieredStopAtLevel=1"]
+
+
 def key_store(directory, chain):
     path = directory / f"{chain[0].serial}.pem"
     path.touch(0o600)
@@ -113,14 +119,14 @@ def judge_clients(directory, kind, cases, lines):
                 pass
         return "refused" if kind == APACHE else reason(server, mark)
 
-    with Server(directory).start(kind, lines) as server:
+    with Judge(directory).start(kind, lines) as server:
         contexts = (context_of(directory, case, ssl.PROTOCOL_TLS_CLIENT) for case in cases)
         return [[verdict(context, version) for version in VERSIONS] for context in contexts]
 
 
 def judge_servers(directory, kind, cases, lines):
     """The same for the certificates of other members, to whose election ports the server connects."""
-    server = Server(directory, len(cases) + 1)
+    server = Judge(directory, len(cases) + 1)
     listeners = [socket.create_server(("127.0.0.1", 0)) for _ in cases]
     lines = ["sslQuorum=true", *stores(directory, "ssl.quorum", [OWN], cases), server.line(), *lines]
     for number, (case, listener) in enumerate(zip(cases, listeners), 1):
@@ -153,7 +159,7 @@ def difference(case, of_apache, own):
         return "Apache refuses it, and ringkeeper accepts it" if of_apache else case.why and "both accept it"
     if of_apache is None and not case.is_stricter:
         return f"Apache accepts it, and ringkeeper refuses it: {own}"
-    if of_apache and (case.is_stricter or case.why == ""):
+    if of_apache and case.why == "":
         return "both refuse it"
     return case.why and case.why not in own and f"the reason lacks {case.why!r}: {own}"
 

@@ -26,7 +26,7 @@ const STEPS_MAX: u32 = 100;
 pub struct Link {
     pub certificate: CertificateDer<'static>,
     pub issuer: CertificateDer<'static>,
-    /// Whether Java accepts CRLs of the issuer: it is a trust anchor, or has the key usage `cRLSign`.
+    /// Whether Java accepts CRLs of the issuer: it is a trust anchor, or its key usage does not exclude that.
     pub may_sign_crls: bool,
 }
 
@@ -133,7 +133,7 @@ impl Search<'_> {
                 certificate: CertificateDer::from(certificate.der.to_vec()),
                 issuer: CertificateDer::from(issuer.der.to_vec()),
                 may_sign_crls: at + 1 == path.len()
-                    || issuer.key_usage().is_ok_and(|usage| usage.is_some_and(|usage| usage.value.crl_sign())),
+                    || issuer.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.crl_sign())),
             });
         }
         chain::validate(path, anchor, self.now).map_err(PathError::Invalid)?;
