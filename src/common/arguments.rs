@@ -1,5 +1,7 @@
 //! Parses the arguments of our programs, and gives a hint if an argument lacks the word that belongs before it.
 
+use std::ffi::OsString;
+
 use clap::Parser;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
@@ -8,11 +10,15 @@ use crate::generate;
 /// Reads the arguments of this process, or ends it. If the first word is no command, `tip` may tell what to write in
 /// its place.
 pub fn parse<T: Parser>(tip: impl Fn(&str) -> Option<String>) -> T {
+    parse_from(std::env::args_os(), tip)
+}
+
+/// Like [`parse`], for arguments that the caller has prepared.
+pub fn parse_from<T: Parser>(arguments: impl Iterator<Item = OsString>, tip: impl Fn(&str) -> Option<String>) -> T {
     let definition = || T::command().arg(generate::option());
     generate::if_asked(definition);
     let mut command = definition();
-    let mut matches =
-        command.try_get_matches_from_mut(std::env::args_os()).unwrap_or_else(|error| with_tip(error, tip).exit());
+    let mut matches = command.try_get_matches_from_mut(arguments).unwrap_or_else(|error| with_tip(error, tip).exit());
     T::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| error.format(&mut command).exit())
 }
 

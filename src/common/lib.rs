@@ -1,4 +1,4 @@
-//! What the server and the tools share about their environment: arguments, properties files, host names and limits.
+//! What the server and the tools share about their environment: arguments, times, properties files, host names, limits.
 
 pub mod arguments;
 pub mod counted;
@@ -11,3 +11,4 @@ pub mod signals;
 pub mod size;
 pub mod spelling;
 pub mod terminal;
+pub mod time;

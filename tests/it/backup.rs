@@ -141,6 +141,48 @@ fn each_state_since_the_first_backup_comes_back_in_a_running_server() {
     assert_eq!(fs::read_dir(new.join("version-2")).expect("it is there").count(), 1);
 }
 
+#[test]
+fn all_tools_understand_a_time_alike_and_a_restore_refuses_the_future() {
+    let server = Server::run(ADMIN);
+    let (dir, data_dir) = (Dir::new(), &path_in(&server.dir, "data"));
+    let mut client = server.client();
+    client.call(&create("/app", None)).ok();
+    let second = Timestamp::now().as_second() + 1;
+    wait_for("the next second", || (Timestamp::now().as_second() > second).then_some(()));
+    client.call(&delete("/app", -1)).ok();
+    let program =
+        |name: &str, words: &[&str], code| run(Command::new(program_path(name)).env("TZ", "UTC").args(words), code);
+    let events = |words: &[&str], code| {
+        program("ringkeeper-cli", &[&["-server", &server.address(), "events"], words].concat(), code)
+    };
+    wait_for("the event", || events(&[], 0).contains("deleted /app").then_some(()));
+
+    let clock = |second, format| Timestamp::from_second(second).expect("a time").strftime(format).to_string();
+    let between = [second.to_string(), clock(second, "%H:%M:%S"), clock(second, "%F %T")];
+    for time in between.iter().map(String::as_str).chain(["1 hour ago", "-1h"]) {
+        for (option, is_shown) in [("--since", true), ("--until", false)] {
+            assert_eq!(events(&[option, time], 0).contains("deleted /app"), is_shown, "{option} {time}");
+            let dumped = program("ringkeeper-log", &["dump", option, time, data_dir], 0);
+            assert_eq!(dumped.contains("delete /app"), is_shown, "{option} {time}");
+        }
+    }
+    for (time, name) in between.iter().zip(["a", "b", "c"]) {
+        let said = program("ringkeeper-snapshot", &["restore", "--at", time, "-o", &path_in(&dir, name), data_dir], 0);
+        let understood = format!("'{time}' is {}.000 +00:00", clock(second, "%F %T"));
+        assert!(said.contains(&understood) && said.contains("the state after 0x2."), "{said}");
+    }
+    assert!(tool(&["at", "-1h", data_dir], 2).contains("the log begins later"));
+
+    let (new, later) = (path_in(&dir, "new"), second + 3600);
+    for time in [later.to_string(), clock(later, "%F %T"), "+1h".to_owned(), "25:00".to_owned()] {
+        let said = program("ringkeeper-snapshot", &["restore", "--at", &time, "-o", &new, data_dir], 2);
+        assert!(said.contains(&format!("'{time}' is ")) && !fs::exists(&new).expect("it can be checked"), "{said}");
+    }
+    program("ringkeeper-snapshot", &["restore", "--at", &clock(later, "%H:%M"), "-o", &new, data_dir], 2);
+    assert!(events(&["--since", "10"], 2).contains("--since '10' has no unit"));
+    assert!(program("ringkeeper-log", &["stats", "--until", "10", data_dir], 2).contains("--until '10' has no unit"));
+}
+
 /// A restore replaces the log, and the transactions since the last backup with it.
 #[test]
 fn a_backup_names_transactions_that_a_restore_has_removed() {

@@ -19,8 +19,8 @@ impl FilterOptions {
         let time = header.time.0;
         self.from.is_none_or(|from| logged.entry.zxid >= from)
             && self.to.is_none_or(|to| logged.entry.zxid <= to)
-            && self.since.is_none_or(|since| time >= since)
-            && self.until.is_none_or(|until| time < until)
+            && self.since_ms.is_none_or(|since| time >= since)
+            && self.until_ms.is_none_or(|until| time < until)
             && (self.session.is_empty() || self.session.contains(&header.session))
             && (self.types.is_empty() || self.has_type(&logged.txn.txn, type_code(&logged.entry.payload)))
             && (self.path.is_empty() || self.has_path(&logged.txn.txn))

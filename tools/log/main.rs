@@ -16,7 +16,7 @@ use std::error::Error;
 use std::process::ExitCode;
 use std::slice;
 
-use options::{Command, Options};
+use options::{Command, DumpOptions, Options, StatsOptions};
 use ringkeeper_common::arguments;
 use ringkeeper_storage::directory::noted_log_dir;
 use ringkeeper_storage::inspect::{directory, find_logs};
@@ -25,7 +25,7 @@ use ringkeeper_tools::offline::Verdict;
 fn main() -> ExitCode {
     let mut options: Options = arguments::parse(|word| arguments::before_path(word, "ringkeeper-log dump"));
     find_data_log_dir(&mut options.command);
-    ringkeeper_tools::offline::finish("ringkeeper-log", run(&options))
+    ringkeeper_tools::offline::finish("ringkeeper-log", run(&mut options))
 }
 
 /// Replaces a `dataDir` without a log by the `dataLogDir` that the server has noted there. Not for `repair`: in a copy
@@ -52,7 +52,12 @@ fn find_data_log_dir(command: &mut Command) {
     }
 }
 
-fn run(options: &Options) -> Result<Verdict, Box<dyn Error>> {
+fn run(options: &mut Options) -> Result<Verdict, Box<dyn Error>> {
+    if let Command::Dump(DumpOptions { filter, .. }) | Command::Stats(StatsOptions { filter, .. }) =
+        &mut options.command
+    {
+        filter.parse_times()?;
+    }
     match &options.command {
         Command::Dump(options) => dump::run(options),
         Command::Verify(options) => verify::run(options),

@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
+use jiff::Zoned;
+use ringkeeper_common::time;
 use ringkeeper_core::types::{SessionId, Zxid};
-use ringkeeper_tools::offline::when;
 use ringkeeper_tools::offline::znode;
 
 use crate::logged::TYPES;
@@ -115,13 +116,18 @@ pub struct FilterOptions {
     /// Up to this transaction, inclusive.
     #[arg(long, value_name = "ZXID", value_parser = zxid)]
     pub to: Option<Zxid>,
-    /// From this time on: 2026-11-21T22:53:54Z, "2026-11-21 22:53" (local), 2026-11-21, now, 10m (ago), or ms since
-    /// 1970.
-    #[arg(long, value_name = "TIME", value_parser = when::parse)]
-    pub since: Option<i64>,
+    /// From this time on, such as 10m, "1 hour ago", 03:15, "2026-11-21 22:53", 2026-11-21T22:53:54Z, or a Unix time.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    since: Option<String>,
     /// Before this time.
-    #[arg(long, value_name = "TIME", value_parser = when::parse)]
-    pub until: Option<i64>,
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    until: Option<String>,
+    /// `since` in ms since 1970, after [`FilterOptions::parse_times`].
+    #[arg(skip)]
+    pub since_ms: Option<i64>,
+    /// The same for `until`.
+    #[arg(skip)]
+    pub until_ms: Option<i64>,
     /// Of this session, in hex with 0x, or decimal. Can be given more than once.
     #[arg(long, value_name = "ID", value_parser = session)]
     pub session: Vec<SessionId>,
@@ -132,6 +138,15 @@ pub struct FilterOptions {
     /// multi, reconfig, createSession, closeSession, error. Parts of a multi count.
     #[arg(long = "type", value_name = "TYPE,..", value_delimiter = ',', value_parser = type_name)]
     pub types: Vec<String>,
+}
+
+impl FilterOptions {
+    /// clap parses each option alone, but the day of `--until 00:10` depends on `--since`.
+    pub fn parse_times(&mut self) -> Result<(), String> {
+        let (since, until) = time::parse_range(self.since.as_deref(), self.until.as_deref(), &Zoned::now())?;
+        (self.since_ms, self.until_ms) = (since.map(|since| since.ms), until.map(|until| until.ms));
+        Ok(())
+    }
 }
 
 /// Options of `verify`.

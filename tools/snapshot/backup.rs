@@ -22,8 +22,8 @@ use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::{Verdict, say};
 use rustix::fs::{FlockOperation, flock};
 
-use crate::at::{logs_of, state, wanted};
-use crate::options::{BackupOptions, PointInTime};
+use crate::options::BackupOptions;
+use crate::state::{PointInTime, logs_of, state, wanted};
 
 /// A running server may recycle a log file or delete a snapshot during the copy, which then starts again.
 const ATTEMPTS: usize = 3;

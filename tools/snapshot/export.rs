@@ -8,12 +8,13 @@ use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::output::Out;
 
-use crate::at::{state, walk_by_name};
+use crate::at::walk_by_name;
 use crate::compare::is_ephemeral;
+use crate::moment::Purpose;
 use crate::options::ExportOptions;
 
 pub fn run(options: &ExportOptions) -> Result<Verdict, Box<dyn Error>> {
-    let data_tree = state(&options.directory, options.log.as_deref(), options.at)?;
+    let data_tree = options.at.state(&options.directory, options.log.as_deref(), Purpose::Restore)?;
     let root = options.path.as_str();
     let mut out = match &options.output {
         Some(path) => Out::to(Box::new(File::create(path).map_err(|error| format!("{}: {error}", path.display()))?)),

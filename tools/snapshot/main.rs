@@ -7,12 +7,15 @@ mod comparer;
 mod convert;
 mod dump;
 mod export;
+mod moment;
 mod options;
 mod restore;
+mod state;
 mod summary;
 mod verify;
 
 use std::error::Error;
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use options::{Command, Options};
@@ -20,8 +23,17 @@ use ringkeeper_common::arguments;
 use ringkeeper_tools::offline::Verdict;
 
 fn main() -> ExitCode {
-    let options = arguments::parse(|word| arguments::before_path(word, "ringkeeper-snapshot verify"));
+    let options = arguments::parse_from(words(), |word| arguments::before_path(word, "ringkeeper-snapshot verify"));
     ringkeeper_tools::offline::finish("ringkeeper-snapshot", run(&options))
+}
+
+/// The arguments. clap would read the span in `at -1h` as options, so it gets a leading blank, which times may have.
+fn words() -> impl Iterator<Item = OsString> {
+    let is_at = std::env::args_os().nth(1).is_some_and(|command| command == "at");
+    std::env::args_os().map(move |word| match word.as_encoded_bytes() {
+        [b'-', b'0'..=b'9', ..] if is_at => format!(" {}", word.display()).into(),
+        _ => word,
+    })
 }
 
 fn run(options: &Options) -> Result<Verdict, Box<dyn Error>> {

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::inspect::directory;
 use ringkeeper_storage::snapshot;
-use ringkeeper_tools::offline::when;
 use ringkeeper_tools::offline::znode;
+
+use crate::moment::Moment;
 
 /// Reads, checks and compares snapshots of ringkeeper and of Apache ZooKeeper. Backs up and restores data.
 ///
@@ -112,8 +112,8 @@ pub struct SummaryOptions {
     /// The snapshot, or a directory, whose newest one is taken.
     pub file: PathBuf,
     /// With a directory, count this state instead: after a transaction, at a time such as 10m (ago), or last.
-    #[arg(long, value_name = "MOMENT", value_parser = moment)]
-    pub at: Option<PointInTime>,
+    #[arg(long, value_name = "MOMENT", value_parser = Moment::parse, allow_hyphen_values = true)]
+    pub at: Option<Moment>,
     /// With --at: the directory with logs, if it is another one.
     #[arg(long, value_name = "DIR", requires = "at")]
     pub log: Option<PathBuf>,
@@ -211,8 +211,8 @@ pub enum Release {
 #[derive(Args, Debug)]
 pub struct AtOptions {
     /// The last transaction to include, in hex with 0x or decimal; a time; or last, for the newest state.
-    #[arg(value_parser = moment)]
-    pub zxid: PointInTime,
+    #[arg(value_name = "MOMENT", value_parser = Moment::parse)]
+    pub at: Moment,
     /// The directory with snapshots, or with version-2.
     pub directory: PathBuf,
     /// The directory with logs, if it is another one.
@@ -250,9 +250,9 @@ pub struct RestoreOptions {
     /// The directory with logs, if it is another one.
     #[arg(long, value_name = "DIR")]
     pub log: Option<PathBuf>,
-    /// The state: after a transaction, at a time such as 2026-11-21T22:53:54Z or 10m (ago), or last.
-    #[arg(long, value_name = "MOMENT", default_value = "last", value_parser = moment)]
-    pub at: PointInTime,
+    /// The state: after a transaction, at a past time such as '10 minutes ago', 03:15 or 2026-11-21T22:53:54Z, or last.
+    #[arg(long, value_name = "MOMENT", default_value = "last", value_parser = Moment::parse, allow_hyphen_values = true)]
+    pub at: Moment,
     /// AdminServers, such as http://zk1:8080, separated by commas. Name all members of an ensemble.
     #[arg(
         long,
@@ -286,26 +286,15 @@ pub struct ExportOptions {
     /// The directory with logs, if it is another one.
     #[arg(long, value_name = "DIR")]
     pub log: Option<PathBuf>,
-    /// The state: after a transaction, at a time such as 2026-11-21T22:53:54Z or 10m (ago), or last.
-    #[arg(long, value_name = "MOMENT", default_value = "last", value_parser = moment)]
-    pub at: PointInTime,
+    /// The state: after a transaction, at a past time such as '10 minutes ago', 03:15 or 2026-11-21T22:53:54Z, or last.
+    #[arg(long, value_name = "MOMENT", default_value = "last", value_parser = Moment::parse, allow_hyphen_values = true)]
+    pub at: Moment,
     /// The znode at the top.
     #[arg(long, value_name = "PATH", default_value = "/", value_parser = znode)]
     pub path: String,
     /// Write into this file instead of standard output.
     #[arg(long, short, value_name = "FILE")]
     pub output: Option<PathBuf>,
-}
-
-/// A state of the server.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PointInTime {
-    /// The state after this transaction.
-    After(Zxid),
-    /// The newest state on disk.
-    Last,
-    /// The state at this time, in ms since 1970.
-    At(i64),
 }
 
 /// A file, or the newest snapshot in a directory. Says which one that is, because it may be older than expected.
@@ -322,22 +311,4 @@ pub fn newest_snapshot(path: PathBuf, with_log: &str) -> Result<PathBuf, String>
     let newest = found.into_iter().next().ok_or("there is no snapshot in this directory")?.path;
     eprintln!("{} is the newest snapshot. `{with_log}` adds the changes in the log", newest.display());
     Ok(newest)
-}
-
-fn moment(text: &str) -> Result<PointInTime, String> {
-    if text == "last" {
-        return Ok(PointInTime::Last);
-    }
-    let number = match text.strip_prefix("0x") {
-        Some(hex) => u64::from_str_radix(hex, 16).map(|number| number as i64),
-        None => text.parse(),
-    };
-    if let Ok(zxid) = number {
-        return Ok(PointInTime::After(Zxid(zxid)));
-    }
-    let moment = when::parse(text).map(PointInTime::At);
-    moment.map_err(|_| {
-        "expected a transaction such as 0x100000050, a time such as 10m (ago) or 2026-11-21T22:53:54Z, or the word last"
-            .to_owned()
-    })
 }

@@ -16,7 +16,7 @@ use ringkeeper_tools::offline::progress::Progress;
 use ringkeeper_tools::offline::{Verdict, say};
 use serde_json::Value;
 
-use crate::at::state;
+use crate::moment::Purpose;
 use crate::options::RestoreOptions;
 
 /// How long a server may be silent. A large state takes minutes.
@@ -24,7 +24,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// See the options.
 pub fn run(options: &RestoreOptions) -> Result<Verdict, Box<dyn Error>> {
-    let data_tree = state(&options.directory, options.log.as_deref(), options.at)?;
+    let data_tree = options.at.state(&options.directory, options.log.as_deref(), Purpose::Restore)?;
     let source = SnapshotSource::of(&data_tree, true);
     let as_of = data_tree.tree().zxid();
     if let Some(output) = &options.output {

@@ -8,8 +8,9 @@ use ringkeeper_tools::offline::output::Out;
 use ringkeeper_tools::offline::progress::Progress;
 use serde_json::json;
 
-use crate::at::{state, walk_by_name};
+use crate::at::walk_by_name;
 use crate::dump::{corrupt, is_below};
+use crate::moment::Purpose;
 use crate::options::{SummaryOptions, newest_snapshot};
 
 /// The counts of a subtree.
@@ -23,8 +24,8 @@ struct Row {
 pub fn run(options: &SummaryOptions) -> Result<Verdict, Box<dyn Error>> {
     let top = if options.path.is_empty() { "/" } else { &*options.path };
     let mut sums = Sums { top, depth: options.depth, rows: Vec::new(), open: Vec::new() };
-    if let Some(at) = options.at {
-        let data_tree = state(&options.file, options.log.as_deref(), at)?;
+    if let Some(at) = &options.at {
+        let data_tree = at.state(&options.file, options.log.as_deref(), Purpose::Inspect)?;
         for (path, znode) in walk_by_name(data_tree.tree()) {
             sums.add(if path.is_empty() { "/".to_owned() } else { path }, znode.data_len() as u64);
         }

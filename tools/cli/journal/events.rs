@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use clap::{CommandFactory as _, Parser};
 use jiff::Zoned;
-use jiff::civil::Time;
+use ringkeeper_common::time;
 use ringkeeper_storage::journal::{self, Event, Filter, Found, Kind};
-use ringkeeper_tools::offline::{times, when};
+use ringkeeper_tools::offline::times;
 use ringkeeper_tools::terminal::one_line;
 use rustls::ClientConfig;
 use serde_json::Value;
@@ -23,15 +23,15 @@ pub const NAME: &str = "events";
 pub(super) const LIMIT_MAX: u16 = 10_000;
 
 /// Shows what has happened, from the journals of all members, in local time. A TIME is 03:12, "2026-11-21 03:12",
-/// 2026-11-21T02:12:00Z, or a span before now such as 10m. Fails if the journal of a member is missing.
+/// 2026-11-21T02:12:00Z, a Unix time, or a span such as 10m or "1 hour ago". Fails if the journal of a member is missing.
 #[derive(Parser, Clone, Debug)]
 #[command(name = NAME, disable_help_flag = true)]
 struct Options {
     /// Only from this time on
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     since: Option<String>,
     /// Only up to this time. 03:12 includes that minute
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     until: Option<String>,
     /// Only this session, such as 0x100000a1b2c0000
     #[arg(long, value_name = "ID", value_parser = session)]
@@ -177,50 +177,10 @@ fn journal_dir(dir: &Path) -> Result<PathBuf, Failure> {
 
 impl Options {
     fn filter(&self) -> Result<Filter, String> {
-        let now = Zoned::now();
-        let since = self.since.as_deref().map(|text| time("--since", text, &now, None)).transpose()?;
-        let until = self.until.as_deref().map(|text| time("--until", text, &now, since)).transpose()?;
-        let until = until.zip(self.until.as_deref()).map(|(start, text)| start + length_ms(text) - 1);
-        if since.zip(until).is_some_and(|(since, until)| until < since) {
-            return Err("--until is before --since".to_owned());
-        }
+        let (since, until) = time::parse_range(self.since.as_deref(), self.until.as_deref(), &Zoned::now())?;
+        let (since, until) = (since.map(|since| since.ms), until.map(|until| until.last_ms()));
         let Options { session, path, member, incidents, limit, .. } = self.clone();
         Ok(Filter { since, until, session, path, member, incidents, limit: limit.into() })
-    }
-}
-
-/// In ms since 1970. A time of day is the first such time from `after` on, or else the last one before now.
-fn time(option: &str, text: &str, now: &Zoned, after: Option<i64>) -> Result<i64, String> {
-    let is_time_of_day = text.contains(':') && text.chars().all(|c| c.is_ascii_digit() || ":.".contains(c));
-    if !is_time_of_day {
-        return when::parse(text).map_err(|why| format!("{option} {text}: {why}"));
-    }
-    let find = || -> Result<i64, jiff::Error> {
-        let time: Time = if text.find(':') == Some(1) { format!("0{text}").parse()? } else { text.parse()? };
-        let found = match after {
-            Some(after) => {
-                let after = jiff::Timestamp::from_millisecond(after)?.to_zoned(now.time_zone().clone());
-                let same_day = after.with().time(time).build()?;
-                if same_day < after { same_day.tomorrow()? } else { same_day }
-            }
-            None => {
-                let today = now.with().time(time).build()?;
-                if today > *now { today.yesterday()? } else { today }
-            }
-        };
-        Ok(found.timestamp().as_millisecond())
-    };
-    find().map_err(|_| format!("{option} {text}: expected a time of day such as 03:12 or 03:12:30"))
-}
-
-/// The length of the minute or the second that a time names.
-fn length_ms(text: &str) -> i64 {
-    let clock = text.trim_end_matches('Z').rsplit([' ', 'T']).next().unwrap_or_default();
-    match clock.matches(':').count() {
-        _ if !clock.chars().all(|c| c.is_ascii_digit() || c == ':') => 1,
-        1 => 60_000,
-        2 => 1000,
-        _ => 1,
     }
 }
 
@@ -246,21 +206,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_of_day_is_in_the_past_and_a_range_may_cross_midnight() {
-        let now: Zoned = "2026-11-21T09:00:00+00:00[UTC]".parse().unwrap();
-        let at = |text, after| time("--since", text, &now, after).unwrap();
-        let shown = [at("3:12", None), at("23:50", None), at("00:10:30", Some(at("23:50", None)))].map(times::rfc3339);
-        assert_eq!(shown, ["2026-11-21T03:12:00.000Z", "2026-11-20T23:50:00.000Z", "2026-11-21T00:10:30.000Z"]);
-        assert!(time("--since", "25:00", &now, None).is_err());
-    }
-
-    #[test]
     fn until_includes_its_minute() {
         let filter = Options::parse_from([NAME, "--since", "16:36", "--until", "16:36"]).filter().unwrap();
         assert_eq!(filter.until.unwrap() - filter.since.unwrap(), 59_999);
-        assert_eq!(
-            ["2026-11-21 03:12", "2026-11-21T02:12:00Z", "03:12:00.5", "10m"].map(length_ms),
-            [60_000, 1000, 1, 1]
-        );
     }
 }

@@ -3,7 +3,6 @@
 pub mod output;
 pub mod progress;
 pub mod times;
-pub mod when;
 
 use std::error::Error;
 use std::process::ExitCode;

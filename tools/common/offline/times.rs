@@ -19,6 +19,11 @@ pub fn local(ms: i64, format: &str) -> String {
     }
 }
 
+/// Returns the local time with its offset, such as `2026-11-21 23:53:54.123 +01:00`.
+pub fn zoned(ms: i64) -> String {
+    local(ms, "%Y-%m-%d %H:%M:%S%.3f %:z")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

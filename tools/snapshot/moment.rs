@@ -1,0 +1,97 @@
+//! The argument of `at` and `--at`: a transaction, a time, or `last`.
+
+use std::error::Error;
+use std::path::Path;
+
+use jiff::Zoned;
+use ringkeeper_common::time;
+use ringkeeper_core::tree::DataTree;
+use ringkeeper_core::types::Zxid;
+use ringkeeper_storage::convert::{self, Step};
+use ringkeeper_storage::inspect::directory;
+use ringkeeper_storage::snapshot;
+use ringkeeper_tools::offline::times;
+
+use crate::state::{PointInTime, logs_of, state, wanted};
+
+/// A restore takes a time of day from yesterday only if it is more recent than this. Otherwise the same time today is
+/// nearer, and a typo or another time zone would undo almost a day of writes.
+const YESTERDAY_MS_MAX: i64 = 12 * 3_600_000;
+/// A decimal number that would be a time further ahead than this is a zxid.
+const AHEAD_MS_MAX: i64 = 366 * 24 * 3_600_000;
+
+/// A state as the user has named it.
+#[derive(Clone, Debug)]
+pub struct Moment {
+    text: String,
+    now: Zoned,
+    /// A decimal number can be both. Neither is set for `last`.
+    zxid: Option<Zxid>,
+    time: Option<time::Moment>,
+}
+
+/// What the state is needed for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    Inspect,
+    /// It will replace data, so its time must be in the past.
+    Restore,
+}
+
+impl Moment {
+    pub fn parse(text: &str) -> Result<Moment, String> {
+        let (text, now) = (text.trim(), Zoned::now());
+        let zxid = match text.strip_prefix("0x") {
+            Some(hex) => u64::from_str_radix(hex, 16).ok().map(|number| Zxid(number as i64)),
+            None => text.parse().ok().filter(|number| *number >= 0).map(Zxid),
+        };
+        let plausible = 1..now.timestamp().as_millisecond() + AHEAD_MS_MAX;
+        let time = match time::parse(text, &now) {
+            _ if text == "last" => None,
+            time if zxid.is_some() => time.ok().filter(|time| plausible.contains(&time.ms)),
+            Ok(time) => Some(time),
+            Err(error) => return Err(format!("{error}. A zxid such as 0x100000050 and the word last work too")),
+        };
+        Ok(Moment { text: text.to_owned(), now, zxid, time })
+    }
+
+    /// Rebuilds the state from snapshots and logs. Says on standard error how it has understood a time.
+    pub fn state(&self, dir: &Path, log: Option<&Path>, purpose: Purpose) -> Result<DataTree, Box<dyn Error>> {
+        state(dir, log, self.resolve(dir, log, purpose)?)
+    }
+
+    fn resolve(&self, dir: &Path, log: Option<&Path>, purpose: Purpose) -> Result<PointInTime, Box<dyn Error>> {
+        let Moment { text, now, .. } = self;
+        let Some(time) = self.time else { return Ok(self.zxid.map_or(PointInTime::Last, PointInTime::After)) };
+        let (shown, age_ms) = (times::zoned(time.ms), now.timestamp().as_millisecond() - time.ms);
+        if let Some(zxid) = self.zxid.filter(|zxid| has_transaction(dir, log, *zxid)) {
+            eprintln!("'{text}' is the transaction {zxid}. For the time {shown}, write @{text}");
+            return Ok(PointInTime::After(zxid));
+        }
+        if purpose == Purpose::Restore && age_ms < 0 {
+            return Err(format!("'{text}' is in the future: {shown}. For the newest state, write last").into());
+        }
+        if purpose == Purpose::Restore
+            && time.is_time_of_day
+            && age_ms > YESTERDAY_MS_MAX
+            && time.ms < now.start_of_day()?.timestamp().as_millisecond()
+        {
+            let (clock, day) = (now.strftime("%H:%M:%S %Z"), times::local(time.ms, "%Y-%m-%d"));
+            let why = format!("'{text}' is in the future, because it is {clock}. For yesterday, write '{day} {text}'");
+            return Err(why.into());
+        }
+        eprintln!("'{text}' is {shown}");
+        Ok(PointInTime::At(time.ms))
+    }
+}
+
+/// Whether a snapshot or a log has this transaction. Errors are reported later, when the state is rebuilt.
+fn has_transaction(dir: &Path, log: Option<&Path>, zxid: Zxid) -> bool {
+    let mut is_found = snapshot::list(&directory(dir)).is_ok_and(|files| files.iter().any(|file| file.zxid == zxid));
+    let logs = wanted(&logs_of(dir, log).unwrap_or_default(), Zxid(zxid.0 - 1), zxid);
+    let _ = convert::each(&logs, Zxid(zxid.0 - 1), |_, step| {
+        is_found |= matches!(step, Step::Txn(entry) if entry.zxid == zxid);
+        Ok(())
+    });
+    is_found
+}
