@@ -511,6 +511,39 @@ fn a_subtree_comes_in_although_its_acls_permit_no_children() {
     assert_eq!(done(&address, &["get", "/y/k"]), "/s/k\n", "the rest is there");
 }
 
+#[test]
+fn an_import_opens_only_what_its_file_opens() {
+    let server = Server::run("");
+    let (address, dir) = (server.address(), Dir::new());
+    let import = |words: &[&str], znodes: Value| {
+        let export = json!({"format": "zookeeper-subtree", "version": 1, "path": "/keys", "znodes": znodes});
+        let file = dir.write("keys.json", &export.to_string());
+        once(&address, &[&["import", file.to_str().unwrap()], words].concat())
+    };
+    let acl = |path: &str| done(&address, &["getAcl", path]);
+    let (own, open) = ("'ip,'127.0.0.1\n: cdrwa\n", "'world,'anyone\n: cdrwa\n");
+    let (_, err, code) = import(&[], json!([{"path": "", "acl": "ip:127.0.0.1:cdrwa"}, {"path": "/a", "acls": []}]));
+    assert!(code == Some(1) && err.contains("acl is not a list") && err.contains("\"acls\" is unknown"), "{err}");
+    assert_eq!(once(&address, &["stat", "/keys"]).2, Some(1));
+
+    import(&[], json!([{"path": "", "data": "old", "acl": ["ip:127.0.0.1:cdrwa"]}, {"path": "/a", "data": "a"}]));
+    let (_, err, code) =
+        import(&["-f"], json!([{"path": "", "data": "new"}, {"path": "/a"}, {"path": "/b"}, {"path": "/b/c"}]));
+    assert!(code == Some(0) && err.contains("no acl for 2 new znodes"), "{err}");
+    import(&["/keys/copy"], json!([{"path": ""}]));
+    assert_eq!(["/keys", "/keys/a", "/keys/b", "/keys/b/c", "/keys/copy"].map(acl), [own; 5]);
+    assert_eq!(["/keys", "/keys/a"].map(|path| done(&address, &["get", path])), ["new\n", "a\n"]);
+
+    import(&["-A", "-f"], json!([{"path": "", "acl": ["world:anyone:r"]}, {"path": "/open"}]));
+    assert_eq!(["/keys", "/keys/open"].map(acl), [own, open]);
+
+    // Without the permission ADMIN, the parent's digest is masked.
+    done(&address, &["create", "/box", "", "world:anyone:cr,digest:bob:+owfoSBn/am19roBPzR1/MfCblE=:cdrwa"]);
+    let (_, err, code) = import(&["/box/new"], json!([{"path": ""}]));
+    assert!(code == Some(1) && err.contains("no acl for /box/new"), "{err}");
+    assert_eq!(done(&address, &["ls", "/box"]), "[]\n");
+}
+
 /// The second batch fails, because the quota counts 552 znodes.
 #[test]
 fn a_failed_import_leaves_nobody_more_rights() {
