@@ -22,6 +22,8 @@ use super::segments;
 use super::snapshot;
 
 const BUFFER_BYTES: usize = 256 << 10;
+/// An empty checksum and length. Other programs read Apache's logs until they meet these, and fail without them.
+const APACHE_LOG_END: [u8; 12] = [0; 12];
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WrittenLog {
@@ -159,8 +161,7 @@ impl ApacheLogsWriter {
     }
 }
 
-/// Writes one Apache log file, `log.<zxid of the first transaction>`. It ends after the last record, without the zeros
-/// that Apache adds.
+/// Writes one Apache log file, `log.<zxid of the first transaction>`. Like Apache's, it ends with zeros.
 pub struct ApacheLogWriter {
     unfinished: TempFile,
     written: WrittenLog,
@@ -194,7 +195,8 @@ impl ApacheLogWriter {
     }
 
     /// Makes the file durable and renames it to its final name.
-    pub fn finish(self) -> Result<WrittenLog, StorageError> {
+    pub fn finish(mut self) -> Result<WrittenLog, StorageError> {
+        self.unfinished.write(&APACHE_LOG_END)?;
         self.unfinished.finish()?;
         Ok(self.written)
     }
@@ -424,6 +426,7 @@ mod tests {
         }
         assert!(ApacheLogWriter::create(apache.path(), Zxid(1)).is_err());
         assert_eq!(apache.names(), ["log.1"]);
+        assert!(fs::read(apache.path().join("log.1")).unwrap().ends_with(&[&[RECORD_END][..], &[0; 12]].concat()));
         let unfinished = ApacheLogWriter::create(apache.path(), Zxid(2)).unwrap();
         // Apache looks at the first two parts of a name (`Util.getZxidFromName`).
         assert_eq!(apache.names(), ["converting-log.2", "log.1"]);

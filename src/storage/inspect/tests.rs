@@ -296,10 +296,10 @@ fn a_gap_before_a_converted_log_may_be_in_a_snapshot() {
         "{refused}"
     );
 
-    // A damaged record at the end of a file is certainly in no snapshot.
+    // A damaged record at the end of a file is certainly in no snapshot. 12 zeros follow it.
     let first = dir.path().join("log.1");
     let bytes = fs::read(&first).unwrap();
-    fs::write(&first, &bytes[..bytes.len() - 3]).unwrap();
+    fs::write(&first, &bytes[..bytes.len() - 12 - 3]).unwrap();
     let (end, read) = check();
     assert!(end.is_corrupt && read.is_err(), "{:?}", end.findings);
 }
