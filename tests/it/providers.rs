@@ -41,6 +41,16 @@ fn in_packets(server: &Server) -> Vec<&'static str> {
     known.collect()
 }
 
+#[test]
+fn an_ipv6_address_with_a_dotted_part_is_refused_in_an_acl() {
+    let server = Server::run("");
+    let mut client = server.client();
+    for (id, err) in [("::ffff:127.0.0.1", INVALID_ACL), ("::ffff:10.0.0.0/104", INVALID_ACL), ("::1", 0)] {
+        let list = AclList::new(vec![Acl { perms: perms::ALL, id: Id::new("ip", id) }]);
+        assert_eq!(client.call(&create_as(1, "/a", None, &list, PERSISTENT)).err, err, "{id}");
+    }
+}
+
 /// The text after the dot is a label. The class decides, and there may be several.
 #[test]
 fn a_scheme_is_known_where_its_class_is_named() {

@@ -495,7 +495,7 @@ fn fix_up_acl(asked: Option<&AclList>, ids: &[Id], rules: &Rules) -> Result<AclL
             ("sasl", Id::ABSENT) if rules.sasl_scheme => return Err(ErrorCode::MarshallingError),
             ("x509", Id::ABSENT) if rules.x509_scheme => return Err(ErrorCode::MarshallingError),
             ("digest", id) if rules.digest_scheme && is_digest_id(id) => fixed.push(entry.clone()),
-            ("ip", id) if acl::parse_network(id).is_some() => fixed.push(entry.clone()),
+            ("ip", id) if acl::is_valid_ip(id) => fixed.push(entry.clone()),
             ("sasl", id) if rules.sasl_scheme && principal::is_valid(id) => fixed.push(entry.clone()),
             // Compared as text: another spelling of the same name is another id.
             ("x509", id) if rules.x509_scheme && distinguished_name::is_valid(id) => fixed.push(entry.clone()),

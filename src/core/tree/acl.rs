@@ -75,6 +75,12 @@ pub fn ip_matches(entry: &str, address: &str) -> bool {
     ignored == 128 || (network >> ignored) == (address >> ignored)
 }
 
+/// Whether a new ACL may have this `ip` id (`IPAuthenticationProvider.isValid`). An IPv6 address must not have a dotted
+/// part: clients have plain IPv4 addresses, so `::ffff:127.0.0.1` would match none.
+pub fn is_valid_ip(id: &str) -> bool {
+    parse_network(id).is_some_and(|(address, _)| address.is_ipv4() || !id.contains('.'))
+}
+
 /// Splits an `ip` id into its address and the number of leading bits that count. `None` for an invalid id.
 pub fn parse_network(id: &str) -> Option<(IpAddr, u32)> {
     let (address, bits) = match id.split_once('/') {
