@@ -53,10 +53,20 @@ impl Client {
     pub fn send(
         &self,
         address: &str,
+        request: Request<impl IntoIterator<Item = Vec<u8>>>,
+    ) -> Result<Response<Bytes>, Error> {
+        self.send_via(address, address, request)
+    }
+
+    /// Like [`Client::send`], but connects to `via`. The header `Host` and the certificate still go by `address`.
+    pub fn send_via(
+        &self,
+        via: &str,
+        address: &str,
         mut request: Request<impl IntoIterator<Item = Vec<u8>>>,
     ) -> Result<Response<Bytes>, Error> {
         request.headers_mut().insert(HOST, HeaderValue::from_str(address).map_err(other)?);
-        let stream = self.connect(address)?;
+        let stream = self.connect(via)?;
         stream.set_nonblocking(true)?;
         stream.set_nodelay(true)?;
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {

@@ -5,6 +5,7 @@
 
 mod event;
 mod filter;
+mod gap;
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -15,8 +16,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-pub use self::event::{Event, Kind, TimeSpent, ZnodeEntry};
+pub use self::event::{CUT_MARK, DROPPED_INTERVAL_MS, Event, Kind, PATH_BYTES_MAX, TimeSpent, ZnodeEntry};
 pub use self::filter::{Filter, merge};
+pub use self::gap::{Gap, GapCause};
 use crate::error::StorageError;
 
 /// The file of incidents, beside the snapshots.
@@ -39,6 +41,8 @@ pub struct Found {
     pub warnings: Vec<String>,
     /// Whether a whole file could not be read.
     pub is_incomplete: bool,
+    /// Why matching events may be missing. [`Filter::conclude`] sums them up.
+    pub gaps: Vec<Gap>,
 }
 
 /// The current file, and its predecessor.
@@ -131,8 +135,17 @@ fn read_file(
     // A corrupt header counts as a corrupt line.
     let lines = bytes.strip_prefix(HEADER).unwrap_or(&bytes);
     let (text, needle, mut corrupt) = (String::from_utf8_lossy(lines), filter.needle(), 0);
+    if path.extension().is_some_and(|extension| extension == "old")
+        && let Some(first) = text.lines().find_map(time_of)
+        && filter.since.is_none_or(|since| since < first)
+    {
+        found.gaps.push(Gap { until: Some(first), ..Gap::new(GapCause::Rotated, None) });
+    }
     // The last line may still be written.
     for line in text.split_inclusive('\n').rev().filter(|line| line.ends_with('\n')) {
+        if line.contains("\"kind\":\"dropped\"") {
+            found.gaps.extend(serde_json::from_str(line).ok().and_then(|event| filter.gap(&event)));
+        }
         // Most lines need not be parsed.
         let is_surplus = |time| newest.len() >= filter.limit && newest.peek().is_some_and(|oldest| time < oldest.0);
         let is_skipped = |time| !filter.has_time(time) || found.is_cut && is_surplus(time) || !line.contains(&needle);
@@ -155,6 +168,7 @@ fn read_file(
         }
     }
     if corrupt > 0 {
+        found.gaps.push(Gap { count: corrupt, ..Gap::new(GapCause::Corrupt, None) });
         let path = path.display();
         found.warnings.push(format!("{path} has corrupt lines, which are skipped: {corrupt}. You may delete the file"));
     }
@@ -187,6 +201,29 @@ mod tests {
         assert!(dir.files().iter().all(|file| file.metadata().unwrap().len() <= FILE_BYTES_MAX));
         assert_eq!(dir.files().len(), 3);
         assert_eq!(times(&dir, &Filter { until: Some(9), ..Filter::default() }).0, [0, 8, 9]);
+        assert_eq!(gaps(&dir, Filter { since: Some(7), ..Filter::default() }), [(GapCause::Rotated, 0)]);
+        assert_eq!(gaps(&dir, Filter { since: Some(8), ..Filter::default() }), []);
+    }
+
+    fn gaps(dir: &TempDir, filter: Filter) -> Vec<(GapCause, u64)> {
+        let found = filter.conclude(read(dir.path(), &filter, |_| {}), None);
+        found.gaps.iter().map(|gap| (gap.cause, gap.count)).collect()
+    }
+
+    #[test]
+    fn no_filter_hides_dropped_events_of_its_time() {
+        let dir = TempDir::named("journal-dropped");
+        let dropped = |time, routine| Event { routine, count: 5, ..Event::new(time, Kind::Dropped) };
+        append(dir.path(), true, &[dropped(100_000, true), dropped(200_000, true)]).unwrap();
+        append(dir.path(), false, &[dropped(100_000, false)]).unwrap();
+        let (all, text) = (Filter::default, Some("/a".to_owned()));
+        let of_path = || Filter { path: text.clone(), ..all() };
+        for filter in [of_path(), Filter { session: text.clone(), ..all() }, Filter { member: Some(1), ..all() }] {
+            assert_eq!(gaps(&dir, filter), [(GapCause::Dropped, 10)]);
+        }
+        assert_eq!(gaps(&dir, Filter { until: Some(95_000), ..of_path() }), [(GapCause::Dropped, 5)]);
+        assert_eq!(gaps(&dir, Filter { since: Some(100_001), until: Some(150_000), ..of_path() }), []);
+        assert_eq!(gaps(&dir, Filter { incidents: true, ..of_path() }), [(GapCause::DroppedIncidents, 5)]);
     }
 
     #[test]

@@ -1,13 +1,15 @@
 //! The journal of events: the questions of a night on call, each staged and answered by one command.
 
 use std::fs;
-use std::io::Read as _;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpListener;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use ringkeeper_core::cnxn::auth::digest_id;
 use ringkeeper_core::proto::client::{Acl, AclList, Id, perms};
 use ringkeeper_testkit::*;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::console::{send, with_console};
 use super::shell::{done, json_of, shell};
@@ -195,6 +197,95 @@ fn events_find_the_admin_server_and_refuse_wrong_options_and_passwords() {
     assert!(run(&server, &["--path", "/box/child"]).1.contains("add --login-file"));
     let sizes = shell(&server.address()).arg("du").output().expect("it can be run");
     assert!(String::from_utf8_lossy(&sizes.stdout).contains("/box  (or more: an ACL hides a part)"));
+}
+
+#[test]
+fn a_filtered_answer_says_what_the_journal_lacks() {
+    let (server, admin) = with_console("forceSync=no\n");
+    let mut client = server.client();
+    let long = format!("/{}", "é".repeat(300));
+    client.call(&create(&long, None)).ok();
+    client.call(&delete(&long, -1)).ok();
+    wait_for_line(&server, &["--path", &long], &["deleted /éé"]);
+    let causes = |options: &[&str]| {
+        let (answer, code) = json_of(&server.address(), &[&["events"], options].concat());
+        let gaps = answer["gaps"].as_array().expect("a list");
+        assert_eq!((code, &answer["is_complete"]), (Some(0), &gaps.is_empty().into()), "{answer}");
+        gaps.iter().map(|gap| gap["cause"].as_str().expect("a name").to_owned()).collect::<Vec<_>>()
+    };
+    assert_eq!((causes(&["--path", &long]), causes(&["--path", "/config"])), (vec!["cut_paths".to_owned()], vec![]));
+
+    // Each delete is an event of its own, because the client waits for its reply.
+    wait_for("dropped events", || {
+        for _ in 0..500 {
+            client.pipeline(&[create("/lock", None), delete("/lock", -1)]);
+            (0..2).for_each(|_| drop(client.next_reply()));
+        }
+        (causes(&["--path", "/config"]) == ["dropped"]).then_some(())
+    });
+    let output = shell(&server.address()).args(["events", "--session", "0x1"]).output().expect("it can be run");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(said.contains("Incomplete from ") && said.contains("the server dropped "), "{said}");
+    assert_eq!(causes(&["--path", "/config", "--until", "1h"]), [""; 0]);
+
+    // The console's times go through the same parser.
+    let ask = |query: &str| get_json(&admin, &format!("/console/api/events?limit=1&{query}"), &[]);
+    assert_eq!(ask("until=2026-11-21+23:53&offset=60").1["until"], 1_795_301_639_999i64);
+    assert_eq!((ask("since=10&offset=0").0, ask("since=10").0, ask("since=1+hour+ago").0), (400, 200, 200));
+}
+
+#[test]
+fn a_skewed_clock_is_reported_and_hides_no_event() {
+    const BEHIND_MS: i64 = 600_000;
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let admin = listener.local_addr().expect("it is bound").to_string();
+    std::thread::spawn(move || {
+        let deleted = Timestamp::now().as_millisecond() - BEHIND_MS;
+        for mut stream in listener.incoming().flatten().take(2) {
+            let head: Vec<_> =
+                BufReader::new(&stream).lines().map_while(Result::ok).take_while(|it| !it.is_empty()).collect();
+            let since = head[0].split(['=', '&']).nth(1).and_then(|ms| ms.parse::<i64>().ok()).expect("since is first");
+            let event = json!({"time": deleted, "server": 2, "kind": "deleted", "znodes": [{"path": "/orders"}]});
+            let (events, time) =
+                (Vec::from_iter((since <= deleted).then_some(event)), Timestamp::now().as_millisecond());
+            let body =
+                json!({"command": "events", "server": 2, "time": time - BEHIND_MS, "events": events, "gaps": []});
+            write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.to_string().len())
+                .expect("it reads");
+        }
+    });
+    let (answer, _) = json_of("127.0.0.1:1", &["events", "--admin", &admin, "--since", "2m", "--path", "/orders"]);
+    assert_eq!((&answer["events"][0]["kind"], &answer["gaps"][0]["cause"]), (&json!("deleted"), &json!("clock_skew")));
+}
+
+/// The members know each other by other addresses than 127.0.0.1, and all want the same port there.
+#[test]
+fn the_tools_find_admin_servers_on_loopback_and_need_no_particular_member() {
+    let port = Port::free();
+    let settings = format!("{ADMIN}admin.serverPort={}\n", port.number);
+    let mut ensemble = Ensemble::at(|_| "127.0.0.2".to_owned(), 3, 0, &settings).started();
+    let has_port = |server: &Server| admin_of(server).ends_with(&format!(":{}", port.number));
+    let holder = ensemble.servers.iter().position(has_port).expect("one has the port");
+    let (here, dir) = (ensemble.servers[(holder + 1) % 3].address(), Dir::new());
+    wait_for("all journals", || (json_of(&here, &["events"]).0["is_complete"] == true).then_some(()));
+    let bundle = |name: &str| json_of(&here, &["bundle", &dir.path().join(name).display().to_string()]);
+    assert_eq!(bundle("all").0["missing"], json!([]));
+    assert_eq!(json_of(&here, &["top", "--once"]).0["missing"], json!([]));
+
+    ensemble.servers[holder].kill();
+    wait_for_line(&ensemble.servers[(holder + 1) % 3], &[], &["The server started"]);
+    let (answer, code) = bundle("two");
+    let logs = answer["entries"].to_string().matches("/log.txt").count();
+    assert_eq!((code, logs, &answer["is_complete"]), (Some(0), 2, &json!(false)), "{answer}");
+    done(&here, &["top", "--once"]);
+}
+
+#[test]
+fn a_bundle_without_journals_fails() {
+    let (server, dir) = (Server::run(""), Dir::new());
+    let file = dir.path().join("report.tar.gz");
+    let (answer, code) = json_of(&server.address(), &["bundle", &file.display().to_string()]);
+    assert!(code == Some(1) && answer["error"].to_string().contains("has no journal") && file.exists(), "{answer}");
 }
 
 #[test]

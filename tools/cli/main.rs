@@ -4,6 +4,7 @@
 //! stream, so that scripts work with both. [`output::OutputStyle`] tells the two apart. [`client`] is the connection,
 //! [`shell`] executes lines, and [`commands`] has the commands. Under a third name, the program is [`pods`].
 
+mod admin;
 mod client;
 mod commands;
 mod config;
@@ -32,6 +33,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use admin::GlobalOptions;
 use client::Level;
 use failure::Failure;
 use options::{Options, Other};
@@ -41,7 +43,6 @@ use screen::{Screen, Verbosity};
 use shell::{Connector, Next, Shell};
 use signal_hook::consts::SIGINT;
 use signal_hook::iterator::Signals;
-use top::GlobalOptions;
 
 /// Exit code if the session cannot be opened.
 const EXIT_FAILED: u8 = 1;

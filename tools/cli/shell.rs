@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 
+use crate::admin::GlobalOptions;
 use crate::client::{self, Address, Client, Error, State, code};
 use crate::commands::{self, Command, Context};
 use crate::failure::Failure;
@@ -15,7 +16,7 @@ use crate::journal::{bundle, events};
 use crate::output::{Color, Output, paint};
 use crate::screen::Screen;
 use crate::status;
-use crate::top::{self, GlobalOptions};
+use crate::top;
 use crate::words;
 
 /// Number of commands that `history` shows, besides itself.

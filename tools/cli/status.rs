@@ -5,7 +5,6 @@
 
 mod survey;
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,7 +16,7 @@ use ringkeeper_tools::terminal::one_line;
 use rustls::ClientConfig;
 use serde_json::{Value, json};
 
-use self::survey::{Survey, metric};
+use self::survey::Survey;
 use crate::client::address::Server;
 use crate::client::{self, Address};
 use crate::failure::Failure;
@@ -152,36 +151,6 @@ fn best(views: &[Value]) -> Option<&Value> {
 
 fn is_led(view: &Value) -> bool {
     !view["leader"].is_null() && !view["role"].is_null() && view["role"] != "read-only"
-}
-
-/// The AdminServers of these servers and of the other members, such as `http://zk1:8080`. `None` if no server tells.
-pub fn admin_servers(servers: &[Server], tls: Tls<'_>) -> Option<Vec<String>> {
-    let named: Vec<_> = in_parallel(servers, |server| admin_servers_of(server, tls)).into_iter().flatten().collect();
-    let urls: BTreeSet<String> = named.iter().flatten().cloned().collect();
-    (!named.is_empty()).then(|| urls.into_iter().collect())
-}
-
-fn admin_servers_of(server: &Server, tls: Tls<'_>) -> Option<Vec<String>> {
-    let own = |port: i64, is_secured: bool| {
-        let scheme = if is_secured { "https" } else { "http" };
-        let host = if server.host.contains(':') { format!("[{}]", server.host) } else { server.host.clone() };
-        Vec::from_iter((port > 0).then(|| format!("{scheme}://{host}:{port}")))
-    };
-    let answer = ask(server, tls, "memb").ok()?;
-    let Ok(view) = serde_json::from_str::<Value>(&answer) else {
-        let mntr = ask(server, tls, "mntr").ok()?;
-        return Some(own(metric(&mntr, "ringkeeper_admin_port")?, metric(&mntr, "ringkeeper_admin_tls") == Some(1)));
-    };
-    // Earlier releases name only their consoles.
-    let url_of = |member: &Value| {
-        let url = member["admin_url"].as_str().or(member["console"]["url"].as_str())?;
-        Some(url.trim_end_matches("/console/").to_owned())
-    };
-    let urls: Vec<String> = list(&view["members"]).iter().filter_map(url_of).collect();
-    if !urls.is_empty() {
-        return Some(urls);
-    }
-    view.get("admin").map(|admin| own(admin["port"].as_i64().unwrap_or(0), admin["secured"] == true))
 }
 
 fn ask(server: &Server, tls: Tls<'_>, word: &str) -> io::Result<String> {

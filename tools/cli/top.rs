@@ -18,19 +18,17 @@ use rustls::ClientConfig;
 use serde_json::Value;
 
 use self::activity::Activity;
+use crate::admin::GlobalOptions;
+use crate::admin::discovery::{self, Endpoint};
 use crate::client::Address;
-use crate::client::address::Server;
 use crate::failure::Failure;
 use crate::output::{self, Output};
 use crate::screen::{Follow, Screen};
-use crate::status;
 
 /// The command.
 pub const NAME: &str = "top";
 /// How long an AdminServer may be silent.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// The AdminServer's port, unless `admin.serverPort` says otherwise.
-const PORT: u16 = 8080;
 /// Levels of a path that a server counts separately.
 const DEPTH_MAX: u8 = 4;
 /// Lines of a terminal that does not report its height.
@@ -51,6 +49,9 @@ struct Options {
     /// AdminServers, separated by commas [default: those of all members, or http://HOST:8080 of each server in -server]
     #[arg(short, long, value_name = "URL", value_delimiter = ',')]
     admin: Vec<String>,
+    /// Those of `admin`, or else the ones that were found.
+    #[arg(skip)]
+    endpoints: Vec<Endpoint>,
     /// Only this znode and those below it
     #[arg(short, long, value_name = "PATH", default_value = "/", value_parser = path)]
     path: String,
@@ -105,32 +106,6 @@ pub fn definition() -> clap::Command {
     Options::command()
 }
 
-/// Options of the program, which come before the command.
-#[derive(Clone, Default)]
-pub struct GlobalOptions {
-    /// `-server`.
-    pub server: String,
-    /// `--ca`.
-    pub authorities: Option<PathBuf>,
-    /// `--cert`.
-    pub certificate: Option<PathBuf>,
-    /// `--login-file` before the command.
-    pub login_file: Option<PathBuf>,
-}
-
-fn at_port(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
-/// AdminServers at the usual port. Several servers may be on one machine, where only one can have this port.
-pub fn usual_addresses(servers: &[Server]) -> Vec<String> {
-    let mut addresses: Vec<String> =
-        servers.iter().map(|server| format!("http://{}", at_port(&server.host, PORT))).collect();
-    addresses.sort();
-    addresses.dedup();
-    addresses
-}
-
 /// Executes the command. `words` begins with `top`.
 pub fn top(
     out: &mut Output,
@@ -141,12 +116,11 @@ pub fn top(
 ) -> Result<(), Failure> {
     let mut options =
         Options::try_parse_from(words).map_err(|error| Failure::malformed(error.to_string().trim_end()))?;
+    options.endpoints = options.admin.iter().map(|url| Endpoint::new(url)).collect();
     if options.admin.is_empty() {
-        let address = Address::parse(&place.server).map_err(Failure::malformed)?;
-        options.admin = status::admin_servers(&address.servers, tls).unwrap_or_default();
-        if options.admin.is_empty() {
-            options.admin = usual_addresses(&address.servers);
-        }
+        let servers = Address::parse(&place.server).map_err(Failure::malformed)?.servers;
+        let named = discovery::named(&servers, tls).filter(|named| !named.is_empty());
+        options.endpoints = named.unwrap_or_else(|| discovery::guessed(&servers));
     }
     let connector = Connector::new(
         options.login_file.as_ref().or(place.login_file.as_ref()).map(PathBuf::as_path),
@@ -210,7 +184,7 @@ fn ask(connector: &Connector, options: &Options) -> Result<Activity, Failure> {
     // All at once, because some may not answer.
     thread::scope(|scope| {
         let ask = |server| move || ask_one(connector, server, question).map_err(|error| format!("{server}: {error}"));
-        let asked: Vec<_> = options.admin.iter().map(|server| scope.spawn(ask(server))).collect();
+        let asked: Vec<_> = options.endpoints.iter().map(|server| scope.spawn(ask(server))).collect();
         for answer in asked {
             match (answer.join().expect("it does not panic"), &mut all) {
                 (Ok(one), Some(all)) => all.take_in(one),
@@ -225,8 +199,8 @@ fn ask(connector: &Connector, options: &Options) -> Result<Activity, Failure> {
     }
 }
 
-fn ask_one(connector: &Connector, server: &str, question: &str) -> Result<Activity, Box<dyn Error>> {
-    let reply = connector.get(server, &format!("activity?{question}")).map_err(|error| {
+fn ask_one(connector: &Connector, server: &Endpoint, question: &str) -> Result<Activity, Box<dyn Error>> {
+    let reply = server.get(connector, &format!("activity?{question}")).map_err(|error| {
         format!("{error}. Is admin.enableServer on, and is this its address? --admin names another")
     })?;
     match (reply.status, reply.body["error"].as_str()) {
@@ -337,16 +311,5 @@ impl Drop for Canvas {
         output::print(FIRST_SCREEN);
         // An error means that the terminal is closed.
         let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn several_servers_on_one_machine_are_asked_once() {
-        let servers = Address::parse("zk1:2181,zk1:2182,zk2:2181,zk1:2183").expect("a list").servers;
-        assert_eq!(usual_addresses(&servers), ["http://zk1:8080", "http://zk2:8080"]);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::fs::File;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,11 +75,16 @@ impl Connector {
 
     /// Sends a command by GET.
     pub fn get(&self, server: &str, command: &str) -> Result<Reply, Box<dyn Error>> {
+        self.get_via(None, server, command)
+    }
+
+    /// The same, but connects to `via` instead of the host of `server`, if it is set.
+    pub fn get_via(&self, via: Option<SocketAddr>, server: &str, command: &str) -> Result<Reply, Box<dyn Error>> {
         let mut request = Request::builder();
         if let Some(login) = &self.login {
             request = request.header(header::AUTHORIZATION, login);
         }
-        self.send(server, command, request.body(None)?).map_err(|error| match error.downcast_ref() {
+        self.send(via, server, command, request.body(None)?).map_err(|error| match error.downcast_ref() {
             Some(http::Error::Closed) => format!("{error}. Is this the port of its AdminServer, often 8080?").into(),
             _ => error,
         })
@@ -95,12 +101,13 @@ impl Connector {
             .method("POST")
             .header(header::AUTHORIZATION, self.login.as_deref().unwrap_or("ip"))
             .header(header::CONTENT_TYPE, "application/octet-stream");
-        self.send(server, command, request.body(body)?)
+        self.send(None, server, command, request.body(body)?)
     }
 
     /// `server` is `[http[s]://]HOST:PORT[/PATH]`.
     fn send(
         &self,
+        via: Option<SocketAddr>,
         server: &str,
         command: &str,
         mut request: Request<impl IntoIterator<Item = Vec<u8>>>,
@@ -121,7 +128,8 @@ impl Connector {
             body_bytes_max: ANSWER_BYTES_MAX,
             tls,
         };
-        let response = match client.send(address, request) {
+        let via = via.map_or_else(|| address.to_owned(), |via| via.to_string());
+        let response = match client.send_via(&via, address, request) {
             Err(http::Error::NotHttp) => return Err(NOT_AN_ADMIN_SERVER.into()),
             response => response?,
         };

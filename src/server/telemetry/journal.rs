@@ -147,12 +147,15 @@ impl Journal {
         let _reading = locked(&self.reading);
         self.collect();
         // Before the files, so that no event is missed while it is written.
-        let mut unwritten = locked(&self.recorder).unwritten().concat();
+        let (mut unwritten, pending, me) = {
+            let recorder = locked(&self.recorder);
+            (recorder.unwritten().concat(), recorder.pending_reports(wall_ms()), recorder.me())
+        };
         unwritten.iter_mut().for_each(&redact);
         let mut found = journal::read(&self.dir, filter, redact);
+        found.gaps.extend(unwritten.iter().chain(&pending).filter_map(|event| filter.gap(event)));
         found.events.extend(unwritten.into_iter().filter(|event| filter.matches(event)));
-        let (events, is_cut) = filter.finish(found.events);
-        Found { events, is_cut: is_cut || found.is_cut, ..found }
+        filter.conclude(found, me)
     }
 
     /// The last lines of the server's log.
@@ -161,7 +164,10 @@ impl Journal {
     }
 
     fn record(&self, event: Event) {
-        self.note(|inbox| push(&mut inbox.events, event));
+        self.note(|inbox| {
+            inbox.dropped += u64::from(inbox.events.len() == INBOX_NOTES_MAX);
+            push(&mut inbox.events, event);
+        });
     }
 
     fn note(&self, add: impl FnOnce(&mut Inbox)) {

@@ -5,6 +5,11 @@ use serde_json::Value;
 
 /// Ephemerals that a message names.
 const NAMED_MAX: usize = 3;
+/// A longer path is cut at the last character that fits, and gets [`CUT_MARK`].
+pub const PATH_BYTES_MAX: usize = 512;
+pub const CUT_MARK: char = '…';
+/// The shortest time between two events [`Kind::Dropped`] of one file. Each counts the events since the last one.
+pub const DROPPED_INTERVAL_MS: i64 = 10_000;
 
 /// One line of the journal. Times are ms since 1970, by the clock of the server that recorded the event.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
@@ -80,7 +85,7 @@ pub enum Kind {
     Deleted,
     /// Only znodes below a znode.
     DeletedBelow,
-    /// Events beyond the rate limit.
+    /// Events beyond the rate limit: as a routine event those that are lost, and as an incident those that are no incidents.
     Dropped,
     /// Of a later release.
     #[default]
@@ -119,6 +124,13 @@ pub struct ZnodeEntry {
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
+}
+
+impl ZnodeEntry {
+    /// What was recorded of a path that was cut. A character has up to four bytes.
+    pub(super) fn cut_path(&self) -> Option<&str> {
+        self.path.strip_suffix(CUT_MARK).filter(|kept| kept.len() > PATH_BYTES_MAX - 4)
+    }
 }
 
 impl Kind {
@@ -192,6 +204,7 @@ impl Event {
             }
             Kind::Deleted => format!("Session {session} deleted {path}."),
             Kind::DeletedBelow => format!("Session {session} deleted {} below {path}.", znodes(count)),
+            Kind::Dropped if !self.routine => format!("Incidents beyond their limit are routine or missing: {text}."),
             Kind::Dropped => format!("Events beyond the journal's limits are missing: {text}."),
             _ => text.clone(),
         }

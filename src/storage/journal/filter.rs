@@ -4,7 +4,12 @@ use std::collections::BTreeMap;
 
 use ringkeeper_core::tree::path::is_within;
 
-use super::event::{Event, Kind, ZnodeEntry};
+use super::Found;
+use super::event::{DROPPED_INTERVAL_MS, Event, Kind, ZnodeEntry};
+use super::gap::{Gap, GapCause};
+
+/// How much earlier than their report events may have been dropped. The recorder runs once a second.
+const DROPPED_AGE_MS_MAX: i64 = DROPPED_INTERVAL_MS + 2000;
 
 /// An event matches if it meets all conditions.
 #[derive(Clone, Debug)]
@@ -67,10 +72,40 @@ impl Filter {
         (events, surplus > 0)
     }
 
+    /// Like [`Filter::finish`], for all that was found in the journal of `server`. Also sums up its gaps.
+    pub fn conclude(&self, found: Found, server: Option<i64>) -> Found {
+        let (events, is_cut) = self.finish(found.events);
+        let (mut gaps, is_cut) = (found.gaps, is_cut || found.is_cut);
+        // Then the limit ends the answer, and not the journal.
+        gaps.retain(|gap| !(is_cut && gap.cause == GapCause::Rotated));
+        for gap in gaps.iter_mut().filter(|gap| matches!(gap.cause, GapCause::Rotated | GapCause::Corrupt)) {
+            gap.server = server;
+        }
+        let is_uncertain = |event: &&Event| event.znodes.iter().any(|znode| self.may_have_cut_znode(znode));
+        let uncertain = events.iter().filter(is_uncertain);
+        gaps.extend(uncertain.map(|event| Gap { count: 1, ..Gap::new(GapCause::CutPaths, event.server) }));
+        Found { events, is_cut, gaps: Gap::sum(gaps), ..found }
+    }
+
+    /// The gap that this event reports, if matching events may be in it.
+    pub fn gap(&self, event: &Event) -> Option<Gap> {
+        let from = event.time.saturating_sub(DROPPED_AGE_MS_MAX);
+        let overlaps =
+            self.since.is_none_or(|since| since <= event.time) && self.until.is_none_or(|until| from <= until);
+        let cause = if self.incidents { GapCause::DroppedIncidents } else { GapCause::Dropped };
+        let gap =
+            Gap { count: event.count, from: Some(from), until: Some(event.time), ..Gap::new(cause, event.server) };
+        (event.kind == Kind::Dropped && event.routine != self.incidents && overlaps).then_some(gap)
+    }
+
+    fn may_have_cut_znode(&self, znode: &ZnodeEntry) -> bool {
+        self.path.as_ref().zip(znode.cut_path()).is_some_and(|(wanted, kept)| wanted.starts_with(kept))
+    }
+
     fn has_znode(&self, event: &Event, znode: &ZnodeEntry) -> bool {
         let is_subtree = matches!(event.kind, Kind::Deleted | Kind::DeletedBelow) && event.count > 1;
         let has = |wanted: &String| is_within(&znode.path, wanted) || is_subtree && is_within(wanted, &znode.path);
-        self.path.as_ref().is_none_or(has)
+        self.path.as_ref().is_none_or(has) || self.may_have_cut_znode(znode)
     }
 
     pub(super) fn has_time(&self, time: i64) -> bool {

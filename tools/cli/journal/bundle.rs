@@ -12,21 +12,21 @@ use std::time::Duration;
 use clap::{CommandFactory as _, Parser};
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use ringkeeper_storage::journal::{Event, Filter, merge};
+use ringkeeper_storage::journal::{Event, Filter, Gap, GapCause, merge};
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::times;
 use ringkeeper_tools::terminal::{one_line, printable};
 use rustls::ClientConfig;
 use serde_json::Value;
 
-use super::{AdminOptions, Answers, Members, events, parse};
+use super::events;
+use crate::admin::{AdminOptions, Answer, Answers, GlobalOptions, Members, parse};
 use crate::client::address::Server;
 use crate::client::{self, Address};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::parallel::in_parallel;
 use crate::status;
-use crate::top::GlobalOptions;
 
 /// The command.
 pub const NAME: &str = "bundle";
@@ -68,13 +68,14 @@ pub fn bundle(
     }
     let mut members = Members::find(&options.servers, place, tls)?;
     let diagnostics = members.ask("diagnostics");
-    let mut missing = diagnostics.missing.clone();
+    let mut missing = diagnostics.all_missing();
     if members.known.is_empty() {
         missing.push("journals, logs and configurations: admin.enableServer is false".to_owned());
     }
-    let mut entries: Vec<Entry> = diagnostics.bodies.iter().enumerate().flat_map(of_member).collect();
-    members.known = diagnostics.bodies.iter().map(|(url, _)| url.clone()).collect();
-    entries.extend(journal(&members, &mut missing));
+    let mut entries: Vec<Entry> = diagnostics.answers.iter().enumerate().flat_map(of_member).collect();
+    members.known = diagnostics.answers.iter().map(|answer| answer.from.clone()).collect();
+    let mut gaps = Vec::new();
+    entries.extend(journal(&members, &mut missing, &mut gaps));
     // With --admin, -server is often only its default.
     let named = if options.servers.admin.is_empty() { place.server.as_str() } else { "" };
     let servers = client_ports(named, &diagnostics);
@@ -87,24 +88,36 @@ pub fn bundle(
     if entries.is_empty() {
         return Err(Failure::malformed(format!("No server answers.\n{}", missing.join("\n"))));
     }
-    let lines: String = missing.iter().map(|why| format!("Missing: {why}\n")).collect();
+    let notes: Vec<String> = missing
+        .iter()
+        .map(|why| format!("Missing: {}", one_line(why)))
+        .chain(gaps.iter().map(events::gap_line))
+        .collect();
+    let lines: String = notes.iter().map(|note| format!("{note}\n")).collect();
     let summary =
         format!("Made at {} by ringkeeper-cli {}\n{lines}", times::rfc3339(now), env!("RINGKEEPER_VERSION_LINE"));
     entries.insert(0, ("summary.txt".to_owned(), summary));
     write(&file, &name, now, &entries).map_err(|error| Failure::malformed(format!("{}: {error}", file.display())))?;
-    missing.iter().for_each(|why| out.note(format_args!("Missing: {}", one_line(why))));
+    notes.iter().for_each(|note| out.note(note));
     out.line(format_args!(
-        "Wrote {}, with the journals of {}. It names addresses, users and paths: read it before you share it.",
+        "Wrote {}, with the journals of {}.{} It names addresses, users and paths: read it before you share it.",
         file.display(),
-        counted(diagnostics.bodies.len(), "server"),
+        counted(diagnostics.answers.len(), "server"),
+        if missing.is_empty() { "" } else { " It is incomplete." },
     ));
     out.put("file", file.display().to_string());
     out.put("entries", entries.into_iter().map(|(name, _)| name).collect::<Vec<_>>());
+    out.put("is_complete", notes.is_empty());
     out.put("missing", missing);
+    out.put("gaps", gaps.iter().map(Gap::json).collect::<Vec<_>>());
+    if diagnostics.answers.is_empty() {
+        let why = "The bundle has no journal, log or configuration, because no AdminServer has sent them.";
+        return Err(Failure::malformed(why).with("Run this on the machine of a server, or add --admin URL".to_owned()));
+    }
     Ok(())
 }
 
-fn of_member((at, (_, body)): (usize, &(String, Value))) -> Vec<Entry> {
+fn of_member((at, Answer { body, .. }): (usize, &Answer)) -> Vec<Entry> {
     let dir = body["server"].as_i64().map_or_else(|| format!("standalone-{}", at + 1), |id| format!("server-{id}"));
     let text = |key: &str| body[key].as_str().unwrap_or_default().to_owned();
     let lines = body["log"].as_array().into_iter().flatten().filter_map(Value::as_str);
@@ -119,19 +132,24 @@ fn of_member((at, (_, body)): (usize, &(String, Value))) -> Vec<Entry> {
 }
 
 /// The merged timeline. Incidents are fetched by themselves too, because routine events may fill an answer.
-fn journal(members: &Members, missing: &mut Vec<String>) -> Vec<Entry> {
+fn journal(members: &Members, missing: &mut Vec<String>, gaps: &mut Vec<Gap>) -> Vec<Entry> {
     let mut all = Vec::new();
     for incidents in [true, false] {
         let command = events::command(&Filter { incidents, limit: events::LIMIT_MAX.into(), ..Filter::default() });
-        let mut answers = Answers::default();
+        let mut answers = Vec::new();
         for (url, answer) in members.known.iter().zip(in_parallel(&members.known, |url| members.ask_one(url, &command)))
         {
             match answer {
-                Ok(body) => answers.bodies.push((url.clone(), body)),
+                Ok(answer) => answers.push(answer),
                 Err(why) => missing.push(format!("the events of {url}: {why}")),
             }
         }
-        all.extend(events::found_in(&answers).events);
+        let found = events::found_in(&answers);
+        all.extend(found.events);
+        // A bundle has only the newest events anyway.
+        if !incidents {
+            gaps.extend(found.gaps.into_iter().filter(|gap| gap.cause != GapCause::Rotated));
+        }
     }
     let all = merge(all);
     let lines = |line: fn(&Event) -> String| all.iter().map(|event| line(event) + "\n").collect::<String>();
@@ -144,7 +162,7 @@ fn journal(members: &Members, missing: &mut Vec<String>) -> Vec<Entry> {
 
 /// The servers of the connection string, and the members without diagnostics whose client port is known.
 fn client_ports(named: &str, diagnostics: &Answers) -> Vec<Server> {
-    let members = diagnostics.bodies.iter().filter_map(|(_, body)| body["status"]["members"].as_array()).flatten();
+    let members = diagnostics.answers.iter().filter_map(|answer| answer.body["status"]["members"].as_array()).flatten();
     let others = members.filter(|member| !diagnostics.has(&member["id"])).filter_map(status::client_port_of);
     let named = Address::parse(named).into_iter().flat_map(|address| address.servers);
     let mut seen = BTreeSet::new();

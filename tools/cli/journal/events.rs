@@ -6,21 +6,22 @@ use std::sync::Arc;
 use clap::{CommandFactory as _, Parser};
 use jiff::Zoned;
 use ringkeeper_common::time;
-use ringkeeper_storage::journal::{self, Event, Filter, Found, Kind};
+use ringkeeper_storage::journal::{self, Event, Filter, Found, Gap, GapCause, Kind};
 use ringkeeper_tools::offline::times;
 use ringkeeper_tools::terminal::one_line;
 use rustls::ClientConfig;
 use serde_json::Value;
 
-use super::{AdminOptions, Answers, Members, parse};
+use crate::admin::{AdminOptions, Answer, GlobalOptions, Members, parse};
 use crate::failure::Failure;
 use crate::output::{Color, Output, paint};
-use crate::top::GlobalOptions;
 
 /// The command.
 pub const NAME: &str = "events";
 /// The most that a server returns.
 pub(super) const LIMIT_MAX: u16 = 10_000;
+/// A larger difference between a server's clock and this machine's is reported.
+const CLOCK_SKEW_MS_MAX: i64 = 2000;
 
 /// Shows what has happened, from the journals of all members, in local time. A TIME is 03:12, "2026-11-21 03:12",
 /// 2026-11-21T02:12:00Z, a Unix time, or a span such as 10m or "1 hour ago". Fails if the journal of a member is missing.
@@ -68,29 +69,39 @@ pub fn events(
 ) -> Result<(), Failure> {
     let options: Options = parse(words)?;
     let filter = options.filter().map_err(Failure::invalid)?;
-    let (found, missing, may_be_hidden) = if options.dir.is_empty() {
+    let (mut found, missing, out_of_reach, may_be_hidden) = if options.dir.is_empty() {
         let members = Members::find(&options.servers, place, tls)?;
-        let answers = members.ask(&command(&filter));
-        if answers.bodies.is_empty() {
-            return Err(members.failure(&answers.missing));
+        let all = members.ask(&command(&filter));
+        if all.answers.is_empty() {
+            return Err(members.failure(&all.missing, "`events --dir` reads a data directory"));
         }
-        let mut found = found_in(&answers);
-        if answers.bodies.iter().any(|(_, body)| body["is_user_unknown"] == true) {
+        let mut found = found_in(&all.answers);
+        found.events.extend(all.answers.iter().flat_map(|answer| by_own_clock(&members, answer, &filter)));
+        if all.answers.iter().any(|answer| answer.body["is_user_unknown"] == true) {
             found.warnings.push("The login has no effect: no ACL has its user.".to_owned());
         }
-        (found, answers.missing, filter.path.is_some() && members.connector.login.is_none())
+        let may_be_hidden = filter.path.is_some() && members.connector.login.is_none();
+        (found, all.all_missing(), all.out_of_reach.len(), may_be_hidden)
     } else {
-        (read(&options.dir, &filter)?, Vec::new(), false)
+        (read(&options.dir, &filter)?, Vec::new(), 0, false)
     };
     let (events, is_cut) = filter.finish(found.events);
     let is_cut = is_cut || found.is_cut;
+    if out_of_reach > 0 {
+        found.gaps.push(Gap { count: out_of_reach as u64, ..Gap::new(GapCause::OnlyCopies, None) });
+    }
     for event in &events {
         out.painted_line(line(event, out.paints()));
         out.check()?;
     }
     if events.is_empty() {
         let hint = if may_be_hidden { " If an ACL hides this path, add --login-file FILE." } else { "" };
-        out.note(format_args!("No event matches.{hint}"));
+        let bound = |word, ms: Option<i64>| ms.map(|ms| format!(" {word} {}", times::zoned(ms))).unwrap_or_default();
+        out.note(format_args!(
+            "No event matches{}{}.{hint}",
+            bound("from", filter.since),
+            bound("until", filter.until)
+        ));
     }
     if is_cut {
         out.note(format_args!(
@@ -99,12 +110,15 @@ pub fn events(
         ));
     }
     missing.iter().chain(&found.warnings).for_each(|why| out.note(one_line(why)));
-    let is_complete = missing.is_empty() && !found.is_incomplete;
+    found.gaps.iter().for_each(|gap| out.note(gap_line(gap)));
+    let has_read_all = missing.len() == out_of_reach && !found.is_incomplete;
     out.put("events", events.iter().map(Event::json).collect::<Vec<_>>());
     out.put("is_cut", is_cut);
+    out.put("is_complete", has_read_all && !is_cut && found.gaps.is_empty());
+    out.put("gaps", found.gaps.iter().map(Gap::json).collect::<Vec<_>>());
     out.put("missing", missing);
     out.put("warnings", found.warnings);
-    if is_complete {
+    if has_read_all {
         Ok(())
     } else {
         Err(Failure::malformed("Events may be missing: not every journal could be read."))
@@ -113,7 +127,9 @@ pub fn events(
 
 /// The AdminServer's command for this filter.
 pub(super) fn command(filter: &Filter) -> String {
-    let numbers = [("since", filter.since), ("until", filter.until), ("member", filter.member)];
+    // A server would read a time in ms with ten digits as seconds. No event is that old.
+    let time = |ms: Option<i64>| ms.map(|ms| if ms < 10_000_000_000 { 0 } else { ms });
+    let numbers = [("since", time(filter.since)), ("until", time(filter.until)), ("member", filter.member)];
     let query = form_urlencoded::Serializer::new(String::new())
         .extend_pairs(numbers.into_iter().filter_map(|(key, number)| Some((key, number?.to_string()))))
         .extend_pairs(filter.session.iter().map(|session| ("session", session)))
@@ -124,16 +140,43 @@ pub(super) fn command(filter: &Filter) -> String {
     format!("events?{query}")
 }
 
-pub(super) fn found_in(answers: &Answers) -> Found {
+pub(super) fn found_in(answers: &[Answer]) -> Found {
     let mut found = Found::default();
-    for (url, body) in &answers.bodies {
+    for Answer { from, body, clock_ahead_ms } in answers {
         let list = |key: &str| body[key].as_array().into_iter().flatten();
         found.events.extend(list("events").filter_map(|event| serde_json::from_value(event.clone()).ok()));
-        found.warnings.extend(list("warnings").filter_map(Value::as_str).map(|warning| format!("{url}: {warning}")));
+        found.warnings.extend(list("warnings").filter_map(Value::as_str).map(|warning| format!("{from}: {warning}")));
         found.is_cut |= body["is_cut"] == true;
         found.is_incomplete |= body["is_incomplete"] == true;
+        found.gaps.extend(list("gaps").filter_map(|gap| serde_json::from_value(gap.clone()).ok()));
+        let server = body["server"].as_i64();
+        if !body["gaps"].is_array() {
+            found.gaps.push(Gap::new(GapCause::Unreported, server));
+        }
+        if clock_ahead_ms.abs() > CLOCK_SKEW_MS_MAX {
+            found.gaps.push(Gap { ahead_ms: Some(*clock_ahead_ms), ..Gap::new(GapCause::ClockSkew, server) });
+        }
     }
-    found
+    Found { gaps: Gap::merge(found.gaps), ..found }
+}
+
+/// If the server's clock is skewed, its own events in the range of time as that clock counts it.
+fn by_own_clock(members: &Members, answer: &Answer, filter: &Filter) -> Vec<Event> {
+    if answer.clock_ahead_ms.abs() <= CLOCK_SKEW_MS_MAX || filter.since.or(filter.until).is_none() {
+        return Vec::new();
+    }
+    let shift = |ms: Option<i64>| ms.map(|ms| ms.saturating_add(answer.clock_ahead_ms));
+    let shifted = Filter { since: shift(filter.since), until: shift(filter.until), ..filter.clone() };
+    // The skew is reported in any case.
+    let mut events = found_in(&Vec::from_iter(members.ask_one(&answer.from, &command(&shifted)))).events;
+    events.retain(|event| event.server == answer.body["server"].as_i64());
+    events
+}
+
+pub(super) fn gap_line(gap: &Gap) -> String {
+    let bound = |word, ms: Option<i64>| ms.map(|ms| format!(" {word} {}", times::local(ms, "%Y-%m-%d %H:%M:%S")));
+    let range: String = [bound("from", gap.from), bound("until", gap.until)].into_iter().flatten().collect();
+    format!("Incomplete{range}: {}", gap.message())
 }
 
 pub(super) fn line(event: &Event, paints: bool) -> String {
@@ -153,7 +196,8 @@ pub(super) fn line(event: &Event, paints: bool) -> String {
 fn read(dirs: &[PathBuf], filter: &Filter) -> Result<Found, Failure> {
     let mut all = Found::default();
     for dir in dirs {
-        let Found { events, is_cut, warnings, is_incomplete } = journal::read(&journal_dir(dir)?, filter, |_| {});
+        let Found { events, is_cut, warnings, is_incomplete, gaps } =
+            filter.conclude(journal::read(&journal_dir(dir)?, filter, |_| {}), None);
         if events.is_empty() && is_incomplete {
             return Err(Failure::malformed(warnings.join("\n")));
         }
@@ -161,8 +205,9 @@ fn read(dirs: &[PathBuf], filter: &Filter) -> Result<Found, Failure> {
         all.warnings.extend(warnings);
         all.is_cut |= is_cut;
         all.is_incomplete |= is_incomplete;
+        all.gaps.extend(gaps);
     }
-    Ok(all)
+    Ok(Found { gaps: Gap::merge(all.gaps), ..all })
 }
 
 fn journal_dir(dir: &Path) -> Result<PathBuf, Failure> {

@@ -1,9 +1,12 @@
 //! The journal of events, for the console and for the commands `events` and `diagnostics`. Paths appear only as far as
 //! the viewer may see them.
 
+use jiff::Timestamp;
+use jiff::tz::{Offset, TimeZone};
+use ringkeeper_common::time;
 use ringkeeper_core::tree::{Tree, path};
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::journal::{Event, Filter, Found, Kind, ZnodeEntry};
+use ringkeeper_storage::journal::{Event, Filter, Found, Gap, Kind, ZnodeEntry};
 use serde_json::{Map, Value, json};
 
 use super::guard::{LoginMatch, Viewer};
@@ -41,7 +44,8 @@ impl Console {
         answer_json(answer())
     }
 
-    /// Parameters: `since` and `until` in ms since 1970, `session`, `path`, `member`, `incidents=true` and `limit`.
+    /// Parameters: `session`, `path`, `member`, `incidents=true`, `limit`, and the [times](time) `since` and `until`.
+    /// Local times are in `zone`, such as Europe/Berlin, or else `offset` minutes east of UTC, or else the server's zone.
     pub(super) fn told_events(&self, viewer: &Viewer, asked: &Request) -> ApiResult {
         self.events(viewer, &self.tree()?, asked)
     }
@@ -76,13 +80,18 @@ impl Console {
     }
 
     fn events(&self, viewer: &Viewer, tree: &Tree, asked: &Request) -> ApiResult {
-        let found = self.find(viewer, tree, &filter_of(asked)?);
+        let filter = filter_of(asked)?;
+        let found = self.find(viewer, tree, &filter);
         Ok(object(json!({
             "server": self.telemetry.config.ensemble.as_ref().map(|ensemble| ensemble.my_id.0),
             "events": found.events.iter().map(Event::json).collect::<Vec<_>>(),
             "is_cut": found.is_cut,
             "is_incomplete": found.is_incomplete,
             "warnings": found.warnings,
+            "gaps": found.gaps.iter().map(Gap::json).collect::<Vec<_>>(),
+            "since": filter.since,
+            "until": filter.until,
+            "time": Timestamp::now().as_millisecond(),
         })))
     }
 
@@ -140,9 +149,25 @@ fn filter_of(asked: &Request) -> Result<Filter, Refusal> {
         number.map_err(|_| Refusal::bad(format!("{key} must be a number")))
     };
     let session = parameter(asked, "session").map(|text| session_id(text).map(|id| id.to_string()));
+    // A server without a database of time zones knows only the offset.
+    let offset =
+        number("offset")?.and_then(|minutes| Offset::from_seconds(i32::try_from(minutes).ok()?.checked_mul(60)?).ok());
+    let zone = parameter(asked, "zone").and_then(|name| TimeZone::get(name).ok()).or(offset.map(TimeZone::fixed));
+    let now = Timestamp::now().to_zoned(zone.unwrap_or_else(TimeZone::system));
+    let bound = |key: &str, start: Option<i64>, pick: fn(&time::Moment) -> i64| {
+        // Programs send any number of ms. The page sends what a person has typed, and names the zone.
+        let parse = |text: &str| match time::parse_end(text, &now, start) {
+            Ok(moment) => Ok(pick(&moment)),
+            Err(error) => {
+                text.parse().ok().filter(|_| offset.is_none()).ok_or_else(|| Refusal::bad(format!("{key}: {error}")))
+            }
+        };
+        parameter(asked, key).map(parse).transpose()
+    };
+    let since = bound("since", None, |moment| moment.ms)?;
     Ok(Filter {
-        since: number("since")?,
-        until: number("until")?,
+        since,
+        until: bound("until", since, time::Moment::last_ms)?,
         session: session
             .map(|id| id.ok_or_else(|| Refusal::bad("session must be a number such as 0x1f")))
             .transpose()?,

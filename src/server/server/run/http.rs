@@ -24,8 +24,9 @@ pub(super) fn serve_http(config: &Config, shared: &Arc<Telemetry>, clock: Clock)
         let (routes, place) = (Arc::clone(&recorded), admin.command_url.clone());
         let handler =
             Arc::new(move |asked: http::HttpRequest| routes.answer_http(&place, clock.now(), clock.wall(), asked));
-        let place = |port: u16| format!("{}, port {port} and command URL {}", host(&admin.addr), admin.command_url);
-        let bound = http_socket(&admin.addr).and_then(|socket| http::Port::new(socket, admin.idle_timeout, handler));
+        let (addr, socket) = admin_socket(config, admin.addr);
+        let place = |port: u16| format!("{}, port {port} and command URL {}", host(&addr), admin.command_url);
+        let bound = socket.and_then(|socket| http::Port::new(socket, admin.idle_timeout, handler));
         let bound = bound.map(|port| port.secured(admin.tls.clone(), insecure));
         match bound {
             Ok(bound) => {
@@ -66,6 +67,23 @@ pub(super) fn serve_http(config: &Config, shared: &Arc<Telemetry>, clock: Clock)
         ports.push(bound);
     }
     http::serve(ports).map_err(|error| RunError::Admin(format!("no thread for HTTP: {error}")))
+}
+
+/// Members on one machine often have the same `admin.serverPort`. Those that come later take a free port, so that the
+/// tools can ask each of them. It is on loopback, because no firewall rule knows it.
+fn admin_socket(config: &Config, addr: ClientAddr) -> (ClientAddr, std::io::Result<OwnedFd>) {
+    let has_loopback = addr.ip.is_none_or(|ip| ip.is_unspecified() || ip.is_loopback());
+    match http_socket(&addr) {
+        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse && config.ensemble.is_some() && has_loopback => {
+            let (host, port) = (host(&addr), addr.port);
+            tracing::warn!(
+                "Problem starting AdminServer on address {host}, port {port}: {error}. It takes a free port"
+            );
+            let free = ClientAddr { ip: Some(std::net::Ipv4Addr::LOCALHOST.into()), port: 0 };
+            (free, http_socket(&free))
+        }
+        socket => (addr, socket),
+    }
 }
 
 /// Opens a socket like that of the client port, so that both accept IPv4 on the same systems.

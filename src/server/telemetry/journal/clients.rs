@@ -9,14 +9,12 @@ use ringkeeper_core::cnxn::journal::{ClientEvent, ClientEventKind, ZnodeRecord};
 use ringkeeper_core::proto::client::Id;
 use ringkeeper_core::request::results::EndedBy;
 use ringkeeper_core::tree::{ExtendedTypes, OwnerKind};
-use ringkeeper_storage::journal::{Event, Kind, TimeSpent, ZnodeEntry};
+use ringkeeper_storage::journal::{CUT_MARK, Event, Kind, PATH_BYTES_MAX, TimeSpent, ZnodeEntry};
 
 /// Sessions whose clients are remembered. Beyond that, the lowest ids are forgotten.
 const CLIENTS_MAX: usize = 20_000;
 /// Ended sessions whose timeouts are remembered. The oldest is forgotten.
 const ENDED_MAX: usize = 256;
-/// Longer paths and lists of identities are cut.
-const TEXT_BYTES_MAX: usize = 512;
 /// Bytes of all paths of an event. Further znodes are only counted.
 const PATHS_BYTES_MAX: usize = 8 << 10;
 
@@ -170,9 +168,10 @@ fn entries<'a>(records: impl IntoIterator<Item = &'a ZnodeRecord>) -> Vec<ZnodeE
     records.into_iter().map(entry).take_while(fits).collect()
 }
 
+/// Lists of identities have the same limit as paths.
 fn cut(text: &str) -> String {
-    let kept = &text[..text.floor_char_boundary(TEXT_BYTES_MAX)];
-    if kept.len() < text.len() { format!("{kept}…") } else { kept.to_owned() }
+    let kept = &text[..text.floor_char_boundary(PATH_BYTES_MAX)];
+    if kept.len() < text.len() { format!("{kept}{CUT_MARK}") } else { kept.to_owned() }
 }
 
 /// The users of a client, without anything that helps to guess a password.

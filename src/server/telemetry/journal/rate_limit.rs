@@ -3,54 +3,69 @@
 
 use std::collections::BTreeMap;
 
-use ringkeeper_storage::journal::Kind;
+use ringkeeper_storage::journal::{DROPPED_INTERVAL_MS, Event, Kind};
 
 /// The burst, and the ms for each further event: of incidents, and of routine events.
 const LIMITS: [(i64, i64); 2] = [(200, 5000), (2000, 100)];
-/// Shortest time between two reports of dropped events.
-const REPORT_INTERVAL_MS: i64 = 10_000;
 
 #[derive(Default)]
 pub struct RateLimit {
     /// By kind and whether it is routine: when the bucket is full again.
     full_at: BTreeMap<(Kind, bool), i64>,
-    dropped: BTreeMap<Kind, u64>,
-    /// Events that found no room in a queue, by its name.
-    overflowed: BTreeMap<&'static str, u64>,
+    /// By kind or queue: the incidents that were not recorded as such, and the events that were not recorded at all.
+    dropped: [BTreeMap<Source, u64>; 2],
     reported_at: i64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    Kind(Kind),
+    /// The name of a queue that was full.
+    Queue(&'static str),
 }
 
 impl RateLimit {
     /// Returns whether the event is recorded as routine, or `None` if it is dropped.
     pub fn admit(&mut self, now: i64, kind: Kind, is_incident: bool) -> Option<bool> {
-        if is_incident && self.take_token(now, kind, false) {
-            return Some(false);
+        for is_routine in [false, true].into_iter().filter(|is_routine| *is_routine || is_incident) {
+            if self.take_token(now, kind, is_routine) {
+                return Some(is_routine);
+            }
+            *self.dropped[usize::from(is_routine)].entry(Source::Kind(kind)).or_default() += 1;
         }
-        if self.take_token(now, kind, true) {
-            return Some(true);
-        }
-        *self.dropped.entry(kind).or_default() += 1;
         None
     }
 
+    /// Any of these events may have been an incident.
     pub fn count_dropped(&mut self, queue: &'static str, count: u64) {
-        if count > 0 {
-            *self.overflowed.entry(queue).or_default() += count;
+        for dropped in self.dropped.iter_mut().filter(|_| count > 0) {
+            *dropped.entry(Source::Queue(queue)).or_default() += count;
         }
     }
 
-    /// The number of dropped events and a list of them, if a report is due.
-    pub fn take_dropped(&mut self, now: i64) -> Option<(u64, String)> {
-        let is_early = (self.reported_at..self.reported_at + REPORT_INTERVAL_MS).contains(&now);
-        if is_early || self.dropped.is_empty() && self.overflowed.is_empty() {
-            return None;
+    /// The reports of dropped events, if they are due, or if the server stops.
+    pub fn take_reports(&mut self, now: i64, is_stopping: bool) -> Vec<Event> {
+        if !is_stopping && (self.reported_at..self.reported_at + DROPPED_INTERVAL_MS).contains(&now) {
+            return Vec::new();
         }
-        self.reported_at = now;
-        let kinds = std::mem::take(&mut self.dropped).into_iter().map(|(kind, count)| (kind.name(), count));
-        let queues = std::mem::take(&mut self.overflowed).into_iter().map(|(name, it)| (format!("{name} events"), it));
-        let (parts, counts): (Vec<String>, Vec<u64>) =
-            kinds.chain(queues).map(|(name, count)| (format!("{count} {name}"), count)).unzip();
-        Some((counts.iter().sum(), parts.join(", ")))
+        let reports = self.reports(now);
+        if !reports.is_empty() {
+            (self.reported_at, self.dropped) = (now, Default::default());
+        }
+        reports
+    }
+
+    /// The reports of the events that were dropped since the last ones.
+    pub fn reports(&self, now: i64) -> Vec<Event> {
+        let part = |(source, count): (&Source, &u64)| match source {
+            Source::Kind(kind) => format!("{count} {}", kind.name()),
+            Source::Queue(name) => format!("{count} {name} events"),
+        };
+        let report = |(dropped, routine): (&BTreeMap<Source, u64>, bool)| {
+            let (count, text) = (dropped.values().sum(), dropped.iter().map(part).collect::<Vec<_>>().join(", "));
+            (count > 0).then(|| Event { routine, count, text, ..Event::new(now, Kind::Dropped) })
+        };
+        self.dropped.iter().zip([false, true]).filter_map(report).collect()
     }
 
     fn take_token(&mut self, now: i64, kind: Kind, is_routine: bool) -> bool {
@@ -77,11 +92,13 @@ mod tests {
         let count = |wanted| admitted.iter().filter(|it| **it == wanted).count();
         assert_eq!([Some(false), Some(true), None].map(count), [200, 2000, 800]);
         assert_eq!(rates.admit(now, Kind::Election, true), Some(false));
-        assert_eq!(rates.take_dropped(now), Some((800, "800 warning".to_owned())));
+        let reports = rates.take_reports(now, false);
+        let reports: Vec<_> = reports.iter().map(|event| (event.routine, event.count, &*event.text)).collect();
+        assert_eq!(reports, [(false, 2800, "2800 warning"), (true, 800, "800 warning")]);
         assert_eq!(
             [100, 101, 5000].map(|ms| rates.admit(now + ms, Kind::Warning, true)),
             [Some(true), None, Some(false)]
         );
-        assert_eq!(rates.take_dropped(now + 5000), None);
+        assert_eq!([false, true].map(|is_stopping| rates.take_reports(now + 5000, is_stopping).len()), [0, 2]);
     }
 }

@@ -81,6 +81,7 @@ impl Recorder {
     }
 
     pub fn take_in(&mut self, now: i64, Inbox { clients, dropped, flushes, stalls, mut events, .. }: Inbox) {
+        let is_stopping = events.iter().any(|event| event.kind == Kind::Stop);
         events.sort_by_key(|event| event.time);
         events.into_iter().for_each(|event| self.add_of_server(event));
         let slow_flushes = flushes.iter().map(|(span, _)| *span).filter(|span| span.ms() >= SLOW_MS);
@@ -101,9 +102,12 @@ impl Recorder {
             self.add(Event { spent: Some(spent), count, ..event });
         }
         self.rates.count_dropped("client", dropped);
-        if let Some((count, text)) = self.rates.take_dropped(now) {
-            self.keep(Event { routine: true, count, text, ..Event::new(now, Kind::Dropped) }, true);
-        }
+        self.rates.take_reports(now, is_stopping).into_iter().for_each(|report| self.keep(report, true));
+    }
+
+    /// Reports of dropped events that are not due yet.
+    pub fn pending_reports(&self, now: i64) -> Vec<Event> {
+        self.rates.reports(now).into_iter().map(|report| Event { server: self.me, ..report }).collect()
     }
 
     pub fn problems(&mut self, now: i64, own: Vec<String>, common: Option<Vec<String>>) {
@@ -164,6 +168,10 @@ impl Recorder {
         }
         chosen.sort_by_key(|event| (event.time, event.seq));
         chosen
+    }
+
+    pub fn me(&self) -> Option<i64> {
+        self.me
     }
 
     pub fn unwritten(&self) -> [Vec<Event>; 2] {

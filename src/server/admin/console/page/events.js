@@ -61,6 +61,11 @@ export async function formerHolders(path, element, signal) {
     })));
 }
 
+/** The browser's time zone, in which the server reads local times. */
+const zone = () => ({ zone: Intl.DateTimeFormat().resolvedOptions().timeZone, offset: -new Date().getTimezoneOffset() });
+
+const gapText = ({ from, until, message: text }) => `Incomplete${from ? ` from ${date(from)}` : ''}${until ? ` until ${date(until)}` : ''}: ${text}`;
+
 /** The parameter for the text of the search field. */
 function searched(text) {
   if (text === '') return {};
@@ -78,29 +83,40 @@ export async function show(root, parameters, signal) {
     event.preventDefault();
     go(address('events', { since, until, ...searched(input.value.trim()) }));
   };
-  const before = el('input', { type: 'datetime-local', step: 1, value: until && date(Number(until)).replace(' ', 'T'), 'aria-label': 'Show only events up to this time' });
-  const jump = (event) => {
+  const before = el('input', { type: 'text', placeholder: 'Until 03:15, 1h, …', 'aria-label': 'Show only events up to this time', spellcheck: 'false', autocapitalize: 'off' });
+  before.addEventListener('input', () => before.setCustomValidity(''));
+  const jump = async (event) => {
     event.preventDefault();
-    go(here({ since: undefined, until: before.value ? new Date(before.value).getTime() + 999 : undefined }));
+    const text = before.value.trim();
+    try {
+      // The address gets the time in ms, so that a link means the same later.
+      const understood = await ask('events', { until: text, incidents: true, limit: 1, ...zone() }, signal);
+      go(here({ since: undefined, until: understood.until ?? undefined }));
+    } catch (error) {
+      before.setCustomValidity(error.message);
+      before.reportValidity();
+    }
   };
   const [range, list, older] = [el('span', { class: 'range' }), el('div', {}), el('p', { class: 'buttons older' })];
   let last;
   const read = async () => {
-    const told = await ask('events', { session, path, member, since, until, incidents: shown === 'incidents', limit: PAGE }, signal).catch((error) => {
-      if (error.status === 400) return { events: [], warnings: [], refused: error.message };
+    const told = await ask('events', { session, path, member, since, until, incidents: shown === 'incidents', limit: PAGE, ...zone() }, signal).catch((error) => {
+      if (error.status === 400) return { events: [], warnings: [], gaps: [], refused: error.message };
       throw error;
     });
     // Selections and the focus stay while nothing happens.
-    if (JSON.stringify(told) === last) return;
-    last = JSON.stringify(told);
-    const { events, is_cut: isCut, warnings, refused } = told;
-    range.replaceChildren(el('b', {}, isCut ? `The last ${count(events.length)} events` : plural(events.length, 'event')), since ? ` since ${date(Number(since))}` : '');
+    const { events, is_cut: isCut, warnings, gaps, refused } = told;
+    const state = JSON.stringify([events, isCut, warnings, gaps.map(({ message: text }) => text), refused]);
+    if (state === last) return;
+    if (last === undefined && told.until) before.value = date(told.until);
+    last = state;
+    range.replaceChildren(el('b', {}, isCut ? `The last ${count(events.length)} events` : plural(events.length, 'event')), told.since ? ` since ${date(told.since)}` : '');
     list.replaceChildren(
-      el('ul', { class: 'problems' }, warnings.map((warning) => el('li', { class: 'warn' }, name(warning)))),
+      el('ul', { class: 'problems' }, [...warnings, ...gaps.map(gapText)].map((warning) => el('li', { class: 'warn' }, name(warning)))),
       events.length ? timeline(events) : empty(refused ?? 'No events', shown === 'incidents' ? '“All” also has sessions and single deletes.' : 'The journal has none that match.'));
     older.replaceChildren(
       until ? el('a', { class: 'button', href: here({ since: undefined, until: undefined }), 'data-key': 'previous' }, 'Newest') : '',
-      isCut || since ? el('a', { class: 'button', href: here({ since: undefined, until: isCut ? Math.min(events[0].time, events.at(-1).time - 1) : since }), 'data-key': 'next' }, 'Older') : '');
+      isCut || since ? el('a', { class: 'button', href: here({ since: undefined, until: isCut ? Math.min(events[0].time, events.at(-1).time - 1) : told.since }), 'data-key': 'next' }, 'Older') : '');
   };
   // A search reads the whole journal, and the past does not change.
   await (session || path || until ? read() : every(PAUSE_MS, signal, read));

@@ -1,0 +1,207 @@
+//! Sends a command to the AdminServers of all members. This needs no session, so it also works without a quorum.
+
+pub mod discovery;
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use jiff::Timestamp;
+use ringkeeper_tools::admin_server::Connector;
+use rustls::ClientConfig;
+use serde_json::Value;
+
+use self::discovery::Endpoint;
+use crate::client::Address;
+use crate::failure::Failure;
+use crate::parallel::in_parallel;
+
+/// How long an AdminServer may be silent.
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Options of the program, which come before the command.
+#[derive(Clone, Default)]
+pub struct GlobalOptions {
+    /// `-server`.
+    pub server: String,
+    /// `--ca`.
+    pub authorities: Option<PathBuf>,
+    /// `--cert`.
+    pub certificate: Option<PathBuf>,
+    /// `--login-file` before the command.
+    pub login_file: Option<PathBuf>,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct AdminOptions {
+    /// AdminServers, separated by commas [default: those that the servers name, or else http://HOST:8080]
+    #[arg(short, long, value_name = "URL", value_delimiter = ',')]
+    pub admin: Vec<String>,
+    /// A file with USER:PASSWORD, if ACLs protect / or the paths in events
+    #[arg(long, value_name = "FILE")]
+    login_file: Option<PathBuf>,
+}
+
+/// The AdminServers of an ensemble.
+pub struct Members {
+    pub connector: Connector,
+    /// Those that are asked first. Their answers name the others.
+    pub known: Vec<Endpoint>,
+    /// Whether no server has named them, so that they are at the usual port.
+    are_guessed: bool,
+}
+
+#[derive(Default)]
+pub struct Answers {
+    /// One of each server.
+    pub answers: Vec<Answer>,
+    /// For each server without an answer, the reason.
+    pub missing: Vec<String>,
+    /// Members on other machines without an answer, each with the reason, while this machine's has answered only
+    /// on loopback. With `admin.serverAddress=127.0.0.1` that is no fault.
+    pub out_of_reach: Vec<String>,
+}
+
+pub struct Answer {
+    pub from: Endpoint,
+    pub body: Value,
+    /// How far the server's clock is ahead of this machine's at least. 0 if the answer has no time.
+    pub clock_ahead_ms: i64,
+}
+
+impl Members {
+    pub fn find(
+        options: &AdminOptions,
+        place: &GlobalOptions,
+        tls: Option<&Arc<ClientConfig>>,
+    ) -> Result<Members, Failure> {
+        let mut known: Vec<Endpoint> = options.admin.iter().map(|url| Endpoint::new(url)).collect();
+        let mut are_guessed = false;
+        if known.is_empty() {
+            let servers = Address::parse(&place.server).map_err(Failure::invalid)?.servers;
+            let named = discovery::named(&servers, tls);
+            are_guessed = named.is_none();
+            known = named.unwrap_or_else(|| discovery::guessed(&servers));
+        }
+        known.sort();
+        known.dedup();
+        let login_file = options.login_file.as_ref().or(place.login_file.as_ref()).map(PathBuf::as_path);
+        let connector =
+            Connector::new(login_file, place.authorities.as_deref(), place.certificate.as_deref(), READ_TIMEOUT);
+        Ok(Members { connector: connector.map_err(|error| Failure::invalid(error.to_string()))?, known, are_guessed })
+    }
+
+    /// The error if no server has answered. `otherwise` names a way without an AdminServer.
+    pub fn failure(&self, missing: &[String], otherwise: &str) -> Failure {
+        if self.known.is_empty() {
+            return Failure::malformed(format!("The AdminServer is off: set admin.enableServer=true. {otherwise}"));
+        }
+        let hint = match self.are_guessed {
+            true => "No server names its AdminServer, so this is the usual port",
+            false => "With admin.serverAddress=127.0.0.1, run this on the machine of a server",
+        };
+        Failure::malformed(missing.join("\n")).with(format!("{hint}. --admin names another address. {otherwise}"))
+    }
+
+    /// Sends a command to the known servers, and then to the other members that these name.
+    pub fn ask(&self, command: &str) -> Answers {
+        let (mut all, mut failed) = (Answers::default(), Vec::new());
+        for (known, answer) in self.known.iter().zip(in_parallel(&self.known, |known| self.ask_one(known, command))) {
+            match answer {
+                Ok(Answer { body, .. }) if all.has(&body["server"]) && !body["server"].is_null() => {}
+                Ok(answer) => all.answers.push(answer),
+                Err(why) => failed.push((known, why)),
+            }
+        }
+        let named = all.answers.iter().flat_map(|answer| answer.body["members"].as_array().into_iter().flatten());
+        let mut others: Vec<(Value, Endpoint)> = Vec::new();
+        for member in named.filter(|member| !all.has(&member["id"])) {
+            if others.iter().all(|(id, _)| *id != member["id"]) {
+                others.push((member["id"].clone(), Endpoint::of_member(member["url"].as_str().unwrap_or_default())));
+            }
+        }
+        let ask = |(_, other): &(Value, Endpoint)| match failed.iter().find(|(known, _)| *known == other) {
+            Some((_, why)) => Err(why.clone()),
+            None => self.ask_one(other, command),
+        };
+        let unnamed: Vec<_> =
+            failed.iter().filter(|(known, _)| others.iter().all(|(_, other)| other != *known)).collect();
+        let mut unknown = Vec::new();
+        for ((id, other), answer) in others.iter().zip(in_parallel(&others, ask)) {
+            match answer {
+                Ok(answer) if answer.body["server"] == *id => all.answers.push(answer),
+                Ok(_) => unknown.push(format!("Server {id}: its AdminServer is unknown. --admin names it")),
+                Err(why) => all.add_failure(other, format!("Server {id} at {other}: {why}"), &why),
+            }
+        }
+        // Otherwise they are among the known ones that do not answer.
+        if unknown.len() > unnamed.len() {
+            all.missing.append(&mut unknown);
+        }
+        unnamed.iter().for_each(|(known, why)| all.add_failure(known, format!("{known}: {why}"), why));
+        all
+    }
+
+    pub fn ask_one(&self, server: &Endpoint, command: &str) -> Result<Answer, Unanswered> {
+        let sent = Timestamp::now().as_millisecond();
+        let reply = server.get(&self.connector, command).map_err(|error| Unanswered::Unreachable(error.to_string()))?;
+        let received = Timestamp::now().as_millisecond().max(sent);
+        Err(Unanswered::Refused(match (reply.status, reply.body["error"].as_str()) {
+            (200, None) => {
+                let time = reply.body["time"].as_i64().unwrap_or(sent);
+                let clock_ahead_ms = time.saturating_sub(time.clamp(sent, received));
+                return Ok(Answer { from: server.clone(), body: reply.body, clock_ahead_ms });
+            }
+            (200, Some(error)) if error.starts_with("Unknown command") => {
+                "it keeps no journal: it is Apache's, or of an earlier release".to_owned()
+            }
+            (401 | 403, error) => {
+                let advice =
+                    if self.connector.login.is_some() { "check the login file" } else { "add --login-file FILE" };
+                format!("{}: {advice}", error.unwrap_or("it needs a login").trim_end_matches('.'))
+            }
+            (_, Some(error)) => error.to_owned(),
+            (status, None) => format!("unexpected answer with status {status}"),
+        }))
+    }
+}
+
+/// Why a server has not answered a command.
+#[derive(Clone)]
+pub enum Unanswered {
+    Unreachable(String),
+    Refused(String),
+}
+
+impl fmt::Display for Unanswered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Unanswered::Unreachable(why) | Unanswered::Refused(why)) = self;
+        f.write_str(why)
+    }
+}
+
+impl Answers {
+    pub fn has(&self, id: &Value) -> bool {
+        self.answers.iter().any(|answer| answer.body["server"] == *id)
+    }
+
+    /// The reasons for all servers without an answer.
+    pub fn all_missing(&self) -> Vec<String> {
+        let hint = "With admin.serverAddress=127.0.0.1, only its own machine can ask it";
+        let out_of_reach = self.out_of_reach.iter().map(|why| format!("{why}. {hint}"));
+        self.missing.iter().cloned().chain(out_of_reach).collect()
+    }
+
+    fn add_failure(&mut self, server: &Endpoint, text: String, why: &Unanswered) {
+        let is_expected = matches!(why, Unanswered::Unreachable(_))
+            && self.answers.iter().any(|answer| answer.from.is_fallback())
+            && !server.is_on_this_machine();
+        if is_expected { self.out_of_reach.push(text) } else { self.missing.push(text) }
+    }
+}
+
+pub fn parse<T: clap::Parser>(words: &[String]) -> Result<T, Failure> {
+    T::try_parse_from(words).map_err(|error| Failure::invalid(error.to_string().trim_end()))
+}
