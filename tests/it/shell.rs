@@ -12,7 +12,9 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringkeeper_testkit::{Dir, Ensemble, Port, Server, program_path, search_path, set, try_ask, wait_for};
+use ringkeeper_testkit::{
+    Dir, Ensemble, Port, Server, create_ephemeral, get, program_path, search_path, set, try_ask, wait_for,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -598,6 +600,46 @@ fn a_subtree_gets_so_many_writes_a_second() {
     assert!(err.contains("the number of writes must be greater than zero"), "{err}");
     let of_apache = zk_cli(&address).args(["setquota", "-w", "5", "/q"]).output().expect("it can be run");
     assert!(String::from_utf8_lossy(&of_apache.stderr).contains("Unrecognized option: -w"), "{of_apache:?}");
+}
+
+#[test]
+fn data_comes_from_a_file_or_a_pipe_and_the_server_from_a_variable() {
+    let server = Server::run("");
+    let (address, dir) = (server.address(), Dir::new());
+    let file = dir.path().join("data").display().to_string();
+    fs::write(&file, b"\xff\0\r\n").expect("it can be written");
+    let run = |words: &[&str]| {
+        let mut command = Command::new(program_path("ringkeeper-cli"));
+        command.env("RINGKEEPER_CLI_SERVER", &address).stdin(File::open(&file).expect("it is there"));
+        command.args(words).output().expect("it can be run").status.code()
+    };
+    assert_eq!(run(&["create", "/file", "-f", &file, "ip:127.0.0.1:r"]), Some(0));
+    assert_eq!([run(&["create", "/pipe", "-"]), run(&["set", "/pipe", "-f", "-"])], [Some(0); 2]);
+    assert_eq!(["/file", "/pipe"].map(|path| done(&address, &["get", "-b", path])), ["/wANCg==\n"; 2]);
+    assert_eq!(done(&address, &["getAcl", "/file"]), "'ip,'127.0.0.1\n: r\n");
+    assert_eq!((run(&["set", "/pipe", "-"]), done(&address, &["get", "/pipe"])), (Some(0), "-\n".to_owned()));
+    for wrong in [&["set", "/pipe"][..], &["set", "/pipe", "x", "-f", &file], &["create", "/b", "x", "-f", &file]] {
+        assert_eq!(run(wrong), Some(1), "{wrong:?}");
+    }
+    assert_eq!(run(&["-server", "127.0.0.1:1", "status"]), Some(1), "the option has precedence");
+}
+
+#[test]
+fn sessions_and_watches_of_all_members_are_listed() {
+    let ensemble = Ensemble::run(2, 0, ADMIN);
+    let (address, mut client) = (ensemble.servers[0].address(), ensemble.servers[1].client());
+    for request in [create_ephemeral("/lock"), get("/lock", true), get("/zookeeper", true)] {
+        client.call(&request).ok();
+    }
+    let id = client.session.to_string();
+    wait_for("the session", || {
+        let listed = done(&address, &["sessions"]);
+        let row: Vec<&str> = listed.lines().find(|line| line.starts_with(&id))?.split_whitespace().collect();
+        (row[1].starts_with("127.0.0.1:") && row[3] == "1").then_some(())
+    });
+    let watches = json_of(&address, &["watches", "/lock"]).0["watches"].clone();
+    assert_eq!((watches.as_array().map(Vec::len), &watches[0]["session"]), (Some(1), &json!(id)), "{watches}");
+    assert_eq!(done(&address, &["watches"]).lines().filter(|line| line.starts_with(&id)).count(), 2);
 }
 
 /// People pack files before they send them, and copies break off.

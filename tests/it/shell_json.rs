@@ -89,6 +89,8 @@ const ANSWERS: &[(&str, i32, &str)] = &[
     ("du /", 0, "subtrees"),
     ("events --dir /nowhere", 1, "error"),
     ("bundle --bogus", 2, "error"),
+    ("sessions", 1, "error"),
+    ("watches relative", 2, "error"),
     ("bogus", 127, "error"),
     ("delete /a", 0, "deleted"),
     ("delete /a", 1, "error"),

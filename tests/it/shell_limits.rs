@@ -57,7 +57,10 @@ fn deleteall_sizes_its_requests_by_bytes() {
     for batch in creates.chunks(400) {
         client.call(&multi(batch)).ok();
     }
-    assert_eq!(run(shell(&server.address()), &["deleteall", "/providers"]), (Some(0), String::new()));
+    assert_eq!(
+        run(shell(&server.address()), &["deleteall", "/providers"]),
+        (Some(0), "Deleted 1201 znodes\n".to_owned())
+    );
     assert_eq!(client.call(&exists("/providers", false)).err, -101);
 }
 
@@ -71,7 +74,8 @@ fn only_under_apaches_name_a_failure_has_exit_code_0() {
         let codes = [shell, zk_cli].map(|program| run(program(&server.address()), &words).0);
         assert_eq!(codes, [Some(1), Some(0)], "{line}");
     }
-    assert!(run(shell(&server.address()), &["deleteall", "/a"]).1.contains("Insufficient permission : /a/b"));
+    let (_, said) = run(shell(&server.address()), &["deleteall", "/a"]);
+    assert!(said.contains("Deleted 0 of 2 znodes") && said.contains("Insufficient permission : /a/b"), "{said}");
 }
 
 #[test]

@@ -5,12 +5,15 @@ use clap::{Arg, ArgAction, Command, ValueHint};
 use ringkeeper_common::generate;
 
 use crate::flags::Flag;
-use crate::journal::{bundle, events};
-use crate::{commands, options, shell, top};
+use crate::{commands, options, shell};
 
 /// The options before the command: name, value and description.
 const OPTIONS: [(&str, &str, &str); 8] = [
-    ("server", "HOST:PORT,...[/CHROOT]", "The servers, by default localhost:2181. Also -server"),
+    (
+        "server",
+        "HOST:PORT,...[/CHROOT]",
+        "The servers, by default $RINGKEEPER_CLI_SERVER or localhost:2181. Also -server",
+    ),
     ("timeout", "MS", "The session timeout. Also -timeout"),
     (
         "waitforconnection",
@@ -54,12 +57,8 @@ fn subcommand(shell::Entry { name, takes, about, example, .. }: shell::Entry) ->
         let option = Arg::new(flag.name).short(short).help(flag.about);
         Some(if flag.takes_value { option.value_name("VALUE") } else { option.action(ArgAction::SetTrue) })
     };
-    let command = match name {
-        bundle::NAME => bundle::definition(),
-        events::NAME => events::definition(),
-        top::NAME => top::definition(),
-        _ => Command::new(name).args(flags.unwrap_or_default().iter().filter_map(flag)),
-    };
+    let command = shell::definition(name)
+        .unwrap_or_else(|| Command::new(name).args(flags.unwrap_or_default().iter().filter_map(flag)));
     let takes = shell::takes(name).unwrap_or(takes);
     let summary = about.split_once(". ").map_or(about, |(first, _)| first).trim_end_matches('.');
     let command = command.about(summary).long_about(about).after_help(format!("Example:\n  {example}"));
@@ -76,7 +75,7 @@ mod tests {
         command().debug_assert();
         for (name, value, _) in OPTIONS {
             let words = [format!("--{name}")].into_iter().chain((!value.is_empty()).then(|| "1".to_owned()));
-            assert!(Options::parse(words).is_ok_and(|options| options.command.is_empty()), "{name}");
+            assert!(Options::parse(words, None).is_ok_and(|options| options.command.is_empty()), "{name}");
         }
     }
 }

@@ -6,6 +6,7 @@
 
 mod admin;
 mod client;
+mod clients;
 mod commands;
 mod config;
 mod definition;
@@ -69,7 +70,7 @@ fn main() -> ExitCode {
             return invalid(&why, std::env::args_os().any(|word| word == "--json"));
         }
     };
-    let options = match Options::parse(arguments) {
+    let options = match Options::parse(arguments, std::env::var(options::SERVER_VARIABLE).ok()) {
         Ok(options) => options,
         Err(Other::Help) => {
             output::print(&options::help());

@@ -10,6 +10,9 @@ use crate::client;
 use crate::hints;
 use crate::shell;
 
+/// The default of `-server`.
+pub const SERVER_VARIABLE: &str = "RINGKEEPER_CLI_SERVER";
+
 /// The options with more than one letter, for mistyped ones.
 const OPTIONS: [&str; 10] = [
     "-server",
@@ -64,9 +67,10 @@ pub enum Other {
 }
 
 impl Options {
-    pub fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Options, Other> {
+    /// `server` is the value of [`SERVER_VARIABLE`].
+    pub fn parse(arguments: impl IntoIterator<Item = String>, server: Option<String>) -> Result<Options, Other> {
         let mut options = Options {
-            server: "localhost:2181".to_owned(),
+            server: server.filter(|server| !server.is_empty()).unwrap_or_else(|| "localhost:2181".to_owned()),
             timeout: client::TIMEOUT_MS_DEFAULT.to_string(),
             read_only: false,
             wait_for_connection: false,
@@ -146,7 +150,8 @@ Usage: ringkeeper-cli [OPTION...] [COMMAND [ARGUMENT...]]
 
 Options:
   -server HOST:PORT[,HOST:PORT...][/CHROOT]
-                               the servers [default: localhost:2181]; all paths are below CHROOT
+                               the servers [default: ${SERVER_VARIABLE}, or localhost:2181];
+                               all paths are below CHROOT
   -timeout MS                  the session timeout [default: {timeout}]
   -r                           accept a server in read-only mode
   -waitforconnection           connect first; fail if no server answers within the timeout
@@ -172,7 +177,7 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> Result<Options, Other> {
-        Options::parse(line.split_whitespace().map(str::to_owned))
+        Options::parse(line.split_whitespace().map(str::to_owned), None)
     }
 
     #[test]

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use crate::admin::GlobalOptions;
 use crate::client::{self, Address, Client, Error, State, code};
+use crate::clients::{self, SESSIONS, WATCHES};
 use crate::commands::{self, Command, Context};
 use crate::failure::Failure;
 use crate::hints;
@@ -78,12 +79,17 @@ const BUILTINS: &[Entry] = &[
         )
     },
     entry("version", "", "Prints the version.", "version"),
+    Entry { is_extra: true, ..entry(SESSIONS, "[option...]", "Lists the sessions of the ensemble.", "sessions") },
+    Entry {
+        is_extra: true,
+        ..entry(WATCHES, "[option...] [path]", "Lists the data watches of all clients.", "watches /app")
+    },
 ];
 
-/// Commands without a session: a process that has no other command begins none.
-const WITHOUT_SESSION: [&str; 6] = [bundle::NAME, events::NAME, "history", status::NAME, top::NAME, "version"];
-/// Those of them that ask servers in another way.
-pub const ASK_SERVERS: [&str; 4] = [bundle::NAME, events::NAME, status::NAME, top::NAME];
+/// Commands that ask servers without a session.
+pub const ASK_SERVERS: [&str; 6] = [bundle::NAME, events::NAME, SESSIONS, status::NAME, top::NAME, WATCHES];
+/// Commands that need no server.
+const LOCAL: [&str; 2] = ["history", "version"];
 
 /// How the shell connects.
 #[derive(Default)]
@@ -326,10 +332,15 @@ impl Shell {
                 let tls = self.connector.options.access.tls.clone();
                 return top::top(&mut self.out, &self.screen, &place, tls.as_ref(), words).map(|()| Next::More);
             }
-            (name @ (bundle::NAME | events::NAME), _) => {
+            (name @ (bundle::NAME | events::NAME | SESSIONS | WATCHES), _) => {
                 let place = GlobalOptions { server: self.servers(), ..self.connector.place.clone() };
                 let tls = self.connector.options.access.tls.clone();
-                let run = if name == bundle::NAME { bundle::bundle } else { events::events };
+                let run = match name {
+                    bundle::NAME => bundle::bundle,
+                    events::NAME => events::events,
+                    SESSIONS => clients::sessions,
+                    _ => clients::watches,
+                };
                 return run(&mut self.out, &place, tls.as_ref(), words).map(|()| Next::More);
             }
             ("printwatches", word) => {
@@ -440,10 +451,10 @@ impl Shell {
         let command = commands::all().find(|command| command.name == name);
         let usage = match command {
             Some(command) => Command { explains: true, former: None, ..*command }.usage(self.out.is_apaches()),
-            None if name == top::NAME => top::usage(),
-            None if name == bundle::NAME => bundle::definition().render_help().to_string(),
-            None if name == events::NAME => events::definition().render_help().to_string(),
-            None => format!("{} {}", entry.name, entry.takes),
+            None => match definition(name) {
+                Some(mut definition) => definition.render_help().to_string(),
+                None => format!("{} {}", entry.name, entry.takes),
+            },
         };
         self.out.line(format_args!("{}\n\n{}\n\nExample: {}", usage.trim_end(), entry.about, entry.example));
         for (field, text) in [("name", name), ("usage", usage.trim_end())] {
@@ -452,6 +463,18 @@ impl Shell {
         self.out.put("about", entry.about);
         self.out.put("example", entry.example);
         Ok(())
+    }
+}
+
+/// The options of a command that clap parses.
+pub fn definition(name: &str) -> Option<clap::Command> {
+    match name {
+        bundle::NAME => Some(bundle::definition()),
+        events::NAME => Some(events::definition()),
+        SESSIONS => Some(clients::sessions_definition()),
+        top::NAME => Some(top::definition()),
+        WATCHES => Some(clients::watches_definition()),
+        _ => None,
     }
 }
 
@@ -475,7 +498,7 @@ pub fn explains(words: &[String]) -> bool {
 /// Whether a process with only this command needs a server.
 pub fn needs_session(words: &[String]) -> bool {
     let Some(name) = words.first().map(String::as_str) else { return true };
-    names().contains(&name) && !WITHOUT_SESSION.contains(&name) && !explains(words)
+    names().contains(&name) && !ASK_SERVERS.contains(&name) && !LOCAL.contains(&name) && !explains(words)
 }
 
 /// Reads a number like `Integer.decode`, including `0x1f`, `#1f` and `017`.

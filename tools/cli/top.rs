@@ -97,11 +97,6 @@ fn path(text: &str) -> Result<String, &'static str> {
     if text.starts_with('/') { Ok(text.to_owned()) } else { Err("a path begins with /") }
 }
 
-/// The text of `help top`.
-pub fn usage() -> String {
-    definition().render_help().to_string()
-}
-
 pub fn definition() -> clap::Command {
     Options::command()
 }

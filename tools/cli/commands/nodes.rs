@@ -1,9 +1,12 @@
 //! Commands that list, read, create, change and delete znodes.
 
 use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, Read};
 
 use ringkeeper_core::proto::client::Acl;
 use ringkeeper_core::proto::op::CreateMode;
+use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::progress::Progress;
 
 use super::subtree::own_progress_of;
@@ -24,13 +27,34 @@ const BATCH_BYTES_MAX: usize = 400 * 1024;
 /// Most multis of `deleteall` that are pending at once.
 const BATCHES_IN_FLIGHT_MAX: usize = 10;
 
-/// The options of `create` in Apache's shell, and `-p`.
+/// Most bytes that `-f` reads, so that a wrong file or an endless pipe fails. Servers accept about 1 MB by default.
+const DATA_BYTES_MAX: u64 = 256 << 20;
+
+const FROM_FILE: Flag = valued("f", "Take the data from this file, or with - from standard input");
+
+/// The options of `set` in Apache's shell, and `-f`.
+const SET_FLAGS: &[Flag] = &[
+    switch("s", "Print znode stats additionally"),
+    valued("v", "Set with an expected version"),
+    switch("b", "Supply data in base64 format"),
+    FROM_FILE,
+];
+
+const SET: Command = Command {
+    explains: true,
+    own: Some(("path data|-f file [-s] [-v version] [-b]", SET_FLAGS)),
+    ..Command::new("set", "path data [-s] [-v version] [-b]", SET_FLAGS.split_at(3).0, 1, set)
+        .explained("Replaces the data of a znode.", "set /app \"new data\"")
+};
+
+/// The options of `create` in Apache's shell, `-p` and `-f`.
 const CREATE_FLAGS: &[Flag] = &[
     switch("e", "ephemeral"),
     switch("s", "sequential"),
     switch("c", "container"),
     valued("t", "ttl"),
     switch("p", "create missing parents"),
+    FROM_FILE,
 ];
 
 const fn former(complaint: &'static str, is_watch: bool) -> Option<DeprecatedSyntax> {
@@ -50,7 +74,7 @@ pub const COMMANDS: &[Command] = &[
         .explained("Lists the children of a znode.", "ls /app")
     },
     Command {
-        own: Some(("[-p] [-s] [-e] [-c] [-t ttl] path [data] [acl]", CREATE_FLAGS)),
+        own: Some(("[-p] [-s] [-e] [-c] [-t ttl] path [data|-f file] [acl]", CREATE_FLAGS)),
         ..Command::new(
             "create",
             "[-s] [-e] [-c] [-t ttl] path [data] [acl]",
@@ -82,21 +106,7 @@ pub const COMMANDS: &[Command] = &[
         )
         .explained("Prints the data of a znode.", "get -s /app")
     },
-    Command {
-        explains: true,
-        ..Command::new(
-            "set",
-            "path data [-s] [-v version] [-b]",
-            &[
-                switch("s", "Print znode stats additionally"),
-                valued("v", "Set with an expected version"),
-                switch("b", "Supply data in base64 format"),
-            ],
-            2,
-            set,
-        )
-        .explained("Replaces the data of a znode.", "set /app \"new data\"")
-    },
+    SET,
     Command {
         former: former(
             "'delete path [version]' has been deprecated. Please use 'delete [-v version] path' instead.",
@@ -199,8 +209,12 @@ fn create(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> 
         (_, _, _, true) => CreateMode::PersistentWithTtl,
         _ => CreateMode::Persistent,
     };
-    let data = given.arguments.get(2).map(String::as_bytes);
-    let acl = given.arguments.get(3).map_or_else(|| Ok(acl::open()), |text| acl::parse(text, context.out))?;
+    let (data, rest) = data_of(context, given)?;
+    if given.has("f") && (rest.len() > 1 || rest.first().is_some_and(|acl| !acl.contains(':'))) {
+        return Err(Failure::malformed("With -f, only an ACL may follow the path"));
+    }
+    let data = data.as_deref();
+    let acl = rest.first().map_or_else(|| Ok(acl::open()), |text| acl::parse(text, context.out))?;
     if given.has("p") {
         create_parents(context.client, &given.arguments[1], &acl)?;
     }
@@ -253,18 +267,47 @@ fn get(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
 }
 
 fn set(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let (path, text) = (&given.arguments[1], &given.arguments[2]);
+    let path = &given.arguments[1];
+    if given.has("f") == (given.arguments.len() > 2) {
+        return Err(SET.misused(context.out.is_apaches()));
+    }
     // Apache's shell would write the first word alone.
     if given.arguments.len() > 3 && !context.out.is_apaches() {
         let data = given.arguments[2..].join(" ");
         return Err(Failure::malformed(format!("Put data with blanks in quotes: set {path} \"{data}\"")));
     }
-    let data = if given.has("b") { from_base64(text)? } else { text.clone().into_bytes() };
+    let mut data = data_of(context, given)?.0.unwrap_or_default();
+    if given.has("b") {
+        // The program base64 wraps its lines.
+        data.retain(|byte| !(given.has("f") && byte.is_ascii_whitespace()));
+        data = from_base64(&String::from_utf8_lossy(&data))?;
+    }
     let version = number(given, "v", -1i32, "an int")?;
     let stat = context.client.set_data(path, Some(&data), version)?;
     context.out.put("path", path.as_str());
     context.out.stat(&stat, given.has("s"));
     Ok(())
+}
+
+/// The data of `create` or `set`, from `-f` or from the argument behind the path, and the arguments that follow.
+fn data_of<'a>(context: &Context<'_>, given: &'a ParsedArgs) -> Result<(Option<Vec<u8>>, &'a [String]), Failure> {
+    let rest = &given.arguments[2..];
+    let Some(file) = given.value("f") else {
+        if rest.first().is_some_and(|data| data == "-") && !context.out.is_apaches() {
+            context.out.note("The data is the text \"-\". To read standard input, write -f -");
+        }
+        return Ok(rest.split_first().map_or((None, rest), |(data, rest)| (Some(data.clone().into_bytes()), rest)));
+    };
+    if file == "-" && context.is_input_taken {
+        return Err(Failure::malformed("Standard input has the commands of this shell: name a file with the data"));
+    }
+    let mut data = Vec::new();
+    let mut read = |input: &mut dyn Read| input.take(DATA_BYTES_MAX + 1).read_to_end(&mut data);
+    let read = if file == "-" { read(&mut io::stdin()) } else { File::open(file).and_then(|mut file| read(&mut file)) };
+    match read.map_err(|error| Failure::malformed(format!("{file}: {error}")))? as u64 {
+        ..=DATA_BYTES_MAX => Ok((Some(data), rest)),
+        _ => Err(Failure::malformed(format!("{file} has more than {} MiB", DATA_BYTES_MAX >> 20))),
+    }
 }
 
 /// Decodes base64, with or without padding.
@@ -298,12 +341,25 @@ fn delete_all(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failu
     check_deletable(context, root)?;
     let tree = subtree(context.client, root, own_progress_of(context, root).named("Listing"))?;
     let mut progress = own_progress_of(context, root).named("Deleting");
-    if batch <= 0 {
-        for (deleted, path) in (0..).zip(tree.iter().rev()) {
-            progress.at(deleted);
-            context.client.delete(path, -1)?;
+    let mut deleted = 0;
+    let result = if batch <= 0 {
+        tree.iter().rev().try_for_each(|path| {
+            progress.at(deleted as u64);
+            context.client.delete(path, -1).map(|()| deleted += 1)
+        })
+    } else {
+        delete_in_batches(context.client, &tree, batch as usize, &mut progress, &mut deleted)
+    };
+    drop(progress);
+    context.out.put("znodes", deleted);
+    if !context.out.is_apaches() {
+        let all = counted(tree.len(), "znode");
+        context.out.note(if result.is_ok() { format!("Deleted {all}") } else { format!("Deleted {deleted} of {all}") });
+    }
+    if let Err(error) = result {
+        if batch <= 0 {
+            return Err(error.into());
         }
-    } else if let Err(error) = delete_in_batches(context.client, &tree, batch as usize, progress) {
         let text = "Failed to delete some node(s) in the subtree!";
         context.out.note(text);
         if !context.out.is_apaches() {
@@ -313,7 +369,6 @@ fn delete_all(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failu
         return context.out.tolerate(Failure::malformed(text));
     }
     context.out.put("deleted", root.as_str());
-    context.out.put("znodes", tree.len());
     Ok(())
 }
 
@@ -339,9 +394,15 @@ fn subtree(client: &Client, root: &str, mut progress: Progress) -> Result<Vec<St
     Ok(tree)
 }
 
-/// Deletes leaves first, at most `batch` in one multi. Stops at the first error.
-fn delete_in_batches(client: &Client, tree: &[String], batch: usize, mut progress: Progress) -> Result<(), Error> {
-    let (mut under_way, mut rest, mut result, mut deleted) = (VecDeque::new(), tree, Ok(()), 0);
+/// Deletes leaves first, at most `batch` in one multi. Stops at the first error. Counts confirmed deletes.
+fn delete_in_batches(
+    client: &Client,
+    tree: &[String],
+    batch: usize,
+    progress: &mut Progress,
+    deleted: &mut usize,
+) -> Result<(), Error> {
+    let (mut under_way, mut rest, mut result) = (VecDeque::new(), tree, Ok(()));
     loop {
         if !rest.is_empty() && under_way.len() < BATCHES_IN_FLIGHT_MAX {
             let mut bytes = 0;
@@ -359,14 +420,16 @@ fn delete_in_batches(client: &Client, tree: &[String], batch: usize, mut progres
         }
         let Some((paths, ticket)) = under_way.pop_front() else { return result };
         result = result.and(ticket.wait().and_then(|failed| match failed {
-            None => Ok(()),
+            None => {
+                *deleted += paths.len();
+                Ok(())
+            }
             Some((at, code)) => Err(Error::Keeper { code, path: paths.iter().nth_back(at).cloned() }),
         }));
         if result.is_err() {
             rest = &[];
         }
-        deleted += paths.len() as u64;
-        progress.at(deleted);
+        progress.at(*deleted as u64);
     }
 }
 
