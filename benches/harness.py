@@ -1,9 +1,8 @@
-"""What the benchmarks share: servers with their default settings, load on them, and directories for results."""
+"""What the benchmarks share: servers with their default settings, load on them, and stored results."""
 
 import contextlib
 import os
 import pathlib
-import platform
 import shutil
 import subprocess
 import sys
@@ -60,29 +59,10 @@ def flushes(server):
     return int(metrics.get("zk_ringkeeper_log_flushes", metrics["zk_cnt_fsynctime"]))
 
 
-def add_options(parser):
-    """Adds the options that `failover` and `rejoin` share."""
-    parser.add_argument("--label", metavar="NAME", help="names the results (default: this commit)")
-    parser.add_argument("--dir", type=pathlib.Path, default=ROOT / "target/bench", help="data directories, on a real disk")
-    parser.add_argument("--profile", default="release", choices=["release", "debug"], help="which binaries")
-    parser.add_argument("--no-build", action="store_true", help="use the binaries as they are")
-
-
-def prepare(options, kind):
-    """Builds the server and creates a directory for results. Returns the directories of binaries and results."""
-    said = subprocess.run(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, capture_output=True, text=True)
-    commit = said.stdout.strip()
-    binaries = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / options.profile
-    if not options.no_build:
-        profile = ["--release"] if options.profile == "release" else []
-        subprocess.run(["cargo", "build", *profile], cwd=ROOT, check=True)
-    runs = ROOT / "benches/runs" / f"{datetime.now(timezone.utc):%Y-%m-%d}-{kind}-{options.label or commit}"
-    if runs.exists():
-        fail(f"{runs} is there already: choose another --label")
-    (runs / "raw").mkdir(parents=True)
-    load = pathlib.Path("/proc/loadavg").read_text().split()[:3]
-    (runs / "machine.txt").write_text(
-        f"date: {datetime.now(timezone.utc):%FT%TZ}\ncommit: {commit}\nkernel: {platform.system()} {platform.release()}\n"
-        f"cores: {os.cpu_count()}\nload before: {' '.join(load)}\nprofile: {options.profile}\n"
-        f"repeat: benches/{kind} {' '.join(sys.argv[1:])}\n")
-    return binaries, runs
+def record(topic, text):
+    """Replaces the stored result of a benchmark, in benches/runs."""
+    commit = run("git", "-C", ROOT, "rev-parse", "--short", "HEAD").strip()
+    command = " ".join([f"benches/{pathlib.Path(sys.argv[0]).name}", *sys.argv[1:]])
+    body = text if "| --- |" in text else f"```text\n{text.rstrip()}\n```\n"
+    head = f"Date: {datetime.now(timezone.utc):%F}. Commit: {commit}. Command: `{command}`."
+    (ROOT / f"benches/runs/{topic}.md").write_text(f"{head}\n\n{body}")

@@ -1,7 +1,7 @@
 //! Measures how long the server's own code works on a request at full load, without sockets and disk.
 //!
 //! ```text
-//! cargo bench --bench tree_sharing -- requests [set|create|get] [ZNODES] [ROUNDS] [BYTES]
+//! cargo bench --bench requests -- [set|create|get] [ZNODES] [ROUNDS] [BYTES]
 //! ```
 //!
 //! 32 connections each send 16 requests at once, with 100 bytes of data. The connections take turns in two halves:
@@ -12,7 +12,7 @@
 //! The number of instructions does not depend on other load on the machine. This command counts them:
 //!
 //! ```text
-//! valgrind --tool=callgrind --toggle-collect=requests::Server::serve BINARY requests set 100000 200
+//! valgrind --tool=callgrind --toggle-collect=requests::Server::serve BINARY set 100000 200
 //! ```
 
 use std::hint::black_box;
@@ -255,7 +255,9 @@ fn run(kind: Kind, znodes: usize, rounds: usize, bytes: usize) {
 }
 
 /// `args` are the arguments after `requests`.
-pub fn main(args: &[String]) {
+fn main() {
+    // `cargo bench` adds --bench.
+    let args: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with("--")).collect();
     let number = |at: usize| args.get(at).map(|arg| arg.parse::<usize>().expect("a number"));
     let kinds = [(Kind::Set, "set"), (Kind::Create, "create"), (Kind::Get, "get")];
     let asked = |name: &str| args.first().is_none_or(|arg| arg == name);
