@@ -215,14 +215,12 @@ fn a_filtered_answer_says_what_the_journal_lacks() {
     };
     assert_eq!((causes(&["--path", &long]), causes(&["--path", "/config"])), (vec!["cut_paths".to_owned()], vec![]));
 
-    // Each delete is an event of its own, because the client waits for its reply.
-    wait_for("dropped events", || {
-        for _ in 0..500 {
-            client.pipeline(&[create("/lock", None), delete("/lock", -1)]);
-            (0..2).for_each(|_| drop(client.next_reply()));
-        }
-        (causes(&["--path", "/config"]) == ["dropped"]).then_some(())
+    // The journal takes a burst of 2,000 events of a kind, and then 10 a second.
+    let has_dropped = (0..10).any(|_| {
+        (0..1100).for_each(|_| drop(server.client().call(&CLOSE_SESSION)));
+        causes(&["--path", "/config"]) == ["dropped"]
     });
+    assert!(has_dropped);
     let output = shell(&server.address()).args(["events", "--session", "0x1"]).output().expect("it can be run");
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(said.contains("Incomplete from ") && said.contains("the server dropped "), "{said}");
