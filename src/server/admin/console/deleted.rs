@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant as Timer};
 
 use bytes::Bytes;
+use ringkeeper_core::proto::client::{Acl, AclList, Id};
 use ringkeeper_core::proto::txn::{CreateKind, LoggedTxn, Txn, TxnHeader};
 use ringkeeper_core::tree::{ExtendedTypes, OwnerKind, Tree};
 use ringkeeper_core::types::{SessionId, Zxid};
@@ -168,7 +169,9 @@ fn deleted_since(
                         OwnerKind::Ttl(ms) => CreateKind::Ttl(ms),
                         OwnerKind::Session(_) => continue,
                     };
-                    let (acl, counter) = (znode.acl.unwrap_or_default(), znode.meta.cversion);
+                    // As in recovery, an ACL that the snapshot lacks permits nothing.
+                    let nobody = || AclList::new(vec![Acl { perms: 0, id: Id::new("world", "anyone") }]);
+                    let (acl, counter) = (znode.acl.unwrap_or_else(nobody), znode.meta.cversion);
                     subtree.put(&znode.path, SavedZnode { data: znode.data, acl, kind, counter });
                 }
                 Piece::Session(..) | Piece::Znode(_) => {}
@@ -285,7 +288,6 @@ fn explained_limit(path: &str) -> Refusal {
 
 #[cfg(test)]
 mod tests {
-    use ringkeeper_core::proto::client::AclList;
     use ringkeeper_core::types::WallMs;
 
     use super::*;
