@@ -121,6 +121,9 @@ client.Lock("/lock").acquire(); print(hex(client.client_id[0]), flush=True); os.
     session = subprocess.check_output([sys.executable, "-c", holder, leader.clients], text=True).strip()
     browser.open(f"http://{follower.admin}/console/events")
     browser.wait("document.querySelector('.timeline')?.innerText.includes('digest:<b>alice) expired')")
+    until = "const form = document.querySelector('form.until'); form[0].value = arguments[0]; form.requestSubmit()"
+    browser.run(until, "1 hour ago")
+    browser.wait("/until=\\d{13}/.test(location.search) && document.querySelector('.range')?.innerText === '0 events'")
     check_everywhere(browser, "events", follower.admin, "events?show=all", "document.querySelector('.timeline .bad')", pictures)
     ready = "document.querySelector('.former li')?.textContent.includes('its session expired')"
     check_everywhere(browser, "former-holders", follower.admin, "tree?path=/lock", ready, pictures)
