@@ -622,6 +622,9 @@ fn data_comes_from_a_file_or_a_pipe_and_the_server_from_a_variable() {
         assert_eq!(run(wrong), Some(1), "{wrong:?}");
     }
     assert_eq!(run(&["-server", "127.0.0.1:1", "status"]), Some(1), "the option has precedence");
+    fs::write(&file, vec![0; 2_000_000]).expect("it can be written");
+    let (_, err, _) = once(&address, &["set", "/pipe", "-f", &file]);
+    assert!(err.contains("2000000 bytes, which may exceed the server's jute.maxbuffer"), "{err}");
 }
 
 #[test]

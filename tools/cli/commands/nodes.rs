@@ -29,6 +29,8 @@ const BATCHES_IN_FLIGHT_MAX: usize = 10;
 
 /// Most bytes that `-f` reads, so that a wrong file or an endless pipe fails. Servers accept about 1 MB by default.
 const DATA_BYTES_MAX: u64 = 256 << 20;
+/// With more data, a request is near or above the default of `jute.maxbuffer`.
+const LARGE_DATA_BYTES: usize = 1_000_000;
 
 const FROM_FILE: Flag = valued("f", "Take the data from this file, or with - from standard input");
 
@@ -224,7 +226,8 @@ fn create(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> 
         } else if error.is(code::EPHEMERAL_ON_LOCAL_SESSION) {
             context.out.note("Unable to create ephemeral node on a local session");
         }
-    })?;
+    });
+    let created = created.map_err(|error| explain_size(context, error, data.unwrap_or_default()))?;
     *context.has_ephemerals |= is_ephemeral;
     context.out.created(&created);
     Ok(())
@@ -283,7 +286,8 @@ fn set(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
         data = from_base64(&String::from_utf8_lossy(&data))?;
     }
     let version = number(given, "v", -1i32, "an int")?;
-    let stat = context.client.set_data(path, Some(&data), version)?;
+    let stat =
+        context.client.set_data(path, Some(&data), version).map_err(|error| explain_size(context, error, &data))?;
     context.out.put("path", path.as_str());
     context.out.stat(&stat, given.has("s"));
     Ok(())
@@ -308,6 +312,16 @@ fn data_of<'a>(context: &Context<'_>, given: &'a ParsedArgs) -> Result<(Option<V
         ..=DATA_BYTES_MAX => Ok((Some(data), rest)),
         _ => Err(Failure::malformed(format!("{file} has more than {} MiB", DATA_BYTES_MAX >> 20))),
     }
+}
+
+/// A server closes the connection if a request is too large, and gives no reason.
+fn explain_size(context: &Context<'_>, error: Error, data: &[u8]) -> Failure {
+    let failure = Failure::from(error);
+    if failure.is(code::CONNECTION_LOSS) && data.len() > LARGE_DATA_BYTES && !context.out.is_apaches() {
+        return failure
+            .with(format!("The data has {} bytes, which may exceed the server's jute.maxbuffer", data.len()));
+    }
+    failure
 }
 
 /// Decodes base64, with or without padding.
