@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
+use ringkeeper_core::proto::client::ConnectRequest;
 use ringkeeper_core::proto::txn::{Txn, TxnHeader};
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::{SessionId, WallMs};
@@ -86,6 +87,37 @@ fn acknowledged_writes_survive_the_leader_and_the_session_moves() {
     ensemble.assert_everywhere("/kept", Some(b"2"));
     moved.call(&CLOSE_SESSION);
     ensemble.assert_everywhere("/mine", None);
+}
+
+#[test]
+fn an_abandoned_handshake_does_not_move_the_session() {
+    let mut ensemble = Ensemble::run(3, 0, "");
+    let leader = ensemble.leader();
+    let paused = &ensemble.servers[ensemble.others(leader)[0]];
+    let mut client = ensemble.servers[leader].client();
+    let (session, password) = (client.session, client.password.to_vec());
+    paused.freeze();
+    let mut abandoned = Wire::dial(&paused.address());
+    abandoned.send(&encoded(&ConnectRequest { session, password, ..new_session(client.timeout_ms) }));
+    drop(abandoned);
+    paused.thaw();
+    paused.client().call(&create("/awake", None)).ok();
+    client.call(&create("/still_here", None)).ok();
+}
+
+/// Tests of applications expire a session in this way. If the first client were disconnected, it would take the session
+/// back before the second has closed it.
+#[test]
+fn a_second_client_closes_a_session_while_the_first_is_connected() {
+    let ensemble = Ensemble::run(3, 0, "");
+    for home in 0..3 {
+        let mut first = ensemble.servers[home].client();
+        let elsewhere = ensemble.servers[(home + 1) % 3].address();
+        let mut second = Client::attach(&elsewhere, first.session, &first.password).expect("it exists");
+        first.call(&sync("/")).ok();
+        second.call(&CLOSE_SESSION).ok();
+        first.wire.assert_closed();
+    }
 }
 
 #[test]

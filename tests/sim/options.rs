@@ -91,7 +91,7 @@ options! {
     detector: "Whether the failure detector is enabled. Servers that behave like Apache's never have it.",
     watchers: "Clients with a persistent watch on the whole tree. No seed has any.",
     rate: "`ringkeeper.writesPerSecond.*` for all clients of a server together, or 0 for no limit, as with every seed.",
-    hiccups: "Short disturbances after the other faults, which no client may notice: see `hiccups.rs`. No seed has any.",
+    hiccups: "Short disturbances after the other faults: see `hiccups.rs`. No seed has any.",
     blow: "The last fault, during which the others must have a leader: see `final_fault::FINAL_FAULTS`. 8 stands for none.",
 }
 

@@ -518,8 +518,8 @@ impl Pipeline {
         std::mem::take(&mut self.answers)
     }
 
-    /// Answers for learners, and those that need a leadership check, in the order of the requests, each with the transaction
-    /// whose commit must precede it.
+    /// Answers for learners, and those that need a leadership check, in the order of the requests, each with the
+    /// transaction whose commit must precede it.
     pub fn take_answers_to_learners(&mut self) -> Vec<(Zxid, OrderingReply)> {
         std::mem::take(&mut self.answers_to_learners)
     }

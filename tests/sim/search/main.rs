@@ -1,8 +1,8 @@
 //! Systematic search: runs small ensembles of the real state machines under every schedule within a bound.
 //!
-//! A schedule is the default order of deliveries and flushes (`world.rs`) with a few deviations: a delay, a broken link,
-//! a crash or a partition. `configurations.rs` lists the ensembles with their bounds, and `properties.rs` the checked properties.
-//! Nothing is random, so the same command fails in the same way.
+//! A schedule is the default order of deliveries and flushes (`world.rs`) with a few deviations: a delay, a broken
+//! link, a crash or a partition. `configurations.rs` lists the ensembles with their bounds, and `properties.rs` the
+//! checked properties. Nothing is random, so the same command fails in the same way.
 //!
 //! Exit code 0: no violation, or each planted bug is found; 1: otherwise.
 

@@ -4,8 +4,8 @@
 //! the disks, clients continue when the servers are idle, and time passes only if nothing else can happen. A
 //! [`Deviation`] changes that.
 //!
-//! Votes and replies to clients arrive at once. A broken link can be opened again. During a partition, the packets of one
-//! server wait, and its votes are lost. Its clients still reach it. If it leads, the others suspect it after a while.
+//! Votes and replies to clients arrive at once. A broken link can be opened again. During a partition, the packets of
+//! one server wait, and its votes are lost. Its clients still reach it. If it leads, the others soon suspect it.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

@@ -276,8 +276,8 @@ impl Replica {
         }
     }
 
-    /// The session is used elsewhere. Takes it from its connection here, and forgets its requests: the leader refuses them,
-    /// and later transactions with their xids may belong to the new connection.
+    /// The session is used elsewhere. Takes it from its connection here, and forgets its requests: the leader
+    /// refuses them, and later transactions with their xids may belong to the new connection.
     fn evict(&mut self, session: SessionId) {
         let Some(&Owner { cnxn, state }) = self.owners.by_session.get(&session) else { return };
         if state != State::Closed && !cnxn.is_learner() {
