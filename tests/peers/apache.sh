@@ -52,16 +52,10 @@ classpath() {
         jars=("${jars[@]/#//usr/share/java/}")
         jars=("${jars[@]/%/.jar}")
         ;;
-    3.9)
-        jars=("$peers_dir"/jars/3.9/*.jar)
-        [ -e "${jars[0]}" ] || fail "no jars in $peers_dir/jars/3.9: run install.sh"
-        # This directory has log4j2.properties. Apache's AdminServer needs Debian's Jetty.
-        jars+=("$peers_source" /usr/share/java/jetty9-{http,io,security,server,servlet,util,util-ajax}.jar)
-        ;;
-    3.[4-7])
-        jars=("$peers_dir/jars/$1"/*.jar)
-        [ -e "${jars[0]}" ] || fail "no jars in $peers_dir/jars/$1: run install.sh old-java"
-        jars+=("$peers_source")
+    3.[4-79])
+        [ -d "$peers_dir/jars/$1" ] || fail "no jars in $peers_dir/jars/$1: run install.sh java old-java"
+        # Without the link, which install.sh may change while the JVM runs. Our directory has simplelogger.properties.
+        jars=("$(realpath "$peers_dir/jars/$1")"/*.jar "$peers_source")
         ;;
     *) fail "version $1 is not one of 3.4 to 3.9" ;;
     esac
@@ -111,14 +105,11 @@ run() {
     else
         memory=(-Xmx256m -XX:+UseSerialGC)
     fi
-    local main=org.apache.zookeeper.server.quorum.QuorumPeerMain
-    # These two come from Flink, which renames all classes.
-    case $version in 3.5 | 3.7) main=org.apache.flink.shaded.zookeeper3.$main ;; esac
     # UTF-8, because Apache decodes digest credentials with the default charset of the JVM.
     exec java "${memory[@]}" -Dfile.encoding=UTF-8 -Djava.awt.headless=true -Dzookeeper.jmx.log4j.disable=true \
         -Dorg.slf4j.simpleLogger.defaultLogLevel=warn \
         "${java_options[@]}" -cp "$class_path" \
-        "$main" "$data/zoo.cfg"
+        org.apache.zookeeper.server.quorum.QuorumPeerMain "$data/zoo.cfg"
 }
 
 start() {

@@ -4,7 +4,7 @@
 #   curator.sh [--client 3.8|3.9] [--has add-watch] [--has ttl] HOST:PORT [TEST...]
 #
 #   --client         3.8: Debian's Curator 5.4 with ZooKeeper's client 3.8.0 (the default);
-#                    3.9: Curator 5.9 with the client 3.9.5
+#                    3.9: Curator 5.9 with the client 3.9.6
 #   --has add-watch  also test the recipes that need persistent watches (addWatch), such as CuratorCache
 #   --has ttl        also test PersistentTtlNode. The server needs extendedTypesEnabled=true, and must check containers
 #                    at least every second

@@ -3,8 +3,8 @@
 #
 #   tests/peers/install.sh [PART...]      all parts, or some of these:
 #
-#   java         Apache ZooKeeper 3.8 (from Debian) and 3.9 (with Curator 5, from PyPI's pyspark), servers and clients
-#   old-java     Apache ZooKeeper 3.4 to 3.7, from packages on PyPI that contain them, for golden.sh
+#   java         Apache ZooKeeper 3.8 (from Debian) and 3.9 (with Curator 5, from Maven Central), servers and clients
+#   old-java     Apache ZooKeeper 3.4 to 3.7, from Maven Central
 #   kazoo        Python with kazoo, the source of kazoo with its tests, and the packages that these need
 #   c            the C client: Debian's, and one with TLS and SASL built from Debian's source
 #   node         clients for node, from npm
@@ -37,8 +37,8 @@ set -euo pipefail
 peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 peers_dir=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
 
-# After a change of a version, the next run replaces that part.
-pyspark_version=4.3.0
+# After a change of a version, the next run replaces that part. The versions of jars are in pom.xml.
+maven_dependency_plugin=org.apache.maven.plugins:maven-dependency-plugin:3.8.1
 kazoo_version=2.11.0
 chdb_version=4.5.1
 chdb_core_version=26.11.1
@@ -66,6 +66,7 @@ debian_packages() {
             libdropwizard-metrics-java libcurator-client-java libcurator-framework-java libcurator-recipes-java
         # Any JDK works, so keep an installed one.
         command -v javac >/dev/null || echo default-jdk-headless
+        command -v mvn >/dev/null || echo maven
         ;;
     kazoo) printf '%s\n' python3 python3-venv python3-dev gcc libkrb5-dev ;;
     clickhouse) printf '%s\n' python3 python3-venv clickhouse-common ;;
@@ -87,21 +88,6 @@ debian_packages() {
     openssl | valgrind | fio) echo "$1" ;;
     esac
 }
-
-# pyspark has about 300 jars. An Apache server, its shell and Curator need only these.
-jar_patterns=(
-    'zookeeper-3.9.*.jar' 'zookeeper-jute-*.jar'
-    'curator-client-*.jar' 'curator-framework-*.jar' 'curator-recipes-*.jar'
-    'netty-buffer-4*.jar' 'netty-codec-4*.jar' 'netty-codec-base-4*.jar' 'netty-common-4*.jar'
-    'netty-handler-4*.jar' 'netty-resolver-4*.jar' 'netty-transport-4*.jar'
-    'netty-transport-classes-epoll-4*.jar' 'netty-transport-native-unix-common-4*.jar'
-    'slf4j-api-*.jar' 'log4j-api-*.jar' 'log4j-core-*.jar' 'log4j-1.2-api-*.jar'
-    'log4j-slf4j2-impl-*.jar'
-    'metrics-core-*.jar' 'snappy-java-*.jar'
-    'jackson-annotations-*.jar' 'jackson-core-2*.jar' 'jackson-databind-*.jar'
-    'commons-cli-*.jar' 'commons-io-*.jar' 'audience-annotations-*.jar'
-    'guava-*.jar' 'failureaccess-*.jar' 'jline-2*.jar' 'javax.servlet-api-*.jar'
-)
 
 say() { printf 'install: %s\n' "$*"; }
 
@@ -159,37 +145,27 @@ download_source_package() {
         --no-cache-dir --no-deps --no-binary :all: --dest "$3" "$1==$2"
 }
 
+# The jars of profile $1 in pom.xml. Suites may be running, so `jars/$1` is a link that changes in one step, and the
+# jars of earlier versions stay.
 install_apache_jars() {
-    local jars=$peers_dir/jars/3.9 want="pyspark $pyspark_version ${jar_patterns[*]}"
-    is_current "$jars" "$want" && return
-    say "Apache 3.9 jars: $jars (a download of 450 MB)"
-    local download=$peers_dir/download patterns=() pattern
-    rm -rf "$jars" "$download"
-    mkdir -p "$jars" "$download"
-    download_source_package pyspark "$pyspark_version" "$download"
-    for pattern in "${jar_patterns[@]}"; do
-        patterns+=("*/deps/jars/$pattern")
-    done
-    tar -xzf "$download"/pyspark-*.tar.gz -C "$jars" --strip-components=3 --wildcards "${patterns[@]}"
-    rm -rf "$download"
+    local link=$peers_dir/jars/$1 want jars
+    want=$(sha256sum <"$peers_source/pom.xml" | cut -c 1-16)
+    is_current "$link" "$want" && return
+    say "Apache $1 jars: $link"
+    jars=$link-$want
+    rm -rf "$jars"
+    mkdir -p "$jars"
+    mvn --batch-mode --file "$peers_source/pom.xml" --activate-profiles "$1" -DincludeScope=runtime \
+        -DoutputDirectory="$(realpath "$jars")" "$maven_dependency_plugin:copy-dependencies" \
+        9>&- >"$peers_dir/maven.log" 2>&1 || {
+        tail -n 30 "$peers_dir/maven.log" >&2
+        return 1
+    }
     printf '%s\n' "$want" >"$jars/.complete"
-}
-
-# Version $1 of Apache's server, from version $3 of the package $2.
-install_old_jars() {
-    local jars=$peers_dir/jars/$1 want="$2 $3" download=$peers_dir/download pattern patterns=()
-    is_current "$jars" "$want" && return
-    say "Apache $1 jars: $jars (a download of 250 MB)"
-    rm -rf "$jars" "$download"
-    mkdir -p "$jars" "$download"
-    download_source_package "$2" "$3" "$download"
-    for pattern in zookeeper flink-dist flink-shaded-zookeeper log4j slf4j netty metrics-core snappy-java commons-lang; do
-        patterns+=("*/deps/jars/$pattern-*.jar" "*/deps/lib/$pattern-*.jar")
-    done
-    # Each package has only some of them.
-    tar -xzf "$download"/*.tar.gz -C "$jars" --strip-components=3 --wildcards "${patterns[@]}" 2>/dev/null || true
-    rm -rf "$download"
-    printf '%s\n' "$want" >"$jars/.complete"
+    ln -sfn "${jars##*/}" "$link.new"
+    # A link cannot replace a directory.
+    [ -L "$link" ] || rm -rf "$link"
+    mv -T "$link.new" "$link"
 }
 
 install_kazoo_source() {
@@ -568,7 +544,8 @@ has_part() { [[ " ${parts[*]} " == *" $1 "* ]]; }
 if has_part c || has_part java-tests; then parts+=(java); fi
 if has_part kubernetes; then parts+=(java); fi
 if has_part release; then parts+=(packages arm64); fi
-if has_part java || has_part old-java; then parts+=(kazoo); fi
+if has_part old-java; then parts+=(java); fi
+if has_part java; then parts+=(kazoo); fi
 
 mkdir -p "$peers_dir"
 # Two test runs may start together; the second waits and then finds everything in place.
@@ -580,12 +557,9 @@ if has_part kazoo; then
     install_python_packages
     install_kazoo_source
 fi
-if has_part java; then install_apache_jars; fi
+if has_part java; then install_apache_jars 3.9; fi
 if has_part old-java; then
-    install_old_jars 3.4 pyspark 3.1.3
-    install_old_jars 3.5 apache-flink-libraries 1.16.3
-    install_old_jars 3.6 pyspark 3.3.4
-    install_old_jars 3.7 apache-flink-libraries 1.19.3
+    for release in 3.4 3.5 3.6 3.7; do install_apache_jars $release; done
 fi
 if has_part node; then install_node_packages; fi
 if has_part clickhouse; then

@@ -49,6 +49,6 @@ else
 fi
 # Without a provider for slf4j, the client logs nothing, and starts in half the time.
 class_path=$("$peers_source/apache.sh" classpath 3.9)
-class_path=$(tr : '\n' <<<"$class_path" | grep -v -e /log4j- -e slf4j-simple | paste -sd :)
+class_path=$(tr : '\n' <<<"$class_path" | grep -v slf4j-simple | paste -sd :)
 /usr/bin/python3 "$peers_source/shells.py" --class-path "$class_path" --program "$program" "${show[@]}" \
     "$server" "${scripts[@]}"

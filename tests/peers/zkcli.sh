@@ -40,7 +40,7 @@ fi
 
 # Without a provider for slf4j, the client logs nothing, and starts in half the time.
 class_path=$("$peers_source/apache.sh" classpath "$client")
-class_path=$(tr : '\n' <<<"$class_path" | grep -v -e /log4j- -e slf4j-simple | paste -sd :)
+class_path=$(tr : '\n' <<<"$class_path" | grep -v slf4j-simple | paste -sd :)
 
 exec /usr/bin/python3 "$peers_source/transcript.py" zkcli \
     --class-path "$class_path" "${rewrite[@]}" \
