@@ -1,23 +1,27 @@
-"""Servers in network namespaces of their own, whose links can be cut or delayed. Needs root and iproute2.
+"""Servers in network namespaces of their own, whose links can be cut or impaired. Needs root and iproute2.
 
 The namespaces share a bridge with this process, so clients reach every server. A cut gives one server a wrong Ethernet
 address for another, so its packets disappear silently. tests/testkit/network.rs does the same for the Rust tests.
-A delay sends them through this process, so it needs no netem.
+Delay, loss and rate limits send them through this process, so they need no netem.
 """
 
-import collections
 import contextlib
+import dataclasses
+import heapq
+import itertools
+import math
 import os
+import random
 import select
 import signal
 import socket
 import subprocess
 import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 
-from servers import Ensemble, Server
+from servers import TIMEOUT_S, Ensemble, Server
 
 # The last byte of this process's address.
 HERE = 254
@@ -30,6 +34,20 @@ SOL_PACKET, PACKET_VNET_HDR, SO_RCVBUFFORCE = 263, 15, 33
 VNET_HDR_BYTES = 10
 FRAME_BYTES_MAX = 1 << 17
 RELAY_BUFFER_BYTES = 64 << 20
+# A link with a rate limit drops a frame that would wait longer for its turn.
+QUEUE_S_MAX = 0.1
+# How soon an idle relay notices its end.
+RELAY_POLL_S = 0.05
+
+
+@dataclasses.dataclass(frozen=True)
+class Impairment:
+    """What happens to the packets of a link, in one direction. `loss` is a probability, which `seed` applies."""
+
+    delay_s: float = 0
+    loss: float = 0
+    bytes_per_s: float = math.inf
+    seed: int = 0
 
 
 def ip(*commands: str, namespace: str | None = None, check: bool = True) -> None:
@@ -43,34 +61,44 @@ def mac(number: int, kind: int = 0) -> str:
     return f"02:00:00:00:{kind:02x}:{number:02x}"
 
 
-def relay(bridge: str, delay_s: float, done: threading.Event) -> None:
+def relay(bridge: str, impairment: Impairment, ready: threading.Event, done: threading.Event) -> None:
     """Forwards the frames for delayed addresses to the real ones. The TCP windows limit the waiting frames."""
-    waiting: collections.deque[tuple[float, bytearray]] = collections.deque()
+    waiting: list[tuple[float, int, bytearray]] = []
+    # When each link has sent its queue, by the Ethernet addresses of its ends.
+    free_at: dict[bytes, float] = {}
+    choices, arrivals = random.Random(impairment.seed), itertools.count()
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as tap:
         tap.setsockopt(SOL_PACKET, PACKET_VNET_HDR, 1)
         tap.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, RELAY_BUFFER_BYTES)
         tap.bind((bridge, ETH_P_IP))
+        poll = select.poll()
+        poll.register(tap, select.POLLIN)
+        ready.set()
         while waiting or not done.is_set():
-            timeout = max(waiting[0][0] - time.monotonic(), 0) if waiting else delay_s
-            if select.select([tap], [], [], timeout)[0]:
-                frame = bytearray(tap.recv(FRAME_BYTES_MAX))
-                if frame[VNET_HDR_BYTES + 4] == DELAYED:
+            timeout = max(waiting[0][0] - time.monotonic(), 0) if waiting else RELAY_POLL_S
+            if poll.poll(timeout * 1000):
+                frame, now = bytearray(tap.recv(FRAME_BYTES_MAX)), time.monotonic()
+                link = bytes(frame[VNET_HDR_BYTES : VNET_HDR_BYTES + 12])
+                turn = max(free_at.get(link, now), now)
+                if link[4] == DELAYED and turn - now <= QUEUE_S_MAX and choices.random() >= impairment.loss:
                     frame[VNET_HDR_BYTES + 4] = 0
-                    waiting.append((time.monotonic() + delay_s, frame))
+                    free_at[link] = turn + len(frame) / impairment.bytes_per_s
+                    heapq.heappush(waiting, (free_at[link] + impairment.delay_s, next(arrivals), frame))
             while waiting and waiting[0][0] <= time.monotonic():
-                tap.send(waiting.popleft()[1])
+                tap.send(heapq.heappop(waiting)[2])
 
 
 class Network:
-    """Namespaces 1 to `count`."""
+    """Namespaces 1 to `count`. Networks that exist at the same time need different values of `key`."""
 
-    def __init__(self, count: int) -> None:
+    def __init__(self, count: int, key: int | None = None) -> None:
         self.numbers = range(1, count + 1)
-        self.bridge = f"rkp{os.getpid()}"
+        self.key = os.getpid() if key is None else key
+        self.bridge = f"rkp{self.key}"
 
     def host(self, number: int) -> str:
         # 198.18.0.0/15 is reserved for network tests (RFC 2544). The Rust tests use its other half.
-        return f"198.19.{os.getpid() % 255}.{number}"
+        return f"198.19.{self.key % 255}.{number}"
 
     def namespace(self, number: int) -> str:
         return f"{self.bridge}-{number}"
@@ -96,18 +124,24 @@ class Network:
         for source in sources:
             ip(*commands, namespace=self.namespace(source))
 
-    @contextlib.contextmanager
-    def delayed(self, round_trip_s: float) -> Iterator[None]:
+    def delayed(self, round_trip_s: float) -> contextlib.AbstractContextManager[None]:
         """Delays all packets between the servers."""
-        done = threading.Event()
-        thread = threading.Thread(target=relay, args=(self.bridge, round_trip_s / 2, done))
+        return self.impaired(self.numbers, self.numbers, Impairment(delay_s=round_trip_s / 2))
+
+    @contextlib.contextmanager
+    def impaired(self, sources: Iterable[int], targets: Collection[int], impairment: Impairment) -> Iterator[None]:
+        """Impairs the links from the sources to the targets."""
+        ready, done = threading.Event(), threading.Event()
+        thread = threading.Thread(target=relay, args=(self.bridge, impairment, ready, done))
         ip(f"link set {self.bridge} promisc on")
         thread.start()
         try:
-            for source in self.numbers:
-                routes = (self._route(other, mac(other, DELAYED)) for other in self.numbers if other != source)
+            assert ready.wait(TIMEOUT_S), "the relay has not started"
+            for source in sources:
+                routes = (self._route(other, mac(other, DELAYED)) for other in targets if other != source)
                 ip(*routes, namespace=self.namespace(source))
             yield
+            assert thread.is_alive(), "the relay has failed"
         finally:
             self.heal()
             done.set()

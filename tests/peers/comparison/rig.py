@@ -1,0 +1,82 @@
+"""An ensemble in a network of its own, which runs one schedule after the other."""
+
+import functools
+import itertools
+import os
+import shutil
+from pathlib import Path
+
+from partitions import Member, Network
+from schedules import APACHE, Shape
+from servers import Ensemble, leader_of
+
+# Apache and ringkeeper log this when they get a SNAP.
+SNAP_LINE = "Getting a snapshot from leader"
+# So many leaders are killed at most, until the wanted one leads.
+ELECTIONS_MAX = 6
+KEYS = itertools.count(1)
+
+
+class RigMember(Member):
+    """A server whose flushes are slow while the file `slow_file` exists."""
+
+    @property
+    def slow_file(self) -> Path:
+        return self.directory / "slow"
+
+    def settings(self, kind: str) -> tuple[list[str], list[str]]:
+        flags = ["-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-Xss256k"]
+        flags += ["-Dorg.slf4j.simpleLogger.log.org.apache.zookeeper.server.quorum.Learner=info"]
+        # slow_flush.c cannot delay io_uring. Apache's backlog of 50 would drop connections of a crowd.
+        return ["ringkeeper.flushEngine=thread", "clientPortListenBacklog=1024"], flags
+
+    def spawn(self, command: list) -> None:
+        library = os.environ["SLOW_FLUSH_LIBRARY"]
+        # Linux shares the CPU between sessions first, so a starting JVM then delays the other servers less.
+        super().spawn(["setsid", "env", f"LD_PRELOAD={library}", f"SLOW_FLUSH_FILE={self.slow_file}", *command])
+
+    def erase(self) -> None:
+        self.stop()
+        shutil.rmtree(self.data)
+
+
+class Rig:
+    def __init__(self, root: Path, shape: Shape, settings: tuple[str, ...]) -> None:
+        self.shape = shape
+        self.network = Network(len(shape.kinds), next(KEYS))
+        self.root = root / self.network.bridge
+        self.network.create()
+        of = functools.partial(RigMember, network=self.network)
+        self.members: list[RigMember] = Ensemble(self.root, shape.kinds, of, shape.observers, settings).servers
+
+    @property
+    def is_reusable(self) -> bool:
+        """A JVM is expensive to start. ringkeeper is not, and its failure detector remembers earlier faults."""
+        return APACHE in self.shape.kinds
+
+    def ranked(self) -> list[RigMember]:
+        """Waits until all serve. Returns the leader, the followers and the observers, in this order."""
+        for _ in range(ELECTIONS_MAX):
+            leader = leader_of(self.members)
+            if not self.shape.is_mixed or leader is self.members[-1]:
+                return [leader, *(member for member in self.members if member is not leader)]
+            leader.stop()
+            leader_of([member for member in self.members if member is not leader])
+            leader.restart()
+        raise AssertionError(f"{self.members[-1]} does not become the leader")
+
+    def epoch(self) -> int:
+        return int(leader_of(self.members).srvr("Zxid"), 16) >> 32
+
+    def log_ends(self) -> dict[RigMember, int]:
+        return {member: member.log.stat().st_size for member in self.members}
+
+    def remove(self) -> None:
+        for member in self.members:
+            member.stop()
+        self.network.remove()
+        shutil.rmtree(self.root)
+
+
+def logs_since(ends: dict[RigMember, int]) -> dict[RigMember, str]:
+    return {member: member.log.read_bytes()[end:].decode(errors="replace") for member, end in ends.items()}
