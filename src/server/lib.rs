@@ -9,6 +9,12 @@ pub mod process;
 
 pub mod telemetry;
 
+pub mod gossip;
+
+pub mod control;
+
+pub mod monitoring;
+
 pub mod runtime;
 
 pub mod shard;

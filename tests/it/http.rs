@@ -132,7 +132,7 @@ fn check_meanings(body: &str) {
     let helps: Vec<_> = body.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split_once(' ')).collect();
     assert!(helps.len() > 150, "{body}");
     let bare: Vec<_> = helps.into_iter().filter(|(name, text)| name == text).collect();
-    assert!(bare.is_empty(), "src/server/telemetry/metric_help.rs has no {bare:?}");
+    assert!(bare.is_empty(), "src/server/monitoring/metric_help.rs has no {bare:?}");
 }
 
 #[test]

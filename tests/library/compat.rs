@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use ringkeeper::config::keys;
-use ringkeeper::telemetry::monitor;
+use ringkeeper::monitoring::mntr;
 use ringkeeper_core::cnxn::FourLetter;
 use ringkeeper_core::proto::op::OpCode;
 
@@ -96,7 +96,7 @@ fn every_metric_that_stays_0_is_listed() {
     let rows = rows(section(&text, "### Metrics that stay 0"));
     let listed: BTreeSet<&str> = rows.iter().flat_map(|(names, _)| names.split('`').skip(1).step_by(2)).collect();
     let [counters, summaries, latencies]: [&[&str]; 3] =
-        [&monitor::ABSENT_COUNTERS, &monitor::ABSENT_SUMMARIES, &monitor::ABSENT_LATENCIES];
+        [&mntr::ABSENT_COUNTERS, &mntr::ABSENT_SUMMARIES, &mntr::ABSENT_LATENCIES];
     assert_eq!(listed, [counters, summaries, latencies].concat().into_iter().collect());
 }
 

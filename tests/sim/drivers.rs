@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_lite::future::block_on;
 use ringkeeper::config::{Config, FlushEngine};
+use ringkeeper::monitoring::Monitor;
 use ringkeeper::runtime::{self, ListeningSocket, simulated};
 use ringkeeper::shard::assembly::Parts;
 use ringkeeper::shard::client::ClientShard;
@@ -25,7 +26,6 @@ use ringkeeper::shard::quorum::election_shard::ElectionShard;
 use ringkeeper::shard::quorum::resolver::{KnownHosts, Resolver};
 use ringkeeper::shard::test_hook::DriverEvent;
 use ringkeeper::shard::wiring::{Layout, RemoteEnds, Wiring};
-use ringkeeper::telemetry::Telemetry;
 use ringkeeper_core::cnxn::Cnxns;
 use ringkeeper_core::log::SpareSegment;
 use ringkeeper_core::node::actions::{Action, Serving};
@@ -221,15 +221,15 @@ impl World {
                 recent: SharedRecent::new(RecentChanges::new(found.last)),
             });
             let (metrics, fails, sees) = (Arc::default(), Rc::clone(&ledger), Rc::clone(&ledger));
-            let questions = Arc::new(Telemetry::new(config, cnxns.len(), Arc::clone(&metrics)));
+            let monitor = Arc::new(Monitor::new(config, cnxns.len(), Arc::clone(&metrics)));
             let local = cnxns.remove(0);
             // Simulated channels connect without a wait.
-            let start = |(ends, cnxns): (RemoteEnds, Cnxns)| block_on(ends.start(cnxns, &questions, clock));
+            let start = |(ends, cnxns): (RemoteEnds, Cnxns)| block_on(ends.start(cnxns, &monitor, clock));
             let mut client_shards: Vec<Rc<ClientShard>> = wiring.remote.into_iter().zip(cnxns).map(start).collect();
             let disk = Disk::new(&config.log_dir(), Some(FlushEngine::Thread), true, flushes);
             let fatal = Box::new(move |why| fails.tell(Told::Fails(why)));
-            let telemetry = Arc::clone(&questions);
-            let parts = Parts { ordering, disk, found, ends: wiring.ordering, questions, metrics, clock, fatal };
+            let parts =
+                Parts { ordering, disk, found, ends: wiring.ordering, monitor: monitor.clone(), metrics, clock, fatal };
             let assembly = block_on(parts.connect(config, |_| local));
             client_shards.extend(assembly.local.iter().map(|local| Rc::clone(&local.shard)));
             let whole = Rc::clone(&assembly.server);
@@ -244,7 +244,7 @@ impl World {
             let broadcast = has_broadcast_shard.then(|| {
                 let (shard, channels) = BroadcastShard::new();
                 let (config, ensemble, names) = (config.clone(), ensemble.clone(), names());
-                runtime::spawn(async move { shard.run((&config, &ensemble), None, names, (telemetry, clock)).await });
+                runtime::spawn(async move { shard.run((&config, &ensemble), None, names, (monitor, clock)).await });
                 channels
             });
             let (owner, names) = (Rc::clone(&links), Rc::new(names()));

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_lite::{AsyncReadExt as _, AsyncWriteExt as _, future};
 use ringkeeper::config::Config;
+use ringkeeper::monitoring::Monitor;
 use ringkeeper::runtime::simulated::{self, Process, Simulation};
 use ringkeeper::runtime::{self, ListeningSocket, Rounds, TcpListener, TcpStream};
 use ringkeeper::shard::client::ToClients;
@@ -27,7 +28,6 @@ use ringkeeper::shard::quorum::link_owner::LinkOwner;
 use ringkeeper::shard::quorum::resolver::Resolver;
 use ringkeeper::shard::secured::Stream;
 use ringkeeper::shard::wiring::{Layout, Wiring};
-use ringkeeper::telemetry::Telemetry;
 use ringkeeper_core::cnxn::{Cnxns, Settings};
 use ringkeeper_core::node::elections;
 use ringkeeper_core::planted::Bug;
@@ -131,7 +131,7 @@ async fn ends_soon(task: impl Future) -> bool {
 }
 
 fn a_client_connects_while_its_port_closes(stage: &Fixture) -> bool {
-    let questions = Arc::new(Telemetry::new(&stage.config, 1, Arc::default()));
+    let monitor = Arc::new(Monitor::new(&stage.config, 1, Arc::default()));
     let (shard, _ordering) = stage.at_server(async move {
         let socket = Some(ListeningSocket::open(port_of_server(5), None).expect("the port is free"));
         let layout = Layout {
@@ -146,7 +146,7 @@ fn a_client_connects_while_its_port_closes(stage: &Fixture) -> bool {
         };
         let Wiring { ordering, mut remote } = Wiring::new(layout);
         let cnxns = Cnxns::new(Settings::default(), DataTree::new().tree().clone());
-        (remote.remove(0).start(cnxns, &questions, Clock::start()).await, ordering)
+        (remote.remove(0).start(cnxns, &monitor, Clock::start()).await, ordering)
     });
     let pause = Duration::from_micros(Random::new(stage.seed).below(2 * DELAY_US));
     let closes = async move {

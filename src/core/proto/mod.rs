@@ -4,6 +4,7 @@ pub mod client;
 pub mod election;
 pub mod error;
 pub mod frame;
+pub mod gossip;
 pub mod heartbeat;
 pub mod keeper;
 pub mod op;

@@ -5,9 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, mpsc};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use ringkeeper_core::cnxn::audit;
@@ -23,11 +21,8 @@ use super::commands::finished;
 use crate::admin::Routes;
 use crate::admin::authorization::identities;
 use crate::admin::http::{Content, HttpRequest as Request, HttpResponse};
-use crate::telemetry::queries::Subject;
-use crate::telemetry::{BackupRequest, locked};
-
-/// How long a command waits for the ordering shard, which goes on with the work after that.
-const BACKUP_TIMEOUT: Duration = Duration::from_secs(1800);
+use crate::control::backups::{BACKUP_TIMEOUT, BackupRequest};
+use crate::telemetry::locked;
 
 /// Pause between two checks whether clients are served again.
 const SERVING_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -45,12 +40,11 @@ struct LimiterState {
 }
 
 impl CommandLimiter {
-    /// Begins a turn. `None` if the request comes too soon, which `limited` counts.
-    fn begin(&self, now: Instant, interval: Duration, limited: &AtomicU64) -> Option<CommandPermit<'_>> {
+    /// Begins a turn. `None` if the request comes too soon.
+    fn begin(&self, now: Instant, interval: Duration) -> Option<CommandPermit<'_>> {
         let mut turn = locked(&self.state);
         let is_soon = turn.last.is_some_and(|last| u128::from(now.since_ms(last)) < interval.as_millis());
         if turn.is_busy || is_soon {
-            limited.fetch_add(1, Relaxed);
             return None;
         }
         turn.is_busy = true;
@@ -87,28 +81,35 @@ impl Routes {
         let Some(authorization) = &asked.authorization else {
             return refused(401, Some("Auth info is missing for the command"));
         };
-        let Some(ids) = identities(&self.telemetry.config, authorization, &asked) else {
+        let Some(ids) = identities(&self.config, authorization, &asked) else {
             return refused(401, Some("Not authenticated"));
         };
-        if let Err(why) = self.may_do_all(&ids, command == "restore") {
+        let (root, is_new) = match self.control.root() {
+            Ok(root) => root,
+            Err(error) => return refused(503, Some(&error.to_string())),
+        };
+        let is_restore = command == "restore";
+        if let Err(why) = self.may_do_all(&root, &ids, is_restore && !is_new) {
             self.tell_audit(command, &ids, &asked, false);
-            let is_known = self.has_wrong_password(&ids);
+            let is_known = self.has_wrong_password(&root, &ids);
             return if is_known {
                 refused(401, Some("Not authenticated: wrong password"))
             } else {
                 refused(403, Some(why))
             };
         }
-        if asked.upload.is_some() != (command == "restore") {
+        if asked.upload.is_some() != is_restore {
             return HttpResponse::text(405, "", "");
         }
-        let admin = self.telemetry.config.admin_server.as_ref().expect("it is asked");
-        let (interval, turns, limited) = match command {
-            "snapshot" => (admin.snapshot, &self.snapshots, &self.telemetry.backups.snapshots_limited),
-            _ => (admin.restore, &self.restores, &self.telemetry.backups.restores_limited),
-        };
+        let admin = self.config.admin_server.as_ref().expect("it is asked");
+        let (interval, turns) =
+            if is_restore { (admin.restore, &self.restores) } else { (admin.snapshot, &self.snapshots) };
         let Some(interval) = interval else { return refused(503, None) };
-        let Some(turn) = turns.begin(now, interval, limited) else { return refused(429, None) };
+        let Some(turn) = turns.begin(now, interval) else {
+            let counts = &mut *locked(&self.telemetry.backups);
+            *(if is_restore { &mut counts.restores_limited } else { &mut counts.snapshots_limited }) += 1;
+            return refused(429, None);
+        };
         let answer = match asked.upload.take() {
             None => self.snapshot(&asked),
             Some(upload) => self.restore(upload),
@@ -124,9 +125,7 @@ impl Routes {
     }
 
     fn snapshot(&self, asked: &Request) -> Result<HttpResponse, String> {
-        let (sender, answer) = mpsc::channel();
-        locked(&self.telemetry.backup_requests).push_back(BackupRequest::Snapshot(sender));
-        let written = answer.recv_timeout(BACKUP_TIMEOUT).map_err(|error| error.to_string()).flatten();
+        let written = self.control.run_backup(BackupRequest::Snapshot);
         let SnapshotFile { zxid, path, .. } = written.inspect_err(|_| self.telemetry.log.snapshot_failed())?;
         let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
         let (bytes, file) = opened.map_err(|error| format!("{}: {error}", path.display()))?;
@@ -146,23 +145,14 @@ impl Routes {
     fn restore(&self, upload: impl Read) -> Result<HttpResponse, String> {
         let begin = std::time::Instant::now();
         let restored = load(upload).and_then(|(data_tree, last)| {
-            let (sender, answer) = mpsc::channel();
-            locked(&self.telemetry.backup_requests).push_back(BackupRequest::Restore(
-                Box::new(data_tree),
-                last,
-                sender,
-            ));
-            answer.recv_timeout(BACKUP_TIMEOUT).map_err(|error| error.to_string()).flatten()
+            self.control.run_backup(|reply| BackupRequest::Restore(Box::new(data_tree), last, reply))
         });
-        if restored.is_err() {
-            self.telemetry.backups.restore_errors.fetch_add(1, Relaxed);
-        }
-        let zxid = restored?;
+        let zxid = restored.inspect_err(|_| locked(&self.telemetry.backups).restore_errors += 1)?;
         // The next command would be refused until the shards report that they serve clients again.
         while self.telemetry.total(0).role.is_none() && begin.elapsed() < BACKUP_TIMEOUT {
             std::thread::sleep(SERVING_POLL_INTERVAL);
         }
-        locked(&self.telemetry.backups.restore_ms).add(begin.elapsed().as_millis() as u64);
+        locked(&self.telemetry.backups).restore_ms.add(begin.elapsed().as_millis() as u64);
         let data = Map::from_iter([("last_zxid".to_owned(), json!(zxid.0))]);
         Ok(finished(200, "restore", data, Ok(())))
     }
@@ -170,27 +160,21 @@ impl Routes {
     /// Whether these identities have all permissions on the root, possibly by several entries. If everybody has all
     /// permissions, a command that `replaces` existing data needs an entry for the identities themselves, because
     /// otherwise any stranger could use it.
-    fn may_do_all(&self, ids: &[Id], replaces: bool) -> Result<(), &'static str> {
-        if self.telemetry.config.skip_acl {
-            return Ok(());
-        }
-        let order = self.telemetry.ask(Subject::Order).order();
-        match order.root_acl {
-            Some(root) if has_all(&root, ids) => {
-                let is_told_apart = !has_all(&root, &[]) || has_all_by_name(&root, ids);
-                if is_told_apart || !replaces || order.is_new { Ok(()) } else { Err(OPEN_ROOT_REFUSAL) }
-            }
-            _ => Err("Not authorized"),
+    fn may_do_all(&self, root: &AclList, ids: &[Id], replaces: bool) -> Result<(), &'static str> {
+        match has_all(root, ids) {
+            _ if self.config.skip_acl => Ok(()),
+            true if replaces && has_all(root, &[]) && !has_all_by_name(root, ids) => Err(OPEN_ROOT_REFUSAL),
+            true => Ok(()),
+            false => Err("Not authorized"),
         }
     }
 
     /// Whether the super user or a user in the ACL of the root has this name, and another password. Any other name and
     /// password is an identity of its own, as for clients.
-    fn has_wrong_password(&self, ids: &[Id]) -> bool {
-        let root = self.telemetry.ask(Subject::Order).order().root_acl;
-        let entries = root.iter().filter_map(AclList::entries).flatten().map(|entry| &entry.id);
+    fn has_wrong_password(&self, root: &AclList, ids: &[Id]) -> bool {
+        let entries = root.entries().into_iter().flatten().map(|entry| &entry.id);
         let known = entries.filter(|id| id.scheme == "digest").map(|id| id.id.as_str());
-        let known: Vec<&str> = known.chain(self.telemetry.config.client_auth.super_digest.as_deref()).collect();
+        let known: Vec<&str> = known.chain(self.config.client_auth.super_digest.as_deref()).collect();
         let name = |digest: &str| digest.split(':').next().unwrap_or_default().to_owned();
         ids.iter().filter(|id| id.scheme == "digest" && !known.contains(&id.id.as_str())).any(|id| {
             let name_given = name(&id.id);
@@ -255,13 +239,12 @@ mod tests {
     /// Apache's limiter counts every request.
     #[test]
     fn one_that_failed_or_came_too_soon_takes_no_turn() {
-        let (turns, limited, interval) = (CommandLimiter::default(), AtomicU64::new(0), Duration::from_millis(100));
-        let failed = turns.begin(Instant(1000), interval, &limited);
-        assert!(failed.is_some() && turns.begin(Instant(1000), Duration::ZERO, &limited).is_none(), "one at a time");
+        let (turns, interval) = (CommandLimiter::default(), Duration::from_millis(100));
+        let failed = turns.begin(Instant(1000), interval);
+        assert!(failed.is_some() && turns.begin(Instant(1000), Duration::ZERO).is_none(), "one at a time");
         drop(failed);
-        turns.begin(Instant(1001), interval, &limited).expect("it is free").is_done();
-        assert!(turns.begin(Instant(1100), interval, &limited).is_none());
-        assert!(turns.begin(Instant(1101), interval, &limited).is_some());
-        assert_eq!(limited.load(Relaxed), 2);
+        turns.begin(Instant(1001), interval).expect("it is free").is_done();
+        assert!(turns.begin(Instant(1100), interval).is_none());
+        assert!(turns.begin(Instant(1101), interval).is_some());
     }
 }

@@ -3,7 +3,7 @@
 //! Source: `org.apache.zookeeper.server.admin.Commands`.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::error::Error;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::UNIX_EPOCH;
 
@@ -11,16 +11,18 @@ use ringkeeper_core::cnxn::CnxnInfo;
 use ringkeeper_core::types::{Instant, ServerId, SessionId, WallMs, Zxid};
 use ringkeeper_core::zab::effect::Mode;
 use ringkeeper_core::zab::member::{HostPort, Member};
+use ringkeeper_core::zab::quorum::QuorumVerifier;
 use ringkeeper_storage::snapshot;
 use serde_json::{Map, Value, json};
 
 use super::http::{CONSOLE, HttpRequest as Request, HttpResponse};
 use super::json;
 use crate::admin::Routes;
-use crate::telemetry::health::Probe;
-use crate::telemetry::monitor::rounded;
-use crate::telemetry::queries::{Sessions, Subject};
-use crate::telemetry::words::{environment, remote};
+use crate::control::QueryError;
+use crate::control::queries::Sessions;
+use crate::monitoring::health::Probe;
+use crate::monitoring::mntr::rounded;
+use crate::monitoring::words::{NOT_SERVING, environment, remote};
 use crate::telemetry::{Report, VERSION, locked};
 
 /// A command: its name, its other names, and whether it is answered while the server serves no clients.
@@ -80,7 +82,7 @@ impl Routes {
         }
         if asked.path == "/"
             && place != "/"
-            && self.telemetry.config.admin_server.as_ref().is_some_and(|admin| admin.console.is_some())
+            && self.config.admin_server.as_ref().is_some_and(|admin| admin.console.is_some())
         {
             let mut answer = HttpResponse::text(302, "", "");
             answer.headers.push(("location", format!("{CONSOLE}/overview")));
@@ -111,8 +113,7 @@ impl Routes {
         // Any shard can say which transaction clients see.
         let total = self.telemetry.total(0);
         if !always && total.role.is_none() {
-            let error = "This ZooKeeper instance is not currently serving requests";
-            return finished(200, name, Map::new(), Err(error.to_owned()));
+            return finished(200, name, Map::new(), Err(NOT_SERVING.to_owned()));
         }
         if matches!(*primary, "snapshot" | "restore") {
             return self.run_backup_command(primary, asked, now);
@@ -122,12 +123,13 @@ impl Routes {
         }
         let mut data = Map::new();
         let result = self.command(primary, &asked, &total, now, wall, &mut data);
-        finished(200, primary, data, result)
+        let status = if result.as_ref().is_err_and(|error| error.is::<QueryError>()) { 503 } else { 200 };
+        finished(status, primary, data, result.map_err(|error| error.to_string()))
     }
 
     /// Answers `GET /health/<probe>`.
     fn answer_health(&self, probe: &str) -> HttpResponse {
-        let (status, line) = match Probe::named(probe).map(|probe| self.telemetry.health(probe)) {
+        let (status, line) = match Probe::named(probe).map(|probe| self.monitor.health(probe)) {
             Some(Ok(line)) => (200, line),
             Some(Err(reason)) => (503, reason),
             None => (404, "there are /health/live, /health/ready and /health/started".to_owned()),
@@ -143,43 +145,43 @@ impl Routes {
         now: Instant,
         wall: WallMs,
         data: &mut Map<String, Value>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Box<dyn Error>> {
         let mut put = |key: &str, value: Value| drop(data.insert(key.to_owned(), value));
         match name {
-            "configuration" => *data = self.configuration(),
-            "connection_stat_reset" => drop(self.telemetry.ask(Subject::ResetConnections).collect()),
-            "stat_reset" => self.telemetry.reset_stats(),
+            "configuration" => *data = self.configuration()?,
+            "connection_stat_reset" => self.control.reset_connection_stats()?,
+            "stat_reset" => self.control.reset_stats()?,
             "connections" => {
-                let infos = self.telemetry.ask(Subject::Connections).connections();
+                let infos = self.control.connections()?;
                 for (key, secured) in CONNECTIONS {
                     let infos = infos.iter().filter(|info| info.secured == secured);
                     put(key, infos.map(|info| connection(info, Some((now, wall)))).collect());
                 }
             }
             "dirs" => {
-                let sizes = self.telemetry.dir_sizes();
+                let sizes = self.monitor.dir_sizes();
                 put("datadir_size", json!(sizes.snapshots));
                 put("logdir_size", json!(sizes.logs));
             }
-            "dump" => self.dump_json(data),
+            "dump" => dump_json(self.control.sessions()?, data),
             "environment" => {
                 let text = environment();
                 let lines = text.lines().skip(1).filter_map(|line| line.split_once('='));
                 lines.for_each(|(key, value)| put(key, json!(value)));
             }
-            "get_trace_mask" => put("tracemask", json!(self.telemetry.trace_mask.load(Relaxed))),
+            "get_trace_mask" => put("tracemask", json!(self.control.trace_mask.load(Relaxed))),
             "set_trace_mask" => {
                 let mask = set_trace_mask(&asked.query)?;
-                self.telemetry.trace_mask.store(mask, Relaxed);
+                self.control.trace_mask.store(mask, Relaxed);
                 put("tracemask", json!(mask));
             }
             "hash" => {
-                let digests = self.telemetry.ask(Subject::Order).order().digests;
+                let digests = self.monitor.digests()?;
                 let digest =
                     |(zxid, digest): (Zxid, u64)| json!({"zxid": zxid.0, "digest": digest, "digest_version": 2});
                 put("digests", digests.into_iter().map(digest).collect());
             }
-            "initial_configuration" => put("initial_configuration", json!(self.telemetry.initial_configuration)),
+            "initial_configuration" => put("initial_configuration", json!(self.monitor.initial_configuration)),
             "is_read_only" => put("read_only", json!(is_read_only(total))),
             "last_snapshot" => {
                 let (zxid, seconds) = self.last_snapshot().unwrap_or((Zxid(-1), -1));
@@ -187,9 +189,9 @@ impl Routes {
                 put("timestamp", json!(seconds));
             }
             "leader" => *data = self.leader_json(total)?,
-            "monitor" => *data = self.telemetry.with_metrics(0, |metrics| metrics.json()),
+            "monitor" => *data = self.monitor.with_metrics(0, |metrics| metrics.json())?,
             "observers" => {
-                let observers = self.telemetry.ask(Subject::Order).order().status.and_then(|status| status.observers);
+                let observers = self.control.ordering_report()?.status.and_then(|status| status.observers);
                 let observers = observers.unwrap_or_default();
                 put("synced_observers", json!(observers.len()));
                 let links = locked(&self.telemetry.learner_links);
@@ -210,19 +212,19 @@ impl Routes {
             "server_stats" => *data = self.server_stats_json(total),
             "stats" => {
                 *data = self.server_stats_json(total);
-                let infos = self.telemetry.ask(Subject::Connections).connections();
+                let infos = self.control.connections()?;
                 for (key, secured) in CONNECTIONS {
                     let infos = infos.iter().filter(|info| info.secured == secured);
                     data.insert(key.into(), infos.map(|info| connection(info, None)).collect());
                 }
             }
             "system_properties" => {
-                for setting in self.telemetry.config.effective() {
+                for setting in self.config.effective() {
                     put(&format!("zookeeper.{}", setting.key), json!(setting.value));
                 }
                 data.sort_keys();
             }
-            "voting_view" => put("current_config", self.voting_view()),
+            "voting_view" => put("current_config", voting_view(self.monitor.membership()?.as_deref())),
             "watch_summary" => {
                 let (connections, paths, watches) = total.data_watches;
                 put("num_connections", json!(connections));
@@ -231,30 +233,30 @@ impl Routes {
             }
             "watches" => {
                 let mut sessions: BTreeMap<i64, Vec<Box<str>>> = BTreeMap::new();
-                for (session, path) in self.telemetry.ask(Subject::Watches).watches() {
+                for (session, path) in self.control.watches()? {
                     sessions.entry(session.0).or_default().push(path);
                 }
                 put("session_id_to_watched_paths", by_name(sessions));
             }
             "watches_by_path" => {
                 let mut paths: BTreeMap<Box<str>, Vec<i64>> = BTreeMap::new();
-                for (session, path) in self.telemetry.ask(Subject::Watches).watches() {
+                for (session, path) in self.control.watches()? {
                     paths.entry(path).or_default().push(session.0);
                 }
                 put("path_to_session_ids", by_name(paths));
             }
-            "zabstate" => *data = self.zab_state(total),
+            "zabstate" => *data = self.zab_state(total)?,
             // `ruok` has no data. This server keeps no counters of observers that could be reset.
             _ => {}
         }
         Ok(())
     }
 
-    fn configuration(&self) -> Map<String, Value> {
-        let c = &self.telemetry.config;
-        let (snapshots, logs) = self.telemetry.dirs();
-        object(json!({
-            "client_port": self.telemetry.client_port(),
+    fn configuration(&self) -> Result<Map<String, Value>, QueryError> {
+        let c = &self.config;
+        let (snapshots, logs) = self.monitor.dirs();
+        Ok(object(json!({
+            "client_port": self.monitor.client_port(self.monitor.membership()?.as_deref()),
             "data_dir": snapshots,
             "data_log_dir": logs,
             "tick_time": c.tick_time.as_millis() as u64,
@@ -263,34 +265,20 @@ impl Routes {
             "max_session_timeout": c.max_session_timeout.as_millis() as u64,
             "server_id": c.ensemble.as_ref().map_or(0, |ensemble| ensemble.my_id.0),
             "client_port_listen_backlog": c.client_port_listen_backlog.map_or(-1, i64::from),
-        }))
-    }
-
-    fn dump_json(&self, data: &mut Map<String, Value>) {
-        let Sessions { expiry, ephemerals, .. } = self.telemetry.ask(Subject::Sessions).sessions();
-        let ids = |sessions: &[SessionId]| sessions.iter().map(|session| session.0).collect::<Vec<i64>>();
-        let expiry = expiry.iter().map(|(at, sessions)| (at.0, ids(sessions)));
-        data.insert("expiry_time_to_session_ids".into(), by_name(expiry));
-        let ephemerals = ephemerals.iter().map(|(session, paths)| (session.0, paths));
-        let ephemerals =
-            ephemerals.map(|(session, paths)| (session, paths.iter().map(|path| &**path).collect::<Vec<_>>()));
-        data.insert("session_id_to_ephemeral_paths".into(), by_name(ephemerals));
+        })))
     }
 
     /// The newest snapshot, and when it was written in seconds.
     fn last_snapshot(&self) -> Option<(Zxid, i64)> {
-        let newest = snapshot::list_by_name(&self.telemetry.config.snapshot_dir())
-            .ok()?
-            .into_iter()
-            .max_by_key(|file| file.zxid)?;
+        let newest =
+            snapshot::list_by_name(&self.config.snapshot_dir()).ok()?.into_iter().max_by_key(|file| file.zxid)?;
         let written = std::fs::metadata(&newest.path).ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
         Some((newest.zxid, written.as_secs() as i64))
     }
 
-    fn leader_json(&self, total: &Report) -> Result<Map<String, Value>, String> {
-        let ensemble = self.telemetry.config.ensemble.as_ref().ok_or("server is not initialized")?;
+    fn leader_json(&self, total: &Report) -> Result<Map<String, Value>, Box<dyn Error>> {
+        let membership = self.monitor.membership()?.ok_or("server is not initialized")?;
         let id = ServerId(self.telemetry.leader.load(Relaxed));
-        let membership = self.telemetry.membership(ensemble);
         let member = membership.member(id);
         Ok(object(json!({
             "is_leader": total.role == Some("leader"),
@@ -301,7 +289,7 @@ impl Routes {
 
     fn server_stats_json(&self, total: &Report) -> Map<String, Value> {
         let c = &total.counters;
-        let sizes = self.telemetry.dir_sizes();
+        let sizes = self.monitor.dir_sizes();
         let last = c.last_reply_bytes.map_or(-1, |bytes| bytes as i64);
         let some = |bytes: u64| if c.reply_bytes.count > 0 { bytes as i64 } else { -1 };
         let replies = buffer_sizes([last, some(c.reply_bytes.min), some(c.reply_bytes.max)]);
@@ -337,35 +325,18 @@ impl Routes {
         stats
     }
 
-    fn voting_view(&self) -> Value {
-        let Some(ensemble) = &self.telemetry.config.ensemble else { return json!({}) };
-        let view = self.telemetry.membership(ensemble);
-        let voters = view.members().filter(|member| member.votes());
-        by_name(voters.map(|member| {
-            let client = member.client.as_ref().map_or_else(String::new, HostPort::to_string);
-            let value = json!({
-                "server_addresses": addresses(member, false),
-                "election_addresses": addresses(member, true),
-                "client_address": client,
-                "learner_type": "participant",
-            });
-            (member.id.0, value)
-        }))
-    }
-
-    fn zab_state(&self, total: &Report) -> Map<String, Value> {
-        let Some(ensemble) = &self.telemetry.config.ensemble else {
-            return object(json!({"voting": false, "zabstate": ""}));
+    fn zab_state(&self, total: &Report) -> Result<Map<String, Value>, QueryError> {
+        let Some(ensemble) = &self.config.ensemble else {
+            return Ok(object(json!({"voting": false, "zabstate": ""})));
         };
-        let order = self.telemetry.ask(Subject::Order).order();
-        let membership = order.membership.unwrap_or_else(|| Arc::clone(ensemble.view.current()));
+        let order = self.control.ordering_report()?;
+        let membership = order.membership.as_ref().unwrap_or(ensemble.view.current());
         let member = membership.member(ensemble.my_id);
         // A server that is no longer a member still has its last addresses.
         let me = member.unwrap_or(ensemble.me());
         let client = me.client.as_ref().map(HostPort::to_string);
-        let client =
-            client.or_else(|| Some(self.telemetry.config.client_addr.as_ref()?.bind_candidates()[0].to_string()));
-        object(json!({
+        let client = client.or_else(|| Some(self.config.client_addr.as_ref()?.bind_candidates()[0].to_string()));
+        Ok(object(json!({
             "myid": ensemble.my_id.0,
             "is_leader": total.role == Some("leader"),
             "quorum_address": address_json(me, false),
@@ -376,8 +347,31 @@ impl Routes {
             "zab_epoch": total.zxid.0 >> 32,
             "zab_counter": total.zxid.0 & 0xffff_ffff,
             "zabstate": order.phase.unwrap_or("election"),
-        }))
+        })))
     }
+}
+
+fn dump_json(Sessions { expiry, ephemerals, .. }: Sessions, data: &mut Map<String, Value>) {
+    let ids = |sessions: &[SessionId]| sessions.iter().map(|session| session.0).collect::<Vec<i64>>();
+    let expiry = expiry.iter().map(|(at, sessions)| (at.0, ids(sessions)));
+    data.insert("expiry_time_to_session_ids".into(), by_name(expiry));
+    let ephemerals = ephemerals.iter().map(|(session, paths)| (session.0, paths));
+    let ephemerals = ephemerals.map(|(session, paths)| (session, paths.iter().map(|path| &**path).collect::<Vec<_>>()));
+    data.insert("session_id_to_ephemeral_paths".into(), by_name(ephemerals));
+}
+
+fn voting_view(view: Option<&QuorumVerifier>) -> Value {
+    let voters = view.into_iter().flat_map(QuorumVerifier::members).filter(|member| member.votes());
+    by_name(voters.map(|member| {
+        let client = member.client.as_ref().map_or_else(String::new, HostPort::to_string);
+        let value = json!({
+            "server_addresses": addresses(member, false),
+            "election_addresses": addresses(member, true),
+            "client_address": client,
+            "learner_type": "participant",
+        });
+        (member.id.0, value)
+    }))
 }
 
 const NOT_FOUND: &str = "<html>\n<head>\n<meta http-equiv=\"Content-Type\" content=\"text/html;charset=ISO-8859-1\"/>\n\

@@ -27,8 +27,9 @@ use self::body::{Body, upload};
 use self::connection::{Connection, follow_stores};
 use self::connection_limits::{AwaitingRequest, ConnectionLimits};
 use crate::config::AdminTls;
+use crate::control::QueryError;
+use crate::monitoring::prometheus;
 use crate::process::limits::ACCEPT_PAUSE;
-use crate::telemetry::prometheus;
 
 mod body;
 mod connection;
@@ -111,12 +112,13 @@ impl HttpResponse {
     }
 
     /// Answers a scraper. The only path is `/metrics`.
-    pub fn metrics(asked: &HttpRequest, tell: impl Fn(Vec<String>) -> String) -> HttpResponse {
+    pub fn metrics(asked: &HttpRequest, metrics: impl Fn(Vec<String>) -> Result<String, QueryError>) -> HttpResponse {
         if asked.path != "/metrics" {
             return HttpResponse::text(404, "", "");
         }
         let wanted = asked.query.iter().filter(|(key, _)| key == "name[]").map(|(_, name)| name.clone()).collect();
-        HttpResponse::text(200, prometheus::CONTENT_TYPE, tell(wanted))
+        let (status, text) = metrics(wanted).map_or_else(|error| (503, format!("{error}\n")), |text| (200, text));
+        HttpResponse::text(status, prometheus::CONTENT_TYPE, text)
     }
 }
 

@@ -1,5 +1,5 @@
-//! The AdminServer: HTTP, Apache's commands and the console. It reads what the shards record in
-//! [`telemetry`](crate::telemetry). No shard depends on it.
+//! The AdminServer: HTTP, Apache's commands and the console. It reads `telemetry` and `monitoring`, and
+//! changes the server only through `control`. No shard depends on it.
 //!
 //! Source: `org.apache.zookeeper.server.admin`.
 
@@ -8,6 +8,9 @@ use std::sync::Arc;
 
 use self::backup::CommandLimiter;
 use self::console::Console;
+use crate::config::Config;
+use crate::control::Control;
+use crate::monitoring::Monitor;
 use crate::telemetry::Telemetry;
 
 mod authorization;
@@ -20,7 +23,10 @@ mod rates;
 
 /// The routes of the AdminServer: commands, health checks and the console.
 pub struct Routes {
+    config: Arc<Config>,
     telemetry: Arc<Telemetry>,
+    control: Arc<Control>,
+    monitor: Arc<Monitor>,
     console: Console,
     /// The rate limits of the commands `snapshot` and `restore`.
     snapshots: CommandLimiter,
@@ -28,14 +34,15 @@ pub struct Routes {
 }
 
 impl Routes {
-    pub fn new(telemetry: Arc<Telemetry>) -> Routes {
-        let console = Console::new(Arc::clone(&telemetry));
-        Routes { telemetry, console, snapshots: CommandLimiter::default(), restores: CommandLimiter::default() }
+    pub fn new(monitor: Arc<Monitor>) -> Routes {
+        let (config, telemetry, control) = (monitor.config.clone(), monitor.telemetry.clone(), monitor.control.clone());
+        let (console, (snapshots, restores)) = (Console::new(Arc::clone(&monitor)), Default::default());
+        Routes { config, telemetry, control, monitor, console, snapshots, restores }
     }
 
     /// Starts the threads that record what the console shows.
     pub fn record(self: &Arc<Routes>) -> io::Result<()> {
         let routes = Arc::clone(self);
-        self.telemetry.record(move || routes.console.tidy())
+        self.telemetry.record(&self.config.snapshot_dir(), move || routes.console.tidy())
     }
 }

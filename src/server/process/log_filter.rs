@@ -19,6 +19,7 @@ const CRATES: [(&str, &str); 4] = [
 
 /// Modules with log lines that had another path in a release: that path, and the current one.
 const MOVED: &[(&str, &str)] = &[
+    ("admin", "monitoring"),
     ("admin", "telemetry"),
     ("process::memory_ahead", "process::prefault"),
     ("shard::backups", "shard::ordering::backups"),
@@ -36,6 +37,7 @@ const MOVED: &[(&str, &str)] = &[
     ("storage::empty", "storage::empty_dir"),
     ("storage::missing", "storage::missing_files"),
     ("storage::taken", "storage::snapshot_marker"),
+    ("telemetry", "monitoring"),
     ("zab::leader::same_tree", "zab::leader::digest_check"),
     ("zab::peer::beginning", "zab::peer::restore"),
     ("zab::peer::ending", "zab::peer::role_end"),

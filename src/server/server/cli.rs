@@ -11,7 +11,7 @@ use clap::{Parser, Subcommand};
 use ringkeeper_common::terminal::shell_word;
 
 use crate::config::{Config, ConfigError, Environment, Outline};
-use crate::telemetry::health::Probe;
+use crate::monitoring::health::Probe;
 
 mod check_config;
 mod daemon;

@@ -31,6 +31,7 @@ use self::ordering::OrderingThread;
 use self::sockets::{Sockets, bind};
 use crate::config::placement::{self, CoreId, Plan};
 use crate::config::{self, AdminServer, Config, Runtime};
+use crate::monitoring::{Monitor, health};
 use crate::runtime::ring_check::{self, RingUnavailable};
 use crate::runtime::{self, Executor};
 use crate::shard::clock::Clock;
@@ -38,9 +39,9 @@ use crate::shard::ordering::shutdown::{self, GracefulShutdown};
 use crate::shard::quorum::election_links;
 use crate::shard::quorum::server_login::QuorumAuth;
 use crate::shard::wiring::{Layout, Wiring};
+use crate::telemetry::announce;
 use crate::telemetry::audit_log::{self, AuditLog};
 use crate::telemetry::metrics::LogMetrics;
-use crate::telemetry::{Telemetry, announce, health};
 
 /// The reason why a server did not start, or ended by itself.
 #[derive(Debug)]
@@ -151,17 +152,17 @@ pub fn run(
     run_observed(config, stop, stopper, serving, drop)
 }
 
-/// Like [`run`], and passes the server's telemetry to `observe` before the data is loaded.
+/// Like [`run`], and passes the server's monitor to `observe` before the data is loaded.
 pub(super) fn run_observed(
     config: &Config,
     stop: &mpsc::Receiver<StopReason>,
     stopper: &mpsc::Sender<StopReason>,
     serving: &AtomicBool,
-    observe: impl FnOnce(Arc<Telemetry>),
+    observe: impl FnOnce(Arc<Monitor>),
 ) -> Result<(), RunError> {
-    let Prepared { config, plan, clock, metrics, shared, sockets, lock: _lock } = prepare(config)
+    let Prepared { config, plan, clock, metrics, monitor, sockets, lock: _lock } = prepare(config)
         .inspect_err(|_| config.audit_file.iter().for_each(|file| audit_log::tell_of_failed_start(file)))?;
-    observe(Arc::clone(&shared));
+    observe(Arc::clone(&monitor));
     let config = &config;
     let principal = config.keytab.as_ref().and_then(|keytab| keytab.principal.as_deref());
     let open = |path| AuditLog::open(path, principal, Arc::clone(&metrics));
@@ -169,8 +170,8 @@ pub(super) fn run_observed(
     let audit =
         audit.map_err(|source| RunError::Audit { path: config.audit_file.clone().unwrap_or_default(), source })?;
     let settings = audit.as_ref().map(|audit| audit.settings().clone());
-    settings.iter().for_each(|audit| shared.tell_audit_log(audit.clone()));
-    let parts = Parts { clock, metrics, shared, audit: settings };
+    settings.iter().for_each(|audit| drop(monitor.telemetry.audit.set(audit.clone())));
+    let parts = Parts { clock, metrics, monitor, audit: settings };
     let ended = load_and_serve(config, &plan, sockets, parts, (stop, stopper), serving);
     if let Some(log) = &audit {
         let was_serving = serving.load(atomic::Ordering::Acquire);
@@ -188,7 +189,7 @@ struct Prepared {
     plan: Plan,
     clock: Clock,
     metrics: Arc<LogMetrics>,
-    shared: Arc<Telemetry>,
+    monitor: Arc<Monitor>,
     sockets: Sockets,
     lock: Vec<File>,
 }
@@ -222,7 +223,7 @@ fn prepare(config: &Config) -> Result<Prepared, RunError> {
             .unwrap_or_default(),
     };
     let config = sockets.with_ports(config);
-    let shared = Arc::new(Telemetry::new(&config, plan.clients.len(), Arc::clone(&metrics)));
+    let monitor = Arc::new(Monitor::new(&config, plan.clients.len(), Arc::clone(&metrics)));
     config::create_data_dirs(&config).map_err(RunError::Start)?;
     let lock = lock(&config)?;
     if let Err(error) = config::note_log_dir(&config) {
@@ -231,7 +232,7 @@ fn prepare(config: &Config) -> Result<Prepared, RunError> {
     if let Err(error) = config::dynamic::back_up(&config) {
         tracing::warn!("Cannot back up zoo.cfg: {error}. A reconfiguration cannot be saved here either");
     }
-    Ok(Prepared { config, plan, clock, metrics, shared, sockets, lock })
+    Ok(Prepared { config, plan, clock, metrics, monitor, sockets, lock })
 }
 
 /// Says so if this is no production build.
@@ -254,8 +255,8 @@ fn load_and_serve(
     serving: &AtomicBool,
 ) -> Result<(), RunError> {
     // The ports open before the data is loaded, so that operators can see the progress meanwhile.
-    serve_http(config, &parts.shared, parts.clock)?;
-    if let Err(error) = health::socket::serve(&config.data_dir, Arc::clone(&parts.shared)) {
+    serve_http(config, &parts.monitor, parts.clock)?;
+    if let Err(error) = health::socket::serve(&config.data_dir, Arc::clone(&parts.monitor)) {
         tracing::warn!("`ringkeeper health` does not work with this server: {error}");
     }
     for hazard in config.hazards() {
@@ -304,7 +305,7 @@ fn choose_runtime(config: &Config, shards: usize) -> Result<Runtime, RunError> {
 struct Parts {
     clock: Clock,
     metrics: Arc<LogMetrics>,
-    shared: Arc<Telemetry>,
+    monitor: Arc<Monitor>,
     /// `None` without an audit log.
     audit: Option<cnxn::audit::Settings>,
 }
@@ -385,7 +386,7 @@ fn serve(
     plan: &Plan,
     Sockets { clients, secured, elections }: Sockets,
     mut recovery: Recovery,
-    Parts { clock, metrics, shared, audit }: Parts,
+    Parts { clock, metrics, monitor, audit }: Parts,
     (stop, stopper): (&mpsc::Receiver<StopReason>, &mpsc::Sender<StopReason>),
 ) -> Result<(), RunError> {
     let closing = Arc::new(GracefulShutdown::default());
@@ -406,16 +407,17 @@ fn serve(
     for ends in wiring.remote {
         let (number, name) = (ends.number(), format!("clients-{}", ends.number()));
         let executor = executor(plan.clients[number], name, CLIENT_RING_BYTES, CLIENTS_HELPER_THREADS, config);
-        let (config, settings, tree, shared) = (config.clone(), settings_of(number), tree.clone(), Arc::clone(&shared));
+        let (config, settings, tree, monitor) =
+            (config.clone(), settings_of(number), tree.clone(), Arc::clone(&monitor));
         start(executor, &plan.cores_if_unpinned, move || async move {
-            let _shard = ends.start(cnxns(&config, settings, tree), &shared, clock).await;
+            let _shard = ends.start(cnxns(&config, settings, tree), &monitor, clock).await;
             std::future::pending::<()>().await;
         })?;
     }
     // Otherwise, the tree would keep all its content of this moment as long as the server runs.
     drop(tree);
     let start_member =
-        |ensemble| member::start_shards((config, ensemble), plan, elections, login, (Arc::clone(&shared), clock));
+        |ensemble| member::start_shards((config, ensemble), plan, elections, login, (Arc::clone(&monitor), clock));
     let member = config.ensemble.as_ref().map(start_member).transpose()?;
     let ordering = OrderingThread {
         config: config.clone(),
@@ -424,7 +426,7 @@ fn serve(
         ends: wiring.ordering,
         member,
         recovery,
-        shared,
+        monitor,
         metrics,
         clock,
         fatal: stopper.clone(),

@@ -11,6 +11,7 @@ use ringkeeper_core::node::ordering::OrderingState;
 use ringkeeper_core::node::upkeep::RecoveredFiles;
 
 use crate::config::Config;
+use crate::monitoring::Monitor;
 use crate::runtime;
 use crate::shard::clock::Clock;
 use crate::shard::disk::Disk;
@@ -21,7 +22,6 @@ use crate::shard::ordering::shutdown::{self, GracefulShutdown};
 use crate::shard::quorum::link_owner::{LinkOwner, LinkedServer};
 use crate::shard::quorum::{Member, join};
 use crate::shard::wiring::{OrderingEnds, UnstartedShard};
-use crate::telemetry::Telemetry;
 use crate::telemetry::metrics::LogMetrics;
 
 /// What the drivers are made of.
@@ -31,7 +31,7 @@ pub struct Parts {
     /// The files that the start has found.
     pub found: RecoveredFiles,
     pub ends: OrderingEnds,
-    pub questions: Arc<Telemetry>,
+    pub monitor: Arc<Monitor>,
     pub metrics: Arc<LogMetrics>,
     pub clock: Clock,
     /// Ends the process.
@@ -48,12 +48,12 @@ pub struct Assembly {
 impl Parts {
     /// `cnxns` makes the connections of the local client shard from its number.
     pub async fn connect(self, config: &Config, cnxns: impl FnOnce(usize) -> Cnxns) -> Assembly {
-        let Parts { ordering, disk, found, ends, questions, metrics, clock, fatal } = self;
+        let Parts { ordering, disk, found, ends, monitor, metrics, clock, fatal } = self;
         let requests = Rc::new(RequestQueue::new(ordering, clock));
         let recent = ends.recent.clone();
-        let (downlinks, local) = ends.connect(&requests, cnxns, &questions).await;
+        let (downlinks, local) = ends.connect(&requests, cnxns, &monitor).await;
         let ordering_shard =
-            Rc::new(OrderingShard::new(requests, disk, downlinks, recent, config, metrics, questions, fatal));
+            Rc::new(OrderingShard::new(requests, disk, downlinks, recent, config, metrics, &monitor, fatal));
         let upkeep = Rc::new(Upkeep::new(Rc::clone(&ordering_shard), config, found));
         Assembly { server: Rc::new(LinkedServer { ordering_shard, upkeep }), local }
     }

@@ -9,6 +9,7 @@ mod read_quota;
 pub mod stream;
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -34,6 +35,8 @@ use self::handshakes::{Failure, Security};
 use self::inbox::Inbox;
 use self::read_quota::{ReadQuota, ReadTicket};
 use self::stream::ClientStream;
+use crate::control::{ClientQuery, InProcessClient};
+use crate::monitoring::Monitor;
 use crate::process::limits::{self, ACCEPT_PAUSE};
 use crate::runtime::{self, ListeningSocket, Rounds, TcpStream};
 use crate::shard::clock::Clock;
@@ -42,7 +45,6 @@ use crate::shard::mesh::{Notify, Outbox, Queue};
 use crate::shard::ordering::request_queue::RequestQueue;
 use crate::shard::secured::Stream;
 use crate::shard::tls_setup::follow_stores;
-use crate::telemetry::{InProcessClient, ShardTelemetry};
 
 /// Interval of [`Cnxns::tick`], in ms. Touches of sessions wait at most this long before they are sent on.
 pub const TICK_MS: u64 = 100;
@@ -84,7 +86,11 @@ pub struct ClientShard {
     /// Whether a connection was served since the last message from another core. If so, the shard stays awake.
     was_active: Cell<bool>,
     clock: Clock,
-    admin: Rc<ShardTelemetry>,
+    monitor: Arc<Monitor>,
+    /// Its index among the client shards.
+    number: usize,
+    /// Operators' queries that need further steps, oldest first.
+    queries: RefCell<VecDeque<ClientQuery>>,
     slow_words: Queue<PendingCommand>,
     /// Tokens for the task `logins`.
     tickets: Queue<Ticket>,
@@ -112,9 +118,10 @@ impl ClientShard {
         uplink: Uplink,
         presence: Arc<ShardLoad>,
         clock: Clock,
-        admin: Rc<ShardTelemetry>,
+        monitor: &Arc<Monitor>,
+        number: usize,
     ) -> ClientShard {
-        let security = admin.client_tls().map(|tls| Rc::new(Security::new(tls)));
+        let security = monitor.config.client_tls.as_ref().map(|tls| Rc::new(Security::new(tls)));
         ClientShard {
             cnxns: RefCell::new(cnxns),
             wakers: RefCell::default(),
@@ -122,7 +129,9 @@ impl ClientShard {
             presence,
             was_active: Cell::new(false),
             clock,
-            admin,
+            monitor: Arc::clone(monitor),
+            number,
+            queries: RefCell::default(),
             slow_words: Queue::default(),
             tickets: Queue::default(),
             inbox: RefCell::default(),
@@ -194,7 +203,7 @@ impl ClientShard {
             }
             if matches!(message, ToClients::Serving(_)) {
                 // Health checks tell it from now on, not from the next tick.
-                self.admin.tick(&mut cnxns);
+                self.report(&mut cnxns);
             }
         }
         self.hand_on(None);
@@ -220,7 +229,7 @@ impl ClientShard {
         if let Some(secured) = secured {
             runtime::spawn(Rc::clone(self).accept(Rc::default(), secured, Rc::clone(&distributor), Protocol::Tls));
         }
-        if let Some(tls) = self.admin.client_tls() {
+        if let Some(tls) = self.monitor.config.client_tls.as_ref() {
             let source = Arc::clone(&tls.source);
             let names = ["Key store and trust store", "The revocation lists"];
             runtime::spawn(follow_stores(move || source.refresh(), tls.revocation.clone(), names));
@@ -237,7 +246,7 @@ impl ClientShard {
             before.close();
         }
         if let Some(socket) = socket.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            let takes_tls = self.admin.client_tls().is_some_and(|tls| tls.on_client_port);
+            let takes_tls = self.monitor.config.client_tls.as_ref().is_some_and(|tls| tls.on_client_port);
             let protocol = if takes_tls { Protocol::Either } else { Protocol::Plain };
             let open = Rc::clone(port.insert(Rc::default()));
             runtime::spawn(Rc::clone(self).accept(open, socket, Rc::clone(distributor), protocol));
@@ -277,20 +286,28 @@ impl ClientShard {
             // An old version keeps memory.
             self.catch_up(self.presence.take_newest());
             self.cnxns.borrow_mut().tick(self.clock.now());
-            self.admin.tick(&mut self.cnxns.borrow_mut());
+            self.report(&mut self.cnxns.borrow_mut());
             self.hand_on(None);
-            self.admin.take_inner_clients().into_iter().for_each(|client| self.attend_inner(client));
+            if self.number == 0 {
+                self.monitor.control.take_inner_clients().into_iter().for_each(|client| self.attend_inner(client));
+            }
         }
+    }
+
+    /// Records the metrics of this shard, and runs the queries to it.
+    fn report(&self, cnxns: &mut Cnxns) {
+        self.monitor.telemetry.clients_ticked(self.number, cnxns);
+        self.queries.borrow_mut().extend(self.monitor.control.serve_clients(self.number, cnxns));
     }
 
     /// Answers four-letter words that read files or need other shards, one after the other. Never returns.
     async fn answer_slow_words(self: Rc<Self>) {
         loop {
             let asked = self.slow_words.next().await;
-            self.admin.tick(&mut self.cnxns.borrow_mut());
-            let work = self.admin.work_out(asked.word, self.clock.now(), self.clock.wall());
-            let text = runtime::blocking(work).await;
-            self.cnxns.borrow_mut().answer_text(asked.cnxn, &text);
+            self.report(&mut self.cnxns.borrow_mut());
+            let (monitor, number, now, wall) = (self.monitor.clone(), self.number, self.clock.now(), self.clock.wall());
+            let text = runtime::blocking(move || monitor.slow_word(asked.word, number, now, wall)).await;
+            self.cnxns.borrow_mut().answer_text(asked.cnxn, text.as_bytes());
             self.hand_on(None);
         }
     }
@@ -302,7 +319,7 @@ impl ClientShard {
             self.more.notified().await;
             while self.has_more() {
                 self.cnxns.borrow_mut().do_some();
-                self.admin.do_some(&self.cnxns.borrow());
+                self.queries.borrow_mut().pop_front_if(|query| query(&mut self.cnxns.borrow_mut()));
                 self.hand_on(None);
                 self.rounds.pass().await;
             }
@@ -322,7 +339,7 @@ impl ClientShard {
     }
 
     fn has_more(&self) -> bool {
-        self.cnxns.borrow().has_more() || self.admin.has_more()
+        self.cnxns.borrow().has_more() || !self.queries.borrow().is_empty()
     }
 
     /// Applies the state that was committed while the shard was dormant.
@@ -341,10 +358,10 @@ impl ClientShard {
             return;
         };
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-        let ticket = match self.admin.limits().admit(peer.ip()) {
+        let ticket = match self.monitor.control.limits.admit(peer.ip()) {
             Ok(ticket) => ticket,
             Err(refusal) => {
-                self.admin.limits().log_refusal(&refusal);
+                self.monitor.control.limits.log_refusal(&refusal);
                 return;
             }
         };
@@ -412,12 +429,12 @@ impl ClientShard {
     fn attend_inner(self: &Rc<Self>, client: InProcessClient) {
         let place = ConnectionGuard::new(&self.presence);
         let peer = SocketAddr::new(client.ip, 0);
-        match self.admin.limits().admit(peer.ip()) {
+        match self.monitor.control.limits.admit(peer.ip()) {
             Ok(ticket) => {
                 let id = self.cnxns.borrow_mut().accept(self.clock.now(), peer);
                 self.serve_to_the_end(ClientStream::Inner(client), id, peer, (ticket, place));
             }
-            Err(refusal) => self.admin.limits().log_refusal(&refusal),
+            Err(refusal) => self.monitor.control.limits.log_refusal(&refusal),
         }
     }
 
@@ -495,8 +512,8 @@ impl ClientShard {
         let texts = self.cnxns.borrow_mut().take_texts();
         for asked in texts {
             if asked.word.is_quick() {
-                let text = self.admin.answer(&asked, &self.cnxns.borrow());
-                self.cnxns.borrow_mut().answer_text(asked.cnxn, &text);
+                let text = self.monitor.quick_word(&asked, self.number, &self.cnxns.borrow());
+                self.cnxns.borrow_mut().answer_text(asked.cnxn, text.as_bytes());
             } else {
                 self.slow_words.push(asked);
             }
@@ -704,8 +721,6 @@ mod tests {
     use self::distributor::Recipient;
     use super::*;
     use crate::config::{Config, Runtime};
-    use crate::telemetry::Telemetry;
-    use crate::telemetry::metrics::LogMetrics;
 
     /// The client shard of an idle server, which accepts connections itself.
     fn shard() -> (Rc<ClientShard>, Distributor) {
@@ -723,8 +738,8 @@ mod tests {
         let pipeline = Pipeline::new(data_tree, sessions, Rules::default(), config.containers, true, clock.now());
         let ordering = OrderingState::new(Engine::Standalone(Box::new(pipeline)), Log::new(SegmentLink::default(), 1));
         let uplink = outbox.map_or_else(|| Uplink::Local(Rc::new(RequestQueue::new(ordering, clock))), Uplink::Remote);
-        let admin = ShardTelemetry::new(Arc::new(Telemetry::new(&config, 1, Arc::new(LogMetrics::default()))), 0);
-        Rc::new(ClientShard::new(cnxns, uplink, presence, clock, Rc::new(admin)))
+        let monitor = Arc::new(Monitor::new(&config, 1, Arc::default()));
+        Rc::new(ClientShard::new(cnxns, uplink, presence, clock, &monitor, 0))
     }
 
     /// Each message costs both cores some time, and may have to wake the other one.

@@ -40,6 +40,9 @@ use ringkeeper_core::zab::quorum::HostPort;
 use self::remote_shard::RemoteShard;
 use self::request_queue::RequestQueue;
 use crate::config::Config;
+use crate::control::{Control, OrderingView};
+use crate::gossip::Gossip;
+use crate::monitoring::Monitor;
 use crate::runtime::{self, AdaptiveAffinity, ListeningSocket, Rounds};
 use crate::shard::client::{ClientShard, ToClients};
 use crate::shard::clock::Clock;
@@ -47,8 +50,7 @@ use crate::shard::disk::{Disk, Flush};
 use crate::shard::mesh::{Notify, Queue};
 use crate::shard::test_hook::{DriverEvent, TestHook};
 use crate::telemetry::metrics::LogMetrics;
-use crate::telemetry::notices::Notices;
-use crate::telemetry::{ORDER_TICK_MS, Telemetry};
+use crate::telemetry::{ORDER_TICK_MS, Shard, Telemetry};
 
 /// Time between two searches for expired sessions.
 const TICK_MS: u64 = ORDER_TICK_MS;
@@ -85,7 +87,9 @@ pub struct OrderingShard {
     rounds: Rounds,
     flush_warning: Duration,
     metrics: Arc<LogMetrics>,
-    questions: Arc<Telemetry>,
+    telemetry: Arc<Telemetry>,
+    control: Arc<Control>,
+    pub gossip: Arc<Gossip>,
     failed: Cell<bool>,
     /// When the transactions that wait for a flush were appended: the last transaction of each turn, with its time.
     appended: RefCell<VecDeque<(Zxid, Instant)>>,
@@ -111,7 +115,7 @@ impl OrderingShard {
         recent: SharedRecent,
         config: &Config,
         metrics: Arc<LogMetrics>,
-        questions: Arc<Telemetry>,
+        monitor: &Monitor,
         fatal: Box<dyn Fn(String)>,
     ) -> OrderingShard {
         if let Engine::Standalone(pipeline) = &requests.ordering.borrow().engine {
@@ -132,7 +136,9 @@ impl OrderingShard {
             rounds: Rounds::default(),
             flush_warning: config.log.flush_warning_threshold,
             metrics,
-            questions,
+            telemetry: Arc::clone(&monitor.telemetry),
+            control: Arc::clone(&monitor.control),
+            gossip: Arc::clone(&monitor.gossip),
             failed: Cell::new(false),
             appended: RefCell::default(),
             fatal,
@@ -187,7 +193,7 @@ impl OrderingShard {
     pub fn happened(self: &Rc<Self>, events: impl IntoIterator<Item = Event>) {
         let events = events.into_iter().inspect(|event| {
             if let Event::LinkLost(link, why) = event {
-                self.questions.journal().link_ended(*link, why);
+                self.telemetry.journal.link_ended(*link, why);
             }
         });
         self.ordering.borrow_mut().happened(self.clock.now(), self.clock.wall(), events);
@@ -199,7 +205,7 @@ impl OrderingShard {
         if let Report::Elected(elected) = &report {
             self.test_hook.tell(DriverEvent::Elected(elected));
             let takes_part = elected.state != ServerState::Observing;
-            self.questions.elected(elected.vote.leader, takes_part.then_some(elected.took_ms));
+            self.telemetry.elected(elected.vote.leader, takes_part.then_some(elected.took_ms));
         }
         self.happened([report.into()]);
     }
@@ -227,12 +233,12 @@ impl OrderingShard {
     /// Does the regular work, such as ending expired sessions. Never ends.
     pub(super) async fn tick(self: Rc<Self>) {
         loop {
-            self.questions.ordering_beats();
+            self.telemetry.beat(Shard::Ordering);
             runtime::sleep(Duration::from_millis(TICK_MS)).await;
             self.ticked.notify();
             self.affinity.borrow_mut().iter_mut().for_each(AdaptiveAffinity::look);
             let now = self.clock.now();
-            if self.questions.take_ensemble_reset() {
+            if self.control.take_reset() {
                 self.requests.turns.take();
                 match &mut self.ordering.borrow_mut().engine {
                     Engine::Standalone(pipeline) => pipeline.reset_metrics(),
@@ -240,16 +246,9 @@ impl OrderingShard {
                 }
             }
             self.metrics.tell_turns(&mut self.requests.turns.borrow_mut(), now);
-            match &self.ordering.borrow().engine {
-                Engine::Standalone(pipeline) => {
-                    let state = (pipeline.head(), pipeline.committed());
-                    self.questions.answer_for_order(now, state, Some(pipeline), None);
-                }
-                Engine::Ensemble(peer) => {
-                    if let Some(state) = peer.state() {
-                        self.questions.answer_for_order(now, state, peer.pipeline(), Some(peer));
-                    }
-                }
+            if let Some(view) = OrderingView::of(&self.ordering.borrow().engine, now) {
+                self.telemetry.ordering_ticked(now, view.pipeline, view.peer);
+                self.control.serve_ordering(&view);
             }
             let (now, wall) = (self.clock.now(), self.clock.wall());
             let Some(expired) = self.ordering.borrow_mut().tick(now, wall) else { continue };
@@ -305,27 +304,23 @@ impl OrderingShard {
 
     /// Reports a new connection of the learner port, for operators.
     pub fn learner_connected(&self, link: LearnerLinkId, remote: String) {
-        self.questions.learner_connected(link, remote, self.clock.wall());
+        self.telemetry.learner_connected(link, remote, self.clock.wall());
     }
 
     /// Reports how many packets wait to be sent over a connection of the learner port.
     pub fn learner_queue(&self, link: LearnerLinkId, packets: usize) {
-        self.questions.learner_queue(link, packets);
+        self.telemetry.learner_queue(link, packets);
     }
 
     /// Reports how long a packet waited until it was sent over a connection of the learner port.
     pub fn learner_waited(&self, link: LearnerLinkId, waited: Duration) {
-        self.questions.learner_waited(link, waited);
-    }
-
-    /// The notices for and from the other members of the ensemble.
-    pub fn notices(&self) -> &Notices {
-        self.questions.notices()
+        self.telemetry.learner_waited(link, waited);
     }
 
     /// Reports the end of a connection of the learner port.
     pub fn learner_gone(&self, link: LearnerLinkId) {
-        self.questions.learner_gone(link);
+        self.telemetry.learner_gone(link);
+        self.gossip.forget(link);
     }
 
     /// Ends the process. Nothing is acknowledged any more.
@@ -348,7 +343,7 @@ impl OrderingShard {
                 Action::Backfill(backlog) => self.recent.lock().backfill(*backlog),
                 Action::Answer(cnxn, answer) => self.tell(cnxn, answer),
                 Action::Close(link, why) => {
-                    self.questions.journal().link_ended(link, &why);
+                    self.telemetry.journal.link_ended(link, &why);
                     self.ensemble_actions.push(Action::Close(link, why));
                 }
                 action => self.ensemble_actions.push(action),
@@ -400,7 +395,7 @@ impl OrderingShard {
                 appended.pop_front();
             }
         }
-        self.questions.activity().logged(&batch.bytes, batch.records);
+        self.telemetry.activity.logged(&batch.bytes, batch.records);
         let flush = self.disk.begin(&mut batch);
         let shard = Rc::clone(self);
         runtime::spawn(async move { shard.flush(batch, flush, begin, since).await });
@@ -448,7 +443,7 @@ impl OrderingShard {
         }
         let took = end - begin;
         self.metrics.flushed(batch.records, written as u64, took);
-        self.questions.journal().flushed(batch.last_zxid, batch.records, took);
+        self.telemetry.journal.flushed(batch.last_zxid, batch.records, took);
         since.into_iter().for_each(|since| self.metrics.durable_after(end - since));
         if took > self.flush_warning {
             self.metrics.slow_flush();

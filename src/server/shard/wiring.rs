@@ -13,6 +13,7 @@ use ringkeeper_core::request::messages::OrderingRequest;
 use ringkeeper_core::request::recent_changes::SharedRecent;
 use ringkeeper_security::gssapi;
 
+use crate::monitoring::Monitor;
 use crate::runtime::{self, ListeningSocket, Receiver, Sender};
 use crate::shard::client::distributor::{Distributor, NewCnxn, Recipient, ShardLoad};
 use crate::shard::client::logins;
@@ -22,7 +23,6 @@ use crate::shard::mesh::{self, CHANNEL_MESSAGES_MAX, Outbox};
 use crate::shard::ordering::Downlink;
 use crate::shard::ordering::remote_shard::RemoteShard;
 use crate::shard::ordering::request_queue::RequestQueue;
-use crate::telemetry::{ShardTelemetry, Telemetry};
 
 /// The client shards of a server, which have the numbers from 0 on.
 pub struct Layout {
@@ -131,11 +131,11 @@ impl OrderingEnds {
         self,
         requests: &Rc<RequestQueue>,
         cnxns: impl FnOnce(usize) -> Cnxns,
-        questions: &Arc<Telemetry>,
+        monitor: &Arc<Monitor>,
     ) -> (Vec<Downlink>, Option<UnstartedShard>) {
         let local = self.local.map(|access| {
             let uplink = Uplink::Local(Rc::clone(requests));
-            UnstartedShard::new(cnxns(access.number), uplink, access, questions, requests.clock)
+            UnstartedShard::new(cnxns(access.number), uplink, access, monitor, requests.clock)
         });
         let mut downlinks = Vec::new();
         for ends in self.to_clients {
@@ -159,9 +159,9 @@ impl RemoteEnds {
     }
 
     /// Starts the client shard on this core, and waits until it is connected to the other shards.
-    pub async fn start(self, cnxns: Cnxns, questions: &Arc<Telemetry>, clock: Clock) -> Rc<ClientShard> {
+    pub async fn start(self, cnxns: Cnxns, monitor: &Arc<Monitor>, clock: Clock) -> Rc<ClientShard> {
         let uplink = Uplink::Remote(outbox(self.asks).await);
-        let unstarted = UnstartedShard::new(cnxns, uplink, self.access, questions, clock);
+        let unstarted = UnstartedShard::new(cnxns, uplink, self.access, monitor, clock);
         let (shard, taker) = (Rc::clone(&unstarted.shard), Rc::clone(&unstarted.shard));
         runtime::spawn(mesh::pump_in(self.messages.connect().await, move |message| taker.take_remote(&message)));
         unstarted.start().await;
@@ -170,16 +170,10 @@ impl RemoteEnds {
 }
 
 impl UnstartedShard {
-    fn new(
-        mut cnxns: Cnxns,
-        uplink: Uplink,
-        access: Access,
-        questions: &Arc<Telemetry>,
-        clock: Clock,
-    ) -> UnstartedShard {
+    fn new(mut cnxns: Cnxns, uplink: Uplink, access: Access, monitor: &Arc<Monitor>, clock: Clock) -> UnstartedShard {
         cnxns.replay_from(access.recent.clone());
-        let admin = Rc::new(ShardTelemetry::new(Arc::clone(questions), access.number));
-        let shard = Rc::new(ClientShard::new(cnxns, uplink, Arc::clone(&access.presence), clock, admin));
+        let shard =
+            Rc::new(ClientShard::new(cnxns, uplink, Arc::clone(&access.presence), clock, monitor, access.number));
         UnstartedShard { shard, access }
     }
 

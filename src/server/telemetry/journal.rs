@@ -25,13 +25,12 @@ use ringkeeper_storage::journal::{self, Event, Filter, Found, Kind};
 use self::latency::Span;
 use self::log_tap::LogTap;
 use self::recorder::{Inbox, Recorder};
-use super::members::Problem;
-use super::{Subject, Telemetry, locked};
+use super::{Telemetry, locked};
 use crate::config::Config;
 
 /// Time between two writes. After a crash of the process, as much is missing.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
-/// Writes between two checks for limits, and for the problems of a standalone server.
+/// Writes between two checks for limits.
 const CHECK_INTERVAL: u64 = 5;
 /// Shorter flushes are not worth a note: they explain no slow request.
 const FLUSH_NOTED: Duration = Duration::from_millis(5);
@@ -55,7 +54,7 @@ pub struct Journal {
     reading: Mutex<()>,
 }
 
-fn wall_ms() -> i64 {
+pub(crate) fn wall_ms() -> i64 {
     UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as i64)
 }
 
@@ -125,13 +124,14 @@ impl Journal {
     }
 
     /// Records the problems that have begun or ended. Only a leader knows the `common` ones.
-    pub(super) fn problems(&self, own: &[Problem], common: Option<&[Problem]>) {
-        let texts = |problems: &[Problem]| problems.iter().map(|problem| problem.what.clone()).collect();
-        locked(&self.recorder).problems(wall_ms(), texts(own), common.map(texts));
+    pub(crate) fn problems(&self, own: Vec<String>, common: Option<Vec<String>>) {
+        if self.tap.get().is_some() {
+            locked(&self.recorder).problems(wall_ms(), own, common);
+        }
     }
 
     /// Stores the events that other members have sent. Returns the newest own ones, up to so many bytes.
-    pub(super) fn exchange(&self, received: Vec<(ServerId, Vec<Event>)>, serves: bool, bytes_max: usize) -> Vec<Event> {
+    pub(crate) fn exchange(&self, received: Vec<(ServerId, Vec<Event>)>, serves: bool, bytes_max: usize) -> Vec<Event> {
         if self.tap.get().is_none() {
             return Vec::new();
         }
@@ -208,10 +208,6 @@ fn earlier_events(dir: &Path) -> Vec<Event> {
 }
 
 impl Telemetry {
-    pub fn journal(&self) -> &Journal {
-        &self.journal
-    }
-
     /// Starts the thread that writes the journal, until the process ends. A process without a [`LogTap`], such as a
     /// trial, keeps no journal.
     pub(crate) fn keep_journal(self: &Arc<Telemetry>) -> io::Result<()> {
@@ -244,10 +240,5 @@ impl Telemetry {
             waits = [waits[0] + counters.slowed, waits[1] + counters.throttle_waits];
         }
         locked(&self.journal.recorder).waits(wall_ms(), waits);
-        // The thread for notices does this in an ensemble.
-        if self.config.ensemble.is_none() {
-            let problems = self.own_problems(&self.ask(Subject::Order).order(), &self.total(0), &self.disks());
-            self.journal.problems(&problems, None);
-        }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use ringkeeper_core::cnxn::Latency;
+use ringkeeper_core::cnxn::{Latency, Summary};
 use ringkeeper_core::request::results::CommitBatch;
 use ringkeeper_core::types::{Instant, WallMs};
 use ringkeeper_storage::recovery::RecoveryTimes;
@@ -69,6 +69,19 @@ impl BatchCounters {
     pub fn ordered_in(&mut self, took: Duration) {
         self.order_us.add(us(took));
     }
+}
+
+/// Metrics of the AdminServer's commands `snapshot` and `restore`.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct BackupCounts {
+    /// Snapshots that were requested too soon after the last one.
+    pub snapshots_limited: u64,
+    /// Restores that were requested too soon after the last one.
+    pub restores_limited: u64,
+    /// Restores that failed.
+    pub restore_errors: u64,
+    /// How long restores took, in ms.
+    pub restore_ms: Summary,
 }
 
 /// A reading of [`LogMetrics`]. Counters begin at the start or `srst`.

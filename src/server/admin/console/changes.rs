@@ -1,7 +1,7 @@
 //! Changes of znodes, if `ringkeeper.consoleWrites` allows them.
 //!
 //! A change needs credentials that the server can verify, and a CSRF token ([`super::tokens`]). It is then a write of
-//! an in-process client ([`crate::telemetry::InProcessClient`]).
+//! an in-process client ([`crate::control::InProcessClient`]).
 
 use std::io::Read as _;
 
@@ -16,7 +16,7 @@ use super::guard::Viewer;
 use super::{ApiResult, Console, Refusal, acls, parameter, path_of};
 use crate::admin::commands::object;
 use crate::admin::http::{HttpRequest as Request, Upload};
-use crate::telemetry::inner_client::{NoReply, Write};
+use crate::control::inner_client::{NoReply, Write};
 
 /// Bytes of data that a browser can send. `jute.maxbuffer` may allow less.
 const DATA_BYTES_MAX: usize = 4 << 20;
@@ -62,7 +62,7 @@ impl Change {
 impl Console {
     /// Whether the viewer can change this znode as far as logins are concerned. `None` if the console only reads.
     pub(super) fn may_change(&self, viewer: &Viewer, tree: &Tree, path: &str) -> Option<bool> {
-        let console = self.telemetry.config.admin_server.as_ref()?.console.as_ref()?;
+        let console = self.config.admin_server.as_ref()?.console.as_ref()?;
         console.writes.then(|| viewer.is_known(console.login.as_deref(), tree, path))
     }
 
@@ -112,12 +112,12 @@ impl Console {
                 (acls::set_acl(viewer, path, tree.get(path), version(asked)?, &data(upload)?, is_sure)?, 1)
             }
         };
-        let bytes_max = self.telemetry.config.max_buffer_bytes as usize;
+        let bytes_max = self.config.max_buffer_bytes as usize;
         if write.bytes() > bytes_max {
             let why = format!("This request has {} bytes. jute.maxbuffer allows {bytes_max}.", write.bytes());
             return Err(Refusal(413, why));
         }
-        match self.telemetry.write(asked.client.ip, viewer.logins(), &write) {
+        match self.control.write(asked.client.ip, viewer.logins(), &write) {
             Ok(reply) if reply.err == ErrorCode::Ok.code() => {
                 Ok(object(json!({"path": path, "zxid": reply.zxid.to_string(), "znodes": count})))
             }

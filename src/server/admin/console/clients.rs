@@ -16,16 +16,14 @@ use super::guard::Viewer;
 use super::{ApiResult, Console, Refusal, parameter, path_of};
 use crate::admin::commands::object;
 use crate::admin::http::HttpRequest as Request;
+use crate::control::QueryError;
+use crate::control::lists::{DETAILS_MAX, LISTED_MAX, ListedConnection};
+use crate::monitoring::mntr::rounded;
 use crate::telemetry::activity::session_id;
-use crate::telemetry::lists::{DETAILS_MAX, LISTED_PER_TICK, ListedConnection, SessionDetails};
 use crate::telemetry::locked;
-use crate::telemetry::monitor::rounded;
-use crate::telemetry::queries::{Part, Subject};
 
 /// Sessions on a page.
 const PAGE: usize = 100;
-/// More sessions or connections than these are left out, and the answer says so.
-const LISTED_MAX: usize = 200_000;
 /// How long a list is used again.
 const LIST_AGE_MAX: Duration = Duration::from_secs(2);
 
@@ -71,42 +69,16 @@ struct Connection {
 
 impl Console {
     /// All sessions of the ensemble.
-    fn all_sessions(&self, now: Instant) -> Arc<Vec<Row>> {
+    fn all_sessions(&self, now: Instant) -> Result<Arc<Vec<Row>>, QueryError> {
         let list = &self.sessions.0;
         if let Some((made, rows)) = &*locked(list)
             && made.elapsed() < LIST_AGE_MAX
         {
-            return Arc::clone(rows);
+            return Ok(Arc::clone(rows));
         }
-        let mut connections = BTreeMap::new();
-        for shard in 0..self.telemetry.reports.len() {
-            for from in (0..LISTED_MAX).step_by(LISTED_PER_TICK) {
-                let part = self
-                    .telemetry
-                    .ask_of(shard..shard + 1, &Subject::SomeConnections(from))
-                    .collect()
-                    .into_iter()
-                    .next();
-                let Some(Part::SomeConnections(named)) = part else { break };
-                let is_last = named.len() < LISTED_PER_TICK;
-                connections.extend(named.into_iter().map(|named| (named.info.session, named)));
-                if is_last {
-                    break;
-                }
-            }
-        }
-        let mut sessions = Vec::new();
-        let mut from = SessionId(i64::MIN);
-        while sessions.len() < LISTED_MAX {
-            let part = self.telemetry.ask(Subject::SomeSessions(from)).collect().into_iter().next();
-            let Some(Part::SomeSessions(some)) = part else { break };
-            let is_last = some.len() < LISTED_PER_TICK;
-            from = some.last().map_or(from, |(id, ..)| SessionId(id.0.saturating_add(1)));
-            sessions.extend(some);
-            if is_last {
-                break;
-            }
-        }
+        let connections = self.control.list_connections()?.into_iter();
+        let connections: BTreeMap<_, _> = connections.map(|listed| (listed.info.session, listed)).collect();
+        let mut sessions = self.control.list_sessions()?;
         // Only the connection of a local session shows that it exists.
         let known: std::collections::BTreeSet<SessionId> = sessions.iter().map(|(id, ..)| *id).collect();
         let local = connections.values().filter(|named| named.info.timeout_ms.is_some());
@@ -120,7 +92,7 @@ impl Console {
         };
         let rows = Arc::new(sessions.into_iter().map(row).collect::<Vec<_>>());
         *locked(list) = Some((std::time::Instant::now(), Arc::clone(&rows)));
-        rows
+        Ok(rows)
     }
 
     /// A page of sessions: `sort` names a column, with `-` before it the largest come first; `filter` is a part of the
@@ -129,7 +101,7 @@ impl Console {
         let from =
             parameter(asked, "from").map_or(Ok(0), str::parse).map_err(|_| Refusal::bad("from must be a number"))?;
         let filter = parameter(asked, "filter").unwrap_or_default().to_ascii_lowercase();
-        let all = self.all_sessions(now);
+        let all = self.all_sessions(now)?;
         let mut rows: Vec<&Row> = all.iter().filter(|row| row.matches(&filter)).collect();
         let sort = parameter(asked, "sort").unwrap_or_default();
         let (column, is_descending) = match sort.strip_prefix('-') {
@@ -142,7 +114,7 @@ impl Console {
             rows.reverse();
         }
         let page: Vec<&Row> = rows.iter().skip(from).take(PAGE).copied().collect();
-        let page = self.rows_json(&page);
+        let page = self.rows_json(&page)?;
         Ok(object(json!({
             "sessions": all.len(),
             "here": all.iter().filter(|row| row.connection.is_some()).count(),
@@ -155,9 +127,9 @@ impl Console {
     }
 
     /// The rows, also with the addresses of clients that are connected to other servers. Blocks.
-    fn rows_json(&self, rows: &[&Row]) -> Vec<Value> {
+    fn rows_json(&self, rows: &[&Row]) -> Result<Vec<Value>, QueryError> {
         let elsewhere = rows.iter().filter(|row| row.connection.is_none()).map(|row| row.session);
-        let clients = self.telemetry.clients_of(&elsewhere.collect::<Vec<_>>());
+        let clients = self.monitor.clients_of(&elsewhere.collect::<Vec<_>>())?;
         let json = |row: &&Row| {
             let mut json = row.json();
             if let Some((Some(server), address)) = clients.get(&row.session).filter(|_| row.connection.is_none()) {
@@ -166,27 +138,21 @@ impl Console {
             }
             json
         };
-        rows.iter().map(json).collect()
+        Ok(rows.iter().map(json).collect())
     }
 
     /// One session with its ephemerals and watches.
     pub(super) fn told_session(&self, viewer: &Viewer, asked: &Request, now: Instant) -> ApiResult {
         let id = parameter(asked, "id").and_then(session_id);
         let id = id.ok_or_else(|| Refusal::bad("id must be a number such as 0x1f"))?;
-        let all = self.all_sessions(now);
+        let all = self.all_sessions(now)?;
         let Some(row) = all.iter().find(|row| row.session == id) else {
             return Err(Refusal(404, format!("There is no session {id}. It may have ended.")));
         };
-        let mut held = SessionDetails::default();
-        for part in self.telemetry.ask(Subject::SessionDetails(id)).collect() {
-            if let Part::SessionDetails(part) = part {
-                held.ephemerals.extend(part.ephemerals);
-                held.watches.extend(part.watches);
-            }
-        }
+        let held = self.control.session_details(id)?;
         let tree = self.tree()?;
         let shown = |path: &str| viewer.visible(&tree, path);
-        let mut told = object(self.rows_json(&[row]).remove(0));
+        let mut told = object(self.rows_json(&[row])?.remove(0));
         told.insert("ephemeral_paths".into(), held.ephemerals.iter().map(|path| json!(shown(path))).collect());
         let watches = held
             .watches
@@ -202,8 +168,8 @@ impl Console {
         let path = path_of(asked)?;
         let tree = self.tree()?;
         viewer.check_known(&tree, path)?;
-        let watchers = self.telemetry.ask(Subject::Watchers(path.into())).addresses();
-        let sessions = watchers.into_iter();
+        let watched = path.to_owned();
+        let sessions = self.control.addresses(move |cnxns| cnxns.watchers(&watched, DETAILS_MAX))?.into_iter();
         let sessions = sessions.map(|(session, ip)| json!({"session": session.to_string(), "address": ip.to_string()}));
         let sessions: Vec<Value> = sessions.collect();
         Ok(object(json!({"path": path, "sessions": sessions, "told_at_most": DETAILS_MAX})))

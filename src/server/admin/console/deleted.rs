@@ -219,9 +219,8 @@ impl Console {
     /// The znodes that were deleted when this one was last deleted, by path.
     fn deleted(&self, path: &str, until: Zxid) -> Result<BTreeMap<String, SavedZnode>, Refusal> {
         let began = Timer::now();
-        let log_dir = self.telemetry.config.log_dir();
-        let snapshots =
-            snapshot::list(&self.telemetry.config.snapshot_dir()).map_err(|error| Refusal(500, error.to_string()))?;
+        let log_dir = self.config.log_dir();
+        let snapshots = snapshot::list(&self.config.snapshot_dir()).map_err(|error| Refusal(500, error.to_string()))?;
         // The newest first. Without any, the log has everything.
         let starts = snapshots.iter().map(Some).chain(snapshots.is_empty().then_some(None));
         let mut found = None;

@@ -14,9 +14,9 @@ use super::queue::parse_turn;
 use super::{ApiResult, Console, Refusal, answer_json, parameter, path_of};
 use crate::admin::commands::object;
 use crate::admin::http::{HttpRequest as Request, HttpResponse};
+use crate::monitoring::words::environment;
 use crate::telemetry::VERSION;
 use crate::telemetry::activity::session_id;
-use crate::telemetry::words::environment;
 
 /// Events in an answer, unless `limit` says otherwise, and at most.
 const LIMIT: (usize, usize) = (1000, 10_000);
@@ -35,7 +35,7 @@ impl Console {
             let login = login.map(|login| self.check_login(login.as_bytes())).transpose()?;
             let mut told = if name == "events" { self.events(&viewer, &tree, asked)? } else { self.diagnostics() };
             told.extend(object(json!({
-                "members": self.telemetry.admin_servers(),
+                "members": self.monitor.admin_servers(),
                 "command": name,
                 "is_user_unknown": login == Some(LoginMatch::UnknownUser),
             })));
@@ -83,7 +83,7 @@ impl Console {
         let filter = filter_of(asked)?;
         let found = self.find(viewer, tree, &filter);
         Ok(object(json!({
-            "server": self.telemetry.config.ensemble.as_ref().map(|ensemble| ensemble.my_id.0),
+            "server": self.config.ensemble.as_ref().map(|ensemble| ensemble.my_id.0),
             "events": found.events.iter().map(Event::json).collect::<Vec<_>>(),
             "is_cut": found.is_cut,
             "is_incomplete": found.is_incomplete,
@@ -96,7 +96,7 @@ impl Console {
     }
 
     fn find(&self, viewer: &Viewer, tree: &Tree, filter: &Filter) -> Found {
-        self.telemetry.journal().find(filter, |event| {
+        self.telemetry.journal.find(filter, |event| {
             for znode in &mut event.znodes {
                 let path = viewer.visible_as_recorded(tree, &znode.path, event.zxid.map(Zxid), znode.public);
                 if path != znode.path {
@@ -109,16 +109,16 @@ impl Console {
     /// What a bug report needs besides the events. The configuration is the one in effect, with secrets hidden. The
     /// text of the file is left out, because its comments may contain anything.
     fn diagnostics(&self) -> Map<String, Value> {
-        let config = &self.telemetry.config;
+        let config = &self.config;
         let settings = config.effective().iter().map(|setting| format!("{}={}\n", setting.key, setting.value));
         object(json!({
             "server": config.ensemble.as_ref().map(|ensemble| ensemble.my_id.0),
             "version": VERSION,
             "environment": environment(),
             "configuration": settings.collect::<String>(),
-            "status": self.telemetry.ensemble_now(),
-            "metrics": self.telemetry.metrics(Vec::new(), true),
-            "log": self.telemetry.journal().log_tail(),
+            "status": self.monitor.ensemble_now(),
+            "metrics": self.monitor.metrics(Vec::new(), true).unwrap_or_else(|error| format!("# {error}\n")),
+            "log": self.telemetry.journal.log_tail(),
         }))
     }
 }

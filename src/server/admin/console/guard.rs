@@ -59,7 +59,7 @@ const FORWARDED: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-forwarde
 impl Console {
     /// Returns the viewer, or the refusal of the request.
     pub(super) fn admit(&self, asked: &Request) -> Result<Viewer, HttpResponse> {
-        let Some(console) = self.telemetry.config.admin_server.as_ref().and_then(|admin| admin.console.as_ref()) else {
+        let Some(console) = self.config.admin_server.as_ref().and_then(|admin| admin.console.as_ref()) else {
             return Err(refused(404, "The console is off: ringkeeper.console=false."));
         };
         let header = |name: &str| asked.headers.get(name).and_then(|value| value.to_str().ok());
@@ -68,7 +68,7 @@ impl Console {
             Some(login) => {
                 let shown = header("authorization").and_then(|value| credentials(value.strip_prefix("Basic ")?));
                 let digest = shown.as_deref().map(digest_id);
-                let is_super = digest.is_some() && digest == self.telemetry.config.client_auth.super_digest;
+                let is_super = digest.is_some() && digest == self.config.client_auth.super_digest;
                 if digest.as_ref() != Some(login) && !is_super {
                     let mut answer = refused(401, "This console needs a login.");
                     answer
@@ -112,8 +112,8 @@ impl Console {
         Viewer {
             ids: vec![Id::new("ip", asked.client.ip.to_string())],
             logins: Vec::new(),
-            skip_acl: self.telemetry.config.skip_acl,
-            enforced_schemes: self.telemetry.config.client_auth.enforced_schemes.clone(),
+            skip_acl: self.config.skip_acl,
+            enforced_schemes: self.config.client_auth.enforced_schemes.clone(),
             is_operator: false,
         }
     }
@@ -121,14 +121,14 @@ impl Console {
     /// A viewer with a login in the form of the command `snapshot`, or without one.
     pub(super) fn program(&self, asked: &Request) -> Viewer {
         let mut viewer = self.stranger(asked);
-        let login = asked.authorization.as_ref().and_then(|login| identities(&self.telemetry.config, login, asked));
+        let login = asked.authorization.as_ref().and_then(|login| identities(&self.config, login, asked));
         viewer.ids.extend(login.into_iter().flatten());
         viewer
     }
 
     /// Whether a program has the console's login, or may change the ACL of the root.
     pub(super) fn is_administrator(&self, viewer: &Viewer, tree: &Tree) -> bool {
-        let admin = self.telemetry.config.admin_server.as_ref();
+        let admin = self.config.admin_server.as_ref();
         let login = admin.and_then(|admin| admin.console.as_ref()?.login.as_ref());
         let may_administer = viewer.skip_acl || acl::check(tree.root().acl(), perms::ADMIN, &viewer.ids).is_ok();
         login.is_some_and(|login| viewer.ids.contains(&Id::new("digest", login.as_str())))
@@ -149,9 +149,9 @@ impl Console {
     pub(super) fn check_login(&self, login: &[u8]) -> Result<LoginMatch, Refusal> {
         let user = user_of(login);
         let digest = digest_id(login);
-        let admin = self.telemetry.config.admin_server.as_ref();
+        let admin = self.config.admin_server.as_ref();
         let console_login = admin.and_then(|admin| admin.console.as_ref()?.login.as_ref());
-        let of_settings = self.telemetry.config.client_auth.super_digest.iter().chain(console_login);
+        let of_settings = self.config.client_auth.super_digest.iter().chain(console_login);
         let is_of_user = |id: &str| id.split_once(':').is_some_and(|(name, _)| name == user);
         let mut other = false;
         for known in of_settings {
@@ -185,10 +185,10 @@ impl Console {
     }
 
     fn add_login(&self, viewer: &mut Viewer, shown: Option<Vec<u8>>) {
-        let Some(shown) = shown.filter(|_| self.telemetry.config.digest_auth_enabled) else { return };
+        let Some(shown) = shown.filter(|_| self.config.digest_auth_enabled) else { return };
         let digest = digest_id(&shown);
         viewer.logins.push(shown);
-        if self.telemetry.config.client_auth.super_digest.as_ref() == Some(&digest) {
+        if self.config.client_auth.super_digest.as_ref() == Some(&digest) {
             viewer.ids.push(Id::new("super", ""));
         }
         viewer.ids.push(Id::new("digest", digest));
@@ -322,13 +322,13 @@ mod tests {
     use super::*;
     use crate::admin::http::Client;
     use crate::config::Config;
-    use crate::telemetry::Telemetry;
+    use crate::monitoring::Monitor;
     use std::sync::Arc;
 
     #[test]
     fn other_machines_are_refused_by_default() {
         let config = Config::parse(b"dataDir=/d", "zoo.cfg".as_ref()).unwrap().config;
-        let console = Console::new(Arc::new(Telemetry::new(&config, 1, Arc::default())));
+        let console = Console::new(Arc::new(Monitor::new(&config, 1, Arc::default())));
         let status = |ip: [u8; 4]| {
             let headers = [("host".parse().unwrap(), "localhost".parse().unwrap())].into_iter().collect();
             let asked = Request {

@@ -17,9 +17,11 @@ use self::guard::Viewer;
 use super::commands::object;
 use super::http::{CONSOLE, HttpRequest as Request, HttpResponse};
 use crate::admin::rates;
+use crate::config::Config;
+use crate::control::{Control, QueryError};
+use crate::monitoring::Monitor;
 use crate::telemetry::Telemetry;
 use crate::telemetry::activity::Query;
-use crate::telemetry::queries::Subject;
 
 mod acls;
 mod changes;
@@ -53,20 +55,20 @@ const HEADERS: [(&str, &str); 6] = [
 
 /// The console of a server, with the state that it keeps between requests.
 pub struct Console {
+    config: Arc<Config>,
     telemetry: Arc<Telemetry>,
+    control: Arc<Control>,
+    monitor: Arc<Monitor>,
     sessions: clients::List,
     overview: overview::Overview,
     tokens: tokens::Tokens,
 }
 
 impl Console {
-    pub fn new(telemetry: Arc<Telemetry>) -> Console {
-        Console {
-            telemetry,
-            sessions: clients::List::default(),
-            overview: overview::Overview::default(),
-            tokens: tokens::Tokens::default(),
-        }
+    pub fn new(monitor: Arc<Monitor>) -> Console {
+        let (config, telemetry, control) = (monitor.config.clone(), monitor.telemetry.clone(), monitor.control.clone());
+        let (sessions, overview, tokens) = Default::default();
+        Console { config, telemetry, control, monitor, sessions, overview, tokens }
     }
 
     /// Frees old lists.
@@ -83,6 +85,12 @@ type ApiResult = Result<Map<String, Value>, Refusal>;
 impl Refusal {
     fn bad(why: impl Into<String>) -> Refusal {
         Refusal(400, why.into())
+    }
+}
+
+impl From<QueryError> for Refusal {
+    fn from(error: QueryError) -> Refusal {
+        Refusal(503, format!("The server is busy: {error}. Try again."))
     }
 }
 
@@ -137,7 +145,7 @@ impl Console {
     fn told(&self, name: &str, viewer: &Viewer, asked: &Request, now: Instant, wall: WallMs) -> ApiResult {
         match name {
             "activity" => self.told_activity(viewer, &asked.query, now, |sessions| {
-                let clients = self.telemetry.clients_of(&sessions).into_iter();
+                let clients = self.monitor.clients_of(&sessions).into_iter().flatten();
                 clients.filter_map(|(session, (_, address))| Some((session, address.parse().ok()?))).collect()
             }),
             "children" => self.told_children(viewer, asked),
@@ -160,7 +168,7 @@ impl Console {
         }
     }
 
-    /// `addresses` finds the clients of sessions.
+    /// `addresses` finds the clients of sessions. Those that it does not find have no address in the reply.
     fn told_activity(
         &self,
         viewer: &Viewer,
@@ -174,14 +182,15 @@ impl Console {
         let visible = |path: &str| viewer.visible(&tree, path);
         let mut told =
             self.telemetry.activity.told(&query, |path, zxid| viewer.visible_at(&tree, path, zxid), addresses);
-        told.insert("limits".into(), rates::told(&self.telemetry.config.client_rates, &tree, now, visible));
+        told.insert("limits".into(), rates::told(&self.config.client_rates, &tree, now, visible));
         Ok(told)
     }
 
     /// Answers the command `activity`, for programs that may not open the console, such as those on other machines.
     pub(super) fn activity_command(&self, asked: &Request, now: Instant) -> HttpResponse {
         // Only its own clients, because `top` asks each member.
-        let addresses = |sessions: Vec<SessionId>| self.telemetry.ask(Subject::Addresses(sessions.into())).addresses();
+        let addresses =
+            |sessions: Vec<SessionId>| self.control.addresses(move |_| sessions.clone()).unwrap_or_default();
         answer_json(self.told_activity(&self.program(asked), &asked.query, now, addresses))
     }
 
@@ -198,9 +207,6 @@ impl Console {
 
     /// The tree as clients see it now.
     fn tree(&self) -> Result<Tree, Refusal> {
-        self.telemetry
-            .ask(Subject::Tree)
-            .tree()
-            .ok_or_else(|| Refusal(503, "The server is busy. Try again.".to_owned()))
+        Ok(self.control.tree()?)
     }
 }

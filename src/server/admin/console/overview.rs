@@ -10,8 +10,7 @@ use serde_json::{Map, Value, json};
 
 use super::{ApiResult, Console};
 use crate::admin::commands::object;
-use crate::telemetry::monitor::rounded;
-use crate::telemetry::queries::Subject;
+use crate::monitoring::mntr::rounded;
 use crate::telemetry::{VERSION, locked};
 
 /// All viewers share the overview. It is computed again after this time.
@@ -28,24 +27,25 @@ impl Console {
         match kept {
             Some((made, told)) if made.elapsed() < AGE_MAX => Ok(told.clone()),
             _ => {
-                let told = self.overview(wall);
+                let told = self.overview(wall)?;
                 *kept = Some((std::time::Instant::now(), told.clone()));
                 Ok(told)
             }
         }
     }
 
-    fn overview(&self, wall: WallMs) -> Map<String, Value> {
-        let order = self.telemetry.ask(Subject::Order).order();
-        let total = self.telemetry.total(0);
-        let ensemble = self.telemetry.config.ensemble.as_ref();
+    fn overview(&self, wall: WallMs) -> ApiResult {
+        let sample = self.monitor.sample();
+        sample.error.map_or(Ok(()), Err)?;
+        let (order, total) = (&sample.order, &sample.total);
+        let ensemble = self.config.ensemble.as_ref();
         let leader = self.telemetry.leader.load(Relaxed);
-        let disks = self.telemetry.disks();
+        let disks = self.monitor.disks();
         let files = open_files();
-        object(json!({
+        Ok(object(json!({
             "version": VERSION,
             "host": rustix::system::uname().nodename().to_string_lossy(),
-            "port": self.telemetry.client_port(),
+            "port": self.monitor.client_port(self.monitor.membership_in(order).as_deref()),
             "role": total.role,
             "id": ensemble.map(|ensemble| ensemble.my_id.0),
             "leader": ensemble.filter(|_| leader >= 0).map(|_| leader),
@@ -61,9 +61,9 @@ impl Console {
             "ephemerals": order.ephemerals,
             "open_files": files.0,
             "open_files_max": files.1,
-            "problems": self.telemetry.assess(&order, &total).problems,
+            "problems": self.monitor.assess(&sample).problems,
             "disks": disks,
-        }))
+        })))
     }
 
     /// The members of the ensemble, with what they tell of themselves, and the earlier roles of this server.
@@ -72,7 +72,7 @@ impl Console {
             |change| json!({"time": change.at.0, "role": change.role, "leader": change.leader.map(|leader| leader.0)}),
         );
         let elections = locked(&self.telemetry.elections).summary;
-        let mut told = object(self.telemetry.ensemble_now());
+        let mut told = object(self.monitor.ensemble_now());
         told.extend(object(json!({
             "elections": {"count": elections.count, "mean_ms": rounded(elections.average()), "max_ms": elections.max},
             "changes": changes.collect::<Vec<_>>(),
@@ -82,18 +82,16 @@ impl Console {
 
     /// Every key in force, and the place where it is set.
     pub(super) fn told_configuration(&self) -> ApiResult {
-        let keys = self.telemetry.config.effective().iter().map(|setting| {
+        let keys = self.config.effective().iter().map(|setting| {
             let place = setting.place.as_ref().map(ToString::to_string);
             json!({"key": setting.key, "value": setting.value, "place": place})
         });
-        let file =
-            std::path::absolute(&self.telemetry.config.path).unwrap_or_else(|_| self.telemetry.config.path.clone());
-        let members =
-            self.telemetry.config.ensemble.as_ref().map(|ensemble| self.telemetry.membership(ensemble).to_string());
+        let file = std::path::absolute(&self.config.path).unwrap_or_else(|_| self.config.path.clone());
+        let members = self.monitor.membership()?.map(|membership| membership.to_string());
         Ok(object(json!({
             "file": file.display().to_string(),
             "keys": keys.collect::<Vec<_>>(),
-            "text": self.telemetry.initial_configuration,
+            "text": self.monitor.initial_configuration,
             "members": members,
         })))
     }

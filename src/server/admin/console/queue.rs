@@ -49,7 +49,7 @@ impl Console {
         let holders = holders(&turns.iter().map(|turn| turn.is_shared).collect::<Vec<_>>());
         turns.truncate(CONTENDERS_MAX);
         let sessions: Vec<SessionId> = turns.iter().map(|turn| turn.session).collect();
-        let clients = self.telemetry.clients_of(&sessions);
+        let clients = self.monitor.clients_of(&sessions)?;
         let told = turns.iter().enumerate().map(|(place, turn)| {
             let client = clients.get(&turn.session);
             let label = turn.znode.data().filter(|data| viewer.may_read(turn.znode) && data.len() <= LABEL_BYTES_MAX);
@@ -67,7 +67,7 @@ impl Console {
     }
 
     fn owner_of(&self, znode: Znode<'_>) -> Option<SessionId> {
-        match znode.meta().owner.kind(self.telemetry.config.extended_types) {
+        match znode.meta().owner.kind(self.config.extended_types) {
             OwnerKind::Session(session) => Some(session),
             _ => None,
         }

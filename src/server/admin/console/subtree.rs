@@ -18,7 +18,7 @@ use super::guard::Viewer;
 use super::{ApiResult, Console, Refusal, parameter, path_of, znodes};
 use crate::admin::commands::object;
 use crate::admin::http::{HttpRequest as Request, HttpResponse};
-use crate::telemetry::inner_client::Write;
+use crate::control::inner_client::Write;
 
 /// Znodes that are created, copied or moved at once, and the size of their paths and data.
 pub(super) const ZNODES_MAX: usize = 10_000;
@@ -174,7 +174,7 @@ impl Console {
         asked: &Request,
         znodes: impl Iterator<Item = (String, &'a SavedZnode)>,
     ) -> Result<Zxid, PartialCreate> {
-        let bytes_max = self.telemetry.config.max_buffer_bytes as usize;
+        let bytes_max = self.config.max_buffer_bytes as usize;
         let (mut created, mut last) = (0, Zxid::ZERO);
         let mut rest = znodes.peekable();
         while rest.peek().is_some() {
@@ -190,7 +190,7 @@ impl Console {
                 count += 1;
                 rest.next();
             }
-            match self.telemetry.write(asked.client.ip, viewer.logins(), &multi(body)) {
+            match self.control.write(asked.client.ip, viewer.logins(), &multi(body)) {
                 Ok(reply) if reply.err == ErrorCode::Ok.code() => (created, last) = (created + count, reply.zxid),
                 failed => return Err(PartialCreate { code: failed.ok().map(|reply| reply.err), created }),
             }
@@ -243,11 +243,11 @@ impl Console {
         let mut pair = Vec::new();
         put_create(&mut pair, &path, &SavedZnode { data: None, acl: AclList::OPEN, kind, counter: 0 });
         put_delete(&mut pair, &path, 0);
-        let bytes_max = FILLER_BYTES_MAX.min(self.telemetry.config.max_buffer_bytes as usize / 2);
+        let bytes_max = FILLER_BYTES_MAX.min(self.config.max_buffer_bytes as usize / 2);
         let pairs_max = (bytes_max / pair.len()).max(1) as u32;
         while missing > 0 {
             let pairs = missing.min(pairs_max);
-            match self.telemetry.write(asked.client.ip, viewer.logins(), &multi(pair.repeat(pairs as usize))) {
+            match self.control.write(asked.client.ip, viewer.logins(), &multi(pair.repeat(pairs as usize))) {
                 Ok(reply) if reply.err == ErrorCode::Ok.code() => missing -= pairs,
                 failed => return Err(PartialCreate { code: failed.ok().map(|reply| reply.err), created: 0 }),
             }
@@ -298,7 +298,7 @@ impl Console {
         for (below, (saved, _)) in &znodes {
             put_create(&mut whole, &format!("{to}{below}"), saved);
         }
-        let bytes_max = self.telemetry.config.max_buffer_bytes as usize;
+        let bytes_max = self.config.max_buffer_bytes as usize;
         let (whole, deletes) = (multi(whole), multi(deletes));
         if deletes.bytes() > bytes_max {
             return Err(too_large(path));
@@ -306,7 +306,7 @@ impl Console {
         let changed = |code| code == ErrorCode::BadVersion.code() || code == ErrorCode::NotEmpty.code();
         let created = || znodes.iter().map(|(below, (saved, _))| (format!("{to}{below}"), saved));
         let zxid = if whole.bytes() <= bytes_max {
-            match self.telemetry.write(asked.client.ip, viewer.logins(), &whole) {
+            match self.control.write(asked.client.ip, viewer.logins(), &whole) {
                 Ok(reply) if reply.err == ErrorCode::Ok.code() => reply.zxid,
                 Ok(reply) if changed(reply.err) => {
                     return Err(Refusal(
@@ -324,7 +324,7 @@ impl Console {
                 let why = failed.explained(&missing);
                 Refusal(409, format!("{why} {} of {} znodes were copied to {to}.", failed.created, znodes.len()))
             })?;
-            match moves.then(|| self.telemetry.write(asked.client.ip, viewer.logins(), &deletes)) {
+            match moves.then(|| self.control.write(asked.client.ip, viewer.logins(), &deletes)) {
                 None => copied,
                 Some(Ok(reply)) if reply.err == ErrorCode::Ok.code() => reply.zxid,
                 Some(_) => {
@@ -355,7 +355,7 @@ impl Console {
             }
             count += 1;
             // Like any client, a viewer needs the permission ADMIN to see the digests of passwords.
-            let may_see = self.telemetry.config.skip_acl || acl::check(znode.acl(), perms::ADMIN, viewer.ids()).is_ok();
+            let may_see = self.config.skip_acl || acl::check(znode.acl(), perms::ADMIN, viewer.ids()).is_ok();
             let shown = if may_see { znode.acl().clone() } else { masked(znode.acl()) };
             text.push_str(&json_lines::line(below, znode, &shown));
             match text.len() > EXPORT_BYTES_MAX {

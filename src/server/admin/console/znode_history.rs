@@ -28,7 +28,7 @@ impl Console {
         let (mut found, mut oldest, mut ended_by) = (Vec::new(), None, Value::Null);
         let began = Timer::now();
         let failed = |error: StorageError| Refusal(500, format!("The log cannot be read: {error}"));
-        for (sequence, file) in segments::list(&self.telemetry.config.log_dir()).map_err(failed)?.into_iter().rev() {
+        for (sequence, file) in segments::list(&self.config.log_dir()).map_err(failed)?.into_iter().rev() {
             // A segment that was prepared for later has no link yet.
             if segments::link_of(sequence, &file).ok().flatten().is_none() {
                 continue;

@@ -264,7 +264,7 @@ impl Console {
     }
 
     fn types(&self) -> ExtendedTypes {
-        self.telemetry.config.extended_types
+        self.config.extended_types
     }
 
     fn kind(&self, znode: Znode<'_>) -> &'static str {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{Console, EXIT_FAILURE, EXIT_OK};
 use crate::config::Outline;
 use crate::config::outline::ClientPort;
-use crate::telemetry::health::{Probe, READY, socket};
+use crate::monitoring::health::{Probe, READY, socket};
 
 /// How long a server may take to accept a connection and to answer. A server that loads its data answers late.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);

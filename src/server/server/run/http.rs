@@ -7,20 +7,20 @@ use std::time::Duration;
 use super::RunError;
 use crate::admin::{Routes, http};
 use crate::config::{ClientAddr, Config};
+use crate::monitoring::Monitor;
 use crate::runtime;
 use crate::shard::clock::Clock;
-use crate::telemetry::Telemetry;
 
 /// The connection of a scraper is closed if it sends no request for this time.
 const METRICS_IDLE: Duration = Duration::from_secs(30);
 
 /// Binds the ports of the AdminServer and of Prometheus, and starts to answer requests there.
-pub(super) fn serve_http(config: &Config, shared: &Arc<Telemetry>, clock: Clock) -> Result<(), RunError> {
-    shared.keep_journal().map_err(|error| RunError::Admin(format!("no thread for the journal: {error}")))?;
+pub(super) fn serve_http(config: &Config, monitor: &Arc<Monitor>, clock: Clock) -> Result<(), RunError> {
+    monitor.telemetry.keep_journal().map_err(|error| RunError::Admin(format!("no thread for the journal: {error}")))?;
     let mut ports = Vec::new();
     if let Some(admin) = &config.admin_server {
-        let insecure = shared.insecure_connections();
-        let recorded = Arc::new(Routes::new(Arc::clone(shared)));
+        let insecure = Arc::clone(&monitor.telemetry.insecure_connections);
+        let recorded = Arc::new(Routes::new(Arc::clone(monitor)));
         let (routes, place) = (Arc::clone(&recorded), admin.command_url.clone());
         let handler =
             Arc::new(move |asked: http::HttpRequest| routes.answer_http(&place, clock.now(), clock.wall(), asked));
@@ -49,12 +49,12 @@ pub(super) fn serve_http(config: &Config, shared: &Arc<Telemetry>, clock: Clock)
         }
     }
     // The other members need this server's status, also if it has no AdminServer.
-    shared
-        .tell_members(ports.first().map_or(0, http::Port::number))
+    monitor
+        .start(ports.first().map_or(0, http::Port::number))
         .map_err(|error| RunError::Admin(format!("no thread for the status of members: {error}")))?;
     if let Some(metrics) = &config.metrics_port {
-        let (shared, of_process) = (Arc::clone(shared), metrics.of_process);
-        let tell = move |wanted| shared.metrics(wanted, of_process);
+        let (monitor, of_process) = (Arc::clone(monitor), metrics.of_process);
+        let tell = move |wanted| monitor.metrics(wanted, of_process);
         let handler = Arc::new(move |asked: http::HttpRequest| http::HttpResponse::metrics(&asked, &tell));
         let bound = http_socket(&metrics.addr)
             .and_then(|socket| http::Port::new(socket, METRICS_IDLE, handler))

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::{CLIENT_RING_BYTES, RunError, executor, start};
 use crate::config::placement::Plan;
 use crate::config::{Config, EnsembleConfig};
+use crate::monitoring::Monitor;
 use crate::runtime::Executor;
 use crate::shard::clock::Clock;
 use crate::shard::quorum::Member;
@@ -14,7 +15,6 @@ use crate::shard::quorum::election_links::{self, ElectionPort};
 use crate::shard::quorum::election_shard::{ElectionChannels, ElectionShard};
 use crate::shard::quorum::resolver::{KnownHosts, Resolver};
 use crate::shard::quorum::server_login::QuorumAuth;
-use crate::telemetry::Telemetry;
 
 /// Least number of helper threads that resolve names. A small ensemble may get more members later.
 const LOOK_UP_THREADS_MIN: usize = 3;
@@ -43,7 +43,7 @@ pub(super) fn start_shards(
     plan: &Plan,
     sockets: election_links::Sockets,
     login: Option<QuorumAuth>,
-    (telemetry, clock): (Arc<Telemetry>, Clock),
+    (monitor, clock): (Arc<Monitor>, Clock),
 ) -> Result<MemberEnds, RunError> {
     let (cores, known) = (plan.member.unwrap_or_default(), KnownHosts::default());
     let (look_up_threads, port_threads) = (look_up_threads(ensemble), port_threads(ensemble, login.as_ref()));
@@ -73,7 +73,7 @@ pub(super) fn start_shards(
         let own = (config.clone(), ensemble.clone(), login.clone(), known.clone());
         start(executor, &plan.cores_if_unpinned, move || async move {
             let (config, ensemble, login, known) = own;
-            shard.run((&config, &ensemble), login, Resolver::sharing(known, look_up_threads), (telemetry, clock)).await;
+            shard.run((&config, &ensemble), login, Resolver::sharing(known, look_up_threads), (monitor, clock)).await;
         })?;
         broadcast = Some(channels);
     }

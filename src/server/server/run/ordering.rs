@@ -15,6 +15,7 @@ use super::member::MemberEnds;
 use super::{StopReason, flushes_in_flight};
 use crate::config::Config;
 use crate::config::placement::Plan;
+use crate::monitoring::Monitor;
 #[cfg(feature = "jemalloc")]
 use crate::process::prefault;
 use crate::runtime::{self, AdaptiveAffinity};
@@ -29,7 +30,6 @@ use crate::shard::ordering::shutdown::GracefulShutdown;
 use crate::shard::quorum::link_owner::LinkedServer;
 use crate::shard::tls_setup::follow_stores;
 use crate::shard::wiring::OrderingEnds;
-use crate::telemetry::Telemetry;
 use crate::telemetry::announce::{self, WritableAnnouncer};
 use crate::telemetry::metrics::LogMetrics;
 
@@ -43,7 +43,7 @@ pub(super) struct OrderingThread {
     /// `None` for a standalone server.
     pub(super) member: Option<MemberEnds>,
     pub(super) recovery: Recovery,
-    pub(super) shared: Arc<Telemetry>,
+    pub(super) monitor: Arc<Monitor>,
     pub(super) metrics: Arc<LogMetrics>,
     pub(super) clock: Clock,
     pub(super) fatal: mpsc::Sender<StopReason>,
@@ -53,7 +53,7 @@ pub(super) struct OrderingThread {
 impl OrderingThread {
     pub(super) async fn run(self) {
         let OrderingThread { config, plan, mut settings, ends, member, mut recovery, .. } = self;
-        let OrderingThread { shared, metrics, clock, fatal, closing, .. } = self;
+        let OrderingThread { monitor, metrics, clock, fatal, closing, .. } = self;
         let found = recovery.take_found();
         let Recovery { data_tree, log: recovered, borrowed, history, differs_since, .. } = recovery;
         let tree = data_tree.tree().clone();
@@ -73,7 +73,7 @@ impl OrderingThread {
             disk: Disk::new(&config.log_dir(), config.log.flush_engine, force_sync, flushes),
             found,
             ends,
-            questions: Arc::clone(&shared),
+            monitor: Arc::clone(&monitor),
             metrics,
             clock,
             fatal: Box::new(move |what| drop(fatal.send(StopReason::Fatal(what)))),
@@ -83,7 +83,7 @@ impl OrderingThread {
         prepare_thread(&config, &plan, &server.ordering_shard);
         let member = member.map(|ends| ends.into_member(Rc::clone(&server)));
         if assembly.start(&config, (recovered.spares, &borrowed), member, closing).await {
-            serve_operators(&config, &server, shared, clock);
+            serve_operators(&config, &server, &monitor, clock);
             announce_start(&config, &server.ordering_shard).await;
             std::future::pending::<()>().await;
         }
@@ -110,11 +110,11 @@ fn prepare_thread(config: &Config, plan: &Plan, ordering_shard: &OrderingShard) 
 }
 
 /// Starts the tasks for backups, restores and renewed certificates.
-fn serve_operators(config: &Config, server: &LinkedServer, questions: Arc<Telemetry>, clock: Clock) {
+fn serve_operators(config: &Config, server: &LinkedServer, monitor: &Monitor, clock: Clock) {
     let (ordering_shard, upkeep) = (Rc::clone(&server.ordering_shard), Rc::clone(&server.upkeep));
     let begins = config.clone();
     let begin_alone = Box::new(move |data_tree| engine::standalone(&begins, data_tree, clock));
-    runtime::spawn(Backups::new(ordering_shard, upkeep, questions, config.clone(), begin_alone).run());
+    runtime::spawn(Backups::new(ordering_shard, upkeep, monitor.control.clone(), config.clone(), begin_alone).run());
     if let Some(tls) = config.ensemble.as_ref().and_then(|ensemble| ensemble.tls.as_ref()) {
         let source = Arc::clone(&tls.source);
         let names = ["The stores for TLS between servers", "The revocation lists for servers"];

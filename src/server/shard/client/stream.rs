@@ -6,8 +6,8 @@ use std::task::{Context, Poll};
 
 use futures_lite::AsyncRead as _;
 
+use crate::control::InProcessClient;
 use crate::shard::secured::Stream;
-use crate::telemetry::InProcessClient;
 
 /// See the module.
 pub enum ClientStream {

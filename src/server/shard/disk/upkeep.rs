@@ -695,10 +695,10 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
+    use crate::monitoring::Monitor;
     use crate::shard::clock::Clock;
     use crate::shard::disk::Disk;
     use crate::shard::ordering::request_queue::RequestQueue;
-    use crate::telemetry::Telemetry;
     use crate::telemetry::metrics::LogMetrics;
 
     /// The upkeep of an idle standalone server.
@@ -719,7 +719,7 @@ mod tests {
             Default::default(),
             &config,
             Arc::clone(&metrics),
-            Arc::new(Telemetry::new(&config, 0, metrics)),
+            &Monitor::new(&config, 0, metrics),
             Box::new(|why| panic!("{why}")),
         );
         let (end, last, snapshot) = (Zxid::ZERO, Zxid::ZERO, None);

@@ -24,10 +24,10 @@ use ringkeeper_core::zab::peer::{Event, Peer};
 use ringkeeper_storage::epoch;
 
 use crate::config::Config;
+use crate::control::{BackupRequest, Control};
 use crate::runtime;
 use crate::shard::disk::upkeep::Upkeep;
 use crate::shard::ordering::OrderingShard;
-use crate::telemetry::{BackupRequest, Telemetry};
 
 /// Interval of checks for a new request. Each check wakes an idle server.
 const IDLE_PAUSE: Duration = Duration::from_millis(200);
@@ -39,7 +39,7 @@ const EPOCH_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Backups {
     ordering_shard: Rc<OrderingShard>,
     upkeep: Rc<Upkeep>,
-    shared: Arc<Telemetry>,
+    control: Arc<Control>,
     config: Config,
     /// Creates the engine of a standalone server from a state.
     begin_alone: Box<dyn Fn(DataTree) -> Engine>,
@@ -49,18 +49,18 @@ impl Backups {
     pub fn new(
         ordering_shard: Rc<OrderingShard>,
         upkeep: Rc<Upkeep>,
-        shared: Arc<Telemetry>,
+        control: Arc<Control>,
         config: Config,
         begin_alone: Box<dyn Fn(DataTree) -> Engine>,
     ) -> Backups {
-        Backups { ordering_shard, upkeep, shared, config, begin_alone }
+        Backups { ordering_shard, upkeep, control, config, begin_alone }
     }
 
     /// Runs one request after the other. Never returns.
     pub async fn run(self) {
         loop {
             // A dropped receiver means that the client has given up.
-            match self.shared.take_backup_request() {
+            match self.control.take_backup_request() {
                 None => runtime::sleep(IDLE_PAUSE).await,
                 Some(BackupRequest::Snapshot(answer)) => drop(answer.send(self.upkeep.snapshot_now().await)),
                 Some(BackupRequest::Restore(data_tree, last, answer)) => {

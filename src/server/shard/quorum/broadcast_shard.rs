@@ -33,6 +33,8 @@ use super::link_owner::LinkOwner;
 use super::resolver::Resolver;
 use super::server_login::QuorumAuth;
 use crate::config::{Config, EnsembleConfig};
+use crate::gossip::Gossip;
+use crate::monitoring::Monitor;
 use crate::runtime::{self, Receiver, Sender};
 use crate::shard::clock::Clock;
 use crate::shard::mesh::{CHANNEL_MESSAGES_MAX, Notify, Outbox, Queue, pump_in};
@@ -97,13 +99,14 @@ impl BroadcastShard {
         (config, ensemble): (&Config, &EnsembleConfig),
         login: Option<QuorumAuth>,
         names: Resolver,
-        (telemetry, clock): (Arc<Telemetry>, Clock),
+        (monitor, clock): (Arc<Monitor>, Clock),
     ) {
         let BroadcastShard { commands, reports, backlogs: Backlogs { commanded, reported }, link_ids } = self;
         let (commands, reports) = (commands.connect().await, Rc::new(Outbox::new(reports.connect().await)));
         runtime::spawn(Rc::clone(&reports).deliver());
         let (events, arrived) = Default::default();
-        let owner = Rc::new(RemoteOwner { reports, reported, events, arrived, telemetry, clock });
+        let (telemetry, gossip) = (Arc::clone(&monitor.telemetry), Arc::clone(&monitor.gossip));
+        let owner = Rc::new(RemoteOwner { reports, reported, events, arrived, telemetry, gossip, clock });
         runtime::spawn(Rc::clone(&owner).report_events());
         let (links, names) = (LearnerLinks::start(owner, config.log_dir(), link_ids), Rc::new(names));
         let admission = Rc::new(Admission::of_learner_port(config, ensemble, login, Rc::clone(&names)));
@@ -133,6 +136,7 @@ struct RemoteOwner {
     events: RefCell<(Vec<Event>, usize)>,
     arrived: Notify,
     telemetry: Arc<Telemetry>,
+    gossip: Arc<Gossip>,
     clock: Clock,
 }
 
@@ -178,11 +182,11 @@ impl LinkOwner for RemoteOwner {
     }
 
     fn to_send(&self, link: LearnerLinkId, message: Bytes) -> Bytes {
-        self.telemetry.notices().add_to(link, message)
+        self.gossip.add_to(link, message)
     }
 
     fn received(&self, link: LearnerLinkId, packet: &mut Packet) {
-        self.telemetry.notices().take_from(link, packet);
+        self.gossip.take_from(link, packet);
     }
 
     /// [`RemoteBroadcast::carry_out`] has done so, before the segments could be reused.
@@ -202,6 +206,7 @@ impl LinkOwner for RemoteOwner {
 
     fn link_is_gone(&self, link: LearnerLinkId) {
         self.telemetry.learner_gone(link);
+        self.gossip.forget(link);
     }
 
     fn messages_wait(&self, link: LearnerLinkId, messages: usize) {

@@ -69,11 +69,11 @@ impl LinkOwner for LinkedServer {
     }
 
     fn to_send(&self, link: LearnerLinkId, message: Bytes) -> Bytes {
-        self.ordering_shard.notices().add_to(link, message)
+        self.ordering_shard.gossip.add_to(link, message)
     }
 
     fn received(&self, link: LearnerLinkId, packet: &mut Packet) {
-        self.ordering_shard.notices().take_from(link, packet);
+        self.ordering_shard.gossip.take_from(link, packet);
     }
 
     fn keep_log(&self, link: LearnerLinkId, after: Zxid) {

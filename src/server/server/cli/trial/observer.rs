@@ -18,11 +18,12 @@ use tracing_subscriber::filter::LevelFilter;
 
 use super::traffic::{Tail, Traffic};
 use crate::config::Config;
+use crate::control::queries::OrderingReport;
+use crate::monitoring::Monitor;
 use crate::process::log_output::LogOutput;
 use crate::process::memory;
 use crate::server::run::{self, RunError};
-use crate::telemetry::queries::{OrderingReport, Subject};
-use crate::telemetry::{Telemetry, locked};
+use crate::telemetry::locked;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time between two lines of progress.
@@ -93,7 +94,7 @@ pub(super) fn observe(
             let _ = writeln!(remarks, "{} so far.", counted(seen.traffic.transactions, "transaction"));
         }
     }
-    let tree = observer.telemetry.get().and_then(|telemetry| telemetry.ask(Subject::Tree).tree());
+    let tree = observer.monitor.get().and_then(|monitor| monitor.control.tree().ok());
     Ok(Observation { duration: began.elapsed(), resident_bytes: memory::bytes_used()[1], tree, ..seen })
 }
 
@@ -101,7 +102,7 @@ struct RunningObserver {
     config: Config,
     /// `None` after it has ended.
     thread: Option<JoinHandle<Result<(), RunError>>>,
-    telemetry: Arc<OnceLock<Arc<Telemetry>>>,
+    monitor: Arc<OnceLock<Arc<Monitor>>>,
     warnings: Arc<Warnings>,
     interrupted: Arc<AtomicBool>,
     /// When it last had a leader, or started.
@@ -133,14 +134,14 @@ impl RunningObserver {
         // If memory runs out, the kernel ends the trial and not a member. Some sandboxes lack this file.
         let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
         memory::choose_page_size()?;
-        let telemetry = Arc::new(OnceLock::new());
-        let (own, started) = (config.clone(), Arc::clone(&telemetry));
+        let monitor = Arc::new(OnceLock::new());
+        let (own, started) = (config.clone(), Arc::clone(&monitor));
         let thread = thread::Builder::new().name("observer".to_owned()).spawn(move || {
             let (stopper, stop) = mpsc::channel();
-            run::run_observed(&own, &stop, &stopper, &AtomicBool::new(false), |shared| drop(started.set(shared)))
+            run::run_observed(&own, &stop, &stopper, &AtomicBool::new(false), |monitor| drop(started.set(monitor)))
         })?;
         let (thread, led_at) = (Some(thread), Instant::now());
-        Ok(RunningObserver { config, thread, telemetry, warnings, interrupted, led_at, lag_ms_min: u64::MAX })
+        Ok(RunningObserver { config, thread, monitor, warnings, interrupted, led_at, lag_ms_min: u64::MAX })
     }
 
     fn is_interrupted(&self) -> bool {
@@ -151,8 +152,9 @@ impl RunningObserver {
     fn join(&mut self) -> Result<Tree, String> {
         while !self.is_interrupted() {
             let order = self.poll(FIRST_LEADER_TIMEOUT, FIRST_ATTEMPTS_MAX)?;
-            let telemetry = self.telemetry.get().filter(|it| order.status.is_some() && it.total(0).role.is_some());
-            if let Some(tree) = telemetry.and_then(|telemetry| telemetry.ask(Subject::Tree).tree()) {
+            let monitor =
+                self.monitor.get().filter(|it| order.status.is_some() && it.telemetry.total(0).role.is_some());
+            if let Some(tree) = monitor.and_then(|monitor| monitor.control.tree().ok()) {
                 return Ok(tree);
             }
             thread::sleep(POLL_INTERVAL / 5);
@@ -187,9 +189,9 @@ impl RunningObserver {
             let error = ended.join().ok().and_then(Result::err);
             return Err(error.map_or_else(|| "the observer has ended".to_owned(), |error| error.to_string()));
         }
-        let telemetry = self.telemetry.get();
-        let order = telemetry.map_or_else(OrderingReport::default, |it| it.ask(Subject::Order).order());
-        self.check_reserves(telemetry.map_or(0, |telemetry| telemetry.total(0).data_bytes))?;
+        let monitor = self.monitor.get();
+        let order = monitor.and_then(|it| it.control.ordering_report().ok()).unwrap_or_default();
+        self.check_reserves(monitor.map_or(0, |monitor| monitor.telemetry.total(0).data_bytes))?;
         if order.phase.is_some_and(|phase| phase != "election") {
             self.led_at = Instant::now();
         }

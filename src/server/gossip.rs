@@ -1,35 +1,34 @@
 //! Status gossip between the servers of an ensemble, so that operators see all of them on each one.
 //!
-//! Each server has a notice: a text that `telemetry/members.rs` makes and reads. It travels with the PINGs between a
-//! leader and its learners, in the list of identities, which Apache's servers ignore in a PING. A server relays the
-//! notices that it receives, except to their sender. So all servers know all notices, also behind an observer master.
+//! Each server has a [`Notice`], whose text `monitoring/members.rs` makes and reads. It travels with the PINGs between
+//! a leader and its learners. A server relays the notices that it receives, except to their sender. So all servers know
+//! all notices, also behind an observer master.
 //!
 //! Notices never cause a PING: a leader counts the replies to its PINGs to confirm that it still leads. So an update
 //! takes up to a tick to the leader, and as long again to another learner.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use ringkeeper_core::proto::client::Id;
+use ringkeeper_core::proto::gossip::{HEAD_BYTES, Notice};
 use ringkeeper_core::proto::quorum::{Packet, PacketKind};
 use ringkeeper_core::types::ServerId;
 use ringkeeper_core::zab::effect::LearnerLinkId;
+
+use crate::telemetry::locked;
 
 /// More notices are ignored.
 const NOTICES_MAX: usize = 64;
 /// Greatest size of a notice, if `jute.maxbuffer` allows it. A longer one is ignored.
 const NOTICE_BYTES_MAX: usize = 16 << 10;
-/// Room for the numbers before the text.
-const HEAD_BYTES: usize = 64;
 /// A notice is out of date after so many ticks without a newer one.
 const TICKS_MAX: u32 = 5;
-/// The scheme of an identity that is a notice. Its id is `SERVER STAMP TEXT`.
-const SCHEME: &str = "ringkeeper-notice";
 
 /// See the module. Shared by the shard with the links and the threads that answer operators.
-pub struct Notices {
+pub struct Gossip {
     age_max: Duration,
     /// The least time between two PINGs with notices on one link. Reads can cause many PINGs.
     pause: Duration,
@@ -41,8 +40,8 @@ pub struct Notices {
 
 #[derive(Default)]
 struct Table {
-    mine: Option<(ServerId, Notice)>,
-    others: BTreeMap<ServerId, Notice>,
+    mine: Option<Notice>,
+    others: BTreeMap<ServerId, Received>,
     /// The last text of each server, also of those that have left.
     last: BTreeMap<ServerId, Arc<str>>,
     links: BTreeMap<LearnerLinkId, Link>,
@@ -54,31 +53,27 @@ struct Link {
     /// Whether this side sends the PINGs that the other side answers.
     leads: bool,
     /// Whether the other side sends notices. A learner answers only then, because an Apache leader has no use for them.
-    tells: bool,
+    gossips: bool,
     /// When the last notices were sent.
-    told: Option<Instant>,
+    sent: Option<Instant>,
     /// When the first PING since the last reply was sent.
     unanswered_since: Option<Instant>,
     /// When the last PING arrived.
     pinged: Option<Instant>,
 }
 
-#[derive(Clone)]
-struct Notice {
-    /// When the text was made, by its server's clock, in ms since 1970.
-    stamp: i64,
-    text: Arc<str>,
-    /// Where it came from. `None` for this server's own.
-    from: Option<LearnerLinkId>,
-    heard: Instant,
+struct Received {
+    notice: Notice,
+    from: LearnerLinkId,
+    at: Instant,
 }
 
-impl Notices {
+impl Gossip {
     /// `tick` is the ensemble's tick, in which a leader sends two PINGs. `packet_bytes_max` is `jute.maxbuffer`:
     /// Apache's servers end the connection if an identity is longer.
-    pub fn new(tick: Duration, packet_bytes_max: usize) -> Notices {
+    pub fn new(tick: Duration, packet_bytes_max: usize) -> Gossip {
         let bytes_max = NOTICE_BYTES_MAX.min(packet_bytes_max);
-        Notices {
+        Gossip {
             age_max: tick * TICKS_MAX,
             pause: tick / 4,
             ping_interval: tick / 2,
@@ -92,38 +87,34 @@ impl Notices {
         self.bytes_max.saturating_sub(HEAD_BYTES)
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Replaces this server's own notice, unless the text is too long.
-    pub fn tell(&self, me: ServerId, stamp: i64, text: &str) {
+    pub fn publish(&self, server: ServerId, stamp: i64, text: &str) {
         if text.len() <= self.text_bytes_max() {
-            self.table().mine = Some((me, Notice { stamp, text: text.into(), from: None, heard: Instant::now() }));
+            locked(&self.table).mine = Some(Notice { server, stamp, text: text.into() });
         }
     }
 
     /// The current notices of the other servers.
-    pub fn heard(&self) -> BTreeMap<ServerId, Arc<str>> {
-        let table = self.table();
-        let current = table.others.iter().filter(|(_, notice)| notice.heard.elapsed() < self.age_max);
-        current.map(|(id, notice)| (*id, Arc::clone(&notice.text))).collect()
+    pub fn current(&self) -> BTreeMap<ServerId, Arc<str>> {
+        let table = locked(&self.table);
+        let current = table.others.iter().filter(|(_, known)| known.at.elapsed() < self.age_max);
+        current.map(|(id, known)| (*id, Arc::clone(&known.notice.text))).collect()
     }
 
     /// The last notice of each other server, however old.
-    pub fn last_heard(&self) -> BTreeMap<ServerId, Arc<str>> {
-        self.table().last.clone()
+    pub fn last_known(&self) -> BTreeMap<ServerId, Arc<str>> {
+        locked(&self.table).last.clone()
     }
 
     /// How long the learner of this link has owed a reply to a PING.
     pub fn silence(&self, link: LearnerLinkId) -> Duration {
-        let since = self.table().links.get(&link).and_then(|link| link.unanswered_since);
+        let since = locked(&self.table).links.get(&link).and_then(|link| link.unanswered_since);
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// On a learner: how long the next PING of its leader or observer master is overdue.
     pub fn leader_silence(&self) -> Duration {
-        let pinged = self.table().links.values().filter(|link| !link.leads).filter_map(|link| link.pinged).max();
+        let pinged = locked(&self.table).links.values().filter(|link| !link.leads).filter_map(|link| link.pinged).max();
         pinged.map_or(Duration::ZERO, |pinged| pinged.elapsed().saturating_sub(self.ping_interval))
     }
 
@@ -132,16 +123,16 @@ impl Notices {
         if !message.starts_with(&(PacketKind::Ping as i32).to_be_bytes()) {
             return message;
         }
-        let table = &mut *self.table();
+        let table = &mut *locked(&self.table);
         // A learner has had a PING before it sends one.
         let known = table.links.entry(link).or_insert(Link { leads: true, ..Link::default() });
         if known.leads {
             known.unanswered_since.get_or_insert_with(Instant::now);
         }
-        if !(known.leads || known.tells) || known.told.is_some_and(|told| told.elapsed() < self.pause) {
+        if !(known.leads || known.gossips) || known.sent.is_some_and(|sent| sent.elapsed() < self.pause) {
             return message;
         }
-        known.told = Some(Instant::now());
+        known.sent = Some(Instant::now());
         let auth = table.ids_for(link, self.age_max);
         let mut rest = BytesMut::from(&message[..]);
         match Packet::parse(&mut rest, message.len()) {
@@ -160,69 +151,53 @@ impl Notices {
             return;
         }
         let ids = std::mem::take(&mut packet.auth);
-        let told: Vec<_> =
-            ids.iter().filter(|id| id.id.len() <= self.bytes_max).filter_map(|id| read(id, link)).collect();
-        let table = &mut *self.table();
+        let notices: Vec<_> =
+            ids.iter().filter(|id| id.id.len() <= self.bytes_max).filter_map(Notice::decode).collect();
+        let table = &mut *locked(&self.table);
         // A server never sends a notice back, but Apache's followers return all that a PING contains.
-        let is_echo = |(server, _): &(ServerId, Notice)| table.mine.as_ref().is_some_and(|(me, _)| me == server);
-        let counts = !told.is_empty() && !told.iter().any(is_echo);
+        let is_echo = |notice: &Notice| table.mine.as_ref().is_some_and(|mine| mine.server == notice.server);
+        let counts = !notices.is_empty() && !notices.iter().any(is_echo);
         let known = table.links.entry(link).or_default();
-        known.tells |= counts;
+        known.gossips |= counts;
         (known.unanswered_since, known.pinged) = (None, Some(Instant::now()));
         if counts {
-            told.into_iter().for_each(|(server, notice)| table.take(server, notice, self.age_max));
+            notices.into_iter().for_each(|notice| table.take(notice, link, self.age_max));
         }
     }
 
     /// A link has ended, and with it the news of the servers behind it.
     pub fn forget(&self, link: LearnerLinkId) {
-        let table = &mut *self.table();
+        let table = &mut *locked(&self.table);
         table.links.remove(&link);
-        table.others.retain(|_, notice| notice.from != Some(link));
+        table.others.retain(|_, known| known.from != link);
     }
 }
 
 impl Table {
     /// Keeps a notice if it is newer than the known one.
-    fn take(&mut self, server: ServerId, notice: Notice, age_max: Duration) {
+    fn take(&mut self, notice: Notice, from: LearnerLinkId, age_max: Duration) {
+        let server = notice.server;
         let is_new = match self.others.get(&server) {
             None => self.others.len() < NOTICES_MAX,
             // A clock may have been set back.
-            Some(known) => {
-                notice.stamp > known.stamp || notice.stamp != known.stamp && known.heard.elapsed() >= age_max
+            Some(Received { notice: known, at, .. }) => {
+                notice.stamp > known.stamp || notice.stamp != known.stamp && at.elapsed() >= age_max
             }
         };
         if is_new {
             if self.last.len() < NOTICES_MAX || self.last.contains_key(&server) {
                 self.last.insert(server, Arc::clone(&notice.text));
             }
-            self.others.insert(server, notice);
+            self.others.insert(server, Received { notice, from, at: Instant::now() });
         }
     }
 
     /// The notices for a link, as identities. None before this server has one, by which it knows an echo.
     fn ids_for(&self, link: LearnerLinkId, age_max: Duration) -> Vec<Id> {
-        if self.mine.is_none() {
-            return Vec::new();
-        }
-        let others = self.others.iter().filter(|(_, notice)| notice.from != Some(link));
-        let others = others.filter(|(_, notice)| notice.heard.elapsed() < age_max);
-        let mine = self.mine.iter().map(|(me, notice)| (me, notice));
-        let id = |(server, notice): (&ServerId, &Notice)| {
-            Id::new(SCHEME, &*format!("{server} {} {}", notice.stamp, notice.text))
-        };
-        mine.chain(others).map(id).collect()
+        let Some(mine) = &self.mine else { return Vec::new() };
+        let others = self.others.values().filter(|known| known.from != link && known.at.elapsed() < age_max);
+        [mine].into_iter().chain(others.map(|known| &known.notice)).map(Notice::encode).collect()
     }
-}
-
-/// The notice in an identity, if it is one.
-fn read(id: &Id, link: LearnerLinkId) -> Option<(ServerId, Notice)> {
-    if &*id.scheme != SCHEME {
-        return None;
-    }
-    let mut parts = id.id.splitn(3, ' ');
-    let (server, stamp) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-    Some((ServerId(server), Notice { stamp, text: parts.next()?.into(), from: Some(link), heard: Instant::now() }))
 }
 
 #[cfg(test)]
@@ -234,9 +209,9 @@ mod tests {
 
     const TICK: Duration = Duration::from_secs(60);
 
-    fn server(id: i64) -> Notices {
-        let notices = Notices { pause: Duration::ZERO, ..Notices::new(TICK, 1 << 20) };
-        notices.tell(ServerId(id), 1, &format!("I am {id}"));
+    fn server(id: i64) -> Gossip {
+        let notices = Gossip { pause: Duration::ZERO, ..Gossip::new(TICK, 1 << 20) };
+        notices.publish(ServerId(id), 1, &format!("I am {id}"));
         notices
     }
 
@@ -252,18 +227,18 @@ mod tests {
     }
 
     /// Sends a PING over a link, which has the same number at both ends. The protocol sees it without notices.
-    fn send(from: &Notices, to: &Notices, link: LearnerLinkId, data: &Bytes) {
+    fn send(from: &Gossip, to: &Gossip, link: LearnerLinkId, data: &Bytes) {
         assert_eq!(arrive(to, link, &from.add_to(link, ping(data))), ping(data));
     }
 
-    fn arrive(to: &Notices, link: LearnerLinkId, message: &Bytes) -> Bytes {
+    fn arrive(to: &Gossip, link: LearnerLinkId, message: &Bytes) -> Bytes {
         let mut packet = Packet::parse(&mut BytesMut::from(&message[..]), 1 << 20).unwrap().expect("it is complete");
         to.take_from(link, &mut packet);
         encoded(&packet)
     }
 
-    fn known(notices: &Notices) -> Vec<(i64, String)> {
-        notices.heard().into_iter().map(|(id, text)| (id.0, text.to_string())).collect()
+    fn known(notices: &Gossip) -> Vec<(i64, String)> {
+        notices.current().into_iter().map(|(id, text)| (id.0, text.to_string())).collect()
     }
 
     #[test]
@@ -281,7 +256,7 @@ mod tests {
         assert_eq!(known(&followers[0]), [text(1), text(3)]);
         leader.forget(2);
         assert_eq!(known(&leader), [text(2)]);
-        assert_eq!(&*leader.last_heard()[&ServerId(3)], "I am 3");
+        assert_eq!(&*leader.last_known()[&ServerId(3)], "I am 3");
     }
 
     /// An Apache follower returns the identities of a PING, and an Apache leader gets none.
@@ -291,8 +266,8 @@ mod tests {
         let data = Bytes::new();
         mine.add_to(ours, ping(&data));
         server(3).take_from(ours, &mut Packet::bare(PacketKind::Ping, Zxid(7)));
-        let told = server(3).add_to(ours, ping(&data));
-        arrive(&mine, ours, &told);
+        let notices = server(3).add_to(ours, ping(&data));
+        arrive(&mine, ours, &notices);
         assert_eq!(known(&mine), [(3, "I am 3".to_owned())]);
         let sent = mine.add_to(apaches, ping(&data));
         mine.forget(ours);
@@ -306,11 +281,11 @@ mod tests {
 
     #[test]
     fn frequent_and_long_notices_are_not_sent() {
-        let notices = Notices::new(TICK, 200);
+        let notices = Gossip::new(TICK, 200);
         let data = Bytes::new();
-        notices.tell(ServerId(1), 1, &"x".repeat(200));
+        notices.publish(ServerId(1), 1, &"x".repeat(200));
         assert_eq!(notices.add_to(1, ping(&data)), ping(&data));
-        notices.tell(ServerId(1), 1, &"x".repeat(100));
+        notices.publish(ServerId(1), 1, &"x".repeat(100));
         assert_ne!(notices.add_to(2, ping(&data)), ping(&data));
         assert_eq!(notices.add_to(2, ping(&data)), ping(&data), "a leader may send many PINGs in a row");
     }

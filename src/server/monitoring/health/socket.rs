@@ -15,8 +15,8 @@ use rustix::net::sockopt::socket_peercred;
 
 use super::Probe;
 use crate::config::VERSION_DIR;
+use crate::monitoring::Monitor;
 use crate::process::limits::ACCEPT_PAUSE;
-use crate::telemetry::Telemetry;
 
 /// How long each side waits for the other.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +37,7 @@ fn name(data_dir: &Path) -> io::Result<SocketAddr> {
 }
 
 /// Answers health checks until the process ends. This process must have locked the data directory.
-pub fn serve(data_dir: &Path, shared: Arc<Telemetry>) -> io::Result<()> {
+pub fn serve(data_dir: &Path, monitor: Arc<Monitor>) -> io::Result<()> {
     let listener = UnixListener::bind_addr(&name(data_dir)?)?;
     let answers = Arc::new(());
     let work = move || {
@@ -46,10 +46,10 @@ pub fn serve(data_dir: &Path, shared: Arc<Telemetry>) -> io::Result<()> {
                 thread::sleep(ACCEPT_PAUSE);
                 continue;
             };
-            let (shared, running) = (Arc::clone(&shared), Arc::clone(&answers));
+            let (monitor, running) = (Arc::clone(&monitor), Arc::clone(&answers));
             let work = move || {
                 // The client may have given up.
-                let _ = answer(stream, &shared);
+                let _ = answer(stream, &monitor);
                 drop(running);
             };
             if Arc::strong_count(&answers) > ANSWERS_MAX {
@@ -62,13 +62,13 @@ pub fn serve(data_dir: &Path, shared: Arc<Telemetry>) -> io::Result<()> {
     thread::Builder::new().name("health".to_owned()).spawn(work).map(drop)
 }
 
-fn answer(mut stream: UnixStream, shared: &Telemetry) -> io::Result<()> {
+fn answer(mut stream: UnixStream, monitor: &Monitor) -> io::Result<()> {
     stream.set_read_timeout(Some(IO_TIMEOUT))?;
     stream.set_write_timeout(Some(IO_TIMEOUT))?;
     let mut question = String::new();
     (&stream).take(REQUEST_BYTES_MAX).read_to_string(&mut question)?;
     let Some(probe) = Probe::named(&question) else { return Ok(()) };
-    let answer = shared.health(probe).map_or_else(|reason| NO.to_owned() + &reason, |line| YES.to_owned() + &line);
+    let answer = monitor.health(probe).map_or_else(|reason| NO.to_owned() + &reason, |line| YES.to_owned() + &line);
     stream.write_all(answer.as_bytes())
 }
 

@@ -5,79 +5,74 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringkeeper_core::cnxn::FourLetter::{self, *};
 use ringkeeper_core::cnxn::{CnxnInfo, Cnxns, PendingCommand};
 use ringkeeper_core::types::{Instant, SessionId, WallMs, Zxid};
 use ringkeeper_core::zab::effect::Mode;
-use ringkeeper_core::zab::quorum::{Host, HostPort, PeerAddress};
+use ringkeeper_core::zab::quorum::{Host, HostPort, PeerAddress, QuorumVerifier};
 
-use super::monitor::four_decimals;
-use super::{DirSizes, Report, Sessions, ShardTelemetry, Subject, Telemetry, VERSION, locked};
+use super::mntr::four_decimals;
+use super::{DirSizes, Monitor};
+use crate::control::QueryError;
+use crate::control::queries::Sessions;
+use crate::telemetry::{Report, VERSION};
 
-impl ShardTelemetry {
-    /// The answer to a word that [`FourLetter::is_quick`].
-    pub fn answer(&self, asked: &PendingCommand, cnxns: &Cnxns) -> Vec<u8> {
-        self.publish(cnxns);
-        let total = || self.shared.total(self.shard);
-        match asked.word {
+/// Apache's response while it serves no clients. It is also the response if a shard does not reply.
+pub(crate) const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests";
+
+impl Monitor {
+    /// The response to a word that [`FourLetter::is_quick`], on the client shard that has received it.
+    pub fn quick_word(&self, command: &PendingCommand, shard: usize, cnxns: &Cnxns) -> String {
+        self.telemetry.publish(shard, cnxns);
+        let total = || self.telemetry.total(shard);
+        match command.word {
             Ruok => "imok".to_owned(),
             Isro => if cnxns.is_read_only() { "ro" } else { "rw" }.to_owned(),
-            Srvr => total().heading() + &self.shared.server_stats(&total()),
+            Srvr => total().heading() + &self.server_stats(&total()),
             Envi => environment(),
             Wchs => total().watch_summary(),
-            Gtmk => self.shared.trace_mask.load(Relaxed).to_string(),
+            Gtmk => self.control.trace_mask.load(Relaxed).to_string(),
             Stmk => {
-                self.shared.trace_mask.store(asked.mask, Relaxed);
-                asked.mask.to_string()
+                self.control.trace_mask.store(command.mask, Relaxed);
+                command.mask.to_string()
             }
             TelnetClose => String::new(),
-            // [`ShardTelemetry::work_out`] answers these words.
+            // These are slow words.
             Conf | Cons | Crst | Dirs | Dump | Hash | Memb | Mntr | Srst | Stat | Wchc | Wchp => String::new(),
         }
-        .into_bytes()
     }
 
-    /// The answer to any other word. The work blocks, so a helper thread does it. `now` and `wall` are the same moment.
-    pub fn work_out(&self, word: FourLetter, now: Instant, wall: WallMs) -> impl FnOnce() -> Vec<u8> + Send + 'static {
-        let shared = Arc::clone(&self.shared);
-        let shard = self.shard;
-        move || {
-            match word {
-                Conf => shared.conf(),
-                Dirs => shared.dir_sizes().text(),
-                Stat => shared.stat(shard),
-                Cons => connections_in_full(&shared.ask(Subject::Connections).connections(), now, wall),
-                Crst => {
-                    shared.ask(Subject::ResetConnections).collect();
-                    "Connection stats reset.\n".to_owned()
-                }
-                Srst => {
-                    shared.reset_stats();
-                    "Server stats reset.\n".to_owned()
-                }
-                Wchc => watches_by_session(&shared.ask(Subject::Watches).watches()),
-                Wchp => watches_by_path(&shared.ask(Subject::Watches).watches()),
-                Dump => shared.dump(now, wall),
-                Hash => hashes(&shared.ask(Subject::Order).order().digests),
-                Memb => shared.members_text(),
-                Mntr => shared.mntr(shard),
-                // [`ShardTelemetry::answer`] answers these words.
-                Envi | Gtmk | Isro | Ruok | Srvr | Stmk | Wchs | TelnetClose => String::new(),
-            }
-            .into_bytes()
-        }
+    /// The response to any other word. Blocks. `now` and `wall` are the same moment.
+    pub fn slow_word(&self, word: FourLetter, shard: usize, now: Instant, wall: WallMs) -> String {
+        let response = match word {
+            Conf => self.membership().map(|membership| self.conf(membership.as_deref())),
+            Dirs => Ok(self.dir_sizes().text()),
+            Stat => self.control.connections().map(|infos| self.stat(&infos, shard)),
+            Cons => self.control.connections().map(|infos| connections_in_full(&infos, now, wall)),
+            Crst => self.control.reset_connection_stats().map(|()| "Connection stats reset.\n".to_owned()),
+            Srst => self.control.reset_stats().map(|()| "Server stats reset.\n".to_owned()),
+            Wchc => self.control.watches().map(|watches| watches_by_session(&watches)),
+            Wchp => self.control.watches().map(|watches| watches_by_path(&watches)),
+            Dump => self.dump(now, wall),
+            Hash => self.digests().map(|digests| hashes(&digests)),
+            Memb => Ok(self.members_text()),
+            Mntr => self.with_metrics(shard, |metrics| metrics.text()),
+            // These are quick words.
+            Envi | Gtmk | Isro | Ruok | Srvr | Stmk | Wchs | TelnetClose => Ok(String::new()),
+        };
+        response.unwrap_or_else(|error| format!("{NOT_SERVING}: {error}\n"))
     }
-}
 
-impl Telemetry {
-    fn stat(&self, shard: usize) -> String {
-        let infos = self.ask(Subject::Connections).connections();
-        let total = self.total(shard);
+    pub(crate) fn digests(&self) -> Result<Vec<(Zxid, u64)>, QueryError> {
+        if self.config.digest_enabled { self.control.digests() } else { Ok(Vec::new()) }
+    }
+
+    fn stat(&self, infos: &[CnxnInfo], shard: usize) -> String {
+        let total = self.telemetry.total(shard);
         let mut text = total.heading() + "Clients:\n";
-        for info in &infos {
+        for info in infos {
             let _ = writeln!(text, " {})", connection_in_brief(info));
         }
         text + "\n" + &self.server_stats(&total)
@@ -87,20 +82,15 @@ impl Telemetry {
     fn server_stats(&self, total: &Report) -> String {
         let mut text = total.server_stats();
         if total.role == Some(Mode::Leading.name()) {
-            let [last, min, max] = self.proposal_sizes();
+            let [last, min, max] = self.telemetry.proposal_sizes();
             let _ = writeln!(text, "Proposal sizes last/min/max: {last}/{min}/{max}");
         }
         text
     }
 
-    /// Bytes of the last, the smallest and the largest proposal, or -1 if there was none.
-    pub(crate) fn proposal_sizes(&self) -> [i64; 3] {
-        locked(&self.proposal_bytes).map_or([-1; 3], |bytes| bytes.map(|bytes| bytes as i64))
-    }
-
-    fn dump(&self, now: Instant, wall: WallMs) -> String {
-        let Sessions { expiry, timeouts, ephemerals } = self.ask(Subject::Sessions).sessions();
-        let infos = self.ask(Subject::Connections).connections();
+    fn dump(&self, now: Instant, wall: WallMs) -> Result<String, QueryError> {
+        let Sessions { expiry, timeouts, ephemerals } = self.control.sessions()?;
+        let infos = self.control.connections()?;
         let date = |at: Instant| date_text(WallMs(wall.0 + at.0 as i64 - now.0 as i64));
         let mut text = "SessionTracker dump:\n".to_owned();
         if let Some(timeouts) = &timeouts {
@@ -139,17 +129,13 @@ impl Telemetry {
                 let _ = writeln!(text, "\tip: /{} sessionId: {}", remote(info), info.session);
             }
         }
-        text
+        Ok(text)
     }
 
-    fn mntr(&self, shard: usize) -> String {
-        self.with_metrics(shard, |metrics| metrics.text())
-    }
-
-    fn conf(&self) -> String {
+    fn conf(&self, membership: Option<&QuorumVerifier>) -> String {
         let c = &self.config;
         let sizes = self.dir_sizes();
-        let port = self.client_port();
+        let port = self.client_port(membership);
         let (snapshots, logs) = self.dirs();
         format!(
             "clientPort={port}\nsecureClientPort={}\ndataDir={}\ndataDirSize={}\ndataLogDir={}\ndataLogSize={}\n\
@@ -166,14 +152,13 @@ impl Telemetry {
             c.max_session_timeout.as_millis(),
             c.client_port_listen_backlog.map_or(-1, i64::from),
             c.ensemble.as_ref().map_or(0, |ensemble| ensemble.my_id.0),
-            self.conf_of_ensemble(),
+            self.conf_of_ensemble(membership),
         )
     }
 
     /// The lines that `conf` has only on a server of an ensemble. The last one has no line break, as with Apache.
-    fn conf_of_ensemble(&self) -> String {
-        let Some(ensemble) = &self.config.ensemble else { return String::new() };
-        let membership = self.membership(ensemble);
+    fn conf_of_ensemble(&self, membership: Option<&QuorumVerifier>) -> String {
+        let Some((ensemble, membership)) = self.config.ensemble.as_ref().zip(membership) else { return String::new() };
         let me = membership.member(ensemble.my_id).unwrap_or(ensemble.me());
         let ports = |port: fn(&PeerAddress) -> HostPort| {
             me.addresses.iter().map(|address| port(address).port.to_string()).collect::<Vec<_>>().join("|")

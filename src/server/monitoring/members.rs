@@ -1,5 +1,5 @@
 //! The status of all members of the ensemble, as each of them shows it. Each sends the others its state, its disks, its
-//! problems, and where a client is connected. [`Notices`](super::notices::Notices) carries this between the servers.
+//! problems, and where a client is connected. [`crate::gossip`] carries this between the servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,11 +12,15 @@ use ringkeeper_storage::journal::Event;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::queries::{OrderingReport, Subject};
-use super::{LearnerLink, Report, Telemetry, VERSION, locked};
+use super::{Monitor, Sample};
+use crate::control::QueryError;
+use crate::telemetry::journal::wall_ms;
+use crate::telemetry::{LearnerLink, VERSION, locked};
 
 /// Time between two notices.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two checks for the problems of a standalone server.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Sessions that a server looks for at the same time. More are not looked for.
 const LOOKUPS_MAX: usize = 100;
 /// How long a server looks for a session after the last request for it.
@@ -120,67 +124,56 @@ pub struct Progress {
     pub ack_p99_ms: Option<u64>,
 }
 
-/// The sessions that this server looks for.
-#[derive(Default)]
-pub struct SessionLookups {
-    admin_port: u16,
-    asked: BTreeMap<SessionId, std::time::Instant>,
-}
-
-fn statuses(notices: BTreeMap<ServerId, Arc<str>>) -> BTreeMap<ServerId, MemberStatus> {
+fn parse(notices: BTreeMap<ServerId, Arc<str>>) -> BTreeMap<ServerId, MemberStatus> {
     notices.into_iter().filter_map(|(id, text)| Some((id, serde_json::from_str(&text).ok()?))).collect()
 }
 
-impl Telemetry {
-    /// Starts a thread that tells the other members the news of this one, until the process ends. `admin_port`
-    /// is 0 without an AdminServer.
-    pub(crate) fn tell_members(self: &Arc<Telemetry>, admin_port: u16) -> std::io::Result<()> {
-        locked(&self.search).admin_port = admin_port;
-        if self.config.ensemble.is_none() {
-            return Ok(());
-        }
-        let shared = Arc::clone(self);
+impl Monitor {
+    /// Starts a thread that records the problems in the journal and publishes this server's status, until the process
+    /// ends. `admin_port` is 0 without an AdminServer.
+    pub(crate) fn start(self: &Arc<Monitor>, admin_port: u16) -> std::io::Result<()> {
+        self.admin_port.store(admin_port, Relaxed);
+        let monitor = Arc::clone(self);
         let work = move || {
             loop {
-                shared.tell_news();
-                std::thread::sleep(NOTICE_INTERVAL);
+                monitor.publish_status();
+                std::thread::sleep(if monitor.config.ensemble.is_some() { NOTICE_INTERVAL } else { CHECK_INTERVAL });
             }
         };
         std::thread::Builder::new().name("notices".to_owned()).spawn(work).map(drop)
     }
 
-    /// The news of the other members that tell some. Apache's do not.
-    pub(crate) fn news(&self) -> BTreeMap<ServerId, MemberStatus> {
-        statuses(self.notices.heard())
+    /// The status of the other members that send one. Apache's do not.
+    pub(crate) fn statuses(&self) -> BTreeMap<ServerId, MemberStatus> {
+        parse(self.gossip.current())
     }
 
     /// The last status of each other member, also of those that have left.
-    pub(super) fn last_news(&self) -> BTreeMap<ServerId, MemberStatus> {
-        statuses(self.notices.last_heard())
+    pub(super) fn last_statuses(&self) -> BTreeMap<ServerId, MemberStatus> {
+        parse(self.gossip.last_known())
     }
 
     /// Makes a new notice. Blocks.
-    fn tell_news(&self) {
-        let Some(ensemble) = &self.config.ensemble else { return };
-        let others = self.news();
-        let wanted: BTreeSet<i64> =
-            others.values().flat_map(|news| news.asked.iter().copied()).take(ADDRESSES_MAX).collect();
-        let told = match wanted.is_empty() {
-            true => BTreeMap::new(),
-            false => self.ask(Subject::Addresses(wanted.into_iter().map(SessionId).collect())).addresses(),
-        };
-        let told: BTreeMap<i64, String> = told.into_iter().map(|(id, address)| (id.0, address.to_string())).collect();
-        let order = self.ask(Subject::Order).order();
-        let total = self.total(0);
-        let mut own = self.own_status(&order, &total);
+    fn publish_status(&self) {
+        let (sample, journal) = (self.sample(), &self.telemetry.journal);
+        let mut own = self.own_status(&sample);
+        let texts = |problems: &[Problem]| problems.iter().map(|problem| problem.what.clone()).collect();
+        let Some(ensemble) = &self.config.ensemble else { return journal.problems(texts(&own.problems), None) };
+        let others = self.statuses();
+        let wanted = others.values().flat_map(|status| status.asked.iter().copied().map(SessionId));
+        let wanted: Vec<_> = wanted.take(ADDRESSES_MAX).collect();
+        // The other members repeat a lookup that gets no reply.
+        let found = (!wanted.is_empty()).then(|| self.control.addresses(move |_| wanted.clone()));
+        let told = found.into_iter().flatten().flatten().map(|(id, address)| (id.0, address.to_string())).collect();
         let common = own.led.is_some().then(|| {
-            let problems = self.assess(&order, &total).problems.into_iter();
+            let problems = self.assess(&sample).problems.into_iter();
             problems.filter(|problem| problem.is_common).collect::<Vec<_>>()
         });
         // After each election, the members need some time to join and to send their status.
-        let led_ms = order.status.as_ref().and_then(|status| status.leading.as_ref()).map_or(0, |it| it.uptime_ms);
+        let led_ms =
+            sample.order.status.as_ref().and_then(|status| status.leading.as_ref()).map_or(0, |it| it.uptime_ms);
         let is_settled = Duration::from_millis(led_ms) > self.status_delay_max();
-        self.journal.problems(&own.problems, common.as_deref().filter(|_| is_settled));
+        journal.problems(texts(&own.problems), common.as_deref().filter(|_| is_settled).map(texts));
         if own.role.is_none() {
             // Others get this only once the server has a leader, and then it is no longer urgent.
             own.problems.clear();
@@ -189,46 +182,45 @@ impl Telemetry {
         own.problems.extend(common.unwrap_or_default());
         own.problems.truncate(PROBLEMS_MAX);
         let asked: BTreeSet<i64> = {
-            let search = &mut *locked(&self.search);
-            search.asked.retain(|_, since| since.elapsed() < LOOKUP_AGE_MAX);
-            search.asked.keys().map(|id| id.0).collect()
+            let lookups = &mut *locked(&self.lookups);
+            lookups.retain(|_, since| since.elapsed() < LOOKUP_AGE_MAX);
+            lookups.keys().map(|id| id.0).collect()
         };
         let mut news = MemberStatus { asked, told, ..own };
-        let stamp = UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as i64);
         let json = |news: &MemberStatus| serde_json::to_string(news).expect("it has only texts as keys");
-        let room = self.notices.text_bytes_max().saturating_sub(json(&news).len() + r#","events":[]"#.len());
+        let room = self.gossip.text_bytes_max().saturating_sub(json(&news).len() + r#","events":[]"#.len());
         let room = room.min(EVENTS_BYTES_MAX / (others.len() + 1));
         let received = others.into_iter().map(|(id, news)| (id, news.events)).collect();
-        news.events = self.journal.exchange(received, news.role.is_some(), room);
+        news.events = journal.exchange(received, news.role.is_some(), room);
         let mut text = json(&news);
-        if text.len() > self.notices.text_bytes_max() {
+        if text.len() > self.gossip.text_bytes_max() {
             // The state of the server matters most.
             text = json(&MemberStatus { problems: Vec::new(), told: BTreeMap::new(), ..news });
         }
-        self.notices.tell(ensemble.my_id, stamp, &text);
+        self.gossip.publish(ensemble.my_id, wall_ms(), &text);
     }
 
     /// The status of this server, without the lookups of sessions.
-    pub(super) fn own_status(&self, order: &OrderingReport, total: &Report) -> MemberStatus {
+    pub(super) fn own_status(&self, sample: &Sample) -> MemberStatus {
+        let Sample { order, total, .. } = sample;
         let disks = self.disks();
         let of_log = self.config.ensemble.as_ref().and_then(|ensemble| order.lags_ms.get(&ensemble.my_id));
         let certificate = self.config.ensemble.as_ref().and_then(|it| Some(it.tls.as_ref()?.source.identity()));
-        let now_seconds = UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs() as i64);
         MemberStatus {
             role: total.role.map(str::to_owned),
             version: VERSION.to_owned(),
             zxid: total.zxid.0,
             connections: total.connections,
-            client_port: self.client_port(),
+            client_port: self.client_port(self.membership_in(order).as_deref()),
             console: self.console_place(),
             admin: self.admin_place(),
             segment_bytes: Some(self.config.log.segment_bytes),
-            is_quorum_certificate_expired: certificate.is_some_and(|identity| identity.end <= now_seconds),
+            is_quorum_certificate_expired: certificate.is_some_and(|identity| identity.end <= wall_ms() / 1000),
             lag_ms: total.role.map(|_| of_log.copied().unwrap_or(order.behind_ms)),
             certificate_seconds_left: self.certificate_seconds_left(),
-            problems: self.own_problems(order, total, &disks),
+            problems: self.own_problems(sample, &disks),
             disks,
-            led: self.led(order, total),
+            led: self.led(sample),
             ..MemberStatus::default()
         }
     }
@@ -253,23 +245,25 @@ impl Telemetry {
     pub(super) fn admin_place(&self) -> Option<ConsoleAddress> {
         let admin = self.config.admin_server.as_ref()?;
         let has_login = admin.console.as_ref().is_some_and(|console| console.login.is_some());
-        let port = Some(locked(&self.search).admin_port).filter(|port| *port > 0)?;
+        let port = Some(self.admin_port.load(Relaxed)).filter(|port| *port > 0)?;
         Some(ConsoleAddress { port, secured: admin.tls.is_some(), has_login })
     }
 
-    /// `None` unless this server leads.
-    pub(crate) fn led(&self, order: &OrderingReport, total: &Report) -> Option<LeaderView> {
-        if total.role != Some("leader") {
+    /// `None` unless this server leads, and its ordering shard has replied.
+    pub(crate) fn led(&self, Sample { order, total, .. }: &Sample) -> Option<LeaderView> {
+        if total.role != Some("leader") || order.membership.is_none() {
             return None;
         }
         let progress = |sid: &ServerId, link: &LearnerLinkId| {
-            let silence_ms = Some(self.notices.silence(*link).as_millis() as u64).filter(|ms| *ms > 0);
+            let silence_ms = Some(self.gossip.silence(*link).as_millis() as u64).filter(|ms| *ms > 0);
             let behind = order.acked.get(sid).zip(order.last_proposed);
             let times = order.ack_times.get(sid).and_then(|times| times.quantiles([0.5, 0.99]));
             Progress {
                 behind: behind.map(|(acked, last)| last.0.saturating_sub(acked.0).max(0)),
                 lag_ms: order.lags_ms.get(sid).copied().max(silence_ms),
-                is_status_due: locked(&self.learner_links).get(link).is_some_and(|link| self.is_status_due(link)),
+                is_status_due: locked(&self.telemetry.learner_links)
+                    .get(link)
+                    .is_some_and(|link| self.is_status_due(link)),
                 ack_p50_ms: times.map(|[p50, _]| p50),
                 ack_p99_ms: times.map(|[_, p99]| p99),
             }
@@ -277,46 +271,49 @@ impl Telemetry {
         let learners: BTreeMap<i64, Progress> =
             order.learners.iter().map(|(sid, link)| (sid.0, progress(sid, link))).collect();
         let mut present: BTreeSet<i64> = learners.keys().copied().collect();
-        present.extend(self.notices.heard().into_keys().map(|id| id.0));
+        present.extend(self.gossip.current().into_keys().map(|id| id.0));
         Some(LeaderView { present, learners, with_newer_data: order.with_newer_data.iter().map(|id| id.0).collect() })
     }
 
     /// What the leader knows of the others: from here if this server leads, or from its news.
     pub(crate) fn known_to_leader(
         &self,
-        order: &OrderingReport,
-        total: &Report,
+        sample: &Sample,
         news: &BTreeMap<ServerId, MemberStatus>,
     ) -> Option<LeaderView> {
-        let leader = ServerId(self.leader.load(Relaxed));
-        self.led(order, total).or_else(|| {
+        let leader = ServerId(self.telemetry.leader.load(Relaxed));
+        self.led(sample).or_else(|| {
             // Without a role, this server follows nobody.
-            total.role.and_then(|_| news.get(&leader)?.led.clone())
+            sample.total.role.and_then(|_| news.get(&leader)?.led.clone())
         })
     }
 
     /// Where the clients of these sessions are connected: the server, if there is an ensemble, and the address. Asks
     /// the other members for those that are not here. Their answers are in later results, a few ticks on. Blocks.
-    pub(crate) fn clients_of(&self, sessions: &[SessionId]) -> BTreeMap<SessionId, (Option<ServerId>, String)> {
+    pub(crate) fn clients_of(
+        &self,
+        sessions: &[SessionId],
+    ) -> Result<BTreeMap<SessionId, (Option<ServerId>, String)>, QueryError> {
         if sessions.is_empty() {
-            return BTreeMap::new();
+            return Ok(BTreeMap::new());
         }
         let me = self.config.ensemble.as_ref().map(|ensemble| ensemble.my_id);
-        let here = self.ask(Subject::Addresses(sessions.into())).addresses();
+        let wanted = sessions.to_vec();
+        let here = self.control.addresses(move |_| wanted.clone())?;
         let mut found: BTreeMap<_, _> =
             here.into_iter().map(|(session, address)| (session, (me, address.to_string()))).collect();
         let missing: BTreeSet<SessionId> = sessions.iter().filter(|id| !found.contains_key(*id)).copied().collect();
-        for (server, news) in self.news() {
+        for (server, news) in self.statuses() {
             let told = news.told.into_iter().map(|(id, address)| (SessionId(id), (Some(server), address)));
             found.extend(told.filter(|(id, _)| missing.contains(id)));
         }
-        let search = &mut *locked(&self.search);
+        let lookups = &mut *locked(&self.lookups);
         for session in missing {
-            if search.asked.len() < LOOKUPS_MAX || search.asked.contains_key(&session) {
-                search.asked.insert(session, std::time::Instant::now());
+            if lookups.len() < LOOKUPS_MAX || lookups.contains_key(&session) {
+                lookups.insert(session, std::time::Instant::now());
             }
         }
-        found
+        Ok(found)
     }
 
     /// The answer to `memb`: the ensemble as one JSON object in one line. Everybody may ask, so it names no

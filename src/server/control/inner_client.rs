@@ -16,7 +16,8 @@ use ringkeeper_core::proto::client::{ConnectRequest, ReplyHeader, RequestHeader}
 use ringkeeper_core::proto::frame::{self, Next};
 use ringkeeper_core::proto::op::{MultiHeader, OpCode};
 
-use super::{Telemetry, locked};
+use super::Control;
+use crate::telemetry::locked;
 
 /// How long a write may take. Its session times out after the same time.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -134,7 +135,7 @@ fn reply(op: OpCode, mut received: BytesMut) -> Result<ReplyHeader, NoReply> {
     Err(NoReply::Unknown)
 }
 
-impl Telemetry {
+impl Control {
     /// Sends a write for a browser at this address, and waits for the reply. Blocks.
     pub(crate) fn write(&self, ip: IpAddr, logins: &[Vec<u8>], write: &Write) -> Result<ReplyHeader, NoReply> {
         let (replies, receiver) = mpsc::channel();

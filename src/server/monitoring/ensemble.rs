@@ -2,7 +2,6 @@
 //! the console and the metrics all show an [`Assessment`].
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringkeeper_common::quorum;
@@ -11,8 +10,8 @@ use ringkeeper_core::zab::member::{Host, Member};
 use serde_json::{Value, json};
 
 use super::members::{ConsoleAddress, LeaderView, MemberStatus, Problem, Progress};
-use super::queries::{OrderingReport, Subject};
-use super::{Report, Telemetry, locked};
+use super::{Monitor, Sample};
+use crate::telemetry::locked;
 
 /// A member that is further behind is not in sync.
 const LAG_MAX_MS: u64 = 1000;
@@ -35,28 +34,28 @@ pub struct Assessment {
     summary: String,
 }
 
-impl Telemetry {
-    pub(crate) fn assess(&self, order: &OrderingReport, total: &Report) -> Assessment {
-        match self.members_view(order, total) {
+impl Monitor {
+    pub(crate) fn assess(&self, sample: &Sample) -> Assessment {
+        match self.members_view(sample) {
             Some(view) => view.assess(),
-            None => Assessment { problems: self.own_problems(order, total, &self.disks()), ..Assessment::default() },
+            None => Assessment { problems: self.own_problems(sample, &self.disks()), ..Assessment::default() },
         }
     }
 
     /// The members of the ensemble and their health. The same on each of them, except for what only the leader
     /// measures.
     pub(crate) fn ensemble_now(&self) -> Value {
-        let order = self.ask(Subject::Order).order();
-        let (total, admin) = (self.total(0), self.admin_place());
-        let Some(view) = self.members_view(&order, &total) else {
-            let problems = self.assess(&order, &total).problems;
+        let (sample, admin) = (self.sample(), self.admin_place());
+        let Sample { order, total, .. } = &sample;
+        let Some(view) = self.members_view(&sample) else {
+            let problems = self.assess(&sample).problems;
             return json!({"role": total.role, "zxid": total.zxid.to_string(), "admin": admin, "problems": problems});
         };
         let health = view.assess();
         let members = view.members.iter().map(|member| {
             let mut told = view.member(member);
             let link = order.learners.iter().find(|(sid, _)| *sid == member.id).map(|(_, link)| link);
-            if let Some(link) = link.and_then(|link| locked(&self.learner_links).get(link).cloned()) {
+            if let Some(link) = link.and_then(|link| locked(&self.telemetry.learner_links).get(link).cloned()) {
                 told["since"] = link.since.0.into();
                 told["remote"] = link.remote.into();
             }
@@ -83,37 +82,37 @@ impl Telemetry {
     /// Each member's id, and the address of its AdminServer. For a member that never sent a status, that is a guess:
     /// its host with the port of this server.
     pub(crate) fn admin_servers(&self) -> Vec<Value> {
-        let Some(ensemble) = &self.config.ensemble else { return Vec::new() };
-        let (news, own) = (self.last_news(), self.admin_place());
+        let Some(membership) = self.membership_in(&self.sample().order) else { return Vec::new() };
+        let (news, own) = (self.last_statuses(), self.admin_place());
         let member = |member: &Member| {
             let place = news.get(&member.id).and_then(MemberStatus::admin_or_console).or(own.as_ref());
             json!({"id": member.id.0, "url": place.map(|place| admin_url(member, place))})
         };
-        self.membership(ensemble).members().map(member).collect()
+        membership.members().map(member).collect()
     }
 
     /// `None` on a standalone server.
-    fn members_view(&self, order: &OrderingReport, total: &Report) -> Option<MembersView> {
+    fn members_view(&self, sample: &Sample) -> Option<MembersView> {
         let ensemble = self.config.ensemble.as_ref()?;
-        let mut statuses = self.news();
-        let led = self.known_to_leader(order, total, &statuses);
-        statuses.insert(ensemble.my_id, self.own_status(order, total));
-        let membership = order.membership.clone().unwrap_or_else(|| Arc::clone(ensemble.view.current()));
+        let mut statuses = self.statuses();
+        let led = self.known_to_leader(sample, &statuses);
+        statuses.insert(ensemble.my_id, self.own_status(sample));
+        let membership = self.membership_in(&sample.order)?;
         let mut view = MembersView {
             me: ensemble.my_id,
-            leader: ServerId(self.leader.load(Relaxed)),
-            has_leader: total.role.is_some_and(|role| role != "read-only"),
-            is_leader_status_due: locked(&self.learner_links).values().any(|link| self.is_status_due(link)),
+            leader: ServerId(self.telemetry.leader.load(Relaxed)),
+            has_leader: sample.total.role.is_some_and(|role| role != "read-only"),
+            is_leader_status_due: locked(&self.telemetry.learner_links).values().any(|link| self.is_status_due(link)),
             members: membership.members().cloned().collect(),
             is_weighted: membership.is_hierarchical(),
             version: membership.version(),
             segment_bytes: self.config.log.segment_bytes,
             statuses,
-            last_statuses: self.last_news(),
+            last_statuses: self.last_statuses(),
             led,
             leader_silence_ms: None,
         };
-        view.note_leader_silence(self.notices.leader_silence().as_millis() as u64);
+        view.note_leader_silence(self.gossip.leader_silence().as_millis() as u64);
         Some(view)
     }
 }
@@ -372,7 +371,7 @@ fn console_of(member: &Member, place: &ConsoleAddress) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::telemetry::members::Disk;
+    use crate::monitoring::members::Disk;
 
     /// Three servers in sync, as server 1 sees them. Server 3 leads.
     fn healthy() -> MembersView {

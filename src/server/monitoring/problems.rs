@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use ringkeeper_common::open_files::open_files;
 
 use super::members::{Disk, Problem};
-use super::queries::OrderingReport;
-use super::{Report, Telemetry, dir_bytes};
+use super::{Monitor, Sample, dir_bytes};
 
 /// A disk is a problem if a smaller part of it is free.
 const FREE_LOW: f64 = 0.1;
@@ -44,12 +43,15 @@ impl Disk {
     }
 }
 
-impl Telemetry {
+impl Monitor {
     /// Current and imminent problems of this server, the urgent ones first.
-    pub(super) fn own_problems(&self, order: &OrderingReport, total: &Report, disks: &[Disk]) -> Vec<Problem> {
+    pub(super) fn own_problems(&self, Sample { order, total, error }: &Sample, disks: &[Disk]) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut put =
             |is_urgent: bool, what: String, remedy: &str| problems.push(Problem::new(is_urgent, what, remedy));
+        if let Some(error) = error {
+            put(true, format!("This server hangs: {error}."), "Check its disk and its CPU. Restart it if that lasts.");
+        }
         match self.certificate_seconds_left() {
             Some(..=0) => {
                 let what = "This server has an expired certificate.".to_owned();
@@ -89,7 +91,7 @@ impl Telemetry {
                 put(free < FREE_SHORT, format!("{} has {:.0} % free.", disk.dir, 100.0 * free), remedy);
             }
         }
-        if let Some(p99) = self.history.last_minute("flush_p99_us").filter(|p99| *p99 > FLUSH_SLOW_US) {
+        if let Some(p99) = self.telemetry.history.last_minute("flush_p99_us").filter(|p99| *p99 > FLUSH_SLOW_US) {
             let what = format!("The slowest flush of the last minute took {:.0} ms.", p99 / 1000.0);
             put(false, what, "Every write waits for one. Look who else uses the disk.");
         }

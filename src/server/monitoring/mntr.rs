@@ -18,10 +18,9 @@ use ringkeeper_core::zab::peer::status::{Counts, Status, Times};
 use ringkeeper_storage::recovery::RecoveryTimes;
 use serde_json::Map;
 
-use super::BackupCounts;
 use super::ensemble::Assessment;
-use super::metrics::LogReading;
 use super::quotas::{Quotas, Sums};
+use crate::telemetry::metrics::{BackupCounts, LogReading};
 
 /// The data from which the figures are made.
 pub struct MetricsSnapshot<'a> {
@@ -75,6 +74,8 @@ pub struct MetricsSnapshot<'a> {
     pub handshakes: (u32, u64),
     /// Of the AdminServer's `snapshot` and `restore`.
     pub backups: BackupCounts,
+    /// Connections without TLS to an AdminServer that also accepts TLS.
+    pub insecure_connections: u64,
     /// The probability that a connect is dropped.
     pub drop_chance: f64,
     /// Missing tokens for connects.
@@ -464,7 +465,7 @@ impl MetricsSnapshot<'_> {
         sink.counter("sync_processor_request_queued", self.log.records);
         sink.counter("snapshot_error_count", self.log.snapshot_errors);
         let backups = &self.backups;
-        sink.counter("insecure_admin_count", backups.insecure);
+        sink.counter("insecure_admin_count", self.insecure_connections);
         sink.counter("snapshot_rate_limited_count", backups.snapshots_limited);
         sink.counter("restore_rate_limited_count", backups.restores_limited);
         sink.counter("restore_error_count", backups.restore_errors);

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use ringkeeper_core::cnxn::{Latency, Summary};
 
 use super::metric_help::help_text;
-use super::monitor::{Part, Sink, Value};
+use super::mntr::{Part, Sink, Value};
 use crate::process::memory;
 
 /// The content type that scrapers expect.

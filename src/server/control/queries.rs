@@ -1,0 +1,151 @@
+//! The queries to the shards. Those that list in bounded parts are in `lists.rs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ringkeeper_core::cnxn::{CnxnInfo, Cnxns, Latency};
+use ringkeeper_core::proto::client::AclList;
+use ringkeeper_core::request::pipeline::Pipeline;
+use ringkeeper_core::tree::Tree;
+use ringkeeper_core::types::{Instant, ServerId, SessionId, Zxid};
+use ringkeeper_core::zab::effect::LearnerLinkId;
+use ringkeeper_core::zab::leader::Leader;
+use ringkeeper_core::zab::peer::Peer;
+use ringkeeper_core::zab::peer::status::{Counts, Status, Times};
+use ringkeeper_core::zab::quorum::QuorumVerifier;
+
+use super::{Control, OrderingView, QueryError};
+use crate::telemetry::Telemetry;
+
+/// Lists of the ordering shard.
+pub(crate) struct Sessions {
+    pub(crate) expiry: Vec<(Instant, Vec<SessionId>)>,
+    /// On a learner, which does not know when sessions expire: the sessions of the ensemble and their timeouts in ms.
+    pub(crate) timeouts: Option<Vec<(SessionId, i32)>>,
+    pub(crate) ephemerals: Vec<(SessionId, Vec<Arc<str>>)>,
+}
+
+/// Metrics of the ordering shard.
+#[derive(Default)]
+pub(crate) struct OrderingReport {
+    pub(crate) sessions: usize,
+    pub(crate) local_sessions: usize,
+    pub(crate) ephemerals: usize,
+    pub(crate) drop_chance: f64,
+    /// Accepted writes, and how many of them are committed.
+    pub(crate) accepted: (u64, u64),
+    /// On a server of an ensemble: its state, and the configuration in force.
+    pub(crate) status: Option<Status>,
+    pub(crate) membership: Option<Arc<QuorumVerifier>>,
+    pub(crate) counts: Counts,
+    pub(crate) times: Option<Times>,
+    /// On a leader: its learners and their connections.
+    pub(crate) learners: Vec<(ServerId, LearnerLinkId)>,
+    /// On a leader: how long each follower takes to acknowledge.
+    pub(crate) ack_times: BTreeMap<ServerId, Latency>,
+    /// On a leader: the last transaction that each follower has acknowledged, and the last proposed one.
+    pub(crate) acked: BTreeMap<ServerId, Zxid>,
+    pub(crate) last_proposed: Option<Zxid>,
+    /// On a leader: the replication lag of each follower, and of its own log.
+    pub(crate) lags_ms: BTreeMap<ServerId, u64>,
+    /// On a leader: see [`Leader::members_with_newer_data`].
+    pub(crate) with_newer_data: BTreeSet<ServerId>,
+    pub(crate) phase: Option<&'static str>,
+    /// How long a learner has been behind its leader.
+    pub(crate) behind_ms: u64,
+    /// Writes that were refused because of a quota, by top-level znode.
+    pub(crate) quota_refusals: BTreeMap<String, u64>,
+}
+
+impl Control {
+    /// While the server loads its data, it has no sessions and no role, and the report is empty.
+    pub(crate) fn ordering_report(&self) -> Result<OrderingReport, QueryError> {
+        let telemetry = Arc::clone(&self.telemetry);
+        match self.query_ordering(move |view| OrderingReport::of(view, &telemetry)) {
+            Err(QueryError::Loading) => Ok(OrderingReport::default()),
+            report => report,
+        }
+    }
+
+    /// The last digests of committed transactions.
+    pub(crate) fn digests(&self) -> Result<Vec<(Zxid, u64)>, QueryError> {
+        self.query_ordering(|view| view.head.digest_log().filter(|(zxid, _)| *zxid <= view.committed).collect())
+    }
+
+    /// The ACL of the root, and whether the tree contains only the znodes that each new server has.
+    pub(crate) fn root(&self) -> Result<(AclList, bool), QueryError> {
+        self.query_ordering(|view| (view.head.tree().root().acl().clone(), view.head.tree().root().child_count() <= 1))
+    }
+
+    /// Every session and ephemeral. The ordering shard needs a while for it.
+    pub(crate) fn sessions(&self) -> Result<Sessions, QueryError> {
+        self.query_ordering(|OrderingView { head, pipeline, .. }| {
+            // A learner has no pipeline. Its leader ends the sessions.
+            let buckets = pipeline.iter().flat_map(|pipeline| pipeline.sessions().buckets());
+            let ephemerals = head.ephemerals().iter();
+            Sessions {
+                expiry: buckets.map(|(at, ids)| (at, ids.iter().copied().collect())).collect(),
+                timeouts: pipeline.is_none().then(|| head.sessions().iter().map(|(id, ms)| (*id, *ms)).collect()),
+                ephemerals: ephemerals.map(|(session, paths)| (*session, paths.iter().cloned().collect())).collect(),
+            }
+        })
+    }
+
+    /// The version of the tree that clients see.
+    pub(crate) fn tree(&self) -> Result<Tree, QueryError> {
+        self.send(0, |cnxns| Some(cnxns.tree().clone())).wait()
+    }
+
+    pub(crate) fn connections(&self) -> Result<Vec<CnxnInfo>, QueryError> {
+        let parts = self.query_clients(|_| |cnxns| Some(cnxns.infos().collect::<Vec<_>>()))?;
+        Ok(parts.into_iter().flatten().collect())
+    }
+
+    pub(crate) fn reset_connection_stats(&self) -> Result<(), QueryError> {
+        let reset = |cnxns: &mut Cnxns| {
+            cnxns.reset_connections();
+            Some(())
+        };
+        self.query_clients(|_| reset).map(drop)
+    }
+
+    /// The addresses of the clients of those sessions that `select` returns for each shard, and that are connected.
+    pub(crate) fn addresses(
+        &self,
+        select: impl Fn(&Cnxns) -> Vec<SessionId> + Clone + Send + 'static,
+    ) -> Result<BTreeMap<SessionId, IpAddr>, QueryError> {
+        let query = move |cnxns: &mut Cnxns| {
+            Some(select(cnxns).into_iter().filter_map(|id| Some((id, cnxns.address(id)?))).collect::<Vec<_>>())
+        };
+        Ok(self.query_clients(|_| query.clone())?.into_iter().flatten().collect())
+    }
+}
+
+impl OrderingReport {
+    fn of(&OrderingView { now, head, pipeline, peer, .. }: &OrderingView<'_>, telemetry: &Telemetry) -> OrderingReport {
+        let leader = peer.and_then(Peer::leader);
+        let acked = leader.map_or_else(BTreeMap::new, |leader| leader.acked().clone());
+        let throttle = peer.map(Peer::connect_throttle).or(pipeline.map(Pipeline::connect_throttle));
+        OrderingReport {
+            local_sessions: peer.map_or(0, Peer::local_sessions),
+            sessions: pipeline.map_or(head.sessions().len(), |pipeline| pipeline.sessions().len()),
+            ephemerals: head.ephemeral_count(),
+            drop_chance: throttle.unwrap_or_default().0,
+            accepted: pipeline.map_or((0, 0), Pipeline::accepted),
+            status: peer.and_then(|peer| peer.status(now)),
+            membership: peer.map(|peer| Arc::clone(peer.view().current())),
+            counts: peer.map(Peer::counts).unwrap_or_default(),
+            times: peer.map(|peer| peer.times().clone()),
+            learners: leader.map_or_else(Vec::new, Leader::learners),
+            ack_times: leader.map_or_else(BTreeMap::new, |leader| leader.ack_times().clone()),
+            last_proposed: leader.map(Leader::last_proposed),
+            lags_ms: acked.iter().map(|(sid, acked)| (*sid, telemetry.lag_ms(now, *acked))).collect(),
+            acked,
+            with_newer_data: leader.map(Leader::members_with_newer_data).unwrap_or_default(),
+            phase: peer.map(Peer::phase),
+            behind_ms: peer.map_or(0, |peer| peer.behind_ms(now)),
+            quota_refusals: pipeline.map_or_else(BTreeMap::new, |pipeline| pipeline.quota_refusals().clone()),
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! What operators read: four-letter words, metrics, probes, and the health of the ensemble. All are made from
+//! `telemetry`, from queries through `control`, and from the statuses that `gossip` carries.
+//!
+//! Source: `org.apache.zookeeper.server.command`, `ServerStats`.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicU16;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+
+use ringkeeper_common::open_files::open_files_max;
+use ringkeeper_core::types::SessionId;
+use ringkeeper_core::zab::effect::LearnerLinkId;
+use ringkeeper_core::zab::quorum::QuorumVerifier;
+
+use self::mntr::MetricsSnapshot;
+use self::prometheus::{Exposition, Process};
+use self::quotas::Quotas;
+use crate::config::{Config, without_secrets};
+use crate::control::queries::OrderingReport;
+use crate::control::{Control, QueryError};
+use crate::gossip::Gossip;
+use crate::process::limits::Limits;
+use crate::telemetry::journal::wall_ms;
+use crate::telemetry::metrics::LogMetrics;
+use crate::telemetry::{Report, Telemetry, VERSION, locked};
+
+pub mod ensemble;
+pub mod health;
+mod members;
+mod metric_help;
+pub mod mntr;
+mod problems;
+pub mod prometheus;
+mod quotas;
+pub(crate) mod words;
+
+/// See the module.
+pub struct Monitor {
+    pub(crate) config: Arc<Config>,
+    pub(crate) telemetry: Arc<Telemetry>,
+    pub(crate) control: Arc<Control>,
+    pub(crate) gossip: Arc<Gossip>,
+    /// The configuration file as it was read, without its secrets.
+    pub(crate) initial_configuration: String,
+    /// In ms since 1970.
+    started_ms: i64,
+    /// 0 without an AdminServer.
+    admin_port: AtomicU16,
+    /// The sessions whose clients this server looks for, with the time of the last request.
+    lookups: Mutex<BTreeMap<SessionId, std::time::Instant>>,
+}
+
+/// The state of the shards at one moment.
+pub(crate) struct Sample {
+    /// Empty if the ordering shard has not replied.
+    pub(crate) order: OrderingReport,
+    pub(crate) total: Report,
+    /// Set if a shard has not replied.
+    pub(crate) error: Option<QueryError>,
+}
+
+impl Monitor {
+    /// `shards` is the number of client shards.
+    pub fn new(config: &Config, shards: usize, log: Arc<LogMetrics>) -> Monitor {
+        let telemetry = Arc::new(Telemetry::new(config, shards, log));
+        Monitor {
+            config: Arc::new(config.clone()),
+            control: Arc::new(Control::new(Arc::clone(&telemetry), Arc::new(Limits::new(config)))),
+            telemetry,
+            gossip: Arc::new(Gossip::new(config.tick_time, config.max_buffer_bytes as usize)),
+            initial_configuration: without_secrets(&std::fs::read(&config.path).unwrap_or_default()),
+            started_ms: wall_ms(),
+            admin_port: AtomicU16::default(),
+            lookups: Mutex::default(),
+        }
+    }
+
+    /// For an assessment, in which a shard that does not reply is a problem. Blocks.
+    pub(crate) fn sample(&self) -> Sample {
+        let order = self.control.ordering_report();
+        let error = order.as_ref().err().copied().or_else(|| self.control.check_shards().err());
+        Sample { order: order.unwrap_or_default(), total: self.telemetry.total(0), error }
+    }
+
+    /// The metrics of `mntr` for Prometheus. Blocks. `wanted` contains the names of series; if it is empty, the text
+    /// has all.
+    pub fn metrics(&self, wanted: Vec<String>, of_process: bool) -> Result<String, QueryError> {
+        self.with_metrics(0, |metrics| {
+            let mut out = Exposition::new(wanted);
+            metrics.tell(&mut out);
+            if of_process {
+                out.process(&Process::read(metrics.open_files, metrics.open_files_max, self.started_ms as f64 / 1e3));
+            }
+            out.into_text()
+        })
+    }
+
+    pub(crate) fn with_metrics<T>(
+        &self,
+        shard: usize,
+        read: impl FnOnce(&MetricsSnapshot<'_>) -> T,
+    ) -> Result<T, QueryError> {
+        let (sample, telemetry) = (self.sample(), &self.telemetry);
+        let quotas = match sample.error.map_or_else(|| self.control.tree(), Err) {
+            Err(QueryError::Loading) => Quotas::default(),
+            tree => Quotas::of(&tree?),
+        };
+        let (order, total) = (&sample.order, telemetry.total(shard));
+        let queued = |link: &LearnerLinkId| {
+            locked(&telemetry.learner_links).get(link).map(|link| (link.queued, link.waited_ms.clone()))
+        };
+        let queues = order.learners.iter().filter_map(|(sid, link)| Some((*sid, queued(link)?))).collect();
+        Ok(read(&MetricsSnapshot {
+            health: &self.assess(&sample),
+            version: VERSION,
+            role: total.role.unwrap_or_default(),
+            status: order.status.as_ref(),
+            counts: order.counts,
+            times: order.times.as_ref(),
+            ack_times: &order.ack_times,
+            queues: &queues,
+            elections: locked(&telemetry.elections).clone(),
+            counters: &total.counters,
+            connections: total.connections,
+            outstanding: total.outstanding,
+            slowed: total.slowed,
+            znodes: total.znodes,
+            watches: total.watches,
+            ephemerals: order.ephemerals,
+            data_bytes: total.data_bytes,
+            sessions: order.sessions,
+            local_sessions: order.local_sessions,
+            uptime_ms: telemetry.start.elapsed().as_millis(),
+            open_files: std::fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64),
+            open_files_max: open_files_max(),
+            rejected: self.control.limits.rejected(),
+            handshakes: self.control.limits.handshakes(),
+            backups: *locked(&telemetry.backups),
+            insecure_connections: telemetry.insecure_connections.load(Relaxed),
+            drop_chance: order.drop_chance,
+            token_deficits: *locked(&telemetry.token_deficits),
+            accepted: order.accepted,
+            behind_ms: order.behind_ms,
+            certificate_seconds_left: self.certificate_seconds_left(),
+            admin: self.admin_place().map(|place| (place.port, place.secured)),
+            pauses: locked(&telemetry.pauses).1.clone(),
+            log: telemetry.log.read(),
+            quotas: &quotas,
+            quota_refusals: &order.quota_refusals,
+            free: [self.config.snapshot_dir(), self.config.log_dir()].map(|dir| free_bytes(&dir)),
+        }))
+    }
+
+    fn certificate_seconds_left(&self) -> Option<i64> {
+        let first = self.config.identities().into_iter().map(|identity| identity.end).min()?;
+        Some(first - wall_ms() / 1000)
+    }
+
+    pub(crate) fn dir_sizes(&self) -> DirSizes {
+        DirSizes { snapshots: dir_bytes(&self.config.snapshot_dir()), logs: dir_bytes(&self.config.log_dir()) }
+    }
+
+    /// The directories of snapshots and of the log, as absolute paths.
+    pub(crate) fn dirs(&self) -> (String, String) {
+        // This fails only for an empty path, or if the working directory was deleted.
+        let path = |dir: PathBuf| std::path::absolute(&dir).unwrap_or(dir).display().to_string();
+        (path(self.config.snapshot_dir()), path(self.config.log_dir()))
+    }
+
+    /// The configuration of the ensemble in force. `None` on a standalone server.
+    pub(crate) fn membership(&self) -> Result<Option<Arc<QuorumVerifier>>, QueryError> {
+        let order = self.config.ensemble.as_ref().map(|_| self.control.ordering_report()).transpose()?;
+        Ok(order.and_then(|order| self.membership_in(&order)))
+    }
+
+    /// The same by a report. While the server loads its data, the configuration at the start.
+    pub(crate) fn membership_in(&self, order: &OrderingReport) -> Option<Arc<QuorumVerifier>> {
+        order.membership.as_ref().or(self.config.ensemble.as_ref().map(|ensemble| ensemble.view.current())).cloned()
+    }
+
+    /// The port for clients, which a reconfiguration can change, or -1 if there is none.
+    pub(crate) fn client_port(&self, membership: Option<&QuorumVerifier>) -> i32 {
+        let me = self.config.ensemble.as_ref().and_then(|ensemble| membership?.member(ensemble.my_id));
+        let moved = me.and_then(|me| Some(me.client.as_ref()?.port));
+        moved.or(self.config.client_addr.map(|addr| addr.port)).map_or(-1, i32::from)
+    }
+}
+
+/// Bytes of all files in the data directories.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct DirSizes {
+    pub(crate) snapshots: u64,
+    pub(crate) logs: u64,
+}
+
+/// Free bytes of the file system that this process may use.
+fn free_bytes(dir: &std::path::Path) -> Option<u64> {
+    let system = rustix::fs::statvfs(dir).ok()?;
+    Some(system.f_bavail * system.f_frsize)
+}
+
+fn dir_bytes(dir: &std::path::Path) -> u64 {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.metadata().ok()).map(|metadata| metadata.len()).sum()
+}
