@@ -37,11 +37,14 @@ groups:
         annotations:
           summary: A voter is not in sync with the leader, {{ $labels.instance }}
       - alert: RingkeeperUrgentProblem
-        expr: ringkeeper_problems_urgent > 0
+        # The label `key` has the kind. The second line is for servers without ringkeeper_problems_of_kind.
+        expr: >-
+          ringkeeper_problems_of_kind > 0
+          or (ringkeeper_problems_urgent > 0 unless ignoring (key) ringkeeper_problems_of_kind)
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} reports an urgent problem"
+          summary: "{{ $labels.instance }} reports a problem{{ with $labels.key }}: {{ . }}{{ end }}"
           description: Run ringkeeper-cli status, which names it and its remedy.
       - alert: RingkeeperBehind
         expr: ringkeeper_behind_ms > 10000
@@ -86,12 +89,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write snapshots, and its log grows"
       - alert: RingkeeperDigestMismatch
-        expr: digest_mismatches_count > 0
+        # It ends with the repair. The second line is for servers without ringkeeper_digest_mismatch.
+        expr: >-
+          ringkeeper_digest_mismatch > 0
+          or (digest_mismatches_count > 0 unless ringkeeper_digest_mismatch)
+        for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has a digest mismatch with its leader"
       - alert: RingkeeperCertificateEnds
-        expr: ringkeeper_certificate_seconds_left < 14 * 86400
+        # A short-lived certificate counts only in the last sixth of its lifetime.
+        expr: >-
+          ringkeeper_certificate_seconds_left < 14 * 86400
+          unless ringkeeper_certificate_seconds_left >= ringkeeper_certificate_lifetime_seconds / 6
         labels: {severity: warning}
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"

@@ -61,8 +61,54 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
             exp_annotations:
-              summary: a reports an urgent problem
+              summary: a reports a problem
               description: Run ringkeeper-cli status, which names it and its remedy.
+
+  - name: a crash loop pages once, under its kind, until it is over
+    interval: 1m
+    input_series:
+      - {series: 'ringkeeper_problems_urgent{instance="a"}', values: "0x5 1x5 0x5"}
+      - {series: 'ringkeeper_problems_of_kind{instance="a", key="crash_loop"}', values: "0x5 1x5 0x5"}
+      - {series: 'ringkeeper_problems_of_kind{instance="a", key="clock_skew"}', values: "0x17"}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: RingkeeperUrgentProblem}
+      - eval_time: 7m
+        alertname: RingkeeperUrgentProblem
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, key: crash_loop}
+            exp_annotations:
+              summary: "a reports a problem: crash_loop"
+              description: Run ringkeeper-cli status, which names it and its remedy.
+      - {eval_time: 12m, alertname: RingkeeperUrgentProblem}
+
+  - name: a digest mismatch pages until it is repaired
+    interval: 1m
+    input_series:
+      - {series: 'digest_mismatches_count{instance="a"}', values: "40x10"}
+      - {series: 'ringkeeper_digest_mismatch{instance="a"}', values: "1x4 0x5"}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: RingkeeperDigestMismatch
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a}
+            exp_annotations: {summary: a has a digest mismatch with its leader}
+      - {eval_time: 6m, alertname: RingkeeperDigestMismatch}
+
+  - name: a certificate for one day counts only in its last hours
+    interval: 1m
+    input_series:
+      - {series: 'ringkeeper_certificate_seconds_left{instance="a"}', values: "86400x4 28800x4 10800x4"}
+      - {series: 'ringkeeper_certificate_lifetime_seconds{instance="a"}', values: "86400x14"}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: RingkeeperCertificateEnds}
+      - {eval_time: 7m, alertname: RingkeeperCertificateEnds}
+      - eval_time: 12m
+        alertname: RingkeeperCertificateEnds
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: A certificate of a expires in 3h 0m 0s
+              description: Replace its file. The server reloads it without a restart.
 
   - name: after a month of fast flushes the disk gets slow
     interval: 1m

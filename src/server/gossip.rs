@@ -7,7 +7,7 @@
 //! Notices never cause a PING: a leader counts the replies to its PINGs to confirm that it still leads. So an update
 //! takes up to a tick to the leader, and as long again to another learner.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,7 @@ use ringkeeper_core::proto::quorum::{Packet, PacketKind};
 use ringkeeper_core::types::ServerId;
 use ringkeeper_core::zab::effect::LearnerLinkId;
 
+use crate::telemetry::journal::wall_ms;
 use crate::telemetry::locked;
 
 /// More notices are ignored.
@@ -26,6 +27,8 @@ const NOTICES_MAX: usize = 64;
 const NOTICE_BYTES_MAX: usize = 16 << 10;
 /// A notice is out of date after so many ticks without a newer one.
 const TICKS_MAX: u32 = 5;
+/// Stamps of a server that are compared with the clock, and for how long each counts.
+const STAMPS_MAX: (usize, Duration) = (16, Duration::from_secs(20));
 
 /// See the module. Shared by the shard with the links and the threads that answer operators.
 pub struct Gossip {
@@ -66,6 +69,8 @@ struct Received {
     notice: Notice,
     from: LearnerLinkId,
     at: Instant,
+    /// For its last notices: when each arrived, and how many ms its stamp was ahead of this server's clock.
+    stamps_ahead: VecDeque<(Instant, i64)>,
 }
 
 impl Gossip {
@@ -104,6 +109,16 @@ impl Gossip {
     /// The last notice of each other server, however old.
     pub fn last_known(&self) -> BTreeMap<ServerId, Arc<str>> {
         locked(&self.table).last.clone()
+    }
+
+    /// The servers whose clocks are ahead of this one's, and by how many ms at least. A notice that is delayed only
+    /// lowers the result, so no load can make a clock seem wrong.
+    pub fn clocks_ahead_ms(&self) -> BTreeMap<ServerId, i64> {
+        let ahead = |(id, known): (&ServerId, &Received)| {
+            let recent = known.stamps_ahead.iter().filter(|(at, _)| at.elapsed() < STAMPS_MAX.1);
+            Some((*id, recent.map(|(_, ms)| *ms).max().filter(|ms| *ms > 0)?))
+        };
+        locked(&self.table).others.iter().filter_map(ahead).collect()
     }
 
     /// How long the learner of this link has owed a reply to a PING.
@@ -188,7 +203,11 @@ impl Table {
             if self.last.len() < NOTICES_MAX || self.last.contains_key(&server) {
                 self.last.insert(server, Arc::clone(&notice.text));
             }
-            self.others.insert(server, Received { notice, from, at: Instant::now() });
+            let (at, known) = (Instant::now(), self.others.remove(&server));
+            let mut stamps_ahead = known.map(|known| known.stamps_ahead).unwrap_or_default();
+            stamps_ahead.push_front((at, notice.stamp.saturating_sub(wall_ms())));
+            stamps_ahead.truncate(STAMPS_MAX.0);
+            self.others.insert(server, Received { notice, from, at, stamps_ahead });
         }
     }
 
@@ -277,6 +296,18 @@ mod tests {
         let learner = server(2);
         arrive(&learner, 1, &ping(&data));
         assert_eq!(learner.add_to(1, ping(&data)), ping(&data));
+    }
+
+    #[test]
+    fn only_a_stamp_from_the_future_proves_clock_skew() {
+        let (leader, data) = (server(1), Bytes::new());
+        for (id, stamp) in [(2, wall_ms() + 600_000), (3, wall_ms() - 600_000)] {
+            let other = server(id);
+            other.publish(ServerId(id), stamp, "");
+            send(&other, &leader, id as LearnerLinkId, &data);
+        }
+        let ahead: Vec<_> = leader.clocks_ahead_ms().into_iter().collect();
+        assert!(matches!(ahead[..], [(ServerId(2), 500_000..=600_000)]), "{ahead:?}");
     }
 
     #[test]

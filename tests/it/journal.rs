@@ -105,7 +105,7 @@ fn a_lost_lock_a_deleted_subtree_and_a_member_that_left_are_explained() {
     ensemble.wait_for_leader_among(&[here, other]);
     let (since, at_here) = (["--incidents", "--since", "5m"], &ensemble.servers[here]);
     let lost = wait_for_line(at_here, &since, &[&format!("server {}  role", here + 1), "stopped following"]);
-    wait_for_line(at_here, &since, &["was elected in ", lost.split_once("because: ").expect("a reason").1]);
+    wait_for_line(at_here, &since, &["  election  ", "Cause: ", lost.split_once("because: ").expect("a reason").1]);
 }
 
 #[test]

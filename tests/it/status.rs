@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use ringkeeper_core::proto::client::{Acl, AclList, Id, perms};
 use ringkeeper_testkit::*;
 use rustix::process::{Signal, kill_process};
 
@@ -45,6 +46,53 @@ fn a_dead_member_is_named_behind_a_usual_allowlist() {
     wait_for_status(&ensemble.servers[here], 0, &["\n1  ", "\n2  ", "\n3  ", "follower", "survives the loss of 1."]);
     ensemble.servers[other].kill();
     wait_for_status(&ensemble.servers[here], 1, &[&format!("Server {} is not in sync.", other + 1), "writes stop."]);
+}
+
+#[test]
+fn a_member_that_serves_alone_is_named_first() {
+    for allowed in ["*", "srvr,mntr"] {
+        let mut ensemble = Ensemble::run(3, 0, &format!("4lw.commands.whitelist={allowed}\n"));
+        let leader = ensemble.leader();
+        let other = (leader + 1) % 3;
+        let all = ensemble.addresses().join(",");
+        wait_for_status(&ensemble.servers[leader], 0, &["survives the loss of 1."]);
+        let lost = &mut ensemble.servers[other];
+        lost.kill();
+        fs::remove_dir_all(lost.dir.path().join("data")).expect("it has data");
+        lost.configure("");
+        lost.start();
+        wait_for("the problem", || {
+            let output = shell(&all).arg("status").output().expect("it can be run");
+            let printed = String::from_utf8_lossy(&output.stdout);
+            let first = printed.lines().skip_while(|line| !line.contains("voting servers")).nth(1)?;
+            let is_named = first.contains(&lost.address()) && first.contains("serves clients alone");
+            (is_named && output.status.code() == Some(1)).then_some(())
+        });
+    }
+}
+
+#[test]
+fn a_long_list_is_a_remark_while_it_grows_and_a_problem_when_it_is_read() {
+    let server = Server::run("");
+    let mut client = server.client();
+    client.call(&create("/queue", None)).ok();
+    let mut add = |from: usize| {
+        for part in (from..from + 3000).step_by(500) {
+            let creates: Vec<_> = (part..part + 500).map(|at| create(&format!("/queue/{at:0200}"), None)).collect();
+            client.call(&multi(&creates)).ok();
+        }
+    };
+    add(0);
+    wait_for_status(&server, 0, &["Remark: The reply with the list of znodes below /queue has about 597 KiB"]);
+    add(3000);
+    server.client().call(&children("/queue", false)).ok();
+    wait_for_status(&server, 1, &["below /queue has 1195 KiB, which is too large for a client"]);
+    assert!(server.printed().contains("Large reply: /queue [1224020 bytes, sent to 127.0.0.1:"));
+
+    // Everybody may ask for the status.
+    let write_only = Acl { perms: perms::WRITE, id: Id::new("world", "anyone") };
+    server.client().call(&set_acl("/", &AclList::new(vec![write_only]))).ok();
+    wait_for_status(&server, 1, &["below /… has 1195 KiB"]);
 }
 
 #[test]

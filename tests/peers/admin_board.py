@@ -53,9 +53,9 @@ STORES = pathlib.Path(__file__).parents[1].resolve() / "golden/tls"
 SNAPSHOT_END_BYTES = 67
 # From the kernel's headers.
 SYS_PROCESS_MADVISE, MADV_PAGEOUT = 440, 21
-# Replacements in the rules: shorter times, and limits for a small delay and a small disk.
+# Replacements in the rules: shorter times, and limits for a small delay, a small disk and a new certificate.
 SHORTER = [(r"for: \d+m", "for: 2s"), (r"\[5m\]", "[10s]"), (r"\[1h\]", "[30s]"), (r"behind_ms > 10000", "behind_ms > 200"),
-           (r"2 \* 64 \* 2\^20", str(SMALL_DISK_BYTES // 4))]
+           (r"2 \* 64 \* 2\^20", str(SMALL_DISK_BYTES // 4)), (r"lifetime_seconds / 6", "lifetime_seconds * 2")]
 failures = 0
 
 

@@ -1,8 +1,10 @@
 //! `status`: the state of all members of an ensemble. It needs no session, so it also works without a quorum.
 //!
 //! A ringkeeper server assesses the whole ensemble, and answers the word `memb` with the result. [`survey`] finds out
-//! the rest. What stays unknown is a problem too, so the exit code is 0 only if all is known to be well.
+//! the rest. What stays unknown is a problem too, so the exit code is 0 only if all is known to be well. Remarks
+//! are printed after the problems, and do not change it.
 
+mod alone;
 mod survey;
 
 use std::io;
@@ -27,8 +29,20 @@ use crate::parallel::in_parallel;
 pub const NAME: &str = "status";
 /// How long a server may be silent.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
-const HEADS: [&str; 10] =
-    ["SERVER", "ROLE", "BEHIND", "DISK FREE", "CLIENTS", "ADDRESS", "LAG", "KIND", "VERSION", "CERTIFICATE"];
+const HEADS: [&str; 12] = [
+    "SERVER",
+    "ROLE",
+    "BEHIND",
+    "DISK FREE",
+    "CLIENTS",
+    "ADDRESS",
+    "LAG",
+    "KIND",
+    "VERSION",
+    "CERTIFICATE",
+    "WATCHES",
+    "UPTIME",
+];
 
 type Row = [String; HEADS.len()];
 type Tls<'a> = Option<&'a Arc<ClientConfig>>;
@@ -46,26 +60,31 @@ pub fn status(out: &mut Output, servers: &str, tls: Tls<'_>) -> Result<(), Failu
             self::views(&others.collect::<Vec<_>>(), tls).into_iter().filter(|view| is_led(view) && is_same(view));
         views.extend(led.collect::<Vec<_>>());
     }
-    let Status { rows, summary, problems } = match best(&views) {
+    let Status { rows, summary, findings, members } = match best(&views) {
         Some(ensemble) => of_ensemble(out, ensemble, &views, &servers, tls),
         None => of_servers(out, &views, &servers, tls),
     };
+    let (remarks, mut problems): (Vec<_>, Vec<_>) = findings.into_iter().partition(is_remark);
+    if let Some(members) = members.filter(|_| !problems.is_empty()) {
+        problems.splice(..0, alone::problems(&members, &servers, tls));
+    }
     show_table(out, &rows);
     if let Some(summary) = &summary {
         out.line(format_args!("\n{summary}"));
     }
     let mut shown = 0;
-    for problem in &problems {
-        let line = format!("{} {}", text(&problem["what"]), text(&problem["remedy"]));
+    for finding in problems.iter().chain(&remarks) {
+        let line = format!("{} {}", text(&finding["what"]), text(&finding["remedy"]));
         if summary.as_ref() != Some(&line) {
-            let color = if problem["urgent"] == true { Color::Red } else { Color::Yellow };
-            out.painted_line(paint(&one_line(line.trim_end()), color, out.paints()));
-            shown += 1;
+            let (level, color) = if is_remark(finding) { ("Remark: ", Color::Yellow) } else { ("", Color::Red) };
+            out.painted_line(paint(&one_line(&format!("{level}{}", line.trim_end())), color, out.paints()));
+            shown += u64::from(!is_remark(finding));
         }
     }
     let is_well = problems.is_empty();
     out.put("summary", summary);
     out.put("problems", problems);
+    out.put("remarks", remarks);
     if is_well { Ok(()) } else { Err(Failure::malformed(format!("Found {}.", counted(shown.max(1), "problem")))) }
 }
 
@@ -73,7 +92,10 @@ pub fn status(out: &mut Output, servers: &str, tls: Tls<'_>) -> Result<(), Failu
 struct Status {
     rows: Vec<Row>,
     summary: Option<String>,
-    problems: Vec<Value>,
+    /// Problems and remarks.
+    findings: Vec<Value>,
+    /// `None` if no server is a member of an ensemble.
+    members: Option<Vec<Value>>,
 }
 
 /// The status by an answer to `memb`. `views` has all answers.
@@ -88,6 +110,7 @@ fn of_ensemble(out: &mut Output, ensemble: &Value, views: &[Value], servers: &[S
         None => "No server leads, so nobody can write.".to_owned(),
     };
     let mut problems = ensemble["problems"].as_array().cloned().unwrap_or_else(|| problems_by_role(ensemble));
+    problems.extend_from_slice(list(&ensemble["remarks"]));
 
     // A server that is cut off from the others is the only one that knows its own problems.
     let is_absent = |member: &Value| member["role"] == "not connected";
@@ -113,7 +136,14 @@ fn of_ensemble(out: &mut Output, ensemble: &Value, views: &[Value], servers: &[S
             survey.members.iter().cloned().chain(survey.strangers().filter(|it| it["kind"] == "Apache")).collect();
         out.put("members", survey.members);
     }
-    Status { rows: members.iter().map(row).collect(), summary: Some(summary), problems }
+    // The server does not page for what it cannot know, but this command must not report success then.
+    problems.iter_mut().filter(|it| it["unknown"] == true).for_each(|unknown| unknown["urgent"] = true.into());
+    Status {
+        rows: members.iter().map(row).collect(),
+        summary: Some(summary),
+        findings: problems,
+        members: Some(members),
+    }
 }
 
 /// The status if no member answers `memb`. `views` has the answers of standalone servers.
@@ -122,14 +152,17 @@ fn of_servers(out: &mut Output, views: &[Value], servers: &[Server], tls: Tls<'_
     let mut problems = survey.complete();
     match views {
         [] => problems.extend(survey.unlisted_problems()),
-        _ => problems.extend(views.iter().flat_map(|view| list(&view["problems"])).cloned()),
+        _ => {
+            problems.extend(views.iter().flat_map(|view| [&view["problems"], &view["remarks"]]).flat_map(list).cloned())
+        }
     }
     out.put("servers", survey.named().collect::<Vec<_>>());
     if !survey.members.is_empty() {
         out.put("members", survey.members.clone());
     }
     let rows = survey.members.iter().cloned().chain(survey.strangers()).map(|member| row(&member)).collect();
-    Status { rows, summary: survey.summary(), problems }
+    let members = survey.has_ensemble().then(|| survey.members.clone());
+    Status { rows, summary: survey.summary(), findings: problems, members }
 }
 
 /// The answers to `memb`.
@@ -143,10 +176,13 @@ fn view_of(server: &Server, tls: Tls<'_>) -> Option<Value> {
 }
 
 /// The best view of an ensemble. A server that is cut off knows no leader, although there may be one. A server of an
-/// earlier release does not list problems. A leader has the newest state.
+/// earlier release does not list problems, or no remarks. A leader has the newest state.
 fn best(views: &[Value]) -> Option<&Value> {
     let ensembles = views.iter().filter(|view| view["members"].is_array());
-    ensembles.max_by_key(|view| (is_led(view), view["problems"].is_array(), view["role"] == "leader"))
+    ensembles.max_by_key(|view| {
+        let lists = ["problems", "remarks"].map(|level| view[level].is_array());
+        (!alone::is_single(view), is_led(view), lists, view["role"] == "leader")
+    })
 }
 
 fn is_led(view: &Value) -> bool {
@@ -188,19 +224,24 @@ fn text(value: &Value) -> String {
     }
 }
 
-fn problem(what: impl Into<String>, remedy: &str) -> Value {
-    json!({"urgent": false, "what": what.into(), "remedy": remedy})
+fn problem(kind: &str, what: impl Into<String>, remedy: &str) -> Value {
+    json!({"urgent": true, "kind": kind, "what": what.into(), "remedy": remedy})
+}
+
+/// Servers of earlier releases name no kind, and have only problems.
+fn is_remark(finding: &Value) -> bool {
+    finding["urgent"] == false && finding["kind"].is_string()
 }
 
 /// For a server of an earlier release, which lists no problems.
 fn problems_by_role(ensemble: &Value) -> Vec<Value> {
     if !is_led(ensemble) {
-        return vec![problem("The ensemble has no leader.", "")];
+        return vec![problem("quorum", "The ensemble has no leader.", "")];
     }
     let of_member = |member: &Value| match text(&member["role"]).as_str() {
         "leader" | "follower" | "observer" => None,
-        "" => Some(problem(format!("The state of server {} is unknown.", member["id"]), "Ask the leader.")),
-        role => Some(problem(format!("Server {} is {role}.", member["id"]), "")),
+        "" => Some(problem("other", format!("The state of server {} is unknown.", member["id"]), "Ask the leader.")),
+        role => Some(problem("not_connected", format!("Server {} is {role}.", member["id"]), "")),
     };
     list(&ensemble["members"]).iter().filter_map(of_member).collect()
 }
@@ -225,11 +266,22 @@ fn row(member: &Value) -> Row {
         text(&member["kind"]),
         version(&text(&member["release"])),
         member["certificate_seconds_left"].as_i64().map_or_else(String::new, validity),
+        text(&member["watches"]),
+        member["uptime_ms"].as_u64().map_or_else(String::new, uptime),
     ]
 }
 
 fn seconds(ms: u64) -> String {
     format!("{:.1} s", ms as f64 / 1000.0)
+}
+
+fn uptime(ms: u64) -> String {
+    match ms / 1000 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
 }
 
 fn validity(seconds_left: i64) -> String {

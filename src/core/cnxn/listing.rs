@@ -34,6 +34,8 @@ pub(super) struct Listing {
     /// Whether it waits until the client has read earlier output.
     pub(super) is_parked: bool,
     pub(super) content: Content,
+    /// See [`large_replies::subject`](super::large_replies::subject).
+    pub(super) subject: Option<Box<[u8]>>,
 }
 
 pub(super) enum Content {
@@ -60,7 +62,7 @@ pub(super) struct ListReply {
 
 impl Listing {
     pub(super) fn new(at: usize, op: OpCode, header: ReplyHeader, since: Instant, content: Content) -> Listing {
-        Listing { at, op, header, since, bytes: 0, is_parked: false, content }
+        Listing { at, op, header, since, bytes: 0, is_parked: false, content, subject: None }
     }
 
     /// Returns the next bytes, which may be none, and whether the reply is complete. A replay takes some of the `work`

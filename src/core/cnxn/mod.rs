@@ -23,6 +23,7 @@ mod counters;
 mod events;
 mod four_letter;
 pub mod journal;
+pub mod large_replies;
 mod leases;
 mod listing;
 mod namespaces;
@@ -53,6 +54,7 @@ pub use self::counters::{Counters, Latency, Summary};
 use self::events::EVENTS_PER_STEP_MAX;
 pub use self::four_letter::{FourLetter, PendingCommand};
 use self::journal::EventCollector;
+use self::large_replies::LargeReplies;
 use self::leases::Leases;
 pub use self::namespaces::{Namespace, Namespaces};
 pub use self::output::{OUTPUT_BUDGET_BYTES_MIN, OUTPUT_PAUSE_BYTES};
@@ -123,6 +125,7 @@ pub struct Cnxns {
     tickets: Vec<Ticket>,
     audit: Option<Audit>,
     journal: EventCollector,
+    large_replies: LargeReplies,
     /// When a client that expects another ensemble was last logged.
     wrong_ensemble_logged: Option<Instant>,
 }
@@ -134,6 +137,7 @@ impl Cnxns {
             nonces: Nonces::new(settings.auth.nonce_seed, settings.shard),
             wrong_ensemble_logged: None,
             journal: EventCollector::default(),
+            large_replies: LargeReplies::default(),
             tickets: Vec::new(),
             audit: settings.audit.clone().map(|audit| Audit::new(audit, settings.shard)),
             settings,
@@ -282,6 +286,16 @@ impl Cnxns {
     /// See [`Watches::watched_paths`].
     pub fn watched_paths(&self, session: SessionId) -> usize {
         self.by_session.get(&session).map_or(0, |slot| self.watches.watched_paths(*slot))
+    }
+
+    /// The used part of this shard's limit on watches.
+    pub fn watch_usage(&self) -> f64 {
+        self.watches.count() as f64 / self.settings.watches_max as f64
+    }
+
+    /// The session with the most watches. Looks at every watching connection.
+    pub fn greatest_watcher(&self) -> Option<SessionId> {
+        self.slots.at(self.watches.greatest()?)?.session()
     }
 
     /// See [`Watches::paths_of`].

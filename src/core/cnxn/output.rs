@@ -184,7 +184,10 @@ impl Cnxns {
         if !cnxn.listings.is_empty() {
             self.listings.push_back(id);
         }
-        let Some(Listing { op, header, since, bytes, content, .. }) = complete else { return };
+        let Some(Listing { op, header, since, bytes, content, subject, .. }) = complete else { return };
+        if let Some(path) = subject {
+            self.large_replies.record(now, cnxn.peer, op, &path, bytes);
+        }
         match content {
             Content::List(_) => {}
             Content::Read(read) => {

@@ -7,6 +7,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use super::auth::Verdict;
 use super::close_reason::CloseReason;
 use super::four_letter::{FourLetter, MASK_BYTES, PendingCommand};
+use super::large_replies;
 use super::listing::{Content, ListReply, Listing};
 use super::output::OUTPUT_PAUSE_BYTES;
 use super::queues::SHARE_REQUESTS;
@@ -556,7 +557,10 @@ impl Cnxns {
                     if cnxn.listings.is_empty() {
                         self.listings.push_back(cnxn.id);
                     }
-                    cnxn.listings.push_back(Listing::new(cnxn.out.len(), op, header, since, content));
+                    let subject =
+                        large_replies::subject(op, body).filter(|_| cnxn.dialect != Dialect::Keeper).map(Box::from);
+                    let at = cnxn.out.len();
+                    cnxn.listings.push_back(Listing { subject, ..Listing::new(at, op, header, since, content) });
                     return self.mind_watches();
                 }
             }
@@ -570,6 +574,12 @@ impl Cnxns {
         let bytes = cnxn.out.len() - before;
         cnxn.out_largest = cnxn.out_largest.max(bytes);
         counters.replied(bytes);
+        if bytes >= large_replies::LARGE_REPLY_BYTES
+            && cnxn.dialect != Dialect::Keeper
+            && let Some(path) = large_replies::subject(op, body)
+        {
+            self.large_replies.record(now, cnxn.peer, op, path, bytes);
+        }
         // A reply without a body is an error, for example about a missing znode.
         if bytes > ERROR_REPLY_BYTES {
             counters.namespaces.read(op, body, bytes, |path| tree.get(path).is_some());

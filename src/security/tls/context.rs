@@ -100,6 +100,8 @@ pub struct Identity {
     pub file: PathBuf,
     /// The file with the private key, usually the same one.
     pub key_file: PathBuf,
+    /// The whole time for which the certificate is valid, in seconds.
+    pub lifetime: i64,
     /// Expiry of the certificate, in seconds since 1970.
     pub end: i64,
     /// Expiry of the certificate, as text.
@@ -211,10 +213,13 @@ impl StoreFile {
 
     fn identity(&self, key: &CertifiedKey, key_file: PathBuf) -> Identity {
         let certificate = key.end_entity_cert().expect("it was read before").clone().into_owned();
-        let end = x509_parser::parse_x509_certificate(&certificate).expect("it was read before").1.validity().not_after;
+        let validity =
+            x509_parser::parse_x509_certificate(&certificate).expect("it was read before").1.validity().clone();
+        let (end, lifetime) = (validity.not_after, validity.not_after.timestamp() - validity.not_before.timestamp());
         Identity {
             file: self.path.clone(),
             key_file,
+            lifetime,
             end: end.timestamp(),
             end_text: end.to_string(),
             certificate,

@@ -9,7 +9,7 @@ use ringkeeper_security::tls::context::Identity;
 
 use super::Config;
 
-/// Certificates that expire within this time cause a warning.
+/// Certificates that expire within this time, and within a quarter of their lifetime, cause a warning.
 const NOTICE: Duration = Duration::from_secs(30 * 24 * 3600);
 
 impl Config {
@@ -54,7 +54,7 @@ impl Config {
 }
 
 /// Risks of a private key and its certificate.
-fn of_key(Identity { file, key_file, end, end_text, is_pinned, .. }: &Identity) -> Vec<String> {
+fn of_key(Identity { file, key_file, lifetime, end, end_text, is_pinned, .. }: &Identity) -> Vec<String> {
     let mut hazards = Vec::new();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     // If a pinned certificate has expired, the truststore causes a remark.
@@ -64,7 +64,7 @@ fn of_key(Identity { file, key_file, end, end_text, is_pinned, .. }: &Identity) 
             "The certificate in {} expired at {end_text}. Connections that check it fail",
             file.display()
         ));
-    } else if end <= (now + NOTICE).as_secs() as i64 {
+    } else if end - now.as_secs() as i64 <= (lifetime / 4).min(NOTICE.as_secs() as i64) {
         hazards.push(format!(
             "The certificate in {} expires at {end_text}. After that, connections that check it will fail",
             file.display()

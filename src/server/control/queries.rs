@@ -26,6 +26,12 @@ pub(crate) struct Sessions {
     pub(crate) ephemerals: Vec<(SessionId, Vec<Arc<str>>)>,
 }
 
+/// The client of a session.
+pub(crate) struct Client {
+    pub(crate) address: IpAddr,
+    pub(crate) watches: usize,
+}
+
 /// Metrics of the ordering shard.
 #[derive(Default)]
 pub(crate) struct OrderingReport {
@@ -39,6 +45,7 @@ pub(crate) struct OrderingReport {
     pub(crate) status: Option<Status>,
     pub(crate) membership: Option<Arc<QuorumVerifier>>,
     pub(crate) counts: Counts,
+    pub(crate) has_digest_mismatch: bool,
     pub(crate) times: Option<Times>,
     /// On a leader: its learners and their connections.
     pub(crate) learners: Vec<(ServerId, LearnerLinkId)>,
@@ -110,13 +117,14 @@ impl Control {
         self.query_clients(|_| reset).map(drop)
     }
 
-    /// The addresses of the clients of those sessions that `select` returns for each shard, and that are connected.
-    pub(crate) fn addresses(
+    /// The clients of those sessions that `select` returns for each shard, and that are connected.
+    pub(crate) fn clients(
         &self,
         select: impl Fn(&Cnxns) -> Vec<SessionId> + Clone + Send + 'static,
-    ) -> Result<BTreeMap<SessionId, IpAddr>, QueryError> {
+    ) -> Result<BTreeMap<SessionId, Client>, QueryError> {
         let query = move |cnxns: &mut Cnxns| {
-            Some(select(cnxns).into_iter().filter_map(|id| Some((id, cnxns.address(id)?))).collect::<Vec<_>>())
+            let client = |id| Some((id, Client { address: cnxns.address(id)?, watches: cnxns.watched_paths(id) }));
+            Some(select(cnxns).into_iter().filter_map(client).collect::<Vec<_>>())
         };
         Ok(self.query_clients(|_| query.clone())?.into_iter().flatten().collect())
     }
@@ -136,6 +144,7 @@ impl OrderingReport {
             status: peer.and_then(|peer| peer.status(now)),
             membership: peer.map(|peer| Arc::clone(peer.view().current())),
             counts: peer.map(Peer::counts).unwrap_or_default(),
+            has_digest_mismatch: peer.is_some_and(Peer::has_digest_mismatch),
             times: peer.map(|peer| peer.times().clone()),
             learners: leader.map_or_else(Vec::new, Leader::learners),
             ack_times: leader.map_or_else(BTreeMap::new, |leader| leader.ack_times().clone()),

@@ -9,20 +9,27 @@ use ringkeeper_core::types::{ServerId, Zxid};
 use ringkeeper_core::zab::member::{Host, Member};
 use serde_json::{Value, json};
 
-use super::members::{ConsoleAddress, LeaderView, MemberStatus, Problem, Progress};
-use super::{Monitor, Sample};
+use super::finding::{self, Concern, Finding};
+use super::members::{ConsoleAddress, LeaderView, MemberStatus, Progress};
+use super::{Monitor, Sample, agreement};
 use crate::telemetry::locked;
 
 /// A member that is further behind is not in sync.
 const LAG_MAX_MS: u64 = 1000;
+/// A shorter lag is only a remark, because a busy machine causes it now and then.
+const LAG_PROBLEM_MS: u64 = 5000;
 const NOT_CONNECTED: &str = "not connected";
 const LOOKING: &str = "looking for a leader";
 
 /// The health of an ensemble, or of a standalone server, as one server knows it.
 #[derive(Default)]
 pub struct Assessment {
-    /// Of all members and of the ensemble, the urgent ones first.
-    pub(crate) problems: Vec<Problem>,
+    /// Of all members and of the ensemble, the worst first.
+    pub(crate) problems: Vec<Finding>,
+    pub(crate) remarks: Vec<Finding>,
+    /// The members that are not connected.
+    pub(crate) absent: Vec<ServerId>,
+    pub(crate) totals: Totals,
     /// Whether each member is in sync. `None` if that is unknown.
     pub(crate) in_sync: BTreeMap<ServerId, Option<bool>>,
     /// `None` without a leader, and if the state of a voter is unknown.
@@ -34,12 +41,37 @@ pub struct Assessment {
     summary: String,
 }
 
+/// What each member knows only of itself, over the members that report it.
+#[derive(Default, serde::Serialize)]
+pub(crate) struct Totals {
+    members: usize,
+    /// Apache's servers and earlier releases do not report.
+    reporting: usize,
+    watches: usize,
+    local_sessions: usize,
+    /// The least of any disk.
+    disk_free: Option<u64>,
+}
+
+impl Totals {
+    fn of<'a>(members: usize, statuses: impl Iterator<Item = &'a MemberStatus>) -> Totals {
+        statuses.fold(Totals { members, ..Totals::default() }, |sum, status| Totals {
+            members,
+            reporting: sum.reporting + usize::from(status.watches.is_some()),
+            watches: sum.watches.saturating_add(status.watches.unwrap_or(0)),
+            local_sessions: sum.local_sessions.saturating_add(status.local_sessions),
+            disk_free: status.disks.iter().map(|disk| disk.free).chain(sum.disk_free).min(),
+        })
+    }
+}
+
 impl Monitor {
     pub(crate) fn assess(&self, sample: &Sample) -> Assessment {
-        match self.members_view(sample) {
-            Some(view) => view.assess(),
-            None => Assessment { problems: self.own_problems(sample, &self.disks()), ..Assessment::default() },
-        }
+        self.members_view(sample).map(|view| view.assess()).unwrap_or_else(|| {
+            let own = self.own_status(sample);
+            let totals = Totals::of(1, [&own].into_iter());
+            Assessment { problems: own.problems, remarks: own.remarks, totals, ..Assessment::default() }
+        })
     }
 
     /// The members of the ensemble and their health. The same on each of them, except for what only the leader
@@ -48,8 +80,9 @@ impl Monitor {
         let (sample, admin) = (self.sample(), self.admin_place());
         let Sample { order, total, .. } = &sample;
         let Some(view) = self.members_view(&sample) else {
-            let problems = self.assess(&sample).problems;
-            return json!({"role": total.role, "zxid": total.zxid.to_string(), "admin": admin, "problems": problems});
+            let Assessment { problems, remarks, .. } = self.assess(&sample);
+            let zxid = total.zxid.to_string();
+            return json!({"role": total.role, "zxid": zxid, "admin": admin, "problems": problems, "remarks": remarks});
         };
         let health = view.assess();
         let members = view.members.iter().map(|member| {
@@ -76,6 +109,7 @@ impl Monitor {
             "voters_in_sync": health.voters_in_sync,
             "failures_tolerated": health.failures_tolerated,
             "problems": health.problems,
+            "remarks": health.remarks,
         })
     }
 
@@ -209,6 +243,13 @@ impl MembersView {
         )
     }
 
+    /// Whether only a short lag keeps the member from being in sync.
+    fn lags_briefly(&self, member: &Member) -> bool {
+        self.lag_ms(member).is_some_and(|ms| (LAG_MAX_MS + 1..=LAG_PROBLEM_MS).contains(&ms))
+            && !self.is_catching_up(member)
+            && !self.has_full_disk(member)
+    }
+
     fn has_full_disk(&self, member: &Member) -> bool {
         self.last_status_of(member).is_some_and(|status| {
             status.disks.iter().any(|disk| disk.is_full(status.segment_bytes.unwrap_or(self.segment_bytes)))
@@ -242,12 +283,17 @@ impl MembersView {
             voters_in_sync.filter(|_| !self.is_weighted).map(|_| quorum::spare(dependable, voters));
         let count = voters_in_sync.map(|synced| quorum::count(synced, voters));
         let outlook = failures_tolerated.map(quorum::outlook);
-        let mut problems: Vec<Problem> = self.members.iter().flat_map(|member| self.problems_of(member)).collect();
+        let mut findings: Vec<Finding> = self.members.iter().flat_map(|member| self.findings_of(member)).collect();
+        let statuses: Vec<_> = self.members.iter().filter_map(|it| Some((it.id, self.status_of(it)?))).collect();
+        findings.extend(agreement::unequal_settings(&statuses));
+        findings.extend(agreement::skewed_clocks(self.me, &statuses));
         let summary = match count.zip(outlook) {
             Some((count, outlook)) => {
                 let spare = failures_tolerated.unwrap_or_default();
                 if spare <= 0 && voters_in_sync < Some(voters) {
-                    problems.push(Problem { is_common: true, ..Problem::new(spare < 0, count.clone(), &outlook) });
+                    let kind = if spare < 0 { Concern::Quorum } else { Concern::Redundancy };
+                    let is_lasting = self.voters().any(|it| in_sync[&it.id] == Some(false) && !self.lags_briefly(it));
+                    findings.push(Finding::problem(kind, count.clone(), &outlook).problem_if(is_lasting).common());
                 }
                 format!("{count} {outlook}")
             }
@@ -255,65 +301,71 @@ impl MembersView {
             None if self.has_leader => format!("Server {} leads.", self.leader),
             None => format!("No server leads, as far as server {} knows. Without a leader, nobody can write.", self.me),
         };
-        problems.sort_by_key(|problem| !problem.is_urgent);
-        Assessment { problems, in_sync, voters_in_sync, failures_tolerated, summary }
+        let (problems, remarks) = finding::split(findings);
+        let absent = self.members.iter().filter(|it| self.role_of(it) == NOT_CONNECTED).map(|it| it.id).collect();
+        let totals = Totals::of(self.members.len(), statuses.iter().map(|(_, status)| *status));
+        Assessment { problems, remarks, absent, totals, in_sync, voters_in_sync, failures_tolerated, summary }
     }
 
     /// What a member reports of itself, and what the others see of it.
-    fn problems_of(&self, member: &Member) -> Vec<Problem> {
+    fn findings_of(&self, member: &Member) -> Vec<Finding> {
         let id = member.id;
-        let reported = self.status_of(member).into_iter().flat_map(|status| &status.problems);
-        let mut problems: Vec<Problem> =
-            reported.filter(|problem| !problem.is_common).map(|problem| problem.clone().of_server(id.0)).collect();
+        let reported = self.last_status_of(member).into_iter().flat_map(|it| it.problems.iter().chain(&it.remarks));
+        // A member in a crash loop is down for some of the time.
+        let is_current = |it: &&Finding| self.status_of(member).is_some() || it.kind == Concern::CrashLoop;
+        let mut findings: Vec<Finding> =
+            reported.filter(is_current).filter(|it| !it.is_common).map(|it| it.clone().of_server(id.0)).collect();
         let has_newer_data = self.led.as_ref().is_some_and(|led| led.with_newer_data.contains(&id.0));
-        let seen = |is_urgent, what, remedy: &str| Problem { is_common: true, ..Problem::new(is_urgent, what, remedy) };
-        problems.extend(match (self.role_of(member), self.lag_ms(member)) {
+        let seen = |kind, what, remedy: &str| Finding::problem(kind, what, remedy).common();
+        findings.extend(match (self.role_of(member), self.lag_ms(member)) {
             _ if has_newer_data => Some(seen(
-                true,
+                Concern::NewerData,
                 format!("Server {id} has newer data than the leader, and may have the only copy."),
                 "Stop it now, and copy its data directories. Then see \"A server has newer data\" in \
                  docs/troubleshooting.md.",
             )),
             (NOT_CONNECTED, _) if self.has_full_disk(member) => Some(seen(
-                false,
+                Concern::NotConnected,
                 format!("Server {id} is not connected. Its disk was full when it left."),
                 "Run `ringkeeper purge` there, or enlarge the disk. Never delete ringlog.*.",
             )),
             (NOT_CONNECTED, _) => Some(seen(
-                false,
+                Concern::NotConnected,
                 format!("Server {id} is not connected."),
                 &format!("`ringkeeper-cli events --member {id}` says why. Start it if it is down. Keep its data."),
             )),
-            ("leader", Some(ms)) if self.leader_silence_ms.is_some() => Some(seen(
-                true,
-                format!("Server {id} leads, but has been silent for {:.1} s.", ms as f64 / 1000.0),
-                "Writes wait. Check its process and its network. A quorum of the others can elect a new leader.",
-            )),
+            ("leader", Some(ms)) if self.leader_silence_ms.is_some() => Some(
+                seen(
+                    Concern::Hang,
+                    format!("Server {id} leads, but has been silent for {:.1} s.", ms as f64 / 1000.0),
+                    "Writes wait. Check its process and its network. A quorum of the others can elect a new leader.",
+                )
+                .problem_if(ms > LAG_PROBLEM_MS),
+            ),
             ("", _) if self.leader_silence_ms.is_some() => None,
             ("", _) if self.has_leader => {
                 let remedy =
                     "The leader sends no status, as Apache's servers never do. Its `mntr` counts the followers.";
-                Some(Problem {
-                    is_unknown: true,
-                    ..seen(false, format!("The state of server {id} is unknown."), remedy)
-                })
+                let unknown = Finding::remark(Concern::Other, format!("The state of server {id} is unknown."), remedy);
+                Some(Finding { is_unknown: true, ..unknown.common() })
             }
             (_, Some(ms)) if ms > LAG_MAX_MS => {
                 let what = format!("Server {id} is {:.1} s behind.", ms as f64 / 1000.0);
-                Some(seen(false, what, "Check its process, its disk and its network. It drops out if the lag grows."))
+                let remedy = "Check its process, its disk and its network. It drops out if the lag grows.";
+                Some(seen(Concern::Lag, what, remedy).problem_if(!self.lags_briefly(member)))
             }
             (role, _) if self.is_catching_up(member) || role == LOOKING && id != self.me => {
-                Some(seen(false, format!("Server {id} is catching up."), "Wait, or read its log."))
+                Some(seen(Concern::Lag, format!("Server {id} is catching up."), "Wait, or read its log."))
             }
             // A member of an earlier release judges its disks by other rules.
-            _ if self.has_full_disk(member) && !problems.iter().any(|it| it.what.ends_with(" is full.")) => Some(seen(
-                false,
+            _ if self.has_full_disk(member) && !findings.iter().any(|it| it.what.ends_with(" is full.")) => Some(seen(
+                Concern::DiskSpace,
                 format!("Server {id} has little disk space."),
                 "Purge snapshots, or enlarge its disk.",
             )),
             _ => None,
         });
-        problems
+        findings
     }
 
     fn member(&self, member: &Member) -> Value {
@@ -340,6 +392,8 @@ impl MembersView {
             "disks": status.or(last.filter(|_| self.has_full_disk(member))).map(|status| &status.disks),
             "certificate_seconds_left": status.and_then(|status| status.certificate_seconds_left),
             "connections": status.map(|status| status.connections),
+            "watches": status.and_then(|status| status.watches),
+            "uptime_ms": status.and_then(|status| status.uptime_ms),
             "release": status.map(|status| &status.version),
             "admin_url": last.and_then(MemberStatus::admin_or_console).map(|place| admin_url(member, place)),
             "console": status.and_then(|status| status.console.as_ref()).map(|place| console_of(member, place)),
@@ -375,11 +429,10 @@ mod tests {
 
     /// Three servers in sync, as server 1 sees them. Server 3 leads.
     fn healthy() -> MembersView {
-        let status = |role: &str| {
-            let mut status = MemberStatus::default();
-            status.role = Some(role.to_owned());
-            status.disks = vec![Disk { dir: "/d".to_owned(), used: 0, free: 100, size: 100 }];
-            status
+        let status = |role: &str| MemberStatus {
+            role: Some(role.to_owned()),
+            disks: vec![Disk { dir: "/d".to_owned(), used: 0, free: 100, size: 100 }],
+            ..MemberStatus::default()
         };
         let progress = Progress { behind: Some(0), lag_ms: Some(0), is_status_due: true, ..Progress::default() };
         let learners = [(1, progress), (2, progress)].into();
@@ -421,13 +474,15 @@ mod tests {
     #[test]
     fn a_member_with_a_full_disk_or_a_lag_is_not_in_sync() {
         check(|_| {}, Some(1), None);
-        check(|view| progress(view).lag_ms = Some(2500), Some(0), Some("Server 2 is 2.5 s behind."));
+        let view = check(|view| progress(view).lag_ms = Some(2500), Some(0), None);
+        assert_eq!(view.assess().remarks[0].what, "Server 2 is 2.5 s behind.");
+        check(|view| progress(view).lag_ms = Some(5500), Some(0), Some("Server 2 is 5.5 s behind."));
         check(|view| progress(view).behind = None, Some(0), Some("Server 2 is catching up."));
         let fill = |view: &mut MembersView, id| view.statuses.get_mut(&ServerId(id)).unwrap().disks[0].free = 9;
         check(|view| fill(view, 2), Some(0), Some("Server 2 has little disk space."));
         let view =
             check(|view| (1..3).for_each(|id| fill(view, id)), Some(-1), Some("1 of 3 voting servers are in sync."));
-        assert!(view.assess().problems[0].is_urgent);
+        assert_eq!(view.assess().problems[0].kind, Concern::Quorum);
     }
 
     #[test]
@@ -442,10 +497,23 @@ mod tests {
     }
 
     #[test]
+    fn a_lost_member_comes_before_lesser_problems_and_keeps_its_crash_loop() {
+        let mut view = healthy();
+        let mut last = view.statuses.remove(&ServerId(2)).unwrap();
+        last.problems = [Concern::CrashLoop, Concern::Watches].map(|kind| Finding::problem(kind, "", "")).into();
+        view.last_statuses.insert(ServerId(2), last);
+        view.led.as_mut().unwrap().present.remove(&2);
+        view.statuses.get_mut(&ServerId(1)).unwrap().problems = vec![Finding::problem(Concern::SlowDisk, "", "")];
+        let kinds: Vec<_> = view.assess().problems.iter().map(|problem| problem.kind.name()).collect();
+        assert_eq!(kinds, ["crash_loop", "not_connected", "redundancy", "slow_disk"]);
+    }
+
+    #[test]
     fn news_from_a_silent_leader_does_not_count() {
         check(|view| view.note_leader_silence(LAG_MAX_MS), Some(1), None);
-        let problem = Some("Server 3 leads, but has been silent for 2.5 s.");
-        let view = check(|view| view.note_leader_silence(2500), None, problem);
+        let problem = Some("Server 3 leads, but has been silent for 5.5 s.");
+        check(|view| view.note_leader_silence(2500), None, None);
+        let view = check(|view| view.note_leader_silence(5500), None, problem);
         assert_eq!(view.assess().in_sync.into_values().collect::<Vec<_>>(), [Some(true), None, Some(false)]);
     }
 
@@ -488,7 +556,8 @@ mod tests {
             view.statuses.retain(|id, _| id.0 == 1);
             view.led = None;
         };
-        let view = check(apache_leads, None, Some("The state of server 2 is unknown."));
+        let view = check(apache_leads, None, None);
+        assert_eq!(view.assess().remarks[0].what, "The state of server 2 is unknown.");
         let kinds: Vec<_> = view.members.iter().map(|member| view.kind_of(member)).collect();
         assert_eq!(kinds, [Some("ringkeeper"), None, Some("Apache")]);
         assert_eq!(view.assess().summary, "Server 3 leads.");

@@ -12,7 +12,9 @@ use ringkeeper_storage::journal::Event;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Monitor, Sample};
+use super::finding::{self, Concern, Finding};
+use super::large_replies::ReplyCheck;
+use super::{Monitor, Sample, agreement};
 use crate::control::QueryError;
 use crate::telemetry::journal::wall_ms;
 use crate::telemetry::{LearnerLink, VERSION, locked};
@@ -27,7 +29,7 @@ const LOOKUPS_MAX: usize = 100;
 const LOOKUP_AGE_MAX: Duration = Duration::from_secs(10);
 /// Addresses in one notice. Of more, those with the lowest session ids are there.
 const ADDRESSES_MAX: usize = 100;
-/// Problems in one notice.
+/// Problems in one notice, and remarks. The worst are there.
 const PROBLEMS_MAX: usize = 10;
 /// Bytes for events in the notices of all members together.
 const EVENTS_BYTES_MAX: usize = 32 << 10;
@@ -41,6 +43,9 @@ pub struct MemberStatus {
     pub version: String,
     pub zxid: i64,
     pub connections: usize,
+    pub watches: Option<usize>,
+    pub local_sessions: usize,
+    pub uptime_ms: Option<u64>,
     /// -1 without a port for clients without TLS.
     pub client_port: i32,
     pub console: Option<ConsoleAddress>,
@@ -54,16 +59,23 @@ pub struct MemberStatus {
     pub certificate_seconds_left: Option<i64>,
     /// Whether its certificate for other servers has expired. Its links stay, but it can take part in no election.
     pub is_quorum_certificate_expired: bool,
-    pub problems: Vec<Problem>,
+    pub problems: Vec<Finding>,
+    pub remarks: Vec<Finding>,
+    /// See [`agreement::settings`].
+    pub settings: BTreeMap<String, String>,
+    /// See [`Gossip::clocks_ahead_ms`](crate::gossip::Gossip::clocks_ahead_ms).
+    pub clocks_ahead_ms: BTreeMap<i64, i64>,
     /// On a leader.
     pub led: Option<LeaderView>,
     /// Sessions whose clients the server looks for.
-    asked: BTreeSet<i64>,
+    pub asked: BTreeSet<i64>,
     /// Addresses of its clients that others look for.
-    told: BTreeMap<i64, String>,
+    pub told: BTreeMap<i64, String>,
+    /// The watches of those clients.
+    pub client_watches: BTreeMap<i64, usize>,
     /// The newest of its journal.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    events: Vec<Event>,
+    pub events: Vec<Event>,
 }
 
 /// How to open a server's console.
@@ -82,21 +94,6 @@ pub struct Disk {
     pub used: u64,
     pub free: u64,
     pub size: u64,
-}
-
-/// A current or imminent problem in words, with a remedy.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Problem {
-    #[serde(rename = "urgent")]
-    pub is_urgent: bool,
-    pub what: String,
-    pub remedy: String,
-    /// Whether it concerns the ensemble and not one server.
-    #[serde(default)]
-    pub is_common: bool,
-    /// Whether it only says that the state of a member is unknown.
-    #[serde(default, rename = "unknown")]
-    pub is_unknown: bool,
 }
 
 /// What only a leader knows.
@@ -124,8 +121,22 @@ pub struct Progress {
     pub ack_p99_ms: Option<u64>,
 }
 
+/// Where the client of a session is connected.
+pub(crate) struct ClientLocation {
+    /// `None` on a standalone server.
+    pub(crate) server: Option<ServerId>,
+    pub(crate) address: String,
+    /// `None` if its server has an earlier release.
+    pub(crate) watches: Option<usize>,
+}
+
 fn parse(notices: BTreeMap<ServerId, Arc<str>>) -> BTreeMap<ServerId, MemberStatus> {
-    notices.into_iter().filter_map(|(id, text)| Some((id, serde_json::from_str(&text).ok()?))).collect()
+    let status = |text: &str| {
+        let mut status: MemberStatus = serde_json::from_str(text).ok()?;
+        status.problems.iter_mut().filter(|it| it.kind == Concern::Other).for_each(Finding::classify_legacy);
+        Some(status)
+    };
+    notices.into_iter().filter_map(|(id, text)| Some((id, status(&text)?))).collect()
 }
 
 impl Monitor {
@@ -135,8 +146,16 @@ impl Monitor {
         self.admin_port.store(admin_port, Relaxed);
         let monitor = Arc::clone(self);
         let work = move || {
+            let mut replies = ReplyCheck::default();
             loop {
-                monitor.publish_status();
+                let sample = monitor.sample();
+                // Both would wait for a shard that hangs.
+                if sample.error.is_none() {
+                    let mut findings = replies.run(&monitor.config, &monitor.control, &sample.total);
+                    findings.extend(monitor.watches(&sample));
+                    *locked(&monitor.client_findings) = findings;
+                }
+                monitor.publish_status(&sample);
                 std::thread::sleep(if monitor.config.ensemble.is_some() { NOTICE_INTERVAL } else { CHECK_INTERVAL });
             }
         };
@@ -154,39 +173,43 @@ impl Monitor {
     }
 
     /// Makes a new notice. Blocks.
-    fn publish_status(&self) {
-        let (sample, journal) = (self.sample(), &self.telemetry.journal);
-        let mut own = self.own_status(&sample);
-        let texts = |problems: &[Problem]| problems.iter().map(|problem| problem.what.clone()).collect();
+    fn publish_status(&self, sample: &Sample) {
+        let journal = &self.telemetry.journal;
+        let mut own = self.own_status(sample);
+        let texts = |problems: &[Finding]| problems.iter().map(|problem| problem.what.clone()).collect();
         let Some(ensemble) = &self.config.ensemble else { return journal.problems(texts(&own.problems), None) };
         let others = self.statuses();
         let wanted = others.values().flat_map(|status| status.asked.iter().copied().map(SessionId));
         let wanted: Vec<_> = wanted.take(ADDRESSES_MAX).collect();
         // The other members repeat a lookup that gets no reply.
-        let found = (!wanted.is_empty()).then(|| self.control.addresses(move |_| wanted.clone()));
-        let told = found.into_iter().flatten().flatten().map(|(id, address)| (id.0, address.to_string())).collect();
-        let common = own.led.is_some().then(|| {
-            let problems = self.assess(&sample).problems.into_iter();
-            problems.filter(|problem| problem.is_common).collect::<Vec<_>>()
-        });
+        let found = (!wanted.is_empty()).then(|| self.control.clients(move |_| wanted.clone()));
+        for (id, client) in found.into_iter().flatten().flatten() {
+            own.told.insert(id.0, client.address.to_string());
+            own.client_watches.insert(id.0, client.watches);
+        }
+        let health = self.assess(sample);
+        journal.absent(health.absent.into_iter());
+        let common =
+            own.led.is_some().then(|| health.problems.into_iter().filter(|it| it.is_common).collect::<Vec<_>>());
         // After each election, the members need some time to join and to send their status.
         let led_ms =
             sample.order.status.as_ref().and_then(|status| status.leading.as_ref()).map_or(0, |it| it.uptime_ms);
         let is_settled = Duration::from_millis(led_ms) > self.status_delay_max();
         journal.problems(texts(&own.problems), common.as_deref().filter(|_| is_settled).map(texts));
         if own.role.is_none() {
-            // Others get this only once the server has a leader, and then it is no longer urgent.
-            own.problems.clear();
+            // Others get this only once the server has a leader, and then it is no longer true.
+            own.problems.retain(|problem| problem.kind != Concern::NotServing);
         }
         // Servers of earlier releases show the leader's problems of the ensemble, and do not find them themselves.
         own.problems.extend(common.unwrap_or_default());
         own.problems.truncate(PROBLEMS_MAX);
+        own.remarks.truncate(PROBLEMS_MAX);
         let asked: BTreeSet<i64> = {
             let lookups = &mut *locked(&self.lookups);
             lookups.retain(|_, since| since.elapsed() < LOOKUP_AGE_MAX);
             lookups.keys().map(|id| id.0).collect()
         };
-        let mut news = MemberStatus { asked, told, ..own };
+        let mut news = MemberStatus { asked, ..own };
         let json = |news: &MemberStatus| serde_json::to_string(news).expect("it has only texts as keys");
         let room = self.gossip.text_bytes_max().saturating_sub(json(&news).len() + r#","events":[]"#.len());
         let room = room.min(EVENTS_BYTES_MAX / (others.len() + 1));
@@ -195,7 +218,8 @@ impl Monitor {
         let mut text = json(&news);
         if text.len() > self.gossip.text_bytes_max() {
             // The state of the server matters most.
-            text = json(&MemberStatus { problems: Vec::new(), told: BTreeMap::new(), ..news });
+            let (problems, remarks, settings, told, client_watches) = Default::default();
+            text = json(&MemberStatus { problems, remarks, settings, told, client_watches, ..news });
         }
         self.gossip.publish(ensemble.my_id, wall_ms(), &text);
     }
@@ -203,7 +227,8 @@ impl Monitor {
     /// The status of this server, without the lookups of sessions.
     pub(super) fn own_status(&self, sample: &Sample) -> MemberStatus {
         let Sample { order, total, .. } = sample;
-        let disks = self.disks();
+        let (disks, membership) = (self.disks(), self.membership_in(order));
+        let (problems, remarks) = finding::split(self.own_findings(sample, &disks));
         let of_log = self.config.ensemble.as_ref().and_then(|ensemble| order.lags_ms.get(&ensemble.my_id));
         let certificate = self.config.ensemble.as_ref().and_then(|it| Some(it.tls.as_ref()?.source.identity()));
         MemberStatus {
@@ -211,14 +236,20 @@ impl Monitor {
             version: VERSION.to_owned(),
             zxid: total.zxid.0,
             connections: total.connections,
-            client_port: self.client_port(self.membership_in(order).as_deref()),
+            client_port: self.client_port(membership.as_deref()),
+            watches: Some(total.watches),
+            local_sessions: order.local_sessions,
+            uptime_ms: Some(self.telemetry.start.elapsed().as_millis() as u64),
             console: self.console_place(),
             admin: self.admin_place(),
             segment_bytes: Some(self.config.log.segment_bytes),
-            is_quorum_certificate_expired: certificate.is_some_and(|identity| identity.end <= wall_ms() / 1000),
+            is_quorum_certificate_expired: certificate.is_some_and(|it| !it.is_pinned && it.end <= wall_ms() / 1000),
             lag_ms: total.role.map(|_| of_log.copied().unwrap_or(order.behind_ms)),
-            certificate_seconds_left: self.certificate_seconds_left(),
-            problems: self.own_problems(sample, &disks),
+            certificate_seconds_left: self.first_certificate().map(|(seconds_left, _)| seconds_left),
+            problems,
+            remarks,
+            settings: agreement::settings(&self.config, membership.as_deref()),
+            clocks_ahead_ms: self.gossip.clocks_ahead_ms().into_iter().map(|(id, ms)| (id.0, ms)).collect(),
             disks,
             led: self.led(sample),
             ..MemberStatus::default()
@@ -288,23 +319,28 @@ impl Monitor {
         })
     }
 
-    /// Where the clients of these sessions are connected: the server, if there is an ensemble, and the address. Asks
-    /// the other members for those that are not here. Their answers are in later results, a few ticks on. Blocks.
-    pub(crate) fn clients_of(
-        &self,
-        sessions: &[SessionId],
-    ) -> Result<BTreeMap<SessionId, (Option<ServerId>, String)>, QueryError> {
+    /// Where the clients of these sessions are connected. Asks the other members for those that are not here.
+    /// Their answers are in later results, a few ticks on. Blocks.
+    pub(crate) fn clients_of(&self, sessions: &[SessionId]) -> Result<BTreeMap<SessionId, ClientLocation>, QueryError> {
         if sessions.is_empty() {
             return Ok(BTreeMap::new());
         }
         let me = self.config.ensemble.as_ref().map(|ensemble| ensemble.my_id);
         let wanted = sessions.to_vec();
-        let here = self.control.addresses(move |_| wanted.clone())?;
-        let mut found: BTreeMap<_, _> =
-            here.into_iter().map(|(session, address)| (session, (me, address.to_string()))).collect();
+        let here = self.control.clients(move |_| wanted.clone())?.into_iter();
+        let mut found: BTreeMap<_, _> = here
+            .map(|(id, it)| {
+                (id, ClientLocation { server: me, address: it.address.to_string(), watches: Some(it.watches) })
+            })
+            .collect();
         let missing: BTreeSet<SessionId> = sessions.iter().filter(|id| !found.contains_key(*id)).copied().collect();
         for (server, news) in self.statuses() {
-            let told = news.told.into_iter().map(|(id, address)| (SessionId(id), (Some(server), address)));
+            let told = news.told.into_iter().map(|(id, address)| {
+                (
+                    SessionId(id),
+                    ClientLocation { server: Some(server), address, watches: news.client_watches.get(&id).copied() },
+                )
+            });
             found.extend(told.filter(|(id, _)| missing.contains(id)));
         }
         let lookups = &mut *locked(&self.lookups);
@@ -326,10 +362,27 @@ impl Monitor {
                 dirs.extend(disk.remove("dir").and_then(|dir| dir.as_str().map(str::to_owned)));
             }
         }
-        for problem in ensemble["problems"].as_array_mut().into_iter().flatten() {
-            let what = problem["what"].as_str().unwrap_or_default().to_owned();
-            problem["what"] = dirs.iter().fold(what, |what, dir| what.replace(dir, "A data directory")).into();
+        for level in ["problems", "remarks"] {
+            for finding in ensemble[level].as_array_mut().into_iter().flatten() {
+                let what = finding["what"].as_str().unwrap_or_default().to_owned();
+                finding["what"] = dirs.iter().fold(what, |what, dir| what.replace(dir, "A data directory")).into();
+            }
         }
         format!("{ensemble}\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_findings_of_other_releases_get_their_level() {
+        let text = r#"{"role": "follower", "later": 1, "problems": [
+            {"urgent": false, "what": "The slowest flush of the last minute took 151 ms.", "remedy": ""},
+            {"urgent": false, "what": "/data has 9 % free.", "remedy": ""},
+            {"urgent": true, "kind": "of_a_later_release", "what": "", "remedy": ""}]}"#;
+        let status = &parse([(ServerId(2), text.into())].into())[&ServerId(2)];
+        assert_eq!(status.problems.iter().map(|it| it.is_problem).collect::<Vec<_>>(), [false, true, true]);
     }
 }

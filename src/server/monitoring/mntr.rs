@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 use std::time::Duration;
 
+use clap::ValueEnum as _;
 use ringkeeper_core::cnxn::{Counters, Latency, Namespace, QueueMetrics, Summary};
 use ringkeeper_core::types::ServerId;
 use ringkeeper_core::zab::effect::Mode;
@@ -19,6 +20,7 @@ use ringkeeper_storage::recovery::RecoveryTimes;
 use serde_json::Map;
 
 use super::ensemble::Assessment;
+use super::finding::Concern;
 use super::quotas::{Quotas, Sums};
 use crate::telemetry::metrics::{BackupCounts, LogReading};
 
@@ -84,8 +86,10 @@ pub struct MetricsSnapshot<'a> {
     pub accepted: (u64, u64),
     /// How long a learner has been behind its leader.
     pub behind_ms: u64,
-    /// Until the first certificate of this server expires.
-    pub certificate_seconds_left: Option<i64>,
+    /// Whether the tree differs from the leader's digests now.
+    pub has_digest_mismatch: bool,
+    /// The seconds left of this server's certificate that expires first, and its lifetime.
+    pub certificate: Option<(i64, i64)>,
     /// The port of the AdminServer, and whether it uses TLS.
     pub admin: Option<(u16, bool)>,
     /// How late the ticks of the ordering shard were, in ms.
@@ -221,6 +225,10 @@ pub trait Sink {
     }
     /// A figure that Apache's server does not have.
     fn own(&mut self, name: &str, value: Value);
+    /// Such a metric for each subject.
+    fn own_by_key(&mut self, name: &str, values: &[(String, Value)]) {
+        values.iter().for_each(|(key, value)| self.own(&format!("{name}_{key}"), *value));
+    }
     /// Such a figure that only grows.
     fn own_counter(&mut self, name: &str, value: u64) {
         self.own(name, value.into());
@@ -289,7 +297,10 @@ fn tell_of_ensemble(status: &Status, sink: &mut impl Sink) {
 fn tell_health(health: &Assessment, sink: &mut impl Sink) {
     let count = |count: usize| Value::Int(count as i128);
     sink.own("problems", count(health.problems.len()));
-    sink.own("problems_urgent", count(health.problems.iter().filter(|problem| problem.is_urgent).count()));
+    sink.own("problems_urgent", count(health.problems.len()));
+    let of_kind = |kind: &Concern| (kind.name(), count(health.problems.iter().filter(|it| it.kind == *kind).count()));
+    sink.own_by_key("problems_of_kind", &Concern::value_variants().iter().map(of_kind).collect::<Vec<_>>());
+    sink.own("remarks", count(health.remarks.len()));
     if let Some(voters) = health.voters_in_sync {
         sink.own("voters_in_sync", count(voters));
     }
@@ -538,7 +549,9 @@ impl MetricsSnapshot<'_> {
         sink.own("admin_port", u64::from(admin_port).into());
         sink.own("admin_tls", u64::from(admin_tls).into());
         sink.own("behind_ms", self.behind_ms.into());
-        if let Some(seconds) = self.certificate_seconds_left {
+        sink.own("digest_mismatch", u64::from(self.has_digest_mismatch).into());
+        if let Some((seconds, lifetime)) = self.certificate {
+            sink.own("certificate_lifetime_seconds", Value::Int(lifetime.into()));
             sink.own("certificate_seconds_left", Value::Int(seconds.into()));
         }
         for (name, free) in ["snapshot_dir_free_bytes", "log_dir_free_bytes"].into_iter().zip(self.free) {

@@ -14,6 +14,7 @@ use ringkeeper_core::types::SessionId;
 use ringkeeper_core::zab::effect::LearnerLinkId;
 use ringkeeper_core::zab::quorum::QuorumVerifier;
 
+use self::finding::Finding;
 use self::mntr::MetricsSnapshot;
 use self::prometheus::{Exposition, Process};
 use self::quotas::Quotas;
@@ -26,8 +27,11 @@ use crate::telemetry::journal::wall_ms;
 use crate::telemetry::metrics::LogMetrics;
 use crate::telemetry::{Report, Telemetry, VERSION, locked};
 
+mod agreement;
 pub mod ensemble;
+mod finding;
 pub mod health;
+mod large_replies;
 mod members;
 mod metric_help;
 pub mod mntr;
@@ -50,6 +54,8 @@ pub struct Monitor {
     admin_port: AtomicU16,
     /// The sessions whose clients this server looks for, with the time of the last request.
     lookups: Mutex<BTreeMap<SessionId, std::time::Instant>>,
+    /// The findings about watches and large replies. They need further queries, so one thread renews them.
+    client_findings: Mutex<Vec<Finding>>,
 }
 
 /// The state of the shards at one moment.
@@ -74,6 +80,7 @@ impl Monitor {
             started_ms: wall_ms(),
             admin_port: AtomicU16::default(),
             lookups: Mutex::default(),
+            client_findings: Mutex::default(),
         }
     }
 
@@ -143,7 +150,8 @@ impl Monitor {
             token_deficits: *locked(&telemetry.token_deficits),
             accepted: order.accepted,
             behind_ms: order.behind_ms,
-            certificate_seconds_left: self.certificate_seconds_left(),
+            certificate: self.first_certificate(),
+            has_digest_mismatch: order.has_digest_mismatch,
             admin: self.admin_place().map(|place| (place.port, place.secured)),
             pauses: locked(&telemetry.pauses).1.clone(),
             log: telemetry.log.read(),
@@ -153,9 +161,10 @@ impl Monitor {
         }))
     }
 
-    fn certificate_seconds_left(&self) -> Option<i64> {
-        let first = self.config.identities().into_iter().map(|identity| identity.end).min()?;
-        Some(first - wall_ms() / 1000)
+    /// The seconds left of the certificate that expires first, and its lifetime. A pinned one stays valid.
+    fn first_certificate(&self) -> Option<(i64, i64)> {
+        let unpinned = self.config.identities().into_iter().filter(|identity| !identity.is_pinned);
+        unpinned.map(|identity| (identity.end - wall_ms() / 1000, identity.lifetime)).min()
     }
 
     pub(crate) fn dir_sizes(&self) -> DirSizes {

@@ -1,40 +1,37 @@
-//! The problems that a server can find in itself, each with a remedy. `ensemble.rs` joins those of all members.
+//! The problems and remarks that a server can find in itself. `ensemble.rs` joins those of all members.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use ringkeeper_common::open_files::open_files;
 
-use super::members::{Disk, Problem};
+use super::finding::{Concern, Finding, span};
+use super::members::Disk;
 use super::{Monitor, Sample, dir_bytes};
+use crate::telemetry::journal::restarts::Restart;
+use crate::telemetry::journal::wall_ms;
+use crate::telemetry::locked;
+use crate::telemetry::metrics::{FLUSH_SLOW, SlowFlushes};
 
 /// A disk is a problem if a smaller part of it is free.
 const FREE_LOW: f64 = 0.1;
 /// It is none if this much is free, and as much again as the server's files take.
 const FREE_AMPLE_BYTES: u64 = 5 << 30;
-/// The problem is urgent if a smaller part of the disk is free.
-const FREE_SHORT: f64 = 0.03;
-/// Slower flushes are a problem, because every write waits for one.
-const FLUSH_SLOW_US: f32 = 100_000.0;
-/// Open files are a problem if a larger part of the allowed number is in use.
-const OPEN_FILES_WARNING: f64 = 0.8;
+/// The used part of the limit on open files or watches above which there is a remark, and a problem.
+const USAGE: (f64, f64) = (0.5, 0.8);
+/// The flushes of this time are judged.
+const FLUSH_WINDOW: Duration = Duration::from_secs(30);
+/// Fewer slow flushes are not worth a remark.
+const SLOW_FLUSHES_MIN: u64 = 3;
 const DAY_SECONDS: i64 = 24 * 3600;
-/// A certificate that expires sooner is a problem. `monitoring/alerts.yml` has the same limit.
-const CERTIFICATE_SECONDS_MIN: i64 = 14 * DAY_SECONDS;
-
-impl Problem {
-    pub(super) fn new(is_urgent: bool, what: String, remedy: &str) -> Problem {
-        Problem { is_urgent, what, remedy: remedy.to_owned(), is_common: false, is_unknown: false }
-    }
-
-    /// The same problem, for a reader who is not at that server.
-    pub(super) fn of_server(self, id: i64) -> Problem {
-        let what = match self.what.strip_prefix("This server ") {
-            Some(rest) => format!("Server {id} {rest}"),
-            None => format!("Server {id}: {}", self.what),
-        };
-        Problem { what, ..self }
-    }
-}
+/// A certificate gets a remark if it has less than these seconds left, and less than 1/n of its lifetime.
+const CERTIFICATE_REMARK: (i64, i64) = (30 * DAY_SECONDS, 4);
+/// The same for a problem. Issuers renew at a third or earlier. `monitoring/alerts.yml` has the same limits.
+const CERTIFICATE_PROBLEM: (i64, i64) = (14 * DAY_SECONDS, 6);
+/// So many recent crashes are a loop, and so are so many restarts of any kind.
+const LOOP_MIN: (usize, usize) = (3, 6);
+/// A loop is over after twice its period, but not before this time.
+const LOOP_OVER_MIN: Duration = Duration::from_secs(30);
 
 impl Disk {
     /// Whether it has no room for another segment of the log.
@@ -44,64 +41,77 @@ impl Disk {
 }
 
 impl Monitor {
-    /// Current and imminent problems of this server, the urgent ones first.
-    pub(super) fn own_problems(&self, Sample { order, total, error }: &Sample, disks: &[Disk]) -> Vec<Problem> {
-        let mut problems = Vec::new();
-        let mut put =
-            |is_urgent: bool, what: String, remedy: &str| problems.push(Problem::new(is_urgent, what, remedy));
-        if let Some(error) = error {
-            put(true, format!("This server hangs: {error}."), "Check its disk and its CPU. Restart it if that lasts.");
-        }
-        match self.certificate_seconds_left() {
-            Some(..=0) => {
-                let what = "This server has an expired certificate.".to_owned();
-                put(
-                    true,
-                    what,
-                    "Connections that check it fail. Replace the file that `ringkeeper check-config` names.",
-                );
-            }
-            Some(seconds @ ..CERTIFICATE_SECONDS_MIN) => {
-                let what = format!("This server has a certificate that expires within {} h.", (seconds + 3599) / 3600);
-                put(false, what, "Replace the file that `ringkeeper check-config` names. No restart is needed.");
-            }
-            _ => {}
-        }
+    pub(super) fn own_findings(&self, sample: &Sample, disks: &[Disk]) -> Vec<Finding> {
+        let (telemetry, now) = (&self.telemetry, wall_ms() / 1000);
+        let hang = sample.error.map(|error| {
+            let remedy = "Check its disk and its CPU. Restart it if that lasts.";
+            Finding::problem(Concern::Hang, format!("This server hangs: {error}."), remedy)
+        });
+        let certificates = self.config.identities().into_iter();
+        let certificates = certificates.filter_map(|identity| match identity.is_pinned {
+            false => certificate(identity.end - now, identity.lifetime),
+            true => (identity.end <= now).then(|| {
+                let remedy = "Peers that have it in their truststore still accept it.";
+                Finding::remark(Concern::Certificate, "This server has a pinned certificate that has expired.", remedy)
+            }),
+        });
+        let (open, open_max) = open_files();
+        let files = (open as f64 > USAGE.1 * open_max as f64).then(|| {
+            let remedy = "Each connection takes one. Raise LimitNOFILE or ulimit -n.";
+            Finding::problem(Concern::OpenFiles, format!("{open} of {open_max} files are open."), remedy)
+        });
+        let findings = [
+            hang,
+            self.not_serving(sample.total.role),
+            digest(sample.order.has_digest_mismatch, sample.order.counts.digest_mismatches),
+            crash_loop(telemetry.journal.restarts(), telemetry.start.elapsed()),
+            certificates.max_by_key(|finding| finding.is_problem),
+            slow_disk(&telemetry.log.slow_flushes_within(FLUSH_WINDOW)),
+            files,
+        ];
+        let disks = disks.iter().filter_map(|disk| self.disk_space(disk));
+        findings.into_iter().flatten().chain(disks).chain(locked(&self.client_findings).clone()).collect()
+    }
+
+    fn not_serving(&self, role: Option<&str>) -> Option<Finding> {
         let without_leader = "It looks for a leader, and its log says why it finds none. If most servers have lost \
                               their data, see \"When a majority is lost\" in docs/ensembles.md before you start them.";
-        match total.role {
-            None if self.config.ensemble.is_none() => {
-                put(true, "This server serves no clients.".into(), "See its log.")
-            }
-            None => put(true, "This server serves no clients.".into(), without_leader),
-            Some("read-only") => put(true, "This server answers reads only.".into(), without_leader),
-            Some(_) => {}
+        let (what, remedy) = match role {
+            None if self.config.ensemble.is_none() => ("This server serves no clients.", "See its log."),
+            None => ("This server serves no clients.", without_leader),
+            Some("read-only") => ("This server answers reads only.", without_leader),
+            Some(_) => return None,
+        };
+        Some(Finding::problem(Concern::NotServing, what, remedy))
+    }
+
+    fn disk_space(&self, disk: &Disk) -> Option<Finding> {
+        let free = disk.free as f64 / disk.size.max(1) as f64;
+        let remedy = "Run `ringkeeper purge`, or enlarge the disk: on a full one writes fail. Never delete ringlog.*.";
+        let what = if disk.is_full(self.config.log.segment_bytes) {
+            format!("{} is full.", disk.dir)
+        } else if free < FREE_LOW && disk.free < FREE_AMPLE_BYTES + disk.used {
+            format!("{} has {:.0} % free.", disk.dir, 100.0 * free)
+        } else {
+            return None;
+        };
+        Some(Finding::problem(Concern::DiskSpace, what, remedy))
+    }
+
+    /// Blocks if there are many watches.
+    pub(super) fn watches(&self, Sample { total, .. }: &Sample) -> Option<Finding> {
+        if total.watch_usage <= USAGE.0 {
+            return None;
         }
-        if order.counts.digest_mismatches > 0 {
-            let what = "The tree differed from the leader's after a transaction.".to_owned();
-            put(true, what, "Compare all servers first: see \"Digest mismatch\" in docs/troubleshooting.md.");
-        }
-        for disk in disks {
-            let free = disk.free as f64 / disk.size.max(1) as f64;
-            let remedy =
-                "Run `ringkeeper purge`, or enlarge the disk: on a full one writes fail. Never delete ringlog.*.";
-            if disk.is_full(self.config.log.segment_bytes) {
-                put(true, format!("{} is full.", disk.dir), remedy);
-            } else if free < FREE_LOW && disk.free < FREE_AMPLE_BYTES + disk.used {
-                put(free < FREE_SHORT, format!("{} has {:.0} % free.", disk.dir, 100.0 * free), remedy);
-            }
-        }
-        if let Some(p99) = self.telemetry.history.last_minute("flush_p99_us").filter(|p99| *p99 > FLUSH_SLOW_US) {
-            let what = format!("The slowest flush of the last minute took {:.0} ms.", p99 / 1000.0);
-            put(false, what, "Every write waits for one. Look who else uses the disk.");
-        }
-        let (open, open_max) = open_files();
-        if open as f64 > OPEN_FILES_WARNING * open_max as f64 {
-            let what = format!("{open} of {open_max} files are open.");
-            put(false, what, "Each connection takes one. Raise LimitNOFILE or ulimit -n.");
-        }
-        problems.sort_by_key(|problem| !problem.is_urgent);
-        problems
+        let greatest = self.control.clients(|cnxns| cnxns.greatest_watcher().into_iter().collect()).unwrap_or_default();
+        let greatest = greatest.into_iter().max_by_key(|(_, client)| client.watches);
+        let greatest =
+            greatest.map(|(id, it)| format!("Session {id} at {} watches {} paths. ", it.address, it.watches));
+        let what =
+            format!("This server has {} watches, {:.0} % of its limit.", total.watches, 100.0 * total.watch_usage);
+        let remedy = greatest.unwrap_or_default()
+            + "At the limit, the client with the most is disconnected. Fix it, or raise ringkeeper.maxWatches.";
+        Some(Finding::problem(Concern::Watches, what, &remedy).problem_if(total.watch_usage > USAGE.1))
     }
 
     pub(crate) fn disks(&self) -> Vec<Disk> {
@@ -114,5 +124,102 @@ impl Monitor {
             Some(Disk { dir: std::path::absolute(&dir).unwrap_or(dir).display().to_string(), used, free, size })
         };
         dirs.into_iter().filter_map(disk).collect()
+    }
+}
+
+fn digest(has_mismatch: bool, mismatches: u64) -> Option<Finding> {
+    let (what, remedy) = match (has_mismatch, mismatches) {
+        (true, _) => (
+            "The tree differed from the leader's after a transaction.",
+            "Compare all servers first: see \"Digest mismatch\" in docs/troubleshooting.md.",
+        ),
+        (false, 1..) => {
+            ("This server has repaired a digest mismatch.", "Its log says how. Keep the files that it set aside.")
+        }
+        (false, 0) => return None,
+    };
+    Some(Finding::problem(Concern::DigestMismatch, what, remedy).problem_if(has_mismatch))
+}
+
+fn certificate(seconds_left: i64, lifetime: i64) -> Option<Finding> {
+    let is_within = |(seconds, part): (i64, i64)| seconds_left < seconds.min(lifetime / part);
+    if seconds_left <= 0 {
+        let remedy = "Connections that check it fail. Replace the file that `ringkeeper check-config` names.";
+        return Some(Finding::problem(Concern::Certificate, "This server has an expired certificate.", remedy));
+    }
+    is_within(CERTIFICATE_REMARK).then(|| {
+        let what = format!("This server has a certificate that expires within {} h.", (seconds_left + 3599) / 3600);
+        let remedy = "Replace the file that `ringkeeper check-config` names. No restart is needed.";
+        Finding::problem(Concern::Certificate, what, remedy).problem_if(is_within(CERTIFICATE_PROBLEM))
+    })
+}
+
+fn crash_loop(restarts: &[Restart], uptime: Duration) -> Option<Finding> {
+    let crashes: Vec<Restart> = restarts.iter().filter(|restart| restart.is_after_crash).copied().collect();
+    let (counted, verb) = match (crashes.len(), restarts.len()) {
+        (count, _) if count >= LOOP_MIN.0 => (&crashes[..], "crashed or was killed"),
+        (_, count) if count >= LOOP_MIN.1 => (restarts, "was restarted"),
+        _ => return None,
+    };
+    let age = |restart: &Restart| Duration::from_millis(restart.age_ms as u64) + uptime;
+    let (first, last) = (age(&counted[0]), age(&counted[counted.len() - 1]));
+    let two_periods = age(&counted[counted.len() - 3]) - last;
+    let what = format!("This server {verb} {} times within {} min.", counted.len(), (first - last).as_secs() / 60 + 1);
+    let remedy = "Read `ringkeeper-cli events --incidents`, its log, and the kernel's log for a lack of memory.";
+    let finding = Finding::problem(Concern::CrashLoop, what, remedy);
+    (last < Duration::from_secs(3600)).then(|| finding.problem_if(last < two_periods.max(LOOP_OVER_MIN)))
+}
+
+/// A disk is a problem if most of its flushes have been slow for a while.
+fn slow_disk(slow: &SlowFlushes) -> Option<Finding> {
+    let SlowFlushes { count, of, .. } = *slow;
+    let (limit, longest) = (FLUSH_SLOW.as_millis(), slow.longest.as_millis());
+    let window = span(FLUSH_WINDOW.as_secs());
+    let what = format!("{count} flushes of the last {window} took over {limit} ms, and up to {longest} ms.");
+    let remedy = "Writes wait if a quorum has slow disks. Look who else uses the disk.";
+    let is_lasting = 2 * count > of && slow.span >= FLUSH_WINDOW / 2;
+    (count >= SLOW_FLUSHES_MIN).then(|| Finding::problem(Concern::SlowDisk, what, remedy).problem_if(is_lasting))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PROBLEM: Option<bool> = Some(true);
+    const REMARK: Option<bool> = Some(false);
+
+    fn level(finding: Option<Finding>) -> Option<bool> {
+        finding.map(|finding| finding.is_problem)
+    }
+
+    #[test]
+    fn a_certificate_is_judged_by_its_lifetime() {
+        let of = |hours_left: i64, days: i64| level(certificate(hours_left * 3600, days * DAY_SECONDS));
+        assert_eq!([of(24, 1), of(8, 1), of(5, 1), of(3, 1), of(0, 1)], [None, None, REMARK, PROBLEM, PROBLEM]);
+        assert_eq!([of(40 * 24, 365), of(20 * 24, 365), of(13 * 24, 365)], [None, REMARK, PROBLEM]);
+    }
+
+    #[test]
+    fn only_a_disk_that_stays_slow_is_a_problem() {
+        let of = |count, of, seconds| {
+            level(slow_disk(&SlowFlushes { count, of, span: Duration::from_secs(seconds), longest: FLUSH_SLOW }))
+        };
+        assert_eq!([of(1, 1, 0), of(20, 3000, 29), of(20, 20, 4), of(20, 25, 20)], [None, REMARK, REMARK, PROBLEM]);
+    }
+
+    #[test]
+    fn a_crash_loop_is_a_problem_until_the_server_stays_up() {
+        let of = |count: i64, period_s: i64, is_after_crash, uptime_s| {
+            let restarts = (0..count).rev().map(|at| Restart { age_ms: at * period_s * 1000, is_after_crash });
+            level(crash_loop(&restarts.collect::<Vec<_>>(), Duration::from_secs(uptime_s)))
+        };
+        assert_eq!([of(2, 5, true, 1), of(5, 5, false, 1)], [None, None]);
+        assert_eq!([of(3, 5, true, 29), of(6, 5, false, 1), of(3, 300, true, 500)], [PROBLEM; 3]);
+        assert_eq!([of(3, 5, true, 31), of(3, 300, true, 601), of(3, 5, true, 3600)], [REMARK, REMARK, None]);
+    }
+
+    #[test]
+    fn a_repaired_digest_mismatch_is_a_remark() {
+        assert_eq!([digest(false, 0), digest(false, 40), digest(true, 40)].map(level), [None, REMARK, PROBLEM]);
     }
 }

@@ -161,6 +161,11 @@ impl Sink for Exposition {
         self.sample(&format!("ringkeeper_{name}"), "gauge", value.as_f64());
     }
 
+    fn own_by_key(&mut self, name: &str, values: &[(String, Value)]) {
+        let values: Vec<_> = values.iter().map(|(key, value)| (&**key, *value)).collect();
+        self.by_label(&format!("ringkeeper_{name}"), "gauge", &values);
+    }
+
     fn own_counter(&mut self, name: &str, value: u64) {
         self.sample(&format!("ringkeeper_{name}"), "counter", value as f64);
     }

@@ -139,12 +139,6 @@ impl MetricsHistory {
         locked(&self.changes).iter().rev().cloned().collect()
     }
 
-    /// The largest value of a column in the last minute; `None` before anything was recorded.
-    pub fn last_minute(&self, column: &str) -> Option<f32> {
-        let column = COLUMNS.iter().position(|known| *known == column)?;
-        locked(&self.rows).seconds.iter().take(60).map(|row| row[column]).max_by(f32::total_cmp)
-    }
-
     /// The last seconds, the oldest first: columns, the time from one row to the next, and the rows.
     pub fn told(&self, seconds: usize) -> Value {
         let rows = locked(&self.rows);

@@ -10,6 +10,7 @@ mod latency;
 pub mod log_tap;
 mod rate_limit;
 mod recorder;
+pub(crate) mod restarts;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,6 +26,7 @@ use ringkeeper_storage::journal::{self, Event, Filter, Found, Kind};
 use self::latency::Span;
 use self::log_tap::LogTap;
 use self::recorder::{Inbox, Recorder};
+use self::restarts::{RESTARTS_MS, Restart};
 use super::{Telemetry, locked};
 use crate::config::Config;
 
@@ -50,6 +52,8 @@ pub struct Journal {
     /// On a leader: the learners that serve.
     learners: Mutex<BTreeMap<LearnerLinkId, ServerId>>,
     recorder: Mutex<Recorder>,
+    /// Set once the events of earlier runs have been read.
+    restarts: OnceLock<Vec<Restart>>,
     /// Held by a query, which has a whole file in memory.
     reading: Mutex<()>,
 }
@@ -67,6 +71,7 @@ impl Journal {
             inbox: Mutex::default(),
             learners: Mutex::default(),
             recorder: Mutex::new(Recorder::new(me, config.tick_time)),
+            restarts: OnceLock::new(),
             reading: Mutex::default(),
         }
     }
@@ -128,6 +133,16 @@ impl Journal {
         if self.tap.get().is_some() {
             locked(&self.recorder).problems(wall_ms(), own, common);
         }
+    }
+
+    /// Notes which members are not connected, to explain the expiry of their clients' sessions.
+    pub(crate) fn absent(&self, members: impl Iterator<Item = ServerId>) {
+        locked(&self.recorder).absent(wall_ms(), members.map(|id| id.0));
+    }
+
+    /// The recent restarts of this server, oldest first.
+    pub(crate) fn restarts(&self) -> &[Restart] {
+        self.restarts.get().map_or(&[], Vec::as_slice)
     }
 
     /// Stores the events that other members have sent. Returns the newest own ones, up to so many bytes.
@@ -220,6 +235,15 @@ impl Telemetry {
             let earlier = earlier_events(&journal.dir);
             locked(&journal.recorder).start(started, &earlier);
             drop(earlier);
+            let me = locked(&journal.recorder).me();
+            let recent = Filter {
+                since: Some(started - RESTARTS_MS),
+                incidents: true,
+                limit: REPLAYED_MAX,
+                ..Filter::default()
+            };
+            let recent = journal::merge(journal::read(&journal.dir, &recent, |_| {}).events);
+            journal.restarts.get_or_init(|| restarts::restarts(recent.iter().filter(|it| it.server == me), started));
             let mut request: Option<mpsc::Sender<()>> = None;
             for round in 1.. {
                 journal.write();

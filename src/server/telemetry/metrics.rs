@@ -1,6 +1,7 @@
 //! Metrics of the log and of the ordering of writes. The ordering shard updates most of them, and any thread can read
 //! them.
 
+use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -12,6 +13,22 @@ use ringkeeper_storage::recovery::RecoveryTimes;
 
 use super::locked;
 
+/// A flush that takes this long is slow.
+pub const FLUSH_SLOW: Duration = Duration::from_millis(100);
+/// Slow flushes that are remembered. The oldest is forgotten.
+const SLOW_FLUSHES_MAX: usize = 1024;
+
+/// The slow flushes of some last seconds.
+#[derive(Default)]
+pub struct SlowFlushes {
+    pub count: u64,
+    /// All flushes since the first of them.
+    pub of: u64,
+    /// From the first to the last of them.
+    pub span: Duration,
+    pub longest: Duration,
+}
+
 /// Figures of the log, the snapshots, the audit log and the start.
 pub struct LogMetrics {
     flushes: AtomicU64,
@@ -19,6 +36,8 @@ pub struct LogMetrics {
     bytes: AtomicU64,
     commits: AtomicU64,
     slow: AtomicU64,
+    /// For each slow flush: its end, its duration, and the number of flushes before it.
+    last_slow: Mutex<VecDeque<(std::time::Instant, Duration, u64)>>,
     snapshot_errors: AtomicU64,
     snapshot_ms: Mutex<Latency>,
     txns_per_flush: Mutex<Latency>,
@@ -131,6 +150,7 @@ impl Default for LogMetrics {
             bytes: AtomicU64::default(),
             commits: AtomicU64::default(),
             slow: AtomicU64::default(),
+            last_slow: Mutex::default(),
             snapshot_errors: AtomicU64::default(),
             snapshot_ms: Mutex::default(),
             txns_per_flush: Mutex::default(),
@@ -185,11 +205,29 @@ impl LogMetrics {
 
     /// A flush has ended well.
     pub fn flushed(&self, records: u32, bytes: u64, took: Duration) {
-        self.flushes.fetch_add(1, Relaxed);
+        let before = self.flushes.fetch_add(1, Relaxed);
+        if took >= FLUSH_SLOW {
+            let slow = &mut *locked(&self.last_slow);
+            slow.drain(..(slow.len() + 1).saturating_sub(SLOW_FLUSHES_MAX));
+            slow.push_back((std::time::Instant::now(), took, before));
+        }
         self.records.fetch_add(records.into(), Relaxed);
         self.bytes.fetch_add(bytes, Relaxed);
         locked(&self.flush_us).add(us(took));
         locked(&self.txns_per_flush).add(records.into());
+    }
+
+    pub fn slow_flushes_within(&self, window: Duration) -> SlowFlushes {
+        let slow = locked(&self.last_slow);
+        let recent: Vec<_> = slow.iter().filter(|(end, ..)| end.elapsed() < window).collect();
+        recent.first().zip(recent.last()).map_or_else(SlowFlushes::default, |((first, _, before), (last, ..))| {
+            SlowFlushes {
+                count: recent.len() as u64,
+                of: self.flushes.load(Relaxed).saturating_sub(*before),
+                span: *last - *first,
+                longest: recent.iter().map(|(_, took, _)| *took).max().unwrap_or_default(),
+            }
+        })
     }
 
     /// A snapshot was written.
@@ -265,6 +303,7 @@ impl LogMetrics {
             *locked(latency) = Latency::in_us();
         }
         *locked(&self.loading) = None;
+        locked(&self.last_slow).clear();
     }
 
     /// The current values.

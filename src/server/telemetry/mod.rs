@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
+use ringkeeper_core::cnxn::large_replies::LargeReply;
 use ringkeeper_core::cnxn::{Cnxns, Counters, Latency, Summary, audit};
 use ringkeeper_core::request::pipeline::Pipeline;
 use ringkeeper_core::types::{Instant, ServerId, WallMs, Zxid};
@@ -111,6 +112,9 @@ pub(crate) struct Report {
     /// Clients with a write that waits because of a limit of rate.
     pub(crate) slowed: usize,
     pub(crate) watches: usize,
+    /// The used part of the limit on watches. Each shard has its own, and a total has the largest part.
+    pub(crate) watch_usage: f64,
+    pub(crate) large_replies: Vec<LargeReply>,
     /// Watches for data: connections that have some, watched paths, and watches.
     pub(crate) data_watches: (usize, usize, usize),
     pub(crate) zxid: Zxid,
@@ -161,6 +165,8 @@ impl Telemetry {
             outstanding: cnxns.outstanding(),
             slowed: cnxns.slowed(),
             watches: cnxns.watches().count(),
+            watch_usage: cnxns.watch_usage(),
+            large_replies: cnxns.large_replies(),
             data_watches: cnxns.watches().data_summary(),
             zxid: cnxns.tree().zxid(),
             znodes: cnxns.tree().node_count(),
@@ -339,6 +345,8 @@ impl Report {
         self.outstanding += other.outstanding;
         self.slowed += other.slowed;
         self.watches += other.watches;
+        self.watch_usage = self.watch_usage.max(other.watch_usage);
+        self.large_replies.extend_from_slice(&other.large_replies);
         self.data_watches.0 += other.data_watches.0;
         self.data_watches.1 += other.data_watches.1;
         self.data_watches.2 += other.data_watches.2;

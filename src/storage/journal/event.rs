@@ -165,6 +165,10 @@ impl Event {
         let slowest =
             |of: &str| if count > 1 { format!(" It was the slowest of {count} slow {of}.") } else { String::new() };
         match self.kind {
+            // A server cannot tell a new leader from one that has led for long.
+            Kind::Election if self.server != self.member => {
+                format!("The server found its leader, server {member}, in {took}. Cause: {text}.")
+            }
             Kind::Election => format!("Server {member} was elected in {took}. Cause: {text}."),
             Kind::MemberJoined => format!("Server {member} joined."),
             Kind::MemberLeft => format!("Server {member} left: {text}."),

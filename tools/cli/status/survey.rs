@@ -11,6 +11,10 @@ use crate::client::address::Server;
 use crate::parallel::in_parallel;
 
 const ALLOW_MEMB: &str = "Add memb to 4lw.commands.whitelist";
+/// How the lines of `mntr` that count problems begin.
+const PROBLEMS_OF_KIND: &str = "zk_ringkeeper_problems_of_kind_";
+/// The kinds that show as members that are not in sync.
+const LISTED_KINDS: [&str; 4] = ["quorum", "not_connected", "lag", "redundancy"];
 const TIMED_OUT: &str = "timed out";
 
 /// The members of an ensemble, and the answers of those that could be asked.
@@ -93,6 +97,7 @@ impl Survey {
         let silent = self.reports.iter().filter(|report| report.is_named && !report.serves());
         let is_assessed = |report: &&Report| self.member_of(report).is_some_and(|it| it["in_sync"].is_boolean());
         problems.extend(silent.filter(|report| !is_assessed(report)).map(Report::why_not_serving));
+        problems.extend(self.reports.iter().filter_map(Report::hang));
         let mut members = self.members.clone();
         for member in &mut members {
             let (report, id) = (self.report_of(member), member["id"].clone());
@@ -110,9 +115,14 @@ impl Survey {
                 let is_reported = report.is_some_and(|report| report.is_named && !report.serves());
                 problems.extend(match in_sync {
                     Some(false) if !is_reported => {
-                        Some(problem(format!("Server {id} is not in sync."), "It is down, lags, or has a full disk."))
+                        let what = format!("Server {id} is not in sync.");
+                        let mut finding = problem("not_connected", what, "It is down, lags, or has a full disk.");
+                        // A server that assesses the ensemble knows whether it is only a short lag.
+                        let assessed = self.by_authority().find_map(|report| report.own("problems"));
+                        finding["urgent"] = (hangs || assessed != Some(0) || !self.has_assessment_of(member)).into();
+                        Some(finding)
                     }
-                    None => Some(problem(format!("The state of server {id} is unknown."), &self.advice())),
+                    None => Some(problem("other", format!("The state of server {id} is unknown."), &self.advice())),
                     _ => None,
                 });
             }
@@ -127,10 +137,14 @@ impl Survey {
         let is_absent = |member: &&Value| member["in_sync"] != true && member["votes"] != false;
         match self.missing_voters() {
             Some(missing) if missing > self.members.iter().filter(is_absent).count() => {
-                problems.push(problem(format!("The leader lacks {}.", counted(missing, "voting follower")), ""));
+                problems.push(problem(
+                    "not_connected",
+                    format!("The leader lacks {}.", counted(missing, "voting follower")),
+                    "",
+                ));
             }
             None if self.members.is_empty() && self.reports.iter().any(|it| it.serves() && !it.is_standalone()) => {
-                problems.push(problem("The state of the other members is unknown.", &self.advice()));
+                problems.push(problem("other", "The state of the other members is unknown.", &self.advice()));
             }
             _ => {}
         }
@@ -139,6 +153,14 @@ impl Survey {
 
     /// The problem that ringkeeper's servers count more problems than [`Survey::complete`] has found.
     pub fn unlisted_problems(&self) -> Option<Value> {
+        if let Some(report) = self.by_authority().find(|report| report.own("remarks").is_some()) {
+            let counts = report.mntr.lines().filter_map(|line| line.strip_prefix(PROBLEMS_OF_KIND)?.split_once('\t'));
+            let kinds = counts.filter(|(kind, count)| *count != "0" && !LISTED_KINDS.contains(kind));
+            let kinds: Vec<&str> = kinds.map(|(kind, _)| kind).collect();
+            let what = format!("{} reports problems of these kinds: {}.", report.server, kinds.join(", "));
+            return Some(problem(kinds.first()?, what, &format!("{ALLOW_MEMB}, or open the console.")));
+        }
+        // Earlier releases only count their problems.
         let unlisted = |report: &Report| {
             let states: Vec<_> = self.members.iter().map(|member| report.assessment_of(member)).collect();
             let of_members = states.iter().filter(|state| **state != Some(true)).count() as i64;
@@ -150,7 +172,7 @@ impl Survey {
         let counts = self.reports.iter().filter_map(|report| Some((unlisted(report)?, report)));
         let (count, report) = counts.filter(|(count, _)| *count > 0).max_by_key(|(count, _)| *count)?;
         let what = format!("{} reports {} that mntr does not name.", report.server, counted(count, "problem"));
-        Some(problem(what, &format!("{ALLOW_MEMB}, or open the console.")))
+        Some(problem("other", what, &format!("{ALLOW_MEMB}, or open the console.")))
     }
 
     /// How many voters are in sync, and how many may fail. `None` if that is unknown.
@@ -187,6 +209,15 @@ impl Survey {
             named["role"] = report.role().into();
             named
         })
+    }
+
+    /// Whether one of the servers is a member of an ensemble.
+    pub fn has_ensemble(&self) -> bool {
+        !self.members.is_empty() || self.reports.iter().any(|report| report.role().is_some() && !report.is_standalone())
+    }
+
+    fn has_assessment_of(&self, member: &Value) -> bool {
+        self.reports.iter().any(|report| report.assessment_of(member).is_some())
     }
 
     fn report_of(&self, member: &Value) -> Option<&Report> {
@@ -262,6 +293,13 @@ impl Report {
         self.error.as_deref() == Some(TIMED_OUT)
     }
 
+    /// A server gives no metrics if one of its threads hangs. Of a member, the others report that.
+    fn hang(&self) -> Option<Value> {
+        let why = field(&self.mntr, "This ZooKeeper instance is not currently serving requests:")?;
+        let remedy = "Check its disk and its CPU. Restart it if that lasts.";
+        Some(problem("hang", format!("{} hangs: {why}.", self.server), remedy)).filter(|_| self.is_standalone())
+    }
+
     fn is_standalone(&self) -> bool {
         self.role() == Some("standalone")
     }
@@ -281,7 +319,7 @@ impl Report {
                 "It runs, and may be waiting for a leader: its log says why. Keep its data, which may be the only copy."
             }
         };
-        problem(format!("{} does not serve.", self.server), why)
+        problem("not_serving", format!("{} does not serve.", self.server), why)
     }
 
     fn release(&self) -> Option<&str> {
@@ -318,6 +356,8 @@ impl Report {
             "role": self.state(),
             "zxid": field(&self.srvr, "Zxid:"),
             "connections": field(&self.srvr, "Connections:").and_then(|count| count.parse::<u64>().ok()),
+            "watches": metric(&self.mntr, "watch_count"),
+            "uptime_ms": metric(&self.mntr, "uptime"),
             "kind": self.kind(),
             "release": self.release(),
             "lag_ms": self.own("behind_ms").filter(|_| !self.is_standalone()),
@@ -328,7 +368,7 @@ impl Report {
 }
 
 /// The rest of the line that begins with `name`.
-fn field<'a>(answer: &'a str, name: &str) -> Option<&'a str> {
+pub fn field<'a>(answer: &'a str, name: &str) -> Option<&'a str> {
     answer.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
 }
 

@@ -204,6 +204,11 @@ impl Peer {
         &self.times
     }
 
+    /// Whether the tree differs from a leader's digests, and has not been repaired since.
+    pub fn has_digest_mismatch(&self) -> bool {
+        self.integrity.has_diverged() || self.integrity.differs()
+    }
+
     pub fn counts(&self) -> Counts {
         self.counts
     }

@@ -132,9 +132,12 @@ impl Console {
         let clients = self.monitor.clients_of(&elsewhere.collect::<Vec<_>>())?;
         let json = |row: &&Row| {
             let mut json = row.json();
-            if let Some((Some(server), address)) = clients.get(&row.session).filter(|_| row.connection.is_none()) {
-                json["address"] = address.as_str().into();
+            if let Some(client) = clients.get(&row.session).filter(|_| row.connection.is_none())
+                && let Some(server) = client.server
+            {
+                json["address"] = client.address.as_str().into();
                 json["server"] = server.0.into();
+                client.watches.into_iter().for_each(|watches| json["watches"] = watches.into());
             }
             json
         };
@@ -169,8 +172,8 @@ impl Console {
         let tree = self.tree()?;
         viewer.check_known(&tree, path)?;
         let watched = path.to_owned();
-        let sessions = self.control.addresses(move |cnxns| cnxns.watchers(&watched, DETAILS_MAX))?.into_iter();
-        let sessions = sessions.map(|(session, ip)| json!({"session": session.to_string(), "address": ip.to_string()}));
+        let sessions = self.control.clients(move |cnxns| cnxns.watchers(&watched, DETAILS_MAX))?.into_iter();
+        let sessions = sessions.map(|(session, it)| json!({"session": session.to_string(), "address": it.address}));
         let sessions: Vec<Value> = sessions.collect();
         Ok(object(json!({"path": path, "sessions": sessions, "told_at_most": DETAILS_MAX})))
     }

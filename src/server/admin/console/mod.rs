@@ -146,7 +146,7 @@ impl Console {
         match name {
             "activity" => self.told_activity(viewer, &asked.query, now, |sessions| {
                 let clients = self.monitor.clients_of(&sessions).into_iter().flatten();
-                clients.filter_map(|(session, (_, address))| Some((session, address.parse().ok()?))).collect()
+                clients.filter_map(|(session, client)| Some((session, client.address.parse().ok()?))).collect()
             }),
             "children" => self.told_children(viewer, asked),
             "configuration" => self.told_configuration(),
@@ -189,8 +189,10 @@ impl Console {
     /// Answers the command `activity`, for programs that may not open the console, such as those on other machines.
     pub(super) fn activity_command(&self, asked: &Request, now: Instant) -> HttpResponse {
         // Only its own clients, because `top` asks each member.
-        let addresses =
-            |sessions: Vec<SessionId>| self.control.addresses(move |_| sessions.clone()).unwrap_or_default();
+        let addresses = |sessions: Vec<SessionId>| {
+            let clients = self.control.clients(move |_| sessions.clone()).into_iter().flatten();
+            clients.map(|(session, client)| (session, client.address)).collect()
+        };
         answer_json(self.told_activity(&self.program(asked), &asked.query, now, addresses))
     }
 

@@ -41,7 +41,7 @@ impl Console {
         let ensemble = self.config.ensemble.as_ref();
         let leader = self.telemetry.leader.load(Relaxed);
         let disks = self.monitor.disks();
-        let files = open_files();
+        let (files, health) = (open_files(), self.monitor.assess(&sample));
         Ok(object(json!({
             "version": VERSION,
             "host": rustix::system::uname().nodename().to_string_lossy(),
@@ -58,10 +58,13 @@ impl Console {
             "outstanding": total.outstanding,
             "watches": total.watches,
             "sessions": order.sessions + order.local_sessions,
+            "global_sessions": order.sessions,
             "ephemerals": order.ephemerals,
             "open_files": files.0,
             "open_files_max": files.1,
-            "problems": self.monitor.assess(&sample).problems,
+            "problems": health.problems,
+            "remarks": health.remarks,
+            "all_members": health.totals,
             "disks": disks,
         })))
     }

@@ -58,8 +58,8 @@ impl Console {
                 "session": turn.session.to_string(),
                 "since": turn.znode.meta().ctime.0,
                 "holds": place < holders,
-                "address": client.map(|(_, address)| address),
-                "server": client.and_then(|(server, _)| *server).map(|server| server.0),
+                "address": client.map(|client| &client.address),
+                "server": client.and_then(|client| client.server).map(|server| server.0),
                 "label": label.and_then(|data| std::str::from_utf8(data).ok()).filter(|text| !text.is_empty()),
             })
         });

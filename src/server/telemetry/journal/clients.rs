@@ -23,6 +23,8 @@ pub struct Clients {
     open: BTreeMap<String, KnownClient>,
     /// The timeouts of the last sessions that have ended. The shard with the connection may report an end second.
     ended: VecDeque<(String, Option<u64>)>,
+    /// When each member was last not connected. One that crashes cannot record the end of its connections.
+    pub absent_at: BTreeMap<i64, i64>,
 }
 
 #[derive(Default)]
@@ -83,6 +85,12 @@ impl Clients {
         if event.address.is_none() {
             (event.address, event.identity) = (known.address.clone(), known.identity.clone());
             (event.last_packet, event.text) = (known.last_packet, known.disconnected.clone());
+            let silent_since = event.time - known.timeout_ms.unwrap_or(0) as i64;
+            if let Some(server) = known.server.filter(|server| self.absent_at.get(server) >= Some(&silent_since))
+                && event.text.is_empty()
+            {
+                event.text = format!("its server, {server}, was down or cut off");
+            }
         }
         Some(known.server)
     }

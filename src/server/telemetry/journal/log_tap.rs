@@ -96,17 +96,20 @@ impl<S: Subscriber> Layer<S> for LogTap {
 }
 
 const QUOTA: &str = "Quota exceeded: ";
+/// How a line about a large reply begins. As after [`QUOTA`], a path follows, and then the rest in brackets.
+pub(crate) const LARGE_REPLY: &str = "Large reply: ";
 const AUTH_FAILED: &str = "Authentication failed";
 const SCHEME: &str = "Authentication failed for scheme";
 
 /// Takes the path of a znode out of a line, because ACLs may hide it. Also removes an unknown scheme, which may be a
 /// password in the wrong place.
 fn redacted(line: String) -> (String, Option<ZnodeEntry>) {
-    match line.split_once(QUOTA).and_then(|(_, rest)| rest.rsplit_once(" [")) {
+    let prefix = if line.starts_with(LARGE_REPLY) { LARGE_REPLY } else { QUOTA };
+    match line.split_once(prefix).and_then(|(_, rest)| rest.rsplit_once(" [")) {
         _ if line.starts_with(SCHEME) => (AUTH_FAILED.to_owned(), None),
         Some((path, limit)) => {
             let path = path[..path.floor_char_boundary(LINE_BYTES_MAX)].to_owned();
-            (format!("{QUOTA}[{limit}"), Some(ZnodeEntry { path, ..ZnodeEntry::default() }))
+            (format!("{prefix}[{limit}"), Some(ZnodeEntry { path, ..ZnodeEntry::default() }))
         }
         None => (line, None),
     }
@@ -134,7 +137,7 @@ fn event_of(level: Level, line: &str) -> Option<(Kind, String)> {
         _ if begins(&["Exiting normally", "Exiting with code"]) => Kind::Stop,
         _ if begins(&["Snapshot taken in"]) => Kind::Snapshot,
         _ if begins(&["Read-only server", "The ensemble's configuration is version"]) => Kind::Role,
-        _ if begins(&[QUOTA, "Error accepting new connection: Too many"]) => Kind::Limit,
+        _ if begins(&[QUOTA, LARGE_REPLY, "Error accepting new connection: Too many"]) => Kind::Limit,
         Level::INFO if line.contains("reloaded") && line.ends_with("for new connections") => Kind::Certificate,
         Level::WARN | Level::ERROR if line.contains("ertificate") || line.ends_with("the previous stores") => {
             Kind::Certificate

@@ -23,6 +23,7 @@ const WAITS: [&str; 2] =
     ["Writes waited because of a rate limit.", "Requests waited because of request_throttle_max_requests."];
 /// The events of roles say the same.
 const NOT_SERVING: &str = "This server serves no clients.";
+const HAS_LEFT: &str = " is not connected.";
 
 /// The notes since the last call of [`Recorder::take_in`].
 #[derive(Default)]
@@ -116,8 +117,14 @@ impl Recorder {
             let Some(texts) = texts else { continue };
             let texts = texts.into_iter().filter(|text| text != NOT_SERVING);
             let current: BTreeMap<String, String> = texts.map(|text| (problem_key(&text), text)).collect();
+            // The problems of a member that drops out have not ended.
+            let has_left =
+                |text: &str| current.values().any(|it| it.contains(HAS_LEFT) && member_of(it) == member_of(text));
             for (all, others, kind) in [(&before, &current, Kind::Resolved), (&current, &before, Kind::Problem)] {
                 for (_, text) in all.iter().filter(|(key, _)| !others.contains_key(*key)) {
+                    if kind == Kind::Resolved && has_left(text) {
+                        continue;
+                    }
                     let kind =
                         if kind == Kind::Problem && text.contains("certificate") { Kind::Certificate } else { kind };
                     self.add(Event { member: member_of(text), text: text.clone(), ..Event::new(now, kind) });
@@ -125,6 +132,10 @@ impl Recorder {
             }
             self.problems[at] = current;
         }
+    }
+
+    pub fn absent(&mut self, now: i64, members: impl Iterator<Item = i64>) {
+        self.clients.absent_at.extend(members.map(|id| (id, now)));
     }
 
     /// `counters` count the requests that each of [`WAITS`] has delayed.
@@ -260,4 +271,37 @@ fn member_of(problem: &str) -> Option<i64> {
 /// A problem stays the same while its numbers change, except for the id of its server.
 fn problem_key(text: &str) -> String {
     format!("{:?} {}", member_of(text), text.replace(|c: char| c.is_ascii_digit(), ""))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lag_of_a_member_that_drops_out_is_not_resolved() {
+        let mut recorder = Recorder::new(Some(1), Duration::ZERO);
+        for texts in [&["Server 2 is 9.7 s behind."][..], &["Server 2 is not connected."], &[]] {
+            recorder.problems(0, Vec::new(), Some(texts.iter().map(|text| (*text).to_owned()).collect()));
+        }
+        let messages: Vec<_> = recorder.unwritten().concat().iter().map(Event::message).collect();
+        assert_eq!(
+            messages,
+            ["Server 2 is 9.7 s behind.", "Server 2 is not connected.", "No longer: Server 2 is not connected."]
+        );
+    }
+
+    #[test]
+    fn an_expiry_names_the_server_that_was_lost() {
+        let mut recorder = Recorder::new(Some(1), Duration::ZERO);
+        let of_session = |time, kind| Event { session: Some("0x5".to_owned()), ..Event::new(time, kind) };
+        recorder.copy(2, vec![Event { server: Some(2), timeout_ms: Some(6000), ..of_session(0, Kind::SessionOpened) }]);
+        recorder.absent(10_000, [2].into_iter());
+        let message = |time| {
+            let mut expired = of_session(time, Kind::SessionExpired);
+            recorder.clients.complete(&mut expired);
+            expired.message()
+        };
+        assert!(message(15_000).ends_with("Its connection had ended: its server, 2, was down or cut off."));
+        assert_eq!(message(60_000), "Session 0x5 expired (timeout 6.0 s).");
+    }
 }

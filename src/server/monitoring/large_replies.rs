@@ -1,0 +1,152 @@
+//! Findings about znodes whose replies are too large for a client, or are growing towards that.
+//!
+//! Replies that were sent come from the shards. Long lists of children are also found before anybody reads them, by a
+//! scan of the tree.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use ringkeeper_core::cnxn::large_replies::{CLIENT_REPLY_BYTES_MAX, LARGE_REPLY_BYTES};
+use ringkeeper_core::proto::client::perms;
+use ringkeeper_core::tree::{Tree, Znode, acl};
+use ringkeeper_core::types::Zxid;
+
+use super::finding::{Concern, Finding};
+use crate::config::Config;
+use crate::control::Control;
+use crate::telemetry::Report;
+use crate::telemetry::journal::log_tap::LARGE_REPLY;
+
+/// A list that was sent is a problem if it has a larger part of the limit.
+const USAGE_PROBLEM: f64 = 0.8;
+/// The largest so many znodes get a finding.
+const FINDINGS_MAX: usize = 3;
+/// Longer paths are cut in a finding.
+const PATH_BYTES_MAX: usize = 200;
+const SCAN_INTERVAL: Duration = Duration::from_secs(10);
+/// Znodes that a scan looks at. It leaves out the rest of the tree.
+const SCANNED_MAX: usize = 100_000;
+/// A scan ignores lists of fewer children.
+const CHILDREN_MIN: usize = 1000;
+/// Names from which the length of a list is estimated.
+const NAMES_SAMPLED: usize = 256;
+
+/// The state between two checks.
+#[derive(Default)]
+pub(super) struct ReplyCheck {
+    /// When the tree was scanned, and its version.
+    scanned: Option<(Instant, Zxid)>,
+    long_lists: Vec<Reply>,
+    /// The paths that have been logged, each with whether it was a problem, and whether it exceeded the default.
+    logged: BTreeSet<(String, bool, bool)>,
+}
+
+#[derive(Clone)]
+struct Reply {
+    path: String,
+    is_list: bool,
+    bytes: usize,
+    /// `None` if the reply has not been requested, and `bytes` is an estimate.
+    client: Option<SocketAddr>,
+}
+
+impl ReplyCheck {
+    /// Also logs each new finding, with the whole path. Blocks.
+    pub(super) fn run(&mut self, config: &Config, control: &Control, total: &Report) -> Vec<Finding> {
+        let is_due = self.scanned.is_none_or(|(at, zxid)| at.elapsed() >= SCAN_INTERVAL && zxid != total.zxid);
+        let is_needed = total.role.is_some() && (is_due || total.large_replies.len() + self.long_lists.len() > 0);
+        let Some(Ok(tree)) = is_needed.then(|| control.tree()) else {
+            self.logged.clear();
+            return Vec::new();
+        };
+        if is_due {
+            (self.scanned, self.long_lists) = (Some((Instant::now(), tree.zxid())), long_lists(&tree));
+        }
+        let sent = total.large_replies.iter();
+        let sent = sent.map(|it| Reply {
+            path: it.path.clone(),
+            is_list: it.is_list,
+            bytes: it.bytes,
+            client: Some(it.client),
+        });
+        // Clients of a site that has raised the server's limit are taken to have the same one.
+        let limit = CLIENT_REPLY_BYTES_MAX.max(config.max_buffer_bytes as usize);
+        let mut replies: Vec<Reply> =
+            sent.chain(self.long_lists.iter().cloned()).filter(|it| it.is_notable(limit)).collect();
+        replies.sort_by_key(|reply| std::cmp::Reverse((reply.client.is_some(), reply.bytes)));
+        let (before, mut paths) = (std::mem::take(&mut self.logged), BTreeSet::new());
+        let finding = |reply: &Reply| {
+            let key = (reply.path.clone(), reply.is_problem(limit), reply.bytes > CLIENT_REPLY_BYTES_MAX);
+            if !before.contains(&key) {
+                let client = reply.client.map_or("an estimate".to_owned(), |client| format!("sent to {client}"));
+                let (path, bytes) = (reply.path.escape_debug(), reply.bytes);
+                tracing::warn!(
+                    "{LARGE_REPLY}{path} [{bytes} bytes, {client}. A client with the default jute.maxbuffer \
+                     disconnects above {CLIENT_REPLY_BYTES_MAX}]"
+                );
+            }
+            self.logged.insert(key);
+            let is_open = config.client_auth.enforced_schemes.is_empty();
+            reply.finding(&if is_open { public_path(&tree, &reply.path) } else { "/…".to_owned() }, limit)
+        };
+        replies.iter().filter(|reply| paths.insert(&reply.path)).take(FINDINGS_MAX).map(finding).collect()
+    }
+}
+
+impl Reply {
+    fn is_notable(&self, limit: usize) -> bool {
+        self.bytes >= limit / 2 || self.bytes > CLIENT_REPLY_BYTES_MAX
+    }
+
+    /// Data cannot grow beyond the limit on requests, but a list can.
+    fn is_problem(&self, limit: usize) -> bool {
+        self.client.is_some() && self.bytes as f64 > limit as f64 * if self.is_list { USAGE_PROBLEM } else { 1.0 }
+    }
+
+    fn finding(&self, path: &str, limit: usize) -> Finding {
+        let (content, remedy) =
+            if self.is_list { ("list of znodes below", "Delete some") } else { ("data of", "Shorten it") };
+        let about = if self.client.is_none() { "about " } else { "" };
+        let size = match self.bytes > CLIENT_REPLY_BYTES_MAX {
+            true => "too large for a client with the default jute.maxbuffer".to_owned(),
+            false => format!("{} % of what a default client accepts", 100 * self.bytes / CLIENT_REPLY_BYTES_MAX),
+        };
+        let what = format!("The reply with the {content} {path} has {about}{} KiB, which is {size}.", self.bytes >> 10);
+        let hidden = if path.ends_with('…') { " The server's log has the whole path." } else { "" };
+        let remedy = format!("{remedy}, or raise jute.maxbuffer on all clients and servers.{hidden}");
+        Finding::problem(Concern::LargeReply, what, &remedy).problem_if(self.is_problem(limit))
+    }
+}
+
+/// The znodes whose list of children is a large reply.
+fn long_lists(tree: &Tree) -> Vec<Reply> {
+    let (mut found, mut left, mut parents) = (Vec::new(), SCANNED_MAX, vec![(String::new(), tree.root())]);
+    while let Some((path, znode)) = parents.pop() {
+        let count = znode.child_count();
+        if count >= CHILDREN_MIN {
+            let sample: usize = znode.unsorted_children().take(NAMES_SAMPLED).map(|it| 4 + it.name().len()).sum();
+            let (path, bytes) = (if path.is_empty() { "/" } else { &path }.to_owned(), sample * count / NAMES_SAMPLED);
+            found.extend((bytes >= LARGE_REPLY_BYTES).then_some(Reply { path, is_list: true, bytes, client: None }));
+        }
+        if znode.descendant_count() >= count + CHILDREN_MIN {
+            let large = znode.unsorted_children().take(left).filter(|child| child.descendant_count() >= CHILDREN_MIN);
+            parents.extend(large.map(|child| (format!("{path}/{}", String::from_utf8_lossy(child.name())), child)));
+            left = left.saturating_sub(count);
+        }
+    }
+    found
+}
+
+/// The part of a path whose names everybody may list, because everybody can read a finding.
+fn public_path(tree: &Tree, path: &str) -> String {
+    let (mut shown, mut parent) = (String::new(), Some(tree.root()));
+    for name in path.split('/').skip(1) {
+        let is_public = |parent: &Znode<'_>| acl::check(parent.acl(), perms::READ, &[]).is_ok();
+        let Some(listed) = parent.filter(is_public).filter(|_| shown.len() + name.len() < PATH_BYTES_MAX) else {
+            return shown + "/…";
+        };
+        (shown, parent) = (format!("{shown}/{name}"), listed.child(name));
+    }
+    shown
+}

@@ -1,0 +1,40 @@
+//! Finds members that serve clients alone, for example after they have lost their `server.N` lines. To the other
+//! members, such a server is only not connected.
+
+use serde_json::Value;
+
+use super::survey::field;
+use super::{Tls, ask, client_port_of, is_led, likely_client_port_of, list, problem, view_of};
+use crate::client::address::Server;
+use crate::parallel::in_parallel;
+
+/// Asks the named servers, and the `members` that are not known to be in sync.
+pub fn problems(members: &[Value], named: &[Server], tls: Tls<'_>) -> Vec<Value> {
+    let absent = members.iter().filter(|member| member["in_sync"] != true);
+    let mut suspects: Vec<(Server, Option<&Value>)> = Vec::new();
+    let of_members = absent.filter_map(|member| {
+        Some((client_port_of(member).or_else(|| likely_client_port_of(member, named))?, Some(&member["id"])))
+    });
+    for (server, id) in of_members.chain(named.iter().map(|server| (server.clone(), None))) {
+        if suspects.iter().all(|(known, _)| *known != server) {
+            suspects.push((server, id));
+        }
+    }
+    let found = in_parallel(&suspects, |(server, id)| {
+        let is_alone = match field(&ask(server, tls, "srvr").ok()?, "Mode:")? {
+            "standalone" => true,
+            "leader" if members.len() > 1 => view_of(server, tls).is_some_and(|view| is_led(&view) && is_single(&view)),
+            _ => false,
+        };
+        let name = id.map_or_else(|| server.to_string(), |id| format!("Server {id} ({server})"));
+        let remedy = "The ensemble lacks the writes that it accepts. Stop it now, and copy its data directories. Then \
+                      give it the server.N lines of the other members.";
+        is_alone.then(|| problem("serves_alone", format!("{name} serves clients alone, outside the ensemble."), remedy))
+    });
+    found.into_iter().flatten().collect()
+}
+
+/// Whether an answer to `memb` is that of an ensemble with one member.
+pub fn is_single(view: &Value) -> bool {
+    list(&view["members"]).len() == 1
+}
