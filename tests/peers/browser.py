@@ -3,6 +3,7 @@
 import base64
 import json
 import os
+import re
 import shutil
 import subprocess
 import tempfile
@@ -14,6 +15,7 @@ WAIT_SECONDS_MAX = 20
 # Some of these options prevent requests that the browser would send by itself, such as for updates.
 OPTIONS = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
            "--disable-component-update", "--disable-sync", "--hide-scrollbars", "--force-color-profile=srgb"]
+SCRIPT_ERROR = re.compile(r"(Reference|Syntax|Range)Error|TypeError(?!: Failed to fetch)")
 ENTER, ESCAPE = "\ue007", "\ue00c"
 LEFT, UP, RIGHT, DOWN = "\ue012", "\ue013", "\ue014", "\ue015"
 
@@ -34,7 +36,7 @@ PLACE = f"""function() {{
 
 
 class Browser:
-    """A browser for a `with` block, which ends its processes and deletes its files."""
+    """A browser for a `with` block, which ends its processes and deletes its files. A JavaScript error fails it."""
 
     def __init__(self, directory):
         self._profile = tempfile.mkdtemp(prefix="browser.", dir=directory)
@@ -58,9 +60,13 @@ class Browser:
     def __enter__(self):
         return self
 
-    def __exit__(self, *_):
+    def __exit__(self, failure, *_):
         try:
-            self._call("DELETE", self._session)
+            try:
+                if failure is None:
+                    self.complaints()
+            finally:
+                self._call("DELETE", self._session)
         finally:
             self._driver.terminate()
             self._driver.wait(WAIT_SECONDS_MAX)
@@ -121,6 +127,9 @@ class Browser:
             file.write(base64.b64decode(self._call("GET", f"{self._session}/screenshot")))
 
     def complaints(self):
-        """The errors in the browser's log since the last call, such as failed scripts and blocked requests."""
+        """The errors in the browser's log since the last call, such as failed requests. Fails for a JavaScript error."""
         entries = self._call("POST", f"{self._session}/se/log", {"type": "browser"})
+        # The page catches some errors of its own code, and logs them.
+        errors = [entry["message"] for entry in entries if entry["source"] == "javascript" or SCRIPT_ERROR.search(entry["message"])]
+        assert not errors, errors
         return [entry["message"] for entry in entries if entry["level"] == "SEVERE"]

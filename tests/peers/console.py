@@ -120,6 +120,8 @@ def check_page(browser, name, width, colours, pictures):
         browser.picture(f"{pictures}/{name}-{width}-{colours}.png")
     wide = browser.run("return document.documentElement.scrollWidth - innerWidth")
     assert wide <= 0, f"{name} is {wide} pixels wider than {width}"
+    cut = browser.run("return [...document.querySelectorAll('main, #views, .wide')].filter((it) => it.scrollWidth > it.clientWidth + 1).map((it) => it.id || it.firstChild.className)")
+    assert not cut or width > 360, f"{name} is cut off on a phone: {cut}"
     assert not (pale := browser.run(PALE)), f"{name} in {colours} colours has pale text: {pale}"
 
 
@@ -162,6 +164,9 @@ def open_view(browser, admin, view, pictures):
 
 def check_views(browser, admin, pictures):
     """Every view fits every screen, asks no other site, and runs without errors."""
+    open_view(browser, admin, VIEWS[0], None)
+    tabs = browser.run("return [...document.querySelectorAll('#views a')].map((tab) => tab.dataset.view)")
+    assert tabs and set(tabs) <= set(VIEWS), tabs
     for width, colours in SIZES:
         show(browser, width, colours)
         for view in VIEWS:
@@ -171,6 +176,21 @@ def check_views(browser, admin, pictures):
             strange = [name for name in loaded if "://" in name and not name.startswith(f"http://{admin}/console/")]
             assert not strange, strange
     assert not (complaints := browser.complaints()), complaints
+
+
+def check_deleted(browser, admin, client, pictures):
+    """The page of a deleted znode says who deleted it."""
+    client.create("/tenants/one", makepath=True)
+    client.delete("/tenants", recursive=True)
+    deadline = time.monotonic() + 20
+    while "deleted /tenants" not in browser.text():
+        assert time.monotonic() < deadline, browser.text()
+        open_view(browser, admin, to("/tenants"), None)
+        time.sleep(0.5)
+    assert hex(client.client_id[0]) in browser.text()
+    check_sheet(browser, "deleted", pictures)
+    # The browser has noted the missing path.
+    browser.complaints()
 
 
 def check_hostile(browser, admin):
@@ -578,6 +598,7 @@ def main(clients, admin, directory, pictures=None):
         with Browser(directory) as browser:
             for name, check in [("views", lambda: check_views(browser, admin, pictures)),
                                 ("hostile", lambda: check_hostile(browser, admin)),
+                                ("deleted", lambda: check_deleted(browser, admin, client, pictures)),
                                 ("data", lambda: check_data(browser, admin)),
                                 ("lock", lambda: check_lock(browser, admin, client)),
                                 ("keys", lambda: check_keys(browser, admin)),

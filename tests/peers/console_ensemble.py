@@ -88,6 +88,19 @@ def check_members(browser, member):
     assert all(f"server.{number}=" in members for number in IDS), members
 
 
+def check_watches(browser, leader, follower, pictures):
+    """The leader's console counts the watches of a follower, and names their client."""
+    client = KazooClient(follower.clients, timeout=SESSION_SECONDS)
+    client.start()
+    for reply in [client.exists_async(f"/missing-{at}", watch=lambda event: None) for at in range(1234)]:
+        reply.get()
+    ready = r"/Watches\s+1,234/.test(document.querySelector('.figures')?.innerText)"
+    check_everywhere(browser, "overview-watches", leader.admin, "overview", ready, pictures)
+    ready = f"/at server {follower.number}.*1,234/.test(document.querySelector('table.sessions')?.textContent)"
+    check_everywhere(browser, "sessions-watches", leader.admin, "sessions", ready, pictures)
+    client.stop()
+
+
 def check_lock(browser, leader, follower, pictures):
     """The console of one server tells who holds a lock and who waits, although their clients are at another."""
     clients = [KazooClient(leader.clients, timeout=SESSION_SECONDS) for _ in range(3)]
@@ -185,6 +198,8 @@ def main(directory, files, pictures=None):
                 print("ok: roles", flush=True)
                 check_members(browser, others[0])
                 print("ok: members", flush=True)
+                check_watches(browser, leader, others[0], pictures)
+                print("ok: watches", flush=True)
                 check_lock(browser, leader, others[0], pictures)
                 print("ok: lock", flush=True)
                 check_events(browser, leader, others[0], pictures)

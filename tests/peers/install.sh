@@ -27,7 +27,7 @@
 #   rust-src     the source of the standard library, from conda-forge if the toolchain lacks it, for the sanitizers
 #   arm64        the minimum Rust version with its ARM library, a C cross compiler, qemu, and a kernel with 16 KiB pages
 #   release      for packaging/release: compilers for glibc 2.28 and syft from conda-forge, cargo-auditable, clean roots
-#   lint         cargo-deny, actionlint, shellcheck, ruff and mypy, for .ci/lint
+#   lint         cargo-deny, actionlint, shellcheck, ruff, mypy and ESLint, for .ci/lint
 #
 # Debian packages are installed in the system, as root or with sudo. Everything else goes to $PEERS_DIR (default
 # <repo>/target/peers). A further run installs only the missing parts. If nothing is missing, it uses no network and
@@ -47,6 +47,7 @@ psycopg2_version=2.9.13
 helm_version=4.2.0
 cargo_deny_version=0.19.0
 ruff_version=0.17.5
+eslint_version=9.39.5
 mypy_version=2.4.1
 actionlint_version=1.7.12
 nextest_version=0.9.132
@@ -84,7 +85,10 @@ debian_packages() {
     kubernetes) printf '%s\n' debhelper iproute2 libdeflate-tools mmdebstrap umoci openssl python3-yaml ;;
     faults) printf '%s\n' iproute2 e2fsprogs btrfs-progs xfsprogs libfaketime strace ;;
     kernels) printf '%s\n' busybox-static cpio kmod nbd-client qemu-system-x86 xz-utils ;;
-    lint) printf '%s\n' python3 python3-venv shellcheck ;;
+    lint)
+        printf '%s\n' python3 python3-venv shellcheck
+        command -v npm >/dev/null || printf '%s\n' nodejs npm
+        ;;
     openssl | valgrind | fio) echo "$1" ;;
     esac
 }
@@ -493,6 +497,16 @@ install_actionlint() {
     printf '%s\n' $want >"$root/.complete"
 }
 
+install_eslint() {
+    local root=$peers_dir/eslint want="eslint $eslint_version"
+    is_current "$root" "$want" && return
+    say "ESLint: $root"
+    rm -rf "$root"
+    mkdir -p "$root"
+    npm --prefix "$root" install --silent --no-audit --no-fund "eslint@$eslint_version"
+    printf '%s\n' "$want" >"$root/.complete"
+}
+
 install_python_linters() {
     local venv=$peers_dir/linters want="ruff $ruff_version, mypy $mypy_version"
     is_current "$venv" "$want" && return
@@ -590,5 +604,6 @@ fi
 if has_part lint; then
     install_actionlint
     install_python_linters
+    install_eslint
     install_cargo_deny
 fi

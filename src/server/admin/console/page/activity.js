@@ -1,7 +1,7 @@
 // Current reads and writes: by path, by session, and the last single writes.
 
 import { ask } from './api.js';
-import { address, bytes, choices, clock, count, el, empty, name, rate, sessionLink } from './dom.js';
+import { address, bytes, choices, clock, count, el, name, rate, sessionLink } from './dom.js';
 import { every, put } from './live.js';
 
 export const label = 'Activity';

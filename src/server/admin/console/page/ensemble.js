@@ -63,23 +63,29 @@ function members(told) {
     ? el('span', { class: `role ${member.in_sync ? '' : 'bad'}` }, member.role)
     : el('span', { class: 'weak' }, member.votes ? 'votes' : 'observes'));
   const heads = [['Server', ''], ['Role', ''], ['Behind', 'number'], ['Disk', 'number'], ['Acknowledges in', 'number extra'], ['p99', 'number extra'],
-    ['Clients', 'number extra'], ['For clients', 'extra'], ['For servers', 'extra'], ['Software', 'extra'], ['', '']];
+    ['Clients', 'number'], ['Watches', 'number'], ['Up for', 'number'], ['For clients', 'extra'], ['Software', 'extra'], ['', '']];
+  // A phone shows each row as a card, in which the cells need their headings.
+  const labelled = (row) => {
+    heads.forEach(([text], at) => row.cells[at].setAttribute('data-label', text));
+    return row;
+  };
   return [
     el('p', { class: `total ${told.failures_tolerated !== null && told.failures_tolerated <= 0 ? 'short' : ''}` }, told.summary),
     el('div', { class: 'wide' }, el('table', { class: 'members' },
       el('thead', {}, el('tr', {}, heads.map(([text, kind]) => el('th', { scope: 'col', class: kind }, text)))),
-      el('tbody', {}, told.members.map((member) => el('tr', { class: member.is_this && 'here' },
+      el('tbody', {}, told.members.map((member) => labelled(el('tr', { class: member.is_this && 'here' },
         el('td', {}, el('b', {}, member.id), member.is_this && el('span', { class: 'weak' }, ' this one'), el('small', { class: 'place' }, member.addresses.join(', '))),
         el('td', {}, role(member)),
         cell(member.behind, (behind) => (behind > 0 ? `${plural(behind, 'write')}${lag(member)}` : isConnected(member) ? 'up to date' : '')),
-        el('td', { class: 'number' }, disk(member)),
+        cell(member, disk),
         cell(member.ack_p50_ms, (ms) => isConnected(member) && latency(ms), 'extra'),
         cell(member.ack_p99_ms, (ms) => isConnected(member) && latency(ms), 'extra'),
-        cell(member.connections, count, 'extra'),
+        cell(member.connections, count),
+        cell(member.watches, count),
+        cell(member.uptime_ms, (ms) => duration(ms, 1)),
         el('td', { class: 'extra' }, member.client_address ?? ''),
-        el('td', { class: 'extra' }, member.addresses.join(', ')),
         el('td', { class: 'extra' }, software(member)),
-        el('td', {}, consoleLink(member))))))),
+        el('td', {}, consoleLink(member)))))))),
   ];
 }
 

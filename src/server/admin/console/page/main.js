@@ -34,12 +34,7 @@ async function show() {
   leaving = new AbortController();
   const { signal } = leaving;
   const parameters = Object.fromEntries(url.searchParams);
-  for (const tab of $('views').children) {
-    const isCurrent = tab.dataset.view === view;
-    mark(tab, isCurrent, 'page');
-    // A phone has no room for all of them.
-    if (isCurrent) tab.scrollIntoView({ block: 'nearest', inline: 'center' });
-  }
+  for (const tab of $('views').children) mark(tab, tab.dataset.view === view, 'page');
   let root = current?.view === view ? current.root : null;
   if (!root) {
     root = el('div', { class: `view ${view}` });
@@ -112,9 +107,9 @@ function showServer() {
     el('span', { class: 'host' }, `${server.host}:${server.port}`),
     el('span', { class: `role ${server.role ? '' : 'bad'}` }, role + number),
   );
-  const { problems } = server;
-  if (problems.length === 0) return showState('good', 'No problems');
-  showState(problems[0].urgent ? 'bad' : 'warn', plural(problems.length, 'problem'));
+  const { problems, remarks } = server;
+  if (problems.length > 0) return showState('bad', plural(problems.length, 'problem'));
+  showState('good', remarks.length > 0 ? `No problems, ${plural(remarks.length, 'remark')}` : 'No problems');
 }
 
 function showState(kind, text) {

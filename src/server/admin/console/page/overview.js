@@ -2,7 +2,7 @@
 
 import { ask } from './api.js';
 import { chart } from './chart.js';
-import { address, bytes, choices, count, duration, el, latency, rate } from './dom.js';
+import { address, bytes, choices, count, duration, el, latency, name, rate } from './dom.js';
 import { marks } from './events.js';
 import { every, put } from './live.js';
 
@@ -29,33 +29,42 @@ const CHARTS = [
   { title: 'Written to the log', format: (value) => `${bytes(value)}/s`, least: 1024, unit: 1024, lines: [{ column: 'log_bytes_per_second', label: 'Bytes' }] },
 ];
 
+/** A sum over the members. It is a lower bound if some of them do not report. */
+const sum = (value, { reporting, members }) => (reporting < members ? `≥ ${count(value)}` : count(value));
+
+/** All are of the whole ensemble. */
 const FIGURES = [
   ['Znodes', (server) => count(server.znodes)],
   ['Data', (server) => bytes(server.data_bytes)],
-  ['Sessions', (server) => count(server.sessions)],
+  ['Sessions', (server) => count(server.global_sessions + server.all_members.local_sessions)],
   ['Ephemerals', (server) => count(server.ephemerals)],
-  ['Watches', (server) => count(server.watches)],
-  ['Up for', (server) => duration(server.uptime_ms)],
+  ['Watches', ({ all_members: all }) => sum(all.watches, all)],
+  ['Servers reporting', ({ all_members: all }) => `${all.reporting} of ${all.members}`],
   ['Last zxid', (server) => server.zxid],
-  ['Disk free', (server) => (server.disks[0] ? bytes(Math.min(...server.disks.map((disk) => disk.free))) : '–')],
+  ['Least disk free', ({ all_members: all }) => (all.disk_free === null ? '–' : bytes(all.disk_free))],
 ];
 
-function problems(server) {
-  if (server.problems.length === 0) return [];
-  return server.problems.map(({ urgent, what, remedy }) =>
-    el('li', { class: urgent ? 'bad' : 'warn' }, el('strong', {}, what), ' ', remedy));
+/** The server has sorted both lists, with the worst first. */
+function findings({ problems, remarks }) {
+  const remedy = (text) => text.split('`').map((part, at) => (at % 2 ? el('code', {}, part) : part));
+  return [
+    ...problems.map((it) => el('li', { class: 'bad' }, el('strong', {}, name(it.what)), ' ', remedy(it.remedy))),
+    ...remarks.map((it) => el('li', { class: 'remark' }, el('strong', {}, 'Remark: '), name(it.what), ' ', remedy(it.remedy))),
+  ];
 }
 
 export async function show(root, { seconds = '300' }, signal) {
   const range = RANGES.some(([value]) => value === seconds) ? seconds : '300';
   const list = el('ul', { class: 'problems' });
   const figures = FIGURES.map(([, format]) => ({ element: el('dd', {}, '–'), format }));
+  const uptime = el('span', { class: 'note' });
   const charts = CHARTS.map(chart);
   const events = marks(Number(range), signal);
   const update = (server) => {
-    const told = problems(server);
+    const told = findings(server);
     if (list.textContent !== told.map((item) => item.textContent).join('')) list.replaceChildren(...told);
     for (const { element, format } of figures) put(element, format(server));
+    put(uptime, `up for ${duration(server.uptime_ms)}`);
   };
   document.addEventListener('overview', (event) => update(event.detail), { signal });
   const grid = el('div', { class: 'charts' }, charts.map(({ element }) => element));
@@ -73,7 +82,7 @@ export async function show(root, { seconds = '300' }, signal) {
     el('h1', { class: 'unseen' }, label),
     list,
     el('dl', { class: 'figures' }, figures.map(({ element }, place) => el('div', {}, el('dt', {}, FIGURES[place][0]), element))),
-    el('div', { class: 'bar' }, el('h2', {}, 'Over time'),
+    el('div', { class: 'bar' }, el('h2', {}, 'This server ', uptime),
       choices('Time', RANGES, range, (value) => address('overview', { seconds: value }))),
     grid,
     el('p', { class: 'note' }, `ringkeeper ${server.version.replace(', built on', ', built')}`));

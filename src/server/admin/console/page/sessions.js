@@ -19,10 +19,13 @@ const COLUMNS = [
 ];
 /** Events of a session that its card shows. */
 const EVENTS_MAX = 10;
+/** Other servers take a few seconds to report their clients, so the page asks again. */
+const LOOKUP_PAUSE_MS = 2000;
+const LOOKUP_RETRIES = 4;
 /** Names come first by the alphabet, figures by size. */
 const ASCENDING = ['address', 'session'];
 
-export async function show(root, parameters, signal) {
+export async function show(root, parameters, signal, retries = LOOKUP_RETRIES) {
   const { sort = '-received', filter, from, id } = parameters;
   const [told, one] = await Promise.all([ask('sessions', { sort, filter, from }, signal), id && read(id, signal)]);
   const here = (more) => address('sessions', { sort: parameters.sort, filter, from, id, ...more });
@@ -58,6 +61,11 @@ export async function show(root, parameters, signal) {
     rows.length
       ? el('div', { class: 'wide' }, el('table', { class: 'sessions' }, el('thead', {}, el('tr', {}, head)), el('tbody', {}, rows)))
       : empty(filter ? 'No session has this in its address or id' : 'No sessions', filter ? `${plural(told.sessions, 'session')} without the filter.` : 'Clients that connect appear here.'));
+  if (retries > 0 && told.page.some((row) => !row.address)) {
+    const isInUse = () => root.contains(document.activeElement) || !getSelection().isCollapsed;
+    const again = () => signal.aborted || isInUse() || show(root, parameters, signal, retries - 1).catch((error) => signal.aborted || console.warn(error));
+    setTimeout(again, LOOKUP_PAUSE_MS);
+  }
 }
 
 /** A session with its last events. Of an ended one, there are only those. */

@@ -6,7 +6,7 @@ import { changeButtons, restoreButton, say } from './change.js';
 import { children, forget, head, inList, join, kind, row, rowOf, up } from './children.js';
 import { dataView } from './data.js';
 import { address, bytes, clock, count, date, duration, el, empty, ends, mark, name, plural, sessionLink, znodeLink } from './dom.js';
-import { formerHolders } from './events.js';
+import { formerHolders, timeline } from './events.js';
 import { addSelection } from './select.js';
 
 export const label = 'Tree';
