@@ -37,7 +37,8 @@ fn usage(server: &Server) -> Usage {
     let cpu = (ticks() - before) * 1000 / begin.elapsed().as_millis() as u64;
     let trace = server.dir.path().join("trace");
     let mut strace = Command::new("timeout");
-    strace.arg(WINDOW.as_secs().to_string()).args(["strace", "-f", "-p", &pid, "-o"]).arg(&trace);
+    // With another signal, strace would wait for a thread that is in a flush.
+    strace.args(["--signal=KILL", &WINDOW.as_secs().to_string(), "strace", "-f", "-p", &pid, "-o"]).arg(&trace);
     let said = strace.output().expect("it can be run").stderr;
     let trace = fs::read_to_string(trace).unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&said)));
     Usage { cpu, system_calls: trace.lines().filter(|line| !line.contains("resumed>")).count() }

@@ -522,6 +522,8 @@ impl Upkeep {
         let dir = self.dirs.snapshots.clone();
         let kept = match runtime::blocking(move || snapshot::list(&dir)).await {
             Ok(kept) => kept.iter().map(|snapshot| snapshot.zxid).collect::<Vec<_>>(),
+            // Each attempt to prepare a segment would repeat the warning.
+            Err(_) if self.ordering_shard.ordering().borrow().out_of_segments => return,
             Err(error) => return tracing::warn!("Could not remove unused log segments: {error}"),
         };
         let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
