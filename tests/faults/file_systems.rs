@@ -111,9 +111,12 @@ fn check(case: Case, cache: Cache, engines: &[&str]) {
         load.wait_for_answers(&mut powered.cluster, REPLIES);
         powered.share_blocks(case.sharing, &format!("copy-{round}"));
         load.wait_for_answers(&mut powered.cluster, REPLIES);
+        let path = format!("/before-cut-{round}");
+        powered.cluster.servers[0].client().call(&create(&path, Some(b"acknowledged"))).ok();
         thread::sleep(Duration::from_micros(random.below(20_000)));
         powered.cut_power(&mut random);
         powered.switch_on(case, cache, next_engine);
+        powered.cluster.assert_everywhere(&path, Some(b"acknowledged"));
     }
     load.wait_for_answers(&mut powered.cluster, REPLIES);
     load.check(&mut powered.cluster);

@@ -62,6 +62,35 @@ fn an_idle_server_frees_its_log_when_others_fill_the_disk() {
 
 #[test]
 #[ignore = "needs root and loop devices; part of the suite `sick`"]
+fn the_advice_of_status_frees_space_as_typed() {
+    let (disk, mut server) = on_small_disk(64, "snapCount=10\n4lw.commands.whitelist=*\n");
+    let mut client = server.client();
+    let snapshots = || snapshot::list(&server.log_dir()).expect("it can be listed").len();
+    wait_for("old snapshots", || {
+        client.call(&set("/a", Some(b"data"))).ok();
+        (snapshots() > 5).then_some(())
+    });
+    disk.fill();
+    let status = |expected: &str| {
+        wait_for(expected, || {
+            let mut cli = isolated_command(program_path("ringkeeper-cli"));
+            let said = cli.args(["-server", &server.address(), "status"]).output().expect("it can be run").stdout;
+            let words: Vec<&str> = std::str::from_utf8(&said).expect("it is text").split_whitespace().collect();
+            Some(words.join(" ")).filter(|said| said.contains(expected))
+        })
+    };
+    let said = status("Run `ringkeeper purge ");
+    let command = said.split('`').find(|part| part.starts_with("ringkeeper purge ")).expect("it is there");
+    let purged =
+        isolated_command("sh").args(["-c", command]).env("PATH", search_path()).output().expect("it can be run");
+    assert!(purged.status.success() && snapshots() <= 4, "{purged:?}");
+    status("The server has no old snapshots there");
+    server.kill();
+    drop(disk);
+}
+
+#[test]
+#[ignore = "needs root and loop devices; part of the suite `sick`"]
 fn after_a_failed_snapshot_a_server_starts_and_takes_one_once_there_is_space() {
     let (disk, mut server) = on_small_disk(24, "snapCount=100\n");
     let mut client = server.client();

@@ -131,7 +131,11 @@ impl SmallDisk {
 
     pub fn fill(&self) {
         let mut filler = File::options().create(true).append(true).open(self.filler()).expect("it can be made");
-        while filler.write_all(&[1; 4096]).is_ok() {}
+        // A flush releases blocks that the file system had reserved.
+        for _ in 0..2 {
+            while filler.write_all(&[1; 4096]).is_ok() {}
+            let _may_be_full = filler.sync_all();
+        }
     }
 
     pub fn make_room(&self) {

@@ -327,7 +327,7 @@ impl MembersView {
             (NOT_CONNECTED, _) if self.has_full_disk(member) => Some(seen(
                 Concern::NotConnected,
                 format!("Server {id} is not connected. Its disk was full when it left."),
-                "Run `ringkeeper purge` there, or enlarge the disk. Never delete ringlog.*.",
+                "Follow \"A full disk\" in docs/troubleshooting.md there. Never delete ringlog.*.",
             )),
             (NOT_CONNECTED, _) => Some(seen(
                 Concern::NotConnected,

@@ -1,9 +1,11 @@
 //! The problems and remarks that a server can find in itself. `ensemble.rs` joins those of all members.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ringkeeper_common::open_files::open_files;
+use ringkeeper_common::terminal::shell_word;
+use ringkeeper_storage::purge::{self, Purger};
 
 use super::finding::{Concern, Finding, span};
 use super::members::Disk;
@@ -87,7 +89,6 @@ impl Monitor {
 
     fn disk_space(&self, disk: &Disk) -> Option<Finding> {
         let free = disk.free as f64 / disk.size.max(1) as f64;
-        let remedy = "Run `ringkeeper purge`, or enlarge the disk: on a full one writes fail. Never delete ringlog.*.";
         let what = if disk.is_full(self.config.log.segment_bytes) {
             format!("{} is full.", disk.dir)
         } else if free < FREE_LOW && disk.free < FREE_AMPLE_BYTES + disk.used {
@@ -95,7 +96,22 @@ impl Monitor {
         } else {
             return None;
         };
-        Some(Finding::problem(Concern::DiskSpace, what, remedy))
+        let step = match self.purge_command(disk) {
+            Some(command) => format!("Run `{command}` on that machine"),
+            None => "The server has no old snapshots there. Remove other files".to_owned(),
+        };
+        let remedy = format!("{step}, or enlarge the disk: on a full one writes fail. Never delete ringlog.*.");
+        Some(Finding::problem(Concern::DiskSpace, what, &remedy))
+    }
+
+    /// The command that purges old snapshots and Apache's old logs, if it would remove a file of this disk.
+    fn purge_command(&self, disk: &Disk) -> Option<String> {
+        let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        let keep = self.config.snapshot.retain as usize;
+        let old = purge::superfluous(&self.config.data_dirs(), keep, Purger::Server).ok()?.files;
+        old.iter().find(|file| absolute(file).starts_with(&disk.dir))?;
+        let word = |dir: &Path| shell_word(&absolute(dir).to_string_lossy()).into_owned();
+        Some(format!("ringkeeper purge {} {} -n {keep}", word(&self.config.data_log_dir), word(&self.config.data_dir)))
     }
 
     /// Blocks if there are many watches.
