@@ -2,14 +2,42 @@
 # Upgrades three servers from an earlier release by a rolling restart under load, and goes back. After each step, the
 # leader is killed. No write and no session may be lost. Needs root.
 #
-#   upgrade.sh PROGRAM
+#   upgrade.sh [PROGRAM]
 #
-# PROGRAM is the `ringkeeper` of that release. tests/run does not build one, so this runs by hand before a release.
+# PROGRAM is the `ringkeeper` of that release. Without it, the script builds the last release from the git history, once.
 set -euo pipefail
 
+# The commit of the last release.
+released=4e57bbc8
+# The same number as in tests/run.
+skip_code=77
+
 peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-export PEERS_DIR=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
+repo=$(cd "$peers_source/../.." && pwd)
+export PEERS_DIR=${PEERS_DIR:-$repo/target/peers}
 . "$peers_source/programs.sh"
 mkdir -p "$PEERS_DIR/tmp"
+
+build_release() (
+    source=$(mktemp -d "$PEERS_DIR/tmp/release.XXXXXX")
+    trap 'rm -rf "$source"' EXIT
+    git -C "$repo" archive $released | tar -xC "$source"
+    cd "$source"
+    # The load is light, so the time of the build matters more than the speed of the server.
+    export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_OPT_LEVEL=0
+    cargo build --quiet --locked --bin ringkeeper --target-dir target
+    mkdir -p "${program%/*}"
+    mv target/debug/ringkeeper "$program"
+)
+
+program=${1:-$(realpath "$PEERS_DIR")/ringkeeper-$released/ringkeeper}
+if [ $# -eq 0 ] && [ ! -x "$program" ]; then
+    if ! git -C "$repo" cat-file -e "$released^{commit}" 2>/dev/null; then
+        echo "SKIPPED: this clone lacks the released commit $released. Run: git fetch --unshallow"
+        exit $skip_code
+    fi
+    echo "building $released"
+    build_release
+fi
 export PYTHONPATH=$PEERS_DIR/kazoo PYTHONDONTWRITEBYTECODE=1
-exec "$PEERS_DIR/venv/bin/python" "$peers_source/upgrade.py" "${1:?usage: upgrade.sh PROGRAM}"
+exec "$PEERS_DIR/venv/bin/python" "$peers_source/upgrade.py" "$program"
