@@ -55,9 +55,9 @@ cargo_auditable_version=0.7.7
 syft_version=1.44.0
 glibc_version=2.28
 
-all_parts=(java kazoo c node clickhouse patroni java-tests kerberos certificates browser prometheus packages helm kubernetes faults kernels openssl valgrind fio rust-src arm64)
-# Only on demand: no suite needs them. The files that golden.sh makes are in the repository.
-more_parts=(old-java release lint nextest)
+all_parts=(java old-java kazoo c node clickhouse patroni java-tests kerberos certificates browser prometheus packages helm kubernetes faults kernels openssl valgrind fio rust-src arm64)
+# Only on demand: no suite needs them.
+more_parts=(release lint nextest)
 
 # The Debian packages of each part.
 debian_packages() {
