@@ -33,14 +33,16 @@ fn generated_rules_give_the_identities_of_apache() {
         }
     }
     let options = [&format!("-Djava.security.krb5.realm={REALM}"), "-Djava.security.krb5.kdc=127.0.0.1"];
-    let mut mapped = 0;
+    let (mut mapped, mut differences) = (0, Vec::new());
     for ((question, expected), is_plain) in questions.iter().zip(ask_apache(&questions, &options)).zip(is_plain) {
         let [rules, name, host, realm] = &question[..] else { unreachable!("a question has four parts") };
         let auth_to_local = match rules.parse::<AuthToLocal>() {
             Ok(auth_to_local) => auth_to_local,
             Err(why) => {
                 let is_refused_on_purpose = !is_plain && why.starts_with("in the pattern");
-                assert!(expected == "!rules" || is_refused_on_purpose, "{rules:?}: {why}");
+                if expected != "!rules" && !is_refused_on_purpose {
+                    differences.push(format!("{rules:?}: {why}"));
+                }
                 continue;
             }
         };
@@ -49,10 +51,19 @@ fn generated_rules_give_the_identities_of_apache() {
         if names.needs_default_realm() {
             names.default_realm = REALM.to_owned();
         }
-        assert_eq!(names.identity(name).unwrap_or_else(|_| "!name".to_owned()), expected, "{question:?}");
+        let found = names.identity(name).unwrap_or_else(|_| "!name".to_owned());
+        if found != expected {
+            differences.push(format!("{question:?}: {found:?}, but {expected:?} in Apache"));
+        }
         mapped += usize::from(!expected.starts_with('!') && expected != *name);
     }
     println!("{} principals, of which the rules have changed {mapped}", questions.len());
+    differences.sort_by_key(String::len);
+    assert!(
+        differences.is_empty(),
+        "the shortest differences:\n{}",
+        differences[..differences.len().min(20)].join("\n")
+    );
     assert!(mapped > questions.len() / 5, "too few rules apply");
 }
 
@@ -80,6 +91,8 @@ fn generated_files_give_the_default_realm_of_java() {
         let is_same = match &found {
             Ok(Some(realm)) => *realm == expected,
             Err(why) if why.ends_with("name different default realms") => true,
+            // Java lets braces match across sections.
+            Err(why) if why.ends_with("has no }") || why.ends_with("the line \"}\"") => true,
             Ok(None) | Err(_) => expected == "!realm",
         };
         assert!(is_same, "{found:?}, but {expected:?} in Java, for:\n{}", fs::read_to_string(&question[0]).unwrap());
@@ -203,7 +216,7 @@ impl Rules<'_> {
             let (inner, can_repeat) = self.pattern(depth - 1);
             return (format!("{}{inner})", self.pick("( ( ( (?:", "(?= (?! (?<a> (?> (?i: (?")), can_repeat);
         }
-        let usual = r"a a b A 1 - é @ ] } . . . \. \- \w \W \d \D \s \S \Qa.\E \p{Lower} \p{Upper} \p{Alnum} \p{Alpha} [ab] [^a] [^@] [a-z] [A-Z_] []a] [^]a] [a-] [-a] [\w-.] [^\W_] [\D] [.-9] [a\]] [\Q^-\E] [a&b] [\p{Digit}A]";
+        let usual = r"a a b A 1 - é @ ] } . . . \. \- \w \W \d \D \s \S \Qa.\E \p{Lower} \p{Upper} \p{Alnum} \p{Alpha} [ab] [^a] [^@] [a-z] [A-Z_] [B-a] []a] [^]a] [a-] [-a] [\w-.] [^\W_] [\D] [.-9] [a\]] [\Q^-\E] [a&b] [\p{Digit}A]";
         let odd = r"\1 \x61 \u0061 \0141 \pL \y \ \Q \Q\E \E [ [] [^] [z-a] [a-\w] [a&&b] [[a]b] [[:alpha:]] [--a] [a-b-c] [+--] [\A] [a-[b]] [&&a] [a-&&b] \< \é # |";
         (self.pick(usual, odd).to_owned(), true)
     }

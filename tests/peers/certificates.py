@@ -87,12 +87,14 @@ def context_of(directory, case, side):
     return context
 
 
-def reason(server, mark):
-    """What ringkeeper has logged about the connection with this mark."""
-    return wait(
-        f"a line with {mark}",
-        lambda: next((it for it in server.output().splitlines() if mark in it and "refused" in it), None),
-    )
+def reason(server, mark, since=0):
+    """What ringkeeper has logged about the connection with this mark, after the first `since` bytes of its log."""
+
+    def find():
+        lines = server.log.read_bytes()[since:].decode(errors="replace").split("\n")[:-1]
+        return next((line for line in lines if mark in line and "refused" in line), None)
+
+    return wait(f"a line with {mark}", find)
 
 
 def judge_clients(directory, kind, cases, lines):
@@ -106,9 +108,16 @@ def judge_clients(directory, kind, cases, lines):
         *lines,
     ]
 
+    def is_listening():
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
     def verdict(context, version):
         context.minimum_version = context.maximum_version = version
+        # An earlier connection may have had the same port.
+        since = server.log.stat().st_size
         with socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as plain:
+            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             mark = f"127.0.0.1:{plain.getsockname()[1]}"
             try:
                 with context.wrap_socket(plain) as client:
@@ -117,9 +126,10 @@ def judge_clients(directory, kind, cases, lines):
                         return None
             except (ssl.SSLError, ConnectionError):
                 pass
-        return "refused" if kind == APACHE else reason(server, mark)
+        return "refused" if kind == APACHE else reason(server, mark, since)
 
     with Judge(directory).start(kind, lines) as server:
+        wait("the secure port", is_listening)
         contexts = (context_of(directory, case, ssl.PROTOCOL_TLS_CLIENT) for case in cases)
         return [[verdict(context, version) for version in VERSIONS] for context in contexts]
 

@@ -9,7 +9,7 @@
 use std::iter::Peekable;
 use std::vec;
 
-use regex_lite::{Captures, Regex, RegexBuilder};
+use regex_lite::{Captures, Regex};
 
 /// Deeper groups are an error.
 const DEPTH_MAX: usize = 12;
@@ -24,14 +24,13 @@ impl JavaRegex {
     /// Errors with the reason if the pattern is invalid or not supported.
     pub fn new(pattern: &str) -> Result<JavaRegex, String> {
         let rest = pattern.strip_prefix("(?i)");
-        let mut parser = Parser { tokens: tokens(rest.unwrap_or(pattern))?.into_iter().peekable(), out: String::new() };
+        let tokens = tokens(rest.unwrap_or(pattern))?.into_iter().peekable();
+        let mut parser = Parser { tokens, ignores_case: rest.is_some(), out: String::new() };
         parser.alternatives(0)?;
         if parser.tokens.next().is_some() {
             return Err("a ) has no (".to_owned());
         }
-        let build = |pattern: &str| {
-            RegexBuilder::new(pattern).case_insensitive(rest.is_some()).build().map_err(|error| error.to_string())
-        };
+        let build = |pattern: &str| Regex::new(pattern).map_err(|error| error.to_string());
         Ok(JavaRegex { part: build(&parser.out)?, whole: build(&format!("^(?:{})$", parser.out))? })
     }
 
@@ -159,6 +158,8 @@ struct Shape {
 
 struct Parser {
     tokens: Peekable<vec::IntoIter<Token>>,
+    /// `(?i)`. The flag of `regex_lite` is not used, because it folds only a part of a range with both cases.
+    ignores_case: bool,
     out: String,
 }
 
@@ -174,8 +175,21 @@ impl Parser {
         is_there
     }
 
-    fn put_literal(&mut self, c: char) {
-        self.out.push_str(&format!("\\x{{{:x}}}", u32::from(c)));
+    /// Appends a range of characters to an open class.
+    fn put_range(&mut self, first: char, last: char) {
+        let escaped = |c: char| format!("\\x{{{:x}}}", u32::from(c));
+        self.out.push_str(&format!("{}-{}", escaped(first), escaped(last)));
+        if self.ignores_case {
+            for letter in ('A'..='Z').chain('a'..='z').filter(|letter| (first..=last).contains(letter)) {
+                self.out.extend([letter.to_ascii_lowercase(), letter.to_ascii_uppercase()]);
+            }
+        }
+    }
+
+    /// Appends a predefined class to an open class.
+    fn put_class(&mut self, class: &str) {
+        let has_one_case = matches!(class, "[:lower:]" | "[:upper:]");
+        self.out.push_str(if has_one_case && self.ignores_case { "[:alpha:]" } else { class });
     }
 
     /// Translates up to a `)` or the end.
@@ -219,8 +233,16 @@ impl Parser {
             }
             Token::Plain('[') => self.class()?,
             Token::Plain('.') => self.out.push('.'),
-            Token::Plain(c) | Token::Literal(c) => self.put_literal(c),
-            Token::Class(class) => self.out.extend(["[", class, "]"]),
+            Token::Plain(c) | Token::Literal(c) => {
+                self.out.push('[');
+                self.put_range(c, c);
+                self.out.push(']');
+            }
+            Token::Class(class) => {
+                self.out.push('[');
+                self.put_class(class);
+                self.out.push(']');
+            }
         }
         let mut shape = Shape { has_group: inner.has_group || is_group, ..inner };
         if self.copy('?') {
@@ -252,6 +274,10 @@ impl Parser {
         while let Some(Token::Plain(c)) = self.tokens.next_if(|token| matches!(token, Token::Plain('0'..='9' | ','))) {
             counts.push(c);
         }
+        // `regex_lite` would drop the groups of such a piece.
+        if counts.rsplit(',').next().and_then(|most| most.parse::<u32>().ok()) == Some(0) {
+            return Err("a repetition of 0 times is not supported".to_owned());
+        }
         self.out.push_str(&counts);
         let least = counts.split(',').next().and_then(|least| least.parse().ok());
         least.filter(|_| self.copy('}')).map(Some).ok_or_else(|| "a { begins no valid repetition".to_owned())
@@ -266,17 +292,16 @@ impl Parser {
             match self.tokens.next().ok_or("a [ has no ]")? {
                 Token::Plain(']') if !is_first => break,
                 Token::Plain('&') if self.take('&') => return Err("&& in a class is not supported".to_owned()),
-                Token::Class(class) => self.out.push_str(class),
+                Token::Class(class) => self.put_class(class),
                 token => {
-                    self.put_literal(member(token)?);
+                    let mut last = token;
                     let mut ahead = self.tokens.clone();
                     if ahead.next() == Some(Token::Plain('-'))
-                        && let Some(last) = ahead.next().filter(|last| *last != Token::Plain(']'))
+                        && let Some(end) = ahead.next().filter(|end| *end != Token::Plain(']'))
                     {
-                        self.tokens = ahead;
-                        self.out.push('-');
-                        self.put_literal(member(last)?);
+                        (self.tokens, last) = (ahead, end);
                     }
+                    self.put_range(member(token)?, member(last)?);
                 }
             }
             is_first = false;
