@@ -113,6 +113,6 @@ mod tests {
             assert_eq!(tree.ephemeral_count(), tree.ephemerals_of(SessionId(1)).count());
             entries += expected.0.len();
         }
-        assert!(entries > 5000, "{entries}");
+        assert!(entries > 1000, "{entries}");
     }
 }

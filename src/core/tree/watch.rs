@@ -264,11 +264,18 @@ fn hash(path: &str) -> u32 {
 
 /// The root, the further ancestors of a path, and the path itself, each with its hash. Reads each byte only once.
 pub fn hashed_prefixes(path: &str) -> impl Iterator<Item = (&str, u32)> {
-    let slashes = path.bytes().enumerate().filter(|(_, byte)| *byte == b'/').map(|(at, _)| at.max(1));
-    let (mut hasher, mut hashed) = (SipHasher13::new(), 0);
-    slashes.filter(|end| *end < path.len()).chain([path.len()]).map(move |end| {
-        hasher.write(&path.as_bytes()[std::mem::replace(&mut hashed, end)..end]);
-        (&path[..end], hasher.finish() as u32)
+    let (mut hasher, mut hashed) = (SipHasher13::new(), None);
+    std::iter::from_fn(move || {
+        let (start, end) = match hashed {
+            None => (0, usize::from(path.starts_with('/'))),
+            Some(start) => {
+                let name = path.as_bytes().get(start + 1..)?;
+                (start, start + 1 + name.iter().position(|byte| *byte == b'/').unwrap_or(name.len()))
+            }
+        };
+        hasher.write(&path.as_bytes()[start..end]);
+        hashed = Some(end);
+        Some((&path[..end], hasher.finish() as u32))
     })
 }
 
@@ -482,8 +489,12 @@ impl Table {
                 self.shrink_if_empty();
             }
         }
-        if ancestors && self.recursive > 0 {
-            slots.extend(self.recursive_watchers(path));
+        // The watchers of the path itself are there already.
+        if ancestors
+            && self.recursive > 0
+            && let Some((parent, _)) = path::split(path)
+        {
+            self.recursive_watchers(parent).for_each(|slot| slots.push(slot));
             slots.sort_unstable();
             slots.dedup();
         }
@@ -501,6 +512,15 @@ mod tests {
             seen.extend(slots.iter().map(|slot| (*slot, kind as i32, path.to_owned())));
         });
         seen
+    }
+
+    #[test]
+    fn each_prefix_has_the_hash_of_its_whole_path() {
+        for (path, expected) in
+            [("/", &["/"][..]), ("/a", &["/", "/a"]), ("/\u{e4}/b/cd", &["/", "/\u{e4}", "/\u{e4}/b", "/\u{e4}/b/cd"])]
+        {
+            assert!(hashed_prefixes(path).eq(expected.iter().map(|prefix| (*prefix, hash(prefix)))), "{path}");
+        }
     }
 
     #[test]
