@@ -56,7 +56,7 @@ const DAY_MS: i64 = 86_400_000;
 pub const DIMENSIONS: &[Dimension] = &[
     dimension("children", 500, children, &[op::SNAPSHOT, op::CATCH_UP]),
     dimension("deleted children", 1000, deleted_children, &[]),
-    dimension("depth", 40, depth, &[op::SNAPSHOT, op::CATCH_UP]),
+    dimension("depth", 100, depth, &[op::SNAPSHOT, op::CATCH_UP]),
     dimension("name length", 300, name_length, &[op::SNAPSHOT, op::CATCH_UP]),
     dimension("value length", 3000, |it| it.value = vec![7; it.size], &[op::SNAPSHOT, op::CATCH_UP]),
     dimension("parts of a multi", 100, |_| (), &[op::LONG_MULTI, op::FAILED_MULTI, op::LONG_MULTI_READ]),

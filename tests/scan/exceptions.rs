@@ -7,7 +7,7 @@ pub enum Limit {
 }
 
 struct Exception {
-    dimension: &'static str,
+    dimensions: &'static [&'static str],
     operations: &'static [&'static str],
     limit: Limit,
     reason: &'static str,
@@ -15,7 +15,7 @@ struct Exception {
 
 const EXCEPTIONS: &[Exception] = &[
     Exception {
-        dimension: "ACL entries",
+        dimensions: &["ACL entries"],
         operations: &[
             "exists",
             "getData",
@@ -30,15 +30,21 @@ const EXCEPTIONS: &[Exception] = &[
         reason: "a check reads the entries until one matches, as in Apache",
     },
     Exception {
-        dimension: "value length",
+        dimensions: &["value length"],
         operations: &["setACL"],
         limit: Limit::Growth,
         reason: "a new version of a znode has a copy of its data",
+    },
+    Exception {
+        dimensions: &["TTL znodes"],
+        operations: &["catch-up"],
+        limit: Limit::Turn,
+        reason: "the indexes are built at the end, while the server has no clients",
     },
 ];
 
 pub fn reason(dimension: &str, operation: &str, limit: Limit) -> Option<&'static str> {
     let applies =
-        |it: &&Exception| it.dimension == dimension && it.operations.contains(&operation) && it.limit == limit;
+        |it: &&Exception| it.dimensions.contains(&dimension) && it.operations.contains(&operation) && it.limit == limit;
     EXCEPTIONS.iter().find(applies).map(|it| it.reason)
 }

@@ -298,7 +298,7 @@ fn paused_watcher(it: &mut Fixture) {
     let events = it.server.events;
     it.server.measure(0, |server| {
         server.pause(watcher, true);
-        server.call(it.client, vec![multi(&vec![set(&path, None); 100]); it.size / 100]);
+        (0..it.size / 100).for_each(|_| server.call(it.client, [multi(&vec![set(&path, None); 100])]));
         server.pause(watcher, false);
     });
     assert_eq!(it.server.events - events, it.size);
