@@ -96,6 +96,16 @@ fn a_long_list_is_a_remark_while_it_grows_and_a_problem_when_it_is_read() {
 }
 
 #[test]
+fn an_expired_certificate_that_is_pinned_is_only_a_remark() {
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/tls/expired.pem");
+    let stores = format!("ssl.quorum.keyStore.location={file}\nssl.quorum.trustStore.location={file}");
+    let ensemble = Ensemble::run(3, 0, &format!("sslQuorum=true\nssl.quorum.hostnameVerification=false\n{stores}\n"));
+    wait_for_status(&ensemble.servers[0], 0, &["survives the loss of 1."]);
+    let printed = ensemble.servers[0].printed();
+    assert!(printed.contains("has expired. As in Java, it is trusted"), "{printed}");
+}
+
+#[test]
 fn an_expired_certificate_is_named_without_a_leader() {
     let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/tls");
     let stores =
