@@ -136,6 +136,40 @@ fn check_meanings(body: &str) {
 }
 
 #[test]
+fn dashboards_for_the_jmx_exporter_get_their_names() {
+    let metrics = |server: &Server| asked(&prometheus_port(server), "GET /metrics").1;
+    let wait_for_lines = |server: &Server, lines: &[String]| {
+        for line in lines {
+            wait_for(line, || metrics(server).lines().any(|found| found == line.as_str()).then_some(()));
+        }
+    };
+    assert!(!metrics(&Server::run(PROMETHEUS)).contains("\nzookeeper_"));
+    let settings = format!("{PROMETHEUS}ringkeeper.jmxExporterNames=true\n");
+    let standalone = Server::run(&settings);
+    wait_for_lines(&standalone, &["zookeeper_WatchCount 0.0".to_owned()]);
+    let mut ensemble = Ensemble::run(3, 0, &settings);
+    let leader = ensemble.leader();
+    let follower = ensemble.others(leader)[0];
+    for (index, role) in [(leader, "Leader"), (follower, "Follower")] {
+        let server = &ensemble.servers[index];
+        let mut client = server.client();
+        client.call(&get("/zookeeper", true)).ok();
+        let labels = format!("{{replicaId=\"{}\",memberType=\"{role}\",}}", index + 1);
+        let names = ["NumAliveConnections", "numaliveconnections", "inmemorydatatree_watchcount", "watchcount"];
+        wait_for_lines(server, &names.map(|name| format!("zookeeper_{name}{labels} 1.0")));
+        wait_for_lines(server, &["zookeeper_quorumsize 3.0".to_owned()]);
+        let body = metrics(server);
+        check_meanings(&body);
+        for name in ["avgrequestlatency", "minrequestlatency", "maxrequestlatency", "outstandingrequests", "nodecount"]
+        {
+            assert!(body.contains(&format!("\nzookeeper_{name}{labels} ")), "no {name} in\n{body}");
+        }
+        assert!(body.contains("\njvm_memory_used_bytes{area=\"heap\",} "), "{body}");
+        assert_eq!(body.contains("zookeeper_lastproposalsize"), role == "Leader", "{body}");
+    }
+}
+
+#[test]
 fn prometheus_gets_the_metrics() {
     let server = Server::run(PROMETHEUS);
     let address = prometheus_port(&server);

@@ -277,6 +277,8 @@ pub struct MetricsPort {
     pub addr: ClientAddr,
     /// `metricsProvider.exportJvmInfo`: export figures of the process too.
     pub of_process: bool,
+    /// `ringkeeper.jmxExporterNames`: export metrics under the names of the JMX exporter too.
+    pub has_jmx_names: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -80,7 +80,7 @@ pub(super) fn resolve(text: &[u8], path: &Path, options: JavaOptions) -> Result<
         warn_unless_apache_agrees(&mut settings, &options.properties, name);
     }
     let admin_server = admin::read(&mut settings, ensemble.is_some())?;
-    let metrics_port = metrics_port(&settings)?;
+    let metrics_port = metrics_port(&mut settings)?;
     let client_auth = client_auth::read(&mut settings, &options.properties, client_tls.is_some())?;
     let new_are_local = ensemble.as_ref().is_some_and(|ensemble| ensemble.local_sessions.is_some());
     let connection_throttle = connection_throttle(&settings, new_are_local);
@@ -283,13 +283,19 @@ pub(super) fn look_up(host: &str, place: &KeyLocation, key: &str) -> Result<IpAd
     }
 }
 
-fn metrics_port(settings: &Settings) -> Result<Option<MetricsPort>, ConfigError> {
+fn metrics_port(settings: &mut Settings) -> Result<Option<MetricsPort>, ConfigError> {
+    const JMX_NAMES: &str = "ringkeeper.jmxExporterNames";
     if !settings.text("metricsProvider.className").ends_with("PrometheusMetricsProvider") {
+        if settings.is_on(JMX_NAMES) {
+            let what = format!("{JMX_NAMES} = true has no effect: metricsProvider.className does not enable /metrics");
+            settings.mislead(settings.place(JMX_NAMES), what);
+        }
         return Ok(None);
     }
     Ok(Some(MetricsPort {
         addr: http_addr(settings, "metricsProvider.httpHost", "metricsProvider.httpPort")?,
         of_process: settings.is_on("metricsProvider.exportJvmInfo"),
+        has_jmx_names: settings.is_on(JMX_NAMES),
     }))
 }
 

@@ -31,6 +31,7 @@ mod agreement;
 pub mod ensemble;
 mod finding;
 pub mod health;
+mod jmx;
 mod large_replies;
 mod members;
 mod metric_help;
@@ -97,8 +98,18 @@ impl Monitor {
         self.with_metrics(0, |metrics| {
             let mut out = Exposition::new(wanted);
             metrics.tell(&mut out);
+            let has_jmx_names = self.config.metrics_port.as_ref().is_some_and(|port| port.has_jmx_names);
+            if has_jmx_names {
+                jmx::expose(&mut out, &self.config, metrics.role, &metrics.json());
+            }
             if of_process {
-                out.process(&Process::read(metrics.open_files, metrics.open_files_max, self.started_ms as f64 / 1e3));
+                let process = Process::read(metrics.open_files, metrics.open_files_max, self.started_ms as f64 / 1e3);
+                out.process(&process);
+                if has_jmx_names {
+                    // The name of `jvm_memory_bytes_used` since version 1.0 of the exporter.
+                    let (help, bytes) = ("Resident memory of the process", process.resident_bytes as f64);
+                    out.series("jvm_memory_used_bytes", "gauge", help, "{area=\"heap\",}", bytes);
+                }
             }
             out.into_text()
         })

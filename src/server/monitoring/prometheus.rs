@@ -54,6 +54,14 @@ impl Exposition {
         }
     }
 
+    /// A metric with one series. `labels` is empty, or includes the braces.
+    pub(super) fn series(&mut self, name: &str, kind: &str, help: &str, labels: &str, value: f64) {
+        if self.is_wanted(name) {
+            let value = java_double(value);
+            let _ = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name}{labels} {value}");
+        }
+    }
+
     /// A gauge for each value of a label.
     fn labelled(&mut self, name: &str, label: &str, parts: &[(&str, u64)]) {
         if self.is_wanted(name) {

@@ -465,6 +465,8 @@ pub(super) static PROPERTIES: &[Key] = &[
     in_ensemble("ringkeeper.epochTransactions", decimal(1000, LAST_COUNTER as i64, "transactions"), "4293967295")
         .does("shortens epochs, for tests: under load, servers may fail to join"),
     honoured("ringkeeper.keeperFeatures", Flag, "true").does("offers [Keeper's features](clickhouse.md) to ClickHouse"),
+    honoured("ringkeeper.jmxExporterNames", Flag, "false")
+        .does("adds [the JMX exporter's names](monitoring.md#dashboards-for-the-jmx-exporter) to `/metrics`"),
     honoured("ringkeeper.stallDetector", Flag, "false").does("[logs stalls](monitoring.md#find-pauses)"),
     honoured("ringkeeper.ssl.crlLocation", Text, "")
         .does("file or directory of [CRLs](security.md#revoked-certificates)").takes("path"),
