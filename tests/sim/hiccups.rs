@@ -17,7 +17,7 @@ impl World {
     /// Disturbs the ensemble as often as the option `hiccups` says, one time after the other.
     pub fn ride_out_hiccups(&mut self) {
         for _ in 0..self.options.hiccups() {
-            let Some(leader) = self.leader() else { return };
+            let Some(leader) = self.leader().filter(|_| self.checker.violation.is_none()) else { return };
             let servers = self.servers.len();
             let any = self.chance.below(servers);
             let (victim, lasting_us) = (self.chance.pick(&[leader, any]), self.chance.below(LASTING_US_MAX) as u64);

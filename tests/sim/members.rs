@@ -96,7 +96,10 @@ impl World {
         ensemble.standalone_enabled = true;
         ensemble.history = self.options.history_limits();
         ensemble.snapshot_size_factor = self.options.stored_percent() as f64 / 100.0;
-        ensemble.observer_delays_ms = (self.options.tick_ms(), self.options.tick_ms() / 2);
+        // These pauses are longer than the margin of a short lease. By default there are hardly any.
+        if self.options.hiccups() == 0 {
+            ensemble.observer_delays_ms = (self.options.tick_ms(), self.options.tick_ms() / 2);
+        }
         if self.options.epoch() > 0 {
             ensemble.epoch_transactions = self.options.epoch() as u32;
         }

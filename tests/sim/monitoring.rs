@@ -11,7 +11,7 @@ use ringkeeper_core::types::{ServerId, Zxid};
 use ringkeeper_core::zab::effect::Mode;
 
 use crate::faults::CrashPoint;
-use crate::host::{Process, Server};
+use crate::host::{Process, SYNC_LIMIT, Server};
 use crate::options::Options;
 use crate::world::{World, note};
 
@@ -54,7 +54,9 @@ impl World {
 
     /// A server without a leader must let its clients go in time.
     pub fn check_held(&mut self, server: usize) {
-        let (now_us, hold_us) = (self.now_us, hold_ms(&self.options) * 1000);
+        // After a suspicion, they stay as long as they would have without the failure detector.
+        let suspected_ms = self.options.detector() * SYNC_LIMIT * self.options.tick_ms();
+        let (now_us, hold_us) = (self.now_us, hold_ms(&self.options).max(suspected_ms) * 1000);
         let held_us = self.process(server).and_then(|process| process.held_us);
         // A process that was suspended until just now lets them go at its next tick.
         let is_late = |since_us: &u64| now_us > since_us + hold_us * 11 / 10 + 2 * TICK_US;

@@ -15,7 +15,7 @@ use crate::types::{CnxnId, Instant};
 const RENEWAL_FRACTION: u64 = 16;
 /// With so many requests without a grant, the shard makes no further one.
 const REQUESTS_MAX: usize = 32;
-/// A server whose requests have had no reply for this long refuses handshakes, so that clients try another one at once.
+/// A server without a leader or without replies for this long refuses handshakes, so that clients try another one.
 const CUT_OFF_MS: u64 = 2000;
 
 /// The lease requests of a shard.
@@ -29,6 +29,8 @@ pub(super) struct Leases {
     grantor: Grantor,
     /// When the last reply arrived.
     replied_at: Instant,
+    /// When the server last lost its leader.
+    pub(super) held_at: Instant,
     /// See [`CUT_OFF_MS`].
     pub(super) is_cut_off: bool,
 }
@@ -96,7 +98,8 @@ impl Cnxns {
             return;
         }
         self.check_leases(now);
-        let silent_since = self.leases.requests.front().map(|(at, _)| self.leases.replied_at.max(self.woke).max(*at));
+        let waits_since = self.leases.requests.front().map(|(at, _)| *at).or(self.held.map(|_| self.leases.held_at));
+        let silent_since = waits_since.map(|at| self.leases.replied_at.max(self.woke).max(at));
         self.leases.is_cut_off = silent_since.is_some_and(|since| now.since_ms(since) >= CUT_OFF_MS);
         let is_open = |cnxn: &Cnxn| cnxn.session().is_some() && !cnxn.abort;
         let is_due = |cnxn: &Cnxn| is_open(cnxn) && self.leases.is_due(now, cnxn);

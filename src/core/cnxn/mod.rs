@@ -190,7 +190,7 @@ impl Cnxns {
     /// There is no leader. Clients keep their connections: the ordering shard holds their requests, and this one holds
     /// new clients. Reads are answered until `reads_until`. [`Cnxns::serve`] or [`Cnxns::unserve`] follows.
     pub fn hold(&mut self, reads_until: Instant) {
-        self.held = Some(reads_until);
+        (self.held, self.leases.held_at) = (Some(reads_until), self.now);
     }
 
     /// Starts serving reads of this version of the tree to read-only clients. Refuses writes.

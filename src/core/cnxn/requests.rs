@@ -149,7 +149,8 @@ impl Cnxns {
                 let mask = mask.map_or(0, |mask| i64::from_be_bytes(*mask));
                 return self.four_letter(PendingCommand { cnxn: id, word, mask });
             }
-            let is_held = held.is_some_and(|reads_until| needs_leader(cnxn.phase, bytes, now >= reads_until));
+            let is_refused = cnxn.phase == Phase::New && self.leases.is_cut_off;
+            let is_held = !is_refused && held.is_some_and(|until| needs_leader(cnxn.phase, bytes, now >= until));
             if is_held || cnxn.must_see > newest && shows_state(cnxn.phase, bytes) {
                 self.backpressure.wait_for_tree(id.slot);
                 return self.pause(now, id, bytes);

@@ -280,8 +280,8 @@ pub struct Peer {
     forwarded_to: Option<LostLeader>,
     /// The learner's leader and epoch, if that may be the same leadership.
     lost_leader: Option<(ServerId, Epoch)>,
-    /// Whether this server has left a silent leader, and has had no other since. That one may still have clients.
-    has_left_silent_leader: bool,
+    /// Whether the failure detector has ended the last role in which this server served.
+    is_after_suspicion: bool,
     /// Number of [`Effect::Configure`] under way. Nothing is logged meanwhile.
     unconfigured: usize,
     /// Events about durable data that wait for [`Effect::Configure`]: no acknowledgement may precede the configuration.
@@ -346,7 +346,7 @@ impl Peer {
             held_until: None,
             forwarded_to: None,
             lost_leader: None,
-            has_left_silent_leader: false,
+            is_after_suspicion: false,
             unconfigured: 0,
             held: Vec::new(),
             redials: Redials::default(),

@@ -44,7 +44,9 @@ impl Peer {
             replica.dismiss_clients();
             return self.output.effects.push(Effect::Unserve);
         }
-        self.held_until = Some(self.at.0.after_ms(self.ordering.hold_ms));
+        // Without the failure detector, the clients would stay until `syncLimit`. Their leases protect them meanwhile.
+        let until = self.at.0.after_ms(self.ordering.hold_ms);
+        self.held_until = Some(if self.is_after_suspicion { until.max(reads_until) } else { until });
         self.output.effects.push(Effect::Hold(reads_until));
     }
 

@@ -130,7 +130,7 @@ impl Peer {
         pipeline.share_proposals();
         pipeline.renegotiate(now, timeouts_ms);
         pipeline.inherit_owners(owners);
-        if std::mem::take(&mut self.has_left_silent_leader) {
+        if std::mem::take(&mut self.is_after_suspicion) {
             let move_ms = (MOVE_TICKS * self.settings.tick_ms).min(self.settings.sync_ms() / 2);
             pipeline.touch_all(now.after_ms(move_ms));
         }

@@ -38,9 +38,10 @@ impl Peer {
     /// Leaves the leader or steps down, unless the role has ended since the report.
     pub(super) fn on_leader_suspected(&mut self, leader: ServerId) {
         if leader == self.settings.id && self.leader().is_some() {
+            self.is_after_suspicion = true;
             self.end_role("a quorum has got no heartbeats from this server, and replaces it");
         } else if matches!(&self.role, Role::Following(following) if following.learner.leader() == leader) {
-            self.has_left_silent_leader = true;
+            self.is_after_suspicion = true;
             self.end_role(&format!("a quorum gets no heartbeats from the leader, server {leader}"));
         }
     }
@@ -193,7 +194,7 @@ impl Peer {
             self.backoff.leader_found();
             let Following { learner, replica, observers, master, .. } = following.as_mut();
             self.masters.found(learner.leader());
-            (self.held_until, self.has_left_silent_leader) = (None, false);
+            (self.held_until, self.is_after_suspicion) = (None, false);
             self.output.effects.extend(replica.take_backlog().map(Effect::Backfill));
             self.output.effects.extend(replica.serve().map(Box::new).map(Effect::Publish));
             let goes_on = self.lost_leader == Some((learner.leader(), learner.epoch()));

@@ -512,3 +512,15 @@ fn a_replaced_leader_closes_a_connection_whose_request_it_cannot_repeat() {
     assert_eq!((results(&c, 3), has_closed(&c, 3)), (vec![], true));
     c.assert_everywhere("/a", false);
 }
+
+/// Without the failure detector, this server would not have left its leader.
+#[test]
+fn after_a_suspicion_clients_wait_for_a_leader_until_sync_limit() {
+    let (mut c, _) = with_clients();
+    c.cut.extend([(1, 3), (1, 2)]);
+    c.event(1, Event::LeaderSuspected(ServerId(3)));
+    c.run(16);
+    assert_eq!(c.servers[&1].unserved, 0);
+    c.run(5);
+    assert_eq!(c.servers[&1].unserved, 1);
+}
