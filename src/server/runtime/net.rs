@@ -12,7 +12,8 @@ use std::time::Duration;
 use futures_lite::{AsyncRead, AsyncWrite};
 use rustix::io::Errno;
 use rustix::net::{
-    AddressFamily, SendAncillaryBuffer, SendFlags, SocketType, bind, getsockname, listen, sendmsg, socket, sockopt,
+    AddressFamily, RecvFlags, SendAncillaryBuffer, SendFlags, SocketType, bind, getsockname, listen, recv, sendmsg,
+    socket, sockopt,
 };
 use tokio::io::ReadBuf;
 
@@ -117,6 +118,19 @@ impl TcpStream {
             #[cfg(any(test, feature = "sim"))]
             Stream::Simulated(stream) => stream.peek(buffer).await,
         }
+    }
+
+    /// Whether the other end has closed the connection, and nothing is left to read. A read may not report that at
+    /// once: after a short read, both runtimes wait for the next readiness event.
+    pub fn has_ended(&self) -> bool {
+        let mut byte = [0u8; 1];
+        #[cfg(any(test, feature = "sim"))]
+        if let Stream::Simulated(stream) = &self.0 {
+            let peek = std::pin::pin!(stream.peek(&mut byte));
+            return matches!(peek.poll(&mut Context::from_waker(std::task::Waker::noop())), Poll::Ready(Ok(0)));
+        }
+        let peeked = recv(self.descriptor(), &mut byte[..], RecvFlags::PEEK | RecvFlags::DONTWAIT);
+        matches!(peeked, Ok((0, _)) | Err(Errno::CONNRESET))
     }
 
     /// Closes one direction or both.

@@ -580,9 +580,9 @@ impl ClientBuffers {
             if !shard.was_active.replace(true) {
                 shard.catch_up(shard.presence.wake());
             }
-            if shard.cnxns.borrow().begins_reconnect(id, &self.input) {
-                // Fails if the client has closed the connection meanwhile.
-                let _more = self.read(shard, stream, cx)?;
+            if shard.cnxns.borrow().begins_reconnect(id, &self.input) && stream.has_ended() {
+                let why = "the client has given up its handshake";
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, why)));
             }
             let progress = {
                 let mut cnxns = shard.cnxns.borrow_mut();

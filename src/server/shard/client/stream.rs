@@ -28,6 +28,11 @@ impl ClientStream {
         }
     }
 
+    /// Whether the client has closed the connection, and nothing is left to read.
+    pub fn has_ended(&self) -> bool {
+        matches!(self, ClientStream::Socket(stream) if stream.tcp().has_ended())
+    }
+
     /// Writes as much as there is room for.
     pub fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self {
