@@ -42,7 +42,8 @@ class Jvm:
     """CLASSPATH must have the compiled classes and Apache's jars."""
 
     def __init__(self, log: Path) -> None:
-        flags = ["-Xmx512m", "-Xss256k", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData"]
+        # With a small young generation, a collection is too short to spoil an attempt.
+        flags = ["-Xmx512m", "-Xmn16m", "-Xss256k", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData"]
         flags += ["-Dzookeeper.sasl.client=false", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error"]
         with log.open("w") as errors:
             pipe = subprocess.PIPE

@@ -66,6 +66,10 @@ class Worse(unittest.TestCase):
         self.check("blackout:5:apache-leads", overlap, overlap)
         self.check("blackout:5:apache-leads", Counts(), overlap, "overlaps")
 
+    def test_missed_events_are_compared_in_proportion(self) -> None:
+        self.check("kill-leader:1", Counts(missed={WATCHER: 40}), Counts(missed={WATCHER: 48}))
+        self.check("kill-leader:1", Counts(missed={WATCHER: 40}), Counts(missed={WATCHER: 49}), "missed")
+
     def test_events_of_an_expired_watcher_do_not_count(self) -> None:
         apache, ours = (Counts(expired=[WATCHER], missed={WATCHER: count}) for count in (5, 9))
         self.check("blackout:5", apache, ours)

@@ -9,6 +9,8 @@ from schedules import KINDS, SHAPES, Schedule
 
 # Clients may wait so much longer than with Apache.
 WAIT_TOLERANCE_S = 0.5
+# If Apache's watchers miss events too, their number depends on the phases and rates of the writers.
+MISSED_TOLERANCE = 0.2
 # A longer stall of the machine spoils an attempt: with another one on the other side, it could exceed the tolerance.
 STALL_S_MAX = 0.25
 # A server must disconnect a client after this part of its timeout without a confirmed touch. A lease has 95%, and
@@ -96,7 +98,7 @@ def worse(schedule: Schedule, attempt: Attempt) -> dict[str, str]:
         "closed": (len(ours.disconnects) - excused(schedule, apache, ours), len(apache.disconnects), 0),
         "closed elsewhere": (closed_elsewhere(ours), closed_elsewhere(apache), 0),
         "expired": (len(ours.expired), len(apache.expired), 0),
-        "missed": (events(ours.missed), events(apache.missed), 0),
+        "missed": (events(ours.missed), events(apache.missed), MISSED_TOLERANCE * events(apache.missed)),
         "doubled": (events(ours.doubled), events(apache.doubled), 0),
         "overlaps": (len(ours.overlaps), overlaps_allowed, 0),
         "outage": (ours.outage_s, apache.outage_s, WAIT_TOLERANCE_S),
