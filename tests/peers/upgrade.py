@@ -66,8 +66,7 @@ def main():
         writers = [Writer(members, number) for number in range(WRITERS)]
 
         def wait_for_writes():
-            for writer in writers:
-                goal = len(writer.acknowledged) + WRITES_MIN
+            for writer, goal in [(it, len(it.acknowledged) + WRITES_MIN) for it in writers]:
                 wait(f"writes of {writer.path}", lambda it=writer, goal=goal: len(it.acknowledged) >= goal)
 
         def restart(member, how):
