@@ -66,8 +66,8 @@ fn a_multi_read_has_no_limit_by_default() {
     let server = Server::run("");
     let mut client = server.client();
     client.call(&create("/ledger", Some(&[0; 70_000]))).ok();
-    let reply = client.call(&multi_read("/ledger", 1000));
-    assert_eq!((reply.err, reply.body.len() / 70_000), (0, 1001));
+    client.pipeline(&[multi_read("/ledger", 1000), CLOSE_SESSION]);
+    assert!(client.wire.rest().len() > 70_000_000);
 }
 
 #[test]

@@ -110,15 +110,34 @@ fn replay_works_at_a_server_that_has_closed_its_connections() {
     }
 }
 
-/// A former leader with an uncommitted write gets a snapshot, which has no changes.
+#[test]
+fn replay_at_a_former_leader_omits_its_uncommitted_write() {
+    let (ensemble, away, former) = replace_the_leader(true);
+    assert_eq!(away.events_at(&ensemble.servers[former]), ["/w/before", "/w/diff"]);
+    assert!(!ensemble.servers[former].printed().contains("may miss events"));
+}
+
+/// A snapshot has no changes.
 #[test]
 fn a_gap_after_a_snapshot_from_the_leader_is_reported() {
-    let (ensemble, away, former) = replace_the_leader(true);
-    assert_eq!(away.events_at(&ensemble.servers[(former + 1) % 3]), ["/w/before", "/w/diff"]);
-    let former = &ensemble.servers[former];
-    assert!(!away.events_at(former).contains(&"/w/lost".to_owned()));
-    wait_for("the report of the gap", || former.printed().contains("may miss events").then_some(()));
-    wait_for("the metric", || metric(former, "ringkeeper_watch_replay_gaps").filter(|gaps| *gaps == 1));
+    /// More than the leader keeps for a DIFF.
+    const WRITES: usize = 1000;
+    let no_diff = "ringkeeper.committedLogBytes=0\nsnapshotSizeFactor=-1\n";
+    let mut ensemble = Ensemble::run(3, 0, &format!("{WORDS}maxSessionTimeout=60000\n{no_diff}"));
+    let leader = ensemble.leader();
+    let home = (leader + 1) % 3;
+    let away = Away::from(&ensemble.servers[home]);
+    ensemble.servers[home].kill();
+    let mut writer = ensemble.servers[leader].client();
+    writer.call(&create("/w/missed", None)).ok();
+    writer.pipeline(&vec![set("/", None); WRITES]);
+    (0..WRITES).for_each(|_| assert_eq!(writer.next_reply().err, 0));
+    ensemble.servers[home].spawn();
+    ensemble.wait_until_all_serve();
+    let home = &ensemble.servers[home];
+    assert!(away.events_at(home).is_empty());
+    wait_for("the report of the gap", || home.printed().contains("may miss events").then_some(()));
+    wait_for("the metric", || metric(home, "ringkeeper_watch_replay_gaps").filter(|gaps| *gaps == 1));
 }
 
 /// A leader loses its quorum and closes its connections. It misses a write, and returns. Returns its index too.
