@@ -94,6 +94,11 @@ final class Client {
         write(0, Run.now());
     }
 
+    /** Sends a request, which makes the leader apply the timeout of the current connection. */
+    void touch() {
+        zk.exists("/", false, (rc, path, context, stat) -> { }, null);
+    }
+
     synchronized void move() {
         if (isConnected && !isMoving) {
             isMoving = true;

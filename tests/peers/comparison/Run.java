@@ -89,6 +89,8 @@ final class Run {
 
     /** Comes just before the fault. */
     void begin() {
+        // Apache sometimes keeps the first timeout of such a session until its next request, and expires it.
+        with(Client.Role.RAISED).forEach(Client::touch);
         began = probedAt = now();
         probe = TIMER.scheduleWithFixedDelay(() -> {
             stall = Math.max(stall, now() - probedAt - PROBE_MS / 1e3);
