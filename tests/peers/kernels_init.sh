@@ -1,6 +1,6 @@
 #!/busybox sh
 # The first process of a guest of kernels.sh: runs the tests in the host's root directory, and powers off.
-# shellcheck shell=dash disable=SC1091,SC2154,SC2086 # kernels.sh writes /settings, whose filters are words.
+# shellcheck shell=dash disable=SC1091,SC2154,SC2086,SC2016 # kernels.sh writes /settings, whose filters are words.
 
 . /settings
 /busybox mkdir /host
@@ -14,6 +14,6 @@ for module in /modules/*; do /busybox insmod "$module"; done
 /busybox ip link set lo up
 echo "Linux $(/busybox uname -r)"
 export TMPDIR=/run
-# The end of this process is a panic, after which QEMU exits.
-exec /busybox switch_root /host /bin/sh -c '"$@" && echo "the tests have passed"; sleep 1' sh \
-    "$tests" --ignored --test-threads 1 --show-output $filters
+run='"$@" && echo "the tests have passed"; echo o >/proc/sysrq-trigger; sleep 60'
+exec /busybox switch_root /host /bin/sh -c "$run" sh \
+    "$tests" --ignored --test-threads 1 --color never --nocapture $filters
