@@ -13,7 +13,6 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::log::format::BLOCK_BYTES;
-use ringkeeper_core::node::upkeep::SNAPSHOTS_COVERED;
 use ringkeeper_storage::{segments, snapshot};
 use ringkeeper_testkit::Random;
 
@@ -65,11 +64,8 @@ impl Health {
 
     /// Whether a start may find the history damaged. Damaged snapshots alone are harmless, because an intact one
     /// remains, with the log after it.
-    pub fn may_be_lost(&self, dir: &Path) -> bool {
-        // Also those that no longer look complete: when they did, the server removed the log before the third newest.
-        let snapshots = snapshot::list_by_name(dir).unwrap_or_default();
-        let mut kept = snapshots.iter().take(SNAPSHOTS_COVERED);
-        let is_covered = kept.any(|snapshot| !self.snapshots.contains(&snapshot.path));
+    pub fn may_be_lost(&self, with_log: &[snapshot::SnapshotFile]) -> bool {
+        let is_covered = with_log.iter().any(|snapshot| !self.snapshots.contains(&snapshot.path));
         self.elsewhere || !self.snapshots.is_empty() && !is_covered
     }
 

@@ -37,6 +37,8 @@ pub struct Disk {
     pub drive: Rc<Drive>,
     /// Until when there was no space.
     full_until_us: u64,
+    /// A full disk has made the server release the log of snapshots before this one.
+    pub log_kept_from: Zxid,
     /// An epoch file that was damaged since the last start, with its previous content.
     epochs_before: Option<(PathBuf, Vec<u8>)>,
 }
@@ -59,7 +61,14 @@ impl Disk {
     pub fn new(dir: PathBuf, index: usize, options: &Options) -> Disk {
         fs::create_dir_all(&dir).expect("the scratch directory can be written to");
         let drive = Rc::new(Drive::new(&dir, index, options));
-        Disk { dir, history: options.history_limits(), drive, full_until_us: 0, epochs_before: None }
+        Disk {
+            dir,
+            history: options.history_limits(),
+            drive,
+            full_until_us: 0,
+            log_kept_from: Zxid::ZERO,
+            epochs_before: None,
+        }
     }
 
     /// See `Drive::at_files`.
@@ -161,6 +170,23 @@ impl Disk {
         (device.is_full, device.copies) = (is_full, copies);
     }
 
+    pub fn has_been_full(&self) -> bool {
+        self.is_full() || self.full_until_us > 0
+    }
+
+    /// Of these snapshots, newest first, those from which a start must be able to continue.
+    fn with_log(&self, mut snapshots: Vec<snapshot::SnapshotFile>) -> Vec<snapshot::SnapshotFile> {
+        let with_log = snapshots.iter().take_while(|file| file.zxid >= self.log_kept_from).count();
+        snapshots.truncate(with_log.clamp(1, SNAPSHOTS_COVERED));
+        snapshots
+    }
+
+    /// Whether a start may find the history corrupt.
+    pub fn may_be_lost(&self) -> bool {
+        // Also those that no longer look complete: when they did, the server removed the log before them.
+        self.health().may_be_lost(&self.with_log(snapshot::list_by_name(&self.dir).unwrap_or_default()))
+    }
+
     /// Whether there is no space, or was none so recently that the server still tells of it.
     pub fn is_or_was_full(&self, now_us: u64) -> bool {
         self.is_full() || self.full_until_us > 0 && now_us < self.full_until_us + 1_000_000
@@ -211,7 +237,7 @@ impl Disk {
             return None;
         }
         let kept = snapshot::list(&self.dir).expect("the scratch directory can be read");
-        kept.iter().take(SNAPSHOTS_COVERED).find_map(|file| {
+        self.with_log(kept).iter().find_map(|file| {
             let why = |error: StorageError| format!("from {} on the log cannot be read: {error}", file.zxid);
             let mut replay = match snapshot::load(file) {
                 Ok(loaded) => Replay::on(loaded.data_tree),
@@ -278,9 +304,7 @@ impl Disk {
             return Ok(None);
         }
         let (sequence, begin) = links[1 + chance.below(links.len() - 1)];
-        let mut snapshots = snapshot::list(&self.dir)?;
-        // The log after older ones may be gone.
-        snapshots.truncate(SNAPSHOTS_COVERED);
+        let snapshots = self.with_log(snapshot::list(&self.dir)?);
         if !snapshots.iter().any(|snapshot| snapshot.zxid <= begin) {
             return Ok(None);
         }

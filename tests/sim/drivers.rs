@@ -86,6 +86,7 @@ enum Told {
     Durable(Zxid, Option<(u64, u64)>),
     Spare,
     Snapshot(Zxid),
+    OlderLogReleased(Zxid),
     DiskStep(DiskStep),
     Elected(ServerState, ServerId),
     Deed(ObservedAction),
@@ -146,6 +147,7 @@ impl DriverEvents {
             }
             DriverEvent::Spare => Told::Spare,
             DriverEvent::Snapshot(zxid) => Told::Snapshot(zxid),
+            DriverEvent::OlderLogReleased(zxid) => Told::OlderLogReleased(zxid),
             DriverEvent::DiskStep(ordering, step) => Told::DiskStep(match step {
                 Step::SaveEpochs(epochs) | Step::SaveEpochsLater(epochs, _) => DiskStep::SavesEpochs(*epochs),
                 Step::ReadBack(until) => DiskStep::ReadsBack(*until),
@@ -302,6 +304,15 @@ impl World {
                         self.checker.violated("SafeSnapshots", what);
                     }
                     note!(self, "{} writes a snapshot at {zxid}", server + 1);
+                }
+                Told::OlderLogReleased(zxid) => {
+                    let disk = &mut self.servers[server].disk;
+                    disk.log_kept_from = disk.log_kept_from.max(zxid);
+                    if !disk.has_been_full() {
+                        let what = format!("server {} releases its log before {zxid}, but has space", server + 1);
+                        self.checker.violated("Recovery", what);
+                    }
+                    note!(self, "{} keeps its log only from {zxid} on", server + 1);
                 }
                 Told::DiskStep(DiskStep::Ends(is_next_epoch, read)) => {
                     if is_next_epoch {

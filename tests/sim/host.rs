@@ -188,7 +188,7 @@ impl World {
         }
         self.servers[server].incarnation += 1;
         let disk = &mut self.servers[server].disk;
-        let may_be_lost = disk.health().may_be_lost(&disk.dir);
+        let may_be_lost = disk.may_be_lost();
         let mut found = match disk.recover() {
             Ok(found) => found,
             Err(why) if disk.is_full() => {

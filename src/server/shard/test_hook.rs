@@ -34,6 +34,8 @@ pub enum DriverEvent<'a> {
     Spare,
     /// A snapshot of this state will be written.
     Snapshot(Zxid),
+    /// Space is low, so snapshots before this one lose their log.
+    OlderLogReleased(Zxid),
     /// A step of the disk work begins.
     DiskStep(&'a RefCell<OrderingState>, &'a Step),
 }

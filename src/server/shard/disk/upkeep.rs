@@ -529,6 +529,9 @@ impl Upkeep {
         let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
         self.note_filled().await;
         let oldest_with_log = self.rules.borrow_mut().release(&self.ordering_shard.ordering().borrow().log, &kept);
+        if let Some(zxid) = oldest_with_log {
+            self.ordering_shard.test_hook.tell(DriverEvent::OlderLogReleased(zxid));
+        }
         if let Some(zxid) = oldest_with_log.filter(|_| !self.has_warned_of_space.replace(true)) {
             tracing::warn!(
                 "Space is low in {}, so the log is kept only from the snapshot at {zxid} on. Until there is more space, \
