@@ -95,6 +95,17 @@ fn the_drivers_ask_the_runtime_for_time_and_random_numbers() {
     assert_none(&found, "drivers do not ask `runtime`");
 }
 
+/// The first use of AWS-LC's generator collects jitter entropy, which takes more CPU time than the rest of a start.
+#[test]
+fn only_tls_takes_random_numbers_from_aws_lc() {
+    let mut found = Vec::new();
+    for source in &sources("src/server") {
+        let lines = source.code().filter(|(_, line)| line.contains("secure_random"));
+        found.extend(lines.map(|(number, _)| format!("{}:{number}", source.path)));
+    }
+    assert_none(&found, "use `runtime::random`");
+}
+
 #[test]
 fn unsafe_stands_where_it_is_allowed_and_says_why() {
     const ALLOWED: [&str; 15] = [
