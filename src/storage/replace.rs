@@ -141,8 +141,8 @@ pub fn doubt_no_more(snapshot_dir: &Path) -> Result<(), StorageError> {
     sync_dir(snapshot_dir)
 }
 
-/// Keeps all snapshots and logs [for a while](before_truncation), before a TRUNC replaces them. A failure is only logged,
-/// because a TRUNC usually discards nothing of value.
+/// Keeps all snapshots and logs [for a while](before_truncation), before a TRUNC replaces them. A failure is only
+/// logged, because a TRUNC usually discards nothing of value.
 pub fn keep_before_truncation(dirs: &DataDirs) {
     if let Err(error) = history_files(dirs).and_then(|files| before_truncation::keep(dirs, files)) {
         tracing::warn!("The files before the truncation are not kept: {error}");

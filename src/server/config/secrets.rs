@@ -30,7 +30,7 @@ pub(super) fn shown<'a>(name: &str, value: &'a str) -> &'a str {
             Kind::Secret => false,
             _ if is_used => true,
             Kind::Text => is_harmless(value),
-            kind => kind.check(name, value).is_ok() || is_number_with_unit(value),
+            kind => kind.check(name, value).is_ok() || is_number_with_unit(value) || is_harmless(value),
         }
     });
     let has_part = |parts: &[&str]| parts.iter().any(|part| name.to_ascii_lowercase().contains(part));
@@ -81,8 +81,9 @@ fn put_comments(shown_text: &mut String, text: &[u8]) {
         let start = line.iter().position(|byte| !b"#! \t".contains(byte)).unwrap_or(line.len());
         let (marks, comment) = (String::from_utf8_lossy(&line[..start]), String::from_utf8_lossy(&line[start..]));
         let setting = properties::lines(&line[start..]).ok().and_then(|lines| lines.into_iter().next());
-        let replacement = match setting.filter(|setting| comment.contains('=') && keys::find(&setting.key).is_some()) {
-            Some(setting) => hidden(&setting),
+        let is_known = |name: &str| keys::find(name).is_some() || keys::nearest(name).is_some();
+        let replacement = match setting.as_ref().filter(|setting| comment.contains('=') && is_known(&setting.key)) {
+            Some(setting) => hidden(setting),
             None if comment.trim().is_empty() => None,
             None => (is_announced || comment.contains('=') || mentions_secret(&comment)).then(|| format!("{HIDDEN}\n")),
         };

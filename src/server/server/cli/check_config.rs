@@ -17,7 +17,7 @@ use crate::runtime::ring_check;
 pub(super) struct Arguments {
     #[command(flatten)]
     pub(super) file: File,
-    /// Exit with 2 if a line is ignored or misread, a running Apache has more Java options, or a member would run standalone
+    /// Exit with 2 if a line is ignored or misread, a running Apache has more Java options, or the data is a member's
     #[arg(long)]
     strict: bool,
     /// At a terminal, also print the keys that have their defaults
