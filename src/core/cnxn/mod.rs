@@ -228,7 +228,7 @@ impl Cnxns {
 
     /// Whether new clients may connect, even if they have to wait for a leader.
     pub fn welcomes(&self) -> bool {
-        self.role.is_some()
+        self.role.is_some() && !(self.needs_leases() && self.leases.is_cut_off)
     }
 
     /// The version of the tree that answers reads.

@@ -238,10 +238,10 @@ impl Cnxns {
     }
 
     fn shake_hands(&mut self, id: CnxnId, frame: &[u8]) {
-        let is_fenced = self.needs_leases();
-        if self.role.is_none() || is_fenced && self.leases.is_cut_off {
+        if !self.welcomes() {
             return self.close_unserved(id);
         }
+        let is_fenced = self.needs_leases();
         // Apache's leader answers with the beginning of its epoch until it has committed a transaction.
         let (newest, read_only) = (self.tree.zxid().max(self.epoch.zxid()), self.read_only);
         let (min, max) = (self.settings.timeout_min_ms, self.settings.timeout_max_ms);
