@@ -13,7 +13,7 @@
 use super::Cnxns;
 use super::close_reason::CloseReason;
 use super::pings::STALLED_MS;
-use super::state::{Cnxn, Phase, Reconnect};
+use super::state::{Cnxn, Pending, Phase, Reconnect};
 use crate::proto::client::{ConnectRequest, ConnectResponse};
 use crate::proto::frame::{self, Next};
 use crate::session;
@@ -77,7 +77,8 @@ impl Cnxns {
     /// time: they expire a session by opening it a second time and closing it.
     pub(super) fn moved(&mut self, id: CnxnId) {
         let Some(cnxn) = self.get_mut(id) else { return };
-        if cnxn.session().is_some() && cnxn.reconnect == Reconnect::None && cnxn.pending.is_empty() {
+        let awaits_write = cnxn.pending.iter().any(|pending| matches!(pending, Pending::Write { .. }));
+        if cnxn.session().is_some() && cnxn.reconnect == Reconnect::None && !awaits_write {
             cnxn.lease.is_last = true;
         } else {
             self.close(id, CloseReason::SessionMoved);
