@@ -69,7 +69,7 @@ pub fn parse_range(
     Ok((start, end))
 }
 
-/// Parses the end of a range. If the range has a `start`, in ms since 1970, a time of day is the first one from then on.
+/// Parses the end of a range. With a `start`, in ms since 1970, a time of day is the first one from then on.
 pub fn parse_end(text: &str, now: &Zoned, start: Option<i64>) -> Result<Moment, TimeError> {
     let text = text.trim();
     let has_only = |others: &str| text.chars().all(|c| c.is_ascii_digit() || others.contains(c));

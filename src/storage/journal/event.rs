@@ -85,7 +85,7 @@ pub enum Kind {
     Deleted,
     /// Only znodes below a znode.
     DeletedBelow,
-    /// Events beyond the rate limit: as a routine event those that are lost, and as an incident those that are no incidents.
+    /// Events beyond the rate limit. A routine one counts lost events. An incident counts incidents that were demoted.
     Dropped,
     /// Of a later release.
     #[default]

@@ -24,7 +24,8 @@ pub(super) const LIMIT_MAX: u16 = 10_000;
 const CLOCK_SKEW_MS_MAX: i64 = 2000;
 
 /// Shows what has happened, from the journals of all members, in local time. A TIME is 03:12, "2026-11-21 03:12",
-/// 2026-11-21T02:12:00Z, a Unix time, or a span such as 10m or "1 hour ago". Fails if the journal of a member is missing.
+/// 2026-11-21T02:12:00Z, a Unix time, or a span such as 10m or "1 hour ago". Fails if the journal of a member is
+/// missing.
 #[derive(Parser, Clone, Debug)]
 #[command(name = NAME, disable_help_flag = true)]
 struct Options {

@@ -45,7 +45,7 @@ impl Console {
     }
 
     /// Parameters: `session`, `path`, `member`, `incidents=true`, `limit`, and the [times](time) `since` and `until`.
-    /// Local times are in `zone`, such as Europe/Berlin, or else `offset` minutes east of UTC, or else the server's zone.
+    /// Local times are in `zone`, such as Europe/Berlin, or `offset` minutes east of UTC, or the server's zone.
     pub(super) fn told_events(&self, viewer: &Viewer, asked: &Request) -> ApiResult {
         self.events(viewer, &self.tree()?, asked)
     }
