@@ -72,7 +72,7 @@ fn use_the_verbs() {
         let (code, said) = run(&other, "start");
         assert!(code == Some(1) && said.contains("FAILED TO START") && said.contains("cannot listen on"), "{said}");
     }
-    for line in ["tickTime=2s", "ringkeeper.cores=100000", "dataLogDir=/dev/null"] {
+    for line in ["tickTime=2s", "ringkeeper.cores=1000", "dataLogDir=/dev/null"] {
         server.configure(line);
         check("restart", 1, &["NOT RESTARTED"]);
         assert_eq!(background.pid(), Some(first), "{line}");

@@ -167,7 +167,8 @@ fn zkenv_sets_apaches_variables_and_may_be_replaced() {
         let mut command = Command::new(shell);
         command.args(["-c", init, "./init", "--config", "site", "start"]).env_clear().current_dir(root);
         let said = String::from_utf8(command.output().unwrap().stdout).unwrap();
-        assert_eq!(said.replace(root, "@"), "@ site/zoo.cfg @/../logs run/zk.pid start\n", "{shell}");
+        let bin = fs::canonicalize(root).unwrap();
+        assert_eq!(said, format!("{0} site/zoo.cfg {0}/../logs run/zk.pid start\n", bin.display()), "{shell}");
     }
 
     scripts.dir.write("own.cfg", &format!("dataDir={root}/data\n"));
