@@ -34,7 +34,7 @@ pub struct Dimension {
     pub name: &'static str,
     /// N of the short form.
     pub size: usize,
-    /// The largest size that the server accepts with default settings.
+    /// Limits 10 N of the long form, if the server accepts no more, or if building more would take minutes.
     pub size_max: usize,
     build: fn(&mut Fixture),
     /// Operations on all that the dimension has built. They run once, in this order, after the common ones.
@@ -56,7 +56,7 @@ const DAY_MS: i64 = 86_400_000;
 pub const DIMENSIONS: &[Dimension] = &[
     dimension("children", 500, children, &[op::SNAPSHOT, op::CATCH_UP]),
     dimension("deleted children", 1000, deleted_children, &[]),
-    dimension("depth", 100, depth, &[op::SNAPSHOT, op::CATCH_UP]),
+    Dimension { size_max: 2000, ..dimension("depth", 100, depth, &[op::SNAPSHOT, op::CATCH_UP]) },
     dimension("name length", 300, name_length, &[op::SNAPSHOT, op::CATCH_UP]),
     dimension("value length", 3000, |it| it.value = vec![7; it.size], &[op::SNAPSHOT, op::CATCH_UP]),
     dimension("parts of a multi", 100, |_| (), &[op::LONG_MULTI, op::FAILED_MULTI, op::LONG_MULTI_READ]),

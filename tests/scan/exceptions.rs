@@ -25,6 +25,8 @@ const EXCEPTIONS: &[Exception] = &[
             "setData",
             "multi",
             "delete",
+            "closeSession",
+            "expiry",
         ],
         limit: Limit::Growth,
         reason: "a check reads the entries until one matches, as in Apache",
@@ -36,10 +38,40 @@ const EXCEPTIONS: &[Exception] = &[
         reason: "a new version of a znode has a copy of its data",
     },
     Exception {
-        dimensions: &["TTL znodes"],
+        dimensions: &["TTL znodes", "containers", "quotas", "connections"],
         operations: &["catch-up"],
         limit: Limit::Turn,
         reason: "the indexes are built at the end, while the server has no clients",
+    },
+    Exception {
+        dimensions: &["name length"],
+        operations: &["tick"],
+        limit: Limit::Growth,
+        reason: "the metrics look up the name of each top-level znode that they count",
+    },
+    Exception {
+        dimensions: &["parts of a multi", "ephemerals"],
+        operations: &["long multi", "failed multi", "end of the session"],
+        limit: Limit::Turn,
+        reason: "a transaction is applied at once, as in Apache",
+    },
+    Exception {
+        dimensions: &["ACL entries"],
+        operations: &["create", "setACL"],
+        limit: Limit::Turn,
+        reason: "a request's ACL is validated at once, as in Apache",
+    },
+    Exception {
+        dimensions: &["distinct ACLs"],
+        operations: &["snapshot"],
+        limit: Limit::Turn,
+        reason: "the table of ACLs is made at once: 5 ms for about 20,000",
+    },
+    Exception {
+        dimensions: &["connections"],
+        operations: &["tick"],
+        limit: Limit::Turn,
+        reason: "a tick visits each connection of its shard: 5 ms for about 40,000",
     },
 ];
 

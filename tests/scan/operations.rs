@@ -91,8 +91,7 @@ pub fn create_container(path: &str) -> Request {
 /// Sets data watches as Java's client does after a reconnect, in requests of at most 128 KiB.
 pub fn restore_watches(server: &mut Server, clients: &[CnxnId], paths: &[String]) {
     let (seen, paths) = (server.cnxns.tree().zxid(), paths.iter().map(String::as_str).collect::<Vec<_>>());
-    let requests: Vec<Request> = paths.chunks(4096).map(|some| set_watches(seen.0, some, &[], &[])).collect();
-    server.call_all(clients, &requests);
+    paths.chunks(4096).for_each(|some| server.call_all(clients, &[set_watches(seen.0, some, &[], &[])]));
 }
 
 fn restore_recursive_watches(seen: Zxid, paths: &[String]) -> Request {
