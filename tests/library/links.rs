@@ -27,6 +27,8 @@ fn every_link_leads_somewhere() {
     let mut wrong = Vec::new();
     for page in pages() {
         let text = fs::read_to_string(&page).expect("it can be read");
+        // Code blocks have no links.
+        let text = text.lines().filter(|line| !line.starts_with("    ")).collect::<Vec<_>>().join("\n");
         let links = text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link);
         for link in links.filter(|link| !link.contains("://") && !link.contains(' ')) {
             let (path, anchor) = link.split_once('#').unwrap_or((link, ""));

@@ -42,12 +42,12 @@ compare() {
 for log in "$repo/tests/golden/apache-$version"/log.*; do
     compare "$log"
 done
-# A conversion to ringkeeper's format and back must keep the bytes of each record.
+# A conversion to ringkeeper's format and back must keep the bytes of each record. An empty record ends the log.
 "$tool" convert --to native --output "$directory/native" "$repo/tests/golden/apache-$version" >/dev/null
 "$tool" convert --to apache --output "$directory/back" "$directory/native" >/dev/null
 compare "$directory"/back/log.1
-cat "$repo/tests/golden/apache-$version"/log.1 <(tail -c +17 "$repo/tests/golden/apache-$version"/log.3c) |
-    cmp - "$directory/back/log.1"
+cat "$repo/tests/golden/apache-$version"/log.1 <(tail -c +17 "$repo/tests/golden/apache-$version"/log.3c) \
+    <(head -c 12 /dev/zero) | cmp - "$directory/back/log.1"
 if [ $# -gt 1 ]; then
     "$tool" verify "$2" | tail -n 1
     "$tool" convert --to apache --output "$directory/converted" "$2" >/dev/null

@@ -49,8 +49,8 @@ pub fn text(name: &[u8]) -> Option<String> {
     Some(texts.join(","))
 }
 
-/// Whether two names in DER are equal as for Java (`X500Name.equals`). In a UTF8String or a PrintableString, neither the
-/// type counts, nor case, nor repeated blanks. Each tool chooses between these types differently.
+/// Whether two names in DER are equal as for Java (`X500Name.equals`). In a UTF8String or a PrintableString, neither
+/// the type counts, nor case, nor repeated blanks. Each tool chooses between these types differently.
 pub fn is_same(one: &[u8], other: &[u8]) -> bool {
     one == other || parts(one).is_some_and(|one| parts(other) == Some(one))
 }

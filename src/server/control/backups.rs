@@ -19,7 +19,8 @@ type Reply<T> = mpsc::Sender<Result<T, String>>;
 pub enum BackupRequest {
     /// Write the state to a snapshot.
     Snapshot(Reply<SnapshotFile>),
-    /// Replace the state by this tree, whose last transaction has this zxid. The reply is the zxid of the restored state.
+    /// Replace the state by this tree, whose last transaction has this zxid. The reply is the zxid of the restored
+    /// state.
     Restore(Box<DataTree>, Zxid, Reply<Zxid>),
 }
 

@@ -126,7 +126,8 @@ impl fmt::Display for RunError {
 
 /// Exit code if the AdminServer of a standalone server cannot start, as with Apache.
 const ADMIN_EXIT_CODE: u8 = 4;
-/// Exit code for corrupt or missing data, as for an unusable data directory. The systemd unit does not restart after it.
+/// Exit code for corrupt or missing data, as for an unusable data directory. The systemd unit does not restart after
+/// it.
 const UNUSABLE_DATA_EXIT_CODE: u8 = 3;
 /// Memory for flushes that is registered with the rings of the ordering shard; larger flushes use other memory. It
 /// counts three times against the limit on locked memory, which is 8 MiB on most systems.

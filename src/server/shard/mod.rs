@@ -6,9 +6,9 @@
 //! ```
 //!
 //! Requests and commits travel between shards as messages over bounded channels ([`mesh`]). If two roles share a core,
-//! the messages are function calls. Behind locks, shards share the history for persistent watches, `telemetry`, `gossip`
-//! and the mailboxes of `control`. After start-up, shards never block: files are flushed through io_uring, and blocking
-//! work, such as preallocating segments and writing snapshots, runs on helper threads.
+//! the messages are function calls. Behind locks, shards share the history for persistent watches, `telemetry`,
+//! `gossip` and the mailboxes of `control`. After start-up, shards never block: files are flushed through io_uring, and
+//! blocking work, such as preallocating segments and writing snapshots, runs on helper threads.
 
 pub mod assembly;
 pub mod client;

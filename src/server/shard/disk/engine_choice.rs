@@ -26,8 +26,9 @@ enum DirectWrites {
 /// File systems by the `f_type` of `statfs`. A new `Durable` entry needs its reason from the kernel's source, and a
 /// test in `tests/faults/file_systems.rs`.
 const FILE_SYSTEMS: [(u32, &str, DirectWrites); 8] = [
-    // `ext4_set_iomap` marks new and unwritten extents, and sets `IOMAP_F_DIRTY` while the inode has uncommitted changes.
-    // ext4 shares no blocks. With `data=journal`, it writes through the page cache. ext2 and ext3 have the same number.
+    // `ext4_set_iomap` marks new and unwritten extents, and sets `IOMAP_F_DIRTY` while the inode has uncommitted
+    // changes. ext4 shares no blocks. With `data=journal`, it writes through the page cache. ext2 and ext3 have the
+    // same number.
     (0xef53, "ext4", DirectWrites::Durable),
     // `xfs_bmbt_to_iomap` marks unwritten extents, and sets `IOMAP_F_DIRTY` while the inode is pinned in the log.
     // `xfs_direct_write_iomap_begin` sets `IOMAP_F_SHARED` for copy-on-write after a reflink.

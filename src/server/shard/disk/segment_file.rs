@@ -92,8 +92,8 @@ impl SegmentFile {
         match engine {
             FlushEngine::Direct => {
                 let mut options = OpenOptions::new();
-                // Write-only, so that glommio's probe for polled I/O fails. Linux 6.1 accepts the probe on every device,
-                // and the shard would then busy-poll during each flush.
+                // Write-only, so that glommio's probe for polled I/O fails. Linux 6.1 accepts the probe on every
+                // device, and the shard would then busy-poll during each flush.
                 options.write(true);
                 if force_sync {
                     options.custom_flags(libc::O_DSYNC);

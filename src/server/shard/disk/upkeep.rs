@@ -38,8 +38,8 @@ const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// loses the transactions in those.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After a snapshot has failed on a full disk, the next attempt comes early if the free space has doubled, and has grown
-/// by this much.
+/// After a snapshot has failed on a full disk, the next attempt comes early if the free space has doubled, and has
+/// grown by this much.
 const FREED_BYTES_MIN: u64 = 1 << 20;
 
 /// Pause after removing a segment, for each MiB of the usual size. Freeing the blocks of a file needs a flush of the
