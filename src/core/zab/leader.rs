@@ -786,6 +786,15 @@ impl Leader {
         agreed.map_or(now, |(deadline, _)| deadline.min(now.after_ms(self.settings.sync_ms())))
     }
 
+    /// Whether a quorum was heard within the last tick, or within a second if that is longer.
+    pub fn hears_quorum(&self, now: Instant) -> bool {
+        let (tick_ms, fresh) = (self.settings.tick_ms.max(1000), now.after_ms(self.settings.sync_ms()));
+        let is_heard =
+            |it: &&Learner| !it.observer && it.stage == Stage::Serving && it.deadline.after_ms(tick_ms) >= fresh;
+        let heard = self.learners.values().filter(is_heard).map(|learner| learner.sid);
+        self.view.current().contains_quorum(&heard.chain([self.settings.id]).collect())
+    }
+
     /// Number of `sync` requests that wait for a commit or for a quorum.
     pub fn pending_syncs(&self) -> usize {
         let answers = self.learners.values().flat_map(|learner| &learner.answers);

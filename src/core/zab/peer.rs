@@ -925,6 +925,8 @@ impl Peer {
                     && leading.full.is_none()
                     && leading.plan.is_none()
                     && !leading.leader.has_resigned()
+                    // Otherwise touches cannot arrive, and this server would commit the expiries if it led again.
+                    && leading.leader.hears_quorum(now)
                     && self.leaving.is_none()
                 {
                     for (session, timeout_ms) in pipeline.tick(now, wall, None) {

@@ -83,3 +83,18 @@ fn a_silent_session_ends_on_all_servers() {
         assert_eq!(sessions, [alive], "server {id}, without {quiet}");
     }
 }
+
+#[test]
+fn a_leader_that_hears_no_quorum_expires_no_session() {
+    let mut c = Cluster::three();
+    c.run(2);
+    c.event(1, Event::Request(OrderingRequest::OpenSession { cnxn: CNXN, timeout_ms: 4_000, session: None }));
+    c.deliver_all();
+    let sessions = |c: &Cluster| c.servers[&3].peer().state().unwrap().0.sessions().len();
+    c.cut.extend([(1, 3), (2, 3)]);
+    c.run(16);
+    assert_eq!(sessions(&c), 1);
+    c.cut.clear();
+    c.run(16);
+    assert_eq!((c.leader(), sessions(&c)), (3, 0), "it expires once touches could have arrived");
+}
