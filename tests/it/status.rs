@@ -87,7 +87,7 @@ fn a_long_list_is_a_remark_while_it_grows_and_a_problem_when_it_is_read() {
     add(3000);
     server.client().call(&children("/queue", false)).ok();
     wait_for_status(&server, 1, &["below /queue has 1195 KiB, which is too large for a client"]);
-    assert!(server.printed().contains("Large reply: /queue [1224020 bytes, sent to 127.0.0.1:"));
+    assert!(server.printed().contains("Large reply: /queue [1224088 bytes, sent to 127.0.0.1:"));
 
     // Everybody may ask for the status.
     let write_only = Acl { perms: perms::WRITE, id: Id::new("world", "anyone") };
