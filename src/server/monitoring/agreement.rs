@@ -2,46 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use ringkeeper_core::tree::ExtendedTypes;
 use ringkeeper_core::types::ServerId;
-use ringkeeper_core::zab::quorum::QuorumVerifier;
 
 use super::finding::{Concern, Finding, span};
 use super::members::MemberStatus;
-use crate::config::Config;
+use super::shared_settings::{SESSION_TIMEOUTS, TICK_TIME};
 
 /// A clock that differs by more from those of the other members is a problem.
 const SKEW_MAX_MS: u64 = 2000;
-const TICK_TIME: &str = "tickTime";
-/// Their defaults follow from `tickTime`.
-const SESSION_TIMEOUTS: [&str; 2] = ["minSessionTimeout", "maxSessionTimeout"];
 
 type Statuses<'a> = [(ServerId, &'a MemberStatus)];
-
-/// The values of the settings with which a write, a session or a link would otherwise depend on the member that has it.
-/// Everybody can read them, so none is a secret.
-pub(super) fn settings(config: &Config, membership: Option<&QuorumVerifier>) -> BTreeMap<String, String> {
-    let Some((ensemble, membership)) = config.ensemble.as_ref().zip(membership) else { return BTreeMap::new() };
-    let voters: Vec<String> = membership.members().filter(|it| it.votes()).map(|it| it.id.to_string()).collect();
-    let has_ttl = config.extended_types != ExtendedTypes::Off;
-    let settings = [
-        (TICK_TIME, config.tick_time.as_millis().to_string()),
-        ("initLimit", ensemble.init_limit.to_string()),
-        ("syncLimit", ensemble.sync_limit.to_string()),
-        (SESSION_TIMEOUTS[0], config.min_session_timeout.as_millis().to_string()),
-        (SESSION_TIMEOUTS[1], config.max_session_timeout.as_millis().to_string()),
-        ("jute.maxbuffer", config.max_buffer_bytes.to_string()),
-        ("skipACL", if config.skip_acl { "yes" } else { "no" }.to_owned()),
-        ("enforceQuota", config.enforce_quota.to_string()),
-        ("extendedTypesEnabled", has_ttl.to_string()),
-        ("emulate353TTLNodes", (has_ttl && config.extended_types != ExtendedTypes::On).to_string()),
-        ("digest.enabled", config.digest_enabled.to_string()),
-        ("reconfigEnabled", config.reconfig_enabled.to_string()),
-    ];
-    // With reconfiguration, the protocol keeps the lists equal.
-    let voters = (!config.reconfig_enabled).then(|| ("The list of voters", format!("[{}]", voters.join(", "))));
-    settings.into_iter().chain(voters).map(|(key, value)| (key.to_owned(), value)).collect()
-}
 
 /// A problem for each setting that differs. Members that do not send a setting are left out.
 pub(super) fn unequal_settings(statuses: &Statuses<'_>) -> Vec<Finding> {

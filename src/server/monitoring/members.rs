@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::finding::{self, Concern, Finding};
 use super::large_replies::ReplyCheck;
-use super::{Monitor, Sample, agreement};
+use super::{Monitor, Sample, shared_settings};
 use crate::control::QueryError;
 use crate::telemetry::journal::wall_ms;
 use crate::telemetry::{LearnerLink, VERSION, locked};
@@ -61,7 +61,7 @@ pub struct MemberStatus {
     pub is_quorum_certificate_expired: bool,
     pub problems: Vec<Finding>,
     pub remarks: Vec<Finding>,
-    /// See [`agreement::settings`].
+    /// See [`shared_settings::values`].
     pub settings: BTreeMap<String, String>,
     /// See [`Gossip::clocks_ahead_ms`](crate::gossip::Gossip::clocks_ahead_ms).
     pub clocks_ahead_ms: BTreeMap<i64, i64>,
@@ -248,7 +248,7 @@ impl Monitor {
             certificate_seconds_left: self.first_certificate().map(|(seconds_left, _)| seconds_left),
             problems,
             remarks,
-            settings: agreement::settings(&self.config, membership.as_deref()),
+            settings: shared_settings::values(&self.config, membership.as_deref()),
             clocks_ahead_ms: self.gossip.clocks_ahead_ms().into_iter().map(|(id, ms)| (id.0, ms)).collect(),
             disks,
             led: self.led(sample),

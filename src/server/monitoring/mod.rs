@@ -39,6 +39,7 @@ pub mod mntr;
 mod problems;
 pub mod prometheus;
 mod quotas;
+mod shared_settings;
 pub(crate) mod words;
 
 /// See the module.
