@@ -46,7 +46,7 @@ function disk({ disks }) {
   if (!disks?.length) return '';
   const shortest = disks.reduce((least, next) => (next.free / next.size < least.free / least.size ? next : least));
   return el('span', { title: disks.map(({ dir, free, size }) => `${dir}: ${bytes(free)} of ${bytes(size)} free`).join('\n') },
-    bytes(shortest.free), el('span', { class: 'extra' }, ' free'));
+    bytes(shortest.free));
 }
 
 /** Without a login, a console opens only on its own machine. */
@@ -62,7 +62,7 @@ function members(told) {
   const role = (member) => (member.role
     ? el('span', { class: `role ${member.in_sync ? '' : 'bad'}` }, member.role)
     : el('span', { class: 'weak' }, member.votes ? 'votes' : 'observes'));
-  const heads = [['Server', ''], ['Role', ''], ['Behind', 'number'], ['Disk', 'number'], ['Acknowledges in', 'number extra'], ['p99', 'number extra'],
+  const heads = [['Server', ''], ['Role', ''], ['Behind', 'number'], ['Disk free', 'number'], ['Acknowledges in', 'number extra'], ['p99', 'number extra'],
     ['Clients', 'number'], ['Watches', 'number'], ['Up for', 'number'], ['For clients', 'extra'], ['Software', 'extra'], ['', '']];
   // A phone shows each row as a card, in which the cells need their headings.
   const labelled = (row) => {
