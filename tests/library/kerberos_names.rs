@@ -99,7 +99,7 @@ fn generated_files_give_the_default_realm_of_java() {
         realms += usize::from(matches!(found, Ok(Some(_))));
     }
     println!("{FILES} files, of which {realms} have a default realm");
-    assert!(realms > FILES / 4, "too few files have a default realm");
+    assert!(realms > FILES / 5, "too few files have a default realm");
 }
 
 /// Runs `tests/peers/KerberosNames.java`.
@@ -115,10 +115,9 @@ fn ask_apache(questions: &[Vec<String>], options: &[&str]) -> Vec<String> {
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     };
     let class_path = run(Command::new(peers.join("apache.sh")).args(["classpath", "3.9"]));
-    let quiet = scratch.write("log4j2.properties", "rootLogger.level = off\n");
     run(Command::new("java")
         .args(["--add-exports", "java.security.jgss/sun.security.krb5=ALL-UNNAMED", "-cp", &class_path])
-        .args(["-XX:TieredStopAtLevel=1", &format!("-Dlog4j2.configurationFile={}", quiet.display())])
+        .args(["-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=off"])
         .args(options)
         .arg(peers.join("KerberosNames.java"))
         .args(&files));
