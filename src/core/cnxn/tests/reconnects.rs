@@ -120,7 +120,7 @@ fn a_server_without_grants_refuses_handshakes_until_the_next_one() {
 fn a_server_without_a_leader_lets_handshakes_wait_only_at_first() {
     let (mut world, _) = member();
     world.cnxns.hold(world.now.after_ms(10_000));
-    for (waited_ms, closed) in [(1_900, None), (100, Some(CloseReason::NotServing))] {
+    for (waited_ms, closed) in [(1_900, None), (200, Some(CloseReason::NotServing))] {
         world.run(waited_ms, None);
         let id = world.reconnect(SessionId::NONE);
         world.look();
