@@ -451,7 +451,9 @@ impl World {
             return;
         }
         let closed = client.pending.iter().any(|pending| pending.op == Op::Close);
-        if self.in_hiccup && client.state == State::Connected && client.session.is_some() && !closed {
+        let waits_at_observer = self.options.voters() <= client.server as u64 && !client.pending.is_empty();
+        let is_exempt = closed || client.session.is_none() || waits_at_observer;
+        if self.in_hiccup && client.state == State::Connected && !is_exempt {
             self.checker.violated("Undisturbed", format!("client {} loses its connection", index + 1));
         }
         client.conn = None;

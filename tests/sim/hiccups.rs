@@ -1,6 +1,9 @@
 //! The property `Undisturbed`: a short disturbance of a healthy ensemble closes no connection, and needs no snapshot. A
 //! blackout of the whole network causes no election either.
 //!
+//! There is no promise for a client that waits for a reply of an observer. If the same server is elected again, the
+//! observer cannot tell that from an epoch rollover, and closes the connection.
+//!
 //! It needs session timeouts of at least 4 s, a history in memory, and no other faults: see `runner.rs`.
 
 use ringkeeper::runtime::simulated::Host;
