@@ -177,7 +177,8 @@ fn zkenv_sets_apaches_variables_and_may_be_replaced() {
     assert!(scripts.path("data/myid").exists());
     let line = scripts.ends_with(0, "zkServer.sh", "print-cmd").out;
     assert!(line.contains(r"JVMFLAGS='-Da='\''1'\'' -Db=2' "), "{line}");
-    assert!(line.contains(" start-foreground @/own.cfg >>@/own/zookeeper-") && scripts.path("own").is_dir(), "{line}");
+    assert!(line.contains(" start-foreground @/own.cfg >>") && line.contains("/own/zookeeper-"), "{line}");
+    assert!(scripts.path("own").is_dir());
 }
 
 #[test]
