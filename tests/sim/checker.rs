@@ -103,6 +103,9 @@ pub struct Checker {
     declined: BTreeSet<(SessionId, i32)>,
     /// The last executed request of each session.
     done: BTreeMap<SessionId, i32>,
+    /// Sessions whose xids have begun again on a connection that has had no reply yet. Its handshake may have ended
+    /// before its fence was committed.
+    before_first_reply: BTreeSet<SessionId>,
     /// The server at which each session used an xid, or `None` for several.
     asked: BTreeMap<RequestId, Option<usize>>,
     /// When a fault was last active.
@@ -273,6 +276,10 @@ impl Checker {
         if matches!(&logged.txn, Txn::Create { path, .. } if **path == *LATE_PATH) {
             self.violated("Fencing", format!("{zxid} is a write of a connection that session {session} had left"));
         }
+        let is_fence = cxid < i32::MIN / 2 && matches!(logged.txn, Txn::Error { .. });
+        if is_fence && self.before_first_reply.contains(&session) {
+            self.done.remove(&session);
+        }
         if cxid <= 0 || matches!(logged.txn, Txn::Error { .. }) {
             return;
         }
@@ -294,10 +301,16 @@ impl Checker {
         }
     }
 
-    /// The next request of this session has the xid 1. All earlier ones are done, or never will be.
+    /// The next request of this session has the xid 1. All earlier ones are done before its fence, or never.
     pub fn begins_xids_again(&mut self, session: SessionId) {
+        self.before_first_reply.insert(session);
         self.done.remove(&session);
         self.declined.retain(|(declined, _)| *declined != session);
+    }
+
+    /// The client of this session has got the reply to a request, so the fence of its connection is committed.
+    pub fn has_replied(&mut self, session: SessionId) {
+        self.before_first_reply.remove(&session);
     }
 
     /// A client sends a request to this server.
