@@ -14,6 +14,9 @@ for module in /modules/*; do /busybox insmod "$module"; done
 /busybox ip link set lo up
 echo "Linux $(/busybox uname -r)"
 export TMPDIR=/run
-run='"$@" && echo "the tests have passed"; echo o >/proc/sysrq-trigger; sleep 60'
+# The first run of strace is slow, and would shorten a measurement.
+run='timeout 60 strace -f -o /dev/null true
+if "$@"; then echo "the tests have passed"; else dmesg | tail -n 20; fi
+sleep 1; echo o >/proc/sysrq-trigger; sleep 60'
 exec /busybox switch_root /host /bin/sh -c "$run" sh \
     "$tests" --ignored --test-threads 1 --color never --nocapture $filters

@@ -25,6 +25,8 @@ impl LoopDevice {
         fs::write(backing_file, "").expect("it can be made");
         let session = fuser::spawn_mount(BackingFile(medium), backing_file, &Config::default());
         let session = session.unwrap_or_else(|error| panic!("cannot mount through FUSE: {error} (as root?)"));
+        // Some kernels give the device the size in the inode, which FUSE sets only when it is asked.
+        assert!(fs::metadata(backing_file).expect("it is mounted").len() > 0);
         let path = run("losetup", &["--find", "--show", text(backing_file)]);
         let device = LoopDevice { path, _backing_file: session };
         device.report(cache).expect("the kernel lets root set the cache mode");
