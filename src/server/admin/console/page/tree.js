@@ -29,7 +29,9 @@ export async function show(root, parameters, signal) {
     if (error instanceof Refused && error.status === 404) return null;
     throw error;
   });
-  const early = parameters.text ? null : children(root, parameters, asked.then((znode) => znode && znode.stat.num_children), signal);
+  // If the request fails, `asked` reports it.
+  const childCount = asked.then((znode) => znode && znode.stat.num_children, () => null);
+  const early = parameters.text ? null : children(root, parameters, childCount, signal);
   early?.catch(() => {});
   const znode = await asked;
   if (!znode) {
