@@ -58,7 +58,7 @@ def mask(text):
                   r"\1 = TIME", text)
     text = re.sub(r"(?m)^ephemeralOwner = 0x[0-9a-f]{2,}$", "ephemeralOwner = SESSION", text)
     text = re.sub(r"zxid: [1-9]\d*", "zxid: ZXID", text)
-    text = re.sub(r"(?m)^(ZooKeeper CLI version: 3\.9\.5-)\S+, built on .*$", r"\1VERSION", text)
+    text = re.sub(r"(?m)^(ZooKeeper CLI version: 3\.9\.)\d+-\S+, built on .*$", r"\1VERSION", text)
     text = re.sub(r"(?m)^    and, beyond Apache's shell:\n(\t.*\n)*", "", text)
     # Each server lists paths in its own order, so they are sorted.
     text = re.sub(r"(?m)^\[(/.*)\]$", lambda found: "[" + ", ".join(sorted(found[1].split(", "))) + "]", text)
