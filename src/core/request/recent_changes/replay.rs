@@ -54,8 +54,9 @@ pub struct Replay {
     watches: Watches,
     keys: Vec<u32>,
     ids: Option<Vec<Id>>,
-    /// They follow the replayed events, unless one of those has triggered the watch in the client.
-    one_shots: BTreeMap<Box<str>, Vec<(WatchKind, EventType)>>,
+    /// They follow the replayed events, unless one of those has triggered the watch in the client. Each has its
+    /// position in the request, because Apache sends them in that order.
+    one_shots: BTreeMap<Box<str>, Vec<(usize, WatchKind, EventType)>>,
     /// The index of the history in which the numbers below count.
     index: SharedIndex,
     /// The numbers of the changes that are left.
@@ -94,8 +95,8 @@ impl Replay {
         replay.keys.sort_unstable();
         replay.keys.dedup();
         paths.iter().for_each(|(path, is_recursive)| replay.watches.watch_persistently(path, 0, *is_recursive));
-        for (watch, event, path) in request.one_shots {
-            replay.one_shots.entry(path.into()).or_default().push((watch, event));
+        for (position, (watch, event, path)) in request.one_shots.into_iter().enumerate() {
+            replay.one_shots.entry(path.into()).or_default().push((position, watch, event));
         }
         replay
     }
@@ -121,9 +122,12 @@ impl Replay {
             };
             *work = work.saturating_sub(done);
         }
-        for (path, events) in std::mem::take(&mut self.one_shots) {
-            events.into_iter().for_each(|(_, event)| put_event(out, Zxid(-1), event, &path));
+        let one_shots = std::mem::take(&mut self.one_shots);
+        let mut events = BTreeMap::new();
+        for (path, due) in &one_shots {
+            events.extend(due.iter().map(|(position, _, event)| (*position, (*event, path))));
         }
+        events.into_values().for_each(|(event, path)| put_event(out, Zxid(-1), event, path));
         let start = frame::begin(out);
         self.reply.encode(out);
         frame::end(out, start);
@@ -168,7 +172,7 @@ impl Replay {
                     return;
                 }
                 put_event(out, change.zxid, event, path);
-                one_shots.get_mut(path).into_iter().for_each(|due| due.retain(|(watch, _)| !watch.ends_with(event)));
+                one_shots.get_mut(path).into_iter().for_each(|due| due.retain(|(_, watch, _)| !watch.ends_with(event)));
             });
         }
         // One gap is enough to report.
