@@ -293,10 +293,11 @@ impl Runner {
     }
 }
 
-/// Leaves out two kinds of events that only one server sends when a client sets its watches again:
+/// Leaves out three kinds of events that only one server sends when a client sets its watches again:
 ///
 /// - Only ringkeeper sends those that persistent watches have missed.
 /// - Only Apache sends those about znodes that the client may not read. The script shows which have their own list.
+/// - Only Apache sends one for a one-shot watch that such a missed event has already triggered in the client.
 fn leave_out_restored(steps: &[Step], left: &mut Vec<Line>, right: &mut Vec<Line>) {
     // The requests that were sent together up to this one.
     let batch = |step: usize| {
@@ -318,9 +319,33 @@ fn leave_out_restored(steps: &[Step], left: &mut Vec<Line>, right: &mut Vec<Line
             found.map(|at| others.swap_remove(at)).is_some() || !path.is_some_and(is_known)
         });
     };
+    let is_replayed = |line: &&Line| line.step < steps.len() && is_missed(line, "") && !left.contains(line);
+    let replayed: Vec<Line> = right.iter().filter(is_replayed).cloned().collect();
+    for lines in [&mut *left, &mut *right] {
+        lines.retain(|line| !replayed.iter().any(|replayed| replaces(replayed, line)));
+    }
     let all = left.clone();
     leave_out(left, right, &is_hidden);
     leave_out(right, &all, &is_missed);
+}
+
+/// Whether `replayed` is a missed event that triggers the one-shot watch for which `setWatches2` would send `restored`.
+fn replaces(replayed: &Line, restored: &Line) -> bool {
+    let [ours, theirs] = [replayed, restored].map(|line| line.text.split(' ').collect::<Vec<_>>());
+    let (["event", kind, path, zxid, ..], ["event", restored_kind, restored_path, "zxid=-1", ..]) =
+        (&ours[..], &theirs[..])
+    else {
+        return false;
+    };
+    let triggers = match *restored_kind {
+        "NodeCreated" => *kind != "NodeChildrenChanged",
+        "NodeDeleted" => *kind != "NodeCreated",
+        _ => kind == restored_kind || *kind == "NodeDeleted",
+    };
+    triggers
+        && *zxid != "zxid=-1"
+        && path == restored_path
+        && (replayed.cnxn, replayed.step) == (restored.cnxn, restored.step)
 }
 
 fn print_difference(steps: &[Step], left: &[Line], right: &[Line]) {
