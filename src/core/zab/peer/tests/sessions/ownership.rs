@@ -127,7 +127,7 @@ fn the_leader_fences_for_a_learner_that_does_not() {
     assert!(is_closed(&c, 1));
 }
 
-/// A released server ignores fences while it serves, and forwards the writes of the old connection.
+/// A server of 0.1.0 ignores fences while it serves, and forwards the writes of the old connection.
 #[test]
 fn a_new_leader_knows_where_a_session_has_moved() {
     let mut c = Cluster::new(&THREE.replace("version", "server.4=h:7:8:observer\nversion"));
