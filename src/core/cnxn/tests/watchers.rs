@@ -50,9 +50,9 @@ fn a_change_that_two_watches_have_missed_gives_one_event() {
     let expected = [
         (EventType::NodeCreated as i32, "/app/b"),
         (EventType::NodeDataChanged as i32, "/app/a"),
-        // The recursive watch has no event for these.
-        (EventType::NodeChildrenChanged as i32, "/app"),
+        // The recursive watch has no event for these. As with Apache, data watches come first.
         (EventType::NodeDataChanged as i32, "/other"),
+        (EventType::NodeChildrenChanged as i32, "/app"),
         (0, ""),
     ];
     let events: Vec<_> = world.frames(watcher, expected.len()).iter().map(|frame| event(frame)).collect();
