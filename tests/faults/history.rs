@@ -1,5 +1,9 @@
 //! Operations of clients on a few znodes, with their answers: the input of the checker.
 
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{env, fs, process, thread};
+
 /// Nanoseconds since the start of the history.
 pub type Nanos = u64;
 
@@ -52,4 +56,35 @@ pub struct History {
     /// For each znode, the zxid that created it before the history, with value 0 and version 0.
     pub created: Vec<i64>,
     pub operations: Vec<Operation>,
+}
+
+impl History {
+    /// Writes the history to a new file in the directory `RINGKEEPER_TEST_HISTORIES`, if that is set.
+    /// `tests/peers/porcupine` checks these files, and describes their format.
+    pub fn save(&self) {
+        static SAVED: AtomicUsize = AtomicUsize::new(0);
+        let Some(directory) = env::var_os("RINGKEEPER_TEST_HISTORIES") else { return };
+        let test = thread::current().name().unwrap_or("test").replace("::", ".");
+        let name = format!("{test}-{}-{}", process::id(), SAVED.fetch_add(1, Ordering::Relaxed));
+        let text: String = self.operations.iter().map(Operation::line).collect();
+        fs::write(Path::new(&directory).join(name), text).expect("the directory for histories is writable");
+    }
+}
+
+impl Operation {
+    /// It omits the zxids, so that the other checker has to find an order itself.
+    fn line(&self) -> String {
+        let action = match self.action {
+            Action::Read => "read".to_owned(),
+            Action::SyncedRead => "synced-read".to_owned(),
+            Action::Write { value, expected } => format!("write {value} {}", expected.unwrap_or(-1)),
+        };
+        let answer = match self.answer {
+            Answer::Read { value, version, .. } => format!("value {value} {version}"),
+            Answer::Written { version, .. } => format!("written {version}"),
+            Answer::WrongVersion { .. } => "refused".to_owned(),
+            Answer::Nothing => "nothing".to_owned(),
+        };
+        format!("{} {} {} {} {action} {answer}\n", self.session, self.key, self.called, self.answered)
+    }
 }

@@ -148,6 +148,7 @@ impl Load {
             let read = cluster.wait_for("znodes to be read", |cluster| self.read_all(&cluster.servers[index]));
             history.operations.extend(read);
         }
+        history.save();
         outcome.summary = checker::check(&history).unwrap_or_else(|violation| panic!("{violation}"));
         check_newest_at_end(&history);
         check_ephemerals(&records, &cluster.common_tree());
