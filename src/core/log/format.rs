@@ -14,6 +14,7 @@ use zerocopy::little_endian::{I64, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use crate::planted::{self, Bug};
+use super::checksum;
 use crate::types::Zxid;
 
 /// Least size of a write, and the unit of positions in a flush.
@@ -181,14 +182,9 @@ pub fn write_record(out: &mut [u8], place: RecordPosition, kind: Kind, zxid: Zxi
     out[..RECORD_HEADER_BYTES].copy_from_slice(header.as_bytes());
     out[RECORD_HEADER_BYTES..end].copy_from_slice(payload);
     // The bytes that the checksum covers are contiguous here.
-    let crc = crc32c::crc32c_append(checksum_of_place(place.salt, place.position), &out[CRC_BYTES..end]);
+    let crc = checksum::of_record(place.salt, place.position, &out[CRC_BYTES..end]);
     out[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
     crc
-}
-
-/// The beginning of every record's checksum, which makes a record valid at only one position.
-fn checksum_of_place(salt: u64, position: u64) -> u32 {
-    crc32c::crc32c(&(u128::from(salt) | u128::from(position) << 64).to_le_bytes())
 }
 
 /// The checksum at the beginning of a record does not cover itself.
@@ -250,7 +246,7 @@ impl RecordHeader {
 
     /// CRC-32C of everything before the payload. Continued with the payload, it becomes [`RecordHeader::crc`].
     pub fn checksum_before_payload(&self, salt: u64, position: u64) -> u32 {
-        crc32c::crc32c_append(checksum_of_place(salt, position), &self.as_bytes()[CRC_BYTES..])
+        crc32c::crc32c_append(checksum::of_place(salt, position), &self.as_bytes()[CRC_BYTES..])
     }
 
     fn checksum(&self, salt: u64, position: u64, payload: &[u8]) -> u32 {

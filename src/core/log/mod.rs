@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 mod batch_limit;
+mod checksum;
 pub mod format;
 pub mod group_commit;
 mod overlap;
