@@ -58,6 +58,8 @@ const TICK_MS: u64 = ORDER_TICK_MS;
 const LAG_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// With more bytes that it has not taken yet, the broadcast shard is behind.
 const BROADCAST_BACKLOG_BYTES_MAX: usize = 64 << 20;
+/// The log lags if a write waits for more than this fraction of the time after which the leader drops this server.
+const LOG_LAG_FRACTION: u32 = 16;
 
 /// The way to one client shard.
 pub enum Downlink {
@@ -83,6 +85,8 @@ pub struct OrderingShard {
     recent: SharedRecent,
     /// The longest time in which the server may not notice that its leader or its quorum is gone.
     undetected_ms: u64,
+    /// With more flush lag, a snapshot leaves the disk to the log.
+    log_lag_max: Duration,
     clock: Clock,
     rounds: Rounds,
     flush_warning: Duration,
@@ -133,6 +137,7 @@ impl OrderingShard {
             broadcast_backlog: OnceCell::new(),
             recent,
             undetected_ms: ticks * config.tick_time.as_millis() as u64,
+            log_lag_max: config.tick_time * ticks as u32 / LOG_LAG_FRACTION,
             rounds: Rounds::default(),
             flush_warning: config.log.flush_warning_threshold,
             metrics,
@@ -444,7 +449,10 @@ impl OrderingShard {
         let took = end - begin;
         self.metrics.flushed(batch.records, written as u64, took);
         self.telemetry.journal.flushed(batch.last_zxid, batch.records, took);
-        since.into_iter().for_each(|since| self.metrics.durable_after(end - since));
+        if let Some(since) = since {
+            self.metrics.durable_after(end - since);
+            self.metrics.set_log_lagging(end - since > self.log_lag_max && self.is_committed_after(batch.last_zxid));
+        }
         if took > self.flush_warning {
             self.metrics.slow_flush();
             tracing::warn!(
@@ -468,6 +476,13 @@ impl OrderingShard {
             self.rounds.pass().await;
         }
         self.commit(durable);
+    }
+
+    /// Whether other servers have committed a later transaction without this one's log. Then no backpressure limits its
+    /// lag.
+    fn is_committed_after(&self, zxid: Zxid) -> bool {
+        let Engine::Ensemble(peer) = &self.ordering.borrow().engine else { return false };
+        peer.state().is_some_and(|(_, committed)| committed > zxid)
     }
 
     /// The log is durable up to this transaction.

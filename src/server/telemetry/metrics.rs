@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicI32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use ringkeeper_core::cnxn::{Latency, Summary};
@@ -36,6 +36,7 @@ pub struct LogMetrics {
     bytes: AtomicU64,
     commits: AtomicU64,
     slow: AtomicU64,
+    is_log_lagging: AtomicBool,
     /// For each slow flush: its end, its duration, and the number of flushes before it.
     last_slow: Mutex<VecDeque<(std::time::Instant, Duration, u64)>>,
     snapshot_errors: AtomicU64,
@@ -150,6 +151,7 @@ impl Default for LogMetrics {
             bytes: AtomicU64::default(),
             commits: AtomicU64::default(),
             slow: AtomicU64::default(),
+            is_log_lagging: AtomicBool::default(),
             last_slow: Mutex::default(),
             snapshot_errors: AtomicU64::default(),
             snapshot_ms: Mutex::default(),
@@ -243,6 +245,15 @@ impl LogMetrics {
     /// Bytes that flushes wrote since the start or `srst`.
     pub fn flushed_bytes(&self) -> u64 {
         self.bytes.load(Relaxed)
+    }
+
+    /// Whether the log was far behind the commits of the ensemble at its last flush.
+    pub fn is_log_lagging(&self) -> bool {
+        self.is_log_lagging.load(Relaxed)
+    }
+
+    pub fn set_log_lagging(&self, is_lagging: bool) {
+        self.is_log_lagging.store(is_lagging, Relaxed);
     }
 
     /// A flush took longer than `fsync.warningthresholdms`.

@@ -16,6 +16,9 @@ const CHUNK_PAUSE: Duration = Duration::from_millis(4);
 /// snapshot can always use 16 MiB/s, and more only if the log grows as fast. Flushes would wait longer for a faster
 /// snapshot, and a slower one would leave more transactions to replay.
 const CHUNK_PAUSES_MAX: usize = 4;
+/// While the log lags behind the ensemble, a snapshot pauses up to this many times more, because the leader drops a
+/// server that lags for too long. It keeps 1 MiB/s.
+const LAG_PAUSES_MAX: usize = 64;
 /// The log counts as busy for this long after a flush, because on a slow disk the next flush may be running.
 const LOG_QUIET: Duration = Duration::from_secs(1);
 
@@ -25,7 +28,7 @@ const ZEROS_PAUSES_MAX: usize = 8;
 
 /// Returns a function to call after each chunk of a snapshot. It pauses while the log is busy, so that writers keep
 /// most of the disk.
-pub(super) fn leave_disk_to_flushes(metrics: &LogMetrics) -> impl FnMut(snapshot::Progress) {
+pub(super) fn leave_disk_to_flushes(metrics: &LogMetrics, pause: impl Fn(Duration)) -> impl FnMut(snapshot::Progress) {
     let mut flushed = metrics.flushed_bytes();
     let mut busy_until = runtime::now();
     move |progress| {
@@ -33,7 +36,7 @@ pub(super) fn leave_disk_to_flushes(metrics: &LogMetrics) -> impl FnMut(snapshot
         if flushed != before {
             busy_until = runtime::now() + LOG_QUIET;
         }
-        if runtime::now() >= busy_until {
+        if runtime::now() >= busy_until && !metrics.is_log_lagging() {
             return;
         }
         let pauses_max = match progress {
@@ -41,11 +44,12 @@ pub(super) fn leave_disk_to_flushes(metrics: &LogMetrics) -> impl FnMut(snapshot
             snapshot::Progress::Verified(_) => 1,
         };
         for _ in 0..pauses_max {
-            runtime::block_for(CHUNK_PAUSE);
+            pause(CHUNK_PAUSE);
             if metrics.flushed_bytes().wrapping_sub(flushed) >= CHUNK_BYTES as u64 {
-                return;
+                break;
             }
         }
+        (0..LAG_PAUSES_MAX).take_while(|_| metrics.is_log_lagging()).for_each(|_| pause(CHUNK_PAUSE));
     }
 }
 
@@ -90,6 +94,22 @@ mod tests {
             between();
         }
         pauses.get()
+    }
+
+    #[test]
+    fn a_snapshot_waits_for_a_lagging_log_but_not_for_ever() {
+        let pauses_with = |lagging_pauses: usize| {
+            let (metrics, pauses) = (LogMetrics::default(), Cell::new(0));
+            let mut after_chunk = leave_disk_to_flushes(&metrics, |_| {
+                pauses.set(pauses.get() + 1);
+                metrics.flushed(1, CHUNK_BYTES as u64, Duration::ZERO);
+                metrics.set_log_lagging(pauses.get() < lagging_pauses);
+            });
+            metrics.flushed(1, 1, Duration::ZERO);
+            after_chunk(snapshot::Progress::Written(0));
+            pauses.get()
+        };
+        assert_eq!([0, 10, usize::MAX].map(pauses_with), [1, 10, 1 + LAG_PAUSES_MAX]);
     }
 
     #[test]

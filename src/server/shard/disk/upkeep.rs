@@ -503,7 +503,8 @@ impl Upkeep {
         let write = move || {
             let taken = SnapshotId::of(&source.tree);
             snapshot_marker::expect(&dir, taken)?;
-            let written = snapshot::write_as(&dir, source, compression, leave_disk_to_flushes(&metrics))?;
+            let pace = leave_disk_to_flushes(&metrics, runtime::block_for);
+            let written = snapshot::write_as(&dir, source, compression, pace)?;
             before_truncation::discard(&dirs);
             snapshot_marker::note(&dir, taken).map(|()| written)
         };
