@@ -39,6 +39,8 @@ pub struct Dimension {
     build: fn(&mut Fixture),
     /// Operations on all that the dimension has built. They run once, in this order, after the common ones.
     pub operations: &'static [Operation],
+    /// Whether four-letter words or the console show what the dimension has built.
+    pub is_shown: bool,
 }
 
 const fn dimension(
@@ -47,37 +49,46 @@ const fn dimension(
     build: fn(&mut Fixture),
     operations: &'static [Operation],
 ) -> Dimension {
-    Dimension { name, size, size_max: usize::MAX, build, operations }
+    Dimension { name, size, size_max: usize::MAX, build, operations, is_shown: false }
+}
+
+const fn shown(dimension: Dimension) -> Dimension {
+    Dimension { is_shown: true, ..dimension }
 }
 
 const OUTSTANDING: &str = "outstanding requests";
 const DAY_MS: i64 = 86_400_000;
 
 pub const DIMENSIONS: &[Dimension] = &[
-    dimension("children", 500, children, &[op::SNAPSHOT, op::CATCH_UP]),
+    shown(dimension("children", 500, children, &[op::SNAPSHOT, op::CATCH_UP])),
     dimension("deleted children", 1000, deleted_children, &[]),
     Dimension { size_max: 2000, ..dimension("depth", 100, depth, &[op::SNAPSHOT, op::CATCH_UP]) },
     dimension("name length", 300, name_length, &[op::SNAPSHOT, op::CATCH_UP]),
     dimension("value length", 3000, |it| it.value = vec![7; it.size], &[op::SNAPSHOT, op::CATCH_UP]),
     dimension("parts of a multi", 100, |_| (), &[op::LONG_MULTI, op::FAILED_MULTI, op::LONG_MULTI_READ]),
-    dimension("connections", 500, connections, &[op::SNAPSHOT, op::CATCH_UP, op::DISCONNECT_ALL]),
-    dimension("watches of a client", 500, watches_of_a_client, &[op::WCHC, op::DISCONNECT_ALL, op::RESTORE_ALL]),
-    dimension("watchers of a path", 1500, watchers_of_a_path, &[op::DISCONNECT_ALL, op::RESTORE_ALL, op::NOTIFY_ALL]),
+    shown(dimension("connections", 500, connections, &[op::SNAPSHOT, op::CATCH_UP, op::DISCONNECT_ALL])),
+    shown(dimension("watches of a client", 500, watches_of_a_client, &[op::DISCONNECT_ALL, op::RESTORE_ALL])),
+    shown(dimension(
+        "watchers of a path",
+        1500,
+        watchers_of_a_path,
+        &[op::DISCONNECT_ALL, op::RESTORE_ALL, op::NOTIFY_ALL],
+    )),
     dimension("recent changes", 3000, recent_changes, &[op::REPLAY_ALL]),
     dimension("unread events", 1000, |_| (), &[op::PAUSED_WATCHER]),
-    dimension("ephemerals", 500, ephemerals, &[op::SNAPSHOT, op::CATCH_UP, op::CLOSE_ALL]),
+    shown(dimension("ephemerals", 500, ephemerals, &[op::SNAPSHOT, op::CATCH_UP, op::CLOSE_ALL])),
     dimension("TTL znodes", 500, |it| others(it, |path, _| op::create_ttl(path, DAY_MS)), &[op::CATCH_UP]),
     dimension("containers", 500, |it| others(it, |path, _| op::create_container(path)), &[op::CATCH_UP]),
     dimension("ACL entries", 20, acl_entries, &[op::SNAPSHOT, op::CATCH_UP]),
     dimension("distinct ACLs", 300, distinct_acls, &[op::SNAPSHOT, op::CATCH_UP]),
-    dimension("quotas", 100, |it| quotas(it, "count=1000000,bytes=-1"), &[op::CATCH_UP]),
+    shown(dimension("quotas", 100, |it| quotas(it, "count=1000000,bytes=-1"), &[op::CATCH_UP])),
     Dimension {
         size_max: 1000,
         ..dimension("rate limits", 100, |it| quotas(it, "count=-1,bytes=-1,writesPerSecond=100000000"), &[])
     },
     dimension(OUTSTANDING, 1000, |_| (), &[op::WRITES_AND_READS]),
     dimension("pinned versions", 300, pinned_versions, &[op::SNAPSHOT]),
-    dimension("journal entries", 300, journal_entries, &[]),
+    shown(dimension("journal entries", 300, journal_entries, &[])),
 ];
 
 impl Dimension {

@@ -1,4 +1,4 @@
-//! Finds operations whose cost grows faster than their work: see `docs/testing.md`.
+//! Finds operations whose cost grows faster than their work: see `docs/internals/testing.md`.
 //!
 //! The scan runs each operation on the core at the sizes N and 10 N of each dimension, and counts the instructions of
 //! each turn. The program starts itself under callgrind for that, once for each core.
@@ -7,6 +7,7 @@ mod callgrind;
 mod dimensions;
 mod exceptions;
 mod operations;
+mod operator;
 mod server;
 
 use std::error::Error;
@@ -102,7 +103,9 @@ fn sizes(dimension: &Dimension, is_long: bool) -> [usize; 2] {
 /// The operations of a dimension, and how often each runs. The cheaper run counts for the growth, because amortized
 /// work, such as the resizing of a table, may fall into the other.
 fn schedule(dimension: &'static Dimension) -> impl Iterator<Item = (&'static Operation, usize)> {
-    COMMON.iter().map(|operation| (operation, 2)).chain(dimension.operations.iter().map(|operation| (operation, 1)))
+    let of_operators = operator::WORDS.iter().chain(operator::ROUTES).filter(|_| dimension.is_shown);
+    let once = of_operators.chain(dimension.operations).map(|operation| (operation, 1));
+    COMMON.iter().map(|operation| (operation, 2)).chain(once)
 }
 
 /// The part that runs under callgrind.

@@ -1,12 +1,9 @@
 //! The operations that the scan counts. Each calls [`Server::measure`] once, and checks that it has had its effect.
 
-use std::hint::black_box;
-
 use ringkeeper_core::jute::Write as _;
 use ringkeeper_core::proto::client::AclList;
 use ringkeeper_core::proto::op::OpCode;
 use ringkeeper_core::tree::snapshot_format::{Decoder, Encoder, Framing, SnapshotSource};
-use ringkeeper_core::tree::watch::WatchCursor;
 use ringkeeper_core::tree::{ExtendedTypes, Tree};
 use ringkeeper_core::types::{CnxnId, SessionId, Zxid};
 use ringkeeper_testkit::*;
@@ -19,7 +16,7 @@ pub struct Operation {
     pub run: fn(&mut Fixture),
 }
 
-const fn operation(name: &'static str, run: fn(&mut Fixture)) -> Operation {
+pub const fn operation(name: &'static str, run: fn(&mut Fixture)) -> Operation {
     Operation { name, run }
 }
 
@@ -54,9 +51,6 @@ pub const COMMON: &[Operation] = &[
     operation("expiry", expire_sessions),
     operation("sweep", sweep),
     operation("tick", |it| it.server.measure(it.server.cnxns.len(), Server::tick_clients)),
-    operation("cons", |it| read_state(it, it.server.cnxns.len(), |server| server.cnxns.infos().collect::<Vec<_>>())),
-    operation("mntr", |it| read_state(it, 1, metrics)),
-    operation("watchers in the console", watchers_in_the_console),
 ];
 
 pub const SNAPSHOT: Operation = operation("snapshot", |it| {
@@ -64,7 +58,6 @@ pub const SNAPSHOT: Operation = operation("snapshot", |it| {
     it.server.measure(bytes / UNIT_BYTES, snapshot);
 });
 pub const CATCH_UP: Operation = operation("catch-up", catch_up);
-pub const WCHC: Operation = operation("wchc", list_watches);
 pub const LONG_MULTI: Operation = operation("long multi", |it| long_multi(it, -1));
 pub const FAILED_MULTI: Operation = operation("failed multi", |it| long_multi(it, i32::MAX));
 pub const LONG_MULTI_READ: Operation =
@@ -203,31 +196,6 @@ fn tick_until_deleted(server: &mut Server, path: &str) {
         }
     }
     panic!("{path} is never deleted");
-}
-
-/// A shard's part of a four-letter word or a route of the console. Another thread formats the reply.
-fn read_state<T>(it: &mut Fixture, work: usize, read: impl FnOnce(&mut Server) -> T) {
-    black_box(it.server.measure(work, |server| server.turn(read)));
-}
-
-fn metrics(server: &mut Server) -> impl Sized + use<> {
-    let (cnxns, pipeline) = (&server.cnxns, &server.pipeline);
-    let watches = (cnxns.watches().count(), cnxns.watches().data_summary());
-    (cnxns.counters().clone(), watches, pipeline.head().ephemeral_count(), pipeline.pending_syncs())
-}
-
-fn watchers_in_the_console(it: &mut Fixture) {
-    let path = it.parent.clone();
-    read_state(it, path_units(&path), |server| server.cnxns.watchers(&path, 100));
-}
-
-fn list_watches(it: &mut Fixture) {
-    it.server.measure(it.size, |server| {
-        let mut next = Some(WatchCursor::default());
-        while let Some(from) = next {
-            next = server.turn(|server| server.cnxns.data_watches(from, 4096).1);
-        }
-    });
 }
 
 fn snapshot(server: &mut Server) -> Vec<Vec<u8>> {

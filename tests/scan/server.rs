@@ -30,7 +30,7 @@ pub struct Server {
     pub cnxns: Cnxns,
     pub pipeline: Pipeline,
     recent: SharedRecent,
-    now: Instant,
+    pub now: Instant,
     /// By slot.
     sockets: Vec<Option<Socket>>,
     /// Slots of the sockets to serve.
@@ -163,7 +163,15 @@ impl Server {
         self.run();
     }
 
-    fn wall(&self) -> WallMs {
+    pub fn session(&self, client: CnxnId) -> SessionId {
+        self.sockets[client.slot as usize].as_ref().and_then(|socket| socket.session).expect("the client is connected")
+    }
+
+    pub fn add_work(&mut self, units: usize) {
+        self.measurement.iter_mut().for_each(|measurement| measurement.work += units);
+    }
+
+    pub fn wall(&self) -> WallMs {
         WallMs(self.now.0 as i64)
     }
 
@@ -193,7 +201,7 @@ impl Server {
     }
 
     fn add_frame(&mut self, bytes: usize) {
-        self.measurement.iter_mut().for_each(|measurement| measurement.work += 1 + bytes / UNIT_BYTES);
+        self.add_work(1 + bytes / UNIT_BYTES);
     }
 
     fn wake(&mut self, slot: u32) {

@@ -75,8 +75,8 @@ use crate::request::list_cache::ListCache;
 use crate::request::messages::OrderingRequest;
 use crate::request::recent_changes::{REPLAY_WORK_PER_STEP, SharedRecent};
 use crate::session;
-use crate::tree::Tree;
 use crate::tree::watch::{Slot, WatchCursor, Watches};
+use crate::tree::{DataTree, Tree};
 use crate::types::{BySession, CnxnId, Epoch, Instant, SessionId};
 
 /// Most watches that are removed in one step.
@@ -216,6 +216,12 @@ impl Cnxns {
         }
     }
 
+    /// Releases the tree, while no clients are served.
+    pub fn drop_tree(&mut self) {
+        self.tree = DataTree::new().tree().clone();
+        self.lists.clear();
+    }
+
     fn close_unserved(&mut self, id: CnxnId) {
         self.counters.closed_unserved += 1;
         self.close(id, CloseReason::NotServing);
@@ -315,9 +321,16 @@ impl Cnxns {
         self.watches.watchers(path, max).into_iter().filter_map(session).collect()
     }
 
-    /// All connections, for `stat` and `cons`.
+    /// All connections.
     pub fn infos(&self) -> impl Iterator<Item = CnxnInfo> {
         self.slots.iter().map(Cnxn::info)
+    }
+
+    /// The connections in `count` slots from `from` on, and the slot to continue with.
+    pub fn infos_from(&self, from: usize, count: usize) -> (impl Iterator<Item = CnxnInfo>, Option<usize>) {
+        let end = self.slots.end().min(from + count);
+        let infos = (from..end).filter_map(|slot| self.slots.at(slot as Slot)).map(Cnxn::info);
+        (infos, (end < self.slots.end()).then_some(end))
     }
 
     /// Adds a new connection.

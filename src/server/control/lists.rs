@@ -1,6 +1,7 @@
-//! Lists of sessions, connections and watches. A shard returns a bounded part at a time, so that no tick takes long.
+//! Lists of sessions, ephemerals, connections and watches. A shard returns a bounded part at a time, so that no tick takes long.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use ringkeeper_core::cnxn::{CnxnInfo, Cnxns};
@@ -11,7 +12,9 @@ use super::{Control, OrderingView, QueryError};
 
 /// Sessions, connections or watches that a shard lists in one step.
 const LISTED_PER_STEP: usize = 2000;
-/// Sessions, and connections of one shard, in a list. Further ones are left out.
+/// Ephemerals that the ordering shard lists at a tick.
+const EPHEMERALS_PER_STEP: usize = 25_000;
+/// Sessions in the console's list. Further ones are left out.
 pub const LISTED_MAX: usize = 200_000;
 /// Ephemerals and watches of one session, and watchers of one znode, in a reply.
 pub const DETAILS_MAX: usize = 500;
@@ -43,22 +46,46 @@ impl Control {
         Ok(parts.into_iter().flatten().collect())
     }
 
+    pub(crate) fn connections(&self) -> Result<Vec<CnxnInfo>, QueryError> {
+        self.each_connection(|_, info| info)
+    }
+
     pub(crate) fn list_connections(&self) -> Result<Vec<ListedConnection>, QueryError> {
-        let mut all = Vec::new();
-        for shard in 0..self.client_queries.len() {
-            for from in (0..LISTED_MAX).step_by(LISTED_PER_STEP) {
-                let query = move |cnxns: &mut Cnxns| {
-                    let listed = |info: CnxnInfo| ListedConnection { watches: cnxns.watched_paths(info.session), info };
-                    Some(cnxns.infos().skip(from).take(LISTED_PER_STEP).map(listed).collect::<Vec<_>>())
-                };
-                let before = all.len();
-                all.extend(self.send(shard, query).wait()?);
-                if all.len() - before < LISTED_PER_STEP {
-                    break;
-                }
+        self.each_connection(|cnxns, info| ListedConnection { watches: cnxns.watched_paths(info.session), info })
+    }
+
+    fn each_connection<T: Send + 'static>(&self, listed: fn(&Cnxns, CnxnInfo) -> T) -> Result<Vec<T>, QueryError> {
+        let parts = self.query_clients(|_| {
+            let (mut from, mut steps) = (0, Vec::new());
+            move |cnxns| {
+                let (infos, next) = cnxns.infos_from(from, LISTED_PER_STEP);
+                steps.push(infos.map(|info| listed(cnxns, info)).collect::<Vec<T>>());
+                from = next.unwrap_or_default();
+                next.is_none().then(|| std::mem::take(&mut steps))
+            }
+        })?;
+        Ok(parts.into_iter().flatten().flatten().collect())
+    }
+
+    /// The ephemerals of all sessions. Those that are created or deleted meanwhile may be missing.
+    pub(super) fn list_ephemerals(&self) -> Result<BTreeMap<SessionId, Vec<Arc<str>>>, QueryError> {
+        let mut all: BTreeMap<SessionId, Vec<Arc<str>>> = BTreeMap::new();
+        loop {
+            let last = all.last_key_value().and_then(|(session, paths)| Some((*session, paths.last()?.clone())));
+            let (first, after) = last.unwrap_or((SessionId(i64::MIN), "".into()));
+            let found = self.query_ordering(move |OrderingView { head, .. }| {
+                let ephemerals = head.ephemerals().range(first..).flat_map(|(session, paths)| {
+                    let after = Bound::Excluded(if *session == first { &*after } else { "" });
+                    paths.range::<str, _>((after, Bound::Unbounded)).map(|path| (*session, Arc::clone(path)))
+                });
+                ephemerals.take(EPHEMERALS_PER_STEP).collect::<Vec<_>>()
+            })?;
+            let is_last = found.len() < EPHEMERALS_PER_STEP;
+            found.into_iter().for_each(|(session, path)| all.entry(session).or_default().push(path));
+            if is_last {
+                return Ok(all);
             }
         }
-        Ok(all)
     }
 
     /// The sessions of the ensemble, each with its timeout in ms and the number of its ephemerals.

@@ -134,6 +134,15 @@ impl Control {
         queries
     }
 
+    /// Whether a query waits for this shard.
+    #[cfg(feature = "sim")]
+    pub fn has_queries(&self, shard: Shard) -> bool {
+        match shard {
+            Shard::Clients(shard) => !locked(&self.client_queries[shard]).is_empty(),
+            Shard::Ordering => !locked(&self.ordering_queries).is_empty(),
+        }
+    }
+
     /// Whether the ordering shard must reset its counters. True once after each request. To be called before
     /// [`Control::serve_ordering`], so that its replies contain only later events.
     pub fn take_reset(&self) -> bool {

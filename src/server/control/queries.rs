@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use ringkeeper_core::cnxn::{CnxnInfo, Cnxns, Latency};
+use ringkeeper_core::cnxn::{Cnxns, Latency};
 use ringkeeper_core::proto::client::AclList;
 use ringkeeper_core::request::pipeline::Pipeline;
 use ringkeeper_core::tree::Tree;
@@ -23,7 +23,7 @@ pub(crate) struct Sessions {
     pub(crate) expiry: Vec<(Instant, Vec<SessionId>)>,
     /// On a learner, which does not know when sessions expire: the sessions of the ensemble and their timeouts in ms.
     pub(crate) timeouts: Option<Vec<(SessionId, i32)>>,
-    pub(crate) ephemerals: Vec<(SessionId, Vec<Arc<str>>)>,
+    pub(crate) ephemerals: BTreeMap<SessionId, Vec<Arc<str>>>,
 }
 
 /// The client of a session.
@@ -85,16 +85,16 @@ impl Control {
         self.query_ordering(|view| (view.head.tree().root().acl().clone(), view.head.tree().root().child_count() <= 1))
     }
 
-    /// Every session and ephemeral. The ordering shard needs a while for it.
+    /// Every session and ephemeral.
     pub(crate) fn sessions(&self) -> Result<Sessions, QueryError> {
+        let ephemerals = self.list_ephemerals()?;
         self.query_ordering(|OrderingView { head, pipeline, .. }| {
             // A learner has no pipeline. Its leader ends the sessions.
             let buckets = pipeline.iter().flat_map(|pipeline| pipeline.sessions().buckets());
-            let ephemerals = head.ephemerals().iter();
             Sessions {
                 expiry: buckets.map(|(at, ids)| (at, ids.iter().copied().collect())).collect(),
                 timeouts: pipeline.is_none().then(|| head.sessions().iter().map(|(id, ms)| (*id, *ms)).collect()),
-                ephemerals: ephemerals.map(|(session, paths)| (*session, paths.iter().cloned().collect())).collect(),
+                ephemerals,
             }
         })
     }
@@ -102,11 +102,6 @@ impl Control {
     /// The version of the tree that clients see.
     pub(crate) fn tree(&self) -> Result<Tree, QueryError> {
         self.send(0, |cnxns| Some(cnxns.tree().clone())).wait()
-    }
-
-    pub(crate) fn connections(&self) -> Result<Vec<CnxnInfo>, QueryError> {
-        let parts = self.query_clients(|_| |cnxns| Some(cnxns.infos().collect::<Vec<_>>()))?;
-        Ok(parts.into_iter().flatten().collect())
     }
 
     pub(crate) fn reset_connection_stats(&self) -> Result<(), QueryError> {

@@ -45,8 +45,8 @@ pub(crate) mod words;
 /// See the module.
 pub struct Monitor {
     pub(crate) config: Arc<Config>,
-    pub(crate) telemetry: Arc<Telemetry>,
-    pub(crate) control: Arc<Control>,
+    pub telemetry: Arc<Telemetry>,
+    pub control: Arc<Control>,
     pub(crate) gossip: Arc<Gossip>,
     /// The configuration file as it was read, without its secrets.
     pub(crate) initial_configuration: String,
