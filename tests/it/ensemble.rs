@@ -249,6 +249,28 @@ fn a_follower_that_lacks_more_than_the_log_may_send_gets_a_snapshot() {
 }
 
 #[test]
+fn a_follower_drops_its_tree_before_it_receives_a_snapshot() {
+    const TREE_BYTES: u64 = 100_000_000;
+    let mut ensemble = Ensemble::run(3, 0, "ringkeeper.committedLogBytes=0\nsnapshotSizeFactor=-1\n");
+    let leader = ensemble.leader();
+    let (away, mut client) = ((leader + 1) % 3, ensemble.servers[leader].client());
+    for number in 0..1000 {
+        client.call(&create(&format!("/{number}"), Some(&vec![7; TREE_BYTES as usize / 1000]))).ok();
+    }
+    ensemble.servers[away].stop();
+    for _ in client.pipeline(&vec![set("/0", Some(b"later")); 1000]) {
+        client.next_reply().ok();
+    }
+    let snapshots = metric(&ensemble.servers[leader], "snap_count");
+    ensemble.servers[away].spawn();
+    ensemble.wait_for_mode(away, "following", |mode| mode == "follower");
+    let (empty, full) = (Server::run("").peak_bytes(), ensemble.servers[away].peak_bytes());
+    assert_eq!(metric(&ensemble.servers[leader], "snap_count"), snapshots.map(|count| count + 1));
+    assert!((TREE_BYTES..TREE_BYTES * 7 / 4).contains(&(full - empty)), "from {empty} to {full} bytes");
+    ensemble.assert_everywhere("/0", Some(b"later"));
+}
+
+#[test]
 fn a_broadcast_shard_on_its_own_core_sends_proposals_diffs_and_snapshots() {
     if shard_settings().len() < 2 {
         return println!("skipped: there is only one core");

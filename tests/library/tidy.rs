@@ -108,10 +108,12 @@ fn only_tls_takes_random_numbers_from_aws_lc() {
 
 #[test]
 fn unsafe_stands_where_it_is_allowed_and_says_why() {
-    const ALLOWED: [&str; 15] = [
+    const ALLOWED: [&str; 17] = [
         "src/server/barrier.rs",
         "src/core/jute/ascii.rs",
+        "src/core/log/checksum.rs",
         "src/server/ring.rs",
+        "src/server/process/memory.rs",
         "src/server/process/prefault.rs",
         "src/storage/mmap.rs",
         "src/storage/mmap/sigbus.rs",

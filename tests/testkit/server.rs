@@ -336,6 +336,11 @@ impl Server {
         self.status("RssAnon:") * 1024
     }
 
+    /// The greatest resident size so far in bytes, with mapped files.
+    pub fn peak_bytes(&self) -> u64 {
+        self.status("VmHWM:") * 1024
+    }
+
     /// Whether the kernel may give the process huge pages.
     pub fn may_use_huge_pages(&self) -> bool {
         self.status("THP_enabled:") == 1

@@ -23,6 +23,8 @@ pub enum Action {
     Serve(Option<Serving>),
     /// Make all client shards keep their connections and delay writes until there is a leader: see [`Effect::Hold`].
     Hold(Instant),
+    /// See [`Effect::DropTree`].
+    DropTree,
     /// Send committed writes to all client shards, and return the batch afterwards with
     /// [`OrderingState::reuse`](super::ordering::OrderingState::reuse). In a box, because it is large.
     Publish(Box<CommitBatch>),
@@ -114,6 +116,7 @@ pub fn each_action(mut output: Output, mut act: impl FnMut(Action)) {
             Effect::Listen(at) => Action::Listen(at),
             Effect::Unlisten => Action::Unlisten,
             Effect::Publish(batch) => Action::Publish(batch),
+            Effect::DropTree => Action::DropTree,
             Effect::Backfill(backlog) => Action::Backfill(backlog),
             Effect::Hold(reads_until) => {
                 // Clients get the results of committed writes first.

@@ -147,6 +147,9 @@ pub enum Effect {
     ServeReadOnly(Tree),
     /// Stops serving clients, and closes their connections.
     Unserve,
+    /// The leader's whole history replaces the own one, and no clients are served. The client shards release their
+    /// version of the tree, so that two trees are never in memory.
+    DropTree,
 }
 
 /// Transactions from the leader's log on disk for a learner. The driver sends the packet only after it has found

@@ -311,9 +311,10 @@ impl Learner {
         matches!(self.stage, SavingAccepted | Truncating | Flushing | Installing | SavingCurrent)
     }
 
-    /// Whether the tree in memory comes from a snapshot that is not durable yet.
-    pub fn is_ahead_of_disk(&self) -> bool {
-        self.stage == Stage::Syncing { from_snapshot: true } && !planted::is(Bug::PartialSnapshotKept)
+    /// Whether the tree in memory was dropped for a snapshot, or comes from one that is not durable yet.
+    pub fn differs_from_disk(&self) -> bool {
+        self.stage == Stage::ReceivingSnapshot
+            || self.stage == Stage::Syncing { from_snapshot: true } && !planted::is(Bug::PartialSnapshotKept)
     }
 
     /// Accepts no further proposals. The server still keeps those that it has acknowledged, for the leader to commit.
@@ -529,8 +530,7 @@ impl Learner {
             (Stage::AwaitsHistory, Diff) => {
                 // A full history from the first transaction on replaces the own one like a snapshot.
                 if self.wants_all {
-                    let types = state.replica.data_tree().extended_types();
-                    self.take_over(DataTree::with_types(types), state);
+                    self.drop_tree(state, out);
                 }
                 self.stage = Stage::Syncing { from_snapshot: self.wants_all };
                 Ok(())
@@ -540,10 +540,10 @@ impl Learner {
                 out.effects.push(Effect::Truncate { zxid: packet.zxid, digests: state.replica.digests() });
                 Ok(())
             }
-            (Stage::AwaitsHistory, Snap) => {
+            (Stage::AwaitsHistory, Snap) => self.check_epoch(packet.zxid).map(|()| {
                 self.stage = Stage::ReceivingSnapshot;
-                self.check_epoch(packet.zxid)
-            }
+                self.drop_tree(state, out);
+            }),
             // This server keeps no further transactions. If it accepted the epoch without them, its vote would claim
             // too much.
             (Stage::Serving, Proposal | Commit | Inform | CommitAndActivate | InformAndActivate | NewLeader)
@@ -1015,6 +1015,12 @@ impl Learner {
         self.logged = data_tree.tree().zxid();
         state.history.truncate(self.logged);
         state.replica.replace(data_tree);
+    }
+
+    /// Makes room for the leader's state. If that does not arrive, the own one is read back from disk.
+    fn drop_tree(&mut self, state: &mut State<'_>, out: &mut LearnerOutput) {
+        self.take_over(DataTree::with_types(state.replica.data_tree().extended_types()), state);
+        out.effects.push(Effect::DropTree);
     }
 
     fn serves_as_observer(&self) -> bool {

@@ -51,6 +51,19 @@ pub fn choose_page_size() -> io::Result<()> {
     thread::Builder::new().name("pages".to_owned()).spawn(choose).map(drop)
 }
 
+/// Returns freed memory to the kernel now. Otherwise jemalloc keeps it for some seconds, for the thread that had
+/// allocated it.
+#[allow(unsafe_code)]
+pub fn release_unused() {
+    #[cfg(feature = "jemalloc")]
+    {
+        // The number stands for all arenas.
+        let (name, none) = (c"arena.4096.purge", std::ptr::null_mut());
+        // SAFETY: the name is a C string, and this command neither reads nor writes a value.
+        unsafe { tikv_jemalloc_sys::mallctl(name.as_ptr(), none, none.cast(), none, 0) };
+    }
+}
+
 fn allow_huge_pages(allowed: bool) {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(!allowed) {
         tracing::warn!("Cannot choose between small and huge pages: {error}");

@@ -38,6 +38,7 @@ use self::stream::ClientStream;
 use crate::control::{ClientQuery, InProcessClient};
 use crate::monitoring::Monitor;
 use crate::process::limits::{self, ACCEPT_PAUSE};
+use crate::process::memory;
 use crate::runtime::{self, ListeningSocket, Rounds, TcpStream};
 use crate::shard::clock::Clock;
 use crate::shard::listener::Port;
@@ -63,6 +64,8 @@ pub enum ToClients {
     Serving(Option<Serving>),
     /// There is no leader: see [`Cnxns::hold`].
     Hold(Instant),
+    /// See [`Cnxns::drop_tree`].
+    DropTree,
     /// A batch of writes was full, and the next one begins.
     NextBatch,
     /// Clients now connect to this socket, or to none. The shard that accepts connections takes the socket.
@@ -198,6 +201,10 @@ impl ClientShard {
                 }
                 ToClients::Serving(None) => cnxns.unserve(),
                 ToClients::Hold(reads_until) => cnxns.hold(*reads_until),
+                ToClients::DropTree => {
+                    cnxns.drop_tree();
+                    memory::release_unused();
+                }
                 ToClients::NextBatch => cnxns.begin_batch(),
                 ToClients::Listen(_) => unreachable!("taken above"),
             }

@@ -344,6 +344,7 @@ impl OrderingShard {
             match action {
                 Action::Serve(serving) => self.serve(serving),
                 Action::Hold(reads_until) => self.hold(reads_until),
+                Action::DropTree => self.tell_all(|| ToClients::DropTree),
                 Action::Publish(batch) => self.publish(*batch),
                 Action::Backfill(backlog) => self.recent.lock().backfill(*backlog),
                 Action::Answer(cnxn, answer) => self.tell(cnxn, answer),

@@ -166,7 +166,12 @@ impl<S: LinkOwner> EnsembleDriver<S> {
                     self.takes_writes.tell();
                 }
             }
-            Action::Serve(_) | Action::Hold(_) | Action::Publish(_) | Action::Backfill(_) | Action::Answer(..) => {
+            Action::Serve(_)
+            | Action::Hold(_)
+            | Action::DropTree
+            | Action::Publish(_)
+            | Action::Backfill(_)
+            | Action::Answer(..) => {
                 unreachable!("the ordering shard does this itself")
             }
         }

@@ -507,6 +507,7 @@ impl<'a> World<'a> {
             match action {
                 Action::Serve(Some(Serving { mode, tree, epoch })) => process.cnxns.serve(mode.name(), tree, epoch),
                 Action::Serve(None) => process.cnxns.unserve(),
+                Action::DropTree => process.cnxns.drop_tree(),
                 Action::Hold(reads_until) => process.cnxns.hold(reads_until),
                 Action::Publish(batch) => {
                     for change in batch.results.session_changes() {

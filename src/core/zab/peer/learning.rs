@@ -177,6 +177,7 @@ impl Peer {
                     self.disk_at_work = true;
                 }
                 Effect::Truncate { .. } | Effect::Install(_) => self.disk_at_work = true,
+                Effect::DropTree => self.mind_held_clients(),
                 _ => {}
             }
             self.output.effects.push(match effect {

@@ -72,7 +72,7 @@ impl Peer {
                     self.output.effects.extend(closed);
                     self.output.effects.push(Effect::Unlisten);
                 }
-                reload = learner.is_ahead_of_disk();
+                reload = learner.differs_from_disk();
                 self.integrity.note_divergence(self.counts.note_mismatches(replica.take_digest_mismatches()));
                 if replica.serves() {
                     self.lacks_keeper = replica.keeper_support() != KeeperSupport::Everywhere;

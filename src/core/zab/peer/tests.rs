@@ -416,7 +416,7 @@ impl Cluster {
             Action::Listen(at) => self.server(id).listening = Some(at),
             Action::Unlisten => self.server(id).listening = None,
             Action::Leave => return Some(Event::Left),
-            Action::Elect(_) | Action::Announce(..) | Action::Backfill(_) => {}
+            Action::Elect(_) | Action::Announce(..) | Action::Backfill(_) | Action::DropTree => {}
         }
         None
     }
