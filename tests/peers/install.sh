@@ -11,6 +11,7 @@
 #   clickhouse   ClickHouse's engine as a Python module, and Debian's old ClickHouse server
 #   patroni      Patroni, with a PostgreSQL server
 #   java-tests   for Apache's own tests: the source of Debian's zookeeper, and JUnit
+#   porcupine    a checker of histories, built with Go
 #   kerberos     a Kerberos key server
 #   certificates Python's package cryptography, which signs certificates
 #   browser      Chromium, for the console
@@ -55,7 +56,7 @@ cargo_auditable_version=0.7.7
 syft_version=1.44.0
 glibc_version=2.28
 
-all_parts=(java old-java kazoo c node clickhouse patroni java-tests kerberos certificates browser prometheus packages helm kubernetes faults kernels openssl valgrind fio rust-src arm64)
+all_parts=(java old-java kazoo c node clickhouse patroni java-tests porcupine kerberos certificates browser prometheus packages helm kubernetes faults kernels openssl valgrind fio rust-src arm64)
 # Only on demand: no suite needs them.
 more_parts=(release lint nextest)
 
@@ -76,6 +77,7 @@ debian_packages() {
     c) printf '%s\n' zookeeper-bin libzookeeper-mt-dev gcc libssl-dev libsasl2-dev libsasl2-modules ;;
     node) command -v npm >/dev/null || printf '%s\n' nodejs npm ;;
     java-tests) printf '%s\n' junit4 junit5 libcommons-io-java libhamcrest-java ;;
+    porcupine) command -v go >/dev/null || echo golang-go ;;
     kerberos) printf '%s\n' krb5-kdc krb5-admin-server krb5-user ;;
     certificates) printf '%s\n' python3 python3-cryptography ;;
     browser) printf '%s\n' chromium chromium-driver ;;
@@ -170,6 +172,17 @@ install_apache_jars() {
     # A link cannot replace a directory.
     [ -L "$link" ] || rm -rf "$link"
     mv -T "$link.new" "$link"
+}
+
+install_porcupine() {
+    local root=$peers_dir/porcupine want
+    want=$(cat "$peers_source"/porcupine/* | sha256sum)
+    is_current "$root" "$want" && return
+    say "Porcupine: $root"
+    mkdir -p "$root"
+    root=$(realpath "$root")
+    (cd "$peers_source/porcupine" && go test -vet=off . && go build -buildvcs=false -o "$root/check" .) 9>&-
+    printf '%s\n' "$want" >"$root/.complete"
 }
 
 install_kazoo_source() {
@@ -580,6 +593,7 @@ if has_part clickhouse; then
     install_clickhouse
     install_clickhouse_server
 fi
+if has_part porcupine; then install_porcupine; fi
 if has_part patroni; then install_patroni; fi
 if has_part prometheus; then install_prometheus; fi
 if has_part packages; then install_debian; fi
