@@ -151,11 +151,12 @@ fn count(chosen: &[&'static Dimension], is_long: bool) -> Result<Vec<Pair>, Box<
     for (_, share, profile, lines) in children {
         let (mut counts, lines) = (callgrind::counts(&profile)?.into_iter(), std::fs::read_to_string(lines)?);
         let mut numbers = lines.split_whitespace().map(|number| number.parse::<usize>().expect("a number"));
-        let mut next_run = || {
+        let mut next_run = |operation: &Operation| {
             let [turns, work] = [(); 2].map(|()| numbers.next().expect("each run prints a line"));
             let turns: Vec<u64> = (0..turns).map(|_| counts.next().expect("each turn has a count")).collect();
             let longest_turn = turns.iter().copied().max().filter(|count| *count > 0).expect("callgrind has counted");
-            Cost { per_unit: turns.iter().sum::<u64>() as f64 / work as f64, longest_turn }
+            let instructions = turns.iter().sum::<u64>().max(operation.instructions_min);
+            Cost { per_unit: instructions as f64 / work as f64, longest_turn }
         };
         let join = |a: Cost, b: Cost| Cost {
             per_unit: a.per_unit.min(b.per_unit),
@@ -163,7 +164,7 @@ fn count(chosen: &[&'static Dimension], is_long: bool) -> Result<Vec<Pair>, Box<
         };
         for dimension in share {
             for (operation, runs) in schedule(dimension) {
-                let costs = [(); 2].map(|()| (0..runs).map(|_| next_run()).reduce(join).expect("it runs"));
+                let costs = [(); 2].map(|()| (0..runs).map(|_| next_run(operation)).reduce(join).expect("it runs"));
                 pairs.push(Pair { dimension, operation, costs });
             }
         }

@@ -14,10 +14,12 @@ use crate::server::{LONG_TIMEOUT_MS, Server, TICK_MS, UNIT_BYTES};
 pub struct Operation {
     pub name: &'static str,
     pub run: fn(&mut Fixture),
+    /// A run counts as at least so many instructions.
+    pub instructions_min: u64,
 }
 
-pub const fn operation(name: &'static str, run: fn(&mut Fixture)) -> Operation {
-    Operation { name, run }
+const fn operation(name: &'static str, run: fn(&mut Fixture)) -> Operation {
+    Operation { name, run, instructions_min: 0 }
 }
 
 /// The mode of `addWatch`.

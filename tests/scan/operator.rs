@@ -15,10 +15,16 @@ use ringkeeper_core::cnxn::{FourLetter, PendingCommand};
 use ringkeeper_testkit::TempDir;
 
 use crate::dimensions::Fixture;
-use crate::operations::{Operation, operation};
+use crate::operations::Operation;
 use crate::server::{Server, UNIT_BYTES};
 
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
+/// Most requests need only a few thousand instructions of a shard. Below this count, the allocator's state decides.
+const INSTRUCTIONS_MIN: u64 = 150_000;
+
+const fn operation(name: &'static str, run: fn(&mut Fixture)) -> Operation {
+    Operation { name, run, instructions_min: INSTRUCTIONS_MIN }
+}
 
 macro_rules! words {
     ($($name:literal),*) => { &[$(operation($name, |it| word(it, $name))),*] };
@@ -86,17 +92,17 @@ fn route(it: &mut Fixture, name: &str) {
     });
 }
 
-/// The work is the size of the response, and one unit for each connection if the request `is_about_all`.
+/// The work is the size of the response, or one unit for each connection if the request `is_about_all`.
 fn measure(server: &mut Server, is_about_all: bool, ask: impl FnOnce(&mut Server, &Arc<Monitor>) -> String) {
     let directory = TempDir::new();
     let text = format!("dataDir={}\nclientPort=1\n", directory.path().display());
     let config = Config::parse(text.as_bytes(), &directory.path().join("zoo.cfg")).expect("it is complete").config;
     let monitor = Arc::new(Monitor::new(&config, 1, Arc::default()));
-    server.measure(if is_about_all { server.cnxns.len() } else { 1 }, |server| {
+    server.measure(1, |server| {
         server.turn(|server| monitor.telemetry.publish(0, &server.cnxns));
         let response = ask(server, &monitor);
         assert!(!response.contains("not currently serving"), "{response}");
-        server.add_work(response.len() / UNIT_BYTES);
+        server.add_work(if is_about_all { server.cnxns.len() } else { response.len() / UNIT_BYTES });
     });
 }
 
