@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use ringkeeper_core::jute::Write;
+use ringkeeper_core::proto::client::{Acl, AclList, Id, perms};
 use ringkeeper_testkit::*;
 
 use super::observers::metric;
@@ -245,4 +246,24 @@ fn the_connection_with_most_watches_is_closed_at_the_limit() {
     // It had so many watches that the server removed them in steps.
     wait_for_metric(&server, "dead_watchers_queued", 1);
     wait_for_metric(&server, "dead_watchers_cleared", 1);
+}
+
+#[test]
+fn a_transaction_that_is_too_long_is_refused_with_a_warning() {
+    let server = Server::run("jute.maxbuffer=4096\n");
+    // Each entry of the scheme `auth` becomes one for each of these long names.
+    let acl = AclList::new(vec![Acl { perms: perms::ALL, id: Id::new("auth", "") }]);
+    let create = |number: usize| create_as(1, &format!("/{number}"), Some(&[7; 300]), &acl, PERSISTENT);
+    for (users, request) in [(4, create(0)), (1, multi(&(0..5).map(create).collect::<Vec<_>>()))] {
+        let mut client = server.client();
+        for user in 0..users {
+            client.call(&auth("digest", format!("{user:01980}:secret").as_bytes())).ok();
+        }
+        client.call(&request);
+        assert_eq!(client.call(&exists("/0", false)).err, -101);
+        let parts = ["WARN", &client.session.to_string(), "jute.maxbuffer"];
+        wait_for("the warning", || {
+            server.printed().lines().any(|line| parts.iter().all(|part| line.contains(part))).then_some(())
+        });
+    }
 }

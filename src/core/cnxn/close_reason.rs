@@ -110,7 +110,11 @@ impl fmt::Display for CloseReason {
             CloseReason::LeaseExpired => write!(f, "no leader has renewed its lease, so the session may expire"),
             CloseReason::NoSession => write!(f, "no connect request in time"),
             CloseReason::NoAnswer => write!(f, "the connect request could not be answered in time"),
-            CloseReason::NotReading => write!(f, "the client does not read its replies"),
+            CloseReason::NotReading => write!(
+                f,
+                "the client does not read its replies, and the memory for unread output is used up (\"Limits and \
+                 quotas\" in docs/compat.md)"
+            ),
             CloseReason::NotServing => write!(f, "ZooKeeperServer not running"),
             CloseReason::Throttled => write!(f, "too many new connections (connection_throttle_tokens)"),
             CloseReason::Stale => {

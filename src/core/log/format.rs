@@ -13,8 +13,8 @@
 use zerocopy::little_endian::{I64, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use crate::planted::{self, Bug};
 use super::checksum;
+use crate::planted::{self, Bug};
 use crate::types::Zxid;
 
 /// Least size of a write, and the unit of positions in a flush.

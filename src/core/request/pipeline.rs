@@ -650,6 +650,9 @@ impl Pipeline {
                     prepare::prepare_part(head, part, ids, &rules, &mut exceeded, &mut bytes, txns)
                 });
                 self.accept(header, &txn, &outcome, asker, SessionChange::None);
+                if rules.is_too_long(bytes) {
+                    rules.warn_of_length(session);
+                }
             }
             op => {
                 let mut found = LookupHint::Unknown;
@@ -659,7 +662,11 @@ impl Pipeline {
                         let header = self.next_header(session, xid, wall);
                         self.propose(header, txn, found, asker, SessionChange::None);
                     }
-                    Ok((_, Err(code))) | Err(&code) => self.refuse(session, xid, wall, asker, code),
+                    Ok((_, Err(code))) => {
+                        self.rules.warn_of_length(session);
+                        self.refuse(session, xid, wall, asker, code);
+                    }
+                    Err(&code) => self.refuse(session, xid, wall, asker, code),
                 }
             }
         }

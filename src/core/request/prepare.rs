@@ -14,6 +14,7 @@ use crate::proto::op::{CreateMode, DELETED_TREE_BYTES_MAX, NO_PATH, OpCode, Writ
 use crate::proto::txn::{CreateKind, Txn};
 use crate::tree::quota::{self, QuotaExceeded};
 use crate::tree::{self, DataTree, ExtendedTypes, LookupHint, Owner, Znode, acl, path};
+use crate::types::SessionId;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {
@@ -72,7 +73,20 @@ impl Rules {
     /// Adds the length of a transaction, or of a part of one, to `taken`. Errors if that exceeds the limit.
     pub fn check_length(&self, txn: &Txn<'_>, taken: &mut usize) -> Result<(), ErrorCode> {
         *taken += PART_HEAD_BYTES + txn.record_bytes();
-        if *taken + TXN_BYTES > self.txn_bytes_max { Err(ErrorCode::MarshallingError) } else { Ok(()) }
+        if self.is_too_long(*taken) { Err(ErrorCode::MarshallingError) } else { Ok(()) }
+    }
+
+    /// Whether the parts of a transaction have `taken` more than the limit.
+    pub fn is_too_long(&self, taken: usize) -> bool {
+        taken + TXN_BYTES > self.txn_bytes_max
+    }
+
+    #[cold]
+    pub fn warn_of_length(&self, session: SessionId) {
+        tracing::warn!(
+            "Refused a write of session {session}: its transaction would exceed {} bytes, which is twice jute.maxbuffer",
+            self.txn_bytes_max
+        );
     }
 
     /// Like [`Rules::check_length`], for a whole transaction that is not a multi.
@@ -265,7 +279,7 @@ pub fn prepare_part<'a>(
             prepare_delete_tree(head, path, *znodes_max, ids, rules, txns)?;
             *bytes += txns[before..].iter().map(|txn| PART_HEAD_BYTES + txn.record_bytes()).sum::<usize>();
             // Clients know what to do if there are too many znodes.
-            return if *bytes + TXN_BYTES > rules.txn_bytes_max { Err(ErrorCode::NotEmpty) } else { Ok(()) };
+            return if rules.is_too_long(*bytes) { Err(ErrorCode::NotEmpty) } else { Ok(()) };
         }
         WriteOp::TryDelete { path, version } => {
             let delete = WriteOp::Delete { path: path.clone(), version: *version };
