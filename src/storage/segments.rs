@@ -12,6 +12,7 @@ use std::sync::mpsc::{self, SyncSender};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ringkeeper_common::terminal::shell_word;
 use ringkeeper_core::log::format::{
     self, BLOCK_BYTES, CoveredCorruption, End, SegmentHeader, SegmentLink, Walk, WalkContext,
 };
@@ -644,13 +645,13 @@ fn corrupt(path: &Path, offset: u64, what: String) -> StorageError {
     StorageError::Corrupt { path: path.to_owned(), offset, what, remedy: remedy(path.parent().unwrap_or(path)) }
 }
 
-/// The remedy for a damaged log, for messages.
+/// The remedy for a corrupt log, for messages.
 pub fn remedy(dir: &Path) -> String {
     format!(
         "copy the data directories first. Then restore a backup; or return to the state before the corruption, which loses every later \
          transaction that no snapshot contains: `ringkeeper-log repair --dry-run {dir}` shows them, and repairs the log \
          without --dry-run",
-        dir = dir.display()
+        dir = shell_word(&dir.to_string_lossy())
     )
 }
 
