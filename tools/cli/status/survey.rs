@@ -35,6 +35,8 @@ struct Report {
     id: Option<i64>,
     /// Why `srvr` got no answer.
     error: Option<String>,
+    /// Whether `srvr` got an answer, and `mntr` timed out.
+    is_slow: bool,
     srvr: String,
     mntr: String,
     conf: String,
@@ -256,6 +258,11 @@ impl Survey {
 
     /// How to learn the state of all members.
     fn advice(&self) -> String {
+        if let Some(Report { server, .. }) = self.reports.iter().find(|report| report.is_slow) {
+            return format!(
+                "{server} does not answer mntr in time. Check its disk and its CPU, or ask another member."
+            );
+        }
         let has_conf = self.reports.iter().any(|report| report.membership().is_some());
         let allow = if has_conf { "" } else { ", and allow conf in 4lw.commands.whitelist" };
         let name = format!("Name all members in -server{allow}.");
@@ -270,14 +277,16 @@ impl Survey {
 impl Report {
     fn ask(server: &Server, tls: Tls<'_>) -> Report {
         let srvr = ask(server, tls, "srvr");
-        let [mntr, conf] = ["mntr", "conf"].map(|word| srvr.as_ref().ok().and_then(|_| ask(server, tls, word).ok()));
+        let [mntr, conf] = ["mntr", "conf"].map(|word| srvr.is_ok().then(|| ask(server, tls, word)));
+        let is_slow = matches!(&mntr, Some(Err(error)) if error.kind() == std::io::ErrorKind::WouldBlock);
+        let [mntr, conf] = [mntr, conf].map(|answer| answer?.ok());
         let error = srvr.as_ref().err().map(|error| match error.kind() {
             std::io::ErrorKind::WouldBlock => TIMED_OUT.to_owned(),
             _ => error.to_string(),
         });
         let [srvr, mntr, conf] = [srvr.ok(), mntr, conf].map(Option::unwrap_or_default);
         let id = field(&conf, "serverId=").and_then(|id| id.parse().ok());
-        Report { server: server.clone(), is_named: true, id, error, srvr, mntr, conf }
+        Report { server: server.clone(), is_named: true, id, error, is_slow, srvr, mntr, conf }
     }
 
     fn role(&self) -> Option<&str> {
@@ -388,7 +397,8 @@ mod tests {
     fn apache(id: i64, mode: &str, mntr: &str, conf: &str) -> Report {
         let srvr = format!("Zookeeper version: 3.9.5-abc, built on then\nMode: {mode}\n");
         let server = Server { host: format!("zk{id}"), port: 2181 };
-        Report { server, is_named: true, id: None, error: None, srvr, mntr: mntr.to_owned(), conf: conf.to_owned() }
+        let (mntr, conf) = (mntr.to_owned(), conf.to_owned());
+        Report { server, is_named: true, id: None, error: None, is_slow: false, srvr, mntr, conf }
     }
 
     fn leader(followers: usize, conf: &str) -> Report {
@@ -403,6 +413,12 @@ mod tests {
         assert!(problems.iter().all(|problem| !text(&problem["remedy"]).contains("memb ")), "Apache has no memb");
         assert_eq!(survey.summary().as_deref(), summary);
         survey
+    }
+
+    #[test]
+    fn a_timeout_is_not_blamed_on_the_allowlist() {
+        let problems = Survey::new(vec![Report { is_slow: true, ..apache(1, "follower", "", "") }], None).complete();
+        assert!(text(&problems[0]["remedy"]).starts_with("zk1:2181 does not answer mntr in time."), "{problems:?}");
     }
 
     #[test]
