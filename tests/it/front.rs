@@ -72,7 +72,11 @@ fn use_the_verbs() {
         let (code, said) = run(&other, "start");
         assert!(code == Some(1) && said.contains("FAILED TO START") && said.contains("cannot listen on"), "{said}");
     }
-    for line in ["tickTime=2s", "ringkeeper.cores=1000", "dataLogDir=/dev/null"] {
+    let stranger = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let taken = format!("clientPort={}", stranger.local_addr().expect("it is bound").port());
+    let twice = format!("admin.enableServer=true\nadmin.serverPort={}", server.port());
+    let (foreign, audit) = ("clientPortAddress=192.0.2.1", "audit.enable=true\nringkeeper.auditFile=/dev/null/audit");
+    for line in ["tickTime=2s", "ringkeeper.cores=1000", "dataLogDir=/dev/null", &taken, &twice, foreign, audit] {
         server.configure(line);
         check("restart", 1, &["NOT RESTARTED"]);
         assert_eq!(background.pid(), Some(first), "{line}");

@@ -18,6 +18,7 @@ mod daemon;
 mod data_needs;
 mod prepare_apache;
 mod purge;
+mod start_check;
 mod status;
 mod trial;
 

@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{Console, EXIT_FAILURE, EXIT_OK, ServerPaths, status};
+use super::{Console, EXIT_FAILURE, EXIT_OK, ServerPaths, start_check, status};
 use crate::config::running::APACHE_CLASSES;
-use crate::config::{Config, allowed_cores, check_data_dirs, placement};
+use crate::config::{Config, check_data_dirs};
 use crate::telemetry::audit_log;
 
 /// A server that has run for this time has started, even if it does not answer yet because it has much data.
@@ -96,7 +96,7 @@ pub(super) fn stop(site: &ServerPaths<'_>, console: &mut Console<'_>) -> io::Res
 /// Stops and starts the server. A running server is left alone if the start would fail at its configuration.
 pub(super) fn restart(site: &ServerPaths<'_>, console: &mut Console<'_>) -> io::Result<u8> {
     if let Some(pid) = running_server(site)
-        && let Err(why) = check_start(site)
+        && let Err(why) = check_start(site, pid)
     {
         writeln!(console.out, "NOT RESTARTED: process {pid} keeps running, because a new server would not start")?;
         writeln!(console.err, "{why}")?;
@@ -108,15 +108,11 @@ pub(super) fn restart(site: &ServerPaths<'_>, console: &mut Console<'_>) -> io::
     }
 }
 
-/// The checks of a start that work beside a running server.
-fn check_start(site: &ServerPaths<'_>) -> Result<(), Box<dyn std::error::Error>> {
+fn check_start(site: &ServerPaths<'_>, running: Pid) -> Result<(), Box<dyn std::error::Error>> {
     if let Some(what) = missing_without_autocreate(site) {
         return Err(what.into());
     }
-    let config = Config::load(&site.path, site.environment)?.config;
-    check_data_dirs(&config)?;
-    placement::plan(&allowed_cores()?, &config.overrides()).map_err(|error| error.to_string())?;
-    Ok(())
+    start_check::check(&Config::load(&site.path, site.environment)?.config, &site.console_log, running)
 }
 
 /// The message of zkServer.sh if a directory is missing and may not be created.

@@ -1,0 +1,87 @@
+//! The checks of a start that work beside the running server, for `restart`.
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::fs::{self, File};
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+
+use rustix::process::Pid;
+
+use crate::config::{ClientAddr, Config, allowed_cores, check_data_dirs, placement};
+
+/// An error says why a server with this configuration could not take the place of the process `running`.
+pub(super) fn check(config: &Config, console_log: &Path, running: Pid) -> Result<(), Box<dyn Error>> {
+    check_data_dirs(config)?;
+    placement::plan(&allowed_cores()?, &config.overrides()).map_err(|error| error.to_string())?;
+    check_ports(config, &listening_ports(running))?;
+    for file in config.audit_file.as_deref().into_iter().chain([console_log]) {
+        check_writable(file).map_err(|cause| format!("cannot write {}: {cause}", file.display()))?;
+    }
+    Ok(())
+}
+
+/// Checks the ports without which a server exits. Those in `released` count as free.
+fn check_ports(config: &Config, released: &BTreeSet<u16>) -> Result<(), String> {
+    let admin = config.admin_server.as_ref().filter(|admin| admin.asked_for && config.ensemble.is_none());
+    let ports = [
+        ("clientPort", config.client_addr),
+        ("secureClientPort", config.secure_client_addr()),
+        ("admin.serverPort", admin.map(|admin| admin.addr)),
+        ("metricsProvider.httpPort", config.metrics_port.as_ref().map(|metrics| metrics.addr)),
+    ];
+    let ports: Vec<(&str, ClientAddr)> = ports.into_iter().filter_map(|(key, addr)| Some((key, addr?))).collect();
+    for (at, (key, addr)) in ports.iter().enumerate() {
+        if let Some((other, _)) = ports[..at].iter().find(|(_, other)| overlap(*addr, *other)) {
+            return Err(format!("{other} and {key} are both {}", addr.port));
+        }
+        // With port 0, only the address is checked.
+        let port = if released.contains(&addr.port) { 0 } else { addr.port };
+        let candidates: Vec<SocketAddr> = ClientAddr { port, ..*addr }.bind_candidates();
+        TcpListener::bind(&candidates[..])
+            .map_err(|cause| format!("{key}: cannot listen on {}: {cause}", addr.bind_candidates()[0]))?;
+    }
+    let Some(ensemble) = config.ensemble.as_ref().filter(|ensemble| !ensemble.listen_on_all_ips) else { return Ok(()) };
+    // As at a start, one address of the election port is enough.
+    let addresses = ensemble.me().addresses.iter().map(|address| address.election());
+    let bound = addresses.map(|address| {
+        let port = if released.contains(&address.port) { 0 } else { address.port };
+        let bound = TcpListener::bind((address.host.as_str(), port));
+        bound.map(drop).map_err(|cause| format!("the election port: cannot listen on {address}: {cause}"))
+    });
+    bound.reduce(Result::or).unwrap_or(Ok(()))
+}
+
+fn overlap(one: ClientAddr, other: ClientAddr) -> bool {
+    let is_wildcard = |addr: ClientAddr| addr.ip.is_none_or(|ip| ip.is_unspecified());
+    one.port != 0 && one.port == other.port && (one.ip == other.ip || is_wildcard(one) || is_wildcard(other))
+}
+
+/// The TCP ports on which a process listens.
+fn listening_ports(process: Pid) -> BTreeSet<u16> {
+    const LISTEN: &str = "0A";
+    let dir = format!("/proc/{}", process.as_raw_nonzero());
+    let files = fs::read_dir(format!("{dir}/fd")).into_iter().flatten().flatten();
+    let open: BTreeSet<_> = files.filter_map(|file| fs::read_link(file.path()).ok()).collect();
+    let tables = ["tcp", "tcp6"].map(|table| fs::read_to_string(format!("{dir}/net/{table}")).unwrap_or_default());
+    let port = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [_, local, _, LISTEN, _, _, _, _, _, inode, ..] if open.contains(Path::new(&format!("socket:[{inode}]"))) => {
+            u16::from_str_radix(local.rsplit(':').next()?, 16).ok()
+        }
+        _ => None,
+    };
+    tables.iter().flat_map(|table| table.lines()).filter_map(port).collect()
+}
+
+/// Creates a missing directory, as the start would.
+fn check_writable(file: &Path) -> io::Result<()> {
+    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    fs::create_dir_all(dir)?;
+    match File::options().append(true).open(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Ok(rustix::fs::access(dir, rustix::fs::Access::WRITE_OK)?)
+        }
+        opened => opened.map(drop),
+    }
+}
