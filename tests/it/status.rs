@@ -72,6 +72,36 @@ fn a_member_that_serves_alone_is_named_first() {
 }
 
 #[test]
+fn a_member_that_has_led_alone_returns_without_its_data() {
+    let mut ensemble = Ensemble::run(3, 0, "");
+    let leader = ensemble.leader();
+    let away = (leader + 1) % 3;
+    ensemble.servers[away].client().call(&create("/before", None)).ok();
+    let lines = [0, 1, 2].map(|index| ensemble.line(index, "127.0.0.1") + "\n");
+    ensemble.servers[away].stop();
+    ensemble.configure(away, &format!("standaloneEnabled=false\n{}", lines[away]));
+    ensemble.servers[away].spawn();
+    ensemble.wait_for_mode(away, "leading", |mode| mode == "leader");
+    assert!(ensemble.servers[away].printed().contains("the only voter, but its data is from an ensemble of 3"));
+    ensemble.servers[away].client().call(&create("/alone", None)).ok();
+    ensemble.servers[leader].client().call(&create("/kept", Some(b""))).ok();
+
+    ensemble.servers[away].kill();
+    ensemble.configure(away, &lines.concat());
+    ensemble.servers[away].spawn();
+    wait_for_status(&ensemble.servers[leader], 1, &[&format!("Server {} has newer data", away + 1)]);
+
+    // The steps of docs/troubleshooting.md.
+    ensemble.servers[away].kill();
+    let data = ensemble.servers[away].dir.path().join("data");
+    fs::rename(data.join("version-2"), data.join("version-2.kept")).expect("it has data");
+    ensemble.configure(away, &format!("db.autocreate=false\n{}", lines.concat()));
+    ensemble.servers[away].spawn();
+    wait_for_status(&ensemble.servers[leader], 0, &["survives the loss of 1."]);
+    ensemble.assert_everywhere("/kept", Some(b""));
+}
+
+#[test]
 fn a_long_list_is_a_remark_while_it_grows_and_a_problem_when_it_is_read() {
     let server = Server::run("");
     let mut client = server.client();

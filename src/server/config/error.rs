@@ -313,8 +313,8 @@ impl fmt::Display for StartError {
             StartError::MemberData { mark } => write!(
                 f,
                 "The data belongs to a member of an ensemble, but this configuration is standalone. The server would \
-                 acknowledge writes that the ensemble lacks. Restore the server.N lines. For an ensemble of one, also set \
-                 standaloneEnabled=false. To serve this data standalone on purpose, run: rm {}",
+                 acknowledge writes that the ensemble lacks. Restore the server.N lines of all members. If there is no \
+                 other member, set standaloneEnabled=false. To serve this data standalone on purpose, run: rm {}",
                 shell_word(&std::path::absolute(mark).as_ref().unwrap_or(mark).to_string_lossy())
             ),
         }

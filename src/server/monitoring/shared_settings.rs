@@ -29,9 +29,13 @@ pub(super) fn values(config: &Config, membership: Option<&QuorumVerifier>) -> BT
         ("extendedTypesEnabled", has_ttl.to_string()),
         ("emulate353TTLNodes", (has_ttl && config.extended_types != ExtendedTypes::On).to_string()),
         ("digest.enabled", config.digest_enabled.to_string()),
+        ("DigestAuthenticationProvider.enabled", config.digest_auth_enabled.to_string()),
         ("reconfigEnabled", config.reconfig_enabled.to_string()),
     ];
     // With reconfiguration, the protocol keeps the lists equal.
-    let voters = (!config.reconfig_enabled).then(|| ("The list of voters", format!("[{}]", voters.join(", "))));
-    settings.into_iter().chain(voters).map(|(key, value)| (key.to_owned(), value)).collect()
+    let text = membership.to_string();
+    let weights: Vec<&str> = text.lines().filter(|it| it.starts_with("group.") || it.starts_with("weight.")).collect();
+    let lists = [("The list of voters", voters.join(", ")), ("The list of groups and weights", weights.join(", "))];
+    let lists = lists.into_iter().filter(|_| !config.reconfig_enabled).map(|(key, list)| (key, format!("[{list}]")));
+    settings.into_iter().chain(lists).map(|(key, value)| (key.to_owned(), value)).collect()
 }

@@ -19,6 +19,8 @@ use ringkeeper_core::auth::digest_md5::Seed;
 use ringkeeper_core::auth::kerberos::Keytab;
 use ringkeeper_core::cnxn::{self, Settings};
 use ringkeeper_core::request::recent_changes::SharedRecent;
+use ringkeeper_core::tree;
+use ringkeeper_core::zab::quorum::QuorumVerifier;
 use ringkeeper_security::gssapi;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::recovery::{self, Recovery};
@@ -269,6 +271,7 @@ fn load_and_serve(
     });
     let recovery = recovery.map_err(RunError::Storage)?;
     parts.metrics.loaded(recovery.took);
+    warn_of_lost_voters(config, &recovery);
     let is_open = config.skip_acl || recovery.data_tree.tree().root().acl().is_open();
     if is_open && config.admin_server.as_ref().is_some_and(AdminServer::sends_to_others) {
         tracing::warn!(
@@ -283,6 +286,21 @@ fn load_and_serve(
     }
     serving.store(true, atomic::Ordering::Release);
     serve(config, plan, sockets, recovery, parts, stops)
+}
+
+/// A sole voter needs no other server for a quorum. That is right after a recovery, so the server starts.
+fn warn_of_lost_voters(config: &Config, recovery: &Recovery) {
+    let voters = |it: &QuorumVerifier| it.members().filter(|member| member.votes()).count();
+    let Some(now) = config.ensemble.as_ref().map(|ensemble| ensemble.view.current()) else { return };
+    let text = recovery.data_tree.get(tree::CONFIG).and_then(|znode| znode.data());
+    let before = text.and_then(|text| QuorumVerifier::parse(&String::from_utf8_lossy(text)).ok());
+    if let Some(before) = before.filter(|before| voters(now) == 1 && voters(before) > 1) {
+        tracing::warn!(
+            "This server is the only voter, but its data is from an ensemble of {}. If that ensemble still exists, stop \
+             this server now, and see \"A member serves alone\" in docs/troubleshooting.md",
+            voters(&before)
+        );
+    }
 }
 
 /// io_uring, unless the configuration names epoll or the kernel refuses io_uring.

@@ -8,8 +8,9 @@ use super::{Tls, ask, client_port_of, is_led, likely_client_port_of, list, probl
 use crate::client::address::Server;
 use crate::parallel::in_parallel;
 
-/// Asks the named servers, and the `members` that are not known to be in sync.
-pub fn problems(members: &[Value], named: &[Server], tls: Tls<'_>) -> Vec<Value> {
+/// Asks the named servers, and the `members` that are not known to be in sync. `is_weighted`: their ensemble counts
+/// its quorums by groups and weights.
+pub fn problems(members: &[Value], is_weighted: bool, named: &[Server], tls: Tls<'_>) -> Vec<Value> {
     let absent = members.iter().filter(|member| member["in_sync"] != true);
     let mut suspects: Vec<(Server, Option<&Value>)> = Vec::new();
     let of_members = absent.filter_map(|member| {
@@ -20,15 +21,16 @@ pub fn problems(members: &[Value], named: &[Server], tls: Tls<'_>) -> Vec<Value>
             suspects.push((server, id));
         }
     }
+    let has_own_quorum = |view: &Value| is_led(view) && (is_single(view) || view["weighted"] == true && !is_weighted);
     let found = in_parallel(&suspects, |(server, id)| {
         let is_alone = match field(&ask(server, tls, "srvr").ok()?, "Mode:")? {
             "standalone" => true,
-            "leader" if members.len() > 1 => view_of(server, tls).is_some_and(|view| is_led(&view) && is_single(&view)),
+            "leader" if members.len() > 1 => view_of(server, tls).is_some_and(|view| has_own_quorum(&view)),
             _ => false,
         };
         let name = id.map_or_else(|| server.to_string(), |id| format!("Server {id} ({server})"));
-        let remedy = "The ensemble lacks the writes that it accepts. Stop it now, and copy its data directories. Then \
-                      give it the server.N lines of the other members.";
+        let remedy = "The ensemble lacks the writes that it accepts. Stop it now. It must not return with its data, \
+                      which could replace the ensemble's: see \"A member serves alone\" in docs/troubleshooting.md.";
         is_alone.then(|| problem("serves_alone", format!("{name} serves clients alone, outside the ensemble."), remedy))
     });
     found.into_iter().flatten().collect()

@@ -17,7 +17,8 @@ impl Leader {
     /// Members that stay out because their data is of a later epoch than this leader's, or of another history.
     pub fn members_with_newer_data(&self) -> BTreeSet<ServerId> {
         let newer = self.epochs_of_data.iter().filter(|(_, epoch)| **epoch > self.epoch).map(|(sid, _)| *sid);
-        newer.chain(self.foreign_histories.keys().copied()).filter(|sid| !self.synced.contains(sid)).collect()
+        let stays_out = |sid: &ServerId| self.learners().iter().all(|(learner, _)| learner != sid);
+        newer.chain(self.foreign_histories.keys().copied()).filter(stays_out).collect()
     }
 
     /// Refuses a new learner with a transaction of this epoch that this leader has not proposed. An epoch has one
