@@ -44,7 +44,10 @@ impl ClientRateLimit {
 
 impl fmt::Display for ClientRateLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.who.scheme, self.who.id)
+        let Id { scheme, id } = &self.who;
+        // The hash of the password may follow.
+        let user = id.split_once(':').filter(|_| *scheme == "digest").map(|(user, _)| user);
+        write!(f, "{scheme}:{}", user.unwrap_or(id))
     }
 }
 

@@ -60,6 +60,7 @@ mod tests {
                      ringkeeper.writesPerSecond.b=1 x509:CN=bob, O=Two Words\n";
         let expected = [("ip:10.0.0.0/8", 7), ("x509:CN=bob, O=Two Words", 1), ("sasl:batch", 50)];
         assert_eq!(limits(lines).unwrap(), expected.map(|(who, writes)| (who.to_owned(), writes)));
+        assert_eq!(limits("ringkeeper.writesPerSecond.a=1 digest:bob:hash").unwrap(), [("digest:bob".to_owned(), 1)]);
         assert_eq!(limits("").unwrap(), []);
     }
 

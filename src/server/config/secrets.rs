@@ -59,23 +59,25 @@ pub(super) fn redacted(message: &str) -> Cow<'_, str> {
 pub fn without_secrets(text: &[u8]) -> String {
     let Ok(lines) = properties::lines(text) else { return HIDDEN.to_owned() };
     let mut shown_text = String::new();
-    let mut from = 0;
+    let (mut from, mut follows_secret) = (0, false);
     for line in lines {
-        put_comments(&mut shown_text, &text[from..line.span.start]);
-        match hidden(&line) {
+        put_comments(&mut shown_text, &text[from..line.span.start], follows_secret);
+        let hidden = hidden(&line);
+        follows_secret = hidden.is_some();
+        match hidden {
             Some(hidden) => shown_text.push_str(&hidden),
             None => shown_text.push_str(&String::from_utf8_lossy(&text[line.span.clone()])),
         }
         from = line.span.end;
     }
-    put_comments(&mut shown_text, &text[from..]);
+    put_comments(&mut shown_text, &text[from..], follows_secret);
     shown_text
 }
 
 /// Adds the comments and blank lines between settings.
-fn put_comments(shown_text: &mut String, text: &[u8]) {
-    // The secret itself may follow on a later line of the comment.
-    let mut is_announced = false;
+fn put_comments(shown_text: &mut String, text: &[u8], follows_secret: bool) {
+    // The secret itself may follow on a later line of the comment, and an old one below the new one.
+    let mut is_announced = follows_secret;
     // A line ends with LF, CRLF or CR.
     for line in text.chunk_by(|byte, next| *byte != b'\n' && (*byte != b'\r' || *next == b'\n')) {
         let start = line.iter().position(|byte| !b"#! \t".contains(byte)).unwrap_or(line.len());
@@ -122,8 +124,8 @@ fn mentions_secret(text: &str) -> bool {
         || secret_start(text).is_some()
 }
 
-/// Where a secret within a text begins: after `password=` and the like, or in `://user:password@`. A missing line break
-/// or a trailing backslash makes one line a part of another's value.
+/// Where a secret within a text begins: after `password=` and the like, in `://user:password@`, or after
+/// `digest:user:`. A missing line break or a trailing backslash makes one line a part of another's value.
 fn secret_start(text: &str) -> Option<usize> {
     let assigned = text.match_indices('=').map(|(at, _)| at).find(|at| {
         let name = text[..*at].rsplit(|c| !is_in_name(c)).next().unwrap_or_default().to_ascii_lowercase();
@@ -133,7 +135,11 @@ fn secret_start(text: &str) -> Option<usize> {
         let authority = text[*at..].split(['/', ' ']).next().unwrap_or_default();
         authority.split_once('@').is_some_and(|(user, _)| user.contains(':'))
     });
-    assigned.map(|at| at + 1).into_iter().chain(in_url).min()
+    let in_digest = text.match_indices("digest:").map(|(at, scheme)| at + scheme.len()).find_map(|at| {
+        let (user, _) = text[at..].split(' ').next()?.split_once(':')?;
+        Some(at + user.len() + 1)
+    });
+    assigned.map(|at| at + 1).into_iter().chain(in_url).chain(in_digest).min()
 }
 
 #[cfg(test)]
@@ -164,6 +170,8 @@ mod tests {
             "server.1=a:1:2 ssl.keyStore.password=hunter2",
             "enforce.auth.schemes=sasl password=hunter2",
             "ringkeeper.logLevel=https://bob:hunter2@example.com/",
+            "ringkeeper.writesPerSecond.b=100 digest:bob:hunter2",
+            "ssl.keyStore.password=new\n# old: hunter2",
             "#my.own=hunter2",
             "#ssl.key=hunter2",
             "# The old password:\n#\n#   hunter2",
