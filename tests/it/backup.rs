@@ -174,7 +174,7 @@ fn all_tools_understand_a_time_alike_and_a_restore_refuses_the_future() {
     assert!(tool(&["at", "-1h", data_dir], 2).contains("the log begins later"));
 
     let (new, later) = (path_in(&dir, "new"), second + 3600);
-    for time in [later.to_string(), clock(later, "%F %T"), "+1h".to_owned(), "25:00".to_owned()] {
+    for time in [later.to_string(), clock(later, "%F %T"), "+1h".to_owned(), "25:00".to_owned(), "0315".to_owned()] {
         let said = program("ringkeeper-snapshot", &["restore", "--at", &time, "-o", &new, data_dir], 2);
         assert!(said.contains(&format!("'{time}' is ")) && !fs::exists(&new).expect("it can be checked"), "{said}");
     }

@@ -45,6 +45,9 @@ impl Moment {
             Some(hex) => u64::from_str_radix(hex, 16).ok().map(|number| Zxid(number as i64)),
             None => text.parse().ok().filter(|number| *number >= 0).map(Zxid),
         };
+        if text.len() > 1 && text.starts_with('0') && text.bytes().all(|byte| byte.is_ascii_digit()) {
+            return Err(format!("'{text}' is ambiguous. Write a time such as 03:15, or a zxid such as 0x13b"));
+        }
         let plausible = 1..now.timestamp().as_millisecond() + AHEAD_MS_MAX;
         let time = match time::parse(text, &now) {
             _ if text == "last" => None,
@@ -62,6 +65,9 @@ impl Moment {
 
     fn resolve(&self, dir: &Path, log: Option<&Path>, purpose: Purpose) -> Result<PointInTime, Box<dyn Error>> {
         let Moment { text, now, .. } = self;
+        if let (Some(zxid), None, false) = (self.zxid, self.time, text.starts_with("0x")) {
+            eprintln!("'{text}' is the transaction {zxid}");
+        }
         let Some(time) = self.time else { return Ok(self.zxid.map_or(PointInTime::Last, PointInTime::After)) };
         let (shown, age_ms) = (times::zoned(time.ms), now.timestamp().as_millisecond() - time.ms);
         if let Some(zxid) = self.zxid.filter(|zxid| has_transaction(dir, log, *zxid)) {
