@@ -288,6 +288,7 @@ fn a_configuration_that_is_shown_has_no_password() {
     let commands = ["configuration", "initial_configuration", "system_properties", "environment"];
     let mut shown = vec![ask(&server.address(), "conf"), ask(&server.address(), "envi"), server.printed()];
     shown.extend(commands.map(|command| asked(&admin, &format!("GET /commands/{command}")).1));
+    assert!(shown.iter().any(|text| text.contains(r#""zookeeper.fips-mode" : "true""#)), "audits read it");
     for text in shown {
         assert!(!text.contains("secret"), "{text}");
     }

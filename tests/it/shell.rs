@@ -642,6 +642,7 @@ fn sessions_and_watches_of_all_members_are_listed() {
     });
     let watches = json_of(&address, &["watches", "/lock"]).0["watches"].clone();
     assert_eq!((watches.as_array().map(Vec::len), &watches[0]["session"]), (Some(1), &json!(id)), "{watches}");
+    assert_eq!(json_of(&format!("{address}/lock"), &["watches"]).0["watches"][0]["path"], "/", "below a chroot");
     assert_eq!(done(&address, &["watches"]).lines().filter(|line| line.starts_with(&id)).count(), 2);
 }
 

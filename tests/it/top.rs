@@ -118,7 +118,7 @@ fn unavailable_metrics_are_explained() {
     for (arguments, expected) in [
         (
             &["--admin", &nobody, "--once"][..],
-            "Is admin.enableServer on, and is this its address? --admin names another",
+            "Is its AdminServer off, or only on its loopback? --admin names another address",
         ),
         (&["--admin", &nobody], "this needs a terminal: add --once, or --json"),
         (&["--path", "app", "--once"], "a path begins with /"),

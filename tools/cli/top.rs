@@ -196,7 +196,7 @@ fn ask(connector: &Connector, options: &Options) -> Result<Activity, Failure> {
 
 fn ask_one(connector: &Connector, server: &Endpoint, question: &str) -> Result<Activity, Box<dyn Error>> {
     let reply = server.get(connector, &format!("activity?{question}")).map_err(|error| {
-        format!("{error}. Is admin.enableServer on, and is this its address? --admin names another")
+        format!("{error}. Is its AdminServer off, or only on its loopback? --admin names another address")
     })?;
     match (reply.status, reply.body["error"].as_str()) {
         (200, None) if reply.body["paths"].is_array() => Ok(Activity::read(&reply.body)),

@@ -29,7 +29,7 @@ impl Login {
     pub fn read(file: &Path) -> Result<Login, String> {
         let wrong = |why: &dyn fmt::Display| format!("{}: {why}", file.display());
         let text = File::open(file).and_then(text::read).map_err(|error| wrong(&error))?;
-        match text.trim_end_matches(['\r', '\n']).split_once(':') {
+        match text.lines().next().and_then(|line| line.trim_end_matches('\r').split_once(':')) {
             Some((user, password)) if !user.is_empty() && !text.trim_end().contains('\n') => {
                 let with = Credentials::Password { user: user.to_owned(), password: password.to_owned() };
                 Ok(Login { section: None, with })
