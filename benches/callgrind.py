@@ -1,17 +1,23 @@
 """A server whose instructions callgrind counts, and a client for it. Needs valgrind, which lacks io_uring."""
 
+import contextlib
 import ctypes
 import errno
+import os
 import platform
+import signal
 import socket
 import struct
+from collections.abc import Iterator
 from pathlib import Path
 
 from harness import TIMEOUT_S, Server, fail, run
 
 # With these arguments, the server does not execute itself again.
 MAIN_CLASS = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
-CREATE, DELETE, GET_DATA, SET_DATA = 1, 2, 4, 5
+CREATE, DELETE, GET_DATA, SET_DATA, MULTI = 1, 2, 4, 5, 14
+# glibc copies and clears large blocks with one `rep` instruction, which callgrind would count once for each byte.
+TUNABLES = "glibc.cpu.x86_rep_movsb_threshold=0x7fffffff:glibc.cpu.x86_rep_stosb_threshold=0x7fffffff"
 # From the kernel's headers.
 PR_SET_SECCOMP, PR_SET_NO_NEW_PRIVS, PR_GET_AUXV = 22, 38, 0x41555856
 SECCOMP_FILTER, SECCOMP_ERRNO, SECCOMP_ALLOW = 2, 0x50000, 0x7FFF0000
@@ -29,6 +35,22 @@ def request(op: int, path: str, size: int = 100) -> bytes:
     return framed(struct.pack(">ii", 1, op) + framed(path.encode()) + rest)
 
 
+@contextlib.contextmanager
+def stopped(child: int) -> Iterator[None]:
+    os.kill(child, signal.SIGSTOP)
+    os.waitpid(child, os.WUNTRACED)
+    try:
+        yield
+    finally:
+        os.kill(child, signal.SIGCONT)
+
+
+def multi(parts: list[bytes]) -> bytes:
+    """`parts` are results of `request`."""
+    bodies = (part[8:12] + struct.pack(">?i", False, -1) + part[12:] for part in parts)
+    return framed(struct.pack(">ii", 1, MULTI) + b"".join(bodies) + struct.pack(">i?i", -1, True, -1))
+
+
 class Client:
     def __init__(self, port: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT_S)
@@ -40,11 +62,13 @@ class Client:
         return self.input.read(struct.unpack(">i", self.input.read(4))[0])
 
 
-def write(clients: list[Client], outstanding: int, requests: list[bytes]) -> None:
+def write(clients: list[Client], outstanding: int, requests: list[bytes], pid: int | None = None) -> None:
+    """The process `pid` is stopped while a round is sent, so that its batches do not depend on the scheduler."""
     unsent = iter(requests)
     for _ in range(len(requests) // (len(clients) * outstanding)):
-        for client in clients:
-            client.socket.sendall(b"".join(next(unsent) for _ in range(outstanding)))
+        with stopped(pid) if pid else contextlib.nullcontext():
+            for client in clients:
+                client.socket.sendall(b"".join(next(unsent) for _ in range(outstanding)))
         if any(client.receive()[12:16] != bytes(4) for client in clients for _ in range(outstanding)):
             fail("a request was refused")
 
@@ -64,12 +88,14 @@ def refuse_get_auxv() -> None:
 class Counted(Server):
     tuning = ("snapCount=10000000", "minSessionTimeout=600000", "maxSessionTimeout=600000", "ringkeeper.runtime=epoll",
               "ringkeeper.flushEngine=thread")
+    callgrind_options: tuple[str, ...] = ()
 
     def command(self) -> list[str]:
         refuse_get_auxv()
         options = ["--tool=callgrind", "--fair-sched=yes", "--separate-threads=yes", "--dump-instr=yes",
                    "--compress-pos=no", "--compress-strings=no", f"--callgrind-out-file={self.directory}/dump"]
-        return ["valgrind", *options, *super().command(), MAIN_CLASS, self.config]
+        return ["env", f"GLIBC_TUNABLES={TUNABLES}", "valgrind", *options, *self.callgrind_options, *super().command(),
+                MAIN_CLASS, self.config]
 
     def zero(self) -> None:
         for dump in self.directory.glob("dump.*"):
