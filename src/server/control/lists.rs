@@ -1,4 +1,5 @@
-//! Lists of sessions, ephemerals, connections and watches. A shard returns a bounded part at a time, so that no tick takes long.
+//! Lists of sessions, ephemerals, connections and watches. A shard returns a bounded part at a time, so that no tick
+//! takes long.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
