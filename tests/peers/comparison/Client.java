@@ -5,7 +5,7 @@ import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.net.InetSocketAddress;
 import java.util.ArrayList;
-import java.util.HashSet;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -45,8 +45,10 @@ final class Client {
     private double connectedAt;
     private final List<double[]> connections = new ArrayList<>();
     private final List<List<Number>> disconnects = new ArrayList<>();
-    private final Set<String> events = new HashSet<>();
-    private int doubled;
+    /** When the event of each path first came. */
+    private final Map<String, Double> events = new HashMap<>();
+    /** That time for each event that came again. */
+    private final List<Double> doubled = new ArrayList<>();
     private final List<double[]> writes = new ArrayList<>();
 
     Client(Run run, Map<?, ?> order, List<InetSocketAddress> servers, long seed) {
@@ -132,9 +134,9 @@ final class Client {
         if (isConnected) {
             all.add(new double[] {connectedAt, Run.now()});
         }
-        long missed = role == Role.WATCHER ? written.stream().filter(path -> !events.contains(path)).count() : 0;
+        long missed = role == Role.WATCHER ? written.stream().filter(path -> !events.containsKey(path)).count() : 0;
         return Map.of("connections", all, "disconnects", List.copyOf(disconnects), "expired", expired, "missed", missed,
-                "doubled", doubled, "writes", List.copyOf(writes));
+                "doubled", List.copyOf(doubled), "writes", List.copyOf(writes));
     }
 
     void close() {
@@ -184,8 +186,11 @@ final class Client {
     }
 
     private synchronized void onWrite(WatchedEvent event) {
-        if (event.getType() == EventType.NodeCreated && !events.add(event.getPath()) && Run.now() > run.began) {
-            doubled++;
+        if (event.getType() == EventType.NodeCreated) {
+            Double first = events.putIfAbsent(event.getPath(), Run.now());
+            if (first != null && Run.now() > run.began) {
+                doubled.add(first);
+            }
         }
     }
 

@@ -4,6 +4,11 @@ import dataclasses
 import itertools
 from typing import Any, NamedTuple
 
+# The window of events that may come twice begins so many session timeouts before the fault: two thirds until a client
+# gives up, and two intervals of its pings. Apache's servers issue no receipts. See docs/failover.md.
+WINDOW_TIMEOUTS, MIXED_WINDOW_TIMEOUTS = 4 / 3, 2
+WINDOW_MARGIN_S = 0.5
+
 
 class Client(NamedTuple):
     """`home` is the rank of its first server: 0 is the leader, and observers come last."""
@@ -35,6 +40,7 @@ class Counts:
     expired: list[Client] = dataclasses.field(default_factory=list)
     # Events, by watcher.
     missed: dict[Client, int] = dataclasses.field(default_factory=dict)
+    # Events that came again, although the client had them before the window around the fault.
     doubled: dict[Client, int] = dataclasses.field(default_factory=dict)
     # The seconds for which a holder was connected after a rival had got its lock.
     overlaps: dict[Client, float] = dataclasses.field(default_factory=dict)
@@ -48,9 +54,11 @@ class Counts:
     snaps: int = 0
     # The longest delay of the clients' JVM, or of the fault's begin and end.
     stall_s: float = 0
+    # Events from within that window that came again. No server can know whether the client had read them.
+    repeated: int = 0
 
 
-def from_report(clients: list[Client], report: dict[str, Any], began: float) -> Counts:
+def from_report(clients: list[Client], report: dict[str, Any], began: float, is_mixed: bool) -> Counts:
     """All times in the report are of the monotonic clock. What came before `began` does not count."""
     counts, writes = Counts(stall_s=report["stall_s"]), []
     for client in clients:
@@ -61,8 +69,10 @@ def from_report(clients: list[Client], report: dict[str, Any], began: float) -> 
         counts.expired += [client] * seen["expired"]
         if seen["missed"]:
             counts.missed[client] = seen["missed"]
-        if seen["doubled"]:
-            counts.doubled[client] = seen["doubled"]
+        window_s = (MIXED_WINDOW_TIMEOUTS if is_mixed else WINDOW_TIMEOUTS) * client.timeout_s + WINDOW_MARGIN_S
+        if old := sum(first < began - window_s for first in seen["doubled"]):
+            counts.doubled[client] = old
+        counts.repeated += len(seen["doubled"]) - old
         if taken := report["taken"].get(client.name):
             overlap_s = sum(max(until - max(since, taken), 0) for since, until in seen["connections"])
             if overlap_s:

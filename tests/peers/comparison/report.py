@@ -20,6 +20,7 @@ COLUMNS = {
     "wait": (max, lambda it: round(it.wait_s, 1)),
     "reconnect": (max, lambda it: round(it.reconnect_s, 1)),
     "missed": (sum, lambda it: sum(it.missed.values())),
+    "repeated": (sum, lambda it: it.repeated),
     "doubled": (sum, lambda it: sum(it.doubled.values())),
     "overlaps": (sum, lambda it: len(it.overlaps)),
 }
@@ -62,7 +63,7 @@ def details(side: Counts | str) -> str:
     ]
     lines += [f"{client.name} has expired" for client in side.expired]
     lines += [f"{client.name} missed {count} events" for client, count in side.missed.items()]
-    lines += [f"{client.name} got {count} events twice" for client, count in side.doubled.items()]
+    lines += [f"{client.name} got {count} old events twice" for client, count in side.doubled.items()]
     lines += [f"{client.name} shared its lock for {seconds:.2f} s" for client, seconds in side.overlaps.items()]
     return "".join(f"{line}\n" for line in lines)
 

@@ -17,6 +17,8 @@ from verdict import Unprepared
 
 # The fault begins within this range after the clients, at any phase of a tick.
 WARM_UP_S = (1, 3)
+# A kill comes so much later. Watchers with short timeouts then have events that are too old to come twice.
+HISTORY_S = 7
 # Sessions expire at ticks, so the effects of a fault may come more than a tick after it.
 AFTERMATH_S = 3
 
@@ -61,11 +63,13 @@ class Side:
 
     def _observe(self, scene: faults.Scene, run: str) -> counts.Counts:
         epoch, log_ends = self.rig.epoch(), self.rig.log_ends()
-        time.sleep(random.Random(scene.schedule.seed).uniform(*WARM_UP_S))
+        history_s = HISTORY_S if KINDS[scene.schedule.kind].fault == "kill" else 0
+        time.sleep(history_s + random.Random(scene.schedule.seed).uniform(*WARM_UP_S))
         faults.inject(scene)
         faults.sleep_until(max(scene.began + scene.schedule.silence_s, time.monotonic()) + AFTERMATH_S)
         leader_of(scene.members)
-        result = counts.from_report(population(len(scene.members)), self.jvm.call(run, "finish"), scene.began)
+        report, is_mixed = self.jvm.call(run, "finish"), self.rig.shape.is_mixed
+        result = counts.from_report(population(len(scene.members)), report, scene.began, is_mixed)
         result.elections = self.rig.epoch() - epoch
         result.snaps = sum(log.count(SNAP_LINE) for log in logs_since(log_ends).values())
         result.stall_s = max(result.stall_s, scene.late_s)

@@ -110,7 +110,7 @@ class Decide(unittest.TestCase):
 class Others(unittest.TestCase):
     def test_counts_from_a_report(self) -> None:
         mover = Client("mover", 6, 0)
-        nothing = {"connections": [], "disconnects": [], "expired": 0, "missed": 0, "doubled": 0, "writes": []}
+        nothing = {"connections": [], "disconnects": [], "expired": 0, "missed": 0, "doubled": [], "writes": []}
         clients = {
             SHORT.name: {**nothing, "connections": [[90, 106]], "disconnects": [[99, 0], [106, 1]], "expired": 1},
             LONG.name: {**nothing, "connections": [[90, 103]], "writes": [[90, 99], [99, 101], [101, 105]]},
@@ -119,7 +119,15 @@ class Others(unittest.TestCase):
         }
         seen = {"clients": clients, "taken": {SHORT.name: 104, LONG.name: 104}, "ended": 110, "stall_s": 0}
         expected = Counts([Disconnect(SHORT, 6, 1)], [SHORT], {WATCHER: 2}, {}, {SHORT: 2}, 3, wait_s=4, reconnect_s=2)
-        self.assertEqual(from_report([SHORT, LONG, WATCHER, mover], seen, began=100), expected)
+        self.assertEqual(from_report([SHORT, LONG, WATCHER, mover], seen, began=100, is_mixed=False), expected)
+
+    def test_only_events_around_the_fault_may_come_twice(self) -> None:
+        watcher = {"connections": [], "disconnects": [], "expired": 0, "missed": 0, "writes": [[101, 102]]}
+        clients = {WATCHER.name: {**watcher, "doubled": [39, 59, 60, 101]}}
+        seen = {"clients": clients, "taken": {}, "ended": 110, "stall_s": 0}
+        for is_mixed, doubled in ((False, 2), (True, 1)):
+            counts = from_report([WATCHER], seen, 100, is_mixed)
+            self.assertEqual((counts.doubled, counts.repeated), ({WATCHER: doubled}, 4 - doubled))
 
     def test_a_seed_makes_the_same_schedules_and_their_names_repeat_them(self) -> None:
         made = schedules.generate(7)
@@ -132,5 +140,5 @@ class Others(unittest.TestCase):
             report.Result(parse("blackout:1"), Outcome.WORSE, [Attempt(Counts(wait_s=1), closed(LONG))]),
             report.Result(parse("blackout:2"), Outcome.OK, [Attempt(Counts(wait_s=2), Counts())]),
         ]
-        row = "| blackout | 1–3 | 1 of 2 | 1 / 0 |" + " 0 / 0 |" * 4 + " 0 / 2 |" + " 0 / 0 |" * 4
+        row = "| blackout | 1–3 | 1 of 2 | 1 / 0 |" + " 0 / 0 |" * 4 + " 0 / 2 |" + " 0 / 0 |" * 5
         self.assertEqual(report.table(results).splitlines()[2:], [row])
