@@ -259,6 +259,18 @@ fn a_leader_that_is_removed_hands_over_and_may_come_back() {
 }
 
 #[test]
+fn a_leader_stays_only_if_its_new_name_is_for_the_same_address() {
+    let mut e = Dynamic::run(&["participant"; 3]);
+    let leader = e.leader(&[1, 2, 3]);
+    let (mut admin, line) = (e.admin(leader), e.line(leader, "participant"));
+    admin.call(&reconfig(&[line.replacen("127.0.0.1", "localhost", 1)], &[], -1)).ok();
+    admin.call(&create("/renamed", None)).ok();
+    assert_eq!(e.0.mode(leader - 1).as_deref(), Some("leader"));
+    admin.call(&reconfig(&[line.replacen("127.0.0.1", "127.0.0.2", 1)], &[], -1)).ok();
+    e.wait_for_mode(leader, "follower");
+}
+
+#[test]
 fn an_observer_is_promoted_and_a_participant_put_back() {
     let mut e = Dynamic::run(&["participant", "participant", "observer"]);
     assert_eq!(e.0.mode(2).as_deref(), Some("observer"));

@@ -109,12 +109,12 @@ def write_each_kind(member: Member) -> None:
             assert isinstance(multi.commit()[0], str) == succeeds
 
 
-def write_newer_kinds(member: Member) -> None:
+def write_newer_kinds(member: Member, error: int) -> None:
     """The transactions that 3.5 has added."""
     for operation, flags in ((CREATE2, 2), (CREATE_CONTAINER, CONTAINER)):
         client = keeper.Client(member.address(), as_keeper=False)
         path = f"/app/{operation}-{client.socket.getsockname()[1]}-"
-        client.do(operation, keeper.create(path, flags=flags))
+        client.do(operation, keeper.create(path, flags=flags), error)
         client.socket.close()
 
 
@@ -174,9 +174,10 @@ class Move:
         self.settle(f"server {other.number} has joined with an empty disk")
         for member in self.members:
             write_each_kind(member)
-            # docs/moving.md forbids them beside 3.4.
             if self.release != "3.4":
-                write_newer_kinds(member)
+                write_newer_kinds(member, keeper.OK)
+            elif member.kind == OURS:
+                write_newer_kinds(member, keeper.UNIMPLEMENTED)
         if self.reconfigures:
             for role, mode in (("observer", "observer"), ("participant", "follower")):
                 with session(leader) as admin, contextlib.suppress(ConnectionLoss):

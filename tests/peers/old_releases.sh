@@ -10,7 +10,7 @@
 # the time. With both kinds in the ensemble:
 # - each kind leads, and is killed;
 # - under each leader, a server of the other kind starts with an empty disk;
-# - clients send each kind of write that the release has to each server;
+# - clients send each kind of write that the release has to each server, and newer ones beside 3.4, which must fail;
 # - a member becomes an observer, and a participant again.
 # No acknowledged write and no session may be lost, and all servers must have the same tree.
 set -euo pipefail

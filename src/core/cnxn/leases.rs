@@ -31,25 +31,39 @@ pub(super) struct Leases {
     replied_at: Instant,
     /// When the server last lost its leader.
     pub(super) held_at: Instant,
-    /// See [`CUT_OFF_MS`].
-    pub(super) is_cut_off: bool,
+    /// For how long the server had waited in vain for a leader or a reply, at the last tick.
+    silent_ms: u64,
+    /// Whether `granted_at` is from the present role and link.
+    is_granted_here: bool,
 }
 
 impl Leases {
+    /// See [`CUT_OFF_MS`].
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.silent_ms >= CUT_OFF_MS
+    }
+
+    /// No successor of the present leader had begun at this time.
+    pub(super) fn led_at(&self) -> Option<Instant> {
+        self.is_granted_here.then_some(self.granted_at)
+    }
+
     /// Why a connection must be closed, if it must. `is_held`: the server has lost its leader.
     fn expiry(&self, now: Instant, cnxn: &Cnxn, is_held: bool) -> Option<CloseReason> {
         if cnxn.session().is_none() || cnxn.abort || planted::is(Bug::LeaseIgnored) {
             return None;
         }
-        let Lease { confirmed, first_timeout_ms, is_last, .. } = cnxn.lease;
+        let Lease { confirmed, assumed, first_timeout_ms, is_last, .. } = cnxn.lease;
         let is_over = |since: Instant, timeout_ms: u64| now.since_ms(since) >= self.grantor.lease_ms(timeout_ms);
-        if is_over(confirmed, cnxn.timeout_ms()) {
+        let touched = if self.grantor == Grantor::Quorum { confirmed } else { confirmed.max(assumed) };
+        if is_over(touched, cnxn.timeout_ms()) {
             let reason = if cnxn.heard > confirmed { CloseReason::LeaseExpired } else { CloseReason::Silent };
             return Some(if is_last { CloseReason::SessionMoved } else { reason });
         }
         let may_have_new_leader = first_timeout_ms.is_some_and(|ms| is_over(confirmed.max(self.granted_at), ms.into()));
-        let is_closed_at_apache = match self.grantor {
-            Grantor::Quorum => false,
+        let must_move = match self.grantor {
+            // A client would leave a frozen server now. It needs the rest of its timeout to find the quorum.
+            Grantor::Quorum => self.is_cut_off() && self.silent_ms >= cnxn.timeout_ms() * 2 / 3,
             // Apache's server closes all connections when it loses its leader. Here one stays if even a leader that
             // began before the last reply cannot have expired its session.
             Grantor::Legacy { doubt_ms, .. } => {
@@ -59,7 +73,7 @@ impl Leases {
                 is_held && may_be_expired || would_time_out_at_apache(now, cnxn)
             }
         };
-        (may_have_new_leader || is_closed_at_apache).then_some(CloseReason::LeaseExpired)
+        (may_have_new_leader || must_move).then_some(CloseReason::LeaseExpired)
     }
 
     /// Whether a connection needs a request now.
@@ -76,6 +90,18 @@ impl Leases {
 fn would_time_out_at_apache(now: Instant, cnxn: &Cnxn) -> bool {
     let Some(Pending::Write { since, .. } | Pending::Sync { since, .. }) = cnxn.pending.front() else { return false };
     now.since_ms(*since) >= cnxn.timeout_ms().max(TIMEOUT_MS_MIN) * 2 / 3
+}
+
+impl Cnxn {
+    /// Under a leader that does not know leases, a client that pings late gets as much time for the confirmation as one
+    /// that pings after a third of its timeout. Otherwise it would not survive a short pause of that leader.
+    pub(super) fn allow_late_ping(&mut self, now: Instant) {
+        let Lease { confirmed, assumed, .. } = self.lease;
+        let before = self.counts.last.map_or(confirmed, |last| last.at.max(confirmed));
+        if assumed <= confirmed && now.since_ms(before) > self.timeout_ms() / 2 {
+            self.lease.assumed = Instant(now.0.saturating_sub(self.timeout_ms() / 3));
+        }
+    }
 }
 
 impl Cnxns {
@@ -97,27 +123,19 @@ impl Cnxns {
         if !self.needs_leases() {
             return;
         }
-        self.check_leases(now);
         let waits_since = self.leases.requests.front().map(|(at, _)| *at).or(self.held.map(|_| self.leases.held_at));
-        let silent_since = waits_since.map(|at| self.leases.replied_at.max(self.woke).max(at));
-        self.leases.is_cut_off = silent_since.is_some_and(|since| now.since_ms(since) >= CUT_OFF_MS);
+        self.leases.silent_ms = waits_since.map_or(0, |at| now.since_ms(self.leases.replied_at.max(self.woke).max(at)));
+        self.check_leases(now);
+        self.end_slow_handshakes(now);
         let is_open = |cnxn: &Cnxn| cnxn.session().is_some() && !cnxn.abort;
         let is_due = |cnxn: &Cnxn| is_open(cnxn) && self.leases.is_due(now, cnxn);
-        let needs_request = |cnxn: &Cnxn| {
-            // Without any request, a server would not notice that it is cut off.
-            let helps_handshake = self.leases.requests.is_empty() || matches!(cnxn.reconnect, Reconnect::Valid(_));
-            is_due(cnxn) || helps_handshake && cnxn.has_slow_handshake(now)
-        };
+        // The grant ends a slow handshake. Without any request, a server would not notice that it is cut off.
+        let needs_request =
+            |cnxn: &Cnxn| is_due(cnxn) || cnxn.has_slow_handshake(now) && self.leases.requested_at < cnxn.heard;
         if self.held.is_some() || self.leases.requests.len() >= REQUESTS_MAX || !self.slots.iter().any(needs_request) {
             return;
         }
         let mut touches = Vec::new();
-        for cnxn in self.slots.iter_mut().filter(|cnxn| cnxn.has_slow_handshake(now)) {
-            if let Reconnect::Valid(session) = cnxn.reconnect {
-                cnxn.reconnect = Reconnect::Leasing(session);
-                touches.push((cnxn.id, cnxn.lease.confirmed));
-            }
-        }
         for cnxn in self.slots.iter_mut().filter(|cnxn| is_open(cnxn) && cnxn.heard > cnxn.lease.requested) {
             cnxn.lease.requested = cnxn.heard;
             touches.push((cnxn.id, cnxn.heard));
@@ -130,27 +148,25 @@ impl Cnxns {
     pub(super) fn lease_granted(&mut self, now: Instant, LeaseGrant { request, grantor }: LeaseGrant) {
         // A late grant revives nothing: the leader may have expired the session before it got the touch.
         self.check_leases(now);
-        (self.leases.grantor, self.leases.replied_at, self.leases.is_cut_off) = (grantor, now, false);
+        (self.leases.grantor, self.leases.replied_at, self.leases.silent_ms) = (grantor, now, 0);
         while let Some((at, touches)) = self.leases.requests.pop_front_if(|(at, _)| *at <= request.at) {
-            self.leases.granted_at = at;
+            (self.leases.granted_at, self.leases.is_granted_here) = (at, true);
             for (id, heard) in touches {
                 if let Some(Cnxn { lease, .. }) = self.get_mut(id).filter(|cnxn| !cnxn.lease.is_last) {
                     assert!(heard <= lease.requested, "a grant confirms only what was requested: {lease:?}");
                     assert!(heard <= at, "a grant confirms only touches before its request");
                     lease.confirmed = heard;
                 }
-                self.end_handshake_early(now, id);
             }
         }
+        self.end_slow_handshakes(now);
     }
 
     /// The server has a new role or a new link. Unconfirmed touches may have been lost, so they are sent again.
     pub(super) fn restart_leases(&mut self) {
         self.leases.requests.clear();
-        (self.leases.requested_at, self.leases.is_cut_off) = (Instant(0), false);
-        for cnxn in
-            self.slots.iter_mut().filter(|it| matches!(it.reconnect, Reconnect::Valid(_) | Reconnect::Leasing(_)))
-        {
+        (self.leases.requested_at, self.leases.silent_ms, self.leases.is_granted_here) = (Instant(0), 0, false);
+        for cnxn in self.slots.iter_mut().filter(|it| matches!(it.reconnect, Reconnect::Valid(_))) {
             cnxn.reconnect = Reconnect::Asked;
         }
         let mut touches = Vec::new();

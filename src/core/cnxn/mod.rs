@@ -32,6 +32,7 @@ mod pings;
 mod queues;
 mod rate_limits;
 mod read_samples;
+mod receipts;
 mod reconnects;
 mod requests;
 pub mod sasl;
@@ -234,7 +235,7 @@ impl Cnxns {
 
     /// Whether new clients may connect, even if they have to wait for a leader.
     pub fn welcomes(&self) -> bool {
-        self.role.is_some() && !(self.needs_leases() && self.leases.is_cut_off)
+        self.role.is_some() && !(self.needs_leases() && self.leases.is_cut_off())
     }
 
     /// The version of the tree that answers reads.

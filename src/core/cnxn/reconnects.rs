@@ -2,12 +2,12 @@
 //! committed, and the old one afterwards.
 //!
 //! Usually the commit of the fence ends the handshake. But a client gives each server only a part of its timeout, and a
-//! slow disk may need longer. So after [`STALLED_MS`], a lease is enough to end the handshake. Then pings are answered,
-//! and all other requests still wait for the fence.
+//! slow disk or link may need longer. So after [`STALLED_MS`], a lease is enough to end the handshake. Then pings are
+//! answered, and all other requests still wait for the fence.
 //!
 //! ```text
-//! Asked ──the session exists──> Valid ──lease request──> Leasing ──grant──> Fencing
-//!   └─────────────────────────────┴──────the fence is committed──────┴─────────┴──> None
+//! Asked ──the session exists──> Valid ──a recent grant──> Fencing
+//!   └─────────────────────────────┴─the fence is committed──┴──> None
 //! ```
 
 use super::Cnxns;
@@ -43,13 +43,22 @@ impl Cnxns {
         }
     }
 
-    /// A grant proves that this leader had not been replaced at the time of the handshake.
-    pub(super) fn end_handshake_early(&mut self, now: Instant, id: CnxnId) {
-        let Some(cnxn) = self.get_mut(id).filter(|cnxn| cnxn.close.is_none()) else { return };
-        if let (Reconnect::Leasing(session), Phase::Shaking { timeout_ms, read_only }) = (cnxn.reconnect, cnxn.phase) {
-            cnxn.reconnect = Reconnect::Fencing;
-            self.establish(now, id, session, session::password(session), timeout_ms, read_only);
-            self.journal_established(now, id, false);
+    /// Answers the slow handshakes of sessions that the leader has touched since. This leader expires none of them
+    /// within a timeout after its handshake, and a successor none within a timeout after the last granted request. So
+    /// the lease begins at the earlier of the two, if half of it is left.
+    pub(super) fn end_slow_handshakes(&mut self, now: Instant) {
+        let Some(led_at) = self.leases.led_at() else { return };
+        let slow: Vec<CnxnId> = self.slots.iter().filter(|it| it.has_slow_handshake(now)).map(|it| it.id).collect();
+        for id in slow {
+            let cnxn = self.get_mut(id).expect("found just now");
+            let confirmed = cnxn.lease.confirmed.min(led_at);
+            if let (Reconnect::Valid(session), Phase::Shaking { timeout_ms, read_only }) = (cnxn.reconnect, cnxn.phase)
+                && now.since_ms(confirmed) < timeout_ms.max(0) as u64 / 2
+            {
+                (cnxn.reconnect, cnxn.lease.confirmed) = (Reconnect::Fencing, confirmed);
+                self.establish(now, id, session, session::password(session), timeout_ms, read_only);
+                self.journal_established(now, id, false);
+            }
         }
     }
 

@@ -149,7 +149,7 @@ impl Cnxns {
                 let mask = mask.map_or(0, |mask| i64::from_be_bytes(*mask));
                 return self.four_letter(PendingCommand { cnxn: id, word, mask });
             }
-            let is_refused = cnxn.phase == Phase::New && self.leases.is_cut_off;
+            let is_refused = cnxn.phase == Phase::New && self.leases.is_cut_off();
             let is_held = !is_refused && held.is_some_and(|until| needs_leader(cnxn.phase, bytes, now >= until));
             if is_held || cnxn.must_see > newest && shows_state(cnxn.phase, bytes) {
                 self.backpressure.wait_for_tree(id.slot);
@@ -327,7 +327,10 @@ impl Cnxns {
                 self.wait(id, Pending::Refused { xid: header.xid, code: ErrorCode::BadArguments });
                 self.answer_reads(now, id.slot, None);
             }
-            Some(OpCode::Ping) => self.answer_ping(now, id, header.xid),
+            Some(OpCode::Ping) => {
+                self.note_ping(now, id, session);
+                self.answer_ping(now, id, header.xid);
+            }
             Some(OpCode::Auth) => self.authenticate(id, header.xid, body),
             Some(OpCode::Sasl) => self.log_in(id, header.xid, body),
             Some(code) if self.read_only && code.needs_leader() => {
@@ -462,6 +465,7 @@ impl Cnxns {
         let zxid = self.tree.zxid();
         self.put_header(id, XID_PING, zxid, 0);
         if let Some(cnxn) = self.get_mut(id) {
+            cnxn.allow_late_ping(now);
             cnxn.counts.answered(OpCode::Ping, xid, zxid, now, now);
         }
     }
@@ -524,6 +528,9 @@ impl Cnxns {
             ready.push(slot);
             return cnxn.abort(CloseReason::NotReading);
         }
+        if matches!(op, OpCode::AddWatch | OpCode::SetWatches2) {
+            cnxn.pings.get_or_insert_default();
+        }
         let tree = tree.unwrap_or(newest);
         let before = cnxn.out.len();
         match ReadOp::decode_as(cnxn.dialect, op, body) {
@@ -537,7 +544,8 @@ impl Cnxns {
                 let in_steps = if let ReadOp::SetWatches(restored) = &asked
                     && restored.is_persistent()
                 {
-                    let mut replay = reader.replay(now, xid, restored, cnxn.timeout_ms());
+                    let mut replay =
+                        reader.replay(now, xid, restored, cnxn.session().unwrap_or_default(), cnxn.timeout_ms());
                     if replay.step(recent, &mut { REPLAY_WORK_AT_ONCE }, &mut cnxn.out) {
                         cnxn.report_gap(&replay, counters);
                         None

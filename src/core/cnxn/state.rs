@@ -10,6 +10,7 @@ use super::charges::Charge;
 use super::close_reason::CloseReason;
 use super::counters::Summary;
 use super::listing::Listing;
+use super::receipts::RecentPings;
 use super::sasl::Exchange;
 use crate::proto::client::Id;
 use crate::proto::keeper::Dialect;
@@ -76,6 +77,8 @@ pub(super) struct Cnxn {
     pub(super) heard: Instant,
     pub(super) lease: Lease,
     pub(super) reconnect: Reconnect,
+    /// Set once the client has persistent watches.
+    pub(super) pings: Option<Box<RecentPings>>,
     /// When the connection was accepted.
     pub(super) accepted: Instant,
     pub(super) counts: CnxnStats,
@@ -145,8 +148,6 @@ pub(super) enum Reconnect {
     Asked,
     /// The present leader has said that the session exists.
     Valid(SessionId),
-    /// A lease request has followed that.
-    Leasing(SessionId),
     /// The handshake is answered, and requests wait for the fence.
     Fencing,
 }
@@ -278,6 +279,7 @@ impl Cnxn {
             heard: now,
             lease: Lease::default(),
             reconnect: Reconnect::None,
+            pings: None,
             accepted: now,
             counts: CnxnStats::default(),
             secured: false,
@@ -369,6 +371,8 @@ pub(super) struct Lease {
     pub(super) confirmed: Instant,
     /// The last touch that a request covers.
     pub(super) requested: Instant,
+    /// A touch that the client has left out: see [`Cnxn::allow_late_ping`].
+    pub(super) assumed: Instant,
     /// The timeout in ms that the session was opened with, if it is shorter than that of this connection. A new leader
     /// knows only this one.
     pub(super) first_timeout_ms: Option<u32>,
@@ -379,6 +383,6 @@ pub(super) struct Lease {
 impl Lease {
     /// The lease of a connection whose handshake goes to the leader after `now`.
     pub(super) fn starting(now: Instant) -> Lease {
-        Lease { confirmed: now, requested: now, first_timeout_ms: None, is_last: false }
+        Lease { confirmed: now, requested: now, ..Lease::default() }
     }
 }

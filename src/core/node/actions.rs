@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::disk_work::{DiskWork, Step};
 use super::elections;
+use crate::proto::heartbeat::Receipt;
 use crate::request::messages::OrderingReply;
 use crate::request::recent_changes::Backlog;
 use crate::request::results::CommitBatch;
@@ -52,6 +53,13 @@ pub enum Action {
     Announce(Mode, Epoch),
 }
 
+impl Action {
+    /// Sends these receipts to the other servers.
+    pub fn send_receipts(receipts: Vec<Receipt>) -> Action {
+        Action::Elect(elections::Event::Port(links::Event::SendReceipts(receipts)))
+    }
+}
+
 /// What clients are served with from now on.
 #[derive(Clone, Debug)]
 pub struct Serving {
@@ -91,6 +99,7 @@ pub fn each_action(mut output: Output, mut act: impl FnMut(Action)) {
             Effect::SendLog(link, diff) => Action::Send(link, Outgoing::Log(diff)),
             Effect::SendCommitted(link, transactions) => Action::Send(link, Outgoing::Committed(transactions)),
             Effect::SendGrant(to, token) => Action::Elect(elections::Event::Port(links::Event::SendGrant(to, token))),
+            Effect::RelayGrant(to, token) => Action::Elect(elections::Event::Port(links::Event::RelayGrant(to, token))),
             Effect::Close(link, why) => Action::Close(link, why),
             Effect::SaveEpochs(epochs) => disk(DiskWork::save_epochs(epochs)),
             Effect::Truncate { zxid, digests } => disk(DiskWork::truncate(zxid, digests)),

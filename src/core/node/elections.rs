@@ -15,7 +15,7 @@ use bytes::{Buf as _, BytesMut};
 use crate::planted::{self, Bug};
 use crate::proto::election::{FRAME_BYTES_MAX, Hello, ServerState};
 use crate::proto::frame;
-use crate::proto::heartbeat::Leadership;
+use crate::proto::heartbeat::{Leadership, Receipt};
 use crate::proto::quorum::lease::Token;
 use crate::types::{Epoch, Instant, ServerId};
 use crate::zab::detector::{self, Detector};
@@ -23,6 +23,9 @@ use crate::zab::election::{self, Elected, Election, Timing};
 use crate::zab::links::{self, ElectionLinkId, Links};
 use crate::zab::peer;
 use crate::zab::quorum::{Host, HostPort, Member, PeerAddress, QuorumVerifier, QuorumView};
+
+/// An election reports if no quorum has replied within this time.
+const REPLY_TIMEOUT_MS: u64 = 250;
 
 /// Events for a server's elections.
 #[derive(Clone, Debug)]
@@ -63,19 +66,26 @@ pub enum Report {
     VoterLooks(ServerId, Option<Epoch>),
     /// A quorum suspects this leader.
     LeaderSuspected(ServerId),
+    /// No quorum has replied to the first vote of this election.
+    NoQuorum,
     /// The leader has granted this lease request.
     LeaseGranted(Token),
+    /// Another server has issued these, for watch replay.
+    Receipts(Vec<Receipt>),
 }
 
-impl From<Report> for peer::Event {
-    fn from(report: Report) -> peer::Event {
-        match report {
+impl Report {
+    /// `None` if the report does not concern the server's role.
+    pub fn into_event(self) -> Option<peer::Event> {
+        Some(match self {
             Report::Elected(elected) => peer::Event::Elected(elected.vote.leader, elected.supporters),
             Report::Adopt(config) => peer::Event::Adopted(config),
             Report::VoterLooks(voter, epoch) => peer::Event::VoterLooks(voter, epoch),
             Report::LeaderSuspected(leader) => peer::Event::LeaderSuspected(leader),
             Report::LeaseGranted(token) => peer::Event::LeaseGranted(token),
-        }
+            Report::NoQuorum => peer::Event::NoQuorum,
+            Report::Receipts(_) => return None,
+        })
     }
 }
 
@@ -105,6 +115,8 @@ pub struct Elections {
     detector: Option<Detector>,
     /// The leader that a quorum suspects, until the next election. That does not wait for its vote.
     suspected: Option<ServerId>,
+    /// At the beginning of an election: until when a quorum should reply, and the servers that have.
+    replies: Option<(Instant, BTreeSet<ServerId>)>,
     /// The time of the last [`Event::Progress`].
     progress_at: Option<Instant>,
     /// From [`Event::Resign`] until the next election.
@@ -130,6 +142,7 @@ impl Elections {
                 .with_detector(leader_timeout_ms.is_some()),
             detector: leader_timeout_ms.map(|timeout_ms| Detector::new(my_id, timeout_ms)),
             suspected: None,
+            replies: None,
             progress_at: None,
             has_resigned: false,
             has_left: false,
@@ -158,7 +171,11 @@ impl Elections {
 
     /// The time of the next [`Event::Timer`]. Ask again after every event.
     pub fn wake_at(&self) -> Option<Instant> {
-        self.election.wake_at().into_iter().chain(self.links.wake_at()).chain(self.detector_wake_at()).min()
+        let replies_due = self.replies.as_ref().map(|(until, _)| *until);
+        [self.election.wake_at(), self.links.wake_at(), self.detector_wake_at(), replies_due]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Handles an event, and appends the resulting actions.
@@ -190,6 +207,12 @@ impl Elections {
                 if is_due(self.detector_wake_at()) {
                     self.drive(now, Input::Detector(detector::Event::Timer), actions);
                 }
+                if let Some((_, replied)) = self.replies.take_if(|(until, _)| *until <= now)
+                    && self.election.state() == ServerState::Looking
+                    && !self.election.view().contains_quorum(&replied)
+                {
+                    actions.push(Action::Report(Report::NoQuorum));
+                }
             }
             Event::Progress => self.progress_at = Some(now),
             Event::Resign => self.has_resigned = true,
@@ -207,6 +230,7 @@ impl Elections {
             }
             election::Event::Look { .. } | election::Event::Appointed { .. } | election::Event::Succeed { .. } => {
                 (suspected, self.has_resigned) = (self.suspected.take(), false);
+                self.replies = Some((now.after_ms(REPLY_TIMEOUT_MS), BTreeSet::from([self.settings.my_id])));
                 self.drive(now, Input::Detector(detector::Event::Unfollow), actions);
             }
             _ => {}
@@ -292,7 +316,7 @@ impl Elections {
     }
 
     fn act_for_links(
-        &self,
+        &mut self,
         now: Instant,
         effect: links::Effect,
         inputs: &mut VecDeque<Input>,
@@ -311,12 +335,16 @@ impl Elections {
                 election::Event::LinkUp(peer)
             }
             links::Effect::ReceivedGrant(token) => return actions.push(Action::Report(Report::LeaseGranted(token))),
+            links::Effect::ReceivedReceipts(receipts) => {
+                return actions.push(Action::Report(Report::Receipts(receipts)));
+            }
             links::Effect::Refused(peer) => election::Event::Refused(peer),
             links::Effect::Received { .. } | links::Effect::ReceivedHeartbeat(..) if self.is_hung_leader(now) => return,
             links::Effect::ReceivedHeartbeat(from, heartbeat) => {
                 return inputs.push_back(Input::Detector(detector::Event::Received(from, heartbeat)));
             }
             links::Effect::Received { from, notification } => {
+                self.replies.iter_mut().for_each(|(_, replied)| replied.extend([from]));
                 let is_learner = matches!(notification.state, ServerState::Following | ServerState::Observing);
                 if is_learner && self.election.state() == ServerState::Leading {
                     self.announce_detector(from, inputs);

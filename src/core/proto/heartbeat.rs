@@ -1,9 +1,11 @@
-//! Messages of the [failure detector](crate::zab::detector), on the election port.
+//! ringkeeper's own messages on the election port: those of the [failure detector](crate::zab::detector), grants of
+//! leases, and receipts for watch replay.
 //!
 //! ```text
 //! announcement  after a notification: int "ring"  int features
 //! message       int "ring"  int kind  long leader  int epoch
-//! grant         int "ring"  int 7     long token
+//! grant         int "ring"  int 7     long token  long learner
+//! receipts      int "ring"  int 8     any number of: long session  long zxid
 //! ```
 //!
 //! A message is a frame of its own, and is sent only over a connection on which the other end has announced the
@@ -11,13 +13,21 @@
 
 use super::quorum::lease::Token;
 use crate::jute::{Reader, Write};
-use crate::types::{Epoch, ServerId};
+use crate::types::{Epoch, ServerId, SessionId, Zxid};
 
 const RINGKEEPER: i32 = i32::from_be_bytes(*b"ring");
 /// The feature bit of the failure detector.
 const DETECTOR: i32 = 1;
+/// The feature bit of a server that relays grants and takes receipts.
+const RELAY: i32 = 2;
 /// The kind of a frame that grants a lease. Only a learner whose request has a token gets one.
 const GRANT: i32 = 7;
+const RECEIPTS: i32 = 8;
+/// So many receipts take 64 KiB, behind which a heartbeat may have to wait.
+pub const RECEIPTS_PER_FRAME_MAX: usize = 4096;
+
+/// The client of this session has received all events up to this transaction.
+pub type Receipt = (SessionId, Zxid);
 
 /// A leader, and the epoch in which it is established.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,30 +82,58 @@ impl Heartbeat {
     }
 }
 
-/// Appends the payload of a frame that grants this lease request, and the earlier ones on its link.
-pub fn encode_grant(token: Token, out: &mut Vec<u8>) {
+/// Appends the payload of a frame that grants this lease request of a learner, and the earlier ones on its link.
+pub fn encode_grant(learner: ServerId, token: Token, out: &mut Vec<u8>) {
     out.put_int(RINGKEEPER);
     out.put_int(GRANT);
     out.put_long(token.0);
+    out.put_long(learner.0);
 }
 
 /// `None` for any other frame.
-pub fn decode_grant(frame: &[u8]) -> Option<Token> {
+pub fn decode_grant(frame: &[u8]) -> Option<(ServerId, Token)> {
+    let mut reader = body(frame, GRANT)?;
+    let token = Token(reader.long().ok()?);
+    Some((ServerId(reader.long().ok()?), token))
+}
+
+pub fn encode_receipts(receipts: &[Receipt], out: &mut Vec<u8>) {
+    out.put_int(RINGKEEPER);
+    out.put_int(RECEIPTS);
+    receipts.iter().flat_map(|(session, zxid)| [session.0, zxid.0]).for_each(|long| out.put_long(long));
+}
+
+/// `None` for any other frame.
+pub fn decode_receipts(frame: &[u8]) -> Option<Vec<Receipt>> {
+    let mut reader = body(frame, RECEIPTS)?;
+    Some(std::iter::from_fn(|| Some((SessionId(reader.long().ok()?), Zxid(reader.long().ok()?)))).collect())
+}
+
+/// The rest of a frame of this kind.
+fn body(frame: &[u8], kind: i32) -> Option<Reader<'_>> {
     let mut reader = Reader::new(frame);
-    let is_grant = reader.int() == Ok(RINGKEEPER) && reader.int() == Ok(GRANT);
-    reader.long().ok().filter(|_| is_grant).map(Token)
+    (reader.int() == Ok(RINGKEEPER) && reader.int() == Ok(kind)).then_some(reader)
 }
 
 /// Appends the announcement of the detector to a notification.
 pub fn announce(out: &mut Vec<u8>) {
     out.put_int(RINGKEEPER);
-    out.put_int(DETECTOR);
+    out.put_int(DETECTOR | RELAY);
 }
 
 /// Whether the bytes after a notification announce the detector.
 pub fn is_announced(trailer: &[u8]) -> bool {
+    has_feature(trailer, DETECTOR)
+}
+
+/// Whether they announce a server that relays grants and takes receipts.
+pub fn relays(trailer: &[u8]) -> bool {
+    has_feature(trailer, RELAY)
+}
+
+fn has_feature(trailer: &[u8], feature: i32) -> bool {
     let mut reader = Reader::new(trailer);
-    reader.int() == Ok(RINGKEEPER) && reader.int().is_ok_and(|features| features & DETECTOR != 0)
+    reader.int() == Ok(RINGKEEPER) && reader.int().is_ok_and(|features| features & feature != 0)
 }
 
 #[cfg(test)]

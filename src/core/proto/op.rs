@@ -391,6 +391,16 @@ impl WriteOp<'_> {
             _ => false,
         }
     }
+
+    /// Whether Apache 3.4 can neither read this request nor apply its transaction.
+    pub fn is_newer_than_3_4(&self) -> bool {
+        match self {
+            WriteOp::Create { op, .. } => matches!(op, OpCode::Create2 | OpCode::CreateContainer | OpCode::CreateTtl),
+            WriteOp::Reconfig(_) | WriteOp::Configure(_) => true,
+            WriteOp::Multi(parts) => parts.iter().any(WriteOp::is_newer_than_3_4),
+            _ => false,
+        }
+    }
 }
 
 /// A request to change the ensemble's members, one by one or as a whole. Source: `ReconfigRequest` (zookeeper.jute).

@@ -291,6 +291,11 @@ impl LearnerInfo {
         out.into()
     }
 
+    /// Whether these bytes are from Apache 3.4, which has no version of the configuration.
+    pub fn is_of_3_4(bytes: &[u8]) -> bool {
+        bytes.len() == 12
+    }
+
     /// Reads the fields that are there: old learners send fewer.
     pub fn decode(bytes: &[u8]) -> Result<LearnerInfo, DecodeError> {
         let mut r = Reader::new(bytes);

@@ -151,6 +151,14 @@ impl<'a> Txn<'a> {
         }
     }
 
+    /// Whether Apache 3.4 cannot apply this transaction.
+    pub fn is_newer_than_3_4(&self) -> bool {
+        match self {
+            Txn::Multi(parts) => parts.iter().any(Txn::is_newer_than_3_4),
+            txn => txn.type_code() > 14,
+        }
+    }
+
     /// Whether a part has failed, so that no part may be applied.
     pub fn is_failed_multi(parts: &[Txn<'_>]) -> bool {
         parts.iter().any(|part| matches!(part, Txn::Error { .. }))

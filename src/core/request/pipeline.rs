@@ -124,6 +124,8 @@ pub struct Pipeline {
     local: Option<LocalSessions>,
     /// Whether clients may use the requests of ClickHouse's Keeper.
     keeper: KeeperSupport,
+    /// Whether a learner runs Apache 3.4. No transaction may then be newer than that.
+    pub serves_3_4: bool,
     /// The epoch of new zxids.
     epoch: Epoch,
     spare_results: Vec<Results>,
@@ -149,6 +151,7 @@ impl Pipeline {
             session_undo: VecDeque::new(),
             local: None,
             keeper: KeeperSupport::Everywhere,
+            serves_3_4: false,
             epoch: Epoch::default(),
             held: VecDeque::new(),
             head: data_tree,
@@ -428,11 +431,6 @@ impl Pipeline {
         }
     }
 
-    /// Lets all sessions live as if they were touched at this time.
-    pub fn touch_all(&mut self, at: Instant) {
-        self.head.sessions().keys().for_each(|session| self.sessions.touch(*session, at));
-    }
-
     /// Handles timeouts: closes expired sessions, and deletes containers. Returns the sessions with their timeouts in
     /// ms, for the log.
     ///
@@ -452,7 +450,7 @@ impl Pipeline {
             }
             fits
         });
-        if room.is_some() {
+        if room.is_some() || self.serves_3_4 {
             return expired;
         }
         for path in self.containers.step(now, wall, &self.head) {
@@ -610,6 +608,9 @@ impl Pipeline {
             }
             Err(SessionError::Moved) => return self.answers.push(OrderingReply::Close(cnxn)),
             Err(SessionError::Expired) => return self.refuse(session, xid, wall, asker, ErrorCode::SessionExpired),
+            Ok(()) if self.serves_3_4 && op.is_newer_than_3_4() => {
+                return self.refuse(session, xid, wall, asker, ErrorCode::Unimplemented);
+            }
             Ok(()) => {}
         }
         match self.local.as_mut().map_or(Admission::Plain, |local| local.admit(session, &op)) {

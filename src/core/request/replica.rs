@@ -60,6 +60,8 @@ pub struct Replica {
     digests: bool,
     /// What the leader last said.
     keeper: KeeperSupport,
+    /// Whether the leader runs Apache 3.4, which never answers a newer request.
+    pub follows_3_4: bool,
     began: WallMs,
     next_session: i64,
     audience: ClientsState,
@@ -172,6 +174,7 @@ impl Replica {
             data_tree,
             digests,
             keeper: KeeperSupport::default(),
+            follows_3_4: false,
             began: WallMs(0),
             next_session: 0,
             audience: ClientsState::Nobody(backlog),
@@ -542,6 +545,7 @@ impl Replica {
             WriteOp::CloseSession if is_local => Some(LocalRequest::Close),
             // Apache's leader does not survive some requests that it cannot read.
             WriteOp::Refused(code) => Some(LocalRequest::Refused(code)),
+            op if self.follows_3_4 && op.is_newer_than_3_4() => Some(LocalRequest::Refused(ErrorCode::Unimplemented)),
             op if prepare::ends_apaches_server(&op) => Some(LocalRequest::Refused(ErrorCode::BadArguments)),
             _ => None,
         };

@@ -89,6 +89,8 @@ pub enum Effect {
     SendCommitted(LearnerLinkId, Vec<(Zxid, Bytes)>),
     /// Sends the grant of a lease over the election connection to this learner, if there is one.
     SendGrant(ServerId, Token),
+    /// Also sends it through the other participants, because the path to this learner may be congested.
+    RelayGrant(ServerId, Token),
     /// Closes a link once everything sent earlier is out. No event follows.
     Close(LearnerLinkId, String),
     /// Makes these numbers durable.

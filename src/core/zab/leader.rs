@@ -20,6 +20,7 @@
 //!
 //! Source: `Leader.java`, `LearnerHandler.java`; Zab phases 1 to 3.
 
+mod apache_3_4;
 mod digest_check;
 mod discovery;
 mod epoch_rollover;
@@ -228,6 +229,8 @@ pub struct Leader {
     /// Progress of the pending configuration.
     change: ReconfigProgress,
     resigned: Option<Resigned>,
+    /// See [`Leader::is_cut_off`].
+    is_cut_off: bool,
     /// The current epochs of participants that looked for a leader, from their votes.
     epochs_of_data: BTreeMap<ServerId, Epoch>,
     /// Members whose last transaction is of this epoch, but not from this leader. They stay out also after this leader
@@ -235,6 +238,10 @@ pub struct Leader {
     foreign_histories: BTreeMap<ServerId, Zxid>,
     /// Members that may be Apache's servers, whether they are connected or not: see [`Leader::keeper_support`].
     without_keeper: BTreeSet<ServerId>,
+    /// The learners that run Apache 3.4. Members also count while they are away.
+    of_3_4: BTreeSet<ServerId>,
+    /// The version of a configuration that only has another name for this server's address.
+    renamed_in: Option<i64>,
 }
 
 impl Leader {
@@ -274,9 +281,12 @@ impl Leader {
             is_tick: false,
             change: ReconfigProgress::Proposed,
             resigned: None,
+            is_cut_off: false,
             epochs_of_data: BTreeMap::new(),
             foreign_histories: BTreeMap::new(),
             without_keeper: BTreeSet::new(),
+            of_3_4: BTreeSet::new(),
+            renamed_in: None,
         };
         leader.end_discovery_with_quorum(out);
         leader
@@ -795,6 +805,11 @@ impl Leader {
         self.view.current().contains_quorum(&heard.chain([self.settings.id]).collect())
     }
 
+    /// Whether this leader has lost its quorum because followers did not answer in time.
+    pub fn is_cut_off(&self) -> bool {
+        self.is_cut_off
+    }
+
     /// Number of `sync` requests that wait for a commit or for a quorum.
     pub fn pending_syncs(&self) -> usize {
         let answers = self.learners.values().flat_map(|learner| &learner.answers);
@@ -840,6 +855,7 @@ impl Leader {
         for link in late {
             self.warn_of_leaving(link, "it did not answer in time");
             self.refuse(link, "it did not answer in time".to_owned(), out);
+            self.is_cut_off = self.phase == Phase::Broadcast && !self.view.contains_quorum(&self.heard());
         }
         if let Some(resigned) = &mut self.resigned
             && now > *resigned.until.get_or_insert(now.after_ms(sync_ms))
@@ -847,7 +863,7 @@ impl Leader {
             out.failed = Some("another server takes over".to_owned());
             return;
         }
-        if now < self.next_ping {
+        if now < self.next_ping && !self.is_cut_off {
             return;
         }
         self.next_ping = now.after_ms(self.settings.tick_ms / 2);
@@ -861,7 +877,7 @@ impl Leader {
             return;
         }
         self.is_tick = !self.is_tick;
-        if self.is_tick && self.phase == Phase::Broadcast {
+        if (self.is_tick || self.is_cut_off) && self.phase == Phase::Broadcast {
             let heard = self.heard();
             if !self.view.contains_quorum(&heard) && !planted::is(Bug::LonelyLeaderStays) {
                 out.failed = Some(format!("not sufficient followers synced, only synced with sids: {heard:?}"));

@@ -142,6 +142,8 @@ pub struct Learner {
     in_batches: bool,
     /// Whether the leader takes several writes in one packet. Known from UPTODATE on.
     takes_writes: bool,
+    /// Whether NEWLEADER came without a configuration, as from Apache 3.4.
+    follows_3_4: bool,
     /// What the leader has durable, if this server and the leader are a quorum. So these transactions are committed
     /// once they are durable here too.
     leader_has: Zxid,
@@ -213,6 +215,7 @@ impl Learner {
             unacked: VecDeque::new(),
             in_batches: false,
             takes_writes: false,
+            follows_3_4: false,
             leader_has: Zxid::ZERO,
             committed_early: VecDeque::new(),
             deferred: VecDeque::new(),
@@ -844,6 +847,7 @@ impl Learner {
         if packet.zxid != self.epoch.zxid() {
             return Err(format!("NEWLEADER {} in epoch {}", packet.zxid, self.epoch));
         }
+        self.follows_3_4 = data_bytes(packet) == 0;
         if let Some(text) = packet.data.as_deref().filter(|text| !text.is_empty() && self.settings.reconfig) {
             let config = config(Some(text))?;
             let is_pending = self.pending.iter().any(|proposal| proposal.zxid.0 == config.version());
@@ -945,6 +949,7 @@ impl Learner {
         let leader_knows = Features::decode(packet.data.as_deref()).unwrap_or_default();
         self.in_batches = leader_knows.batches && self.knows_batches();
         self.takes_writes = leader_knows.writes;
+        state.replica.follows_3_4 = self.follows_3_4;
         out.established = true;
         if planted::is(Bug::PendingLostAtUpToDate) {
             self.pending.clear();

@@ -31,7 +31,7 @@ use std::collections::BTreeMap;
 use super::quorum::{HostPort, QuorumView};
 use crate::proto::election::{HELLO_ADDRESS_BYTES_MAX, Hello, HelloVersion, Notification, ServerState};
 use crate::proto::frame;
-use crate::proto::heartbeat::{self, Heartbeat, HeartbeatKind};
+use crate::proto::heartbeat::{self, Heartbeat, HeartbeatKind, RECEIPTS_PER_FRAME_MAX, Receipt};
 use crate::proto::quorum::lease::Token;
 use crate::types::{Instant, ServerId};
 
@@ -103,6 +103,10 @@ pub enum Event {
     SendHeartbeat(ServerId, Heartbeat),
     /// Send the grant of a lease if there is a connection.
     SendGrant(ServerId, Token),
+    /// Send it through the other participants.
+    RelayGrant(ServerId, Token),
+    /// Send these to all connected servers that take them.
+    SendReceipts(Vec<Receipt>),
     /// The election is over, and no server waits for a notification.
     Settled,
     /// The configuration has changed, or a new one was proposed.
@@ -138,6 +142,7 @@ pub enum Effect {
     },
     ReceivedHeartbeat(ServerId, Heartbeat),
     ReceivedGrant(Token),
+    ReceivedReceipts(Vec<Receipt>),
 }
 
 /// The election connections of one server, in both directions.
@@ -166,8 +171,12 @@ struct Peer {
     next: Option<Notification>,
     /// The heartbeats to write after that.
     heartbeats: BTreeMap<HeartbeatKind, Heartbeat>,
-    /// The newest grant, to write after those.
-    grant: Option<Token>,
+    /// The newest grant for each learner, to write after those.
+    grants: BTreeMap<ServerId, Token>,
+    /// These come last. What does not fit into one frame is dropped.
+    receipts: Vec<Receipt>,
+    /// Whether the peer has announced on this connection that it relays grants and takes receipts.
+    relays: bool,
     /// Whether the peer has announced the failure detector on this connection.
     takes_heartbeats: bool,
     /// Whether its last notification, on any connection, came without that announcement.
@@ -253,9 +262,17 @@ impl Links {
                     peer.write_next(self.has_detector, effects);
                 }
             }
-            Event::SendGrant(to, token) => {
-                if let Some(peer) = self.peers.get_mut(&to).filter(|peer| peer.link.is_some()) {
-                    peer.grant = Some(token);
+            Event::SendGrant(to, token) => self.send_grant(to, token, effects),
+            Event::RelayGrant(to, token) => {
+                let is_relay = |id: ServerId, peer: &Peer| peer.relays && id != to && self.view.is_voter(id);
+                for (_, peer) in self.peers.iter_mut().filter(|(id, peer)| is_relay(**id, peer)) {
+                    peer.grants.insert(to, token);
+                    peer.write_next(self.has_detector, effects);
+                }
+            }
+            Event::SendReceipts(receipts) => {
+                for peer in self.peers.values_mut().filter(|peer| peer.relays) {
+                    peer.receipts.extend(receipts.iter().take(RECEIPTS_PER_FRAME_MAX - peer.receipts.len()));
                     peer.write_next(self.has_detector, effects);
                 }
             }
@@ -390,13 +407,20 @@ impl Links {
             (peer.takes_heartbeats, peer.lacks_detector) = (true, false);
             return effects.push(Effect::ReceivedHeartbeat(from, heartbeat));
         }
-        if let Some(token) = heartbeat::decode_grant(payload) {
-            return effects.extend(self.view.is_voter(from).then_some(Effect::ReceivedGrant(token)));
+        match heartbeat::decode_grant(payload) {
+            Some(_) if !self.view.is_voter(from) => return,
+            Some((learner, token)) if learner == self.my_id => return effects.push(Effect::ReceivedGrant(token)),
+            Some((learner, token)) => return self.send_grant(learner, token, effects),
+            None => {}
+        }
+        if let Some(receipts) = heartbeat::decode_receipts(payload) {
+            return effects.extend((!self.is_stranger(from)).then_some(Effect::ReceivedReceipts(receipts)));
         }
         match Notification::decode_with_trailer(payload) {
             Ok((notification, trailer)) => {
                 let has_detector = heartbeat::is_announced(trailer);
                 (peer.takes_heartbeats, peer.lacks_detector) = (has_detector, !has_detector);
+                peer.relays = heartbeat::relays(trailer);
                 effects.push(Effect::Received { from, notification });
             }
             Err(error) => tracing::warn!(
@@ -430,6 +454,13 @@ impl Links {
                 peer.retry_at = now;
             }
             None => {}
+        }
+    }
+
+    fn send_grant(&mut self, to: ServerId, token: Token, effects: &mut Vec<Effect>) {
+        if let Some(peer) = self.peers.get_mut(&to).filter(|peer| peer.link.is_some()) {
+            peer.grants.insert(to, token);
+            peer.write_next(self.has_detector, effects);
         }
     }
 
@@ -477,8 +508,8 @@ impl Links {
     fn release(&mut self, id: ServerId) -> Option<ElectionLinkId> {
         let peer = self.peers.get_mut(&id)?;
         let link = peer.link.take()?;
-        (peer.writing, peer.next, peer.grant, peer.takes_heartbeats) = (false, None, None, false);
-        peer.heartbeats.clear();
+        (peer.writing, peer.next, peer.takes_heartbeats, peer.relays) = (false, None, false, false);
+        (peer.heartbeats, peer.grants, peer.receipts) = Default::default();
         self.owners.remove(&link);
         Some(link)
     }
@@ -574,8 +605,10 @@ impl Peer {
             }
         } else if let Some((_, heartbeat)) = self.heartbeats.pop_first() {
             heartbeat.encode(&mut bytes);
-        } else if let Some(token) = self.grant.take() {
-            heartbeat::encode_grant(token, &mut bytes);
+        } else if let Some((learner, token)) = self.grants.pop_first() {
+            heartbeat::encode_grant(learner, token, &mut bytes);
+        } else if !self.receipts.is_empty() {
+            heartbeat::encode_receipts(&std::mem::take(&mut self.receipts), &mut bytes);
         } else {
             return;
         }

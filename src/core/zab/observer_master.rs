@@ -84,9 +84,9 @@ impl ObserverMaster {
         serving.map(|(link, observer)| (observer.sid, *link)).collect()
     }
 
-    /// Whether this is the link of an observer that serves.
-    pub fn serves(&self, link: LearnerLinkId) -> bool {
-        self.observers.get(&link).is_some_and(|observer| observer.stage == Stage::Serving)
+    /// The observer of this link, if it serves.
+    pub fn serves(&self, link: LearnerLinkId) -> Option<ServerId> {
+        self.observers.get(&link).filter(|observer| observer.stage == Stage::Serving).map(|observer| observer.sid)
     }
 
     /// All links, for closing them when the role ends.

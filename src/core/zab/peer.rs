@@ -74,6 +74,8 @@ pub enum Event {
     VoterLooks(ServerId, Option<Epoch>),
     /// The [failure detector](super::detector) reports that a quorum suspects this leader.
     LeaderSuspected(ServerId),
+    /// No quorum replies in the election that has just begun.
+    NoQuorum,
     /// The grant of [`Effect::SendGrant`] has arrived.
     LeaseGranted(Token),
     /// The connection of [`Effect::Dial`] is up.
@@ -102,6 +104,9 @@ pub enum Event {
     Installed,
     /// See [`Effect::Configure`].
     Configured,
+    /// The proposed configuration with this version has other names for the same addresses of this server's learner
+    /// port. Precedes [`Event::Configured`].
+    Renamed(i64),
     /// The election has received a newer configuration, and already uses it.
     Adopted(QuorumVerifier),
     /// The server must stop: it hands over its work and accepts no more.
@@ -282,6 +287,8 @@ pub struct Peer {
     lost_leader: Option<(ServerId, Epoch)>,
     /// Whether the failure detector has ended the last role in which this server served.
     is_after_suspicion: bool,
+    /// Whether this server had been without contact to a quorum for long when that role ended.
+    was_cut_off: bool,
     /// Number of [`Effect::Configure`] under way. Nothing is logged meanwhile.
     unconfigured: usize,
     /// Events about durable data that wait for [`Effect::Configure`]: no acknowledgement may precede the configuration.
@@ -347,6 +354,7 @@ impl Peer {
             forwarded_to: None,
             lost_leader: None,
             is_after_suspicion: false,
+            was_cut_off: false,
             unconfigured: 0,
             held: Vec::new(),
             redials: Redials::default(),
@@ -385,6 +393,7 @@ impl Peer {
             Event::Elected(leader, supporters) => self.on_elected(now, wall, leader, supporters),
             Event::VoterLooks(voter, epoch) => self.on_voter_looks(voter, epoch),
             Event::LeaderSuspected(leader) => self.on_leader_suspected(leader),
+            Event::NoQuorum => self.on_no_quorum(),
             Event::LeaseGranted(token) => self.on_early_grant(token),
             Event::LeaderConnected(link) => self.on_leader_connected(now, wall, link),
             Event::LeaderUnreachable(why) => self.on_dial_failed(now, &why),
@@ -462,6 +471,7 @@ impl Peer {
                     self.as_leader(now, wall, |leader, _, out| leader.config_saved(now, out));
                 }
             }
+            Event::Renamed(version) => self.as_leader(now, wall, |leader, _, _| leader.renamed(version)),
             Event::Adopted(config) => {
                 let mut view = self.view.clone();
                 if view.activate(config) {

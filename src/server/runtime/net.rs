@@ -24,6 +24,11 @@ use crate::config::Runtime;
 
 /// Default backlog; the kernel lowers it to `net.core.somaxconn`.
 const BACKLOG_DEFAULT: i32 = 1024;
+/// A socket option since Linux 6.15, and its smallest value.
+const TCP_RTO_MAX_MS: libc::c_int = 44;
+const RTO_MS_MAX: libc::c_int = 1000;
+/// The kernel derives its own limit from the longest retransmission timeout, and would then give up after 14 s.
+const UNACKNOWLEDGED_MS_MAX: libc::c_int = 3_600_000;
 
 /// A connection on the executor that serves it.
 pub struct TcpStream(Stream);
@@ -108,6 +113,38 @@ impl TcpStream {
         // This also limits the number of unanswered probes.
         sockopt::set_tcp_user_timeout(socket, gone_after.as_millis() as u32)?;
         Ok(())
+    }
+
+    /// Limits TCP's exponential backoff, so that the connection resumes soon after the network does. The first six
+    /// retransmissions of a few segments have none. Linux 6.15 and later also retransmit at least once a second.
+    /// Must be called before [`TcpStream::keep_alive`].
+    pub fn limit_backoff(&self) {
+        #[cfg(any(test, feature = "sim"))]
+        if let Stream::Simulated(_) = &self.0 {
+            return;
+        }
+        let set = |option, value: libc::c_int| {
+            let (socket, bytes) = (self.descriptor().as_raw_fd(), size_of_val(&value) as libc::socklen_t);
+            // SAFETY: the kernel only reads `value`, which has this size.
+            unsafe { libc::setsockopt(socket, libc::IPPROTO_TCP, option, (&raw const value).cast(), bytes) == 0 }
+        };
+        // A kernel without these options keeps its backoff.
+        set(libc::TCP_THIN_LINEAR_TIMEOUTS, 1);
+        if set(TCP_RTO_MAX_MS, RTO_MS_MAX) {
+            set(libc::TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS_MAX);
+        }
+    }
+
+    /// The written bytes that the other end has not acknowledged. `None` if the kernel does not tell.
+    pub fn unacknowledged_bytes(&self) -> Option<usize> {
+        #[cfg(any(test, feature = "sim"))]
+        if let Stream::Simulated(_) = &self.0 {
+            return Some(0);
+        }
+        let mut bytes: libc::c_int = 0;
+        // SAFETY: this request writes one int.
+        let result = unsafe { libc::ioctl(self.descriptor().as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+        usize::try_from(bytes).ok().filter(|_| result == 0)
     }
 
     /// Waits for data, and reads it without removing it. Returns 0 at the end of the stream.

@@ -191,6 +191,11 @@ impl<S: LinkOwner> EnsembleDriver<S> {
             let files = self.dynamic_files.clone();
             let me = view.current().member(self.my_id).cloned();
             runtime::spawn(Rc::clone(&self.names).get_to_know(Arc::clone(view.current())));
+            if let Some(pending) = view.pending()
+                && self.names.is_renamed(self.my_id, view.current(), pending).await
+            {
+                self.ordering_shard.happened([Event::Renamed(pending.version())]);
+            }
             let current = view.current().version();
             let pending = view.pending().map_or("none".to_owned(), |pending| format!("{:x}", pending.version()));
             tracing::info!("The ensemble's configuration is version {current:x}, proposed: {pending}");

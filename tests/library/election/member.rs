@@ -110,7 +110,12 @@ impl Member {
             let report = self.reports.recv_timeout(WAIT_TIMEOUT);
             match report.unwrap_or_else(|_| panic!("server {} elects nobody in {WAIT_TIMEOUT:?}", self.id)) {
                 Report::Elected(elected) => return elected,
-                Report::Adopt(_) | Report::VoterLooks(..) | Report::LeaderSuspected(_) | Report::LeaseGranted(_) => {}
+                Report::Adopt(_)
+                | Report::VoterLooks(..)
+                | Report::LeaderSuspected(_)
+                | Report::LeaseGranted(_)
+                | Report::Receipts(_)
+                | Report::NoQuorum => {}
             }
         }
     }

@@ -490,7 +490,7 @@ impl<'a> World<'a> {
                 election::Effect::Adopt(members) => Report::Adopt(members),
                 election::Effect::VoterLooks(voter, epoch) => Report::VoterLooks(voter, epoch),
             };
-            self.handle(id, Some(report.into()))?;
+            self.handle(id, report.into_event())?;
         }
         Ok(())
     }

@@ -54,6 +54,34 @@ fn a_client_that_pings_is_disconnected_without_a_grant() {
 }
 
 #[test]
+fn a_server_without_a_quorum_releases_its_clients_after_two_thirds_of_their_timeout() {
+    let (mut world, client) = member();
+    world.run(100, None);
+    world.ping(client);
+    world.run(6_700, None);
+    assert_eq!(world.cnxns.aborted(client), None);
+    world.run(100, None);
+    assert_eq!(world.cnxns.aborted(client), Some(CloseReason::LeaseExpired));
+}
+
+#[test]
+fn under_apaches_leader_a_late_ping_gets_as_much_time_as_an_early_one() {
+    for (grantor, pings_after_ms, left_ms) in
+        [(LEGACY, 3_300, 6_200), (LEGACY, 6_600, 6_200), (Grantor::Quorum, 6_600, 2_900)]
+    {
+        let (mut world, client) = member();
+        for _ in 0..2 {
+            world.run(pings_after_ms, Some(grantor));
+            assert!(world.ping(client));
+        }
+        world.run(left_ms - 100, None);
+        assert_eq!(world.cnxns.aborted(client), None);
+        world.run(100, None);
+        assert_eq!(world.cnxns.aborted(client), Some(CloseReason::LeaseExpired));
+    }
+}
+
+#[test]
 fn grants_keep_a_client_that_pings_late() {
     let (mut world, client) = member();
     for _ in 0..10 {

@@ -127,3 +127,18 @@ fn a_server_without_a_leader_lets_handshakes_wait_only_at_first() {
         assert_eq!(world.cnxns.get(id).unwrap().close, closed);
     }
 }
+
+#[test]
+fn a_recent_grant_ends_a_slow_handshake_and_the_lease_counts_from_its_request() {
+    let (mut world, old) = member();
+    world.pipeline.share_proposals();
+    world.ping(old);
+    world.run(100, Some(Grantor::Quorum));
+    world.ping(old);
+    let granted = world.run(4_000, Some(Grantor::Quorum))[0].at;
+    let client = world.reconnect(world.cnxns.get(old).unwrap().session().unwrap());
+    world.look();
+    world.run(200, None);
+    assert_eq!(world.taken(client).len(), HANDSHAKE_REPLY_BYTES);
+    assert_eq!(world.cnxns.get(client).unwrap().lease.confirmed, granted);
+}

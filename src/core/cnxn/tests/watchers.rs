@@ -101,3 +101,38 @@ fn a_paused_watcher_misses_nothing_while_the_memory_for_output_lasts() {
     assert_eq!(write(&mut world, rounds / 2), [Some(CloseReason::NotReading), None]);
     assert_eq!(world.replies(second), vec![EVENT; (rounds + rounds / 2) * EVENTS_EACH]);
 }
+
+/// A watcher that only listens, and pings after each of these pauses. A change precedes each ping. Returns the number
+/// of replayed events, and of reported gaps.
+fn replay_after_pings(pauses_ms: &[u64], unacknowledged: usize) -> (usize, u64) {
+    let mut world = World::new(Settings::default());
+    let (writer, watcher) = (world.client(), world.client());
+    world.create(writer, 1, "/a");
+    world.settle();
+    let (seen, watches) = (world.cnxns.tree().zxid(), [&[][..], &[], &[], &[], &["/a"]]);
+    restore(&mut world, watcher, seen, watches);
+    for pause_ms in pauses_ms {
+        world.pass(*pause_ms);
+        set(&mut world, writer, "/a", 1);
+        world.taken(watcher);
+        world.request(watcher, -2, OpCode::Ping, |_| {});
+        world.cnxns.check_backlog(watcher, &world.sockets[&watcher.slot].input, || Some(unacknowledged));
+        world.look();
+    }
+    world.taken(watcher);
+    restore(&mut world, watcher, seen, watches);
+    (world.replies(watcher).len() - 1, world.cnxns.counters().replay_gaps)
+}
+
+#[test]
+fn a_replay_leaves_out_the_events_that_later_pings_confirm() {
+    assert_eq!(replay_after_pings(&[3_400; 10], 0), (2, 0));
+    assert_eq!(replay_after_pings(&[3_400; 3], 0), (2, 0));
+}
+
+#[test]
+fn pings_confirm_nothing_if_the_client_may_have_stopped_reading() {
+    assert_eq!(replay_after_pings(&[2_000; 4], 0), (4, 0), "it would not have given up yet");
+    assert_eq!(replay_after_pings(&[3_400, 9_000], 0), (2, 0), "the network may have delayed the second ping");
+    assert_eq!(replay_after_pings(&[3_400; 5], 100_000), (5, 0), "it may read a backlog");
+}

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::proto::heartbeat::Heartbeat;
-use crate::types::Zxid;
+use crate::types::{SessionId, Zxid};
 
 const TIMEOUT_MS: u64 = 750;
 /// The timeout, one interval, and the election.
@@ -22,6 +22,8 @@ struct Server {
     departures: u32,
     heartbeats_received: u32,
     granted: Option<Token>,
+    receipts: Vec<Receipt>,
+    has_no_quorum: bool,
 }
 
 type Segment = (Instant, ElectionLinkId, Vec<u8>);
@@ -62,6 +64,8 @@ impl Ensemble {
                 departures: 0,
                 heartbeats_received: 0,
                 granted: None,
+                receipts: Vec::new(),
+                has_no_quorum: false,
             }
         };
         let servers = (1..=voters + 1).map(|id| (id, server(id))).collect();
@@ -153,6 +157,8 @@ impl Ensemble {
                     self.look(id);
                 }
                 Action::Report(Report::LeaseGranted(token)) => self.server(id).granted = Some(token),
+                Action::Report(Report::NoQuorum) => self.server(id).has_no_quorum = true,
+                Action::Report(Report::Receipts(receipts)) => self.server(id).receipts.extend(receipts),
                 _ => {}
             }
         }
@@ -352,6 +358,39 @@ fn a_grant_reaches_an_observer() {
     ensemble.handle(3, Event::Port(links::Event::SendGrant(ServerId(4), Token(-7))));
     ensemble.run(STEP_MS);
     assert_eq!(ensemble.servers[&4].granted, Some(Token(-7)));
+}
+
+#[test]
+fn an_election_reports_if_no_quorum_replies() {
+    for (silent, has_no_quorum) in [(&[4, 5][..], false), (&[3, 4, 5], true)] {
+        let mut ensemble = Ensemble::new(5, None);
+        ensemble.cuts.extend(silent.iter().map(|id| (*id, 1)));
+        ensemble.look(1);
+        ensemble.run(REPLY_TIMEOUT_MS + STEP_MS);
+        assert_eq!(ensemble.servers[&1].has_no_quorum, has_no_quorum);
+    }
+}
+
+#[test]
+fn followers_relay_a_grant() {
+    let mut ensemble = Ensemble::new(3, None);
+    ensemble.cuts.insert((3, 4));
+    ensemble.handle(3, Event::Port(links::Event::RelayGrant(ServerId(4), Token(7))));
+    ensemble.run(2 * STEP_MS);
+    assert_eq!([1, 2, 4].map(|id| ensemble.servers[&id].granted), [None, None, Some(Token(7))]);
+}
+
+#[test]
+fn receipts_reach_the_servers_that_take_them() {
+    for from in [2, 3, 4] {
+        let (mut ensemble, receipts) =
+            (Ensemble::new(3, Some(1)), vec![(SessionId(5), Zxid(6)), (SessionId(7), Zxid(8))]);
+        ensemble.handle(from, Event::Port(links::Event::SendReceipts(receipts.clone())));
+        ensemble.run(STEP_MS);
+        for (id, server) in &ensemble.servers {
+            assert_eq!(server.receipts == receipts, ![1, from].contains(id), "from {from} to {id}");
+        }
+    }
 }
 
 /// The observer has no message for them, so it would never restore these connections.

@@ -25,7 +25,6 @@ use crate::proto::keeper::Dialect;
 use crate::proto::op::{OpCode, WriteOp};
 use crate::proto::quorum::{ForwardedRequest, OP_CREATE_SESSION, Revalidation};
 use crate::request::fence;
-use crate::request::keeper::KeeperSupport;
 use crate::request::local::LocalSessions;
 use crate::request::messages::{OrderingReply, OrderingRequest};
 use crate::request::pipeline::DemotedState;
@@ -243,7 +242,7 @@ impl Replica {
     /// Sends the leader all requests without an answer, except those for which it has `proposed` a transaction already.
     /// There are such requests if this server has returned to the same leader.
     pub fn ask_again(&mut self, proposed: &BTreeSet<(SessionId, i32)>) {
-        self.let_keepers_clients_go();
+        self.let_unknown_requests_go();
         let is_known = |request: &ForwardedRequest| proposed.contains(&(request.session, request.cxid));
         let is_due = |forward: &Forward| match forward {
             Forward::Request(request, _) if request.op == OpCode::Sync as i32 => true,
@@ -311,17 +310,17 @@ impl Replica {
         }
     }
 
-    /// If the leader does not know the requests of ClickHouse's Keeper, closes the connections of clients that wait for
-    /// the answer to one.
-    fn let_keepers_clients_go(&mut self) {
-        if self.keeper != KeeperSupport::Nowhere {
+    /// Closes the connections of clients that wait for the answer to a request that Apache's leader does not know.
+    fn let_unknown_requests_go(&mut self) {
+        if !self.follows_apache() {
             return;
         }
-        let is_keepers = |request: &ForwardedRequest| {
+        let follows_3_4 = self.follows_3_4;
+        self.let_go(|Waiting { request, own, .. }| {
             let op = OpCode::from_wire(request.op).filter(|op| op.is_write());
-            op.is_some_and(|op| WriteOp::decode_as(Dialect::Keeper, op, &request.body).is_keepers())
-        };
-        self.let_go(|waiting| is_keepers(&waiting.request));
+            let op = op.map(|op| WriteOp::decode_as(Dialect::Keeper, op, &request.body));
+            op.is_some_and(|op| op.is_keepers() || follows_3_4 && own.is_none() && op.is_newer_than_3_4())
+        });
     }
 
     /// Closes the connections of clients whose writes the last leader may still carry out, although it has not

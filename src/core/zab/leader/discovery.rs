@@ -81,6 +81,7 @@ impl Leader {
         (learner.knows_handover, learner.knows_next_epoch) = (info.knows_handover, info.knows_next_epoch);
         (learner.knows_keeper, learner.knows_batches) = (info.knows_keeper, info.knows_batches);
         self.note_keeper(sid, info.knows_keeper);
+        self.note_release(sid, LearnerInfo::is_of_3_4(packet.data.as_deref().unwrap_or_default()));
         let accepted = Epoch(packet.zxid.epoch());
         if accepted >= Epoch::MAX || accepted.0.saturating_sub(self.epoch.0) > EPOCHS_AHEAD_MAX {
             let mine = self.epoch;

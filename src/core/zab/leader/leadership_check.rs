@@ -171,6 +171,13 @@ impl Leader {
     }
 }
 
+impl Pings {
+    /// Whether several PINGs have no reply. There is at least one every half tick.
+    pub(super) fn is_lagging(&self) -> bool {
+        self.sent > self.answered + 1
+    }
+}
+
 impl ReplyBarrier {
     fn is_met(self, committed: Zxid, agreed: Zxid, answered: u64) -> bool {
         self.behind <= committed && (self.question <= answered || self.behind < agreed)

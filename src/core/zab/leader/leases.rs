@@ -72,6 +72,8 @@ impl Leader {
         let Some(learner) = self.learners.get(&link) else { return };
         (0..count).for_each(|_| send(link, &lease::reply(true), out));
         out.effects.extend(last.map(|token| Effect::SendGrant(learner.sid, token)));
+        out.effects
+            .extend(last.filter(|_| learner.pings.is_lagging()).map(|token| Effect::RelayGrant(learner.sid, token)));
     }
 
     fn next_requesters(&mut self) -> &mut Requesters {

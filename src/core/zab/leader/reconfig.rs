@@ -52,6 +52,11 @@ impl Leader {
         self.change = ReconfigProgress::Proposed;
     }
 
+    /// See [`Event::Renamed`](crate::zab::peer::Event::Renamed).
+    pub fn renamed(&mut self, version: i64) {
+        self.renamed_in = Some(version);
+    }
+
     /// The configurations of the last [`LeaderOutput::view`] are durable.
     pub fn config_saved(&mut self, now: Instant, out: &mut LeaderOutput) {
         if self.change == ReconfigProgress::Saving {
@@ -111,7 +116,8 @@ impl Leader {
             Some(me.addresses.iter().map(PeerAddress::quorum).collect::<BTreeSet<_>>())
         };
         let next = addresses(self.view.last_seen());
-        next.is_some() && next == addresses(self.view.current())
+        let is_renamed = self.renamed_in == Some(self.view.last_seen().version());
+        next.is_some() && (is_renamed || next == addresses(self.view.current()))
     }
 
     /// The leader under the pending configuration, which the transaction `zxid` brought.

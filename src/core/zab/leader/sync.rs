@@ -101,6 +101,9 @@ impl Leader {
             Some(plan) if self.learner(link).knows_handover => plan,
             _ => history.plan_with(stored, last),
         };
+        let Some(plan) = self.readable_plan(sid, plan, past) else {
+            return self.refuse(link, "Apache 3.4 cannot read an uncommitted transaction".to_owned(), out);
+        };
         tracing::info!(
             "Synchronizing with Learner sid: {} peerLastZxid={last} lastProcessedZxid={newest}: {plan}",
             sid.0

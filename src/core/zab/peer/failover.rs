@@ -45,8 +45,10 @@ impl Peer {
             return self.output.effects.push(Effect::Unserve);
         }
         // Without the failure detector, the clients would stay until `syncLimit`. Their leases protect them meanwhile.
+        // A replaced leader may have lost its links before it hears of that, and then `reads_until` has passed.
         let until = self.at.0.after_ms(self.ordering.hold_ms);
-        self.held_until = Some(if self.is_after_suspicion { until.max(reads_until) } else { until });
+        let after_suspicion = reads_until.max(self.at.0.after_ms(self.settings.sync_ms() / 2));
+        self.held_until = Some(if self.is_after_suspicion { until.max(after_suspicion) } else { until });
         self.output.effects.push(Effect::Hold(reads_until));
     }
 
@@ -56,6 +58,13 @@ impl Peer {
             tracing::info!("Closing the connections of all clients: {why}");
             self.output.effects.push(Effect::Unserve);
             self.replica_mut().into_iter().for_each(Replica::dismiss_clients);
+        }
+    }
+
+    /// Clients that have waited for `syncLimit` already do not wait for an election that nobody else takes part in.
+    pub(super) fn on_no_quorum(&mut self) {
+        if self.was_cut_off && !self.is_after_suspicion {
+            self.let_clients_go("this server is cut off from the quorum");
         }
     }
 

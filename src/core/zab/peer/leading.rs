@@ -11,10 +11,6 @@ use crate::zab::effect::{Effect, Mode};
 use crate::zab::leader::{self, Leader, SyncSources};
 use crate::zab::quorum::QuorumView;
 
-/// After the replacement of a silent leader, sessions live so much longer. Clients in its partition stay there until
-/// their leases end, and then need time to find another server. Without the detector they would have `syncLimit`.
-const MOVE_TICKS: u64 = 2;
-
 impl Peer {
     /// A leader that loses its voters before they have acknowledged its history steps down at once.
     pub(super) fn on_voter_looks(&mut self, voter: ServerId, epoch: Option<Epoch>) {
@@ -70,6 +66,9 @@ impl Peer {
         } = out;
         self.output.answers.extend(answers);
         self.counts.snapshots += snapshots.len() as u64;
+        if let LeaderState::Ordering(pipeline) = &mut leading.state {
+            pipeline.serves_3_4 = leading.leader.serves_3_4();
+        }
         self.counts.diffs += diffs;
         let mut snapshots = snapshots.into_iter().peekable();
         for (place, effect) in effects.into_iter().enumerate() {
@@ -109,7 +108,7 @@ impl Peer {
         let first_session = leading.first_session;
         let local = self.ordering.local_sessions.map(|rules| self.new_local_sessions(rules, first_session));
         self.mind_held_clients();
-        self.held_until = None;
+        (self.held_until, self.is_after_suspicion) = (None, false);
         let Role::Leading(leading) = &mut self.role else { return };
         let LeaderState::Waiting(replica) = &mut leading.state else { return };
         self.integrity.become_authoritative();
@@ -128,12 +127,9 @@ impl Peer {
         let mut pipeline = Pipeline::new(data_tree, sessions, rules, containers, digests, now);
         pipeline.begin_epoch(epoch);
         pipeline.share_proposals();
+        pipeline.serves_3_4 = leading.leader.serves_3_4();
         pipeline.renegotiate(now, timeouts_ms);
         pipeline.inherit_owners(owners);
-        if std::mem::take(&mut self.is_after_suspicion) {
-            let move_ms = (MOVE_TICKS * self.settings.tick_ms).min(self.settings.sync_ms() / 2);
-            pipeline.touch_all(now.after_ms(move_ms));
-        }
         if let Some(local) = kept.or(local) {
             pipeline.keep_local_sessions(local);
         }

@@ -35,6 +35,11 @@ impl Renewals {
         let next = Renewal { token: Token(first_session.0), ..Renewal::default() };
         Renewals { next, is_due: false, in_flight: VecDeque::new(), overtaken: 0 }
     }
+
+    /// For how long the oldest request has had no reply.
+    pub(super) fn waited_ms(&self, now: Instant) -> u64 {
+        self.in_flight.front().and_then(|oldest| oldest.requested.values().max()).map_or(0, |at| now.since_ms(*at))
+    }
 }
 
 /// What the reply to a request confirms.
@@ -45,8 +50,8 @@ struct Renewal {
     requested: BTreeMap<u16, Instant>,
     /// The same at the time of the last reply to a PING.
     pinged: BTreeMap<u16, Instant>,
-    /// The number of requests of each observer.
-    observers: BTreeMap<LearnerLinkId, usize>,
+    /// The number of requests of each observer, and the token of the last one.
+    observers: BTreeMap<LearnerLinkId, (usize, Option<Token>)>,
     /// Whether the request carries touches.
     has_touches: bool,
 }
@@ -82,11 +87,12 @@ impl Peer {
         if !matches!(packet.kind, PacketKind::Ping | PacketKind::Revalidate) || !learner.is_established() {
             return false;
         }
-        let is_observer = |link| observers.as_ref().is_some_and(|observers| observers.serves(link));
+        let is_observer = |link| observers.as_ref().is_some_and(|observers| observers.serves(link).is_some());
         if link != learner.link() {
             let Some(touches) = lease::decode_request(packet).filter(|_| is_observer(link)) else { return false };
             replica.relay_touches(touches);
-            *renewals.next.observers.entry(link).or_default() += 1;
+            let (count, last) = renewals.next.observers.entry(link).or_default();
+            (*count, *last) = (*count + 1, lease::token(packet));
             renewals.is_due = true;
             return true;
         }
@@ -117,7 +123,6 @@ impl Peer {
     fn on_lease_reply(&mut self, is_granted: bool) {
         let Role::Following(following) = &mut self.role else { return };
         let Following { learner, master, observers, renewals, .. } = following.as_mut();
-        let is_observer = |link| observers.as_ref().is_some_and(|observers| observers.serves(link));
         let Some(replied) = renewals.in_flight.pop_front() else { return };
         let grantor = if is_granted { Grantor::Quorum } else { legacy_grantor(learner, *master, &self.settings) };
         for (shard, at) in replied.requested {
@@ -127,11 +132,13 @@ impl Peer {
         let must_repeat = is_granted && !replied.has_touches;
         renewals.is_due |= must_repeat;
         renewals.next.has_touches = is_granted;
-        for (link, count) in replied.observers.into_iter().filter(|(link, _)| is_observer(*link)) {
+        for (link, (count, last)) in replied.observers {
+            let Some(observer) = observers.as_ref().and_then(|observers| observers.serves(link)) else { continue };
             if must_repeat {
-                *renewals.next.observers.entry(link).or_default() += count;
+                renewals.next.observers.entry(link).or_insert((0, last)).0 += count;
             } else {
                 self.output.effects.extend((0..count).map(|_| Effect::packet(link, &lease::reply(is_granted))));
+                self.output.effects.extend(last.filter(|_| is_granted).map(|token| Effect::SendGrant(observer, token)));
             }
         }
     }

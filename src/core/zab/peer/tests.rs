@@ -32,6 +32,7 @@ use crate::zab::masters::ObserverSettings;
 use crate::zab::quorum::QuorumVerifier;
 use crate::zab::{election, links};
 
+mod apache_3_4;
 mod batches;
 mod durability;
 mod elected;
@@ -105,6 +106,7 @@ struct Server {
     revalidated: usize,
     /// Grants on their way to this server over election connections. Only a test delivers them.
     early_grants: Vec<Token>,
+    relayed_grants: usize,
 }
 
 impl Server {
@@ -169,6 +171,8 @@ struct Cluster {
     throttle: throttle::Settings,
     /// Servers that know and announce only the features of Apache's.
     strangers: BTreeSet<i64>,
+    /// The strangers that look like Apache 3.4.
+    of_3_4: BTreeSet<i64>,
     /// Leaders see this timeout in each REVALIDATE, so that like Apache's they log no longer one.
     revalidated_ms: Option<i32>,
     /// Parts of logs that were sent to learners: the transaction before, and the last one.
@@ -195,6 +199,7 @@ impl Cluster {
             read_only_after_ms: None,
             throttle: throttle::Settings::default(),
             strangers: BTreeSet::new(),
+            of_3_4: BTreeSet::new(),
             revalidated_ms: None,
             logs_sent: Vec::new(),
             said_accepted: BTreeMap::new(),
@@ -244,6 +249,7 @@ impl Cluster {
             answers: Vec::new(),
             revalidated: 0,
             early_grants: Vec::new(),
+            relayed_grants: 0,
         };
         self.servers.insert(id, server);
     }
@@ -370,6 +376,9 @@ impl Cluster {
             Action::Elect(elections::Event::Resign) => self.server(id).resignations += 1,
             Action::Elect(elections::Event::Port(links::Event::SendGrant(to, token))) => {
                 self.server(to.0).early_grants.push(token);
+            }
+            Action::Elect(elections::Event::Port(links::Event::RelayGrant(to, _))) => {
+                self.server(to.0).relayed_grants += 1;
             }
             Action::Send(link, Outgoing::Bytes(bytes)) => self.send(id, link, Sent::Bytes(bytes)),
             Action::Send(link, Outgoing::Snapshot(source)) => self.send(id, link, Sent::Snapshot(source)),
@@ -660,7 +669,11 @@ impl Cluster {
         let is_strange = self.strangers.contains(&from) || self.strangers.contains(&to);
         let is_first_word = matches!(packet.kind, PacketKind::FollowerInfo | PacketKind::ObserverInfo);
         if is_first_word && is_strange {
-            packet.data = packet.data.take().map(|data| data.slice(..20));
+            packet.data =
+                packet.data.take().map(|data| data.slice(..if self.of_3_4.contains(&from) { 12 } else { 20 }));
+        }
+        if packet.kind == PacketKind::NewLeader && self.of_3_4.contains(&from) {
+            packet.data = None;
         }
         if is_strange && Features::decode(packet.data.as_deref()).is_some() {
             packet.data = None;
@@ -760,7 +773,7 @@ fn outcome(op: OpCode, reply: Reply<'_>) -> Outcome<'static> {
         let mut r = Reader::new(part.body);
         let Some(op) = part.op.filter(|_| part.err == 0) else { return Outcome::Failed(part.err) };
         match op {
-            OpCode::Create | OpCode::CreateTtl => {
+            OpCode::Create | OpCode::Create2 | OpCode::CreateTtl => {
                 let path = r.required_string().unwrap().into_owned().into();
                 let stat = Stat::decode(&mut r);
                 Outcome::Created { path, with_stat: stat.is_ok(), stat: stat.unwrap_or_default() }

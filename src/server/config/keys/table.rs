@@ -460,7 +460,7 @@ pub(super) static PROPERTIES: &[Key] = &[
         .does("limit on this server's watches"),
     in_ensemble("ringkeeper.committedLogBytes", decimal(0, MAX_LONG, "bytes"), "67108864")
         .does("cache of [recent transactions](ensembles.md#how-a-server-catches-up)"),
-    in_ensemble("ringkeeper.leaderTimeoutMs", decimal(0, MAX_INT, "ms; 0: off"), "750")
+    in_ensemble("ringkeeper.leaderTimeoutMs", decimal(0, MAX_INT, "ms; 0: off"), "1100")
         .does("timeout of the [failure detector](failover.md#a-silent-leader)"),
     in_ensemble("ringkeeper.epochTransactions", decimal(1000, LAST_COUNTER as i64, "transactions"), "4293967295")
         .does("shortens epochs, for tests: under load, servers may fail to join"),

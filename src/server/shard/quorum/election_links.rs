@@ -636,6 +636,7 @@ fn malformed(what: String) -> io::Error {
 }
 
 fn keep_alive(stream: &TcpStream) {
+    stream.limit_backoff();
     if let Err(error) = listener::keep_alive(stream) {
         tracing::warn!("Cannot set options of a connection between servers: {error}");
     }

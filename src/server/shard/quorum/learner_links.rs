@@ -215,6 +215,7 @@ impl<S: LinkOwner> LearnerLinks<S> {
     pub fn begin(self: &Rc<Self>, stream: Stream, received: BytesMut, packet_bytes_max: usize) -> LearnerLinkId {
         let id = self.ids.0.fetch_add(1, Ordering::Relaxed);
         drop(stream.tcp().set_nodelay(true));
+        stream.tcp().limit_backoff();
         let remote = stream.tcp().peer_addr().map_or_else(|error| error.to_string(), |addr| addr.to_string());
         self.server.link_begins(id, remote);
         let link = Rc::new(Link { closer: stream.tcp().closer().ok(), ..Link::default() });

@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future;
 use ringkeeper_core::planted::{self, Bug};
-use ringkeeper_core::zab::quorum::{Host, HostPort, QuorumVerifier};
+use ringkeeper_core::types::ServerId;
+use ringkeeper_core::zab::quorum::{Host, HostPort, PeerAddress, QuorumVerifier};
 
 use crate::runtime::{self, Semaphore};
 
@@ -107,6 +108,32 @@ impl Resolver {
         };
         found.iter_mut().for_each(|addr| addr.set_port(*port));
         Ok(found)
+    }
+
+    /// Whether `new` has other names than `old` for the sockets at which a server listens for learners. False if the
+    /// lookups fail or take long.
+    pub async fn is_renamed(self: &Rc<Self>, id: ServerId, old: &QuorumVerifier, new: &QuorumVerifier) -> bool {
+        let [old, new] = [old, new].map(|config| {
+            config.member(id).iter().flat_map(|it| &it.addresses).map(PeerAddress::quorum).collect::<Vec<_>>()
+        });
+        if old == new || old.len() != new.len() || old.iter().zip(&new).any(|(old, new)| old.port != new.port) {
+            return false;
+        }
+        let compare = async {
+            for (old, new) in old.iter().zip(&new) {
+                // A port is bound to the first address of its name.
+                match (self.look_up(old).await, self.look_up(new).await) {
+                    (Ok(old), Ok(new)) if new.contains(&old[0]) => {}
+                    _ => return false,
+                }
+            }
+            true
+        };
+        let late = async {
+            runtime::sleep(LOOKUP_TIMEOUT).await;
+            false
+        };
+        future::or(compare, late).await
     }
 
     /// The pending lookup of a host, or a new one. It continues without waiting tasks, for the next attempt.

@@ -102,19 +102,40 @@ fn a_grant_for_an_earlier_link_does_not_count() {
 }
 
 #[test]
-fn sessions_get_time_to_move_only_after_a_silent_leader() {
-    for (is_killed, extra_ms) in [(true, 0), (false, 2 * TICK_MS)] {
-        let mut c = Cluster::three();
-        c.run(2);
-        let session = c.open_session(3);
-        if !is_killed {
-            [1, 2].into_iter().for_each(|id| c.event(id, Event::LeaderSuspected(ServerId(3))));
-        }
-        c.kill(3);
-        super::failover::settle(&mut c);
-        let beyond_ms = c.deadline(session).since_ms(c.now.after_ms(30_000));
-        assert!((extra_ms..=extra_ms + TICK_MS).contains(&beyond_ms), "{beyond_ms} ms");
-    }
+fn a_silent_leader_does_not_prolong_sessions() {
+    let mut c = Cluster::three();
+    c.run(2);
+    let session = c.open_session(3);
+    [1, 2].into_iter().for_each(|id| c.event(id, Event::LeaderSuspected(ServerId(3))));
+    c.kill(3);
+    super::failover::settle(&mut c);
+    assert!(c.deadline(session) <= c.now.after_ms(30_000 + TICK_MS));
+}
+
+#[test]
+fn the_grants_of_a_lagging_observer_also_take_other_paths() {
+    let mut c = five_with_observers(false);
+    let session = c.open_session(4);
+    c.renew(4, session);
+    assert_eq!(c.server(4).relayed_grants, 0);
+    c.cut.insert((3, 4));
+    c.run(4);
+    c.renew(4, session);
+    assert!(c.server(4).relayed_grants > 0);
+}
+
+#[test]
+fn the_grant_of_an_observer_master_overtakes_its_transactions() {
+    let mut c = five_with_observers(true);
+    let session = c.open_session(4);
+    c.renew(4, session);
+    c.cut.insert((master(&c, 4), 4));
+    c.run(1);
+    c.granted(4);
+    let now = c.renew(4, session);
+    let token = c.server(4).early_grants.pop().unwrap();
+    c.event(4, Event::LeaseGranted(token));
+    assert_eq!(c.granted(4), Some((now, Grantor::Quorum)));
 }
 
 #[test]

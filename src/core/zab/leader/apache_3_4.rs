@@ -1,0 +1,42 @@
+//! Keeps newer kinds of transactions from learners that run Apache 3.4. Such a server could neither apply them, nor
+//! start again with them in its log.
+
+use bytes::Bytes;
+
+use super::{Leader, SyncSources};
+use crate::proto::txn::LoggedTxn;
+use crate::types::{ServerId, Zxid};
+use crate::zab::history::SyncPlan;
+
+impl Leader {
+    /// Whether only the transactions of Apache 3.4 may be proposed.
+    pub fn serves_3_4(&self) -> bool {
+        !self.of_3_4.is_empty()
+    }
+
+    /// A learner has connected, and has shown its release.
+    pub(super) fn note_release(&mut self, sid: ServerId, is_3_4: bool) {
+        let is_present = |id| self.view.current().member(id).is_some() || self.learners.values().any(|it| it.sid == id);
+        self.of_3_4.retain(|id| *id != sid && is_present(*id));
+        self.of_3_4.extend(is_3_4.then_some(sid));
+    }
+
+    /// The plan for this learner instead of `plan`. Newer transactions from before it was known come as a snapshot.
+    /// `None` while a snapshot would not contain them all.
+    pub(super) fn readable_plan(&self, sid: ServerId, plan: SyncPlan, past: SyncSources<'_>) -> Option<SyncPlan> {
+        if !self.of_3_4.contains(&sid) {
+            return Some(plan);
+        }
+        if past.history.after(past.visible).into_iter().flatten().chain(&self.outstanding).any(is_newer) {
+            return None;
+        }
+        Some(match plan {
+            SyncPlan::Diff { from } | SyncPlan::Trunc { from, .. } if !past.history.from(from).any(is_newer) => plan,
+            _ => SyncPlan::Snap,
+        })
+    }
+}
+
+fn is_newer((_, payload): &(Zxid, Bytes)) -> bool {
+    LoggedTxn::decode(payload).is_ok_and(|logged| logged.txn.is_newer_than_3_4())
+}
