@@ -142,6 +142,7 @@ fn a_log_is_whole_and_its_dump_has_every_transaction() {
         "{multi}"
     );
     assert_eq!(filtered(&["--from", "0x10", "--to", "20"]).len(), 5);
+    assert_eq!(filtered(&["--from", &all.len().to_string()]).len(), 1, "an unused segment follows the last one");
     assert_eq!(filtered(&["--since", "now"]), [""; 0]);
     let session = all[0]["session"].as_str().unwrap();
     assert_eq!(filtered(&["--session", session]).len(), 307);

@@ -10,6 +10,8 @@ impl FilterOptions {
     /// Whether the file may contain selected transactions, judging by the beginning of the next file.
     pub fn may_be_in(&self, file: &LogFile, next: Option<&LogFile>) -> bool {
         let begins_too_late = self.to.is_some_and(|to| file.after >= to);
+        // An unused segment has the beginning of the one before it, and a log of the other kind may overlap.
+        let next = next.filter(|next| next.after > file.after && next.kind == file.kind);
         let ends_too_early = self.from.is_some_and(|from| next.is_some_and(|next| next.after < from));
         !begins_too_late && !ends_too_early
     }
