@@ -192,7 +192,7 @@ fn an_ensemble_that_begins_afresh_hears_how() {
     }
     for server in &mut ensemble.servers {
         server.spawn();
-        wait_for("a word about it", || server.printed().contains("To start the ensemble without data").then_some(()));
+        wait_for("a word about it", || server.printed().contains("Only if no server has data").then_some(()));
         assert!(server.printed().contains("No snapshot found, but there are log entries"), "{}", server.printed());
         server.kill();
         server.dir.write("data/initialize", "");

@@ -76,8 +76,9 @@ impl Monitor {
     }
 
     fn not_serving(&self, role: Option<&str>) -> Option<Finding> {
-        let without_leader = "It looks for a leader, and its log says why it finds none. If most servers have lost \
-                              their data, see \"When a majority is lost\" in docs/ensembles.md before you start them.";
+        let without_leader = "It looks for a leader, and its log says why it finds none. Ask the other members too. \
+                              If most have lost their data, see \"When a majority is lost\" in docs/ensembles.md \
+                              before you start them.";
         let (what, remedy) = match role {
             None if self.config.ensemble.is_none() => ("This server serves no clients.", "See its log."),
             None => ("This server serves no clients.", without_leader),

@@ -59,9 +59,9 @@ pub fn member(
     let in_doubt = replace::is_in_doubt(&config.snapshot_dir());
     if in_doubt {
         tracing::warn!(
-            "The data in {} was corrupt or lost: see the file in-doubt there. This server does not vote until it has copied \
-             everything from a leader. To start the ensemble without data, stop all servers and create an empty file {} \
-             on each",
+            "The data in {} was corrupt or lost, or this server is new: see the file in-doubt there. It does not vote \
+             until it has copied everything from a leader. Only if no server has data, stop all of them and create an \
+             empty file {} on each",
             config.snapshot_dir().display(),
             config.snapshot_dir().with_file_name(INITIALIZE).display()
         );
