@@ -10,7 +10,7 @@
 #   node         clients for node, from npm
 #   clickhouse   ClickHouse's engine as a Python module, and Debian's old ClickHouse server
 #   patroni      Patroni, with a PostgreSQL server
-#   java-tests   for Apache's own tests: the source of Debian's zookeeper, and JUnit
+#   users-NAME   the published tests of zookeeper, curator, kafka or bookkeeper (Maven Central), or of go (go-zookeeper)
 #   porcupine    a checker of histories, built with Go
 #   kerberos     a Kerberos key server
 #   certificates Python's package cryptography, which signs certificates
@@ -41,6 +41,7 @@ peers_dir=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
 # After a change of a version, the next run replaces that part. The versions of jars are in pom.xml.
 maven_dependency_plugin=org.apache.maven.plugins:maven-dependency-plugin:3.8.1
 kazoo_version=2.11.0
+go_zookeeper_version=v1.0.4
 chdb_version=4.5.1
 chdb_core_version=26.11.1
 patroni_version=4.1.5
@@ -56,7 +57,7 @@ cargo_auditable_version=0.7.7
 syft_version=1.44.0
 glibc_version=2.28
 
-all_parts=(java old-java kazoo c node clickhouse patroni java-tests porcupine kerberos certificates browser prometheus packages helm kubernetes faults kernels openssl valgrind fio rust-src arm64)
+all_parts=(java old-java kazoo c node clickhouse patroni users-{zookeeper,curator,kafka,bookkeeper,go} porcupine kerberos certificates browser prometheus packages helm kubernetes faults kernels openssl valgrind fio rust-src arm64)
 # Only on demand: no suite needs them.
 more_parts=(release lint nextest)
 
@@ -76,8 +77,8 @@ debian_packages() {
     patroni) printf '%s\n' python3 python3-venv libgssapi-krb5-2 libicu72 libldap-2.5-0 libpq5 libxml2 ;;
     c) printf '%s\n' zookeeper-bin libzookeeper-mt-dev gcc libssl-dev libsasl2-dev libsasl2-modules ;;
     node) command -v npm >/dev/null || printf '%s\n' nodejs npm ;;
-    java-tests) printf '%s\n' junit4 junit5 libcommons-io-java libhamcrest-java ;;
-    porcupine) command -v go >/dev/null || echo golang-go ;;
+    users-*) printf '%s\n' iproute2 python3 ;;&
+    users-go | porcupine) command -v go >/dev/null || echo golang-go ;;
     kerberos) printf '%s\n' krb5-kdc krb5-admin-server krb5-user ;;
     certificates) printf '%s\n' python3 python3-cryptography ;;
     browser) printf '%s\n' chromium chromium-driver ;;
@@ -172,6 +173,44 @@ install_apache_jars() {
     # A link cannot replace a directory.
     [ -L "$link" ] || rm -rf "$link"
     mv -T "$link.new" "$link"
+}
+
+# The jars of profile $1 in users/pom.xml, and the file `classpath` with their names in order.
+install_user_jars() {
+    local jars=$peers_dir/users/$1 want
+    want=$(sha256sum <"$peers_source/users/pom.xml")
+    is_current "$jars" "$want" && return
+    say "tests of $1: $jars"
+    rm -rf "$jars"
+    mkdir -p "$jars"
+    jars=$(realpath "$jars")
+    MAVEN_OPTS="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC ${MAVEN_OPTS:-}" mvn --batch-mode --activate-profiles "$1" \
+        --file "$peers_source/users/pom.xml" -DoutputDirectory="$jars" -Dmdep.outputFile="$jars/classpath" \
+        -Dmdep.prefix=. "$maven_dependency_plugin":{copy-dependencies,build-classpath} \
+        9>&- >"$peers_dir/maven.log" 2>&1 || {
+        tail -n 30 "$peers_dir/maven.log" >&2
+        return 1
+    }
+    printf '%s\n' "$want" >"$jars/.complete"
+}
+
+# Compiles the tests of go-zookeeper. They wait for a server with a parser of `srvr` that knows only the date format of
+# ZooKeeper 3.6 and earlier, so a copy of the module gets another function for that.
+install_go_tests() {
+    local root=$peers_dir/users/go module=github.com/go-zookeeper/zk@$go_zookeeper_version want
+    want="$module $(sha256sum <"$peers_source/users/go/serving_test.go")"
+    is_current "$root" "$want" && return
+    say "tests of go-zookeeper: $root"
+    rm -rf "$root"
+    mkdir -p "$root"
+    (
+        cd "$root"
+        go mod download "$module"
+        cp -r --no-preserve=mode "$(go env GOMODCACHE)/$module/." "$peers_source/users/go/serving_test.go" .
+        sed -i 's/_, ok := FLWSrvr(/ok := areServing(/' server_help_test.go
+        go test -vet=off -c -o zk.test
+    ) 9>&-
+    printf '%s\n' "$want" >"$root/.complete"
 }
 
 install_porcupine() {
@@ -568,7 +607,7 @@ for part in "${parts[@]}"; do
 done
 has_part() { [[ " ${parts[*]} " == *" $1 "* ]]; }
 # Dependencies between parts: kazoo has pip, and java has the compiler of ZooKeeper's records.
-if has_part c || has_part java-tests; then parts+=(java); fi
+if has_part c || [[ " ${parts[*]}" == *" users-"* ]]; then parts+=(java); fi
 if has_part kubernetes; then parts+=(java); fi
 if has_part release; then parts+=(packages arm64); fi
 if has_part old-java; then parts+=(java); fi
@@ -593,13 +632,17 @@ if has_part clickhouse; then
     install_clickhouse
     install_clickhouse_server
 fi
-if has_part porcupine; then install_porcupine; fi
 if has_part patroni; then install_patroni; fi
 if has_part prometheus; then install_prometheus; fi
 if has_part packages; then install_debian; fi
 if has_part helm; then install_helm; fi
 if has_part kubernetes; then install_kubernetes; fi
-if has_part c || has_part java-tests; then install_zookeeper_source; fi
+for project in zookeeper curator kafka bookkeeper; do
+    if has_part "users-$project"; then install_user_jars $project; fi
+done
+if has_part users-go; then install_go_tests; fi
+if has_part porcupine; then install_porcupine; fi
+if has_part c; then install_zookeeper_source; fi
 if has_part c; then install_c_client; fi
 if has_part kernels && [ "$(uname -m)" = x86_64 ]; then
     for release in bullseye bookworm trixie; do install_kernel $release; done
