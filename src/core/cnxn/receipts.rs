@@ -6,20 +6,15 @@
 //! read something that was sent after the earlier ping. Unless output has piled up, it has all events before that.
 //! `docs/protocol.md` has the whole argument.
 
-use std::collections::VecDeque;
-
+use super::state::RecentPings;
 use super::{Cnxns, pings};
 use crate::proto::op::OpCode;
-use crate::types::{CnxnId, Instant, SessionId, Zxid};
+use crate::types::{CnxnId, Instant, SessionId};
 
 /// A ping is remembered only this fraction of the timeout after the previous one, which limits their number.
 const SPACING_FRACTION: u64 = 8;
 /// More bytes in the socket are a backlog, of which the client may read old parts for a long time.
 const UNACKNOWLEDGED_BYTES_MAX: usize = 4096;
-
-/// The pings that have led to no receipt yet, oldest first, each with the last transaction whose events were sent.
-#[derive(Default)]
-pub(super) struct RecentPings(VecDeque<(Instant, Zxid)>);
 
 impl Cnxns {
     /// Must be called before [`Cnxns::received`]. `unacknowledged` returns the bytes in the socket, if they are known.

@@ -10,7 +10,6 @@ use super::charges::Charge;
 use super::close_reason::CloseReason;
 use super::counters::Summary;
 use super::listing::Listing;
-use super::receipts::RecentPings;
 use super::sasl::Exchange;
 use crate::proto::client::Id;
 use crate::proto::keeper::Dialect;
@@ -363,6 +362,10 @@ impl Cnxn {
         }
     }
 }
+
+/// The pings that have led to no receipt yet, oldest first, each with the last transaction whose events were sent.
+#[derive(Default)]
+pub(super) struct RecentPings(pub(super) VecDeque<(Instant, Zxid)>);
 
 /// The lease of one connection. Invariant: `confirmed <= requested <= heard`.
 #[derive(Clone, Copy, Default, Debug)]
