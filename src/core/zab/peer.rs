@@ -869,6 +869,8 @@ impl Peer {
     }
 
     fn on_reloaded(&mut self, now: Instant, mut data_tree: DataTree, differs: bool) {
+        // A log that contradicts the quorum's tree still matches its own digests.
+        let differs = differs || self.integrity.differs();
         let mut condition = if differs { DataCondition::Differs } else { DataCondition::Good };
         if self.integrity.is_in_doubt() {
             // As at the start, a leader sends all data.

@@ -61,6 +61,8 @@ pub struct Upkeep {
     /// Whether snapshots contain the digest of the tree.
     digests: bool,
     compression: Compression,
+    /// `snapshot.trust.empty`.
+    trust_empty: bool,
     /// The prepared snapshot for the next [`Upkeep::replace`].
     prepared: Cell<Option<StagedSnapshot>>,
     rules: RefCell<upkeep::Upkeep>,
@@ -96,6 +98,7 @@ impl Upkeep {
             purge_interval: config.snapshot.purge_interval,
             digests: config.digest_enabled,
             compression: config.snapshot.compression,
+            trust_empty: config.snapshot.trust_empty,
             prepared: Cell::default(),
             removal_pause: REMOVAL_PAUSE_PER_MIB * (settings.segment_bytes >> 20) as u32,
             rules: RefCell::new(rules),
@@ -371,7 +374,8 @@ impl Upkeep {
             self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED),
         );
         let dirs = self.dirs.clone();
-        let options = recovery::Options { until, ignores_digests: true, ..recovery::Options::default() };
+        let trust_empty = self.trust_empty;
+        let options = recovery::Options { until, ignores_digests: true, trust_empty, ..recovery::Options::default() };
         let read = move || {
             let recovery = recovery::recover(&dirs, &options)?;
             if until == Some(recovery.data_tree.tree().zxid()) {

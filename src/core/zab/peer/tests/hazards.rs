@@ -279,6 +279,25 @@ fn h7_a_snapshot_may_be_interrupted_anywhere() {
     interrupt_everywhere(1, a_follower_that_lacks_too_much, &["/before", "/missed", "/missed_too"], &[]);
 }
 
+/// Otherwise it could lead, and a later SNAP would not keep its files.
+#[test]
+fn a_tree_that_differs_stays_suspect_after_an_interrupted_snapshot() {
+    for steps in 0.. {
+        let mut c = a_follower_that_lacks_too_much();
+        c.kill(1);
+        c.server(1).disk.condition = DataCondition::Differs;
+        c.start(1);
+        c.elect();
+        (0..steps).for_each(|_| _ = c.step());
+        c.break_links(1);
+        while c.step() {}
+        if c.servers[&1].disk.state().get("/missed").is_some() {
+            return assert!(steps > 2, "there was nothing to interrupt");
+        }
+        assert!(c.servers[&1].peer().has_digest_mismatch(), "interrupted after {steps} steps");
+    }
+}
+
 /// The next transaction after this state, which creates a znode, as a leader proposes it, and the resulting state.
 fn creation(before: &DataTree, path: &str) -> (DataTree, Packet) {
     let mut after = before.clone();
