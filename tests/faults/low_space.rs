@@ -84,7 +84,32 @@ fn the_advice_of_status_frees_space_as_typed() {
     let purged =
         isolated_command("sh").args(["-c", command]).env("PATH", search_path()).output().expect("it can be run");
     assert!(purged.status.success() && snapshots() <= 4, "{purged:?}");
+    while snapshots() > 1 {
+        let said = status("Move the old file ");
+        let file = said.split_once("Move the old file ").and_then(|(_, rest)| rest.split(' ').next()).expect("a path");
+        // The advice may be a second old.
+        let _ = fs::remove_file(file);
+    }
     status("The server has no old snapshots there");
+    server.kill();
+    drop(disk);
+}
+
+#[test]
+#[ignore = "needs root and loop devices; part of the suite `sick`"]
+fn deletes_make_room_on_a_disk_that_the_tree_has_filled_also_after_a_restart() {
+    let (disk, mut server) = on_small_disk(48, "");
+    let (mut client, value) = (server.client(), vec![7; 100_000]);
+    let small = server.dir.write("data/small", &"x".repeat(400_000));
+    let count = (0..).take_while(|number| client.call(&create(&format!("/{number}"), Some(&value))).err == 0).count();
+    server.kill();
+    // Far less than a usual segment is free.
+    disk.fill();
+    fs::remove_file(small).expect("it is there");
+    server.start();
+    let mut client = server.client();
+    (0..count).for_each(|number| _ = client.call(&delete(&format!("/{number}"), -1)).ok());
+    write_mebibytes(&mut client, 20);
     server.kill();
     drop(disk);
 }

@@ -49,6 +49,9 @@ const SEGMENT_WEIGHT_MIN: u64 = 16;
 const FREE_FRACTION: u64 = 4;
 /// Low space makes no segment smaller than this, because a fraction of each is the reserve for deletes.
 const LOW_SPACE_SEGMENT_BYTES_MIN: u64 = 4 << 20;
+/// After a start, the log has no segment. Its first one may take half of the free space instead, down to this size, so
+/// that sessions can end and deletes can make room.
+const FIRST_SEGMENT_BYTES_MIN: u64 = 64 << 10;
 /// With flushes of this mean size, new segments are not filled with zeros. Each flush then also commits the file
 /// system's journal, which costs a disk about as much time as writing so many zeros.
 const LARGE_FLUSH_BYTES: u64 = 256 << 10;
@@ -120,6 +123,8 @@ pub struct Upkeep {
     recyclable: Recyclable,
     /// Free space on the disk of the log; `u64::MAX` if it is unknown.
     free_bytes: u64,
+    /// Whether snapshots are on another disk than the log.
+    pub has_own_disk: bool,
     /// Number of segments that were filled between the two newest snapshots.
     interval_segments: usize,
     /// For each link that is sending the log: the transaction after which the log must stay.
@@ -168,6 +173,7 @@ impl Upkeep {
             filled: found.filled.into(),
             recyclable: Recyclable::default(),
             free_bytes: u64::MAX,
+            has_own_disk: false,
             interval_segments: 0,
             pins: BTreeMap::new(),
             stored: Stored { after, snapshot_bytes: found.snapshot_bytes },
@@ -213,7 +219,11 @@ impl Upkeep {
         }
         let usual = self.next_bytes.max(bytes_min);
         let recycled = self.recyclable.take(usual);
-        let affordable = 1 << (self.free_bytes / FREE_FRACTION).max(LOW_SPACE_SEGMENT_BYTES_MIN).ilog2();
+        let least = match log.last_segment_bytes() {
+            0 => (self.free_bytes / 2).clamp(FIRST_SEGMENT_BYTES_MIN, LOW_SPACE_SEGMENT_BYTES_MIN),
+            _ => LOW_SPACE_SEGMENT_BYTES_MIN,
+        };
+        let affordable = 1 << (self.free_bytes / FREE_FRACTION).max(least).ilog2();
         let bytes = if recycled.is_some() { usual } else { self.next_bytes.min(affordable).max(bytes_min) };
         let wants_zeros = log.mean_flush_bytes() < LARGE_FLUSH_BYTES;
         Some(NewSegment { sequence: self.next_sequence, bytes, recycled, wants_zeros })
@@ -405,10 +415,11 @@ impl Upkeep {
             || self.is_space_low() && !self.is_newest(newest) && self.would_free_space()
     }
 
-    /// Whether no released segment can be removed, and a snapshot would release more than twice its size of log.
+    /// Whether no released segment can be removed, and a snapshot would release more than twice the space that it takes
+    /// from the log's disk.
     fn would_free_space(&self) -> bool {
         let uncovered = || self.after_newest_snapshot().map(|segment| segment.bytes).sum::<u64>();
-        self.recyclable.len() <= 1 && uncovered() > 2 * self.stored.snapshot_bytes
+        self.recyclable.len() <= 1 && uncovered() > if self.has_own_disk { 0 } else { 2 * self.stored.snapshot_bytes }
     }
 
     /// The full segments that a start from the newest snapshot needs, newest first.
@@ -705,9 +716,14 @@ mod tests {
 
     #[test]
     fn a_new_segment_takes_at_most_a_quarter_of_the_free_space() {
-        let log = Log::new(crate::log::format::SegmentLink::default(), 1);
+        let mut log = Log::new(crate::log::format::SegmentLink::default(), 1);
         let mut upkeep = growing(64 << 20, Vec::new(), 4096);
         upkeep.next_bytes = 64 << 20;
+        for (free_kib, kib) in [(0, 64), (432, 128), (3700, 1024), (57 << 10, 8 << 10)] {
+            upkeep.set_free_bytes(free_kib << 10);
+            assert_eq!(upkeep.next_segment(&log, 0).unwrap().bytes >> 10, kib, "the first one after a start");
+        }
+        log.add_spare(SpareSegment { sequence: 1, salt: 0, bytes: 64 << 20 });
         let mut mib = |free_mib: u64, bytes_min| {
             upkeep.set_free_bytes(free_mib << 20);
             upkeep.next_segment(&log, bytes_min).unwrap().bytes >> 20

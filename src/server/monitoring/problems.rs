@@ -97,22 +97,32 @@ impl Monitor {
         } else {
             return None;
         };
-        let step = match self.purge_command(disk) {
-            Some(command) => format!("Run `{command}` on that machine"),
-            None => "The server has no old snapshots there. Remove other files".to_owned(),
-        };
+        let step = self.way_to_free(disk);
         let remedy = format!("{step}, or enlarge the disk: on a full one writes fail. Never delete ringlog.*.");
         Some(Finding::problem(Concern::DiskSpace, what, &remedy))
     }
 
-    /// The command that purges old snapshots and Apache's old logs, if it would remove a file of this disk.
-    fn purge_command(&self, disk: &Disk) -> Option<String> {
+    /// A purge keeps several snapshots. So it is advised only if it removes a good part of the old files on this disk.
+    fn way_to_free(&self, disk: &Disk) -> String {
         let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        let word = |path: &Path| shell_word(&absolute(path).to_string_lossy()).into_owned();
+        let old_files = |keep| {
+            let old = purge::superfluous(&self.config.data_dirs(), keep, Purger::Server).unwrap_or_default().files;
+            old.into_iter().filter(|file| absolute(file).starts_with(&disk.dir)).collect::<Vec<_>>()
+        };
+        let bytes = |files: &[PathBuf]| files.iter().flat_map(|it| it.metadata()).map(|it| it.len()).sum::<u64>();
         let keep = self.config.snapshot.retain as usize;
-        let old = purge::superfluous(&self.config.data_dirs(), keep, Purger::Server).ok()?.files;
-        old.iter().find(|file| absolute(file).starts_with(&disk.dir))?;
-        let word = |dir: &Path| shell_word(&absolute(dir).to_string_lossy()).into_owned();
-        Some(format!("ringkeeper purge {} {} -n {keep}", word(&self.config.data_log_dir), word(&self.config.data_dir)))
+        let (purged, all) = (old_files(keep), old_files(1));
+        match all.iter().max_by_key(|file| file.metadata().map_or(0, |it| it.len())) {
+            None => "The server has no old snapshots there. Remove other files".to_owned(),
+            Some(largest) if bytes(&purged) < bytes(&all) / 4 => {
+                format!("Move the old file {} to another disk", word(largest))
+            }
+            Some(_) => {
+                let (log, data) = (word(&self.config.data_log_dir), word(&self.config.data_dir));
+                format!("Run `ringkeeper purge {log} {data} -n {keep}` on that machine")
+            }
+        }
     }
 
     /// Blocks if there are many watches.

@@ -4,6 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -91,6 +92,8 @@ impl Upkeep {
         let found = RecoveredFiles { snapshot_bytes: newest_bytes(&config.snapshot_dir()), ..found };
         let mut rules = upkeep::Upkeep::new(settings, found, salt());
         rules.set_free_bytes(segments::free_bytes(&config.log_dir()));
+        let device = |dir: PathBuf| dir.metadata().map(|metadata| metadata.dev()).ok();
+        rules.has_own_disk = device(config.log_dir()) != device(config.snapshot_dir());
         Upkeep {
             ordering_shard,
             dirs: config.data_dirs(),
@@ -196,7 +199,7 @@ impl Upkeep {
         loop {
             self.ordering_shard.safe_some.notified().await;
             let Some(source) = self.next_snapshot() else { continue };
-            let last = source.tree.zxid();
+            let (last, tree_bytes) = (source.tree.zxid(), source.tree.approximate_snapshot_bytes());
             if self.purge_interval.is_some() && self.rules.borrow().is_space_low() {
                 self.purge_now().await;
             }
@@ -207,7 +210,7 @@ impl Upkeep {
                     "The snapshot at {last} failed: {error}. The log is kept; the next attempt is in {retry:?}"
                 );
                 match error.is_full() {
-                    true => self.wait_for_space(retry).await,
+                    true => self.wait_for_space(retry, tree_bytes).await,
                     false => runtime::sleep(retry).await,
                 }
                 self.rules.borrow_mut().retry_snapshot();
@@ -216,14 +219,19 @@ impl Upkeep {
         }
     }
 
-    /// Waits until somebody has freed space for snapshots, or until the timeout.
-    async fn wait_for_space(&self, timeout: Duration) {
+    /// Waits until somebody has freed space for snapshots, or deletes have halved a tree of `tree_bytes`, or until the
+    /// timeout.
+    async fn wait_for_space(&self, timeout: Duration, tree_bytes: u64) {
+        let has_shrunk = || {
+            let ordering = self.ordering_shard.ordering().borrow();
+            ordering.safe_state().is_some_and(|(it, _)| it.tree().approximate_snapshot_bytes() < tree_bytes / 2)
+        };
         let free_bytes = || {
             let dir = self.dirs.snapshots.clone();
             runtime::blocking(move || segments::free_bytes(&dir))
         };
         let (begin, enough) = (runtime::now(), free_bytes().await.saturating_mul(2).saturating_add(FREED_BYTES_MIN));
-        while runtime::now() - begin < timeout && free_bytes().await <= enough {
+        while runtime::now() - begin < timeout && free_bytes().await <= enough && !has_shrunk() {
             runtime::sleep(DISK_CHECK_INTERVAL).await;
         }
     }
