@@ -112,8 +112,8 @@ impl fmt::Display for CloseReason {
             CloseReason::NoAnswer => write!(f, "the connect request could not be answered in time"),
             CloseReason::NotReading => write!(
                 f,
-                "the client does not read its replies, and the memory for unread output is used up (\"Limits and \
-                 quotas\" in docs/compat.md)"
+                "the client reads its replies too slowly: the memory for unread output is used up, or a long reply \
+                 has timed out (\"Limits and quotas\" in docs/compat.md)"
             ),
             CloseReason::NotServing => write!(f, "ZooKeeperServer not running"),
             CloseReason::Throttled => write!(f, "too many new connections (connection_throttle_tokens)"),

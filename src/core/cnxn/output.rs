@@ -22,9 +22,11 @@ pub const OUTPUT_STUCK_MS: u64 = 5_000;
 pub(super) const OUTPUT_KEPT_BYTES: usize = 16 << 10;
 /// The same for its queue of unanswered requests, in requests.
 pub(super) const PENDING_KEPT: usize = 64;
-/// A connection is closed if its client has not read a streamed reply within this time, because the reply keeps an old
-/// version of the tree in memory.
-pub(super) const STREAMED_MS_MAX: u64 = 60_000;
+/// A streamed reply keeps an old version of the tree in memory. Its connection is closed if the client reads nothing
+/// for this time, or for the session timeout if that is longer.
+pub(super) const STREAMED_PAUSE_MS_MAX: u64 = 60_000;
+/// The same if the client reads, but needs longer than this for the whole reply.
+pub(super) const STREAMED_MS_MAX: u64 = 3_600_000;
 
 impl Cnxn {
     /// Whether the connection has too much output besides its largest reply, which has no limit.
@@ -126,7 +128,11 @@ impl Cnxns {
             cnxn.trim_buffers();
             total += cnxn.unsent();
             let pins_tree = |it: &&Listing| it.is_parked && matches!(it.content, Content::Read(_));
-            if cnxn.listings.front().filter(pins_tree).is_some_and(|it| now.since_ms(it.since) > STREAMED_MS_MAX) {
+            let is_overdue = |it: &Listing| {
+                now.since_ms(cnxn.output_read_at) > STREAMED_PAUSE_MS_MAX.max(cnxn.timeout_ms())
+                    || now.since_ms(it.since) > STREAMED_MS_MAX
+            };
+            if cnxn.listings.front().filter(pins_tree).is_some_and(is_overdue) {
                 cnxn.abort(CloseReason::NotReading);
                 self.ready.push(cnxn.id.slot);
             }

@@ -107,6 +107,7 @@ fn clients_that_do_not_read_long_replies_take_little_memory_and_are_closed() {
         world.pass(100);
     }
     assert_eq!((world.cnxns.aborted(slow), world.cnxns.aborted(silent)), (None, Some(CloseReason::Silent)));
+    world.cnxns.progressed(slow);
     world.pass(100);
     assert_eq!(world.cnxns.aborted(slow), Some(CloseReason::NotReading));
 }
