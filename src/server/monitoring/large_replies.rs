@@ -29,7 +29,7 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 const SCANNED_MAX: usize = 100_000;
 /// A scan ignores lists of fewer children.
 const CHILDREN_MIN: usize = 1000;
-/// Names from which the length of a list is estimated.
+/// A scan adds up [`SCANNED_MAX`] names. After that, it estimates the length of a list from so many.
 const NAMES_SAMPLED: usize = 256;
 
 /// The state between two checks.
@@ -122,11 +122,14 @@ impl Reply {
 /// The znodes whose list of children is a large reply.
 fn long_lists(tree: &Tree) -> Vec<Reply> {
     let (mut found, mut left, mut parents) = (Vec::new(), SCANNED_MAX, vec![(String::new(), tree.root())]);
+    let mut names_left = SCANNED_MAX;
     while let Some((path, znode)) = parents.pop() {
         let count = znode.child_count();
         if count >= CHILDREN_MIN {
-            let sample: usize = znode.unsorted_children().take(NAMES_SAMPLED).map(|it| 4 + it.name().len()).sum();
-            let (path, bytes) = (if path.is_empty() { "/" } else { &path }.to_owned(), sample * count / NAMES_SAMPLED);
+            let names = names_left.clamp(NAMES_SAMPLED, count);
+            names_left = names_left.saturating_sub(names);
+            let sample: usize = znode.unsorted_children().take(names).map(|it| 4 + it.name().len()).sum();
+            let (path, bytes) = (if path.is_empty() { "/" } else { &path }.to_owned(), sample * count / names);
             found.extend((bytes >= LARGE_REPLY_BYTES).then_some(Reply { path, is_list: true, bytes, client: None }));
         }
         if znode.descendant_count() >= count + CHILDREN_MIN {
