@@ -3,7 +3,7 @@
 //! glommio 0.9 sleeps on two rings per shard. With each wake-up, it sets, cancels and renews two timers and a link
 //! between the rings. These are most of the system calls of a lone write, and they do no work. glommio uses the rings
 //! through C functions of liburing. The linker binds nine of those to the functions here (`--wrap`, see `build.rs` and
-//! `docs/decisions/0004-glommio.md`), which keep the timers and the link out of the kernel:
+//! `docs/internals/decisions/0004-glommio.md`), which keep the timers and the link out of the kernel:
 //!
 //! - A timer does not reach the kernel. Instead, its time limits the wait of the ring that the shard sleeps on. This
 //!   file synthesizes its completion when it is cancelled.

@@ -1,4 +1,5 @@
-//! The directories of a server's data, and the names of the files there. `docs/format.md` says what they contain.
+//! The directories of a server's data, and the names of the files there. `docs/internals/format.md` says what they
+//! contain.
 
 use std::ffi::OsString;
 use std::fs;
@@ -68,7 +69,7 @@ pub fn noted(dir: &Path, name: &str) -> Option<PathBuf> {
 mod tests {
     #[test]
     fn the_manual_has_each_name() {
-        let manual = include_str!("../../docs/format.md");
+        let manual = include_str!("../../docs/internals/format.md");
         let constants = include_str!("directory.rs").lines().filter(|line| line.starts_with("pub const "));
         let names: Vec<&str> = constants.filter_map(|line| line.split('"').nth(1)).collect();
         assert!(names.len() > 15, "{names:?}");

@@ -1,4 +1,4 @@
-//! The journal of events: what happened on a server, for operators. `docs/format.md` describes the files.
+//! The journal of events: what happened on a server, for operators. `docs/internals/format.md` describes the files.
 //!
 //! Incidents and routine events have separate files, so that many short sessions do not displace last night's election.
 //! Nothing is fsynced, because that would delay the flushes of the log.

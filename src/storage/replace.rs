@@ -7,7 +7,7 @@
 //! `replaced-by.<z>` is a complete snapshot as soon as it has that name. A crash before that leaves the old state.
 //! Under its final name, the new snapshot would count as the newest, although the log ends before it. After a later
 //! crash, the next start finishes the replacement before it reads anything. So no discarded transaction can return from
-//! an old log or snapshot (ZOOKEEPER-1549, and H10 in `zab/hazards.md`).
+//! an old log or snapshot (ZOOKEEPER-1549, and H10 in `docs/internals/protocol-hazards.md`).
 //!
 //! A server that finds its own history corrupt moves it aside instead, and marks the directory with `in-doubt`. It does
 //! not vote until it has a complete state from the leader.

@@ -503,7 +503,7 @@ fn a_history_that_cannot_be_read_at_the_moment_is_kept() {
     panic!("nothing was ever read back");
 }
 
-/// See `docs/decisions/0006-next-epoch.md`. Epochs have 1,000 transactions here, and there is an observer.
+/// See `docs/internals/decisions/0006-next-epoch.md`. Epochs have 1,000 transactions here, and there is an observer.
 #[test]
 fn clients_do_not_notice_a_new_epoch() {
     let mut ensemble = Ensemble::run(3, 1, "ringkeeper.epochTransactions=1000\n4lw.commands.whitelist=*\n");

@@ -1,4 +1,4 @@
-//! Security bugs of other servers that showed or allowed clients too much: see docs/hazards.md.
+//! Security bugs of other servers that showed or allowed clients too much: see docs/internals/security-hazards.md.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};

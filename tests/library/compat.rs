@@ -158,14 +158,16 @@ fn tested_in(text: &str) -> Vec<String> {
 fn every_hazard_names_existing_tests() {
     let hazards =
         (1..=10).map(|n| format!("H{n}")).chain(["H10b".to_owned()]).chain((11..=28).map(|n| format!("H{n}")));
-    let (security, protocol) = (tested("docs/hazards.md"), tested("src/core/zab/hazards.md"));
+    let (security, protocol) =
+        (tested("docs/internals/security-hazards.md"), tested("docs/internals/protocol-hazards.md"));
     assert_eq!(protocol, hazards.chain((1..=14).map(|n| n.to_string())).collect::<Vec<_>>());
     assert_eq!(security, (1..=security.len()).map(|n| format!("S{n}")).collect::<Vec<_>>());
 }
 
 #[test]
 fn every_extension_of_the_protocol_names_existing_tests() {
-    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/protocol.md")).expect("it is there");
+    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/internals/protocol.md"))
+        .expect("it is there");
     let (_, checks) = page.split_once("| extension | tests |").expect("a table");
     assert!(!tested_in(checks).is_empty());
 }

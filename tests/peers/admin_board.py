@@ -49,7 +49,7 @@ NAMESPACES_MAX = 100
 # The figures that public boards and alerts use.
 NAMES = pathlib.Path(__file__).with_name("board_names.txt")
 STORES = pathlib.Path(__file__).parents[1].resolve() / "golden/tls"
-# The length of the sections after the znodes in a snapshot: see docs/format.md.
+# The length of the sections after the znodes in a snapshot: see docs/internals/format.md.
 SNAPSHOT_END_BYTES = 67
 # From the kernel's headers.
 SYS_PROCESS_MADVISE, MADV_PAGEOUT = 440, 21

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the same schedules of faults on Apache 3.9 and on ringkeeper, with Apache's Java client, and fails if ringkeeper
-# is worse. docs/testing.md describes the faults, the counts and the verdict. Needs root.
+# is worse. docs/internals/testing.md describes the faults, the counts and the verdict. Needs root.
 #
 #   comparison.sh [--seed N] [--kind KIND]... [--part I N] [--jobs N] [KIND:SECONDS[:SHAPE[:SEED]]...]
 #

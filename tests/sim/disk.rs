@@ -106,7 +106,7 @@ impl Disk {
     }
 
     /// Damages one of the two epoch files in a way that a start can detect or survive, such as a later accepted epoch.
-    /// A start cannot detect other numbers; docs/testing.md describes their effects.
+    /// A start cannot detect other numbers; docs/internals/testing.md describes their effects.
     pub fn corrupt_epochs(&mut self, chance: &mut Random) -> Option<String> {
         if self.epochs_before.is_some() {
             return None;

@@ -4,7 +4,7 @@
 //! A client acknowledges no event. But it closes a connection on which it reads nothing for two thirds of its timeout,
 //! and it pings every third. So if it still pings that long after an earlier ping, and has pinged in between, it has
 //! read something that was sent after the earlier ping. Unless output has piled up, it has all events before that.
-//! `docs/protocol.md` has the whole argument.
+//! `docs/internals/protocol.md` has the whole argument.
 
 use super::state::RecentPings;
 use super::{Cnxns, pings};

@@ -8,7 +8,7 @@
 //! below that position had been acknowledged. The rest of a block after a record may be unused; the next record then
 //! begins a block.
 //!
-//! `docs/format.md` describes the complete layout. All numbers are little-endian.
+//! `docs/internals/format.md` describes the complete layout. All numbers are little-endian.
 
 use zerocopy::little_endian::{I64, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};

@@ -2,7 +2,7 @@
 //!
 //! A fence is an `error` transaction of the session with a reserved xid, so every server can log and apply it, also
 //! Apache's. A learner gets one from any leader by sending a request that is always refused.
-//! `docs/decisions/0005-leader-transfer.md` has the safety argument.
+//! `docs/internals/decisions/0005-leader-transfer.md` has the safety argument.
 //!
 //! ```text
 //! xid:  1 0 | server: 8 bits | number: 22 bits

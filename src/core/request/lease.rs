@@ -10,7 +10,7 @@
 //! beginning. So neither expires the session within a timeout after a touch that a grant covers.
 //!
 //! `cnxn::leases` enforces the leases, `zab::peer::leases` forwards the requests, and `zab::leader::leases` grants
-//! them. `docs/protocol.md` has the whole argument.
+//! them. `docs/internals/protocol.md` has the whole argument.
 
 use crate::types::Instant;
 

@@ -45,7 +45,7 @@ pub struct Settings {
 
 /// Zxids of an epoch end at 2^32 - 1. A leader starts the next epoch a million transactions earlier
 /// (`ringkeeper.epochTransactions` lowers this), which is more than any batch holds. See
-/// `docs/decisions/0006-next-epoch.md`.
+/// `docs/internals/decisions/0006-next-epoch.md`.
 pub const LAST_COUNTER: u32 = u32::MAX - 1_000_000;
 
 impl Settings {

@@ -192,7 +192,7 @@ pub struct LogConfig {
     pub flush_engine: Option<FlushEngine>,
 }
 
-/// How shards do I/O (`docs/decisions/0004-glommio.md`).
+/// How shards do I/O (`docs/internals/decisions/0004-glommio.md`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Runtime {
     /// io_uring, through glommio.
@@ -201,7 +201,7 @@ pub enum Runtime {
     Epoll,
 }
 
-/// How a flush of the log makes its bytes durable (`docs/decisions/0003-flush-engine.md`).
+/// How a flush of the log makes its bytes durable (`docs/internals/decisions/0003-flush-engine.md`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FlushEngine {
     /// One write through the ring that bypasses the page cache and is durable when it ends (`O_DIRECT`, `O_DSYNC`).

@@ -2,7 +2,7 @@
 //!
 //! Transparent huge pages (THP) save TLB misses in a large tree. But memory that is allocated and not used
 //! then counts as RSS. So small servers have small pages, and so do those that use much of the memory that they may
-//! have. Benchmarks: `docs/decisions/0007-allocator.md`.
+//! have. Benchmarks: `docs/internals/decisions/0007-allocator.md`.
 
 use std::io;
 use std::path::Path;

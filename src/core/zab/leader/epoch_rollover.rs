@@ -7,7 +7,7 @@
 //! A serving learner has every proposal, so it needs no synchronisation: its promise to follow no older leader also
 //! covers the history. A learner that is still being synchronised gets a second NEWLEADER after that. A learner that
 //! connects meanwhile takes the usual steps into the next epoch, and does not count towards the quorum, because it may
-//! have accepted that epoch from another leader. See `docs/decisions/0006-next-epoch.md`.
+//! have accepted that epoch from another leader. See `docs/internals/decisions/0006-next-epoch.md`.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! Whether all servers support the requests of ClickHouse's Keeper.
 //!
 //! A learner says so when it connects. One of Apache's servers also counts while it is disconnected, until ringkeeper
-//! connects in its place or the member is removed. See `docs/decisions/0010-keeper.md`.
+//! connects in its place or the member is removed. See `docs/internals/decisions/0010-keeper.md`.
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Epoch rollover: a leader whose zxid counter is exhausted starts the next epoch, without clients noticing. Their
 //! requests wait until a quorum follows the new epoch. If some learner does not support this, the leader steps down
-//! instead. See `docs/decisions/0006-next-epoch.md`.
+//! instead. See `docs/internals/decisions/0006-next-epoch.md`.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,5 @@
-//! Failover: keeps client connections open while there is no leader. `docs/decisions/0005-leader-transfer.md` has the
-//! reasons.
+//! Failover: keeps client connections open while there is no leader. `docs/internals/decisions/0005-leader-transfer.md`
+//! has the reasons.
 //!
 //! The [`Replica`] knows what the clients wait for, and is carried from one role to the next. Their connections are
 //! closed if there is no leader in time, because another server may have one, and if the next leader sends a snapshot,

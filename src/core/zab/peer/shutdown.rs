@@ -1,5 +1,5 @@
 //! Graceful shutdown of a member: it drains the requests that it has accepted, accepts no more, and a leader transfers
-//! leadership to a successor. See `docs/decisions/0005-leader-transfer.md`.
+//! leadership to a successor. See `docs/internals/decisions/0005-leader-transfer.md`.
 
 use super::{Effect, Following, Instant, LeaderState, Leading, Peer, Role, leader};
 

@@ -4,8 +4,8 @@
 //! the next start.
 //!
 //! A server of an ensemble first leaves it, so that other servers do not wait for the snapshot: a leader transfers
-//! leadership (`docs/decisions/0005-leader-transfer.md`), and a learner waits until its acknowledged transactions are
-//! committed.
+//! leadership (`docs/internals/decisions/0005-leader-transfer.md`), and a learner waits until its acknowledged
+//! transactions are committed.
 
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! Epoch rollover (`docs/decisions/0006-next-epoch.md`).
+//! Epoch rollover (`docs/internals/decisions/0006-next-epoch.md`).
 
 use super::observer_masters::{FIVE, master, started};
 use super::*;

@@ -1,5 +1,5 @@
-//! Known hazards of the protocol, numbered as in `zab/hazards.md`, which lists all of them with their ZooKeeper issues
-//! and tests. Each test fails if the server has the bug.
+//! Known hazards of the protocol, numbered as in `docs/internals/protocol-hazards.md`, which lists all of them with
+//! their ZooKeeper issues and tests. Each test fails if the server has the bug.
 
 use super::*;
 use crate::proto::quorum::LearnerInfo;

@@ -1,4 +1,4 @@
-//! Graceful shutdown and leader transfer (`docs/decisions/0005-leader-transfer.md`).
+//! Graceful shutdown and leader transfer (`docs/internals/decisions/0005-leader-transfer.md`).
 
 use super::*;
 use crate::zab::peer::shutdown::APPLY_MS;

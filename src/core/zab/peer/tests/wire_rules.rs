@@ -1,5 +1,5 @@
-//! Rules of Apache's wire protocol that a server must follow, numbered as in `zab/hazards.md`. That table also says
-//! where the missing numbers are tested.
+//! Rules of Apache's wire protocol that a server must follow, numbered as in `docs/internals/protocol-hazards.md`. That
+//! table also says where the missing numbers are tested.
 
 use super::*;
 
