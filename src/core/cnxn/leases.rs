@@ -96,9 +96,11 @@ impl Cnxn {
     /// Under a leader that does not know leases, a client that pings late gets as much time for the confirmation as one
     /// that pings after a third of its timeout. Otherwise it would not survive a short pause of that leader.
     pub(super) fn allow_late_ping(&mut self, now: Instant) {
-        let Lease { confirmed, assumed, .. } = self.lease;
-        let before = self.counts.last.map_or(confirmed, |last| last.at.max(confirmed));
-        if assumed <= confirmed && now.since_ms(before) > self.timeout_ms() / 2 {
+        let Lease { confirmed, silence_ms, late_ping, .. } = self.lease;
+        let is_late = silence_ms > self.timeout_ms() / 2 && self.pending.is_empty();
+        self.lease.late_ping = is_late.then_some(now);
+        // The network may have delayed a single ping.
+        if is_late && late_ping.is_some_and(|before| before <= confirmed) {
             self.lease.assumed = Instant(now.0.saturating_sub(self.timeout_ms() / 3));
         }
     }

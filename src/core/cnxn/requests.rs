@@ -329,6 +329,7 @@ impl Cnxns {
             }
             Some(OpCode::Ping) => {
                 self.note_ping(now, id, session);
+                self.get_mut(id).expect("looked up by the caller").allow_late_ping(now);
                 self.answer_ping(now, id, header.xid);
             }
             Some(OpCode::Auth) => self.authenticate(id, header.xid, body),
@@ -465,7 +466,6 @@ impl Cnxns {
         let zxid = self.tree.zxid();
         self.put_header(id, XID_PING, zxid, 0);
         if let Some(cnxn) = self.get_mut(id) {
-            cnxn.allow_late_ping(now);
             cnxn.counts.answered(OpCode::Ping, xid, zxid, now, now);
         }
     }

@@ -78,6 +78,8 @@ pub(super) struct Cnxn {
     pub(super) reconnect: Reconnect,
     /// Set once the client has persistent watches.
     pub(super) pings: Option<Box<RecentPings>>,
+    /// When even a slow client has read the output so far, wherever that is buffered.
+    pub(super) drained_at: Instant,
     /// When the connection was accepted.
     pub(super) accepted: Instant,
     pub(super) counts: CnxnStats,
@@ -279,6 +281,7 @@ impl Cnxn {
             lease: Lease::default(),
             reconnect: Reconnect::None,
             pings: None,
+            drained_at: now,
             accepted: now,
             counts: CnxnStats::default(),
             secured: false,
@@ -376,6 +379,10 @@ pub(super) struct Lease {
     pub(super) requested: Instant,
     /// A touch that the client has left out: see [`Cnxn::allow_late_ping`].
     pub(super) assumed: Instant,
+    /// How long the client had been silent before its last request.
+    pub(super) silence_ms: u64,
+    /// The time of the last ping, if it was late.
+    pub(super) late_ping: Option<Instant>,
     /// The timeout in ms that the session was opened with, if it is shorter than that of this connection. A new leader
     /// knows only this one.
     pub(super) first_timeout_ms: Option<u32>,

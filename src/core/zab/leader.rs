@@ -843,6 +843,7 @@ impl Leader {
             return;
         }
         self.accept_other_trees(now, out);
+        self.forget_absent_3_4();
         let sync_ms = self.settings.sync_ms();
         let late = |learner: &Learner| {
             // Apache's learners answer no ping before UPTODATE. Until then, the phase has a deadline.

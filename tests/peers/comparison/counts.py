@@ -4,9 +4,9 @@ import dataclasses
 import itertools
 from typing import Any, NamedTuple
 
-# The window of events that may come twice begins so many session timeouts before the fault: two thirds until a client
-# gives up, and two intervals of its pings. Apache's servers issue no receipts. See docs/failover.md.
-WINDOW_TIMEOUTS, MIXED_WINDOW_TIMEOUTS = 4 / 3, 2
+# The window of events that may come twice begins so many session timeouts before the fault: one until a receipt
+# is certain, and two intervals of its pings. Apache's servers issue no receipts. See docs/failover.md.
+WINDOW_TIMEOUTS, MIXED_WINDOW_TIMEOUTS = 5 / 3, 2
 WINDOW_MARGIN_S = 0.5
 
 

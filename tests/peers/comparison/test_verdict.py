@@ -123,7 +123,7 @@ class Others(unittest.TestCase):
 
     def test_only_events_around_the_fault_may_come_twice(self) -> None:
         watcher = {"connections": [], "disconnects": [], "expired": 0, "missed": 0, "writes": [[101, 102]]}
-        clients = {WATCHER.name: {**watcher, "doubled": [39, 59, 60, 101]}}
+        clients = {WATCHER.name: {**watcher, "doubled": [39, 49, 50, 101]}}
         seen = {"clients": clients, "taken": {}, "ended": 110, "stall_s": 0}
         for is_mixed, doubled in ((False, 2), (True, 1)):
             counts = from_report([WATCHER], seen, 100, is_mixed)

@@ -198,3 +198,21 @@ fn standalone_and_read_only_servers_need_no_lease() {
         }
     }
 }
+
+#[test]
+fn a_single_late_ping_or_one_after_a_write_does_not_prolong_the_lease() {
+    for writes in [false, true] {
+        let (mut world, client) = member();
+        world.run(if writes { 6_600 } else { 3_300 }, Some(LEGACY));
+        assert!(world.ping(client));
+        world.run(3_300, Some(LEGACY));
+        if writes {
+            world.create(client, 1, "/a");
+            world.look();
+        }
+        world.run(3_300, None);
+        assert!(world.ping(client));
+        world.run(LEASE_MS - 6_600, None);
+        assert_eq!(world.cnxns.aborted(client), Some(CloseReason::LeaseExpired));
+    }
+}

@@ -126,13 +126,31 @@ fn replay_after_pings(pauses_ms: &[u64], unacknowledged: usize) -> (usize, u64) 
 
 #[test]
 fn a_replay_leaves_out_the_events_that_later_pings_confirm() {
-    assert_eq!(replay_after_pings(&[3_400; 10], 0), (2, 0));
-    assert_eq!(replay_after_pings(&[3_400; 3], 0), (2, 0));
+    assert_eq!(replay_after_pings(&[3_400; 10], 0), (3, 0));
+    assert_eq!(replay_after_pings(&[3_400; 4], 0), (3, 0));
 }
 
 #[test]
 fn pings_confirm_nothing_if_the_client_may_have_stopped_reading() {
     assert_eq!(replay_after_pings(&[2_000; 4], 0), (4, 0), "it would not have given up yet");
-    assert_eq!(replay_after_pings(&[3_400, 9_000], 0), (2, 0), "the network may have delayed the second ping");
+    assert_eq!(replay_after_pings(&[3_400; 3], 0), (3, 0), "it may have read an event just after the first ping");
+    assert_eq!(replay_after_pings(&[3_400, 3_400, 9_000], 0), (3, 0), "the network may have delayed the last ping");
     assert_eq!(replay_after_pings(&[3_400; 5], 100_000), (5, 0), "it may read a backlog");
+}
+
+#[test]
+fn pings_confirm_nothing_after_a_burst_that_a_proxy_may_buffer() {
+    let mut world = World::new(Settings::default());
+    let (writer, watcher) = (world.client(), world.client());
+    world.create(writer, 1, "/a");
+    world.settle();
+    let (seen, session) = (world.cnxns.tree().zxid(), world.cnxns.get(watcher).unwrap().session().unwrap());
+    restore(&mut world, watcher, seen, [&[], &[], &[], &[], &["/a"]]);
+    set(&mut world, writer, "/a", 10_000);
+    world.taken(watcher);
+    for _ in 0..5 {
+        world.pass(3_400);
+        assert!(world.ping(watcher));
+    }
+    assert_eq!(world.cnxns.recent.receipts().of(session), Zxid::ZERO);
 }

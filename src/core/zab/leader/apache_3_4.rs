@@ -16,9 +16,14 @@ impl Leader {
 
     /// A learner has connected, and has shown its release.
     pub(super) fn note_release(&mut self, sid: ServerId, is_3_4: bool) {
-        let is_present = |id| self.view.current().member(id).is_some() || self.learners.values().any(|it| it.sid == id);
-        self.of_3_4.retain(|id| *id != sid && is_present(*id));
+        self.of_3_4.remove(&sid);
         self.of_3_4.extend(is_3_4.then_some(sid));
+    }
+
+    /// Forgets the servers that are neither members nor connected.
+    pub(super) fn forget_absent_3_4(&mut self) {
+        let is_present = |id| self.view.current().member(id).is_some() || self.learners.values().any(|it| it.sid == id);
+        self.of_3_4.retain(|id| is_present(*id));
     }
 
     /// The plan for this learner instead of `plan`. Newer transactions from before it was known come as a snapshot.
