@@ -8,8 +8,8 @@
 //! RINGKEEPER_TEST_MINUTES=30 cargo test --workspace --test faults soak -- --ignored --nocapture
 //! ```
 //!
-//! `docs/internals/testing.md` describes each test and its long form. `RINGKEEPER_TEST_SEED` repeats a schedule of faults, but
-//! their effects vary from run to run.
+//! `docs/internals/testing.md` describes each test and its long form. `RINGKEEPER_TEST_SEED` repeats a schedule of
+//! faults, but their effects vary from run to run.
 
 mod checker;
 mod clock;

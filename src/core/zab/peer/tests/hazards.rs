@@ -289,6 +289,7 @@ fn a_tree_that_differs_stays_suspect_after_an_interrupted_snapshot() {
         c.start(1);
         c.elect();
         (0..steps).for_each(|_| _ = c.step());
+        c.cut.extend([(1, 2), (1, 3)]);
         c.break_links(1);
         while c.step() {}
         if c.servers[&1].disk.state().get("/missed").is_some() {
