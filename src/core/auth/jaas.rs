@@ -22,6 +22,8 @@ pub type Sections = BTreeMap<String, Vec<Module>>;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Module {
     pub class: String,
+    /// Its flag is `optional` or `sufficient`: if its login fails, the section's other modules decide.
+    pub may_fail: bool,
     /// Includes passwords.
     pub options: BTreeMap<String, String>,
 }
@@ -58,8 +60,7 @@ pub fn parse(text: &str, property: &dyn Fn(&str) -> Option<String>) -> Result<Se
     Ok(sections)
 }
 
-/// The flag after the class of a module. It says how several modules work together. ringkeeper ignores it, because one
-/// module decides.
+/// The flag after the class of a module. It says how several modules work together.
 const FLAGS: [&str; 4] = ["required", "requisite", "sufficient", "optional"];
 
 struct Parser<'a> {
@@ -94,7 +95,8 @@ impl Parser<'_> {
             let value = self.expand(&value)?;
             options.insert(key, value);
         }
-        Ok(Module { class, options })
+        let may_fail = ["sufficient", "optional"].iter().any(|known| known.eq_ignore_ascii_case(&flag));
+        Ok(Module { class, may_fail, options })
     }
 
     fn text(&mut self, expected: &str) -> Result<String, SyntaxError> {
@@ -305,7 +307,7 @@ mod tests {
             Ok(sections) => match sections.get("S") {
                 Some(modules) => modules
                     .iter()
-                    .map(|Module { class, options }| format!("{class} {options:?}"))
+                    .map(|Module { class, options, .. }| format!("{class} {options:?}"))
                     .collect::<Vec<_>>()
                     .join(" "),
                 None => "none".to_owned(),

@@ -167,8 +167,15 @@ fn login(
     if let Some(module) = modules.iter().find(|it| it.class != KERBEROS_MODULE && !is_for_passwords(it, has_users)) {
         return Err(refused(format!("{} is not known", module.class), &format!("{DIGEST_MODULE}, {KERBEROS_MODULE}")));
     }
-    let keytab =
-        modules.iter().find(|module| module.class == KERBEROS_MODULE).map(|module| Keytab::of(module, SERVICE));
+    let mut kerberos = modules.iter().find(|module| module.class == KERBEROS_MODULE);
+    if kerberos.take_if(|module| has_users && module.may_fail && !has_keys(module)).is_some() {
+        let what = format!(
+            "section {section}: clients log in with passwords, because its optional Kerberos module has no readable \
+             keytab"
+        );
+        settings.warn(KeyLocation::File(path.clone()), what);
+    }
+    let keytab = kerberos.map(|module| Keytab::of(module, SERVICE));
     if let Some(Keytab { file, .. }) = &keytab
         && let Err(cause) = fs::File::open(file)
     {
@@ -201,6 +208,12 @@ fn login(
         keeps_failed: settings.is_on("allowSaslFailedClients"),
     };
     Ok(Some((login, keytab)))
+}
+
+/// Whether Java's Kerberos module would find the server's keys.
+fn has_keys(module: &Module) -> bool {
+    module.options.get("useKeyTab").is_some_and(|value| value.eq_ignore_ascii_case("true"))
+        && fs::File::open(Keytab::of(module, SERVICE).file).is_ok()
 }
 
 /// Whether Apache would use only the `user_` options with this module. It uses Kerberos instead if a module's login
@@ -375,6 +388,22 @@ mod tests {
         assert_eq!(has_bob("my.Module required"), Some(true));
         assert_eq!(has_bob("my.Module required keyTab=\"/k\""), None);
         assert_eq!(has_bob("com.ibm.security.auth.module.Krb5LoginModule required"), None);
+    }
+
+    #[test]
+    fn passwords_are_used_if_an_optional_kerberos_module_has_no_keys() {
+        let uses_passwords = |kerberos: &str| {
+            let jaas = JAAS.replace("; };", &format!("; com.sun.security.auth.module.Krb5LoginModule {kerberos}; }};"));
+            let (said, config) =
+                load(&jaas, "java.security.auth.login.config=@/jaas.conf", "-Djava.security.krb5.conf=@/krb5.conf");
+            let uses = config.map(|config| config.client_auth.sasl.unwrap().users.is_some());
+            assert_eq!(said.contains("its optional Kerberos module has no readable keytab"), uses == Some(true));
+            uses
+        };
+        assert_eq!(uses_passwords("optional useTicketCache=true"), Some(true));
+        assert_eq!(uses_passwords("Sufficient useKeyTab=true keyTab=\"/none\""), Some(true));
+        assert_eq!(uses_passwords("optional useKeyTab=true keyTab=\"/dev/null\""), Some(false));
+        assert_eq!(uses_passwords("required useKeyTab=true keyTab=\"/none\""), None);
     }
 
     #[test]
