@@ -74,7 +74,11 @@ pub fn explain(error: StorageError, dirs: &DataDirs, found: Zxid) -> StorageErro
         Some(before) if link.end > 0 => StorageError::Missing {
             path: before,
             what: gap(&segment, link, found),
-            remedy: format!("Restore it, or a snapshot of {} or later; or {}", link.zxid, segments::remedy(&dirs.log)),
+            remedy: format!(
+                "Restore it, or a snapshot of {} or later, if you have one. {}",
+                link.zxid,
+                segments::remedy(&dirs.log)
+            ),
         },
         _ => {
             let name = segment.file_name().unwrap_or_default().display();

@@ -648,7 +648,7 @@ fn corrupt(path: &Path, offset: u64, what: String) -> StorageError {
 /// The remedy for a corrupt log, for messages.
 pub fn remedy(dir: &Path) -> String {
     format!(
-        "copy the data directories first. Then put back an intact copy of this file; or restore a backup; or \
+        "Copy the data directories first. Then put back an intact copy of this file; or restore a backup; or \
          return to the state before the corruption, which loses every later transaction that no snapshot contains: \
          `ringkeeper-log repair --dry-run {dir}` shows them, and repairs the log without --dry-run",
         dir = shell_word(&dir.to_string_lossy())
