@@ -57,6 +57,9 @@ pub fn choose_page_size() -> io::Result<()> {
 pub fn release_unused() {
     #[cfg(feature = "jemalloc")]
     {
+        // jemalloc skips an arena that another thread is purging, also if more has been freed since that began.
+        static ONE_AT_A_TIME: std::sync::Mutex<()> = std::sync::Mutex::new(());
+        let _turn = ONE_AT_A_TIME.lock();
         // The number stands for all arenas.
         let (name, none) = (c"arena.4096.purge", std::ptr::null_mut());
         // SAFETY: the name is a C string, and this command neither reads nor writes a value.
