@@ -126,6 +126,15 @@ fn a_long_list_is_a_remark_while_it_grows_and_a_problem_when_it_is_read() {
 }
 
 #[test]
+fn a_multi_read_that_is_too_large_for_a_client_is_a_problem() {
+    let server = Server::run("");
+    let mut client = server.client();
+    client.call(&create("/part", Some(&[7; 100_000]))).ok();
+    client.call(&Request { op: 22, ..multi(&vec![get("/part", false); 12]) }).ok();
+    wait_for_status(&server, 1, &["a multiRead that begins with /part has 1172 KiB, which is too large for a client"]);
+}
+
+#[test]
 fn an_expired_certificate_that_is_pinned_is_only_a_remark() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/tls/expired.pem");
     let stores = format!("ssl.quorum.keyStore.location={file}\nssl.quorum.trustStore.location={file}");

@@ -20,31 +20,44 @@ const RECORDED_MS: u64 = 30_000;
 #[derive(Clone, Debug)]
 pub struct LargeReply {
     pub path: String,
-    /// Whether it lists znodes. Otherwise it has the data of one.
-    pub is_list: bool,
+    pub kind: ReplyKind,
     /// Without the length of the frame.
     pub bytes: usize,
     pub client: SocketAddr,
     at: Instant,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReplyKind {
+    Data,
+    Children,
+    /// The path is that of its first part.
+    MultiRead,
+}
+
 #[derive(Default)]
 pub(super) struct LargeReplies(Vec<LargeReply>);
 
-/// The znode of a read whose reply the client cannot split or limit.
+/// The znode of a read whose reply can be large.
 pub(super) fn subject(op: OpCode, body: &[u8]) -> Option<&[u8]> {
-    let is_whole = matches!(op, OpCode::GetData | OpCode::GetChildren | OpCode::GetChildren2 | OpCode::GetEphemerals);
-    namespaces::path(op, body).filter(|_| is_whole)
+    kind(op).and_then(|_| namespaces::path(op, body))
+}
+
+fn kind(op: OpCode) -> Option<ReplyKind> {
+    match op {
+        OpCode::GetData => Some(ReplyKind::Data),
+        OpCode::GetChildren | OpCode::GetChildren2 => Some(ReplyKind::Children),
+        OpCode::MultiRead => Some(ReplyKind::MultiRead),
+        _ => None,
+    }
 }
 
 impl LargeReplies {
     pub(super) fn record(&mut self, at: Instant, client: SocketAddr, op: OpCode, path: &[u8], frame_bytes: usize) {
-        if frame_bytes < LARGE_REPLY_BYTES {
-            return;
-        }
-        let (path, is_list) = (String::from_utf8_lossy(path).into_owned(), op != OpCode::GetData);
-        self.0.retain(|known| at.since_ms(known.at) < RECORDED_MS && (&known.path, known.is_list) != (&path, is_list));
-        self.0.push(LargeReply { path, is_list, bytes: frame_bytes - 4, client, at });
+        let Some(kind) = kind(op).filter(|_| frame_bytes >= LARGE_REPLY_BYTES) else { return };
+        let path = String::from_utf8_lossy(path).into_owned();
+        self.0.retain(|known| at.since_ms(known.at) < RECORDED_MS && (&known.path, known.kind) != (&path, kind));
+        self.0.push(LargeReply { path, kind, bytes: frame_bytes - 4, client, at });
         self.0.sort_by_key(|reply| std::cmp::Reverse(reply.bytes));
         self.0.truncate(RECORDED_MAX);
     }

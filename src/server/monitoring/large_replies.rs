@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use ringkeeper_core::cnxn::large_replies::{CLIENT_REPLY_BYTES_MAX, LARGE_REPLY_BYTES};
+use ringkeeper_core::cnxn::large_replies::{CLIENT_REPLY_BYTES_MAX, LARGE_REPLY_BYTES, ReplyKind};
 use ringkeeper_core::proto::client::perms;
 use ringkeeper_core::tree::{Tree, Znode, acl};
 use ringkeeper_core::types::Zxid;
@@ -45,7 +45,7 @@ pub(super) struct ReplyCheck {
 #[derive(Clone)]
 struct Reply {
     path: String,
-    is_list: bool,
+    kind: ReplyKind,
     bytes: usize,
     /// `None` if the reply has not been requested, and `bytes` is an estimate.
     client: Option<SocketAddr>,
@@ -64,12 +64,8 @@ impl ReplyCheck {
             (self.scanned, self.long_lists) = (Some((Instant::now(), tree.zxid())), long_lists(&tree));
         }
         let sent = total.large_replies.iter();
-        let sent = sent.map(|it| Reply {
-            path: it.path.clone(),
-            is_list: it.is_list,
-            bytes: it.bytes,
-            client: Some(it.client),
-        });
+        let sent =
+            sent.map(|it| Reply { path: it.path.clone(), kind: it.kind, bytes: it.bytes, client: Some(it.client) });
         // Clients of a site that has raised the server's limit are taken to have the same one.
         let limit = CLIENT_REPLY_BYTES_MAX.max(config.max_buffer_bytes as usize);
         let mut replies: Vec<Reply> =
@@ -101,18 +97,22 @@ impl Reply {
 
     /// Data cannot grow beyond the limit on requests, but a list can.
     fn is_problem(&self, limit: usize) -> bool {
-        self.client.is_some() && self.bytes as f64 > limit as f64 * if self.is_list { USAGE_PROBLEM } else { 1.0 }
+        let usage = if self.kind == ReplyKind::Children { USAGE_PROBLEM } else { 1.0 };
+        self.client.is_some() && self.bytes as f64 > limit as f64 * usage
     }
 
     fn finding(&self, path: &str, limit: usize) -> Finding {
-        let (content, remedy) =
-            if self.is_list { ("list of znodes below", "Delete some") } else { ("data of", "Shorten it") };
+        let (content, remedy) = match self.kind {
+            ReplyKind::Children => ("with the list of znodes below", "Delete some"),
+            ReplyKind::Data => ("with the data of", "Shorten it"),
+            ReplyKind::MultiRead => ("to a multiRead that begins with", "Read fewer znodes at once"),
+        };
         let about = if self.client.is_none() { "about " } else { "" };
         let size = match self.bytes > CLIENT_REPLY_BYTES_MAX {
             true => "too large for a client with the default jute.maxbuffer".to_owned(),
             false => format!("{} % of what a default client accepts", 100 * self.bytes / CLIENT_REPLY_BYTES_MAX),
         };
-        let what = format!("The reply with the {content} {path} has {about}{} KiB, which is {size}.", self.bytes >> 10);
+        let what = format!("The reply {content} {path} has {about}{} KiB, which is {size}.", self.bytes >> 10);
         let hidden = if path.ends_with('…') { " The server's log has the whole path." } else { "" };
         let remedy = format!("{remedy}, or raise jute.maxbuffer on all clients and servers.{hidden}");
         Finding::problem(Concern::LargeReply, what, &remedy).problem_if(self.is_problem(limit))
@@ -130,7 +130,12 @@ fn long_lists(tree: &Tree) -> Vec<Reply> {
             names_left = names_left.saturating_sub(names);
             let sample: usize = znode.unsorted_children().take(names).map(|it| 4 + it.name().len()).sum();
             let (path, bytes) = (if path.is_empty() { "/" } else { &path }.to_owned(), sample * count / names);
-            found.extend((bytes >= LARGE_REPLY_BYTES).then_some(Reply { path, is_list: true, bytes, client: None }));
+            found.extend((bytes >= LARGE_REPLY_BYTES).then_some(Reply {
+                path,
+                kind: ReplyKind::Children,
+                bytes,
+                client: None,
+            }));
         }
         if znode.descendant_count() >= count + CHILDREN_MIN {
             let large = znode.unsorted_children().take(left).filter(|child| child.descendant_count() >= CHILDREN_MIN);
