@@ -76,7 +76,9 @@ fn use_the_verbs() {
     let taken = format!("clientPort={}", stranger.local_addr().expect("it is bound").port());
     let twice = format!("admin.enableServer=true\nadmin.serverPort={}", server.port());
     let (foreign, audit) = ("clientPortAddress=192.0.2.1", "audit.enable=true\nringkeeper.auditFile=/dev/null/audit");
-    for line in ["tickTime=2s", "ringkeeper.cores=1000", "dataLogDir=/dev/null", &taken, &twice, foreign, audit] {
+    let keyless = keytab_without_keys(&server);
+    let lines = ["tickTime=2s", "ringkeeper.cores=1000", "dataLogDir=/dev/null", &taken, &twice, foreign, audit];
+    for line in lines.into_iter().chain([&*keyless]) {
         server.configure(line);
         check("restart", 1, &["NOT RESTARTED"]);
         assert_eq!(background.pid(), Some(first), "{line}");
@@ -89,6 +91,23 @@ fn use_the_verbs() {
     check("stop", 0, &["STOPPED"]);
     assert_eq!(background.pid(), None);
     check("status", 1, &[]);
+}
+
+/// Settings that only the Kerberos library finds fault with.
+fn keytab_without_keys(server: &Server) -> String {
+    let jaas = "Server { com.sun.security.auth.module.Krb5LoginModule required keyTab=\"/dev/null\"; };";
+    let jaas = server.dir.write("jaas.conf", jaas);
+    let krb5 = server.dir.write("krb5.conf", "[libdefaults]\ndefault_realm = EXAMPLE.COM\n");
+    format!("java.security.auth.login.config={}\njava.security.krb5.conf={}", jaas.display(), krb5.display())
+}
+
+#[test]
+fn check_config_asks_the_kerberos_library() {
+    let server = Server::new("");
+    server.configure(&keytab_without_keys(&server));
+    let (_, said) = run(&server, "check-config");
+    assert!(said.contains("The server will not start. Logins by Kerberos are not possible"), "{said}");
+    assert!(!said.contains("The configuration is valid"), "{said}");
 }
 
 /// An exiting server loses its command line before it closes its files. This process does so for half a second.

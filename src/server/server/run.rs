@@ -185,6 +185,13 @@ pub(super) fn run_observed(
     ended
 }
 
+/// What verifies the Kerberos tickets of clients, and the logins between servers.
+pub(super) fn credentials(config: &Config) -> Result<(Option<Arc<gssapi::Credential>>, Option<QuorumAuth>), String> {
+    let keys = |keytab: &Keytab| gssapi::Library::load().and_then(|library| library.keys(keytab));
+    let login = config.ensemble.as_ref().and_then(|ensemble| ensemble.login.clone());
+    Ok((config.keytab.as_ref().map(keys).transpose()?, login.map(QuorumAuth::new).transpose()?))
+}
+
 /// The parts of a server that exist before its audit log is open.
 struct Prepared {
     /// With the numbers of the ports that the kernel has chosen.
@@ -409,10 +416,7 @@ fn serve(
     (stop, stopper): (&mpsc::Receiver<StopReason>, &mpsc::Sender<StopReason>),
 ) -> Result<(), RunError> {
     let closing = Arc::new(GracefulShutdown::default());
-    let keys = |keytab: &Keytab| gssapi::Library::load().and_then(|library| library.keys(keytab));
-    let keys = config.keytab.as_ref().map(keys).transpose().map_err(RunError::Kerberos)?;
-    let login = config.ensemble.as_ref().and_then(|ensemble| ensemble.login.clone());
-    let login = login.map(QuorumAuth::new).transpose().map_err(RunError::Kerberos)?;
+    let (keys, login) = credentials(config).map_err(RunError::Kerberos)?;
     let port_threads = config.ensemble.as_ref().map_or(0, |ensemble| member::port_threads(ensemble, login.as_ref()));
     let nonce_seed =
         nonce_seed().map_err(|error| RunError::Shard(format!("the system gives no random numbers: {error}")))?;

@@ -5,7 +5,7 @@ use std::io;
 use ringkeeper_common::counted::counted;
 use ringkeeper_common::terminal::one_line;
 
-use super::{Console, EXIT_OK, File};
+use super::{Console, EXIT_OK, File, start_check};
 use crate::config::running::{ApacheProcess, lost_options};
 use crate::config::{
     Config, ConfigError, Effective, Environment, Loaded, Runtime, StartError, allowed_cores, check_data_dirs, keys,
@@ -17,7 +17,7 @@ use crate::runtime::ring_check;
 pub(super) struct Arguments {
     #[command(flatten)]
     pub(super) file: File,
-    /// Exit with 2 if a line is ignored or misread, a running Apache has more Java options, or the data is a member's
+    /// Exit with 2 if a line is ignored or misread, a running Apache has more Java options, or the start would fail
     #[arg(long)]
     strict: bool,
     /// At a terminal, also print the keys that have their defaults
@@ -37,19 +37,20 @@ pub(super) fn check(
         writeln!(console.err, "WARN {warning}")?;
     }
     // This is only a warning, because the file may be for another machine.
-    let mut member_data = None;
+    let mut refusal = None;
     match check_data_dirs(&config) {
-        Err(error @ StartError::MemberData { .. }) => member_data = Some(error),
+        Err(error @ StartError::MemberData { .. }) => refusal = Some(error.to_string()),
         Err(error) => writeln!(console.err, "WARN {error}")?,
         Ok(()) => {}
     }
+    let refusal = refusal.or_else(|| start_check::check_kerberos(&config).err());
     let cores = allowed_cores()?;
     let plan = placement::plan(&cores, &config.overrides());
     if config.runtime != Some(Runtime::Epoll)
-        && let Err(refusal) = ring_check::check(plan.as_ref().map_or(1, |plan| plan.shards.len()))
+        && let Err(reason) = ring_check::check(plan.as_ref().map_or(1, |plan| plan.shards.len()))
     {
         let instead = if config.runtime.is_none() { ring_check::ON_EPOLL } else { "The server will not start." };
-        writeln!(console.err, "WARN {instead} {refusal}")?;
+        writeln!(console.err, "WARN {instead} {reason}")?;
     }
     let hazards = config.hazards();
     for hazard in &hazards {
@@ -69,10 +70,10 @@ pub(super) fn check(
     }
     // These warnings come last, so that they are noticed.
     let loses_options = print_lost_options(&config, environment, console.err)?;
-    if let Some(error) = &member_data {
+    if let Some(error) = &refusal {
         writeln!(console.err, "WARN The server will not start. {error}")?;
     }
-    if misleading.is_empty() && !loses_options && member_data.is_none() {
+    if misleading.is_empty() && !loses_options && refusal.is_none() {
         writeln!(console.out, "The configuration is valid, {}.", counted(plain.len() + hazards.len(), "warning"))?;
         return Ok(EXIT_OK);
     }

@@ -1,4 +1,4 @@
-//! The checks of a start that work beside the running server, for `restart`.
+//! The checks of a start that work beside the running server, for `restart` and `check-config`.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -7,19 +7,28 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
+use ringkeeper_security::gssapi;
 use rustix::process::Pid;
 
 use crate::config::{ClientAddr, Config, allowed_cores, check_data_dirs, placement};
+use crate::server::run::credentials;
 
 /// An error says why a server with this configuration could not take the place of the process `running`.
 pub(super) fn check(config: &Config, console_log: &Path, running: Pid) -> Result<(), Box<dyn Error>> {
     check_data_dirs(config)?;
+    check_kerberos(config)?;
     placement::plan(&allowed_cores()?, &config.overrides()).map_err(|error| error.to_string())?;
     check_ports(config, &listening_ports(running))?;
     for file in config.audit_file.as_deref().into_iter().chain([console_log]) {
         check_writable(file).map_err(|cause| format!("cannot write {}: {cause}", file.display()))?;
     }
     Ok(())
+}
+
+/// Has MIT's library read `krb5.conf` and the keytabs. It asks no key server. The process must have only one thread.
+pub(super) fn check_kerberos(config: &Config) -> Result<(), String> {
+    config.krb5_conf.iter().for_each(|file| gssapi::read_settings_from(file));
+    credentials(config).map(drop).map_err(|why| format!("Logins by Kerberos are not possible: {why}"))
 }
 
 /// Checks the ports without which a server exits. Those in `released` count as free.
