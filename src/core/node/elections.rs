@@ -15,7 +15,7 @@ use bytes::{Buf as _, BytesMut};
 use crate::planted::{self, Bug};
 use crate::proto::election::{FRAME_BYTES_MAX, Hello, ServerState};
 use crate::proto::frame;
-use crate::proto::heartbeat::{Leadership, Receipt};
+use crate::proto::heartbeat::{HeartbeatKind, Leadership, Receipt};
 use crate::proto::quorum::lease::Token;
 use crate::types::{Epoch, Instant, ServerId};
 use crate::zab::detector::{self, Detector};
@@ -102,7 +102,7 @@ pub struct Settings {
     pub listen_on_all_ips: bool,
     /// The timeout of the failure detector, or `None` to disable it.
     pub leader_timeout_ms: Option<u64>,
-    /// After this time without [`Event::Progress`], a leader ignores all messages. Otherwise its replies would lead the
+    /// After this time without [`Event::Progress`], a leader replies to no message. Otherwise it would lead the
     /// others back to a server that does not work.
     pub hang_timeout_ms: u64,
 }
@@ -339,7 +339,13 @@ impl Elections {
                 return actions.push(Action::Report(Report::Receipts(receipts)));
             }
             links::Effect::Refused(peer) => election::Event::Refused(peer),
-            links::Effect::Received { .. } | links::Effect::ReceivedHeartbeat(..) if self.is_hung_leader(now) => return,
+            links::Effect::Received { .. } if self.is_hung_leader(now) => return,
+            // After a pause of the process, its replacement may be known before the ordering shard has run again.
+            links::Effect::ReceivedHeartbeat(_, it)
+                if self.is_hung_leader(now) && it.kind != HeartbeatKind::Replace =>
+            {
+                return;
+            }
             links::Effect::ReceivedHeartbeat(from, heartbeat) => {
                 return inputs.push_back(Input::Detector(detector::Event::Received(from, heartbeat)));
             }

@@ -154,7 +154,9 @@ impl Ensemble {
                 }
                 Action::Report(Report::LeaderSuspected(_)) => {
                     self.server(id).departures += 1;
-                    self.look(id);
+                    if !self.servers[&id].is_hung {
+                        self.look(id);
+                    }
                 }
                 Action::Report(Report::LeaseGranted(token)) => self.server(id).granted = Some(token),
                 Action::Report(Report::NoQuorum) => self.server(id).has_no_quorum = true,
@@ -312,6 +314,15 @@ fn a_busy_leader_stays_and_a_hung_one_is_replaced() {
     ensemble.run(HANG_TIMEOUT_MS);
     assert_eq!(ensemble.departures(), 0);
     ensemble.assert_replaced(3, FAILOVER_MS);
+}
+
+#[test]
+fn after_a_long_pause_a_leader_hears_of_its_replacement_before_its_ordering_shard_runs() {
+    let mut ensemble = Ensemble::new(3, None);
+    ensemble.pause(&[3], HANG_TIMEOUT_MS + FAILOVER_MS);
+    ensemble.server(3).is_hung = true;
+    ensemble.run(STEP_MS);
+    assert!(ensemble.servers[&3].departures > 0);
 }
 
 #[test]
