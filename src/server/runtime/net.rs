@@ -24,9 +24,8 @@ use crate::config::Runtime;
 
 /// Default backlog; the kernel lowers it to `net.core.somaxconn`.
 const BACKLOG_DEFAULT: i32 = 1024;
-/// A socket option since Linux 6.15, and its smallest value.
+/// A socket option since Linux 6.15.
 const TCP_RTO_MAX_MS: libc::c_int = 44;
-const RTO_MS_MAX: libc::c_int = 1000;
 /// The kernel derives its own limit from the longest retransmission timeout, and would then give up after 14 s.
 const UNACKNOWLEDGED_MS_MAX: libc::c_int = 3_600_000;
 
@@ -116,9 +115,9 @@ impl TcpStream {
     }
 
     /// Limits TCP's exponential backoff, so that the connection resumes soon after the network does. The first six
-    /// retransmissions of a few segments have none. Linux 6.15 and later also retransmit at least once a second.
-    /// Must be called before [`TcpStream::keep_alive`].
-    pub fn limit_backoff(&self) {
+    /// retransmissions of a few segments have none. Linux 6.15 and later also retransmit at least every `pause_ms_max`,
+    /// which must be 1000 or more. Must be called before [`TcpStream::keep_alive`].
+    pub fn limit_backoff(&self, pause_ms_max: i32) {
         #[cfg(any(test, feature = "sim"))]
         if let Stream::Simulated(_) = &self.0 {
             return;
@@ -130,7 +129,7 @@ impl TcpStream {
         };
         // A kernel without these options keeps its backoff.
         set(libc::TCP_THIN_LINEAR_TIMEOUTS, 1);
-        if set(TCP_RTO_MAX_MS, RTO_MS_MAX) {
+        if set(TCP_RTO_MAX_MS, pause_ms_max) {
             set(libc::TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS_MAX);
         }
     }

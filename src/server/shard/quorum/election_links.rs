@@ -41,6 +41,8 @@ use crate::shard::secured::Stream;
 const FRAMES_PER_TURN_MAX: usize = 16;
 /// Attempts to bind one address before the next one has its turn, if the number of attempts has no limit.
 const BIND_TRIES_PER_ADDRESS: u32 = 3;
+/// The shortest limit that Linux allows.
+const RETRANSMIT_MS_MAX: i32 = 1000;
 
 /// The election port cannot be opened.
 #[derive(Debug)]
@@ -636,7 +638,7 @@ fn malformed(what: String) -> io::Error {
 }
 
 fn keep_alive(stream: &TcpStream) {
-    stream.limit_backoff();
+    stream.limit_backoff(RETRANSMIT_MS_MAX);
     if let Err(error) = listener::keep_alive(stream) {
         tracing::warn!("Cannot set options of a connection between servers: {error}");
     }

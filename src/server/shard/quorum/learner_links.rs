@@ -46,6 +46,9 @@ pub const BUSY_PAUSE: Duration = Duration::from_millis(1);
 pub const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval of checks whether they are sent.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// Eight times TCP's first timeout. So a link retransmits whenever it would without a limit, and also in between. With
+/// a shorter one, it would resume later than Apache's after some outages.
+const RETRANSMIT_MS_MAX: i32 = 1650;
 
 /// Numbers the links of a server, on all its shards.
 #[derive(Clone, Default)]
@@ -215,7 +218,7 @@ impl<S: LinkOwner> LearnerLinks<S> {
     pub fn begin(self: &Rc<Self>, stream: Stream, received: BytesMut, packet_bytes_max: usize) -> LearnerLinkId {
         let id = self.ids.0.fetch_add(1, Ordering::Relaxed);
         drop(stream.tcp().set_nodelay(true));
-        stream.tcp().limit_backoff();
+        stream.tcp().limit_backoff(RETRANSMIT_MS_MAX);
         let remote = stream.tcp().peer_addr().map_or_else(|error| error.to_string(), |addr| addr.to_string());
         self.server.link_begins(id, remote);
         let link = Rc::new(Link { closer: stream.tcp().closer().ok(), ..Link::default() });
