@@ -101,8 +101,8 @@ pub struct Checker {
     pub expired_us: BTreeMap<SessionId, u64>,
     /// Requests that were refused without being executed.
     declined: BTreeSet<(SessionId, i32)>,
-    /// The last executed request of each session.
-    done: BTreeMap<SessionId, i32>,
+    /// The last executed request of each session, and its transaction.
+    done: BTreeMap<SessionId, (i32, Zxid)>,
     /// Sessions whose xids have begun again on a connection that has had no reply yet. Its handshake may have ended
     /// before its fence was committed.
     before_first_reply: BTreeSet<SessionId>,
@@ -286,7 +286,7 @@ impl Checker {
         if self.declined.contains(&(session, cxid)) {
             self.violated("Linearizability", format!("request {cxid} of session {session} was declined, and is done"));
         }
-        let last = self.done.insert(session, cxid).unwrap_or_default();
+        let (last, _) = self.done.insert(session, (cxid, zxid)).unwrap_or_default();
         if cxid <= last {
             let what = format!("request {cxid} of session {session} is done at {zxid}, and {last} was before");
             self.violated("SessionOrder", what);
@@ -308,9 +308,13 @@ impl Checker {
         self.declined.retain(|(declined, _)| *declined != session);
     }
 
-    /// The client of this session has got the reply to a request, so the fence of its connection is committed.
-    pub fn has_replied(&mut self, session: SessionId) {
-        self.before_first_reply.remove(&session);
+    /// The client of this session has got the reply to a request, so earlier connections have no further write. A read
+    /// may be answered before the fence is committed: `read_at` is the state that it shows.
+    pub fn has_replied(&mut self, session: SessionId, read_at: Option<Zxid>) {
+        let is_shown = self.done.get(&session).is_some_and(|(_, zxid)| Some(*zxid) <= read_at);
+        if self.before_first_reply.remove(&session) && is_shown {
+            self.done.remove(&session);
+        }
     }
 
     /// A client sends a request to this server.
@@ -327,7 +331,7 @@ impl Checker {
 
     /// A client's request was refused because the disk was full.
     pub fn declined(&mut self, session: SessionId, cxid: i32) {
-        if self.done.get(&session).is_some_and(|last| *last == cxid) {
+        if self.done.get(&session).is_some_and(|(last, _)| *last == cxid) {
             self.violated("Linearizability", format!("request {cxid} of session {session} is declined, and was done"));
         }
         self.declined.insert((session, cxid));

@@ -604,7 +604,7 @@ impl World {
                 note!(self, "client {} is told {xid}: {} at {zxid}", index + 1, header.err);
                 self.client_lives(index, pending.asked_us);
                 if let Some((session, _)) = self.clients[index].session {
-                    self.checker.has_replied(session);
+                    self.checker.has_replied(session, (!pending.op.is_write()).then_some(zxid));
                 }
                 if pending.op.is_write() {
                     self.check_write(index, &pending, header, &mut r)?;

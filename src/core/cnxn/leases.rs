@@ -15,8 +15,11 @@ use crate::types::{CnxnId, Instant};
 const RENEWAL_FRACTION: u64 = 16;
 /// With so many requests without a grant, the shard makes no further one.
 const REQUESTS_MAX: usize = 32;
-/// A server without a leader or without replies for this long refuses handshakes, so that clients try another one.
-const CUT_OFF_MS: u64 = 2000;
+/// A server without a leader or without replies for this long refuses handshakes, so that clients try another one. A
+/// stall of one second must not count.
+const CUT_OFF_MS: u64 = 1200;
+/// Such a server releases no client earlier than this, because a silent leader may still be replaced.
+const RELEASE_MS_MIN: u64 = 2000;
 
 /// The lease requests of a shard.
 #[derive(Default)]
@@ -53,17 +56,20 @@ impl Leases {
         if cnxn.session().is_none() || cnxn.abort || planted::is(Bug::LeaseIgnored) {
             return None;
         }
-        let Lease { confirmed, assumed, first_timeout_ms, is_last, .. } = cnxn.lease;
+        let Lease { confirmed, first_timeout_ms, is_last, .. } = cnxn.lease;
+        // Such a leader may only be paused, and Apache's follower keeps its clients as long as it has the link.
+        if self.grantor != Grantor::Quorum && self.is_granted_here && !is_held && !is_last {
+            return would_time_out_at_apache(now, cnxn).then_some(CloseReason::LeaseExpired);
+        }
         let is_over = |since: Instant, timeout_ms: u64| now.since_ms(since) >= self.grantor.lease_ms(timeout_ms);
-        let touched = if self.grantor == Grantor::Quorum { confirmed } else { confirmed.max(assumed) };
-        if is_over(touched, cnxn.timeout_ms()) {
+        if is_over(confirmed, cnxn.timeout_ms()) {
             let reason = if cnxn.heard > confirmed { CloseReason::LeaseExpired } else { CloseReason::Silent };
             return Some(if is_last { CloseReason::SessionMoved } else { reason });
         }
         let may_have_new_leader = first_timeout_ms.is_some_and(|ms| is_over(confirmed.max(self.granted_at), ms.into()));
         let must_move = match self.grantor {
             // A client would leave a frozen server now. It needs the rest of its timeout to find the quorum.
-            Grantor::Quorum => self.is_cut_off() && self.silent_ms >= cnxn.timeout_ms() * 2 / 3,
+            Grantor::Quorum => self.silent_ms >= RELEASE_MS_MIN.max(cnxn.timeout_ms() * 2 / 3),
             // Apache's server closes all connections when it loses its leader. Here one stays if even a leader that
             // began before the last reply cannot have expired its session.
             Grantor::Legacy { doubt_ms, .. } => {
@@ -90,20 +96,6 @@ impl Leases {
 fn would_time_out_at_apache(now: Instant, cnxn: &Cnxn) -> bool {
     let Some(Pending::Write { since, .. } | Pending::Sync { since, .. }) = cnxn.pending.front() else { return false };
     now.since_ms(*since) >= cnxn.timeout_ms().max(TIMEOUT_MS_MIN) * 2 / 3
-}
-
-impl Cnxn {
-    /// Under a leader that does not know leases, a client that pings late gets as much time for the confirmation as one
-    /// that pings after a third of its timeout. Otherwise it would not survive a short pause of that leader.
-    pub(super) fn allow_late_ping(&mut self, now: Instant) {
-        let Lease { confirmed, silence_ms, late_ping, .. } = self.lease;
-        let is_late = silence_ms > self.timeout_ms() / 2 && self.pending.is_empty();
-        self.lease.late_ping = is_late.then_some(now);
-        // The network may have delayed a single ping.
-        if is_late && late_ping.is_some_and(|before| before <= confirmed) {
-            self.lease.assumed = Instant(now.0.saturating_sub(self.timeout_ms() / 3));
-        }
-    }
 }
 
 impl Cnxns {

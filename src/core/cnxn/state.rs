@@ -76,6 +76,8 @@ pub(super) struct Cnxn {
     pub(super) heard: Instant,
     pub(super) lease: Lease,
     pub(super) reconnect: Reconnect,
+    /// Whether reads need not wait for the commit of the fence.
+    pub(super) is_readable: bool,
     /// Set once the client has persistent watches.
     pub(super) pings: Option<Box<RecentPings>>,
     /// When even a slow client has read the output so far, wherever that is buffered.
@@ -280,6 +282,7 @@ impl Cnxn {
             heard: now,
             lease: Lease::default(),
             reconnect: Reconnect::None,
+            is_readable: false,
             pings: None,
             drained_at: now,
             accepted: now,
@@ -377,12 +380,6 @@ pub(super) struct Lease {
     pub(super) confirmed: Instant,
     /// The last touch that a request covers.
     pub(super) requested: Instant,
-    /// A touch that the client has left out: see [`Cnxn::allow_late_ping`].
-    pub(super) assumed: Instant,
-    /// How long the client had been silent before its last request.
-    pub(super) silence_ms: u64,
-    /// The time of the last ping, if it was late.
-    pub(super) late_ping: Option<Instant>,
     /// The timeout in ms that the session was opened with, if it is shorter than that of this connection. A new leader
     /// knows only this one.
     pub(super) first_timeout_ms: Option<u32>,

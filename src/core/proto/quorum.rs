@@ -268,6 +268,7 @@ const FEATURE_EPOCH_ROLLOVER: i32 = 2;
 const FEATURE_KEEPER: i32 = 4;
 const FEATURE_BATCHES: i32 = 8;
 const FEATURE_WRITES: i32 = 16;
+const FEATURE_RECEIVED: i32 = 32;
 /// A learner announces this in place of [`FEATURE_BATCHES`]. Leaders that know only that one let a follower commit
 /// without COMMIT, and may truncate such a transaction later.
 const FEATURE_SAFE_BATCHES: i32 = 256;
@@ -328,6 +329,8 @@ pub struct Features {
     pub batches: bool,
     /// Whether it understands [`PacketKind::Writes`].
     pub writes: bool,
+    /// Whether all servers have received the proposals up to the zxid of this PING.
+    pub received: bool,
 }
 
 impl Features {
@@ -339,7 +342,8 @@ impl Features {
         out.put_int(
             feature(self.keeper_everywhere, FEATURE_KEEPER)
                 | feature(self.batches, FEATURE_BATCHES)
-                | feature(self.writes, FEATURE_WRITES),
+                | feature(self.writes, FEATURE_WRITES)
+                | feature(self.received, FEATURE_RECEIVED),
         );
         out.into()
     }
@@ -354,6 +358,7 @@ impl Features {
             keeper_everywhere: has(FEATURE_KEEPER),
             batches: has(FEATURE_BATCHES),
             writes: has(FEATURE_WRITES),
+            received: has(FEATURE_RECEIVED),
         })
     }
 }
@@ -711,8 +716,9 @@ mod tests {
 
     #[test]
     fn a_leader_announces_its_features() {
-        for bits in 0..8 {
-            let features = Features { keeper_everywhere: bits & 1 != 0, batches: bits & 2 != 0, writes: bits & 4 != 0 };
+        for bits in 0..16 {
+            let [keeper_everywhere, batches, writes, received] = [1, 2, 4, 8].map(|bit| bits & bit != 0);
+            let features = Features { keeper_everywhere, batches, writes, received };
             let data = features.encode();
             assert_eq!(Features::decode(Some(&data)), Some(features));
             assert_eq!(Features::decode(Some(&data[..7])), None);

@@ -24,6 +24,7 @@ mod apache_3_4;
 mod digest_check;
 mod discovery;
 mod epoch_rollover;
+mod fences;
 mod keeper;
 mod leader_transfer;
 mod leadership_check;
@@ -37,6 +38,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::digest_check::LearnerDigests;
+use self::fences::SlowFences;
 use self::leadership_check::{LeadershipChecks, Pings, ReplyBarrier};
 use self::leases::LeaseRequests;
 use self::reconfig::ReconfigProgress;
@@ -221,6 +223,7 @@ pub struct Leader {
     trees: LearnerDigests,
     questions: LeadershipChecks,
     leases: LeaseRequests,
+    fences: SlowFences,
     /// Answers for clients of this server that wait for a leadership check.
     own_answers: VecDeque<(ReplyBarrier, OrderingReply)>,
     next_ping: Instant,
@@ -276,6 +279,7 @@ impl Leader {
             trees: LearnerDigests::default(),
             questions: LeadershipChecks::default(),
             leases: LeaseRequests::default(),
+            fences: SlowFences::default(),
             own_answers: VecDeque::new(),
             next_ping: now.after_ms(settings.tick_ms / 2),
             is_tick: false,
@@ -364,10 +368,10 @@ impl Leader {
     }
 
     /// The data of UPTODATE and PING for a learner, if it understands them.
-    fn news_for(&self, link: LearnerLinkId) -> Option<Bytes> {
+    fn news_for(&self, link: LearnerLinkId, received: bool) -> Option<Bytes> {
         let keeper_everywhere = self.keeper_support() == KeeperSupport::Everywhere;
         let knows_keeper = self.learners.get(&link).is_some_and(|learner| learner.knows_keeper);
-        knows_keeper.then(|| Features { keeper_everywhere, batches: true, writes: true }.encode())
+        knows_keeper.then(|| Features { keeper_everywhere, batches: true, writes: true, received }.encode())
     }
 
     /// Sizes of the last, the smallest and the largest proposal since the election, in bytes.
@@ -844,6 +848,7 @@ impl Leader {
         }
         self.accept_other_trees(now, out);
         self.forget_absent_3_4();
+        self.poll_slow_fences();
         let sync_ms = self.settings.sync_ms();
         let late = |learner: &Learner| {
             // Apache's learners answer no ping before UPTODATE. Until then, the phase has a deadline.
@@ -871,7 +876,7 @@ impl Leader {
         let links: Vec<LearnerLinkId> =
             self.at_stage(|stage| matches!(stage, Stage::Synced | Stage::Serving)).collect();
         for link in links {
-            self.ping(link, out);
+            self.ping(link, None, out);
         }
         if self.phase == Phase::Broadcast && self.is_sick(now) {
             out.failed = Some(format!("the local log is more than {sync_ms} ms behind"));

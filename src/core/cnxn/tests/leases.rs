@@ -64,21 +64,35 @@ fn a_server_without_a_quorum_releases_its_clients_after_two_thirds_of_their_time
     assert_eq!(world.cnxns.aborted(client), Some(CloseReason::LeaseExpired));
 }
 
+/// A client whose server has had a reply from a leader without leases.
+fn under_apaches_leader() -> (World, CnxnId) {
+    let (mut world, client) = member();
+    world.run(3_000, None);
+    world.ping(client);
+    assert_eq!(world.run(100, Some(LEGACY)).len(), 1);
+    (world, client)
+}
+
 #[test]
-fn under_apaches_leader_a_late_ping_gets_as_much_time_as_an_early_one() {
-    for (grantor, pings_after_ms, left_ms) in
-        [(LEGACY, 3_300, 6_200), (LEGACY, 6_600, 6_200), (Grantor::Quorum, 6_600, 2_900)]
-    {
-        let (mut world, client) = member();
-        for _ in 0..2 {
-            world.run(pings_after_ms, Some(grantor));
-            assert!(world.ping(client));
-        }
-        world.run(left_ms - 100, None);
-        assert_eq!(world.cnxns.aborted(client), None);
-        world.run(100, None);
-        assert_eq!(world.cnxns.aborted(client), Some(CloseReason::LeaseExpired));
+fn a_pause_of_apaches_leader_closes_no_connection_until_the_link_is_lost() {
+    let (mut world, client) = under_apaches_leader();
+    for _ in 0..2 {
+        world.run(6_600, None);
+        assert!(world.ping(client));
     }
+    world.cnxns.hold(world.now);
+    assert!(!world.ping(client));
+}
+
+#[test]
+fn leases_count_again_on_the_link_after_apaches_leader() {
+    let (mut world, client) = under_apaches_leader();
+    world.cnxns.hold(world.now);
+    world.cnxns.serve("follower", world.cnxns.tree().clone(), Epoch(2));
+    world.run(5_000, None);
+    assert!(world.ping(client));
+    world.run(LEASE_MS - 5_100, None);
+    assert_eq!(world.cnxns.aborted(client), Some(CloseReason::LeaseExpired));
 }
 
 #[test]
@@ -196,23 +210,5 @@ fn standalone_and_read_only_servers_need_no_lease() {
             assert_eq!(world.run(3_000, None), []);
             assert!(world.ping(client));
         }
-    }
-}
-
-#[test]
-fn a_single_late_ping_or_one_after_a_write_does_not_prolong_the_lease() {
-    for writes in [false, true] {
-        let (mut world, client) = member();
-        world.run(if writes { 6_600 } else { 3_300 }, Some(LEGACY));
-        assert!(world.ping(client));
-        world.run(3_300, Some(LEGACY));
-        if writes {
-            world.create(client, 1, "/a");
-            world.look();
-        }
-        world.run(3_300, None);
-        assert!(world.ping(client));
-        world.run(LEASE_MS - 6_600, None);
-        assert_eq!(world.cnxns.aborted(client), Some(CloseReason::LeaseExpired));
     }
 }

@@ -47,6 +47,22 @@ fn a_lease_ends_a_slow_handshake_and_requests_wait_for_the_fence() {
 }
 
 #[test]
+fn reads_pass_a_fence_that_all_servers_have_received_and_writes_wait() {
+    let (mut world, client) = with_a_slow_disk();
+    world.run(500, Some(Grantor::Quorum));
+    assert_eq!(world.taken(client).len(), HANDSHAKE_REPLY_BYTES);
+    world.request(client, 1, OpCode::Exists, |body| {
+        body.put_string("/");
+        body.put_bool(false);
+    });
+    assert!(world.ping(client), "only the ping is answered");
+    world.create(client, 2, "/a");
+    world.cnxns.answer(world.now, &OrderingReply::Readable(client));
+    world.look();
+    assert_eq!((world.replies(client), world.cnxns.outstanding()), (vec![(1, 0)], 0));
+}
+
+#[test]
 fn the_grant_of_another_leader_ends_no_handshake() {
     let (mut world, client) = with_a_slow_disk();
     world.cnxns.hold(world.now);
@@ -108,7 +124,7 @@ fn a_server_without_grants_refuses_handshakes_until_the_next_one() {
         world.look();
         world.cnxns.get(id).unwrap().close == Some(CloseReason::NotServing)
     };
-    let request = world.run(2_000, None)[0];
+    let request = world.run(1_200, None)[0];
     assert!(!is_refused(&mut world));
     world.run(300, None);
     assert!(is_refused(&mut world));
@@ -120,7 +136,7 @@ fn a_server_without_grants_refuses_handshakes_until_the_next_one() {
 fn a_server_without_a_leader_lets_handshakes_wait_only_at_first() {
     let (mut world, _) = member();
     world.cnxns.hold(world.now.after_ms(10_000));
-    for (waited_ms, closed) in [(1_900, None), (200, Some(CloseReason::NotServing))] {
+    for (waited_ms, closed) in [(1_100, None), (200, Some(CloseReason::NotServing))] {
         world.run(waited_ms, None);
         let id = world.reconnect(SessionId::NONE);
         world.look();

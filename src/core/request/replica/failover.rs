@@ -112,7 +112,7 @@ impl Replica {
         of_owners.for_each(|(first, writes)| replica.keep_ordered(*first, writes));
         for cnxn in attaching {
             match session_of.get(&cnxn) {
-                Some((session, timeout_ms)) => replica.attach(cnxn, *session, *timeout_ms),
+                Some((session, timeout_ms)) => replica.attach_again(cnxn, *session, *timeout_ms),
                 None => replica.answers.push(OrderingReply::Close(cnxn)),
             }
         }

@@ -11,15 +11,16 @@
 //! ```
 //!
 //! A transaction of the session that no request here explains was asked for elsewhere, so the connection loses it. A
-//! connection in its handshake is exempt: everything before its fence belongs to earlier connections.
+//! connection in its handshake is exempt: everything before its fence belongs to earlier connections. That does not
+//! hold for a handshake that is repeated on a new link. It may have been answered, and its client may have moved on.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::{Forward, Replica, Revalidating, Waiting};
 use crate::planted::{self, Bug};
 use crate::proto::quorum::{ForwardedRequest, Revalidation};
-use crate::proto::txn::{LoggedTxn, Txn};
+use crate::proto::txn::{LoggedTxn, Txn, TxnHeader};
 use crate::request::fence;
 use crate::request::messages::OrderingReply;
 use crate::types::{BySession, CnxnId, SessionId};
@@ -35,6 +36,8 @@ pub(super) struct Owners {
     open: BTreeMap<CnxnId, SessionId>,
     /// The server that the last fence of a session names. Iterated only to fill another map.
     fenced_by: BySession<u8>,
+    /// The sessions whose connection has had to repeat its handshake.
+    repeated: BTreeSet<SessionId>,
     /// Counts the fences of this server.
     fences: u32,
     /// Whether the last link led to an observer master.
@@ -133,6 +136,7 @@ impl Owners {
     /// Returns the owner, if it is an open connection of a client.
     fn remove(&mut self, session: SessionId) -> Option<Owner> {
         let owner = self.by_session.remove(&session)?;
+        self.repeated.remove(&session);
         if self.open.get(&owner.cnxn) == Some(&session) {
             self.open.remove(&owner.cnxn);
         }
@@ -217,9 +221,22 @@ impl Replica {
         }
     }
 
+    /// All servers have received this fence. If a handshake here has asked for it, that connection may read.
+    pub fn allow_reads(&mut self, fence: &TxnHeader) {
+        let awaited = State::Fencing { xid: fence.cxid, is_handshake: true };
+        let owner = self.owners.by_session.get(&fence.session).filter(|owner| owner.state == awaited);
+        self.answers.extend(owner.map(|owner| OrderingReply::Readable(owner.cnxn)));
+    }
+
     /// A client of this server continues its session.
     pub(super) fn attach(&mut self, cnxn: CnxnId, session: SessionId, timeout_ms: i32) {
         self.revalidate(cnxn, Revalidation { session, timeout_ms, sends_fence: true }, true);
+    }
+
+    /// The fence of a handshake may be lost with the last leader, so the next one is asked.
+    pub(super) fn attach_again(&mut self, cnxn: CnxnId, session: SessionId, timeout_ms: i32) {
+        self.attach(cnxn, session, timeout_ms);
+        self.owners.repeated.insert(session);
     }
 
     /// Asks the leader whether a client's session exists. The session belongs to the new connection at once, because
@@ -262,6 +279,7 @@ impl Replica {
             };
         }
         let Some(&Owner { cnxn, state }) = self.owners.by_session.get(&session) else { return };
+        let has_moved = is_granted && fence::server(cxid) != Some(SessionId(self.next_session).server());
         match state {
             State::Fencing { xid, is_handshake } if xid == cxid && is_granted => {
                 self.confirm(session, cnxn, is_handshake);
@@ -270,7 +288,9 @@ impl Replica {
             _ if matches!(logged.txn, Txn::CreateSession { .. } | Txn::CloseSession { .. }) => {}
             // The request of another server came too late.
             _ if fence::is_fenced_off(&logged.txn) => {}
-            _ if state.is_handshake() => self.drop_forwarded(session),
+            _ if state.is_handshake() && !(has_moved && self.owners.repeated.contains(&session)) => {
+                self.drop_forwarded(session);
+            }
             _ if planted::is(Bug::FenceIgnored) => {}
             _ => self.evict(session),
         }
@@ -325,7 +345,7 @@ impl Replica {
         for (cnxn, session) in open {
             match self.owners.state(session) {
                 Some(State::Fencing { is_handshake: true, .. }) => {
-                    self.attach(cnxn, session, self.timeout_ms(session).unwrap_or_default());
+                    self.attach_again(cnxn, session, self.timeout_ms(session).unwrap_or_default());
                 }
                 Some(State::Fencing { .. } | State::Revalidating { is_handshake: false }) => {
                     self.owners.set_state(session, State::Unconfirmed);

@@ -14,7 +14,7 @@
 //! Each learner answers every PING once and in order, so it is enough to count them. Apache's learners answer none
 //! before UPTODATE.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::{Leader, LeaderOutput, Learner, Stage, send};
 use crate::planted::{self, Bug};
@@ -23,7 +23,10 @@ use crate::request::messages::OrderingReply;
 use crate::types::{ServerId, SessionId, Zxid};
 use crate::zab::effect::LearnerLinkId;
 
-/// Questions have numbers. Only one is open at a time: `answered <= asked <= answered + 1` and `asked <= needed`.
+/// Most open questions. Only leases open more than one: between distant servers, they cannot afford another round trip.
+const OPEN_MAX: u64 = 32;
+
+/// Questions have numbers: `answered <= asked <= needed`. An answer also counts for all earlier questions.
 #[derive(Default, Debug)]
 pub(super) struct LeadershipChecks {
     /// The last question that was asked.
@@ -32,10 +35,6 @@ pub(super) struct LeadershipChecks {
     needed: u64,
     /// The last question that a quorum has answered.
     answered: u64,
-    /// The servers that have answered the last question, this one included.
-    by: BTreeSet<ServerId>,
-    /// The last question of [`Leader::poll_members`].
-    poll: u64,
 }
 
 /// What an answer to a request waits for.
@@ -52,10 +51,10 @@ pub(super) struct ReplyBarrier {
 pub(super) struct Pings {
     sent: u64,
     answered: u64,
-    /// The PING that asks the last question, until the learner answers it.
-    asks: Option<u64>,
-    /// The last poll that the learner was asked, and the PING that asked it.
-    polled: (u64, u64),
+    /// The unanswered PINGs that ask a question, each with that question. Beyond [`OPEN_MAX`], the last is replaced.
+    asks: VecDeque<(u64, u64)>,
+    /// The last question that the learner has answered.
+    confirmed: u64,
 }
 
 impl Leader {
@@ -70,48 +69,42 @@ impl Leader {
         ReplyBarrier { behind, question: if needs_check { self.need_answer() } else { 0 } }
     }
 
-    /// The number of the next question, which is asked as soon as the last one is answered.
-    pub(super) fn need_answer(&mut self) -> u64 {
+    /// The number of the next question, which [`Leader::ask`] asks.
+    pub fn need_answer(&mut self) -> u64 {
         self.questions.needed = self.questions.asked + 1;
         self.questions.needed
     }
 
-    /// Like `need_answer`, for [`Leader::answered_by`].
-    pub fn poll_members(&mut self) -> u64 {
-        self.questions.poll = self.need_answer();
-        self.questions.poll
-    }
-
-    /// Asks the next question, if somebody needs it and no other is open.
+    /// Asks the next question, if somebody needs it and it need not wait for an open one.
     pub fn ask(&mut self, out: &mut LeaderOutput) {
-        let LeadershipChecks { asked, needed, answered, .. } = self.questions;
-        if needed == asked || answered < asked {
+        let LeadershipChecks { asked, needed, answered } = self.questions;
+        let open_max = || if self.leases.questions().any(|it| it == needed) { OPEN_MAX } else { 1 };
+        if needed == asked || asked - answered >= open_max() {
             return;
         }
         self.questions.asked += 1;
-        self.questions.by = BTreeSet::from([self.settings.id]);
         let serving: Vec<LearnerLinkId> = self.at_stage(|stage| stage == Stage::Serving).collect();
         for link in serving {
             self.ask_learner(link, out);
         }
-        self.count_answers(out);
+        self.count_answers(self.questions.asked, out);
     }
 
-    /// Asks a learner the open question, if there is one.
+    /// Asks a learner the last question, if it is open.
     pub(super) fn ask_learner(&mut self, link: LearnerLinkId, out: &mut LeaderOutput) {
-        let LeadershipChecks { asked, answered, poll, .. } = self.questions;
-        let learner = self.learner(link);
-        if answered < asked && !learner.observer {
-            learner.pings.asks = Some(learner.pings.sent + 1);
-            if asked == poll {
-                learner.pings.polled = (poll, learner.pings.sent + 1);
-            }
-            self.ping(link, out);
+        let LeadershipChecks { asked, answered, .. } = self.questions;
+        let Learner { observer, pings, .. } = self.learner(link);
+        if answered < asked && !*observer {
+            pings.asks.truncate(OPEN_MAX as usize - 1);
+            pings.asks.push_back((pings.sent + 1, asked));
+            self.ping(link, None, out);
         }
     }
 
-    pub(super) fn ping(&mut self, link: LearnerLinkId, out: &mut LeaderOutput) {
-        let ping = Packet { data: self.news_for(link), ..Packet::bare(PacketKind::Ping, self.last_proposed) };
+    /// `received`: all servers have received the proposals up to this one.
+    pub(super) fn ping(&mut self, link: LearnerLinkId, received: Option<Zxid>, out: &mut LeaderOutput) {
+        let bare = Packet::bare(PacketKind::Ping, received.unwrap_or(self.last_proposed));
+        let ping = Packet { data: self.news_for(link, received.is_some()), ..bare };
         let learner = self.learner(link);
         if learner.knows_handover || learner.stage == Stage::Serving {
             learner.pings.sent += 1;
@@ -120,37 +113,34 @@ impl Leader {
     }
 
     pub(super) fn ping_answered(&mut self, link: LearnerLinkId, out: &mut LeaderOutput) {
-        let Learner { sid, pings, .. } = self.learner(link);
+        let pings = &mut self.learner(link).pings;
         pings.answered += 1;
-        if pings.asks.is_some_and(|asks| asks <= pings.answered) {
-            pings.asks = None;
-            let sid = *sid;
-            self.questions.by.insert(sid);
-            self.count_answers(out);
+        if let Some((_, question)) = pings.asks.pop_front_if(|(ping, _)| *ping <= pings.answered) {
+            pings.confirmed = question;
+            self.count_answers(question, out);
         }
     }
 
-    fn count_answers(&mut self, out: &mut LeaderOutput) {
-        if self.questions.answered < self.questions.asked && self.view.contains_quorum(&self.questions.by) {
-            self.questions.answered = self.questions.asked;
+    fn count_answers(&mut self, question: u64, out: &mut LeaderOutput) {
+        if self.questions.answered < question && self.view.contains_quorum(&self.answered_by(question)) {
+            self.questions.answered = question;
             self.release_answers(self.committed, out);
-            self.grant_leases(self.questions.answered, out);
+            self.grant_leases(question, out);
             self.ask(out);
         }
     }
 
     pub(super) fn assert_checks_are_in_order(&self) {
-        let LeadershipChecks { asked, needed, answered, .. } = self.questions;
-        assert!((answered..=answered + 1).contains(&asked), "one check is open at most: {:?}", self.questions);
+        let LeadershipChecks { asked, needed, answered } = self.questions;
+        assert!((answered..=answered + OPEN_MAX).contains(&asked), "too many open checks: {:?}", self.questions);
         assert!(asked <= needed, "{:?}", self.questions);
         assert!(self.leases.questions().all(|it| answered < it && it <= needed), "{:?}", self.leases);
     }
 
-    /// The servers that have answered this poll, this one included. Later questions may have been asked since.
-    pub fn answered_by(&self, poll: u64) -> BTreeSet<ServerId> {
-        let has_answered = |it: &&Learner| it.pings.polled.0 == poll && it.pings.polled.1 <= it.pings.answered;
-        let me = (self.questions.asked >= poll).then_some(self.settings.id);
-        self.learners.values().filter(has_answered).map(|learner| learner.sid).chain(me).collect()
+    /// The servers that have answered this question or a later one, this one included.
+    pub fn answered_by(&self, question: u64) -> BTreeSet<ServerId> {
+        let me = (self.questions.asked >= question).then_some(self.settings.id);
+        self.learners.values().filter(|it| it.pings.confirmed >= question).map(|it| it.sid).chain(me).collect()
     }
 
     /// Sends all answers that are due. A quorum has the transactions up to `agreed`, which may be committed next.

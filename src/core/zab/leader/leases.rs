@@ -11,8 +11,7 @@ use crate::request::messages::{OrderingReply, OrderingRequest};
 use crate::types::{Instant, SessionId};
 use crate::zab::effect::{Effect, LearnerLinkId};
 
-/// Requests by the question whose answer they wait for. There are at most two such questions: the open one and the
-/// next.
+/// Requests by the question whose answer they wait for. Those are the open questions and the next one.
 #[derive(Default, Debug)]
 pub(super) struct LeaseRequests(BTreeMap<u64, Requesters>);
 

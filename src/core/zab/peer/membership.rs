@@ -54,7 +54,7 @@ impl Peer {
             return Some(ask);
         }
         let Ok(config) = leader.next_config(&request, pipeline.next_zxid(), &leader.heard()) else { return Some(ask) };
-        let (question, until) = (leader.poll_members(), now.after_ms(QUORUM_CHECK_TIMEOUT_MS));
+        let (question, until) = (leader.need_answer(), now.after_ms(QUORUM_CHECK_TIMEOUT_MS));
         *plan = Some(PendingReconfig { config, question, until, waiting: VecDeque::from([ask]) });
         None
     }

@@ -240,3 +240,20 @@ fn a_reconfiguration_counts_replies_after_later_checks() {
     c.run(3);
     assert_eq!(c.members(), "2p 3p");
 }
+
+/// Otherwise a request could wait for two round trips between the leader and its followers.
+#[test]
+fn a_lease_request_does_not_wait_for_an_earlier_check() {
+    let mut c = five_with_observers(false);
+    let session = c.open_session(3);
+    c.cut.extend([(1, 3), (2, 3)]);
+    let first = c.renew(3, session);
+    c.now = c.now.after_ms(100);
+    let second = c.renew(3, session);
+    // Only the replies that are on their way arrive.
+    c.cut = BTreeSet::from([(3, 1), (3, 2)]);
+    c.now = c.now.after_ms(100);
+    c.renew(3, session);
+    assert!(first < second);
+    assert_eq!(c.granted(3), Some((second, Grantor::Quorum)));
+}

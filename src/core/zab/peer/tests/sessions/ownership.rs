@@ -397,3 +397,66 @@ fn a_local_session_continues_after_a_write_of_its_closed_connection() {
     assert!(is_attached(&c));
     c.assert_everywhere("/a", true);
 }
+
+/// Moves a session while no disk flushes. Returns whether the new connection may read.
+fn reads_with_slow_disks(c: &mut Cluster, at: i64, session: SessionId) -> bool {
+    shake_hands(c, at, CNXN, session, 30_000);
+    c.deliver_all();
+    c.run(2);
+    let answers = std::mem::take(&mut c.server(at).answers);
+    assert!(!answers.iter().any(|it| matches!(it, OrderingReply::Attached { .. })), "{answers:?}");
+    answers.iter().any(|it| matches!(it, OrderingReply::Readable(CNXN)))
+}
+
+fn set_disks_stuck(c: &mut Cluster, is_stuck: bool) {
+    c.servers.values_mut().for_each(|server| server.disk_stuck = is_stuck);
+}
+
+#[test]
+fn a_reconnect_reads_before_the_flush_of_its_fence() {
+    for (old, new) in [(1, 2), (1, 3), (3, 1)] {
+        let mut c = three();
+        let session = c.open_session(old);
+        set_disks_stuck(&mut c, true);
+        assert!(reads_with_slow_disks(&mut c, new, session), "from {old} to {new}");
+    }
+}
+
+#[test]
+fn reads_wait_for_the_fence_while_an_earlier_write_is_possible() {
+    for new in [2, 3] {
+        for case in ["a proposed write", "the old server is cut off", "observers"] {
+            let mut c = if case == "observers" { started(Cluster::new(FIVE)) } else { three() };
+            let session = c.open_session(if case == "observers" { 4 } else { 1 });
+            set_disks_stuck(&mut c, true);
+            if case == "a proposed write" {
+                c.create(1, session, 1, "/early");
+                c.deliver_all();
+            }
+            c.cut.extend((case == "the old server is cut off").then_some((3, 1)));
+            assert!(!reads_with_slow_disks(&mut c, new, session), "{case}, to {new}");
+        }
+    }
+}
+
+/// The handshake at server 1 may have been answered, so its client may have sent a write there before it moved on.
+#[test]
+fn a_repeated_handshake_does_not_take_back_a_session_that_has_moved_on() {
+    for moves_on in [false, true] {
+        let mut c = three();
+        let session = c.open_session(3);
+        shake_hands(&mut c, 1, CNXN, session, 30_000);
+        // The leader says that the session exists, and never gets the request for the fence.
+        while c.servers[&1].revalidated == 0 {
+            c.deliver();
+        }
+        c.cut.extend([(1, 3), (3, 1)]);
+        if moves_on {
+            move_to(&mut c, 2, session);
+        }
+        c.kill(3);
+        c.cut.clear();
+        settle(&mut c);
+        assert_eq!(is_closed(&c, 1), moves_on, "{:?}", c.servers[&1].answers);
+    }
+}

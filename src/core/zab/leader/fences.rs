@@ -1,0 +1,60 @@
+//! Lets clients read after a reconnect, although slow disks delay the commit of their [fences](crate::request::fence).
+//!
+//! ```text
+//! PROPOSAL of a fence ──a tick without its commit──> PING to all ──all replies──> PING with "received"
+//! ```
+//!
+//! Any server may have the old connection of a session, so all must reply. Observers get no proposals. While there may
+//! be one, reads wait for the commit.
+
+use super::{Leader, LeaderOutput, Learner, Stage};
+use crate::jute::Reader;
+use crate::proto::txn::{LoggedTxn, TxnHeader};
+use crate::request::fence;
+use crate::types::Zxid;
+
+#[derive(Default, Debug)]
+pub(super) struct SlowFences {
+    /// The last proposal at the previous tick.
+    proposed: Zxid,
+    /// Fences up to this proposal need no further poll.
+    polled: Zxid,
+    /// The question that has followed `polled`, until all have answered it.
+    question: Option<u64>,
+}
+
+impl Leader {
+    /// Polls the followers if a fence has waited since the last tick.
+    pub(super) fn poll_slow_fences(&mut self) {
+        let proposed = std::mem::replace(&mut self.fences.proposed, self.last_proposed);
+        let SlowFences { polled, question, .. } = self.fences;
+        if question.is_some() && polled > self.committed {
+            return;
+        }
+        let slow = self.outstanding.iter().rev().skip_while(|it| it.0 > proposed).take_while(|it| it.0 > polled);
+        let mut headers = slow.flat_map(|(_, payload)| TxnHeader::decode(&mut Reader::new(payload)));
+        let has_fence = headers.any(|header| fence::is_xid(header.cxid));
+        self.fences.question = has_fence.then(|| self.need_answer());
+        self.fences.polled = if has_fence { self.last_proposed } else { proposed.max(polled) };
+    }
+
+    /// Tells the followers once all have answered the poll. Returns the fences whose connections may read.
+    pub fn announce_fences(&mut self, out: &mut LeaderOutput) -> Vec<TxnHeader> {
+        let SlowFences { polled, question: Some(question), .. } = self.fences else { return Vec::new() };
+        let answered = self.answered_by(question);
+        // Between two epochs, a follower answers PINGs before it looks at proposals.
+        let is_in_epoch = |it: &Learner| self.acked.get(&it.sid).is_some_and(|acked| acked.epoch() == self.epoch.0);
+        // Apache's servers and observer masters take no batches.
+        let is_follower = |it: &Learner| answered.contains(&it.sid) && it.knows_batches && is_in_epoch(it);
+        let members = || self.view.current().members().chain(self.view.last_seen().members());
+        if !members().all(|member| answered.contains(&member.id)) || !self.learners.values().all(is_follower) {
+            return Vec::new();
+        }
+        self.fences.question = None;
+        for link in self.at_stage(|stage| stage == Stage::Serving).collect::<Vec<_>>() {
+            self.ping(link, Some(polled), out);
+        }
+        let received = self.outstanding.iter().take_while(|(zxid, _)| *zxid <= polled);
+        fence::without_writes(received.map(|(_, payload)| LoggedTxn::decode(payload).expect("it was encoded here")))
+    }
+}
