@@ -26,6 +26,8 @@ const RETRY: Duration = Duration::from_millis(20);
 const THINK: Duration = Duration::from_millis(2);
 /// Default size limit of a value, in bytes.
 const VALUE_BYTES_MAX: u64 = 600;
+/// Fewest answers within the timeout of a wait.
+const ANSWERS_PER_TIMEOUT: usize = 500;
 /// Number of the session for the reads at the end.
 const AT_THE_END: usize = usize::MAX;
 const BAD_VERSION: i32 = -103;
@@ -125,7 +127,11 @@ impl Load {
     pub fn wait_for_answers(&self, cluster: &mut Ensemble, count: usize) {
         let before = self.answers.load(Ordering::Relaxed);
         let answers = &self.answers;
-        cluster.wait_for("answers", |_| (answers.load(Ordering::Relaxed) >= before + count).then_some(()));
+        // The timeout is for a stall. An emulated processor needs longer than that for thousands of answers.
+        for step in 1..=count.div_ceil(ANSWERS_PER_TIMEOUT) {
+            let wanted = before + count.min(step * ANSWERS_PER_TIMEOUT);
+            cluster.wait_for("answers", |_| (answers.load(Ordering::Relaxed) >= wanted).then_some(()));
+        }
     }
 
     /// Stops the clients, reads all znodes from each server, and checks the history. All servers must serve.
