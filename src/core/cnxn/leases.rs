@@ -56,13 +56,15 @@ impl Leases {
         if cnxn.session().is_none() || cnxn.abort || planted::is(Bug::LeaseIgnored) {
             return None;
         }
-        let Lease { confirmed, first_timeout_ms, is_last, .. } = cnxn.lease;
-        // Such a leader may only be paused, and Apache's follower keeps its clients as long as it has the link.
-        if self.grantor != Grantor::Quorum && self.is_granted_here && !is_held && !is_last {
+        let Lease { confirmed, assumed, first_timeout_ms, is_last, may_hold_lock, .. } = cnxn.lease;
+        // Such a leader may only be paused, and Apache's follower keeps its clients as long as it has the link. Only a
+        // lock is worth a disconnect.
+        if self.grantor != Grantor::Quorum && self.is_granted_here && !is_held && !is_last && !may_hold_lock {
             return would_time_out_at_apache(now, cnxn).then_some(CloseReason::LeaseExpired);
         }
         let is_over = |since: Instant, timeout_ms: u64| now.since_ms(since) >= self.grantor.lease_ms(timeout_ms);
-        if is_over(confirmed, cnxn.timeout_ms()) {
+        let touched = if self.grantor == Grantor::Quorum { confirmed } else { confirmed.max(assumed) };
+        if is_over(touched, cnxn.timeout_ms()) {
             let reason = if cnxn.heard > confirmed { CloseReason::LeaseExpired } else { CloseReason::Silent };
             return Some(if is_last { CloseReason::SessionMoved } else { reason });
         }
@@ -96,6 +98,20 @@ impl Leases {
 fn would_time_out_at_apache(now: Instant, cnxn: &Cnxn) -> bool {
     let Some(Pending::Write { since, .. } | Pending::Sync { since, .. }) = cnxn.pending.front() else { return false };
     now.since_ms(*since) >= cnxn.timeout_ms().max(TIMEOUT_MS_MIN) * 2 / 3
+}
+
+impl Cnxn {
+    /// Under a leader that does not know leases, a client that pings late gets as much time for the confirmation as one
+    /// that pings after a third of its timeout. Otherwise it would not survive a short pause of that leader.
+    pub(super) fn allow_late_ping(&mut self, now: Instant) {
+        let Lease { confirmed, silence_ms, late_ping, .. } = self.lease;
+        let is_late = silence_ms > self.timeout_ms() / 2 && self.pending.is_empty();
+        self.lease.late_ping = is_late.then_some(now);
+        // The network may have delayed a single ping.
+        if is_late && late_ping.is_some_and(|before| before <= confirmed) {
+            self.lease.assumed = Instant(now.0.saturating_sub(self.timeout_ms() / 3));
+        }
+    }
 }
 
 impl Cnxns {

@@ -42,6 +42,7 @@ impl Cnxn {
 
     /// So many bytes have left the buffer. Requests that waited there are no sign of life any more.
     pub(super) fn consumed(&mut self, now: Instant, bytes: usize) {
+        self.lease.silence_ms = now.since_ms(self.heard);
         if bytes > self.looked_ahead {
             self.heard = now;
         }

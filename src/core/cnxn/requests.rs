@@ -267,7 +267,7 @@ impl Cnxns {
         cnxn.phase = Phase::Shaking { timeout_ms, read_only: request.read_only.map(|_| read_only) };
         cnxn.lease = Lease::starting(cnxn.heard);
         if is_fenced && request.session != SessionId::NONE {
-            cnxn.reconnect = Reconnect::Asked;
+            (cnxn.reconnect, cnxn.lease.may_hold_lock) = (Reconnect::Asked, true);
         }
         self.counters.connects += 1;
         self.counters.renewals += u64::from(request.session != SessionId::NONE);
@@ -334,6 +334,7 @@ impl Cnxns {
             }
             Some(OpCode::Ping) => {
                 self.note_ping(now, id, session);
+                self.get_mut(id).expect("looked up by the caller").allow_late_ping(now);
                 self.answer_ping(now, id, header.xid);
             }
             Some(OpCode::Auth) => self.authenticate(id, header.xid, body),

@@ -380,11 +380,19 @@ pub(super) struct Lease {
     pub(super) confirmed: Instant,
     /// The last touch that a request covers.
     pub(super) requested: Instant,
+    /// A touch that the client has left out: see [`Cnxn::allow_late_ping`].
+    pub(super) assumed: Instant,
+    /// How long the client had been silent before its last request.
+    pub(super) silence_ms: u64,
+    /// The time of the last ping, if it was late.
+    pub(super) late_ping: Option<Instant>,
     /// The timeout in ms that the session was opened with, if it is shorter than that of this connection. A new leader
     /// knows only this one.
     pub(super) first_timeout_ms: Option<u32>,
     /// The session has moved to another server, so no grant renews this lease.
     pub(super) is_last: bool,
+    /// Whether the client may know of an ephemeral of its own: it has got the reply to a write, or has reconnected.
+    pub(super) may_hold_lock: bool,
 }
 
 impl Lease {

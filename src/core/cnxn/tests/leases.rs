@@ -13,6 +13,17 @@ pub(super) fn member() -> (World, CnxnId) {
     (world, client)
 }
 
+/// A client that has written, and so may hold a lock.
+fn holder() -> (World, CnxnId) {
+    let (mut world, client) = member();
+    world.create(client, 1, "/lock");
+    world.look();
+    world.commit();
+    world.look();
+    assert_eq!(world.replies(client), [(1, 0)]);
+    (world, client)
+}
+
 impl World {
     /// Runs the ticks of so many ms. Returns the lease requests, which `grantor` grants at once if there is one.
     pub(super) fn run(&mut self, ms: u64, grantor: Option<Grantor>) -> Vec<LeaseRequest> {
@@ -74,7 +85,7 @@ fn under_apaches_leader() -> (World, CnxnId) {
 }
 
 #[test]
-fn a_pause_of_apaches_leader_closes_no_connection_until_the_link_is_lost() {
+fn a_client_without_a_lock_stays_until_the_link_to_apaches_leader_is_lost() {
     let (mut world, client) = under_apaches_leader();
     for _ in 0..2 {
         world.run(6_600, None);
@@ -93,6 +104,23 @@ fn leases_count_again_on_the_link_after_apaches_leader() {
     assert!(world.ping(client));
     world.run(LEASE_MS - 5_100, None);
     assert_eq!(world.cnxns.aborted(client), Some(CloseReason::LeaseExpired));
+}
+
+#[test]
+fn under_apaches_leader_a_late_ping_gets_as_much_time_as_an_early_one() {
+    for (grantor, pings_after_ms, left_ms) in
+        [(LEGACY, 3_300, 6_200), (LEGACY, 6_600, 6_200), (Grantor::Quorum, 6_600, 2_900)]
+    {
+        let (mut world, client) = holder();
+        for _ in 0..2 {
+            world.run(pings_after_ms, Some(grantor));
+            assert!(world.ping(client));
+        }
+        world.run(left_ms - 100, None);
+        assert_eq!(world.cnxns.aborted(client), None);
+        world.run(100, None);
+        assert_eq!(world.cnxns.aborted(client), Some(CloseReason::LeaseExpired));
+    }
 }
 
 #[test]
@@ -210,5 +238,23 @@ fn standalone_and_read_only_servers_need_no_lease() {
             assert_eq!(world.run(3_000, None), []);
             assert!(world.ping(client));
         }
+    }
+}
+
+#[test]
+fn a_single_late_ping_or_one_after_a_write_does_not_prolong_the_lease() {
+    for writes in [false, true] {
+        let (mut world, client) = holder();
+        world.run(if writes { 6_600 } else { 3_300 }, Some(LEGACY));
+        assert!(world.ping(client));
+        world.run(3_300, Some(LEGACY));
+        if writes {
+            world.create(client, 2, "/a");
+            world.look();
+        }
+        world.run(3_300, None);
+        assert!(world.ping(client));
+        world.run(LEASE_MS - 6_600, None);
+        assert_eq!(world.cnxns.aborted(client), Some(CloseReason::LeaseExpired));
     }
 }
