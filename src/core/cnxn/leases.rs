@@ -18,7 +18,8 @@ const REQUESTS_MAX: usize = 32;
 /// A server without a leader or without replies for this long refuses handshakes, so that clients try another one. A
 /// stall of one second must not count.
 const CUT_OFF_MS: u64 = 1200;
-/// Such a server releases no client earlier than this, because a silent leader may still be replaced.
+/// Such a server releases no client earlier than this, because a silent leader may still be replaced. Under a leader
+/// without leases it refuses no handshake earlier either: nobody replaces that one, so no other server is better.
 const RELEASE_MS_MIN: u64 = 2000;
 
 /// The lease requests of a shard.
@@ -43,7 +44,7 @@ pub(super) struct Leases {
 impl Leases {
     /// See [`CUT_OFF_MS`].
     pub(super) fn is_cut_off(&self) -> bool {
-        self.silent_ms >= CUT_OFF_MS
+        self.silent_ms >= if self.grantor == Grantor::Quorum { CUT_OFF_MS } else { RELEASE_MS_MIN }
     }
 
     /// No successor of the present leader had begun at this time.

@@ -258,3 +258,14 @@ fn a_single_late_ping_or_one_after_a_write_does_not_prolong_the_lease() {
         assert_eq!(world.cnxns.aborted(client), Some(CloseReason::LeaseExpired));
     }
 }
+
+#[test]
+fn under_apaches_leader_handshakes_are_refused_only_after_two_seconds() {
+    let (mut world, client) = under_apaches_leader();
+    world.run(1_000, None);
+    world.ping(client);
+    world.run(2_000, None);
+    assert!(world.cnxns.welcomes());
+    world.run(100, None);
+    assert!(!world.cnxns.welcomes());
+}
