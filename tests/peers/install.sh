@@ -11,6 +11,7 @@
 #   clickhouse   ClickHouse's engine as a Python module, and Debian's old ClickHouse server
 #   patroni      Patroni, with a PostgreSQL server
 #   users-NAME   the published tests of zookeeper, curator, kafka or bookkeeper (Maven Central), or of go (go-zookeeper)
+#   drivers      the clients of BookKeeper, Pulsar, Curator and ZooKeeper, from Maven Central, for benches/users
 #   porcupine    a checker of histories, built with Go
 #   kerberos     a Kerberos key server
 #   certificates Python's package cryptography, which signs certificates
@@ -59,7 +60,7 @@ glibc_version=2.28
 
 all_parts=(java old-java kazoo c node clickhouse patroni users-{zookeeper,curator,kafka,bookkeeper,go} porcupine kerberos certificates browser prometheus packages helm kubernetes faults kernels openssl valgrind fio rust-src arm64)
 # Only on demand: no suite needs them.
-more_parts=(release lint nextest)
+more_parts=(release lint nextest drivers)
 
 # The Debian packages of each part.
 debian_packages() {
@@ -175,17 +176,17 @@ install_apache_jars() {
     mv -T "$link.new" "$link"
 }
 
-# The jars of profile $1 in users/pom.xml, and the file `classpath` with their names in order.
+# The jars of profile $1 in users/pom.xml or in the file $2, and the file `classpath` with their names in order.
 install_user_jars() {
-    local jars=$peers_dir/users/$1 want
-    want=$(sha256sum <"$peers_source/users/pom.xml")
+    local jars=$peers_dir/users/$1 pom=${2:-$peers_source/users/pom.xml} want
+    want=$(sha256sum <"$pom")
     is_current "$jars" "$want" && return
-    say "tests of $1: $jars"
+    say "jars of $1: $jars"
     rm -rf "$jars"
     mkdir -p "$jars"
     jars=$(realpath "$jars")
     MAVEN_OPTS="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC ${MAVEN_OPTS:-}" mvn --batch-mode --activate-profiles "$1" \
-        --file "$peers_source/users/pom.xml" -DoutputDirectory="$jars" -Dmdep.outputFile="$jars/classpath" \
+        --file "$pom" -DoutputDirectory="$jars" -Dmdep.outputFile="$jars/classpath" \
         -Dmdep.prefix=. "$maven_dependency_plugin":{copy-dependencies,build-classpath} \
         9>&- >"$peers_dir/maven.log" 2>&1 || {
         tail -n 30 "$peers_dir/maven.log" >&2
@@ -607,7 +608,7 @@ for part in "${parts[@]}"; do
 done
 has_part() { [[ " ${parts[*]} " == *" $1 "* ]]; }
 # Dependencies between parts: kazoo has pip, and java has the compiler of ZooKeeper's records.
-if has_part c || [[ " ${parts[*]}" == *" users-"* ]]; then parts+=(java); fi
+if has_part c || has_part drivers || [[ " ${parts[*]}" == *" users-"* ]]; then parts+=(java); fi
 if has_part kubernetes; then parts+=(java); fi
 if has_part release; then parts+=(packages arm64); fi
 if has_part old-java; then parts+=(java); fi
@@ -640,6 +641,7 @@ if has_part kubernetes; then install_kubernetes; fi
 for project in zookeeper curator kafka bookkeeper; do
     if has_part "users-$project"; then install_user_jars $project; fi
 done
+if has_part drivers; then install_user_jars drivers "$peers_source/../../benches/drivers/pom.xml"; fi
 if has_part users-go; then install_go_tests; fi
 if has_part porcupine; then install_porcupine; fi
 if has_part c; then install_zookeeper_source; fi
