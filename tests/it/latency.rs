@@ -99,7 +99,7 @@ fn every_operation_is_right_and_nothing_is_left_behind() {
         let printed = latency(&format!("--servers {address} --op {recipe} --count 21 --connections 4 --keys 120"), 0);
         assert!(printed.contains("(21 operations in") && printed.contains("  faults        none\n"), "{printed}");
     }
-    for options in ["--op set --spread even", "--op get --spread skewed", "--op mixed --threads 2"] {
+    for options in ["--op set --spread even", "--op get --spread skewed", "--op mixed --threads 2 --unbatched"] {
         latency(&format!("--servers {address} {options} {pace}"), 0);
     }
     assert_eq!(znodes(&address), before, "the subtree is removed");

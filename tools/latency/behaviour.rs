@@ -29,7 +29,7 @@ fn options(servers: &str, arguments: &str) -> Options {
 #[test]
 fn every_operation_is_answered_checked_and_counted() {
     let ops = ["set", "create", "get", "delete", "mixed --reads 50", "multi", "set --spread even"];
-    for op in ops.into_iter().chain(["mixed --spread skewed"]) {
+    for op in ops.into_iter().chain(["mixed --spread skewed", "create --unbatched"]) {
         let outcome =
             run(Misbehaviour::Fair, &format!("--op {op} --count 5000 --connections 3 --keys 5000 --threads 2"));
         assert!(outcome.faults.is_empty(), "{op}: {:?}", outcome.faults);

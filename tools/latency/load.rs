@@ -301,7 +301,9 @@ impl Load {
         }
         let mut workers = Vec::new();
         for sessions in by_worker {
-            workers.push(Worker::new(servers, sessions, root, options.size as usize, options.multi)?);
+            let mut worker = Worker::new(servers, sessions, root, options.size as usize, options.multi)?;
+            worker.is_unbatched = options.unbatched;
+            workers.push(worker);
         }
         Ok(Load { workers, shares, present: vec![0..0; options.connections as usize] })
     }

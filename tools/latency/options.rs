@@ -101,6 +101,10 @@ pub struct LoadOptions {
     /// Outstanding requests per connection: the next is sent when a reply arrives.
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub outstanding: u32,
+    /// Send each request with a system call of its own, as Apache's Java client does. Otherwise, requests that are
+    /// ready together share a packet.
+    #[arg(long)]
+    pub unbatched: bool,
     /// Send this many requests per second over all connections, instead of --outstanding. Latency counts from the time
     /// when a request was due.
     #[arg(long, value_name = "OPS_PER_SECOND", conflicts_with = "outstanding", value_parser = positive)]

@@ -167,7 +167,8 @@ pub fn describe(run: &Run) -> String {
         (None, None) => format!("{} connections (closed loop)", run.connections),
     };
     let access = run.access.as_ref().map(|access| format!(", {access}")).unwrap_or_default();
-    format!("{}, {pace}{access}", what(run))
+    let unbatched = if run.unbatched { ", unbatched" } else { "" };
+    format!("{}, {pace}{unbatched}{access}", what(run))
 }
 
 /// The operations of a run.

@@ -96,6 +96,9 @@ pub struct Run {
     /// Closed loop: unanswered requests per connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outstanding: Option<u32>,
+    /// Whether each request was sent on its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unbatched: bool,
     /// Number of load threads.
     pub threads: u32,
     /// Number of znodes.
@@ -285,6 +288,7 @@ impl Run {
             connections: options.connections,
             rate: options.rate,
             outstanding: options.outstanding(),
+            unbatched: options.unbatched,
             threads: options.threads,
             keys: options.keys(),
             warmup_seconds: options.warmup_ns() as f64 / 1e9,

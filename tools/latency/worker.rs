@@ -66,6 +66,8 @@ pub struct Worker {
     request_bytes_max: usize,
     root: String,
     multi_parts: u32,
+    /// Whether each request is written at once, without waiting for others that are ready.
+    pub is_unbatched: bool,
     /// Replies are read into this buffer and checked in place.
     inbox: Vec<u8>,
     /// Memory for requests, lent to the current connection.
@@ -141,6 +143,7 @@ impl Worker {
             request_bytes_max: request_bytes[0].max(request_bytes[1]),
             root: root.to_owned(),
             multi_parts,
+            is_unbatched: false,
             inbox: vec![0; READ_BYTES.max(2 * reply_bytes_max)],
             spare: Vec::with_capacity(READ_BYTES),
             wire: Wire::default(),
@@ -276,7 +279,8 @@ impl Worker {
             if refill_until_ns.is_some_and(|until_ns| now < until_ns) {
                 self.issue(i, answered, now);
             }
-            if filled < self.inbox.len() {
+            // An unbatched write may have lost the connection.
+            if filled < self.inbox.len() || !self.connections[i].link.is_up() {
                 break;
             }
         }
@@ -304,6 +308,9 @@ impl Worker {
         connection.issue(due_ns, now, &self.payloads);
         self.outstanding += 1;
         self.busy -= usize::from(connection.lane().operations == 0);
+        if self.is_unbatched {
+            self.flush(i, now);
+        }
         true
     }
 
