@@ -59,7 +59,7 @@ use self::large_replies::LargeReplies;
 use self::leases::Leases;
 pub use self::namespaces::{Namespace, Namespaces};
 pub use self::output::{OUTPUT_BUDGET_BYTES_MIN, OUTPUT_PAUSE_BYTES};
-pub use self::queues::QueueMetrics;
+pub use self::queues::{QueueMetrics, RequestCounts};
 use self::queues::QueuedTotals;
 pub use self::rate_limits::ClientRateLimit;
 use self::rate_limits::SlowedWrites;

@@ -10,7 +10,7 @@
 use super::Cnxns;
 use super::counters::{Latency, Summary};
 use super::state::{Cnxn, Pending};
-use crate::types::Instant;
+use crate::types::{CnxnId, Instant};
 
 /// While a batch is full, a connection with this many unanswered requests is not read. So many clients that each send
 /// some requests at once still share a flush.
@@ -21,7 +21,23 @@ pub(super) const SHARE_REQUESTS: usize = 64;
 /// read.
 pub(super) const PINNING_WRITES_MAX: usize = 512;
 
+/// The requests of one connection.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct RequestCounts {
+    /// Since its beginning, or since an operator has reset its statistics.
+    pub received: u64,
+    /// Writes, and the requests that wait behind them.
+    pub unanswered: usize,
+}
+
 impl Cnxns {
+    /// Both counts are 0 if the connection is closed.
+    #[inline]
+    pub fn request_counts(&self, id: CnxnId) -> RequestCounts {
+        let of = |cnxn: &Cnxn| RequestCounts { received: cnxn.counts.received, unanswered: cnxn.pending.len() };
+        self.get(id).map(of).unwrap_or_default()
+    }
+
     /// Tells whether the next batch of writes is full.
     pub fn batch_is_full(&mut self, is_full: bool) {
         self.backpressure.set_batch_full(is_full);

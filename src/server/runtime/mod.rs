@@ -148,6 +148,14 @@ pub async fn sleep(time: Duration) {
     }
 }
 
+/// A [`sleep`] is rounded up to a multiple of this.
+pub fn timer_resolution() -> Duration {
+    match chosen() {
+        Runtime::IoUring => Duration::from_micros(1),
+        Runtime::Epoll => Duration::from_millis(1),
+    }
+}
+
 /// Blocks a helper thread for this time.
 pub fn block_for(time: Duration) {
     #[cfg(any(test, feature = "sim"))]

@@ -5,6 +5,7 @@ pub mod handshakes;
 pub mod inbox;
 pub mod logins;
 pub mod port;
+mod read_pacing;
 mod read_quota;
 pub mod stream;
 
@@ -33,6 +34,7 @@ use ringkeeper_core::zab::effect::Mode;
 use self::distributor::{ConnectionGuard, Distributor, NewCnxn, Protocol, ShardLoad};
 use self::handshakes::{Failure, Security};
 use self::inbox::Inbox;
+use self::read_pacing::ReadPacer;
 use self::read_quota::{ReadQuota, ReadTicket};
 use self::stream::ClientStream;
 use crate::control::{ClientQuery, InProcessClient};
@@ -561,6 +563,7 @@ struct ClientBuffers {
     sent: usize,
     /// Set while the connection waits for the [`ReadQuota`].
     ticket: Option<ReadTicket>,
+    pacer: ReadPacer,
 }
 
 impl ClientBuffers {
@@ -614,6 +617,8 @@ impl ClientBuffers {
                     if !blocked && let ClientSendResult::Closed(reason) = self.write(shard, stream, id, cx)? {
                         return Poll::Ready(Ok(Some(reason)));
                     }
+                    let counts = shard.cnxns.borrow().request_counts(id);
+                    ready!(self.pacer.poll_resume(counts, cx));
                     if !std::mem::replace(&mut has_read, true) {
                         ready!(shard.read_quota.poll_acquire(&mut self.ticket, cx));
                     }
@@ -681,6 +686,7 @@ impl ClientBuffers {
             Poll::Ready(Err(error)) => Err(error),
             Poll::Ready(Ok(0)) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the client closed the connection")),
             Poll::Ready(Ok(got)) => {
+                self.pacer.has_read(got);
                 if self.input.is_empty() {
                     (self.input, self.is_in_inbox) = (inbox.take(got), true);
                 } else {
