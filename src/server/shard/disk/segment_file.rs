@@ -11,7 +11,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use ringkeeper_core::log::records::{Allocate, Blocks, ordinary_memory};
+use ringkeeper_core::log::records::{Allocate, Blocks, Memory, ordinary_memory};
 use ringkeeper_storage::mmap::MappedWriter;
 use rustix::fs::{FlockOperation, flock};
 use tracing::Dispatch;
@@ -68,11 +68,36 @@ impl<F: Send + 'static> Opened<F> {
         write: impl FnOnce(&mut F, &[u8]) -> io::Result<()> + Send + 'static,
     ) -> io::Result<usize> {
         let mut file = self.free.borrow_mut().pop().expect("no more flushes run than were announced");
-        let buffer = unpack(blocks, Vec::<u8>::truncate);
-        let (file, written) =
-            runtime::blocking(move || write(&mut file, &buffer).map(|()| (file, buffer.len()))).await?;
+        let (bytes, buffer) = (blocks.bytes, unpack::<Vec<u8>>(blocks, |_, _| {}));
+        let (file, buffer) =
+            runtime::blocking(move || write(&mut file, &buffer[..bytes]).map(|()| (file, buffer))).await?;
         self.free.borrow_mut().push(file);
-        Ok(written)
+        keep_buffer(buffer);
+        Ok(bytes)
+    }
+}
+
+/// Most buffers that are kept for further batches, and the greatest size of one. Others are freed.
+const SPARE_BUFFERS_MAX: usize = 2;
+const SPARE_BUFFER_BYTES_MAX: usize = 2 << 20;
+
+thread_local! {
+    /// Buffers that helper threads have written. A new one must first be filled with zeros.
+    static SPARE_BUFFERS: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
+}
+
+fn keep_buffer(buffer: Vec<u8>) {
+    SPARE_BUFFERS.with_borrow_mut(|spare| {
+        if spare.len() < SPARE_BUFFERS_MAX && buffer.len() <= SPARE_BUFFER_BYTES_MAX {
+            spare.push(buffer);
+        }
+    });
+}
+
+fn spare_or_new_buffer(bytes: usize) -> Box<dyn Memory> {
+    match SPARE_BUFFERS.with_borrow_mut(Vec::pop) {
+        Some(spare) if spare.len() >= bytes => Box::new(spare),
+        _ => ordinary_memory(bytes),
     }
 }
 
@@ -117,7 +142,7 @@ impl SegmentFile {
         match self {
             // Aligned, and registered with the ring if possible.
             SegmentFile::Direct(_) => |bytes| Box::new(allocate_dma_buffer(bytes)),
-            _ => ordinary_memory,
+            _ => spare_or_new_buffer,
         }
     }
 
