@@ -1,12 +1,8 @@
 //! The checksum of a new record: CRC-32C of its salt, its position and its bytes.
 //!
-//! Most records are short. For those, two calls of the crate `crc32c` take four times the instructions of one loop.
+//! The crate `crc32c` takes three to four times the instructions for a record of usual size. Readers of the log use it.
 
 #![allow(unsafe_code)]
-
-/// For longer records, the crate is faster, because it sums three parts at the same time.
-#[cfg(target_arch = "x86_64")]
-const SHORT_BYTES_MAX: usize = 768;
 
 /// The beginning of every record's checksum, which makes a record valid at only one position.
 pub(super) fn of_place(salt: u64, position: u64) -> u32 {
@@ -16,26 +12,96 @@ pub(super) fn of_place(salt: u64, position: u64) -> u32 {
 #[inline]
 pub(super) fn of_record(salt: u64, position: u64, bytes: &[u8]) -> u32 {
     #[cfg(target_arch = "x86_64")]
-    if is_x86_feature_detected!("sse4.2") {
+    if is_x86_feature_detected!("sse4.2") && is_x86_feature_detected!("pclmulqdq") {
         // SAFETY: the processor has the instructions.
-        return unsafe { with_sse42(salt, position, bytes) };
+        return unsafe { x86::of_record(salt, position, bytes) };
     }
     crc32c::crc32c_append(of_place(salt, position), bytes)
 }
 
+/// The CRC instruction has a latency of three cycles, but one can start in each cycle. So a long record is divided into
+/// three lanes, whose sums are computed at the same time and then combined. All sums here are inverted.
 #[cfg(target_arch = "x86_64")]
-#[target_feature(enable = "sse4.2")]
-fn with_sse42(salt: u64, position: u64, bytes: &[u8]) -> u32 {
-    use std::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u64};
+mod x86 {
+    use std::arch::x86_64::{
+        _mm_clmulepi64_si128, _mm_crc32_u8, _mm_crc32_u32, _mm_crc32_u64, _mm_cvtsi64_si128, _mm_cvtsi128_si64,
+    };
 
-    // The instructions work on the inverted sum.
-    let of_place = _mm_crc32_u64(_mm_crc32_u64(u32::MAX.into(), salt), position);
-    if bytes.len() > SHORT_BYTES_MAX {
-        return crc32c::crc32c_append(!(of_place as u32), bytes);
+    const LANES: usize = 3;
+    const CHUNK_BYTES: usize = 64;
+    /// Most chunks in a lane. A longer record takes several rounds.
+    const LANE_CHUNKS_MAX: usize = 16;
+    /// Reflected, like all polynomials here: the highest bit is the coefficient of x^0.
+    const POLYNOMIAL: u32 = 0x82f6_3b78;
+
+    /// By a number of chunks: x^(their bits - 33) modulo the polynomial. The two instructions of `shift` add the 33.
+    const SHIFTS: [u32; 2 * LANE_CHUNKS_MAX + 1] = {
+        let (mut shifts, mut power, mut exponent) = ([0; 2 * LANE_CHUNKS_MAX + 1], 1_u32 << 31, 33);
+        while exponent < shifts.len() * 8 * CHUNK_BYTES {
+            if exponent.is_multiple_of(8 * CHUNK_BYTES) {
+                shifts[exponent / (8 * CHUNK_BYTES)] = power;
+            }
+            power = (power >> 1) ^ ((power & 1) * POLYNOMIAL);
+            exponent += 1;
+        }
+        shifts
+    };
+
+    #[target_feature(enable = "sse4.2,pclmulqdq")]
+    pub(super) fn of_record(salt: u64, position: u64, bytes: &[u8]) -> u32 {
+        let mut sum = _mm_crc32_u64(_mm_crc32_u64(u32::MAX.into(), salt), position);
+        let (mut chunks, mut rest) = bytes.as_chunks::<CHUNK_BYTES>();
+        while chunks.len() >= LANES {
+            let count = (chunks.len() / LANES).min(LANE_CHUNKS_MAX);
+            let (first, second, third) = (&chunks[..count], &chunks[count..2 * count], &chunks[2 * count..3 * count]);
+            let mut sums = [sum, 0, 0];
+            for at in 0..count {
+                sums = [add(sums[0], &first[at]), add(sums[1], &second[at]), add(sums[2], &third[at])];
+            }
+            sum = shift(sums[0], 2 * count) ^ shift(sums[1], count) ^ sums[2];
+            chunks = &chunks[LANES * count..];
+        }
+        for chunk in chunks.iter().take(LANES - 1) {
+            sum = add(sum, chunk);
+        }
+        sum = add_next::<32>(sum, &mut rest);
+        sum = add_next::<16>(sum, &mut rest);
+        let mut sum = add_next::<8>(sum, &mut rest) as u32;
+        if let Some((word, after)) = rest.split_first_chunk() {
+            (sum, rest) = (_mm_crc32_u32(sum, u32::from_le_bytes(*word)), after);
+        }
+        for byte in rest.iter().take(size_of::<u32>() - 1) {
+            sum = _mm_crc32_u8(sum, *byte);
+        }
+        !sum
     }
-    let (words, rest) = bytes.as_chunks();
-    let sum = words.iter().fold(of_place, |sum, word| _mm_crc32_u64(sum, u64::from_le_bytes(*word)));
-    !rest.iter().fold(sum as u32, |sum, byte| _mm_crc32_u8(sum, *byte))
+
+    /// `BYTES` must be a multiple of 8.
+    #[inline]
+    #[target_feature(enable = "sse4.2")]
+    fn add<const BYTES: usize>(mut sum: u64, bytes: &[u8; BYTES]) -> u64 {
+        for word in bytes.as_chunks().0 {
+            sum = _mm_crc32_u64(sum, u64::from_le_bytes(*word));
+        }
+        sum
+    }
+
+    /// Takes so many bytes from `rest` and adds them, if it has that many.
+    #[inline]
+    #[target_feature(enable = "sse4.2")]
+    fn add_next<const BYTES: usize>(sum: u64, rest: &mut &[u8]) -> u64 {
+        let Some((bytes, after)) = rest.split_first_chunk::<BYTES>() else { return sum };
+        *rest = after;
+        add(sum, bytes)
+    }
+
+    /// The sum after so many further chunks of zeros.
+    #[inline]
+    #[target_feature(enable = "sse4.2,pclmulqdq")]
+    fn shift(sum: u64, chunks: usize) -> u64 {
+        let (sum, factor) = (_mm_cvtsi64_si128(sum as i64), _mm_cvtsi64_si128(SHIFTS[chunks].into()));
+        _mm_crc32_u64(0, _mm_cvtsi128_si64(_mm_clmulepi64_si128::<0>(sum, factor)) as u64)
+    }
 }
 
 #[cfg(test)]
@@ -46,7 +112,7 @@ mod tests {
     #[test]
     fn every_length_has_the_sum_of_the_crate() {
         let mut random = SplitMix64(1);
-        let all: Vec<u8> = (0..1100).map(|_| random.next_u64() as u8).collect();
+        let all: Vec<u8> = (0..6500).map(|_| random.next_u64() as u8).collect();
         for bytes in (0..=all.len()).map(|start| &all[start..]) {
             let (salt, position) = (random.next_u64(), random.next_u64());
             assert_eq!(of_record(salt, position, bytes), crc32c::crc32c_append(of_place(salt, position), bytes));

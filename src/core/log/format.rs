@@ -166,7 +166,7 @@ pub fn encode_record(out: &mut Vec<u8>, place: RecordPosition, kind: Kind, zxid:
 }
 
 /// Like [`encode_record`], but overwrites `out`, which must have the [size of the record](record_bytes).
-#[inline]
+#[inline(always)]
 pub fn write_record(out: &mut [u8], place: RecordPosition, kind: Kind, zxid: Zxid, payload: &[u8]) -> u32 {
     let header = RecordHeader {
         crc: 0.into(),

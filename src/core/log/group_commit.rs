@@ -126,16 +126,21 @@ impl GroupCommit {
         self.flushing.front().is_some_and(|first| first.began_alone && first.durable.zxid == batch.last_zxid)
     }
 
-    /// Returns the memory for the next record, which has so many bytes. The caller writes all of them. For a
-    /// transaction, it then calls [`GroupCommit::appended`].
-    #[inline]
-    pub fn add(&mut self, segment: u64, position: u64, bytes: usize) -> &mut [u8] {
+    /// Returns the memory for the next record, which has so many bytes. The caller writes all of them. `zxid` is set if
+    /// the record is a transaction.
+    #[inline(always)]
+    pub fn add(&mut self, segment: u64, position: u64, bytes: usize, zxid: Option<Zxid>) -> &mut [u8] {
         let fits =
             |batch: &Batch| batch.segment == segment && batch.end() == position && batch.bytes.len() < BATCH_BYTES_MAX;
         if !self.waiting.back().is_some_and(fits) {
             self.begin_batch(segment, position, bytes);
         }
-        self.waiting.back_mut().expect("begun if there was none").bytes.add(bytes)
+        let batch = self.waiting.back_mut().expect("begun if there was none");
+        if let Some(zxid) = zxid {
+            batch.records += 1;
+            batch.last_zxid = zxid;
+        }
+        batch.bytes.add(bytes)
     }
 
     /// A batch that outgrows its memory is copied, so it gets more than the last ones needed.
@@ -145,14 +150,6 @@ impl GroupCommit {
         let bytes = Records::new(self.allocate, position, expected);
         let last_zxid = Zxid::ZERO;
         self.waiting.push_back(Batch { segment, position, bytes, records: 0, single: 0, last_zxid, is_urgent: false });
-    }
-
-    /// Adds the record to its batch.
-    #[inline]
-    pub fn appended(&mut self, zxid: Zxid) {
-        let batch = self.waiting.back_mut().expect("add comes first");
-        batch.records += 1;
-        batch.last_zxid = zxid;
     }
 
     /// So many of the last records come from clients that send one write at a time.
@@ -221,8 +218,7 @@ mod tests {
     use super::*;
 
     fn append(group: &mut GroupCommit, segment: u64, position: u64, zxid: i64, bytes: usize) {
-        group.add(segment, position, bytes).fill(7);
-        group.appended(Zxid(zxid));
+        group.add(segment, position, bytes, Some(Zxid(zxid))).fill(7);
     }
 
     #[test]

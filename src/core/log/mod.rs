@@ -191,6 +191,7 @@ impl Log {
     /// Appends a transaction. It is durable once its batch is reported as flushed.
     ///
     /// Panics if it does not fit.
+    #[inline]
     pub fn append(&mut self, zxid: Zxid, payload: &[u8]) {
         if !self.current.as_ref().is_some_and(|segment| segment.fits(payload.len())) {
             self.roll();
@@ -210,12 +211,12 @@ impl Log {
             previous_crc: segment.crc,
             durable: segment.durable,
         };
-        let out = self.group.add(segment.spare.sequence, segment.position, format::record_bytes(payload.len()));
+        let bytes = format::record_bytes(payload.len());
+        let out = self.group.add(segment.spare.sequence, segment.position, bytes, Some(zxid));
         segment.crc = format::write_record(out, place, Kind::Txn, zxid, payload);
         segment.position += out.len() as u64;
         segment.end = segment.position;
         segment.zxid = zxid;
-        self.group.appended(zxid);
     }
 
     /// See [`GroupCommit::were_single`].
@@ -294,7 +295,7 @@ impl Log {
         let spare = self.spares.pop_front().expect("the caller has asked whether it fits");
         let mut link = Vec::new();
         let crc = format::encode_link(&mut link, spare.salt, self.end);
-        self.group.add(spare.sequence, FIRST_RECORD, link.len()).copy_from_slice(&link);
+        self.group.add(spare.sequence, FIRST_RECORD, link.len(), None).copy_from_slice(&link);
         let position = FIRST_RECORD + link.len() as u64;
         self.current = Some(Segment {
             spare,

@@ -16,7 +16,7 @@ pub trait Memory: Any + AsRef<[u8]> + AsMut<[u8]> {}
 
 impl<T: Any + AsRef<[u8]> + AsMut<[u8]>> Memory for T {}
 
-/// Returns memory for so many bytes, which are whole blocks. It may have any content.
+/// Returns memory for at least so many bytes, which are whole blocks. It may have any content.
 pub type Allocate = fn(usize) -> Box<dyn Memory>;
 
 /// Allocates a `Vec<u8>`.
@@ -28,6 +28,8 @@ pub fn ordinary_memory(bytes: usize) -> Box<dyn Memory> {
 pub struct Records {
     /// `None` once the disk has it.
     memory: Option<Box<dyn Memory>>,
+    /// The length of the memory.
+    capacity: usize,
     allocate: Allocate,
     /// Where the records begin in their first block.
     start: usize,
@@ -45,8 +47,8 @@ impl Records {
     /// No records yet, for this position in a segment, with room for `expected` bytes.
     pub fn new(allocate: Allocate, position: u64, expected: usize) -> Records {
         let start = position as usize % BLOCK_BYTES;
-        let memory = Some(allocate((start + expected.max(1)).next_multiple_of(BLOCK_BYTES)));
-        Records { memory, allocate, start, len: 0 }
+        let memory = allocate((start + expected.max(1)).next_multiple_of(BLOCK_BYTES));
+        Records { capacity: (*memory).as_ref().len(), memory: Some(memory), allocate, start, len: 0 }
     }
 
     /// Their length in bytes, also after [`Records::take_blocks`].
@@ -59,10 +61,10 @@ impl Records {
     }
 
     /// Adds so many bytes. The caller must write all of them.
-    #[inline]
+    #[inline(always)]
     pub fn add(&mut self, bytes: usize) -> &mut [u8] {
         let at = self.start + self.len;
-        if at + bytes > self.memory().len() {
+        if at + bytes > self.capacity {
             self.grow(at + bytes);
         }
         self.len += bytes;
@@ -71,8 +73,9 @@ impl Records {
 
     #[cold]
     fn grow(&mut self, needed: usize) {
-        let mut larger = (self.allocate)(needed.max(2 * self.memory().len()).next_multiple_of(BLOCK_BYTES));
+        let mut larger = (self.allocate)(needed.max(2 * self.capacity).next_multiple_of(BLOCK_BYTES));
         (*larger).as_mut()[self.start..self.start + self.len].copy_from_slice(self);
+        self.capacity = (*larger).as_ref().len();
         self.memory = Some(larger);
     }
 
