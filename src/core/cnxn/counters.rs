@@ -279,6 +279,14 @@ impl Counters {
         if is_write { self.writes.add(ms) } else { self.reads.add(ms) }
     }
 
+    /// Counts reads that were received and answered at once. Their frames have so many bytes together.
+    pub(super) fn received_reads(&mut self, count: u64, bytes: u64) {
+        self.received += count;
+        self.received_bytes += bytes;
+        self.latency.add_many(0, count);
+        self.reads.add_many(0, count);
+    }
+
     /// Counts replies to writes that are alike: see [`Counters::replied`] and [`Counters::answered`].
     pub(super) fn wrote(&mut self, ms: u64, frame_bytes: usize, count: u64) {
         let bytes = frame_bytes as u64 - 4;

@@ -29,6 +29,7 @@ mod listing;
 mod namespaces;
 mod output;
 mod pings;
+mod pipelined_gets;
 mod queues;
 mod rate_limits;
 mod read_samples;
@@ -87,6 +88,8 @@ pub struct Cnxns {
     settings: Settings,
     /// The role of the server while it serves: `standalone`, `leader`, `follower`, `observer` or `read-only`.
     role: Option<&'static str>,
+    /// See [`Cnxns::set_precomputes`].
+    precomputes: bool,
     /// Whether it serves only reads, because there is no leader.
     read_only: bool,
     /// Set while clients wait for a leader: until when they can read.
@@ -144,6 +147,7 @@ impl Cnxns {
             settings,
             recent: SharedRecent::default(),
             role: None,
+            precomputes: true,
             read_only: false,
             held: None,
             leases: Leases::default(),

@@ -102,7 +102,7 @@ impl Cnxns {
         let others_wait = self.waiting.cnxns() > u64::from(waits);
         let bytes_max = if others_wait { BYTES_PER_TURN_MAX } else { usize::MAX };
         let bytes_left = bytes.len().saturating_sub(bytes_max);
-        let mut frames_left = FRAMES_PER_TURN_MAX;
+        let (mut frames_left, mut has_pipelined) = (FRAMES_PER_TURN_MAX, false);
         while frames_left > 0 && bytes.len() >= bytes_left {
             frames_left -= 1;
             let limit = self.settings.frame_bytes_max;
@@ -174,7 +174,15 @@ impl Cnxns {
             match next {
                 Next::Frame(frame) => {
                     if self.frame(now, id, frame) == FrameOutcome::Handled {
+                        let was_get = next_op(bytes) == Some(Some(OpCode::GetData));
                         bytes.advance(4 + frame.len());
+                        // Only once, because each attempt prefetches all further znodes.
+                        if was_get && !is_slowed && !was_throttled && !bytes.is_empty() && !has_pipelined {
+                            let frames = &bytes[..bytes.len().saturating_sub(bytes_left)];
+                            let (count, taken) = self.answer_further_gets(now, id, frames, frames_left);
+                            bytes.advance(taken);
+                            (frames_left, has_pipelined) = (frames_left - count, true);
+                        }
                         continue;
                     }
                     // Rate limits and the time in the throttle are checked for each request.

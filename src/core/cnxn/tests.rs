@@ -29,6 +29,7 @@ use crate::types::{WallMs, Zxid};
 
 mod leases;
 mod long_reads;
+mod pipelined_gets;
 mod reconnects;
 mod watchers;
 

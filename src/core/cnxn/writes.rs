@@ -28,6 +28,11 @@ pub(super) struct WriteBudget {
 }
 
 impl Cnxns {
+    /// Tells whether this server orders writes itself. Otherwise it forwards them, and nothing is precomputed.
+    pub fn set_precomputes(&mut self, precomputes: bool) {
+        self.precomputes = precomputes;
+    }
+
     /// Passes on the first request in `bytes`, which is an accepted write. Further writes of znodes behind it go with
     /// it, as far as there is room. `charge` is that of the first. Returns the number of requests.
     pub(super) fn take_writes(
@@ -80,7 +85,9 @@ impl Cnxns {
         let writer = Writer { cnxn: id, session, ids: Arc::clone(&cnxn.ids), dialect };
         let mut writes = Writes::new(writer, bytes.split_to(taken).freeze(), count);
         (writes.capture, writes.is_single) = (capture, cnxn.single_writes >= SINGLE_WRITES_MIN);
-        // Only these two need more of a write than its header.
+        if self.precomputes {
+            writes.precompute(&self.tree);
+        }
         if dialect == Dialect::Keeper || self.audit.is_some() {
             for (request, pending) in writes.iter().zip(cnxn.pending.range_mut(before..)) {
                 if let Pending::Write { op, form, .. } = pending {

@@ -3,7 +3,7 @@
 #![allow(unsafe_code)]
 
 /// Whether no byte has its highest bit.
-#[inline]
+#[inline(always)]
 pub(super) fn is_ascii(bytes: &[u8]) -> bool {
     const HIGHEST_BITS: u128 = u128::from_ne_bytes([0x80; 16]);
     // The last bytes may overlap with those before them.

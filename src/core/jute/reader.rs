@@ -97,6 +97,12 @@ impl<'a> Reader<'a> {
         Ok(self.buffer()?.map(|bytes| ascii::text(bytes).map_or_else(|| from_utf8_as_java(bytes), Cow::Borrowed)))
     }
 
+    /// A `ustring`, if it is valid, not null and ASCII.
+    #[inline(always)]
+    pub fn ascii_string(&mut self) -> Option<&'a str> {
+        ascii::text(self.buffer().ok()??)
+    }
+
     /// A `ustring` that must not be null.
     #[inline(always)]
     pub fn required_string(&mut self) -> Result<Cow<'a, str>, DecodeError> {

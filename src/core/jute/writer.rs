@@ -75,7 +75,7 @@ fn as_java_writes(value: &str) -> Vec<u8> {
 }
 
 impl Write for Vec<u8> {
-    #[inline]
+    #[inline(always)]
     fn put_raw(&mut self, bytes: &[u8]) {
         self.extend_from_slice(bytes);
     }

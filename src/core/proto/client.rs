@@ -203,7 +203,7 @@ impl Stat {
     /// Length on the wire.
     pub const LEN: usize = 68;
 
-    #[inline]
+    #[inline(always)]
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut b = [0u8; Stat::LEN];
         b[0..8].copy_from_slice(&self.czxid.to_be_bytes());
@@ -334,11 +334,16 @@ impl AclList {
 
     /// Reads a `vector<ACL>`. `None` is a null vector.
     pub fn decode(r: &mut Reader<'_>) -> Result<Option<AclList>, DecodeError> {
-        if r.rest().starts_with(OPEN_WIRE) {
-            r.skip(OPEN_WIRE.len())?;
+        if AclList::skip_open(r) {
             return Ok(Some(AclList::OPEN));
         }
         Ok(r.vector(Acl::decode)?.map(AclList::new))
+    }
+
+    /// Skips the open list. Returns `false` if something else is next.
+    #[inline(always)]
+    pub fn skip_open(r: &mut Reader<'_>) -> bool {
+        r.rest().starts_with(OPEN_WIRE) && r.skip(OPEN_WIRE.len()).is_ok()
     }
 
     /// Appends a `vector<ACL>`.

@@ -172,12 +172,14 @@ pub fn put(out: &mut Vec<u8>, kind: PacketKind, zxid: Zxid, data: Option<&[u8]>,
 
 /// Begins a PROPOSAL in `out`, behind which the caller appends the transaction. Returns where that begins, for
 /// [`end_proposal`].
+#[inline]
 pub fn begin_proposal(out: &mut Vec<u8>, zxid: Zxid) -> usize {
     put_head(out, PacketKind::Proposal, zxid, 0);
     out.len()
 }
 
 /// Completes the PROPOSAL whose transaction begins at `start`. Returns where the transaction ends.
+#[inline]
 pub fn end_proposal(out: &mut Vec<u8>, start: usize) -> usize {
     let end = end_data(out, start);
     put_ids(out, &[]);
@@ -185,12 +187,14 @@ pub fn end_proposal(out: &mut Vec<u8>, start: usize) -> usize {
 }
 
 /// Writes the length of the data that begins at `start`. Returns where it ends.
+#[inline]
 fn end_data(out: &mut [u8], start: usize) -> usize {
     let end = out.len();
     out[start - 4..start].copy_from_slice(&((end - start) as i32).to_be_bytes());
     end
 }
 
+#[inline]
 fn put_head(out: &mut Vec<u8>, kind: PacketKind, zxid: Zxid, data_bytes: i32) {
     let mut head = [0; HEAD_BYTES];
     head[..4].copy_from_slice(&(kind as i32).to_be_bytes());
@@ -199,6 +203,7 @@ fn put_head(out: &mut Vec<u8>, kind: PacketKind, zxid: Zxid, data_bytes: i32) {
     out.put_raw(&head);
 }
 
+#[inline]
 fn put_ids(out: &mut Vec<u8>, ids: &[Id]) {
     if ids.is_empty() {
         return out.put_int(-1);

@@ -330,16 +330,29 @@ pub struct LoggedTxn<'a> {
 
 impl<'a> LoggedTxn<'a> {
     pub fn encode_parts(out: &mut Vec<u8>, header: &TxnHeader, txn: &Txn<'_>, digest: Option<u64>) {
+        let digest = digest.filter(|_| !matches!(txn, Txn::Error { .. }));
+        LoggedTxn::encode_head(out, header, txn.type_code());
+        txn.encode_record(out);
+        LoggedTxn::encode_digest(out, digest);
+    }
+
+    /// Appends what precedes the record of this type.
+    #[inline(always)]
+    pub fn encode_head(out: &mut Vec<u8>, header: &TxnHeader, type_code: i32) {
         // Written in one piece, because every write makes a header, and this reserves space only once.
         let mut head = [0; HEADER_LEN];
         head[..8].copy_from_slice(&header.session.0.to_be_bytes());
         head[8..12].copy_from_slice(&header.cxid.to_be_bytes());
         head[12..20].copy_from_slice(&header.zxid.0.to_be_bytes());
         head[20..28].copy_from_slice(&header.time.0.to_be_bytes());
-        head[28..].copy_from_slice(&txn.type_code().to_be_bytes());
+        head[28..].copy_from_slice(&type_code.to_be_bytes());
         out.put_raw(&head);
-        txn.encode_record(out);
-        if let (Some(digest), false) = (digest, matches!(txn, Txn::Error { .. })) {
+    }
+
+    /// Appends what follows the record.
+    #[inline(always)]
+    pub fn encode_digest(out: &mut Vec<u8>, digest: Option<u64>) {
+        if let Some(digest) = digest {
             let mut tail = [0; DIGEST_LEN];
             tail[..4].copy_from_slice(&VERSION_OF_DIGEST.to_be_bytes());
             tail[4..].copy_from_slice(&digest.to_be_bytes());

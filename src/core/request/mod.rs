@@ -11,6 +11,7 @@ pub mod long_read;
 pub mod messages;
 pub mod pages;
 pub mod pipeline;
+pub mod precompute;
 pub mod prepare;
 pub mod quota_log;
 pub mod read;

@@ -14,6 +14,8 @@
 //!
 //! Source: `PrepRequestProcessor`, `FinalRequestProcessor`, `ContainerManager`; Zab step "broadcast".
 
+mod fast_path;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
@@ -32,6 +34,7 @@ use super::throttle::{self, ConnectionThrottle};
 use super::writes::{WriteRequest, Writer, Writes};
 use crate::planted::{self, Bug};
 use crate::proto::ErrorCode;
+use crate::proto::frame::Request;
 use crate::proto::op::{OpCode, WriteOp};
 use crate::proto::quorum::{self, Revalidation};
 use crate::proto::txn::{LoggedTxn, Txn, TxnHeader};
@@ -321,9 +324,13 @@ impl Pipeline {
 
     /// Prepares for these requests: [`Pipeline::handle`] then finds their znodes sooner.
     pub fn expect(&self, asks: &[OrderingRequest]) {
-        let writes =
-            asks.iter().filter_map(|ask| if let OrderingRequest::Writes(writes) = ask { Some(writes) } else { None });
-        self.head.tree().fetch(writes.flat_map(|writes| writes.targets()));
+        let mut prefetch = self.head.tree().prefetch();
+        for ask in asks {
+            if let OrderingRequest::Writes(writes) = ask {
+                writes.prefetch(self.head.tree(), &mut prefetch);
+            }
+        }
+        prefetch.finish();
     }
 
     /// Takes in what a client shard asks.
@@ -478,7 +485,8 @@ impl Pipeline {
         if self.proposals.places.is_empty() {
             return spare;
         }
-        let results = std::mem::replace(&mut self.results, self.spare_results.pop().unwrap_or_default());
+        let next = self.spare_results.pop().unwrap_or_else(|| self.results.empty_like());
+        let results = std::mem::replace(&mut self.results, next);
         self.outstanding.push_back(CommitBatch { results, tree: self.head.tree().clone() });
         std::mem::replace(&mut self.proposals, spare)
     }
@@ -591,22 +599,35 @@ impl Pipeline {
     }
 
     /// Orders writes. A leader keeps those of its own clients until their commit, if each is one transaction on znodes.
-    fn write_all(&mut self, now: Instant, wall: WallMs, writes: Writes) {
+    fn write_all(&mut self, now: Instant, wall: WallMs, mut writes: Writes) {
         let Writer { cnxn, session, .. } = writes.writer;
         let is_own = self.shares && !cnxn.is_learner() && !self.is_local(session);
         let first = self.next_zxid();
-        writes.iter().for_each(|request| self.write(now, wall, request));
+        // No client shard has done this for the writes of a learner's clients.
+        writes.precompute(self.head.tree());
+        let mut capture = writes.capture;
+        for (sent, precomputed) in writes.with_precomputed() {
+            if !self.try_fast_path(wall, &writes.writer, sent, *precomputed, capture) {
+                self.decode_and_write(now, wall, &writes.writer, sent, capture);
+            }
+            capture = false;
+        }
         let is_ordered = || self.next_zxid().0 - first.0 == writes.count() as i64;
         if is_own && is_ordered() && writes.first_op().is_some_and(OpCode::writes_znodes) {
             self.own_writes.push_back((first, writes));
         }
     }
 
+    #[inline(never)]
+    fn decode_and_write(&mut self, now: Instant, wall: WallMs, writer: &Writer, sent: Request<'_>, capture: bool) {
+        self.write(now, wall, writer.request(sent, capture));
+    }
+
     /// Orders one write.
     pub fn write(&mut self, now: Instant, wall: WallMs, request: WriteRequest<'_>) {
         let WriteRequest { writer: &Writer { cnxn, session, ref ids, .. }, sent, op, capture } = request;
         let (xid, asker) = (sent.xid, Requester::new(cnxn, sent.xid, capture, self.head.tree()));
-        let checked = self.check_session(session, cnxn, &op);
+        let checked = self.check_session(session, cnxn, || local::makes_ephemeral(&op));
         match checked {
             // The client ends its session, whichever server the leader takes for its own. A local session ends at once,
             // before the answers to requests that are still under way on the old connection.
@@ -706,12 +727,18 @@ impl Pipeline {
     }
 
     /// Whether a write over this connection may use the session.
-    fn check_session(&mut self, session: SessionId, cnxn: CnxnId, op: &WriteOp<'_>) -> Result<(), SessionError> {
+    #[inline(always)]
+    fn check_session(
+        &mut self,
+        session: SessionId,
+        cnxn: CnxnId,
+        makes_ephemeral: impl FnOnce() -> bool,
+    ) -> Result<(), SessionError> {
         match &mut self.local {
             Some(local) if local.contains(session) => local.check(session, cnxn),
             // It is a local session of another server, which has checked it.
             Some(local) if !self.sessions.contains(session) && !local.is_own_id(session) && cnxn.is_learner() => {
-                if local::makes_ephemeral(op) {
+                if makes_ephemeral() {
                     Err(SessionError::Expired)
                 } else {
                     Ok(())
@@ -802,13 +829,20 @@ impl Pipeline {
         asker: Requester,
         session: SessionChange,
     ) {
+        self.add_proposal(header.zxid, |out, digest| LoggedTxn::encode_parts(out, &header, txn, digest));
+        self.results.push(header.zxid, Some(header.time), asker, outcome, session);
+    }
+
+    /// Adds the transaction that was applied last. `encode` appends it, and gets the digest of the head. The caller
+    /// adds the result.
+    #[inline(always)]
+    fn add_proposal(&mut self, zxid: Zxid, encode: impl FnOnce(&mut Vec<u8>, Option<u64>)) {
         let digest = self.digests.then(|| self.head.tree().digest());
         let out = &mut self.proposals.bytes;
-        let start = if self.shares { quorum::begin_proposal(out, header.zxid) } else { out.len() };
-        LoggedTxn::encode_parts(out, &header, txn, digest);
+        let start = if self.shares { quorum::begin_proposal(out, zxid) } else { out.len() };
+        encode(out, digest);
         let end = if self.shares { quorum::end_proposal(out, start) } else { out.len() };
-        self.proposals.places.push((header.zxid, start..end));
-        self.results.push(header.zxid, Some(header.time), asker, outcome, session);
+        self.proposals.places.push((zxid, start..end));
         self.accepted += 1;
     }
 

@@ -66,8 +66,9 @@ impl Default for Rules {
 
 impl Rules {
     /// Checks for the permission `perm`. `skipACL` allows everything.
+    #[inline]
     pub fn check_acl(&self, node: Znode<'_>, perm: i32, ids: &[Id]) -> Result<(), ErrorCode> {
-        if self.skip_acl { Ok(()) } else { acl::check(node.acl(), perm, ids) }
+        if self.skip_acl || node.acl().is_open() { Ok(()) } else { acl::check(node.acl(), perm, ids) }
     }
 
     /// Adds the length of a transaction, or of a part of one, to `taken`. Errors if that exceeds the limit.
@@ -92,20 +93,22 @@ impl Rules {
     /// Like [`Rules::check_length`], for a whole transaction that is not a multi.
     #[inline]
     pub fn check_length_of_one(&self, txn: &Txn<'_>) -> Result<(), ErrorCode> {
-        /// More than the other fields of these records need, with the open ACL.
-        const FIELDS_BYTES: usize = 64;
         let (path, data) = match txn {
             Txn::SetData { path, data, .. } => (path, data),
             Txn::Create { path, data, acl, .. } if acl.is_open() => (path, data),
             txn => return self.check_length(txn, &mut 0),
         };
-        // Usually, it is clear without counting. No character of a path needs twice its bytes.
-        let bytes_max = 2 * path.len() + data.as_deref().map_or(0, <[u8]>::len) + FIELDS_BYTES;
-        if PART_HEAD_BYTES + bytes_max + TXN_BYTES <= self.txn_bytes_max {
-            Ok(())
-        } else {
-            self.check_length(txn, &mut 0)
-        }
+        if self.is_clearly_short(path, data.as_deref()) { Ok(()) } else { self.check_length(txn, &mut 0) }
+    }
+
+    /// Whether a setData, or a create with the open ACL, is so short that its bytes need not be counted.
+    #[inline]
+    pub fn is_clearly_short(&self, path: &str, data: Option<&[u8]>) -> bool {
+        /// More than the other fields of these records need.
+        const FIELDS_BYTES: usize = 64;
+        // No character of a path needs twice its bytes.
+        let bytes_max = 2 * path.len() + data.map_or(0, <[u8]>::len) + FIELDS_BYTES;
+        PART_HEAD_BYTES + bytes_max + TXN_BYTES <= self.txn_bytes_max
     }
 
     /// Greatest length of a page of children. Java clients with the same `jute.maxbuffer` accept no longer reply.
@@ -474,7 +477,7 @@ fn parent_and_node<'a>(head: &'a DataTree, path: &str) -> Result<(Znode<'a>, Opt
 }
 
 /// The new version. -1 matches any.
-fn check_version(expected: i32, found: i32) -> Result<i32, ErrorCode> {
+pub(super) fn check_version(expected: i32, found: i32) -> Result<i32, ErrorCode> {
     if expected != -1 && expected != found { Err(ErrorCode::BadVersion) } else { Ok(found.wrapping_add(1)) }
 }
 

@@ -78,6 +78,15 @@ pub fn encode(out: &mut Vec<u8>, xid: i32, zxid: Zxid, outcome: &Outcome<'_>) {
     frame::end(out, start);
 }
 
+/// Like [`encode`], for a write that has succeeded. `body` appends what follows the header.
+#[inline(always)]
+pub fn encode_success(out: &mut Vec<u8>, xid: i32, zxid: Zxid, body: impl FnOnce(&mut Vec<u8>)) {
+    let start = out.len() + 4;
+    encode_header(out, xid, zxid, 0);
+    body(out);
+    frame::end(out, start);
+}
+
 /// Appends only a header: for errors, pings and auth packets.
 #[inline]
 pub fn encode_header(out: &mut Vec<u8>, xid: i32, zxid: Zxid, err: i32) {

@@ -168,10 +168,32 @@ impl Results {
         outcome: &Outcome<'_>,
         session: SessionChange,
     ) {
+        let encode = |out: &mut Vec<u8>, xid| reply::encode(out, xid, zxid, outcome);
+        self.push_with(zxid, time, asker, has_moved(outcome), session, encode);
+    }
+
+    /// Like [`Results::push`], for a transaction on znodes that has succeeded. `body` appends the body of its reply.
+    #[inline(always)]
+    pub fn push_success(&mut self, zxid: Zxid, time: WallMs, asker: Requester, body: impl FnOnce(&mut Vec<u8>)) {
+        let encode = |out: &mut Vec<u8>, xid| reply::encode_success(out, xid, zxid, body);
+        self.push_with(zxid, Some(time), asker, false, SessionChange::None, encode);
+    }
+
+    /// `encode` appends the reply for an xid.
+    #[inline(always)]
+    fn push_with(
+        &mut self,
+        zxid: Zxid,
+        time: Option<WallMs>,
+        asker: Requester,
+        has_moved: bool,
+        session: SessionChange,
+        encode: impl FnOnce(&mut Vec<u8>, i32),
+    ) {
         let (Requester { to, before }, start) = (asker, self.replies.len());
         // A learner makes the replies for its clients from the transactions.
         if let Some((_, xid)) = to.filter(|(cnxn, _)| !cnxn.is_learner()) {
-            reply::encode(&mut self.replies, xid, zxid, outcome);
+            encode(&mut self.replies, xid);
         }
         let has_extra = before.is_some() || !matches!(session, SessionChange::None);
         if has_extra {
@@ -183,7 +205,7 @@ impl Results {
             to,
             reply_bytes: u32::try_from(self.replies.len() - start).expect("a frame tells its length in 4 bytes"),
             is_transaction: time.is_some(),
-            has_moved: has_moved(outcome),
+            has_moved,
             has_extra,
         });
     }
@@ -191,7 +213,20 @@ impl Results {
     /// Makes room for all of these later results at once.
     pub fn reserve_for<'a>(&mut self, later: impl Iterator<Item = &'a Results> + Clone) {
         self.records.reserve(later.clone().map(Results::len).sum());
-        self.replies.reserve(later.map(|results| results.replies.len()).sum());
+        self.replies.reserve(later.clone().map(|results| results.replies.len()).sum());
+        let changes = later.map(|results| &results.changes);
+        self.changes.reserve(changes.clone().map(Changes::len).sum(), changes.map(Changes::path_bytes).sum());
+    }
+
+    /// No results, with room for as many as these, unless they are unusually many. The next batch is probably alike.
+    pub fn empty_like(&self) -> Results {
+        let mut empty = Results::default();
+        if self.len().max(self.changes.len()) <= RESULTS_KEPT
+            && self.replies.len() + self.changes.path_bytes() <= REPLY_BYTES_KEPT
+        {
+            empty.reserve_for(std::iter::once(self));
+        }
+        empty
     }
 
     /// Moves later results to the end of these.

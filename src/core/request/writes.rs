@@ -1,18 +1,20 @@
 //! Writes on their way from a client's connection to the shard that orders them.
 //!
 //! Many clients send several writes at once. These travel together, in the bytes that the client has sent: the client's
-//! shard only counts them, and the ordering shard reads them in place. So a write needs no allocation of its own, and
-//! no reference count that two cores change.
+//! shard adds what it can [precompute](super::precompute), and the ordering shard reads them in place. So a write needs
+//! no allocation of its own, and no reference count that two cores change.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::precompute::Precomputed;
 use crate::proto::ErrorCode;
 use crate::proto::client::Id;
 use crate::proto::frame::Request;
 use crate::proto::keeper::{Dialect, FeatureQuery};
 use crate::proto::op::{OpCode, Target, WriteOp};
+use crate::tree::{PartialDigester, Prefetch, Tree};
 use crate::types::{CnxnId, SessionId};
 
 /// The sender of some writes.
@@ -39,6 +41,8 @@ pub struct Writes {
     /// Complete requests.
     frames: Bytes,
     count: usize,
+    /// One for each request after [`Writes::precompute`]. Empty before.
+    precomputed: Vec<Precomputed>,
 }
 
 /// One of [`Writes`].
@@ -56,7 +60,7 @@ impl Writes {
     /// `frames` must be exactly `count` requests.
     pub fn new(writer: Writer, frames: Bytes, count: usize) -> Writes {
         debug_assert_eq!(Request::all(&frames).count(), count);
-        Writes { writer, capture: false, is_single: false, frames, count }
+        Writes { writer, capture: false, is_single: false, frames, count, precomputed: Vec::new() }
     }
 
     /// A single request, which may have any operation.
@@ -97,16 +101,40 @@ impl Writes {
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = WriteRequest<'_>> {
         let (writer, mut capture) = (&self.writer, self.capture);
-        Request::all(&self.frames).map(move |sent| WriteRequest {
-            writer,
-            sent,
-            op: writer.decode(sent),
-            capture: std::mem::take(&mut capture),
-        })
+        Request::all(&self.frames).map(move |sent| writer.request(sent, std::mem::take(&mut capture)))
+    }
+
+    /// Does the work that needs no order, unless it is done. `tree` is any version of the server's tree.
+    pub fn precompute(&mut self, tree: &Tree) {
+        if self.precomputed.is_empty() {
+            let digester = PartialDigester::default();
+            self.precomputed.reserve_exact(self.count);
+            for request in Request::all(&self.frames) {
+                self.precomputed.push(Precomputed::of(request, tree, &digester));
+            }
+        }
+    }
+
+    /// The requests, undecoded. Panics before [`Writes::precompute`].
+    #[inline]
+    pub fn with_precomputed(&self) -> impl Iterator<Item = (Request<'_>, &Precomputed)> {
+        assert_eq!(self.precomputed.len(), self.count);
+        Request::all(&self.frames).zip(&self.precomputed)
+    }
+
+    /// Adds the znodes that the requests are about to a prefetch of `tree`.
+    #[inline]
+    pub fn prefetch(&self, tree: &Tree, prefetch: &mut Prefetch<'_>) {
+        if self.precomputed.is_empty() {
+            return self.targets().for_each(|target| prefetch.add(tree.hash(target.path), target.is_new));
+        }
+        for (hash, is_new) in self.precomputed.iter().filter_map(Precomputed::target) {
+            prefetch.add(hash, is_new);
+        }
     }
 
     /// The znodes that the requests are about, without decoding them.
-    pub fn targets(&self) -> impl Iterator<Item = Target<'_>> {
+    fn targets(&self) -> impl Iterator<Item = Target<'_>> {
         Request::all(&self.frames).filter_map(|request| Target::of(request.op, request.body))
     }
 
@@ -130,6 +158,12 @@ impl Writer {
     /// The writer of requests that a learner has got. It has checked that the client may use Keeper's requests.
     pub fn forwarded(cnxn: CnxnId, session: SessionId, ids: Arc<Vec<Id>>) -> Writer {
         Writer { cnxn, session, ids, dialect: Dialect::Keeper }
+    }
+
+    /// Decodes one of its requests.
+    #[inline(always)]
+    pub fn request<'a>(&'a self, sent: Request<'a>, capture: bool) -> WriteRequest<'a> {
+        WriteRequest { writer: self, sent, op: self.decode(sent), capture }
     }
 
     #[inline(always)]

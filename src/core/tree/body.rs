@@ -311,7 +311,7 @@ thread_local! {
 }
 
 impl OwnedBody {
-    #[inline]
+    #[inline(always)]
     pub(super) fn new(content: &Content<'_>) -> OwnedBody {
         OwnedBody::with(content, if content.below == DescendantCount::default() { 0 } else { PARENT })
     }

@@ -141,7 +141,7 @@ impl Index {
     }
 
     /// The cells whose paths may have this hash.
-    #[inline]
+    #[inline(always)]
     pub(super) fn candidates(&self, hash: u32) -> impl Iterator<Item = Id> {
         let piece = &self.pieces[self.place(hash)];
         let mut at = start(piece, hash);

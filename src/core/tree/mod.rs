@@ -37,7 +37,8 @@ pub use children::{LongList, child_order};
 pub use index::Id as ZnodeId;
 pub use load::{LoadError, Loader};
 pub use newest::NewZnode;
-pub use node::{ExtendedTypes, Meta, Owner, OwnerKind, Znode, digest};
+pub use node::{ExtendedTypes, Meta, Owner, OwnerKind, PartialDigest, PartialDigester, Znode, digest};
+pub use store::{PathHash, Prefetch};
 pub use walk::Walk;
 
 use self::expiry::Expiries;
@@ -98,7 +99,31 @@ impl Tree {
     /// Asks the processor for the memory of these znodes, if they exist, so that lookups need not wait for it one after
     /// the other.
     pub fn fetch<'a>(&self, targets: impl Iterator<Item = Target<'a>>) {
-        self.view.fetch(targets);
+        let mut prefetch = self.prefetch();
+        targets.for_each(|Target { path, is_new }| prefetch.add(self.hash(path), is_new));
+        prefetch.finish();
+    }
+
+    /// Like [`Tree::fetch`], by hashes.
+    #[inline]
+    pub fn prefetch(&self) -> Prefetch<'_> {
+        self.view.prefetch()
+    }
+
+    #[inline]
+    pub fn hash(&self, path: &[u8]) -> PathHash {
+        PathHash(self.view.hash(path))
+    }
+
+    /// Lookups cost less while this exists. It delays the reclamation of memory, so it must not be kept for long.
+    pub fn read_guard(&self) -> impl Sized + use<> {
+        self.view.guard()
+    }
+
+    /// Like [`Tree::get`], except for the root. Finds nothing if the hash is from another tree.
+    #[inline(always)]
+    pub fn get_hashed(&self, path: &str, hash: PathHash) -> Option<Znode<'_>> {
+        self.view.get_hashed(path.as_bytes(), hash.0).map(|(id, body)| Znode { tree: self, id, body })
     }
 
     fn at(&self, path: &[u8]) -> Option<Znode<'_>> {
@@ -210,6 +235,21 @@ pub enum LookupHint {
     Znode(ZnodeId),
     /// There is none, and this is the parent.
     Parent(ZnodeId),
+}
+
+/// The path and the new data of a znode.
+#[derive(Clone, Copy, Debug)]
+pub struct NewData<'a> {
+    pub path: &'a str,
+    pub data: Option<&'a [u8]>,
+    /// Of this path and data, if it is known.
+    pub partial: Option<PartialDigest>,
+}
+
+impl<'a> NewData<'a> {
+    fn new(path: &'a str, data: Option<&'a [u8]>) -> NewData<'a> {
+        NewData { path, data, partial: None }
+    }
 }
 
 /// The writer's state: the newest version of the tree, and its indexes. A clone copies all znodes.
@@ -439,6 +479,40 @@ impl DataTree {
         outcome
     }
 
+    /// Like [`DataTree::apply_found`], for a `Txn::SetData` of the znode `id`.
+    #[inline(always)]
+    pub fn apply_set_data(
+        &mut self,
+        header: &TxnHeader,
+        id: ZnodeId,
+        new: NewData<'_>,
+        version: i32,
+        changes: &mut Changes,
+    ) -> Stat {
+        self.newest.begin();
+        let stat = self.set_data(header, new, version, LookupHint::Znode(id), changes).expect("it was found");
+        self.passed(header.zxid);
+        stat
+    }
+
+    /// Like [`DataTree::apply_found`], for a `Txn::Create` with the open ACL, of a znode that `parent` lacks.
+    #[inline(always)]
+    pub fn apply_create(
+        &mut self,
+        header: &TxnHeader,
+        parent: ZnodeId,
+        new: NewData<'_>,
+        owner: Owner,
+        parent_cversion: i32,
+        changes: &mut Changes,
+    ) -> Stat {
+        self.newest.begin();
+        let (acl, found) = (&AclList::OPEN, LookupHint::Parent(parent));
+        let stat = self.create(header, new, acl, owner, parent_cversion, false, found, changes);
+        self.passed(header.zxid);
+        stat.expect("its parent was found")
+    }
+
     /// A transaction was applied with all its changes.
     #[inline]
     fn passed(&mut self, zxid: Zxid) {
@@ -470,15 +544,16 @@ impl DataTree {
                     CreateKind::Ttl(ttl_ms) => Owner::ttl(*ttl_ms),
                 };
                 let guarded = matches!(kind, CreateKind::Plain { .. }) && !with_stat;
-                self.create(header, path, data.as_deref(), acl, owner, *parent_cversion, guarded, found, changes)
+                let new = NewData::new(path, data.as_deref());
+                self.create(header, new, acl, owner, *parent_cversion, guarded, found, changes)
                     .map(|stat| Outcome::Created { path: path.clone(), stat, with_stat: *with_stat })
             }
             Txn::Delete { path, .. } => self.delete(header.zxid, path, changes).map(|()| Outcome::Deleted),
             Txn::SetData { path, data, version } => {
-                self.set_data(header, path, data.as_deref(), *version, found, changes).map(Outcome::Stat)
+                self.set_data(header, NewData::new(path, data.as_deref()), *version, found, changes).map(Outcome::Stat)
             }
             Txn::Reconfig { path, data, version } => self
-                .set_data(header, path, data.as_deref(), *version, found, changes)
+                .set_data(header, NewData::new(path, data.as_deref()), *version, found, changes)
                 .map(|stat| Outcome::Reconfigured { data: data.clone(), stat }),
             Txn::SetAcl { path, acl, version } => {
                 let acl = self.acls.intern(acl);
@@ -495,11 +570,11 @@ impl DataTree {
     }
 
     #[allow(clippy::too_many_arguments)] // The fields of one record; a struct for one call would only rename them.
+    #[inline(always)]
     fn create(
         &mut self,
         header: &TxnHeader,
-        path: &str,
-        data: Option<&[u8]>,
+        NewData { path, data, partial }: NewData<'_>,
         acl: &AclList,
         owner: Owner,
         parent_cversion: i32,
@@ -507,7 +582,7 @@ impl DataTree {
         found: LookupHint,
         changes: &mut Changes,
     ) -> Result<Stat, ErrorCode> {
-        let (parent_path, _) = path::split(path).ok_or(ErrorCode::NoNode)?;
+        let (parent_path, name) = path::split(path).ok_or(ErrorCode::NoNode)?;
         let parent = match found {
             LookupHint::Parent(id) => self.znode(id),
             _ => self.get(parent_path).ok_or(ErrorCode::NoNode)?,
@@ -534,7 +609,8 @@ impl DataTree {
         if parent_meta.owner != Owner::NONE {
             self.unindex_expiry(parent_path, parent_id);
         }
-        let id = self.newest.create(parent_id, path, data, &acl, &meta);
+        let digest = self.newest.digest(path, data, &meta, partial);
+        let id = self.newest.create(parent_id, (path, name), data, &acl, &meta, digest);
         if is_ttl {
             self.newest.mark_ttl(id);
         }
@@ -623,8 +699,7 @@ impl DataTree {
     fn set_data(
         &mut self,
         header: &TxnHeader,
-        path: &str,
-        data: Option<&[u8]>,
+        NewData { path, data, partial }: NewData<'_>,
         version: i32,
         found: LookupHint,
         changes: &mut Changes,
@@ -638,10 +713,11 @@ impl DataTree {
         let meta = Meta { version, mzxid: header.zxid, mtime: header.time, ..znode.meta() };
         let data_len = data.map_or(0, <[u8]>::len);
         let stat = Stat { data_length: data_len as i32, ..znode.stat_of(&meta) };
+        let digest = self.newest.digest(path, data, &meta, partial);
         if meta.owner == Owner::NONE {
-            self.newest.set_data(path, id, data, &meta);
+            self.newest.set_data(id, data, &meta, digest);
         } else {
-            self.set_data_of_owned(path, id, data, &meta);
+            self.set_data_of_owned(path, id, data, &meta, digest);
         }
         let grown = data_len as i64 - before as i64;
         self.quotas.count(&mut self.newest, path, 0, grown);
@@ -650,9 +726,9 @@ impl DataTree {
 
     /// The new data may begin a new time to live.
     #[inline(never)]
-    fn set_data_of_owned(&mut self, path: &str, id: Id, data: Option<&[u8]>, meta: &Meta) {
+    fn set_data_of_owned(&mut self, path: &str, id: Id, data: Option<&[u8]>, meta: &Meta, digest: u32) {
         self.unindex_expiry(path, id);
-        self.newest.set_data(path, id, data, meta);
+        self.newest.set_data(id, data, meta, digest);
         self.index_expiry(path, id);
     }
 

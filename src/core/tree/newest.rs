@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::body::{Content, DescendantCount, OwnedBody, SharedData};
 use super::index::{Id, Unindexed};
-use super::node::Digester;
+use super::node::{Digester, PartialDigest};
 use super::packed::{self, Packed};
 use super::rate_limit::RateLimits;
 use super::store::{ROOT, Store};
@@ -32,12 +32,18 @@ impl NewZnode {
         meta: &Meta,
         digester: &mut Digester,
     ) -> NewZnode {
+        let name = path::split(path).map_or("", |(_, name)| name);
+        NewZnode::with_digest(name, data, acl, meta, digester.digest(path, data, meta))
+    }
+
+    #[inline(always)]
+    fn with_digest(name: &str, data: Option<&[u8]>, acl: &AclList, meta: &Meta, digest: u32) -> NewZnode {
         let packed = Packed::new(meta, data.is_none());
         let content = Content {
-            name: path::split(path).map_or("", |(_, name)| name).as_bytes(),
+            name: name.as_bytes(),
             acl,
             is_ttl: false,
-            digest: digester.digest(path, data, meta),
+            digest,
             below: DescendantCount::default(),
             meta: packed.as_bytes(),
             data: data.unwrap_or_default(),
@@ -129,8 +135,33 @@ impl Newest {
         self.tree.digest = self.tree.digest.wrapping_add(body.digest().into());
     }
 
-    pub(super) fn create(&mut self, parent: Id, path: &str, data: Option<&[u8]>, acl: &AclList, meta: &Meta) -> Id {
-        let znode = NewZnode::new(path, data, acl, meta, &mut self.digester);
+    /// The digest of a znode. `partial` must be of this path and data.
+    #[inline(always)]
+    pub(super) fn digest(
+        &mut self,
+        path: &str,
+        data: Option<&[u8]>,
+        meta: &Meta,
+        partial: Option<PartialDigest>,
+    ) -> u32 {
+        match partial {
+            Some(partial) => self.digester.complete(partial, meta),
+            None => self.digester.digest(path, data, meta),
+        }
+    }
+
+    /// `name` is the last part of `path`.
+    #[inline]
+    pub(super) fn create(
+        &mut self,
+        parent: Id,
+        (path, name): (&str, &str),
+        data: Option<&[u8]>,
+        acl: &AclList,
+        meta: &Meta,
+        digest: u32,
+    ) -> Id {
+        let znode = NewZnode::with_digest(name, data, acl, meta, digest);
         // A znode that was deleted a short time ago still has its cell.
         let deleted = self.store.has_deleted().then(|| self.tree.view.find(path.as_bytes()));
         let Some(deleted) = deleted.flatten() else {
@@ -178,9 +209,7 @@ impl Newest {
         self.store.count(&mut self.tree.view, id, children, all);
     }
 
-    #[inline]
-    pub(super) fn set_data(&mut self, path: &str, id: Id, data: Option<&[u8]>, meta: &Meta) {
-        let digest = self.digester.digest(path, data, meta);
+    pub(super) fn set_data(&mut self, id: Id, data: Option<&[u8]>, meta: &Meta, digest: u32) {
         let body = self.tree.view.newest_body(id);
         let data_bytes = data.map_or(0, <[u8]>::len) as u64;
         self.tree.data_bytes = self.tree.data_bytes - body.data_len() as u64 + data_bytes;
@@ -224,7 +253,8 @@ impl Newest {
     pub(super) fn set_text(&mut self, path: &str, text: &str, meta: impl FnOnce(Meta) -> Meta) {
         if let Some(znode) = self.tree.get(path) {
             let (id, meta) = (znode.id, meta(znode.meta()));
-            self.set_data(path, id, Some(text.as_bytes()), &meta);
+            let digest = self.digester.digest(path, Some(text.as_bytes()), &meta);
+            self.set_data(id, Some(text.as_bytes()), &meta, digest);
         }
     }
 

@@ -188,6 +188,7 @@ impl<'a> Znode<'a> {
     }
 
     /// The stat that clients get (`DataNode.copyStat`).
+    #[inline]
     pub fn stat(self) -> Stat {
         self.stat_of(&self.meta())
     }
@@ -222,6 +223,29 @@ pub fn digest(path: &str, data: Option<&[u8]>, meta: &Meta) -> u32 {
 
 /// Apache leaves these znodes out.
 const NOT_SUMMED: &str = "/zookeeper/";
+
+/// The CRC-32 of a znode's path and data. Its digest continues with the metadata, which only the writer knows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PartialDigest(u32);
+
+/// Computes partial digests, on any shard.
+#[derive(Default)]
+pub struct PartialDigester {
+    fresh: Hasher,
+}
+
+impl PartialDigester {
+    /// `None` for the root and for paths that begin with `/zookeeper`, some of which have their own rules.
+    #[inline]
+    pub fn of(&self, path: &str, data: Option<&[u8]>) -> Option<PartialDigest> {
+        (path.len() > 1 && !path.starts_with(super::ZOOKEEPER)).then(|| {
+            let mut sum = self.fresh.clone();
+            sum.update(path.as_bytes());
+            sum.update(data.unwrap_or_default());
+            PartialDigest(sum.finalize())
+        })
+    }
+}
 
 /// Computes digests.
 pub(super) struct Digester {
@@ -292,6 +316,20 @@ impl Digester {
         sum.finalize()
     }
 
+    /// Like [`Digester::digest`], if path and data are summed already. Whole blocks of 16 bytes are summed fastest, so
+    /// four bytes precede the metadata, which reset a fresh CRC to zero. To continue from another state is then the
+    /// same as to XOR that state into the next four bytes.
+    #[inline(always)]
+    pub(super) fn complete(&self, partial: PartialDigest, meta: &Meta) -> u32 {
+        let state = i64::from((!partial.0).swap_bytes()) << 32;
+        let meta = DigestedMeta::from(&Meta { czxid: Zxid(meta.czxid.0 ^ state), ..*meta });
+        let mut bytes = [u8::MAX; 4 + size_of::<DigestedMeta>()];
+        bytes[4..].copy_from_slice(meta.as_bytes());
+        let mut sum = self.fresh.clone();
+        sum.update(&bytes);
+        sum.finalize()
+    }
+
     /// The digest of a znode with other metadata. It needs neither path nor data, however long they are: for runs of
     /// equal length, the XOR of two sums is the sum of the XOR of the bytes, if that sum begins and ends without
     /// inverting its bits. And then zeros at the beginning make no difference.
@@ -343,6 +381,18 @@ mod tests {
         assert_eq!(digest("/", Some(b""), &root), 0x04128908);
         assert_eq!(digest("/zookeeper", Some(b""), &root), 0x4db44d58);
         assert_eq!(digest("/zookeeper/quota", Some(b""), &root), 0);
+    }
+
+    #[test]
+    fn a_completed_partial_digest_is_the_digest() {
+        let meta = Meta { version: 3, ..Meta::created(Zxid(0x100000002), WallMs(0x1a2004f6525), Owner(-7)) };
+        for data in [None, Some(&[][..]), Some(&[7; 5]), Some(&[7; 5000])] {
+            let partial = PartialDigester::default().of("/a", data).unwrap();
+            assert_eq!(Digester::default().complete(partial, &meta), digest("/a", data, &meta));
+        }
+        for path in ["/", "/zookeeper/quota"] {
+            assert_eq!(PartialDigester::default().of(path, None), None);
+        }
     }
 
     #[test]

@@ -39,7 +39,6 @@ use crossbeam_epoch::{self as epoch, Guard};
 use super::body::{Body, Content, DescendantCount, Head, OwnedBody};
 use super::index::{self, Id, Index, Unindexed};
 use crate::planted::{self, Bug};
-use crate::proto::op::Target;
 
 pub(super) const ROOT: Id = 1;
 const NONE: Id = 0;
@@ -235,30 +234,27 @@ impl View {
     fn lookup(&self, path: &[u8], guard: &ReadGuard) -> Option<Id> {
         match path {
             b"" | b"/" => Some(ROOT),
-            [b'/', ..] => self.index.candidates(self.hash(path)).find(|id| self.is_at(*id, path, guard)),
+            [b'/', ..] => self.search(path, self.hash(path), guard),
             _ => None,
         }
     }
 
-    /// Fetches the cache lines that lookups of these paths need: all entries of the index, then all cells, then all
-    /// bodies. Most of the time of a lookup is the wait for these. A new znode needs only the index.
-    pub(super) fn fetch<'a>(&self, mut targets: impl Iterator<Item = Target<'a>>) {
-        let mut is_more = true;
-        while is_more {
-            let (mut hashes, mut there, mut all) = ([0; FETCHED_AT_ONCE], 0, 0);
-            for Target { path, is_new } in targets.by_ref().take(FETCHED_AT_ONCE) {
-                hashes[there] = self.hash(path);
-                prefetch(self.index.place_of(hashes[there]), if is_new { MISSING_LINES } else { 1 });
-                (there, all) = (there + usize::from(!is_new), all + 1);
-            }
-            let mut cells = [None; FETCHED_AT_ONCE];
-            for (cell, hash) in cells.iter_mut().zip(&hashes[..there]) {
-                *cell = self.index.candidates(*hash).next().and_then(|id| self.known(id));
-                cell.inspect(|cell| prefetch(*cell, 1));
-            }
-            cells[..there].iter().flatten().for_each(|cell| prefetch(cell.body.load(Relaxed), HEAD_LINES));
-            is_more = all == FETCHED_AT_ONCE;
-        }
+    /// Like [`View::get`], with the hash of the path. With another hash, it finds nothing. Nor does it find the root.
+    #[inline(always)]
+    pub(super) fn get_hashed(&self, path: &[u8], hash: u32) -> Option<(Id, Body<'_>)> {
+        let guard = self.guard();
+        let id = self.search(path, hash, &guard)?;
+        self.shown_body(id, &guard).map(|body| (id, body))
+    }
+
+    #[inline(always)]
+    fn search(&self, path: &[u8], hash: u32, guard: &ReadGuard) -> Option<Id> {
+        self.index.candidates(hash).find(|id| self.is_at(*id, path, guard))
+    }
+
+    #[inline]
+    pub(super) fn prefetch(&self) -> Prefetch<'_> {
+        Prefetch { view: self, hashes: [0; FETCHED_AT_ONCE], count: 0 }
     }
 
     #[inline]
@@ -281,7 +277,7 @@ impl View {
     }
 
     /// Compares all names up to the root.
-    #[inline]
+    #[inline(always)]
     fn is_at(&self, mut id: Id, path: &[u8], _: &ReadGuard) -> bool {
         let mut left = path;
         while !left.is_empty() {
@@ -335,6 +331,49 @@ impl View {
         self.known(next.next.load(Relaxed)).inspect(|behind| prefetch(*behind, 1));
     }
 }
+
+/// Fetches the cache lines that some lookups need: all entries of the index, then all cells, then all bodies. Most of
+/// the time of a lookup is the wait for these.
+pub struct Prefetch<'a> {
+    view: &'a View,
+    /// The first `count` are of existing znodes whose entries are on their way.
+    hashes: [u32; FETCHED_AT_ONCE],
+    count: usize,
+}
+
+impl Prefetch<'_> {
+    /// A new znode needs only the index.
+    #[inline(always)]
+    pub fn add(&mut self, PathHash(hash): PathHash, is_new: bool) {
+        let place = self.view.index.place_of(hash);
+        if is_new {
+            return prefetch(place, MISSING_LINES);
+        }
+        prefetch(place, 1);
+        self.hashes[self.count] = hash;
+        self.count += 1;
+        if self.count == FETCHED_AT_ONCE {
+            self.finish();
+        }
+    }
+
+    /// Fetches the cells and bodies of the znodes that were added.
+    pub fn finish(&mut self) {
+        // Each hash is replaced by its first cell.
+        let (view, ids) = (self.view, &mut self.hashes[..std::mem::take(&mut self.count)]);
+        for id in ids.iter_mut() {
+            *id = view.index.candidates(*id).next().unwrap_or(NONE);
+            view.known(*id).inspect(|cell| prefetch(*cell, 1));
+        }
+        for cell in ids.iter().filter_map(|id| view.known(*id)) {
+            prefetch(cell.body.load(Relaxed), HEAD_LINES);
+        }
+    }
+}
+
+/// The hash of a path in the index of one tree, the same in all its versions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PathHash(pub(super) u32);
 
 /// Compares names of equal length. Most are short, and then this takes less time than a call of `memcmp`.
 #[inline(always)]
@@ -820,9 +859,14 @@ impl Store {
     }
 
     /// Puts another body into a cell.
-    #[inline]
     pub(super) fn replace(&mut self, view: &mut View, id: Id, body: OwnedBody) {
         self.own(view);
+        self.replace_unpinned(view, id, body);
+    }
+
+    /// Like [`Store::replace`], after [`Store::own`].
+    #[inline(always)]
+    fn replace_unpinned(&mut self, view: &mut View, id: Id, body: OwnedBody) {
         let cell = view.cell(id);
         let last = cell.newest();
         self.deleted = self.deleted + u32::from(body.body().is_deleted()) - u32::from(last.is_deleted());
@@ -856,7 +900,8 @@ impl Store {
         if !self.is_unseen(body) || !body.fits(meta, below, data) {
             let old = body.content();
             let (data, shared) = data.map_or((old.data, old.shared), |data| (data, None));
-            return self.replace(view, id, OwnedBody::new(&Content { digest, meta, below, data, shared, ..old }));
+            let new = OwnedBody::new(&Content { digest, meta, below, data, shared, ..old });
+            return self.replace_unpinned(view, id, new);
         }
         // SAFETY: it fits, and nobody else reads these parts: no pinned version shows the body, `view` is borrowed as
         // `&mut`, and who passes the body on the way to an older one reads only version, name and pointer.

@@ -471,7 +471,7 @@ fn a_new_znode_takes_few_bytes_beside_its_name_and_data() {
     let (mut data_tree, _) = new_tree();
     let before = body::BODY_BYTES.get();
     let created = Meta::created(Zxid(3 << 32 | 1_000_000), WallMs(1_795_323_840_140), Owner::NONE);
-    data_tree.newest.create(store::ROOT, "/name", Some(&[7; 100]), &AclList::OPEN, &created);
+    data_tree.newest.create(store::ROOT, ("/name", "name"), Some(&[7; 100]), &AclList::OPEN, &created, 0);
     assert_eq!(body::BODY_BYTES.get() - before, 4 + 100 + 61);
 }
 

@@ -200,6 +200,7 @@ impl ClientShard {
                 }
                 ToClients::Serving(Some(Serving { mode, tree, epoch })) => {
                     cnxns.serve(mode.name(), tree.clone(), *epoch);
+                    cnxns.set_precomputes(matches!(mode, Mode::Standalone | Mode::Leading));
                 }
                 ToClients::Serving(None) => cnxns.unserve(),
                 ToClients::Hold(reads_until) => cnxns.hold(*reads_until),

@@ -1,0 +1,226 @@
+//! The fast path for a [precomputed](crate::request::precompute) setData or create that succeeds.
+//!
+//! It has the same effect as [`Pipeline::write`], but builds no `WriteOp`, `Txn` or `Outcome`, and copies the fields of
+//! the request into the transaction as they are. It never refuses a write. If a check fails, it changes nothing, and
+//! the general path decides the error. A new check in `request/prepare.rs` needs its counterpart here.
+
+use super::Pipeline;
+use crate::jute::Write as _;
+use crate::proto::client::perms;
+use crate::proto::frame::Request;
+use crate::proto::op::OpCode;
+use crate::proto::txn::LoggedTxn;
+use crate::request::precompute::{PlainCreate, PlainSet, Precomputed};
+use crate::request::prepare;
+use crate::request::results::Requester;
+use crate::request::writes::Writer;
+use crate::tree::{NewData, Owner, PartialDigest, PathHash, Znode, path};
+use crate::types::WallMs;
+
+impl Pipeline {
+    /// Orders a write if it can take the fast path. Returns whether it did.
+    #[inline(always)]
+    pub(super) fn try_fast_path(
+        &mut self,
+        wall: WallMs,
+        writer: &Writer,
+        sent: Request<'_>,
+        precomputed: Precomputed,
+        capture: bool,
+    ) -> bool {
+        match precomputed {
+            Precomputed::Set(hash, digest) => self.try_set(wall, writer, sent, hash, digest, capture).is_some(),
+            Precomputed::Create(_, digest) => self.try_create(wall, writer, sent, digest, capture).is_some(),
+            Precomputed::Target { .. } | Precomputed::Nothing => false,
+        }
+    }
+
+    #[inline(always)]
+    fn try_set(
+        &mut self,
+        wall: WallMs,
+        &Writer { cnxn, session, ref ids, .. }: &Writer,
+        sent: Request<'_>,
+        hash: PathHash,
+        digest: PartialDigest,
+        capture: bool,
+    ) -> Option<()> {
+        self.check_session(session, cnxn, || false).ok()?;
+        let PlainSet { path, data, version, fields } = PlainSet::decode(sent.body)?;
+        let znode = self.head.tree().get_hashed(path, hash)?;
+        self.rules.check_acl(znode, perms::WRITE, ids).ok()?;
+        let version = prepare::check_version(version, znode.version()).ok()?;
+        if !self.is_within_limits(path, Some(znode), data) {
+            return None;
+        }
+
+        let (id, header) = (znode.id(), self.next_header(session, sent.xid, wall));
+        let asker = Requester::new(cnxn, sent.xid, capture, self.head.tree());
+        let new = NewData { path, data, partial: Some(digest) };
+        let stat = self.head.apply_set_data(&header, id, new, version, &mut self.results.changes);
+        self.add_proposal(header.zxid, |out, digest| {
+            LoggedTxn::encode_head(out, &header, OpCode::SetData as i32);
+            out.put_raw(fields);
+            out.put_int(version);
+            LoggedTxn::encode_digest(out, digest);
+        });
+        self.results.push_success(header.zxid, wall, asker, |out| stat.encode(out));
+        Some(())
+    }
+
+    #[inline(never)]
+    fn try_create(
+        &mut self,
+        wall: WallMs,
+        &Writer { cnxn, session, ref ids, .. }: &Writer,
+        sent: Request<'_>,
+        digest: PartialDigest,
+        capture: bool,
+    ) -> Option<()> {
+        let PlainCreate { path, data, is_ephemeral, fields } = PlainCreate::decode(sent.body)?;
+        let with_stat = sent.op == OpCode::Create2 as i32;
+        self.check_session(session, cnxn, || is_ephemeral).ok()?;
+        if with_stat && self.serves_3_4 || is_ephemeral && self.is_local(session) {
+            return None;
+        }
+        let parent = self.head.get(path::split(path)?.0)?;
+        self.rules.check_acl(parent, perms::CREATE, ids).ok()?;
+        if parent.is_ephemeral() || self.head.get(path).is_some() || !self.is_within_limits(path, None, data) {
+            return None;
+        }
+
+        let (parent, cversion) = (parent.id(), parent.meta().cversion.wrapping_add(1));
+        let header = self.next_header(session, sent.xid, wall);
+        let asker = Requester::new(cnxn, sent.xid, capture, self.head.tree());
+        let new = NewData { path, data, partial: Some(digest) };
+        let owner = if is_ephemeral { Owner(session.0) } else { Owner::NONE };
+        let stat = self.head.apply_create(&header, parent, new, owner, cversion, &mut self.results.changes);
+        self.add_proposal(header.zxid, |out, digest| {
+            // The transaction has the number of its operation.
+            LoggedTxn::encode_head(out, &header, sent.op);
+            out.put_raw(fields);
+            out.put_bool(is_ephemeral);
+            out.put_int(cversion);
+            LoggedTxn::encode_digest(out, digest);
+        });
+        self.results.push_success(header.zxid, wall, asker, |out| {
+            out.put_buffer(Some(path.as_bytes()));
+            if with_stat {
+                stat.encode(out);
+            }
+        });
+        Some(())
+    }
+
+    /// Whether the transaction is short enough, and exceeds no quota that is enforced or logged.
+    #[inline(always)]
+    fn is_within_limits(&self, path: &str, before: Option<Znode<'_>>, data: Option<&[u8]>) -> bool {
+        let exceeded = || self.head.exceeded_quotas(path, before.map(Znode::data_len), data.map_or(0, <[u8]>::len));
+        self.rules.is_clearly_short(path, data) && (!self.rules.enforce_quota || exceeded().next().is_none())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::proto::client::{Acl, AclList, Id};
+    use crate::proto::keeper::Dialect;
+    use crate::random::SplitMix64;
+    use crate::request::containers;
+    use crate::request::local::{self, LocalSessions};
+    use crate::request::messages::{OrderingRequest, Proposals};
+    use crate::request::prepare::Rules;
+    use crate::request::writes::Writes;
+    use crate::session::Sessions;
+    use crate::tree::DataTree;
+    use crate::types::{CnxnId, Instant, SessionId};
+
+    const OWN: CnxnId = CnxnId { shard: 0, slot: 0, generation: 0 };
+    const GLOBAL: SessionId = SessionId(7);
+    const FIRST_LOCAL: SessionId = SessionId(2 << 56);
+    const LIMITS: &str = "/zookeeper/quota/a/zookeeper_limits";
+    const STATS: &str = "/zookeeper/quota/a/zookeeper_stats";
+
+    /// Each bit of `options` enables a setting.
+    fn pipeline(options: u64) -> Pipeline {
+        let has = |bit: u32| options & 1 << bit != 0;
+        let rules = Rules { enforce_quota: has(0), txn_bytes_max: 1000, ..Rules::default() };
+        let (sessions, settings) = (Sessions::new(500, 0, SessionId(1 << 56)), containers::Settings::default());
+        let mut pipeline = Pipeline::new(DataTree::new(), sessions, rules, settings, has(1), Instant(0));
+        (pipeline.shares, pipeline.serves_3_4) = (has(2), has(3));
+        let open = |session| OrderingRequest::OpenSession { cnxn: OWN, timeout_ms: 4000, session };
+        pipeline.handle(Instant(0), WallMs(0), open(Some(GLOBAL)));
+        if has(4) {
+            let rules = local::Rules { upgrading: has(5) };
+            pipeline.keep_local_sessions(LocalSessions::new(Sessions::new(500, 0, FIRST_LOCAL), rules));
+            pipeline.handle(Instant(0), WallMs(0), open(None));
+            assert!(pipeline.is_local(FIRST_LOCAL));
+        }
+        pipeline
+    }
+
+    fn pick<T: Copy>(random: &mut SplitMix64, choices: &[T]) -> T {
+        choices[random.next_u64() as usize % choices.len()]
+    }
+
+    /// A write that is often plain, and otherwise differs in few fields.
+    fn any_write(random: &mut SplitMix64, xid: i32) -> Writes {
+        use OpCode::{Create, Create2, CreateContainer, Delete, SetData};
+        let op = pick(random, &[Create, Create, Create2, CreateContainer, SetData, SetData, SetData, Delete]);
+        let odd = ["", "/", "a", "/a/", "//a", "/a/.", "/\u{e4}", "/zookeeper", "/zookeeper/quota/a", LIMITS, STATS];
+        let odd = pick(random, &odd);
+        let path = pick(random, &["/a", "/b", "/a/b", "/a/c", "/a/b/c", "/b/zookeeper_limits", odd, odd]);
+        let text = Some(&b"count=-1,bytes=-1=;byteHardLimit=200;countHardLimit=2"[..]);
+        let data = pick(random, &[None, Some(&[][..]), Some(&[7; 150]), Some(&[7; 900]), Some(&[7; 990]), text]);
+        let mut body = Vec::new();
+        body.put_string(path);
+        if op != Delete {
+            body.put_buffer(if path == LIMITS { text } else { data });
+        }
+        if matches!(op, Delete | SetData) {
+            body.put_int(pick(random, &[-1, -1, -1, 0, 1]));
+        } else {
+            let perms = pick(random, &[perms::ALL, perms::ALL, perms::ALL, !perms::WRITE, !perms::CREATE]);
+            AclList::new(vec![Acl { perms: perms & perms::ALL, id: Id::new("world", "anyone") }]).encode(&mut body);
+            body.put_int(pick(random, &[0, 0, 0, 0, 0, 1, 1, 4, 9]));
+        }
+        body.resize(body.len().saturating_add_signed(pick(random, &[0, 0, 0, 0, 0, 0, 3, -1])), 0);
+        let cnxn = pick(random, &[OWN, OWN, OWN, OWN, OWN, CnxnId::of_learner(1)]);
+        let session = pick(random, &[GLOBAL, GLOBAL, GLOBAL, GLOBAL, FIRST_LOCAL, SessionId(9)]);
+        let writer = Writer { cnxn, session, ids: Arc::default(), dialect: Dialect::Zookeeper };
+        let mut writes = Writes::one(writer, Request { xid, op: op as i32, body: &body });
+        writes.capture = pick(random, &[false, true]);
+        writes
+    }
+
+    /// Commits all writes, and returns everything that they have caused.
+    fn effects(pipeline: &mut Pipeline) -> String {
+        let proposals = pipeline.take_proposals(Proposals::default());
+        let batch = pipeline.commit(pipeline.head.tree().zxid());
+        format!("{proposals:?} {batch:?} {:?} {:?}", pipeline.take_answers(), pipeline.head.ephemerals())
+    }
+
+    #[test]
+    fn the_fast_path_has_the_effects_of_the_general_one() {
+        let (mut sets, mut creates) = (0, 0);
+        for seed in 0..64 {
+            let (mut fast, mut general, mut random) = (pipeline(seed), pipeline(seed), SplitMix64(seed));
+            for xid in 1..300 {
+                let (now, wall, mut writes) = (Instant(0), WallMs(xid.into()), any_write(&mut random, xid));
+                // Sometimes with the hash of another tree.
+                writes.precompute(if xid % 8 == 0 { general.head.tree() } else { fast.head.tree() });
+                let (sent, precomputed) = writes.with_precomputed().next().unwrap();
+                match (fast.try_fast_path(wall, &writes.writer, sent, *precomputed, writes.capture), precomputed) {
+                    (false, _) => fast.write(now, wall, writes.first()),
+                    (true, Precomputed::Set(..)) => sets += 1,
+                    (true, _) => creates += 1,
+                }
+                general.write(now, wall, writes.first());
+                assert_eq!(effects(&mut fast), effects(&mut general), "seed {seed}: {:?}", writes.first());
+            }
+        }
+        assert!(sets > 100 && creates > 100, "only {sets} sets and {creates} creates took the fast path");
+    }
+}

@@ -1,0 +1,107 @@
+//! The work on a write that needs no order. The client shard that received the write does it, so that the ordering
+//! shard has less to do.
+//!
+//! Every write of one znode gets the hash of its path. The two most frequent kinds, [`PlainSet`] and [`PlainCreate`],
+//! also get the checks of their form and the CRC of their path and data. The pipeline has a fast path for those.
+
+use crate::jute::Reader;
+use crate::proto::client::AclList;
+use crate::proto::frame::Request;
+use crate::proto::op::{CreateMode, OpCode, Target};
+use crate::tree::{PartialDigest, PartialDigester, PathHash, Tree, path};
+
+/// What is known about a write before it is ordered. A hash is only a hint, because the server may have replaced its
+/// tree since.
+#[derive(Clone, Copy, Debug)]
+pub enum Precomputed {
+    /// A [`PlainSet`] whose path does not begin with `/zookeeper`.
+    Set(PathHash, PartialDigest),
+    /// The same for a [`PlainCreate`]. Its path is valid.
+    Create(PathHash, PartialDigest),
+    /// Another write of one znode.
+    Target {
+        hash: PathHash,
+        is_new: bool,
+    },
+    Nothing,
+}
+
+/// A setData whose path is ASCII.
+pub struct PlainSet<'a> {
+    pub path: &'a str,
+    pub data: Option<&'a [u8]>,
+    /// The expected version.
+    pub version: i32,
+    /// The bytes of path and data, with which the record of its transaction begins too.
+    pub fields: &'a [u8],
+}
+
+/// A create of a persistent or ephemeral znode, with an ASCII path, the open ACL and no sequence number.
+pub struct PlainCreate<'a> {
+    pub path: &'a str,
+    pub data: Option<&'a [u8]>,
+    pub is_ephemeral: bool,
+    /// The bytes of path, data and ACL, with which the record of its transaction begins too.
+    pub fields: &'a [u8],
+}
+
+impl Precomputed {
+    #[inline]
+    pub fn of(request: Request<'_>, tree: &Tree, digester: &PartialDigester) -> Precomputed {
+        if request.op == OpCode::SetData as i32
+            && let Some(PlainSet { path, data, .. }) = PlainSet::decode(request.body)
+            && let Some(digest) = digester.of(path, data)
+        {
+            return Precomputed::Set(tree.hash(path.as_bytes()), digest);
+        }
+        if (request.op == OpCode::Create as i32 || request.op == OpCode::Create2 as i32)
+            && let Some(PlainCreate { path, data, .. }) = PlainCreate::decode(request.body)
+            && path::validate(path).is_ok()
+            && let Some(digest) = digester.of(path, data)
+        {
+            return Precomputed::Create(tree.hash(path.as_bytes()), digest);
+        }
+        match Target::of(request.op, request.body) {
+            Some(Target { path, is_new }) => Precomputed::Target { hash: tree.hash(path), is_new },
+            None => Precomputed::Nothing,
+        }
+    }
+
+    /// The hash of the write's path, and whether it creates that znode.
+    #[inline]
+    pub fn target(&self) -> Option<(PathHash, bool)> {
+        match *self {
+            Precomputed::Set(hash, _) => Some((hash, false)),
+            Precomputed::Create(hash, _) => Some((hash, true)),
+            Precomputed::Target { hash, is_new } => Some((hash, is_new)),
+            Precomputed::Nothing => None,
+        }
+    }
+}
+
+impl<'a> PlainSet<'a> {
+    /// `None` unless the body of a setData has this form.
+    #[inline(always)]
+    pub fn decode(body: &'a [u8]) -> Option<PlainSet<'a>> {
+        let mut r = Reader::new(body);
+        let (path, data) = (r.ascii_string()?, r.buffer().ok()?);
+        let fields = &body[..r.position()];
+        Some(PlainSet { path, data, version: r.int().ok()?, fields })
+    }
+}
+
+impl<'a> PlainCreate<'a> {
+    /// `None` unless the body of a create has this form.
+    #[inline(always)]
+    pub fn decode(body: &'a [u8]) -> Option<PlainCreate<'a>> {
+        let mut r = Reader::new(body);
+        let (path, data) = (r.ascii_string()?, r.buffer().ok()?);
+        let fields = AclList::skip_open(&mut r).then(|| &body[..r.position()])?;
+        let is_ephemeral = match CreateMode::from_wire(r.int().ok()?)? {
+            CreateMode::Persistent => false,
+            CreateMode::Ephemeral => true,
+            _ => return None,
+        };
+        Some(PlainCreate { path, data, is_ephemeral, fields })
+    }
+}
