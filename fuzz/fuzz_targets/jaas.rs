@@ -25,7 +25,8 @@ fn written(sections: &Sections) -> String {
     for (name, modules) in sections {
         write!(text, "{} {{", quoted(name)).expect("a string takes any text");
         for module in modules {
-            write!(text, "{} required", quoted(&module.class)).expect("a string takes any text");
+            let flag = if module.may_fail { "optional" } else { "required" };
+            write!(text, "{} {flag}", quoted(&module.class)).expect("a string takes any text");
             for (key, value) in &module.options {
                 write!(text, " {}={}", quoted(key), quoted(value)).expect("a string takes any text");
             }
