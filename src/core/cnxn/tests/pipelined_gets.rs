@@ -45,7 +45,7 @@ fn replies_and_counts(first: usize, is_pipelined: bool) -> (Vec<u8>, String) {
 
 #[test]
 fn pipelined_gets_have_the_replies_and_metrics_of_single_ones() {
-    for first in 0..GETS.len() {
-        assert!(replies_and_counts(first, true) == replies_and_counts(first, false), "from {:?} on", GETS[first]);
+    for (first, get) in GETS.iter().enumerate() {
+        assert!(replies_and_counts(first, true) == replies_and_counts(first, false), "from {get:?} on");
     }
 }
