@@ -181,6 +181,8 @@ def broken_connection(root: str, version: str) -> None:
             client.create("/counted", b"", ephemeral=True)
             for number in range(5):
                 assert sum(proxy.break_connections() for proxy in proxies) == 1
+                # A write that is still sent on the broken link has an unknown outcome, and closes its connection.
+                wait("ringkeeper to notice", lambda: ours.output().count("Shutdown Follower") > number)
                 client.set("/counted", str(number).encode())
                 assert client.get("/counted")[1].version == number + 1
                 ensemble.wait_until_all_serve()
