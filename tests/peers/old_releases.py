@@ -118,6 +118,18 @@ def write_newer_kinds(member: Member, error: int) -> None:
         client.socket.close()
 
 
+def write_create2_in_multi(member: Member) -> None:
+    """Before 3.7.2, Apache would skip the first part and all that follow."""
+    client = keeper.Client(member.address(), as_keeper=False)
+    path = f"/app/multi-{member.number}-{client.socket.getsockname()[1]}"
+    parts = [(CREATE2, keeper.create(it)) for it in (path, f"{path}/child")]
+    for operation, error, answer in client.several(keeper.MULTI, *parts):
+        assert error == keeper.OK and answer.text().startswith(path)
+        if operation == CREATE2:
+            answer.stat()
+    client.socket.close()
+
+
 class Move:
     """One ensemble, on its way to ringkeeper and back."""
 
@@ -176,8 +188,14 @@ class Move:
             write_each_kind(member)
             if self.release != "3.4":
                 write_newer_kinds(member, keeper.OK)
+                write_create2_in_multi(member)
             elif member.kind == OURS:
                 write_newer_kinds(member, keeper.UNIMPLEMENTED)
+        if self.release != "3.4":
+            other.stop()
+            write_create2_in_multi(leader)
+            other.restart()
+            self.settle(f"server {other.number} has caught up")
         if self.reconfigures:
             for role, mode in (("observer", "observer"), ("participant", "follower")):
                 with session(leader) as admin, contextlib.suppress(ConnectionLoss):

@@ -107,7 +107,7 @@ impl Fixture {
         let config = self.config.clone();
         self.at_server(async move {
             let ensemble = config.ensemble.as_ref().expect("it has server lines");
-            let links = LearnerLinks::start(Rc::<Leader>::default(), PathBuf::new(), LinkIds::default());
+            let links = LearnerLinks::start(Rc::<Leader>::default(), PathBuf::new(), false, LinkIds::default());
             let names = Rc::new(Resolver::new(1));
             let admission = Rc::new(Admission::of_learner_port(&config, ensemble, None, Rc::clone(&names)));
             let port = Rc::new(LearnerPort::new(Rc::clone(&links), (&config, ensemble), names, admission));

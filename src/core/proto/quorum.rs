@@ -4,6 +4,7 @@
 //! A packet is encoded once, so that many learners can share the buffer. Source: `QuorumPacket`, `LearnerInfo`
 //! (zookeeper.jute), `Leader.java`, `Learner.java`.
 
+pub mod create2;
 pub mod lease;
 
 use std::collections::BTreeSet;

@@ -661,7 +661,7 @@ impl Pipeline {
                 );
             }
         }
-        let mut exceeded = Vec::new();
+        let (rules, mut exceeded) = (if self.serves_3_4 { self.rules.beside_3_4() } else { self.rules }, Vec::new());
         match op {
             WriteOp::CloseSession if self.is_local(session) => {
                 self.local.as_mut().expect("it has this session").close(session);
@@ -675,8 +675,7 @@ impl Pipeline {
             }
             WriteOp::Multi(parts) => {
                 let header = self.next_header(session, xid, wall);
-                let (rules, mut bytes) = (self.rules, 0);
-                let changes = &mut self.results.changes;
+                let (changes, mut bytes) = (&mut self.results.changes, 0);
                 let (txn, outcome) = self.head.apply_multi(&header, &parts, changes, |head, part, txns| {
                     prepare::prepare_part(head, part, ids, &rules, &mut exceeded, &mut bytes, txns)
                 });
@@ -687,14 +686,14 @@ impl Pipeline {
             }
             op => {
                 let mut found = LookupHint::Unknown;
-                let txn = &prepare::prepare(&self.head, op, ids, &self.rules, &mut exceeded, &mut found);
-                match txn.as_ref().map(|txn| (txn, self.rules.check_length_of_one(txn))) {
+                let txn = &prepare::prepare(&self.head, op, ids, &rules, &mut exceeded, &mut found);
+                match txn.as_ref().map(|txn| (txn, rules.check_length_of_one(txn))) {
                     Ok((txn, Ok(()))) => {
                         let header = self.next_header(session, xid, wall);
                         self.propose(header, txn, found, asker, SessionChange::None);
                     }
                     Ok((_, Err(code))) => {
-                        self.rules.warn_of_length(session);
+                        rules.warn_of_length(session);
                         self.refuse(session, xid, wall, asker, code);
                     }
                     Err(&code) => self.refuse(session, xid, wall, asker, code),

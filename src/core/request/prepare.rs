@@ -65,6 +65,11 @@ impl Default for Rules {
 }
 
 impl Rules {
+    /// The rules while a learner runs Apache 3.4, which accepts only 1 KiB more than `jute.maxbuffer`.
+    pub fn beside_3_4(self) -> Rules {
+        Rules { txn_bytes_max: self.txn_bytes_max.min(self.txn_bytes_max / 2 + 1024), ..self }
+    }
+
     /// Checks for the permission `perm`. `skipACL` allows everything.
     #[inline]
     pub fn check_acl(&self, node: Znode<'_>, perm: i32, ids: &[Id]) -> Result<(), ErrorCode> {
@@ -85,7 +90,7 @@ impl Rules {
     #[cold]
     pub fn warn_of_length(&self, session: SessionId) {
         tracing::warn!(
-            "Refused a write of session {session}: its transaction would exceed {} bytes, which is twice jute.maxbuffer",
+            "Refused a write of session {session}: its transaction would exceed {} bytes. Raise jute.maxbuffer",
             self.txn_bytes_max
         );
     }

@@ -63,6 +63,8 @@ pub struct EnsembleConfig {
     pub election: Timing,
     /// `ringkeeper.leaderTimeoutMs`: the timeout of the failure detector; `None` (0) disables it.
     pub leader_timeout: Option<Duration>,
+    /// `ringkeeper.sendCreate2InMulti`: all of Apache's members can apply a create2 inside a multi.
+    pub sends_create2_in_multi: bool,
     /// After this time without progress, a leader's ordering shard counts as hung. Half of `sync_limit`, so that the
     /// leader is silent before its followers time out.
     pub hang_timeout: Duration,
@@ -292,6 +294,7 @@ pub(super) fn config(
             ..Timing::default()
         },
         leader_timeout: settings.limit("ringkeeper.leaderTimeoutMs").map(Duration::from_millis),
+        sends_create2_in_multi: settings.is_on("ringkeeper.sendCreate2InMulti"),
         hang_timeout: (tick_time * sync_limit / 2).max(HANG_TIMEOUT_MIN),
         standalone_enabled: settings.is_on("standaloneEnabled"),
         db_autocreate: settings.is_on("db.autocreate"),

@@ -74,7 +74,7 @@ pub async fn join<S: LinkOwner>(
     runtime::spawn(report_progress(Rc::clone(&to_election), ensemble.hang_timeout));
     runtime::spawn(Rc::clone(&names).get_to_know(Arc::clone(ensemble.view.current())));
     let link_ids = broadcast.as_ref().map(BroadcastChannels::link_ids).unwrap_or_default();
-    let links = LearnerLinks::start(Rc::clone(&owner), config.log_dir(), link_ids);
+    let links = LearnerLinks::start(Rc::clone(&owner), config.log_dir(), ensemble.sends_create2_in_multi, link_ids);
     let admission = Rc::new(Admission::of_learner_port(config, ensemble, login, Rc::clone(&names)));
     let broadcast = match broadcast {
         Some(channels) => {

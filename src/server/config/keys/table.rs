@@ -462,6 +462,8 @@ pub(super) static PROPERTIES: &[Key] = &[
         .does("cache of [recent transactions](ensembles.md#how-a-server-catches-up)"),
     in_ensemble("ringkeeper.leaderTimeoutMs", decimal(0, MAX_INT, "ms; 0: off"), "1100")
         .does("timeout of the [failure detector](failover.md#a-silent-leader)"),
+    in_ensemble("ringkeeper.sendCreate2InMulti", Flag, "false")
+        .does("sends Apache's members [a create with a Stat inside a multi](moving.md#an-ensemble) unchanged"),
     in_ensemble("ringkeeper.epochTransactions", decimal(1000, LAST_COUNTER as i64, "transactions"), "4293967295")
         .does("shortens epochs, for tests: under load, servers may fail to join"),
     honoured("ringkeeper.keeperFeatures", Flag, "true").does("offers [Keeper's features](clickhouse.md) to ClickHouse"),

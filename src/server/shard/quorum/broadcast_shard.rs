@@ -108,7 +108,8 @@ impl BroadcastShard {
         let (telemetry, gossip) = (Arc::clone(&monitor.telemetry), Arc::clone(&monitor.gossip));
         let owner = Rc::new(RemoteOwner { reports, reported, events, arrived, telemetry, gossip, clock });
         runtime::spawn(Rc::clone(&owner).report_events());
-        let (links, names) = (LearnerLinks::start(owner, config.log_dir(), link_ids), Rc::new(names));
+        let links = LearnerLinks::start(owner, config.log_dir(), ensemble.sends_create2_in_multi, link_ids);
+        let names = Rc::new(names);
         let admission = Rc::new(Admission::of_learner_port(config, ensemble, login, Rc::clone(&names)));
         let port = Rc::new(LearnerPort::new(Rc::clone(&links), (config, ensemble), names, admission));
         pump_in(commands, move |message| match message {

@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use futures_lite::future;
 use ringkeeper_core::node::actions::Outgoing;
 use ringkeeper_core::node::links::{Backlog, Incoming};
-use ringkeeper_core::proto::quorum;
+use ringkeeper_core::proto::quorum::{self, LearnerInfo, Packet, PacketKind, create2};
 use ringkeeper_core::tree::snapshot_format::{Encoder, Framing, SnapshotSource};
 use ringkeeper_core::types::Zxid;
 use ringkeeper_core::zab::effect::{LearnerLinkId, StoredDiff};
@@ -67,6 +67,8 @@ self_cell!(
 pub struct LearnerLinks<S> {
     pub server: Rc<S>,
     log_dir: PathBuf,
+    /// `ringkeeper.sendCreate2InMulti`: Apache's learners get all transactions unchanged.
+    sends_create2: bool,
     rounds: Rounds,
     links: RefCell<BTreeMap<LearnerLinkId, Rc<Link>>>,
     ids: LinkIds,
@@ -83,6 +85,8 @@ struct Link {
     ended: Cell<bool>,
     /// The next message gets a [`Queued::Timer`].
     times_next: Cell<bool>,
+    /// The learner runs Apache, and may not know [a create2 inside a multi](create2).
+    replaces_create2: Cell<bool>,
     closer: Option<Closer>,
 }
 
@@ -93,6 +97,19 @@ impl Link {
         backlog.sent(bytes);
         self.backlog.set(backlog);
     }
+
+    /// Adapts complete packets to the learner.
+    fn adapt(&self, packets: &mut [u8]) {
+        if self.replaces_create2.get() {
+            create2::replace(packets);
+        }
+    }
+}
+
+/// Whether this is the first packet of a learner that runs Apache.
+fn is_from_apache(packet: &Packet) -> bool {
+    matches!(packet.kind, PacketKind::FollowerInfo | PacketKind::ObserverInfo)
+        && LearnerInfo::decode(packet.data.as_deref().unwrap_or_default()).is_ok_and(|info| !info.knows_handover)
 }
 
 /// Why sending over a link has ended.
@@ -117,9 +134,9 @@ enum Queued {
 }
 
 impl<S: LinkOwner> LearnerLinks<S> {
-    pub fn start(server: Rc<S>, log_dir: PathBuf, ids: LinkIds) -> Rc<LearnerLinks<S>> {
+    pub fn start(server: Rc<S>, log_dir: PathBuf, sends_create2: bool, ids: LinkIds) -> Rc<LearnerLinks<S>> {
         let (rounds, links, sending) = Default::default();
-        let links = Rc::new(LearnerLinks { server, log_dir, rounds, links, ids, sending });
+        let links = Rc::new(LearnerLinks { server, log_dir, sends_create2, rounds, links, ids, sending });
         runtime::spawn(Rc::clone(&links).tell_queues());
         links
     }
@@ -157,7 +174,10 @@ impl<S: LinkOwner> LearnerLinks<S> {
             return;
         };
         let outgoing = match outgoing {
-            Outgoing::Bytes(bytes) => Outgoing::Bytes(self.server.to_send(link, bytes)),
+            Outgoing::Bytes(bytes) => {
+                let bytes = self.server.to_send(link, bytes);
+                Outgoing::Bytes(if found.replaces_create2.get() { create2::replaced(bytes) } else { bytes })
+            }
             outgoing => outgoing,
         };
         if let Outgoing::Log(diff) = &outgoing {
@@ -267,6 +287,9 @@ impl<S: LinkOwner> LearnerLinks<S> {
             for event in &mut events {
                 if let Event::Packet(link, packet) = event {
                     self.server.received(*link, packet);
+                    if !self.sends_create2 && is_from_apache(packet) {
+                        self.links.borrow().get(link).inspect(|link| link.replaces_create2.set(true));
+                    }
                 }
             }
             let is_more_wanted = events.is_empty();
@@ -351,7 +374,7 @@ async fn write_all<S: LinkOwner>(
                 }
             }
             Some(Queued::Send(Outgoing::Committed(transactions))) => {
-                send_committed(&stream, &links.rounds, transactions, transfer).await?;
+                send_committed(&link, &stream, &links.rounds, transactions, transfer).await?;
             }
             Some(Queued::Timer(since)) => links.server.message_waited(id, runtime::now() - since),
             Some(Queued::End) => {
@@ -398,6 +421,7 @@ async fn send_snapshot<S: LinkOwner>(
 
 /// Sends transactions from memory in pieces. Other tasks have their turn after each.
 async fn send_committed<S: LinkOwner>(
+    link: &Link,
     stream: &LearnerStream,
     rounds: &Rounds,
     transactions: Vec<(Zxid, Bytes)>,
@@ -409,6 +433,7 @@ async fn send_committed<S: LinkOwner>(
         while let Some((zxid, payload)) = transactions.next_if(|_| packets.len() < CHUNK_BYTES) {
             quorum::put_committed(&mut packets, zxid, &payload);
         }
+        link.adapt(&mut packets);
         for piece in packets.chunks(CHUNK_BYTES) {
             stream.write_all(piece).await?;
             rounds.pass().await;
@@ -444,6 +469,7 @@ async fn send_log<S: LinkOwner>(
         };
         let result;
         (catch_up, piece, result) = runtime::blocking(read).await;
+        link.adapt(&mut piece);
         stream.write_all(&piece).await?;
         transfer.gets_on();
         more = result.map_err(unread)?;

@@ -45,6 +45,32 @@ fn newer_requests_are_refused_until_the_old_member_is_replaced() {
     assert!(create2(&mut c, 2, "/after"));
 }
 
+/// The names of sequential znodes make a transaction longer than its request.
+#[test]
+fn an_old_member_gets_no_transaction_above_its_limit() {
+    for is_3_4 in [true, false] {
+        let mut c = Cluster { txn_bytes_max: 20_000, ..Cluster::new(THREE) };
+        (2..=3).for_each(|id| c.start(id));
+        c.run(2);
+        start_as(&mut c, 1, is_3_4);
+        let (session, mut body) = (c.open_session(2), Vec::new());
+        for _ in 0..190 {
+            body.put_raw(&[0, 0, 0, OpCode::Create as u8, 0, 0xff, 0xff, 0xff, 0xff]);
+            body.put_string("/n");
+            body.put_buffer(None);
+            AclList::OPEN.encode(&mut body);
+            body.put_int(2);
+        }
+        body.put_raw(&[0xff, 0xff, 0xff, 0xff, 1, 0xff, 0xff, 0xff, 0xff]);
+        assert!(body.len() < 10_000);
+        c.ask(2, session, 1, OpCode::Multi, &body);
+        c.deliver_all();
+        let longest = c.servers[&1].disk.log.iter().map(|(_, payload)| payload.len()).max().unwrap();
+        assert_eq!(longest <= 10_000 + 1024, is_3_4, "{longest}");
+        assert_eq!(c.servers[&2].replies.len(), 1);
+    }
+}
+
 #[test]
 fn an_old_leader_gets_no_newer_request() {
     let mut c = Cluster { strangers: [3].into(), of_3_4: [3].into(), ..Cluster::new(THREE) };
