@@ -17,7 +17,8 @@ use crate::runtime::ring_check;
 pub(super) struct Arguments {
     #[command(flatten)]
     pub(super) file: File,
-    /// Exit with 2 if a line is ignored or misread, a running Apache has more Java options, or the start would fail
+    /// Exit with 2 if a line is ignored or misread, a running Apache has more Java options, or a member's data or
+    /// Kerberos would prevent the start
     #[arg(long)]
     strict: bool,
     /// At a terminal, also print the keys that have their defaults
