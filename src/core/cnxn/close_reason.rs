@@ -26,6 +26,8 @@ pub enum CloseReason {
     InvalidSession,
     /// Another connection has taken over the session.
     SessionMoved,
+    /// A request was lost with the leader, and cannot be repeated.
+    Undecided,
     /// The session was closed or has expired.
     SessionClosed,
     /// The server is read-only, and the client does not accept that.
@@ -90,6 +92,7 @@ impl fmt::Display for CloseReason {
             }
             CloseReason::InvalidSession => write!(f, "the session is invalid, probably expired"),
             CloseReason::SessionMoved => write!(f, "the session has moved to another connection"),
+            CloseReason::Undecided => write!(f, "the leader was lost during a request that cannot be repeated"),
             CloseReason::SessionClosed => write!(f, "the session is closed"),
             CloseReason::ReadOnlyMode => write!(f, "Refusing session request for not-read-only client"),
             CloseReason::SessionInReadOnlyMode => write!(f, "Refusing global session reconnection in RO mode"),

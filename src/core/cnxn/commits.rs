@@ -120,6 +120,7 @@ impl Cnxns {
             OrderingReply::Throttled(cnxn) => self.close(*cnxn, CloseReason::Throttled),
             OrderingReply::Close(cnxn) => self.close(*cnxn, CloseReason::SessionMoved),
             OrderingReply::Moved(cnxn) => self.moved(*cnxn),
+            OrderingReply::Undecided(cnxn) => self.close(*cnxn, CloseReason::Undecided),
             OrderingReply::Ended(cnxn) => self.close(*cnxn, CloseReason::SessionClosed),
             OrderingReply::TryAnother(cnxn) => self.close(*cnxn, CloseReason::SessionInReadOnlyMode),
             OrderingReply::NoRoom(cnxn) => self.close(*cnxn, CloseReason::NoAnswer),

@@ -18,8 +18,8 @@ const REQUESTS_MAX: usize = 32;
 /// A server without a leader or without replies for this long refuses handshakes, so that clients try another one. A
 /// stall of one second must not count.
 const CUT_OFF_MS: u64 = 1200;
-/// Such a server releases no client earlier than this, because a silent leader may still be replaced. Under a leader
-/// without leases it refuses no handshake earlier either: nobody replaces that one, so no other server is better.
+/// Such a server releases no client earlier than this, because a silent leader may still be replaced. If nobody
+/// replaces that leader, no other server is better, so it refuses no handshake earlier either.
 const RELEASE_MS_MIN: u64 = 2000;
 
 /// The lease requests of a shard.
@@ -31,6 +31,8 @@ pub(super) struct Leases {
     /// The time of the last granted request.
     granted_at: Instant,
     grantor: Grantor,
+    /// See [`LeaseGrant::stays_leader`].
+    stays_leader: bool,
     /// When the last reply arrived.
     replied_at: Instant,
     /// When the server last lost its leader.
@@ -44,7 +46,12 @@ pub(super) struct Leases {
 impl Leases {
     /// See [`CUT_OFF_MS`].
     pub(super) fn is_cut_off(&self) -> bool {
-        self.silent_ms >= if self.grantor == Grantor::Quorum { CUT_OFF_MS } else { RELEASE_MS_MIN }
+        self.silent_ms >= if self.is_leader_kept() { RELEASE_MS_MIN } else { CUT_OFF_MS }
+    }
+
+    /// Whether the ensemble waits for a silent leader until `syncLimit`, as Apache's servers do.
+    fn is_leader_kept(&self) -> bool {
+        self.grantor != Grantor::Quorum || self.stays_leader
     }
 
     /// No successor of the present leader had begun at this time.
@@ -58,10 +65,10 @@ impl Leases {
             return None;
         }
         let Lease { confirmed, assumed, first_timeout_ms, is_last, may_hold_lock, .. } = cnxn.lease;
-        // Such a leader may only be paused, and Apache's follower keeps its clients as long as it has the link. Only a
-        // lock is worth a disconnect.
-        if self.grantor != Grantor::Quorum && self.is_granted_here && !is_held && !is_last && !may_hold_lock {
-            return would_time_out_at_apache(now, cnxn).then_some(CloseReason::LeaseExpired);
+        // The silence may end, and Apache's servers keep their clients until then. Only a lock is worth a disconnect.
+        let waits_for_leader = self.is_leader_kept() && self.is_granted_here && !is_held;
+        if waits_for_leader && !is_last && !may_hold_lock {
+            return self.would_time_out_at_apache(now, cnxn).then_some(CloseReason::LeaseExpired);
         }
         let is_over = |since: Instant, timeout_ms: u64| now.since_ms(since) >= self.grantor.lease_ms(timeout_ms);
         let touched = if self.grantor == Grantor::Quorum { confirmed } else { confirmed.max(assumed) };
@@ -72,14 +79,14 @@ impl Leases {
         let may_have_new_leader = first_timeout_ms.is_some_and(|ms| is_over(confirmed.max(self.granted_at), ms.into()));
         let must_move = match self.grantor {
             // A client would leave a frozen server now. It needs the rest of its timeout to find the quorum.
-            Grantor::Quorum => self.silent_ms >= RELEASE_MS_MIN.max(cnxn.timeout_ms() * 2 / 3),
+            Grantor::Quorum => !waits_for_leader && self.silent_ms >= RELEASE_MS_MIN.max(cnxn.timeout_ms() * 2 / 3),
             // Apache's server closes all connections when it loses its leader. Here one stays if even a leader that
             // began before the last reply cannot have expired its session.
             Grantor::Legacy { doubt_ms, .. } => {
                 let timeout_ms = first_timeout_ms.map_or(cnxn.timeout_ms(), u64::from).min(cnxn.timeout_ms());
                 let may_be_expired =
                     now.since_ms(confirmed.max(self.granted_at)) + doubt_ms >= self.grantor.lease_ms(timeout_ms);
-                is_held && may_be_expired || would_time_out_at_apache(now, cnxn)
+                is_held && may_be_expired || self.would_time_out_at_apache(now, cnxn)
             }
         };
         (may_have_new_leader || must_move).then_some(CloseReason::LeaseExpired)
@@ -92,13 +99,15 @@ impl Leases {
         cnxn.heard > cnxn.lease.requested && (is_urgent || has_waited(cnxn.timeout_ms()))
             || cnxn.lease.first_timeout_ms.is_some_and(|ms| has_waited(ms.into()))
     }
-}
 
-/// At Apache's servers, pings wait behind a write, and the client gives up after two thirds of its timeout. That
-/// protects it from a leader that replies but has no quorum.
-fn would_time_out_at_apache(now: Instant, cnxn: &Cnxn) -> bool {
-    let Some(Pending::Write { since, .. } | Pending::Sync { since, .. }) = cnxn.pending.front() else { return false };
-    now.since_ms(*since) >= cnxn.timeout_ms().max(TIMEOUT_MS_MIN) * 2 / 3
+    /// At Apache's servers, pings wait behind a write, and the client gives up after two thirds of its timeout. That
+    /// protects it from a leader that replies but has no quorum, if there can be one.
+    fn would_time_out_at_apache(&self, now: Instant, cnxn: &Cnxn) -> bool {
+        let timeout_ms = cnxn.timeout_ms().max(TIMEOUT_MS_MIN) * 2 / 3;
+        matches!(self.grantor, Grantor::Legacy { doubt_ms: 1.., .. })
+            && matches!(cnxn.pending.front(), Some(Pending::Write { since, .. } | Pending::Sync { since, .. })
+                if now.since_ms(*since) >= timeout_ms)
+    }
 }
 
 impl Cnxn {
@@ -156,10 +165,11 @@ impl Cnxns {
         self.asks.push(OrderingRequest::Lease(LeaseRequest { shard: self.settings.shard, at: now }));
     }
 
-    pub(super) fn lease_granted(&mut self, now: Instant, LeaseGrant { request, grantor }: LeaseGrant) {
+    pub(super) fn lease_granted(&mut self, now: Instant, LeaseGrant { request, grantor, stays_leader }: LeaseGrant) {
         // A late grant revives nothing: the leader may have expired the session before it got the touch.
         self.check_leases(now);
-        (self.leases.grantor, self.leases.replied_at, self.leases.silent_ms) = (grantor, now, 0);
+        (self.leases.grantor, self.leases.stays_leader) = (grantor, stays_leader);
+        (self.leases.replied_at, self.leases.silent_ms) = (now, 0);
         while let Some((at, touches)) = self.leases.requests.pop_front_if(|(at, _)| *at <= request.at) {
             (self.leases.granted_at, self.leases.is_granted_here) = (at, true);
             for (id, heard) in touches {

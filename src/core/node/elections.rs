@@ -26,6 +26,8 @@ use crate::zab::quorum::{Host, HostPort, Member, PeerAddress, QuorumVerifier, Qu
 
 /// An election reports if no quorum has replied within this time.
 const REPLY_TIMEOUT_MS: u64 = 250;
+/// An election that takes longer than this, and longer than the timeout of the failure detector, is too slow for it.
+const SLOW_ELECTION_MS: u64 = 1000;
 
 /// Events for a server's elections.
 #[derive(Clone, Debug)]
@@ -40,6 +42,8 @@ pub enum Event {
     Progress,
     /// The leader has stepped down, and has no new role yet. Until then, it is as silent as one that hangs.
     Resign,
+    /// The followers of this leader would need so many ms to replace it.
+    ElectionTakes(u64),
     /// The server stops: it closes its election port, so that others do not wait for its vote.
     Leave,
 }
@@ -121,6 +125,8 @@ pub struct Elections {
     progress_at: Option<Instant>,
     /// From [`Event::Resign`] until the next election.
     has_resigned: bool,
+    /// See [`SLOW_ELECTION_MS`].
+    is_election_slow: bool,
     has_left: bool,
 }
 
@@ -145,6 +151,7 @@ impl Elections {
             replies: None,
             progress_at: None,
             has_resigned: false,
+            is_election_slow: false,
             has_left: false,
         }
     }
@@ -216,6 +223,9 @@ impl Elections {
             }
             Event::Progress => self.progress_at = Some(now),
             Event::Resign => self.has_resigned = true,
+            Event::ElectionTakes(ms) => {
+                self.is_election_slow = ms > self.settings.leader_timeout_ms.unwrap_or(0).max(SLOW_ELECTION_MS);
+            }
             Event::Leave => self.has_left = true,
         }
     }
@@ -229,7 +239,7 @@ impl Elections {
                 self.drive(now, Input::Detector(detector::Event::Follow(leadership)), actions);
             }
             election::Event::Look { .. } | election::Event::Appointed { .. } | election::Event::Succeed { .. } => {
-                (suspected, self.has_resigned) = (self.suspected.take(), false);
+                (suspected, self.has_resigned, self.is_election_slow) = (self.suspected.take(), false, false);
                 self.replies = Some((now.after_ms(REPLY_TIMEOUT_MS), BTreeSet::from([self.settings.my_id])));
                 self.drive(now, Input::Detector(detector::Event::Unfollow), actions);
             }
@@ -272,7 +282,7 @@ impl Elections {
                         view: self.election.view(),
                         leader: (self.election.state() != ServerState::Looking).then(|| self.election.vote().leader),
                         epoch: Epoch(self.election.vote().peer_epoch as u32),
-                        is_everywhere: self.links.is_detector_everywhere(),
+                        is_harmless: self.links.is_detector_everywhere() && !self.is_election_slow,
                     };
                     let mut effects = Vec::new();
                     detector.handle(now, event, context, &mut effects);

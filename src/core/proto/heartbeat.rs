@@ -41,7 +41,7 @@ pub struct Leadership {
 pub enum HeartbeatKind {
     /// From a follower to its leader, and to the other participants while the leader does not reply.
     Ping = 1,
-    /// The reply to a ping, if all members have the detector.
+    /// The reply to a ping, if all members have the detector, and an election would be fast.
     Pong = 2,
     /// The reply to a ping otherwise. The follower then relies on `syncLimit`.
     PongDisabled = 3,

@@ -47,6 +47,14 @@ pub fn refused_request(session: SessionId, cxid: i32) -> ForwardedRequest {
     ForwardedRequest { session, cxid, op: OpCode::Delete as i32, body: body.into() }
 }
 
+/// The same for a fence that comes too late: every leader refuses it with another error (`InvalidAcl`).
+pub fn denied_request(session: SessionId, cxid: i32) -> ForwardedRequest {
+    let mut body = Vec::new();
+    body.put_string("/");
+    [0, -1].into_iter().for_each(|int| body.put_int(int));
+    ForwardedRequest { session, cxid, op: OpCode::SetAcl as i32, body: body.into() }
+}
+
 /// Whether a learner asks for a fence with this request.
 pub fn is_request(request: &ForwardedRequest) -> bool {
     is_xid(request.cxid) && *request == refused_request(request.session, request.cxid)
@@ -63,7 +71,8 @@ pub fn is_granted(logged: &LoggedTxn<'_>) -> bool {
 pub fn without_writes<'a>(uncommitted: impl Iterator<Item = LoggedTxn<'a>>) -> Vec<TxnHeader> {
     let (mut fences, mut writers) = (Vec::new(), BTreeSet::new());
     for logged in uncommitted {
-        if !matches!(logged.txn, Txn::Error { .. }) {
+        // A refused write counts too: Apache's follower could take it for the result of a request with the same xid.
+        if !matches!(logged.txn, Txn::Error { .. }) || !is_xid(logged.header.cxid) {
             writers.insert(logged.header.session);
         } else if is_granted(&logged) && !writers.contains(&logged.header.session) {
             fences.push(logged.header);

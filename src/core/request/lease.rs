@@ -32,6 +32,8 @@ pub struct LeaseRequest {
 pub struct LeaseGrant {
     pub request: LeaseRequest,
     pub grantor: Grantor,
+    /// This server leads, and has a follower of Apache. So nobody replaces it for a silence below `syncLimit`.
+    pub stays_leader: bool,
 }
 
 /// The kind of leader that has confirmed the touches.

@@ -128,6 +128,8 @@ pub enum OrderingReply {
     Close(CnxnId),
     /// The connection has lost its session to another server. It gets no further result of a write.
     Moved(CnxnId),
+    /// The connection has a request that can neither be answered nor be sent to the next leader.
+    Undecided(CnxnId),
     /// The connection's session has expired, without a transaction that reports it.
     Ended(CnxnId),
     /// A read-only server cannot know whether the session exists.
@@ -187,6 +189,7 @@ impl OrderingReply {
             | OrderingReply::Throttled(cnxn)
             | OrderingReply::Close(cnxn)
             | OrderingReply::Moved(cnxn)
+            | OrderingReply::Undecided(cnxn)
             | OrderingReply::Ended(cnxn)
             | OrderingReply::TryAnother(cnxn)
             | OrderingReply::NoRoom(cnxn)

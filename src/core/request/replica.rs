@@ -353,6 +353,9 @@ impl Replica {
         let refused = |xid| Forward::Request(fence::refused_request(session, xid), Arc::default());
         if request.op == OpCode::Sync as i32 {
             return self.sync(cnxn, request);
+        } else if fence::is_request(&request) && has_moved {
+            // That connection's handshake may have been answered, so it may have a write from before the move.
+            return self.forwards.push(Forward::Request(fence::denied_request(session, request.cxid), Arc::default()));
         } else if fence::is_request(&request) {
             return self.relay_fence(cnxn, request);
         } else if request.op == OP_CREATE_SESSION {
@@ -532,7 +535,7 @@ impl Replica {
             // Its later writes must not overtake this one.
             self.local.iter_mut().for_each(|local| local.disown(&BTreeSet::from([cnxn])));
             self.disown(cnxn);
-            return self.answers.push(OrderingReply::Close(cnxn));
+            return self.answers.push(OrderingReply::Undecided(cnxn));
         }
         let admission = self.local.as_mut().map_or(Admission::Plain, |local| local.admit(session, &op));
         if let Admission::Upgraded(timeout_ms) = admission {

@@ -74,9 +74,10 @@ pub struct Context<'a> {
     pub leader: Option<ServerId>,
     /// The epoch of that leader, once it is established.
     pub epoch: Epoch,
-    /// Whether no server is known to lack the detector. Such a server would stay with a replaced leader for
-    /// `syncLimit`, and the sessions of its connected clients could expire meanwhile.
-    pub is_everywhere: bool,
+    /// Whether a false suspicion would do no harm. It would if a server lacks the detector: that one would stay with a
+    /// replaced leader for `syncLimit`, and the sessions of its connected clients could expire meanwhile. It also would
+    /// if an election is slow, because writes would wait longer for it than for a leader that is only paused.
+    pub is_harmless: bool,
 }
 
 /// The failure detector of one server.
@@ -100,7 +101,7 @@ struct Monitor {
     ping_at: Instant,
     /// The kind of the leader's last reply.
     last_reply: Option<HeartbeatKind>,
-    /// Pings since the last reply. `None` until the leader has replied that all members have the detector.
+    /// Pings since the last reply. `None` unless that was [`HeartbeatKind::Pong`].
     unanswered: Option<u64>,
     /// The value of `unanswered` at the last reply of each other participant.
     reached: BTreeMap<ServerId, u64>,
@@ -188,13 +189,13 @@ impl Detector {
         now: Instant,
         from: ServerId,
         Heartbeat { kind, about }: Heartbeat,
-        Context { view, leader, epoch, is_everywhere }: Context<'_>,
+        Context { view, leader, epoch, is_harmless }: Context<'_>,
         effects: &mut Vec<Effect>,
     ) {
         let monitor = self.monitor.as_mut().filter(|monitor| monitor.leadership == about && view.is_voter(from));
         match (kind, monitor) {
             (HeartbeatKind::Ping, _) => {
-                let kind = if is_everywhere { HeartbeatKind::Pong } else { HeartbeatKind::PongDisabled };
+                let kind = if is_harmless { HeartbeatKind::Pong } else { HeartbeatKind::PongDisabled };
                 effects.push(Effect::Send(from, Heartbeat { kind, about }));
             }
             (HeartbeatKind::Pong | HeartbeatKind::PongDisabled, monitor) if from == about.leader => {
@@ -269,7 +270,9 @@ impl Monitor {
         if kind == HeartbeatKind::Pong {
             tracing::info!("The failure detector monitors the leader, server {}", self.leadership.leader);
         } else {
-            tracing::info!("The failure detector is off, because a member lacks it. Only syncLimit applies");
+            tracing::info!(
+                "The failure detector is off, because a member lacks it or is slow to acknowledge. Only syncLimit applies"
+            );
         }
     }
 }

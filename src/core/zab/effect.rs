@@ -113,6 +113,8 @@ pub enum Effect {
     Look(StateSummary, Avoided),
     /// The leader has stepped down, and its election must wait for its disk. Until then, it answers no votes.
     Resign,
+    /// The followers would need so many ms to replace this leader.
+    ElectionTakes(u64),
     /// A reconfiguration names the leader: the election ends at once, with that leader.
     Appoint {
         leader: ServerId,

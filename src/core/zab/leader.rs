@@ -23,6 +23,7 @@
 mod apache_3_4;
 mod digest_check;
 mod discovery;
+mod election_time;
 mod epoch_rollover;
 mod fences;
 mod keeper;
@@ -149,6 +150,8 @@ struct Learner {
     install_ms: u64,
     /// The oldest proposal that the learner has not acknowledged, and when it was sent.
     unacked: Option<(Zxid, Instant)>,
+    /// How long the last two of these proposals have waited.
+    ack_ms: [u64; 2],
     /// The last transaction that the learner has once it acknowledges the history. It gets no commits up to this one,
     /// and serves once that is committed.
     given: Zxid,
@@ -213,6 +216,8 @@ pub struct Leader {
     acked: BTreeMap<ServerId, Zxid>,
     /// How long each follower takes to acknowledge proposals, in ms. Measures one proposal at a time.
     ack_times: BTreeMap<ServerId, Latency>,
+    /// See [`Leader::estimate_election`].
+    election_ms: u64,
     /// Transactions that are proposed and not committed.
     outstanding: VecDeque<(Zxid, Bytes)>,
     own_log: FlushLag,
@@ -271,6 +276,7 @@ impl Leader {
             synced: BTreeSet::new(),
             acked: BTreeMap::new(),
             ack_times: BTreeMap::new(),
+            election_ms: 0,
             outstanding: VecDeque::new(),
             own_log: FlushLag::default(),
             last_proposed: last,
@@ -429,6 +435,7 @@ impl Leader {
             stage: Stage::Connected,
             deadline,
             unacked: None,
+            ack_ms: [0; 2],
             given: Zxid::ZERO,
             tree: None,
             knows_handover: false,
@@ -849,6 +856,7 @@ impl Leader {
         self.accept_other_trees(now, out);
         self.forget_absent_3_4();
         self.poll_slow_fences();
+        self.estimate_election(now, out);
         let sync_ms = self.settings.sync_ms();
         let late = |learner: &Learner| {
             // Apache's learners answer no ping before UPTODATE. Until then, the phase has a deadline.
@@ -931,6 +939,7 @@ impl Leader {
         // are durable there.
         if let Some((_, since)) = learner.unacked.filter(|(oldest, _)| *oldest <= zxid) {
             learner.unacked = (zxid < last_proposed).then_some((last_proposed, now));
+            learner.ack_ms = [now.since_ms(since), learner.ack_ms[0]];
             self.ack_times.entry(sid).or_default().add(now.since_ms(since));
         }
         let acked = self.acked.entry(sid).or_default();
@@ -1000,6 +1009,11 @@ impl Leader {
 }
 
 impl Learner {
+    /// Whether it is a serving follower that runs Apache.
+    fn is_apaches_follower(&self) -> bool {
+        !self.knows_handover && !self.observer && self.stage == Stage::Serving
+    }
+
     fn wants(&self) -> CommitStyle {
         let in_batches = self.knows_batches && self.stage == Stage::Serving || planted::is(Bug::OneCommitForApache);
         match self.observer {

@@ -754,7 +754,7 @@ impl Peer {
     /// Closes the connection of a client whose request this leader can neither order nor keep.
     fn turn_away(&mut self, ask: &OrderingRequest) {
         let client = ask.cnxn().filter(|cnxn| !cnxn.is_learner());
-        self.output.answers.extend(client.map(OrderingReply::Close));
+        self.output.answers.extend(client.map(OrderingReply::Undecided));
     }
 
     /// Puts configurations in force.

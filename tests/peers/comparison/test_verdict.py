@@ -43,6 +43,11 @@ class Worse(unittest.TestCase):
         self.check("isolate-follower:5", Counts(), closed(LONG), "closed")
         self.check("isolate-follower:1", Counts(), closed(SHORT, after_s=1), "closed")
 
+    def test_a_raised_timeout_does_not_count_under_apaches_leader(self) -> None:
+        raised = closed(Client("raised", 30, 1))
+        self.check("pause-follower:5:apache-leads", Counts(), raised)
+        self.check("pause-follower:5:three", Counts(), raised, "closed")
+
     def test_no_excuse_at_a_server_that_reaches_the_quorum(self) -> None:
         self.check("isolate-follower:5", Counts(), closed(SHORT, server=2), "closed", "closed elsewhere")
         self.check("narrow-follower:5", Counts(), closed(SHORT), "closed")

@@ -16,6 +16,8 @@ STALL_S_MAX = 0.25
 # A server must disconnect a client after this part of its timeout without a confirmed touch. A lease has 95%, and
 # touches may wait for a sixteenth.
 SAFE_PART = 0.95 - 1 / 16
+# The timeout with which a `raised` client has opened its session, as in Client.java.
+FIRST_TIMEOUT_S = 4
 # From a server's decision until the client reports the disconnect.
 NOTICE_S = 0.5
 # Timer phases decide some counts, on both sides. So a count is worse only if it is in two of three attempts.
@@ -63,9 +65,11 @@ def protects_lock(schedule: Schedule, disconnect: Disconnect, apache: Counts) ->
     Apache's run shows that if its lock did have two. Otherwise, its server must have been cut off from the quorum
     for so long that a leader on the other side could have expired the session."""
     client = disconnect.client
+    # Apache's leader does not log a raised timeout, so its successor would expire the session after the first one.
+    timeout_s = FIRST_TIMEOUT_S if (client.role, schedule.shape) == ("raised", "apache-leads") else client.timeout_s
     return client in apache.overlaps or (
         disconnect.server in KINDS[schedule.kind].cut_off
-        and schedule.silence_s + client.ping_interval_s >= SAFE_PART * client.timeout_s
+        and schedule.silence_s + client._replace(timeout_s=timeout_s).ping_interval_s >= SAFE_PART * timeout_s
         and disconnect.after_s <= schedule.silence_s + NOTICE_S
     )
 

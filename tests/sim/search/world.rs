@@ -534,6 +534,7 @@ impl<'a> World<'a> {
                 Action::Backfill(_) | Action::Announce(..) => {}
                 // Grants arrive on the link too.
                 Action::Elect(elections::Event::Resign | elections::Event::Port(_)) => {}
+                Action::Elect(elections::Event::ElectionTakes(_)) => {}
                 Action::Elect(_) | Action::Leave => unreachable!("no server is asked to stop"),
             }
         }

@@ -40,7 +40,7 @@ impl World {
     }
 
     pub(super) fn grant(&mut self, request: LeaseRequest, grantor: Grantor) {
-        self.cnxns.answer(self.now, &OrderingReply::Lease(LeaseGrant { request, grantor }));
+        self.cnxns.answer(self.now, &OrderingReply::Lease(LeaseGrant { request, grantor, stays_leader: false }));
     }
 
     /// Returns whether the ping is answered.
@@ -93,6 +93,22 @@ fn a_client_without_a_lock_stays_until_the_link_to_apaches_leader_is_lost() {
     }
     world.cnxns.hold(world.now);
     assert!(!world.ping(client));
+}
+
+#[test]
+fn a_cut_off_leader_of_apaches_followers_disconnects_only_for_a_lock() {
+    for ((mut world, client), closed) in [(member(), None), (holder(), Some(CloseReason::LeaseExpired))] {
+        world.run(3_000, None);
+        world.ping(client);
+        let (request, grantor) = (*world.run(100, None).last().unwrap(), Grantor::Quorum);
+        world.cnxns.answer(world.now, &OrderingReply::Lease(LeaseGrant { request, grantor, stays_leader: true }));
+        for _ in 0..9 {
+            world.run(1_000, None);
+            assert!(world.ping(client), "no other server is better");
+        }
+        world.run(LEASE_MS - 9_100, None);
+        assert_eq!(world.cnxns.aborted(client), closed);
+    }
 }
 
 #[test]
@@ -201,8 +217,9 @@ fn a_lease_is_no_longer_than_the_timeout_that_a_new_leader_knows() {
 }
 
 #[test]
-fn under_apaches_leader_a_hanging_write_disconnects_as_at_apache() {
-    for (grantor, closed) in [(Grantor::Quorum, None), (LEGACY, Some(CloseReason::LeaseExpired))] {
+fn a_hanging_write_disconnects_as_at_apache_if_the_leader_may_lack_a_quorum() {
+    let in_doubt = Grantor::Legacy { tick_ms: 2_000, doubt_ms: 12_000 };
+    for (grantor, closed) in [(Grantor::Quorum, None), (LEGACY, None), (in_doubt, Some(CloseReason::LeaseExpired))] {
         let (mut world, client) = member();
         world.create(client, 1, "/a");
         for _ in 0..2 {

@@ -308,6 +308,20 @@ fn a_replaced_leader_that_returns_at_once_was_falsely_suspected() {
 }
 
 #[test]
+fn a_paused_leader_stays_while_an_election_would_be_slow() {
+    let mut ensemble = Ensemble::new(3, None);
+    ensemble.handle(3, Event::ElectionTakes(1200));
+    ensemble.run(200);
+    ensemble.pause(&[3], 3000);
+    ensemble.run(200);
+    assert_eq!(ensemble.departures(), 0);
+    ensemble.handle(3, Event::ElectionTakes(1000));
+    ensemble.run(200);
+    ensemble.server(3).is_paused = true;
+    ensemble.assert_replaced(3, FAILOVER_MS);
+}
+
+#[test]
 fn a_busy_leader_stays_and_a_hung_one_is_replaced() {
     let mut ensemble = Ensemble::new(3, None);
     ensemble.server(3).is_hung = true;

@@ -113,7 +113,7 @@ impl Replica {
         for cnxn in attaching {
             match session_of.get(&cnxn) {
                 Some((session, timeout_ms)) => replica.attach_again(cnxn, *session, *timeout_ms),
-                None => replica.answers.push(OrderingReply::Close(cnxn)),
+                None => replica.answers.push(OrderingReply::Undecided(cnxn)),
             }
         }
         for answer in unconfirmed {
@@ -124,7 +124,7 @@ impl Replica {
                     let (op, body) = (OpCode::Sync as i32, Default::default());
                     replica.sync(cnxn, ForwardedRequest { session: *session, cxid: 0, op, body });
                 }
-                None => replica.answers.push(OrderingReply::Close(cnxn)),
+                None => replica.answers.push(OrderingReply::Undecided(cnxn)),
             }
         }
         replica.limit_held();
@@ -150,7 +150,7 @@ impl Replica {
         let is_bare = matches!(&ask, OrderingRequest::Sync { forward: None, .. });
         match ask.cnxn() {
             Some(cnxn) if cnxn.is_learner() => {}
-            Some(cnxn) if is_bare => self.answers.push(OrderingReply::Close(cnxn)),
+            Some(cnxn) if is_bare => self.answers.push(OrderingReply::Undecided(cnxn)),
             _ => self.handle(now, ask),
         }
     }
@@ -343,7 +343,7 @@ impl Replica {
         self.drop_requests(|cnxn| cnxns.contains(cnxn));
         self.local.iter_mut().for_each(|local| local.disown(cnxns));
         cnxns.iter().for_each(|cnxn| self.disown(*cnxn));
-        self.answers.extend(cnxns.iter().copied().map(OrderingReply::Close));
+        self.answers.extend(cnxns.iter().copied().map(OrderingReply::Undecided));
     }
 
     fn drop_requests(&mut self, is_dropped: impl Fn(&CnxnId) -> bool) {

@@ -287,7 +287,7 @@ impl Replica {
             State::Fencing { xid, .. } if xid == cxid => self.evict(session),
             _ if matches!(logged.txn, Txn::CreateSession { .. } | Txn::CloseSession { .. }) => {}
             // The request of another server came too late.
-            _ if fence::is_fenced_off(&logged.txn) => {}
+            _ if fence::is_fenced_off(&logged.txn) || fence::is_xid(cxid) && !is_granted => {}
             _ if state.is_handshake() && !(has_moved && self.owners.repeated.contains(&session)) => {
                 self.drop_forwarded(session);
             }

@@ -4,11 +4,12 @@
 //! PROPOSAL of a fence ──a tick without its commit──> PING to all ──all replies──> PING with "received"
 //! ```
 //!
-//! Any server may have the old connection of a session, so all must reply. Observers get no proposals. While there may
-//! be one, reads wait for the commit.
+//! Any server may have the old connection of a session, so all must reply. Apache's followers need not, because they
+//! resend no write after a failover. Observers get no proposals. While there may be one, reads wait for the commit.
 
 use super::{Leader, LeaderOutput, Learner, Stage};
 use crate::jute::Reader;
+use crate::proto::quorum;
 use crate::proto::txn::{LoggedTxn, TxnHeader};
 use crate::request::fence;
 use crate::types::Zxid;
@@ -41,11 +42,14 @@ impl Leader {
     /// Tells the followers once all have answered the poll. Returns the fences whose connections may read.
     pub fn announce_fences(&mut self, out: &mut LeaderOutput) -> Vec<TxnHeader> {
         let SlowFences { polled, question: Some(question), .. } = self.fences else { return Vec::new() };
-        let answered = self.answered_by(question);
+        let mut answered = self.answered_by(question);
+        answered.extend(self.learners.values().filter(|it| it.is_apaches_follower()).map(|it| it.sid));
         // Between two epochs, a follower answers PINGs before it looks at proposals.
         let is_in_epoch = |it: &Learner| self.acked.get(&it.sid).is_some_and(|acked| acked.epoch() == self.epoch.0);
-        // Apache's servers and observer masters take no batches.
-        let is_follower = |it: &Learner| answered.contains(&it.sid) && it.knows_batches && is_in_epoch(it);
+        // Observer masters take no batches.
+        let is_follower = |it: &Learner| {
+            it.is_apaches_follower() || answered.contains(&it.sid) && it.knows_batches && is_in_epoch(it)
+        };
         let members = || self.view.current().members().chain(self.view.last_seen().members());
         if !members().all(|member| answered.contains(&member.id)) || !self.learners.values().all(is_follower) {
             return Vec::new();
@@ -55,6 +59,22 @@ impl Leader {
             self.ping(link, Some(polled), out);
         }
         let received = self.outstanding.iter().take_while(|(zxid, _)| *zxid <= polled);
-        fence::without_writes(received.map(|(_, payload)| LoggedTxn::decode(payload).expect("it was encoded here")))
+        let fences = fence::without_writes(
+            received.map(|(_, payload)| LoggedTxn::decode(payload).expect("it was encoded here")),
+        );
+        self.end_handshakes(&fences, out);
+        fences
+    }
+
+    /// Apache's followers serve reads from the reply to REVALIDATE on. It need not wait for these fences any more.
+    fn end_handshakes(&mut self, fences: &[TxnHeader], out: &mut LeaderOutput) {
+        for (due, packet) in self.learners.values_mut().flat_map(|learner| &mut learner.answers) {
+            if let Ok(at) = fences.binary_search_by_key(&due.behind, |fence| fence.zxid)
+                && packet.data == Some(quorum::encode_revalidated(fences[at].session, true))
+            {
+                due.behind = self.committed;
+            }
+        }
+        self.release_answers(self.committed, out);
     }
 }

@@ -127,7 +127,8 @@ impl Peer {
         let grantor = if is_granted { Grantor::Quorum } else { legacy_grantor(learner, *master, &self.settings) };
         for (shard, at) in replied.requested {
             let at = if replied.has_touches { at } else { replied.pinged.get(&shard).copied().unwrap_or_default() };
-            self.output.answers.push(OrderingReply::Lease(LeaseGrant { request: LeaseRequest { shard, at }, grantor }));
+            let request = LeaseRequest { shard, at };
+            self.output.answers.push(OrderingReply::Lease(LeaseGrant { request, grantor, stays_leader: false }));
         }
         let must_repeat = is_granted && !replied.has_touches;
         renewals.is_due |= must_repeat;

@@ -95,6 +95,8 @@ struct Server {
     voted_epoch: Epoch,
     /// How often the server has told its election to answer no votes as the leader.
     resignations: usize,
+    /// How long it has last said that its replacement would take.
+    election_ms: u64,
     replies: Vec<(i32, Outcome<'static>)>,
     /// The operation of the last request with each xid.
     asked: BTreeMap<i32, OpCode>,
@@ -243,6 +245,7 @@ impl Cluster {
             unserved: 0,
             voted_epoch: Epoch::default(),
             resignations: 0,
+            election_ms: 0,
             replies: Vec::new(),
             opened: Vec::new(),
             closed: Vec::new(),
@@ -374,6 +377,7 @@ impl Cluster {
             Action::Answer(_, answer) => self.server(id).answers.push(answer),
             Action::Elect(elections::Event::Role(event)) => self.note_vote(id, event),
             Action::Elect(elections::Event::Resign) => self.server(id).resignations += 1,
+            Action::Elect(elections::Event::ElectionTakes(ms)) => self.server(id).election_ms = ms,
             Action::Elect(elections::Event::Port(links::Event::SendGrant(to, token))) => {
                 self.server(to.0).early_grants.push(token);
             }

@@ -323,7 +323,7 @@ fn an_observer_that_returns_to_its_leader_repeats_no_write() {
     c.create_as(4, session, 1, "/n-", 2);
     c.deliver_all();
     hang_up_on(&mut c, 4);
-    let is_closed = |answer: &OrderingReply| matches!(answer, OrderingReply::Close(CNXN));
+    let is_closed = |answer: &OrderingReply| matches!(answer, OrderingReply::Undecided(CNXN));
     assert!(c.servers[&4].answers.iter().any(is_closed), "{:?}", c.servers[&4].answers);
     [1, 2].into_iter().for_each(|id| c.server(id).disk_stuck = false);
     c.deliver_all();
@@ -364,7 +364,7 @@ fn apaches_leader_goes_on(arrives: bool) {
     assert_eq!((c.leader(), told), (3, usize::from(arrives)), "the idle connection claims nothing");
     let answers = &c.servers[&1].answers;
     assert!(
-        if arrives { answers.is_empty() } else { matches!(answers[..], [OrderingReply::Close(CNXN)]) },
+        if arrives { answers.is_empty() } else { matches!(answers[..], [OrderingReply::Undecided(CNXN)]) },
         "{answers:?}"
     );
     assert_eq!(results(&c, 1), if arrives { vec![(1, true)] } else { vec![] });
@@ -441,7 +441,7 @@ fn a_leader_that_follows_sends_its_lost_writes_to_the_next() {
 }
 
 fn has_closed(c: &Cluster, id: i64) -> bool {
-    c.servers[&id].answers.iter().any(|answer| matches!(answer, OrderingReply::Close(CNXN)))
+    c.servers[&id].answers.iter().any(|it| matches!(it, OrderingReply::Close(CNXN) | OrderingReply::Undecided(CNXN)))
 }
 
 /// Server 3 is cut off, and orders what its client asks. The others replace it and commit more. Then it hears of that.
@@ -523,4 +523,24 @@ fn after_a_suspicion_clients_wait_for_a_leader_until_sync_limit() {
     assert_eq!(c.servers[&1].unserved, 0);
     c.run(5);
     assert_eq!(c.servers[&1].unserved, 1);
+}
+
+#[test]
+fn an_election_counts_as_slow_while_a_follower_that_it_needs_is_slow() {
+    let mut c = Cluster::three();
+    c.run(2);
+    for (slow_writes, afterwards_ms) in [(1, 0), (2, 4 * TICK_MS / 2)] {
+        for _ in 0..slow_writes {
+            c.server(1).disk_stuck = true;
+            c.open_session(2);
+            c.run(2);
+            assert_eq!(c.servers[&3].election_ms, 4 * TICK_MS / 2);
+            c.server(1).disk_stuck = false;
+            c.run(1);
+        }
+        assert_eq!(c.servers[&3].election_ms, afterwards_ms, "after {slow_writes} slow writes");
+        c.open_session(2);
+        c.run(1);
+        assert_eq!(c.servers[&3].election_ms, 0);
+    }
 }

@@ -110,6 +110,10 @@ fn under_a_leader_of_apache_a_client_must_ask_again() {
     assert!(!offers(&mut c, 1));
     let session = c.open_session(1);
     delete_tree(&mut c, 1, session, 1);
-    assert!(matches!(c.servers[&1].answers.last(), Some(OrderingReply::Close(CNXN))), "{:?}", c.servers[&1].answers);
+    assert!(
+        matches!(c.servers[&1].answers.last(), Some(OrderingReply::Undecided(CNXN))),
+        "{:?}",
+        c.servers[&1].answers
+    );
     c.assert_everywhere("/t/a", true);
 }

@@ -51,7 +51,9 @@ fn move_to(c: &mut Cluster, at: i64, session: SessionId) {
 
 /// Whether the connection has lost its session.
 fn is_closed(c: &Cluster, at: i64) -> bool {
-    c.servers[&at].answers.iter().any(|it| matches!(it, OrderingReply::Close(CNXN) | OrderingReply::Moved(CNXN)))
+    c.servers[&at].answers.iter().any(|it| {
+        matches!(it, OrderingReply::Close(CNXN) | OrderingReply::Undecided(CNXN) | OrderingReply::Moved(CNXN))
+    })
 }
 
 /// The connection at `old` is fenced off, and the one at `new` works. Both use the same xid.
@@ -168,6 +170,25 @@ fn the_refusal_of_a_late_write_is_no_result_for_the_new_connection() {
     c.assert_everywhere("/late", false);
     c.assert_everywhere("/new", true);
     assert_eq!((results(&c, 5), is_closed(&c, 5)), (vec![], true));
+}
+
+/// The handshake at server 4 may have been answered, so its client may have sent a write there before it moved on.
+#[test]
+fn a_delayed_fence_does_not_take_back_a_session_that_has_moved_on() {
+    for is_shared in [true, false] {
+        let mut c = with_masters(is_shared);
+        let (session, master) = (c.open_session(3), master(&c, 4));
+        shake_hands(&mut c, 4, CNXN, session, 30_000);
+        let link = *c.links.iter().find(|(_, link)| link.learner == 4).unwrap().0;
+        while c.deliver_one(link, true) {}
+        c.cut.insert((4, master));
+        c.deliver_all();
+        assert_eq!(c.servers[&4].revalidated, 1);
+        move_to(&mut c, 5, session);
+        c.cut.clear();
+        c.deliver_all();
+        assert_moved(&mut c, session, 4, 5);
+    }
 }
 
 #[test]
@@ -419,6 +440,38 @@ fn a_reconnect_reads_before_the_flush_of_its_fence() {
         let session = c.open_session(old);
         set_disks_stuck(&mut c, true);
         assert!(reads_with_slow_disks(&mut c, new, session), "from {old} to {new}");
+    }
+}
+
+#[test]
+fn reads_do_not_wait_for_apaches_followers() {
+    let mut c = three_beside(&[1]);
+    let session = c.open_session(1);
+    set_disks_stuck(&mut c, true);
+    c.cut.insert((3, 1));
+    assert!(reads_with_slow_disks(&mut c, 2, session));
+}
+
+#[test]
+fn a_handshake_at_apaches_follower_waits_for_a_flush_only_if_an_earlier_write_is_possible() {
+    for case in ["nothing", "a proposed write", "a refused write", "the old server is cut off"] {
+        let mut c = three_beside(&[1]);
+        let session = c.open_session(2);
+        set_disks_stuck(&mut c, true);
+        match case {
+            "a proposed write" => c.create(2, session, 1, "/early"),
+            "a refused write" => c.create(2, session, 1, "/no/parent"),
+            "the old server is cut off" => drop(c.cut.insert((3, 2))),
+            _ => {}
+        }
+        c.deliver_all();
+        c.cut.insert((3, 1));
+        let link = *c.links.iter().find(|(_, link)| link.learner == 1).unwrap().0;
+        let asked = Revalidation { session, timeout_ms: 30_000, sends_fence: false };
+        c.event(3, Event::Packet(link, Packet::with(PacketKind::Revalidate, Zxid(-1), asked.encode())));
+        c.run(2);
+        let is_answered = c.on_the_way(1, false).iter().any(|packet| packet.kind == PacketKind::Revalidate);
+        assert_eq!(is_answered, case == "nothing", "{case}");
     }
 }
 
