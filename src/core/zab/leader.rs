@@ -783,7 +783,12 @@ impl Leader {
         } else if let Some((link, packet)) = effect::packet_of_answer(&answer)
             && let Some(learner) = self.learners.get_mut(&link)
         {
+            // Apache's leader replies at once, so a handshake there does not wait for a tick.
+            let is_urgent = packet.kind == PacketKind::Revalidate && learner.is_apaches_follower();
             learner.answers.push_back((due, packet));
+            if is_urgent {
+                self.poll_fences(self.last_proposed);
+            }
         }
     }
 

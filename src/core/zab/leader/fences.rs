@@ -28,6 +28,11 @@ impl Leader {
     /// Polls the followers if a fence has waited since the last tick.
     pub(super) fn poll_slow_fences(&mut self) {
         let proposed = std::mem::replace(&mut self.fences.proposed, self.last_proposed);
+        self.poll_fences(proposed);
+    }
+
+    /// Polls the followers if there is an uncommitted fence up to `proposed`, unless a poll is under way.
+    pub(super) fn poll_fences(&mut self, proposed: Zxid) {
         let SlowFences { polled, question, .. } = self.fences;
         if question.is_some() && polled > self.committed {
             return;
@@ -43,7 +48,8 @@ impl Leader {
     pub fn announce_fences(&mut self, out: &mut LeaderOutput) -> Vec<TxnHeader> {
         let SlowFences { polled, question: Some(question), .. } = self.fences else { return Vec::new() };
         let mut answered = self.answered_by(question);
-        answered.extend(self.learners.values().filter(|it| it.is_apaches_follower()).map(|it| it.sid));
+        let of_apache = self.learners.values().filter(|it| it.is_apaches_follower());
+        answered.extend(of_apache.map(|it| it.sid).chain([self.settings.id]));
         // Between two epochs, a follower answers PINGs before it looks at proposals.
         let is_in_epoch = |it: &Learner| self.acked.get(&it.sid).is_some_and(|acked| acked.epoch() == self.epoch.0);
         // Observer masters take no batches.

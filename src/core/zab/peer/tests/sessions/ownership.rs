@@ -469,7 +469,7 @@ fn a_handshake_at_apaches_follower_waits_for_a_flush_only_if_an_earlier_write_is
         let link = *c.links.iter().find(|(_, link)| link.learner == 1).unwrap().0;
         let asked = Revalidation { session, timeout_ms: 30_000, sends_fence: false };
         c.event(3, Event::Packet(link, Packet::with(PacketKind::Revalidate, Zxid(-1), asked.encode())));
-        c.run(2);
+        c.deliver_all();
         let is_answered = c.on_the_way(1, false).iter().any(|packet| packet.kind == PacketKind::Revalidate);
         assert_eq!(is_answered, case == "nothing", "{case}");
     }
