@@ -9,6 +9,7 @@ use std::io::{self, BufWriter, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::log::format::{self, BLOCK_BYTES, Kind, RecordPosition, SegmentHeader, SegmentLink};
+use ringkeeper_core::proto::create2;
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Zxid;
@@ -183,8 +184,9 @@ impl ApacheLogWriter {
         Ok(ApacheLogWriter { unfinished, written })
     }
 
-    /// Adds a transaction, in Apache's bytes.
+    /// Adds a transaction, in Apache's bytes. It loses [what older releases would skip](create2).
     pub fn append(&mut self, zxid: Zxid, payload: &[u8]) -> Result<(), StorageError> {
+        let payload = &*create2::replace_in_txn(payload);
         self.unfinished.write(&i64::from(simd_adler32::adler32(&payload)).to_be_bytes())?;
         self.unfinished.write(&(payload.len() as i32).to_be_bytes())?;
         self.unfinished.write(payload)?;

@@ -14,6 +14,7 @@
 //! The newer history is the one with the later epoch. Within an epoch, it is the one with the last write. The files of
 //! the other history are moved to a separate directory before the replay, where recovery ignores them.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
@@ -21,6 +22,7 @@ use std::hash::Hasher as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use ringkeeper_core::proto::create2;
 use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::types::{WallMs, Zxid};
 use siphasher::sip::SipHasher13;
@@ -281,7 +283,12 @@ fn each(file: &LogFile, mut take: impl FnMut(Zxid, Bytes) -> bool) -> Result<(),
         _ => return Ok(()),
     };
     while let Item::Txn(entry) = reader.read()? {
-        if !take(entry.zxid, entry.payload) {
+        // Apache's copy of a transaction may differ in this.
+        let payload = match create2::replace_in_txn(&entry.payload) {
+            Cow::Owned(replaced) => replaced.into(),
+            Cow::Borrowed(_) => entry.payload,
+        };
+        if !take(entry.zxid, payload) {
             break;
         }
     }
@@ -296,7 +303,8 @@ fn hash(payload: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use ringkeeper_core::proto::txn::{Txn, TxnHeader};
+    use ringkeeper_core::proto::client::AclList;
+    use ringkeeper_core::proto::txn::{CreateKind, Txn, TxnHeader};
     use ringkeeper_core::tree::DataTree;
     use ringkeeper_core::tree::snapshot_format::SnapshotSource;
     use ringkeeper_core::types::SessionId;
@@ -392,6 +400,25 @@ mod tests {
             assert_eq!(dir.recovered(), (last, vec![(1, 50), (3, last as usize - 50)]));
             assert_eq!(dir.aside(), 1);
         }
+    }
+
+    #[test]
+    fn a_converted_create2_inside_a_multi_is_a_create_and_no_other_history() {
+        let multi = |with_stat| {
+            let (acl, kind, mut payload) = (AclList::OPEN, CreateKind::Plain { ephemeral: false }, Vec::new());
+            let create = Txn::Create { path: "/a".into(), data: None, acl, kind, with_stat, parent_cversion: 1 };
+            LoggedTxn::encode_parts(&mut payload, &txn(1, 1).0, &Txn::Multi(vec![create]), None);
+            payload
+        };
+        let dir = Directory::new("fork-create2").snapshot(0);
+        let mut native = NativeLogWriter::new(dir.0.path(), 1, 0, || 7);
+        let mut apache = ApacheLogWriter::create(dir.0.path(), Zxid(1)).unwrap();
+        native.append(Zxid(1), &multi(true)).unwrap();
+        apache.append(Zxid(1), &multi(true)).unwrap();
+        native.finish().unwrap();
+        let written = fs::read(apache.finish().unwrap().path).unwrap();
+        assert!(written.windows(multi(false).len()).any(|bytes| bytes == multi(false)));
+        assert_eq!(find(dir.0.path()).unwrap(), None);
     }
 
     /// Apache ran beside ringkeeper, or could not read the snapshot.

@@ -1,6 +1,7 @@
 //! Records on the wire and in the log, with a file for each protocol.
 
 pub mod client;
+pub mod create2;
 pub mod election;
 pub mod error;
 pub mod frame;

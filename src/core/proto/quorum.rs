@@ -4,7 +4,6 @@
 //! A packet is encoded once, so that many learners can share the buffer. Source: `QuorumPacket`, `LearnerInfo`
 //! (zookeeper.jute), `Leader.java`, `Learner.java`.
 
-pub mod create2;
 pub mod lease;
 
 use std::collections::BTreeSet;
@@ -121,7 +120,7 @@ const KINDS: &str = "a packet's kind, 1 to 19, 0x72696e67 or 0x72696e68";
 /// Greatest length of the data of WRITES. A leader accepts so much whatever its `jute.maxbuffer` is.
 const WRITES_BYTES_MAX: usize = 64 << 10;
 /// Kind, zxid and the length of the data.
-const HEAD_BYTES: usize = 4 + 8 + 4;
+pub(super) const HEAD_BYTES: usize = 4 + 8 + 4;
 /// Length of a packet without data and identities.
 pub const PACKET_BYTES_MIN: usize = HEAD_BYTES + 4;
 
@@ -216,7 +215,7 @@ fn put_ids(out: &mut Vec<u8>, ids: &[Id]) {
 }
 
 /// The length of the packet at the start of `bytes`, if it is complete.
-fn whole_len(bytes: &[u8], data_bytes_max: usize) -> Result<Option<usize>, DecodeError> {
+pub(super) fn whole_len(bytes: &[u8], data_bytes_max: usize) -> Result<Option<usize>, DecodeError> {
     let int_at = |at: usize| bytes.get(at..at + 4).map(|b| i32::from_be_bytes(b.try_into().expect("4 bytes")));
     let bounded = |at: usize, len: i32, max: usize| {
         let fits = len >= -1 && len.max(0) as usize <= max;

@@ -1,6 +1,7 @@
 //! The links between a leader and its learners, at both ends: sends messages in order, and reports received ones to the
 //! server. The [learner port](super::learner_port) and the [dialer](super::leader_dialer) make their connections.
 
+use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -14,7 +15,8 @@ use bytes::{Bytes, BytesMut};
 use futures_lite::future;
 use ringkeeper_core::node::actions::Outgoing;
 use ringkeeper_core::node::links::{Backlog, Incoming};
-use ringkeeper_core::proto::quorum::{self, LearnerInfo, Packet, PacketKind, create2};
+use ringkeeper_core::proto::create2;
+use ringkeeper_core::proto::quorum::{self, LearnerInfo, Packet, PacketKind};
 use ringkeeper_core::tree::snapshot_format::{Encoder, Framing, SnapshotSource};
 use ringkeeper_core::types::Zxid;
 use ringkeeper_core::zab::effect::{LearnerLinkId, StoredDiff};
@@ -99,10 +101,8 @@ impl Link {
     }
 
     /// Adapts complete packets to the learner.
-    fn adapt(&self, packets: &mut [u8]) {
-        if self.replaces_create2.get() {
-            create2::replace(packets);
-        }
+    fn adapt<'a>(&self, packets: &'a [u8]) -> Cow<'a, [u8]> {
+        if self.replaces_create2.get() { create2::replace_in_packets(packets) } else { Cow::Borrowed(packets) }
     }
 }
 
@@ -176,7 +176,10 @@ impl<S: LinkOwner> LearnerLinks<S> {
         let outgoing = match outgoing {
             Outgoing::Bytes(bytes) => {
                 let bytes = self.server.to_send(link, bytes);
-                Outgoing::Bytes(if found.replaces_create2.get() { create2::replaced(bytes) } else { bytes })
+                Outgoing::Bytes(match found.adapt(&bytes) {
+                    Cow::Owned(adapted) => adapted.into(),
+                    Cow::Borrowed(_) => bytes,
+                })
             }
             outgoing => outgoing,
         };
@@ -433,8 +436,7 @@ async fn send_committed<S: LinkOwner>(
         while let Some((zxid, payload)) = transactions.next_if(|_| packets.len() < CHUNK_BYTES) {
             quorum::put_committed(&mut packets, zxid, &payload);
         }
-        link.adapt(&mut packets);
-        for piece in packets.chunks(CHUNK_BYTES) {
+        for piece in link.adapt(&packets).chunks(CHUNK_BYTES) {
             stream.write_all(piece).await?;
             rounds.pass().await;
             transfer.gets_on();
@@ -469,8 +471,7 @@ async fn send_log<S: LinkOwner>(
         };
         let result;
         (catch_up, piece, result) = runtime::blocking(read).await;
-        link.adapt(&mut piece);
-        stream.write_all(&piece).await?;
+        stream.write_all(&link.adapt(&piece)).await?;
         transfer.gets_on();
         more = result.map_err(unread)?;
     }

@@ -1,59 +1,57 @@
-//! Turns each create2 inside a multi into a plain create, for Apache's learners.
+//! Turns each create2 inside a multi into a plain create, for Apache's learners and Apache's logs.
 //!
 //! Before 3.7.2 and 3.8.2, Apache skips such a part and the rest of its multi (ZOOKEEPER-4026). A learner does not tell
 //! its release. The two types have the same record and the same effect on the tree. Only the reply differs: that of a
 //! create has no `Stat`.
 
-use bytes::Bytes;
+use std::borrow::Cow;
 
-use super::{PacketKind, whole_len};
+use super::op::OpCode;
+use super::quorum::{HEAD_BYTES, PacketKind, whole_len};
+use super::txn::TxnHeader;
 use crate::jute::{DecodeError, Reader};
-use crate::proto::op::OpCode;
-use crate::proto::txn::TxnHeader;
 
-/// Rewrites the transactions in these complete packets.
-pub fn replace(packets: &mut [u8]) {
-    for at in positions(packets) {
-        packets[at..at + 4].copy_from_slice(&(OpCode::Create as i32).to_be_bytes());
-    }
+/// This encoded transaction without such a part.
+pub fn replace_in_txn(txn: &[u8]) -> Cow<'_, [u8]> {
+    replace_at(txn, positions(txn))
 }
 
-/// Like [`replace`], for packets that other learners share.
-pub fn replaced(packets: Bytes) -> Bytes {
-    if positions(&packets).is_empty() {
-        return packets;
-    }
-    let mut own = packets.to_vec();
-    replace(&mut own);
-    own.into()
-}
-
-/// Where the types of those parts are.
-fn positions(packets: &[u8]) -> Vec<usize> {
+/// The same for the transactions in these complete packets.
+pub fn replace_in_packets(packets: &[u8]) -> Cow<'_, [u8]> {
     let (mut found, mut start) = (Vec::new(), 0);
     while let Ok(Some(len)) = whole_len(&packets[start..], usize::MAX) {
-        // The learner reports a transaction that cannot be read.
-        let parts = in_packet(&packets[start..start + len]).unwrap_or_default();
-        found.extend(parts.into_iter().map(|at| start + at));
+        let kind = Reader::new(&packets[start..]).int().ok().and_then(PacketKind::from_wire);
+        if let Some(PacketKind::Proposal | PacketKind::Inform) = kind {
+            let txn = start + HEAD_BYTES;
+            found.extend(positions(&packets[txn..start + len]).into_iter().map(|at| txn + at));
+        }
         start += len;
     }
-    found
+    replace_at(packets, found)
 }
 
-fn in_packet(packet: &[u8]) -> Result<Vec<usize>, DecodeError> {
-    let (mut r, mut found) = (Reader::new(packet), Vec::new());
-    let (kind, _zxid, _data_bytes) = (r.int()?, r.long()?, r.int()?);
-    if kind != PacketKind::Proposal as i32 && kind != PacketKind::Inform as i32 {
-        return Ok(found);
+fn replace_at(bytes: &[u8], positions: Vec<usize>) -> Cow<'_, [u8]> {
+    let mut bytes = Cow::Borrowed(bytes);
+    for at in positions {
+        bytes.to_mut()[at..at + 4].copy_from_slice(&(OpCode::Create as i32).to_be_bytes());
     }
-    TxnHeader::decode(&mut r)?;
-    let parts = if r.int()? == OpCode::Multi as i32 { r.int()? } else { 0 };
-    for _ in 0..parts {
-        let at = r.position();
-        found.extend((r.int()? == OpCode::Create2 as i32).then_some(at));
-        r.buffer()?;
-    }
-    Ok(found)
+    bytes
+}
+
+/// Where the types of those parts are. A transaction that cannot be read has none.
+fn positions(txn: &[u8]) -> Vec<usize> {
+    let read = |r: &mut Reader<'_>| -> Result<Vec<usize>, DecodeError> {
+        TxnHeader::decode(r)?;
+        let parts = if r.int()? == OpCode::Multi as i32 { r.int()? } else { 0 };
+        let mut found = Vec::new();
+        for _ in 0..parts {
+            let at = r.position();
+            found.extend((r.int()? == OpCode::Create2 as i32).then_some(at));
+            r.buffer()?;
+        }
+        Ok(found)
+    };
+    read(&mut Reader::new(txn)).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -90,12 +88,11 @@ mod tests {
     #[test]
     fn only_a_create2_inside_a_multi_changes() {
         assert_ne!(packets(true), packets(false));
-        assert_eq!(replaced(packets(true).into()), packets(false));
+        assert_eq!(replace_in_packets(&packets(true)), packets(false));
     }
 
     #[test]
     fn other_packets_are_not_copied() {
-        let shared = Bytes::from(packets(false));
-        assert_eq!(replaced(shared.clone()).as_ptr(), shared.as_ptr());
+        assert!(matches!(replace_in_packets(&packets(false)), Cow::Borrowed(_)));
     }
 }
