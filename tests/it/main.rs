@@ -32,6 +32,7 @@ mod programs;
 mod providers;
 mod quorum_auth;
 mod quorums;
+mod read_pacing;
 mod reconfig;
 mod replay;
 mod revocation;
