@@ -32,12 +32,13 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Options of jemalloc: it asks for huge pages, which `process::memory` allows or forbids.
+/// Options of jemalloc: it asks for huge pages, which `process::memory` allows or forbids. And it trims the cache of a
+/// thread after each MiB of allocations, not after 64 KiB, which a few flushes allocate.
 #[cfg(feature = "jemalloc")]
 #[allow(unsafe_code)]
 // SAFETY: jemalloc defines this name weakly, as a pointer to a C string, and a reference to an array is such a pointer.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static ALLOCATOR_OPTIONS: &[u8; 11] = b"thp:always\0";
+static ALLOCATOR_OPTIONS: &[u8; 40] = b"thp:always,tcache_gc_incr_bytes:1048576\0";
 
 /// Signals within this time count as one: `timeout` sends its signal twice, and both the shell and the kernel may
 /// report a closed terminal.

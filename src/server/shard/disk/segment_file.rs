@@ -78,7 +78,7 @@ impl<F: Send + 'static> Opened<F> {
 }
 
 /// Most buffers that are kept for further batches, and the greatest size of one. Others are freed.
-const SPARE_BUFFERS_MAX: usize = 2;
+const SPARE_BUFFERS_MAX: usize = 4;
 const SPARE_BUFFER_BYTES_MAX: usize = 2 << 20;
 
 thread_local! {
