@@ -53,7 +53,8 @@ const LOW_SPACE_SEGMENT_BYTES_MIN: u64 = 4 << 20;
 /// that sessions can end and deletes can make room.
 const FIRST_SEGMENT_BYTES_MIN: u64 = 64 << 10;
 /// With flushes of this mean size, new segments are not filled with zeros. Each flush then also commits the file
-/// system's journal, which costs a disk about as much time as writing so many zeros.
+/// system's journal, which costs a disk about as much time as writing so many zeros. Neither does a saturated log get
+/// zeros: they would take half of the disk's bandwidth, and parallel flushes share the commits of the journal.
 const LARGE_FLUSH_BYTES: u64 = 256 << 10;
 
 /// The configuration of this module.
@@ -225,7 +226,7 @@ impl Upkeep {
         };
         let affordable = 1 << (self.free_bytes / FREE_FRACTION).max(least).ilog2();
         let bytes = if recycled.is_some() { usual } else { self.next_bytes.min(affordable).max(bytes_min) };
-        let wants_zeros = log.mean_flush_bytes() < LARGE_FLUSH_BYTES;
+        let wants_zeros = log.mean_flush_bytes() < LARGE_FLUSH_BYTES && !log.was_saturated();
         Some(NewSegment { sequence: self.next_sequence, bytes, recycled, wants_zeros })
     }
 
@@ -779,6 +780,30 @@ mod tests {
         };
         assert_eq!(zeros(300_000, 5), [true, true, true, false, false], "once a segment was filled by them");
         assert_eq!(zeros(50_000, 2), [true, true]);
+    }
+
+    #[test]
+    fn segments_of_a_saturated_log_get_no_zeros() {
+        let wants_zeros = |payload_bytes: usize, parallel: usize| {
+            let mut log = Log::new(crate::log::format::SegmentLink::default(), 4);
+            let mut upkeep = growing(1 << 20, Vec::new(), 4096);
+            (1..=2).for_each(|sequence| log.add_spare(SpareSegment { sequence, salt: 1, bytes: 1 << 20 }));
+            while log.spares() > 0 {
+                let mut batches = Vec::new();
+                for _ in 0..parallel {
+                    log.append(log.last_zxid().next(), &vec![0; payload_bytes]);
+                    batches.extend(log.start_flush());
+                }
+                while let Some(batch) = batches.pop().or_else(|| log.start_flush()) {
+                    log.flush_took(&batch, std::time::Duration::from_micros(100));
+                    log.flushed(batch);
+                }
+            }
+            upkeep.next_segment(&log, 0).unwrap().wants_zeros
+        };
+        assert!(!wants_zeros(100_000, 2));
+        assert!(wants_zeros(100_000, 1), "a lone writer would wait for the journal");
+        assert!(wants_zeros(10_000, 2), "the batches are not full");
     }
 
     /// Each start begins a segment, and a server that is killed writes no snapshot.
