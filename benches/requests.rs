@@ -136,12 +136,13 @@ impl Server {
             end(order);
         }
         let proposals = self.pipeline.take_proposals(std::mem::take(&mut self.proposals));
-        for (zxid, payload) in (0..).map_while(|index| proposals.get(index)) {
+        for place in &proposals.places {
+            let payload = &proposals.bytes[place.range.clone()];
             if !self.log.fits(payload.len()) {
                 self.segments += 1;
                 self.log.add_spare(SpareSegment { sequence: self.segments, salt: 1, bytes: SEGMENT_BYTES });
             }
-            self.log.append(zxid, payload);
+            self.log.append_summed(place.zxid, payload, place.checksum);
         }
         self.proposals = proposals;
         self.proposals.bytes.clear();

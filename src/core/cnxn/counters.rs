@@ -129,13 +129,21 @@ impl Latency {
     /// server. Moments after `now` are not counted. Most transactions of a batch have the same ms, and are added
     /// together.
     pub fn add_since(&mut self, since: impl IntoIterator<Item = WallMs>, now: WallMs) {
-        let mut since = since.into_iter().peekable();
-        while let Some(time) = since.next() {
-            let others = std::iter::from_fn(|| since.next_if_eq(&time)).count();
-            if let Ok(ms) = u64::try_from(now.0 - time.0) {
-                self.add_many(ms, 1 + others as u64);
+        let mut add = |(time, count): (WallMs, u64)| {
+            if let Ok(ms) = u64::try_from(now.0 - time.0)
+                && count > 0
+            {
+                self.add_many(ms, count);
             }
-        }
+        };
+        let last = since.into_iter().fold((now, 0), |run, time| {
+            if time == run.0 {
+                return (time, run.1 + 1);
+            }
+            add(run);
+            (time, 1)
+        });
+        add(last);
     }
 
     /// Begins a new period if the current one is over. To be called now and then.

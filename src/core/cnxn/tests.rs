@@ -119,8 +119,8 @@ impl World {
     /// Commits all ordered writes.
     fn commit(&mut self) {
         let proposals = self.pipeline.take_proposals(Proposals::default());
-        if let Some((last, _)) = proposals.places.last()
-            && let Some(batch) = self.pipeline.commit(*last)
+        if let Some(last) = proposals.places.last()
+            && let Some(batch) = self.pipeline.commit(last.zxid)
         {
             self.cnxns.recent.lock().add(self.now, batch.tree.zxid(), &batch.results.changes);
             self.cnxns.committed(self.now, &batch);

@@ -86,7 +86,7 @@ impl Cnxns {
         let mut writes = Writes::new(writer, bytes.split_to(taken).freeze(), count);
         (writes.capture, writes.is_single) = (capture, cnxn.single_writes >= SINGLE_WRITES_MIN);
         if self.precomputes {
-            writes.precompute(&self.tree);
+            writes.precompute();
         }
         if dialect == Dialect::Keeper || self.audit.is_some() {
             for (request, pending) in writes.iter().zip(cnxn.pending.range_mut(before..)) {

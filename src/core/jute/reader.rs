@@ -3,6 +3,9 @@ use std::fmt;
 
 use super::ascii;
 
+/// Most items of a vector that get their memory before they are read.
+const RESERVED_ITEMS_MAX: usize = 1024;
+
 /// Reads jute fields in order from borrowed bytes. Ignores bytes after the last field that was read.
 ///
 /// ```
@@ -122,7 +125,8 @@ impl<'a> Reader<'a> {
         if count == -1 {
             return Ok(None);
         }
-        let mut items = Vec::new();
+        // The count may be a lie.
+        let mut items = Vec::with_capacity((count.max(0) as usize).min(self.rest().len() / 4).min(RESERVED_ITEMS_MAX));
         for _ in 0..count.max(0) {
             items.push(element(self)?);
         }

@@ -16,6 +16,7 @@ pub mod records;
 
 pub use self::batch_limit::BYTES_MAX as BATCH_BYTES_MAX;
 use self::batch_limit::BatchLimit;
+pub use self::checksum::PartialChecksum;
 use self::format::{BLOCK_BYTES, FIRST_RECORD, Kind, RecordPosition, SegmentLink};
 use self::group_commit::{Batch, GroupCommit};
 use self::overlap::Overlap;
@@ -149,9 +150,14 @@ impl Log {
     }
 
     /// Whether [`Log::append`] can take a payload of this size now. If not, add a large enough segment first.
+    #[inline]
     pub fn fits(&self, payload_bytes: usize) -> bool {
-        self.current.as_ref().is_some_and(|segment| segment.fits(payload_bytes))
-            || self.spares.front().is_some_and(|spare| format::segment_bytes_for(payload_bytes) <= spare.bytes)
+        self.current.as_ref().is_some_and(|segment| segment.fits(payload_bytes)) || self.fits_spare(payload_bytes)
+    }
+
+    #[cold]
+    fn fits_spare(&self, payload_bytes: usize) -> bool {
+        self.spares.front().is_some_and(|spare| format::segment_bytes_for(payload_bytes) <= spare.bytes)
     }
 
     /// Whether less than this fraction of the last segment is left after `bytes` more bytes. See [`Log::room`].
@@ -199,8 +205,13 @@ impl Log {
     /// Appends a transaction. It is durable once its batch is reported as flushed.
     ///
     /// Panics if it does not fit.
-    #[inline]
     pub fn append(&mut self, zxid: Zxid, payload: &[u8]) {
+        self.append_summed(zxid, payload, None);
+    }
+
+    /// Like [`Log::append`]. `partial` must be of this payload.
+    #[inline(always)]
+    pub fn append_summed(&mut self, zxid: Zxid, payload: &[u8], partial: Option<PartialChecksum>) {
         if !self.current.as_ref().is_some_and(|segment| segment.fits(payload.len())) {
             self.roll();
         }
@@ -221,7 +232,7 @@ impl Log {
         };
         let bytes = format::record_bytes(payload.len());
         let out = self.group.add(segment.spare.sequence, segment.position, bytes, Some(zxid));
-        segment.crc = format::write_record(out, place, Kind::Txn, zxid, payload);
+        segment.crc = format::write_record(out, place, Kind::Txn, zxid, payload, partial);
         segment.position += out.len() as u64;
         segment.end = segment.position;
         segment.zxid = zxid;

@@ -5,7 +5,9 @@ use bytes::{Buf as _, Bytes, BytesMut};
 
 use super::actions::Outgoing;
 use crate::planted::{self, Bug};
-use crate::proto::quorum::{Packet, PacketKind};
+use crate::proto::frame::Request;
+use crate::proto::quorum::{Packet, PacketKind, WritesPacket};
+use crate::request::precompute::Precomputed;
 use crate::tree::snapshot_format::{Decoder, Framing};
 use crate::types::ServerId;
 use crate::zab::effect::LearnerLinkId;
@@ -140,6 +142,12 @@ impl Incoming {
         }
         loop {
             match Packet::parse(&mut self.bytes, self.packet_bytes_max) {
+                Ok(Some(packet)) if packet.kind == PacketKind::Writes => {
+                    // The leader refuses a packet that cannot be read.
+                    let writes = packet.data.as_ref().and_then(|data| WritesPacket::decode(data).ok());
+                    let of_all = |(_, frames): (_, Bytes)| Precomputed::of_all(&frames, Request::all(&frames).count());
+                    events.push(Event::Writes(self.link, packet, writes.map(of_all).unwrap_or_default()));
+                }
                 Ok(Some(packet)) => {
                     if packet.kind == PacketKind::Snap {
                         tracing::info!("Getting a snapshot from leader {}", packet.zxid);

@@ -14,14 +14,12 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::vec;
 
-use bytes::Bytes;
-
 use super::upkeep::{LogVolume, SPARES_READY};
 use crate::log::format;
 use crate::log::{Log, SpareSegment};
 use crate::planted::{self, Bug};
 use crate::proto::op::{OpCode, WriteOp};
-use crate::request::messages::{OrderingRequest, Proposals};
+use crate::request::messages::{OrderingRequest, Proposals, Unlogged};
 use crate::request::pipeline::Pipeline;
 use crate::request::results::{CommitBatch, Results};
 use crate::tree::{DataTree, EXPECTED_AT_ONCE};
@@ -53,23 +51,6 @@ pub enum Engine {
     Standalone(Box<Pipeline>),
     /// The ensemble that it belongs to.
     Ensemble(Box<Peer>),
-}
-
-/// Transactions to append to the log, in order.
-enum Unlogged {
-    /// Transactions of a standalone server.
-    Own(Proposals),
-    /// Transactions of an ensemble, which other servers log too.
-    Shared(Vec<(Zxid, Bytes)>),
-}
-
-impl Unlogged {
-    fn get(&self, index: usize) -> Option<(Zxid, &[u8])> {
-        match self {
-            Unlogged::Own(proposals) => proposals.get(index),
-            Unlogged::Shared(proposals) => proposals.get(index).map(|(zxid, payload)| (*zxid, &payload[..])),
-        }
-    }
 }
 
 /// Requests that wait for room in the log, with their arrival time, and the connections that they came from: later
@@ -319,7 +300,8 @@ impl OrderingState {
 
     /// Transactions that wait for a segment of the log.
     pub fn unlogged(&self) -> impl Iterator<Item = (Zxid, &[u8])> {
-        self.unlogged.iter().flat_map(|(proposals, logged)| (*logged..).map_while(|index| proposals.get(index)))
+        let all = self.unlogged.iter().flat_map(|(some, logged)| (*logged..).map_while(|index| some.get(index)));
+        all.map(|(zxid, payload, _)| (zxid, payload))
     }
 
     /// Orders requests. Without room in the log, requests that need it wait in order, and the others continue. The
@@ -436,21 +418,18 @@ impl OrderingState {
     /// Returns the engine's output. Proposals stay for [`OrderingState::write_log`].
     pub fn pump(&mut self, now: Instant) -> Output {
         let mut output = Output::default();
-        let unlogged = match &mut self.engine {
+        match &mut self.engine {
             Engine::Standalone(pipeline) => {
                 output.answers = pipeline.take_answers();
-                let spare = std::mem::take(&mut self.spare_proposals);
-                Unlogged::Own(pipeline.take_proposals(spare))
+                if pipeline.has_proposals() {
+                    let proposals = pipeline.take_proposals(std::mem::take(&mut self.spare_proposals));
+                    self.unlogged.push_back((Unlogged::Own(proposals), 0));
+                }
             }
             Engine::Ensemble(peer) => {
                 output = peer.pump(now);
-                Unlogged::Shared(std::mem::take(&mut output.log))
+                output.log.drain(..).for_each(|unlogged| self.unlogged.push_back((unlogged, 0)));
             }
-        };
-        if unlogged.get(0).is_some() {
-            self.unlogged.push_back((unlogged, 0));
-        } else {
-            self.is_logged(unlogged);
         }
         output
     }
@@ -459,7 +438,7 @@ impl OrderingState {
     pub fn write_log(&mut self) -> bool {
         let before = self.log.current_sequence();
         while let Some((proposals, logged)) = self.unlogged.front_mut() {
-            while let Some((zxid, payload)) = proposals.get(*logged) {
+            while let Some((zxid, payload, checksum)) = proposals.get(*logged) {
                 while !self.log.fits(payload.len()) {
                     let Some(too_small) = self.log.pass_over_spare() else {
                         self.wanted_segment_bytes = format::segment_bytes_for(payload.len());
@@ -467,7 +446,7 @@ impl OrderingState {
                     };
                     self.passed_over.push(too_small);
                 }
-                self.log.append(zxid, payload);
+                self.log.append_summed(zxid, payload, checksum);
                 self.logged.transactions += 1;
                 self.logged.bytes += payload.len() as u64;
                 *logged += 1;

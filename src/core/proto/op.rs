@@ -351,6 +351,16 @@ const TXN_BYTES: usize = 128;
 pub const DELETED_TREE_BYTES_MAX: usize = 1 << 20;
 
 impl WriteOp<'_> {
+    /// The znode that a usual part of a multi is about.
+    #[inline]
+    pub fn target(&self) -> Option<Target<'_>> {
+        use WriteOp::*;
+        let (Create { path, .. } | Delete { path, .. } | SetData { path, .. } | Check { path, .. }) = self else {
+            return None;
+        };
+        Some(Target { path: path.as_bytes(), is_new: matches!(self, Create { .. }) })
+    }
+
     /// About how many bytes the transaction needs in the log, or more.
     pub fn bytes(&self) -> usize {
         let acl_bytes = |acl: &Option<AclList>| {
@@ -502,10 +512,12 @@ impl MultiHeader {
     /// The last record of every multi, in requests and replies.
     pub const END: MultiHeader = MultiHeader { op: -1, done: true, err: -1 };
 
+    #[inline(always)]
     pub fn decode(r: &mut Reader<'_>) -> Result<MultiHeader, DecodeError> {
         Ok(MultiHeader { op: r.int()?, done: r.bool()?, err: r.int()? })
     }
 
+    #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_int(self.op);
         out.put_bool(self.done);

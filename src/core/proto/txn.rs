@@ -28,6 +28,7 @@ pub struct TxnHeader {
 
 impl TxnHeader {
     /// Reads the fields before the transaction's type.
+    #[inline(always)]
     pub fn decode(r: &mut Reader<'_>) -> Result<TxnHeader, DecodeError> {
         Ok(TxnHeader { session: SessionId(r.long()?), cxid: r.int()?, zxid: Zxid(r.long()?), time: WallMs(r.long()?) })
     }
@@ -129,6 +130,12 @@ impl<'a> Txn<'a> {
             | Txn::Check { path, .. } => Some(path),
             Txn::CreateSession { .. } | Txn::CloseSession { .. } | Txn::Error { .. } | Txn::Multi(_) => None,
         }
+    }
+
+    /// The same as a target of a prefetch.
+    #[inline]
+    pub fn target(&self) -> Option<Target<'_>> {
+        self.path().map(|path| Target { path: path.as_bytes(), is_new: matches!(self, Txn::Create { .. }) })
     }
 
     /// The type in the header and before each part of a multi.
@@ -317,7 +324,7 @@ fn decode_close_session<'a>(r: &mut Reader<'a>) -> Result<Option<Vec<Cow<'a, str
 
 const DIGEST_LEN: usize = 12;
 /// Length of the header with the type of the following record.
-const HEADER_LEN: usize = 32;
+pub const HEADER_LEN: usize = 32;
 
 /// The payload of a log record: a transaction with its header, and the digest of the tree after it.
 #[derive(Clone, PartialEq, Debug)]

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::lease::{LeaseGrant, LeaseRequest};
 use super::results::{Requester, Results, SessionChange};
 use super::writes::{Writer, Writes};
+use crate::log::PartialChecksum;
 use crate::proto::client::Id;
 use crate::proto::frame::Request;
 use crate::proto::op::OpCode;
@@ -147,8 +148,16 @@ pub enum OrderingReply {
 pub struct Proposals {
     /// The transactions in Apache's format, one after the other. For other servers, each is inside a PROPOSAL.
     pub bytes: Vec<u8>,
-    /// The zxid of each transaction, and the place of its bytes.
-    pub places: Vec<(Zxid, Range<usize>)>,
+    pub places: Vec<Place>,
+}
+
+/// Where a transaction is among the bytes of several.
+#[derive(Clone, Debug)]
+pub struct Place {
+    pub zxid: Zxid,
+    pub range: Range<usize>,
+    /// Of these bytes, if one was precomputed.
+    pub checksum: Option<PartialChecksum>,
 }
 
 /// Transactions that the log and other servers share.
@@ -156,15 +165,47 @@ pub struct Proposals {
 pub struct SharedProposals {
     /// A PROPOSAL for each transaction.
     pub packets: Bytes,
-    /// Each transaction, in the same memory.
-    pub transactions: Vec<(Zxid, Bytes)>,
+    pub places: Vec<Place>,
 }
 
-impl Proposals {
-    /// The transaction at an index, with its bytes.
-    pub fn get(&self, index: usize) -> Option<(Zxid, &[u8])> {
-        let (zxid, place) = self.places.get(index)?;
-        Some((*zxid, &self.bytes[place.clone()]))
+impl SharedProposals {
+    /// Each transaction, in the same memory.
+    #[inline]
+    pub fn transactions(&self) -> impl Iterator<Item = (Zxid, Bytes)> {
+        self.places.iter().map(|place| (place.zxid, self.packets.slice(place.range.clone())))
+    }
+}
+
+/// Transactions to append to the log, in order.
+#[derive(Debug)]
+pub enum Unlogged {
+    /// Those of a standalone server.
+    Own(Proposals),
+    /// Those that a leader has proposed.
+    Shared(SharedProposals),
+    /// Those that a learner has received.
+    Received(Vec<(Zxid, Bytes)>),
+}
+
+impl Unlogged {
+    /// The transaction at an index, with its bytes and their partial checksum.
+    #[inline(always)]
+    pub fn get(&self, index: usize) -> Option<(Zxid, &[u8], Option<PartialChecksum>)> {
+        let (bytes, places) = match self {
+            Unlogged::Own(Proposals { bytes, places }) => (&bytes[..], places),
+            Unlogged::Shared(SharedProposals { packets, places }) => (&packets[..], places),
+            Unlogged::Received(all) => return all.get(index).map(|(zxid, payload)| (*zxid, &payload[..], None)),
+        };
+        places.get(index).map(|place| (place.zxid, &bytes[place.range.clone()], place.checksum))
+    }
+
+    pub fn last_zxid(&self) -> Option<Zxid> {
+        match self {
+            Unlogged::Own(Proposals { places, .. }) | Unlogged::Shared(SharedProposals { places, .. }) => {
+                places.last().map(|place| place.zxid)
+            }
+            Unlogged::Received(all) => all.last().map(|(zxid, _)| *zxid),
+        }
     }
 }
 

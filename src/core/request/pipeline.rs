@@ -26,12 +26,13 @@ use super::containers::{self, ContainerManager};
 use super::fence;
 use super::keeper::{self, KeeperSupport};
 use super::local::{self, Admission, LocalSessions};
-use super::messages::{OrderingReply, OrderingRequest, Proposals, SharedProposals};
+use super::messages::{OrderingReply, OrderingRequest, Place, Proposals, SharedProposals};
 use super::prepare::{self, Rules};
 use super::quota_log::QuotaLog;
 use super::results::{CommitBatch, EndedBy, Requester, Results, SessionChange};
 use super::throttle::{self, ConnectionThrottle};
 use super::writes::{WriteRequest, Writer, Writes};
+use crate::log::PartialChecksum;
 use crate::planted::{self, Bug};
 use crate::proto::ErrorCode;
 use crate::proto::frame::Request;
@@ -108,6 +109,8 @@ pub struct Pipeline {
     proposals: Proposals,
     /// Whether other servers get the proposals too.
     shares: bool,
+    /// The size of the large ones among the last shared batches.
+    usual_shared_bytes: usize,
     /// See [`DemotedState::own_writes`]. Empty on a standalone server.
     own_writes: VecDeque<(Zxid, Writes)>,
     answers: Vec<OrderingReply>,
@@ -167,6 +170,7 @@ impl Pipeline {
             settled: 0,
             proposals: Proposals::default(),
             shares: false,
+            usual_shared_bytes: 0,
             own_writes: VecDeque::new(),
             answers: Vec::new(),
             answers_to_learners: Vec::new(),
@@ -492,23 +496,22 @@ impl Pipeline {
     }
 
     /// Like `take_proposals`, after [`Pipeline::share_proposals`], with bytes that the log and other servers can share.
-    /// Reserves more memory for the next proposals than these took, which usually saves moving them.
+    /// Reserves more memory for the next proposals than the last ones took, which usually saves moving them.
     pub fn take_shared_proposals(&mut self) -> SharedProposals {
         if self.proposals.places.is_empty() {
             return SharedProposals::default();
         }
         let Proposals { bytes, places } = &self.proposals;
-        let room =
-            Proposals { bytes: Vec::with_capacity(bytes.len() * 3 / 2), places: Vec::with_capacity(places.len() * 2) };
+        self.usual_shared_bytes = bytes.len().max(self.usual_shared_bytes - self.usual_shared_bytes / 8);
+        let bytes = Vec::with_capacity(self.usual_shared_bytes * 3 / 2);
+        let room = Proposals { bytes, places: Vec::with_capacity(places.len() * 2) };
         let Proposals { mut bytes, places } = self.take_proposals(room);
         if bytes.capacity() / 2 > bytes.len() {
             // Learners that reconnect may need these bytes much later, so they must not keep the memory of a larger
             // batch.
             bytes.shrink_to_fit();
         }
-        let packets = Bytes::from(bytes);
-        let transactions = places.into_iter().map(|(zxid, place)| (zxid, packets.slice(place))).collect();
-        SharedProposals { packets, transactions }
+        SharedProposals { packets: Bytes::from(bytes), places }
     }
 
     /// Number of bytes that wait for [`Pipeline::take_proposals`].
@@ -603,11 +606,9 @@ impl Pipeline {
         let Writer { cnxn, session, .. } = writes.writer;
         let is_own = self.shares && !cnxn.is_learner() && !self.is_local(session);
         let first = self.next_zxid();
-        // No client shard has done this for the writes of a learner's clients.
-        writes.precompute(self.head.tree());
-        let mut capture = writes.capture;
-        for (sent, precomputed) in writes.with_precomputed() {
-            if !self.try_fast_path(wall, &writes.writer, sent, *precomputed, capture) {
+        let (precomputed, mut capture) = (writes.take_precomputed(), writes.capture);
+        for (sent, precomputed) in writes.requests().zip(precomputed) {
+            if !self.try_fast_path(wall, &writes.writer, sent, precomputed, capture) {
                 self.decode_and_write(now, wall, &writes.writer, sent, capture);
             }
             capture = false;
@@ -675,6 +676,7 @@ impl Pipeline {
             }
             WriteOp::Multi(parts) => {
                 let header = self.next_header(session, xid, wall);
+                self.head.tree().fetch_parts(parts.iter().map(WriteOp::target));
                 let (changes, mut bytes) = (&mut self.results.changes, 0);
                 let (txn, outcome) = self.head.apply_multi(&header, &parts, changes, |head, part, txns| {
                     prepare::prepare_part(head, part, ids, &rules, &mut exceeded, &mut bytes, txns)
@@ -828,20 +830,25 @@ impl Pipeline {
         asker: Requester,
         session: SessionChange,
     ) {
-        self.add_proposal(header.zxid, |out, digest| LoggedTxn::encode_parts(out, &header, txn, digest));
+        self.add_proposal(header.zxid, None, |out, digest| LoggedTxn::encode_parts(out, &header, txn, digest));
         self.results.push(header.zxid, Some(header.time), asker, outcome, session);
     }
 
     /// Adds the transaction that was applied last. `encode` appends it, and gets the digest of the head. The caller
     /// adds the result.
     #[inline(always)]
-    fn add_proposal(&mut self, zxid: Zxid, encode: impl FnOnce(&mut Vec<u8>, Option<u64>)) {
+    fn add_proposal(
+        &mut self,
+        zxid: Zxid,
+        checksum: Option<PartialChecksum>,
+        encode: impl FnOnce(&mut Vec<u8>, Option<u64>),
+    ) {
         let digest = self.digests.then(|| self.head.tree().digest());
         let out = &mut self.proposals.bytes;
         let start = if self.shares { quorum::begin_proposal(out, zxid) } else { out.len() };
         encode(out, digest);
         let end = if self.shares { quorum::end_proposal(out, start) } else { out.len() };
-        self.proposals.places.push((zxid, start..end));
+        self.proposals.places.push(Place { zxid, range: start..end, checksum });
         self.accepted += 1;
     }
 
@@ -914,10 +921,9 @@ mod tests {
             }
             pipeline.take_shared_proposals()
         };
-        assert_eq!(batch(1000).transactions.len(), 1000);
-        let SharedProposals { packets: small, transactions } = batch(1);
-        assert_eq!(transactions.len(), 1, "it was refused, and is logged all the same");
-        drop(transactions);
+        assert_eq!(batch(1000).places.len(), 1000);
+        let SharedProposals { packets: small, places } = batch(1);
+        assert_eq!(places.len(), 1, "it was refused, and is logged all the same");
         let bytes = small.len();
         let memory = small.try_into_mut().expect("nobody else has it").capacity();
         assert!(memory <= 2 * bytes, "{memory} bytes of memory for a transaction of {bytes}");

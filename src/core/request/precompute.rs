@@ -1,29 +1,40 @@
-//! The work on a write that needs no order. The client shard that received the write does it, so that the ordering
-//! shard has less to do.
+//! The work on a write that needs no order. The shard that received the write does it, so that the ordering shard has
+//! less to do: a client shard, or the broadcast shard for the writes of a learner's clients.
 //!
 //! Every write of one znode gets the hash of its path. The two most frequent kinds, [`PlainSet`] and [`PlainCreate`],
-//! also get the checks of their form and the CRC of their path and data. The pipeline has a fast path for those.
+//! also get the checks of their form and the CRCs of their path and data, and a long setData the new body of its znode.
+//! The pipeline has a fast path for those.
 
 use crate::jute::Reader;
+use crate::log::PartialChecksum;
 use crate::proto::client::AclList;
 use crate::proto::frame::Request;
 use crate::proto::op::{CreateMode, OpCode, Target};
-use crate::tree::{PartialDigest, PartialDigester, PathHash, Tree, path};
+use crate::proto::txn;
+use crate::tree::{PartialDigest, PartialDigester, PathHash, PathHasher, PreparedBody, path};
 
-/// What is known about a write before it is ordered. A hash is only a hint, because the server may have replaced its
-/// tree since.
-#[derive(Clone, Copy, Debug)]
+/// What is known about a write before it is ordered.
+#[derive(Clone, Debug)]
 pub enum Precomputed {
     /// A [`PlainSet`] whose path does not begin with `/zookeeper`.
-    Set(PathHash, PartialDigest),
+    Set(PathHash, Sums, Option<PreparedBody>),
     /// The same for a [`PlainCreate`]. Its path is valid.
-    Create(PathHash, PartialDigest),
+    Create(PathHash, Sums),
     /// Another write of one znode.
     Target {
         hash: PathHash,
         is_new: bool,
     },
     Nothing,
+}
+
+/// The CRCs of a write's own bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Sums {
+    /// For the digest of the tree.
+    pub digest: PartialDigest,
+    /// For the log: of the fields with which the record of its transaction begins.
+    pub checksum: Option<PartialChecksum>,
 }
 
 /// A setData whose path is ASCII.
@@ -46,23 +57,35 @@ pub struct PlainCreate<'a> {
 }
 
 impl Precomputed {
+    /// One for each of the `count` requests in `frames`.
+    pub fn of_all(frames: &[u8], count: usize) -> Vec<Precomputed> {
+        let (hasher, digester) = (PathHasher::default(), PartialDigester::default());
+        let mut all = Vec::with_capacity(count);
+        for request in Request::all(frames) {
+            all.push(Precomputed::of(request, hasher, &digester));
+        }
+        all
+    }
+
     #[inline]
-    pub fn of(request: Request<'_>, tree: &Tree, digester: &PartialDigester) -> Precomputed {
+    fn of(request: Request<'_>, hasher: PathHasher, digester: &PartialDigester) -> Precomputed {
+        let checksum = |fields| PartialChecksum::of(txn::HEADER_LEN as u16, fields);
         if request.op == OpCode::SetData as i32
-            && let Some(PlainSet { path, data, .. }) = PlainSet::decode(request.body)
+            && let Some(PlainSet { path, data, fields, .. }) = PlainSet::decode(request.body)
             && let Some(digest) = digester.of(path, data)
         {
-            return Precomputed::Set(tree.hash(path.as_bytes()), digest);
+            let sums = Sums { digest, checksum: checksum(fields) };
+            return Precomputed::Set(hasher.hash(path.as_bytes()), sums, PreparedBody::new(path, data));
         }
         if (request.op == OpCode::Create as i32 || request.op == OpCode::Create2 as i32)
-            && let Some(PlainCreate { path, data, .. }) = PlainCreate::decode(request.body)
+            && let Some(PlainCreate { path, data, fields, .. }) = PlainCreate::decode(request.body)
             && path::validate(path).is_ok()
             && let Some(digest) = digester.of(path, data)
         {
-            return Precomputed::Create(tree.hash(path.as_bytes()), digest);
+            return Precomputed::Create(hasher.hash(path.as_bytes()), Sums { digest, checksum: checksum(fields) });
         }
         match Target::of(request.op, request.body) {
-            Some(Target { path, is_new }) => Precomputed::Target { hash: tree.hash(path), is_new },
+            Some(Target { path, is_new }) => Precomputed::Target { hash: hasher.hash(path), is_new },
             None => Precomputed::Nothing,
         }
     }
@@ -71,7 +94,7 @@ impl Precomputed {
     #[inline]
     pub fn target(&self) -> Option<(PathHash, bool)> {
         match *self {
-            Precomputed::Set(hash, _) => Some((hash, false)),
+            Precomputed::Set(hash, ..) => Some((hash, false)),
             Precomputed::Create(hash, _) => Some((hash, true)),
             Precomputed::Target { hash, is_new } => Some((hash, is_new)),
             Precomputed::Nothing => None,

@@ -192,6 +192,7 @@ pub fn prepare<'a>(
             if node.child_count() > 0 {
                 return Err(ErrorCode::NotEmpty);
             }
+            *found = LookupHint::Znode(node.id());
             Txn::Delete { path, by_server: false }
         }
         WriteOp::SetData { path, data, version } => {
@@ -242,7 +243,7 @@ pub fn prepare<'a>(
         }
         WriteOp::CheckStat { path, version, stat } => {
             let check = WriteOp::Check { path: path.clone(), version };
-            let checked = prepare_by_path(head, check, ids, rules, exceeded)?;
+            let checked = prepare_outlined(head, check, ids, rules, exceeded, found)?;
             if !is_as_expected(&stat, &valid_node(head, &path)?.stat()) {
                 return Err(ErrorCode::BadVersion);
             }
@@ -257,19 +258,21 @@ pub fn prepare<'a>(
     })
 }
 
-/// Like [`prepare`], for a transaction that looks for its znode itself.
-fn prepare_by_path<'a>(
+/// The one copy of [`prepare`] for all parts of multis.
+#[inline(never)]
+fn prepare_outlined<'a>(
     head: &DataTree,
     op: WriteOp<'a>,
     ids: &[Id],
     rules: &Rules,
     exceeded: &mut Vec<QuotaExceeded>,
+    found: &mut LookupHint,
 ) -> Result<Txn<'a>, ErrorCode> {
-    prepare(head, op, ids, rules, exceeded, &mut LookupHint::Unknown)
+    prepare(head, op, ids, rules, exceeded, found)
 }
 
 /// Turns a part of a multi into its changes, and adds them to `txns`. `bytes` is the length of the whole transaction so
-/// far.
+/// far. Returns the hint for the first change.
 ///
 /// Each part becomes one change, except for those that delete: they may find nothing to do, or a whole subtree.
 pub fn prepare_part<'a>(
@@ -280,19 +283,20 @@ pub fn prepare_part<'a>(
     exceeded: &mut Vec<QuotaExceeded>,
     bytes: &mut usize,
     txns: &mut Vec<Txn<'a>>,
-) -> Result<(), ErrorCode> {
+) -> Result<LookupHint, ErrorCode> {
+    let mut found = LookupHint::Unknown;
     let txn = match part {
         WriteOp::DeleteTree { path, znodes_max } => {
             let before = txns.len();
             prepare_delete_tree(head, path, *znodes_max, ids, rules, txns)?;
             *bytes += txns[before..].iter().map(|txn| PART_HEAD_BYTES + txn.record_bytes()).sum::<usize>();
             // Clients know what to do if there are too many znodes.
-            return if rules.is_too_long(*bytes) { Err(ErrorCode::NotEmpty) } else { Ok(()) };
+            return if rules.is_too_long(*bytes) { Err(ErrorCode::NotEmpty) } else { Ok(found) };
         }
         WriteOp::TryDelete { path, version } => {
             let delete = WriteOp::Delete { path: path.clone(), version: *version };
-            match prepare_by_path(head, delete, ids, rules, exceeded) {
-                Err(ErrorCode::NoNode | ErrorCode::BadVersion | ErrorCode::NotEmpty) => return Ok(()),
+            match prepare_outlined(head, delete, ids, rules, exceeded, &mut found) {
+                Err(ErrorCode::NoNode | ErrorCode::BadVersion | ErrorCode::NotEmpty) => return Ok(found),
                 txn => txn?,
             }
         }
@@ -300,7 +304,7 @@ pub fn prepare_part<'a>(
             if !matches!(CreateMode::from_wire(*flags), Some(CreateMode::Persistent | CreateMode::Ephemeral)) {
                 return Err(ErrorCode::BadArguments);
             }
-            match prepare_by_path(head, part.clone(), ids, rules, exceeded) {
+            match prepare_outlined(head, part.clone(), ids, rules, exceeded, &mut found) {
                 // Each part needs a change for its result, and this one changes nothing.
                 Err(ErrorCode::NodeExists) => Txn::Check { path: path.clone(), version: -1 },
                 // ClickHouse sends this for every ancestor, also below a protected root. `exists` reveals as much.
@@ -308,11 +312,11 @@ pub fn prepare_part<'a>(
                 txn => txn?,
             }
         }
-        part => prepare_by_path(head, part.clone(), ids, rules, exceeded)?,
+        part => prepare_outlined(head, part.clone(), ids, rules, exceeded, &mut found)?,
     };
     rules.check_length(&txn, bytes)?;
     txns.push(txn);
-    Ok(())
+    Ok(found)
 }
 
 /// Deletes a znode after everything below it, because that is the order in which clients can do it. Needs the same
@@ -461,7 +465,9 @@ fn is_limit_of_nothing(path: &str) -> bool {
 /// The paths that delete refuses. Other invalid ones simply do not exist.
 fn check_path_shape(path: &str) -> Result<(), ErrorCode> {
     let reserved = matches!(path, "/" | tree::ZOOKEEPER | tree::QUOTA | tree::CONFIG);
-    let is_valid = path.contains('/') && !path.contains('\0') && !is_limit_of_nothing(path);
+    // Without a branch for each byte, the compiler vectorises the search.
+    let has_nul = path.bytes().fold(false, |found, byte| found | (byte == 0));
+    let is_valid = (path.starts_with('/') || path.contains('/')) && !has_nul && !is_limit_of_nothing(path);
     if reserved || !is_valid { Err(ErrorCode::BadArguments) } else { Ok(()) }
 }
 
@@ -474,11 +480,13 @@ fn valid_node<'a>(head: &'a DataTree, path: &str) -> Result<Znode<'a>, ErrorCode
 }
 
 fn parent_and_node<'a>(head: &'a DataTree, path: &str) -> Result<(Znode<'a>, Option<Znode<'a>>), ErrorCode> {
-    let (parent, name) = path::split(path).ok_or(ErrorCode::BadArguments)?;
-    let parent = head.get(parent).ok_or(ErrorCode::NoNode)?;
-    // `//x` also splits into the root and `x`, but is not the path of `/x`.
-    let node = if name.is_empty() || path.starts_with("//") { None } else { head.get(path) };
-    Ok((parent, node))
+    if let Some(node) = head.get(path)
+        && let Some(parent) = node.parent()
+    {
+        return Ok((parent, Some(node)));
+    }
+    let (parent, _) = path::split(path).ok_or(ErrorCode::BadArguments)?;
+    Ok((head.get(parent).ok_or(ErrorCode::NoNode)?, None))
 }
 
 /// The new version. -1 matches any.

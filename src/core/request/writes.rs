@@ -14,7 +14,7 @@ use crate::proto::client::Id;
 use crate::proto::frame::Request;
 use crate::proto::keeper::{Dialect, FeatureQuery};
 use crate::proto::op::{OpCode, Target, WriteOp};
-use crate::tree::{PartialDigester, Prefetch, Tree};
+use crate::tree::{Prefetch, Tree};
 use crate::types::{CnxnId, SessionId};
 
 /// The sender of some writes.
@@ -104,22 +104,30 @@ impl Writes {
         Request::all(&self.frames).map(move |sent| writer.request(sent, std::mem::take(&mut capture)))
     }
 
-    /// Does the work that needs no order, unless it is done. `tree` is any version of the server's tree.
-    pub fn precompute(&mut self, tree: &Tree) {
+    /// Does the work that needs no order, unless it is done.
+    pub fn precompute(&mut self) {
         if self.precomputed.is_empty() {
-            let digester = PartialDigester::default();
-            self.precomputed.reserve_exact(self.count);
-            for request in Request::all(&self.frames) {
-                self.precomputed.push(Precomputed::of(request, tree, &digester));
-            }
+            self.precomputed = Precomputed::of_all(&self.frames, self.count);
         }
     }
 
-    /// The requests, undecoded. Panics before [`Writes::precompute`].
-    #[inline]
-    pub fn with_precomputed(&self) -> impl Iterator<Item = (Request<'_>, &Precomputed)> {
+    /// Sets the result of that work, which must be of the same frames.
+    pub fn set_precomputed(&mut self, precomputed: Vec<Precomputed>) {
+        self.precomputed = precomputed;
+    }
+
+    /// Takes the result of that work, one for each request. Does the work if no shard has done it, as for the requests
+    /// that Apache's learners forward.
+    pub fn take_precomputed(&mut self) -> Vec<Precomputed> {
+        self.precompute();
         assert_eq!(self.precomputed.len(), self.count);
-        Request::all(&self.frames).zip(&self.precomputed)
+        std::mem::take(&mut self.precomputed)
+    }
+
+    /// The requests, undecoded.
+    #[inline]
+    pub fn requests(&self) -> impl Iterator<Item = Request<'_>> {
+        Request::all(&self.frames)
     }
 
     /// Adds the znodes that the requests are about to a prefetch of `tree`.

@@ -18,7 +18,7 @@ pub(super) struct Head {
     older: AtomicPtr<Head>,
     /// The version, above [`FLAG_BITS`] flags.
     version: u64,
-    /// This znode's part of the tree's digest, or 0 if it does not count.
+    /// This znode's part of the tree's digest, or 0 if it does not count. A deleted one has the hash of its path here.
     digest: u32,
     data_len: u32,
     name_len: u32,
@@ -234,9 +234,21 @@ impl<'a> Body<'a> {
         unsafe { (*self.head.as_ptr()).digest }
     }
 
+    /// The hash of a deleted znode's path, with which it leaves the index.
+    #[inline]
+    pub(super) fn hash_of_deleted(self) -> u32 {
+        self.digest()
+    }
+
     #[inline]
     pub(super) fn is_ttl(self) -> bool {
         self.stamp() & TTL != 0
+    }
+
+    /// Whether it has none of the optional parts.
+    #[inline]
+    pub(super) fn is_plain(self) -> bool {
+        self.stamp().is_multiple_of(1 << FLAG_BITS)
     }
 
     /// Whether [`Body::overwrite`] is possible.
@@ -254,6 +266,7 @@ impl<'a> Body<'a> {
     }
 
     /// Replaces everything but the name and the ACL. `data` stays if it is `None`.
+    #[inline(always)]
     // SAFETY: the caller has asked `fits`. Meanwhile, nobody else reads more of this body than version, name and
     // pointer.
     pub(super) unsafe fn overwrite(self, digest: u32, meta: &[u8], below: DescendantCount, data: Option<&[u8]>) {
@@ -321,10 +334,10 @@ impl OwnedBody {
         OwnedBody::with(content, PARENT)
     }
 
-    /// For a znode that is deleted.
-    pub(super) fn deleted(name: &[u8]) -> OwnedBody {
+    /// For a znode that is deleted. `hash` is that of its path.
+    pub(super) fn deleted(name: &[u8], hash: u32) -> OwnedBody {
         let (acl, below, meta, data) = (&OPEN, DescendantCount::default(), packed::NOTHING, &[][..]);
-        OwnedBody::with(&Content { name, acl, is_ttl: false, digest: 0, below, meta, data, shared: None }, DELETED)
+        OwnedBody::with(&Content { name, acl, is_ttl: false, digest: hash, below, meta, data, shared: None }, DELETED)
     }
 
     // SAFETY: nobody else owns this body or will read it after the drop.
@@ -385,6 +398,18 @@ impl OwnedBody {
     #[inline]
     pub(super) fn body(&self) -> Body<'_> {
         Body { head: self.0, lives: PhantomData }
+    }
+
+    /// Replaces digest and metadata. `None` if the body has optional parts, or metadata of another length.
+    #[inline(always)]
+    pub(super) fn with_meta(self, digest: u32, meta: &[u8]) -> Option<OwnedBody> {
+        let (body, below) = (self.body(), DescendantCount::default());
+        if !body.is_plain() || !body.fits(meta, below, None) {
+            return None;
+        }
+        // SAFETY: it fits, and nobody else has this body.
+        unsafe { body.overwrite(digest, meta, below, None) };
+        Some(self)
     }
 
     /// Puts the body into a version, before an older body.

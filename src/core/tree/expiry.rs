@@ -100,7 +100,7 @@ mod tests {
                         let is_parent = |path: &str| tree.get(path).is_some_and(|znode| znode.child_count() > 0);
                         let is_valid = |txn: &Txn<'_>| !matches!(txn, Txn::Delete { path, .. } if is_parent(path));
                         txns.push(part.clone().filter(is_valid).ok_or(ErrorCode::BadVersion)?);
-                        Ok(())
+                        Ok(crate::tree::LookupHint::Unknown)
                     });
                 }
                 _ => drop(tree.apply(&header, &random_txn(&mut random))),

@@ -6,9 +6,9 @@
 //! a clone may have later entries, and stale ones whose cells are free or reused. A lookup therefore compares the path,
 //! and the bodies tell whether its version has the znode.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::{Arc, LazyLock};
 
 /// The number of a cell. 0 means none.
 pub type Id = u32;
@@ -34,15 +34,42 @@ impl Default for Index {
     }
 }
 
+/// The hash of a path in the index.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PathHash(pub(super) u32);
+
+/// Hashes paths. All trees of a process use the same key, so a shard without a tree can do that too.
+#[derive(Clone, Copy)]
+pub struct PathHasher {
+    /// Clients must not know it, or they could choose many paths with the same hash.
+    key: u64,
+}
+
+impl Default for PathHasher {
+    #[inline]
+    fn default() -> PathHasher {
+        // Linux chooses addresses at random, so no client can know this one.
+        static KEY: LazyLock<u64> =
+            LazyLock::new(|| (Arc::as_ptr(&Arc::new(0_u8)).addr() as u64).wrapping_mul(0xa076_1d64_78bd_642f));
+        PathHasher { key: *KEY }
+    }
+}
+
+impl PathHasher {
+    #[inline]
+    pub fn hash(self, path: &[u8]) -> PathHash {
+        PathHash(hash(self.key, path))
+    }
+}
+
 /// Multiplies, and mixes both halves of the product.
 fn mix(a: u64, b: u64) -> u64 {
     let product = u128::from(a) * u128::from(b);
     product as u64 ^ (product >> 64) as u64
 }
 
-/// The hash of a path. `key` must not be known to clients, or they could choose many paths with the same hash.
 #[inline]
-pub(super) fn hash(key: u64, path: &[u8]) -> u32 {
+fn hash(key: u64, path: &[u8]) -> u32 {
     const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
     let fold = |hash: u64, words: u128| mix(hash ^ words as u64, (words >> 64) as u64 ^ key.rotate_left(32) ^ ODD);
     let mut hash = key ^ path.len() as u64;
@@ -143,16 +170,20 @@ impl Index {
     /// The cells whose paths may have this hash.
     #[inline(always)]
     pub(super) fn candidates(&self, hash: u32) -> impl Iterator<Item = Id> {
-        let piece = &self.pieces[self.place(hash)];
+        let piece = &self.pieces[self.place(hash)][..];
         let mut at = start(piece, hash);
         std::iter::from_fn(move || {
             loop {
-                let found = piece[at].load(Acquire);
-                at = after(at, piece.len());
+                let Some(found) = piece.get(at).map(|entry| entry.load(Acquire)) else {
+                    at = 1;
+                    continue;
+                };
+                at += 1;
                 match found {
                     EMPTY => return None,
-                    _ if hash_of(found) == hash && found != REMOVED => return Some(found as Id),
-                    _ => {}
+                    _ if hash_of(found) != hash => {}
+                    REMOVED => {}
+                    _ => return Some(found as Id),
                 }
             }
         })

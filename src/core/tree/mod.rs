@@ -34,11 +34,11 @@ use std::sync::Arc;
 
 pub use changes::{Change, ChangeKind, Changes, ChangesIter};
 pub use children::{LongList, child_order};
-pub use index::Id as ZnodeId;
+pub use index::{Id as ZnodeId, PathHash, PathHasher};
 pub use load::{LoadError, Loader};
-pub use newest::NewZnode;
+pub use newest::{NewZnode, PreparedBody};
 pub use node::{ExtendedTypes, Meta, Owner, OwnerKind, PartialDigest, PartialDigester, Znode, digest};
-pub use store::{PathHash, Prefetch};
+pub use store::Prefetch;
 pub use walk::Walk;
 
 use self::expiry::Expiries;
@@ -63,6 +63,8 @@ pub const CONFIG: &str = "/zookeeper/config";
 /// So many requests or transactions are looked at together, so that the memory of their znodes is on its way before the
 /// first one needs it. The others follow in further groups.
 pub const EXPECTED_AT_ONCE: usize = 16;
+/// Most parts of a multi that are prefetched. More would push the first ones out of the cache.
+const FETCHED_PARTS_MAX: usize = 1024;
 
 /// One version of all znodes. A clone costs little, however large the tree is, and keeps the version in memory.
 #[derive(Clone)]
@@ -89,9 +91,8 @@ impl Tree {
             let existing = ends.partition_point(|end| self.get(&path[..*end]).is_some());
             ends[..existing].last().and_then(|end| self.get(&path[..*end])).unwrap_or_else(|| self.root())
         });
-        let parent = |znode: &Znode<'_>| (znode.id != store::ROOT).then(|| self.znode(self.view.parent(znode.id)));
         let _guard = self.view.guard();
-        let mut znodes: Vec<Znode<'_>> = std::iter::successors(Some(deepest), parent).collect();
+        let mut znodes: Vec<Znode<'_>> = std::iter::successors(Some(deepest), |znode| znode.parent()).collect();
         znodes.reverse();
         znodes
     }
@@ -102,6 +103,14 @@ impl Tree {
         let mut prefetch = self.prefetch();
         targets.for_each(|Target { path, is_new }| prefetch.add(self.hash(path), is_new));
         prefetch.finish();
+    }
+
+    /// Like [`Tree::fetch`], for the parts of a multi.
+    #[inline]
+    pub fn fetch_parts<'a>(&self, parts: impl ExactSizeIterator<Item = Option<Target<'a>>>) {
+        if parts.len() >= EXPECTED_AT_ONCE {
+            self.fetch(parts.take(FETCHED_PARTS_MAX).flatten());
+        }
     }
 
     /// Like [`Tree::fetch`], by hashes.
@@ -120,7 +129,7 @@ impl Tree {
         self.view.guard()
     }
 
-    /// Like [`Tree::get`], except for the root. Finds nothing if the hash is from another tree.
+    /// Like [`Tree::get`], except for the root.
     #[inline(always)]
     pub fn get_hashed(&self, path: &str, hash: PathHash) -> Option<Znode<'_>> {
         self.view.get_hashed(path.as_bytes(), hash.0).map(|(id, body)| Znode { tree: self, id, body })
@@ -470,6 +479,7 @@ impl DataTree {
             }
             Txn::Multi(parts) if Txn::is_failed_multi(parts) => Outcome::Multi(failed_parts(parts)),
             Txn::Multi(parts) => {
+                self.tree().fetch_parts(parts.iter().map(Txn::target));
                 let outcomes = parts.iter().map(|part| self.apply_part(header, part, LookupHint::Unknown, changes));
                 Outcome::Multi(outcomes.collect())
             }
@@ -479,18 +489,20 @@ impl DataTree {
         outcome
     }
 
-    /// Like [`DataTree::apply_found`], for a `Txn::SetData` of the znode `id`.
+    /// Like [`DataTree::apply_found`], for a `Txn::SetData` of the znode `id`. `prepared` must be of this path and
+    /// data.
     #[inline(always)]
     pub fn apply_set_data(
         &mut self,
         header: &TxnHeader,
         id: ZnodeId,
         new: NewData<'_>,
+        prepared: Option<PreparedBody>,
         version: i32,
         changes: &mut Changes,
     ) -> Stat {
         self.newest.begin();
-        let stat = self.set_data(header, new, version, LookupHint::Znode(id), changes).expect("it was found");
+        let stat = self.set_data(header, new, prepared, version, LookupHint::Znode(id), changes).expect("it was found");
         self.passed(header.zxid);
         stat
     }
@@ -548,12 +560,12 @@ impl DataTree {
                 self.create(header, new, acl, owner, *parent_cversion, guarded, found, changes)
                     .map(|stat| Outcome::Created { path: path.clone(), stat, with_stat: *with_stat })
             }
-            Txn::Delete { path, .. } => self.delete(header.zxid, path, changes).map(|()| Outcome::Deleted),
-            Txn::SetData { path, data, version } => {
-                self.set_data(header, NewData::new(path, data.as_deref()), *version, found, changes).map(Outcome::Stat)
-            }
+            Txn::Delete { path, .. } => self.delete(header.zxid, path, found, changes).map(|()| Outcome::Deleted),
+            Txn::SetData { path, data, version } => self
+                .set_data(header, NewData::new(path, data.as_deref()), None, *version, found, changes)
+                .map(Outcome::Stat),
             Txn::Reconfig { path, data, version } => self
-                .set_data(header, NewData::new(path, data.as_deref()), *version, found, changes)
+                .set_data(header, NewData::new(path, data.as_deref()), None, *version, found, changes)
                 .map(|stat| Outcome::Reconfigured { data: data.clone(), stat }),
             Txn::SetAcl { path, acl, version } => {
                 let acl = self.acls.intern(acl);
@@ -628,19 +640,32 @@ impl DataTree {
         Ok(self.znode(id).stat_of(&meta))
     }
 
-    fn delete(&mut self, zxid: Zxid, path: &str, changes: &mut Changes) -> Result<(), ErrorCode> {
+    fn delete(&mut self, zxid: Zxid, path: &str, found: LookupHint, changes: &mut Changes) -> Result<(), ErrorCode> {
         let (parent_path, _) = path::split(path).ok_or(ErrorCode::NoNode)?;
-        let parent = self.touch_parent(zxid, parent_path).ok_or(ErrorCode::NoNode)?;
-        self.delete_child(zxid, &parent, path, changes)
+        let id = match found {
+            LookupHint::Znode(id) => Some(id),
+            _ => self.get(path).map(Znode::id),
+        };
+        let parent = match id {
+            Some(id) if id != store::ROOT => self.tree().view.parent(id),
+            _ => self.get(parent_path).ok_or(ErrorCode::NoNode)?.id,
+        };
+        let parent = self.touch_parent(zxid, parent_path, parent);
+        self.delete_child(zxid, &parent, path, id.ok_or(ErrorCode::NoNode)?, changes);
+        Ok(())
     }
 
     /// Raises the pzxid of a parent before a deletion, even if the child is gone already (see `create`). Returns its id
     /// and its ACL.
-    fn touch_parent(&mut self, zxid: Zxid, path: &str) -> Option<(Id, AclList)> {
-        let parent = self.get(path)?;
-        let (id, acl, meta) = (parent.id, parent.acl().clone(), parent.meta());
-        self.newest.set_meta(path, id, &Meta { pzxid: meta.pzxid.max(zxid), ..meta });
-        Some((id, acl))
+    #[inline(always)]
+    fn touch_parent(&mut self, zxid: Zxid, path: &str, id: Id) -> (Id, AclList) {
+        let parent = self.znode(id);
+        let (acl, meta) = (parent.acl().clone(), parent.meta());
+        // An earlier part of a multi may have done it.
+        if meta.pzxid < zxid {
+            self.newest.set_meta(path, id, &Meta { pzxid: zxid, ..meta });
+        }
+        (id, acl)
     }
 
     fn delete_child(
@@ -648,14 +673,16 @@ impl DataTree {
         zxid: Zxid,
         (parent_id, parent_acl): &(Id, AclList),
         path: &str,
+        id: Id,
         changes: &mut Changes,
-    ) -> Result<(), ErrorCode> {
-        let znode = self.get(path).ok_or(ErrorCode::NoNode)?;
-        let (id, owner, acl, data_len) = (znode.id, znode.owner(), znode.acl().clone(), znode.data_len());
+    ) {
+        let znode = self.znode(id);
+        let (owner, acl, data_len) = (znode.owner(), znode.acl().clone(), znode.data_len());
+        let has_children = znode.child_count() > 0;
         if owner != Owner::NONE {
             self.unindex_expiry(path, id);
         }
-        let below = self.remove_below(path, id);
+        let below = if has_children { self.remove_below(path, id) } else { Vec::new() };
         self.newest.remove(path, id);
         self.newest.count(*parent_id, -1, -1 - below.len() as i32);
         if self.znode(*parent_id).child_count() == 0
@@ -672,18 +699,14 @@ impl DataTree {
         self.quotas.changed(path, &self.newest.tree);
         self.quotas.count(&mut self.newest, path, -1, -(data_len as i64));
         changes.push(Change { zxid, kind: ChangeKind::Deleted, path, acl: &acl, parent_acl });
-        Ok(())
     }
 
     /// Removes the znodes below a znode that is being deleted. No request can delete a znode with children. But a
     /// snapshot that Apache took during writes may contain children of a later znode with the same path, and the replay
     /// then begins with the earlier deletion.
+    #[cold]
     fn remove_below(&mut self, path: &str, id: Id) -> Vec<Removed> {
-        let top = self.newest.tree.znode(id);
-        if top.child_count() == 0 {
-            return Vec::new();
-        }
-        let (mut walk, mut found) = (Walk::from(top, path), Vec::new());
+        let (mut walk, mut found) = (Walk::from(self.newest.tree.znode(id), path), Vec::new());
         walk.next();
         while let Some((path, znode)) = walk.next() {
             let (path, owner, data_len) = (String::from_utf8_lossy(path), znode.owner(), znode.data_len());
@@ -700,6 +723,7 @@ impl DataTree {
         &mut self,
         header: &TxnHeader,
         NewData { path, data, partial }: NewData<'_>,
+        prepared: Option<PreparedBody>,
         version: i32,
         found: LookupHint,
         changes: &mut Changes,
@@ -714,10 +738,10 @@ impl DataTree {
         let data_len = data.map_or(0, <[u8]>::len);
         let stat = Stat { data_length: data_len as i32, ..znode.stat_of(&meta) };
         let digest = self.newest.digest(path, data, &meta, partial);
-        if meta.owner == Owner::NONE {
-            self.newest.set_data(id, data, &meta, digest);
-        } else {
+        if meta.owner != Owner::NONE {
             self.set_data_of_owned(path, id, data, &meta, digest);
+        } else if !prepared.is_some_and(|prepared| self.newest.set_prepared(id, prepared, &meta, digest)) {
+            self.newest.set_data(id, data, &meta, digest);
         }
         let grown = data_len as i64 - before as i64;
         self.quotas.count(&mut self.newest, path, 0, grown);
@@ -754,10 +778,12 @@ impl DataTree {
                 let Some((above, _)) = path::split(path.as_ref()) else { continue };
                 if parent.is_none() || above != parent_path {
                     above.clone_into(&mut parent_path);
-                    parent = self.touch_parent(zxid, above);
+                    parent = self.get(above).map(Znode::id).map(|id| self.touch_parent(zxid, above, id));
                 }
-                if let Some(parent) = &parent {
-                    let _ = self.delete_child(zxid, parent, path.as_ref(), changes);
+                if let Some(parent) = &parent
+                    && let Some(id) = self.get(path.as_ref()).map(Znode::id)
+                {
+                    self.delete_child(zxid, parent, path.as_ref(), id, changes);
                 }
             }
         }
@@ -820,13 +846,14 @@ impl DataTree {
     }
 
     /// Applies the parts of a multi one by one, so that each sees the earlier ones. `next` adds the changes of a part
-    /// to the list, usually one. If a part fails, undoes all of them. Returns the transaction to log and its result.
+    /// to the list, usually one, and returns the hint for the first. If a part fails, undoes all of them. Returns the
+    /// transaction to log and its result.
     pub fn apply_multi<'a, Part>(
         &mut self,
         header: &TxnHeader,
         parts: &[Part],
         changes: &mut Changes,
-        mut next: impl FnMut(&DataTree, &Part, &mut Vec<Txn<'a>>) -> Result<(), ErrorCode>,
+        mut next: impl FnMut(&DataTree, &Part, &mut Vec<Txn<'a>>) -> Result<LookupHint, ErrorCode>,
     ) -> (Txn<'a>, Outcome<'a>) {
         self.newest.begin();
         let before = self.newest.record();
@@ -835,9 +862,9 @@ impl DataTree {
         for (index, part) in parts.iter().enumerate() {
             let applied = txns.len();
             match next(self, part, &mut txns) {
-                Ok(()) => {
+                Ok(mut found) => {
                     for txn in &txns[applied..] {
-                        outcomes.push(self.apply_part(header, txn, LookupHint::Unknown, changes));
+                        outcomes.push(self.apply_part(header, txn, std::mem::take(&mut found), changes));
                     }
                 }
                 Err(code) => {

@@ -1,5 +1,6 @@
 //! The newest version of the znodes, which the writer changes in place.
 
+use std::fmt;
 use std::sync::Arc;
 
 use super::body::{Content, DescendantCount, OwnedBody, SharedData};
@@ -20,6 +21,8 @@ pub(super) struct Newest {
 
 /// Each change below a znode also changes its counts. Longer data than this is not copied then: see [`SharedData`].
 const COPIED_BYTES_MAX: usize = 256;
+/// Shorter data gets no [`PreparedBody`].
+const PREPARED_BYTES_MIN: usize = 512;
 
 /// A znode that is not in a tree yet.
 pub struct NewZnode(OwnedBody);
@@ -55,6 +58,42 @@ impl NewZnode {
     /// The owner in its metadata.
     pub(super) fn owner(&self) -> super::Owner {
         packed::owner(self.0.body().meta())
+    }
+}
+
+/// The next body of a znode, with its new data and without metadata. Any shard can make one, so that the writer need
+/// not allocate and copy. It only fits the usual znode, which is persistent, has the open ACL and never had children.
+pub struct PreparedBody(OwnedBody);
+
+impl PreparedBody {
+    /// `None` for short data, which the writer copies as fast as it takes a body from another core.
+    #[inline]
+    pub fn new(path: &str, data: Option<&[u8]>) -> Option<PreparedBody> {
+        let data = data.filter(|data| data.len() >= PREPARED_BYTES_MIN)?;
+        let (name, below) = (path::split(path)?.1.as_bytes(), DescendantCount::default());
+        let (acl, meta) = (&AclList::OPEN, packed::NOTHING);
+        Some(PreparedBody(OwnedBody::new(&Content {
+            name,
+            acl,
+            is_ttl: false,
+            digest: 0,
+            below,
+            meta,
+            data,
+            shared: None,
+        })))
+    }
+}
+
+impl Clone for PreparedBody {
+    fn clone(&self) -> PreparedBody {
+        PreparedBody(OwnedBody::new(&self.0.body().content()))
+    }
+}
+
+impl fmt::Debug for PreparedBody {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "PreparedBody({} bytes)", self.0.body().data_len())
     }
 }
 
@@ -178,7 +217,7 @@ impl Newest {
         self.tree.znodes -= 1;
         self.tree.data_bytes -= (path.len() + body.data_len()) as u64;
         self.tree.digest = self.tree.digest.wrapping_sub(body.digest().into());
-        self.store.delete(&mut self.tree.view, id);
+        self.store.delete(&mut self.tree.view, path.as_bytes(), id);
     }
 
     /// Adds to the number of znodes below a znode and all its ancestors.
@@ -207,6 +246,18 @@ impl Newest {
     /// Tells the number of znodes below a znode that has none yet.
     pub(super) fn tell_below(&mut self, id: Id, children: i32, all: i32) {
         self.store.count(&mut self.tree.view, id, children, all);
+    }
+
+    /// Like [`Newest::set_data`], with a body for this znode. Returns `false` if that does not fit.
+    #[inline(always)]
+    pub(super) fn set_prepared(&mut self, id: Id, prepared: PreparedBody, meta: &Meta, digest: u32) -> bool {
+        let body = self.tree.view.newest_body(id);
+        let Some(packed) = packed::shortest(meta).filter(|_| body.is_plain()) else { return false };
+        let Some(new) = prepared.0.with_meta(digest, &packed) else { return false };
+        self.tree.data_bytes = self.tree.data_bytes - body.data_len() as u64 + new.body().data_len() as u64;
+        self.tree.digest = self.tree.digest.wrapping_sub(body.digest().into()).wrapping_add(digest.into());
+        self.store.replace_inlined(&mut self.tree.view, id, new);
+        true
     }
 
     pub(super) fn set_data(&mut self, id: Id, data: Option<&[u8]>, meta: &Meta, digest: u32) {

@@ -6,6 +6,7 @@ use zerocopy::{Immutable, IntoBytes};
 
 use super::body::Body;
 use super::index::Id;
+use super::store::ROOT;
 use super::{Tree, packed};
 use crate::proto::client::{AclList, Stat};
 use crate::types::{SessionId, WallMs, Zxid};
@@ -175,6 +176,12 @@ impl<'a> Znode<'a> {
     /// Number of znodes below this one, at any depth.
     pub fn descendant_count(self) -> usize {
         self.body.below().all as usize
+    }
+
+    /// `None` for the root.
+    #[inline]
+    pub fn parent(self) -> Option<Znode<'a>> {
+        (self.id != ROOT).then(|| self.tree.znode(self.tree.view.parent(self.id)))
     }
 
     /// The child with this name. A lookup by path is faster.

@@ -87,6 +87,37 @@ impl Time {
     }
 }
 
+impl CommonMeta {
+    #[inline(always)]
+    fn of(meta: &Meta) -> CommonMeta {
+        CommonMeta {
+            form: 0,
+            czxid: meta.czxid.0.into(),
+            ctime: Time::new(meta.ctime),
+            version: meta.version.into(),
+            mzxid: meta.mzxid.0.into(),
+            mtime: Time::new(meta.mtime),
+        }
+    }
+}
+
+#[inline(always)]
+fn has_had_children(meta: &Meta) -> bool {
+    (meta.cversion, meta.pzxid) != (0, meta.czxid)
+}
+
+#[inline(always)]
+fn is_rare(meta: &Meta) -> bool {
+    meta.aversion != 0 || (meta.ctime.0 | meta.mtime.0) >> TIME_BITS != 0
+}
+
+/// Like [`Packed::new`] for data that is not null, if the metadata needs no optional group.
+#[inline(always)]
+pub(super) fn shortest(meta: &Meta) -> Option<[u8; size_of::<CommonMeta>()]> {
+    let is_short = !has_had_children(meta) && meta.owner == Owner::NONE && !is_rare(meta);
+    is_short.then(|| zerocopy::transmute!(CommonMeta::of(meta)))
+}
+
 /// Packed metadata.
 pub(super) struct Packed {
     bytes: [u8; PACKED_MAX],
@@ -96,26 +127,16 @@ pub(super) struct Packed {
 impl Packed {
     #[inline(always)]
     pub(super) fn new(meta: &Meta, data_is_null: bool) -> Packed {
-        let Meta { czxid, mzxid, pzxid, ctime, mtime, owner, version, cversion, aversion } = *meta;
+        let Meta { pzxid, ctime, mtime, owner, cversion, aversion, .. } = *meta;
         let mut packed = Packed { bytes: [0; PACKED_MAX], len: 0 };
-        packed.put(
-            if data_is_null { NULL_DATA } else { 0 },
-            CommonMeta {
-                form: 0,
-                czxid: czxid.0.into(),
-                ctime: Time::new(ctime),
-                version: version.into(),
-                mzxid: mzxid.0.into(),
-                mtime: Time::new(mtime),
-            },
-        );
-        if (cversion, pzxid) != (0, czxid) {
+        packed.put(if data_is_null { NULL_DATA } else { 0 }, CommonMeta::of(meta));
+        if has_had_children(meta) {
             packed.put(CHILDREN, Children { cversion: cversion.into(), pzxid: pzxid.0.into() });
         }
         if owner != Owner::NONE {
             packed.put(OWNED, I64::new(owner.0));
         }
-        if aversion != 0 || (ctime.0 | mtime.0) >> TIME_BITS != 0 {
+        if is_rare(meta) {
             let top = |time: WallMs| I16::new((time.0 >> TIME_BITS) as i16);
             packed.put(RARE, RareMeta { aversion: aversion.into(), ctime_top: top(ctime), mtime_top: top(mtime) });
         }

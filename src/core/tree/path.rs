@@ -65,9 +65,24 @@ fn is_allowed(c: char) -> bool {
 ///
 /// A trailing slash gives an empty name, which sequential creates use. `/` is (`/`, empty).
 pub fn split(path: &str) -> Option<(&str, &str)> {
-    // Most names are so short that a search by words takes longer.
-    let slash = path.bytes().rposition(|byte| byte == b'/')?;
+    let slash = last_slash(path.as_bytes())?;
     Some((if slash == 0 { "/" } else { &path[..slash] }, &path[slash + 1..]))
+}
+
+/// Looks at eight bytes at a time. Most names are so short that a call of `memrchr` takes longer.
+#[inline]
+fn last_slash(mut path: &[u8]) -> Option<usize> {
+    const LOW_BITS: u64 = u64::from_ne_bytes([0x7f; 8]);
+    while let Some((before, word)) = path.split_last_chunk() {
+        let differences = u64::from_le_bytes(*word) ^ u64::from_ne_bytes([b'/'; 8]);
+        // The highest bit of each byte that is zero.
+        let slashes = !(((differences & LOW_BITS) + LOW_BITS) | differences | LOW_BITS);
+        if slashes != 0 {
+            return Some(before.len() + slashes.ilog2() as usize / 8);
+        }
+        path = before;
+    }
+    path.iter().rposition(|byte| *byte == b'/')
 }
 
 /// Whether `path` is `ancestor` or lies below it.
@@ -78,6 +93,17 @@ pub fn is_within(path: &str, ancestor: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_last_slash_is_found_beside_any_byte() {
+        for (len, other) in (0..20).flat_map(|len| (0..=u8::MAX).map(move |other| (len, other))) {
+            let mut path = vec![other; len];
+            for at in 0..=len {
+                assert_eq!(last_slash(&path), path.iter().rposition(|byte| *byte == b'/'), "{path:?}");
+                path.get_mut(at).into_iter().for_each(|byte| *byte = b'/');
+            }
+        }
+    }
 
     #[test]
     fn a_fault_is_found_at_each_place_of_a_long_path() {

@@ -308,7 +308,7 @@ mod tests {
         let parts = [Some(set("writesPerSecond=7")), None];
         data_tree.apply_multi(&header(4), &parts, &mut Default::default(), |_, part, txns| {
             txns.push(part.clone().ok_or(crate::proto::ErrorCode::NoNode)?);
-            Ok(())
+            Ok(crate::tree::LookupHint::Unknown)
         });
         assert_eq!(rates(data_tree.tree()), of(6), "the transaction has failed");
         for nothing in ["", "count=1,bytes=2", "writesPerSecond=-1", "writesPerSecond=0", "writesPerSecond=x"] {

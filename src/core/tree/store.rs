@@ -37,7 +37,7 @@ use std::sync::{Arc, Mutex};
 use crossbeam_epoch::{self as epoch, Guard};
 
 use super::body::{Body, Content, DescendantCount, Head, OwnedBody};
-use super::index::{self, Id, Index, Unindexed};
+use super::index::{Id, Index, PathHash, PathHasher, Unindexed};
 use crate::planted::{self, Bug};
 
 pub(super) const ROOT: Id = 1;
@@ -140,8 +140,7 @@ pub(super) struct View {
     cells: Arc<Cells>,
     index: Arc<Index>,
     pin: triomphe::Arc<Pin>,
-    /// The key of the hashes in the index.
-    key: u64,
+    hasher: PathHasher,
     /// The owner frees nothing while it reads, so its view needs no guards.
     is_owners: bool,
 }
@@ -154,12 +153,12 @@ pub(super) struct ReadGuard {
 impl Clone for View {
     /// Pins the version once more, for a reader.
     fn clone(&self) -> View {
-        let View { cells, index, pin, key, .. } = self;
+        let View { cells, index, pin, hasher, .. } = self;
         View {
             cells: Arc::clone(cells),
             index: Arc::clone(index),
             pin: triomphe::Arc::clone(pin),
-            key: *key,
+            hasher: *hasher,
             is_owners: false,
         }
     }
@@ -239,7 +238,7 @@ impl View {
         }
     }
 
-    /// Like [`View::get`], with the hash of the path. With another hash, it finds nothing. Nor does it find the root.
+    /// Like [`View::get`], with the hash of the path. It does not find the root.
     #[inline(always)]
     pub(super) fn get_hashed(&self, path: &[u8], hash: u32) -> Option<(Id, Body<'_>)> {
         let guard = self.guard();
@@ -248,8 +247,14 @@ impl View {
     }
 
     #[inline(always)]
+    #[allow(clippy::manual_find)] // The compiler does not inline `find` here.
     fn search(&self, path: &[u8], hash: u32, guard: &ReadGuard) -> Option<Id> {
-        self.index.candidates(hash).find(|id| self.is_at(*id, path, guard))
+        for id in self.index.candidates(hash) {
+            if self.is_at(id, path, guard) {
+                return Some(id);
+            }
+        }
+        None
     }
 
     #[inline]
@@ -259,7 +264,7 @@ impl View {
 
     #[inline]
     pub(super) fn hash(&self, path: &[u8]) -> u32 {
-        index::hash(self.key, path)
+        self.hasher.hash(path).0
     }
 
     /// Gives a tree its index. All its znodes must be in `cells`, except for the root. Returns a path that two of them
@@ -370,10 +375,6 @@ impl Prefetch<'_> {
         }
     }
 }
-
-/// The hash of a path in the index of one tree, the same in all its versions.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PathHash(pub(super) u32);
 
 /// Compares names of equal length. Most are short, and then this takes less time than a call of `memcmp`.
 #[inline(always)]
@@ -527,9 +528,8 @@ impl Store {
     pub(super) fn new() -> (Store, View) {
         let left = Arc::<Mutex<Vec<OwnedBody>>>::default();
         let pin = triomphe::Arc::new(Pin { version: 1, _left: Arc::clone(&left) });
-        // Linux chooses addresses at random, so no client can know this one.
-        let key = (Arc::as_ptr(&left).addr() as u64).wrapping_mul(0xa076_1d64_78bd_642f);
-        let view = View { cells: Arc::default(), index: Arc::default(), pin, key, is_owners: true };
+        let hasher = PathHasher::default();
+        let view = View { cells: Arc::default(), index: Arc::default(), pin, hasher, is_owners: true };
         let store = Store {
             pins: VecDeque::new(),
             newest_pinned: 0,
@@ -823,7 +823,7 @@ impl Store {
             if is_shown || cell.first_child.load(Relaxed) != NONE {
                 return next != id;
             }
-            view.index.remove(view.hash(&view.path(next)), next);
+            view.index.remove(body.hash_of_deleted(), next);
             let parent = self.unlink(view, next);
             if !planted::is(Bug::StaleIndexReachesFreedBody) {
                 // SAFETY: this is the owner, and `pass` waits for the readers.
@@ -860,6 +860,11 @@ impl Store {
 
     /// Puts another body into a cell.
     pub(super) fn replace(&mut self, view: &mut View, id: Id, body: OwnedBody) {
+        self.replace_inlined(view, id, body);
+    }
+
+    #[inline(always)]
+    pub(super) fn replace_inlined(&mut self, view: &mut View, id: Id, body: OwnedBody) {
         self.own(view);
         self.replace_unpinned(view, id, body);
     }
@@ -939,8 +944,8 @@ impl Store {
     }
 
     /// Deletes a znode. Those below it must be deleted already.
-    pub(super) fn delete(&mut self, view: &mut View, id: Id) {
-        let deleted = OwnedBody::deleted(view.newest_body(id).name());
+    pub(super) fn delete(&mut self, view: &mut View, path: &[u8], id: Id) {
+        let deleted = OwnedBody::deleted(view.newest_body(id).name(), view.hash(path));
         self.replace(view, id, deleted);
         if !self.leave(view, id)
             && let Some(newest) = self.pins.back_mut()
@@ -979,10 +984,10 @@ impl Store {
             self.replace(view, id, OwnedBody::new(&old.content()));
         }
         let there = new.into_iter().filter(|id| view.body(*id).is_some());
-        let mut paths: Vec<(usize, Id)> = there.map(|id| (view.path(id).len(), id)).collect();
+        let mut paths: Vec<(Vec<u8>, Id)> = there.map(|id| (view.path(id), id)).collect();
         // Each znode goes before its parent.
-        paths.sort_unstable_by_key(|(len, _)| std::cmp::Reverse(*len));
-        paths.into_iter().for_each(|(_, id)| self.delete(view, id));
+        paths.sort_unstable_by_key(|(path, _)| std::cmp::Reverse(path.len()));
+        paths.into_iter().for_each(|(path, id)| self.delete(view, &path, id));
     }
 }
 

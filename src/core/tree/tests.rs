@@ -182,7 +182,7 @@ fn run(steps: Vec<Step>) {
                         let txn = txn(head.tree(), part).unwrap_or(Txn::Check { path: "/".into(), version: 0 });
                         apply_to_model(&mut changed, &txn);
                         txns.push(txn);
-                        Ok(())
+                        Ok(crate::tree::LookupHint::Unknown)
                     });
                 if !matches!(&result, Txn::Multi(parts) if Txn::is_failed_multi(parts)) {
                     model = changed;

@@ -130,6 +130,17 @@ impl History {
         self.trim();
     }
 
+    /// Like [`History::push`], for transactions of one epoch without a gap between them.
+    pub fn push_consecutive(&mut self, mut transactions: impl Iterator<Item = (Zxid, Bytes)>) {
+        let Some((zxid, payload)) = transactions.next() else { return };
+        self.add(zxid, payload);
+        let before = self.entries.len();
+        self.entries.extend(transactions);
+        self.bytes += self.entries.range(before..).map(|(_, payload)| payload.len() + ENTRY_BYTES).sum::<usize>();
+        assert_eq!(self.newest().0 - zxid.0, (self.entries.len() - before) as i64, "a gap after {zxid}");
+        self.trim();
+    }
+
     /// Adds the next transaction and drops none until [`History::trim`], so that observers can first get all that was
     /// added. If there is a gap before it, older transactions are useless and are dropped at once.
     pub fn add(&mut self, zxid: Zxid, payload: Bytes) {

@@ -564,18 +564,21 @@ impl Leader {
     }
 
     pub fn propose(&mut self, now: Instant, proposals: &SharedProposals, out: &mut LeaderOutput) {
-        for (zxid, payload) in proposals.transactions.iter().cloned() {
-            assert!(zxid.follows(self.last_proposed), "{zxid} is proposed after {}", self.last_proposed);
-            assert_eq!(zxid.epoch(), self.epoch.0, "a leader proposes only in its own epoch");
-            let bytes = payload.len();
-            let [_, least, most] = self.proposal_bytes.unwrap_or([bytes; 3]);
-            self.proposal_bytes = Some([bytes, least.min(bytes), most.max(bytes)]);
-            self.outstanding.push_back((zxid, payload));
-            self.last_proposed = zxid;
+        let (Some(first), Some(last)) = (proposals.places.first(), proposals.places.last()) else { return };
+        assert!(first.zxid.follows(self.last_proposed), "{} is proposed after {}", first.zxid, self.last_proposed);
+        assert_eq!(
+            [first.zxid.epoch(), last.zxid.epoch()],
+            [self.epoch.0; 2],
+            "a leader proposes only in its own epoch"
+        );
+        let [_, mut least, mut most] = self.proposal_bytes.unwrap_or([first.range.len(); 3]);
+        for (expected, place) in (first.zxid.0..).zip(&proposals.places) {
+            assert!(place.zxid.0 == expected, "proposals have no gaps");
+            (least, most) = (least.min(place.range.len()), most.max(place.range.len()));
         }
-        if proposals.packets.is_empty() {
-            return;
-        }
+        self.proposal_bytes = Some([last.range.len(), least, most]);
+        self.outstanding.extend(proposals.transactions());
+        self.last_proposed = last.zxid;
         for (link, learner) in &mut self.learners {
             if !learner.observer && learner.is_forwarded_to() {
                 // A learner acknowledges no proposal before it has the history.
@@ -685,12 +688,14 @@ impl Leader {
 
     /// The last transaction that a quorum has made durable, or the last committed one if there is no later one.
     fn agreed(&self, is_quorum: impl Fn(&BTreeSet<ServerId>) -> bool) -> Zxid {
-        let mut candidates: Vec<Zxid> = self.acked.values().copied().filter(|acked| *acked > self.committed).collect();
-        candidates.sort_unstable();
-        candidates.dedup();
-        let has_quorum =
-            |zxid: &Zxid| is_quorum(&self.holders(*zxid).collect()) || planted::is(Bug::CommitWithoutQuorum);
-        candidates.into_iter().rev().find(has_quorum).unwrap_or(self.committed)
+        let has_quorum = |zxid: Zxid| {
+            // `collect` would sort them in a list first.
+            let mut holders = BTreeSet::new();
+            holders.extend(self.holders(zxid));
+            is_quorum(&holders) || planted::is(Bug::CommitWithoutQuorum)
+        };
+        let later = |agreed, acked: &Zxid| if *acked > agreed && has_quorum(*acked) { *acked } else { agreed };
+        self.acked.values().fold(self.committed, later)
     }
 
     /// The servers that have a transaction durable.
@@ -700,36 +705,28 @@ impl Leader {
 
     /// Sends the commits in one piece, except where an answer to a learner belongs between two of them.
     fn commit_up_to(&mut self, zxid: Zxid, history: &mut History, out: &mut LeaderOutput) {
-        if self.outstanding.front().is_some_and(|(next, _)| *next <= zxid) {
-            self.release_answers(zxid, out);
+        if self.outstanding.front().is_none_or(|(next, _)| *next > zxid) {
+            return;
         }
-        let mut commits = Commits::default();
-        let mut next_break = self.next_break();
+        self.release_answers(zxid, out);
         let any = |wanted| self.learners.values().any(|it| it.is_forwarded_to() && it.wants() == wanted);
         let (some_want_each, some_want_informs) = (any(CommitStyle::Each), any(CommitStyle::Informs));
-        while let Some((next, _)) = self.outstanding.front()
-            && *next <= zxid
-        {
-            if some_want_informs && commits.informs.is_empty() {
-                let last = next_break.map_or(zxid, |after| after.min(zxid));
-                let piece = self.outstanding.iter().take_while(|(it, _)| *it <= last);
-                commits.informs.reserve(piece.map(|(_, payload)| quorum::PACKET_BYTES_MIN + payload.len()).sum());
-            }
-            let (next, payload) = self.outstanding.pop_front().expect("looked at just now");
+        while self.outstanding.front().is_some_and(|(next, _)| *next <= zxid) {
+            let last = self.next_break().map_or(zxid, |after| after.min(zxid));
+            let count = self.outstanding.partition_point(|(it, _)| *it <= last).max(1);
+            let (mut commits, piece) = (Commits::default(), || self.outstanding.range(..count));
             if some_want_each {
-                quorum::put(&mut commits.each, PacketKind::Commit, next, None, &[]);
+                piece().for_each(|(it, _)| quorum::put(&mut commits.each, PacketKind::Commit, *it, None, &[]));
             }
             if some_want_informs {
-                quorum::put(&mut commits.informs, PacketKind::Inform, next, Some(&payload), &[]);
+                let informs = &mut commits.informs;
+                informs.reserve(piece().map(|(_, payload)| quorum::PACKET_BYTES_MIN + payload.len()).sum());
+                piece().for_each(|(it, payload)| quorum::put(informs, PacketKind::Inform, *it, Some(payload), &[]));
             }
-            history.push(next, payload);
-            self.committed = next;
-            let is_last = self.outstanding.front().is_none_or(|(after, _)| *after > zxid);
-            if is_last || next_break.is_some_and(|after| after <= next) {
-                quorum::put(&mut commits.whole, PacketKind::Commit, next, None, &[]);
-                self.send_commits(std::mem::take(&mut commits), zxid, out);
-                next_break = self.next_break();
-            }
+            self.committed = self.outstanding[count - 1].0;
+            history.push_consecutive(self.outstanding.drain(..count));
+            quorum::put(&mut commits.whole, PacketKind::Commit, self.committed, None, &[]);
+            self.send_commits(commits, zxid, out);
         }
     }
 

@@ -23,8 +23,6 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
-
 use self::backoff::Backoff;
 use self::dialing::Redials;
 use self::epoch_rollover::Rollover;
@@ -50,8 +48,9 @@ use crate::proto::quorum::lease::Token;
 use crate::proto::quorum::{Packet, PacketKind};
 use crate::request::containers;
 use crate::request::local::{self, LocalSessions};
-use crate::request::messages::{OrderingReply, OrderingRequest};
+use crate::request::messages::{OrderingReply, OrderingRequest, Unlogged};
 use crate::request::pipeline::Pipeline;
+use crate::request::precompute::Precomputed;
 use crate::request::prepare::Rules;
 use crate::request::replica::Replica;
 use crate::request::results::{CommitBatch, Results};
@@ -84,6 +83,8 @@ pub enum Event {
     LeaderUnreachable(String),
     LearnerConnected(LearnerLinkId),
     Packet(LearnerLinkId, Packet),
+    /// A WRITES packet, with what the shard of its link has precomputed for its requests.
+    Writes(LearnerLinkId, Packet, Vec<Precomputed>),
     /// Another part of a snapshot or of the log has gone over a link.
     Progress(LearnerLinkId),
     /// The snapshot after a SNAP has arrived, with this state.
@@ -147,8 +148,8 @@ impl Stored {
 /// Output of [`Peer::pump`]. `node::ordering` carries it out: effects, batches, answers, and then the log.
 #[derive(Default, Debug)]
 pub struct Output {
-    /// Transactions to append to the log.
-    pub log: Vec<(Zxid, Bytes)>,
+    /// Transactions to append to the log. No element is empty.
+    pub log: Vec<Unlogged>,
     pub effects: Vec<Effect>,
     /// Committed transactions, for all client shards.
     pub batches: Vec<CommitBatch>,
@@ -404,7 +405,8 @@ impl Peer {
                 }
                 _ => self.output.effects.push(Effect::Close(link, "this server does not lead".to_owned())),
             },
-            Event::Packet(link, packet) => self.on_packet(now, wall, link, packet),
+            Event::Packet(link, packet) => self.on_packet(now, wall, link, packet, Vec::new()),
+            Event::Writes(link, packet, precomputed) => self.on_packet(now, wall, link, packet, precomputed),
             Event::Progress(link) => match &mut self.role {
                 Role::Leading(leading) => leading.leader.progressed(now, link),
                 Role::Following(following) if following.learner.link() == link => following.learner.progressed(now),
@@ -556,8 +558,8 @@ impl Peer {
         {
             self.output.answers.extend(answers);
         }
-        if let Some((zxid, _)) = self.output.log.last() {
-            self.appended = *zxid;
+        if let Some(zxid) = self.output.log.last().and_then(Unlogged::last_zxid) {
+            self.appended = zxid;
         }
     }
 
@@ -827,7 +829,14 @@ impl Peer {
         self.view.current().is_observer(self.settings.id)
     }
 
-    fn on_packet(&mut self, now: Instant, wall: WallMs, link: LearnerLinkId, packet: Packet) {
+    fn on_packet(
+        &mut self,
+        now: Instant,
+        wall: WallMs,
+        link: LearnerLinkId,
+        packet: Packet,
+        precomputed: Vec<Precomputed>,
+    ) {
         if self.takes_lease_packet(link, &packet) {
             return;
         }
@@ -841,7 +850,12 @@ impl Peer {
             self.times.compared(now, packet.zxid, following.replica.committed());
         }
         if matches!(self.role, Role::Leading(_)) {
-            self.as_leader(now, wall, |leader, past, out| leader.received(now, link, &packet, past, out));
+            self.as_leader(now, wall, |leader, past, out| {
+                leader.received(now, link, &packet, past, out);
+                if let [OrderingRequest::Writes(writes)] = &mut out.asks[..] {
+                    writes.set_precomputed(precomputed);
+                }
+            });
         } else if let Role::Following(following) = &mut self.role
             && following.learner.link() != link
         {

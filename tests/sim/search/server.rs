@@ -119,7 +119,9 @@ impl Server {
     /// Records an input from the network.
     pub fn record_event(&mut self, event: &Event) {
         match event {
-            Event::Packet(link, packet) => self.record((link, packet.kind as i32, packet.zxid, &packet.data)),
+            Event::Packet(link, packet) | Event::Writes(link, packet, _) => {
+                self.record((link, packet.kind as i32, packet.zxid, &packet.data))
+            }
             Event::SnapshotReceived(link, state) => self.record((link, state.tree().zxid(), state.tree().digest())),
             Event::LinkLost(link, _) => self.record(link),
             _ => unreachable!("a link carries no {event:?}"),

@@ -285,7 +285,9 @@ impl<'a> World<'a> {
     pub fn describe(&self, step: Step) -> String {
         match step {
             Step::Receive(channel @ Channel { to, from, link }) => match self.network.peek(channel) {
-                Some(Event::Packet(_, it)) => format!("{from} -> {to} (link {link}): {:?} {}", it.kind, it.zxid),
+                Some(Event::Packet(_, it) | Event::Writes(_, it, _)) => {
+                    format!("{from} -> {to} (link {link}): {:?} {}", it.kind, it.zxid)
+                }
                 Some(Event::LinkLost(..)) => format!("{from} -> {to} (link {link}): closed"),
                 _ => format!("{from} -> {to} (link {link}): snapshot"),
             },

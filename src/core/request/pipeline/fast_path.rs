@@ -10,11 +10,11 @@ use crate::proto::client::perms;
 use crate::proto::frame::Request;
 use crate::proto::op::OpCode;
 use crate::proto::txn::LoggedTxn;
-use crate::request::precompute::{PlainCreate, PlainSet, Precomputed};
+use crate::request::precompute::{PlainCreate, PlainSet, Precomputed, Sums};
 use crate::request::prepare;
 use crate::request::results::Requester;
 use crate::request::writes::Writer;
-use crate::tree::{NewData, Owner, PartialDigest, PathHash, Znode, path};
+use crate::tree::{NewData, Owner, PathHash, PreparedBody, Znode, path};
 use crate::types::WallMs;
 
 impl Pipeline {
@@ -29,8 +29,10 @@ impl Pipeline {
         capture: bool,
     ) -> bool {
         match precomputed {
-            Precomputed::Set(hash, digest) => self.try_set(wall, writer, sent, hash, digest, capture).is_some(),
-            Precomputed::Create(_, digest) => self.try_create(wall, writer, sent, digest, capture).is_some(),
+            Precomputed::Set(hash, sums, body) => {
+                self.try_set(wall, writer, sent, (hash, sums, body), capture).is_some()
+            }
+            Precomputed::Create(_, sums) => self.try_create(wall, writer, sent, sums, capture).is_some(),
             Precomputed::Target { .. } | Precomputed::Nothing => false,
         }
     }
@@ -41,8 +43,7 @@ impl Pipeline {
         wall: WallMs,
         &Writer { cnxn, session, ref ids, .. }: &Writer,
         sent: Request<'_>,
-        hash: PathHash,
-        digest: PartialDigest,
+        (hash, Sums { digest, checksum }, body): (PathHash, Sums, Option<PreparedBody>),
         capture: bool,
     ) -> Option<()> {
         self.check_session(session, cnxn, || false).ok()?;
@@ -57,8 +58,8 @@ impl Pipeline {
         let (id, header) = (znode.id(), self.next_header(session, sent.xid, wall));
         let asker = Requester::new(cnxn, sent.xid, capture, self.head.tree());
         let new = NewData { path, data, partial: Some(digest) };
-        let stat = self.head.apply_set_data(&header, id, new, version, &mut self.results.changes);
-        self.add_proposal(header.zxid, |out, digest| {
+        let stat = self.head.apply_set_data(&header, id, new, body, version, &mut self.results.changes);
+        self.add_proposal(header.zxid, checksum, |out, digest| {
             LoggedTxn::encode_head(out, &header, OpCode::SetData as i32);
             out.put_raw(fields);
             out.put_int(version);
@@ -74,7 +75,7 @@ impl Pipeline {
         wall: WallMs,
         &Writer { cnxn, session, ref ids, .. }: &Writer,
         sent: Request<'_>,
-        digest: PartialDigest,
+        Sums { digest, checksum }: Sums,
         capture: bool,
     ) -> Option<()> {
         let PlainCreate { path, data, is_ephemeral, fields } = PlainCreate::decode(sent.body)?;
@@ -95,7 +96,7 @@ impl Pipeline {
         let new = NewData { path, data, partial: Some(digest) };
         let owner = if is_ephemeral { Owner(session.0) } else { Owner::NONE };
         let stat = self.head.apply_create(&header, parent, new, owner, cversion, &mut self.results.changes);
-        self.add_proposal(header.zxid, |out, digest| {
+        self.add_proposal(header.zxid, checksum, |out, digest| {
             // The transaction has the number of its operation.
             LoggedTxn::encode_head(out, &header, sent.op);
             out.put_raw(fields);
@@ -125,12 +126,13 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::log::format::{self, Kind, RecordPosition};
     use crate::proto::client::{Acl, AclList, Id};
     use crate::proto::keeper::Dialect;
     use crate::random::SplitMix64;
     use crate::request::containers;
     use crate::request::local::{self, LocalSessions};
-    use crate::request::messages::{OrderingRequest, Proposals};
+    use crate::request::messages::{OrderingRequest, Place, Proposals};
     use crate::request::prepare::Rules;
     use crate::request::writes::Writes;
     use crate::session::Sessions;
@@ -173,7 +175,10 @@ mod tests {
         let odd = pick(random, &odd);
         let path = pick(random, &["/a", "/b", "/a/b", "/a/c", "/a/b/c", "/b/zookeeper_limits", odd, odd]);
         let text = Some(&b"count=-1,bytes=-1=;byteHardLimit=200;countHardLimit=2"[..]);
-        let data = pick(random, &[None, Some(&[][..]), Some(&[7; 150]), Some(&[7; 900]), Some(&[7; 990]), text]);
+        let data = pick(
+            random,
+            &[None, Some(&[][..]), Some(&[7; 150]), Some(&[8; 600]), Some(&[7; 900]), Some(&[7; 990]), text],
+        );
         let mut body = Vec::new();
         body.put_string(path);
         if op != Delete {
@@ -197,9 +202,25 @@ mod tests {
 
     /// Commits all writes, and returns everything that they have caused.
     fn effects(pipeline: &mut Pipeline) -> String {
-        let proposals = pipeline.take_proposals(Proposals::default());
+        let Proposals { bytes, places } = pipeline.take_proposals(Proposals::default());
+        let record = |Place { zxid, range, checksum }: Place| {
+            let (payload, at) = (&bytes[range], RecordPosition { salt: 1, position: 2, previous_crc: 3, durable: 0 });
+            let mut record = vec![0; format::record_bytes(payload.len())];
+            (format::write_record(&mut record, at, Kind::Txn, zxid, payload, checksum), payload.len())
+        };
+        let records: Vec<_> = places.into_iter().map(record).collect();
         let batch = pipeline.commit(pipeline.head.tree().zxid());
-        format!("{proposals:?} {batch:?} {:?} {:?}", pipeline.take_answers(), pipeline.head.ephemerals())
+        let (mut walk, mut znodes) = (pipeline.head.tree().walk(), String::new());
+        while let Some((path, znode)) = walk.next() {
+            let data = znode.data().map(crc32fast::hash);
+            znodes += &format!("{path:?} {data:?} {:?} {:?}", znode.stat(), znode.acl());
+        }
+        znodes += &pipeline.head.tree().approximate_data_bytes().to_string();
+        format!(
+            "{bytes:?} {records:?} {znodes} {batch:?} {:?} {:?}",
+            pipeline.take_answers(),
+            pipeline.head.ephemerals()
+        )
     }
 
     #[test]
@@ -209,10 +230,9 @@ mod tests {
             let (mut fast, mut general, mut random) = (pipeline(seed), pipeline(seed), SplitMix64(seed));
             for xid in 1..300 {
                 let (now, wall, mut writes) = (Instant(0), WallMs(xid.into()), any_write(&mut random, xid));
-                // Sometimes with the hash of another tree.
-                writes.precompute(if xid % 8 == 0 { general.head.tree() } else { fast.head.tree() });
-                let (sent, precomputed) = writes.with_precomputed().next().unwrap();
-                match (fast.try_fast_path(wall, &writes.writer, sent, *precomputed, writes.capture), precomputed) {
+                let (precomputed, sent) = (writes.take_precomputed().remove(0), writes.requests().next().unwrap());
+                match (fast.try_fast_path(wall, &writes.writer, sent, precomputed.clone(), writes.capture), precomputed)
+                {
                     (false, _) => fast.write(now, wall, writes.first()),
                     (true, Precomputed::Set(..)) => sets += 1,
                     (true, _) => creates += 1,

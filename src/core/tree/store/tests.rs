@@ -59,7 +59,7 @@ fn a_stale_index_entry_does_not_lead_to_a_body_that_waits_to_be_freed() {
 
 fn store_with_root() -> (Store, View) {
     let (mut store, mut view) = Store::new();
-    store.add(&mut view, None, b"", OwnedBody::new(&OwnedBody::deleted(b"").body().content()));
+    store.add(&mut view, None, b"", OwnedBody::new(&OwnedBody::deleted(b"", 0).body().content()));
     (store, view)
 }
 
@@ -163,7 +163,7 @@ fn change_mixed(data_tree: &mut DataTree, random: &mut SplitMix64) {
     let parts = [(); 3].map(|()| random.chance(80).then(|| random_txn(random)));
     data_tree.apply_multi(&next_header(data_tree), &parts, &mut Changes::default(), |_, part, txns| {
         txns.push(part.clone().ok_or(ErrorCode::BadVersion)?);
-        Ok(())
+        Ok(crate::tree::LookupHint::Unknown)
     });
 }
 

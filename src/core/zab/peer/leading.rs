@@ -2,6 +2,7 @@
 
 use super::{LeaderState, Leading, OrderingSettings, Peer, Role};
 use crate::request::lease;
+use crate::request::messages::Unlogged;
 use crate::request::pipeline::Pipeline;
 use crate::request::replica::PromotedState;
 use crate::session::Sessions;
@@ -151,10 +152,12 @@ impl Peer {
         let Leading { leader, state: LeaderState::Ordering(pipeline), .. } = leading.as_mut() else { return };
         let mut out = leader::LeaderOutput::default();
         leader.take_transfers().into_iter().for_each(|(from, to)| pipeline.transfer_sessions(from, to));
-        let mut proposals = pipeline.take_shared_proposals();
-        self.counts.proposals += proposals.transactions.len() as u64;
-        leader.propose(now, &proposals, &mut out);
-        self.output.log.append(&mut proposals.transactions);
+        if pipeline.has_proposals() {
+            let proposals = pipeline.take_shared_proposals();
+            self.counts.proposals += proposals.places.len() as u64;
+            leader.propose(now, &proposals, &mut out);
+            self.output.log.push(Unlogged::Shared(proposals));
+        }
         for (behind, answer) in pipeline.take_answers_to_learners() {
             leader.answer(behind, answer);
         }

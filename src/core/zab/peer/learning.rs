@@ -1,6 +1,7 @@
 //! The learner's part of a peer: connects to the leader or an observer master, and runs its [`Learner`].
 
 use super::{Dialing, Following, Peer, RESTORE_RETRY_MS, Renewals, Role};
+use crate::request::messages::Unlogged;
 use crate::request::replica::Replica;
 use crate::types::{Instant, ServerId, WallMs, Zxid};
 use crate::zab::effect::{Effect, LearnerLinkId, Mode};
@@ -133,8 +134,10 @@ impl Peer {
             return;
         }
         // With the list of the last packet, a batch needs only one.
-        let mut out =
-            learner::LearnerOutput { log: std::mem::take(&mut self.output.log), ..learner::LearnerOutput::default() };
+        let mut out = learner::LearnerOutput::default();
+        if let Some(Unlogged::Received(log)) = self.output.log.pop_if(|last| matches!(last, Unlogged::Received(_))) {
+            out.log = log;
+        }
         let mut state = State { replica: &mut following.replica, history: &mut self.history };
         step(&mut following.learner, &mut state, &mut out);
         self.after_learner(out);
@@ -159,11 +162,7 @@ impl Peer {
         }
         if let Some((zxid, _)) = log.last() {
             self.appended = *zxid;
-        }
-        if self.output.log.is_empty() {
-            self.output.log = log;
-        } else {
-            self.output.log.extend(log);
+            self.output.log.push(Unlogged::Received(log));
         }
         if reconfigured {
             let view = following.learner.view().clone();

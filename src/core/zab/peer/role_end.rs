@@ -4,6 +4,7 @@
 use super::{Following, LeaderState, Leading, LostLeader, NO_VOTE, Peer, Role};
 use crate::planted::{self, Bug};
 use crate::request::keeper::KeeperSupport;
+use crate::request::messages::Unlogged;
 use crate::request::pipeline::Pipeline;
 use crate::request::replica::Replica;
 use crate::types::Zxid;
@@ -114,8 +115,8 @@ impl Peer {
     }
 
     pub(super) fn look_when_settled(&mut self) {
-        if let Some((zxid, _)) = self.output.log.last() {
-            self.appended = *zxid;
+        if let Some(zxid) = self.output.log.last().and_then(Unlogged::last_zxid) {
+            self.appended = zxid;
         }
         if self.disk_at_work || self.durable < self.appended {
             return;
@@ -170,9 +171,10 @@ impl Peer {
 
     /// Transactions accepted since the last pump are in the tree, so they must be in the log too.
     fn log_unproposed(&mut self, pipeline: &mut Pipeline) {
-        for (zxid, payload) in pipeline.take_shared_proposals().transactions {
-            self.output.log.push((zxid, payload.clone()));
-            self.history.push(zxid, payload);
+        if pipeline.has_proposals() {
+            let proposals = pipeline.take_shared_proposals();
+            proposals.transactions().for_each(|(zxid, payload)| self.history.push(zxid, payload));
+            self.output.log.push(Unlogged::Shared(proposals));
         }
     }
 }

@@ -220,8 +220,8 @@ impl LinkOwner for RemoteOwner {
 }
 
 fn size_of_event(event: &Event) -> usize {
-    let payload = if let Event::Packet(_, Packet { data: Some(data), .. }) = event { data.len() } else { 0 };
-    size_of::<Event>() + payload
+    let (Event::Packet(_, packet) | Event::Writes(_, packet, _)) = event else { return size_of::<Event>() };
+    size_of::<Event>() + packet.data.as_ref().map_or(0, Bytes::len)
 }
 
 /// The ordering shard's way to a broadcast shard on another core. `S` is [the server](LinkOwner).
