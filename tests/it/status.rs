@@ -135,6 +135,18 @@ fn a_multi_read_that_is_too_large_for_a_client_is_a_problem() {
 }
 
 #[test]
+fn a_list_of_ephemerals_that_is_too_large_for_a_client_is_a_problem() {
+    let server = Server::run("");
+    let (mut client, name) = (server.client(), "n".repeat(100_000));
+    client.call(&create_ephemeral("/first")).ok();
+    for number in 0..12 {
+        client.call(&create_ephemeral(&format!("/{name}{number}"))).ok();
+    }
+    client.call(&Request { op: 103, ..sync("/") }).ok();
+    wait_for_status(&server, 1, &["a getEphemerals that begins with /first has 1171 KiB, which is too large"]);
+}
+
+#[test]
 fn an_expired_certificate_that_is_pinned_is_only_a_remark() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/tls/expired.pem");
     let stores = format!("ssl.quorum.keyStore.location={file}\nssl.quorum.trustStore.location={file}");

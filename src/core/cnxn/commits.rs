@@ -3,7 +3,7 @@
 
 use super::close_reason::CloseReason;
 use super::state::{Pending, Phase};
-use super::{Cnxns, Counters};
+use super::{Cnxns, Counters, large_replies};
 use crate::planted::{self, Bug};
 use crate::proto::keeper::Dialect;
 use crate::proto::op::OpCode;
@@ -232,6 +232,9 @@ impl Cnxns {
             cnxn.dialect = Dialect::Keeper;
         }
         let bytes = cnxn.out.len() - before;
+        if op == OpCode::GetEphemerals {
+            self.large_replies.record(now, cnxn.peer, op, large_replies::first_ephemeral(commit.reply), bytes);
+        }
         cnxn.counts.answered(op, xid, commit.zxid, since, now);
         self.journal.answered(cnxn, op, commit.zxid, since, now);
         cnxn.counts.sent += 1;

@@ -4,7 +4,9 @@
 use std::net::SocketAddr;
 
 use super::{Cnxns, namespaces};
+use crate::jute::Reader;
 use crate::proto::op::OpCode;
+use crate::request::reply::Reply;
 use crate::types::Instant;
 
 /// The default of `jute.maxbuffer` in Apache's client.
@@ -33,6 +35,8 @@ pub enum ReplyKind {
     Children,
     /// The path is that of its first part.
     MultiRead,
+    /// The path is the first one in the reply.
+    Ephemerals,
 }
 
 #[derive(Default)]
@@ -48,8 +52,15 @@ fn kind(op: OpCode) -> Option<ReplyKind> {
         OpCode::GetData => Some(ReplyKind::Data),
         OpCode::GetChildren | OpCode::GetChildren2 => Some(ReplyKind::Children),
         OpCode::MultiRead => Some(ReplyKind::MultiRead),
+        OpCode::GetEphemerals => Some(ReplyKind::Ephemerals),
         _ => None,
     }
+}
+
+/// The first path in the reply to a `getEphemerals`.
+pub(super) fn first_ephemeral(reply: Reply<'_>) -> &[u8] {
+    let mut r = Reader::new(reply.whole(OpCode::GetEphemerals).body);
+    r.int().and_then(|_count| r.buffer()).ok().flatten().unwrap_or_default()
 }
 
 impl LargeReplies {

@@ -106,6 +106,7 @@ impl Reply {
             ReplyKind::Children => ("with the list of znodes below", "Delete some"),
             ReplyKind::Data => ("with the data of", "Shorten it"),
             ReplyKind::MultiRead => ("to a multiRead that begins with", "Read fewer znodes at once"),
+            ReplyKind::Ephemerals => ("to a getEphemerals that begins with", "Ask with a longer prefix"),
         };
         let about = if self.client.is_none() { "about " } else { "" };
         let size = match self.bytes > CLIENT_REPLY_BYTES_MAX {
