@@ -246,7 +246,7 @@ pub struct Leader {
     foreign_histories: BTreeMap<ServerId, Zxid>,
     /// Members that may be Apache's servers, whether they are connected or not: see [`Leader::keeper_support`].
     without_keeper: BTreeSet<ServerId>,
-    /// The learners that run Apache 3.4. Members also count while they are away.
+    /// The learners that run Apache 3.4. Participants also count while they are away.
     of_3_4: BTreeSet<ServerId>,
     /// The version of a configuration that only has another name for this server's address.
     renamed_in: Option<i64>,
@@ -858,6 +858,7 @@ impl Leader {
         self.accept_other_trees(now, out);
         self.forget_absent_3_4();
         self.poll_slow_fences();
+        self.end_overdue_handshakes(now, out);
         self.estimate_election(now, out);
         let sync_ms = self.settings.sync_ms();
         let late = |learner: &Learner| {

@@ -16,13 +16,17 @@ impl Leader {
 
     /// A learner has connected, and has shown its release.
     pub(super) fn note_release(&mut self, sid: ServerId, is_3_4: bool) {
+        if is_3_4 {
+            tracing::info!("Server {sid} runs Apache 3.4, so newer requests fail with Unimplemented");
+        }
         self.of_3_4.remove(&sid);
         self.of_3_4.extend(is_3_4.then_some(sid));
     }
 
-    /// Forgets the servers that are neither members nor connected.
+    /// Forgets the servers that are neither participants nor connected. An observer's successor may connect to an
+    /// observer master, so that this server would never see it.
     pub(super) fn forget_absent_3_4(&mut self) {
-        let is_present = |id| self.view.current().member(id).is_some() || self.learners.values().any(|it| it.sid == id);
+        let is_present = |id| self.view.is_voter(id) || self.learners.values().any(|it| it.sid == id);
         self.of_3_4.retain(|id| is_present(*id));
     }
 

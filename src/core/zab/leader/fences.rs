@@ -12,7 +12,10 @@ use crate::jute::Reader;
 use crate::proto::quorum;
 use crate::proto::txn::{LoggedTxn, TxnHeader};
 use crate::request::fence;
-use crate::types::Zxid;
+use crate::types::{Instant, Zxid};
+
+/// A handshake at a learner of Apache waits for its fence between this time and twice this time, at most.
+const HANDSHAKE_WAIT_MS: u64 = 200;
 
 #[derive(Default, Debug)]
 pub(super) struct SlowFences {
@@ -22,6 +25,8 @@ pub(super) struct SlowFences {
     polled: Zxid,
     /// The question that has followed `polled`, until all have answered it.
     question: Option<u64>,
+    /// When the handshakes up to this proposal have waited long enough.
+    overdue: (Instant, Zxid),
 }
 
 impl Leader {
@@ -29,6 +34,18 @@ impl Leader {
     pub(super) fn poll_slow_fences(&mut self) {
         let proposed = std::mem::replace(&mut self.fences.proposed, self.last_proposed);
         self.poll_fences(proposed);
+    }
+
+    /// Ends slow handshakes at Apache's learners also without a poll. Their clients could not reconnect otherwise.
+    pub(super) fn end_overdue_handshakes(&mut self, now: Instant, out: &mut LeaderOutput) {
+        if now < self.fences.overdue.0 {
+            return;
+        }
+        let next = (now.after_ms(HANDSHAKE_WAIT_MS), self.last_proposed);
+        let (_, overdue) = std::mem::replace(&mut self.fences.overdue, next);
+        if overdue > self.committed && self.learners.values().any(|it| !it.knows_handover && !it.answers.is_empty()) {
+            self.end_handshakes(overdue, out);
+        }
     }
 
     /// Polls the followers if there is an uncommitted fence up to `proposed`, unless a poll is under way.
@@ -64,16 +81,15 @@ impl Leader {
         for link in self.at_stage(|stage| stage == Stage::Serving).collect::<Vec<_>>() {
             self.ping(link, Some(polled), out);
         }
-        let received = self.outstanding.iter().take_while(|(zxid, _)| *zxid <= polled);
-        let fences = fence::without_writes(
-            received.map(|(_, payload)| LoggedTxn::decode(payload).expect("it was encoded here")),
-        );
-        self.end_handshakes(&fences, out);
-        fences
+        self.end_handshakes(polled, out)
     }
 
-    /// Apache's followers serve reads from the reply to REVALIDATE on. It need not wait for these fences any more.
-    fn end_handshakes(&mut self, fences: &[TxnHeader], out: &mut LeaderOutput) {
+    /// Apache's learners serve reads from the reply to REVALIDATE on. That no longer waits for the fences up to `last`
+    /// that follow no uncommitted write of their session. Returns these fences.
+    fn end_handshakes(&mut self, last: Zxid, out: &mut LeaderOutput) -> Vec<TxnHeader> {
+        let uncommitted = self.outstanding.iter().take_while(|(zxid, _)| *zxid <= last);
+        let fences =
+            fence::without_writes(uncommitted.map(|(_, txn)| LoggedTxn::decode(txn).expect("it was encoded here")));
         for (due, packet) in self.learners.values_mut().flat_map(|learner| &mut learner.answers) {
             if let Ok(at) = fences.binary_search_by_key(&due.behind, |fence| fence.zxid)
                 && packet.data == Some(quorum::encode_revalidated(fences[at].session, true))
@@ -82,5 +98,6 @@ impl Leader {
             }
         }
         self.release_answers(self.committed, out);
+        fences
     }
 }

@@ -80,11 +80,10 @@ fn an_old_leader_gets_no_newer_request() {
 }
 
 #[test]
-fn an_old_observer_that_is_no_member_counts_only_while_it_is_connected() {
-    let mut c = Cluster::three();
+fn an_old_observer_counts_only_while_it_is_connected() {
+    let mut c = Cluster::new(&format!("server.4=h:7:8:observer\n{THREE}"));
+    (1..=3).for_each(|id| c.start(id));
     c.run(2);
-    let own = Cluster::new(&format!("server.4=h:7:8:observer\n{THREE}")).servers[&4].view.clone();
-    c.add(4, own);
     start_as(&mut c, 4, true);
     assert!(!create2(&mut c, 2, "/beside"));
     c.kill(4);

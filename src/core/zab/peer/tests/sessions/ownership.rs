@@ -453,7 +453,7 @@ fn reads_do_not_wait_for_apaches_followers() {
 }
 
 #[test]
-fn a_handshake_at_apaches_follower_waits_for_a_flush_only_if_an_earlier_write_is_possible() {
+fn a_handshake_at_apaches_follower_waits_for_a_slow_flush_only_behind_a_write() {
     for case in ["nothing", "a proposed write", "a refused write", "the old server is cut off"] {
         let mut c = three_beside(&[1]);
         let session = c.open_session(2);
@@ -470,8 +470,10 @@ fn a_handshake_at_apaches_follower_waits_for_a_flush_only_if_an_earlier_write_is
         let asked = Revalidation { session, timeout_ms: 30_000, sends_fence: false };
         c.event(3, Event::Packet(link, Packet::with(PacketKind::Revalidate, Zxid(-1), asked.encode())));
         c.deliver_all();
-        let is_answered = c.on_the_way(1, false).iter().any(|packet| packet.kind == PacketKind::Revalidate);
-        assert_eq!(is_answered, case == "nothing", "{case}");
+        let is_answered = |c: &Cluster| c.on_the_way(1, false).iter().any(|it| it.kind == PacketKind::Revalidate);
+        assert_eq!(is_answered(&c), case == "nothing", "{case}");
+        c.run(2);
+        assert_eq!(is_answered(&c), !case.ends_with("write"), "{case}, later");
     }
 }
 
