@@ -492,8 +492,6 @@ impl ClientShard {
         self.wakers.borrow_mut()[id.slot as usize] = None;
         if why.is_ok() {
             drop(stream.close().await);
-        } else if conversation.pacer.is_paused() {
-            conversation.take_last_requests(self, &mut stream, id);
         }
         why
     }
@@ -636,14 +634,6 @@ impl ClientBuffers {
             }
         }
         Poll::Ready(Ok(None))
-    }
-
-    /// A reply could not be sent, because the client has gone. Handles the requests that a pause has left in the socket.
-    fn take_last_requests(&mut self, shard: &ClientShard, stream: &mut ClientStream, id: CnxnId) {
-        if let Ok(Poll::Ready(())) = self.read(shard, stream, &mut Context::from_waker(Waker::noop())) {
-            shard.cnxns.borrow_mut().received(shard.clock.now(), id, &mut self.input);
-            shard.hand_on(Some(id));
-        }
     }
 
     /// Sends output until there is none or the socket is blocked.

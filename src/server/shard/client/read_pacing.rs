@@ -46,10 +46,6 @@ impl ReadPacer {
         self.new_bytes += bytes;
     }
 
-    pub(super) fn is_paused(&self) -> bool {
-        self.pause.is_some()
-    }
-
     /// Whether the connection may be read now. Call it when all complete requests in the input were handled, and again
     /// after each reply.
     #[inline]
