@@ -55,7 +55,9 @@ struct Table {
 struct Link {
     /// Whether this side sends the PINGs that the other side answers.
     leads: bool,
-    /// Whether the other side sends notices. A learner answers only then, because an Apache leader has no use for them.
+    /// Whether the other side takes notices. A leader sends them to all learners but Apache's, and a learner only after
+    /// it has received one. Apache's learners would repeat the last ones in every reply. That can fill their socket
+    /// during a network outage, and then they no longer notice the end of the link.
     gossips: bool,
     /// When the last notices were sent.
     sent: Option<Instant>,
@@ -140,11 +142,11 @@ impl Gossip {
         }
         let table = &mut *locked(&self.table);
         // A learner has had a PING before it sends one.
-        let known = table.links.entry(link).or_insert(Link { leads: true, ..Link::default() });
+        let known = table.links.entry(link).or_insert(Link { leads: true, gossips: true, ..Link::default() });
         if known.leads {
             known.unanswered_since.get_or_insert_with(Instant::now);
         }
-        if !(known.leads || known.gossips) || known.sent.is_some_and(|sent| sent.elapsed() < self.pause) {
+        if !known.gossips || known.sent.is_some_and(|sent| sent.elapsed() < self.pause) {
             return message;
         }
         known.sent = Some(Instant::now());
@@ -162,6 +164,9 @@ impl Gossip {
 
     /// Takes the notices out of a packet from another server.
     pub fn take_from(&self, link: LearnerLinkId, packet: &mut Packet) {
+        if packet.is_from_apaches_learner() {
+            locked(&self.table).links.insert(link, Link { leads: true, ..Link::default() });
+        }
         if packet.kind != PacketKind::Ping {
             return;
         }
@@ -169,7 +174,7 @@ impl Gossip {
         let notices: Vec<_> =
             ids.iter().filter(|id| id.id.len() <= self.bytes_max).filter_map(Notice::decode).collect();
         let table = &mut *locked(&self.table);
-        // A server never sends a notice back, but Apache's followers return all that a PING contains.
+        // A server never sends a notice back.
         let is_echo = |notice: &Notice| table.mine.as_ref().is_some_and(|mine| mine.server == notice.server);
         let counts = !notices.is_empty() && !notices.iter().any(is_echo);
         let known = table.links.entry(link).or_default();
@@ -278,24 +283,32 @@ mod tests {
         assert_eq!(&*leader.last_known()[&ServerId(3)], "I am 3");
     }
 
-    /// An Apache follower returns the identities of a PING, and an Apache leader gets none.
     #[test]
-    fn apaches_servers_are_left_in_peace() {
-        let (mine, ours, apaches) = (server(1), 1, 2);
-        let data = Bytes::new();
-        mine.add_to(ours, ping(&data));
-        server(3).take_from(ours, &mut Packet::bare(PacketKind::Ping, Zxid(7)));
-        let notices = server(3).add_to(ours, ping(&data));
-        arrive(&mine, ours, &notices);
-        assert_eq!(known(&mine), [(3, "I am 3".to_owned())]);
-        let sent = mine.add_to(apaches, ping(&data));
-        mine.forget(ours);
-        arrive(&mine, apaches, &sent);
-        assert_eq!(known(&mine), [], "the echo does not bring back the news of a server that has gone");
+    fn apaches_servers_get_no_notices() {
+        let (leader, data) = (server(1), Bytes::new());
+        for (link, kind) in [(1, PacketKind::FollowerInfo), (2, PacketKind::ObserverInfo)] {
+            // Apache's LearnerInfo has 20 bytes.
+            leader.take_from(link, &mut Packet::with(kind, Zxid(7), vec![0; 20]));
+            assert_eq!(leader.add_to(link, ping(&data)), ping(&data));
+            arrive(&leader, link, &ping(&data));
+            assert_eq!(leader.add_to(link, ping(&data)), ping(&data));
+        }
 
         let learner = server(2);
         arrive(&learner, 1, &ping(&data));
         assert_eq!(learner.add_to(1, ping(&data)), ping(&data));
+    }
+
+    #[test]
+    fn an_echo_does_not_bring_back_a_server_that_has_gone() {
+        let (leader, follower, data) = (server(1), server(3), Bytes::new());
+        send(&leader, &follower, 1, &data);
+        send(&follower, &leader, 1, &data);
+        assert_eq!(known(&leader), [(3, "I am 3".to_owned())]);
+        let sent = leader.add_to(2, ping(&data));
+        leader.forget(1);
+        arrive(&leader, 2, &sent);
+        assert_eq!(known(&leader), []);
     }
 
     #[test]

@@ -134,6 +134,12 @@ impl Packet {
         Packet { kind, zxid, data: Some(data.into()), auth: Vec::new() }
     }
 
+    /// Whether this is the first packet of a learner that runs Apache.
+    pub fn is_from_apaches_learner(&self) -> bool {
+        matches!(self.kind, PacketKind::FollowerInfo | PacketKind::ObserverInfo)
+            && LearnerInfo::decode(self.data.as_deref().unwrap_or_default()).is_ok_and(|info| !info.knows_handover)
+    }
+
     pub fn encode(&self, out: &mut Vec<u8>) {
         put(out, self.kind, self.zxid, self.data.as_deref(), &self.auth);
     }

@@ -16,7 +16,7 @@ use futures_lite::future;
 use ringkeeper_core::node::actions::Outgoing;
 use ringkeeper_core::node::links::{Backlog, Incoming};
 use ringkeeper_core::proto::create2;
-use ringkeeper_core::proto::quorum::{self, LearnerInfo, Packet, PacketKind};
+use ringkeeper_core::proto::quorum;
 use ringkeeper_core::tree::snapshot_format::{Encoder, Framing, SnapshotSource};
 use ringkeeper_core::types::Zxid;
 use ringkeeper_core::zab::effect::{LearnerLinkId, StoredDiff};
@@ -48,9 +48,9 @@ pub const BUSY_PAUSE: Duration = Duration::from_millis(1);
 pub const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval of checks whether they are sent.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// Eight times TCP's first timeout. So a link retransmits whenever it would without a limit, and also in between. With
-/// a shorter one, it would resume later than Apache's after some outages.
-const RETRANSMIT_MS_MAX: i32 = 1650;
+/// A little more than eight times TCP's first timeout. So a link retransmits just after it would without a limit, and
+/// also in between. With a shorter one, it could retransmit just before an outage ends, and resume later than Apache's.
+const RETRANSMIT_MS_MAX: i32 = 1800;
 
 /// Numbers the links of a server, on all its shards.
 #[derive(Clone, Default)]
@@ -104,12 +104,6 @@ impl Link {
     fn adapt<'a>(&self, packets: &'a [u8]) -> Cow<'a, [u8]> {
         if self.replaces_create2.get() { create2::replace_in_packets(packets) } else { Cow::Borrowed(packets) }
     }
-}
-
-/// Whether this is the first packet of a learner that runs Apache.
-fn is_from_apache(packet: &Packet) -> bool {
-    matches!(packet.kind, PacketKind::FollowerInfo | PacketKind::ObserverInfo)
-        && LearnerInfo::decode(packet.data.as_deref().unwrap_or_default()).is_ok_and(|info| !info.knows_handover)
 }
 
 /// Why sending over a link has ended.
@@ -290,7 +284,7 @@ impl<S: LinkOwner> LearnerLinks<S> {
             for event in &mut events {
                 if let Event::Packet(link, packet) = event {
                     self.server.received(*link, packet);
-                    if !self.sends_create2 && is_from_apache(packet) {
+                    if !self.sends_create2 && packet.is_from_apaches_learner() {
                         self.links.borrow().get(link).inspect(|link| link.replaces_create2.set(true));
                     }
                 }
