@@ -33,6 +33,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=int(os.environ.get("RINGKEEPER_TEST_SEED", "0")))
     parser.add_argument("--part", type=int, nargs=2, default=(1, 1), metavar=("I", "N"))
     parser.add_argument("--jobs", type=int, default=4)
+    parser.add_argument("--control", action="store_true")
     return parser.parse_args()
 
 
@@ -51,8 +52,9 @@ def keep_evidence(directory: Path, attempt: Attempt, sides: list[Side]) -> None:
             (directory / name / server).write_text(log)
 
 
-def work(waiting: collections.deque[Schedule], memory: Path, evidence: Path, jvm: Jvm) -> list[report.Result]:
+def work(waiting: collections.deque[Schedule], is_control: bool, evidence: Path, jvm: Jvm) -> list[report.Result]:
     """Both sides run at the same time, so that they meet the same load on the machine."""
+    memory = Path(os.environ["MEMORY_DIR"])
     sides, results = [Side(memory, jvm), Side(memory, jvm)], []
     with concurrent.futures.ThreadPoolExecutor(2) as pool, contextlib.ExitStack() as cleanup:
         for side in sides:
@@ -63,8 +65,9 @@ def work(waiting: collections.deque[Schedule], memory: Path, evidence: Path, jvm
             except IndexError:
                 return results
             shape, attempts = SHAPES[schedule.shape], []
+            shapes = [shape.baseline, shape.baseline if is_control else shape]
             while not (outcome := decide(schedule, attempts)):
-                attempt = Attempt(*pool.map(Side.run, sides, [schedule] * 2, [shape.baseline, shape]))
+                attempt = Attempt(*pool.map(Side.run, sides, [schedule] * 2, shapes))
                 attempts.append(attempt)
                 if any(isinstance(it, str) for it in attempt) or (not spoiled(attempt) and worse(schedule, attempt)):
                     keep_evidence(evidence / str(schedule) / str(len(attempts)), attempt, sides)
@@ -83,7 +86,7 @@ def main() -> int:
         os.nice(NICENESS)
     waiting, evidence = collections.deque(choose(options)), Path(scratch_directory("comparison."))
     print(f"{len(waiting)} schedules. Counts are ringkeeper's/Apache's. Logs go to {evidence}", flush=True)
-    arguments = waiting, Path(os.environ["MEMORY_DIR"]), evidence, Jvm(evidence / "clients.log")
+    arguments = waiting, options.control, evidence, Jvm(evidence / "clients.log")
     with concurrent.futures.ThreadPoolExecutor(options.jobs) as pool:
         jobs = [pool.submit(work, *arguments) for _ in range(options.jobs)]
         results = [result for job in jobs for result in job.result()]

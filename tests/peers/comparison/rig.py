@@ -4,15 +4,16 @@ import functools
 import itertools
 import os
 import shutil
+import subprocess
 from pathlib import Path
 
 from partitions import Member, Network
 from schedules import APACHE, Shape
-from servers import Ensemble, leader_of
+from servers import Ensemble, leader_of, wait
 
 # Apache and ringkeeper log this when they get a SNAP.
 SNAP_LINE = "Getting a snapshot from leader"
-# So many leaders are killed at most, until the wanted one leads.
+# So many elections are forced at most, until the wanted server leads.
 ELECTIONS_MAX = 6
 KEYS = itertools.count(1)
 
@@ -34,6 +35,11 @@ class RigMember(Member):
         library = os.environ["SLOW_FLUSH_LIBRARY"]
         # Linux shares the CPU between sessions first, so a starting JVM then delays the other servers less.
         super().spawn(["setsid", "env", f"LD_PRELOAD={library}", f"SLOW_FLUSH_FILE={self.slow_file}", *command])
+
+    def reset_links(self) -> None:
+        """Causes an election. After a restart, the JVM would be slower than those of the other side."""
+        links = ["--tcp", "state", "established", f"sport = :{self.quorum_port}"]
+        subprocess.run(["ss", "--net", self.namespace, "--kill", *links], check=True, capture_output=True)
 
     def erase(self) -> None:
         self.stop()
@@ -57,12 +63,11 @@ class Rig:
     def ranked(self) -> list[RigMember]:
         """Waits until all serve. Returns the leader, the followers and the observers, in this order."""
         for _ in range(ELECTIONS_MAX):
-            leader = leader_of(self.members)
+            leader, epoch = leader_of(self.members), self.epoch()
             if not self.shape.is_mixed or leader is self.members[-1]:
                 return [leader, *(member for member in self.members if member is not leader)]
-            leader.stop()
-            leader_of([member for member in self.members if member is not leader])
-            leader.restart()
+            leader.reset_links()
+            wait(f"an election after {leader}", lambda before=epoch: self.epoch() > before)
         raise AssertionError(f"{self.members[-1]} does not become the leader")
 
     def epoch(self) -> int:

@@ -98,6 +98,17 @@ class Decide(unittest.TestCase):
         self.check(Outcome.WORSE, *[self.BAD] * 4, schedule="packet-loss:1")
         self.check(Outcome.UNSTEADY, *[self.BAD] * 3, self.GOOD, schedule="packet-loss:1")
 
+    def test_a_mixed_ensemble_must_stay_beyond_apaches_worst_result(self) -> None:
+        def waits(apache_s: float, ours_s: float) -> Attempt:
+            return Attempt(Counts(wait_s=apache_s), Counts(wait_s=ours_s))
+
+        slow, mixed = waits(10, 14), "blackout:7:apache-follows"
+        self.check(Outcome.WORSE, slow, self.GOOD, slow, *[waits(13, 10)] * 3, schedule=mixed)
+        self.check(Outcome.UNSTEADY, slow, slow, waits(13.6, 10), schedule=mixed)
+        self.check(Outcome.WORSE, slow, slow, *[self.STARVED] * 3, schedule=mixed)
+        self.check(Outcome.WORSE, *[Attempt(Counts(), Counts(overlaps={SHORT: 1}))] * 6, schedule=mixed)
+        self.check(Outcome.WORSE, Attempt(Counts(), "server 1 ended"), schedule=mixed)
+
     def test_two_holders_and_failures_need_no_second_attempt(self) -> None:
         self.check(Outcome.WORSE, Attempt(Counts(), Counts(overlaps={SHORT: 1})))
         self.check(Outcome.WORSE, Attempt(Counts(), "server 1 ended"))

@@ -24,9 +24,10 @@ NOTICE_S = 0.5
 VOTES = (2, 3)
 # With packet loss, chance decides which side is worse in a single attempt.
 VOTES_WITH_LOSS = (4, 4)
+# In a mixed ensemble, the timers of Apache's servers decide so much that Apache loses such votes against itself. A count
+# must then also exceed Apache's worst result of so many attempts, in as many attempts as the vote needs.
+MIXED_ATTEMPTS = 6
 SPOILED_MAX = 3
-# These never happen by chance.
-CERTAIN = ("overlaps", "failure")
 
 
 class Attempt(NamedTuple):
@@ -81,11 +82,8 @@ def excused(schedule: Schedule, apache: Counts, ours: Counts) -> int:
     return len({it.client for it in ours.disconnects if more[it.client] and protects_lock(schedule, it, apache)})
 
 
-def worse(schedule: Schedule, attempt: Attempt) -> dict[str, str]:
-    """The counts in which ringkeeper was worse, each with a description. The attempt must not be spoiled."""
-    apache, ours = attempt
-    if isinstance(ours, str):
-        return {"failure": ours}
+def compare(schedule: Schedule, apache: Counts, ours: Counts) -> dict[str, tuple[float, float, float]]:
+    """For each count: ringkeeper's value, Apache's, and the tolerance."""
 
     def events(by_watcher: dict) -> int:
         # The watcher of an expired session knows that it has missed events.
@@ -111,25 +109,49 @@ def worse(schedule: Schedule, attempt: Attempt) -> dict[str, str]:
     # A mover whose session has expired has no time for its reconnect.
     if not any(client.role == "mover" for client in apache.expired):
         comparisons["reconnect"] = (ours.reconnect_s, apache.reconnect_s, WAIT_TOLERANCE_S)
+    return comparisons
+
+
+def worse(schedule: Schedule, attempt: Attempt) -> dict[str, str]:
+    """The counts in which ringkeeper was worse, each with a description. The attempt must not be spoiled."""
+    if isinstance(attempt.ours, str):
+        return {"failure": attempt.ours}
     return {
         name: f"{round(own, 2):g} against {round(other, 2):g}"
-        for name, (own, other, tolerance) in comparisons.items()
+        for name, (own, other, tolerance) in compare(schedule, *attempt).items()
         if own > other + tolerance
     }
 
 
+def beyond_apaches_worst(schedule: Schedule, attempts: list[Attempt], name: str) -> int:
+    """In how many of these attempts a count was worse than in all of Apache's."""
+    values = [found for attempt in attempts if (found := compare(schedule, *attempt).get(name))]
+    limit = max(other + tolerance for _, other, tolerance in values)
+    return sum(own > limit for own, _, _ in values)
+
+
 def decide(schedule: Schedule, attempts: list[Attempt]) -> Outcome | None:
     """`None` asks for another attempt."""
-    results = [worse(schedule, attempt) for attempt in attempts if not spoiled(attempt)]
-    times = collections.Counter(name for result in results for name in result)
+    usable = [attempt for attempt in attempts if not spoiled(attempt)]
+    times = collections.Counter(name for attempt in usable for name in worse(schedule, attempt))
     needed, attempts_max = VOTES_WITH_LOSS if schedule.kind == "packet-loss" else VOTES
-    if any(count >= needed or name in CERTAIN for name, count in times.items()):
+    is_mixed = SHAPES[schedule.shape].is_mixed
+    lost = [name for name, count in times.items() if count >= needed]
+    # These never happen by chance.
+    if "failure" in times or ("overlaps" in times and not is_mixed):
         return Outcome.WORSE
-    if results and not times:
+    if usable and not times:
         return Outcome.OK
-    if times and max(times.values()) + attempts_max - len(results) < needed:
+    if lost and is_mixed:
+        if all(beyond_apaches_worst(schedule, usable, name) < needed for name in lost):
+            return Outcome.UNSTEADY
+        if len(usable) >= MIXED_ATTEMPTS or len(attempts) - len(usable) >= SPOILED_MAX:
+            return Outcome.WORSE
+    elif lost:
+        return Outcome.WORSE
+    elif times and max(times.values()) + attempts_max - len(usable) < needed:
         return Outcome.UNSTEADY
-    if len(attempts) - len(results) < SPOILED_MAX:
+    if len(attempts) - len(usable) < SPOILED_MAX:
         return None
     # It is not the machine's fault if only ringkeeper never gets as far as the fault.
     never_ready = all(isinstance(it.ours, Unprepared) and isinstance(it.apache, Counts) for it in attempts)
