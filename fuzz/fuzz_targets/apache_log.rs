@@ -6,7 +6,7 @@ use std::fs;
 use libfuzzer_sys::fuzz_target;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::apache_history::History;
-use ringkeeper_storage::inspect::{Survey, find_logs};
+use ringkeeper_storage::readers::{Survey, find_logs};
 
 fuzz_target!(|data: &[u8]| {
     // On most systems, `/dev/shm` is in memory.

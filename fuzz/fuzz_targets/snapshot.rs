@@ -6,7 +6,7 @@ use std::fs;
 use libfuzzer_sys::fuzz_target;
 use ringkeeper_core::tree::snapshot_format::{Decoder, Framing};
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::inspect::{Piece, SnapshotReader};
+use ringkeeper_storage::readers::{Piece, SnapshotReader};
 
 fuzz_target!(|data: &[u8]| {
     for form in [Framing::File, Framing::Stream] {

@@ -17,7 +17,7 @@ use tracing::{info, warn};
 
 use super::apache_log::{self, BreakKind, FILE_HEADER_BYTES, LogFile, MAGIC};
 use super::error::StorageError;
-use super::inspect::{ApacheReader, Break, Entry, Item, Window};
+use super::readers::{ApacheReader, Break, Entry, Item, Window};
 use super::replay::Replay;
 
 const REMEDY: &str = "A standalone server needs a backup of the directory, or a repair";

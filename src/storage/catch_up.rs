@@ -14,7 +14,7 @@ use ringkeeper_core::proto::quorum;
 use ringkeeper_core::types::Zxid;
 
 use super::error::StorageError;
-use super::inspect::{Entry, NativeReader};
+use super::readers::{Entry, NativeReader};
 use super::segments;
 
 /// The length of a piece. The last transaction may exceed it.

@@ -18,7 +18,7 @@ use super::apache_log::{MAGIC, RECORD_END};
 use super::directory::CONVERTING;
 use super::error::StorageError;
 use super::files;
-use super::inspect::{Entry, FileKind, Item, LogFile, LogReader};
+use super::readers::{Entry, FileKind, Item, LogFile, LogReader};
 use super::segments;
 use super::snapshot;
 
@@ -382,7 +382,7 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
-    use crate::inspect::{Entry, Item, LogReader, Survey, find_logs};
+    use crate::readers::{Entry, Item, LogReader, Survey, find_logs};
     use crate::replay::Replay;
 
     fn payload(zxid: i64) -> Vec<u8> {

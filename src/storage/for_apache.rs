@@ -15,7 +15,7 @@ use ringkeeper_core::types::Zxid;
 use super::convert::{self, ApacheLogsWriter, Step, WrittenLog};
 use super::directory::{BEFORE_APACHE, CONVERTING, DataDirs};
 use super::error::StorageError;
-use super::inspect::{Entry, FileKind, LogFile, LogReader, Start, find_logs};
+use super::readers::{Entry, FileKind, LogFile, LogReader, Start, find_logs};
 use super::recovery::{self, Options};
 use super::segments::sync_dir;
 use super::snapshot_marker::SnapshotId;

@@ -31,7 +31,7 @@ use super::apache_log;
 use super::directory::{DataDirs, OLDER_HISTORY};
 use super::error::StorageError;
 use super::files;
-use super::inspect::{ApacheReader, FileKind, Item, LogFile, LogReader, kind_of};
+use super::readers::{ApacheReader, FileKind, Item, LogFile, LogReader, kind_of};
 use super::segments::{self, sync_dir};
 use super::snapshot;
 use super::snapshot_marker;
@@ -92,7 +92,7 @@ pub fn find(log_dir: &Path) -> Result<Option<Fork>, StorageError> {
     find_in(Logs::list(log_dir)?)
 }
 
-/// Like `find`, for the result of `inspect::find_logs`.
+/// Like `find`, for the result of `readers::find_logs`.
 pub fn find_among(files: &[LogFile]) -> Result<Option<Fork>, StorageError> {
     let (native, apache) = files.iter().cloned().partition(|file| file.sequence.is_some());
     find_in(Logs { apache, native })
@@ -312,7 +312,7 @@ mod tests {
 
     use super::*;
     use crate::convert::{ApacheLogWriter, NativeLogWriter};
-    use crate::inspect::find_logs;
+    use crate::readers::find_logs;
     use crate::recovery::{self, Options};
 
     /// A transaction that opens a session. Its id is the zxid.

@@ -12,7 +12,7 @@ use super::apache_log;
 use super::directory::DataDirs;
 use super::error::StorageError;
 use super::files;
-use super::inspect::check_snapshot;
+use super::readers::check_snapshot;
 use super::segments;
 use super::snapshot::{self, SnapshotFile};
 

@@ -673,7 +673,7 @@ mod tests {
 
     use super::*;
     use crate::convert;
-    use crate::inspect::{Survey, find_logs};
+    use crate::readers::{Survey, find_logs};
     use crate::testing::{continue_log, payload};
 
     const SEGMENT_BYTES: u64 = 2 * BLOCK_BYTES as u64;

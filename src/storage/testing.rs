@@ -14,7 +14,7 @@ use ringkeeper_core::types::{SessionId, WallMs, Zxid};
 use ringkeeper_testkit::TempDir;
 
 use super::convert::NativeLogWriter;
-use super::inspect::{Item, NativeReader};
+use super::readers::{Item, NativeReader};
 use super::{segments, snapshot};
 
 /// A transaction that creates a znode, whose name is `/n` and the zxid.

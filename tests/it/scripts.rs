@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ringkeeper_storage::inspect::{ApacheReader, Item};
+use ringkeeper_storage::readers::{ApacheReader, Item};
 use ringkeeper_storage::{segments, snapshot};
 use ringkeeper_testkit::*;
 

@@ -730,8 +730,8 @@ fn a_corrupt_snapshot_is_found_at_every_length_and_byte() {
     // A process for each case would take too long, so this uses the library's reader, as the tool does.
     let read = |bytes: &[u8]| {
         fs::write(&file, bytes).unwrap();
-        let mut reader = ringkeeper_storage::inspect::SnapshotReader::open(&file)?;
-        while reader.read()? != ringkeeper_storage::inspect::Piece::End {}
+        let mut reader = ringkeeper_storage::readers::SnapshotReader::open(&file)?;
+        while reader.read()? != ringkeeper_storage::readers::Piece::End {}
         Ok::<(), ringkeeper_storage::error::StorageError>(())
     };
     let sections_end = [8 + 13, 8 + 13 + 20 + 13].map(|left| whole.len() - left);

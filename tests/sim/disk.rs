@@ -18,7 +18,7 @@ use ringkeeper_storage::convert::{self, ApacheLogsWriter, Step, WrittenLog};
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::files;
-use ringkeeper_storage::inspect::{FileKind, find_logs};
+use ringkeeper_storage::readers::{FileKind, find_logs};
 use ringkeeper_storage::recovery::{self, Recovery};
 use ringkeeper_storage::replay::Replay;
 use ringkeeper_storage::{apache_log, empty_dir, epoch, interleaved_logs, replace, segments, snapshot};

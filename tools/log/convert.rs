@@ -9,7 +9,7 @@ use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::convert::{self, ApacheLogWriter, ApacheLogsWriter, NativeLogWriter, Step, WrittenLog};
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::fork;
-use ringkeeper_storage::inspect::{Entry, find_logs};
+use ringkeeper_storage::readers::{Entry, find_logs};
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::progress::Progress;
 use ringkeeper_tools::offline::{Verdict, say};

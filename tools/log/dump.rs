@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal as _};
 use std::path::Path;
 
 use ringkeeper_core::proto::txn::LoggedTxn;
-use ringkeeper_storage::inspect::{Break, Entry, Item, LogFile, LogReader, find_logs};
+use ringkeeper_storage::readers::{Break, Entry, Item, LogFile, LogReader, find_logs};
 use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::output::{DATA_BYTES, Out};
 use ringkeeper_tools::offline::progress::Progress;

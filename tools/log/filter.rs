@@ -1,7 +1,7 @@
 //! Selects transactions.
 
 use ringkeeper_core::proto::txn::Txn;
-use ringkeeper_storage::inspect::LogFile;
+use ringkeeper_storage::readers::LogFile;
 
 use crate::logged::{Logged, type_code, type_name};
 use crate::options::FilterOptions;

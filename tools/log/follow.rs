@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::inspect::{Entry, LogFile, LogReader, find_logs};
+use ringkeeper_storage::readers::{Entry, LogFile, LogReader, find_logs};
 
 use crate::dump::Printer;
 

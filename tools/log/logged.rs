@@ -1,7 +1,7 @@
 //! A transaction that was read from a log, and the names of its types.
 
 use ringkeeper_core::proto::txn::LoggedTxn;
-use ringkeeper_storage::inspect::Entry;
+use ringkeeper_storage::readers::Entry;
 
 /// A record and the transaction in it.
 pub struct Logged<'a> {

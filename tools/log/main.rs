@@ -19,7 +19,7 @@ use std::slice;
 use options::{Command, DumpOptions, Options, StatsOptions};
 use ringkeeper_common::arguments;
 use ringkeeper_storage::directory::noted_log_dir;
-use ringkeeper_storage::inspect::{directory, find_logs};
+use ringkeeper_storage::readers::{directory, find_logs};
 use ringkeeper_tools::offline::Verdict;
 
 fn main() -> ExitCode {

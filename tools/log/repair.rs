@@ -13,7 +13,7 @@ use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::fork;
-use ringkeeper_storage::inspect::{
+use ringkeeper_storage::readers::{
     self, FileKind, FileSurvey, Item, LogFile, LogReader, Severity, Start, Survey, Window, find_logs,
 };
 use ringkeeper_storage::segments::{sync_dir, wait_for_writes};
@@ -105,7 +105,7 @@ fn repair(
 /// The part of the log in `dir` that a start reads. Only that may be cut, because a snapshot has the rest. Errors if
 /// there is no snapshot, and the user has not named another directory.
 fn find_start(dir: &Path, snapshots: Option<&Path>) -> Result<Option<Start>, Box<dyn Error>> {
-    let dirs = DataDirs { snapshots: snapshots.map_or(dir.to_owned(), inspect::directory), log: dir.to_owned() };
+    let dirs = DataDirs { snapshots: snapshots.map_or(dir.to_owned(), readers::directory), log: dir.to_owned() };
     let start = Start::find(&dirs)?;
     if start.is_none() && snapshots.is_none() {
         return Err(format!(
@@ -125,7 +125,7 @@ fn has_logs(path: &Path) -> bool {
 
 fn directory(path: &Path) -> PathBuf {
     match path.is_dir() {
-        true => inspect::directory(path),
+        true => readers::directory(path),
         false => path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new(".")).to_owned(),
     }
 }

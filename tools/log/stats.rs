@@ -7,7 +7,7 @@ use std::fs;
 use hdrhistogram::Histogram;
 use ringkeeper_core::proto::txn::{LoggedTxn, Txn};
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::inspect::{Entry, Item, LogReader, find_logs};
+use ringkeeper_storage::readers::{Entry, Item, LogReader, find_logs};
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::human_bytes;

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::fork;
-use ringkeeper_storage::inspect::{
+use ringkeeper_storage::readers::{
     FileKind, FileSurvey, Finding, Severity, Start, Survey, SurveyEnd, directory, find_logs,
 };
 use ringkeeper_tools::counted::counted;

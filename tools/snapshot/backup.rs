@@ -16,7 +16,7 @@ use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::convert::{self, ApacheLogsWriter, Step, WrittenLog};
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::fork;
-use ringkeeper_storage::inspect::{LogFile, directory, find_logs};
+use ringkeeper_storage::readers::{LogFile, directory, find_logs};
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::{Verdict, say};

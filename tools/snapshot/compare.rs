@@ -5,7 +5,7 @@ use std::error::Error;
 use std::hash::Hasher as _;
 
 use ringkeeper_core::tree::{Meta, Owner};
-use ringkeeper_storage::inspect::{Piece, SnapshotReader, SnapshotZnode};
+use ringkeeper_storage::readers::{Piece, SnapshotReader, SnapshotZnode};
 use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::output::Out;
 use ringkeeper_tools::offline::progress::Progress;

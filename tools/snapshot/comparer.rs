@@ -8,7 +8,7 @@ use std::io::{self, BufRead as _};
 use std::path::Path;
 use std::time::Instant;
 
-use ringkeeper_storage::inspect::{Piece, SnapshotReader};
+use ringkeeper_storage::readers::{Piece, SnapshotReader};
 use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::output::Out;
 use ringkeeper_tools::offline::progress::Progress;

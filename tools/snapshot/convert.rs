@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use ringkeeper_storage::compression::{Compression, Writer};
-use ringkeeper_storage::inspect::{Content, ContentError, Piece, SnapshotReader};
+use ringkeeper_storage::readers::{Content, ContentError, Piece, SnapshotReader};
 use ringkeeper_storage::{segments, snapshot};
 use ringkeeper_tools::offline::progress::Progress;
 use ringkeeper_tools::offline::{Verdict, say};

@@ -10,7 +10,7 @@ use ringkeeper_core::proto::client::AclList;
 use ringkeeper_core::tree::Meta;
 use ringkeeper_core::types::SessionId;
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::inspect::{Piece, SnapshotReader, SnapshotZnode};
+use ringkeeper_storage::readers::{Piece, SnapshotReader, SnapshotZnode};
 use ringkeeper_storage::snapshot;
 use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::output::{DATA_BYTES, Out, acl_entries, acl_line, first, quoted};

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use ringkeeper_storage::inspect::directory;
+use ringkeeper_storage::readers::directory;
 use ringkeeper_storage::snapshot;
 use ringkeeper_tools::offline::znode;
 

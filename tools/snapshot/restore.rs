@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ringkeeper_core::tree::snapshot_format::{Encoder, Framing, SnapshotSource};
 use ringkeeper_storage::apache_log;
-use ringkeeper_storage::inspect::directory;
+use ringkeeper_storage::readers::directory;
 use ringkeeper_storage::snapshot;
 use ringkeeper_storage::{replace, segments};
 use ringkeeper_tools::admin_server::{Connector, Reply};

@@ -11,7 +11,7 @@ use ringkeeper_storage::convert::{self, Step};
 use ringkeeper_storage::directory::noted_log_dir;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::fork;
-use ringkeeper_storage::inspect::{Entry, LogFile, directory, find_logs};
+use ringkeeper_storage::readers::{Entry, LogFile, directory, find_logs};
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 use ringkeeper_tools::offline::progress::Progress;
 use ringkeeper_tools::offline::times::zoned;

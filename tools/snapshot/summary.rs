@@ -2,7 +2,7 @@
 
 use std::error::Error;
 
-use ringkeeper_storage::inspect::{Piece, SnapshotReader};
+use ringkeeper_storage::readers::{Piece, SnapshotReader};
 use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::output::Out;
 use ringkeeper_tools::offline::progress::Progress;

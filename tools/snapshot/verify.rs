@@ -4,7 +4,7 @@ use std::error::Error;
 
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::inspect::{Piece, SnapshotReader};
+use ringkeeper_storage::readers::{Piece, SnapshotReader};
 use ringkeeper_storage::snapshot;
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::Verdict;

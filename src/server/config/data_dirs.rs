@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::directory::{APACHE_LOG, LOG_DIR, LOG_MOUNT, SEGMENT, SNAPSHOT, noted, noted_log_dir};
-use ringkeeper_storage::inspect::{FileKind, Item, LogReader, find_logs};
+use ringkeeper_storage::readers::{FileKind, Item, LogReader, find_logs};
 use ringkeeper_storage::{member_data, snapshot};
 use rustix::fs::{Access, access};
 

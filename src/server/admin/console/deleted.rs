@@ -12,7 +12,7 @@ use ringkeeper_core::proto::txn::{CreateKind, LoggedTxn, Txn, TxnHeader};
 use ringkeeper_core::tree::{ExtendedTypes, OwnerKind, Tree};
 use ringkeeper_core::types::{SessionId, Zxid};
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::inspect::{NativeReader, Piece, SnapshotReader};
+use ringkeeper_storage::readers::{NativeReader, Piece, SnapshotReader};
 use ringkeeper_storage::segments;
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 use ringkeeper_storage::subtree::FILLER;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant as Timer};
 
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::inspect::NativeReader;
+use ringkeeper_storage::readers::NativeReader;
 use ringkeeper_storage::segments;
 use serde_json::{Value, json};
 

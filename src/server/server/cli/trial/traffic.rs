@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use ringkeeper_core::proto::txn::{CreateKind, LoggedTxn, Txn};
 use ringkeeper_core::types::{SessionId, Zxid};
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::inspect::{LogReader, find_logs};
+use ringkeeper_storage::readers::{LogReader, find_logs};
 
 use super::super::data_needs::DataNeeds;
 

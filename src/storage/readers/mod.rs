@@ -1,9 +1,10 @@
-//! Readers of log files and snapshots for the offline tools. They use constant memory, and continue after corruption.
+//! Streaming readers of log files and snapshots, which use constant memory. The tools use them, and so does the server
+//! for Apache's logs, for learners that catch up, and for the console.
 //!
-//! Recovery stops at the first corruption, because it must not trust later data. These readers report the corruption,
-//! search for later records, and continue, so that an operator can decide. They never change files, and do not map
-//! them, because a file may grow, shrink or be recycled meanwhile. They reserve no memory for an unchecked length: they
-//! compute the checksum of a record in the file, and read the record into memory only if it matches.
+//! A reader reports corruption, and can search for later records. Its caller decides whether to continue: the tools do,
+//! and the server does not trust later data. Readers never change files. They map only finished segments, because other
+//! files may grow or shrink meanwhile. They reserve no memory for an unchecked length: they compute the checksum of a
+//! record in the file, and read the record into memory only if it matches.
 
 mod apache;
 mod content;

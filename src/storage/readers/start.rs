@@ -97,7 +97,7 @@ mod tests {
 
     use super::*;
     use crate::convert::ApacheLogWriter;
-    use crate::inspect::{LogReader, Survey, find_logs};
+    use crate::readers::{LogReader, Survey, find_logs};
     use crate::recovery::{self, Options};
     use crate::testing::{directory_of, payload};
 
