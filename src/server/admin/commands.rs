@@ -23,6 +23,7 @@ use crate::control::queries::Sessions;
 use crate::monitoring::health::Probe;
 use crate::monitoring::mntr::rounded;
 use crate::monitoring::words::{NOT_SERVING, environment, remote};
+use crate::shard::machine_defaults;
 use crate::telemetry::{Report, VERSION, locked};
 
 /// A command: its name, its other names, and whether it is answered while the server serves no clients.
@@ -219,7 +220,7 @@ impl Routes {
                 }
             }
             "system_properties" => {
-                for setting in self.config.effective() {
+                for setting in machine_defaults::effective(&self.config) {
                     put(&format!("zookeeper.{}", setting.key), json!(setting.value));
                 }
                 data.sort_keys();

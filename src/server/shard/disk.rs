@@ -3,7 +3,7 @@
 //! This module decides which blocks are written, and where. The engine ([`SegmentFile`]) makes them durable, while the
 //! shard continues.
 
-mod engine_choice;
+pub(super) mod engine_choice;
 mod pacing;
 pub mod segment_file;
 pub mod upkeep;

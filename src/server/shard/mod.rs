@@ -15,6 +15,7 @@ pub mod client;
 pub mod clock;
 pub mod disk;
 pub mod listener;
+pub mod machine_defaults;
 pub mod mesh;
 pub mod moving_port;
 pub mod ordering;

@@ -15,6 +15,7 @@ use super::{ApiResult, Console, Refusal, answer_json, parameter, path_of};
 use crate::admin::commands::object;
 use crate::admin::http::{HttpRequest as Request, HttpResponse};
 use crate::monitoring::words::environment;
+use crate::shard::machine_defaults;
 use crate::telemetry::VERSION;
 use crate::telemetry::activity::session_id;
 
@@ -110,7 +111,9 @@ impl Console {
     /// text of the file is left out, because its comments may contain anything.
     fn diagnostics(&self) -> Map<String, Value> {
         let config = &self.config;
-        let settings = config.effective().iter().map(|setting| format!("{}={}\n", setting.key, setting.value));
+        let settings = machine_defaults::effective(config)
+            .into_iter()
+            .map(|setting| format!("{}={}\n", setting.key, setting.value));
         object(json!({
             "server": config.ensemble.as_ref().map(|ensemble| ensemble.my_id.0),
             "version": VERSION,

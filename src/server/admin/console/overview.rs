@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 use super::{ApiResult, Console};
 use crate::admin::commands::object;
 use crate::monitoring::mntr::rounded;
+use crate::shard::machine_defaults;
 use crate::telemetry::{VERSION, locked};
 
 /// All viewers share the overview. It is computed again after this time.
@@ -85,7 +86,7 @@ impl Console {
 
     /// Every key in force, and the place where it is set.
     pub(super) fn told_configuration(&self) -> ApiResult {
-        let keys = self.config.effective().iter().map(|setting| {
+        let keys = machine_defaults::effective(&self.config).into_iter().map(|setting| {
             let place = setting.place.as_ref().map(ToString::to_string);
             json!({"key": setting.key, "value": setting.value, "place": place})
         });

@@ -12,6 +12,7 @@ use crate::config::{
     placement,
 };
 use crate::runtime::ring_check;
+use crate::shard::machine_defaults;
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub(super) struct Arguments {
@@ -93,7 +94,8 @@ fn print_settings(config: &Config, is_complete: bool, out: &mut dyn io::Write) -
     let differs = |line: &&Effective| {
         line.place.is_some() && keys::find(&line.key).is_none_or(|key| !key.is_default(&line.value))
     };
-    let (changed, defaults): (Vec<_>, Vec<_>) = config.effective().iter().partition(differs);
+    let lines = machine_defaults::effective(config);
+    let (changed, defaults): (Vec<_>, Vec<_>) = lines.iter().partition(differs);
     for line in changed.iter().chain(defaults.iter().filter(|_| is_complete)) {
         let place = line.place.as_ref().map_or_else(|| "default".to_owned(), ToString::to_string);
         writeln!(out, "{} = {} ({place})", one_line(&line.key), one_line(&line.value))?;

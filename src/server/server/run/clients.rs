@@ -8,6 +8,7 @@ use ringkeeper_core::zab::effect::Mode;
 
 use crate::config::Config;
 use crate::process::memory;
+use crate::shard::machine_defaults;
 use crate::shard::ordering::engine::rules;
 
 /// Unsent output may take this fraction of the memory.
@@ -37,20 +38,13 @@ pub(super) fn settings(config: &Config, shard: usize, shards: usize, nonce_seed:
         client_rates: config.client_rates.clone(),
         large_request_bytes: config.large_request_bytes.map_or(usize::MAX, |bytes| bytes as usize),
         large_requests_bytes_max: config.large_requests_bytes_max as usize / parts,
-        watches_max: (config.watches_max.map_or(default_watches_max(memory_bytes), |max| max as usize) / parts).max(1),
+        watches_max: (machine_defaults::watches_max(config) / parts).max(1),
         output_bytes_max: (memory_bytes / OUTPUT_FRACTION / parts).max(OUTPUT_BUDGET_BYTES_MIN),
         history_bytes_max: (memory_bytes / HISTORY_FRACTION).min(HISTORY_BYTES_MAX),
         forwards: config.ensemble.is_some(),
         keeper_features: config.keeper_features,
         four_letter_words: config.four_letter_words.iter().copied().collect(),
     }
-}
-
-/// A watch takes about 100 bytes, so watches may fill two fifths of the memory.
-fn default_watches_max(memory_bytes: usize) -> usize {
-    const MEMORY_BYTES_PER_WATCH: usize = 256;
-    const WATCHES_MIN: usize = 8_000_000;
-    (memory_bytes / MEMORY_BYTES_PER_WATCH).max(WATCHES_MIN)
 }
 
 /// The connections of a shard. A server of an ensemble serves no clients before it has a leader.
@@ -60,23 +54,4 @@ pub(super) fn cnxns(config: &Config, settings: Settings, tree: Tree) -> Cnxns {
         cnxns.serve(Mode::Standalone.name(), tree, Epoch::default());
     }
     cnxns
-}
-
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
-
-    use super::*;
-
-    #[test]
-    fn the_limit_of_watches_follows_the_memory_unless_it_is_set() {
-        assert_eq!([1 << 30, 4 << 30].map(default_watches_max), [8_000_000, 16_777_216]);
-        let watches_max = |line: &str| {
-            let text = format!("dataDir=/nowhere\nclientPort=2181\n{line}");
-            let config = Config::parse(text.as_bytes(), Path::new("zoo.cfg")).unwrap().config;
-            settings(&config, 0, 1, Seed([0; 32])).watches_max
-        };
-        let default = default_watches_max(memory::bytes_max() as usize);
-        assert_eq!(["", "ringkeeper.maxWatches=5"].map(watches_max), [default, 5]);
-    }
 }

@@ -80,6 +80,13 @@ pub async fn choose_engine(segment: &Path, configured: Option<FlushEngine>) -> F
     engine
 }
 
+/// The default on the file system of `dir`, which need not exist yet.
+pub fn default_engine(dir: &Path) -> FlushEngine {
+    let dir = std::path::absolute(dir).unwrap_or_default();
+    let kind = dir.ancestors().find_map(|dir| rustix::fs::statfs(dir).ok()).map_or(0, |stat| magic(stat.f_type));
+    decide(kind, None, false).engine
+}
+
 /// `f_type` is a signed word, and the numbers have 32 bits.
 fn magic(kind: FsWord) -> u32 {
     kind as u32

@@ -1,0 +1,57 @@
+//! The defaults that depend on the machine, which the configuration alone cannot tell.
+
+use super::disk::engine_choice::default_engine;
+use crate::config::{Config, Effective};
+use crate::process::memory;
+
+/// [`Config::effective`], with these defaults as values.
+pub fn effective(config: &Config) -> Vec<Effective> {
+    let mut lines = config.effective().to_vec();
+    for line in lines.iter_mut().filter(|line| line.place.is_none()) {
+        match line.key.as_str() {
+            "ringkeeper.flushEngine" => line.value = default_engine(&config.log_dir()).to_string(),
+            "ringkeeper.maxWatches" => line.value = watches_max(config).to_string(),
+            _ => {}
+        }
+    }
+    lines
+}
+
+/// The greatest number of watches of all connections.
+pub fn watches_max(config: &Config) -> usize {
+    config.watches_max.map_or_else(|| default_watches_max(memory::bytes_max() as usize), |max| max as usize)
+}
+
+/// A watch takes about 100 bytes, so watches may fill two fifths of the memory.
+fn default_watches_max(memory_bytes: usize) -> usize {
+    const MEMORY_BYTES_PER_WATCH: usize = 256;
+    const WATCHES_MIN: usize = 8_000_000;
+    (memory_bytes / MEMORY_BYTES_PER_WATCH).max(WATCHES_MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    fn shown(line: &str, key: &str) -> String {
+        let text = format!("dataDir=/proc/nowhere\nclientPort=2181\n{line}");
+        let config = Config::parse(text.as_bytes(), Path::new("zoo.cfg")).unwrap().config;
+        effective(&config).into_iter().find(|line| line.key == key).unwrap().value
+    }
+
+    #[test]
+    fn the_limit_of_watches_follows_the_memory_unless_it_is_set() {
+        assert_eq!([1 << 30, 4 << 30].map(default_watches_max), [8_000_000, 16_777_216]);
+        let default = default_watches_max(memory::bytes_max() as usize);
+        assert_eq!(shown("", "ringkeeper.maxWatches"), default.to_string());
+        assert_eq!(shown("ringkeeper.maxWatches=5", "ringkeeper.maxWatches"), "5");
+    }
+
+    #[test]
+    fn the_flush_engine_follows_the_file_system_unless_it_is_set() {
+        assert_eq!(shown("", "ringkeeper.flushEngine"), "thread");
+        assert_eq!(shown("ringkeeper.flushEngine=mmap", "ringkeeper.flushEngine"), "mmap");
+    }
+}
