@@ -8,6 +8,8 @@ use ringkeeper_core::node::disk_work::Failure;
 use ringkeeper_core::types::Zxid;
 use rustix::io::Errno;
 
+const NO_SNAPSHOT_REMEDY: &str = "A standalone server needs a copy of the directory";
+
 /// A failed storage operation, with the information that an operator needs.
 #[derive(Debug)]
 pub enum StorageError {
@@ -68,6 +70,17 @@ impl StorageError {
         }
     }
 
+    /// The message without its remedy, for a member of an ensemble, which copies the data from the leader instead.
+    pub fn without_remedy(&self) -> String {
+        let message = self.to_string();
+        let remedy = match self {
+            StorageError::Corrupt { remedy, .. } | StorageError::Missing { remedy, .. } => remedy.as_str(),
+            StorageError::NoValidSnapshot { .. } => NO_SNAPSHOT_REMEDY,
+            _ => "",
+        };
+        message.strip_suffix(remedy).unwrap_or(&message).trim_end_matches(['.', ' ']).to_owned()
+    }
+
     /// Whether another attempt fails in the same way until somebody changes the files.
     pub fn is_permanent(&self) -> bool {
         !matches!(self, StorageError::Io { .. })
@@ -109,7 +122,7 @@ impl fmt::Display for StorageError {
             StorageError::NoValidSnapshot { directory, found } => write!(
                 f,
                 "Not able to find valid snapshots in {}: none of the {found} can be loaded, for the reasons logged \
-                 before this. A server that stands alone needs a copy of the directory",
+                 before this. {NO_SNAPSHOT_REMEDY}",
                 directory.display()
             ),
         }
@@ -118,7 +131,7 @@ impl fmt::Display for StorageError {
 
 impl From<StorageError> for Failure {
     fn from(error: StorageError) -> Failure {
-        Failure { why: error.to_string(), is_full: error.is_full(), is_corruption: error.is_corruption() }
+        Failure { why: error.without_remedy(), is_full: error.is_full(), is_corruption: error.is_corruption() }
     }
 }
 

@@ -338,6 +338,7 @@ fn corruption_in_the_middle_of_a_log_is_healed_by_the_leader() {
     ensemble.servers[hurt].spawn();
     ensemble.wait_for_mode(hurt, "following", |mode| mode == "follower");
     assert!(ensemble.servers[hurt].printed().contains("is set aside in"), "it says so");
+    assert!(!ensemble.servers[hurt].printed().contains("ringkeeper-log repair"), "that is for standalone servers");
     ensemble.assert_everywhere("/n", Some(b"199"));
 }
 

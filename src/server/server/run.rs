@@ -354,8 +354,9 @@ fn recover(config: &Config) -> Result<Recovery, StorageError> {
         Err(error) if config.ensemble.is_some() && error.is_corruption() => {
             let aside = replace::set_aside(&dirs)?;
             tracing::error!(
-                "{error}. The data on disk is set aside in {aside}. This server copies everything from the leader, and does \
-                 not vote until then"
+                "{}. The data on disk is set aside in {aside}. This server copies everything from the leader, and does \
+                 not vote until then",
+                error.without_remedy()
             );
             return recovery::recover(&dirs, &options);
         }
