@@ -66,7 +66,7 @@ fn a_member_that_serves_alone_is_named_first() {
             let printed = String::from_utf8_lossy(&output.stdout);
             let first = printed.lines().skip_while(|line| !line.contains("voting servers")).nth(1)?;
             let is_named = first.contains(&lost.address()) && first.contains("serves clients alone");
-            (is_named && output.status.code() == Some(1)).then_some(())
+            (is_named && !printed.contains("Keep its data") && output.status.code() == Some(1)).then_some(())
         });
     }
 }

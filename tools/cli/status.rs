@@ -67,7 +67,7 @@ pub fn status(out: &mut Output, servers: &str, tls: Tls<'_>) -> Result<(), Failu
     let (remarks, mut problems): (Vec<_>, Vec<_>) = findings.into_iter().partition(is_remark);
     if let Some(members) = members.filter(|_| !problems.is_empty()) {
         let is_weighted = best(&views).is_some_and(|ensemble| ensemble["weighted"] == true);
-        problems.splice(..0, alone::problems(&members, is_weighted, &servers, tls));
+        alone::add_to(&mut problems, &members, is_weighted, &servers, tls);
     }
     show_table(out, &rows);
     if let Some(summary) = &summary {

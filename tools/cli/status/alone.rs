@@ -8,9 +8,9 @@ use super::{Tls, ask, client_port_of, is_led, likely_client_port_of, list, probl
 use crate::client::address::Server;
 use crate::parallel::in_parallel;
 
-/// Asks the named servers, and the `members` that are not known to be in sync. `is_weighted`: their ensemble counts
-/// its quorums by groups and weights.
-pub fn problems(members: &[Value], is_weighted: bool, named: &[Server], tls: Tls<'_>) -> Vec<Value> {
+/// Asks the named servers, and the `members` that are not known to be in sync. Puts those that serve alone first into
+/// `problems`. `is_weighted`: their ensemble counts its quorums by groups and weights.
+pub fn add_to(problems: &mut Vec<Value>, members: &[Value], is_weighted: bool, named: &[Server], tls: Tls<'_>) {
     let absent = members.iter().filter(|member| member["in_sync"] != true);
     let mut suspects: Vec<(Server, Option<&Value>)> = Vec::new();
     let of_members = absent.filter_map(|member| {
@@ -33,7 +33,11 @@ pub fn problems(members: &[Value], is_weighted: bool, named: &[Server], tls: Tls
                       which could replace the ensemble's: see \"A member serves alone\" in docs/troubleshooting.md.";
         is_alone.then(|| problem("serves_alone", format!("{name} serves clients alone, outside the ensemble."), remedy))
     });
-    found.into_iter().flatten().collect()
+    // The remedy for a server that is not connected would be wrong: to start it, and to keep its data.
+    for id in suspects.iter().zip(&found).filter_map(|((_, id), found)| found.as_ref().and(*id)) {
+        problems.retain(|problem| problem["what"] != format!("Server {id} is not connected."));
+    }
+    problems.splice(..0, found.into_iter().flatten());
 }
 
 /// Whether an answer to `memb` is that of an ensemble with one member.
