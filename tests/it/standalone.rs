@@ -1,6 +1,7 @@
 //! A member's data and a standalone server.
 
 use std::fs;
+use std::process::Command;
 
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::recovery;
@@ -86,4 +87,15 @@ fn the_kept_files_have_all_writes_of_a_server_that_ran_alone() {
     assert!(printed.contains(&format!("kept in {}", kept.display())), "{printed}");
     let kept = recovery::recover(&DataDirs::same(&kept), &recovery::Options::default()).expect("it is whole");
     assert!((0..WRITES).all(|number| kept.data_tree.tree().get(&format!("/alone-{number}")).is_some()));
+
+    // The second directory ends with the leader's DIFF. A restore says where that begins.
+    let restore = |at: &[&str]| {
+        let mut command = Command::new(program_path("ringkeeper-snapshot"));
+        command.arg("restore").args(at).arg("-o").args(["restored", "older-history.2"].map(|name| dir.join(name)));
+        command.output().expect("it can be run")
+    };
+    let said = String::from_utf8(restore(&[]).stderr).expect("it is text");
+    let last = said.split_once(": name it with --at").and_then(|(before, _)| before.rsplit(' ').next()).expect(&said);
+    let restored = restore(&["--at", last]);
+    assert!(restored.status.success(), "{restored:?}");
 }

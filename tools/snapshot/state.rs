@@ -202,7 +202,16 @@ fn apply(data_tree: &mut DataTree, has_snapshot: bool, file: &LogFile, entry: &E
         let is_exact = file.sequence.is_some();
         let found = data_tree.tree().digest();
         return match logged.digest.filter(|digest| is_exact && *digest != found) {
-            Some(digest) => Err(corrupt(format!("{zxid} leads to digest {found:x}, but {digest:x} was logged"))),
+            // A member logs the leader's DIFF before it notices that its own history differs.
+            Some(digest) => Err(StorageError::Corrupt {
+                path,
+                offset: entry.position,
+                what: format!("{zxid} leads to digest {found:x}, but {digest:x} was logged"),
+                remedy: format!(
+                    "The log may continue with another history here, as in older-history.N. The last state before \
+                     that is {last}: name it with --at"
+                ),
+            }),
             None => Ok(()),
         };
     }
