@@ -47,7 +47,8 @@ run() {
 export TSAN_OPTIONS=halt_on_error=1 ASAN_OPTIONS=detect_leaks=0
 for sanitizer in address thread; do
     programs=$(build $sanitizer)
-    run core/lib.rs tree::store:: tree::tests::readers_on_other_threads tree::tests::versions_are_like_copies jute::ascii::
+    run core/lib.rs tree::store:: tree::tests::readers_on_other_threads tree::tests::versions_are_like_copies jute::ascii:: \
+        log::checksum::
     run storage/lib.rs mmap::
     run server/lib.rs runtime::time_slice:: client::inbox::
     run server/main.rs ring:: barrier::
