@@ -36,10 +36,15 @@ class RigMember(Member):
         # Linux shares the CPU between sessions first, so a starting JVM then delays the other servers less.
         super().spawn(["setsid", "env", f"LD_PRELOAD={library}", f"SLOW_FLUSH_FILE={self.slow_file}", *command])
 
-    def reset_links(self) -> None:
-        """Causes an election. After a restart, the JVM would be slower than those of the other side."""
+    def step_down(self) -> None:
+        """Resets the followers' links until this leader notices. After a restart, its JVM would be slow."""
         links = ["--tcp", "state", "established", f"sport = :{self.quorum_port}"]
-        subprocess.run(["ss", "--net", self.namespace, "--kill", *links], check=True, capture_output=True)
+
+        def has_stepped_down() -> bool:
+            subprocess.run(["ss", "--net", self.namespace, "--kill", *links], check=True, capture_output=True)
+            return self.srvr("Mode") != "leader"
+
+        wait(f"{self} to step down", has_stepped_down)
 
     def erase(self) -> None:
         self.stop()
@@ -63,11 +68,10 @@ class Rig:
     def ranked(self) -> list[RigMember]:
         """Waits until all serve. Returns the leader, the followers and the observers, in this order."""
         for _ in range(ELECTIONS_MAX):
-            leader, epoch = leader_of(self.members), self.epoch()
+            leader = leader_of(self.members)
             if not self.shape.is_mixed or leader is self.members[-1]:
                 return [leader, *(member for member in self.members if member is not leader)]
-            leader.reset_links()
-            wait(f"an election after {leader}", lambda before=epoch: self.epoch() > before)
+            leader.step_down()
         raise AssertionError(f"{self.members[-1]} does not become the leader")
 
     def epoch(self) -> int:
