@@ -164,7 +164,8 @@ def slow_flushes(scene: Scene) -> None:
 def kill(scene: Scene) -> None:
     scene.begin()
     for member in scene.victims:
-        member.stop()
+        # Without a wait, so that the movers leave before they notice.
+        member.send(signal.SIGKILL)
     scene.hold()
     for member in scene.victims:
         member.restart()
