@@ -54,8 +54,9 @@ pub enum OrderingRequest {
     },
     /// Sessions that were active since the last such message, with the times.
     Touch(Vec<(SessionId, Instant)>),
-    /// Sessions that were active at a learner since its last such message, with their negotiated timeouts in ms.
-    TouchedElsewhere(Vec<(SessionId, i32)>),
+    /// Sessions that were active at a learner since its last such message, with their negotiated timeouts in ms. These
+    /// count from the given time.
+    TouchedElsewhere(Instant, Vec<(SessionId, i32)>),
     /// Asks for the renewal of the leases of all sessions that were touched before.
     Lease(LeaseRequest),
     /// This connection was closed. Its requests need no answer, and the next leader must not get them.
@@ -72,7 +73,7 @@ impl OrderingRequest {
             | OrderingRequest::Attach { cnxn, .. }
             | OrderingRequest::Sync { cnxn, .. }
             | OrderingRequest::Gone(cnxn) => Some(*cnxn),
-            OrderingRequest::Touch(_) | OrderingRequest::TouchedElsewhere(_) | OrderingRequest::Lease(_) => None,
+            OrderingRequest::Touch(_) | OrderingRequest::TouchedElsewhere(..) | OrderingRequest::Lease(_) => None,
         }
     }
 

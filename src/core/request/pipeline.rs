@@ -420,7 +420,7 @@ impl Pipeline {
                 self.answers_to_learners.push((self.head.tree().zxid(), OrderingReply::Synced(cnxn)));
             }
             OrderingRequest::Sync { cnxn, .. } => self.answer_once_committed(OrderingReply::Synced(cnxn)),
-            OrderingRequest::TouchedElsewhere(touched) => self.renegotiate(now, touched),
+            OrderingRequest::TouchedElsewhere(at, touched) => self.renegotiate(at, touched),
             OrderingRequest::Gone(cnxn) => self.own_writes.retain(|(_, writes)| writes.writer.cnxn != cnxn),
             OrderingRequest::Lease(_) => {}
             OrderingRequest::Touch(touched) => {

@@ -336,7 +336,7 @@ impl Replica {
                 self.gone.insert(cnxn);
                 self.disown(cnxn);
             }
-            OrderingRequest::TouchedElsewhere(_) | OrderingRequest::Lease(_) => {}
+            OrderingRequest::TouchedElsewhere(..) | OrderingRequest::Lease(_) => {}
         }
     }
 

@@ -171,6 +171,8 @@ struct Learner {
     awaits: Zxid,
     /// What it knows to be durable here: see [`Leader::share_durable`].
     knows_durable: Zxid,
+    /// When it last reported touches, even none.
+    reported: Instant,
     /// Answers to the learner's requests, in order.
     answers: VecDeque<(ReplyBarrier, Packet)>,
     pings: Pings,
@@ -446,6 +448,7 @@ impl Leader {
             awaits: Zxid::ZERO,
             knows_durable: Zxid::ZERO,
             install_ms: 0,
+            reported: now,
             answers: VecDeque::new(),
             pings: Pings::default(),
         };
@@ -506,9 +509,7 @@ impl Leader {
             }
             (Stage::Synced | Stage::Serving, PacketKind::Ping) => {
                 let touched = quorum::decode_touches(packet.data.as_deref().unwrap_or_default());
-                if !touched.is_empty() && !planted::is(Bug::TouchesLost) {
-                    out.asks.push(OrderingRequest::TouchedElsewhere(touched));
-                }
+                self.on_touches(now, link, touched, out);
                 if !lease::is_unsolicited(packet) {
                     self.ping_answered(link, out);
                 }
@@ -517,7 +518,8 @@ impl Leader {
             // Apache's observer master forwards the lease requests of its observers, and needs all replies in order.
             (Stage::Serving, PacketKind::Revalidate) => match lease::decode_request(packet) {
                 Some(touches) if learner.knows_handover => {
-                    self.on_lease_request(link, lease::token(packet), touches, out);
+                    self.on_touches(now, link, touches, out);
+                    self.on_lease_request(link, lease::token(packet), out);
                     Ok(())
                 }
                 _ => Self::on_revalidate(link, packet, out),

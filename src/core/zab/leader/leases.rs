@@ -35,17 +35,23 @@ impl Leader {
         self.next_requesters().shards.insert(shard, at);
     }
 
-    /// A learner requests a lease for these touches and its earlier ones.
-    pub(super) fn on_lease_request(
+    /// Apache's leader collects touches twice a tick. One that is reported earlier counts from that time, so that its
+    /// session does not expire sooner than with Apache.
+    pub(super) fn on_touches(
         &mut self,
+        now: Instant,
         link: LearnerLinkId,
-        token: Option<Token>,
         touches: Vec<(SessionId, i32)>,
         out: &mut LeaderOutput,
     ) {
+        let due = std::mem::replace(&mut self.learner(link).reported, now).after_ms(self.settings.tick_ms / 2);
         if !touches.is_empty() && !planted::is(Bug::TouchesLost) {
-            out.asks.push(OrderingRequest::TouchedElsewhere(touches));
+            out.asks.push(OrderingRequest::TouchedElsewhere(now.max(due), touches));
         }
+    }
+
+    /// A learner requests a lease for the touches that it has reported.
+    pub(super) fn on_lease_request(&mut self, link: LearnerLinkId, token: Option<Token>, out: &mut LeaderOutput) {
         // The request proves as much about its sender as the reply to a PING.
         let (me, learner) = (self.settings.id, &self.learners[&link]);
         let is_quorum = !learner.observer && self.view.contains_quorum(&BTreeSet::from([me, learner.sid]));

@@ -89,7 +89,7 @@ pub(super) fn answer_read_only(
         }
         OrderingRequest::Sync { .. }
         | OrderingRequest::Revalidate { .. }
-        | OrderingRequest::TouchedElsewhere(_)
+        | OrderingRequest::TouchedElsewhere(..)
         | OrderingRequest::Lease(_)
         | OrderingRequest::Gone(_) => Vec::new(),
     }

@@ -270,3 +270,22 @@ fn a_lease_request_does_not_wait_for_an_earlier_check() {
     assert!(first < second);
     assert_eq!(c.granted(3), Some((second, Grantor::Quorum)));
 }
+
+#[test]
+fn a_touch_that_a_lease_request_reports_early_lasts_as_long_as_with_apache() {
+    for phase in 0..4 {
+        let mut c = Cluster::three();
+        c.run(2 + phase);
+        c.event(1, Event::Request(OrderingRequest::OpenSession { cnxn: CNXN, timeout_ms: 4_000, session: None }));
+        c.deliver_all();
+        let sessions = |c: &Cluster| Vec::from_iter(c.servers[&3].peer().state().unwrap().0.sessions().keys().copied());
+        let session = sessions(&c)[0];
+        // Requests carry touches after the first grant.
+        c.renew(1, session);
+        c.renew(1, session);
+        c.run(10);
+        assert_eq!(sessions(&c), [session], "it lives for its timeout and half a tick, in phase {phase}");
+        c.run(3);
+        assert_eq!(sessions(&c), [], "and no longer than with Apache, in phase {phase}");
+    }
+}
