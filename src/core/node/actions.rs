@@ -119,6 +119,7 @@ pub fn each_action(mut output: Output, mut act: impl FnMut(Action)) {
             }
             Effect::GoOn(epoch) => elect(election::Event::Established { epoch: epoch.0.into() }),
             Effect::Resign => Action::Elect(elections::Event::Resign),
+            Effect::LeaderReplied => Action::Elect(elections::Event::LeaderReplied),
             Effect::ElectionTakes(ms) => Action::Elect(elections::Event::ElectionTakes(ms)),
             Effect::Leave => Action::Leave,
             Effect::Dial(master, at) => Action::Dial(master, at),

@@ -44,6 +44,8 @@ pub enum Event {
     Resign,
     /// The followers of this leader would need so many ms to replace it.
     ElectionTakes(u64),
+    /// The leader has replied on the learner's link, after [`Report::LeaderSilent`].
+    LeaderReplied,
     /// The server stops: it closes its election port, so that others do not wait for its vote.
     Leave,
 }
@@ -68,6 +70,8 @@ pub enum Report {
     Adopt(QuorumVerifier),
     /// That participant is looking for a leader, and this server has found one. With the epoch of its data, if known.
     VoterLooks(ServerId, Option<Epoch>),
+    /// The leader has missed some heartbeats.
+    LeaderSilent,
     /// A quorum suspects this leader.
     LeaderSuspected(ServerId),
     /// No quorum has replied to the first vote of this election.
@@ -85,6 +89,7 @@ impl Report {
             Report::Elected(elected) => peer::Event::Elected(elected.vote.leader, elected.supporters),
             Report::Adopt(config) => peer::Event::Adopted(config),
             Report::VoterLooks(voter, epoch) => peer::Event::VoterLooks(voter, epoch),
+            Report::LeaderSilent => peer::Event::LeaderSilent,
             Report::LeaderSuspected(leader) => peer::Event::LeaderSuspected(leader),
             Report::LeaseGranted(token) => peer::Event::LeaseGranted(token),
             Report::NoQuorum => peer::Event::NoQuorum,
@@ -226,6 +231,7 @@ impl Elections {
             Event::ElectionTakes(ms) => {
                 self.is_election_slow = ms > self.settings.leader_timeout_ms.unwrap_or(0).max(SLOW_ELECTION_MS);
             }
+            Event::LeaderReplied => self.drive(now, Input::Detector(detector::Event::LinkReplied), actions),
             Event::Leave => self.has_left = true,
         }
     }
@@ -318,6 +324,7 @@ impl Elections {
             detector::Effect::Broadcast(heartbeat) => {
                 inputs.extend(self.links.connected().map(|to| send(to, heartbeat)));
             }
+            detector::Effect::ProbeLink => actions.push(Action::Report(Report::LeaderSilent)),
             detector::Effect::Leave(leader) => {
                 self.suspected = Some(leader).filter(|leader| *leader != self.settings.my_id);
                 actions.push(Action::Report(Report::LeaderSuspected(leader)));

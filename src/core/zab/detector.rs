@@ -19,6 +19,9 @@
 //! the other participants. If no quorum of them replies either, it is cut off itself, and suspects nobody. Afterwards
 //! the leader gets as long again, because TCP doubles its pauses and each connection resumes at another time.
 //!
+//! It also makes a request on its link to the leader. A reply counts like that to a ping, so a leader stays if only its
+//! election port is cut off.
+//!
 //! A suspicion was false if the leader replies within one more timeout. That doubles the timeout for a while.
 //!
 //! The detector only ends a role, as a broken connection may at any time. So no error here can lose a transaction.
@@ -52,6 +55,8 @@ pub enum Event {
     /// Its role has ended.
     Unfollow,
     Received(ServerId, Heartbeat),
+    /// The reply to [`Effect::ProbeLink`].
+    LinkReplied,
     /// The time of [`Detector::wake_at`] has come.
     Timer,
 }
@@ -62,6 +67,8 @@ pub enum Effect {
     Send(ServerId, Heartbeat),
     /// Send this to all connected servers.
     Broadcast(Heartbeat),
+    /// Ask the leader for a reply on the learner's link.
+    ProbeLink,
     /// A quorum suspects this leader, so this server must look for another one. It may be this server.
     Leave(ServerId),
 }
@@ -143,6 +150,10 @@ impl Detector {
             }
             Event::Unfollow => self.monitor = None,
             Event::Received(from, heartbeat) => self.on_received(now, from, heartbeat, context, effects),
+            Event::LinkReplied => {
+                let active = self.monitor.iter_mut().filter(|monitor| monitor.unanswered.is_some());
+                active.for_each(|monitor| monitor.on_reply(HeartbeatKind::Pong));
+            }
             Event::Timer => self.on_timer(now, context.view, effects),
         }
     }
@@ -161,6 +172,7 @@ impl Detector {
         effects.push(Effect::Send(about.leader, Heartbeat { kind: HeartbeatKind::Ping, about }));
         let Some(unanswered) = monitor.unanswered.map(|before| before + 1) else { return };
         monitor.unanswered = Some(unanswered);
+        effects.extend((unanswered == PROBE_FROM_PING).then_some(Effect::ProbeLink));
         if unanswered >= PROBE_FROM_PING {
             let others: Vec<ServerId> = view.voters().into_iter().filter(|id| *id != about.leader).collect();
             let is_reachable = |id: &ServerId| {

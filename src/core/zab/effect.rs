@@ -115,6 +115,8 @@ pub enum Effect {
     Resign,
     /// The followers would need so many ms to replace this leader.
     ElectionTakes(u64),
+    /// The leader has replied on the link, while the failure detector misses its heartbeats.
+    LeaderReplied,
     /// A reconfiguration names the leader: the election ends at once, with that leader.
     Appoint {
         leader: ServerId,

@@ -30,7 +30,7 @@ pub use self::integrity::DataCondition;
 use self::integrity::Integrity;
 use self::leases::Renewals;
 use self::lost_leader::LostLeader;
-use self::membership::PendingReconfig;
+use self::quorum_wait::QuorumWait;
 use self::read_only::answer_read_only;
 use self::shutdown::ShutdownPhase;
 use self::status::{Counts, Times};
@@ -73,6 +73,8 @@ pub enum Event {
     VoterLooks(ServerId, Option<Epoch>),
     /// The [failure detector](super::detector) reports that a quorum suspects this leader.
     LeaderSuspected(ServerId),
+    /// The leader does not reply to heartbeats. If it replies on the link, [`Effect::LeaderReplied`] says so.
+    LeaderSilent,
     /// No quorum replies in the election that has just begun.
     NoQuorum,
     /// The grant of [`Effect::SendGrant`] has arrived.
@@ -231,8 +233,8 @@ struct Leading {
     supporters: BTreeSet<ServerId>,
     /// Set while a full epoch waits for the next one.
     full: Option<Rollover>,
-    /// Set while a change of the members waits for their answers.
-    plan: Option<PendingReconfig>,
+    /// Set while requests wait for the replies of a quorum.
+    wait: Option<QuorumWait>,
     /// Set when a leader that gives up leadership has finished its work, and waits only for Apache's learners.
     drained: Option<Instant>,
 }
@@ -377,6 +379,9 @@ impl Peer {
 
     /// Handles an event. [`Peer::pump`] returns the results.
     pub fn handle(&mut self, now: Instant, wall: WallMs, event: Event) {
+        if now.since_ms(self.at.0) > session::PAUSE_THRESHOLD_MS {
+            self.after_pause(now);
+        }
         self.at = (now, wall);
         if self.mode().is_none() {
             self.times.away(now);
@@ -394,6 +399,7 @@ impl Peer {
             Event::Elected(leader, supporters) => self.on_elected(now, wall, leader, supporters),
             Event::VoterLooks(voter, epoch) => self.on_voter_looks(voter, epoch),
             Event::LeaderSuspected(leader) => self.on_leader_suspected(leader),
+            Event::LeaderSilent => self.probe_leader(),
             Event::NoQuorum => self.on_no_quorum(),
             Event::LeaseGranted(token) => self.on_early_grant(token),
             Event::LeaderConnected(link) => self.on_leader_connected(now, wall, link),
@@ -705,7 +711,7 @@ impl Peer {
 
     /// Passes a request to the leader's pipeline, unless it has to wait.
     fn order(&mut self, now: Instant, wall: WallMs, ask: OrderingRequest) {
-        if let Some(ask) = self.plan_members(now, ask) {
+        if let Some(ask) = self.wait_for_quorum(now, ask) {
             self.order_with(now, wall, ask, None);
         }
     }
@@ -808,7 +814,7 @@ impl Peer {
             first_session,
             supporters,
             full: None,
-            plan: None,
+            wait: None,
             drained: None,
         }));
         self.after_leader(now, wall, out);
@@ -949,7 +955,7 @@ impl Peer {
             Role::Leading(leading) => {
                 if let LeaderState::Ordering(pipeline) = &mut leading.state
                     && leading.full.is_none()
-                    && leading.plan.is_none()
+                    && leading.wait.is_none()
                     && !leading.leader.has_resigned()
                     // Otherwise touches cannot arrive, and this server would commit the expiries if it led again.
                     && leading.leader.hears_quorum(now)
@@ -998,7 +1004,7 @@ mod leading;
 mod learning;
 mod leases;
 mod lost_leader;
-mod membership;
+mod quorum_wait;
 mod read_only;
 pub mod restore;
 mod role_end;

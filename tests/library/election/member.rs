@@ -112,6 +112,7 @@ impl Member {
                 Report::Elected(elected) => return elected,
                 Report::Adopt(_)
                 | Report::VoterLooks(..)
+                | Report::LeaderSilent
                 | Report::LeaderSuspected(_)
                 | Report::LeaseGranted(_)
                 | Report::Receipts(_)

@@ -18,6 +18,8 @@ struct Server {
     links: BTreeMap<ElectionLinkId, (i64, Incoming)>,
     is_paused: bool,
     is_hung: bool,
+    /// Whether the leader replies on this learner's link.
+    has_link: bool,
     /// How often it has left a suspected leader.
     departures: u32,
     heartbeats_received: u32,
@@ -61,6 +63,7 @@ impl Ensemble {
                 links,
                 is_paused: false,
                 is_hung: false,
+                has_link: false,
                 departures: 0,
                 heartbeats_received: 0,
                 granted: None,
@@ -157,6 +160,9 @@ impl Ensemble {
                     if !self.servers[&id].is_hung {
                         self.look(id);
                     }
+                }
+                Action::Report(Report::LeaderSilent) if self.servers[&id].has_link => {
+                    self.handle(id, Event::LeaderReplied);
                 }
                 Action::Report(Report::LeaseGranted(token)) => self.server(id).granted = Some(token),
                 Action::Report(Report::NoQuorum) => self.server(id).has_no_quorum = true,
@@ -319,6 +325,18 @@ fn a_paused_leader_stays_while_an_election_would_be_slow() {
     ensemble.run(200);
     ensemble.server(3).is_paused = true;
     ensemble.assert_replaced(3, FAILOVER_MS);
+}
+
+#[test]
+fn a_leader_stays_if_only_its_election_port_is_cut_off() {
+    let mut ensemble = Ensemble::new(3, None);
+    ensemble.cuts.extend([(1, 3), (3, 1), (2, 3), (3, 2)]);
+    (1..=2).for_each(|id| ensemble.server(id).has_link = true);
+    ensemble.run(5000);
+    assert_eq!(ensemble.departures(), 0);
+    (1..=2).for_each(|id| ensemble.server(id).has_link = false);
+    ensemble.run(FAILOVER_MS);
+    assert_eq!([1, 2].map(|id| ensemble.leader_of(id)), [Some(2); 2]);
 }
 
 #[test]

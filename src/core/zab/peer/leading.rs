@@ -144,7 +144,7 @@ impl Peer {
     }
 
     pub(super) fn pump_leading(&mut self, now: Instant) {
-        self.change_members(now, self.at.1);
+        self.end_quorum_wait(now, self.at.1);
         let Role::Leading(leading) = &mut self.role else { return };
         if leading.leader.is_deserted() {
             return self.end_role("a reconfiguration made another server the leader");

@@ -54,6 +54,8 @@ struct Renewal {
     observers: BTreeMap<LearnerLinkId, (usize, Option<Token>)>,
     /// Whether the request carries touches.
     has_touches: bool,
+    /// Whether the failure detector waits for the reply.
+    is_probe: bool,
 }
 
 /// A leader without leases notices a lost quorum after `syncLimit`, and an observer master notices a lost leader after
@@ -77,6 +79,15 @@ impl Peer {
                 following.renewals.is_due = true;
             }
             _ => {}
+        }
+    }
+
+    /// Makes a request whose reply shows that the leader works, although its election port may not.
+    pub(super) fn probe_leader(&mut self) {
+        if let Role::Following(following) = &mut self.role
+            && following.learner.is_established()
+        {
+            (following.renewals.next.is_probe, following.renewals.is_due) = (true, true);
         }
     }
 
@@ -124,6 +135,7 @@ impl Peer {
         let Role::Following(following) = &mut self.role else { return };
         let Following { learner, master, observers, renewals, .. } = following.as_mut();
         let Some(replied) = renewals.in_flight.pop_front() else { return };
+        self.output.effects.extend(replied.is_probe.then_some(Effect::LeaderReplied));
         let grantor = if is_granted { Grantor::Quorum } else { legacy_grantor(learner, *master, &self.settings) };
         for (shard, at) in replied.requested {
             let at = if replied.has_touches { at } else { replied.pinged.get(&shard).copied().unwrap_or_default() };
@@ -161,6 +173,7 @@ impl Peer {
         renewals.in_flight.push_back(renewals.next.clone());
         renewals.next.token = Token(token.0.wrapping_add(1));
         renewals.next.observers.clear();
+        renewals.next.is_probe = false;
         let touches = if renewals.next.has_touches { replica.take_touched() } else { BTreeMap::new() };
         self.output.effects.push(Effect::packet(learner.link(), &lease::request(token, touches)));
     }

@@ -26,7 +26,7 @@ impl Peer {
         self.all_committed = false;
         let replica = match std::mem::replace(&mut self.role, Role::Changing) {
             Role::Leading(leading) => {
-                let Leading { mut leader, state, full, plan, .. } = *leading;
+                let Leading { mut leader, state, full, wait, .. } = *leading;
                 let reads_until = leader.reads_until(self.at.0);
                 if led {
                     self.was_cut_off = leader.is_cut_off();
@@ -56,7 +56,7 @@ impl Peer {
                         let unconfirmed = unconfirmed.into_iter().chain(asked.filter(|it| !it.to().is_learner()));
                         let demoted = pipeline.into_demoted();
                         let mut replica = Box::new(Replica::of_leader(demoted, unconfirmed, self.ordering.digests));
-                        let waiting = plan.map(|plan| plan.waiting).into_iter().chain(full.map(|full| full.waiting));
+                        let waiting = wait.map(|wait| wait.waiting).into_iter().chain(full.map(|full| full.waiting));
                         waiting.flatten().for_each(|ask| replica.take_over(self.at.0, ask));
                         self.output.answers.extend(replica.take_answers());
                         self.forwarded_to = None;

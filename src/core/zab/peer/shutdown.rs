@@ -64,10 +64,10 @@ impl Peer {
     /// everything, or may still get it.
     pub(super) fn resign_if_drained(&mut self, now: Instant, late: bool, why: &str) {
         let Role::Leading(leading) = &mut self.role else { return };
-        let Leading { leader, state: LeaderState::Ordering(pipeline), drained, plan, .. } = leading.as_mut() else {
+        let Leading { leader, state: LeaderState::Ordering(pipeline), drained, wait, .. } = leading.as_mut() else {
             return;
         };
-        let is_drained = plan.is_none() && !pipeline.has_proposals() && leader.committed() == leader.last_proposed();
+        let is_drained = wait.is_none() && !pipeline.has_proposals() && leader.committed() == leader.last_proposed();
         if !is_drained || leader.is_between_epochs() && !late {
             *drained = None;
             return;

@@ -97,6 +97,8 @@ struct Server {
     resignations: usize,
     /// How long it has last said that its replacement would take.
     election_ms: u64,
+    /// How often it has told the failure detector of a reply on its link.
+    leader_replies: usize,
     replies: Vec<(i32, Outcome<'static>)>,
     /// The operation of the last request with each xid.
     asked: BTreeMap<i32, OpCode>,
@@ -246,6 +248,7 @@ impl Cluster {
             voted_epoch: Epoch::default(),
             resignations: 0,
             election_ms: 0,
+            leader_replies: 0,
             replies: Vec::new(),
             opened: Vec::new(),
             closed: Vec::new(),
@@ -376,6 +379,7 @@ impl Cluster {
             Action::Answer(_, OrderingReply::Revalidated { .. }) => self.server(id).revalidated += 1,
             Action::Answer(_, answer) => self.server(id).answers.push(answer),
             Action::Elect(elections::Event::Role(event)) => self.note_vote(id, event),
+            Action::Elect(elections::Event::LeaderReplied) => self.server(id).leader_replies += 1,
             Action::Elect(elections::Event::Resign) => self.server(id).resignations += 1,
             Action::Elect(elections::Event::ElectionTakes(ms)) => self.server(id).election_ms = ms,
             Action::Elect(elections::Event::Port(links::Event::SendGrant(to, token))) => {

@@ -289,3 +289,18 @@ fn a_touch_that_a_lease_request_reports_early_lasts_as_long_as_with_apache() {
         assert_eq!(sessions(&c), [], "and no longer than with Apache, in phase {phase}");
     }
 }
+
+#[test]
+fn the_failure_detector_hears_only_of_the_reply_to_its_own_request() {
+    let mut c = Cluster::three();
+    c.run(2);
+    let session = c.open_session(1);
+    c.event(1, Event::LeaderSilent);
+    c.deliver_all();
+    c.renew(1, session);
+    assert_eq!(c.servers[&1].leader_replies, 1);
+    c.cut.insert((1, 3));
+    c.event(1, Event::LeaderSilent);
+    c.run(4);
+    assert_eq!(c.servers[&1].leader_replies, 1);
+}
