@@ -163,9 +163,10 @@ def slow_flushes(scene: Scene) -> None:
 
 def kill(scene: Scene) -> None:
     scene.begin()
+    # Otherwise a race decides whether their disconnects count.
+    scene.tell("move")
     for member in scene.victims:
-        # Without a wait, so that the movers leave before they notice.
-        member.send(signal.SIGKILL)
+        member.stop()
     scene.hold()
     for member in scene.victims:
         member.restart()

@@ -67,7 +67,9 @@ def work(waiting: collections.deque[Schedule], is_control: bool, evidence: Path,
             shape, attempts = SHAPES[schedule.shape], []
             shapes = [shape.baseline, shape.baseline if is_control else shape]
             while not (outcome := decide(schedule, attempts)):
-                attempt = Attempt(*pool.map(Side.run, sides, [schedule] * 2, shapes))
+                # With the same seed, the clients would repeat their luck.
+                varied = schedule._replace(seed=schedule.seed + len(attempts))
+                attempt = Attempt(*pool.map(Side.run, sides, [varied] * 2, shapes))
                 attempts.append(attempt)
                 if any(isinstance(it, str) for it in attempt) or (not spoiled(attempt) and worse(schedule, attempt)):
                     keep_evidence(evidence / str(schedule) / str(len(attempts)), attempt, sides)

@@ -48,6 +48,11 @@ class Worse(unittest.TestCase):
         self.check("pause-follower:5:apache-leads", Counts(), raised)
         self.check("pause-follower:5:three", Counts(), raised, "closed")
 
+    def test_a_leader_of_apache_that_is_cut_off_endangers_the_sessions_at_all_servers(self) -> None:
+        self.check("isolate-leader:5:apache-leads", Counts(), closed(SHORT))
+        self.check("isolate-leader:5:apache-leads", Counts(), closed(LONG), "closed", "closed elsewhere")
+        self.check("isolate-leader:5:three", Counts(), closed(SHORT), "closed", "closed elsewhere")
+
     def test_no_excuse_at_a_server_that_reaches_the_quorum(self) -> None:
         self.check("isolate-follower:5", Counts(), closed(SHORT, server=2), "closed", "closed elsewhere")
         self.check("narrow-follower:5", Counts(), closed(SHORT), "closed")
@@ -90,24 +95,28 @@ class Decide(unittest.TestCase):
 
     def test_two_of_three_attempts_decide(self) -> None:
         self.check(Outcome.OK, self.GOOD)
-        self.check(Outcome.WORSE, self.BAD, self.BAD)
-        self.check(Outcome.WORSE, self.BAD, self.GOOD, self.BAD)
+        self.check(Outcome.WORSE, *[self.BAD] * 6)
+        self.check(Outcome.WORSE, *[self.BAD, self.GOOD] * 3)
         self.check(Outcome.UNSTEADY, self.BAD, self.GOOD, self.GOOD)
 
     def test_packet_loss_needs_four_of_four(self) -> None:
-        self.check(Outcome.WORSE, *[self.BAD] * 4, schedule="packet-loss:1")
+        self.check(Outcome.WORSE, *[self.BAD] * 6, schedule="packet-loss:1")
         self.check(Outcome.UNSTEADY, *[self.BAD] * 3, self.GOOD, schedule="packet-loss:1")
 
-    def test_a_mixed_ensemble_must_stay_beyond_apaches_worst_result(self) -> None:
+    def test_a_count_must_exceed_apaches_worst_result_in_three_of_six_attempts(self) -> None:
         def waits(apache_s: float, ours_s: float) -> Attempt:
             return Attempt(Counts(wait_s=apache_s), Counts(wait_s=ours_s))
 
-        slow, mixed = waits(10, 14), "blackout:7:apache-follows"
-        self.check(Outcome.WORSE, slow, self.GOOD, slow, *[waits(13, 10)] * 3, schedule=mixed)
-        self.check(Outcome.UNSTEADY, slow, slow, waits(13.6, 10), schedule=mixed)
-        self.check(Outcome.WORSE, slow, slow, *[self.STARVED] * 3, schedule=mixed)
-        self.check(Outcome.WORSE, *[Attempt(Counts(), Counts(overlaps={SHORT: 1}))] * 6, schedule=mixed)
-        self.check(Outcome.WORSE, Attempt(Counts(), "server 1 ended"), schedule=mixed)
+        slow = waits(10, 14)
+        self.check(Outcome.WORSE, *[slow] * 3, *[waits(13, 10)] * 3)
+        self.check(Outcome.UNSTEADY, *[slow] * 3, waits(13.6, 10))
+        self.check(Outcome.UNSTEADY, slow, slow, *[self.GOOD] * 4)
+        self.check(Outcome.WORSE, slow, slow, *[self.STARVED] * 3)
+
+    def test_two_holders_beside_apache_count_like_the_others(self) -> None:
+        overlap = Attempt(Counts(), Counts(overlaps={SHORT: 1}))
+        self.check(Outcome.WORSE, *[overlap] * 6, schedule="blackout:7:apache-follows")
+        self.check(Outcome.UNSTEADY, overlap, self.GOOD, self.GOOD, schedule="blackout:7:apache-follows")
 
     def test_two_holders_and_failures_need_no_second_attempt(self) -> None:
         self.check(Outcome.WORSE, Attempt(Counts(), Counts(overlaps={SHORT: 1})))

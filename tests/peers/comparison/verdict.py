@@ -5,7 +5,7 @@ import enum
 from typing import NamedTuple
 
 from counts import Counts, Disconnect
-from schedules import KINDS, SHAPES, Schedule
+from schedules import KINDS, LEADER, SHAPES, Schedule
 
 # Clients may wait so much longer than with Apache.
 WAIT_TOLERANCE_S = 0.5
@@ -24,9 +24,9 @@ NOTICE_S = 0.5
 VOTES = (2, 3)
 # With packet loss, chance decides which side is worse in a single attempt.
 VOTES_WITH_LOSS = (4, 4)
-# In a mixed ensemble, the timers of Apache's servers decide so much that Apache loses such votes against itself. A count
-# must then also exceed Apache's worst result of so many attempts, in as many attempts as the vote needs.
-MIXED_ATTEMPTS = 6
+# Apache loses some of these votes against itself. So the count must also exceed Apache's worst result, in three of six
+# attempts.
+BEYOND_WORST = (3, 6)
 SPOILED_MAX = 3
 
 
@@ -68,8 +68,10 @@ def protects_lock(schedule: Schedule, disconnect: Disconnect, apache: Counts) ->
     client = disconnect.client
     # Apache's leader does not log a raised timeout, so its successor would expire the session after the first one.
     timeout_s = FIRST_TIMEOUT_S if (client.role, schedule.shape) == ("raised", "apache-leads") else client.timeout_s
+    # Apache's leader expires sessions without a quorum too, and commits that when the links return.
+    cut_off = KINDS[schedule.kind].cut_off
     return client in apache.overlaps or (
-        disconnect.server in KINDS[schedule.kind].cut_off
+        (disconnect.server in cut_off or (schedule.shape == "apache-leads" and LEADER[0] in cut_off))
         and schedule.silence_s + client._replace(timeout_s=timeout_s).ping_interval_s >= SAFE_PART * timeout_s
         and disconnect.after_s <= schedule.silence_s + NOTICE_S
     )
@@ -92,7 +94,7 @@ def compare(schedule: Schedule, apache: Counts, ours: Counts) -> dict[str, tuple
     def closed_elsewhere(counts: Counts) -> int:
         # Separately, because differences at the servers with the fault could hide these.
         victims = KINDS[schedule.kind].victims
-        return sum(it.server not in victims and it.client not in apache.overlaps for it in counts.disconnects)
+        return sum(it.server not in victims and not protects_lock(schedule, it, apache) for it in counts.disconnects)
 
     # Beside Apache's servers, ringkeeper does not guarantee a single holder.
     overlaps_allowed = len(apache.overlaps) if SHAPES[schedule.shape].is_mixed else 0
@@ -135,20 +137,19 @@ def decide(schedule: Schedule, attempts: list[Attempt]) -> Outcome | None:
     usable = [attempt for attempt in attempts if not spoiled(attempt)]
     times = collections.Counter(name for attempt in usable for name in worse(schedule, attempt))
     needed, attempts_max = VOTES_WITH_LOSS if schedule.kind == "packet-loss" else VOTES
-    is_mixed = SHAPES[schedule.shape].is_mixed
     lost = [name for name, count in times.items() if count >= needed]
     # These never happen by chance.
-    if "failure" in times or ("overlaps" in times and not is_mixed):
+    if "failure" in times or ("overlaps" in times and not SHAPES[schedule.shape].is_mixed):
         return Outcome.WORSE
     if usable and not times:
         return Outcome.OK
-    if lost and is_mixed:
-        if all(beyond_apaches_worst(schedule, usable, name) < needed for name in lost):
+    if lost:
+        beyond = max(beyond_apaches_worst(schedule, usable, name) for name in lost)
+        needed, attempts_max = BEYOND_WORST
+        if beyond + attempts_max - len(usable) < needed:
             return Outcome.UNSTEADY
-        if len(usable) >= MIXED_ATTEMPTS or len(attempts) - len(usable) >= SPOILED_MAX:
+        if len(usable) >= attempts_max or len(attempts) - len(usable) >= SPOILED_MAX:
             return Outcome.WORSE
-    elif lost:
-        return Outcome.WORSE
     elif times and max(times.values()) + attempts_max - len(usable) < needed:
         return Outcome.UNSTEADY
     if len(attempts) - len(usable) < SPOILED_MAX:
