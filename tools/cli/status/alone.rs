@@ -33,11 +33,12 @@ pub fn add_to(problems: &mut Vec<Value>, members: &[Value], is_weighted: bool, n
                       which could replace the ensemble's: see \"A member serves alone\" in docs/troubleshooting.md.";
         is_alone.then(|| problem("serves_alone", format!("{name} serves clients alone, outside the ensemble."), remedy))
     });
-    // The remedy for a server that is not connected would be wrong: to start it, and to keep its data.
-    for id in suspects.iter().zip(&found).filter_map(|((_, id), found)| found.as_ref().and(*id)) {
-        problems.retain(|problem| problem["what"] != format!("Server {id} is not connected."));
+    let found: Vec<Value> = found.into_iter().flatten().collect();
+    // Such a member may be the one that serves alone. It must not start again with its data.
+    for absent in problems.iter_mut().filter(|it| it["kind"] == "not_connected" && !found.is_empty()) {
+        absent["remedy"] = "".into();
     }
-    problems.splice(..0, found.into_iter().flatten());
+    problems.splice(..0, found);
 }
 
 /// Whether an answer to `memb` is that of an ensemble with one member.
