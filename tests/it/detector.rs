@@ -37,21 +37,26 @@ fn a_frozen_leader_is_replaced_long_before_the_sync_limit() {
 }
 
 #[test]
-fn one_deaf_follower_causes_no_election() {
+fn one_isolated_follower_causes_no_election() {
     let mut ensemble = Ensemble::new(3, 0, SETTINGS);
     ensemble.servers[..2].iter_mut().for_each(Server::spawn);
     let leader = ensemble.wait_for_leader_among(&[0, 1]);
     // Server 3 has the largest id, so it opens the election connection to the leader.
     let config = fs::read_to_string(ensemble.servers[2].config_path()).expect("it is there");
     let line = config.lines().find(|line| line.starts_with(&format!("server.{}=", leader + 1))).expect("it is listed");
-    let port = line.split(':').nth(2).expect("it has an election port");
-    let (relay_port, replies) = relay(format!("127.0.0.1:{port}"));
-    ensemble.servers[2].dir.write("zoo.cfg", &config.replace(&format!(":{port}:"), &format!(":{relay_port}:")));
+    let mut relayed = config.clone();
+    let [link, heartbeats] = [1, 2].map(|field| {
+        let port = line.split(':').nth(field).expect("it has both ports");
+        let (relay_port, gate) = relay(format!("127.0.0.1:{port}"));
+        relayed = relayed.replace(&format!(":{port}:"), &format!(":{relay_port}:"));
+        gate
+    });
+    ensemble.servers[2].dir.write("zoo.cfg", &relayed);
     ensemble.servers[2].spawn();
     [1 - leader, 2].iter().for_each(|index| wait_for_line(&ensemble.servers[*index], MONITORS));
-    let mut client = ensemble.servers[2].client();
+    let mut client = ensemble.servers[1 - leader].client();
 
-    let blocked = replies.lock().expect("the relay does not panic");
+    let blocked = [&link, &heartbeats].map(|gate| gate.lock().expect("the relay does not panic"));
     wait_for_line(&ensemble.servers[2], SUSPECTS);
     let begin = Instant::now();
     while begin.elapsed() < Duration::from_secs(2) {
@@ -65,21 +70,24 @@ fn one_deaf_follower_causes_no_election() {
     assert_eq!(ensemble.leader(), leader);
 }
 
-/// Relays one connection to `target`. Returns its port, and a lock that delays the replies while it is held.
+/// Relays one connection to `target`. Returns its port, and a lock that stops both directions while it is held.
 fn relay(target: String) -> (u16, Arc<Mutex<()>>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("there is a free port");
-    let (port, replies) = (listener.local_addr().expect("it is bound").port(), Arc::<Mutex<()>>::default());
-    let gate = Arc::clone(&replies);
-    thread::spawn(move || -> io::Result<()> {
-        let (mut near, mut far) = (listener.accept()?.0, TcpStream::connect(target)?);
-        let (mut from, mut to) = (near.try_clone()?, far.try_clone()?);
-        thread::spawn(move || io::copy(&mut from, &mut to));
+    let (port, gate) = (listener.local_addr().expect("it is bound").port(), Arc::<Mutex<()>>::default());
+    let copy = |mut from: TcpStream, mut to: TcpStream, gate: Arc<Mutex<()>>| -> io::Result<()> {
         let mut buffer = [0; 4096];
-        while let len @ 1.. = far.read(&mut buffer)? {
+        while let len @ 1.. = from.read(&mut buffer)? {
             drop(gate.lock());
-            near.write_all(&buffer[..len])?;
+            to.write_all(&buffer[..len])?;
         }
         Ok(())
+    };
+    let [there, back] = [(); 2].map(|()| Arc::clone(&gate));
+    thread::spawn(move || -> io::Result<()> {
+        let (near, far) = (listener.accept()?.0, TcpStream::connect(target)?);
+        let (from, to) = (near.try_clone()?, far.try_clone()?);
+        thread::spawn(move || copy(from, to, there));
+        copy(far, near, back)
     });
-    (port, replies)
+    (port, gate)
 }
