@@ -56,7 +56,7 @@ done
 
 code=0
 report=$("$(program_of core/lib.rs)" --ignored planted_use_after_free 2>&1) || code=$?
-if [ $code -ne $report_code ] || ! grep -q is_at <<<"$report"; then
+if [ $code -ne $report_code ] || ! grep -q 'View.*::lookup' <<<"$report"; then
     printf '%s\nThreadSanitizer has not reported the planted use after free\n' "$report" >&2
     exit 1
 fi
