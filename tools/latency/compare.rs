@@ -2,10 +2,10 @@
 
 use ringkeeper_tools::terminal::one_line;
 
-use crate::numbers::{readable, thousands};
+use crate::numbers::{STATISTICS, readable, thousands};
 use crate::options::CompareOptions;
 use crate::report::describe;
-use crate::results::{Latency, Results, Run, name_and_file};
+use crate::results::{Results, Run, name_and_file};
 
 /// The statistics that `--max-regression` checks. Higher percentiles vary too much between runs.
 const CHECKED: [&str; 2] = ["p50", "p99"];
@@ -48,7 +48,7 @@ pub fn run(options: &CompareOptions) -> Result<Comparison, String> {
         format!("  {name:<20}{one:>width$}{other:>width$}{change:>12}").trim_end().to_owned()
     };
     lines.extend([String::new(), line("", [&first_name, &second_name], "change")]);
-    let mut missed = options.thresholds.missed_by(&second);
+    let mut missed = second.missed(&options.thresholds);
     for row in &rows {
         let [one, other] = row.values.map(|value| value.map_or_else(|| "-".to_owned(), row.format));
         let change = row.change_percent();
@@ -87,7 +87,7 @@ fn rows(runs: [&Run; 2]) -> Vec<Row> {
     let mut rows = vec![row("throughput", rate, -1.0, &|run| Some(run.operations_per_second))];
     let operations: std::collections::BTreeSet<&String> = runs.iter().flat_map(|run| run.latency_us.keys()).collect();
     for operation in operations {
-        for (at, name) in Latency::STATISTICS.iter().enumerate() {
+        for (at, name) in STATISTICS.iter().enumerate() {
             let value = |run: &Run| Some(run.latency_us.get(operation)?.statistics()[at]);
             rows.push(row(&format!("{operation} {name}"), readable, f64::from(CHECKED.contains(name)), &value));
         }

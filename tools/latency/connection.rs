@@ -9,9 +9,9 @@ use ringkeeper_core::proto::client::{RequestHeader, XID_NOTIFICATION, XID_PING};
 use ringkeeper_core::proto::op::OpCode;
 use ringkeeper_core::types::Zxid;
 
-use crate::dial::{Server, Session};
+use crate::dial::{Server, Session, Stream};
 use crate::faults::Faults;
-use crate::link::{Dialled, Link, Stream};
+use crate::link::{Dialled, Link};
 use crate::options::Spread;
 use crate::request::{Kind, ParentContext, Payloads, RepliedRequest, Template, Versions};
 

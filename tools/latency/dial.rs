@@ -12,12 +12,10 @@ use ringkeeper_core::proto::client::{AclList, ConnectRequest, ConnectResponse, P
 use ringkeeper_core::proto::frame;
 use ringkeeper_core::proto::op::{CreateMode, OpCode};
 use ringkeeper_core::types::SessionId;
-use ringkeeper_tools::secured::login::Login;
 use ringkeeper_tools::secured::settings::Access;
 use ringkeeper_tools::secured::socket::Socket;
 
 use crate::handshake::{Next, SessionHandshake, is_refusal};
-use crate::link::Stream;
 use crate::options::LoadOptions;
 
 /// Most simultaneous handshakes. The listen backlog of a Java server is 50, and TCP retries further connections only
@@ -38,6 +36,9 @@ const DIAL_LIMIT: Duration = Duration::from_secs(30);
 const READ_BYTES: usize = 512;
 /// Time limit for a blocking call.
 const CALL_WAIT: Duration = Duration::from_secs(30);
+
+/// A non-blocking socket.
+pub type Stream = Socket<mio::net::TcpStream>;
 
 /// A connection after its handshake.
 pub struct Session {
@@ -139,8 +140,9 @@ impl Server {
         self.name.rsplit_once(':').map_or(self.name.as_str(), |(host, _)| host).trim_matches(['[', ']'])
     }
 
-    pub fn login(&self) -> Option<&Login> {
-        self.access.login.as_ref()
+    /// Also returns the first bytes to send.
+    pub fn begin_handshake(&self, request: &ConnectRequest) -> (SessionHandshake, Vec<u8>) {
+        SessionHandshake::begin(request, self.host(), self.access.login.as_ref())
     }
 
     /// The address to dial after `failures` failed dials: the one that has answered before, or else each in turn.
@@ -237,7 +239,7 @@ fn send_handshake(
     let stream = TcpStream::connect_timeout(&address, CONNECT_WAIT)?;
     stream.set_nodelay(true)?;
     let mut stream = server.secure(stream)?;
-    let (handshake, bytes) = SessionHandshake::begin(&ConnectRequest::new_session(timeout_ms as i32), server);
+    let (handshake, bytes) = server.begin_handshake(&ConnectRequest::new_session(timeout_ms as i32));
     stream.write_all(&bytes)?;
     Ok((stream, handshake))
 }

@@ -11,8 +11,6 @@ use ringkeeper_core::proto::op::OpCode;
 use ringkeeper_core::types::SessionId;
 use ringkeeper_tools::secured::login::{Exchange, Login, Step};
 
-use crate::dial::Server;
-
 /// Longest answer. The longest ones are Kerberos tokens.
 const ANSWER_BYTES_MAX: usize = 8 << 10;
 /// The xid of the tokens. Requests begin with 1.
@@ -41,16 +39,9 @@ pub enum Next {
 
 impl SessionHandshake {
     /// Also returns the first bytes to send.
-    pub fn begin(request: &ConnectRequest, server: &Server) -> (SessionHandshake, Vec<u8>) {
+    pub fn begin(request: &ConnectRequest, host: &str, login: Option<&Login>) -> (SessionHandshake, Vec<u8>) {
         let bytes = framed(|out| request.encode(out));
-        (
-            SessionHandshake {
-                login: server.login().cloned(),
-                host: server.host().to_owned(),
-                ..SessionHandshake::default()
-            },
-            bytes,
-        )
+        (SessionHandshake { login: login.cloned(), host: host.to_owned(), ..SessionHandshake::default() }, bytes)
     }
 
     /// Handles bytes of the server.

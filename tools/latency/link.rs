@@ -6,10 +6,9 @@ use std::sync::Arc;
 use mio::net::TcpStream;
 use ringkeeper_core::proto::client::{ConnectRequest, PASSWORD_LEN, Password};
 use ringkeeper_core::types::{SessionId, Zxid};
-use ringkeeper_tools::secured::socket::Socket;
 
 use crate::clock::{MS_NS, SECOND_NS};
-use crate::dial::{Server, Session};
+use crate::dial::{Server, Session, Stream};
 use crate::handshake::{Next, SessionHandshake, is_refusal};
 
 /// Time limit of the first dial, up to the handshake's answer. A starting Apache server may accept a connection and
@@ -23,9 +22,6 @@ const REDIAL_PAUSE_NS: u64 = 50 * MS_NS;
 const WITHOUT_ANSWER_NS_MAX: u64 = 30 * SECOND_NS;
 /// Size of a read.
 const READ_BYTES: usize = 512;
-
-/// A non-blocking socket.
-pub type Stream = Socket<TcpStream>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
@@ -197,7 +193,7 @@ impl Link {
                 other => other?,
             };
             stream.tcp().set_nodelay(true)?;
-            let (handshake, bytes) = SessionHandshake::begin(&self.handshake(seen), &self.servers[self.server]);
+            let (handshake, bytes) = self.servers[self.server].begin_handshake(&self.handshake(seen));
             self.handshake = handshake;
             // A new socket accepts these few bytes at once.
             stream.write_all(&bytes)?;

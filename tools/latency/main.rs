@@ -91,7 +91,7 @@ fn load(options: &mut LoadOptions) -> Result<ExitCode, Box<dyn Error>> {
             let run = Run::new(options, &outcome);
             written = write(options.hgrm.as_deref(), || report::hgrm(&outcome.summary.total()))
                 .and_then(|()| write(options.timeseries.as_deref(), || report::timeseries(&run)));
-            missed = options.thresholds.missed_by(&run);
+            missed = run.missed(&options.thresholds);
             let (text, is_clean) = (report::text(&run, units), run.is_clean());
             (Results::Run(Box::new(run)), text, is_clean)
         }

@@ -1,5 +1,8 @@
 //! Formats numbers in human-readable form.
 
+/// The names of the statistics of a latency, in the order of the table's columns.
+pub const STATISTICS: [&str; 7] = ["p50", "p90", "p99", "p99.9", "p99.99", "max", "mean"];
+
 /// A whole number with separators.
 pub fn thousands(number: f64) -> String {
     let digits = format!("{number:.0}");

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 
-use crate::link::Stream;
+use crate::dial::Stream;
 
 /// Longest accepted frame.
 const FRAME_BYTES_MAX: usize = 2 << 20;

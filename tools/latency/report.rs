@@ -5,7 +5,7 @@ use std::io::IsTerminal as _;
 
 use hdrhistogram::Histogram;
 
-use crate::numbers::{readable, thousands};
+use crate::numbers::{STATISTICS, readable, thousands};
 use crate::results::{Command, FaultCounts, Latency, Run, Sweep, us};
 
 /// How a table shows latencies.
@@ -42,7 +42,7 @@ impl Units {
 }
 
 pub fn latency_columns() -> String {
-    Latency::STATISTICS.map(|name| format!("{name:>10}")).concat()
+    STATISTICS.map(|name| format!("{name:>10}")).concat()
 }
 
 /// The table of a run.

@@ -16,6 +16,7 @@ use crate::options::{LoadOptions, Spread};
 use crate::recorder::Summary;
 use crate::request::Kind;
 use crate::side_command::CommandRun;
+use crate::thresholds::Thresholds;
 use crate::timeline::Timeline;
 use crate::worker::{Backlog, Recovery};
 
@@ -269,6 +270,12 @@ impl Results {
 }
 
 impl Run {
+    /// One line for each limit that the run has missed.
+    pub fn missed(&self, thresholds: &Thresholds) -> Vec<String> {
+        let latencies: Vec<_> = self.latency_us.iter().map(|(name, it)| (name.as_str(), it.statistics())).collect();
+        thresholds.missed_by(self.operations_per_second, &latencies)
+    }
+
     /// The results of a run with these options.
     pub fn new(options: &LoadOptions, outcome: &Outcome) -> Run {
         let summary = &outcome.summary;
@@ -358,9 +365,7 @@ impl Command {
 }
 
 impl Latency {
-    /// The names of [`Latency::statistics`].
-    pub const STATISTICS: [&str; 7] = ["p50", "p90", "p99", "p99.9", "p99.99", "max", "mean"];
-
+    /// In the order of [`crate::numbers::STATISTICS`].
     pub fn statistics(&self) -> [f64; 7] {
         [self.p50, self.p90, self.p99, self.p99_9, self.p99_99, self.max, self.mean]
     }

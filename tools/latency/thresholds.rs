@@ -2,8 +2,7 @@
 
 use clap::Args;
 
-use crate::numbers::{readable, thousands};
-use crate::results::{Latency, Run};
+use crate::numbers::{STATISTICS, readable, thousands};
 
 /// Options of a load and of `compare`.
 #[derive(Args, Clone, Debug, Default)]
@@ -20,7 +19,7 @@ pub struct Thresholds {
 /// A limit for one statistic.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LatencyLimit {
-    /// Its index in [`Latency::STATISTICS`].
+    /// Its index in [`STATISTICS`].
     statistic: usize,
     us: f64,
 }
@@ -28,29 +27,29 @@ pub struct LatencyLimit {
 fn latency_limit(text: &str) -> Result<LatencyLimit, String> {
     let parse = || {
         let (name, time) = text.split_once('=')?;
-        let statistic = Latency::STATISTICS.iter().position(|known| *known == name)?;
+        let statistic = STATISTICS.iter().position(|known| *known == name)?;
         let units = [("us", 1.0), ("µs", 1.0), ("ms", 1e3), ("s", 1e6)];
         let (number, factor) = units.iter().find_map(|(unit, factor)| Some((time.strip_suffix(unit)?, factor)))?;
         let number = number.trim().parse::<f64>().ok().filter(|number| number.is_finite() && *number > 0.0)?;
         Some(LatencyLimit { statistic, us: number * factor })
     };
-    parse().ok_or_else(|| format!("expected one of {} and a time, such as p99=10ms", Latency::STATISTICS.join(", ")))
+    parse().ok_or_else(|| format!("expected one of {} and a time, such as p99=10ms", STATISTICS.join(", ")))
 }
 
 impl Thresholds {
-    /// One line for each limit that the run has missed.
-    pub fn missed_by(&self, run: &Run) -> Vec<String> {
+    /// One line for each limit that a run has missed. `latencies_us` has the [`STATISTICS`] of each operation.
+    pub fn missed_by(&self, operations_per_second: f64, latencies_us: &[(&str, [f64; 7])]) -> Vec<String> {
         let mut missed = Vec::new();
-        if let Some(least) = self.min_throughput.filter(|least| run.operations_per_second.round() < *least as f64) {
-            let (found, least) = (thousands(run.operations_per_second), thousands(least as f64));
+        if let Some(least) = self.min_throughput.filter(|least| operations_per_second.round() < *least as f64) {
+            let (found, least) = (thousands(operations_per_second), thousands(least as f64));
             missed.push(format!("the throughput is {found} /s, below {least} /s"));
         }
-        if !self.max_latency.is_empty() && run.latency_us.is_empty() {
+        if !self.max_latency.is_empty() && latencies_us.is_empty() {
             missed.push("no operation was completed".to_owned());
         }
-        for (operation, latency) in &run.latency_us {
+        for (operation, statistics) in latencies_us {
             for LatencyLimit { statistic, us } in &self.max_latency {
-                let (name, found) = (Latency::STATISTICS[*statistic], latency.statistics()[*statistic]);
+                let (name, found) = (STATISTICS[*statistic], statistics[*statistic]);
                 if found > *us {
                     missed.push(format!("{name} of {operation} is {}, above {}", readable(found), readable(*us)));
                 }
