@@ -39,7 +39,8 @@ const DIGEST_VERSION: i32 = 2;
 const OPEN_ACL_ID: i64 = -1;
 const END: &str = "/";
 const STREAM_SIGNATURE: &str = "BenWasHere";
-const STAT_BYTES: usize = 60;
+/// The size of a znode's stat.
+pub const STAT_BYTES: usize = 60;
 const SEAL_BYTES: usize = 8 + 4 + END.len();
 
 /// The place where the snapshot is stored: see the top of this file.
@@ -206,6 +207,24 @@ fn put_znode(out: &mut Vec<u8>, path: &[u8], znode: Znode<'_>, acl_ids: &BTreeMa
     out.put_buffer(znode.data());
     out.put_long(acl_id);
     out.put_raw(&stat);
+}
+
+/// Decodes a znode's stat.
+#[inline]
+pub fn decode_stat(stat: &[u8; STAT_BYTES]) -> Meta {
+    let long = |at: usize| i64::from_be_bytes(*stat[at..].first_chunk().expect("within the record"));
+    let int = |at: usize| i32::from_be_bytes(*stat[at..].first_chunk().expect("within the record"));
+    Meta {
+        czxid: Zxid(long(0)),
+        mzxid: Zxid(long(8)),
+        ctime: WallMs(long(16)),
+        mtime: WallMs(long(24)),
+        version: int(32),
+        cversion: int(36),
+        aversion: int(40),
+        owner: Owner(long(44)),
+        pzxid: Zxid(long(52)),
+    }
 }
 
 /// An error in the bytes of a snapshot.
@@ -579,7 +598,7 @@ impl ZnodeParser {
 
     fn parse_one(&self, fields: &mut Fields<'_>, unknown_acls: &mut usize) -> Result<NewZnode, Stop> {
         let path = fields.string()?;
-        let (data, acl_id, meta) = (fields.buffer()?, fields.long()?, fields.meta()?);
+        let (data, acl_id, meta) = (fields.buffer()?, fields.long()?, decode_stat(fields.take()?));
         let acl = match (acl_id, self.acls.get(&acl_id)) {
             (OPEN_ACL_ID, _) => AclList::OPEN,
             (_, Some(list)) => list.clone(),
@@ -692,23 +711,6 @@ impl<'a> Fields<'a> {
             entries.push(Acl { perms: self.int()?, id: Id::new(self.string()?, self.string()?) });
         }
         Ok(AclList::new(entries))
-    }
-
-    fn meta(&mut self) -> Result<Meta, Stop> {
-        let stat = self.take::<STAT_BYTES>()?;
-        let long = |at: usize| i64::from_be_bytes(*stat[at..].first_chunk().expect("within the record"));
-        let int = |at: usize| i32::from_be_bytes(*stat[at..].first_chunk().expect("within the record"));
-        Ok(Meta {
-            czxid: Zxid(long(0)),
-            mzxid: Zxid(long(8)),
-            ctime: WallMs(long(16)),
-            mtime: WallMs(long(24)),
-            version: int(32),
-            cversion: int(36),
-            aversion: int(40),
-            owner: Owner(long(44)),
-            pzxid: Zxid(long(52)),
-        })
     }
 }
 

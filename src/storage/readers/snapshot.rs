@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use ringkeeper_core::proto::client::{Acl, AclList, Id};
-use ringkeeper_core::tree::{self, Meta, Owner};
-use ringkeeper_core::types::{SessionId, WallMs, Zxid};
+use ringkeeper_core::tree::snapshot_format::{STAT_BYTES, decode_stat};
+use ringkeeper_core::tree::{self, Meta};
+use ringkeeper_core::types::{SessionId, Zxid};
 use simd_adler32::Adler32;
 
 use super::RECORD_BYTES_MAX;
@@ -17,7 +18,6 @@ use crate::snapshot::SnapshotFile;
 
 const MAGIC: &[u8] = b"ZKSN";
 const FILE_HEADER_BYTES: usize = 16;
-const STAT_BYTES: usize = 60;
 /// Adler-32 and the ustring "/".
 const SEAL_BYTES: u64 = 13;
 /// The shortest section at the place of the longer of the last two: zxid, version, and an empty text.
@@ -186,19 +186,7 @@ impl SnapshotReader {
         let acl_id = self.long("a znode")?;
         let acl = if acl_id == -1 { Some(AclList::OPEN) } else { self.acls.get(&acl_id).cloned() };
         let stat = self.take(STAT_BYTES as u64, "the stat of a znode")?;
-        let long = |at: usize| i64::from_be_bytes(*stat[at..].first_chunk().expect("within the record"));
-        let int = |at: usize| i32::from_be_bytes(*stat[at..].first_chunk().expect("within the record"));
-        let meta = Meta {
-            czxid: Zxid(long(0)),
-            mzxid: Zxid(long(8)),
-            ctime: WallMs(long(16)),
-            mtime: WallMs(long(24)),
-            version: int(32),
-            cversion: int(36),
-            aversion: int(40),
-            owner: Owner(long(44)),
-            pzxid: Zxid(long(52)),
-        };
+        let meta = decode_stat(stat.first_chunk().expect("taken with this length"));
         self.path = Some(path.clone());
         let path = if path.is_empty() { "/".to_owned() } else { path };
         Ok(Piece::Znode(SnapshotZnode { position, path, data, acl, meta }))
