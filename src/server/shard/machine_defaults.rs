@@ -1,20 +1,28 @@
 //! The defaults that depend on the machine, which the configuration alone cannot tell.
 
 use super::disk::engine_choice::default_engine;
-use crate::config::{Config, Effective};
+use crate::config::{Config, Effective, FlushEngine, Runtime};
 use crate::process::memory;
+use crate::runtime;
 
 /// [`Config::effective`], with these defaults as values.
 pub fn effective(config: &Config) -> Vec<Effective> {
     let mut lines = config.effective().to_vec();
     for line in lines.iter_mut().filter(|line| line.place.is_none()) {
         match line.key.as_str() {
-            "ringkeeper.flushEngine" => line.value = default_engine(&config.log_dir()).to_string(),
+            "ringkeeper.flushEngine" => line.value = flush_engine(config).to_string(),
             "ringkeeper.maxWatches" => line.value = watches_max(config).to_string(),
             _ => {}
         }
     }
     lines
+}
+
+fn flush_engine(config: &Config) -> FlushEngine {
+    match config.runtime.unwrap_or_else(runtime::chosen) {
+        Runtime::Epoll => FlushEngine::Thread,
+        Runtime::IoUring => default_engine(&config.log_dir()),
+    }
 }
 
 /// The greatest number of watches of all connections.
@@ -53,5 +61,11 @@ mod tests {
     fn the_flush_engine_follows_the_file_system_unless_it_is_set() {
         assert_eq!(shown("", "ringkeeper.flushEngine"), "thread");
         assert_eq!(shown("ringkeeper.flushEngine=mmap", "ringkeeper.flushEngine"), "mmap");
+    }
+
+    #[test]
+    fn epoll_has_no_direct_flush_on_any_file_system() {
+        let lines = format!("dataLogDir={}\nringkeeper.runtime=epoll", env!("CARGO_MANIFEST_DIR"));
+        assert_eq!(shown(&lines, "ringkeeper.flushEngine"), "thread");
     }
 }
