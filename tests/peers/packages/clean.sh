@@ -58,14 +58,14 @@ serves() {
     echo "$architecture, ${root##*/}: serves"
 }
 
-# Checks that the links of the manual in directory $1 of $root lead to files.
+# Checks that the links of the manual in directory $1 of $root lead to files. Code blocks have no links.
 check_links() {
     local page link
     for page in "$root$1"/{README,CHANGELOG}.md "$root$1"/docs/*.md; do
         [ -f "$page" ] || fail "there is no $page"
         while read -r link; do
             [ -e "${page%/*}/$link" ] || fail "$page has a broken link to $link"
-        done < <(grep -oP '\]\(\K(?!https?:)[^)#]+' "$page")
+        done < <(grep -v '^    ' "$page" | grep -oP '\]\(\K(?!https?:)[^)#]+')
     done
 }
 
