@@ -46,8 +46,8 @@ class Counts:
     overlaps: dict[Client, float] = dataclasses.field(default_factory=dict)
     # The longest time in which no write was acknowledged.
     outage_s: float = 0
-    # The longest time that one writer waited for one write.
-    wait_s: float = 0
+    # The longest wait for one write, by writer.
+    waits_s: dict[Client, float] = dataclasses.field(default_factory=dict)
     # The longest time that a mover needed for its next connection.
     reconnect_s: float = 0
     elections: int = 0
@@ -57,10 +57,14 @@ class Counts:
     # Events from within that window that came again. No server can know whether the client had read them.
     repeated: int = 0
 
+    @property
+    def wait_s(self) -> float:
+        return max(self.waits_s.values(), default=0)
+
 
 def from_report(clients: list[Client], report: dict[str, Any], began: float, is_mixed: bool) -> Counts:
     """All times in the report are of the monotonic clock. What came before `began` does not count."""
-    counts, writes = Counts(stall_s=report["stall_s"]), []
+    counts, acknowledgements = Counts(stall_s=report["stall_s"]), []
     for client in clients:
         seen = report["clients"][client.name]
         for at, server in seen["disconnects"]:
@@ -81,8 +85,9 @@ def from_report(clients: list[Client], report: dict[str, Any], began: float, is_
             pairs = itertools.pairwise(seen["connections"])
             gaps = [since - until for (_, until), (since, _) in pairs if since > began]
             counts.reconnect_s = max([counts.reconnect_s, *gaps])
-        writes += [(sent, acknowledged) for sent, acknowledged in seen["writes"] if acknowledged > began]
-    counts.wait_s = max(acknowledged - sent for sent, acknowledged in writes)
-    times = [began, *sorted(acknowledged for _, acknowledged in writes)]
+        if writes := [(sent, acknowledged) for sent, acknowledged in seen["writes"] if acknowledged > began]:
+            counts.waits_s[client] = max(acknowledged - sent for sent, acknowledged in writes)
+            acknowledgements += [acknowledged for _, acknowledged in writes]
+    times = [began, *sorted(acknowledgements)]
     counts.outage_s = max(later - earlier for earlier, later in itertools.pairwise(times))
     return counts

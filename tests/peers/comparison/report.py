@@ -65,6 +65,7 @@ def details(side: Counts | str) -> str:
     lines += [f"{client.name} missed {count} events" for client, count in side.missed.items()]
     lines += [f"{client.name} got {count} old events twice" for client, count in side.doubled.items()]
     lines += [f"{client.name} shared its lock for {seconds:.2f} s" for client, seconds in side.overlaps.items()]
+    lines += [f"{client.name} waited up to {seconds:.2f} s for a write" for client, seconds in side.waits_s.items()]
     return "".join(f"{line}\n" for line in lines)
 
 

@@ -26,7 +26,7 @@ class Worse(unittest.TestCase):
             "missed": Counts(missed={WATCHER: 1}),
             "doubled": Counts(doubled={WATCHER: 1}),
             "outage": Counts(outage_s=0.51),
-            "wait": Counts(wait_s=0.51),
+            "wait": Counts(waits_s={SHORT: 0.1, LONG: 0.51}),
             "reconnect": Counts(reconnect_s=0.51),
         }.items():
             self.check("kill-follower:1", Counts(), counts, name)
@@ -34,7 +34,7 @@ class Worse(unittest.TestCase):
             self.check("kill-follower:1", counts, Counts())
 
     def test_half_a_second_and_harmless_elections_are_allowed(self) -> None:
-        self.check("kill-follower:1", Counts(), Counts(outage_s=0.5, wait_s=0.5, elections=1, snaps=1))
+        self.check("kill-follower:1", Counts(), Counts(outage_s=0.5, waits_s={LONG: 0.5}, elections=1, snaps=1))
 
     def test_a_disconnect_that_protects_a_lock_is_excused(self) -> None:
         self.check("isolate-follower:5", Counts(), closed(SHORT))
@@ -105,7 +105,7 @@ class Decide(unittest.TestCase):
 
     def test_a_count_must_exceed_apaches_worst_result_in_three_of_six_attempts(self) -> None:
         def waits(apache_s: float, ours_s: float) -> Attempt:
-            return Attempt(Counts(wait_s=apache_s), Counts(wait_s=ours_s))
+            return Attempt(Counts(waits_s={LONG: apache_s}), Counts(waits_s={LONG: ours_s}))
 
         slow = waits(10, 14)
         self.check(Outcome.WORSE, *[slow] * 3, *[waits(13, 10)] * 3)
@@ -143,7 +143,8 @@ class Others(unittest.TestCase):
             WATCHER.name: {**nothing, "missed": 2, "writes": [[101, 102]]},
         }
         seen = {"clients": clients, "taken": {SHORT.name: 104, LONG.name: 104}, "ended": 110, "stall_s": 0}
-        expected = Counts([Disconnect(SHORT, 6, 1)], [SHORT], {WATCHER: 2}, {}, {SHORT: 2}, 3, wait_s=4, reconnect_s=2)
+        waits_s = {LONG: 4, WATCHER: 1}
+        expected = Counts([Disconnect(SHORT, 6, 1)], [SHORT], {WATCHER: 2}, {}, {SHORT: 2}, 3, waits_s, reconnect_s=2)
         self.assertEqual(from_report([SHORT, LONG, WATCHER, mover], seen, began=100, is_mixed=False), expected)
 
     def test_only_events_around_the_fault_may_come_twice(self) -> None:
@@ -162,8 +163,8 @@ class Others(unittest.TestCase):
 
     def test_the_table_has_a_row_for_each_kind_and_length(self) -> None:
         results = [
-            report.Result(parse("blackout:1"), Outcome.WORSE, [Attempt(Counts(wait_s=1), closed(LONG))]),
-            report.Result(parse("blackout:2"), Outcome.OK, [Attempt(Counts(wait_s=2), Counts())]),
+            report.Result(parse("blackout:1"), Outcome.WORSE, [Attempt(Counts(waits_s={LONG: 1}), closed(LONG))]),
+            report.Result(parse("blackout:2"), Outcome.OK, [Attempt(Counts(waits_s={LONG: 2}), Counts())]),
         ]
         row = "| blackout | 1–3 | 1 of 2 | 1 / 0 |" + " 0 / 0 |" * 4 + " 0 / 2 |" + " 0 / 0 |" * 5
         self.assertEqual(report.table(results).splitlines()[2:], [row])
