@@ -88,10 +88,15 @@ def main() -> int:
         os.nice(NICENESS)
     waiting, evidence = collections.deque(choose(options)), Path(scratch_directory("comparison."))
     print(f"{len(waiting)} schedules. Counts are ringkeeper's/Apache's. Logs go to {evidence}", flush=True)
-    arguments = waiting, options.control, evidence, Jvm(evidence / "clients.log")
+    jvm = Jvm(evidence / "clients.log")
     with concurrent.futures.ThreadPoolExecutor(options.jobs) as pool:
-        jobs = [pool.submit(work, *arguments) for _ in range(options.jobs)]
+        jobs = [pool.submit(work, waiting, options.control, evidence, jvm) for _ in range(options.jobs)]
         results = [result for job in jobs for result in job.result()]
+    if options.jobs > 1:
+        # The other schedules may have starved these.
+        waiting.extend(it.schedule for it in results if it.outcome is Outcome.SPOILED)
+        results = [it for it in results if it.outcome is not Outcome.SPOILED]
+        results += work(waiting, options.control, evidence / "alone", jvm)
 
     print(f"\n{report.table(results)}\n")
     by_outcome = {outcome: [str(it.schedule) for it in results if it.outcome is outcome] for outcome in Outcome}
