@@ -61,7 +61,7 @@ serves() {
 # Checks that the links of the manual in directory $1 of $root lead to files. Code blocks have no links.
 check_links() {
     local page link
-    for page in "$root$1"/{README,CHANGELOG}.md "$root$1"/docs/*.md; do
+    for page in "$root$1"/{README,CHANGELOG}.md "$root$1"/docs/{,internals/,internals/decisions/}*.md; do
         [ -f "$page" ] || fail "there is no $page"
         while read -r link; do
             [ -e "${page%/*}/$link" ] || fail "$page has a broken link to $link"
