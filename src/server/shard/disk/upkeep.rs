@@ -204,13 +204,15 @@ impl Upkeep {
                 self.purge_now().await;
             }
             if let Err(error) = self.snapshot(source).await {
+                // Before the report, because space that is freed in reply to it must count.
+                let free_bytes = self.free_for_snapshots().await;
                 self.ordering_shard.metrics().snapshot_failed();
                 let retry = Duration::from_millis(self.rules.borrow_mut().snapshot_failed());
                 tracing::error!(
                     "The snapshot at {last} failed: {error}. The log is kept; the next attempt is in {retry:?}"
                 );
                 match error.is_full() {
-                    true => self.wait_for_space(retry, tree_bytes).await,
+                    true => self.wait_for_space(retry, free_bytes, tree_bytes).await,
                     false => runtime::sleep(retry).await,
                 }
                 self.rules.borrow_mut().retry_snapshot();
@@ -219,21 +221,22 @@ impl Upkeep {
         }
     }
 
-    /// Waits until somebody has freed space for snapshots, or deletes have halved a tree of `tree_bytes`, or until the
-    /// timeout.
-    async fn wait_for_space(&self, timeout: Duration, tree_bytes: u64) {
+    /// Waits until snapshots have much more space than `free_bytes`, or deletes have halved a tree of `tree_bytes`, or
+    /// until the timeout.
+    async fn wait_for_space(&self, timeout: Duration, free_bytes: u64, tree_bytes: u64) {
         let has_shrunk = || {
             let ordering = self.ordering_shard.ordering().borrow();
             ordering.safe_state().is_some_and(|(it, _)| it.tree().approximate_snapshot_bytes() < tree_bytes / 2)
         };
-        let free_bytes = || {
-            let dir = self.dirs.snapshots.clone();
-            runtime::blocking(move || segments::free_bytes(&dir))
-        };
-        let (begin, enough) = (runtime::now(), free_bytes().await.saturating_mul(2).saturating_add(FREED_BYTES_MIN));
-        while runtime::now() - begin < timeout && free_bytes().await <= enough && !has_shrunk() {
+        let (begin, enough) = (runtime::now(), free_bytes.saturating_mul(2).saturating_add(FREED_BYTES_MIN));
+        while runtime::now() - begin < timeout && self.free_for_snapshots().await <= enough && !has_shrunk() {
             runtime::sleep(DISK_CHECK_INTERVAL).await;
         }
+    }
+
+    async fn free_for_snapshots(&self) -> u64 {
+        let dir = self.dirs.snapshots.clone();
+        runtime::blocking(move || segments::free_bytes(&dir)).await
     }
 
     fn next_snapshot(&self) -> Option<SnapshotSource> {
