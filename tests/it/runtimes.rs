@@ -30,6 +30,18 @@ fn a_container_that_refuses_io_uring_has_a_server_on_epoll() {
 }
 
 #[test]
+fn check_config_shows_the_flush_engine_of_epoll_in_such_a_container() {
+    let server = undecided();
+    let config = fs::read_to_string(server.config_path()).expect("written by new");
+    let lines = config.lines().filter(|line| !line.starts_with("ringkeeper.flushEngine="));
+    server.dir.write("zoo.cfg", &lines.map(|line| format!("{line}\n")).collect::<String>());
+    let output = without_ring(libc::EPERM, || program().arg("check-config").arg(server.config_path()).output());
+    let shown = String::from_utf8(output.expect("it runs").stdout).expect("UTF-8");
+    let engine = shown.lines().find(|line| line.starts_with("ringkeeper.flushEngine"));
+    assert!(engine.is_some_and(|line| line.contains("thread")), "{shown}");
+}
+
+#[test]
 fn a_low_limit_on_locked_memory_leaves_epoll() {
     let mut server = undecided();
     server.prelude = "ulimit -l 64";

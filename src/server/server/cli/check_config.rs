@@ -11,7 +11,7 @@ use crate::config::{
     Config, ConfigError, Effective, Environment, Loaded, Runtime, StartError, allowed_cores, check_data_dirs, keys,
     placement,
 };
-use crate::runtime::ring_check;
+use crate::runtime::{self, ring_check};
 use crate::shard::machine_defaults;
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
@@ -53,6 +53,8 @@ pub(super) fn check(
     {
         let instead = if config.runtime.is_none() { ring_check::ON_EPOLL } else { "The server will not start." };
         writeln!(console.err, "WARN {instead} {reason}")?;
+        // As a start does, so that the settings show its flush engine.
+        runtime::choose(Runtime::Epoll);
     }
     let hazards = config.hazards();
     for hazard in &hazards {
