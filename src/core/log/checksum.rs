@@ -13,7 +13,6 @@ pub(super) fn of_place(salt: u64, position: u64) -> u32 {
 
 /// The checksum of some bytes of a payload. Any shard can compute it, before the record has a place.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[cfg_attr(not(target_arch = "x86_64"), expect(dead_code))]
 pub struct PartialChecksum {
     sum: u32,
     /// Where the bytes begin in the payload.
