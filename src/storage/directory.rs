@@ -49,6 +49,8 @@ pub const MY_ID: &str = "myid";
 
 // Directories that the server never reads.
 pub const OLDER_HISTORY: &str = "older-history";
+/// Inside [`OLDER_HISTORY`].
+pub const LATER_SNAPSHOTS: &str = "later-snapshots";
 pub const SET_ASIDE: &str = "set-aside";
 pub const BEFORE_APACHE: &str = "before-apache";
 pub const BEFORE_TRUNCATION: &str = "before-truncation";

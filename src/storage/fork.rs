@@ -13,6 +13,8 @@
 //!
 //! The newer history is the one with the later epoch. Within an epoch, it is the one with the last write. The files of
 //! the other history are moved to a separate directory before the replay, where recovery ignores them.
+//!
+//! An ensemble of Apache's servers continues in a new epoch instead, which is the subject of [`crate::dropped_tail`].
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -28,12 +30,13 @@ use ringkeeper_core::types::{WallMs, Zxid};
 use siphasher::sip::SipHasher13;
 
 use super::apache_log;
-use super::directory::{DataDirs, OLDER_HISTORY};
+use super::before_restore;
+use super::directory::{DataDirs, LATER_SNAPSHOTS, OLDER_HISTORY};
 use super::error::StorageError;
 use super::files;
 use super::readers::{ApacheReader, FileKind, Item, LogFile, LogReader, kind_of};
 use super::segments::{self, sync_dir};
-use super::snapshot;
+use super::snapshot::{self, SnapshotFile};
 use super::snapshot_marker;
 
 /// Most older histories in a directory. With more, the start fails without losing data.
@@ -59,9 +62,9 @@ impl fmt::Display for Side {
 
 /// The end of a log.
 #[derive(Clone, Copy, Debug)]
-struct Tip {
-    zxid: Zxid,
-    time: WallMs,
+pub(crate) struct Tip {
+    pub zxid: Zxid,
+    pub time: WallMs,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -86,16 +89,10 @@ impl fmt::Display for Fork {
     }
 }
 
-/// Looks for two histories, which both have records with the same zxid. Reads one file of each log, and more only if
-/// there is a fork. Leaves unreadable files to recovery, which reports the error.
-pub fn find(log_dir: &Path) -> Result<Option<Fork>, StorageError> {
-    find_in(Logs::list(log_dir)?)
-}
-
-/// Like `find`, for the result of `readers::find_logs`.
+/// Looks for two histories in the result of `readers::find_logs`.
 pub fn find_among(files: &[LogFile]) -> Result<Option<Fork>, StorageError> {
     let (native, apache) = files.iter().cloned().partition(|file| file.sequence.is_some());
-    find_in(Logs { apache, native })
+    Logs::of(apache, native)?.as_ref().map_or(Ok(None), find)
 }
 
 /// Errors: `Unsupported` if these files have two histories, so that they cannot be read as one.
@@ -112,8 +109,10 @@ pub fn refuse(files: &[LogFile]) -> Result<(), StorageError> {
     })
 }
 
-fn find_in(logs: Logs) -> Result<Option<Fork>, StorageError> {
-    let (Some(apache), Some(native)) = (Logs::tip(&logs.apache)?, Logs::tip(&logs.native)?) else { return Ok(None) };
+/// Looks for two histories, which both have records with the same zxid. Reads one file of each log, and more only if
+/// there is a fork. Leaves unreadable files to recovery, which reports the error.
+pub(crate) fn find(logs: &Logs) -> Result<Option<Fork>, StorageError> {
+    let (apache, native) = (logs.apache_tip, logs.native_tip);
     // The last record of the longer log that the shorter one may also have.
     let (shorter, longer) =
         if apache.zxid <= native.zxid { (&logs.apache, &logs.native) } else { (&logs.native, &logs.apache) };
@@ -133,19 +132,19 @@ fn find_in(logs: Logs) -> Result<Option<Fork>, StorageError> {
 /// finds the fork, or no remaining files of the older history that matter.
 pub fn resolve(fork: &Fork, dirs: &DataDirs) -> Result<PathBuf, StorageError> {
     let aside = make_directory(&dirs.log)?;
+    let (later, older): (Vec<_>, Vec<_>) =
+        snapshot::list_by_name(&dirs.snapshots)?.into_iter().partition(|file| file.zxid >= fork.first);
+    if let Some(common) = older.first() {
+        add_snapshot(&aside, &common.path);
+    }
     match fork.newer {
         Side::Apache => {
             // The owner of a later snapshot is unknown. Apache's log can make its own again from an older one. Without
             // that, Apache must have started from the later snapshot.
-            let (later, older): (Vec<_>, Vec<_>) =
-                snapshot::list_by_name(&dirs.snapshots)?.into_iter().partition(|file| file.zxid >= fork.first);
             let logs = apache_log::list(&dirs.log)?;
             let goes_on = |from: Zxid| logs.iter().any(|log| log.zxid <= from || log.zxid.follows(from));
             if older.first().is_some_and(|older| goes_on(older.zxid)) {
-                for file in later {
-                    move_to(&aside, &file.path)?;
-                }
-                sync_dir(&dirs.snapshots)?;
+                move_later_snapshots(&aside, &later, dirs)?;
             }
             for (_, path) in segments::list(&dirs.log)?.into_iter().rev() {
                 move_to(&aside, &path)?;
@@ -153,10 +152,7 @@ pub fn resolve(fork: &Fork, dirs: &DataDirs) -> Result<PathBuf, StorageError> {
         }
         Side::Native => {
             // The owner of a later snapshot is unknown. Native ones can be made again from the log.
-            for file in snapshot::list_by_name(&dirs.snapshots)?.into_iter().filter(|file| file.zxid >= fork.first) {
-                move_to(&aside, &file.path)?;
-            }
-            sync_dir(&dirs.snapshots)?;
+            move_later_snapshots(&aside, &later, dirs)?;
             for file in apache_log::list(&dirs.log)?.into_iter().rev() {
                 move_to(&aside, &file.path)?;
             }
@@ -166,6 +162,25 @@ pub fn resolve(fork: &Fork, dirs: &DataDirs) -> Result<PathBuf, StorageError> {
     sync_dir(&dirs.log)?;
     snapshot_marker::forget_which(&dirs.snapshots)?;
     Ok(aside)
+}
+
+/// Gives an older history the snapshot with which a restore begins. The original stays, so a failure is only logged.
+pub(crate) fn add_snapshot(aside: &Path, common: &Path) {
+    if let Err(error) = before_restore::keep(common, aside) {
+        tracing::warn!("{} has no snapshot: {error}", aside.display());
+    }
+}
+
+/// Moves snapshots that may belong to either history into a subdirectory, so that no tool combines them with the log of
+/// the older one.
+fn move_later_snapshots(aside: &Path, later: &[SnapshotFile], dirs: &DataDirs) -> Result<(), StorageError> {
+    if later.is_empty() {
+        return Ok(());
+    }
+    let place = aside.join(LATER_SNAPSHOTS);
+    fs::create_dir(&place).map_err(StorageError::io("create", &place))?;
+    later.iter().try_for_each(|file| move_to(&place, &file.path))?;
+    [&place, aside, &dirs.snapshots].into_iter().try_for_each(sync_dir)
 }
 
 /// Creates the first free directory `older-history.N`.
@@ -197,13 +212,16 @@ fn move_to(aside: &Path, path: &Path) -> Result<(), StorageError> {
 }
 
 /// The files of both logs, oldest first.
-struct Logs {
+pub(crate) struct Logs {
     apache: Vec<LogFile>,
     native: Vec<LogFile>,
+    pub apache_tip: Tip,
+    pub native_tip: Tip,
 }
 
 impl Logs {
-    fn list(dir: &Path) -> Result<Logs, StorageError> {
+    /// `None` unless both logs have transactions.
+    pub fn list(dir: &Path) -> Result<Option<Logs>, StorageError> {
         let mut apache = Vec::new();
         for file in apache_log::list(dir)? {
             let kind = kind_of(&file.path)?;
@@ -217,7 +235,17 @@ impl Logs {
             let Some(link) = segments::link_of(sequence, &path)? else { continue };
             native.push(LogFile { path, kind, after: link.zxid, sequence: Some(sequence) });
         }
-        Ok(Logs { apache, native })
+        Logs::of(apache, native)
+    }
+
+    fn of(apache: Vec<LogFile>, native: Vec<LogFile>) -> Result<Option<Logs>, StorageError> {
+        let tips = Logs::tip(&apache)?.zip(Logs::tip(&native)?);
+        Ok(tips.map(|(apache_tip, native_tip)| Logs { apache, native, apache_tip, native_tip }))
+    }
+
+    /// The last transaction of Apache's log up to `zxid`.
+    pub fn apache_until(&self, zxid: Zxid) -> Result<Option<Zxid>, StorageError> {
+        Ok(Logs::last_until(&self.apache, zxid)?.map(|(zxid, _)| zxid))
     }
 
     fn tip(files: &[LogFile]) -> Result<Option<Tip>, StorageError> {
@@ -364,25 +392,34 @@ mod tests {
             self
         }
 
-        /// Recovers twice, with the same result. Returns the last zxid, and the number of transactions by time.
+        /// Recovers twice, with the same result.
         fn recovered(&self) -> (i64, Vec<(i64, usize)>) {
-            let once = || {
-                let recovery = recovery::recover(&DataDirs::same(self.0.path()), &Options::default()).unwrap();
-                let mut times = BTreeMap::new();
-                let sessions = recovery.data_tree.sessions().keys();
-                sessions.for_each(|session| *times.entry(session.0 / 1000).or_default() += 1);
-                (recovery.data_tree.tree().zxid().0, times.into_iter().collect())
-            };
-            let first = once();
+            let first = state_of(self.0.path());
             assert_eq!(find(self.0.path()).unwrap(), None, "a fork is found once");
-            assert_eq!(once(), first);
+            assert_eq!(state_of(self.0.path()), first);
             first
         }
 
-        /// Number of files in the directory of the older history.
-        fn aside(&self) -> usize {
-            fs::read_dir(self.0.path().join("older-history.1")).map_or(0, Iterator::count)
+        /// What a recovery makes of the directory of the older history.
+        fn older(&self) -> (i64, Vec<(i64, usize)>) {
+            state_of(&self.0.path().join("older-history.1"))
         }
+
+        fn has(&self, name: &str) -> bool {
+            self.0.path().join(name).exists()
+        }
+    }
+
+    /// The last zxid, and the number of transactions by time.
+    fn state_of(dir: &Path) -> (i64, Vec<(i64, usize)>) {
+        let recovery = recovery::recover(&DataDirs::same(dir), &Options::default()).unwrap();
+        let mut times = BTreeMap::new();
+        recovery.data_tree.sessions().keys().for_each(|session| *times.entry(session.0 / 1000).or_default() += 1);
+        (recovery.data_tree.tree().zxid().0, times.into_iter().collect())
+    }
+
+    fn find(dir: &Path) -> Result<Option<Fork>, StorageError> {
+        Logs::list(dir)?.as_ref().map_or(Ok(None), super::find)
     }
 
     fn at(zxids: std::ops::RangeInclusive<i64>, time: i64) -> impl Iterator<Item = (i64, i64)> {
@@ -398,7 +435,7 @@ mod tests {
             let found = find(dir.0.path()).unwrap().expect("they part");
             assert_eq!(found, Fork { first: Zxid(51), apache: Zxid(last), native: Zxid(60), newer: Side::Apache });
             assert_eq!(dir.recovered(), (last, vec![(1, 50), (3, last as usize - 50)]));
-            assert_eq!(dir.aside(), 1);
+            assert_eq!(dir.older(), (60, vec![(1, 50), (2, 10)]));
         }
     }
 
@@ -427,7 +464,16 @@ mod tests {
         let dir = Directory::new("fork-mixed").snapshot(40).native(at(41..=60, 2)).snapshot(60);
         let dir = dir.apache(at(1..=40, 1).chain(at(41..=70, 3)));
         assert_eq!(dir.recovered(), (70, vec![(1, 40), (3, 30)]));
-        assert_eq!(dir.aside(), 2);
+        assert_eq!(dir.older(), (60, vec![(1, 40), (2, 20)]));
+        assert!(dir.has("older-history.1/later-snapshots/snapshot.3c"));
+    }
+
+    #[test]
+    fn a_snapshot_of_apaches_is_not_mixed_with_the_older_history() {
+        let dir = Directory::new("fork-restarted").snapshot(40).native(at(41..=60, 2));
+        let dir = dir.apache(at(41..=70, 3)).snapshot(55);
+        assert_eq!(dir.recovered(), (70, vec![(1, 40), (3, 30)]));
+        assert_eq!(dir.older(), (60, vec![(1, 40), (2, 20)]));
     }
 
     #[test]
@@ -438,7 +484,7 @@ mod tests {
         let found = find(dir.0.path()).unwrap().expect("they part");
         assert_eq!(found, Fork { first: Zxid(51), apache: Zxid(70), native: Zxid(60), newer: Side::Native });
         assert_eq!(dir.recovered(), (60, vec![(1, 50), (9, 10)]));
-        assert_eq!(dir.aside(), 2);
+        assert_eq!(dir.older(), (70, vec![(1, 50), (3, 20)]));
     }
 
     /// The tools read the files of a directory as one history.
@@ -478,7 +524,7 @@ mod tests {
             let dir = dir.native(at(native, 1)).apache(at(apache, 1));
             assert_eq!(find(dir.0.path()).unwrap(), None, "{name}");
             assert_eq!(dir.recovered(), (80, vec![(1, 80)]), "{name}");
-            assert_eq!(dir.aside(), 0);
+            assert!(!dir.has("older-history.1"));
         }
     }
 

@@ -12,7 +12,6 @@
 
 use std::path::Path;
 
-use ringkeeper_core::log::format::SegmentLink;
 use ringkeeper_core::types::Zxid;
 
 use super::apache_history;
@@ -71,15 +70,7 @@ pub fn explain(error: StorageError, dirs: &DataDirs, found: Zxid) -> StorageErro
     match segments::before(&segment) {
         // The file is there, but its transactions are gone.
         Some(before) if link.end > 0 && before.exists() => error,
-        Some(before) if link.end > 0 => StorageError::Missing {
-            path: before,
-            what: gap(&segment, link, found),
-            remedy: format!(
-                "Restore it, or a snapshot of {} or later, if you have one. {}",
-                link.zxid,
-                segments::remedy(&dirs.log)
-            ),
-        },
+        Some(before) if link.end > 0 => segments::missing(before, &segment, link, found),
         _ => {
             let name = segment.file_name().unwrap_or_default().display();
             apache::missing(&segment, found, link.zxid, &format!("{name} begins after that"))
@@ -99,9 +90,4 @@ fn without_snapshots(dirs: &DataDirs, remedy: &str) -> StorageError {
             dirs.log.display()
         ),
     }
-}
-
-fn gap(segment: &Path, link: SegmentLink, found: Zxid) -> String {
-    let name = segment.file_name().unwrap_or_default().display();
-    format!("{name} begins after {}, but the files before it end with {found}.", link.zxid)
 }

@@ -17,12 +17,14 @@ use super::apache_history;
 use super::apache_log;
 use super::compression::Compression;
 use super::directory::{DataDirs, SEGMENT};
+use super::dropped_tail::{self, DroppedTail};
 use super::error::StorageError;
 use super::files;
-use super::fork::{self, Fork};
+use super::fork::{self, Fork, Logs};
 use super::interleaved_logs::{self, Replayed};
 use super::missing_files;
 use super::recent_changes;
+use super::remedy;
 use super::replace;
 use super::replay::Replay;
 use super::segments::{self, Recovered};
@@ -137,7 +139,7 @@ pub fn recover(dirs: &DataDirs, options: &Options) -> Result<Recovery, StorageEr
     if let Some((path, begun)) = begun.as_ref().filter(|_| log_goes_on && !trust_empty) {
         snapshot_marker::check(dirs, path, *begun)?;
     }
-    let Replayed { apache, native: log, applied } = replayed?;
+    let Replayed { apache, native: log, applied } = replayed.map_err(|error| remedy::advise(error, dirs))?;
     if apache.applied > 0 {
         borrowed.extend(apache_log::later_than(&dirs.log, from)?.into_iter().map(|log| log.path));
     }
@@ -158,6 +160,13 @@ pub fn recover(dirs: &DataDirs, options: &Options) -> Result<Recovery, StorageEr
         );
     }
     let zxid = data_tree.tree().zxid();
+    if let Some(path) = log.gap_at_end(&dirs.log) {
+        tracing::warn!(
+            "{} is missing: if it was the current segment, the writes after {zxid} are lost. To get them back, stop the \
+             server before it accepts a write, and put the file back",
+            path.display()
+        );
+    }
     if let Some((last, path)) = fuzzy.filter(|(last, _)| *last > zxid && !trust_empty) {
         return Err(unreached(path, last, zxid));
     }
@@ -252,7 +261,10 @@ fn settle_logs(log_dir: &Path) -> Result<(), StorageError> {
 
 /// If an Apache server and this one have logged different transactions, keeps only the newer history.
 fn choose_history(dirs: &DataDirs) -> Result<(), StorageError> {
-    let Some(fork) = fork::find(&dirs.log)? else { return Ok(()) };
+    let Some(logs) = Logs::list(&dirs.log)? else { return Ok(()) };
+    let Some(fork) = fork::find(&logs)? else {
+        return dropped_tail::find(&logs, dirs)?.map_or(Ok(()), |tail| keep_dropped_tail(&tail, &dirs.log));
+    };
     let aside = fork::resolve(&fork, dirs)?;
     let Fork { first, apache, native, newer } = fork;
     tracing::warn!(
@@ -260,6 +272,19 @@ fn choose_history(dirs: &DataDirs) -> Result<(), StorageError> {
          {native}. This server uses the newer one, {newer}, and keeps the files of the other in {}",
         dirs.log.display(),
         aside.display()
+    );
+    Ok(())
+}
+
+fn keep_dropped_tail(tail: &DroppedTail, log_dir: &Path) -> Result<(), StorageError> {
+    let kept = dropped_tail::keep(tail, log_dir)?;
+    tracing::warn!(
+        "There may be two histories in {}, which differ from {} on: Apache's server has started without prepare-apache, and \
+         its files lack ringkeeper's transactions up to {}. This server uses Apache's log, and keeps those transactions in {}",
+        log_dir.display(),
+        tail.first,
+        tail.last,
+        kept.display()
     );
     Ok(())
 }

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,7 +13,6 @@ use std::sync::mpsc::{self, SyncSender};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringkeeper_common::terminal::shell_word;
 use ringkeeper_core::log::format::{
     self, BLOCK_BYTES, CoveredCorruption, End, SegmentHeader, SegmentLink, Walk, WalkContext,
 };
@@ -44,6 +44,8 @@ const BATCHES_AHEAD: usize = 8;
 const WRITE_PAUSE: Duration = Duration::from_millis(5);
 /// How long [`wait_for_writes`] waits before it logs the reason.
 const WRITE_WARNING_DELAY: Duration = Duration::from_secs(1);
+/// A start replaces this with a remedy for its directories.
+const REMEDY: &str = "Check the log with ringkeeper-log verify";
 
 /// Result of [`recover`].
 #[derive(Debug)]
@@ -59,9 +61,22 @@ pub struct Recovered {
     pub ends: BTreeMap<u64, u64>,
 }
 
+impl Recovered {
+    /// A deleted file between the last filled segment and the last spare. Nothing shows whether it had transactions.
+    pub fn gap_at_end(&self, dir: &Path) -> Option<PathBuf> {
+        first_absent(dir, self.filled.last()?.sequence..self.spares.last()?.sequence)
+    }
+}
+
 /// The file of a segment: `ringlog.` and its number as 16 hex digits. Apache ignores such names.
 pub fn path(dir: &Path, sequence: u64) -> PathBuf {
     dir.join(format!("{SEGMENT}{sequence:016x}"))
+}
+
+/// The number in the name of a segment's file.
+pub(crate) fn sequence_of(path: &Path) -> Option<u64> {
+    let digits = path.file_name()?.to_str()?.strip_prefix(SEGMENT).filter(|digits| digits.len() == 16)?;
+    u64::from_str_radix(digits, 16).ok()
 }
 
 pub fn list(dir: &Path) -> Result<Vec<(u64, PathBuf)>, StorageError> {
@@ -69,12 +84,7 @@ pub fn list(dir: &Path) -> Result<Vec<(u64, PathBuf)>, StorageError> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).map_err(io)? {
         let path = entry.map_err(io)?.path();
-        let number = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.strip_prefix(SEGMENT));
-        if let Some(number) = number.filter(|digits| digits.len() == 16)
-            && let Ok(sequence) = u64::from_str_radix(number, 16)
-        {
-            found.push((sequence, path));
-        }
+        found.extend(sequence_of(&path).map(|sequence| (sequence, path)));
     }
     found.sort_unstable();
     Ok(found)
@@ -113,7 +123,7 @@ fn prepare_with(
     let recycled = match recycled {
         // An operator has deleted it.
         Some(old) if !old.exists() => None,
-        Some(old) if is_copied_on_write(old) => {
+        Some(old) if is_copied_on_write(old) || has_other_name(old) => {
             files::remove(old).map_err(at("recycle"))?;
             None
         }
@@ -186,6 +196,11 @@ fn write_in_place(file: &File) {
 fn is_copied_on_write(path: &Path) -> bool {
     let Ok(file) = File::open(path) else { return false };
     is_on_btrfs(&file) && rustix::fs::ioctl_getflags(&file).is_ok_and(|flags| !flags.contains(IFlags::NOCOW))
+}
+
+/// Whether a hard link keeps the content of this segment, as in `older-history.N`.
+pub(crate) fn has_other_name(path: &Path) -> bool {
+    path.metadata().is_ok_and(|file| file.nlink() > 1)
 }
 
 fn is_on_btrfs(file: &File) -> bool {
@@ -344,6 +359,12 @@ fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) -> Result<Rec
     for (index, (sequence, path)) in needed.iter().enumerate() {
         let (sequence, path) = (*sequence, path.clone());
         let (link, bytes) = read_head(sequence, &path)?;
+        if let (Some(link), Some((number, _, end))) = (link, &last_used)
+            && link.zxid > end.zxid
+            && let Some(gone) = first_absent(dir, *number..sequence)
+        {
+            return Err(missing(gone, &path, link, end.zxid));
+        }
         let next = first_link_of(&needed[index + 1..])?.map(|(_, link)| link);
         let map = MappedFile::open(&path, bytes_to_read(link, bytes)).map_err(|source| StorageError::Io {
             operation: "map",
@@ -414,6 +435,11 @@ fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) -> Result<Rec
         }
     }
     Ok(recovered)
+}
+
+/// The first of these segments that has no file.
+fn first_absent(dir: &Path, sequences: Range<u64>) -> Option<PathBuf> {
+    sequences.map(|sequence| path(dir, sequence)).find(|path| !path.exists())
 }
 
 /// The result of [`replay_segment`].
@@ -544,8 +570,7 @@ pub fn link_after(dir: &Path, sequence: u64) -> Result<Option<SegmentLink>, Stor
 
 /// The path of the previous segment.
 pub fn before(segment: &Path) -> Option<PathBuf> {
-    let number = segment.file_name()?.to_str()?.strip_prefix(SEGMENT)?;
-    Some(path(segment.parent()?, u64::from_str_radix(number, 16).ok()?.checked_sub(1)?))
+    Some(path(segment.parent()?, sequence_of(segment)?.checked_sub(1)?))
 }
 
 /// The segments with the transactions after `after`, up to `through`. None if the log begins later.
@@ -642,17 +667,14 @@ fn read_head(sequence: u64, path: &Path) -> Result<(Option<SegmentLink>, u64), S
 }
 
 fn corrupt(path: &Path, offset: u64, what: String) -> StorageError {
-    StorageError::Corrupt { path: path.to_owned(), offset, what, remedy: remedy(path.parent().unwrap_or(path)) }
+    StorageError::Corrupt { path: path.to_owned(), offset, what, remedy: REMEDY.to_owned() }
 }
 
-/// The remedy for a corrupt log, for messages.
-pub fn remedy(dir: &Path) -> String {
-    format!(
-        "Copy the data directories first. Then put back an intact copy of this file; or restore a backup; or \
-         return to the state before the corruption, which loses every later transaction that no snapshot contains: \
-         `ringkeeper-log repair --dry-run {dir}` shows them, and repairs the log without --dry-run",
-        dir = shell_word(&dir.to_string_lossy())
-    )
+/// The error if the segment `next` begins after `link`, and the segment `missing` would have led there from `found`.
+pub(crate) fn missing(missing: PathBuf, next: &Path, link: SegmentLink, found: Zxid) -> StorageError {
+    let name = next.file_name().unwrap_or_default().display();
+    let what = format!("{name} begins after {}, but the files before it end with {found}.", link.zxid);
+    StorageError::Missing { path: missing, what, remedy: REMEDY.to_owned() }
 }
 
 /// The size of a segment's file for a configured size: a multiple of the block size, and not too small.
@@ -871,6 +893,17 @@ mod tests {
                 assert_eq!(end, (snapshot >= needed).then_some(Zxid(20)), "from {snapshot}, which needs {needed}");
             }
         }
+    }
+
+    #[test]
+    fn a_deleted_current_segment_leaves_a_gap_before_the_spares() {
+        let (dir, held) = log_of_300("gap");
+        let current = held.len() as u64;
+        prepare(dir.path(), current + 1, SEGMENT_BYTES, 1, None).unwrap();
+        let gap = || recovered(dir.path(), 0).unwrap().gap_at_end(dir.path());
+        assert_eq!(gap(), None);
+        remove(dir.path(), &[current]).unwrap();
+        assert_eq!(gap(), Some(path(dir.path(), current)));
     }
 
     #[test]

@@ -103,7 +103,8 @@ def fork(data, digests):
         assert_same(expected, read_all(apache), f"digests {digests}")
         ringkeeper.crash()
     aside = [file.name for file in pathlib.Path(data, "version-2", "older-history.1").iterdir()]
-    assert aside and all(name.startswith("ringlog.") for name in aside), aside
+    # ringkeeper's log, and the snapshot from which both have continued.
+    assert {name.split(".")[0] for name in aside} == {"ringlog", "snapshot"}, aside
     print(f"Apache {VERSION}: two histories, digests {digests}: the newer one counts, {len(aside)} files of the other are kept")
 
 

@@ -299,7 +299,7 @@ fn check_refused(server: &mut Server, file: &Path, at: Option<u64>, zxid: Option
     for word in words {
         assert!(said.contains(&word), "{word:?} is not said: {said}");
     }
-    assert!(said.contains("Copy the data directories first. Then put back"), "what to do is not said: {said}");
+    assert!(said.contains("Copy the data directories first."), "what to do is not said: {said}");
     let command = format!("`ringkeeper-log repair --dry-run {}`", server.log_dir().display());
     assert!(said.contains(&command), "the command to run is not said: {said}");
 }
