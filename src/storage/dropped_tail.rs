@@ -46,7 +46,10 @@ pub(crate) fn find(logs: &Logs, dirs: &DataDirs) -> Result<Option<DroppedTail>, 
     if known >= last {
         return Ok(None);
     }
-    let segments = segments::between(&dirs.log, known, last)?;
+    let mut segments = segments::between(&dirs.log, known, last)?;
+    // The spares will get the transactions of the other history.
+    let current = segments::last_used(&dirs.log)?;
+    segments.retain(|segment| Some(segment) <= current.as_ref());
     let is_due = segments.last().is_some_and(|segment| !segments::has_other_name(segment));
     Ok(is_due.then_some(DroppedTail { first: known.next(), last, snapshot: snapshot.path, segments }))
 }
@@ -75,6 +78,7 @@ mod tests {
 
     use super::*;
     use crate::convert::ApacheLogWriter;
+    use crate::for_apache;
     use crate::recovery::{self, Options};
     use crate::testing::{directory_of, payload};
 
@@ -100,14 +104,25 @@ mod tests {
     fn the_transactions_that_a_new_epoch_lacks_are_kept_once_and_never_recycled() {
         let dir = directory_of("tail-kept", 1..=120, &[20, 50]);
         add_apache_log(&dir, SECOND + 1..=SECOND + 5);
+        let spare = segments::list(dir.path()).unwrap().len() as u64 + 1;
+        segments::prepare(dir.path(), spare, segments::file_bytes(0), 9, None).unwrap();
         for _ in 0..2 {
             assert_eq!(start(dir.path()), (SECOND + 5, false));
         }
-        assert!(!is_kept(&dir, 2));
+        assert!(!is_kept(&dir, 2) && !segments::has_other_name(&segments::path(dir.path(), spare)));
         for (sequence, path) in segments::list(dir.path()).unwrap() {
             segments::prepare(dir.path(), sequence + 100, segments::file_bytes(0), 9, Some(&path)).unwrap();
         }
         assert_eq!(start(&dir.path().join("older-history.1")), (120, true));
+    }
+
+    /// Later starts say nothing, because the transactions are kept by then.
+    #[test]
+    fn the_preparation_for_apache_returns_the_warning() {
+        let dir = directory_of("tail-prepared", 1..=120, &[50]);
+        add_apache_log(&dir, SECOND + 1..=SECOND + 5);
+        let warning = for_apache::prepare(&DataDirs::same(dir.path()), false, true).unwrap().two_histories;
+        assert!(warning.is_some_and(|it| it.contains("from 0x33 on") && it.ends_with("older-history.1")));
     }
 
     #[test]

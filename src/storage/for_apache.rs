@@ -33,6 +33,8 @@ pub struct Prepared {
     pub converted: u64,
     /// The new places of Apache's old logs. They have a gap where ringkeeper ran, and a leader would not notice it.
     pub moved: Vec<PathBuf>,
+    /// See [`recovery::Recovery::two_histories`].
+    pub two_histories: Option<String>,
 }
 
 /// Prepares the directories, which no server may use meanwhile.
@@ -73,7 +75,8 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool) -> Result<Pr
     }
     let repeated = written.first().is_some_and(|log| log.first <= start.snapshot.zxid);
     let converted = written.iter().map(|log| log.transactions).sum::<u64>() - u64::from(repeated);
-    Ok(Prepared { data_tree: checked.data_tree, snapshot: start.snapshot.path, copy, converted, moved })
+    let (snapshot, two_histories) = (start.snapshot.path, recovery.two_histories);
+    Ok(Prepared { data_tree: checked.data_tree, snapshot, copy, converted, moved, two_histories })
 }
 
 fn incomplete(dirs: &DataDirs, what: &str) -> StorageError {

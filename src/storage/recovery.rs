@@ -48,6 +48,8 @@ pub struct Recovery {
     pub recent: RecentChanges,
     /// See [`Replay::differs_since`].
     pub differs_since: Option<Zxid>,
+    /// The warning that was logged, if this recovery has found two histories.
+    pub two_histories: Option<String>,
     pub took: RecoveryTimes,
 }
 
@@ -98,7 +100,7 @@ pub fn recover(dirs: &DataDirs, options: &Options) -> Result<Recovery, StorageEr
     let begin = Instant::now();
     let Options { trust_empty, until, keep_history, ignores_digests, reads_before_snapshot } = *options;
     replace::finish(dirs)?;
-    choose_history(dirs)?;
+    let two_histories = choose_history(dirs)?.inspect(|warning| tracing::warn!("{warning}"));
     settle_logs(&dirs.log)?;
     let snapshot_begin = Instant::now();
     let loaded = thread::scope(|scope| {
@@ -163,7 +165,7 @@ pub fn recover(dirs: &DataDirs, options: &Options) -> Result<Recovery, StorageEr
     if let Some(path) = log.gap_at_end(&dirs.log) {
         tracing::warn!(
             "{} is missing: if it was the current segment, the writes after {zxid} are lost. To get them back, stop the \
-             server before it accepts a write, and put the file back",
+             server before a client connects, and put the file back",
             path.display()
         );
     }
@@ -190,7 +192,18 @@ pub fn recover(dirs: &DataDirs, options: &Options) -> Result<Recovery, StorageEr
         data_tree.tree().digest(),
     );
     let begun = begun.map(|(_, begun)| begun);
-    Ok(Recovery { data_tree, log, snapshot: from, begun, borrowed, history, recent, differs_since, took })
+    Ok(Recovery {
+        data_tree,
+        log,
+        snapshot: from,
+        begun,
+        borrowed,
+        history,
+        recent,
+        differs_since,
+        two_histories,
+        took,
+    })
 }
 
 /// Whether a snapshot contains later transactions than its name says, and no log has them. It was renamed, or Apache
@@ -259,34 +272,25 @@ fn settle_logs(log_dir: &Path) -> Result<(), StorageError> {
     segments::sync_dir(log_dir)
 }
 
-/// If an Apache server and this one have logged different transactions, keeps only the newer history.
-fn choose_history(dirs: &DataDirs) -> Result<(), StorageError> {
-    let Some(logs) = Logs::list(&dirs.log)? else { return Ok(()) };
-    let Some(fork) = fork::find(&logs)? else {
-        return dropped_tail::find(&logs, dirs)?.map_or(Ok(()), |tail| keep_dropped_tail(&tail, &dirs.log));
-    };
-    let aside = fork::resolve(&fork, dirs)?;
-    let Fork { first, apache, native, newer } = fork;
-    tracing::warn!(
-        "There are two histories in {}, which differ from {first} on: Apache's log goes on to {apache}, ringkeeper's to \
-         {native}. This server uses the newer one, {newer}, and keeps the files of the other in {}",
-        dirs.log.display(),
-        aside.display()
-    );
-    Ok(())
-}
-
-fn keep_dropped_tail(tail: &DroppedTail, log_dir: &Path) -> Result<(), StorageError> {
-    let kept = dropped_tail::keep(tail, log_dir)?;
-    tracing::warn!(
-        "There may be two histories in {}, which differ from {} on: Apache's server has started without prepare-apache, and \
-         its files lack ringkeeper's transactions up to {}. This server uses Apache's log, and keeps those transactions in {}",
-        log_dir.display(),
-        tail.first,
-        tail.last,
-        kept.display()
-    );
-    Ok(())
+/// If an Apache server and this one have logged different transactions, keeps only the newer history. Returns the
+/// warning for that.
+fn choose_history(dirs: &DataDirs) -> Result<Option<String>, StorageError> {
+    let Some(logs) = Logs::list(&dirs.log)? else { return Ok(None) };
+    let dir = dirs.log.display();
+    if let Some(fork @ Fork { first, apache, native, newer }) = fork::find(&logs)? {
+        return Ok(Some(format!(
+            "There are two histories in {dir}, which differ from {first} on: Apache's log goes on to {apache}, ringkeeper's to \
+             {native}. This server uses the newer one, {newer}, and keeps the files of the other in {}",
+            fork::resolve(&fork, dirs)?.display()
+        )));
+    }
+    let Some(tail @ DroppedTail { first, last, .. }) = dropped_tail::find(&logs, dirs)? else { return Ok(None) };
+    Ok(Some(format!(
+        "There may be two histories in {dir}, which differ from {first} on: Apache's server has started without prepare-apache, \
+         and its files lack ringkeeper's transactions up to {last}. This server uses Apache's log, and keeps those \
+         transactions in {}",
+        dropped_tail::keep(&tail, &dirs.log)?.display()
+    )))
 }
 
 #[cfg(test)]

@@ -10,19 +10,21 @@ use super::segments;
 
 /// Gives an error about a segment the remedy for a standalone server. Returns other errors unchanged.
 pub(crate) fn advise(mut error: StorageError, dirs: &DataDirs) -> StorageError {
+    // A repair loses the whole file then, so any copy is better.
+    let is_unreadable = matches!(error, StorageError::Corrupt { offset: 0, .. });
     if let StorageError::Corrupt { path, remedy, .. } | StorageError::Missing { path, remedy, .. } = &mut error
         && let Some(sequence) = segments::sequence_of(path)
     {
+        // Only the link of a later segment shows whether a copy is complete.
         let is_continued = segments::link_after(&dirs.log, sequence).is_ok_and(|link| link.is_some());
-        *remedy = text(is_continued, dirs);
+        *remedy = text(is_continued || is_unreadable, dirs);
     }
     error
 }
 
-/// Only the link of a later segment shows whether a copy is complete.
-fn text(is_continued: bool, dirs: &DataDirs) -> String {
+fn text(does_copy_help: bool, dirs: &DataDirs) -> String {
     let word = |dir: &Path| shell_word(&dir.to_string_lossy()).to_string();
-    let copy = match is_continued {
+    let copy = match does_copy_help {
         true => "Then put back a copy of this file; or",
         false => "This is the current segment, so an older copy of it lacks the newest writes. Either",
     };
@@ -43,22 +45,24 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::FileExt as _;
 
+    use ringkeeper_core::types::Zxid;
     use ringkeeper_testkit::TempDir;
 
     use super::*;
     use crate::recovery::{self, Options};
-    use crate::testing::directory_of;
+    use crate::testing::{continue_log, directory_of, payload};
 
     fn refusal(dirs: &DataDirs) -> String {
         recovery::recover(dirs, &Options::default()).err().expect("it is refused").to_string()
     }
 
     #[test]
-    fn a_copy_is_advised_only_if_its_end_can_be_checked() {
-        for (from_end, is_advised) in [(0, false), (1, true)] {
-            let dir = directory_of("remedy-copy", 1..=120, &[]);
+    fn a_copy_is_not_advised_if_it_could_lose_more_than_a_repair() {
+        for (from_end, at, is_advised) in [(0, 5000, false), (0, 0, true), (1, 5000, true)] {
+            let dir = TempDir::named("remedy-copy");
+            continue_log(dir.path(), (1..=100).map(|zxid| (Zxid(zxid), payload(zxid))));
             let (_, segment) = segments::list(dir.path()).unwrap().into_iter().nth_back(from_end).unwrap();
-            fs::File::options().write(true).open(segment).unwrap().write_all_at(b"corrupt", 0).unwrap();
+            fs::File::options().write(true).open(segment).unwrap().write_all_at(b"corrupt", at).unwrap();
             let said = refusal(&DataDirs::same(dir.path()));
             assert_eq!(said.contains("put back a copy"), is_advised, "{said}");
             assert_eq!(said.contains("This is the current segment"), !is_advised, "{said}");

@@ -22,13 +22,16 @@ Exit codes: 0 Apache can start; 1 it must not; 2 the configuration is invalid.";
 
 /// Returns the exit code.
 pub(super) fn prepare_apache(config: &Config, console: &mut Console<'_>) -> io::Result<u8> {
-    let Prepared { data_tree, snapshot, copy, converted, moved } = match prepare(config) {
+    let Prepared { data_tree, snapshot, copy, converted, moved, two_histories } = match prepare(config) {
         Ok(prepared) => prepared,
         Err(error) => {
             writeln!(console.err, "Not prepared for Apache: {error}")?;
             return Ok(EXIT_FAILURE);
         }
     };
+    if let Some(warning) = two_histories {
+        writeln!(console.err, "WARN {warning}")?;
+    }
     let (tree, out) = (data_tree.tree(), &mut console.out);
     writeln!(out, "Apache will start from {}.", snapshot.display())?;
     if converted > 0 {
