@@ -27,8 +27,8 @@ use super::snapshot_marker::{self, SnapshotId};
 /// be.
 ///
 /// `found` is the last recovered transaction. `may_begin` says whether an empty directory is always valid
-/// (`db.autocreate`).
-pub fn judge(dirs: &DataDirs, found: Zxid, may_begin: bool) -> Result<(), StorageError> {
+/// (`db.autocreate`). `digests` is `digest.enabled`: without that, Apache 3.9 cannot read a snapshot that has one.
+pub fn judge(dirs: &DataDirs, found: Zxid, may_begin: bool, digests: bool) -> Result<(), StorageError> {
     // Apache's server looks for it beside the log, but its script creates it beside the snapshots.
     let initialize: BTreeSet<_> = [&dirs.snapshots, &dirs.log].map(|dir| dir.with_file_name(INITIALIZE)).into();
     let initialize: Vec<_> = initialize.into_iter().filter(|file| file.exists()).collect();
@@ -51,7 +51,7 @@ pub fn judge(dirs: &DataDirs, found: Zxid, may_begin: bool) -> Result<(), Storag
     if begins {
         // Later starts and backups need it.
         let empty = DataTree::new();
-        snapshot::write(&dirs.snapshots, &SnapshotSource::of(&empty, true), |_| {})?;
+        snapshot::write(&dirs.snapshots, &SnapshotSource::of(&empty, digests), |_| {})?;
         snapshot_marker::note(&dirs.snapshots, SnapshotId::of(empty.tree()))?;
     }
     for file in initialize {
@@ -86,7 +86,7 @@ mod tests {
     /// The names in the data directory after the decision, and whether it is in doubt.
     fn judged(dir: &TempDir, found: i64, may_begin: bool) -> (Vec<String>, bool) {
         let version = dir.path().join("version-2");
-        judge(&DataDirs::same(&version), Zxid(found), may_begin).unwrap();
+        judge(&DataDirs::same(&version), Zxid(found), may_begin, true).unwrap();
         let is_in_doubt = replace::is_in_doubt(&version);
         let names = |dir: &Path| {
             let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());

@@ -1,5 +1,6 @@
 """See swap.sh. Arguments: version, ringkeeper.sh."""
 
+import itertools
 import logging
 import os
 import pathlib
@@ -108,6 +109,25 @@ def fork(data, digests):
     print(f"Apache {VERSION}: two histories, digests {digests}: the newer one counts, {len(aside)} files of the other are kept")
 
 
+def first_snapshot(data, digests):
+    """Apache can read the snapshot with which a new ringkeeper has begun."""
+    apache = Apache(VERSION, data, f"digest.enabled={digests}")
+    ringkeeper = Ringkeeper(RINGKEEPER, os.path.join(data, "zoo.cfg"))
+    # This writes zoo.cfg.
+    apache.start()
+    apache.stop()
+    shutil.rmtree(os.path.join(data, "version-2"))
+    ringkeeper.start()
+    expected = read_all(apache)
+    ringkeeper.crash()
+    assert [file.name for file in pathlib.Path(data, "version-2").glob("snapshot.*")] == ["snapshot.0"]
+    apache.start()
+    try:
+        assert_same(expected, read_all(apache), f"digests {digests}")
+    finally:
+        apache.stop()
+
+
 def main():
     logging.disable(logging.CRITICAL)
     for compression in ("", "gz", "snappy"):
@@ -118,10 +138,10 @@ def main():
             print(f"kept for a look: {data}", file=sys.stderr)
             raise
         shutil.rmtree(data)
-    for digests in ("true", "false"):
+    for check, digests in itertools.product((fork, first_snapshot), ("true", "false")):
         data = tempfile.mkdtemp()
         try:
-            fork(data, digests)
+            check(data, digests)
         except BaseException:
             print(f"kept for a look: {data}", file=sys.stderr)
             raise

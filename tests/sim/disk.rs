@@ -199,7 +199,7 @@ impl Disk {
         *self.drive.device() = Device::new(self.dir.clone());
         self.epochs_before = None;
         self.health().begins_again();
-        self.at_files(|| empty_dir::judge(&DataDirs::same(&self.dir), Zxid::ZERO, false))
+        self.at_files(|| empty_dir::judge(&DataDirs::same(&self.dir), Zxid::ZERO, false, true))
             .expect("an empty directory is valid");
     }
 

@@ -372,7 +372,7 @@ fn recover(config: &Config) -> Result<Recovery, StorageError> {
         member_data::remove_obsolete_mark(&dirs)?;
     }
     let may_begin = config.ensemble.as_ref().is_none_or(|ensemble| ensemble.db_autocreate);
-    empty_dir::judge(&dirs, recovered.data_tree.tree().zxid(), may_begin)?;
+    empty_dir::judge(&dirs, recovered.data_tree.tree().zxid(), may_begin, config.digest_enabled)?;
     if let Some(begun) = recovered.begun {
         snapshot_marker::note_loaded(&dirs.snapshots, begun)?;
     }
