@@ -299,7 +299,8 @@ fn acknowledged_writes_survive_200_kills() {
     while kills < KILLS || !is_enough(&server, kills) {
         assert!(kills < 5 * KILLS, "no further segments or snapshots: the load cannot have been one");
         let address = server.address();
-        let load = Duration::from_micros(random.below(60_000));
+        // A busy machine needs longer to fill a segment.
+        let load = Duration::from_micros(random.below(60_000 << (kills / KILLS)));
         let ready = Barrier::new(WORKERS + 1);
         thread::scope(|scope| {
             for worker in &mut workers {
