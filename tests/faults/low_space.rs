@@ -143,7 +143,11 @@ fn after_a_failed_snapshot_a_server_starts_and_takes_one_once_there_is_space() {
     let snapshots = || snapshot::list(&server.log_dir()).expect("it can be listed").len();
     let before = snapshots();
     disk.make_room();
-    wait_for("a snapshot before the backoff ends", || (snapshots() > before).then_some(()));
+    wait_for("a snapshot before the backoff ends", || {
+        // The failed one may have been due only because space was low.
+        client.call(&set("/", None)).ok();
+        (snapshots() > before).then_some(())
+    });
     server.kill();
     drop(disk);
 }
