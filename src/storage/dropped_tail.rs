@@ -5,7 +5,7 @@
 //!             └─── 2:1 …          Apache's log, written after it without `prepare-apache`
 //! ```
 //!
-//! No zxid is in both logs, so this is no [fork](crate::fork), and recovery rightly follows Apache's log. The files do
+//! No zxid is in both logs, so this is no [fork], and recovery rightly follows Apache's log. The files do
 //! not show whether the dropped transactions were acknowledged, or whether a leader's snapshot has brought them back.
 //! So their segments get hard links in `older-history.N`, which keeps them from being recycled. Nothing else changes.
 
