@@ -299,7 +299,8 @@ fn check_refused(server: &mut Server, file: &Path, at: Option<u64>, zxid: Option
     for word in words {
         assert!(said.contains(&word), "{word:?} is not said: {said}");
     }
-    assert!(said.contains("Copy the data directories first."), "what to do is not said: {said}");
+    let is_said = |advice| said.contains(&format!("Copy the data directories first. {advice}"));
+    assert!(is_said("Then put back") || is_said("This is the current segment"), "what to do is not said: {said}");
     let command = format!("`ringkeeper-log repair --dry-run {}`", server.log_dir().display());
     assert!(said.contains(&command), "the command to run is not said: {said}");
 }
