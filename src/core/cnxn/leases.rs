@@ -33,6 +33,8 @@ pub(super) struct Leases {
     grantor: Grantor,
     /// See [`LeaseGrant::stays_leader`].
     stays_leader: bool,
+    /// See [`LeaseGrant::is_lagging`].
+    is_lagging: bool,
     /// When the last reply arrived.
     replied_at: Instant,
     /// When the server last lost its leader.
@@ -96,7 +98,10 @@ impl Leases {
     fn is_due(&self, now: Instant, cnxn: &Cnxn) -> bool {
         let has_waited = |timeout_ms: u64| now.since_ms(self.requested_at) >= timeout_ms / RENEWAL_FRACTION;
         let is_urgent = now.since_ms(cnxn.lease.confirmed) >= cnxn.timeout_ms() / 2;
+        // The grant must show before the client's next ping whether this server lags.
+        let may_lag = self.grantor == Grantor::Quorum && self.requests.is_empty() && cnxn.is_stalled(now);
         cnxn.heard > cnxn.lease.requested && (is_urgent || has_waited(cnxn.timeout_ms()))
+            || may_lag && has_waited(cnxn.timeout_ms())
             || cnxn.lease.first_timeout_ms.is_some_and(|ms| has_waited(ms.into()))
     }
 
@@ -165,10 +170,11 @@ impl Cnxns {
         self.asks.push(OrderingRequest::Lease(LeaseRequest { shard: self.settings.shard, at: now }));
     }
 
-    pub(super) fn lease_granted(&mut self, now: Instant, LeaseGrant { request, grantor, stays_leader }: LeaseGrant) {
+    pub(super) fn lease_granted(&mut self, now: Instant, grant: LeaseGrant) {
+        let LeaseGrant { request, grantor, stays_leader, is_lagging } = grant;
         // A late grant revives nothing: the leader may have expired the session before it got the touch.
         self.check_leases(now);
-        (self.leases.grantor, self.leases.stays_leader) = (grantor, stays_leader);
+        (self.leases.grantor, self.leases.stays_leader, self.leases.is_lagging) = (grantor, stays_leader, is_lagging);
         (self.leases.replied_at, self.leases.silent_ms) = (now, 0);
         while let Some((at, touches)) = self.leases.requests.pop_front_if(|(at, _)| *at <= request.at) {
             (self.leases.granted_at, self.leases.is_granted_here) = (at, true);
@@ -205,6 +211,11 @@ impl Cnxns {
         let expired = self.slots.iter().filter(|cnxn| self.leases.expiry(now, cnxn, is_held).is_some());
         let expired: Vec<CnxnId> = expired.map(|cnxn| cnxn.id).collect();
         expired.into_iter().for_each(|id| self.check_lease(now, id));
+    }
+
+    /// Whether the last grant on the present link has shown a lag.
+    pub(super) fn is_lagging(&self) -> bool {
+        self.leases.is_lagging && self.leases.is_granted_here && self.held.is_none()
     }
 
     /// A standalone or read-only server expires its sessions itself.

@@ -114,6 +114,8 @@ pub struct Cnxns {
     listings: VecDeque<CnxnId>,
     /// Whether there is too much unsent output.
     tight: bool,
+    /// Whether any connection may have [deferred pings](state::DeferredPings).
+    has_deferred_pings: bool,
     now: Instant,
     /// When touches were last passed on. The ordering shard does not know later ones yet.
     touches_sent_at: Instant,
@@ -164,6 +166,7 @@ impl Cnxns {
             deferred_sends: VecDeque::new(),
             listings: VecDeque::new(),
             tight: false,
+            has_deferred_pings: false,
             now: Instant(0),
             touches_sent_at: Instant(0),
             woke: Instant(0),
@@ -470,6 +473,7 @@ impl Cnxns {
         self.recent.expire(now, self.settings.timeout_max_ms.max(0) as u64);
         self.let_slowed_go(now);
         self.wake_stalled(now);
+        self.answer_deferred_pings(now);
         // In case that the server has changed its role, and the batch will never be written.
         self.begin_batch();
         if self.backpressure.throttle_check_is_due(now, self.settings.throttle.stall_ms) {

@@ -343,7 +343,7 @@ impl Cnxns {
             Some(OpCode::Ping) => {
                 self.note_ping(now, id, session);
                 self.get_mut(id).expect("looked up by the caller").allow_late_ping(now);
-                self.answer_ping(now, id, header.xid);
+                self.answer_or_defer_ping(now, id, header.xid);
             }
             Some(OpCode::Auth) => self.authenticate(id, header.xid, body),
             Some(OpCode::Sasl) => self.log_in(id, header.xid, body),

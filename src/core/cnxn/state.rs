@@ -80,6 +80,7 @@ pub(super) struct Cnxn {
     pub(super) is_readable: bool,
     /// Set once the client has persistent watches.
     pub(super) pings: Option<Box<RecentPings>>,
+    pub(super) deferred_pings: DeferredPings,
     /// When even a slow client has read the output so far, wherever that is buffered.
     pub(super) drained_at: Instant,
     /// When the connection was accepted.
@@ -284,6 +285,7 @@ impl Cnxn {
             reconnect: Reconnect::None,
             is_readable: false,
             pings: None,
+            deferred_pings: DeferredPings::default(),
             drained_at: now,
             accepted: now,
             counts: CnxnStats::default(),
@@ -372,6 +374,14 @@ impl Cnxn {
 /// The pings that have led to no receipt yet, oldest first, each with the last transaction whose events were sent.
 #[derive(Default)]
 pub(super) struct RecentPings(pub(super) VecDeque<(Instant, Zxid)>);
+
+/// Pings whose replies wait, because the server lags.
+#[derive(Default, Debug)]
+pub(super) struct DeferredPings {
+    pub(super) count: usize,
+    /// When the first one arrived.
+    pub(super) since: Instant,
+}
 
 /// The lease of one connection. Invariant: `confirmed <= requested <= heard`.
 #[derive(Clone, Copy, Default, Debug)]

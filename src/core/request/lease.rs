@@ -34,6 +34,8 @@ pub struct LeaseGrant {
     pub grantor: Grantor,
     /// This server leads, and has a follower of Apache. So nobody replaces it for a silence below `syncLimit`.
     pub stays_leader: bool,
+    /// This server's link is behind the leader's transactions, so another server may answer writes sooner.
+    pub is_lagging: bool,
 }
 
 /// The kind of leader that has confirmed the touches.

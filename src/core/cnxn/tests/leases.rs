@@ -40,7 +40,16 @@ impl World {
     }
 
     pub(super) fn grant(&mut self, request: LeaseRequest, grantor: Grantor) {
-        self.cnxns.answer(self.now, &OrderingReply::Lease(LeaseGrant { request, grantor, stays_leader: false }));
+        let grant = LeaseGrant { request, grantor, stays_leader: false, is_lagging: false };
+        self.cnxns.answer(self.now, &OrderingReply::Lease(grant));
+    }
+
+    /// Runs the ticks of a second, with the grants of a lagging link.
+    fn lag(&mut self) {
+        for request in self.run(1_000, None) {
+            let grant = LeaseGrant { request, grantor: Grantor::Quorum, stays_leader: false, is_lagging: true };
+            self.cnxns.answer(self.now, &OrderingReply::Lease(grant));
+        }
     }
 
     /// Returns whether the ping is answered.
@@ -101,7 +110,8 @@ fn a_cut_off_leader_of_apaches_followers_disconnects_only_for_a_lock() {
         world.run(3_000, None);
         world.ping(client);
         let (request, grantor) = (*world.run(100, None).last().unwrap(), Grantor::Quorum);
-        world.cnxns.answer(world.now, &OrderingReply::Lease(LeaseGrant { request, grantor, stays_leader: true }));
+        let grant = LeaseGrant { request, grantor, stays_leader: true, is_lagging: false };
+        world.cnxns.answer(world.now, &OrderingReply::Lease(grant));
         for _ in 0..9 {
             world.run(1_000, None);
             assert!(world.ping(client), "no other server is better");
@@ -285,4 +295,46 @@ fn under_apaches_leader_handshakes_are_refused_only_after_two_seconds() {
     assert!(world.cnxns.welcomes());
     world.run(100, None);
     assert!(!world.cnxns.welcomes());
+}
+
+/// A client whose ping waits behind its write. The lag shows only after the grant for that write.
+fn at_a_lagging_server() -> (World, CnxnId) {
+    let (mut world, client) = member();
+    world.create(client, 1, "/first");
+    world.look();
+    world.run(1_000, Some(Grantor::Quorum));
+    world.lag();
+    assert!(!world.ping(client));
+    world.lag();
+    world.look();
+    assert_eq!(world.replies(client), []);
+    (world, client)
+}
+
+#[test]
+fn at_a_lagging_server_a_ping_waits_only_for_earlier_writes() {
+    let (mut world, client) = at_a_lagging_server();
+    world.commit();
+    world.create(client, 2, "/second");
+    world.look();
+    world.lag();
+    world.look();
+    assert_eq!(world.replies(client), [(1, 0), (-2, 0)]);
+    world.commit();
+    world.look();
+    assert_eq!(world.replies(client), [(2, 0)]);
+    assert!(world.ping(client), "an idle client stays");
+}
+
+#[test]
+fn a_ping_waits_no_longer_once_the_lag_is_over_or_the_leader_is_lost() {
+    for grantor in [Some(Grantor::Quorum), None] {
+        let (mut world, client) = at_a_lagging_server();
+        if grantor.is_none() {
+            world.cnxns.hold(world.now.after_ms(10_000));
+        }
+        world.run(1_000, grantor);
+        world.look();
+        assert_eq!(world.replies(client), [(-2, 0)]);
+    }
 }

@@ -67,7 +67,12 @@ impl Leader {
         while let Some(first) = self.leases.0.first_entry().filter(|first| *first.key() <= answered) {
             let Requesters { shards, learners } = first.remove();
             let (grantor, stays_leader) = (Grantor::Quorum, self.learners.values().any(Learner::is_apaches_follower));
-            let grant = |(shard, at)| LeaseGrant { request: LeaseRequest { shard, at }, grantor, stays_leader };
+            let grant = |(shard, at)| LeaseGrant {
+                request: LeaseRequest { shard, at },
+                grantor,
+                stays_leader,
+                is_lagging: false,
+            };
             out.answers.extend(shards.into_iter().map(grant).map(OrderingReply::Lease));
             learners.into_iter().for_each(|(link, (count, last))| self.send_grants(link, count, last, out));
         }

@@ -18,6 +18,8 @@ use crate::zab::learner::Learner;
 
 /// With so many requests without a reply, the next one waits.
 const IN_FLIGHT_MAX: usize = 64;
+/// A link lags if it has been behind the election connection for this long.
+const LAG_MS: u64 = 500;
 
 /// The lease requests on one link to a leader or an observer master.
 pub(super) struct Renewals {
@@ -27,13 +29,15 @@ pub(super) struct Renewals {
     in_flight: VecDeque<Renewal>,
     /// So many replies on the link are obsolete, because their grants have come over the election connection.
     overtaken: usize,
+    /// When `overtaken` was last zero.
+    overtaken_since: Instant,
 }
 
 impl Renewals {
     /// Tokens count from the role's first session id, because no other role of this server has that range.
     pub(super) fn new(first_session: SessionId) -> Renewals {
         let next = Renewal { token: Token(first_session.0), ..Renewal::default() };
-        Renewals { next, is_due: false, in_flight: VecDeque::new(), overtaken: 0 }
+        Renewals { next, is_due: false, in_flight: VecDeque::new(), overtaken: 0, overtaken_since: Instant(0) }
     }
 
     /// For how long the oldest request has had no reply.
@@ -126,6 +130,9 @@ impl Peer {
         let Role::Following(following) = &mut self.role else { return };
         let renewals = &mut following.renewals;
         let Some(last) = renewals.in_flight.iter().position(|renewal| renewal.token == token) else { return };
+        if renewals.overtaken == 0 {
+            renewals.overtaken_since = self.at.0;
+        }
         renewals.overtaken += last + 1;
         (0..=last).for_each(|_| self.on_lease_reply(true));
     }
@@ -137,10 +144,11 @@ impl Peer {
         let Some(replied) = renewals.in_flight.pop_front() else { return };
         self.output.effects.extend(replied.is_probe.then_some(Effect::LeaderReplied));
         let grantor = if is_granted { Grantor::Quorum } else { legacy_grantor(learner, *master, &self.settings) };
+        let is_lagging = renewals.overtaken > 0 && self.at.0.since_ms(renewals.overtaken_since) >= LAG_MS;
         for (shard, at) in replied.requested {
             let at = if replied.has_touches { at } else { replied.pinged.get(&shard).copied().unwrap_or_default() };
-            let request = LeaseRequest { shard, at };
-            self.output.answers.push(OrderingReply::Lease(LeaseGrant { request, grantor, stays_leader: false }));
+            let grant = LeaseGrant { request: LeaseRequest { shard, at }, grantor, stays_leader: false, is_lagging };
+            self.output.answers.push(OrderingReply::Lease(grant));
         }
         let must_repeat = is_granted && !replied.has_touches;
         renewals.is_due |= must_repeat;

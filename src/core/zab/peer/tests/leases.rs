@@ -88,6 +88,26 @@ fn a_grant_overtakes_the_transactions_on_the_link() {
 }
 
 #[test]
+fn grants_show_a_lag_until_the_link_has_caught_up() {
+    let mut c = five_with_observers(false);
+    let session = c.open_session(4);
+    let is_lagging = |c: &mut Cluster| {
+        c.renew(4, session);
+        let token = c.server(4).early_grants.pop().unwrap();
+        c.event(4, Event::LeaseGranted(token));
+        matches!(c.server(4).answers.last(), Some(OrderingReply::Lease(grant)) if grant.is_lagging)
+    };
+    assert!(!is_lagging(&mut c));
+    c.cut.insert((3, 4));
+    assert!(!is_lagging(&mut c), "either connection may be a little faster");
+    c.now = c.now.after_ms(500);
+    assert!(is_lagging(&mut c));
+    c.cut.clear();
+    c.deliver_all();
+    assert!(!is_lagging(&mut c));
+}
+
+#[test]
 fn a_grant_for_an_earlier_link_does_not_count() {
     let mut c = five_with_observers(false);
     let session = c.open_session(4);
