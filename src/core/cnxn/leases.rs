@@ -16,11 +16,14 @@ const RENEWAL_FRACTION: u64 = 16;
 /// With so many requests without a grant, the shard makes no further one.
 const REQUESTS_MAX: usize = 32;
 /// A server without a leader or without replies for this long refuses handshakes, so that clients try another one. A
-/// stall of one second must not count.
+/// stall of one second must not count. Reconnects [may wait instead](Leases::defers_reconnect).
 const CUT_OFF_MS: u64 = 1200;
 /// Such a server releases no client earlier than this, because a silent leader may still be replaced. If nobody
 /// replaces that leader, no other server is better, so it refuses no handshake earlier either.
 const RELEASE_MS_MIN: u64 = 2000;
+/// When a cut ends, reconnects wait so much longer. A handshake that the client has abandoned at another server may
+/// still be on its way to the leader, and must arrive first.
+const RESUME_MS: u64 = 100;
 
 /// The lease requests of a shard.
 #[derive(Default)]
@@ -43,12 +46,21 @@ pub(super) struct Leases {
     silent_ms: u64,
     /// Whether `granted_at` is from the present role and link.
     is_granted_here: bool,
+    /// See [`RESUME_MS`].
+    resumes_at: Option<Instant>,
 }
 
 impl Leases {
     /// See [`CUT_OFF_MS`].
     pub(super) fn is_cut_off(&self) -> bool {
         self.silent_ms >= if self.is_leader_kept() { RELEASE_MS_MIN } else { CUT_OFF_MS }
+    }
+
+    /// Whether the handshake of a reconnect stays unread until the link works again. In a blackout, no other server is
+    /// better. But a minority releases a client after more than half of its timeout, and must refuse it from then on.
+    pub(super) fn defers_reconnect(&self, now: Instant, arrived: Instant, timeout_ms: u64) -> bool {
+        let silent_ms_at_arrival = self.silent_ms.saturating_sub(now.since_ms(arrived));
+        self.resumes_at.is_some() || self.is_cut_off() && silent_ms_at_arrival < timeout_ms / 2
     }
 
     /// Whether the ensemble waits for a silent leader until `syncLimit`, as Apache's servers do.
@@ -148,8 +160,13 @@ impl Cnxns {
         if !self.needs_leases() {
             return;
         }
+        let was_cut_off = self.leases.is_cut_off();
         let waits_since = self.leases.requests.front().map(|(at, _)| *at).or(self.held.map(|_| self.leases.held_at));
         self.leases.silent_ms = waits_since.map_or(0, |at| now.since_ms(self.leases.replied_at.max(self.woke).max(at)));
+        if was_cut_off || self.leases.resumes_at.take_if(|at| now >= *at).is_some() {
+            // A deferred reconnect may continue, or its client may have given up.
+            self.backpressure.resume_behind(&mut self.ready);
+        }
         self.check_leases(now);
         self.end_slow_handshakes(now);
         let is_open = |cnxn: &Cnxn| cnxn.session().is_some() && !cnxn.abort;
@@ -174,6 +191,9 @@ impl Cnxns {
         let LeaseGrant { request, grantor, stays_leader, is_lagging } = grant;
         // A late grant revives nothing: the leader may have expired the session before it got the touch.
         self.check_leases(now);
+        if self.leases.is_cut_off() {
+            self.leases.resumes_at = Some(now.after_ms(RESUME_MS));
+        }
         (self.leases.grantor, self.leases.stays_leader, self.leases.is_lagging) = (grantor, stays_leader, is_lagging);
         (self.leases.replied_at, self.leases.silent_ms) = (now, 0);
         while let Some((at, touches)) = self.leases.requests.pop_front_if(|(at, _)| *at <= request.at) {

@@ -13,11 +13,20 @@
 use super::Cnxns;
 use super::close_reason::CloseReason;
 use super::pings::STALLED_MS;
+use super::settings::Settings;
 use super::state::{Cnxn, Pending, Phase, Reconnect};
 use crate::proto::client::{ConnectRequest, ConnectResponse};
 use crate::proto::frame::{self, Next};
 use crate::session;
 use crate::types::{CnxnId, Instant, SessionId};
+
+/// The timeout that the client will get, if `bytes` are only the handshake of a reconnect.
+pub(super) fn timeout_ms(bytes: &[u8], settings: &Settings) -> Option<u64> {
+    let Next::Frame(frame) = frame::peek(bytes, settings.frame_bytes_max) else { return None };
+    let request = ConnectRequest::decode(frame).ok()?;
+    let timeout_ms = request.timeout_ms.clamp(settings.timeout_min_ms, settings.timeout_max_ms);
+    (bytes.len() == 4 + frame.len() && request.session != SessionId::NONE).then_some(timeout_ms.max(0) as u64)
+}
 
 impl Cnxn {
     pub(super) fn has_slow_handshake(&self, now: Instant) -> bool {
@@ -29,11 +38,9 @@ impl Cnxns {
     /// Whether `bytes` are only the handshake of a reconnect. The driver must then look for the end of the stream
     /// first: a client that has given up this server would lose its session on the next one.
     pub fn begins_reconnect(&self, id: CnxnId, bytes: &[u8]) -> bool {
-        if !self.settings.forwards || self.get(id).is_none_or(|cnxn| cnxn.phase != Phase::New) {
-            return false;
-        }
-        let Next::Frame(frame) = frame::peek(bytes, self.settings.frame_bytes_max) else { return false };
-        bytes.len() == 4 + frame.len() && ConnectRequest::decode(frame).is_ok_and(|it| it.session != SessionId::NONE)
+        self.settings.forwards
+            && self.get(id).is_some_and(|cnxn| cnxn.phase == Phase::New)
+            && timeout_ms(bytes, &self.settings).is_some()
     }
 
     /// The leader has touched the session, and has given it to this connection.

@@ -15,7 +15,7 @@ use super::rate_limits::RateDecision;
 use super::read_samples::ReadSample;
 use super::state::{Lease, Pending, Phase, Reconnect};
 use super::writes::WriteBudget;
-use super::{Cnxns, RequestThrottle, auth, namespaces};
+use super::{Cnxns, RequestThrottle, auth, namespaces, reconnects};
 use crate::jute::Reader as JuteReader;
 use crate::planted::{self, Bug};
 use crate::proto::client::{ConnectRequest, ConnectResponse, Id, ReplyHeader, RequestHeader, XID_PING};
@@ -156,7 +156,13 @@ impl Cnxns {
             }
             let is_refused = cnxn.phase == Phase::New && self.leases.is_cut_off();
             let is_held = !is_refused && held.is_some_and(|until| needs_leader(cnxn.phase, bytes, now >= until));
-            if is_held || cnxn.must_see > newest && shows_state(cnxn.phase, bytes) {
+            let awaits_link = cnxn.phase == Phase::New
+                && self.role.is_some()
+                && !self.read_only
+                && held.is_none()
+                && reconnects::timeout_ms(bytes, &self.settings)
+                    .is_some_and(|ms| self.leases.defers_reconnect(now, cnxn.heard, ms));
+            if is_held || awaits_link || cnxn.must_see > newest && shows_state(cnxn.phase, bytes) {
                 self.backpressure.wait_for_tree(id.slot);
                 return self.pause(now, id, bytes);
             }

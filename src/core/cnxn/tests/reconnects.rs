@@ -133,6 +133,37 @@ fn a_server_without_grants_refuses_handshakes_until_the_next_one() {
 }
 
 #[test]
+fn a_reconnect_waits_for_a_silent_link_during_the_first_half_of_its_timeout() {
+    for (silent_ms, has_link, is_refused) in [(4_900, true, false), (5_400, true, true), (2_000, false, true)] {
+        let (mut world, _) = with_a_slow_disk();
+        world.run(silent_ms, None);
+        if !has_link {
+            world.cnxns.hold(world.now.after_ms(10_000));
+        }
+        let id = world.reconnect(SessionId(7));
+        world.look();
+        assert_eq!(world.cnxns.get(id).unwrap().close == Some(CloseReason::NotServing), is_refused, "{silent_ms} ms");
+    }
+}
+
+#[test]
+fn a_deferred_reconnect_reaches_the_leader_only_after_the_cut() {
+    let (mut world, _) = with_a_slow_disk();
+    let request = *world.run(4_000, None).last().unwrap();
+    let id = world.reconnect(SessionId(7));
+    world.run(2_000, None);
+    world.look();
+    world.grant(request, Grantor::Quorum);
+    world.look();
+    assert_eq!((world.cnxns.get(id).unwrap().close, world.cnxns.counters().renewals), (None, 1));
+    world.cnxns.ready.clear();
+    world.cnxns.tick(world.now.after_ms(100));
+    assert!(world.cnxns.ready.contains(&id.slot));
+    world.look();
+    assert_eq!(world.cnxns.counters().renewals, 2);
+}
+
+#[test]
 fn a_server_without_a_leader_lets_handshakes_wait_only_at_first() {
     let (mut world, _) = member();
     world.cnxns.hold(world.now.after_ms(10_000));
