@@ -32,10 +32,18 @@ pub(crate) struct DroppedTail {
     segments: Vec<PathBuf>,
 }
 
-/// Finds such transactions, unless they are kept already.
-pub(crate) fn find(logs: &Logs, dirs: &DataDirs) -> Result<Option<DroppedTail>, StorageError> {
+/// The zxid of the newest snapshot, if an Apache leader has sent it before the first transaction of its epoch. Apache's
+/// server has then written no log.
+pub(crate) fn snapshot_of_idle_leader(dirs: &DataDirs) -> Result<Option<Zxid>, StorageError> {
+    let newest = snapshot::list_by_name(&dirs.snapshots)?.first().map(|file| file.zxid);
+    Ok(newest.filter(|zxid| zxid.counter() == 0 && *zxid > Zxid::ZERO))
+}
+
+/// Finds such transactions, unless they are kept already. `received` is from [`snapshot_of_idle_leader`].
+pub(crate) fn find(logs: &Logs, received: Option<Zxid>, dirs: &DataDirs) -> Result<Option<DroppedTail>, StorageError> {
     let last = logs.native_tip.zxid;
-    if logs.apache_tip.zxid.epoch() <= last.epoch() || is_prepared(dirs, logs.native_tip) {
+    let apaches_last = logs.apache_tip.map(|tip| tip.zxid).max(received).unwrap_or_default();
+    if apaches_last.epoch() <= last.epoch() || is_prepared(dirs, logs.native_tip) {
         return Ok(None);
     }
     // A purge removes the oldest snapshots first. Without one, Apache's log of that time is gone too.

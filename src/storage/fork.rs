@@ -112,7 +112,7 @@ pub fn refuse(files: &[LogFile]) -> Result<(), StorageError> {
 /// Looks for two histories, which both have records with the same zxid. Reads one file of each log, and more only if
 /// there is a fork. Leaves unreadable files to recovery, which reports the error.
 pub(crate) fn find(logs: &Logs) -> Result<Option<Fork>, StorageError> {
-    let (apache, native) = (logs.apache_tip, logs.native_tip);
+    let (Some(apache), native) = (logs.apache_tip, logs.native_tip) else { return Ok(None) };
     // The last record of the longer log that the shorter one may also have.
     let (shorter, longer) =
         if apache.zxid <= native.zxid { (&logs.apache, &logs.native) } else { (&logs.native, &logs.apache) };
@@ -215,21 +215,23 @@ fn move_to(aside: &Path, path: &Path) -> Result<(), StorageError> {
 pub(crate) struct Logs {
     apache: Vec<LogFile>,
     native: Vec<LogFile>,
-    pub apache_tip: Tip,
+    pub apache_tip: Option<Tip>,
     pub native_tip: Tip,
 }
 
 impl Logs {
-    /// `None` unless both logs have transactions.
-    pub fn list(dir: &Path) -> Result<Option<Logs>, StorageError> {
+    /// `None` unless the native log has transactions, and Apache's server has left a log, or perhaps a snapshot.
+    pub fn list(dir: &Path, has_apache_snapshot: bool) -> Result<Option<Logs>, StorageError> {
         let mut apache = Vec::new();
         for file in apache_log::list(dir)? {
             let kind = kind_of(&file.path)?;
             apache.push(LogFile { path: file.path, kind, after: Zxid(file.zxid.0.saturating_sub(1)), sequence: None });
         }
+        if apache.is_empty() && !has_apache_snapshot {
+            return Ok(None);
+        }
         let mut native = Vec::new();
-        // With only one log, no file needs to be read.
-        for (sequence, path) in if apache.is_empty() { Vec::new() } else { segments::list(dir)? } {
+        for (sequence, path) in segments::list(dir)? {
             let kind = kind_of(&path)?;
             // An unused or unreadable segment says nothing.
             let Some(link) = segments::link_of(sequence, &path)? else { continue };
@@ -239,8 +241,8 @@ impl Logs {
     }
 
     fn of(apache: Vec<LogFile>, native: Vec<LogFile>) -> Result<Option<Logs>, StorageError> {
-        let tips = Logs::tip(&apache)?.zip(Logs::tip(&native)?);
-        Ok(tips.map(|(apache_tip, native_tip)| Logs { apache, native, apache_tip, native_tip }))
+        let apache_tip = Logs::tip(&apache)?;
+        Ok(Logs::tip(&native)?.map(|native_tip| Logs { apache, native, apache_tip, native_tip }))
     }
 
     /// The last transaction of Apache's log up to `zxid`.
@@ -419,7 +421,7 @@ mod tests {
     }
 
     fn find(dir: &Path) -> Result<Option<Fork>, StorageError> {
-        Logs::list(dir)?.as_ref().map_or(Ok(None), super::find)
+        Logs::list(dir, false)?.as_ref().map_or(Ok(None), super::find)
     }
 
     fn at(zxids: std::ops::RangeInclusive<i64>, time: i64) -> impl Iterator<Item = (i64, i64)> {

@@ -275,7 +275,8 @@ fn settle_logs(log_dir: &Path) -> Result<(), StorageError> {
 /// If an Apache server and this one have logged different transactions, keeps only the newer history. Returns the
 /// warning for that.
 fn choose_history(dirs: &DataDirs) -> Result<Option<String>, StorageError> {
-    let Some(logs) = Logs::list(&dirs.log)? else { return Ok(None) };
+    let received = dropped_tail::snapshot_of_idle_leader(dirs)?;
+    let Some(logs) = Logs::list(&dirs.log, received.is_some())? else { return Ok(None) };
     let dir = dirs.log.display();
     if let Some(fork @ Fork { first, apache, native, newer }) = fork::find(&logs)? {
         return Ok(Some(format!(
@@ -284,10 +285,12 @@ fn choose_history(dirs: &DataDirs) -> Result<Option<String>, StorageError> {
             fork::resolve(&fork, dirs)?.display()
         )));
     }
-    let Some(tail @ DroppedTail { first, last, .. }) = dropped_tail::find(&logs, dirs)? else { return Ok(None) };
+    let Some(tail @ DroppedTail { first, last, .. }) = dropped_tail::find(&logs, received, dirs)? else {
+        return Ok(None);
+    };
     Ok(Some(format!(
         "There may be two histories in {dir}, which differ from {first} on: Apache's server has started without prepare-apache, \
-         and its files lack ringkeeper's transactions up to {last}. This server uses Apache's log, and keeps those \
+         and its files lack ringkeeper's transactions up to {last}. This server uses Apache's data, and keeps those \
          transactions in {}",
         dropped_tail::keep(&tail, &dirs.log)?.display()
     )))

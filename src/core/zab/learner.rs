@@ -41,6 +41,7 @@ use super::effect::{Effect, Epochs, LearnerLinkId, Reason, Settings};
 use super::flush_lag::FlushLag;
 use super::history::History;
 use super::quorum::{PeerAddress, QuorumVerifier, QuorumView};
+use super::rollback::CommittedTree;
 use crate::jute::Write as _;
 use crate::planted::{self, Bug};
 use crate::proto::quorum::{self, Features, LeaderTransfer, LearnerInfo, Packet, PacketKind, TreeDigest, WritesPacket};
@@ -161,6 +162,8 @@ pub struct Learner {
     leaving: bool,
     /// Whether a mismatch of the digests was reported. Once the trees differ, they differ after each transaction.
     mismatch_told: bool,
+    /// The tree that a SNAP replaces.
+    replaced: Option<CommittedTree>,
 }
 
 /// A transaction as the leader sent it.
@@ -225,6 +228,7 @@ impl Learner {
             own_log: FlushLag::default(),
             leaving: false,
             mismatch_told: false,
+            replaced: None,
         };
         let kind = if observer { PacketKind::ObserverInfo } else { PacketKind::FollowerInfo };
         let info = LearnerInfo {
@@ -545,6 +549,7 @@ impl Learner {
             }
             (Stage::AwaitsHistory, Snap) => self.check_epoch(packet.zxid).map(|()| {
                 self.stage = Stage::ReceivingSnapshot;
+                self.replaced = CommittedTree::of(state.replica.tree(), self.epochs.current);
                 self.drop_tree(state, out);
             }),
             // This server keeps no further transactions. If it accepted the epoch without them, its vote would claim
@@ -868,10 +873,9 @@ impl Learner {
         if from_snapshot {
             state.replica.forget_digests();
             self.stage = Stage::Installing;
-            out.effects.push(Effect::Install(Box::new(SnapshotSource::of(
-                state.replica.data_tree(),
-                state.replica.digests(),
-            ))));
+            let source = Box::new(SnapshotSource::of(state.replica.data_tree(), state.replica.digests()));
+            let is_rollback = self.replaced.is_some_and(|own| own.is_rolled_back_by(&source.tree));
+            out.effects.push(if is_rollback { Effect::InstallAndKeep(source) } else { Effect::Install(source) });
         } else {
             self.save_current_when_durable(out);
         }

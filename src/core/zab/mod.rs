@@ -16,3 +16,4 @@ pub mod observer_master;
 pub mod peer;
 pub mod quorum;
 pub mod reconfig;
+mod rollback;

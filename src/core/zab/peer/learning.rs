@@ -175,7 +175,7 @@ impl Peer {
                     self.epochs = *epochs;
                     self.disk_at_work = true;
                 }
-                Effect::Truncate { .. } | Effect::Install(_) => self.disk_at_work = true,
+                Effect::Truncate { .. } | Effect::Install(_) | Effect::InstallAndKeep(_) => self.disk_at_work = true,
                 Effect::DropTree => self.mind_held_clients(),
                 _ => {}
             }
