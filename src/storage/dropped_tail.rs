@@ -129,7 +129,7 @@ mod tests {
     fn the_preparation_for_apache_returns_the_warning() {
         let dir = directory_of("tail-prepared", 1..=120, &[50]);
         add_apache_log(&dir, SECOND + 1..=SECOND + 5);
-        let warning = for_apache::prepare(&DataDirs::same(dir.path()), false, true).unwrap().two_histories;
+        let warning = for_apache::prepare(&DataDirs::same(dir.path()), false, true, true).unwrap().two_histories;
         assert!(warning.is_some_and(|it| it.contains("from 0x33 on") && it.ends_with("older-history.1")));
     }
 

@@ -10,6 +10,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::tree::DataTree;
+use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Zxid;
 
 use super::convert::{self, ApacheLogsWriter, Step, WrittenLog};
@@ -18,6 +19,7 @@ use super::error::StorageError;
 use super::readers::{Entry, FileKind, LogFile, LogReader, Start, find_logs};
 use super::recovery::{self, Options};
 use super::segments::sync_dir;
+use super::snapshot::SnapshotFile;
 use super::snapshot_marker::SnapshotId;
 use super::{apache_log, epoch, files, replace, snapshot};
 
@@ -37,10 +39,10 @@ pub struct Prepared {
     pub two_histories: Option<String>,
 }
 
-/// Prepares the directories, which no server may use meanwhile.
+/// Prepares the directories, which no server may use meanwhile. `digests` is `digest.enabled`.
 ///
 /// Errors: those of a recovery, and `Unsupported` if only a running ringkeeper can complete the data.
-pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool) -> Result<Prepared, StorageError> {
+pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: bool) -> Result<Prepared, StorageError> {
     if replace::is_in_doubt(&dirs.snapshots) {
         return Err(incomplete(dirs, "this server has lost its data, and waits for a copy from the leader"));
     }
@@ -53,6 +55,9 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool) -> Result<Pr
     // Frees the memory before the second recovery.
     drop(recovery.data_tree);
     let start = Start::find(dirs)?.ok_or_else(|| incomplete(dirs, "there is no snapshot"))?;
+    if !digests {
+        remove_digest(&start.snapshot, &dirs.snapshots)?;
+    }
     let (kept, old): (Vec<_>, Vec<_>) =
         apache_log::list(&dirs.log)?.into_iter().map(|log| log.path).partition(|path| needed.contains(path));
 
@@ -82,6 +87,18 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool) -> Result<Pr
 fn incomplete(dirs: &DataDirs, what: &str) -> StorageError {
     let remedy = "Start ringkeeper, wait until `ringkeeper status` prints a mode, stop it, and try again";
     StorageError::Unsupported { path: dirs.snapshots.clone(), what: what.to_owned(), remedy: remedy.to_owned() }
+}
+
+/// Atomically replaces a snapshot by the same state without a digest. With digests off, Apache 3.9 skips a snapshot
+/// that has one, such as that of a restore.
+fn remove_digest(file: &SnapshotFile, dir: &Path) -> Result<(), StorageError> {
+    let loaded = snapshot::load(file)?;
+    // Any other has no digest, or is Apache's own.
+    if loaded.last_recorded == Some(file.zxid) && loaded.unknown_acls == 0 {
+        let name = snapshot::file_name(file.zxid) + file.compression.suffix();
+        snapshot::write_named(dir, &name, SnapshotSource::of(&loaded.data_tree, false), file.compression, |_| {})?;
+    }
+    Ok(())
 }
 
 /// Writes the transactions after the snapshot that only ringkeeper's log has into `to`.
@@ -189,7 +206,7 @@ mod tests {
     fn the_log_after_the_snapshot_is_converted_once() {
         let dir = directory_of("for-apache", 1..=120, &[50, 100]);
         for converted in [20, 0] {
-            let prepared = prepare(&DataDirs::same(dir.path()), false, true).unwrap();
+            let prepared = prepare(&DataDirs::same(dir.path()), false, true, true).unwrap();
             assert_eq!((prepared.data_tree.tree().zxid(), prepared.converted), (Zxid(120), converted));
             assert_eq!(fs::read(prepared.copy).unwrap(), fs::read(dir.path().join("snapshot.64")).unwrap());
             let logs: Vec<Zxid> = apache_log::list(dir.path()).unwrap().iter().map(|log| log.zxid).collect();
@@ -203,7 +220,7 @@ mod tests {
         let dir = directory_of("for-apache-doubt", 1..=20, &[20]);
         replace::doubt(dir.path()).unwrap();
         let names = dir.names();
-        let error = prepare(&DataDirs::same(dir.path()), false, true).err().expect("it is refused").to_string();
+        let error = prepare(&DataDirs::same(dir.path()), false, true, true).err().expect("it is refused").to_string();
         assert!(error.contains("has lost its data"), "{error}");
         assert_eq!(dir.names(), names);
     }

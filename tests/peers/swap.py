@@ -5,12 +5,14 @@ import logging
 import os
 import pathlib
 import shutil
+import subprocess
 import sys
 import tempfile
 
 from apache_server import Apache
 from contents import first_run, second_run
 from lost import assert_kept
+from servers import PROGRAMS
 from under_test import SUPER, Live, Ringkeeper, assert_same, read_all, zxid
 
 VERSION, RINGKEEPER = sys.argv[1:3]
@@ -128,6 +130,26 @@ def first_snapshot(data, digests):
         apache.stop()
 
 
+def restored(data, digests):
+    """Apache can read a restored state, whose snapshot has a digest whatever zoo.cfg says."""
+    apache = Apache(VERSION, data, f"digest.enabled={digests}")
+    apache.start()
+    client = apache.client()
+    client.create("/restored")
+    client.stop()
+    expected = read_all(apache)
+    apache.stop()
+    backup = pathlib.Path(data, "version-2").rename(pathlib.Path(data, "backup"))
+    for program, *arguments in (("ringkeeper-snapshot", "restore", "-o", data, backup),
+                                ("ringkeeper", "prepare-apache", os.path.join(data, "zoo.cfg"))):
+        subprocess.run([pathlib.Path(PROGRAMS, program), *arguments], check=True, stdout=subprocess.DEVNULL)
+    apache.start()
+    try:
+        assert_same(expected, read_all(apache), f"digests {digests}")
+    finally:
+        apache.stop()
+
+
 def main():
     logging.disable(logging.CRITICAL)
     for compression in ("", "gz", "snappy"):
@@ -138,7 +160,7 @@ def main():
             print(f"kept for a look: {data}", file=sys.stderr)
             raise
         shutil.rmtree(data)
-    for check, digests in itertools.product((fork, first_snapshot), ("true", "false")):
+    for check, digests in itertools.product((fork, first_snapshot, restored), ("true", "false")):
         data = tempfile.mkdtemp()
         try:
             check(data, digests)

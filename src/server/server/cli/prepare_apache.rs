@@ -73,7 +73,7 @@ fn prepare(config: &Config) -> Result<Prepared, Box<dyn Error>> {
     }
     check_data_dirs(config)?;
     let _lock = run::lock(config).map_err(|error| error.to_string())?;
-    match for_apache::prepare(&dirs, config.snapshot.trust_empty, config.ensemble.is_some()) {
+    match for_apache::prepare(&dirs, config.snapshot.trust_empty, config.ensemble.is_some(), config.digest_enabled) {
         Err(error) if error.is_corruption() && config.ensemble.is_some() => Err(format!(
             "{error}\nThis server is a member: start ringkeeper while the others have a leader, which repairs its \
              data. Then stop it, and try again."
