@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ringkeeper_common::terminal::shell_word;
 
-use super::directory::DataDirs;
+use super::directory::{DataDirs, SEGMENT};
 use super::error::StorageError;
 use super::segments;
 
@@ -17,9 +17,20 @@ pub(crate) fn advise(mut error: StorageError, dirs: &DataDirs) -> StorageError {
     {
         // Only the link of a later segment shows whether a copy is complete.
         let is_continued = segments::link_after(&dirs.log, sequence).is_ok_and(|link| link.is_some());
-        *remedy = text(is_continued || is_unreadable, dirs);
+        let is_first = segments::list(&dirs.log).is_ok_and(|all| all.iter().all(|(other, _)| *other > sequence));
+        *remedy = if is_first { without_first_segment(dirs) } else { text(is_continued || is_unreadable, dirs) };
     }
     error
+}
+
+/// A repair needs a segment at which the log can end.
+fn without_first_segment(dirs: &DataDirs) -> String {
+    format!(
+        "Copy the data directories first. Then put back a copy of this file, or a snapshot that contains its \
+         transactions; or restore a backup; or return to the state of the newest snapshot, which loses every later \
+         transaction: move {}* to another directory",
+        dirs.log.join(SEGMENT).display()
+    )
 }
 
 fn text(does_copy_help: bool, dirs: &DataDirs) -> String {
@@ -78,5 +89,14 @@ mod tests {
         assert!(said.starts_with(&format!("{} is missing", missing.display())), "{said}");
         let command = format!("--dry-run --snapshots {} {}`", snapshots.path().display(), log.path().display());
         assert!(said.contains("put back a copy") && said.contains(&command), "{said}");
+    }
+
+    #[test]
+    fn no_repair_is_advised_without_the_first_segment() {
+        let dir = directory_of("remedy-first", 1..=120, &[2]);
+        fs::remove_file(segments::path(dir.path(), 1)).unwrap();
+        let said = refusal(&DataDirs::same(dir.path()));
+        assert!(said.contains("or a snapshot") && !said.contains("repair"), "{said}");
+        assert!(said.contains(&format!("move {}/ringlog.* to", dir.path().display())), "{said}");
     }
 }
