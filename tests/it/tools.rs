@@ -377,6 +377,21 @@ fn a_closed_output_changes_no_exit_code() {
     assert!(["snapshot.3b.gz", "log.1"].iter().all(|name| out.join(name).exists()));
 }
 
+#[test]
+fn verify_finds_a_missing_first_segment_unless_a_snapshot_covers_it() {
+    for is_covered in [false, true] {
+        let mut server = filled();
+        if is_covered {
+            server.start();
+            server.stop();
+        }
+        let log = server.log_dir();
+        fs::remove_file(&segments(&log)[0]).unwrap();
+        let verified = ends_with(i32::from(!is_covered), log_tool(&["verify", text(&log)]));
+        assert_eq!(verified.contains("a start needs a snapshot of"), !is_covered, "{verified}");
+    }
+}
+
 /// Old segments are kept for reuse, and no start reads them.
 #[test]
 fn corruption_that_a_snapshot_covers_needs_no_repair() {

@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 
 use ringkeeper_storage::directory::DataDirs;
-use ringkeeper_storage::fork;
 use ringkeeper_storage::readers::{
     FileKind, FileSurvey, Finding, Severity, Start, Survey, SurveyEnd, directory, find_logs,
 };
+use ringkeeper_storage::{fork, snapshot};
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::human_bytes;
@@ -39,8 +39,16 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
         }
         drop(progress);
         let mut end = survey.finish();
-        if end.is_corrupt && path.is_dir() {
-            end = believed(path, options.snapshots.as_deref(), end)?;
+        if path.is_dir() {
+            let dirs =
+                DataDirs { snapshots: directory(options.snapshots.as_ref().unwrap_or(path)), log: directory(path) };
+            let begins_after = end.needs_snapshot.or(files.first().map(|file| file.after)).unwrap_or_default();
+            // An intact log needs no snapshots.
+            let snapshots = snapshot::list_by_name(&dirs.snapshots).unwrap_or_default();
+            let may_have_gap = snapshots.first().is_some_and(|newest| newest.zxid < begins_after);
+            if end.is_corrupt || may_have_gap {
+                end = check_as_a_start(path, &dirs, end)?;
+            }
         }
         if let Some(fork) = fork::find_among(&files)? {
             let parts = files.iter().rfind(|file| file.sequence.is_none() && file.after < fork.first);
@@ -83,12 +91,10 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
     Ok(verdict)
 }
 
-/// Drops findings that do not matter: damage that no start reads, and damage that is gone at a second look, because a
-/// running server may have recycled a file during the first.
-fn believed(path: &Path, snapshots: Option<&Path>, first: SurveyEnd) -> Result<SurveyEnd, Box<dyn Error>> {
-    let log = directory(path);
-    let dirs = DataDirs { snapshots: snapshots.map_or(log.clone(), directory), log };
-    let Some(start) = Start::find(&dirs)? else {
+/// Checks the log again, from the newest intact snapshot on. That finds a gap after the snapshot. It drops corruption
+/// that no start reads, or that is gone, because a running server has recycled a file during the first check.
+fn check_as_a_start(path: &Path, dirs: &DataDirs, first: SurveyEnd) -> Result<SurveyEnd, Box<dyn Error>> {
+    let Some(start) = Start::find(dirs)? else {
         return Ok(Survey::new().files(&find_logs(path)?)?.1);
     };
     let (_, mut end) = Survey::after(start.snapshot.zxid).files(&start.order(find_logs(path)?))?;
