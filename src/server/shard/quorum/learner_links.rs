@@ -40,8 +40,9 @@ const QUEUES_PAUSE: Duration = Duration::from_millis(100);
 const EVENTS_KEPT: usize = 1024;
 /// Greatest number of messages in one write.
 const PIECES_MAX: usize = 64;
-/// After closing a link, time for the other end to close it too.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// After closing a link, time for the other end to close it too. A learner that was dropped for its lag learns that
+/// only afterwards, and its clients wait in vain until then.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Interval of checks of a link while the server is busy.
 pub const BUSY_PAUSE: Duration = Duration::from_millis(1);
 /// How long a stopping server waits until its last messages are sent.
