@@ -143,6 +143,8 @@ impl Cnxns {
                 return Progress::Full;
             }
             if cnxn.phase == Phase::New
+                // Like a read, a word must show what the clients of other shards have seen.
+                && (cnxn.must_see <= newest || held.is_some())
                 && let Some(head) = bytes.first_chunk::<4>()
                 && let Some(word) = FourLetter::from_wire(*head)
             {

@@ -1321,3 +1321,18 @@ fn the_look_ahead_for_pings_is_bounded() {
     let buffered = world.sockets[&client.slot].input.len();
     assert!((pings::AHEAD_BYTES_MAX..pings::AHEAD_BYTES_MAX + 10_000).contains(&buffered), "{buffered}");
 }
+
+#[test]
+fn a_four_letter_word_waits_for_the_commit_that_another_shard_has_shown() {
+    let mut world = World::new(Settings::default());
+    let client = world.client();
+    world.create(client, 1, "/shown");
+    world.look();
+    let id = world.cnxns.accept(world.now, "127.0.0.1:1".parse().unwrap());
+    world.cnxns.must_see(id, world.pipeline.head().tree().zxid());
+    for asked in [0, 1] {
+        world.cnxns.received(world.now, id, &mut b"srvr"[..].into());
+        assert_eq!(world.cnxns.take_texts().len(), asked);
+        world.commit();
+    }
+}
