@@ -13,20 +13,11 @@
 use super::Cnxns;
 use super::close_reason::CloseReason;
 use super::pings::STALLED_MS;
-use super::settings::Settings;
 use super::state::{Cnxn, Pending, Phase, Reconnect};
 use crate::proto::client::{ConnectRequest, ConnectResponse};
 use crate::proto::frame::{self, Next};
 use crate::session;
 use crate::types::{CnxnId, Instant, SessionId};
-
-/// The timeout that the client will get, if `bytes` are only the handshake of a reconnect.
-pub(super) fn timeout_ms(bytes: &[u8], settings: &Settings) -> Option<u64> {
-    let Next::Frame(frame) = frame::peek(bytes, settings.frame_bytes_max) else { return None };
-    let request = ConnectRequest::decode(frame).ok()?;
-    let timeout_ms = request.timeout_ms.clamp(settings.timeout_min_ms, settings.timeout_max_ms);
-    (bytes.len() == 4 + frame.len() && request.session != SessionId::NONE).then_some(timeout_ms.max(0) as u64)
-}
 
 impl Cnxn {
     pub(super) fn has_slow_handshake(&self, now: Instant) -> bool {
@@ -40,7 +31,23 @@ impl Cnxns {
     pub fn begins_reconnect(&self, id: CnxnId, bytes: &[u8]) -> bool {
         self.settings.forwards
             && self.get(id).is_some_and(|cnxn| cnxn.phase == Phase::New)
-            && timeout_ms(bytes, &self.settings).is_some()
+            && self.reconnect_request(bytes).is_some()
+    }
+
+    fn reconnect_request(&self, bytes: &[u8]) -> Option<ConnectRequest> {
+        let Next::Frame(frame) = frame::peek(bytes, self.settings.frame_bytes_max) else { return None };
+        ConnectRequest::decode(frame).ok().filter(|it| bytes.len() == 4 + frame.len() && it.session != SessionId::NONE)
+    }
+
+    /// Whether the handshake in `bytes` waits for the link. A client that is ahead of this server has found a better
+    /// one, and is refused at once.
+    pub(super) fn defers_handshake(&self, now: Instant, id: CnxnId, bytes: &[u8]) -> bool {
+        let (Some(cnxn), Some(request)) = (self.get(id), self.reconnect_request(bytes)) else { return false };
+        let timeout_ms = request.timeout_ms.clamp(self.settings.timeout_min_ms, self.settings.timeout_max_ms);
+        self.needs_leases()
+            && self.role().is_some()
+            && request.last_zxid_seen <= self.tree.zxid().max(self.epoch.zxid())
+            && self.leases.defers_reconnect(now, cnxn.heard, timeout_ms.max(0) as u64)
     }
 
     /// The leader has touched the session, and has given it to this connection.

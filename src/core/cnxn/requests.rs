@@ -15,7 +15,7 @@ use super::rate_limits::RateDecision;
 use super::read_samples::ReadSample;
 use super::state::{Lease, Pending, Phase, Reconnect};
 use super::writes::WriteBudget;
-use super::{Cnxns, RequestThrottle, auth, namespaces, reconnects};
+use super::{Cnxns, RequestThrottle, auth, namespaces};
 use crate::jute::Reader as JuteReader;
 use crate::planted::{self, Bug};
 use crate::proto::client::{ConnectRequest, ConnectResponse, Id, ReplyHeader, RequestHeader, XID_PING};
@@ -158,13 +158,7 @@ impl Cnxns {
             }
             let is_refused = cnxn.phase == Phase::New && self.leases.is_cut_off();
             let is_held = !is_refused && held.is_some_and(|until| needs_leader(cnxn.phase, bytes, now >= until));
-            let awaits_link = cnxn.phase == Phase::New
-                && self.role.is_some()
-                && !self.read_only
-                && held.is_none()
-                && reconnects::timeout_ms(bytes, &self.settings)
-                    .is_some_and(|ms| self.leases.defers_reconnect(now, cnxn.heard, ms));
-            if is_held || awaits_link || cnxn.must_see > newest && shows_state(cnxn.phase, bytes) {
+            if is_held || cnxn.must_see > newest && shows_state(cnxn.phase, bytes) {
                 self.backpressure.wait_for_tree(id.slot);
                 return self.pause(now, id, bytes);
             }
@@ -175,6 +169,10 @@ impl Cnxns {
                 return self.pause(now, id, bytes);
             }
             let (is_slowed, was_throttled) = (limits_rates || cnxn.slowed.is_some(), cnxn.throttled.is_some());
+            if cnxn.phase == Phase::New && self.defers_handshake(now, id, bytes) {
+                self.backpressure.wait_for_tree(id.slot);
+                return Progress::Paused;
+            }
             let turn = if is_slowed { self.next_in_turn(now, id, bytes) } else { RateDecision::Now(None) };
             let RateDecision::Now(charge) = turn else { return self.look_ahead(now, id, bytes) };
             let cnxn = self.get_mut(id).expect("looked up above");

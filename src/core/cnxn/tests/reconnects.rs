@@ -3,17 +3,22 @@
 use super::leases::member;
 use super::*;
 use crate::request::lease::Grantor;
-use crate::types::SessionId;
+use crate::types::{SessionId, Zxid};
 
 const HANDSHAKE_REPLY_BYTES: usize = 4 + 37;
 
 impl World {
     /// Sends the handshake of a reconnect, which the shard has not read yet.
     fn reconnect(&mut self, session: SessionId) -> CnxnId {
+        self.reconnect_after(session, Zxid::ZERO)
+    }
+
+    fn reconnect_after(&mut self, session: SessionId, last_zxid_seen: Zxid) -> CnxnId {
         let id = self.cnxns.accept(self.now, "127.0.0.1:1".parse().unwrap());
         self.sockets.insert(id.slot, Socket::default());
         let (password, mut payload) = (session::password(session).to_vec(), Vec::new());
-        ConnectRequest { session, password, ..ConnectRequest::new_session(10_000) }.encode(&mut payload);
+        ConnectRequest { session, password, last_zxid_seen, ..ConnectRequest::new_session(10_000) }
+            .encode(&mut payload);
         self.send(id, &payload);
         id
     }
@@ -144,6 +149,15 @@ fn a_reconnect_waits_for_a_silent_link_during_the_first_half_of_its_timeout() {
         world.look();
         assert_eq!(world.cnxns.get(id).unwrap().close == Some(CloseReason::NotServing), is_refused, "{silent_ms} ms");
     }
+}
+
+#[test]
+fn a_client_that_is_ahead_does_not_wait_for_a_silent_link() {
+    let (mut world, _) = with_a_slow_disk();
+    world.run(2_000, None);
+    let id = world.reconnect_after(SessionId(7), world.cnxns.tree().zxid().next());
+    world.look();
+    assert_eq!(world.cnxns.get(id).unwrap().close, Some(CloseReason::NotServing));
 }
 
 #[test]
