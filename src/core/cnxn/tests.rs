@@ -1324,7 +1324,7 @@ fn the_look_ahead_for_pings_is_bounded() {
 
 #[test]
 fn a_four_letter_word_waits_for_the_commit_that_another_shard_has_shown() {
-    let mut world = World::new(Settings::default());
+    let mut world = World::new(Settings { four_letter_words: vec![FourLetter::Srvr], ..Settings::default() });
     let client = world.client();
     world.create(client, 1, "/shown");
     world.look();
