@@ -2,7 +2,7 @@
 //!
 //! Transactions after the newest snapshot are converted into Apache's log. They do not go into a new snapshot, because
 //! some may be uncommitted, and a leader must be able to truncate them. A recovery from only the files that Apache
-//! reads must reach the same state, before anything changes. No step removes a file that ringkeeper's recovery needs,
+//! reads must reach the same state, before any log changes. No step removes a file that ringkeeper's recovery needs,
 //! so an interrupted run can be repeated.
 
 use std::fs;

@@ -25,6 +25,7 @@ mod digest_check;
 mod discovery;
 mod election_time;
 mod epoch_rollover;
+mod expiry;
 mod fences;
 mod keeper;
 mod leader_transfer;
@@ -39,6 +40,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::digest_check::LearnerDigests;
+use self::expiry::Blackout;
 use self::fences::SlowFences;
 use self::leadership_check::{LeadershipChecks, Pings, ReplyBarrier};
 use self::leases::LeaseRequests;
@@ -231,6 +233,7 @@ pub struct Leader {
     questions: LeadershipChecks,
     leases: LeaseRequests,
     fences: SlowFences,
+    blackout: Blackout,
     /// Answers for clients of this server that wait for a leadership check.
     own_answers: VecDeque<(ReplyBarrier, OrderingReply)>,
     next_ping: Instant,
@@ -288,6 +291,7 @@ impl Leader {
             questions: LeadershipChecks::default(),
             leases: LeaseRequests::default(),
             fences: SlowFences::default(),
+            blackout: Blackout::default(),
             own_answers: VecDeque::new(),
             next_ping: now.after_ms(settings.tick_ms / 2),
             is_tick: false,
@@ -809,15 +813,6 @@ impl Leader {
             self.view.contains_quorum(&heard)
         });
         agreed.map_or(now, |(deadline, _)| deadline.min(now.after_ms(self.settings.sync_ms())))
-    }
-
-    /// Whether a quorum was heard within the last tick, or within a second if that is longer.
-    pub fn hears_quorum(&self, now: Instant) -> bool {
-        let (tick_ms, fresh) = (self.settings.tick_ms.max(1000), now.after_ms(self.settings.sync_ms()));
-        let is_heard =
-            |it: &&Learner| !it.observer && it.stage == Stage::Serving && it.deadline.after_ms(tick_ms) >= fresh;
-        let heard = self.learners.values().filter(is_heard).map(|learner| learner.sid);
-        self.view.current().contains_quorum(&heard.chain([self.settings.id]).collect())
     }
 
     /// Whether this leader has lost its quorum because followers did not answer in time.

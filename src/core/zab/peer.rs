@@ -954,11 +954,10 @@ impl Peer {
         match &mut self.role {
             Role::Leading(leading) => {
                 if let LeaderState::Ordering(pipeline) = &mut leading.state
+                    && leading.leader.may_expire_sessions(now)
                     && leading.full.is_none()
                     && leading.wait.is_none()
                     && !leading.leader.has_resigned()
-                    // Otherwise touches cannot arrive, and this server would commit the expiries if it led again.
-                    && leading.leader.hears_quorum(now)
                     && self.leaving.is_none()
                 {
                     for (session, timeout_ms) in pipeline.tick(now, wall, None) {

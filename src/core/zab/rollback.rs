@@ -1,8 +1,8 @@
 //! Detects a SNAP that takes back committed writes, so that the learner keeps its old files.
 //!
 //! Zab never does that. But Apache's servers do if they have started without `prepare-apache`: they lack the end of
-//! ringkeeper's log. Once they have logged a transaction, recovery finds the two histories. Before, they leave only a
-//! later `currentEpoch`, and their leader's SNAP has the first zxid of an epoch.
+//! ringkeeper's log. Once they have logged a transaction, recovery finds the two histories. Until then, they leave only
+//! a later `currentEpoch`, and their leader's SNAP has the first zxid of an epoch.
 
 use crate::tree::{CONFIG, Tree};
 use crate::types::{Epoch, Zxid};
