@@ -37,6 +37,8 @@ pub struct Prepared {
     pub moved: Vec<PathBuf>,
     /// See [`recovery::Recovery::two_histories`].
     pub two_histories: Option<String>,
+    /// Whether an election has followed the converted transactions. If Apache's servers held it, their leader lacks them.
+    pub has_later_epoch: bool,
 }
 
 /// Prepares the directories, which no server may use meanwhile. `digests` is `digest.enabled`.
@@ -74,14 +76,17 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
     let copy = copy_snapshot(&start.snapshot.path, &dirs.snapshots.join(BEFORE_APACHE))?;
     let moved = move_all(old.iter(), &dirs.log.join(BEFORE_APACHE))?;
     move_all(written.iter().map(|log| &log.path), &dirs.log)?;
+    let mut has_later_epoch = false;
     if is_member {
+        let epochs = epoch::load(&dirs.snapshots, expected.0.zxid)?;
+        has_later_epoch = !written.is_empty() && epochs.current.0 > expected.0.zxid.epoch();
         // Apache's server does not start if these files are behind the log.
-        epoch::save(&dirs.snapshots, epoch::load(&dirs.snapshots, expected.0.zxid)?, None)?;
+        epoch::save(&dirs.snapshots, epochs, None)?;
     }
     let repeated = written.first().is_some_and(|log| log.first <= start.snapshot.zxid);
     let converted = written.iter().map(|log| log.transactions).sum::<u64>() - u64::from(repeated);
     let (snapshot, two_histories) = (start.snapshot.path, recovery.two_histories);
-    Ok(Prepared { data_tree: checked.data_tree, snapshot, copy, converted, moved, two_histories })
+    Ok(Prepared { data_tree: checked.data_tree, snapshot, copy, converted, moved, two_histories, has_later_epoch })
 }
 
 fn incomplete(dirs: &DataDirs, what: &str) -> StorageError {

@@ -1,7 +1,8 @@
 """See swap.sh. Argument: version.
 
 Apache's servers start on the data of a crashed ensemble without `prepare-apache`, and no client connects. After a
-rolling return, each server must keep and name the writes that the ensemble has lost."""
+rolling return, each server must keep and name the writes that the ensemble has lost. A late `prepare-apache` must
+warn."""
 
 import logging
 import shutil
@@ -35,12 +36,27 @@ def has_write(directory):
     return "/acknowledged" in subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
 
+def prepare_warns(server):
+    done = subprocess.run([RINGKEEPER, "prepare-apache", server.config], capture_output=True, text=True, check=True)
+    return "Apache has started too early" in done.stderr
+
+
+def check_late_preparation(ensemble):
+    write_and_crash(ensemble)
+    for server in ensemble.servers:
+        server.start(VERSION, ensemble.lines)
+    leader = ensemble.wait_until_all_serve()
+    for server in ensemble.servers:
+        server.stop()
+    assert_kept(prepare_warns(leader), f"{leader} does not warn")
+
+
 def check(ensemble, is_prepared):
     write_and_crash(ensemble)
     # The first two agree by a DIFF. The third gets a SNAP.
     for server in ensemble.servers:
         if is_prepared:
-            subprocess.run([RINGKEEPER, "prepare-apache", server.config], check=True, stdout=subprocess.DEVNULL)
+            assert not prepare_warns(server), f"{server} warns without a reason"
         server.start(VERSION, ensemble.lines)
         if server.number > 1:
             ensemble.wait_until_all_serve()
@@ -67,6 +83,10 @@ def main():
         with Ensemble(root, ["ringkeeper"] * 3) as ensemble:
             check(ensemble, is_prepared)
         shutil.rmtree(root)
+    root = scratch_directory("late-preparation.")
+    with Ensemble(root, ["ringkeeper"] * 3) as ensemble:
+        check_late_preparation(ensemble)
+    shutil.rmtree(root)
 
 
 main()
