@@ -37,7 +37,7 @@ pub struct Prepared {
     pub moved: Vec<PathBuf>,
     /// See [`recovery::Recovery::two_histories`].
     pub two_histories: Option<String>,
-    /// Whether an election has followed the converted transactions. If Apache's servers held it, their leader lacks them.
+    /// Whether an election has followed the converted transactions. If Apache held it, its leader lacks them.
     pub has_later_epoch: bool,
 }
 
