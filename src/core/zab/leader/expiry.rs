@@ -35,12 +35,14 @@ impl Leader {
         silent.is_empty()
     }
 
-    /// Whether a quorum was heard within the last tick, or within a second if that is longer.
-    fn hears_quorum(&self, now: Instant) -> bool {
-        let (tick_ms, fresh) = (self.settings.tick_ms.max(1000), now.after_ms(self.settings.sync_ms()));
-        let is_heard =
-            |it: &&Learner| !it.observer && it.stage == Stage::Serving && it.deadline.after_ms(tick_ms) >= fresh;
+    pub(super) fn hears_quorum(&self, now: Instant) -> bool {
+        let is_heard = |it: &&Learner| !it.observer && it.stage == Stage::Serving && self.is_heard(now, it);
         let heard = self.learners.values().filter(is_heard).map(|learner| learner.sid);
         self.view.current().contains_quorum(&heard.chain([self.settings.id]).collect())
+    }
+
+    /// Whether a serving learner was heard within the last tick, or within a second if that is longer.
+    pub(super) fn is_heard(&self, now: Instant, learner: &Learner) -> bool {
+        learner.deadline.after_ms(self.settings.tick_ms.max(1000)) >= now.after_ms(self.settings.sync_ms())
     }
 }
