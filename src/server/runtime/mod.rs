@@ -97,6 +97,11 @@ impl<T> Future for JoinHandle<T> {
 
 /// Starts a task on this executor. It continues if the handle is dropped.
 pub fn spawn<T: 'static>(task: impl Future<Output = T> + 'static) -> JoinHandle<T> {
+    spawn_boxed(Box::pin(task))
+}
+
+/// Not generic over the task, or the program would have a copy of each runtime's task code for each of them.
+fn spawn_boxed<T: 'static>(task: Pin<Box<dyn Future<Output = T>>>) -> JoinHandle<T> {
     #[cfg(any(test, feature = "sim"))]
     if simulated::is_running() {
         return JoinHandle(Task::Simulated(simulated::spawn(task)));
