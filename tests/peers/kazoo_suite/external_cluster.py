@@ -20,6 +20,7 @@ import os
 import re
 import subprocess
 import sys
+import time
 import types
 from itertools import zip_longest
 from pathlib import Path
@@ -31,9 +32,12 @@ import pytest
 for unused in ("OpenSSL", "jks"):
     sys.modules[unused] = types.ModuleType(unused)
 
+from kazoo.client import KazooClient  # noqa: E402
+from kazoo.handlers.threading import KazooTimeoutError  # noqa: E402
 from kazoo.testing import harness  # noqa: E402
 
 COMMAND_SECONDS_MAX = 60
+LOGIN_ATTEMPTS = 5
 
 
 class ExternalServer:
@@ -127,6 +131,29 @@ def read_skips(path, has):
             if need not in has:
                 skips[test_id] = reason
     return skips
+
+
+@pytest.fixture(autouse=True)
+def repeat_overtaken_logins(request, monkeypatch):
+    """If a login fails before the thread in `start` wakes up, kazoo reports a timeout at once, and not the failure.
+
+    That happens as often with Apache. A real timeout is not repeated.
+    """
+    if request.node.name not in ("test_invalid_sasl_auth", "test_invalid_gssapi_auth"):
+        return
+    start = KazooClient.start
+
+    def start_again(client, timeout=15):
+        deadline = time.monotonic() + timeout
+        for _ in range(LOGIN_ATTEMPTS - 1):
+            try:
+                return start(client, timeout)
+            except KazooTimeoutError:
+                if time.monotonic() >= deadline:
+                    raise
+        return start(client, timeout)
+
+    monkeypatch.setattr(KazooClient, "start", start_again)
 
 
 def pytest_configure(config):
