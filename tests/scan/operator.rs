@@ -19,6 +19,8 @@ use crate::operations::Operation;
 use crate::server::{Server, UNIT_BYTES};
 
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
+/// Under callgrind on a busy machine, a query can exceed the server's timeout.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(600);
 /// Most requests need only a few thousand instructions of a shard. Below this count, the allocator's state decides.
 const INSTRUCTIONS_MIN: u64 = 150_000;
 
@@ -97,7 +99,9 @@ fn measure(server: &mut Server, is_about_all: bool, ask: impl FnOnce(&mut Server
     let directory = TempDir::new();
     let text = format!("dataDir={}\nclientPort=1\n", directory.path().display());
     let config = Config::parse(text.as_bytes(), &directory.path().join("zoo.cfg")).expect("it is complete").config;
-    let monitor = Arc::new(Monitor::new(&config, 1, Arc::default()));
+    let mut monitor = Monitor::new(&config, 1, Arc::default());
+    Arc::get_mut(&mut monitor.control).expect("it is new").set_query_timeout(QUERY_TIMEOUT);
+    let monitor = Arc::new(monitor);
     server.measure(1, |server| {
         server.turn(|server| monitor.telemetry.publish(0, &server.cnxns));
         let response = ask(server, &monitor);

@@ -45,6 +45,7 @@ pub struct Control {
     telemetry: Arc<Telemetry>,
     pub(crate) limits: Arc<Limits>,
     pub(crate) trace_mask: AtomicI64,
+    query_timeout: Duration,
     client_queries: Vec<Mutex<VecDeque<ClientQuery>>>,
     ordering_queries: Mutex<VecDeque<OrderingQuery>>,
     /// Set if the ordering shard must reset its counters.
@@ -114,6 +115,7 @@ impl Control {
             telemetry,
             limits,
             trace_mask: AtomicI64::new(TRACE_MASK),
+            query_timeout: QUERY_TIMEOUT,
             ordering_queries: Mutex::default(),
             is_reset_due: AtomicBool::default(),
             backup_requests: Mutex::default(),
@@ -132,6 +134,12 @@ impl Control {
         let mut queries = std::mem::take(&mut *locked(&self.client_queries[shard]));
         queries.retain_mut(|query| !query(cnxns));
         queries
+    }
+
+    /// Replaces `QUERY_TIMEOUT`, for shards that run under a profiler.
+    #[cfg(feature = "sim")]
+    pub fn set_query_timeout(&mut self, timeout: Duration) {
+        self.query_timeout = timeout;
     }
 
     /// Whether a query waits for this shard.
@@ -167,7 +175,7 @@ impl Control {
 
     /// Fails if a shard has been silent for [`QUERY_TIMEOUT`], and still is. The whole process may have been paused.
     pub(crate) fn check_shards(&self) -> Result<(), QueryError> {
-        let mut silent = self.telemetry.silences().filter(|(_, silence)| *silence > Some(QUERY_TIMEOUT));
+        let mut silent = self.telemetry.silences().filter(|(_, silence)| *silence > Some(self.query_timeout));
         silent.try_for_each(|(shard, _)| match shard {
             Shard::Clients(shard) => self.send(shard, |_| Some(())).wait(),
             Shard::Ordering => self.query_ordering(|_| ()),
@@ -210,8 +218,8 @@ impl Control {
         mailbox.push_back(query);
         let (timeout, error) = match self.telemetry.silence(shard) {
             None => (SILENT_SHARD_TIMEOUT, QueryError::Loading),
-            Some(silence) if silence > QUERY_TIMEOUT => (SILENT_SHARD_TIMEOUT, QueryError::Timeout(shard)),
-            Some(_) => (QUERY_TIMEOUT, QueryError::Timeout(shard)),
+            Some(silence) if silence > self.query_timeout => (SILENT_SHARD_TIMEOUT, QueryError::Timeout(shard)),
+            Some(_) => (self.query_timeout, QueryError::Timeout(shard)),
         };
         Pending { reply, deadline: Instant::now() + timeout, error }
     }
