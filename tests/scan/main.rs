@@ -87,7 +87,9 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
         return Err(format!("{unknown} is none of the dimensions: {}", names.join(", ")).into());
     }
     let is_chosen = |it: &&Dimension| options.dimensions.is_empty() || options.dimensions.contains(&it.name.to_owned());
-    let chosen: Vec<&Dimension> = DIMENSIONS.iter().filter(is_chosen).collect();
+    let mut chosen: Vec<&Dimension> = DIMENSIONS.iter().filter(is_chosen).collect();
+    // The operator's operations take most of the time. In this order, each process gets its share of them.
+    chosen.sort_by_key(|dimension| !dimension.is_shown);
     if options.counted {
         run(&chosen, options.long);
         return Ok(ExitCode::SUCCESS);
