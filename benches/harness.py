@@ -10,7 +10,7 @@ from datetime import datetime, timezone
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 BINARIES = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "release"
-sys.path.append(str(ROOT / "tests/peers"))
+sys.path.append(str(ROOT / "tests/harness"))
 
 from servers import TIMEOUT_S, Ensemble, Server, ask, free_port, wait  # noqa: E402, F401
 

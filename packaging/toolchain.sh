@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The compilers of a release, as `tests/peers/install.sh release` installs them. packaging/release sources this file.
+# The compilers of a release, as `tests/harness/install.sh release` installs them. packaging/release sources this file.
 #
 # The C compilers link against glibc 2.28, that of RHEL 8, so the programs run there and with all later versions.
 

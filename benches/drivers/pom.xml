@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The jars of the drivers, for tests/peers/install.sh. Nothing is built. All use one ZooKeeper client. -->
+<!-- The jars of the drivers, for tests/harness/install.sh. Nothing is built. All use one ZooKeeper client. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>ringkeeper</groupId>

@@ -13,10 +13,8 @@
 #   --control  compares Apache with itself, which shows what chance decides
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-export PEERS_DIR=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
-. "$peers_source/programs.sh"
-source=$peers_source/comparison
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
+source=$here/comparison
 
 # Servers, networks and files end with these namespaces.
 if [ $$ -ne 1 ]; then
@@ -31,12 +29,11 @@ export MEMORY_DIR=$PEERS_DIR/comparison
 mkdir -p "$MEMORY_DIR"
 mount -t tmpfs tmpfs "$MEMORY_DIR"
 
-export PYTHONPATH=$peers_source:$PEERS_DIR/kazoo PYTHONDONTWRITEBYTECODE=1
-"$PEERS_DIR/venv/bin/python" -m unittest discover --quiet --start-directory "$source"
+"$python" -m unittest discover --quiet --start-directory "$source"
 
-class_path=$("$peers_source/apache.sh" classpath 3.9)
+class_path=$("$harness/apache.sh" classpath 3.9)
 export CLASSPATH=$MEMORY_DIR/classes:$class_path SLOW_FLUSH_LIBRARY=$MEMORY_DIR/slow_flush.so
 javac -J-XX:TieredStopAtLevel=1 -J-XX:+UseSerialGC -J-XX:-UsePerfData -Xlint:all,-processing,-classfile,-path,-try \
     -d "$MEMORY_DIR/classes" "$source"/*.java
 gcc -Wall -shared -fPIC -o "$SLOW_FLUSH_LIBRARY" "$source/slow_flush.c"
-exec "$PEERS_DIR/venv/bin/python" "$source/main.py" "$@"
+exec "$python" "$source/main.py" "$@"

@@ -12,10 +12,7 @@
 # ringkeeper. A difference is then a bug in the runner.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-repo=$(cd "$peers_source/../.." && pwd)
-target=${CARGO_TARGET_DIR:-$repo/target}
-. "$peers_source/process.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 runner=$target/debug/examples/differential
 # The digest of super:admin, with which the runner logs in.
 super=super:xQJmxLMiHGwaqBvst5y6rkB6HQs=
@@ -29,10 +26,10 @@ directory=$(mktemp -d "$target/tmp/differential.XXXXXX")
 left='' right=''
 at_exit() {
     local code=$?
-    [ -z "$left" ] || "$peers_source/apache.sh" stop --data "$directory/apache" || code=1
+    [ -z "$left" ] || "$harness/apache.sh" stop --data "$directory/apache" || code=1
     case $right in
-    apache) "$peers_source/apache.sh" stop --data "$directory/again" || code=1 ;;
-    ringkeeper) "$peers_source/ringkeeper.sh" stop "$directory/zoo.cfg" || code=1 ;;
+    apache) "$harness/apache.sh" stop --data "$directory/again" || code=1 ;;
+    ringkeeper) "$harness/ringkeeper.sh" stop "$directory/zoo.cfg" || code=1 ;;
     esac
     if [ $code -eq 0 ]; then rm -rf "$directory"; else echo "logs are in $directory"; fi
     exit $code
@@ -42,7 +39,7 @@ trap 'exit 130' INT
 trap 'exit 143' TERM
 
 start_apache() {
-    "$peers_source/apache.sh" start --data "$1" --port "$2" --heap 1g --cfg forceSync=no \
+    "$harness/apache.sh" start --data "$1" --port "$2" --heap 1g --cfg forceSync=no \
         --java "-Dzookeeper.DigestAuthenticationProvider.superDigest=$super" >/dev/null
 }
 
@@ -56,7 +53,7 @@ else
     printf '%s\n' tickTime=2000 "dataDir=$directory/data" "clientPort=${address##*:}" clientPortAddress=127.0.0.1 \
         maxClientCnxns=0 forceSync=no '4lw.commands.whitelist=*' \
         "DigestAuthenticationProvider.superDigest=$super" >"$directory/zoo.cfg"
-    "$peers_source/ringkeeper.sh" start "$directory/zoo.cfg" >/dev/null
+    "$harness/ringkeeper.sh" start "$directory/zoo.cfg" >/dev/null
     right=ringkeeper
 fi
 

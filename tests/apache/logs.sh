@@ -11,16 +11,11 @@
 # Apache 3.8 prints createTtl instead of createTTL. The script ignores this difference.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-. "$peers_source/programs.sh"
-repo=$(cd "$peers_source/../.." && pwd)
-[ $# -ge 1 ] || {
-    sed -n '2,/^set -euo/{/^#/{s/^# \{0,1\}//;p}}' "${BASH_SOURCE[0]}" >&2
-    exit 2
-}
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
+[ $# -ge 1 ] || usage
 version=$1
 tool=$RINGKEEPER_TEST_PROGRAMS/ringkeeper-log
-class_path=$("$peers_source/apache.sh" classpath "$version")
+class_path=$("$harness/apache.sh" classpath "$version")
 directory=$(mktemp -d)
 trap 'rm -rf "$directory"' EXIT
 export TZ=UTC

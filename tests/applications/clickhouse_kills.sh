@@ -9,8 +9,6 @@
 # $RINGKEEPER is the program. With ringkeeper's servers, the exit code is 1 if a replica takes no inserts for 8 s.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-export PEERS_DIR=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
-export PYTHONPATH=$PEERS_DIR/kazoo PYTHONDONTWRITEBYTECODE=1
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 mkdir -p "$PEERS_DIR/tmp"
-exec "$PEERS_DIR/venv/bin/python" "$peers_source/clickhouse_kills.py" "$@"
+exec "$python" "$here/clickhouse_kills.py" "$@"

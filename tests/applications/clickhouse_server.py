@@ -41,7 +41,7 @@ def start_three(root: str, kind: str, ensemble: Ensemble, heap: str | None = Non
 
 
 class ClickHouse:
-    """A ClickHouse server. `installed` is the directory of tests/peers/install.sh."""
+    """A ClickHouse server. `installed` is the directory of tests/harness/install.sh."""
 
     def __init__(self, installed: Path, root: str, number: int, ensemble: Ensemble) -> None:
         self.program = installed / "clickhouse-server/usr/sbin/clickhouse-server"

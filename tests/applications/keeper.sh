@@ -6,13 +6,8 @@
 # keeper.py has the tests. The ensemble has three servers on free ports.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-target=${CARGO_TARGET_DIR:-$peers_source/../../target}
-. "$peers_source/process.sh"
-if [ $# -ne 1 ]; then
-    sed -n '2,/^set -euo/{/^#/{s/^# \{0,1\}//;p}}' "${BASH_SOURCE[0]}" >&2
-    exit 2
-fi
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
+[ $# -eq 1 ] || usage
 
 mkdir -p "$target/tmp"
 directory=$(mktemp -d "$target/tmp/keeper.XXXXXX")
@@ -20,7 +15,7 @@ ports=()
 at_exit() {
     local code=$? port
     for port in "${ports[@]}"; do
-        [ ! -f "$directory/$port/ringkeeper.pid" ] || "$peers_source/ringkeeper.sh" stop "$directory/$port/zoo.cfg" || code=1
+        [ ! -f "$directory/$port/ringkeeper.pid" ] || "$harness/ringkeeper.sh" stop "$directory/$port/zoo.cfg" || code=1
     done
     if [ $code -eq 0 ]; then rm -rf "$directory"; else echo "logs are in $directory"; fi
     exit $code
@@ -29,7 +24,7 @@ trap at_exit EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
-run() { timeout 60 /usr/bin/python3 "$peers_source/keeper.py" "$1"; }
+run() { timeout 60 /usr/bin/python3 "$here/keeper.py" "$1"; }
 run "$1"
 
 lines=()
@@ -49,7 +44,7 @@ for port in "${ports[@]}"; do
     printf '%s\n' tickTime=2000 initLimit=10 syncLimit=5 "dataDir=$directory/$port/data" "clientPort=$port" \
         clientPortAddress=127.0.0.1 admin.enableServer=false "${lines[@]}" >"$directory/$port/zoo.cfg"
     # At the same time, because each one answers clients only with a quorum.
-    "$peers_source/ringkeeper.sh" start "$directory/$port/zoo.cfg" >/dev/null &
+    "$harness/ringkeeper.sh" start "$directory/$port/zoo.cfg" >/dev/null &
     started+=($!)
 done
 for pid in "${started[@]}"; do

@@ -10,8 +10,6 @@
 # $RINGKEEPER is the program. With ringkeeper's servers, the exit code is 1 if Patroni demotes its primary.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-export PEERS_DIR=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
-export PYTHONDONTWRITEBYTECODE=1
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 mkdir -p "$PEERS_DIR/tmp"
-exec "$PEERS_DIR/patroni/bin/python" "$peers_source/patroni_kills.py" "$@"
+exec "$PEERS_DIR/patroni/bin/python" "$here/patroni_kills.py" "$@"

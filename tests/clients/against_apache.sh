@@ -6,13 +6,13 @@
 # Servers are started on the loopback ports PORT (default 22181) and PORT + 1, and stopped at the end.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 port=${1:-22181}
 server=127.0.0.1:$port
 ttl_server=127.0.0.1:$((port + 1))
 data=$(mktemp -d)
 
-apache() { "$peers_source/apache.sh" "$1" --data "$data/$2" "${@:3}"; }
+apache() { "$harness/apache.sh" "$1" --data "$data/$2" "${@:3}"; }
 
 stop_all() {
     apache stop plain || true
@@ -25,17 +25,17 @@ failed=()
 suite() {
     echo "== $*"
     local started=$SECONDS
-    "$peers_source/$1" "${@:2}" || failed+=("$1")
+    "$here/$1" "${@:2}" || failed+=("$1")
     echo "== $1 took $((SECONDS - started)) s"
 }
 
-"$peers_source/install.sh"
+"$harness/install.sh"
 apache start plain --port "$port" >/dev/null
 apache start ttl --port "$((port + 1))" --java -Dzookeeper.extendedTypesEnabled=true >/dev/null
 
 suite c_client.sh "$server"
 suite node_client.sh "$server"
-suite workloads.sh "$server"
+suite ../applications/workloads.sh "$server"
 suite rust_client.sh --has add-watch --has counts --has multi-read --has whoami "$server"
 for client in 3.8 3.9; do
     suite zkcli.sh --client $client "$server"
@@ -48,9 +48,9 @@ suite kazoo.sh "$server"
 # The tests of kazoo that restart the server. They have three tries, because a starting Apache server may accept a
 # connection and not answer on it for longer than these tests wait.
 kazoo_restarts() {
-    "$peers_source/kazoo.sh" \
-        --stop "'$peers_source/apache.sh' stop --data '$data/plain'" \
-        --start "'$peers_source/apache.sh' start --data '$data/plain' --port $port" "$server" -k request_queuing
+    "$here/kazoo.sh" \
+        --stop "'$harness/apache.sh' stop --data '$data/plain'" \
+        --start "'$harness/apache.sh' start --data '$data/plain' --port $port" "$server" -k request_queuing
 }
 echo "== kazoo.sh, restarts"
 kazoo_restarts || kazoo_restarts || kazoo_restarts || failed+=("kazoo.sh, restarts")

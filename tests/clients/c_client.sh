@@ -9,21 +9,18 @@
 # transcript.py describes the format of a transcript.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 
 rewrite=()
 if [ "${1:-}" = --rewrite ]; then
     rewrite=(--rewrite)
     shift
 fi
-if [ $# -lt 1 ]; then
-    sed -n '2,/^set -euo/{/^#/{s/^# \{0,1\}//;p}}' "${BASH_SOURCE[0]}" >&2
-    exit 2
-fi
+[ $# -ge 1 ] || usage
 server=$1
 shift
 [ $# -gt 0 ] || set -- basic watches reconnect
-transcripts=("${@/#/$peers_source/c_client/}")
+transcripts=("${@/#/$here/c_client/}")
 
-"$peers_source/apache.sh" wait "$server" 10
-exec /usr/bin/python3 "$peers_source/transcript.py" cli_mt "${rewrite[@]}" "$server" "${transcripts[@]/%/.txt}"
+"$harness/apache.sh" wait "$server" 10
+exec /usr/bin/python3 "$here/transcript.py" cli_mt "${rewrite[@]}" "$server" "${transcripts[@]/%/.txt}"

@@ -13,8 +13,7 @@
 # The script first compiles the programs in curator/, which takes about two seconds.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-peers_dir=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 
 client=3.8 has=()
 while [ $# -ge 2 ]; do
@@ -25,26 +24,23 @@ while [ $# -ge 2 ]; do
     esac
     shift 2
 done
-if [ $# -lt 1 ]; then
-    sed -n '2,/^set -euo/{/^#/{s/^# \{0,1\}//;p}}' "${BASH_SOURCE[0]}" >&2
-    exit 2
-fi
+[ $# -ge 1 ] || usage
 
-class_path=$("$peers_source/apache.sh" classpath "$client")
+class_path=$("$harness/apache.sh" classpath "$client")
 if [ "$client" = 3.8 ]; then
     for jar in curator-client curator-framework curator-recipes guava; do
         class_path+=:/usr/share/java/$jar.jar
     done
 fi
 
-classes=$peers_dir/curator-classes/$client
+classes=$PEERS_DIR/curator-classes/$client
 rm -rf "$classes"
 mkdir -p "$classes"
-javac -Xlint:all,-processing,-classfile,-path,-try -d "$classes" -cp "$class_path" "$peers_source"/curator/*.java
+javac -Xlint:all,-processing,-classfile,-path,-try -d "$classes" -cp "$class_path" "$here"/curator/*.java
 
-"$peers_source/apache.sh" wait "$1" 10
+"$harness/apache.sh" wait "$1" 10
 # Lost connections, which some tests cause, fill the log with warnings.
-log=$peers_dir/curator-$client.log
+log=$PEERS_DIR/curator-$client.log
 if ! java -Xmx256m -XX:+UseSerialGC -Dorg.slf4j.simpleLogger.defaultLogLevel=warn \
     -cp "$classes:$class_path" Suite "$1" "${has[@]}" "${@:2}" 2>"$log"; then
     echo "curator: the clients' log is $log"

@@ -11,8 +11,7 @@
 #   PYTEST OPTION     such as `-k Lock` or `-v`
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-peers_dir=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 
 KAZOO_HAS=
 while [ $# -ge 2 ]; do
@@ -24,20 +23,17 @@ while [ $# -ge 2 ]; do
     esac
     shift 2
 done
-if [ $# -lt 1 ]; then
-    sed -n '2,/^set -euo/{/^#/{s/^# \{0,1\}//;p}}' "${BASH_SOURCE[0]}" >&2
-    exit 2
-fi
+[ $# -ge 1 ] || usage
 export KAZOO_HAS KAZOO_SERVERS=$1
 shift
-export KAZOO_SKIP_FILE=$peers_source/kazoo_suite/skips.txt
+export KAZOO_SKIP_FILE=$here/kazoo_suite/skips.txt
 
-"$peers_source/apache.sh" wait "${KAZOO_SERVERS%%,*}" 10
+"$harness/apache.sh" wait "${KAZOO_SERVERS%%,*}" 10
 
 # Some tests behave differently if CI is set.
 unset CI
-cd "$peers_dir/kazoo"
-export PYTHONPATH=$peers_dir/kazoo:$peers_source/kazoo_suite PYTHONDONTWRITEBYTECODE=1
+cd "$PEERS_DIR/kazoo"
+export PYTHONPATH=$PYTHONPATH:$here/kazoo_suite
 # kazoo's own settings (addopts, log_cli) print every log line of every client.
-exec "$peers_dir/venv/bin/python" -m pytest -p external_cluster -p no:cacheprovider \
+exec "$python" -m pytest -p external_cluster -p no:cacheprovider \
     -o addopts= -o log_cli=false --timeout=60 --tb=short -rsfE --disable-warnings --quiet kazoo/tests "$@"

@@ -6,9 +6,7 @@
 # The script starts three new servers on free ports. kazoo_suite/skips.txt lists the tests.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-target=${CARGO_TARGET_DIR:-$peers_source/../../target}
-. "$peers_source/process.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 
 mkdir -p "$target/tmp"
 directory=$(mktemp -d "$target/tmp/kazoo.XXXXXX")
@@ -16,7 +14,7 @@ ports=()
 at_exit() {
     local code=$? port
     for port in "${ports[@]}"; do
-        [ ! -f "$directory/$port/ringkeeper.pid" ] || "$peers_source/ringkeeper.sh" stop "$directory/$port/zoo.cfg" || code=1
+        [ ! -f "$directory/$port/ringkeeper.pid" ] || "$harness/ringkeeper.sh" stop "$directory/$port/zoo.cfg" || code=1
     done
     if [ $code -eq 0 ]; then rm -rf "$directory"; else echo "logs are in $directory"; fi
     exit $code
@@ -47,7 +45,7 @@ done
 # The servers start at the same time, because each one answers clients only with a quorum.
 started=()
 for port in "${ports[@]}"; do
-    "$peers_source/ringkeeper.sh" start "$directory/$port/zoo.cfg" >/dev/null &
+    "$harness/ringkeeper.sh" start "$directory/$port/zoo.cfg" >/dev/null &
     started+=($!)
 done
 for pid in "${started[@]}"; do
@@ -55,6 +53,6 @@ for pid in "${started[@]}"; do
 done
 
 servers=$(printf ',127.0.0.1:%s' "${ports[@]}")
-control() { printf 'CLIENT_PORT=${SERVER##*:} %q %s %q/${SERVER##*:}/zoo.cfg' "$peers_source/ringkeeper.sh" "$1" "$directory"; }
-"$peers_source/kazoo.sh" --stop "$(control stop)" --start "$(control start)" --has ensemble --has reconfig --has read-only \
+control() { printf 'CLIENT_PORT=${SERVER##*:} %q %s %q/${SERVER##*:}/zoo.cfg' "$harness/ringkeeper.sh" "$1" "$directory"; }
+"$here/kazoo.sh" --stop "$(control stop)" --start "$(control start)" --has ensemble --has reconfig --has read-only \
     "${servers#,}" -k 'TestReconfig or test_update_host_list or TestReadOnlyMode'

@@ -6,17 +6,15 @@
 # The script starts new servers on free ports, with the users of kazoo's tests, and a Kerberos key server (KDC).
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-target=${CARGO_TARGET_DIR:-$peers_source/../../target}
-. "$peers_source/process.sh"
-. "$peers_source/kerberos.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
+. "$harness/kerberos.sh"
 
 mkdir -p "$target/tmp"
 directory=$(mktemp -d "$target/tmp/kazoo.XXXXXX")
 at_exit() {
     local code=$? mechanism
     for mechanism in digest kerberos; do
-        [ ! -f "$directory/$mechanism/ringkeeper.pid" ] || "$peers_source/ringkeeper.sh" stop "$directory/$mechanism/zoo.cfg" || code=1
+        [ ! -f "$directory/$mechanism/ringkeeper.pid" ] || "$harness/ringkeeper.sh" stop "$directory/$mechanism/zoo.cfg" || code=1
     done
     [ -z "$kdc_pid" ] || kill "$kdc_pid" || code=1
     if [ $code -eq 0 ]; then rm -rf "$directory"; else echo "logs are in $directory"; fi
@@ -37,8 +35,8 @@ test_logins() {
     printf '%s\n' tickTime=2000 "dataDir=$place/data" "clientPort=$port" clientPortAddress=127.0.0.1 maxClientCnxns=0 \
         '4lw.commands.whitelist=*' admin.enableServer=false "java.security.auth.login.config=$place/jaas.conf" \
         authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider >"$place/zoo.cfg"
-    "$peers_source/ringkeeper.sh" start "$place/zoo.cfg" >/dev/null
-    "$peers_source/kazoo.sh" --has sasl "127.0.0.1:$port" -k "$3"
+    "$harness/ringkeeper.sh" start "$place/zoo.cfg" >/dev/null
+    "$here/kazoo.sh" --has sasl "127.0.0.1:$port" -k "$3"
 }
 
 test_logins digest 'org.apache.zookeeper.server.auth.DigestLoginModule required user_jaasuser="jaas_password";' \

@@ -6,16 +6,14 @@
 # The script starts a new server on free ports, with the key store and the trust store of tests/golden/tls.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-target=${CARGO_TARGET_DIR:-$peers_source/../../target}
-stores=$peers_source/../golden/tls
-. "$peers_source/process.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
+stores=$repo/tests/golden/tls
 
 mkdir -p "$target/tmp"
 directory=$(mktemp -d "$target/tmp/kazoo.XXXXXX")
 at_exit() {
     local code=$?
-    [ ! -f "$directory/ringkeeper.pid" ] || "$peers_source/ringkeeper.sh" stop "$directory/zoo.cfg" || code=1
+    [ ! -f "$directory/ringkeeper.pid" ] || "$harness/ringkeeper.sh" stop "$directory/zoo.cfg" || code=1
     if [ $code -eq 0 ]; then rm -rf "$directory"; else echo "logs are in $directory"; fi
     exit $code
 }
@@ -30,8 +28,7 @@ printf '%s\n' tickTime=2000 "dataDir=$directory/data" "clientPort=$port" clientP
     '4lw.commands.whitelist=*' admin.enableServer=false "secureClientPort=$secured" secureClientPortAddress=127.0.0.1 \
     "ssl.keyStore.location=$stores/server.p12" ssl.keyStore.password=changeit \
     "ssl.trustStore.location=$stores/trust.jks" ssl.trustStore.password=changeit >"$directory/zoo.cfg"
-"$peers_source/ringkeeper.sh" start "$directory/zoo.cfg" >/dev/null
+"$harness/ringkeeper.sh" start "$directory/zoo.cfg" >/dev/null
 export KAZOO_SECURE_SERVERS=127.0.0.1:$secured KAZOO_STORES=$stores
-"$peers_source/kazoo.sh" --has tls "127.0.0.1:$port" -k TestSSLClient
-peers_dir=${PEERS_DIR:-$peers_source/../../target/peers}
-PYTHONPATH=$peers_dir/kazoo "$peers_dir/venv/bin/python" -B "$peers_source/kazoo_tls_records.py" "$KAZOO_SECURE_SERVERS" "$stores"
+"$here/kazoo.sh" --has tls "127.0.0.1:$port" -k TestSSLClient
+"$python" -B "$here/kazoo_tls_records.py" "$KAZOO_SECURE_SERVERS" "$stores"

@@ -12,14 +12,13 @@
 # $RINGKEEPER is the program. The first run builds the clients.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-export PEERS_DIR=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 built=$PEERS_DIR/leader_kills
-class_path=$("$peers_source/apache.sh" classpath 3.9)
+class_path=$("$harness/apache.sh" classpath 3.9)
 mkdir -p "$built" "$PEERS_DIR/tmp"
-javac -Xlint:all,-processing,-classfile,-path -d "$built" -cp "$class_path" "$peers_source/leader_kills/Counter.java"
-gcc -O1 -Wall -Wextra -DTHREADED -o "$built/counter" "$peers_source/leader_kills/counter.c" -lzookeeper_mt
+javac -Xlint:all,-processing,-classfile,-path -d "$built" -cp "$class_path" "$here/leader_kills/Counter.java"
+gcc -O1 -Wall -Wextra -DTHREADED -o "$built/counter" "$here/leader_kills/counter.c" -lzookeeper_mt
 CARGO_TARGET_DIR=$PEERS_DIR/rust_client_target \
-    cargo build --quiet --locked --manifest-path "$peers_source/rust_client/Cargo.toml"
-export COUNTER_CLASSES=$built:$class_path PYTHONPATH=$PEERS_DIR/kazoo PYTHONDONTWRITEBYTECODE=1
-exec "$PEERS_DIR/venv/bin/python" "$peers_source/leader_kills.py" "$@"
+    cargo build --quiet --locked --manifest-path "$here/rust_client/Cargo.toml"
+export COUNTER_CLASSES=$built:$class_path
+exec "$python" "$here/leader_kills.py" "$@"

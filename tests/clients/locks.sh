@@ -8,12 +8,10 @@
 #   --partitions   how often each lock must move (default 6)
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-export PEERS_DIR=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
-. "$peers_source/programs.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 classes=$PEERS_DIR/locks
-class_path=$("$peers_source/apache.sh" classpath 3.9)
+class_path=$("$harness/apache.sh" classpath 3.9)
 mkdir -p "$classes" "$PEERS_DIR/tmp"
-javac -Xlint:all,-processing,-classfile,-path -d "$classes" -cp "$class_path" "$peers_source/locks/Latch.java"
-export CLASSPATH=$classes:$class_path PYTHONPATH=$PEERS_DIR/kazoo PYTHONDONTWRITEBYTECODE=1
-exec "$PEERS_DIR/venv/bin/python" "$peers_source/locks.py" "$@"
+javac -Xlint:all,-processing,-classfile,-path -d "$classes" -cp "$class_path" "$here/locks/Latch.java"
+export CLASSPATH=$classes:$class_path
+exec "$python" "$here/locks.py" "$@"

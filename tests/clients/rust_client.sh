@@ -10,21 +10,17 @@
 # The first run builds the crate, in $PEERS_DIR/rust_client_target, which takes a minute.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-peers_dir=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 
 has=()
 while [ "${1:-}" = --has ] && [ $# -ge 2 ]; do
     has+=(--has "$2")
     shift 2
 done
-if [ $# -lt 1 ]; then
-    sed -n '2,/^set -euo/{/^#/{s/^# \{0,1\}//;p}}' "${BASH_SOURCE[0]}" >&2
-    exit 2
-fi
+[ $# -ge 1 ] || usage
 
-export CARGO_TARGET_DIR=$peers_dir/rust_client_target
-cargo build --quiet --locked --manifest-path "$peers_source/rust_client/Cargo.toml"
-"$peers_source/apache.sh" wait "$1" 10
+export CARGO_TARGET_DIR=$PEERS_DIR/rust_client_target
+cargo build --quiet --locked --manifest-path "$here/rust_client/Cargo.toml"
+"$harness/apache.sh" wait "$1" 10
 # No backtrace, because the message of a failed test already says what it expected.
 RUST_BACKTRACE=0 exec "$CARGO_TARGET_DIR/debug/rust_client" "$1" "${has[@]}" "${@:2}"

@@ -13,11 +13,8 @@
 # The script starts new servers on free ports.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-target=${CARGO_TARGET_DIR:-$peers_source/../../target}
-peers_dir=${PEERS_DIR:-$peers_source/../../target/peers}
-stores=$peers_source/../golden/tls
-. "$peers_source/process.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
+stores=$repo/tests/golden/tls
 # A client that sends more requests than this is in an endless loop. Others send only a few attempts, and pings.
 requests_max=100
 
@@ -26,7 +23,7 @@ directory=$(mktemp -d "$target/tmp/secured.XXXXXX")
 at_exit() {
     local code=$? name
     for name in open secured; do
-        [ ! -f "$directory/$name/ringkeeper.pid" ] || "$peers_source/ringkeeper.sh" stop "$directory/$name/zoo.cfg" || code=1
+        [ ! -f "$directory/$name/ringkeeper.pid" ] || "$harness/ringkeeper.sh" stop "$directory/$name/zoo.cfg" || code=1
     done
     if [ $code -eq 0 ]; then rm -rf "$directory"; else echo "logs are in $directory"; fi
     exit $code
@@ -43,7 +40,7 @@ start() {
     free_port
     printf '%s\n' tickTime=2000 "dataDir=$place/data" "clientPort=$port" clientPortAddress=127.0.0.1 \
         '4lw.commands.whitelist=*' admin.enableServer=false "$@" >"$place/zoo.cfg"
-    "$peers_source/ringkeeper.sh" start "$place/zoo.cfg" >/dev/null
+    "$harness/ringkeeper.sh" start "$place/zoo.cfg" >/dev/null
 }
 
 failed=0
@@ -61,7 +58,7 @@ expect() {
         failed=1
     fi
 }
-c_client=$peers_dir/c-client/cli_mt
+c_client=$PEERS_DIR/c-client/cli_mt
 printf bobsecret >"$directory/bob.secret"
 printf wrong >"$directory/wrong.secret"
 # log_in FILE: prints the options with which the C client logs in as bob, with the password in FILE.
@@ -104,9 +101,8 @@ expect_end "the C client at a server without logins" 'SASL authentication failed
 patience=30
 expect_end "Apache's Java client at a server without logins" 'state:AuthFailed' \
     java -Dorg.slf4j.simpleLogger.defaultLogLevel=off -Dzookeeper.fips-mode=false \
-    "-Djava.security.auth.login.config=$directory/client.conf" -cp "$("$peers_source/apache.sh" classpath 3.9)" \
+    "-Djava.security.auth.login.config=$directory/client.conf" -cp "$("$harness/apache.sh" classpath 3.9)" \
     org.apache.zookeeper.ZooKeeperMain -server "127.0.0.1:$port" -timeout 6000 ls /
-export PYTHONPATH=$peers_dir/kazoo
 kazoo='
 import sys
 from kazoo.client import KazooClient
@@ -114,5 +110,5 @@ login = {"mechanism": "DIGEST-MD5", "username": "bob", "password": "bobsecret"}
 client = KazooClient(hosts=sys.argv[1], sasl_options=login)
 client.start(timeout=10)
 client.exists("/")'
-expect_end "kazoo at a server without logins" 'AuthFailedError' "$peers_dir/venv/bin/python" -c "$kazoo" "127.0.0.1:$port"
+expect_end "kazoo at a server without logins" 'AuthFailedError' "$python" -c "$kazoo" "127.0.0.1:$port"
 exit $failed

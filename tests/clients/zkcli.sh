@@ -11,8 +11,7 @@
 # transcript.py describes the format of a transcript.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-. "$peers_source/programs.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 
 client=3.9 rewrite=()
 while [ $# -ge 1 ]; do
@@ -22,26 +21,23 @@ while [ $# -ge 1 ]; do
     *) break ;;
     esac
 done
-if [ $# -lt 1 ]; then
-    sed -n '2,/^set -euo/{/^#/{s/^# \{0,1\}//;p}}' "${BASH_SOURCE[0]}" >&2
-    exit 2
-fi
+[ $# -ge 1 ] || usage
 server=$1
 shift
 [ $# -gt 0 ] || set -- basic acl watches reconnect
-transcripts=("${@/#/$peers_source/zkcli/}")
+transcripts=("${@/#/$here/zkcli/}")
 
-"$peers_source/apache.sh" wait "$server" 10
+"$harness/apache.sh" wait "$server" 10
 if [ "$client" = ringkeeper ]; then
-    exec /usr/bin/python3 "$peers_source/transcript.py" ringkeeper \
+    exec /usr/bin/python3 "$here/transcript.py" ringkeeper \
         --program "$RINGKEEPER_TEST_PROGRAMS/ringkeeper-cli" "${rewrite[@]}" \
         "$server" "${transcripts[@]/%/.txt}"
 fi
 
 # Without a provider for slf4j, the client logs nothing, and starts in half the time.
-class_path=$("$peers_source/apache.sh" classpath "$client")
+class_path=$("$harness/apache.sh" classpath "$client")
 class_path=$(tr : '\n' <<<"$class_path" | grep -v slf4j-simple | paste -sd :)
 
-exec /usr/bin/python3 "$peers_source/transcript.py" zkcli \
+exec /usr/bin/python3 "$here/transcript.py" zkcli \
     --class-path "$class_path" "${rewrite[@]}" \
     "$server" "${transcripts[@]/%/.txt}"

@@ -8,5 +8,5 @@
 # The transcript `ttl` needs a server with extendedTypesEnabled=true: zkcli.sh HOST:PORT ttl
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-exec "$peers_source/zkcli.sh" "$@" container counts add_watch quota whoami config ttl_disabled
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
+exec "$here/zkcli.sh" "$@" container counts add_watch quota whoami config ttl_disabled

@@ -38,7 +38,7 @@ fn cluster_with_clocks() -> Ensemble {
 fn library() -> PathBuf {
     let places = fs::read_dir("/usr/lib").expect("it can be read").flatten();
     let found = places.map(|place| place.path().join("faketime/libfaketimeMT.so.1")).find(|path| path.is_file());
-    found.expect("libfaketime is installed: tests/peers/install.sh installs it")
+    found.expect("libfaketime is installed: tests/harness/install.sh installs it")
 }
 
 /// Sets the server's clock this many seconds ahead. The file is replaced atomically.

@@ -11,7 +11,7 @@ pub fn text(path: &Path) -> &str {
 #[track_caller]
 pub fn run(program: &str, arguments: &[&str]) -> String {
     let done = Command::new(program).args(arguments).output();
-    let done = done.unwrap_or_else(|error| panic!("{program}: {error}; tests/peers/install.sh installs it"));
+    let done = done.unwrap_or_else(|error| panic!("{program}: {error}; tests/harness/install.sh installs it"));
     assert!(done.status.success(), "{program}: {} (as root?)", String::from_utf8_lossy(&done.stderr).trim());
     String::from_utf8_lossy(&done.stdout).trim().to_owned()
 }

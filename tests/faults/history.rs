@@ -60,7 +60,7 @@ pub struct History {
 
 impl History {
     /// Writes the history to a new file in the directory `RINGKEEPER_TEST_HISTORIES`, if that is set.
-    /// `tests/peers/porcupine` checks these files, and describes their format.
+    /// `tests/harness/porcupine` checks these files, and describes their format.
     pub fn save(&self) {
         static SAVED: AtomicUsize = AtomicUsize::new(0);
         let Some(directory) = env::var_os("RINGKEEPER_TEST_HISTORIES") else { return };

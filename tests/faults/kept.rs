@@ -22,7 +22,7 @@ const APACHE: &str = "exec java -Xmx256m -XX:+UseSerialGC -Dzookeeper.jmx.log4j.
                       org.apache.zookeeper.server.quorum.QuorumPeerMain zoo.cfg";
 
 fn class_path(version: &str) -> PathBuf {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/peers/apache.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/harness/apache.sh");
     let said = Command::new(script).args(["classpath", version]).output().expect("the script can be run");
     assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stderr));
     String::from_utf8_lossy(&said.stdout).trim().into()

@@ -27,9 +27,9 @@
 # of one address, no admin server. The server flushes its log to the disk, which is also Apache's default.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-peers_dir=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
-. "$peers_source/process.sh"
+harness=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+peers_dir=${PEERS_DIR:-$(cd "$harness/../.." && pwd)/target/peers}
+. "$harness/process.sh"
 
 fail() {
     printf 'apache.sh: %s\n' "$*" >&2
@@ -55,7 +55,7 @@ classpath() {
     3.[4-79])
         [ -d "$peers_dir/jars/$1" ] || fail "no jars in $peers_dir/jars/$1: run install.sh java old-java"
         # Without the link, which install.sh may change while the JVM runs. Our directory has simplelogger.properties.
-        jars=("$(realpath "$peers_dir/jars/$1")"/*.jar "$peers_source")
+        jars=("$(realpath "$peers_dir/jars/$1")"/*.jar "$harness")
         ;;
     *) fail "version $1 is not one of 3.4 to 3.9" ;;
     esac

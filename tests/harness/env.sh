@@ -1,9 +1,27 @@
-# shellcheck shell=bash
-# The programs under test. Other scripts source this file.
+# shellcheck shell=bash disable=SC2034
+# The paths and settings of all suites. Their scripts source this file.
 #
-#   RINGKEEPER_TEST_PROGRAMS   their directory, by default that of `cargo build`
+#   RINGKEEPER_TEST_PROGRAMS   the directory of the programs under test, by default that of `cargo build`
 #   RINGKEEPER                 the server, by default the one in that directory
+#   PEERS_DIR                  where install.sh puts the programs of other projects
 
-: "${RINGKEEPER_TEST_PROGRAMS:=${CARGO_TARGET_DIR:-$(dirname "${BASH_SOURCE[0]}")/../../target}/debug}"
-RINGKEEPER_TEST_PROGRAMS=$(realpath --canonicalize-missing "$RINGKEEPER_TEST_PROGRAMS")
+# The directory of the calling script.
+here=$(cd "$(dirname "${BASH_SOURCE[1]}")" && pwd)
+harness=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+repo=${harness%/*/*}
+target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-$repo/target}")
+RINGKEEPER_TEST_PROGRAMS=$(realpath --canonicalize-missing "${RINGKEEPER_TEST_PROGRAMS:-$target/debug}")
 export RINGKEEPER_TEST_PROGRAMS RINGKEEPER=${RINGKEEPER:-$RINGKEEPER_TEST_PROGRAMS/ringkeeper}
+export PEERS_DIR=${PEERS_DIR:-$repo/target/peers}
+export PYTHONPATH=$harness:$PEERS_DIR/kazoo:$repo/tests/applications PYTHONDONTWRITEBYTECODE=1
+python=$PEERS_DIR/venv/bin/python
+# The exit code of a suite that cannot run on this machine.
+skip_code=77
+
+. "$harness/process.sh"
+
+# Prints the comment at the top of the calling script, and exits.
+usage() {
+    sed -n '2,/^set -euo/{/^#/{s/^# \{0,1\}//;p}}' "${BASH_SOURCE[1]}" >&2
+    exit 2
+}

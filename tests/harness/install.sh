@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the real ZooKeeper servers and clients that the peer suites use.
 #
-#   tests/peers/install.sh [PART...]      all parts, or some of these:
+#   tests/harness/install.sh [PART...]      all parts, or some of these:
 #
 #   java         Apache ZooKeeper 3.8 (from Debian) and 3.9 (with Curator 5, from Maven Central), servers and clients
 #   old-java     Apache ZooKeeper 3.4 to 3.7, from Maven Central
@@ -36,8 +36,8 @@
 # takes less than two seconds.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-peers_dir=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
+harness=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+peers_dir=${PEERS_DIR:-$(cd "$harness/../.." && pwd)/target/peers}
 
 # After a change of a version, the next run replaces that part. The versions of jars are in pom.xml.
 maven_dependency_plugin=org.apache.maven.plugins:maven-dependency-plugin:3.8.1
@@ -137,13 +137,13 @@ is_current() { [ -f "$1/.complete" ] && [ "$(cat "$1/.complete")" = "$2" ]; }
 
 install_python_packages() {
     local venv=$peers_dir/venv want
-    want=$(cat "$peers_source/requirements.txt")
+    want=$(cat "$harness/requirements.txt")
     is_current "$venv" "$want" && return
     say "venv: $venv"
     rm -rf "$venv"
     # Debian's own interpreter, even if another one comes first in PATH.
     /usr/bin/python3 -m venv "$venv"
-    "$venv/bin/pip" --quiet --disable-pip-version-check install --use-pep517 -r "$peers_source/requirements.txt"
+    "$venv/bin/pip" --quiet --disable-pip-version-check install --use-pep517 -r "$harness/requirements.txt"
     printf '%s\n' "$want" >"$venv/.complete"
 }
 
@@ -157,13 +157,13 @@ download_source_package() {
 # jars of earlier versions stay.
 install_apache_jars() {
     local link=$peers_dir/jars/$1 want jars
-    want=$(sha256sum <"$peers_source/pom.xml" | cut -c 1-16)
+    want=$(sha256sum <"$harness/pom.xml" | cut -c 1-16)
     is_current "$link" "$want" && return
     say "Apache $1 jars: $link"
     jars=$link-$want
     rm -rf "$jars"
     mkdir -p "$jars"
-    mvn --batch-mode --file "$peers_source/pom.xml" --activate-profiles "$1" -DincludeScope=runtime \
+    mvn --batch-mode --file "$harness/pom.xml" --activate-profiles "$1" -DincludeScope=runtime \
         -DoutputDirectory="$(realpath "$jars")" "$maven_dependency_plugin:copy-dependencies" \
         9>&- >"$peers_dir/maven.log" 2>&1 || {
         tail -n 30 "$peers_dir/maven.log" >&2
@@ -178,7 +178,7 @@ install_apache_jars() {
 
 # The jars of profile $1 in users/pom.xml or in the file $2, and the file `classpath` with their names in order.
 install_user_jars() {
-    local jars=$peers_dir/users/$1 pom=${2:-$peers_source/users/pom.xml} want
+    local jars=$peers_dir/users/$1 pom=${2:-$harness/../applications/users/pom.xml} want
     want=$(sha256sum <"$pom")
     is_current "$jars" "$want" && return
     say "jars of $1: $jars"
@@ -199,7 +199,7 @@ install_user_jars() {
 # ZooKeeper 3.6 and earlier, so a copy of the module gets another function for that.
 install_go_tests() {
     local root=$peers_dir/users/go module=github.com/go-zookeeper/zk@$go_zookeeper_version want
-    want="$module $(sha256sum <"$peers_source/users/go/serving_test.go")"
+    want="$module $(sha256sum <"$harness/../applications/users/go/serving_test.go")"
     is_current "$root" "$want" && return
     say "tests of go-zookeeper: $root"
     rm -rf "$root"
@@ -207,7 +207,7 @@ install_go_tests() {
     (
         cd "$root"
         go mod download "$module"
-        cp -r --no-preserve=mode "$(go env GOMODCACHE)/$module/." "$peers_source/users/go/serving_test.go" .
+        cp -r --no-preserve=mode "$(go env GOMODCACHE)/$module/." "$harness/../applications/users/go/serving_test.go" .
         sed -i 's/_, ok := FLWSrvr(/ok := areServing(/' server_help_test.go
         go test -vet=off -c -o zk.test
     ) 9>&-
@@ -216,12 +216,12 @@ install_go_tests() {
 
 install_porcupine() {
     local root=$peers_dir/porcupine want
-    want=$(cat "$peers_source"/porcupine/* | sha256sum)
+    want=$(cat "$harness"/porcupine/* | sha256sum)
     is_current "$root" "$want" && return
     say "Porcupine: $root"
     mkdir -p "$root"
     root=$(realpath "$root")
-    (cd "$peers_source/porcupine" && go test -vet=off . && go build -buildvcs=false -o "$root/check" .) 9>&-
+    (cd "$harness/porcupine" && go test -vet=off . && go build -buildvcs=false -o "$root/check" .) 9>&-
     printf '%s\n' "$want" >"$root/.complete"
 }
 
@@ -240,12 +240,12 @@ install_kazoo_source() {
 
 install_node_packages() {
     local node=$peers_dir/node want
-    want=$(cat "$peers_source/node_client/package.json")
+    want=$(cat "$harness/../clients/node_client/package.json")
     is_current "$node" "$want" && return
     say "node clients: $node"
     rm -rf "$node"
     mkdir -p "$node"
-    cp "$peers_source/node_client/package.json" "$node"
+    cp "$harness/../clients/node_client/package.json" "$node"
     # One of the clients is in C++. npm compiles it, or uses a compiled version for common machines.
     npm --prefix "$node" install --silent --no-audit --no-fund >"$peers_dir/npm.log" 2>&1 || {
         tail -n 30 "$peers_dir/npm.log" >&2
@@ -386,7 +386,7 @@ install_kubernetes() {
         for package in *.deb; do dpkg -x "$package" "$kubernetes"; done
     )
     rm -r "$kubernetes/debian"
-    "$peers_source/kubernetes/apache_image.sh" "$kubernetes/apache.tar" "$peers_dir/jars/3.9"
+    "$harness/../packaging/kubernetes/apache_image.sh" "$kubernetes/apache.tar" "$peers_dir/jars/3.9"
     printf '%s\n' "$want" >"$kubernetes/.complete"
 }
 
@@ -400,7 +400,7 @@ install_debian() {
     # mmdebstrap passes an open file to a shell by its number, which must be below 10.
     mmdebstrap --quiet --variant=minbase --include="$packages" --aptopt='APT::Install-Recommends "false"' \
         --customize-hook='echo 127.0.0.1 localhost >"$1/etc/hosts"' \
-        --customize-hook="'$peers_source/packages/offer.sh' \"\$1\" $offered" "$suite" "$root" 9>&-
+        --customize-hook="'$harness/../packaging/packages/offer.sh' \"\$1\" $offered" "$suite" "$root" 9>&-
     printf '%s\n' "$want" >"$root/.complete"
 }
 
@@ -413,7 +413,7 @@ install_clean_roots() {
         is_current "$root" "$suite" && continue
         say "Debian for $architecture: $root"
         rm -rf "$root"
-        "$peers_source/packages/with_qemu.sh" mmdebstrap --quiet --variant=essential --include=adduser --skip=check/qemu \
+        "$harness/../packaging/packages/with_qemu.sh" mmdebstrap --quiet --variant=essential --include=adduser --skip=check/qemu \
             --architectures=$architecture "$suite" "$root" 9>&-
         printf '%s\n' "$suite" >"$root/.complete"
     done
@@ -422,7 +422,7 @@ install_clean_roots() {
 # The Rust version that Cargo.toml states as the minimum, for x86 and ARM.
 install_minimum_rust() {
     local root=$peers_dir/rust-minimum version
-    version=$(sed -n 's/^rust-version = "\(.*\)"/\1.0/p' "$peers_source/../../Cargo.toml")
+    version=$(sed -n 's/^rust-version = "\(.*\)"/\1.0/p' "$harness/../../Cargo.toml")
     is_current "$root" "$version" && return
     say "Rust $version: $root"
     rm -rf "$root"
@@ -641,7 +641,7 @@ if has_part kubernetes; then install_kubernetes; fi
 for project in zookeeper curator kafka bookkeeper; do
     if has_part "users-$project"; then install_user_jars $project; fi
 done
-if has_part drivers; then install_user_jars drivers "$peers_source/../../benches/drivers/pom.xml"; fi
+if has_part drivers; then install_user_jars drivers "$harness/../../benches/drivers/pom.xml"; fi
 if has_part users-go; then install_go_tests; fi
 if has_part porcupine; then install_porcupine; fi
 if has_part c; then install_zookeeper_source; fi

@@ -9,12 +9,10 @@
 #                                running, or had to be killed after 20 s
 #   ringkeeper.sh crash CONFIG   kill the server with SIGKILL, and wait for its end
 #
-# The program is $RINGKEEPER (programs.sh).
+# The program is $RINGKEEPER (env.sh).
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-. "$peers_source/process.sh"
-. "$peers_source/programs.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/env.sh"
 
 fail() {
     printf 'ringkeeper.sh: %s\n' "$*" >&2
@@ -54,11 +52,7 @@ end_with() {
     fail "pid $pid did not end within 20 s of SIG$1"
 }
 
-if [ $# -ne 2 ]; then
-    # The comment at the top is the manual.
-    sed -n '2,/^set -euo/{/^#/{s/^# \{0,1\}//;p}}' "${BASH_SOURCE[0]}" >&2
-    exit 2
-fi
+[ $# -eq 2 ] || usage
 config=$2 directory=$(dirname "$2")
 pid_file=$directory/ringkeeper.pid log=$directory/ringkeeper.log
 case $1 in

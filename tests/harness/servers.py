@@ -12,7 +12,7 @@ from typing import ClassVar
 
 HERE = Path(__file__).resolve().parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or HERE / "../../target").resolve()
-# The same defaults as in programs.sh.
+# The same defaults as in env.sh.
 PROGRAMS = os.environ.get("RINGKEEPER_TEST_PROGRAMS") or TARGET / "debug"
 RINGKEEPER = os.path.abspath(os.environ.get("RINGKEEPER") or Path(PROGRAMS, "ringkeeper"))
 TIMEOUT_S = 60

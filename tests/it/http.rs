@@ -1,4 +1,4 @@
-//! The AdminServer and the port for Prometheus: slow clients, and starts without a free port. tests/peers/admin.sh
+//! The AdminServer and the port for Prometheus: slow clients, and starts without a free port. tests/monitoring/admin.sh
 //! compares the commands with Apache's.
 
 use std::io::{Read, Write as _};

@@ -1,4 +1,4 @@
-//! A Kerberos realm on loopback, started by `tests/peers/kerberos.sh`.
+//! A Kerberos realm on loopback, started by `tests/harness/kerberos.sh`.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ impl Realm {
         let (dir, port) = (Dir::new(), Port::free());
         let script = r#"set -euo pipefail; . "$1/process.sh"; . "$1/kerberos.sh"; start_kdc "$2" "$3"; add_principals "$2" "${@:4}"
             echo ready; exec 1>&-; cat >/dev/null; kill "$kdc_pid"; wait "$kdc_pid" || true"#;
-        let peers = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/peers");
+        let peers = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/harness");
         let mut command = Command::new("bash");
         command.args(["-c", script, "kdc"]).arg(peers).arg(dir.path()).arg(port.number.to_string());
         command.arg(format!("{seconds} seconds")).args(principals);
@@ -28,7 +28,7 @@ impl Realm {
         let mut said = String::new();
         let mut output = BufReader::new(process.stdout.take().expect("it is a pipe"));
         output.read_line(&mut said).expect("it is text");
-        assert_eq!(said, "ready\n", "tests/peers/install.sh installs the key server");
+        assert_eq!(said, "ready\n", "tests/harness/install.sh installs the key server");
         Realm { dir, process, _port: port }
     }
 

@@ -170,7 +170,7 @@ struct Apache(Child);
 impl Apache {
     fn start(server: &Server, id: usize, java: &[String]) -> Apache {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let mut command = Command::new(root.join("tests/peers/apache.sh"));
+        let mut command = Command::new(root.join("tests/harness/apache.sh"));
         command.arg("run").arg("--data").arg(server.dir.path().join("apache"));
         command.args(["--port", &server.port().to_string(), "--myid", &id.to_string()]);
         let text = fs::read_to_string(server.config_path()).expect("it is written");
@@ -324,7 +324,7 @@ fn logins_are_introduced_and_given_up_server_by_server() {
 }
 
 #[test]
-#[ignore = "needs Apache's server: tests/peers/install.sh"]
+#[ignore = "needs Apache's server: tests/harness/install.sh"]
 fn apaches_server_logs_in_and_is_logged_in_to() {
     let dir = Dir::new();
     let jaas = jaas(&dir, "jaas.conf", "zksecret");
@@ -355,7 +355,7 @@ fn kerberos_lines(realm: &Realm, learner: &str) -> String {
 
 /// Tickets last for 5 s here, so servers need new ones.
 #[test]
-#[ignore = "needs a key server: tests/peers/install.sh"]
+#[ignore = "needs a key server: tests/harness/install.sh"]
 fn servers_log_in_by_kerberos() {
     let realm = Realm::start(&["zkquorum/localhost", "learner/localhost", "learner/elsewhere", "learner"], 5);
     let mut ensemble = Ensemble::at(on_localhost, 3, 1, &kerberos_lines(&realm, "learner/localhost"));
@@ -383,7 +383,7 @@ fn servers_log_in_by_kerberos() {
 }
 
 #[test]
-#[ignore = "needs Apache's server and a key server: tests/peers/install.sh"]
+#[ignore = "needs Apache's server and a key server: tests/harness/install.sh"]
 fn apaches_server_logs_in_by_kerberos() {
     let realm = Realm::start(&["zkquorum/localhost", "learner/localhost"], 3600);
     let lines = kerberos_lines(&realm, "learner/localhost");
@@ -663,7 +663,7 @@ fn an_ensemble_changes_to_tls_and_back_server_by_server() {
 }
 
 #[test]
-#[ignore = "needs Apache's server: tests/peers/install.sh"]
+#[ignore = "needs Apache's server: tests/harness/install.sh"]
 fn apaches_server_speaks_tls() {
     mix_with_apache(&format!("sslQuorum=true\n{}", stores("server.p12")), &[]);
 }

@@ -13,7 +13,7 @@
 //! | `enforce.auth.*` | the same, and `surface.rs` for other schemes |
 //! | `ensembleAuthName` | [`clients_of_another_ensemble_are_turned_away`] |
 //! | `X509AuthenticationProvider.superUser` | `tls.rs` |
-//! | a section with `Krb5LoginModule` | [`the_tools_log_in_by_kerberos`], and `tests/peers/kazoo_sasl.sh` |
+//! | a section with `Krb5LoginModule` | [`the_tools_log_in_by_kerberos`], and `tests/clients/kazoo_sasl.sh` |
 //! | `quorum.auth.*` | `quorum_auth.rs` |
 
 use std::fs;
@@ -350,7 +350,7 @@ fn the_tools_log_in_with_a_name_and_a_password() {
 
 /// With the key in a file, and with tickets from `kinit`.
 #[test]
-#[ignore = "needs a key server: tests/peers/install.sh"]
+#[ignore = "needs a key server: tests/harness/install.sh"]
 fn the_tools_log_in_by_kerberos() {
     let realm = Realm::start(&["zookeeper/localhost", "alice"], 3600);
     let (settings, cache) = (realm.file("krb5.conf"), realm.file("alice.tickets"));

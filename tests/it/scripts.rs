@@ -1,4 +1,4 @@
-//! The scripts with the names of Apache's scripts: arguments, output and exit codes. (`tests/peers/logs.sh` compares
+//! The scripts with the names of Apache's scripts: arguments, output and exit codes. (`tests/apache/logs.sh` compares
 //! the output with Apache's.)
 
 use std::fs;

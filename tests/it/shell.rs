@@ -1,5 +1,5 @@
 //! The shell against a real server: commands that Apache's shell does not have, and lost connections.
-//! (`tests/peers/shells.sh` compares the other output with Apache's.)
+//! (`tests/clients/shells.sh` compares the other output with Apache's.)
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};

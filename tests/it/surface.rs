@@ -1,7 +1,7 @@
 //! Requests beyond the basic operations: times to live, containers, lists and counts, quotas, enforced authentication.
 //!
 //! With `RINGKEEPER_TEST_APACHE_SURFACE=HOST:PORT`, some tests also run against that server: an Apache ZooKeeper 3.9
-//! started by `tests/peers/apache.sh` with the settings and options that `surface_of_apache` names.
+//! started by `tests/harness/apache.sh` with the settings and options that `surface_of_apache` names.
 
 use ringkeeper_core::jute::{Reader, Write};
 use ringkeeper_core::proto::client::AclList;

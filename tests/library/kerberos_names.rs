@@ -102,9 +102,9 @@ fn generated_files_give_the_default_realm_of_java() {
     assert!(realms > FILES / 5, "too few files have a default realm");
 }
 
-/// Runs `tests/peers/KerberosNames.java`.
+/// Runs `tests/apache/KerberosNames.java`.
 fn ask_apache(questions: &[Vec<String>], options: &[&str]) -> Vec<String> {
-    let (scratch, peers) = (TempDir::new(), repository().join("tests/peers"));
+    let (scratch, tests) = (TempDir::new(), repository().join("tests"));
     let line =
         |texts: &Vec<String>| texts.iter().map(|text| STANDARD.encode(text)).collect::<Vec<_>>().join(" ") + "\n";
     let files =
@@ -114,12 +114,12 @@ fn ask_apache(questions: &[Vec<String>], options: &[&str]) -> Vec<String> {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     };
-    let class_path = run(Command::new(peers.join("apache.sh")).args(["classpath", "3.9"]));
+    let class_path = run(Command::new(tests.join("harness/apache.sh")).args(["classpath", "3.9"]));
     run(Command::new("java")
         .args(["--add-exports", "java.security.jgss/sun.security.krb5=ALL-UNNAMED", "-cp", &class_path])
         .args(["-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=off"])
         .args(options)
-        .arg(peers.join("KerberosNames.java"))
+        .arg(tests.join("apache/KerberosNames.java"))
         .args(&files));
     let text = |line| String::from_utf8(STANDARD.decode(line).unwrap()).unwrap();
     let answers: Vec<String> = fs::read_to_string(&files[1]).unwrap().lines().map(text).collect();

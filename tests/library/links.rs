@@ -13,7 +13,7 @@ fn pages() -> Vec<PathBuf> {
         "docs/internals",
         "docs/internals/decisions",
         "src/core/zab",
-        "tests/peers",
+        "tests",
         "benches/runs",
     ];
     let files = folders.iter().flat_map(|folder| fs::read_dir(root.join(folder)).expect("it is there"));

@@ -10,11 +10,7 @@
 # Times, session ids and digests differ in each run; no test depends on them.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-peers_dir=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
-[ $# -eq 1 ] || {
-    sed -n '2,/^set -euo/{/^#/{s/^# \{0,1\}//;p}}' "${BASH_SOURCE[0]}" >&2
-    exit 2
-}
-PYTHONPATH=$peers_dir/kazoo PYTHONDONTWRITEBYTECODE=1 exec "$peers_dir/venv/bin/python" \
-    "$peers_source/golden.py" "$1" "$peers_source/../golden/apache-$1"
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
+[ $# -eq 1 ] || usage
+exec "$python" \
+    "$here/golden.py" "$1" "$repo/tests/golden/apache-$1"

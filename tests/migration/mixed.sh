@@ -25,20 +25,15 @@
 # mixed.*, secured.*, reconfig.* or answers.*.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-peers_dir=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
-[ $# -ge 1 ] || {
-    sed -n '2,/^set -euo/{/^#/{s/^# \{0,1\}//;p}}' "${BASH_SOURCE[0]}" >&2
-    exit 2
-}
-class_path=$("$peers_source/apache.sh" classpath "$1")
-classes=$peers_dir/mixed-classes/$1
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
+[ $# -ge 1 ] || usage
+class_path=$("$harness/apache.sh" classpath "$1")
+classes=$PEERS_DIR/mixed-classes/$1
 mkdir -p "$classes"
-javac -Xlint:all,-processing,-classfile,-path -d "$classes" -cp "$class_path" "$peers_source/mixed/JavaLoad.java"
+javac -Xlint:all,-processing,-classfile,-path -d "$classes" -cp "$class_path" "$here/mixed/JavaLoad.java"
 export JAVA_LOAD=$classes:$class_path
-export PYTHONPATH=$peers_dir/kazoo PYTHONDONTWRITEBYTECODE=1
-"$peers_dir/venv/bin/python" "$peers_source/mixed.py" "$@"
+"$python" "$here/mixed.py" "$@"
 [ "${2:-}" != --brief ] || exit 0
-[ "$1" != 3.9 ] || "$peers_dir/venv/bin/python" "$peers_source/secured.py"
-"$peers_dir/venv/bin/python" "$peers_source/reconfig.py" "$@"
-exec "$peers_dir/venv/bin/python" "$peers_source/answers.py" "$@"
+[ "$1" != 3.9 ] || "$python" "$here/secured.py"
+"$python" "$here/reconfig.py" "$@"
+exec "$python" "$here/answers.py" "$@"

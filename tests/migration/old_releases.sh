@@ -15,8 +15,5 @@
 # No acknowledged write and no session may be lost, and all servers must have the same tree.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-export PEERS_DIR=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
-. "$peers_source/programs.sh"
-export PYTHONPATH=$PEERS_DIR/kazoo PYTHONDONTWRITEBYTECODE=1
-exec "$PEERS_DIR/venv/bin/python" "$peers_source/old_releases.py" "$@"
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
+exec "$python" "$here/old_releases.py" "$@"

@@ -8,12 +8,7 @@
 # $RINGKEEPER is the program (see ringkeeper.sh). After a failure, the script keeps the directory and prints its name.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-peers_dir=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
-[ $# -eq 1 ] || {
-    sed -n '2,/^set -euo/{/^#/{s/^# \{0,1\}//;p}}' "${BASH_SOURCE[0]}" >&2
-    exit 2
-}
-export PYTHONPATH=$peers_dir/kazoo PYTHONDONTWRITEBYTECODE=1
-"$peers_dir/venv/bin/python" "$peers_source/swap.py" "$1" "$peers_source/ringkeeper.sh"
-exec "$peers_dir/venv/bin/python" "$peers_source/swap_idle.py" "$1"
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
+[ $# -eq 1 ] || usage
+"$python" "$here/swap.py" "$1" "$harness/ringkeeper.sh"
+exec "$python" "$here/swap_idle.py" "$1"

@@ -13,10 +13,6 @@
 # $RINGKEEPER is the program. After a failure, target/tmp/trial.* still has the logs and data of the servers.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-peers_dir=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
-[ $# -eq 1 ] || {
-    sed -n '2,/^set -euo/{/^#/{s/^# \{0,1\}//;p}}' "${BASH_SOURCE[0]}" >&2
-    exit 2
-}
-PYTHONPATH=$peers_dir/kazoo PYTHONDONTWRITEBYTECODE=1 exec "$peers_dir/venv/bin/python" "$peers_source/trial.py" "$1"
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
+[ $# -eq 1 ] || usage
+exec "$python" "$here/trial.py" "$1"

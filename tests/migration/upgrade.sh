@@ -9,13 +9,8 @@ set -euo pipefail
 
 # The commit of the last release.
 released=4e57bbc8
-# The same number as in tests/run.
-skip_code=77
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-repo=$(cd "$peers_source/../.." && pwd)
-export PEERS_DIR=${PEERS_DIR:-$repo/target/peers}
-. "$peers_source/programs.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 mkdir -p "$PEERS_DIR/tmp"
 
 build_release() (
@@ -39,5 +34,4 @@ if [ $# -eq 0 ] && [ ! -x "$program" ]; then
     echo "building $released"
     build_release
 fi
-export PYTHONPATH=$PEERS_DIR/kazoo PYTHONDONTWRITEBYTECODE=1
-exec "$PEERS_DIR/venv/bin/python" "$peers_source/upgrade.py" "$program"
+exec "$python" "$here/upgrade.py" "$program"

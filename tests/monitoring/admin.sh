@@ -9,20 +9,15 @@
 # answer, and alerts must fire after faults.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-repo=$(cd "$peers_source/../.." && pwd)
-peers_dir=${PEERS_DIR:-$repo/target/peers}
-target=${CARGO_TARGET_DIR:-$repo/target}
-. "$peers_source/process.sh"
-. "$peers_source/programs.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 
 mkdir -p "$target/tmp"
 directory=$(mktemp -d "$target/tmp/admin.XXXXXX")
 right=''
 at_exit() {
     local code=$?
-    [ ! -f "$directory/apache/apache.pid" ] || "$peers_source/apache.sh" stop --data "$directory/apache" || code=1
-    [ -z "$right" ] || "$peers_source/ringkeeper.sh" stop "$directory/zoo.cfg" || code=1
+    [ ! -f "$directory/apache/apache.pid" ] || "$harness/apache.sh" stop --data "$directory/apache" || code=1
+    [ -z "$right" ] || "$harness/ringkeeper.sh" stop "$directory/zoo.cfg" || code=1
     if [ $code -eq 0 ]; then rm -rf "$directory"; else echo "logs are in $directory"; fi
     exit $code
 }
@@ -33,7 +28,7 @@ trap 'exit 143' TERM
 super_digest=super:$(printf super:super | openssl dgst -sha1 -binary | base64)
 free_port && left_port=$port
 free_port && left_admin=$port
-"$peers_source/apache.sh" start --data "$directory/apache" --port "$left_port" --cfg admin.enableServer=true \
+"$harness/apache.sh" start --data "$directory/apache" --port "$left_port" --cfg admin.enableServer=true \
     --cfg admin.serverAddress=127.0.0.1 --cfg "admin.serverPort=$left_admin" \
     --java "-Dzookeeper.DigestAuthenticationProvider.superDigest=$super_digest" >/dev/null
 free_port && right_port=$port
@@ -47,13 +42,12 @@ printf '%s\n' tickTime=2000 initLimit=10 syncLimit=5 "dataDir=$directory/data" "
     metricsProvider.className=org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider \
     metricsProvider.httpHost=127.0.0.1 "metricsProvider.httpPort=$metrics" >"$directory/zoo.cfg"
 # One client shard, because `wchs` counts a path once per shard (docs/compat.md). The ensemble below has several.
-JAVA_OPTS=-Dzookeeper.ringkeeper.clientShards=1 "$peers_source/ringkeeper.sh" start "$directory/zoo.cfg" >/dev/null
+JAVA_OPTS=-Dzookeeper.ringkeeper.clientShards=1 "$harness/ringkeeper.sh" start "$directory/zoo.cfg" >/dev/null
 right=1
 
-export PYTHONPATH=$peers_dir/kazoo PYTHONDONTWRITEBYTECODE=1
-"$peers_dir/venv/bin/python" "$peers_source/admin.py" "127.0.0.1:$left_port" "127.0.0.1:$left_admin" \
+"$python" "$here/admin.py" "127.0.0.1:$left_port" "127.0.0.1:$left_admin" \
     "127.0.0.1:$right_port" "127.0.0.1:$right_admin" "127.0.0.1:$metrics"
-"$peers_dir/venv/bin/python" "$peers_source/exchange.py" "127.0.0.1:$left_port" "127.0.0.1:$left_admin" \
+"$python" "$here/exchange.py" "127.0.0.1:$left_port" "127.0.0.1:$left_admin" \
     "127.0.0.1:$right_port" "127.0.0.1:$right_admin"
 mkdir "$directory/prometheus"
-"$peers_dir/venv/bin/python" "$peers_source/admin_board.py" "$peers_dir/prometheus/usr/bin" "$directory/prometheus"
+"$python" "$here/admin_board.py" "$PEERS_DIR/prometheus/usr/bin" "$directory/prometheus"

@@ -7,18 +7,14 @@
 # The tests save a screenshot of each view in the directory PICTURES, if it is given.
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-repo=$(cd "$peers_source/../.." && pwd)
-peers_dir=${PEERS_DIR:-$repo/target/peers}
-target=${CARGO_TARGET_DIR:-$repo/target}
-. "$peers_source/process.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 
 mkdir -p "$target/tmp" ${1:+"$1"}
 directory=$(mktemp -d "$target/tmp/console.XXXXXX")
 at_exit() {
     local code=$? server
     for server in "$directory"/*/; do
-        [ ! -f "$server/ringkeeper.pid" ] || "$peers_source/ringkeeper.sh" stop "$server/zoo.cfg" || code=1
+        [ ! -f "$server/ringkeeper.pid" ] || "$harness/ringkeeper.sh" stop "$server/zoo.cfg" || code=1
     done
     if [ $code -eq 0 ]; then rm -rf "$directory"; else echo "logs are in $directory"; fi
     exit $code
@@ -39,16 +35,14 @@ lay_out() {
         admin.serverAddress=127.0.0.1 "admin.serverPort=$admin" "$@" >"$server/zoo.cfg"
 }
 
-export PYTHONPATH=$peers_dir/kazoo PYTHONDONTWRITEBYTECODE=1
-python=$peers_dir/venv/bin/python
 
 # The super user is ops:secret.
 writes=(ringkeeper.consoleWrites=true audit.enable=true
     DigestAuthenticationProvider.superDigest=ops:w4PIv8/Wzcq4qj4/MfEQ8pvUSS4=)
 lay_out alone "${writes[@]}"
-"$peers_source/ringkeeper.sh" start "$directory/alone/zoo.cfg" >/dev/null
-"$python" "$peers_source/console.py" "127.0.0.1:$clients" "127.0.0.1:$admin" "$directory" "$@"
-"$peers_source/ringkeeper.sh" stop "$directory/alone/zoo.cfg"
+"$harness/ringkeeper.sh" start "$directory/alone/zoo.cfg" >/dev/null
+"$python" "$here/console.py" "127.0.0.1:$clients" "127.0.0.1:$admin" "$directory" "$@"
+"$harness/ringkeeper.sh" stop "$directory/alone/zoo.cfg"
 
 members=()
 for number in 1 2 3; do
@@ -59,8 +53,8 @@ starts=()
 for number in 1 2 3; do
     lay_out "$number" tickTime=2000 initLimit=10 syncLimit=5 "${members[@]}" "${writes[@]}"
     echo "$number" >"$directory/$number/data/myid"
-    "$peers_source/ringkeeper.sh" start "$directory/$number/zoo.cfg" >/dev/null &
+    "$harness/ringkeeper.sh" start "$directory/$number/zoo.cfg" >/dev/null &
     starts+=($!)
 done
 for start in "${starts[@]}"; do wait "$start"; done
-"$python" "$peers_source/console_ensemble.py" "$directory" "$directory" "$@"
+"$python" "$here/console_ensemble.py" "$directory" "$directory" "$@"

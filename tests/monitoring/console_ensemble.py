@@ -37,7 +37,7 @@ class Member:
         self.admin = f"127.0.0.1:{settings['admin.serverPort']}"
 
     def run(self, command):
-        script = pathlib.Path(__file__).with_name("ringkeeper.sh")
+        script = pathlib.Path(__file__).parents[1] / "harness/ringkeeper.sh"
         subprocess.run([script, command, self.config], check=True, stdout=subprocess.DEVNULL)
 
     def signal(self, number):

@@ -4,8 +4,6 @@
 #   verdict.sh [STAGE...]
 set -euo pipefail
 
-peers_source=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-peers_dir=${PEERS_DIR:-$(cd "$peers_source/../.." && pwd)/target/peers}
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 
-export PYTHONPATH=$peers_dir/kazoo PYTHONDONTWRITEBYTECODE=1
-exec "$peers_dir/venv/bin/python" -u "$peers_source/verdict.py" "$peers_dir/prometheus/usr/bin" "$@"
+exec "$python" -u "$here/verdict.py" "$PEERS_DIR/prometheus/usr/bin" "$@"

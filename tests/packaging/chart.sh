@@ -6,13 +6,11 @@
 # The exit code is 77 if Helm is missing. kubernetes.sh tests the chart on a real node.
 set -euo pipefail
 
-peers=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-helm=${PEERS_DIR:-$peers/../../target/peers}/helm
-# The same number as in tests/run.
-skip_code=77
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
+helm=$PEERS_DIR/helm
 
 if [ ! -e "$helm/.complete" ]; then
     echo "SKIPPED: there is no Helm here, because micromamba is missing. It installs programs of conda-forge"
     exit $skip_code
 fi
-PATH=$(realpath "$helm")/bin:$PATH PYTHONDONTWRITEBYTECODE=1 exec /usr/bin/python3 -m unittest discover -s "$peers/chart" "$@"
+PATH=$(realpath "$helm")/bin:$PATH exec /usr/bin/python3 -m unittest discover -s "$here/chart" "$@"

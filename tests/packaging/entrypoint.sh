@@ -5,11 +5,7 @@
 #   entrypoint.sh [TEST...]
 set -euo pipefail
 
-peers=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-# shellcheck source=tests/peers/programs.sh
-. "$peers/programs.sh"
-# shellcheck source=tests/peers/process.sh
-. "$peers/process.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 [ "$(id -u)" = 0 ] || exec sudo --preserve-env=RINGKEEPER_TEST_PROGRAMS "$0" "$@"
 if [ "${1:-}" != --unshared ]; then exec unshare --net "$0" --unshared "$@"; fi
 shift
@@ -40,7 +36,7 @@ restart() {
         previous=$argument
     done
     log=$root.log
-    "$peers/packages/contain.sh" "$root" "$@" >"$log" 2>&1 &
+    "$here/packages/contain.sh" "$root" "$@" >"$log" 2>&1 &
     pid=$!
     running+=("$pid")
 }
@@ -305,7 +301,7 @@ test_each_variable_has_an_effect_or_is_named() {
     local all name variables number=70000 written named mode
     local switches=(ZOO_ENABLE_{AUTH,QUORUM_AUTH,PROMETHEUS_METRICS} ZOO_TLS_{CLIENT,QUORUM}_ENABLE)
     mapfile -t all < <({
-        grep -ohE '\bZOO(KEEPER)?_[A-Z0-9_]*[A-Z0-9]\b' "$peers"/../../packaging/image/*.sh
+        grep -ohE '\bZOO(KEEPER)?_[A-Z0-9_]*[A-Z0-9]\b' "$repo"/packaging/image/*.sh
         printf '%s\n' ZOO_TLS_{CLIENT,QUORUM}_{KEY,TRUST}STORE_{FILE,PASSWORD,TYPE} ZOO_CFG_a_b ZOO_HEAP_SIZE \
             ZOOKEEPER_{JUTE_MAX_BUFFER,SSL_OCPS,SSL_QUORUM_KEYSTORE_PASSWORD,CLIENT_PORT_UNIFICATION,LOG4J_LOGGERS}
     } | grep -vE '_DIR$|ENABLE|AUTOCREATE|ZOO_NAME_FILE|ZOO_SERVERS' | sort -u)

@@ -9,13 +9,8 @@
 # this machine cannot run the node. With RINGKEEPER_TEST_PACKAGES=DIRECTORY, the image is the one in that directory.
 set -euo pipefail
 
-peers=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-repo=$(cd "$peers/../.." && pwd)
-installed=${PEERS_DIR:-$repo/target/peers}
-kubernetes=$installed/kubernetes
-. "$peers/programs.sh"
-# The same number as in tests/run.
-skip_code=77
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
+kubernetes=$PEERS_DIR/kubernetes
 
 if [ ! -e "$kubernetes/.complete" ]; then
     echo "SKIPPED: there is no Kubernetes here, because micromamba is missing. It installs programs of conda-forge"
@@ -30,8 +25,8 @@ fi
     ALLOW_TEST_HOOKS=yes CHECK_IMAGE_SIZE=no "$repo/packaging/build" "$RINGKEEPER_TEST_PROGRAMS" image >/dev/null
 directory=$(mktemp -d)
 trap 'rm -rf "$directory"' EXIT
-export APACHE_CHART=${BITNAMI_CHART:-$peers/kubernetes/bitnami}
-export PYTHONPATH=$installed/kazoo:$peers/chart PYTHONDONTWRITEBYTECODE=1 PATH=$installed/prometheus/usr/bin:$PATH
-"$peers/kubernetes/node.sh" "$kubernetes" "$directory" "$peers/kubernetes/test.sh" \
+export APACHE_CHART=${BITNAMI_CHART:-$here/kubernetes/bitnami}
+export PYTHONPATH=$PYTHONPATH:$here/chart PATH=$PEERS_DIR/prometheus/usr/bin:$PATH
+"$here/kubernetes/node.sh" "$kubernetes" "$directory" "$here/kubernetes/test.sh" \
     "${RINGKEEPER_TEST_PACKAGES:-$repo/target/packages}"/ringkeeper-*-oci.tar "$kubernetes/apache.tar" \
-    "$installed/venv/bin/python" "$@"
+    "$python" "$@"

@@ -7,11 +7,9 @@
 # With RINGKEEPER_TEST_PACKAGES=DIRECTORY, it tests the packages in that directory instead.
 set -euo pipefail
 
-peers=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-repo=$(cd "$peers/../.." && pwd)
-. "$peers/programs.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 packages=${RINGKEEPER_TEST_PACKAGES:-$repo/target/packages}
-debian=${PEERS_DIR:-$repo/target/peers}/debian
+debian=$PEERS_DIR/debian
 version=$(cd "$repo" && cargo pkgid)
 version=${version##*[#@]}
 deb=$packages/ringkeeper_${version}_$(dpkg --print-architecture).deb
@@ -19,7 +17,7 @@ failed=0
 
 check() {
     printf '\n--- %s\n' "$*"
-    (cd "$peers/packages" && "./$1" "${@:2}") || failed=1
+    (cd "$here/packages" && "./$1" "${@:2}") || failed=1
 }
 
 [ -n "${RINGKEEPER_TEST_PACKAGES:-}" ] ||

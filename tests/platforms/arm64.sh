@@ -7,11 +7,7 @@
 # With RINGKEEPER_TEST_ARM64=DIRECTORY, it tests the arm64 server in that directory instead.
 set -euo pipefail
 
-peers=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-repo=$(cd "$peers/../.." && pwd)
-installed=${PEERS_DIR:-$repo/target/peers}
-# The same number as in tests/run.
-skip_code=77
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 
 if [ "$(uname -m)" != x86_64 ] || [ ! -e /dev/net/tun ]; then
     echo "SKIPPED: the suite needs an x86 machine with /dev/net/tun"
@@ -23,7 +19,7 @@ if [ -z "$programs" ]; then
     target=${CARGO_TARGET_DIR:-$repo/target}/arm64
     (
         cd "$repo"
-        export PATH=$installed/rust-minimum/bin:$PATH CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
+        export PATH=$PEERS_DIR/rust-minimum/bin:$PATH CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
         rustc --version
         cargo build --locked --profile try --target aarch64-unknown-linux-gnu --target-dir "$target"
     )
@@ -39,7 +35,6 @@ aarch64-linux-gnu-objdump --disassemble --no-show-raw-insn "$programs/ringkeeper
     exit 1
 }
 
-export PYTHONPATH=$installed/kazoo PYTHONDONTWRITEBYTECODE=1
-export QEMU_LD_PREFIX=/usr/aarch64-linux-gnu
-exec "$peers/packages/with_qemu.sh" unshare --net \
-    "$installed/venv/bin/python" "$peers/arm64.py" "$programs/ringkeeper" "$installed/arm-machine"
+export QEMU_LD_PREFIX=/usr/aarch64-linux-gnu PYTHONPATH=$PYTHONPATH:$repo/tests/migration
+exec "$repo/tests/packaging/packages/with_qemu.sh" unshare --net \
+    "$python" "$here/arm64.py" "$programs/ringkeeper" "$PEERS_DIR/arm-machine"

@@ -8,16 +8,11 @@
 # tests/faults.
 set -euo pipefail
 
-peers=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-repo=$(cd "$peers/../.." && pwd)
-kernels=${PEERS_DIR:-$repo/target/peers}/kernels
-# The same number as in tests/run.
-skip_code=77
+. "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
+kernels=$PEERS_DIR/kernels
 boot_seconds_max=900
 filters=${RINGKEEPER_TEST_FILTERS:-host_load:: file_systems::device_with_fua power::one_server_loses corruption:: \
 processes::histories_hold_under_mixed_faults}
-# shellcheck source=programs.sh
-. "$peers/programs.sh"
 
 if [ "$(uname -m)" != x86_64 ]; then
     echo "SKIPPED: the suite needs an x86 machine"
@@ -37,7 +32,7 @@ initrd() {
     rm -rf "$root"
     mkdir -p "$root"
     cp -r "$1/modules" "$(command -v busybox)" "$root"
-    cp "$peers/kernels_init.sh" "$root/init"
+    cp "$here/kernels_init.sh" "$root/init"
     {
         printf 'scratch=%q tests=%q filters=%q\n' "$scratch" "$tests" "$filters"
         echo 'export RINGKEEPER_TEST_CUTS=10 RINGKEEPER_TEST_CORRUPTIONS=10'

@@ -110,7 +110,7 @@ fn mac(server: usize) -> String {
 #[track_caller]
 fn ip(arguments: &str) {
     let made = Command::new("ip").args(arguments.split_whitespace()).output();
-    let made = made.unwrap_or_else(|error| panic!("ip {arguments}: {error}; tests/peers/install.sh installs iproute2"));
+    let made = made.unwrap_or_else(|error| panic!("ip {arguments}: {error}; tests/harness/install.sh installs it"));
     assert!(made.status.success(), "ip {arguments}: {} (as root?)", String::from_utf8_lossy(&made.stderr).trim());
 }
 

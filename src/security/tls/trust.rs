@@ -1,4 +1,4 @@
-//! Validates certificates as Apache does on Java. `tests/peers/certificates.py` compares the two.
+//! Validates certificates as Apache does on Java. `tests/apache/certificates.py` compares the two.
 //!
 //! A certificate that is itself in the truststore is *pinned*: neither its dates nor its usages count. Any other one
 //! needs a valid path to the truststore. webpki cannot decide that, because it refuses much of what enterprise CAs

@@ -105,7 +105,7 @@ def main() -> int:
         with open(skip_log, "a") as log:
             log.writelines(f"{name}: spoiled\n" for name in by_outcome[Outcome.SPOILED])
     if by_outcome[Outcome.WORSE]:
-        print("to repeat: tests/peers/comparison.sh", *by_outcome[Outcome.WORSE])
+        print("to repeat: tests/apache/comparison.sh", *by_outcome[Outcome.WORSE])
         return 1
     if len(by_outcome[Outcome.OK]) == len(results):
         shutil.rmtree(evidence)

@@ -108,7 +108,7 @@ class Go:
         # Without a version, the tests of newer operations skip themselves.
         self.environment = {"ZOOKEEPER_BIN_PATH": str(HERE / "go"), "ZK_VERSION": "3.9.6"}
         if is_apache:
-            self.environment["APACHE_CLASSPATH"] = output(HERE.parent / "apache.sh", "classpath", "3.9")
+            self.environment["APACHE_CLASSPATH"] = output(HERE.parents[1] / "harness/apache.sh", "classpath", "3.9")
 
     def command(self, test: plan.TestClass, rounds: int, directory: Path) -> list[str]:
         return [str(self.program), "-test.v", f"-test.count={rounds}", f"-test.run=^{test.name}$"]

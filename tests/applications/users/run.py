@@ -1,8 +1,8 @@
 """Runs the published tests of other projects, with ringkeeper in the place of the server that they start.
 
-    tests/peers/users.sh curator                                 all classes in curator.txt
-    tests/peers/users.sh --apache curator                        the same tests, unchanged, on Apache's server
-    tests/peers/users.sh --rounds 20 curator --only BasicTests#testSimple      also if it is excluded
+    tests/applications/users.sh curator                                 all classes in curator.txt
+    tests/applications/users.sh --apache curator                        the same tests, unchanged, on Apache's server
+    tests/applications/users.sh --rounds 20 curator --only BasicTests#testSimple      also if it is excluded
 
 Each class has its own process, network and directory in memory, so many run at the same time. No test is repeated after
 a failure. The logs of a class that fails stay in $PEERS_DIR/users/logs.

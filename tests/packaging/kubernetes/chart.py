@@ -2,7 +2,7 @@
 
     chart.py APACHE_CHART VERSION SCENARIO
 
-What needs no node is in tests/peers/chart.
+What needs no node is in tests/packaging/chart.
 """
 
 import json

@@ -28,7 +28,7 @@ def as_json(values: dict[str, Any]) -> list[str]:
 def api_accepts_all_values() -> None:
     """The API server validates every object that the suite `chart` renders."""
     kubectl("create", "namespace", "other")
-    objects = run("/usr/bin/python3", str(REPO / "tests/peers/chart/values.py"))
+    objects = run("/usr/bin/python3", str(REPO / "tests/packaging/chart/values.py"))
     send("create", objects, "--dry-run=server", "--validate=strict")
 
 

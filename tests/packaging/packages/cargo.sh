@@ -4,8 +4,7 @@
 #   cargo.sh CHECKOUT
 set -euo pipefail
 
-peers=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-. "$peers/process.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../../harness/env.sh"
 directory=$(mktemp -d)
 trap 'rm -rf "$directory"' EXIT
 # Reuses compiled crates.
@@ -21,6 +20,6 @@ for source in "--path $1" "--git file://$1 ringkeeper"; do
     free_port
     printf '%s\n' "dataDir=$directory/data" "clientPort=$port" clientPortAddress=127.0.0.1 admin.enableServer=false \
         >"$directory/zoo.cfg"
-    RINGKEEPER=$directory/bin/ringkeeper "$peers/ringkeeper.sh" start "$directory/zoo.cfg"
-    "$peers/ringkeeper.sh" stop "$directory/zoo.cfg"
+    RINGKEEPER=$directory/bin/ringkeeper "$harness/ringkeeper.sh" start "$directory/zoo.cfg"
+    "$harness/ringkeeper.sh" stop "$directory/zoo.cfg"
 done

@@ -8,16 +8,13 @@
 # so rpm cannot check its dependencies.
 set -euo pipefail
 
-peers=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-# shellcheck source=tests/peers/process.sh
-. "$peers/process.sh"
-installed=${PEERS_DIR:-$peers/../../target/peers}
+. "$(dirname "${BASH_SOURCE[0]}")/../../harness/env.sh"
 
 # In namespaces of its own, the default ports are free, and all mounts and processes end with the script.
 if [ "$1" != --unshared ]; then
     directory=$(mktemp -d)
     trap 'rm -rf "$directory"' EXIT
-    "$peers/packages/with_qemu.sh" unshare --mount --net --pid --kill-child --mount-proc "$0" --unshared "$directory" "$@"
+    "$here/with_qemu.sh" unshare --mount --net --pid --kill-child --mount-proc "$0" --unshared "$directory" "$@"
     exit
 fi
 directory=$2 dist=$3 version=$4 architecture=$5
@@ -77,7 +74,7 @@ serves_as_service() {
 }
 
 root=$directory/tarball
-tools=$installed/release-tools
+tools=$PEERS_DIR/release-tools
 mkdir -p "$root"/{opt/ringkeeper,tmp}
 cp -a "$tools/$cpu-conda-linux-gnu/sysroot/lib64" "$root"
 ln -s lib64 "$root/lib"
@@ -88,13 +85,13 @@ tar -C "$root/opt/ringkeeper" --strip-components=1 -xzf "$dist/ringkeeper-$versi
 if readelf --dynamic "$root"/opt/ringkeeper/bin/ringkeeper* | grep -E 'RPATH|RUNPATH'; then
     fail "a program looks for libraries in a directory of the build"
 fi
-serves /opt/ringkeeper/bin /usr/bin/python3 "$peers/container.py" --rhel-8 \
+serves /opt/ringkeeper/bin /usr/bin/python3 "$harness/container.py" --rhel-8 \
     chroot "$root" /opt/ringkeeper/bin/ringkeeper start-foreground /opt/ringkeeper/conf/zoo_sample.cfg
 grep 'Serving without io_uring' "$root.log" || fail "the server has used io_uring"
 check_links /opt/ringkeeper
 
 root=$directory/deb
-cp -a "$installed/clean-$architecture" "$root"
+cp -a "$PEERS_DIR/clean-$architecture" "$root"
 mount_kernel_directories
 cp "$dist/ringkeeper_${version}_$architecture.deb" "$root/ringkeeper.deb"
 chroot "$root" dpkg --install /ringkeeper.deb >"$root.log" 2>&1 || fail "the installation fails"
@@ -102,7 +99,7 @@ serves_as_service
 check_links /usr/share/doc/ringkeeper
 
 root=$directory/rpm
-cp -a "$installed/clean-$architecture" "$root"
+cp -a "$PEERS_DIR/clean-$architecture" "$root"
 mount_kernel_directories
 rpm --root "$root" --install --nodeps --ignorearch "$dist/ringkeeper-$version-1.$cpu.rpm" >"$root.log" 2>&1 ||
     fail "the installation fails"

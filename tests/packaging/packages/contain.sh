@@ -10,9 +10,7 @@ set -euo pipefail
 if [ "$1" != --unshared ]; then exec unshare --mount "$0" --unshared "$@"; fi
 root=$2
 shift 2
-peers=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-# shellcheck source=tests/peers/programs.sh
-. "$peers/programs.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../../harness/env.sh"
 
 volume() {
     if [ -d "$1" ]; then
@@ -29,8 +27,8 @@ if [ ! -e "$root" ]; then
     ln -s usr/{bin,lib,lib64,sbin} "$root"
     echo 127.0.0.1 localhost >"$root/etc/hosts"
     echo 'hosts: files' >"$root/etc/nsswitch.conf"
-    cp "$peers"/../../tools/*.sh "$root/opt/ringkeeper/bin"
-    "$peers/../../packaging/image/layout" "$root"
+    cp "$repo"/tools/*.sh "$root/opt/ringkeeper/bin"
+    "$repo/packaging/image/layout" "$root"
 fi
 for directory in /usr /proc /dev /sys; do volume $directory $directory; done
 for program in ringkeeper ringkeeper-cli; do volume "$RINGKEEPER_TEST_PROGRAMS/$program" /opt/ringkeeper/bin/$program; done

@@ -6,9 +6,8 @@
 # ROOT is the directory of a Debian that install.sh has made. The script does not change it.
 set -euo pipefail
 
-peers=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-. "$peers/process.sh"
-. "$peers/packages/machine.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../../harness/env.sh"
+. "$here/machine.sh"
 
 expect() {
     [[ $2 == *"$1"* ]] || fail "expected \"$1\", got \"$2\""
@@ -53,7 +52,7 @@ expect apple "$(inside $scripts/zkCli.sh get /fruit 2>/dev/null)"
 
 echo "ringkeeper replaces it, has its data, and keeps them elsewhere, as docs/installing.md says"
 expect dataDir=/tmp/zookeeper "$(inside cat /etc/zookeeper/conf/zoo.cfg)"
-/usr/bin/python3 "$peers/packages/page.py" "$peers/../../docs/installing.md#Debian" /packages \
+/usr/bin/python3 "$here/page.py" "$repo/docs/installing.md#Debian" /packages \
     nsenter --target "$leader" --all -- || fail "the page does not work"
 serving
 for unit in ringkeeper zookeeper; do

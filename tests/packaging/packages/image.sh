@@ -6,8 +6,7 @@
 # Each container has its own loopback interface and no other network, so that the default ports are free.
 set -euo pipefail
 
-peers=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-. "$peers/process.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../../harness/env.sh"
 directory=$(mktemp -d)
 running=()
 at_exit() {
@@ -33,7 +32,7 @@ start() {
     local name=$1
     shift
     [ -d "$directory/$name" ] || umoci unpack --image "$directory/image:$tag" "$directory/$name"
-    /usr/bin/python3 "$peers/packages/config.py" "$directory/$name" --mount "$directory/hosts:/etc/hosts" "$@"
+    /usr/bin/python3 "$here/config.py" "$directory/$name" --mount "$directory/hosts:/etc/hosts" "$@"
     runc run --bundle "$directory/$name" "$name-$$" >>"$directory/$name.log" 2>&1 </dev/null &
     pid=$!
     running+=("$name-$$")
@@ -131,7 +130,7 @@ mkdir -m 777 "$directory"/{one,two}
 echo changeit >"$directory/secrets/store"
 echo hidden >"$directory/secrets/quorum"
 secured=(--user 1001:0 --tmpfs /opt/bitnami/zookeeper/conf --tmpfs /opt/bitnami/zookeeper/logs --tmpfs /tmp
-    --mount "$directory/secrets:/secrets" --mount "$peers/../golden/tls:/certs" --env ALLOW_ANONYMOUS_LOGIN=yes
+    --mount "$directory/secrets:/secrets" --mount "$repo/tests/golden/tls:/certs" --env ALLOW_ANONYMOUS_LOGIN=yes
     --env 'ZOO_SERVERS=localhost:2888:3888::1,localhost:2889:3889::2' --env ZOO_ENABLE_QUORUM_AUTH=yes
     --env ZOO_QUORUM_LEARNER_USER=zoe --env ZOO_QUORUM_LEARNER_PASSWORD_FILE=/secrets/quorum
     --env ZOO_QUORUM_SERVER_USERS=zoe --env ZOO_QUORUM_SERVER_PASSWORDS_FILE=/secrets/quorum)

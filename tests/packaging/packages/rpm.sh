@@ -7,9 +7,9 @@
 # ROOT is the directory of a Debian that install.sh has made. The script does not change it.
 set -euo pipefail
 
-peers=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-# shellcheck source=tests/peers/packages/machine.sh
-. "$peers/packages/machine.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../../harness/env.sh"
+# shellcheck source=tests/packaging/packages/machine.sh
+. "$here/machine.sh"
 
 pid() { inside systemctl show --property MainPID --value zookeeper; }
 has_data() { [[ $(inside /usr/share/zookeeper/bin/zkCli.sh get /fruit) == *apple* ]] || fail "the znode is lost"; }
@@ -44,7 +44,7 @@ has_data
 echo "it is installed beside Bigtop's package, and keeps that configuration when the other is removed"
 inside rpm --erase ringkeeper
 inside rm -rf /etc/zookeeper
-rpmbuild -bb --quiet --define "_topdir $directory/bigtop" --define "_dbpath $directory/bigtop/db" "$peers/packages/bigtop.spec"
+rpmbuild -bb --quiet --define "_topdir $directory/bigtop" --define "_dbpath $directory/bigtop/db" "$here/bigtop.spec"
 inside sh -c 'cat >/bigtop.rpm' <"$directory/bigtop/RPMS/noarch/zookeeper-1-1.noarch.rpm"
 inside rpm --install --nodeps /bigtop.rpm
 inside sh -c 'echo snapCount=6000 >>/etc/zookeeper/conf/zoo.cfg'

@@ -6,12 +6,12 @@
 # ROOT is the directory of a Debian that install.sh has made. The script does not change it.
 set -euo pipefail
 
-peers=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-. "$peers/packages/machine.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../../harness/env.sh"
+. "$here/machine.sh"
 
 boot "$2" "$(dirname "$1")"
 inside dpkg -P zookeeperd zookeeper >/dev/null 2>&1
-/usr/bin/python3 "$peers/packages/page.py" "$peers/../../docs/installing.md#Tarball" /packages \
+/usr/bin/python3 "$here/page.py" "$repo/docs/installing.md#Tarball" /packages \
     nsenter --target "$leader" --all -- || fail "the page does not work"
 inside /opt/ringkeeper/bin/ringkeeper status || fail "the service does not answer"
 inside /opt/ringkeeper/bin/ringkeeper-cli get /greeting || fail "the service does not have the data of the first server"

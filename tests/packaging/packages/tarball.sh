@@ -4,8 +4,7 @@
 #   tarball.sh ARCHIVE
 set -euo pipefail
 
-peers=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-. "$peers/process.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../../harness/env.sh"
 directory=$(mktemp -d)
 tar -xzf "$1" -C "$directory"
 cd "$directory"/ringkeeper-*

@@ -7,13 +7,13 @@
 # ROOT is the directory of a Debian that install.sh has made. The script does not change it.
 set -euo pipefail
 
-peers=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-. "$peers/packages/machine.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../../harness/env.sh"
+. "$here/machine.sh"
 
 boot "$2" "$(dirname "$1")"
 inside dpkg -P zookeeperd zookeeper >/dev/null 2>&1
 # install.sh has put the packages of Prometheus into /srv/debian.
 inside sh -c 'echo "deb [trusted=yes] file:/srv/debian ./" >/etc/apt/sources.list && apt-get -qq update'
-/usr/bin/python3 "$peers/packages/page.py" "$peers/../../docs/first-ensemble.md" /packages \
+/usr/bin/python3 "$here/page.py" "$repo/docs/first-ensemble.md" /packages \
     nsenter --target "$leader" --all -- || fail "the page does not work"
-nsenter --target "$leader" --net -- /usr/bin/python3 "$peers/packages/watched.py" || fail "the ensemble is not watched"
+nsenter --target "$leader" --net -- /usr/bin/python3 "$here/watched.py" || fail "the ensemble is not watched"

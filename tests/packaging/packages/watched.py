@@ -5,7 +5,7 @@ import sys
 import time
 import urllib.request
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1]))
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "harness"))
 from prometheus import Questioned, questions  # noqa: E402
 
 PATIENCE_S = 60
