@@ -32,7 +32,6 @@ mod leader_transfer;
 mod leadership_check;
 mod leases;
 mod reconfig;
-mod stall;
 mod sync;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -46,7 +45,6 @@ use self::fences::SlowFences;
 use self::leadership_check::{LeadershipChecks, Pings, ReplyBarrier};
 use self::leases::LeaseRequests;
 use self::reconfig::ReconfigProgress;
-use self::stall::Stall;
 use super::effect::{self, Effect, Epochs, LearnerLinkId, Reason, Settings};
 use super::flush_lag::FlushLag;
 use super::history::{History, StoredLog};
@@ -236,7 +234,6 @@ pub struct Leader {
     leases: LeaseRequests,
     fences: SlowFences,
     blackout: Blackout,
-    stall: Stall,
     /// Answers for clients of this server that wait for a leadership check.
     own_answers: VecDeque<(ReplyBarrier, OrderingReply)>,
     next_ping: Instant,
@@ -295,7 +292,6 @@ impl Leader {
             leases: LeaseRequests::default(),
             fences: SlowFences::default(),
             blackout: Blackout::default(),
-            stall: Stall::default(),
             own_answers: VecDeque::new(),
             next_ping: now.after_ms(settings.tick_ms / 2),
             is_tick: false,
@@ -502,10 +498,6 @@ impl Leader {
         past: SyncSources<'_>,
         out: &mut LeaderOutput,
     ) {
-        let Some(learner) = self.learners.get(&link) else { return };
-        if learner.stage == Stage::Serving {
-            self.stall = self.stall_after(now, learner, packet);
-        }
         let Some(learner) = self.learners.get_mut(&link) else { return };
         if matches!(learner.stage, Stage::Synced | Stage::Serving) {
             learner.deadline = now.after_ms(self.settings.sync_ms());
@@ -630,7 +622,7 @@ impl Leader {
 
     /// Commits the transactions that a quorum has. Returns the last committed transaction if there is a new one.
     pub fn commit(&mut self, now: Instant, history: &mut History, out: &mut LeaderOutput) -> Option<Zxid> {
-        if self.phase != Phase::Broadcast || self.has_resigned() || self.stall.delays_commits(now) {
+        if self.phase != Phase::Broadcast || self.has_resigned() {
             return None;
         }
         let before = self.committed;

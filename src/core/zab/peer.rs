@@ -379,9 +379,6 @@ impl Peer {
 
     /// Handles an event. [`Peer::pump`] returns the results.
     pub fn handle(&mut self, now: Instant, wall: WallMs, event: Event) {
-        if now.since_ms(self.at.0) > session::PAUSE_THRESHOLD_MS {
-            self.after_pause(now);
-        }
         self.at = (now, wall);
         if self.mode().is_none() {
             self.times.away(now);

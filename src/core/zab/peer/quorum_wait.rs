@@ -1,9 +1,6 @@
-//! In two cases, a leader pings its followers and orders nothing until a quorum has replied.
-//!
-//! - Before it proposes a reconfiguration. Otherwise it could count a server that has just lost power. The change could
-//!   then never be committed, and the ensemble would have no leader until that server returns.
-//! - After a pause of its process, because it may have been replaced. It would have to truncate what it orders now, and
-//!   its clients would wait until it has read its tree from disk again.
+//! Before a leader proposes a reconfiguration, it pings its followers, and orders nothing until a quorum of the new
+//! members has replied. Otherwise it could count a server that has just lost power. The change could then never be
+//! committed, and the ensemble would have no leader until that server returns.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -20,8 +17,8 @@ const QUORUM_CHECK_TIMEOUT_MS: u64 = 1000;
 
 /// Requests that wait for the replies of a quorum.
 pub(super) struct QuorumWait {
-    /// The new members, if the first request changes them.
-    config: Option<QuorumVerifier>,
+    /// The members that the first request asks for.
+    config: QuorumVerifier,
     question: u64,
     until: Instant,
     /// In the order of their arrival.
@@ -29,17 +26,6 @@ pub(super) struct QuorumWait {
 }
 
 impl Peer {
-    /// Must be called if the server has had no event for a long time.
-    pub(super) fn after_pause(&mut self, now: Instant) {
-        let Role::Leading(leading) = &mut self.role else { return };
-        if let Leading { leader, state: LeaderState::Ordering(_), full: None, wait: wait @ None, .. } = leading.as_mut()
-            && !leader.has_resigned()
-        {
-            let (question, until) = (leader.need_answer(), now.after_ms(QUORUM_CHECK_TIMEOUT_MS));
-            *wait = Some(QuorumWait { config: None, question, until, waiting: VecDeque::new() });
-        }
-    }
-
     /// Keeps the request if it changes the members, or if others wait. Otherwise returns it.
     pub(super) fn wait_for_quorum(&mut self, now: Instant, ask: OrderingRequest) -> Option<OrderingRequest> {
         let Role::Leading(leading) = &mut self.role else { return Some(ask) };
@@ -68,7 +54,7 @@ impl Peer {
         }
         let Ok(config) = leader.next_config(&request, pipeline.next_zxid(), &leader.heard()) else { return Some(ask) };
         let (question, until) = (leader.need_answer(), now.after_ms(QUORUM_CHECK_TIMEOUT_MS));
-        *wait = Some(QuorumWait { config: Some(config), question, until, waiting: VecDeque::from([ask]) });
+        *wait = Some(QuorumWait { config, question, until, waiting: VecDeque::from([ask]) });
         None
     }
 
@@ -78,11 +64,11 @@ impl Peer {
         let Leading { leader, wait, .. } = leading.as_mut();
         let Some(QuorumWait { config, question, until, .. }) = wait else { return };
         let answered: BTreeSet<ServerId> = leader.answered_by(*question);
-        if !config.as_ref().unwrap_or(leader.view().current()).contains_quorum(&answered) && now < *until {
+        if !config.contains_quorum(&answered) && now < *until {
             return;
         }
-        let Some(QuorumWait { config, mut waiting, .. }) = wait.take() else { return };
-        if let Some(change) = config.and_then(|_| waiting.pop_front()) {
+        let Some(QuorumWait { mut waiting, .. }) = wait.take() else { return };
+        if let Some(change) = waiting.pop_front() {
             self.order_with(now, wall, change, Some(answered));
         }
         if let Role::Leading(leading) = &self.role {

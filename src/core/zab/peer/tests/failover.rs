@@ -482,25 +482,6 @@ fn a_falsely_suspected_leader_keeps_its_clients_and_their_writes() {
 }
 
 #[test]
-fn a_leader_orders_nothing_after_a_pause_until_a_quorum_has_replied() {
-    let after_pause = |c: &mut Cluster, session| {
-        c.now = c.now.after_ms(1100);
-        let last = c.servers[&3].peer().leader().unwrap().last_proposed();
-        two_writes(c, session);
-        assert_eq!(c.servers[&3].peer().leader().unwrap().last_proposed(), last);
-    };
-    let c = a_leader_is_falsely_suspected(after_pause, |_, _| {});
-    assert_eq!((results(&c, 3), has_closed(&c, 3)), (vec![(1, true), (2, true)], false));
-
-    let mut c = Cluster::three();
-    c.run(2);
-    let session = c.open_session(3);
-    after_pause(&mut c, session);
-    c.deliver_all();
-    assert_eq!(results(&c, 3), [(1, true), (2, true)], "a leader that was not replaced waits for one round trip");
-}
-
-#[test]
 fn a_replaced_leader_repeats_no_write_of_a_client_that_has_left() {
     let moves = |c: &mut Cluster, session| {
         let password = crate::session::password(session).to_vec();

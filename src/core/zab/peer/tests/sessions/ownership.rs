@@ -478,36 +478,6 @@ fn a_handshake_at_apaches_follower_waits_for_a_slow_flush_only_behind_a_write() 
 }
 
 #[test]
-fn after_a_pause_a_client_of_apaches_follower_can_restore_its_watches_before_queued_writes_commit() {
-    for case in ["it moves", "nobody moves", "it moves to ringkeeper", "no pause", "only its follower has paused"] {
-        let mut c = three_beside(if case == "it moves to ringkeeper" { &[] } else { &[1] });
-        let (watcher, writer) = (c.open_session(3), c.open_session(2));
-        match case {
-            "no pause" => {}
-            "only its follower has paused" => {
-                c.cut.insert((1, 3));
-                c.run(6);
-            }
-            _ => c.now = c.now.after_ms(3_000),
-        }
-        let link = *c.links.iter().find(|(_, link)| link.learner == 1).unwrap().0;
-        let asked = Revalidation { session: watcher, timeout_ms: 30_000, sends_fence: false };
-        c.cut.insert((3, 1));
-        if case != "nobody moves" {
-            c.event(3, Event::Packet(link, Packet::with(PacketKind::Revalidate, Zxid(-1), asked.encode())));
-        }
-        c.create(2, writer, 1, "/queued");
-        c.deliver_all();
-        let has = |c: &Cluster, kind| c.on_the_way(1, false).iter().any(|it| it.kind == kind);
-        assert_eq!(has(&c, PacketKind::Revalidate), case != "nobody moves", "{case}");
-        assert_eq!(has(&c, PacketKind::Commit), case != "it moves", "{case}");
-        c.now = c.now.after_ms(40);
-        c.event(3, Event::Tick);
-        assert!(has(&c, PacketKind::Commit), "{case}, later");
-    }
-}
-
-#[test]
 fn reads_wait_for_the_fence_while_an_earlier_write_is_possible() {
     for new in [2, 3] {
         for case in ["a proposed write", "the old server is cut off", "observers"] {
