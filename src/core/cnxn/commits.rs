@@ -131,7 +131,6 @@ impl Cnxns {
             }
             OrderingReply::Revalidated { cnxn, session, valid: true } => self.revalidated(*cnxn, *session),
             OrderingReply::Revalidated { .. } => {}
-            OrderingReply::Readable(cnxn) => self.allow_reads(*cnxn),
         }
     }
 

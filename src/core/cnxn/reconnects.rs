@@ -3,7 +3,7 @@
 //!
 //! Usually the commit of the fence ends the handshake. But a client gives each server only a part of its timeout, and a
 //! slow disk or link may need longer. So after [`STALLED_MS`], a lease is enough to end the handshake. Then pings are
-//! answered. Reads wait until all servers have received the fence, and all other requests until its commit.
+//! answered, and all other requests wait for the commit.
 //!
 //! ```text
 //! Asked ──the session exists──> Valid ──a recent grant──> Fencing
@@ -73,14 +73,6 @@ impl Cnxns {
                 self.establish(now, id, session, session::password(session), timeout_ms, read_only);
                 self.journal_established(now, id, false);
             }
-        }
-    }
-
-    /// All servers have received the fence, so no write of an earlier connection can follow.
-    pub(super) fn allow_reads(&mut self, id: CnxnId) {
-        if let Some(cnxn) = self.get_mut(id).filter(|cnxn| !cnxn.is_readable) {
-            cnxn.is_readable = true;
-            self.ready.push(id.slot);
         }
     }
 

@@ -75,11 +75,6 @@ fn next_op(bytes: &[u8]) -> Option<Option<OpCode>> {
     bytes.get(8..).and_then(<[u8]>::first_chunk::<4>).map(|op| OpCode::from_wire(i32::from_be_bytes(*op)))
 }
 
-/// Whether the shard answers the next frame by itself.
-fn is_local_read(bytes: &[u8]) -> bool {
-    next_op(bytes).flatten().is_some_and(|op| !op.is_write() && op != OpCode::Sync)
-}
-
 /// Whether the answer to the next frame depends on the state that the shard has.
 fn shows_state(phase: Phase, bytes: &[u8]) -> bool {
     // The handshake compares the last zxid that the client has seen.
@@ -129,7 +124,7 @@ impl Cnxns {
                 let may_be_abandoned = cnxn.reconnect != Reconnect::None && bytes.is_empty();
                 return if may_be_abandoned { Progress::Need(1) } else { Progress::Paused };
             }
-            if cnxn.reconnect == Reconnect::Fencing && !(cnxn.is_readable && is_local_read(bytes)) {
+            if cnxn.reconnect == Reconnect::Fencing {
                 return self.look_ahead(now, id, bytes);
             }
             if cnxn.is_held_up {

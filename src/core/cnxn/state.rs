@@ -76,8 +76,6 @@ pub(super) struct Cnxn {
     pub(super) heard: Instant,
     pub(super) lease: Lease,
     pub(super) reconnect: Reconnect,
-    /// Whether reads need not wait for the commit of the fence.
-    pub(super) is_readable: bool,
     /// Set once the client has persistent watches.
     pub(super) pings: Option<Box<RecentPings>>,
     pub(super) deferred_pings: DeferredPings,
@@ -283,7 +281,6 @@ impl Cnxn {
             heard: now,
             lease: Lease::default(),
             reconnect: Reconnect::None,
-            is_readable: false,
             pings: None,
             deferred_pings: DeferredPings::default(),
             drained_at: now,

@@ -272,14 +272,14 @@ pub struct LearnerInfo {
     pub knows_batches: bool,
 }
 
-/// Marks ringkeeper's part after Apache's [`LearnerInfo`]: "ring". A bit set of features follows.
+/// Marks ringkeeper's part after Apache's [`LearnerInfo`]: "ring". A bit set of features follows. Bit 32 is
+/// reserved: leaders of 0.3.0 send it.
 const RINGKEEPER: i32 = 0x7269_6e67;
 const FEATURE_LEADER_TRANSFER: i32 = 1;
 const FEATURE_EPOCH_ROLLOVER: i32 = 2;
 const FEATURE_KEEPER: i32 = 4;
 const FEATURE_BATCHES: i32 = 8;
 const FEATURE_WRITES: i32 = 16;
-const FEATURE_RECEIVED: i32 = 32;
 /// A learner announces this in place of [`FEATURE_BATCHES`]. Leaders that know only that one let a follower commit
 /// without COMMIT, and may truncate such a transaction later.
 const FEATURE_SAFE_BATCHES: i32 = 256;
@@ -340,8 +340,6 @@ pub struct Features {
     pub batches: bool,
     /// Whether it understands [`PacketKind::Writes`].
     pub writes: bool,
-    /// Whether all servers have received the proposals up to the zxid of this PING.
-    pub received: bool,
 }
 
 impl Features {
@@ -353,8 +351,7 @@ impl Features {
         out.put_int(
             feature(self.keeper_everywhere, FEATURE_KEEPER)
                 | feature(self.batches, FEATURE_BATCHES)
-                | feature(self.writes, FEATURE_WRITES)
-                | feature(self.received, FEATURE_RECEIVED),
+                | feature(self.writes, FEATURE_WRITES),
         );
         out.into()
     }
@@ -369,7 +366,6 @@ impl Features {
             keeper_everywhere: has(FEATURE_KEEPER),
             batches: has(FEATURE_BATCHES),
             writes: has(FEATURE_WRITES),
-            received: has(FEATURE_RECEIVED),
         })
     }
 }
@@ -727,9 +723,9 @@ mod tests {
 
     #[test]
     fn a_leader_announces_its_features() {
-        for bits in 0..16 {
-            let [keeper_everywhere, batches, writes, received] = [1, 2, 4, 8].map(|bit| bits & bit != 0);
-            let features = Features { keeper_everywhere, batches, writes, received };
+        for bits in 0..8 {
+            let [keeper_everywhere, batches, writes] = [1, 2, 4].map(|bit| bits & bit != 0);
+            let features = Features { keeper_everywhere, batches, writes };
             let data = features.encode();
             assert_eq!(Features::decode(Some(&data)), Some(features));
             assert_eq!(Features::decode(Some(&data[..7])), None);

@@ -8,13 +8,11 @@
 //! xid:  1 0 | server: 8 bits | number: 22 bits
 //! ```
 
-use std::collections::BTreeSet;
-
 use crate::jute::Write as _;
 use crate::proto::ErrorCode;
 use crate::proto::op::OpCode;
 use crate::proto::quorum::ForwardedRequest;
-use crate::proto::txn::{LoggedTxn, Txn, TxnHeader};
+use crate::proto::txn::{LoggedTxn, Txn};
 use crate::types::SessionId;
 
 const NUMBER_BITS: u32 = 22;
@@ -63,22 +61,6 @@ pub fn is_request(request: &ForwardedRequest) -> bool {
 /// Whether this transaction is a fence that the leader has accepted from the session's owner.
 pub fn is_granted(logged: &LoggedTxn<'_>) -> bool {
     is_xid(logged.header.cxid) && matches!(logged.txn, Txn::Error { err } if err == ErrorCode::BadArguments.code())
-}
-
-/// The fences among these uncommitted transactions that follow no write of their session. Once all servers have
-/// received such a fence, the new connection may read: a server that loses its leader applies all proposals, which
-/// closes the old connection.
-pub fn without_writes<'a>(uncommitted: impl Iterator<Item = LoggedTxn<'a>>) -> Vec<TxnHeader> {
-    let (mut fences, mut writers) = (Vec::new(), BTreeSet::new());
-    for logged in uncommitted {
-        // A refused write counts too: Apache's follower could take it for the result of a request with the same xid.
-        if !matches!(logged.txn, Txn::Error { .. }) || !is_xid(logged.header.cxid) {
-            writers.insert(logged.header.session);
-        } else if is_granted(&logged) && !writers.contains(&logged.header.session) {
-            fences.push(logged.header);
-        }
-    }
-    fences
 }
 
 /// Whether the leader refused the request because another server owns the session. Apache's leader refuses each part

@@ -118,8 +118,6 @@ pub enum OrderingReply {
         session: SessionId,
         valid: bool,
     },
-    /// The connection may read before `Attached`: see [`fence::without_writes`](super::fence::without_writes).
-    Readable(CnxnId),
     /// The shard has got all transactions that were under way when the client sent its `sync`.
     Synced(CnxnId),
     /// The reply to a request without a transaction, when no earlier write waits for its commit.
@@ -225,7 +223,6 @@ impl OrderingReply {
         match self {
             OrderingReply::Attached { cnxn, .. }
             | OrderingReply::Revalidated { cnxn, .. }
-            | OrderingReply::Readable(cnxn)
             | OrderingReply::Synced(cnxn)
             | OrderingReply::Replied(cnxn, _)
             | OrderingReply::Throttled(cnxn)

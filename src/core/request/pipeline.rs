@@ -573,15 +573,6 @@ impl Pipeline {
         }
     }
 
-    /// All servers have received this fence. If it ends a handshake here, that connection may read.
-    pub fn allow_reads(&mut self, fence: &TxnHeader) {
-        if let Some((_, OrderingReply::Attached { cnxn, session })) =
-            self.held.get(self.held.partition_point(|(zxid, _)| *zxid < fence.zxid)).filter(|it| it.0 == fence.zxid)
-        {
-            self.answers.extend((*session == Some(fence.session)).then_some(OrderingReply::Readable(*cnxn)));
-        }
-    }
-
     /// Number of this server's clients whose `sync` waits for earlier writes.
     pub fn pending_syncs(&self) -> usize {
         self.held.iter().filter(|(_, answer)| matches!(answer, OrderingReply::Synced(_))).count()

@@ -26,7 +26,6 @@ mod discovery;
 mod election_time;
 mod epoch_rollover;
 mod expiry;
-mod fences;
 mod keeper;
 mod leader_transfer;
 mod leadership_check;
@@ -41,7 +40,6 @@ use bytes::Bytes;
 
 use self::digest_check::LearnerDigests;
 use self::expiry::Blackout;
-use self::fences::SlowFences;
 use self::leadership_check::{LeadershipChecks, Pings, ReplyBarrier};
 use self::leases::LeaseRequests;
 use self::reconfig::ReconfigProgress;
@@ -232,7 +230,6 @@ pub struct Leader {
     trees: LearnerDigests,
     questions: LeadershipChecks,
     leases: LeaseRequests,
-    fences: SlowFences,
     blackout: Blackout,
     /// Answers for clients of this server that wait for a leadership check.
     own_answers: VecDeque<(ReplyBarrier, OrderingReply)>,
@@ -290,7 +287,6 @@ impl Leader {
             trees: LearnerDigests::default(),
             questions: LeadershipChecks::default(),
             leases: LeaseRequests::default(),
-            fences: SlowFences::default(),
             blackout: Blackout::default(),
             own_answers: VecDeque::new(),
             next_ping: now.after_ms(settings.tick_ms / 2),
@@ -380,10 +376,10 @@ impl Leader {
     }
 
     /// The data of UPTODATE and PING for a learner, if it understands them.
-    fn news_for(&self, link: LearnerLinkId, received: bool) -> Option<Bytes> {
+    fn news_for(&self, link: LearnerLinkId) -> Option<Bytes> {
         let keeper_everywhere = self.keeper_support() == KeeperSupport::Everywhere;
         let knows_keeper = self.learners.get(&link).is_some_and(|learner| learner.knows_keeper);
-        knows_keeper.then(|| Features { keeper_everywhere, batches: true, writes: true, received }.encode())
+        knows_keeper.then(|| Features { keeper_everywhere, batches: true, writes: true }.encode())
     }
 
     /// Sizes of the last, the smallest and the largest proposal since the election, in bytes.
@@ -786,12 +782,7 @@ impl Leader {
         } else if let Some((link, packet)) = effect::packet_of_answer(&answer)
             && let Some(learner) = self.learners.get_mut(&link)
         {
-            // Apache's leader replies at once, so a handshake there does not wait for a tick.
-            let is_urgent = packet.kind == PacketKind::Revalidate && learner.is_apaches_follower();
             learner.answers.push_back((due, packet));
-            if is_urgent {
-                self.poll_fences(self.last_proposed);
-            }
         }
     }
 
@@ -854,8 +845,6 @@ impl Leader {
         }
         self.accept_other_trees(now, out);
         self.forget_absent_3_4();
-        self.poll_slow_fences();
-        self.end_overdue_handshakes(now, out);
         self.estimate_election(now, out);
         let sync_ms = self.settings.sync_ms();
         let late = |learner: &Learner| {
@@ -884,7 +873,7 @@ impl Leader {
         let links: Vec<LearnerLinkId> =
             self.at_stage(|stage| matches!(stage, Stage::Synced | Stage::Serving)).collect();
         for link in links {
-            self.ping(link, None, out);
+            self.ping(link, out);
         }
         if self.phase == Phase::Broadcast && self.is_sick(now) {
             out.failed = Some(format!("the local log is more than {sync_ms} ms behind"));

@@ -643,11 +643,6 @@ impl Learner {
                 if self.is_established() || matches!(stage, Stage::AwaitsUpToDate | Stage::Syncing { .. }) =>
             {
                 state.replica.support_keeper(keeper_support(&packet));
-                if Features::decode(packet.data.as_deref()).is_some_and(|features| features.received) {
-                    let received = self.pending.iter().take_while(|proposal| proposal.zxid <= packet.zxid);
-                    let fences = fence::without_writes(received.map(|proposal| proposal.decode()));
-                    fences.iter().for_each(|fence| state.replica.allow_reads(fence));
-                }
                 let data = quorum::encode_touches(state.replica.take_touched());
                 self.send(&Packet::with(Ping, packet.zxid, data), out);
                 Ok(())

@@ -52,22 +52,6 @@ fn a_lease_ends_a_slow_handshake_and_requests_wait_for_the_fence() {
 }
 
 #[test]
-fn reads_pass_a_fence_that_all_servers_have_received_and_writes_wait() {
-    let (mut world, client) = with_a_slow_disk();
-    world.run(500, Some(Grantor::Quorum));
-    assert_eq!(world.taken(client).len(), HANDSHAKE_REPLY_BYTES);
-    world.request(client, 1, OpCode::Exists, |body| {
-        body.put_string("/");
-        body.put_bool(false);
-    });
-    assert!(world.ping(client), "only the ping is answered");
-    world.create(client, 2, "/a");
-    world.cnxns.answer(world.now, &OrderingReply::Readable(client));
-    world.look();
-    assert_eq!((world.replies(client), world.cnxns.outstanding()), (vec![(1, 0)], 0));
-}
-
-#[test]
 fn the_grant_of_another_leader_ends_no_handshake() {
     let (mut world, client) = with_a_slow_disk();
     world.cnxns.hold(world.now);

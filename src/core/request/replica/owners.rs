@@ -20,7 +20,7 @@ use std::sync::Arc;
 use super::{Forward, Replica, Revalidating, Waiting};
 use crate::planted::{self, Bug};
 use crate::proto::quorum::{ForwardedRequest, Revalidation};
-use crate::proto::txn::{LoggedTxn, Txn, TxnHeader};
+use crate::proto::txn::{LoggedTxn, Txn};
 use crate::request::fence;
 use crate::request::messages::OrderingReply;
 use crate::types::{BySession, CnxnId, SessionId};
@@ -219,13 +219,6 @@ impl Replica {
             self.answers.extend(is_handshake.then_some(OrderingReply::Revalidated { cnxn, session, valid }));
             self.tell_leader(Forward::Request(fence::refused_request(session, xid), Arc::default()));
         }
-    }
-
-    /// All servers have received this fence. If a handshake here has asked for it, that connection may read.
-    pub fn allow_reads(&mut self, fence: &TxnHeader) {
-        let awaited = State::Fencing { xid: fence.cxid, is_handshake: true };
-        let owner = self.owners.by_session.get(&fence.session).filter(|owner| owner.state == awaited);
-        self.answers.extend(owner.map(|owner| OrderingReply::Readable(owner.cnxn)));
     }
 
     /// A client of this server continues its session.

@@ -97,14 +97,12 @@ impl Leader {
         if answered < asked && !*observer {
             pings.asks.truncate(OPEN_MAX as usize - 1);
             pings.asks.push_back((pings.sent + 1, asked));
-            self.ping(link, None, out);
+            self.ping(link, out);
         }
     }
 
-    /// `received`: all servers have received the proposals up to this one.
-    pub(super) fn ping(&mut self, link: LearnerLinkId, received: Option<Zxid>, out: &mut LeaderOutput) {
-        let bare = Packet::bare(PacketKind::Ping, received.unwrap_or(self.last_proposed));
-        let ping = Packet { data: self.news_for(link, received.is_some()), ..bare };
+    pub(super) fn ping(&mut self, link: LearnerLinkId, out: &mut LeaderOutput) {
+        let ping = Packet { data: self.news_for(link), ..Packet::bare(PacketKind::Ping, self.last_proposed) };
         let learner = self.learner(link);
         if learner.knows_handover || learner.stage == Stage::Serving {
             learner.pings.sent += 1;

@@ -211,7 +211,7 @@ impl Leader {
         learner.stage = Stage::Serving;
         learner.deadline = deadline;
         let tree = self.right_tree(link);
-        let data = self.news_for(link, false).map(|news| tree.map_or(news.clone(), |tree| tree.behind(&news)));
+        let data = self.news_for(link).map(|news| tree.map_or(news.clone(), |tree| tree.behind(&news)));
         send(link, &Packet { data, ..Packet::bare(PacketKind::UpToDate, Zxid(-1)) }, out);
         self.ask_learner(link, out);
     }

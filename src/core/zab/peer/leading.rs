@@ -163,7 +163,6 @@ impl Peer {
         }
         leader.release_answers(leader.committed(), &mut out);
         leader.ask(&mut out);
-        leader.announce_fences(&mut out).iter().for_each(|fence| pipeline.allow_reads(fence));
         if let Some(zxid) = leader.commit(now, &mut self.history, &mut out) {
             let batch = pipeline.commit(zxid);
             self.counts.commits += batch.as_ref().map_or(0, |batch| batch.results.len() as u64);

@@ -419,79 +419,22 @@ fn a_local_session_continues_after_a_write_of_its_closed_connection() {
     c.assert_everywhere("/a", true);
 }
 
-/// Moves a session while no disk flushes. Returns whether the new connection may read.
-fn reads_with_slow_disks(c: &mut Cluster, at: i64, session: SessionId) -> bool {
-    shake_hands(c, at, CNXN, session, 30_000);
-    c.deliver_all();
-    c.run(2);
-    let answers = std::mem::take(&mut c.server(at).answers);
-    assert!(!answers.iter().any(|it| matches!(it, OrderingReply::Attached { .. })), "{answers:?}");
-    answers.iter().any(|it| matches!(it, OrderingReply::Readable(CNXN)))
-}
-
-fn set_disks_stuck(c: &mut Cluster, is_stuck: bool) {
-    c.servers.values_mut().for_each(|server| server.disk_stuck = is_stuck);
-}
-
+/// Apache's follower serves reads from that reply on. Before the commit, a failover could undo the move.
 #[test]
-fn a_reconnect_reads_before_the_flush_of_its_fence() {
-    for (old, new) in [(1, 2), (1, 3), (3, 1)] {
-        let mut c = three();
-        let session = c.open_session(old);
-        set_disks_stuck(&mut c, true);
-        assert!(reads_with_slow_disks(&mut c, new, session), "from {old} to {new}");
-    }
-}
-
-#[test]
-fn reads_do_not_wait_for_apaches_followers() {
+fn a_handshake_at_apaches_follower_waits_for_its_fence() {
     let mut c = three_beside(&[1]);
-    let session = c.open_session(1);
-    set_disks_stuck(&mut c, true);
+    let session = c.open_session(2);
+    c.server(2).disk_stuck = true;
     c.cut.insert((3, 1));
-    assert!(reads_with_slow_disks(&mut c, 2, session));
-}
-
-#[test]
-fn a_handshake_at_apaches_follower_waits_for_a_slow_flush_only_behind_a_write() {
-    for case in ["nothing", "a proposed write", "a refused write", "the old server is cut off"] {
-        let mut c = three_beside(&[1]);
-        let session = c.open_session(2);
-        set_disks_stuck(&mut c, true);
-        match case {
-            "a proposed write" => c.create(2, session, 1, "/early"),
-            "a refused write" => c.create(2, session, 1, "/no/parent"),
-            "the old server is cut off" => drop(c.cut.insert((3, 2))),
-            _ => {}
-        }
-        c.deliver_all();
-        c.cut.insert((3, 1));
-        let link = *c.links.iter().find(|(_, link)| link.learner == 1).unwrap().0;
-        let asked = Revalidation { session, timeout_ms: 30_000, sends_fence: false };
-        c.event(3, Event::Packet(link, Packet::with(PacketKind::Revalidate, Zxid(-1), asked.encode())));
-        c.deliver_all();
-        let is_answered = |c: &Cluster| c.on_the_way(1, false).iter().any(|it| it.kind == PacketKind::Revalidate);
-        assert_eq!(is_answered(&c), case == "nothing", "{case}");
-        c.run(2);
-        assert_eq!(is_answered(&c), !case.ends_with("write"), "{case}, later");
-    }
-}
-
-#[test]
-fn reads_wait_for_the_fence_while_an_earlier_write_is_possible() {
-    for new in [2, 3] {
-        for case in ["a proposed write", "the old server is cut off", "observers"] {
-            let mut c = if case == "observers" { started(Cluster::new(FIVE)) } else { three() };
-            let session = c.open_session(if case == "observers" { 4 } else { 1 });
-            set_disks_stuck(&mut c, true);
-            if case == "a proposed write" {
-                c.create(1, session, 1, "/early");
-                c.deliver_all();
-            }
-            c.cut.extend((case == "the old server is cut off").then_some((3, 1)));
-            assert!(!reads_with_slow_disks(&mut c, new, session), "{case}, to {new}");
-        }
-    }
+    let link = *c.links.iter().find(|(_, link)| link.learner == 1).unwrap().0;
+    let asked = Revalidation { session, timeout_ms: 30_000, sends_fence: false };
+    c.event(3, Event::Packet(link, Packet::with(PacketKind::Revalidate, Zxid(-1), asked.encode())));
+    let is_answered = |c: &Cluster| c.on_the_way(1, false).iter().any(|it| it.kind == PacketKind::Revalidate);
+    c.run(4);
+    assert!(!is_answered(&c));
+    c.server(2).disk_stuck = false;
+    c.run(1);
+    assert!(is_answered(&c));
 }
 
 /// The handshake at server 1 may have been answered, so its client may have sent a write there before it moved on.
