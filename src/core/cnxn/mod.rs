@@ -33,7 +33,6 @@ mod pipelined_gets;
 mod queues;
 mod rate_limits;
 mod read_samples;
-mod receipts;
 mod reconnects;
 mod requests;
 pub mod sasl;

@@ -69,13 +69,6 @@ impl Cnxns {
     /// Moves the output of a connection to the end of `out`. Returns the reason if the connection must be closed after
     /// that. If both are empty, `out` is left with a small buffer.
     pub fn take_output(&mut self, id: CnxnId, out: &mut Vec<u8>) -> Option<CloseReason> {
-        let before = out.len();
-        let close = self.move_output(id, out);
-        self.note_output(id, out.len() - before);
-        close
-    }
-
-    fn move_output(&mut self, id: CnxnId, out: &mut Vec<u8>) -> Option<CloseReason> {
         let now = self.now;
         let cnxn = self.get_mut(id)?;
         if let Some(mut oldest) = cnxn.spilled.pop_front() {

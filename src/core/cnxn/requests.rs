@@ -342,7 +342,6 @@ impl Cnxns {
                 self.answer_reads(now, id.slot, None);
             }
             Some(OpCode::Ping) => {
-                self.note_ping(now, id, session);
                 self.get_mut(id).expect("looked up by the caller").allow_late_ping(now);
                 self.answer_or_defer_ping(now, id, header.xid);
             }
@@ -542,9 +541,6 @@ impl Cnxns {
             ready.push(slot);
             return cnxn.abort(CloseReason::NotReading);
         }
-        if matches!(op, OpCode::AddWatch | OpCode::SetWatches2) {
-            cnxn.pings.get_or_insert_default();
-        }
         let tree = tree.unwrap_or(newest);
         let before = cnxn.out.len();
         match ReadOp::decode_as(cnxn.dialect, op, body) {
@@ -558,8 +554,7 @@ impl Cnxns {
                 let in_steps = if let ReadOp::SetWatches(restored) = &asked
                     && restored.is_persistent()
                 {
-                    let mut replay =
-                        reader.replay(now, xid, restored, cnxn.session().unwrap_or_default(), cnxn.timeout_ms());
+                    let mut replay = reader.replay(now, xid, restored, cnxn.timeout_ms());
                     if replay.step(recent, &mut { REPLAY_WORK_AT_ONCE }, &mut cnxn.out) {
                         cnxn.report_gap(&replay, counters);
                         None

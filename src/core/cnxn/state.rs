@@ -76,11 +76,7 @@ pub(super) struct Cnxn {
     pub(super) heard: Instant,
     pub(super) lease: Lease,
     pub(super) reconnect: Reconnect,
-    /// Set once the client has persistent watches.
-    pub(super) pings: Option<Box<RecentPings>>,
     pub(super) deferred_pings: DeferredPings,
-    /// When even a slow client has read the output so far, wherever that is buffered.
-    pub(super) drained_at: Instant,
     /// When the connection was accepted.
     pub(super) accepted: Instant,
     pub(super) counts: CnxnStats,
@@ -281,9 +277,7 @@ impl Cnxn {
             heard: now,
             lease: Lease::default(),
             reconnect: Reconnect::None,
-            pings: None,
             deferred_pings: DeferredPings::default(),
-            drained_at: now,
             accepted: now,
             counts: CnxnStats::default(),
             secured: false,
@@ -367,10 +361,6 @@ impl Cnxn {
         }
     }
 }
-
-/// The pings that have led to no receipt yet, oldest first, each with the last transaction whose events were sent.
-#[derive(Default)]
-pub(super) struct RecentPings(pub(super) VecDeque<(Instant, Zxid)>);
 
 /// Pings whose replies wait, because the server lags.
 #[derive(Default, Debug)]

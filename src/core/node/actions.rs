@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use super::disk_work::{DiskWork, Step};
 use super::elections;
-use crate::proto::heartbeat::Receipt;
 use crate::request::messages::OrderingReply;
 use crate::request::recent_changes::Backlog;
 use crate::request::results::CommitBatch;
@@ -53,12 +52,7 @@ pub enum Action {
     Announce(Mode, Epoch),
 }
 
-impl Action {
-    /// Sends these receipts to the other servers.
-    pub fn send_receipts(receipts: Vec<Receipt>) -> Action {
-        Action::Elect(elections::Event::Port(links::Event::SendReceipts(receipts)))
-    }
-}
+impl Action {}
 
 /// What clients are served with from now on.
 #[derive(Clone, Debug)]

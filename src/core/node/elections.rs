@@ -15,7 +15,7 @@ use bytes::{Buf as _, BytesMut};
 use crate::planted::{self, Bug};
 use crate::proto::election::{FRAME_BYTES_MAX, Hello, ServerState};
 use crate::proto::frame;
-use crate::proto::heartbeat::{HeartbeatKind, Leadership, Receipt};
+use crate::proto::heartbeat::{HeartbeatKind, Leadership};
 use crate::proto::quorum::lease::Token;
 use crate::types::{Epoch, Instant, ServerId};
 use crate::zab::detector::{self, Detector};
@@ -78,14 +78,11 @@ pub enum Report {
     NoQuorum,
     /// The leader has granted this lease request.
     LeaseGranted(Token),
-    /// Another server has issued these, for watch replay.
-    Receipts(Vec<Receipt>),
 }
 
 impl Report {
-    /// `None` if the report does not concern the server's role.
-    pub fn into_event(self) -> Option<peer::Event> {
-        Some(match self {
+    pub fn into_event(self) -> peer::Event {
+        match self {
             Report::Elected(elected) => peer::Event::Elected(elected.vote.leader, elected.supporters),
             Report::Adopt(config) => peer::Event::Adopted(config),
             Report::VoterLooks(voter, epoch) => peer::Event::VoterLooks(voter, epoch),
@@ -93,8 +90,7 @@ impl Report {
             Report::LeaderSuspected(leader) => peer::Event::LeaderSuspected(leader),
             Report::LeaseGranted(token) => peer::Event::LeaseGranted(token),
             Report::NoQuorum => peer::Event::NoQuorum,
-            Report::Receipts(_) => return None,
-        })
+        }
     }
 }
 
@@ -352,9 +348,6 @@ impl Elections {
                 election::Event::LinkUp(peer)
             }
             links::Effect::ReceivedGrant(token) => return actions.push(Action::Report(Report::LeaseGranted(token))),
-            links::Effect::ReceivedReceipts(receipts) => {
-                return actions.push(Action::Report(Report::Receipts(receipts)));
-            }
             links::Effect::Refused(peer) => election::Event::Refused(peer),
             links::Effect::Received { .. } if self.is_hung_leader(now) => return,
             // After a pause of the process, its replacement may be known before the ordering shard has run again.

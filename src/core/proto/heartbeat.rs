@@ -1,11 +1,10 @@
-//! ringkeeper's own messages on the election port: those of the [failure detector](crate::zab::detector), grants of
-//! leases, and receipts for watch replay.
+//! ringkeeper's own messages on the election port: those of the [failure detector](crate::zab::detector), and grants
+//! of leases.
 //!
 //! ```text
 //! announcement  after a notification: int "ring"  int features
 //! message       int "ring"  int kind  long leader  int epoch
 //! grant         int "ring"  int 7     long token  long learner
-//! receipts      int "ring"  int 8     any number of: long session  long zxid
 //! ```
 //!
 //! A message is a frame of its own, and is sent only over a connection on which the other end has announced the
@@ -13,21 +12,17 @@
 
 use super::quorum::lease::Token;
 use crate::jute::{Reader, Write};
-use crate::types::{Epoch, ServerId, SessionId, Zxid};
+use crate::types::{Epoch, ServerId};
 
 const RINGKEEPER: i32 = i32::from_be_bytes(*b"ring");
 /// The feature bit of the failure detector.
 const DETECTOR: i32 = 1;
-/// The feature bit of a server that relays grants and takes receipts.
+/// The feature bit of a server that relays grants.
 const RELAY: i32 = 2;
 /// The kind of a frame that grants a lease. Only a learner whose request has a token gets one.
 const GRANT: i32 = 7;
+/// The kind of a frame that 0.3.0 sends to every server with [`RELAY`].
 const RECEIPTS: i32 = 8;
-/// So many receipts take 64 KiB, behind which a heartbeat may have to wait.
-pub const RECEIPTS_PER_FRAME_MAX: usize = 4096;
-
-/// The client of this session has received all events up to this transaction.
-pub type Receipt = (SessionId, Zxid);
 
 /// A leader, and the epoch in which it is established.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,16 +92,9 @@ pub fn decode_grant(frame: &[u8]) -> Option<(ServerId, Token)> {
     Some((ServerId(reader.long().ok()?), token))
 }
 
-pub fn encode_receipts(receipts: &[Receipt], out: &mut Vec<u8>) {
-    out.put_int(RINGKEEPER);
-    out.put_int(RECEIPTS);
-    receipts.iter().flat_map(|(session, zxid)| [session.0, zxid.0]).for_each(|long| out.put_long(long));
-}
-
-/// `None` for any other frame.
-pub fn decode_receipts(frame: &[u8]) -> Option<Vec<Receipt>> {
-    let mut reader = body(frame, RECEIPTS)?;
-    Some(std::iter::from_fn(|| Some((SessionId(reader.long().ok()?), Zxid(reader.long().ok()?)))).collect())
+/// Whether this is a frame of an earlier release, which is ignored without a warning.
+pub fn is_obsolete(frame: &[u8]) -> bool {
+    body(frame, RECEIPTS).is_some()
 }
 
 /// The rest of a frame of this kind.
@@ -126,7 +114,7 @@ pub fn is_announced(trailer: &[u8]) -> bool {
     has_feature(trailer, DETECTOR)
 }
 
-/// Whether they announce a server that relays grants and takes receipts.
+/// Whether they announce a server that relays grants.
 pub fn relays(trailer: &[u8]) -> bool {
     has_feature(trailer, RELAY)
 }

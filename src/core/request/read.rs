@@ -17,7 +17,7 @@ use crate::proto::op::{MultiHeader, NO_PATH, OpCode, Paths, ReadOp, ReadParts, S
 use crate::proto::{ErrorCode, frame};
 use crate::tree::watch::{Slot, Watches};
 use crate::tree::{LongList, Outcome, Tree, Znode};
-use crate::types::{Instant, SessionId, Zxid};
+use crate::types::{Instant, Zxid};
 
 /// Most znodes that a read of several looks at in one step. With more, it becomes a [long read](super::long_read).
 const AT_ONCE_ZNODES_MAX: usize = 8192;
@@ -335,18 +335,11 @@ impl Reader<'_> {
     }
 
     /// Restores the watches of a reconnecting client that has persistent ones. The result sends events and reply.
-    pub fn replay(
-        &mut self,
-        now: Instant,
-        xid: i32,
-        asked: &SetWatches<'_>,
-        session: SessionId,
-        timeout_ms: u64,
-    ) -> Replay {
+    pub fn replay(&mut self, now: Instant, xid: i32, asked: &SetWatches<'_>, timeout_ms: u64) -> Replay {
         let (mut watches, mut one_shots) = (Vec::new(), Vec::new());
         let result = self.set_watches(asked, &mut watches, |watch, event, path| one_shots.push((watch, event, path)));
         let reply = ReplyHeader { xid, zxid: self.tree.zxid(), err: result.err().map_or(0, ErrorCode::code) };
-        let seen = asked.relative_zxid.max(self.recent.receipts().of(session));
+        let seen = asked.relative_zxid;
         let ids = (!self.rules.skip_acl).then_some(self.ids);
         Replay::new(now, self.recent, self.tree, ReplayRequest { reply, seen, timeout_ms, watches, one_shots, ids })
     }

@@ -14,7 +14,6 @@
 
 mod before_snapshot;
 mod index;
-mod receipts;
 mod replay;
 #[cfg(test)]
 mod tests;
@@ -27,7 +26,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use self::before_snapshot::BeforeSnapshot;
 use self::index::SharedIndex;
-pub use self::receipts::Receipts;
 pub use self::replay::{REPLAY_WORK_AT_ONCE, REPLAY_WORK_PER_STEP, Replay, ReplayRequest, WatchKind};
 pub use self::timeline::AWAY_MAX_TIMEOUTS;
 use self::timeline::Timeline;
@@ -79,7 +77,7 @@ struct Part {
 
 /// The history of a server. Readers hold the lock only to take an [`Excerpt`], not to read it.
 #[derive(Clone, Default, Debug)]
-pub struct SharedRecent(Arc<Mutex<RecentChanges>>, Arc<Mutex<Receipts>>);
+pub struct SharedRecent(Arc<Mutex<RecentChanges>>);
 
 /// What a member of an ensemble applies while it serves no clients, such as a DIFF.
 #[derive(Debug)]
@@ -100,15 +98,11 @@ pub struct Excerpt {
 
 impl SharedRecent {
     pub fn new(recent: RecentChanges) -> SharedRecent {
-        SharedRecent(Arc::new(Mutex::new(recent)), Arc::default())
+        SharedRecent(Arc::new(Mutex::new(recent)))
     }
 
     pub fn lock(&self) -> MutexGuard<'_, RecentChanges> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub fn receipts(&self) -> MutexGuard<'_, Receipts> {
-        self.1.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Forgets the changes that all clients have received, if no session timeout is longer than `timeout_ms_max`.
@@ -119,7 +113,6 @@ impl SharedRecent {
             (recent.index.clone(), recent.first)
         };
         index.forget_before(first);
-        self.receipts().expire(now, timeout_ms_max);
     }
 }
 

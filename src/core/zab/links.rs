@@ -31,7 +31,7 @@ use std::collections::BTreeMap;
 use super::quorum::{HostPort, QuorumView};
 use crate::proto::election::{HELLO_ADDRESS_BYTES_MAX, Hello, HelloVersion, Notification, ServerState};
 use crate::proto::frame;
-use crate::proto::heartbeat::{self, Heartbeat, HeartbeatKind, RECEIPTS_PER_FRAME_MAX, Receipt};
+use crate::proto::heartbeat::{self, Heartbeat, HeartbeatKind};
 use crate::proto::quorum::lease::Token;
 use crate::types::{Instant, ServerId};
 
@@ -105,8 +105,6 @@ pub enum Event {
     SendGrant(ServerId, Token),
     /// Send it through the other participants.
     RelayGrant(ServerId, Token),
-    /// Send these to all connected servers that take them.
-    SendReceipts(Vec<Receipt>),
     /// The election is over, and no server waits for a notification.
     Settled,
     /// The configuration has changed, or a new one was proposed.
@@ -142,7 +140,6 @@ pub enum Effect {
     },
     ReceivedHeartbeat(ServerId, Heartbeat),
     ReceivedGrant(Token),
-    ReceivedReceipts(Vec<Receipt>),
 }
 
 /// The election connections of one server, in both directions.
@@ -173,9 +170,7 @@ struct Peer {
     heartbeats: BTreeMap<HeartbeatKind, Heartbeat>,
     /// The newest grant for each learner, to write after those.
     grants: BTreeMap<ServerId, Token>,
-    /// These come last. What does not fit into one frame is dropped.
-    receipts: Vec<Receipt>,
-    /// Whether the peer has announced on this connection that it relays grants and takes receipts.
+    /// Whether the peer has announced on this connection that it relays grants.
     relays: bool,
     /// Whether the peer has announced the failure detector on this connection.
     takes_heartbeats: bool,
@@ -267,12 +262,6 @@ impl Links {
                 let is_relay = |id: ServerId, peer: &Peer| peer.relays && id != to && self.view.is_voter(id);
                 for (_, peer) in self.peers.iter_mut().filter(|(id, peer)| is_relay(**id, peer)) {
                     peer.grants.insert(to, token);
-                    peer.write_next(self.has_detector, effects);
-                }
-            }
-            Event::SendReceipts(receipts) => {
-                for peer in self.peers.values_mut().filter(|peer| peer.relays) {
-                    peer.receipts.extend(receipts.iter().take(RECEIPTS_PER_FRAME_MAX - peer.receipts.len()));
                     peer.write_next(self.has_detector, effects);
                 }
             }
@@ -411,10 +400,8 @@ impl Links {
             Some(_) if !self.view.is_voter(from) => return,
             Some((learner, token)) if learner == self.my_id => return effects.push(Effect::ReceivedGrant(token)),
             Some((learner, token)) => return self.send_grant(learner, token, effects),
+            None if heartbeat::is_obsolete(payload) => return,
             None => {}
-        }
-        if let Some(receipts) = heartbeat::decode_receipts(payload) {
-            return effects.extend((!self.is_stranger(from)).then_some(Effect::ReceivedReceipts(receipts)));
         }
         match Notification::decode_with_trailer(payload) {
             Ok((notification, trailer)) => {
@@ -509,7 +496,7 @@ impl Links {
         let peer = self.peers.get_mut(&id)?;
         let link = peer.link.take()?;
         (peer.writing, peer.next, peer.takes_heartbeats, peer.relays) = (false, None, false, false);
-        (peer.heartbeats, peer.grants, peer.receipts) = Default::default();
+        (peer.heartbeats, peer.grants) = Default::default();
         self.owners.remove(&link);
         Some(link)
     }
@@ -607,8 +594,6 @@ impl Peer {
             heartbeat.encode(&mut bytes);
         } else if let Some((learner, token)) = self.grants.pop_first() {
             heartbeat::encode_grant(learner, token, &mut bytes);
-        } else if !self.receipts.is_empty() {
-            heartbeat::encode_receipts(&std::mem::take(&mut self.receipts), &mut bytes);
         } else {
             return;
         }

@@ -134,18 +134,6 @@ impl TcpStream {
         }
     }
 
-    /// The written bytes that the other end has not acknowledged. `None` if the kernel does not tell.
-    pub fn unacknowledged_bytes(&self) -> Option<usize> {
-        #[cfg(any(test, feature = "sim"))]
-        if let Stream::Simulated(_) = &self.0 {
-            return Some(0);
-        }
-        let mut bytes: libc::c_int = 0;
-        // SAFETY: this request writes one int.
-        let result = unsafe { libc::ioctl(self.descriptor().as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
-        usize::try_from(bytes).ok().filter(|_| result == 0)
-    }
-
     /// Waits for data, and reads it without removing it. Returns 0 at the end of the stream.
     pub async fn peek(&self, buffer: &mut [u8]) -> io::Result<usize> {
         match &self.0 {

@@ -598,7 +598,6 @@ impl ClientBuffers {
             let progress = {
                 let mut cnxns = shard.cnxns.borrow_mut();
                 cnxns.batch_is_full(shard.is_batch_full());
-                cnxns.check_backlog(id, &self.input, || stream.unacknowledged_bytes());
                 cnxns.received(shard.clock.now(), id, &mut self.input)
             };
             shard.hand_on(Some(id));

@@ -212,11 +212,7 @@ impl OrderingShard {
             let takes_part = elected.state != ServerState::Observing;
             self.telemetry.elected(elected.vote.leader, takes_part.then_some(elected.took_ms));
         }
-        if let Report::Receipts(receipts) = &report {
-            let mut known = self.recent.receipts();
-            return receipts.iter().for_each(|receipt| known.add(*receipt));
-        }
-        self.happened(report.into_event());
+        self.happened([report.into_event()]);
     }
 
     /// Begins a new log after `zxid`, because all data on disk was replaced.
@@ -245,7 +241,6 @@ impl OrderingShard {
             self.telemetry.beat(Shard::Ordering);
             runtime::sleep(Duration::from_millis(TICK_MS)).await;
             self.ticked.notify();
-            self.send_receipts();
             self.affinity.borrow_mut().iter_mut().for_each(AdaptiveAffinity::look);
             let now = self.clock.now();
             if self.control.take_reset() {
@@ -264,13 +259,6 @@ impl OrderingShard {
             let Some(expired) = self.ordering.borrow_mut().tick(now, wall) else { continue };
             (0..expired).for_each(|_| self.metrics.session_expired());
             self.hand_on();
-        }
-    }
-
-    fn send_receipts(&self) {
-        let receipts = self.recent.receipts().take_unsent();
-        if !receipts.is_empty() && self.is_of_ensemble() {
-            self.ensemble_actions.push(Action::send_receipts(receipts));
         }
     }
 

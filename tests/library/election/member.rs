@@ -115,7 +115,6 @@ impl Member {
                 | Report::LeaderSilent
                 | Report::LeaderSuspected(_)
                 | Report::LeaseGranted(_)
-                | Report::Receipts(_)
                 | Report::NoQuorum => {}
             }
         }

@@ -106,7 +106,6 @@ impl Stage {
                 Effect::Refused(peer) => format!("{peer} does not run"),
                 Effect::ReceivedHeartbeat(from, heartbeat) => format!("{from} says {:?}", heartbeat.kind),
                 Effect::ReceivedGrant(token) => format!("{token:?} is granted"),
-                Effect::ReceivedReceipts(receipts) => format!("{} receipts arrive", receipts.len()),
                 Effect::Received { from, notification } => {
                     format!("{from} says {} {}", notification.state, notification.vote.leader)
                 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::proto::heartbeat::Heartbeat;
-use crate::types::{SessionId, Zxid};
+use crate::types::Zxid;
 
 const TIMEOUT_MS: u64 = 750;
 /// The timeout, one interval, and the election.
@@ -24,7 +24,6 @@ struct Server {
     departures: u32,
     heartbeats_received: u32,
     granted: Option<Token>,
-    receipts: Vec<Receipt>,
     has_no_quorum: bool,
 }
 
@@ -67,7 +66,6 @@ impl Ensemble {
                 departures: 0,
                 heartbeats_received: 0,
                 granted: None,
-                receipts: Vec::new(),
                 has_no_quorum: false,
             }
         };
@@ -166,7 +164,6 @@ impl Ensemble {
                 }
                 Action::Report(Report::LeaseGranted(token)) => self.server(id).granted = Some(token),
                 Action::Report(Report::NoQuorum) => self.server(id).has_no_quorum = true,
-                Action::Report(Report::Receipts(receipts)) => self.server(id).receipts.extend(receipts),
                 _ => {}
             }
         }
@@ -421,19 +418,6 @@ fn followers_relay_a_grant() {
     ensemble.handle(3, Event::Port(links::Event::RelayGrant(ServerId(4), Token(7))));
     ensemble.run(2 * STEP_MS);
     assert_eq!([1, 2, 4].map(|id| ensemble.servers[&id].granted), [None, None, Some(Token(7))]);
-}
-
-#[test]
-fn receipts_reach_the_servers_that_take_them() {
-    for from in [2, 3, 4] {
-        let (mut ensemble, receipts) =
-            (Ensemble::new(3, Some(1)), vec![(SessionId(5), Zxid(6)), (SessionId(7), Zxid(8))]);
-        ensemble.handle(from, Event::Port(links::Event::SendReceipts(receipts.clone())));
-        ensemble.run(STEP_MS);
-        for (id, server) in &ensemble.servers {
-            assert_eq!(server.receipts == receipts, ![1, from].contains(id), "from {from} to {id}");
-        }
-    }
 }
 
 /// The observer has no message for them, so it would never restore these connections.

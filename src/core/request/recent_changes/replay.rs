@@ -1,9 +1,9 @@
 //! Sends a client the events that its persistent watches have missed, in steps, and then the reply to `setWatches2`.
 //!
 //! For Apache's Java client, only replies count as seen. If it has sent no request for long, the transaction that it
-//! names is old, and a [receipt](super::Receipts) takes its place. Without one, the replay leaves out the changes that
-//! the timeline calls received. But that is no proof: failed handshakes keep a session alive too. So a change that is
-//! left out is a *gap*, like one that the history lacks, unless it has no event for this client.
+//! names is old. So the replay leaves out the changes that the timeline calls received. But that is no proof: failed
+//! handshakes keep a session alive too. So a change that is left out is a *gap*, like one that the history lacks,
+//! unless it has no event for this client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

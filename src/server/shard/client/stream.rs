@@ -33,11 +33,6 @@ impl ClientStream {
         matches!(self, ClientStream::Socket(stream) if stream.tcp().has_ended())
     }
 
-    /// The written bytes that have not reached the client, if that is known.
-    pub fn unacknowledged_bytes(&self) -> Option<usize> {
-        if let ClientStream::Socket(stream) = self { stream.tcp().unacknowledged_bytes() } else { None }
-    }
-
     /// Writes as much as there is room for.
     pub fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self {
