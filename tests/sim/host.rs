@@ -48,8 +48,6 @@ pub struct Process {
     pub held_us: Option<u64>,
     /// Whether it cannot know what happened to its clients' requests.
     pub has_lost_track: bool,
-    /// Whether it has just found no quorum in an election, after a long time without contact.
-    pub is_cut_off: bool,
     /// How often it has closed the connections of all clients.
     pub departures: u64,
     /// The last transaction handed to the log.
@@ -245,7 +243,6 @@ impl World {
             epoch: 0,
             held_us: None,
             has_lost_track: false,
-            is_cut_off: false,
             departures: 0,
             appended: zxid,
             durable: zxid,

@@ -17,8 +17,6 @@ use crate::world::{World, note};
 
 /// Time between two ticks of the ordering shard.
 const TICK_US: u64 = 1000 * ORDER_TICK_MS;
-/// How long the clients of a server that is cut off wait for replies to its vote.
-const CUT_OFF_HOLD_US: u64 = 250_000;
 
 impl World {
     /// Watches what a server says.
@@ -27,7 +25,6 @@ impl World {
         if let Some(process) = self.process(server) {
             // After a snapshot, or if its disk is damaged.
             process.has_lost_track |= what.contains("nobody knows") || what.contains("is unusable");
-            process.is_cut_off |= what.contains("is cut off from the quorum");
         }
         note!(self, "{} says: {what}", server + 1);
     }
@@ -78,11 +75,10 @@ impl World {
         let clients: usize = process.drivers.client_shards.iter().map(|shard| shard.cnxns().borrow().len()).sum();
         let learns = matches!(process.serving, Some(Mode::Following | Mode::Observing));
         let has_cause = process.stops || std::mem::take(&mut process.has_lost_track);
-        let due_us = if std::mem::take(&mut process.is_cut_off) { hold_us.min(CUT_OFF_HOLD_US) } else { hold_us };
         match process.held_us.take() {
             Some(_) if goes_on => self.counts.kept += clients as u64,
             None if goes_on || !learns => {}
-            Some(since_us) if has_cause || now_us >= since_us + due_us * 9 / 10 => {}
+            Some(since_us) if has_cause || now_us >= since_us + hold_us * 9 / 10 => {}
             None if has_cause => {}
             _ => {
                 let what = format!("server {} has lost its leader, and its clients their connections", server + 1);

@@ -24,8 +24,6 @@ use crate::zab::links::{self, ElectionLinkId, Links};
 use crate::zab::peer;
 use crate::zab::quorum::{Host, HostPort, Member, PeerAddress, QuorumVerifier, QuorumView};
 
-/// An election reports if no quorum has replied within this time.
-const REPLY_TIMEOUT_MS: u64 = 250;
 /// An election that takes longer than this, and longer than the timeout of the failure detector, is too slow for it.
 const SLOW_ELECTION_MS: u64 = 1000;
 
@@ -74,8 +72,6 @@ pub enum Report {
     LeaderSilent,
     /// A quorum suspects this leader.
     LeaderSuspected(ServerId),
-    /// No quorum has replied to the first vote of this election.
-    NoQuorum,
     /// The leader has granted this lease request.
     LeaseGranted(Token),
 }
@@ -89,7 +85,6 @@ impl Report {
             Report::LeaderSilent => peer::Event::LeaderSilent,
             Report::LeaderSuspected(leader) => peer::Event::LeaderSuspected(leader),
             Report::LeaseGranted(token) => peer::Event::LeaseGranted(token),
-            Report::NoQuorum => peer::Event::NoQuorum,
         }
     }
 }
@@ -120,8 +115,6 @@ pub struct Elections {
     detector: Option<Detector>,
     /// The leader that a quorum suspects, until the next election. That does not wait for its vote.
     suspected: Option<ServerId>,
-    /// At the beginning of an election: until when a quorum should reply, and the servers that have.
-    replies: Option<(Instant, BTreeSet<ServerId>)>,
     /// The time of the last [`Event::Progress`].
     progress_at: Option<Instant>,
     /// From [`Event::Resign`] until the next election.
@@ -149,7 +142,6 @@ impl Elections {
                 .with_detector(leader_timeout_ms.is_some()),
             detector: leader_timeout_ms.map(|timeout_ms| Detector::new(my_id, timeout_ms)),
             suspected: None,
-            replies: None,
             progress_at: None,
             has_resigned: false,
             is_election_slow: false,
@@ -179,11 +171,7 @@ impl Elections {
 
     /// The time of the next [`Event::Timer`]. Ask again after every event.
     pub fn wake_at(&self) -> Option<Instant> {
-        let replies_due = self.replies.as_ref().map(|(until, _)| *until);
-        [self.election.wake_at(), self.links.wake_at(), self.detector_wake_at(), replies_due]
-            .into_iter()
-            .flatten()
-            .min()
+        [self.election.wake_at(), self.links.wake_at(), self.detector_wake_at()].into_iter().flatten().min()
     }
 
     /// Handles an event, and appends the resulting actions.
@@ -215,12 +203,6 @@ impl Elections {
                 if is_due(self.detector_wake_at()) {
                     self.drive(now, Input::Detector(detector::Event::Timer), actions);
                 }
-                if let Some((_, replied)) = self.replies.take_if(|(until, _)| *until <= now)
-                    && self.election.state() == ServerState::Looking
-                    && !self.election.view().contains_quorum(&replied)
-                {
-                    actions.push(Action::Report(Report::NoQuorum));
-                }
             }
             Event::Progress => self.progress_at = Some(now),
             Event::Resign => self.has_resigned = true,
@@ -242,7 +224,6 @@ impl Elections {
             }
             election::Event::Look { .. } | election::Event::Appointed { .. } | election::Event::Succeed { .. } => {
                 (suspected, self.has_resigned, self.is_election_slow) = (self.suspected.take(), false, false);
-                self.replies = Some((now.after_ms(REPLY_TIMEOUT_MS), BTreeSet::from([self.settings.my_id])));
                 self.drive(now, Input::Detector(detector::Event::Unfollow), actions);
             }
             _ => {}
@@ -360,7 +341,6 @@ impl Elections {
                 return inputs.push_back(Input::Detector(detector::Event::Received(from, heartbeat)));
             }
             links::Effect::Received { from, notification } => {
-                self.replies.iter_mut().for_each(|(_, replied)| replied.extend([from]));
                 let is_learner = matches!(notification.state, ServerState::Following | ServerState::Observing);
                 if is_learner && self.election.state() == ServerState::Leading {
                     self.announce_detector(from, inputs);

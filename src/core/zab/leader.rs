@@ -239,8 +239,6 @@ pub struct Leader {
     /// Progress of the pending configuration.
     change: ReconfigProgress,
     resigned: Option<Resigned>,
-    /// See [`Leader::is_cut_off`].
-    is_cut_off: bool,
     /// The current epochs of participants that looked for a leader, from their votes.
     epochs_of_data: BTreeMap<ServerId, Epoch>,
     /// Members whose last transaction is of this epoch, but not from this leader. They stay out also after this leader
@@ -293,7 +291,6 @@ impl Leader {
             is_tick: false,
             change: ReconfigProgress::Proposed,
             resigned: None,
-            is_cut_off: false,
             epochs_of_data: BTreeMap::new(),
             foreign_histories: BTreeMap::new(),
             without_keeper: BTreeSet::new(),
@@ -806,11 +803,6 @@ impl Leader {
         agreed.map_or(now, |(deadline, _)| deadline.min(now.after_ms(self.settings.sync_ms())))
     }
 
-    /// Whether this leader has lost its quorum because followers did not answer in time.
-    pub fn is_cut_off(&self) -> bool {
-        self.is_cut_off
-    }
-
     /// Number of `sync` requests that wait for a commit or for a quorum.
     pub fn pending_syncs(&self) -> usize {
         let answers = self.learners.values().flat_map(|learner| &learner.answers);
@@ -858,7 +850,6 @@ impl Leader {
         for link in late {
             self.warn_of_leaving(link, "it did not answer in time");
             self.refuse(link, "it did not answer in time".to_owned(), out);
-            self.is_cut_off = self.phase == Phase::Broadcast && !self.view.contains_quorum(&self.heard());
         }
         if let Some(resigned) = &mut self.resigned
             && now > *resigned.until.get_or_insert(now.after_ms(sync_ms))
@@ -866,7 +857,7 @@ impl Leader {
             out.failed = Some("another server takes over".to_owned());
             return;
         }
-        if now < self.next_ping && !self.is_cut_off {
+        if now < self.next_ping {
             return;
         }
         self.next_ping = now.after_ms(self.settings.tick_ms / 2);
@@ -880,7 +871,7 @@ impl Leader {
             return;
         }
         self.is_tick = !self.is_tick;
-        if (self.is_tick || self.is_cut_off) && self.phase == Phase::Broadcast {
+        if self.is_tick && self.phase == Phase::Broadcast {
             let heard = self.heard();
             if !self.view.contains_quorum(&heard) && !planted::is(Bug::LonelyLeaderStays) {
                 out.failed = Some(format!("not sufficient followers synced, only synced with sids: {heard:?}"));

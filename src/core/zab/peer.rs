@@ -75,8 +75,6 @@ pub enum Event {
     LeaderSuspected(ServerId),
     /// The leader does not reply to heartbeats. If it replies on the link, [`Effect::LeaderReplied`] says so.
     LeaderSilent,
-    /// No quorum replies in the election that has just begun.
-    NoQuorum,
     /// The grant of [`Effect::SendGrant`] has arrived.
     LeaseGranted(Token),
     /// The connection of [`Effect::Dial`] is up.
@@ -290,8 +288,6 @@ pub struct Peer {
     lost_leader: Option<(ServerId, Epoch)>,
     /// Whether the failure detector has ended the last role in which this server served.
     is_after_suspicion: bool,
-    /// Whether this server had been without contact to a quorum for long when that role ended.
-    was_cut_off: bool,
     /// Number of [`Effect::Configure`] under way. Nothing is logged meanwhile.
     unconfigured: usize,
     /// Events about durable data that wait for [`Effect::Configure`]: no acknowledgement may precede the configuration.
@@ -357,7 +353,6 @@ impl Peer {
             forwarded_to: None,
             lost_leader: None,
             is_after_suspicion: false,
-            was_cut_off: false,
             unconfigured: 0,
             held: Vec::new(),
             redials: Redials::default(),
@@ -397,7 +392,6 @@ impl Peer {
             Event::VoterLooks(voter, epoch) => self.on_voter_looks(voter, epoch),
             Event::LeaderSuspected(leader) => self.on_leader_suspected(leader),
             Event::LeaderSilent => self.probe_leader(),
-            Event::NoQuorum => self.on_no_quorum(),
             Event::LeaseGranted(token) => self.on_early_grant(token),
             Event::LeaderConnected(link) => self.on_leader_connected(now, wall, link),
             Event::LeaderUnreachable(why) => self.on_dial_failed(now, &why),

@@ -114,8 +114,7 @@ impl Member {
                 | Report::VoterLooks(..)
                 | Report::LeaderSilent
                 | Report::LeaderSuspected(_)
-                | Report::LeaseGranted(_)
-                | Report::NoQuorum => {}
+                | Report::LeaseGranted(_) => {}
             }
         }
     }

@@ -24,7 +24,6 @@ struct Server {
     departures: u32,
     heartbeats_received: u32,
     granted: Option<Token>,
-    has_no_quorum: bool,
 }
 
 type Segment = (Instant, ElectionLinkId, Vec<u8>);
@@ -66,7 +65,6 @@ impl Ensemble {
                 departures: 0,
                 heartbeats_received: 0,
                 granted: None,
-                has_no_quorum: false,
             }
         };
         let servers = (1..=voters + 1).map(|id| (id, server(id))).collect();
@@ -163,7 +161,6 @@ impl Ensemble {
                     self.handle(id, Event::LeaderReplied);
                 }
                 Action::Report(Report::LeaseGranted(token)) => self.server(id).granted = Some(token),
-                Action::Report(Report::NoQuorum) => self.server(id).has_no_quorum = true,
                 _ => {}
             }
         }
@@ -398,17 +395,6 @@ fn a_grant_reaches_an_observer() {
     ensemble.handle(3, Event::Port(links::Event::SendGrant(ServerId(4), Token(-7))));
     ensemble.run(STEP_MS);
     assert_eq!(ensemble.servers[&4].granted, Some(Token(-7)));
-}
-
-#[test]
-fn an_election_reports_if_no_quorum_replies() {
-    for (silent, has_no_quorum) in [(&[4, 5][..], false), (&[3, 4, 5], true)] {
-        let mut ensemble = Ensemble::new(5, None);
-        ensemble.cuts.extend(silent.iter().map(|id| (*id, 1)));
-        ensemble.look(1);
-        ensemble.run(REPLY_TIMEOUT_MS + STEP_MS);
-        assert_eq!(ensemble.servers[&1].has_no_quorum, has_no_quorum);
-    }
 }
 
 #[test]

@@ -61,13 +61,6 @@ impl Peer {
         }
     }
 
-    /// Clients that have waited for `syncLimit` already do not wait for an election that nobody else takes part in.
-    pub(super) fn on_no_quorum(&mut self) {
-        if self.was_cut_off && !self.is_after_suspicion {
-            self.let_clients_go("this server is cut off from the quorum");
-        }
-    }
-
     /// Must be called before clients are served again.
     pub(super) fn mind_held_clients(&mut self) {
         if self.held_until.is_some() && !self.replica().is_some_and(Replica::holds_clients) {

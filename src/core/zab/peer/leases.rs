@@ -39,11 +39,6 @@ impl Renewals {
         let next = Renewal { token: Token(first_session.0), ..Renewal::default() };
         Renewals { next, is_due: false, in_flight: VecDeque::new(), overtaken: 0, overtaken_since: Instant(0) }
     }
-
-    /// For how long the oldest request has had no reply.
-    pub(super) fn waited_ms(&self, now: Instant) -> u64 {
-        self.in_flight.front().and_then(|oldest| oldest.requested.values().max()).map_or(0, |at| now.since_ms(*at))
-    }
 }
 
 /// What the reply to a request confirms.

@@ -28,9 +28,6 @@ impl Peer {
             Role::Leading(leading) => {
                 let Leading { mut leader, state, full, wait, .. } = *leading;
                 let reads_until = leader.reads_until(self.at.0);
-                if led {
-                    self.was_cut_off = leader.is_cut_off();
-                }
                 let unconfirmed = leader.take_own_answers();
                 tracing::info!("Shutdown Leader! reason: {why}");
                 if self.durable < self.appended && self.leaving.is_none() && leader.appointed().is_none() {
@@ -66,7 +63,7 @@ impl Peer {
                 }
             }
             Role::Following(following) => {
-                let Following { mut learner, mut replica, master, observers, renewals } = *following;
+                let Following { mut learner, mut replica, master, observers, .. } = *following;
                 tracing::info!("Shutdown Follower: {why}");
                 self.output.effects.push(Effect::Close(learner.link(), why.to_owned()));
                 if let Some(mut observers) = observers {
@@ -83,8 +80,6 @@ impl Peer {
                     self.output.batches.extend(replica.take_batch());
                     self.output.answers.extend(replica.take_answers());
                     replica.lose_leader();
-                    let waited_ms = renewals.waited_ms(self.at.0);
-                    self.was_cut_off = learner.reads_until() <= self.at.0 || waited_ms > self.settings.sync_ms() / 2;
                     let (id, epoch) = (learner.leader(), learner.epoch());
                     self.forwarded_to = Some(LostLeader { id, epoch, was_relayed: master != id });
                     self.hold_clients(&mut replica, learner.reads_until());
