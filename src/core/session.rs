@@ -3,9 +3,8 @@
 //! Deadlines are rounded up to whole ticks, so that sessions expire in buckets and a touch is cheap. A session expires
 //! between its timeout and one tick later.
 //!
-//! While a server is paused (SIGSTOP, migration of a virtual machine, a hanging disk), it receives nothing from live
-//! clients either. So sessions that ran out in that time get their timeout once more, but only once until the next
-//! touch. Apache expires them.
+//! An *outage* is a time in which clients cannot renew their sessions: this server is paused, or hears no quorum. It
+//! does not count against any session, up to [`OUTAGES_MAX`] times between two touches. Apache counts it.
 //!
 //! Source: `SessionTrackerImpl.java`, `ExpiryQueue.java`, `ZooKeeperServer.generatePasswd`.
 
@@ -29,6 +28,8 @@ pub struct Sessions {
     buckets: BTreeMap<Instant, BTreeSet<SessionId>>,
     /// Time of the last [`Sessions::expire`], or of the first session.
     looked: Option<Instant>,
+    /// Whether [`Sessions::suspend`] was called since then.
+    is_suspended: bool,
     /// The last session that [`Sessions::check`] has allowed a connection to use, because a connection often sends many
     /// requests in a row. Forgotten with each change of a session's state or owner.
     allowed: Option<(SessionId, CnxnId)>,
@@ -37,8 +38,8 @@ pub struct Sessions {
 struct Session {
     timeout_ms: u64,
     expires: Instant,
-    /// Whether the session ran out while the server was stopped, and was not touched since.
-    spared: bool,
+    /// The number of outages since the last touch.
+    outages: u8,
     closing: bool,
     owner: Option<CnxnId>,
 }
@@ -48,6 +49,9 @@ const MS_IDS_MASK: i64 = 0xffff;
 /// If more than this time passes between two calls of [`Sessions::expire`], the server was stopped. Calls come every 50
 /// ms.
 pub const PAUSE_THRESHOLD_MS: u64 = 1000;
+/// After so many outages without a touch, further ones count against a session. So a dead client's session ends even if
+/// outages never stop.
+pub const OUTAGES_MAX: u8 = 5;
 
 /// Why a session's request is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,6 +73,7 @@ impl Sessions {
             live: BySession::default(),
             buckets: BTreeMap::new(),
             looked: None,
+            is_suspended: false,
             allowed: None,
         }
     }
@@ -110,7 +115,7 @@ impl Sessions {
         self.allowed = None;
         let timeout_ms = timeout_ms.max(0) as u64;
         let expires = deadline(self.tick_ms, now, timeout_ms.max(self.timeout_ms_min));
-        let before = self.live.insert(id, Session { timeout_ms, expires, spared: false, closing: false, owner });
+        let before = self.live.insert(id, Session { timeout_ms, expires, outages: 0, closing: false, owner });
         if let Some(before) = before {
             self.leave_bucket(id, before.expires);
         }
@@ -190,7 +195,7 @@ impl Sessions {
 
     fn touch_in_steps(&mut self, id: SessionId, heard: Instant, step_ms: u64, reported_ms: u64) {
         let Some(session) = self.live.get_mut(&id).filter(|session| !session.closing) else { return };
-        session.spared = false;
+        session.outages = 0;
         let expires = deadline(step_ms, heard, session.timeout_ms.max(reported_ms).max(self.timeout_ms_min));
         if expires > session.expires {
             self.move_to(id, expires);
@@ -251,11 +256,20 @@ impl Sessions {
         }
     }
 
+    /// The leader has heard no quorum for a tick. That outage lasts until the next [`Sessions::expire`].
+    pub fn suspend(&mut self) {
+        self.is_suspended = true;
+    }
+
     /// Returns each expired session once, with its timeout in ms, and marks it as closing. Must be called more often
-    /// than every [`PAUSE_THRESHOLD_MS`], or else the sessions get their timeout once more.
+    /// than every [`PAUSE_THRESHOLD_MS`], or else the interval is an outage.
     pub fn expire(&mut self, now: Instant) -> Vec<(SessionId, u64)> {
         self.allowed = None;
-        let was_stopped = self.looked.replace(now).is_some_and(|looked| now.since_ms(looked) >= PAUSE_THRESHOLD_MS);
+        let interval_ms = self.looked.replace(now).map_or(0, |looked| now.since_ms(looked));
+        if std::mem::take(&mut self.is_suspended) || interval_ms >= PAUSE_THRESHOLD_MS {
+            // A lost quorum is noticed a tick late, and clients need time to return from their backoff.
+            self.extend_deadlines(now, interval_ms + self.tick_ms);
+        }
         let mut expired = Vec::new();
         while let Some((end, _)) = self.buckets.first_key_value() {
             if end.after_ms(self.grace_ms) > now {
@@ -264,14 +278,7 @@ impl Sessions {
             let (_, bucket) = self.buckets.pop_first().expect("looked at just now");
             for id in bucket {
                 let session = self.live.get_mut(&id).expect("buckets hold live sessions");
-                if session.closing {
-                    continue;
-                }
-                if was_stopped && !session.spared {
-                    session.spared = true;
-                    session.expires = deadline(self.tick_ms, now, session.timeout_ms);
-                    self.buckets.entry(session.expires).or_default().insert(id);
-                } else {
+                if !session.closing {
                     session.closing = true;
                     expired.push((id, session.timeout_ms));
                 }
@@ -286,6 +293,21 @@ impl Sessions {
         session.closing = false;
         session.expires = deadline(self.tick_ms, now, self.tick_ms);
         self.buckets.entry(session.expires).or_default().insert(id);
+    }
+
+    /// Adds an outage to each deadline. No session gets more than a touch at `now` would give it.
+    fn extend_deadlines(&mut self, now: Instant, outage_ms: u64) {
+        for id in std::mem::take(&mut self.buckets).into_values().flatten() {
+            let session = self.live.get_mut(&id).expect("buckets hold live sessions");
+            if session.outages < OUTAGES_MAX {
+                let renewed = deadline(self.tick_ms, now, session.timeout_ms.max(self.timeout_ms_min));
+                let extended = deadline(self.tick_ms, session.expires, outage_ms).min(renewed);
+                // A lease may depend on the present deadline.
+                session.expires = session.expires.max(extended);
+                session.outages += 1;
+            }
+            self.buckets.entry(session.expires).or_default().insert(id);
+        }
     }
 
     fn move_to(&mut self, id: SessionId, expires: Instant) {
@@ -357,6 +379,11 @@ mod tests {
         Sessions::new(2000, 100, first_id(1, WallMs(1_700_000_000_000), 0))
     }
 
+    /// Lets time pass without an outage. Returns the sessions that expire.
+    fn run_until(s: &mut Sessions, end_ms: u64) -> Vec<(SessionId, u64)> {
+        (s.looked.unwrap().0..end_ms).step_by(50).chain([end_ms]).flat_map(|ms| s.expire(Instant(ms))).collect()
+    }
+
     #[test]
     fn passwords_are_apaches() {
         for (id, hex) in [
@@ -377,9 +404,9 @@ mod tests {
         let mut s = sessions();
         s.insert(SessionId(1), 5000, Some(CNXN), Instant(1000));
         s.insert(SessionId(1), 5000, Some(OTHER), Instant(4000));
-        assert_eq!(s.expire(Instant(8100)), []);
+        assert_eq!(run_until(&mut s, 8100), []);
         s.remove(SessionId(1));
-        assert_eq!(s.expire(Instant(20_000)), []);
+        assert_eq!(run_until(&mut s, 20_000), []);
         assert_eq!(s.buckets().count(), 0);
     }
 
@@ -387,10 +414,10 @@ mod tests {
     fn a_session_expires_within_a_tick_after_its_timeout() {
         let mut s = sessions();
         s.insert(SessionId(1), 5000, Some(CNXN), Instant(1000));
-        assert_eq!(s.expire(Instant(6000)), []);
-        assert_eq!(s.expire(Instant(8099)), []);
-        assert_eq!(s.expire(Instant(8100)), [(SessionId(1), 5000)]);
-        assert_eq!(s.expire(Instant(90_000)), [], "reported once");
+        assert_eq!(run_until(&mut s, 6000), []);
+        assert_eq!(run_until(&mut s, 8099), []);
+        assert_eq!(run_until(&mut s, 8100), [(SessionId(1), 5000)]);
+        assert_eq!(run_until(&mut s, 90_000), [], "reported once");
         assert_eq!(s.check(SessionId(1), CNXN), Err(SessionError::Expired));
     }
 
@@ -401,9 +428,9 @@ mod tests {
         s.insert(SessionId(1), 5000, None, Instant(1000));
         s.renegotiate(SessionId(1), 20_000, Instant(4000));
         s.renegotiate(SessionId(1), 0, Instant(4000));
-        assert_eq!(s.expire(Instant(24_999)), []);
+        assert_eq!(run_until(&mut s, 24_999), []);
         // A touch by a client of the leader would last until 26,000.
-        assert_eq!(s.expire(Instant(25_100)), [(SessionId(1), 20_000)]);
+        assert_eq!(run_until(&mut s, 25_100), [(SessionId(1), 20_000)]);
     }
 
     #[test]
@@ -413,7 +440,7 @@ mod tests {
         s.attach(SessionId(1), 20_000, CNXN, Instant(2000)).unwrap();
         s.renegotiate(SessionId(1), 5000, Instant(3000));
         s.touch(SessionId(1), Instant(15_000));
-        assert_eq!(s.expire(Instant(35_000)), []);
+        assert_eq!(run_until(&mut s, 35_000), []);
         assert_eq!(s.timeout_ms(SessionId(1)), Some(20_000));
     }
 
@@ -431,34 +458,37 @@ mod tests {
         s.insert(SessionId(1), 5000, Some(CNXN), Instant(1000));
         s.touch(SessionId(1), Instant(4000));
         s.touch(SessionId(1), Instant(2000));
-        assert_eq!(s.expire(Instant(10_099)), []);
-        assert_eq!(s.expire(Instant(10_100)).len(), 1);
+        assert_eq!(run_until(&mut s, 10_099), []);
+        assert_eq!(run_until(&mut s, 10_100).len(), 1);
     }
 
-    /// A server that had been stopped, as a virtual machine that moves, ended all sessions as soon as it continued,
-    /// before it had read what their clients had sent.
     #[test]
-    fn sessions_that_expire_while_the_server_is_stopped_get_their_timeout_again() {
-        let mut s = sessions();
-        let (heard_again, silent) = (SessionId(1), SessionId(2));
-        for id in [heard_again, silent] {
-            s.insert(id, 5000, Some(CNXN), Instant(1000));
-        }
-        let mut look_every_50_ms = |from: u64, to: u64, heard: &[SessionId]| {
-            let mut expired = Vec::new();
-            for now in (from..=to).step_by(50).map(Instant) {
-                heard.iter().for_each(|id| s.touch(*id, now));
-                expired.extend(s.expire(now).into_iter().map(|(id, _)| (now.0, id)));
+    fn an_outage_does_not_count_against_a_session() {
+        // Without an outage, the deadline is at 32,000. The outages begin at 20,000.
+        for (is_suspended, outage_ms, deadline_ms) in
+            [(false, 999, 32_000), (true, 100, 36_000), (false, 11_000, 46_000), (false, 100_000, 136_000)]
+        {
+            let mut s = sessions();
+            s.insert(SessionId(1), 30_000, Some(CNXN), Instant(1000));
+            run_until(&mut s, 20_000);
+            if is_suspended {
+                s.suspend();
             }
-            expired
-        };
-        assert_eq!(look_every_50_ms(1000, 2000, &[]), []);
-        assert_eq!(look_every_50_ms(60_000, 60_000, &[]), []);
-        // The timeout is 60,000 or 5,000 ms, plus the rest of the tick and the grace.
-        assert_eq!(look_every_50_ms(60_050, 70_000, &[heard_again]), [(66_100, silent)]);
-        // After a touch, a session is spared again at the next stop, and again only once.
-        assert_eq!(look_every_50_ms(170_000, 170_000, &[]), []);
-        assert_eq!(look_every_50_ms(270_000, 270_000, &[]), [(270_000, heard_again)]);
+            assert_eq!(s.expire(Instant(20_000 + outage_ms)), []);
+            assert_eq!(run_until(&mut s, deadline_ms), [], "{outage_ms}");
+            assert_eq!(run_until(&mut s, deadline_ms + 100).len(), 1, "{outage_ms}");
+        }
+    }
+
+    #[test]
+    fn repeated_outages_end_only_a_session_without_touches() {
+        let (mut s, live, dead) = (sessions(), SessionId(1), SessionId(2));
+        [live, dead].into_iter().for_each(|id| s.insert(id, 5000, None, Instant(0)));
+        for outage in 1..=10 * OUTAGES_MAX {
+            let now = Instant(60_000 * u64::from(outage));
+            assert_eq!(s.expire(now), Vec::from_iter((outage == OUTAGES_MAX + 1).then_some((dead, 5000))));
+            s.touch(live, now);
+        }
     }
 
     #[test]

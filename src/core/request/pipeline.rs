@@ -442,6 +442,11 @@ impl Pipeline {
         }
     }
 
+    /// Takes the place of [`Pipeline::tick`] while the leader hears no quorum.
+    pub fn suspend_expiry(&mut self) {
+        self.sessions.suspend();
+    }
+
     /// Handles timeouts: closes expired sessions, and deletes containers. Returns the sessions with their timeouts in
     /// ms, for the log.
     ///
@@ -925,10 +930,10 @@ mod tests {
     #[test]
     fn clients_learn_of_an_expired_session_after_its_commit() {
         let (mut pipeline, session) = with_a_session();
-        assert_eq!(pipeline.tick(Instant(60_000), WallMs(0), None), [], "it gets its timeout again");
-        let now = Instant(120_000);
-        assert_eq!(pipeline.tick(now, WallMs(0), Some(100)), [], "its end does not fit into the log");
-        let now = now.after_ms(60_000);
+        for ms in (0..6_000).step_by(100) {
+            assert_eq!(pipeline.tick(Instant(ms), WallMs(0), Some(100)), [], "its end does not fit into the log");
+        }
+        let now = Instant(6_800);
         assert_eq!(pipeline.tick(now, WallMs(0), Some(1000)).len(), 1, "it has expired");
         attach(&mut pipeline, now, 1, session);
         let learner = CnxnId::of_learner(2);

@@ -25,7 +25,6 @@ mod digest_check;
 mod discovery;
 mod election_time;
 mod epoch_rollover;
-mod expiry;
 mod keeper;
 mod leader_transfer;
 mod leadership_check;
@@ -39,7 +38,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::digest_check::LearnerDigests;
-use self::expiry::Blackout;
 use self::leadership_check::{LeadershipChecks, Pings, ReplyBarrier};
 use self::leases::LeaseRequests;
 use self::reconfig::ReconfigProgress;
@@ -230,7 +228,6 @@ pub struct Leader {
     trees: LearnerDigests,
     questions: LeadershipChecks,
     leases: LeaseRequests,
-    blackout: Blackout,
     /// Answers for clients of this server that wait for a leadership check.
     own_answers: VecDeque<(ReplyBarrier, OrderingReply)>,
     next_ping: Instant,
@@ -285,7 +282,6 @@ impl Leader {
             trees: LearnerDigests::default(),
             questions: LeadershipChecks::default(),
             leases: LeaseRequests::default(),
-            blackout: Blackout::default(),
             own_answers: VecDeque::new(),
             next_ping: now.after_ms(settings.tick_ms / 2),
             is_tick: false,
@@ -766,6 +762,14 @@ impl Leader {
         let followers = self.learners.values().filter(|learner| !learner.observer);
         let heard = followers.filter(|learner| matches!(learner.stage, Stage::Synced | Stage::Serving));
         heard.map(|learner| learner.sid).chain([self.settings.id]).collect()
+    }
+
+    /// Whether a quorum was heard within the last tick, or within a second if that is longer.
+    pub fn hears_quorum(&self, now: Instant) -> bool {
+        let (silence_ms_max, renewed) = (self.settings.tick_ms.max(1000), now.after_ms(self.settings.sync_ms()));
+        let followers = self.learners.values().filter(|it| !it.observer && it.stage == Stage::Serving);
+        let heard = followers.filter(|it| it.deadline.after_ms(silence_ms_max) >= renewed).map(|it| it.sid);
+        self.view.current().contains_quorum(&heard.chain([self.settings.id]).collect())
     }
 
     /// Sends a learner the pipeline's answer: after the commit of the transaction `behind`, before any later commit,

@@ -945,7 +945,10 @@ impl Peer {
         match &mut self.role {
             Role::Leading(leading) => {
                 if let LeaderState::Ordering(pipeline) = &mut leading.state
-                    && leading.leader.may_expire_sessions(now)
+                    && !leading.leader.hears_quorum(now)
+                {
+                    pipeline.suspend_expiry();
+                } else if let LeaderState::Ordering(pipeline) = &mut leading.state
                     && leading.full.is_none()
                     && leading.wait.is_none()
                     && !leading.leader.has_resigned()

@@ -99,25 +99,20 @@ fn a_leader_that_hears_no_quorum_expires_no_session() {
     assert_eq!((c.leader(), sessions(&c)), (3, 0), "it expires once touches could have arrived");
 }
 
+/// One follower is down, and the other pauses. The deadline falls just after the pause, into the client's backoff.
 #[test]
-fn after_a_blackout_no_session_expires_until_apaches_follower_reports_or_leaves() {
-    for case in ["it reports", "it stays silent", "it runs ringkeeper"] {
-        let mut c = Cluster::three();
-        c.strangers.extend((case != "it runs ringkeeper").then_some(1));
-        c.run(2);
-        c.event(1, Event::Request(OrderingRequest::OpenSession { cnxn: CNXN, timeout_ms: 6_000, session: None }));
-        c.deliver_all();
-        let sessions = |c: &Cluster| c.servers[&3].peer().state().unwrap().0.sessions().len();
-        c.cut.extend([(1, 3), (2, 3)]);
-        c.run(7);
-        c.cut.remove(&(2, 3));
-        c.run(1);
-        if case == "it reports" {
-            c.cut.clear();
-        }
-        c.run(12);
-        assert_eq!(sessions(&c), usize::from(case == "it stays silent"), "{case}, at syncLimit");
-        c.run(24);
-        assert_eq!((c.leader(), sessions(&c)), (3, 0), "{case}, later");
-    }
+fn time_without_a_quorum_does_not_count_against_a_session() {
+    let mut c = Cluster::three();
+    c.run(2);
+    c.kill(2);
+    c.event(1, Event::Request(OrderingRequest::OpenSession { cnxn: CNXN, timeout_ms: 8_000, session: None }));
+    c.deliver_all();
+    let sessions = |c: &Cluster| c.servers[&3].peer().state().unwrap().0.sessions().len();
+    c.cut.insert((1, 3));
+    c.run(14);
+    c.cut.clear();
+    c.run(15);
+    assert_eq!(sessions(&c), 1);
+    c.run(9);
+    assert_eq!((c.leader(), sessions(&c)), (3, 0));
 }
