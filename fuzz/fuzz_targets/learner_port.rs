@@ -14,7 +14,7 @@ use ringkeeper_core::node::ordering::Engine;
 use ringkeeper_core::node::testing::{Disk, Node, encode};
 use ringkeeper_core::proto::client::AclList;
 use ringkeeper_core::proto::op::OpCode;
-use ringkeeper_core::proto::quorum::{self, LeaderTransfer, LearnerInfo, Packet, PacketKind};
+use ringkeeper_core::proto::quorum::{self, LeaderTransfer, LearnerInfo, Packet, PacketKind, PeerKind};
 use ringkeeper_core::proto::txn::{CreateKind, LoggedTxn, Txn, TxnHeader};
 use ringkeeper_core::request::prepare::Rules;
 use ringkeeper_core::request::{containers, throttle};
@@ -107,8 +107,11 @@ fn packet(rest: &mut &[u8]) -> Packet {
                 sid: i64::from(byte(rest)),
                 protocol_version: 0x10000,
                 config_version: 0,
-                knows_handover: shape & 16 == 16,
-                knows_next_epoch: shape & 32 == 32,
+                kind: match shape & 48 {
+                    0 => PeerKind::Apache,
+                    16 => PeerKind::Apache3_4,
+                    _ => PeerKind::Ringkeeper,
+                },
                 knows_keeper: shape & 64 == 64,
                 knows_batches: shape & 128 == 128,
             };

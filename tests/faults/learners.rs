@@ -4,7 +4,7 @@
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 
-use ringkeeper_core::proto::quorum::{LearnerInfo, PROTOCOL_VERSION, Packet, PacketKind};
+use ringkeeper_core::proto::quorum::{LearnerInfo, PROTOCOL_VERSION, Packet, PacketKind, PeerKind};
 use ringkeeper_core::types::Zxid;
 use ringkeeper_testkit::*;
 
@@ -51,8 +51,7 @@ fn first_word(sid: i64) -> Vec<u8> {
         sid,
         protocol_version: PROTOCOL_VERSION,
         config_version: 0,
-        knows_handover: false,
-        knows_next_epoch: false,
+        kind: PeerKind::Apache,
         knows_keeper: false,
         knows_batches: false,
     };

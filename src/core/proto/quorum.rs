@@ -137,7 +137,7 @@ impl Packet {
     /// Whether this is the first packet of a learner that runs Apache.
     pub fn is_from_apaches_learner(&self) -> bool {
         matches!(self.kind, PacketKind::FollowerInfo | PacketKind::ObserverInfo)
-            && LearnerInfo::decode(self.data.as_deref().unwrap_or_default()).is_ok_and(|info| !info.knows_handover)
+            && LearnerInfo::decode(self.data.as_deref().unwrap_or_default()).is_ok_and(|info| info.kind.is_apache())
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -251,7 +251,23 @@ pub(super) fn whole_len(bytes: &[u8], data_bytes_max: usize) -> Result<Option<us
 
 pub const PROTOCOL_VERSION: i32 = 0x10000;
 
-/// The data of FOLLOWERINFO and OBSERVERINFO.
+/// The software of a learner.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PeerKind {
+    /// Apache 3.4, which sends no version of the configuration.
+    Apache3_4,
+    Apache,
+    /// Every release understands [`PacketKind::HandOver`], and can follow its leader into another epoch.
+    Ringkeeper,
+}
+
+impl PeerKind {
+    pub fn is_apache(self) -> bool {
+        self != PeerKind::Ringkeeper
+    }
+}
+
+/// The data of FOLLOWERINFO and OBSERVERINFO. ringkeeper appends its features, which Apache's leader ignores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LearnerInfo {
     pub sid: i64,
@@ -259,16 +275,11 @@ pub struct LearnerInfo {
     pub protocol_version: i32,
     /// The version of the learner's active configuration.
     pub config_version: i64,
-    /// Whether the learner understands [`PacketKind::HandOver`]. Stored after Apache's 20 bytes, which Apache's leader
-    /// ignores.
-    pub knows_handover: bool,
-    /// Whether the learner can follow its leader into another epoch, when NEWLEADER arrives while it serves. Also
-    /// stored there.
-    pub knows_next_epoch: bool,
+    pub kind: PeerKind,
     /// Whether the learner's clients may use the requests of ClickHouse's Keeper. The leader then adds its
-    /// [`Features`] to UPTODATE and to each PING. Also stored there.
+    /// [`Features`] to UPTODATE and to each PING.
     pub knows_keeper: bool,
-    /// Whether one COMMIT is enough for all transactions up to it, once the learner serves. Also stored there.
+    /// Whether one COMMIT is enough for all transactions up to it, once the learner serves.
     pub knows_batches: bool,
 }
 
@@ -290,22 +301,19 @@ impl LearnerInfo {
         let mut out = Vec::with_capacity(28);
         out.put_long(self.sid);
         out.put_int(self.protocol_version);
-        out.put_long(self.config_version);
+        if self.kind != PeerKind::Apache3_4 {
+            out.put_long(self.config_version);
+        }
         let feature = |known, feature| if known { feature } else { 0 };
-        let features = feature(self.knows_handover, FEATURE_LEADER_TRANSFER)
-            | feature(self.knows_next_epoch, FEATURE_EPOCH_ROLLOVER)
+        let features = FEATURE_LEADER_TRANSFER
+            | FEATURE_EPOCH_ROLLOVER
             | feature(self.knows_keeper, FEATURE_KEEPER)
             | feature(self.knows_batches, FEATURE_SAFE_BATCHES);
-        if features != 0 {
+        if self.kind == PeerKind::Ringkeeper {
             out.put_int(RINGKEEPER);
             out.put_int(features);
         }
         out.into()
-    }
-
-    /// Whether these bytes are from Apache 3.4, which has no version of the configuration.
-    pub fn is_of_3_4(bytes: &[u8]) -> bool {
-        bytes.len() == 12
     }
 
     /// Reads the fields that are there: old learners send fewer.
@@ -317,17 +325,13 @@ impl LearnerInfo {
         let is_ringkeeper = r.rest().len() >= 8 && r.int()? == RINGKEEPER;
         let features = if is_ringkeeper { r.int()? } else { 0 };
         let knows = |feature| features & feature != 0;
-        let (knows_handover, knows_next_epoch) = (knows(FEATURE_LEADER_TRANSFER), knows(FEATURE_EPOCH_ROLLOVER));
+        let kind = match bytes.len() {
+            12 => PeerKind::Apache3_4,
+            _ if knows(FEATURE_LEADER_TRANSFER) && knows(FEATURE_EPOCH_ROLLOVER) => PeerKind::Ringkeeper,
+            _ => PeerKind::Apache,
+        };
         let (knows_keeper, knows_batches) = (knows(FEATURE_KEEPER), knows(FEATURE_BATCHES | FEATURE_SAFE_BATCHES));
-        Ok(LearnerInfo {
-            sid,
-            protocol_version,
-            config_version,
-            knows_handover,
-            knows_next_epoch,
-            knows_keeper,
-            knows_batches,
-        })
+        Ok(LearnerInfo { sid, protocol_version, config_version, kind, knows_keeper, knows_batches })
     }
 }
 
@@ -617,8 +621,7 @@ mod tests {
             sid: 1,
             protocol_version: PROTOCOL_VERSION,
             config_version: 0x1_0000_0000,
-            knows_handover: false,
-            knows_next_epoch: false,
+            kind: PeerKind::Apache,
             knows_keeper: false,
             knows_batches: false,
         };
@@ -682,25 +685,17 @@ mod tests {
             sid: 7,
             protocol_version: PROTOCOL_VERSION,
             config_version: 3,
-            knows_handover: true,
-            knows_next_epoch: true,
+            kind: PeerKind::Ringkeeper,
             knows_keeper: true,
             knows_batches: true,
         };
         let whole = info.encode();
         assert_eq!(LearnerInfo::decode(&whole), Ok(info));
         // Like Apache's: the rest of the record is the same.
-        let apaches = LearnerInfo {
-            knows_handover: false,
-            knows_next_epoch: false,
-            knows_keeper: false,
-            knows_batches: false,
-            ..info
-        };
+        let apaches = LearnerInfo { kind: PeerKind::Apache, knows_keeper: false, knows_batches: false, ..info };
         assert_eq!(LearnerInfo::decode(&whole[..20]), Ok(apaches));
         for one in [
-            LearnerInfo { knows_handover: false, ..info },
-            LearnerInfo { knows_next_epoch: false, ..info },
+            LearnerInfo { kind: PeerKind::Apache3_4, config_version: 0, ..apaches },
             LearnerInfo { knows_keeper: false, ..info },
             LearnerInfo { knows_batches: false, ..info },
             apaches,

@@ -48,7 +48,7 @@ use super::quorum::QuorumView;
 use crate::cnxn::Latency;
 use crate::planted::{self, Bug};
 use crate::proto::quorum::{
-    self, Features, ForwardedRequest, Packet, PacketKind, Revalidation, TreeDigest, WritesPacket, lease,
+    self, Features, ForwardedRequest, Packet, PacketKind, PeerKind, Revalidation, TreeDigest, WritesPacket, lease,
 };
 use crate::request::keeper::KeeperSupport;
 use crate::request::messages::{OrderingReply, OrderingRequest, SharedProposals};
@@ -155,10 +155,7 @@ struct Learner {
     given: Zxid,
     /// This server's tree when it sent the history.
     tree: Option<TreeDigest>,
-    /// Whether the learner understands HANDOVER.
-    knows_handover: bool,
-    /// Whether the learner can follow this leader into another epoch.
-    knows_next_epoch: bool,
+    kind: PeerKind,
     /// Whether the learner knows the requests of ClickHouse's Keeper.
     knows_keeper: bool,
     /// Whether one COMMIT is enough for all transactions up to it, once the learner serves.
@@ -433,8 +430,7 @@ impl Leader {
             ack_ms: [0; 2],
             given: Zxid::ZERO,
             tree: None,
-            knows_handover: false,
-            knows_next_epoch: false,
+            kind: PeerKind::Apache,
             knows_keeper: false,
             knows_batches: false,
             has_asked: false,
@@ -510,7 +506,7 @@ impl Leader {
             }
             // Apache's observer master forwards the lease requests of its observers, and needs all replies in order.
             (Stage::Serving, PacketKind::Revalidate) => match lease::decode_request(packet) {
-                Some(touches) if learner.knows_handover => {
+                Some(touches) if !learner.kind.is_apache() => {
                     self.on_touches(now, link, touches, out);
                     self.on_lease_request(link, lease::token(packet), out);
                     Ok(())
@@ -995,7 +991,7 @@ impl Leader {
 impl Learner {
     /// Whether it is a serving follower that runs Apache.
     fn is_apaches_follower(&self) -> bool {
-        !self.knows_handover && !self.observer && self.stage == Stage::Serving
+        self.kind.is_apache() && !self.observer && self.stage == Stage::Serving
     }
 
     fn wants(&self) -> CommitStyle {

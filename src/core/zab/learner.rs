@@ -44,7 +44,9 @@ use super::quorum::{PeerAddress, QuorumVerifier, QuorumView};
 use super::rollback::CommittedTree;
 use crate::jute::Write as _;
 use crate::planted::{self, Bug};
-use crate::proto::quorum::{self, Features, LeaderTransfer, LearnerInfo, Packet, PacketKind, TreeDigest, WritesPacket};
+use crate::proto::quorum::{
+    self, Features, LeaderTransfer, LearnerInfo, Packet, PacketKind, PeerKind, TreeDigest, WritesPacket,
+};
 use crate::proto::txn::{LoggedTxn, Txn};
 use crate::request::fence;
 use crate::request::keeper::KeeperSupport;
@@ -235,8 +237,7 @@ impl Learner {
             sid: settings.id.0,
             protocol_version: quorum::PROTOCOL_VERSION,
             config_version: learner.view.current().version(),
-            knows_handover: true,
-            knows_next_epoch: true,
+            kind: PeerKind::Ringkeeper,
             knows_keeper: true,
             knows_batches: learner.knows_batches(),
         };

@@ -17,7 +17,7 @@ use super::history::{History, SyncPlan};
 use super::quorum::QuorumVerifier;
 use crate::jute::Write as _;
 use crate::planted::{self, Bug};
-use crate::proto::quorum::{self, ForwardedRequest, LearnerInfo, Packet, PacketKind, Revalidation};
+use crate::proto::quorum::{self, ForwardedRequest, LearnerInfo, Packet, PacketKind, PeerKind, Revalidation};
 use crate::request::messages::{OrderingReply, OrderingRequest};
 use crate::request::replica::Replica;
 use crate::tree::snapshot_format::SnapshotSource;
@@ -50,8 +50,7 @@ struct Observer {
     stage: Stage,
     /// The link ends if no packet arrives before this time.
     deadline: Instant,
-    /// Whether the observer can follow into another epoch.
-    knows_next_epoch: bool,
+    kind: PeerKind,
 }
 
 pub struct ObserverMaster {
@@ -96,8 +95,8 @@ impl ObserverMaster {
 
     pub fn connected(&mut self, now: Instant, link: LearnerLinkId) {
         let deadline = now.after_ms(self.settings.init_ms());
-        let (sid, stage, knows_next_epoch) = (ServerId::NOBODY, Stage::Connected, false);
-        self.observers.insert(link, Observer { sid, stage, deadline, knows_next_epoch });
+        let (sid, stage, kind) = (ServerId::NOBODY, Stage::Connected, PeerKind::Apache);
+        self.observers.insert(link, Observer { sid, stage, deadline, kind });
     }
 
     pub fn lost(&mut self, link: LearnerLinkId) {
@@ -168,7 +167,7 @@ impl ObserverMaster {
         self.epoch = epoch;
         let told = self.observers.iter().filter(|(_, observer)| observer.stage != Stage::Connected);
         let told: Vec<(LearnerLinkId, bool)> =
-            told.map(|(link, it)| (*link, it.stage != Stage::Asked && it.knows_next_epoch)).collect();
+            told.map(|(link, it)| (*link, it.stage != Stage::Asked && !it.kind.is_apache())).collect();
         for (link, goes_on) in told {
             if goes_on {
                 send(link, &Packet::bare(PacketKind::NewLeader, epoch.zxid()), effects);
@@ -271,7 +270,7 @@ impl ObserverMaster {
             self.refuse(old, "the same server has connected again", effects);
         }
         let observer = self.observers.get_mut(&link).expect("looked up by the caller");
-        (observer.sid, observer.stage, observer.knows_next_epoch) = (sid, Stage::Asked, info.knows_next_epoch);
+        (observer.sid, observer.stage, observer.kind) = (sid, Stage::Asked, info.kind);
         let mut version = Vec::with_capacity(4);
         version.put_int(quorum::PROTOCOL_VERSION);
         send(link, &Packet::with(PacketKind::LeaderInfo, self.epoch.zxid(), version), effects);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Leader, LeaderOutput, Phase, Stage, SyncSources, send};
 use crate::jute::Write as _;
 use crate::planted::{self, Bug};
-use crate::proto::quorum::{self, LearnerInfo, Packet, PacketKind};
+use crate::proto::quorum::{self, LearnerInfo, Packet, PacketKind, PeerKind};
 use crate::types::{Epoch, Instant, ServerId, Zxid};
 use crate::zab::effect::{Effect, LearnerLinkId, Reason};
 
@@ -78,10 +78,10 @@ impl Leader {
         }
         let learner = self.learners.get_mut(&link).expect("looked up by the caller");
         (learner.sid, learner.observer, learner.stage) = (sid, observer, Stage::WaitsForEpoch);
-        (learner.knows_handover, learner.knows_next_epoch) = (info.knows_handover, info.knows_next_epoch);
-        (learner.knows_keeper, learner.knows_batches) = (info.knows_keeper, info.knows_batches);
+        (learner.kind, learner.knows_keeper, learner.knows_batches) =
+            (info.kind, info.knows_keeper, info.knows_batches);
         self.note_keeper(sid, info.knows_keeper);
-        self.note_release(sid, LearnerInfo::is_of_3_4(packet.data.as_deref().unwrap_or_default()));
+        self.note_release(sid, info.kind == PeerKind::Apache3_4);
         let accepted = Epoch(packet.zxid.epoch());
         if accepted >= Epoch::MAX || accepted.0.saturating_sub(self.epoch.0) > EPOCHS_AHEAD_MAX {
             let mine = self.epoch;
@@ -104,7 +104,7 @@ impl Leader {
             Phase::Broadcast
                 if accepted > self.epoch
                     && self.view.current().member(sid).is_some()
-                    && !(observer && info.knows_next_epoch) =>
+                    && (!observer || info.kind.is_apache()) =>
             {
                 match self.epochs_of_data.get(&sid).filter(|current| **current > self.epoch) {
                     Some(current) => {

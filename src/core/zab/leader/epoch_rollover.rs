@@ -31,12 +31,12 @@ impl Leader {
 
     /// Whether a learner that can change epochs has got LEADERINFO, and has not answered with its history yet.
     pub fn is_asking(&self) -> bool {
-        self.learners.values().any(|learner| learner.stage == Stage::Asked && learner.knows_next_epoch)
+        self.learners.values().any(|learner| learner.stage == Stage::Asked && !learner.kind.is_apache())
     }
 
     /// Whether all serving learners can follow this leader into another epoch. Apache's servers cannot.
     pub fn may_go_on(&self) -> bool {
-        self.learners.values().all(|learner| learner.stage != Stage::Serving || learner.knows_next_epoch)
+        self.learners.values().all(|learner| learner.stage != Stage::Serving || !learner.kind.is_apache())
     }
 
     /// Leaves an epoch whose transactions are all committed and in the local log, for the next one. No serving learner
@@ -46,7 +46,7 @@ impl Leader {
         let cannot = |learner: &Learner| match learner.stage {
             // Its answer is for the old epoch.
             Stage::Asked | Stage::WaitsForHistory { .. } => true,
-            Stage::Syncing => !learner.knows_next_epoch,
+            Stage::Syncing => learner.kind.is_apache(),
             _ => false,
         };
         let left: Vec<LearnerLinkId> =

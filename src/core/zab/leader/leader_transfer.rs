@@ -41,30 +41,29 @@ impl Leader {
     pub fn transfer_leadership(&self, transfer: &LeaderTransfer, out: &mut LeaderOutput) {
         let packet = Packet::with(PacketKind::HandOver, self.committed, transfer.encode());
         let serving = self.learners.iter().filter(|(_, learner)| learner.stage == Stage::Serving);
-        for (link, _) in serving.filter(|(_, learner)| learner.knows_handover) {
+        for (link, _) in serving.filter(|(_, learner)| !learner.kind.is_apache()) {
             send(*link, &packet, out);
         }
     }
 
     /// Whether any serving learner is an Apache server.
     pub fn serves_apache(&self) -> bool {
-        self.strangers().next().is_some()
+        self.apaches_learners().next().is_some()
     }
 
     /// Whether all Apache followers have every proposal in their logs.
     pub fn apache_has_all(&self) -> bool {
-        self.strangers().all(|learner| learner.unacked.is_none())
+        self.apaches_learners().all(|learner| learner.unacked.is_none())
     }
 
-    /// Serving learners that do not understand HANDOVER: Apache's.
-    fn strangers(&self) -> impl Iterator<Item = &Learner> {
-        self.learners.values().filter(|learner| learner.stage == Stage::Serving && !learner.knows_handover)
+    fn apaches_learners(&self) -> impl Iterator<Item = &Learner> {
+        self.learners.values().filter(|learner| learner.stage == Stage::Serving && learner.kind.is_apache())
     }
 
     /// Participants that understand HANDOVER.
     fn heirs(&self) -> impl Iterator<Item = &Learner> {
         let is_heir = |learner: &&Learner| {
-            learner.stage == Stage::Serving && learner.knows_handover && self.view.current().is_voter(learner.sid)
+            learner.stage == Stage::Serving && !learner.kind.is_apache() && self.view.current().is_voter(learner.sid)
         };
         self.learners.values().filter(is_heir)
     }

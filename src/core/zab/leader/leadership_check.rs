@@ -104,7 +104,7 @@ impl Leader {
     pub(super) fn ping(&mut self, link: LearnerLinkId, out: &mut LeaderOutput) {
         let ping = Packet { data: self.news_for(link), ..Packet::bare(PacketKind::Ping, self.last_proposed) };
         let learner = self.learner(link);
-        if learner.knows_handover || learner.stage == Stage::Serving {
+        if !learner.kind.is_apache() || learner.stage == Stage::Serving {
             learner.pings.sent += 1;
         }
         send(link, &ping, out);

@@ -98,7 +98,7 @@ impl Leader {
         let plan = match history.plan_across_epochs(last) {
             _ if keeps_all => history.plan(newest),
             // Apache's learners do not check the result of a TRUNC.
-            Some(plan) if self.learner(link).knows_handover => plan,
+            Some(plan) if !self.learner(link).kind.is_apache() => plan,
             _ => history.plan_with(stored, last),
         };
         let Some(plan) = self.readable_plan(sid, plan, past) else {

@@ -834,8 +834,7 @@ fn first_words(kind: PacketKind, sid: ServerId) -> Packet {
         sid: sid.0,
         protocol_version: 0x10000,
         config_version: 0,
-        knows_handover: false,
-        knows_next_epoch: false,
+        kind: quorum::PeerKind::Apache,
         knows_keeper: false,
         knows_batches: false,
     };

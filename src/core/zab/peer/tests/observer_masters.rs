@@ -391,8 +391,7 @@ fn an_observer_master_refuses_followers_and_invalid_packets() {
             sid: 9,
             protocol_version: crate::proto::quorum::PROTOCOL_VERSION,
             config_version: 0,
-            knows_handover: false,
-            knows_next_epoch: false,
+            kind: quorum::PeerKind::Apache,
             knows_keeper: false,
             knows_batches: false,
         };
