@@ -2,7 +2,8 @@
 //! machine, and what each feature of io_uring is worth. It trusts its input, and nothing reads its log: keep no data in
 //! it.
 //!
-//! `cargo build --release --example floor`, then `benches/headline --floor target/release/examples/floor`.
+//! `cargo build --release -p ringkeeper-floor --example floor`, then
+//! `benches/headline --floor target/release/examples/floor`.
 
 #![allow(unsafe_code)]
 

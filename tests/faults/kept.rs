@@ -1,7 +1,7 @@
 //! Killed leaders, while the clients of the other servers keep their connections. Their histories must be valid, also
 //! if some servers are Apache's.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
 use std::time::Duration;
@@ -22,7 +22,7 @@ const APACHE: &str = "exec java -Xmx256m -XX:+UseSerialGC -Dzookeeper.jmx.log4j.
                       org.apache.zookeeper.server.quorum.QuorumPeerMain zoo.cfg";
 
 fn class_path(version: &str) -> PathBuf {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/harness/apache.sh");
+    let script = repository().join("tests/harness/apache.sh");
     let said = Command::new(script).args(["classpath", version]).output().expect("the script can be run");
     assert!(said.status.success(), "{}", String::from_utf8_lossy(&said.stderr));
     String::from_utf8_lossy(&said.stdout).trim().into()

@@ -5,7 +5,7 @@
 //! because its history continues over all cuts: a version would be made twice, or a read would be too old.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use ringkeeper_testkit::*;
@@ -174,7 +174,7 @@ fn three_servers_lose_no_acknowledged_write() {
 
 /// The directory of an Apache server, with a snapshot and a later log.
 fn apache_directory() -> Files {
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/apache-3.9");
+    let golden = repository().join("tests/golden/apache-3.9");
     let mut files = Files::default();
     let mut paths: Vec<PathBuf> =
         fs::read_dir(&golden).expect("it is there").map(|entry| entry.expect("it can be read").path()).collect();

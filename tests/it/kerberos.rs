@@ -1,7 +1,7 @@
 //! A Kerberos realm on loopback, started by `tests/harness/kerberos.sh`.
 
 use std::io::{BufRead as _, BufReader};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use ringkeeper_testkit::{Dir, Port};
@@ -20,7 +20,7 @@ impl Realm {
         let (dir, port) = (Dir::new(), Port::free());
         let script = r#"set -euo pipefail; . "$1/process.sh"; . "$1/kerberos.sh"; start_kdc "$2" "$3"; add_principals "$2" "${@:4}"
             echo ready; exec 1>&-; cat >/dev/null; kill "$kdc_pid"; wait "$kdc_pid" || true"#;
-        let peers = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/harness");
+        let peers = ringkeeper_testkit::repository().join("tests/harness");
         let mut command = Command::new("bash");
         command.args(["-c", script, "kdc"]).arg(peers).arg(dir.path()).arg(port.number.to_string());
         command.arg(format!("{seconds} seconds")).args(principals);

@@ -17,7 +17,7 @@ const APACHE_ZNODES: [&str; 2] = ["/a/b/c/d/e/f", "/a/b/c/again"];
 
 /// Copies Apache's directory for a server that has not run yet.
 fn take_over(server: &Server) {
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/apache-3.9");
+    let golden = repository().join("tests/golden/apache-3.9");
     fs::create_dir_all(server.log_dir()).expect("it can be made");
     for name in ["log.1", "log.3c", "snapshot.0", "snapshot.3b"] {
         fs::copy(golden.join(name), server.log_dir().join(name)).expect("it can be copied");

@@ -169,7 +169,7 @@ struct Apache(Child);
 
 impl Apache {
     fn start(server: &Server, id: usize, java: &[String]) -> Apache {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let root = repository();
         let mut command = Command::new(root.join("tests/harness/apache.sh"));
         command.arg("run").arg("--data").arg(server.dir.path().join("apache"));
         command.args(["--port", &server.port().to_string(), "--myid", &id.to_string()]);

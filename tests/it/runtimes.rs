@@ -2,8 +2,9 @@
 
 use std::fs;
 
-use ringkeeper::runtime::ring_check::ON_EPOLL;
 use ringkeeper_testkit::*;
+
+const ON_EPOLL: &str = "Serving without io_uring, on epoll: each write takes longer.";
 
 /// A server that chooses its runtime itself, whatever `RINGKEEPER_TEST_RUNTIME` says.
 fn undecided() -> Server {

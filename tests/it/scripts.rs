@@ -63,7 +63,7 @@ impl Scripts {
 
 /// Copies the scripts to a directory where they can run.
 pub fn copy_scripts(to: &Path) {
-    let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools");
+    let tools = repository().join("tools");
     let entries = fs::read_dir(tools).unwrap().map(|entry| entry.unwrap().path());
     let scripts = entries.filter(|path| path.extension().is_some_and(|extension| extension == "sh"));
     // By another process: a file that this process has open for writing cannot be run, and a new child of another test
@@ -73,7 +73,7 @@ pub fn copy_scripts(to: &Path) {
 }
 
 fn golden(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
+    repository().join("tests/golden").join(name)
 }
 
 #[test]

@@ -148,7 +148,7 @@ fn a_list_of_ephemerals_that_is_too_large_for_a_client_is_a_problem() {
 
 #[test]
 fn an_expired_certificate_that_is_pinned_is_only_a_remark() {
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/tls/expired.pem");
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/tls/expired.pem");
     let stores = format!("ssl.quorum.keyStore.location={file}\nssl.quorum.trustStore.location={file}");
     let ensemble = Ensemble::run(3, 0, &format!("sslQuorum=true\nssl.quorum.hostnameVerification=false\n{stores}\n"));
     wait_for_status(&ensemble.servers[0], 0, &["survives the loss of 1."]);
@@ -158,7 +158,7 @@ fn an_expired_certificate_that_is_pinned_is_only_a_remark() {
 
 #[test]
 fn an_expired_certificate_is_named_without_a_leader() {
-    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/tls");
+    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/tls");
     let stores =
         format!("ssl.quorum.keyStore.location={golden}/expired.pem\nssl.quorum.trustStore.location={golden}/ca.pem");
     let mut ensemble = Ensemble::new(3, 0, &format!("sslQuorum=true\n{stores}\n"));

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{ErrorKind, Read, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 use std::thread;
@@ -22,7 +22,7 @@ use super::revocation::Authority;
 const BOB: &str = "CN=bob,O=Example Org";
 
 pub fn golden(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/tls").join(name)
+    repository().join("tests/golden/tls").join(name)
 }
 
 /// Settings for a server with a TLS port.

@@ -71,7 +71,7 @@ fn text(path: &Path) -> &str {
 }
 
 fn golden(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
+    ringkeeper_testkit::repository().join("tests/golden").join(name)
 }
 
 /// A server with various transactions from two starts, which was killed.

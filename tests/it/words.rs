@@ -533,7 +533,7 @@ fn the_version_line_tells_when_the_server_was_built() {
     assert!(built <= seconds(std::time::SystemTime::now()), "{line}");
     // Programs from another directory may be older than this checkout of their source.
     if std::env::var_os("SOURCE_DATE_EPOCH").is_none() && programs_dir() == built_programs_dir() {
-        let changed = seconds(newest_below(concat!(env!("CARGO_MANIFEST_DIR"), "/src").as_ref()));
+        let changed = seconds(newest_below(&repository().join("src")));
         assert!(changed / 60 * 60 <= built, "{line}, {changed}");
     }
 }

@@ -318,17 +318,6 @@ fn nothing_is_left_over_from_debugging() {
     assert_none(&found, "left over");
 }
 
-/// The five programs are in one package, for `cargo install`. So Cargo would let a tool link the whole server.
-#[test]
-fn the_tools_do_not_use_the_server() {
-    let mut found = Vec::new();
-    for source in &sources("tools") {
-        let lines = source.code().filter(|(_, line)| line.contains("ringkeeper::"));
-        found.extend(lines.map(|(number, line)| format!("{}:{number}: {}", source.path, line.trim())));
-    }
-    assert_none(&found, "tools use the server's crate");
-}
-
 #[test]
 fn no_file_is_dead() {
     // The test begins with these crate roots, and follows their module declarations.
@@ -339,15 +328,21 @@ fn no_file_is_dead() {
         "src/storage/lib.rs",
         "src/server/lib.rs",
         "src/server/main.rs",
+        "tests/faults/build_programs.rs",
         "tests/faults/main.rs",
+        "tests/it/build_programs.rs",
         "tests/it/main.rs",
         "tests/library/main.rs",
         "tests/testkit/lib.rs",
         "tools/common/lib.rs",
-        "tools/latency/main.rs",
-        "tools/cli/main.rs",
-        "tools/log/main.rs",
-        "tools/snapshot/main.rs",
+        "tools/latency/lib.rs",
+        "tools/bin/latency.rs",
+        "tools/cli/lib.rs",
+        "tools/bin/cli.rs",
+        "tools/log/lib.rs",
+        "tools/bin/log.rs",
+        "tools/snapshot/lib.rs",
+        "tools/bin/snapshot.rs",
     ];
     let mut alive: BTreeSet<String> = BTreeSet::new();
     let mut open: Vec<PathBuf> = roots.iter().map(|path| root().join(path)).collect();

@@ -15,7 +15,9 @@ pub fn built_programs_dir() -> PathBuf {
 /// The directory of the programs under test: `RINGKEEPER_TEST_PROGRAMS`, or else [`built_programs_dir`].
 pub fn programs_dir() -> PathBuf {
     match std::env::var_os("RINGKEEPER_TEST_PROGRAMS").filter(|dir| !dir.is_empty()) {
-        Some(dir) => fs::canonicalize(dir).expect("RINGKEEPER_TEST_PROGRAMS names a directory"),
+        Some(dir) => {
+            fs::canonicalize(super::repository().join(dir)).expect("RINGKEEPER_TEST_PROGRAMS names a directory")
+        }
         None => built_programs_dir(),
     }
 }

@@ -321,7 +321,7 @@ impl Shell {
             ("redo", None) if self.out.is_json() => return Err(Failure::malformed("redo cmdno")),
             ("history", _) => self.show_history(),
             ("help", command) => return self.help(command).map(|()| Next::More),
-            ("version", _) => self.out.put("version", env!("RINGKEEPER_VERSION_LINE")),
+            ("version", _) => self.out.put("version", crate::version::line()),
             (status::NAME, _) => {
                 let tls = self.connector.options.access.tls.clone();
                 let servers = self.servers();
@@ -383,7 +383,7 @@ impl Shell {
             }
             None if name == "version" && argument.is_some() => return Err(Failure::malformed("version ")),
             None if name == "version" => {
-                self.out.line(format_args!("ZooKeeper CLI version: {}", env!("RINGKEEPER_VERSION_LINE")))
+                self.out.line(format_args!("ZooKeeper CLI version: {}", crate::version::line()))
             }
             None => {}
         }

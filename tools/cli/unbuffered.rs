@@ -26,7 +26,7 @@ unsafe extern "C" {
 }
 
 // SAFETY: no other function has this name, or the linker would report it.
-#[unsafe(no_mangle)]
+#[cfg_attr(not(test), unsafe(no_mangle))]
 // SAFETY: as the C library's function of that name.
 unsafe extern "C" fn __wrap_read(file: c_int, buffer: *mut c_void, bytes: usize) -> isize {
     let bytes = if file == libc::STDIN_FILENO && IS_ON.load(Relaxed) { bytes.min(1) } else { bytes };

@@ -94,8 +94,7 @@ pub fn bundle(
         .chain(gaps.iter().map(events::gap_line))
         .collect();
     let lines: String = notes.iter().map(|note| format!("{note}\n")).collect();
-    let summary =
-        format!("Made at {} by ringkeeper-cli {}\n{lines}", times::rfc3339(now), env!("RINGKEEPER_VERSION_LINE"));
+    let summary = format!("Made at {} by ringkeeper-cli {}\n{lines}", times::rfc3339(now), crate::version::line());
     entries.insert(0, ("summary.txt".to_owned(), summary));
     write(&file, &name, now, &entries).map_err(|error| Failure::malformed(format!("{}: {error}", file.display())))?;
     notes.iter().for_each(|note| out.note(note));

@@ -22,7 +22,8 @@ use ringkeeper_storage::directory::noted_log_dir;
 use ringkeeper_storage::readers::{directory, find_logs};
 use ringkeeper_tools::offline::Verdict;
 
-fn main() -> ExitCode {
+/// Runs the program.
+pub fn main() -> ExitCode {
     let mut options: Options = arguments::parse(|word| arguments::before_path(word, "ringkeeper-log dump"));
     find_data_log_dir(&mut options.command);
     ringkeeper_tools::offline::finish("ringkeeper-log", run(&mut options))

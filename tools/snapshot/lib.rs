@@ -22,7 +22,8 @@ use options::{Command, Options};
 use ringkeeper_common::arguments;
 use ringkeeper_tools::offline::Verdict;
 
-fn main() -> ExitCode {
+/// Runs the program.
+pub fn main() -> ExitCode {
     let options = arguments::parse_from(words(), |word| arguments::before_path(word, "ringkeeper-snapshot verify"));
     ringkeeper_tools::offline::finish("ringkeeper-snapshot", run(&options))
 }

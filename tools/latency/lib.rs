@@ -2,8 +2,8 @@
 //! client protocol.
 //!
 //! One thread drives all connections, to leave the other cores to the server. Requests are templates that are patched
-//! in place ([`request`]), replies are checked where they were read ([`connection`]), and one wake-up of a connection
-//! costs one read and one write ([`worker`]). [`mod@load`] runs everything from beginning to end.
+//! in place (`request`), replies are checked where they were read (`connection`), and one wake-up of a connection
+//! costs one read and one write (`worker`). `load` runs everything from beginning to end.
 
 mod applications;
 #[cfg(test)]
@@ -57,7 +57,8 @@ const EXIT_ERROR: u8 = 2;
 /// Exit code if the results miss a threshold.
 const EXIT_THRESHOLD: u8 = 3;
 
-fn main() -> ExitCode {
+/// Runs the program.
+pub fn main() -> ExitCode {
     let is_server = |word: &str| word.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let tip = |word: &str| format!("the servers stand behind their option: ringkeeper-latency --servers {word}");
     let mut options: Options = arguments::parse(|word| is_server(word).then(|| tip(word)));

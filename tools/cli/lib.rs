@@ -1,8 +1,8 @@
 //! `ringkeeper-cli`: a shell for any server that speaks the protocol, with the commands of Apache's `zkCli.sh`.
 //!
 //! If the program is called `zkCli.sh`, its output matches the shell of Apache ZooKeeper 3.9 literally, on the same
-//! stream, so that scripts work with both. [`output::OutputStyle`] tells the two apart. [`client`] is the connection,
-//! [`shell`] executes lines, and [`commands`] has the commands. Under a third name, the program is [`pods`].
+//! stream, so that scripts work with both. `output::OutputStyle` tells the two apart. `client` is the connection,
+//! `shell` executes lines, and `commands` has the commands. Under a third name, the program is `pods`.
 
 mod admin;
 mod client;
@@ -25,6 +25,7 @@ mod shell;
 mod status;
 mod top;
 mod unbuffered;
+mod version;
 mod words;
 
 use std::ffi::OsString;
@@ -56,7 +57,9 @@ const FIRST_PROMPT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Selects the lines of the client's log: `off`, `warn` or `info`.
 const LOG_VARIABLE: &str = "RINGKEEPER_CLI_LOG";
 
-fn main() -> ExitCode {
+/// Runs the program.
+pub fn main(version_line: &'static str) -> ExitCode {
+    version::set_line(version_line);
     if pods::is_this_process() {
         return pods::main();
     }

@@ -1,0 +1,3 @@
+//! A target of the top package, which makes `cargo test --test faults` build the programs.
+
+fn main() {}
