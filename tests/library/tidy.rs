@@ -252,6 +252,7 @@ fn imports(source: &Source, modules: &BTreeSet<String>) -> BTreeSet<String> {
         let mut names = source.names();
         for name in path.split("::") {
             match name {
+                "crate" if source.path.starts_with("tools/") => names.truncate(2),
                 "crate" => names.truncate(usize::from(source.layer().is_none())),
                 "self" => {}
                 "super" => drop(names.pop()),
@@ -267,11 +268,12 @@ fn imports(source: &Source, modules: &BTreeSet<String>) -> BTreeSet<String> {
 
 #[test]
 fn files_do_not_use_each_other_in_circles() {
-    let sources = sources("src");
+    let sources: Vec<Source> = ["src", "tools"].into_iter().flat_map(sources).collect();
     let modules: BTreeSet<String> = sources.iter().map(|source| source.names().join("::")).collect();
     let mut uses: BTreeMap<String, BTreeSet<String>> =
         sources.iter().map(|source| (source.names().join("::"), imports(source, &modules))).collect();
     assert!(uses["zab::leader"].contains("zab::history"), "imports are found");
+    assert!(uses["tools::log::dump"].contains("tools::log::follow"), "also those of the tools");
     RECURSIVE.iter().for_each(|module| assert!(uses.remove(*module).is_some(), "{module} is not there"));
     // A module that uses no other module, or that no other module uses, is not part of a circle.
     loop {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::readers::{Entry, LogFile, LogReader, find_logs};
 
-use crate::dump::Printer;
+use crate::printer::Printer;
 
 /// Time between two looks for new records.
 const PAUSE: Duration = Duration::from_millis(100);

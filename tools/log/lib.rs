@@ -7,6 +7,7 @@ mod filter;
 mod follow;
 mod logged;
 mod options;
+mod printer;
 mod repair;
 mod stats;
 mod text;

@@ -7,8 +7,7 @@ use ringkeeper_tools::offline::progress::Progress;
 use ringkeeper_tools::terminal::one_line;
 use serde_json::{Value, json};
 
-use super::nodes::visit;
-use super::subtree::own_progress_of;
+use super::subtree::{own_progress_of, visit};
 use super::{Command, Context, number};
 use crate::client::{Error, PendingReply};
 use crate::failure::Failure;

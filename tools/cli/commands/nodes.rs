@@ -9,7 +9,7 @@ use ringkeeper_core::proto::op::CreateMode;
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::progress::Progress;
 
-use super::subtree::own_progress_of;
+use super::subtree::{own_progress_of, visit};
 use super::{Command, Context, DeprecatedSyntax, number};
 use crate::client::error::code;
 use crate::client::{Client, Error, Lists, Op, path};
@@ -152,35 +152,6 @@ fn ls(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
     context.out.put("path", path.as_str());
     context.out.put("children", children);
     context.out.stat(&stat, given.has("s"));
-    Ok(())
-}
-
-/// Visits a znode and everything below it, with the children of each znode before theirs. Source:
-/// `ZKUtil.visitSubTreeDFS`.
-pub fn visit(
-    client: &Client,
-    path: &str,
-    watch: bool,
-    on: &mut impl FnMut(&str) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    client.data(path, watch)?;
-    on(path)?;
-    // Without recursion, because trees may be deeper than the stack.
-    let mut below = vec![path.to_owned()];
-    let lists = Lists::below(client, path);
-    while let Some(parent) = below.pop() {
-        let mut names = match lists.ask(&parent, watch)?.wait() {
-            // The znode was deleted after it was listed.
-            Err(error) if error.is(code::NO_NODE) => continue,
-            result => result?.0,
-        };
-        names.sort();
-        let children: Vec<String> = names.iter().map(|name| path::join(&parent, name)).collect();
-        for child in &children {
-            on(child)?;
-        }
-        below.extend(children.into_iter().rev());
-    }
     Ok(())
 }
 

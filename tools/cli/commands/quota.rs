@@ -10,7 +10,7 @@ use ringkeeper_core::proto::op::CreateMode;
 use ringkeeper_core::tree::rate_limit;
 use serde_json::Value;
 
-use super::nodes::visit;
+use super::subtree::visit;
 use super::{Command, Context};
 use crate::client::error::code;
 use crate::client::{Client, Error, path};

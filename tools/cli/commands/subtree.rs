@@ -1,4 +1,4 @@
-//! `tree` and `find`.
+//! `tree`, `find`, and the walks through a subtree.
 
 use std::collections::VecDeque;
 use std::io::IsTerminal as _;
@@ -40,6 +40,35 @@ pub const COMMANDS: &[Command] = &[
         "find / lock-*",
     ),
 ];
+
+/// Visits a znode and everything below it, with the children of each znode before theirs. Source:
+/// `ZKUtil.visitSubTreeDFS`.
+pub fn visit(
+    client: &Client,
+    path: &str,
+    watch: bool,
+    on: &mut impl FnMut(&str) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    client.data(path, watch)?;
+    on(path)?;
+    // Without recursion, because trees may be deeper than the stack.
+    let mut below = vec![path.to_owned()];
+    let lists = Lists::below(client, path);
+    while let Some(parent) = below.pop() {
+        let mut names = match lists.ask(&parent, watch)?.wait() {
+            // The znode was deleted after it was listed.
+            Err(error) if error.is(code::NO_NODE) => continue,
+            result => result?.0,
+        };
+        names.sort();
+        let children: Vec<String> = names.iter().map(|name| path::join(&parent, name)).collect();
+        for child in &children {
+            on(child)?;
+        }
+        below.extend(children.into_iter().rev());
+    }
+    Ok(())
+}
 
 /// Most lists of children that a walk has requested and not yet read, on each level.
 const AHEAD: usize = 250;
