@@ -8,13 +8,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use ringkeeper_core::jute::Reader;
-use ringkeeper_core::proto::client::ReplyHeader;
+use ringkeeper_core::proto::client::ConnectRequest;
 use ringkeeper_core::types::SessionId;
 use ringkeeper_testkit::*;
 
 use super::soak::{Look, look};
-use super::workload::Connection;
+use super::workload::ANSWER_MAX;
 
 /// The parent of their ephemerals.
 const PLACE: &str = "/short-clients";
@@ -82,7 +81,7 @@ impl Host {
     fn visit(&mut self) -> io::Result<()> {
         let address = self.address();
         match self.random.below(8) {
-            0..=2 => visit(address)?.close(),
+            0..=2 => close(visit(address)?),
             // Leaves the session open.
             3 => visit(address).map(drop),
             4 => self.move_on(visit(address)?),
@@ -94,37 +93,25 @@ impl Host {
     }
 
     /// Continues the session on a random server, while the previous connection still exists.
-    fn move_on(&mut self, before: Visit) -> io::Result<()> {
+    fn move_on(&mut self, before: Client) -> io::Result<()> {
         let mut request = new_session(SESSION_MS);
-        (request.session, request.password) = (before.session, before.password.clone());
-        let (connection, response) = Connection::open(self.address(), &request)?;
-        if response.session == SessionId::NONE {
-            return Err(io::Error::other("it has run out"));
-        }
-        Visit { connection, ..before }.close()
+        (request.session, request.password) = (before.session, before.password.to_vec());
+        close(Client { xid: before.xid, ..connect(self.address(), &request)? })
     }
 }
 
-/// A session with its connection.
-struct Visit {
-    connection: Connection,
-    session: SessionId,
-    password: Vec<u8>,
-    xid: i32,
+fn connect(address: SocketAddr, request: &ConnectRequest) -> io::Result<Client> {
+    let client = Wire::open(address, request, ANSWER_MAX)?.into_client()?;
+    if client.session == SessionId::NONE { Err(io::ErrorKind::ConnectionRefused.into()) } else { Ok(client) }
 }
 
 /// Creates watches of all kinds and two ephemerals, and deletes one of those.
-fn visit(address: SocketAddr) -> io::Result<Visit> {
-    let (connection, response) = Connection::open(address, &new_session(SESSION_MS))?;
-    if response.session == SessionId::NONE {
-        return Err(io::ErrorKind::ConnectionRefused.into());
-    }
-    let (session, password) = (response.session, response.password.to_vec());
-    let mut visit = Visit { connection, session, password, xid: 0 };
-    let own = format!("{PLACE}/{:x}", session.0);
+fn visit(address: SocketAddr) -> io::Result<Client> {
+    let mut client = connect(address, &new_session(SESSION_MS))?;
+    let own = format!("{PLACE}/{:x}", client.session.0);
     let (kept, removed) = (format!("{own}-kept"), format!("{own}-removed"));
     const RECURSIVE: i32 = 1;
-    visit.exchange(&[
+    client.exchange(&[
         get(PLACE, true),
         exists(&own, true),
         children(PLACE, true),
@@ -134,30 +121,11 @@ fn visit(address: SocketAddr) -> io::Result<Visit> {
         exists(&kept, true),
         delete(&removed, -1),
     ])?;
-    Ok(visit)
+    Ok(client)
 }
 
-impl Visit {
-    /// Sends requests in one piece, and waits for the last reply.
-    fn exchange(&mut self, requests: &[Request]) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        for request in requests {
-            self.xid += 1;
-            bytes.extend(framed(&request.encoded(self.xid)));
-        }
-        self.connection.stream.write_all(&bytes)?;
-        loop {
-            let payload = self.connection.receive()?;
-            let header = ReplyHeader::decode(&mut Reader::new(&payload)).map_err(io::Error::other)?;
-            if header.xid == self.xid {
-                return Ok(());
-            }
-        }
-    }
-
-    fn close(mut self) -> io::Result<()> {
-        self.exchange(&[CLOSE_SESSION])
-    }
+fn close(mut client: Client) -> io::Result<()> {
+    client.exchange(&[CLOSE_SESSION]).map(drop)
 }
 
 /// Sends bytes that are not a handshake. With `heard`, waits until the server answers or closes the connection.

@@ -1,11 +1,10 @@
 //! Thousands of clients lose the leader and reconnect at the same time.
 
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringkeeper_core::proto::client::{ConnectResponse, Password};
+use ringkeeper_core::proto::client::Password;
 use ringkeeper_core::types::SessionId;
 use ringkeeper_testkit::*;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -24,7 +23,7 @@ const RETRY: Duration = Duration::from_millis(50);
 #[derive(Default)]
 struct StormClient {
     session: Option<(SessionId, Password)>,
-    connection: Option<TcpStream>,
+    connection: Option<Wire>,
 }
 
 impl StormClient {
@@ -34,32 +33,19 @@ impl StormClient {
         if let Some((session, password)) = &self.session {
             (request.session, request.password) = (*session, password.to_vec());
         }
-        let mut connection = TcpStream::connect_timeout(address, ANSWER_MAX).ok()?;
-        connection.set_read_timeout(Some(ANSWER_MAX)).ok()?;
-        connection.write_all(&framed(&encoded(&request))).ok()?;
-        self.connection = Some(connection);
+        self.connection = Some(Wire::open(*address, &request, ANSWER_MAX).ok()?);
         Some(())
     }
 
     /// Reads the answer. `None` if there is none, and the client needs another server.
     fn hear(&mut self) -> Option<()> {
-        let connection = self.connection.as_mut()?;
-        let heard = (|| {
-            let mut head = [0; 4];
-            connection.read_exact(&mut head).ok()?;
-            let mut payload = vec![0; u32::from_be_bytes(head) as usize];
-            connection.read_exact(&mut payload).ok()?;
-            ConnectResponse::decode(&payload).ok()
-        })();
-        let Some(response) = heard else {
-            self.connection = None;
-            return None;
-        };
-        assert_ne!(response.session, SessionId::NONE, "a session is lost");
+        let client = self.connection.take()?.into_client().ok()?;
+        assert_ne!(client.session, SessionId::NONE, "a session is lost");
         if let Some((session, _)) = self.session {
-            assert_eq!(response.session, session);
+            assert_eq!(client.session, session);
         }
-        self.session = Some((response.session, response.password));
+        self.session = Some((client.session, client.password));
+        self.connection = Some(client.wire);
         Some(())
     }
 }

@@ -1,15 +1,14 @@
 //! Clients that read and write a few znodes, move between servers like real clients, and record a history.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use ringkeeper_core::jute::Reader;
-use ringkeeper_core::proto::client::{ConnectRequest, ConnectResponse, Password, ReplyHeader};
+use ringkeeper_core::proto::client::Password;
 use ringkeeper_core::types::{SessionId, Zxid};
 use ringkeeper_testkit::*;
 
@@ -19,7 +18,7 @@ use super::history::{Action, Answer, History, NEVER, Nanos, Operation};
 /// Number of znodes. All clients write to them.
 const KEYS: usize = 4;
 /// After this time without an answer, a client gives up its connection.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+pub const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// Pause after a failed attempt to connect.
 const RETRY: Duration = Duration::from_millis(20);
 /// Pause after an answer, so that the history contains many faults instead of many writes.
@@ -251,9 +250,9 @@ impl Worker {
     fn run(mut self, stop: &AtomicBool) -> Record {
         while !stop.load(Ordering::Relaxed) {
             match self.connect() {
-                Ok(Some(mut connection)) => {
+                Ok(Some(mut client)) => {
                     self.record.moves += 1;
-                    while !stop.load(Ordering::Relaxed) && self.ask(&mut connection).is_ok() {
+                    while !stop.load(Ordering::Relaxed) && self.ask(&mut client).is_ok() {
                         thread::sleep(THINK);
                     }
                 }
@@ -266,7 +265,7 @@ impl Worker {
     }
 
     /// Connects to a random server with its session, or with a new one. `None` if the session has expired.
-    fn connect(&mut self) -> io::Result<Option<Connection>> {
+    fn connect(&mut self) -> io::Result<Option<Client>> {
         let address = self.addresses[self.random.below(self.addresses.len() as u64) as usize];
         let session = self.record.sessions.last_mut().filter(|session| !session.is_over);
         let mut request = new_session(SESSION_MS);
@@ -276,9 +275,9 @@ impl Worker {
             request.password = session.password.to_vec();
         }
         let asked = Instant::now();
-        let (mut connection, response) = Connection::open(address, &request)?;
+        let mut client = Wire::open(address, &request, ANSWER_MAX)?.into_client()?;
         match session {
-            Some(session) if response.session == SessionId::NONE => {
+            Some(session) if client.session == SessionId::NONE => {
                 session.is_over = true;
                 let silent = session.heard.elapsed();
                 if silent < timeout(session) {
@@ -288,18 +287,18 @@ impl Worker {
                 }
                 return Ok(None);
             }
-            Some(session) if response.session != session.id => {
-                let wrong = format!("session {:x} instead of {:x}", response.session.0, session.id.0);
+            Some(session) if client.session != session.id => {
+                let wrong = format!("session {:x} instead of {:x}", client.session.0, session.id.0);
                 self.record.wrong.push(wrong);
             }
-            Some(session) if session.has_ephemeral => return Ok(Some(connection)),
+            Some(session) if session.has_ephemeral => return Ok(Some(client)),
             Some(_) => {}
-            None if response.session == SessionId::NONE => return Err(io::ErrorKind::ConnectionRefused.into()),
+            None if client.session == SessionId::NONE => return Err(io::ErrorKind::ConnectionRefused.into()),
             None => self.record.sessions.push(Session {
                 number: self.sessions_ever.fetch_add(1, Ordering::Relaxed),
-                id: response.session,
-                password: response.password,
-                timeout_ms: response.timeout_ms,
+                id: client.session,
+                password: client.password,
+                timeout_ms: client.timeout_ms,
                 heard: asked,
                 is_over: false,
                 has_ephemeral: false,
@@ -307,17 +306,17 @@ impl Worker {
         }
         let session = self.record.sessions.last_mut().expect("there is one now");
         let asked = Instant::now();
-        let reply = connection.call(&create_ephemeral(&ephemeral(session.id)))?;
+        let reply = client.exchange(&[create_ephemeral(&ephemeral(session.id))])?;
         session.has_ephemeral = reply.err == 0 || reply.err == NODE_EXISTS;
         session.heard = asked;
         if !session.has_ephemeral {
             return Err(io::Error::other("refused"));
         }
-        Ok(Some(connection))
+        Ok(Some(client))
     }
 
     /// Sends one request and reads its answer. The connection is unusable after an error.
-    fn ask(&mut self, connection: &mut Connection) -> io::Result<()> {
+    fn ask(&mut self, client: &mut Client) -> io::Result<()> {
         let key = self.random.below(KEYS as u64) as usize;
         let action = match self.random.below(10) {
             0..=2 => Action::Read,
@@ -337,8 +336,8 @@ impl Worker {
         let called = self.begin.elapsed().as_nanos() as Nanos;
         // A server that was suspended may later accept a connection that this client has given up. The session then
         // belongs to that connection, this request was not executed, and the client has to reconnect.
-        let synced = if action == Action::SyncedRead { connection.call(&sync(&path(key))).map(drop) } else { Ok(()) };
-        let reply = synced.and_then(|()| connection.call(&request)).and_then(|reply| match reply.err {
+        let synced = if action == Action::SyncedRead { client.exchange(&[sync(&path(key))]).map(drop) } else { Ok(()) };
+        let reply = synced.and_then(|()| client.exchange(&[request])).and_then(|reply| match reply.err {
             SESSION_MOVED => Err(io::Error::other("the session has moved")),
             OPERATION_TIMEOUT => Err(io::Error::other("there was no room for it on the disk")),
             _ => Ok(reply),
@@ -382,44 +381,5 @@ impl Worker {
     fn next_value(&mut self) -> u64 {
         self.values += 1;
         self.number << 40 | self.values
-    }
-}
-
-/// A connection with time limits, whose loss is not an error of the test.
-pub struct Connection {
-    pub stream: TcpStream,
-    xid: i32,
-}
-
-impl Connection {
-    /// Connects, and returns the answer to the handshake, whatever it is.
-    pub fn open(address: SocketAddr, request: &ConnectRequest) -> io::Result<(Connection, ConnectResponse)> {
-        let stream = TcpStream::connect_timeout(&address, ANSWER_MAX)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWER_MAX))?;
-        stream.set_write_timeout(Some(ANSWER_MAX))?;
-        let mut connection = Connection { stream, xid: 0 };
-        connection.stream.write_all(&framed(&encoded(request)))?;
-        let response = ConnectResponse::decode(&connection.receive()?).map_err(io::Error::other)?;
-        Ok((connection, response))
-    }
-
-    fn call(&mut self, request: &Request) -> io::Result<Reply> {
-        self.xid += 1;
-        self.stream.write_all(&framed(&request.encoded(self.xid)))?;
-        let payload = self.receive()?;
-        let mut r = Reader::new(&payload);
-        let ReplyHeader { xid, zxid, err } = ReplyHeader::decode(&mut r).map_err(io::Error::other)?;
-        assert_eq!(xid, self.xid, "replies come in the order of requests");
-        Ok(Reply { xid, zxid: zxid.0, err, body: r.rest().to_vec() })
-    }
-
-    /// The payload of the next frame.
-    pub fn receive(&mut self) -> io::Result<Vec<u8>> {
-        let mut head = [0; 4];
-        self.stream.read_exact(&mut head)?;
-        let mut payload = vec![0; u32::from_be_bytes(head) as usize];
-        self.stream.read_exact(&mut payload)?;
-        Ok(payload)
     }
 }

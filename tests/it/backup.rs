@@ -3,9 +3,11 @@
 use std::fs;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt as _;
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -370,37 +372,16 @@ fn compare_at([a, b]: [String; 2], code: i32) -> String {
 }
 
 /// Passes the requests of a client on to the server. Before each `sync`, `parent` gets and loses a child.
-fn busy_way(server: &Server, parent: &str) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let way = listener.local_addr().expect("it is bound").to_string();
-    let (address, child) = (server.address(), format!("{parent}/z"));
-    std::thread::spawn(move || {
-        for from in listener.incoming() {
-            let from = from.expect("a client connects");
-            let to = TcpStream::connect(&address).expect("the server listens");
-            let [mut replies, mut back] = [&to, &from].map(|stream| stream.try_clone().expect("a descriptor is free"));
-            std::thread::spawn(move || io::copy(&mut replies, &mut back));
-            let (writer, child) = (Client::connect(&address), child.clone());
-            std::thread::spawn(move || pass_on(from, to, writer, &child));
+fn busy_proxy(server: &Server, parent: &str) -> Proxy {
+    let (writer, child) = (Mutex::new(server.client()), format!("{parent}/z"));
+    Proxy::inspecting(&server.address(), move |toward, payload| {
+        if toward == Toward::Server && payload[4..8] == (OpCode::Sync as i32).to_be_bytes() {
+            let mut writer = writer.lock().unwrap();
+            writer.call(&create(&child, None)).ok();
+            writer.call(&delete(&child, -1)).ok();
         }
-    });
-    way
-}
-
-/// Ends with the connection.
-fn pass_on(mut from: TcpStream, mut to: TcpStream, mut writer: Client, child: &str) -> io::Result<()> {
-    loop {
-        let mut frame = vec![0; 4];
-        from.read_exact(&mut frame)?;
-        let length = u32::from_be_bytes([frame[0], frame[1], frame[2], frame[3]]) as usize;
-        frame.resize(4 + length, 0);
-        from.read_exact(&mut frame[4..])?;
-        if frame[8..12] == (OpCode::Sync as i32).to_be_bytes() {
-            writer.call(&create(child, None)).ok();
-            writer.call(&delete(child, -1)).ok();
-        }
-        to.write_all(&frame)?;
-    }
+        ControlFlow::Continue(())
+    })
 }
 
 #[test]
@@ -417,7 +398,7 @@ fn a_difference_is_found_below_a_znode_that_changes_all_the_time() {
     let misspelt = compare_at([&a, &b].map(|server| format!("{}/missing", server.address())), 1);
     assert!(misspelt.contains("neither server has the path"), "{misspelt}");
     b.client().call(&set("/q/x", Some(b"other"))).ok();
-    let said = compare_at([&a, &b].map(|server| busy_way(server, "/q")), 1);
+    let said = compare_at([&a, &b].map(|server| busy_proxy(server, "/q").address()), 1);
     assert!(said.contains("Znodes that changed too often to be compared: 1\n"), "{said}");
     assert!(said.contains("/q/x differs as of 0x"), "{said}");
 }

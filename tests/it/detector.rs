@@ -1,9 +1,6 @@
 //! The failure detector on real servers: see `docs/failover.md`.
 
 use std::fs;
-use std::io::{self, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -47,16 +44,16 @@ fn one_isolated_follower_causes_no_election() {
     let mut relayed = config.clone();
     let [link, heartbeats] = [1, 2].map(|field| {
         let port = line.split(':').nth(field).expect("it has both ports");
-        let (relay_port, gate) = relay(format!("127.0.0.1:{port}"));
-        relayed = relayed.replace(&format!(":{port}:"), &format!(":{relay_port}:"));
-        gate
+        let proxy = Proxy::to(&format!("127.0.0.1:{port}"));
+        relayed = relayed.replace(&format!(":{port}:"), &format!(":{}:", proxy.port()));
+        proxy
     });
     ensemble.servers[2].dir.write("zoo.cfg", &relayed);
     ensemble.servers[2].spawn();
     [1 - leader, 2].iter().for_each(|index| wait_for_line(&ensemble.servers[*index], MONITORS));
     let mut client = ensemble.servers[1 - leader].client();
 
-    let blocked = [&link, &heartbeats].map(|gate| gate.lock().expect("the relay does not panic"));
+    let blocked = [&link, &heartbeats].map(Proxy::pause);
     wait_for_line(&ensemble.servers[2], SUSPECTS);
     let begin = Instant::now();
     while begin.elapsed() < Duration::from_secs(2) {
@@ -68,26 +65,4 @@ fn one_isolated_follower_causes_no_election() {
         assert!(!server.printed().contains("a quorum gets no heartbeats"), "{}", server.printed());
     }
     assert_eq!(ensemble.leader(), leader);
-}
-
-/// Relays one connection to `target`. Returns its port, and a lock that stops both directions while it is held.
-fn relay(target: String) -> (u16, Arc<Mutex<()>>) {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("there is a free port");
-    let (port, gate) = (listener.local_addr().expect("it is bound").port(), Arc::<Mutex<()>>::default());
-    let copy = |mut from: TcpStream, mut to: TcpStream, gate: Arc<Mutex<()>>| -> io::Result<()> {
-        let mut buffer = [0; 4096];
-        while let len @ 1.. = from.read(&mut buffer)? {
-            drop(gate.lock());
-            to.write_all(&buffer[..len])?;
-        }
-        Ok(())
-    };
-    let [there, back] = [(); 2].map(|()| Arc::clone(&gate));
-    thread::spawn(move || -> io::Result<()> {
-        let (near, far) = (listener.accept()?.0, TcpStream::connect(target)?);
-        let (from, to) = (near.try_clone()?, far.try_clone()?);
-        thread::spawn(move || copy(from, to, there));
-        copy(far, near, back)
-    });
-    (port, gate)
 }

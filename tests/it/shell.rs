@@ -3,18 +3,16 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::ops::ControlFlow::{Break, Continue};
 use std::os::unix::fs::{FileTypeExt as _, symlink};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringkeeper_testkit::{
-    Dir, Ensemble, Port, Server, create_ephemeral, get, program_path, search_path, set, try_ask, wait_for,
-};
+use ringkeeper_testkit::*;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -113,100 +111,22 @@ impl Drop for Session {
     }
 }
 
-/// A proxy in front of a server. Closing it interrupts its connections, and refuses new ones.
-struct Door {
-    port: Port,
-    is_shut: Arc<AtomicBool>,
-    /// Whether to interrupt the connection after its next event.
-    cuts_event: Arc<AtomicBool>,
-    streams: Arc<Mutex<Vec<TcpStream>>>,
-}
-
-impl Door {
-    fn to(server: &str) -> Door {
-        let port = Port::free();
-        let listener = TcpListener::bind(("127.0.0.1", port.number)).expect("the port is free");
-        let is_shut = Arc::new(AtomicBool::new(false));
-        let streams = Arc::new(Mutex::new(Vec::new()));
-        let cuts_event = Arc::new(AtomicBool::new(false));
-        let (server, shut, open) = (server.to_owned(), Arc::clone(&is_shut), Arc::clone(&streams));
-        let cuts = Arc::clone(&cuts_event);
-        thread::spawn(move || {
-            for client in listener.incoming().map_while(Result::ok) {
-                let mut open = open.lock().unwrap();
-                if shut.load(Ordering::SeqCst) {
-                    continue;
-                }
-                let server = TcpStream::connect(&server).expect("the server runs");
-                for stream in [&client, &server] {
-                    stream.set_nodelay(true).expect("it is TCP");
-                }
-                let ends = || (client.try_clone().unwrap(), server.try_clone().unwrap());
-                open.extend([ends().0, ends().1]);
-                // Errors at the end of a connection do not matter here.
-                let (mut from, mut to) = ends();
-                thread::spawn(move || drop((std::io::copy(&mut from, &mut to), to.shutdown(Shutdown::Write))));
-                let ((to, from), cuts) = (ends(), Arc::clone(&cuts));
-                thread::spawn(move || drop((pass_frames(&from, &to, &cuts), to.shutdown(Shutdown::Both))));
-            }
-        });
-        Door { port, is_shut, cuts_event, streams }
-    }
-
-    fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.port.number)
-    }
-
-    fn is_used(&self) -> bool {
-        !self.streams.lock().unwrap().is_empty()
-    }
-
-    fn shut(&self) {
-        let mut streams = self.streams.lock().unwrap();
-        self.is_shut.store(true, Ordering::SeqCst);
-        for stream in streams.drain(..) {
-            // The other side may have closed it.
-            let _ = stream.shutdown(Shutdown::Both);
-        }
-    }
-
-    fn open(&self) {
-        self.is_shut.store(false, Ordering::SeqCst);
-    }
-}
-
-/// Forwards frames, up to the first event if `cuts_event` is set then.
-fn pass_frames(mut from: &TcpStream, mut to: &TcpStream, cuts_event: &AtomicBool) -> std::io::Result<()> {
-    const XID_EVENT: [u8; 4] = [0xff; 4];
-    loop {
-        let mut len = [0; 4];
-        from.read_exact(&mut len)?;
-        let mut payload = vec![0; u32::from_be_bytes(len) as usize];
-        from.read_exact(&mut payload)?;
-        to.write_all(&len)?;
-        to.write_all(&payload)?;
-        if payload.starts_with(&XID_EVENT) && cuts_event.swap(false, Ordering::SeqCst) {
-            return Ok(());
-        }
-    }
-}
-
 #[test]
 fn a_session_moves_to_another_server_of_the_list() {
     let server = Server::run("");
-    let doors = [Door::to(&server.address()), Door::to(&server.address())];
-    let list = format!("{},{}", doors[0].address(), doors[1].address());
+    let proxies = [Proxy::to(&server.address()), Proxy::to(&server.address())];
+    let list = format!("{},{}", proxies[0].address(), proxies[1].address());
     let mut session = Session::start(zk_cli(&list));
     session.wait_for("state:SyncConnected");
     session.send("create -e /mine first");
     session.send("get -w /mine");
     session.wait_for("first");
-    let first = doors.iter().position(Door::is_used).expect("it is connected through one of them");
+    let first = proxies.iter().position(Proxy::is_used).expect("it is connected through one of them");
 
-    doors[first].shut();
+    proxies[first].cut();
     session.wait_for("WatchedEvent state:Disconnected type:None path:null zxid: -1");
     session.wait_for("WatchedEvent state:SyncConnected type:None path:null zxid: -1");
-    assert!(doors[1 - first].is_used());
+    assert!(proxies[1 - first].is_used());
     // The session is the same: its ephemeral and its watch still exist.
     done(&server.address(), &["set", "/mine", "y"]);
     session.wait_for("type:NodeDataChanged path:/mine");
@@ -352,13 +272,13 @@ fn the_user_hears_once_of_a_lost_connection() {
     let said = String::from_utf8(stdout).expect("UTF-8");
     assert!(said.lines().count() == 1 && said.contains("Connection refused"), "{said}");
 
-    let door = Door::to(&server.address());
-    let mut session = Session::start(said_with(&door.address()));
+    let proxy = Proxy::to(&server.address());
+    let mut session = Session::start(said_with(&proxy.address()));
     session.send("ls /");
     assert_eq!(session.wait_for(""), "[zookeeper]");
-    door.shut();
+    proxy.cut();
     assert_eq!(session.wait_for(""), "The connection is lost. Looking for a server");
-    door.open();
+    proxy.heal();
     assert_eq!(session.wait_for(""), "Connected again");
 }
 
@@ -741,12 +661,12 @@ fn an_export_to_standard_output_is_json() {
 #[test]
 fn changes_are_followed_across_a_lost_connection() {
     let server = Server::run("4lw.commands.whitelist=*");
-    let door = Door::to(&server.address());
-    let other = Door::to(&server.address());
+    let proxy = Proxy::to(&server.address());
+    let other = Proxy::to(&server.address());
     let address = server.address();
     done(&address, &["create", "/w", "0"]);
     done(&address, &["create", "/w/old", "0"]);
-    let mut command = shell(&format!("{},{}", door.address(), other.address()));
+    let mut command = shell(&format!("{},{}", proxy.address(), other.address()));
     command.arg("watch").arg("/w");
     let session = Session::start(command);
     // The server's count shows that the watch is set.
@@ -757,12 +677,12 @@ fn changes_are_followed_across_a_lost_connection() {
     done(&address, &["set", "/w/new", "bye"]);
     assert!(session.wait_for("NodeDataChanged").contains("version=1 \"bye\""));
 
-    let unused = if door.is_used() { &other } else { &door };
-    [&door, &other].into_iter().for_each(Door::shut);
+    let unused = if proxy.is_used() { &other } else { &proxy };
+    [&proxy, &other].into_iter().for_each(Proxy::cut);
     session.wait_for("Disconnected");
     done(&address, &["set", "/w/old", "meanwhile"]);
     done(&address, &["delete", "/w/new"]);
-    unused.open();
+    unused.heal();
     session.wait_for("Connected again");
     session.wait_for("NodeChildrenChanged");
     assert!(session.wait_for("NodeDataChanged").contains("/w/old"));
@@ -781,14 +701,14 @@ fn changes_are_followed_across_a_lost_connection() {
 #[test]
 fn a_change_is_not_missed_behind_a_burst_of_others() {
     let server = Server::run("4lw.commands.whitelist=*");
-    let door = Door::to(&server.address());
+    let proxy = Proxy::to(&server.address());
     let address = server.address();
     done(&address, &["create", "/w"]);
     let watches = |count: usize| {
         let text = format!("Total watches:{count}");
         wait_for(&text, || ringkeeper_testkit::ask(&address, "wchs").contains(&text).then_some(()));
     };
-    let mut command = shell(&door.address());
+    let mut command = shell(&proxy.address());
     let mut process = command.args(["watch", "/w"]).stdout(Stdio::piped()).spawn().expect("it can be run");
     watches(1);
     // More output than fits into a pipe without a reader.
@@ -798,10 +718,10 @@ fn a_change_is_not_missed_behind_a_burst_of_others() {
     done(&address, &["import", dir.write("burst.json", &export.to_string()).to_str().unwrap()]);
     let mut lines = BufReader::new(process.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
     assert!(lines.any(|line| line.contains("NodeCreated")));
-    door.shut();
+    proxy.cut();
     watches(0);
     done(&address, &["create", "/w/missed"]);
-    door.open();
+    proxy.heal();
     watches(1);
 
     assert!(lines.any(|line| line.contains("Connected again")));
@@ -817,16 +737,21 @@ fn a_change_is_not_missed_behind_a_burst_of_others() {
 #[test]
 fn the_rest_of_a_transaction_is_shown_after_a_lost_connection() {
     let server = Server::run("4lw.commands.whitelist=*");
-    let door = Door::to(&server.address());
+    const XID_EVENT: [u8; 4] = [0xff; 4];
+    static CUTS_AFTER_EVENT: AtomicBool = AtomicBool::new(false);
+    let proxy = Proxy::inspecting(&server.address(), |toward, payload| {
+        let is_event = toward == Toward::Client && payload.starts_with(&XID_EVENT);
+        if is_event && CUTS_AFTER_EVENT.swap(false, Ordering::SeqCst) { Break(()) } else { Continue(()) }
+    });
     let address = server.address();
     done(&address, &["create", "/w"]);
-    let mut command = shell(&door.address());
+    let mut command = shell(&proxy.address());
     command.args(["watch", "/w"]);
     let session = Session::start(command);
     wait_for("the watch", || ringkeeper_testkit::ask(&address, "wchs").contains("watches:1").then_some(()));
     done(&address, &["create", "/w/before"]);
     session.wait_for("/w/before");
-    door.cuts_event.store(true, Ordering::SeqCst);
+    CUTS_AFTER_EVENT.store(true, Ordering::SeqCst);
     let znodes = ["", "/1", "/2"].map(|path| json!({"path": path}));
     let export = json!({"format": "zookeeper-subtree", "version": 1, "path": "/w/m", "znodes": znodes});
     let dir = Dir::new();

@@ -1,14 +1,15 @@
 //! A client for tests that sends and receives the bytes of the protocol.
 
 use std::collections::VecDeque;
-use std::io::{ErrorKind, Read, Write as _};
-use std::net::{Shutdown, TcpStream};
+use std::io::{self, ErrorKind, Read, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::time::Duration;
 
 use ringkeeper_core::jute::Reader;
 use ringkeeper_core::proto::client::{ConnectRequest, ConnectResponse, Password, ReplyHeader, Stat};
 use ringkeeper_core::types::SessionId;
 
-use super::{PING, Request, WAIT_TIMEOUT, create, delete, wait_for};
+use super::{PING, Request, WAIT_TIMEOUT, create, delete, read_frame, wait_for};
 
 /// A connection that sends and receives bytes and frames.
 pub struct Wire(TcpStream);
@@ -52,14 +53,11 @@ impl Wire {
     /// The next frame, including its length. `None` if the connection ends before the frame is complete.
     #[track_caller]
     pub fn receive_bytes(&mut self) -> Option<Vec<u8>> {
-        let mut head = [0; 4];
-        self.fill(&mut head)?;
-        let len = i32::from_be_bytes(head);
-        assert!((0..64 << 20).contains(&len), "a frame of {len} bytes");
-        let mut frame = head.to_vec();
-        frame.resize(4 + len as usize, 0);
-        self.fill(&mut frame[4..])?;
-        Some(frame)
+        match read_frame(&self.0) {
+            Ok(frame) => Some(frame),
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof || is_gone(error.kind()) => None,
+            Err(error) => panic!("no answer: {error}"),
+        }
     }
 
     /// The next frame's payload; see [`Wire::receive_bytes`].
@@ -92,14 +90,24 @@ impl Wire {
     pub fn hang_up(self) {
         let _ = self.0.shutdown(Shutdown::Both);
     }
+}
 
-    #[track_caller]
-    fn fill(&mut self, buffer: &mut [u8]) -> Option<()> {
-        match self.0.read_exact(buffer) {
-            Ok(()) => Some(()),
-            Err(error) if error.kind() == ErrorKind::UnexpectedEof || is_gone(error.kind()) => None,
-            Err(error) => panic!("no answer: {error}"),
-        }
+/// For tests with faults, in which a timeout is no failure.
+impl Wire {
+    /// Connects, and sends the connect request. `timeout` also applies to each later read and write.
+    pub fn open(address: SocketAddr, request: &ConnectRequest, timeout: Duration) -> io::Result<Wire> {
+        let mut stream = TcpStream::connect_timeout(&address, timeout)?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
+        stream.write_all(&framed(&encoded(request)))?;
+        Ok(Wire(stream))
+    }
+
+    /// Waits for the connect response. If the server refuses the session, the client has [`SessionId::NONE`].
+    pub fn into_client(self) -> io::Result<Client> {
+        let response = ConnectResponse::decode(&read_frame(&self.0)?[4..]).map_err(io::Error::other)?;
+        Ok(Client::new(self, response))
     }
 }
 
@@ -194,15 +202,11 @@ impl Client {
     pub fn shake_hands(mut wire: Wire, request: &ConnectRequest) -> Option<Client> {
         wire.send(&encoded(request));
         let response = ConnectResponse::decode(&wire.receive()?).expect("a connect response");
-        let ConnectResponse { timeout_ms, session, password, .. } = response;
-        (session != SessionId::NONE).then_some(Client {
-            wire,
-            session,
-            password,
-            timeout_ms,
-            xid: 0,
-            events: VecDeque::new(),
-        })
+        (response.session != SessionId::NONE).then(|| Client::new(wire, response))
+    }
+
+    fn new(wire: Wire, ConnectResponse { timeout_ms, session, password, .. }: ConnectResponse) -> Client {
+        Client { wire, session, password, timeout_ms, xid: 0, events: VecDeque::new() }
     }
 
     /// Sends a request with the next xid, which it returns.
@@ -219,6 +223,31 @@ impl Client {
 
     /// Sends several requests with one write. Returns their xids.
     pub fn pipeline(&mut self, requests: &[Request]) -> Vec<i32> {
+        let (bytes, xids) = self.encode(requests);
+        self.wire.send_bytes(&bytes);
+        xids
+    }
+
+    /// Sends requests with one write, and returns the last reply. Unlike [`Client::call`], it returns each I/O error.
+    pub fn exchange(&mut self, requests: &[Request]) -> io::Result<Reply> {
+        let (bytes, xids) = self.encode(requests);
+        self.wire.0.write_all(&bytes)?;
+        let mut xids = xids.into_iter();
+        loop {
+            match Frame::decode(&read_frame(&self.wire.0)?[4..]) {
+                Frame::Event(event) => self.events.push_back(event),
+                Frame::Reply(reply) => {
+                    assert_eq!(Some(reply.xid), xids.next(), "replies come in the order of requests");
+                    if reply.xid == self.xid {
+                        return Ok(reply);
+                    }
+                }
+            }
+        }
+    }
+
+    /// The frames of these requests, and their xids.
+    fn encode(&mut self, requests: &[Request]) -> (Vec<u8>, Vec<i32>) {
         let mut bytes = Vec::new();
         let mut xids = Vec::new();
         for request in requests {
@@ -226,28 +255,13 @@ impl Client {
             xids.push(self.xid);
             bytes.extend(framed(&request.encoded(self.xid)));
         }
-        self.wire.send_bytes(&bytes);
-        xids
+        (bytes, xids)
     }
 
     /// The next event or reply; `None` if the connection is closed.
     #[track_caller]
     pub fn try_next(&mut self) -> Option<Frame> {
-        let payload = self.wire.receive()?;
-        let mut r = Reader::new(&payload);
-        let header = ReplyHeader::decode(&mut r).expect("a reply header");
-        if header.xid != -1 {
-            let ReplyHeader { xid, zxid, err } = header;
-            return Some(Frame::Reply(Reply { xid, zxid: zxid.0, err, body: r.rest().to_vec() }));
-        }
-        let event = Event {
-            zxid: header.zxid.0,
-            kind: r.int().expect("a type"),
-            state: r.int().expect("a state"),
-            path: r.required_string().expect("a path").into_owned(),
-        };
-        assert!(r.rest().is_empty(), "bytes behind an event");
-        Some(Frame::Event(event))
+        Some(Frame::decode(&self.wire.receive()?))
     }
 
     /// The next event or reply, in the order in which the server sent them.
@@ -327,6 +341,26 @@ impl Client {
         self.send_as(-2, &PING);
         let reply = self.next_reply();
         assert_eq!((reply.xid, reply.err, reply.body.len()), (-2, 0, 0));
+    }
+}
+
+impl Frame {
+    #[track_caller]
+    fn decode(payload: &[u8]) -> Frame {
+        let mut r = Reader::new(payload);
+        let header = ReplyHeader::decode(&mut r).expect("a reply header");
+        if header.xid != -1 {
+            let ReplyHeader { xid, zxid, err } = header;
+            return Frame::Reply(Reply { xid, zxid: zxid.0, err, body: r.rest().to_vec() });
+        }
+        let event = Event {
+            zxid: header.zxid.0,
+            kind: r.int().expect("a type"),
+            state: r.int().expect("a state"),
+            path: r.required_string().expect("a path").into_owned(),
+        };
+        assert!(r.rest().is_empty(), "bytes behind an event");
+        Frame::Event(event)
     }
 }
 

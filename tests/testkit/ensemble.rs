@@ -134,6 +134,10 @@ impl Ensemble {
         self.ports[index][0].number
     }
 
+    pub fn election_port(&self, index: usize) -> u16 {
+        self.ports[index][1].number
+    }
+
     pub fn others(&self, index: usize) -> Vec<usize> {
         (0..self.servers.len()).filter(|other| *other != index).collect()
     }

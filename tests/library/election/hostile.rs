@@ -3,23 +3,24 @@
 use ringkeeper_core::proto::election::{ServerState, Vote};
 use ringkeeper_core::types::{ServerId, Zxid};
 use ringkeeper_core::zab::links::UNIDENTIFIED_MAX;
+use ringkeeper_testkit::Ensemble;
 
-use super::member::Ensemble;
+use super::member::Member;
 use super::raw::{RawPeer, nobody};
 
 /// Starts two of three servers. They must elect a leader before and after `misbehave`, which plays the third server. It
 /// gets the election port of the member `port_of`.
 #[track_caller]
 fn elects_beside(port_of: usize, misbehave: impl FnOnce(u16)) {
-    let ensemble = Ensemble::new(3);
-    let members = [ensemble.start(1, ""), ensemble.start(2, "")];
+    let ensemble = Ensemble::new(3, 0, "");
+    let members = [Member::start(&ensemble, 1), Member::start(&ensemble, 2)];
     let elect = || {
         members.iter().for_each(|member| member.look(0, 0));
         members[0].expect(ServerState::Following, 2);
         members[1].expect(ServerState::Leading, 2);
     };
     elect();
-    misbehave(ensemble.election_ports[port_of]);
+    misbehave(ensemble.election_port(port_of));
     elect();
 }
 

@@ -11,77 +11,23 @@ use ringkeeper::config::{Config, EnsembleConfig};
 use ringkeeper::runtime;
 use ringkeeper::shard::clock::Clock;
 use ringkeeper::shard::mesh::Queue;
-use ringkeeper::shard::quorum::election_links::{self, BindError, ElectionPort, Peers, Sockets};
+use ringkeeper::shard::quorum::election_links::{self, ElectionPort, Peers, Sockets};
 use ringkeeper::shard::quorum::resolver::Resolver;
 use ringkeeper_core::node::elections::{Event, Report};
 use ringkeeper_core::proto::election::ServerState;
 use ringkeeper_core::types::{ServerId, Zxid};
 use ringkeeper_core::zab::election::{self, Elected};
-use ringkeeper_testkit::{Dir, Port, WAIT_TIMEOUT};
+use ringkeeper_testkit::{Ensemble, WAIT_TIMEOUT};
 
 /// The time between two checks for new events.
 const INTERVAL: Duration = Duration::from_millis(2);
 
-/// Ports and a directory for an ensemble on loopback.
-pub struct Ensemble {
-    dir: Dir,
-    /// These values reserve the ports for the test.
-    _ports: Vec<Port>,
-    /// The port of server 1 is the first.
-    pub quorum_ports: Vec<u16>,
-    pub election_ports: Vec<u16>,
-}
-
-impl Ensemble {
-    pub fn new(servers: usize) -> Ensemble {
-        let ports: Vec<Port> = (0..2 * servers).map(|_| Port::free()).collect();
-        let numbers: Vec<u16> = ports.iter().map(|port| port.number).collect();
-        let (quorum, election) = numbers.split_at(servers);
-        Ensemble { dir: Dir::new(), quorum_ports: quorum.to_vec(), election_ports: election.to_vec(), _ports: ports }
-    }
-
-    /// The lines of zoo.cfg that all servers have in common.
-    pub fn lines(&self) -> Vec<String> {
-        let ports = self.quorum_ports.iter().zip(&self.election_ports).zip(1..);
-        ports.map(|((quorum, election), id)| format!("server.{id}=127.0.0.1:{quorum}:{election}")).collect()
-    }
-
-    /// Starts server `id`. `extra` contains additional lines for its zoo.cfg.
-    pub fn start(&self, id: i64, extra: &str) -> Member {
-        self.start_configured(self.config(id, extra))
-    }
-
-    /// Starts server `id`. `members` contains the `server.N` lines for its zoo.cfg.
-    pub fn start_with(&self, id: i64, members: &str) -> Member {
-        self.start_configured(self.config_of(id, members))
-    }
-
-    fn start_configured(&self, config: EnsembleConfig) -> Member {
-        let id = config.my_id.0;
-        let sockets = election_links::bind(&config).unwrap_or_else(|error| panic!("{error}"));
-        let (events, event_receiver) = mpsc::channel();
-        let (report_sender, reports) = mpsc::channel();
-        let thread = thread::spawn(move || runtime::run(serve(config, sockets, event_receiver, report_sender)));
-        Member { id: ServerId(id), events, reports, thread: Some(thread) }
-    }
-
-    /// Binds the election port of server `id`, but does not start the server.
-    pub fn try_bind(&self, id: i64, extra: &str) -> Result<Sockets, BindError> {
-        election_links::bind(&self.config(id, extra))
-    }
-
-    fn config(&self, id: i64, extra: &str) -> EnsembleConfig {
-        self.config_of(id, &format!("{}\n{extra}", self.lines().join("\n")))
-    }
-
-    fn config_of(&self, id: i64, lines: &str) -> EnsembleConfig {
-        let dir = self.dir.path().join(format!("server-{id}"));
-        fs::create_dir_all(&dir).expect("it can be made");
-        fs::write(dir.join("myid"), id.to_string()).expect("it can be written");
-        let text = format!("dataDir={}\ntickTime=500\ninitLimit=10\nsyncLimit=5\n{lines}\n", dir.display());
-        let loaded = Config::parse(text.as_bytes(), &dir.join("zoo.cfg")).unwrap_or_else(|error| panic!("{error}"));
-        loaded.config.ensemble.expect("it is one")
-    }
+/// The configuration of server `id`, after `edit` has changed its zoo.cfg.
+pub fn config(ensemble: &Ensemble, id: usize, edit: impl FnOnce(String) -> String) -> EnsembleConfig {
+    let path = ensemble.servers[id - 1].config_path();
+    let text = edit(fs::read_to_string(&path).expect("it is written"));
+    let loaded = Config::parse(text.as_bytes(), &path).unwrap_or_else(|error| panic!("{error}"));
+    loaded.config.ensemble.expect("it is one")
 }
 
 /// One running server. When the value is dropped, the server's sockets close, as if its process were killed.
@@ -93,6 +39,22 @@ pub struct Member {
 }
 
 impl Member {
+    /// Starts server `id` in a thread of this process.
+    pub fn start(ensemble: &Ensemble, id: usize) -> Member {
+        Member::start_with(config(ensemble, id, |text| text))
+    }
+
+    pub fn start_with(config: EnsembleConfig) -> Member {
+        let id = config.my_id;
+        let sockets = election_links::bind(&config).unwrap_or_else(|error| panic!("{error}"));
+        let (events, event_receiver) = mpsc::channel();
+        let (report_sender, reports) = mpsc::channel();
+        let thread = thread::spawn(move || {
+            runtime::run(serve(config, sockets, event_receiver, report_sender));
+        });
+        Member { id, events, reports, thread: Some(thread) }
+    }
+
     /// Sends an event to the server's election.
     pub fn tell(&self, event: election::Event) {
         self.events.send(Event::Role(event)).expect("it runs");

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use ringkeeper_core::proto::election::{Hello, HelloVersion, Notification, ServerState, Vote};
 use ringkeeper_core::types::{ServerId, Zxid};
-use ringkeeper_testkit::{WAIT_TIMEOUT, wait_for};
+use ringkeeper_testkit::{WAIT_TIMEOUT, read_frame, wait_for};
 
 /// A connection to an election port.
 pub struct RawPeer {
@@ -51,11 +51,7 @@ impl RawPeer {
 
     /// Reads the next message.
     pub fn hear(&mut self) -> io::Result<Notification> {
-        let mut length = [0; 4];
-        self.stream.read_exact(&mut length)?;
-        let mut payload = vec![0; u32::from_be_bytes(length) as usize];
-        self.stream.read_exact(&mut payload)?;
-        Ok(Notification::decode(&payload).expect("servers say what can be read"))
+        Ok(Notification::decode(&read_frame(&self.stream)?[4..]).expect("servers say what can be read"))
     }
 
     /// Whether the server closes the connection. `false` if it sends something instead.

@@ -5,13 +5,14 @@ use std::net::{TcpListener, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ringkeeper::shard::quorum::election_links::bind;
 use ringkeeper_core::proto::election::{Hello, HelloVersion, ServerState, Vote};
 use ringkeeper_core::types::ServerId;
 use ringkeeper_core::zab::election;
 use ringkeeper_core::zab::quorum::{QuorumVerifier, QuorumView};
-use ringkeeper_testkit::{Port, wait_for};
+use ringkeeper_testkit::{Ensemble, Port, wait_for};
 
-use super::member::Ensemble;
+use super::member::{Member, config};
 use super::raw::{RawPeer, nobody};
 
 const FOLLOWING: ServerState = ServerState::Following;
@@ -19,19 +20,19 @@ const LEADING: ServerState = ServerState::Leading;
 
 #[test]
 fn three_servers_elect_one_and_survive_its_end() {
-    let ensemble = Ensemble::new(3);
-    let one = ensemble.start(1, "");
+    let ensemble = Ensemble::new(3, 0, "");
+    let one = Member::start(&ensemble, 1);
     one.look(0, 0);
-    let two = ensemble.start(2, "");
+    let two = Member::start(&ensemble, 2);
     two.look(0, 0);
     one.expect(FOLLOWING, 2);
     let first = two.expect(LEADING, 2);
     for member in [&one, &two] {
         member.tell(election::Event::Established { epoch: 1 });
     }
-    ensemble.election_ports[..2].iter().for_each(|&port| wait_for_epoch(port, 1));
+    (0..2).for_each(|index| wait_for_epoch(ensemble.election_port(index), 1));
     // Server 3 starts later. It follows the leader, although it would have won the election.
-    let three = ensemble.start(3, "");
+    let three = Member::start(&ensemble, 3);
     three.look(0, 0);
     let joined = three.expect(FOLLOWING, 2);
     assert_eq!((joined.vote.round, joined.vote.peer_epoch), (first.vote.round, 1));
@@ -54,10 +55,8 @@ fn wait_for_epoch(port: u16, epoch: i64) {
 
 #[test]
 fn an_observer_finds_the_leader() {
-    let ensemble = Ensemble::new(2);
-    let port = Port::free();
-    let observed = format!("server.3=127.0.0.1:1:{}:observer", port.number);
-    let members: Vec<_> = (1..=3).map(|id| ensemble.start(id, &observed)).collect();
+    let ensemble = Ensemble::new(2, 1, "");
+    let members: Vec<_> = (1..=3).map(|id| Member::start(&ensemble, id)).collect();
     members.iter().for_each(|member| member.look(0, 0));
     members[0].expect(FOLLOWING, 2);
     members[1].expect(LEADING, 2);
@@ -67,12 +66,12 @@ fn an_observer_finds_the_leader() {
 #[test]
 fn the_bytes_of_a_dialling_server() {
     // The test plays server 1. Server 2 has the larger id, so it connects and keeps the connection.
-    let ensemble = Ensemble::new(2);
-    let listener = TcpListener::bind(("127.0.0.1", ensemble.election_ports[0])).expect("it was free");
-    let two = ensemble.start(2, "");
+    let ensemble = Ensemble::new(2, 0, "");
+    let listener = TcpListener::bind(("127.0.0.1", ensemble.election_port(0))).expect("it was free");
+    let two = Member::start(&ensemble, 2);
     two.look(0x1_0000_0002, 1);
     let mut peer = RawPeer::over(listener.accept().expect("it dials").0);
-    let mut hello = vec![0; 20 + format!("127.0.0.1:{}", ensemble.election_ports[1]).len()];
+    let mut hello = vec![0; 20 + format!("127.0.0.1:{}", ensemble.election_port(1)).len()];
     let mut seen = [0; 1000];
     let first = peer.stream.peek(&mut seen).expect("it says who it is");
     assert!(first >= hello.len(), "Apache reads once, and wants all of it then: {first} bytes");
@@ -80,7 +79,7 @@ fn the_bytes_of_a_dialling_server() {
     let expected = Hello {
         version: HelloVersion::V1,
         sid: ServerId(2),
-        addresses: format!("127.0.0.1:{}", ensemble.election_ports[1]),
+        addresses: format!("127.0.0.1:{}", ensemble.election_port(1)),
     };
     assert_eq!(Hello::decode(&hello), Ok(Some((expected, hello.len()))));
 
@@ -107,9 +106,9 @@ fn the_bytes_of_a_dialling_server() {
 fn a_server_with_the_smaller_id_nudges() {
     // The test plays server 2. Server 1 has the smaller id, so it sends its hello and hangs up. Then the test connects
     // to server 1.
-    let ensemble = Ensemble::new(2);
-    let listener = TcpListener::bind(("127.0.0.1", ensemble.election_ports[1])).expect("it was free");
-    let one = ensemble.start(1, "");
+    let ensemble = Ensemble::new(2, 0, "");
+    let listener = TcpListener::bind(("127.0.0.1", ensemble.election_port(1))).expect("it was free");
+    let one = Member::start(&ensemble, 1);
     one.look(0, 0);
     let mut nudge = RawPeer::over(listener.accept().expect("it nudges").0);
     let mut hello = Vec::new();
@@ -117,21 +116,22 @@ fn a_server_with_the_smaller_id_nudges() {
     let (hello, len) = Hello::decode(&hello).expect("it is a hello").expect("it is whole");
     assert_eq!((hello.sid, len), (ServerId(1), 20 + hello.addresses.len()));
 
-    let mut peer = RawPeer::greet(ensemble.election_ports[0], 2);
+    let mut peer = RawPeer::greet(ensemble.election_port(0), 2);
     let vote = peer.hear().expect("its vote");
     assert_eq!((vote.state, vote.vote.leader), (ServerState::Looking, ServerId(1)));
 }
 
 #[test]
 fn an_election_port_moves_with_the_configuration_and_is_found_there() {
-    let ensemble = Ensemble::new(3);
-    let members = [ensemble.start(1, ""), ensemble.start(2, "")];
+    let ensemble = Ensemble::new(3, 0, "");
+    let members = [Member::start(&ensemble, 1), Member::start(&ensemble, 2)];
     members.iter().for_each(|member| member.look(0, 0));
     members[1].expect(LEADING, 2);
     members[0].expect(FOLLOWING, 2);
     let port = Port::free();
-    let (old, new) = (ensemble.election_ports[0], port.number);
-    let lines = ensemble.lines().join("\n").replace(&format!(":{old}"), &format!(":{new}"));
+    let (old, new) = (ensemble.election_port(0), port.number);
+    let with_new_port = |text: String| text.replace(&format!(":{old}"), &format!(":{new}"));
+    let lines = with_new_port([0, 1, 2].map(|index| ensemble.line(index, "127.0.0.1")).join("\n"));
     let moved = QuorumVerifier::parse(&lines).expect("lines of members").with_version(7);
     members.iter().for_each(|member| member.tell(election::Event::View(QuorumView::new(moved.clone()))));
     let there = |port: u16| TcpStream::connect(("127.0.0.1", port)).is_ok();
@@ -143,7 +143,7 @@ fn an_election_port_moves_with_the_configuration_and_is_found_there() {
     // Server 3 only knows the new port, and finds server 1 there.
     let [one, two] = members;
     drop(two);
-    let three = ensemble.start_with(3, &lines);
+    let three = Member::start_with(config(&ensemble, 3, with_new_port));
     three.look(0x1_0000_0000, 1);
     one.look(0x1_0000_0000, 1);
     three.expect(LEADING, 3);
@@ -152,13 +152,13 @@ fn an_election_port_moves_with_the_configuration_and_is_found_there() {
 
 #[test]
 fn an_election_port_in_use_is_named() {
-    let ensemble = Ensemble::new(2);
-    let _taken = TcpListener::bind(("127.0.0.1", ensemble.election_ports[0])).expect("it was free");
-    let error = ensemble.try_bind(1, "electionPortBindRetry=1").expect_err("it is in use");
-    let address = format!("127.0.0.1:{}", ensemble.election_ports[0]);
+    let ensemble = Ensemble::new(2, 0, "electionPortBindRetry=1\n");
+    let _taken = TcpListener::bind(("127.0.0.1", ensemble.election_port(0))).expect("it was free");
+    let error = bind(&config(&ensemble, 1, |text| text)).expect_err("it is in use");
+    let address = format!("127.0.0.1:{}", ensemble.election_port(0));
     let expected = format!("cannot listen on the election port {address}: Address already in use (os error 98)");
     assert_eq!(error.to_string(), expected);
-    let error =
-        ensemble.try_bind(3, "electionPortBindRetry=1\nserver.3=no.such.invalid:1:2").expect_err("no such host");
+    let unknown_host = |text: String| text.replace(&ensemble.line(1, "127.0.0.1"), "server.2=no.such.invalid:1:2");
+    let error = bind(&config(&ensemble, 2, unknown_host)).expect_err("no such host");
     assert!(error.to_string().starts_with("cannot listen on the election port no.such.invalid:2: "), "{error}");
 }

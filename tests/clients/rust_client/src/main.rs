@@ -4,7 +4,9 @@
 //! words, one after the other, and prints a line for each. The exit code is 1 if a test failed, or if no test ran. A
 //! NEED is an optional operation that the server supports: see `Need`.
 
-mod relay;
+#[expect(dead_code, reason = "other tests use the rest")]
+#[path = "../../../testkit/proxy.rs"]
+mod proxy;
 mod tests;
 
 use std::future::Future;

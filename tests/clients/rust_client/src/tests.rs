@@ -6,7 +6,7 @@ use zookeeper_client::{
     MultiWriteError, MultiWriteResult, Permission, SessionState, WatchedEvent,
 };
 
-use crate::relay::Relay;
+use crate::proxy::Proxy;
 use crate::{soon, soon_in_state, text, Env, Need, Test, TestResult};
 
 macro_rules! tests {
@@ -287,8 +287,8 @@ async fn locks_exclude(env: Env) -> TestResult {
 }
 
 async fn a_lost_connection_is_made_up_for(env: Env) -> TestResult {
-    let relay = Relay::start(&env.server).await?;
-    let client = Client::connector().with_auth("digest", b"anna:secret").connect(&env.at(&relay.address())).await?;
+    let proxy = Proxy::to(&env.server);
+    let client = Client::connector().with_auth("digest", b"anna:secret").connect(&env.at(&proxy.address())).await?;
     let other = env.client().await?;
     client.create("/a", b"0", PERSISTENT).await?;
     client.create("/mine", b"", EPHEMERAL).await?;
@@ -297,11 +297,11 @@ async fn a_lost_connection_is_made_up_for(env: Env) -> TestResult {
     let (_, created) = client.check_and_watch_stat("/later").await?;
     let (_, children) = client.list_and_watch_children("/a").await?;
 
-    relay.cut();
+    proxy.cut();
     soon_in_state(&client, SessionState::Disconnected).await;
     other.set_data("/a", b"1", None).await?;
     assert!(other.check_stat("/mine").await?.is_some(), "the session lives on without a connection");
-    relay.heal();
+    proxy.heal();
     soon_in_state(&client, SessionState::SyncConnected).await;
 
     // The client has set its watches again, and the server sends the missed event.
