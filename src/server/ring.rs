@@ -542,6 +542,8 @@ unsafe extern "C" fn __wrap_rust_io_uring_prep_poll_add(request: *mut Sqe, fd: c
 mod tests {
     use std::time::Instant;
 
+    use ringkeeper_testkit::{Need, require};
+
     use super::*;
 
     fn executor() -> glommio::LocalExecutor {
@@ -551,6 +553,7 @@ mod tests {
 
     #[test]
     fn the_rings_of_an_executor_are_made_here_and_its_timers_kept() {
+        require!(Need::IoUring);
         let executor = executor();
         let start = Instant::now();
         executor.run(async { glommio::timer::sleep(Duration::from_millis(20)).await });
@@ -560,6 +563,7 @@ mod tests {
 
     #[test]
     fn a_request_is_submitted_by_the_call_that_waits_for_it() {
+        require!(Need::IoUring);
         const REQUESTS: u32 = 100;
         let calls = executor().run(async {
             let ring = glommio::nop::NopSubmitter::new();
@@ -576,6 +580,7 @@ mod tests {
     /// A task that is always ready, without a round through the ring, must not block flushes and sockets.
     #[test]
     fn a_task_that_never_yields_does_not_block_others() {
+        require!(Need::IoUring);
         let start = Instant::now();
         executor().run(async {
             let greedy = glommio::spawn_local(async move {

@@ -127,6 +127,7 @@ fn a_client_that_has_gone_is_in_the_log() {
 /// Further clients are on the other thread, which sleeps during commits while it has none.
 #[test]
 fn the_last_client_of_a_thread_is_in_the_log() {
+    require!(Need::TwoCores);
     let (server, path) = server("ringkeeper.broadcastCore=0\nringkeeper.clientCores=0,1\n");
     let _others: Vec<Client> = (0..16).map(|_| server.client()).collect();
     let mut client = server.client();

@@ -272,9 +272,7 @@ fn a_follower_drops_its_tree_before_it_receives_a_snapshot() {
 
 #[test]
 fn a_broadcast_shard_on_its_own_core_sends_proposals_diffs_and_snapshots() {
-    if shard_settings().len() < 2 {
-        return println!("skipped: there is only one core");
-    }
+    require!(Need::TwoCores);
     let apart = format!("{LITTLE_MEMORY}ringkeeper.cores=0-1\nringkeeper.broadcastCore=0\nringkeeper.clientCores=0\n");
     for (factor, sync) in [("Factor=0", ": DIFF, up to 0x"), ("Factor=-1", ": SNAP")] {
         let (mut ensemble, leader, away, _) = with_a_follower_that_is_far_behind(&apart.replace("Factor=0", factor));

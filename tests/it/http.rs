@@ -258,6 +258,9 @@ fn a_port_in_use_is_an_error_only_if_it_was_configured() {
 /// With `net.ipv6.bindv6only=1`, a socket for every interface includes IPv4 only on request.
 #[test]
 fn http_has_ipv4_wherever_clients_have_it() {
+    require!(Need::Shell(
+        "unshare --map-root-user --net bash -ec 'ip link set lo up; echo 1 >/proc/sys/net/ipv6/bindv6only'"
+    ));
     let dir = Dir::new();
     let config = dir.write(
         "zoo.cfg",
@@ -278,7 +281,10 @@ fn http_has_ipv4_wherever_clients_have_it() {
         ask 7000 'GET /metrics HTTP/1.0\r\n\r\n'
         kill %1 && wait %1"#;
     let mut command = std::process::Command::new("unshare");
-    command.args(["--net", "timeout", "60", "bash", "-c", script]).arg(program().get_program()).arg(&config);
+    command
+        .args(["--map-root-user", "--net", "timeout", "60", "bash", "-c", script])
+        .arg(program().get_program())
+        .arg(&config);
     let output = command.output().expect("unshare runs");
     let said = String::from_utf8_lossy(&output.stdout).replace('\r', "");
     assert_eq!(said, "Zookeeper version\nHTTP/1.0 200 OK\nHTTP/1.0 200 OK\n", "{output:?}");

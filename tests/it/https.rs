@@ -98,6 +98,7 @@ fn a_certificate_may_be_a_login() {
 
 #[test]
 fn a_revoked_certificate_is_no_login() {
+    require!(Need::Program("openssl"));
     let (authority, [good, bad], list) = Authority::with_a_revoked_one();
     let trusted = authority.file("ca.pem");
     let port = Port::free();

@@ -462,6 +462,7 @@ fn observers_learn_from_followers_by_tls() {
 /// must be in the configuration.
 #[test]
 fn names_of_servers_that_connect_are_compared() {
+    require!(Need::Program("openssl"));
     let authority = Authority::new();
     let named = authority.certificate("named", "subjectAltName=DNS:localhost");
     let addressed = authority.certificate("addressed", "subjectAltName=IP:127.0.0.1,IP:::1");
@@ -500,6 +501,7 @@ fn names_of_servers_that_connect_are_compared() {
 
 #[test]
 fn a_server_whose_certificate_is_revoked_stays_outside() {
+    require!(Need::Program("openssl"));
     let (authority, [good, bad], list) = Authority::with_a_revoked_one();
     let trusted = authority.file("ca.pem");
     let mut ensemble = Ensemble::new(

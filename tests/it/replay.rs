@@ -50,9 +50,7 @@ fn write(server: &Server, path: &str) {
 /// A shard without connections gets no commits.
 #[test]
 fn replay_works_on_a_shard_that_was_idle() {
-    if shard_settings().len() < 2 {
-        return println!("skipped: there is only one core");
-    }
+    require!(Need::TwoCores);
     let server = Server::run("ringkeeper.broadcastCore=0\nringkeeper.clientCores=0,1\n");
     let away = Away::from(&server);
     let mut writer = server.client();

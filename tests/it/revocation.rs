@@ -162,6 +162,7 @@ impl Place {
 
 #[test]
 fn lists_in_a_folder_count_as_soon_as_they_are_there() {
+    require!(Need::Program("openssl"));
     let authority = Authority::new();
     let [alice, bob] = ["alice", "bob"].map(|name| authority.certificate(name, ""));
     let folder = PathBuf::from(authority.file("lists"));
@@ -195,6 +196,7 @@ fn lists_in_a_folder_count_as_soon_as_they_are_there() {
 /// A list in a file may be older than the one at the address in the certificate.
 #[test]
 fn one_place_that_reports_a_certificate_as_revoked_is_enough() {
+    require!(Need::Program("openssl"));
     let authority = Authority::new();
     let (old, new) = (PathBuf::from(authority.file("old.crl")), PathBuf::from(authority.file("ca.crl")));
     let served = new.clone();
@@ -211,6 +213,7 @@ fn one_place_that_reports_a_certificate_as_revoked_is_enough() {
 
 #[test]
 fn unusable_revocation_lists_are_reported_at_the_start() {
+    require!(Need::Program("openssl"));
     let authority = Authority::new();
     let alice = authority.certificate("alice", "");
     let trusted = format!("ssl.trustStore.location={}", authority.file("ca.pem"));
@@ -232,6 +235,7 @@ fn unusable_revocation_lists_are_reported_at_the_start() {
 
 #[test]
 fn lists_are_read_where_certificates_say() {
+    require!(Need::Program("openssl"));
     let authority = Authority::new();
     let list = PathBuf::from(authority.file("ca.crl"));
     let served = list.clone();
@@ -271,6 +275,7 @@ fn lists_are_read_where_certificates_say() {
 /// They wait for a list that does not come, and 128 of them are not in the queue any more.
 #[test]
 fn connections_that_wait_for_an_answer_are_limited() {
+    require!(Need::Program("openssl"));
     let authority = Authority::new();
     let web = Web::serve(|_, _| None);
     let certificate = authority.certificate("alice", &format!("crlDistributionPoints=URI:{}/", web.address));
@@ -295,6 +300,7 @@ fn connections_that_wait_for_an_answer_are_limited() {
 
 #[test]
 fn responders_are_asked() {
+    require!(Need::Program("openssl"));
     let authority = Arc::new(Authority::new());
     let asking = Arc::clone(&authority);
     let list = PathBuf::from(authority.file("ca.crl"));
@@ -331,6 +337,7 @@ fn responders_are_asked() {
 /// Apache's servers do not staple either, unless Java has `-Djdk.tls.server.enableStatusRequestExtension=true`.
 #[test]
 fn servers_staple_nothing() {
+    require!(Need::Program("openssl"));
     let authority = Authority::new();
     let place = Place::new(&authority, "ssl.ocsp=true\nssl.clientAuth=want");
     let mut asking = Command::new("openssl");
@@ -368,6 +375,7 @@ fn posing(certificate: &str, stapled: &[u8]) -> ServerConnection {
 
 #[test]
 fn a_server_whose_connection_ends_while_it_is_checked_is_dialled_again() {
+    require!(Need::Program("openssl"));
     let authority = Authority::new();
     let list = PathBuf::from(authority.file("ca.crl"));
     authority.write_list(&list, 3600);
@@ -394,6 +402,7 @@ fn a_server_whose_connection_ends_while_it_is_checked_is_dialled_again() {
 /// Java's servers can be configured to staple.
 #[test]
 fn a_stapled_answer_replaces_the_request_to_the_responder() {
+    require!(Need::Program("openssl"));
     let authority = Authority::new();
     let web = Web::serve(|_, _| Some(b"nonsense".to_vec()));
     let certificate = authority.certificate("peer", &format!("authorityInfoAccess=OCSP;URI:{}/", web.address));

@@ -352,8 +352,7 @@ const LOCAL_CLIENTS: usize = 16;
 
 /// A server with two shards, and the clients that fill the first. Further ones are served by the second.
 fn two_shards() -> Option<(Server, Vec<Client>)> {
-    if shard_settings().len() < 2 {
-        report_skip("there is only one core");
+    if !Need::TwoCores.check() {
         return None;
     }
     let server = Server::run(

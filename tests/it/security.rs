@@ -101,6 +101,7 @@ fn a_revoked_permission_is_gone_for_the_next_request() {
 
 #[test]
 fn clients_cannot_have_keys_agreed_on_again() {
+    require!(Need::Program("openssl"));
     let port = Port::free();
     let server = Server::run(&secured(&port, ""));
     let files = [("-cert", "bob.pem"), ("-CAfile", "ca.pem")].map(|(option, name)| [option.into(), golden(name)]);

@@ -27,6 +27,7 @@ fn are_settings(block: &str) -> bool {
 
 #[test]
 fn the_steps_of_the_page_secure_an_ensemble() {
+    require!(Need::Program("openssl"), Need::Program("bash"));
     let dir = Dir::new();
     let secure: Vec<Port> = (0..3).map(|_| Port::free()).collect();
     let admin = "admin.enableServer=true\nadmin.serverAddress=127.0.0.2\nadmin.serverPort=0\n";

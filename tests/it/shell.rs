@@ -569,6 +569,7 @@ fn sessions_and_watches_of_all_members_are_listed() {
 /// People pack files before they send them, and copies break off.
 #[test]
 fn an_export_comes_in_as_people_keep_it() {
+    require!(Need::Program("gzip"));
     let server = Server::run("");
     let address = server.address();
     done(&address, &["create", "/s", "root"]);

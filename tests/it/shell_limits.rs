@@ -22,6 +22,7 @@ fn offline(program: &str, server: &Server, words: &[&str]) -> String {
 
 #[test]
 fn control_characters_of_clients_are_escaped() {
+    require!(Need::Program("script"));
     let mut server = Server::run("");
     let id = Id::new("digest", "ann\x1b[2J\n0x99 delete /orders:hash");
     let acl =

@@ -306,6 +306,7 @@ fn words_are_answered_by_tls_and_client_hellos_on_the_plain_port_are_not() {
 
 #[test]
 fn operators_see_when_a_certificate_ends() {
+    require!(Need::Program("openssl"));
     let port = Port::free();
     let server = Server::run(&secured(&port, "4lw.commands.whitelist=mntr"));
     let metrics = ask(&server.address(), "mntr");
@@ -322,6 +323,7 @@ fn operators_see_when_a_certificate_ends() {
 /// `anyExtendedKeyUsage` allows a client and a server, as with Java.
 #[test]
 fn a_certificate_may_be_for_any_use() {
+    require!(Need::Program("openssl"));
     let authority = Authority::new();
     let [any, mail] = [("any", "anyExtendedKeyUsage"), ("mail", "emailProtection")].map(|(name, usage)| {
         authority.certificate(name, &format!("subjectAltName=DNS:localhost\nextendedKeyUsage={usage}"))

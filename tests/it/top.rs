@@ -61,6 +61,7 @@ fn reads_and_writes_are_shown_by_path_session_and_address() {
     }
 
     // In a terminal, with one key to change the order and one to quit.
+    require!(Need::Program("script"));
     let command = format!("'{}' top --admin {urls} -n 1", program_path("ringkeeper-cli"));
     let mut terminal = Command::new("script");
     terminal.args(["-qec", &command, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -95,6 +96,7 @@ fn a_server_that_does_not_answer_delays_nothing() {
     drop((listener.accept().expect("it is connected"), first));
 
     // Accepted and never answered.
+    require!(Need::Program("script"));
     let begun = Instant::now();
     let program = program_path("ringkeeper-cli");
     let mut terminal = Command::new("script");

@@ -465,10 +465,7 @@ fn a_start_reports_the_loaded_transactions_and_their_duration() {
 
 #[test]
 fn words_reach_the_connections_of_every_shard() {
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    if cores < 2 {
-        return report_skip("it needs two cores");
-    }
+    require!(Need::TwoCores);
     let settings =
         format!("{SETTINGS}ringkeeper.broadcastCore=0\nringkeeper.clientCores=0,1\nringkeeper.clientShards=2\n");
     let server = Server::run(&settings);

@@ -1,18 +1,21 @@
 //! A server with its own directory and port.
 
 use std::fs::{self, File};
-use std::io::{Read, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::io::{self, Read, Write as _};
+use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
 use rustix::process::{Pid, Signal, kill_process};
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
-use super::{Client, WAIT_TIMEOUT, built_programs_dir, create, isolated_command, program, wait_for};
+use super::{Client, Need, WAIT_TIMEOUT, built_programs_dir, create, isolated_command, program, wait_for};
 
 /// A directory below the build directory, on a real disk. It is deleted when the value is dropped, unless the test
 /// fails.
@@ -57,29 +60,36 @@ fn scratch() -> PathBuf {
     built_programs_dir().with_file_name("tmp").join("it")
 }
 
-/// A port that no other test uses, also while a server restarts. For this, the process locks a file with the number of
-/// the port. By default, Linux uses other ports for outgoing connections.
+/// A port that no other test uses, also while a server restarts. For this, the process binds an abstract Unix socket
+/// with the number of the port, which all users and checkouts see. By default, Linux uses other ports for outgoing
+/// connections.
 pub struct Port {
     pub number: u16,
-    _lock: File,
+    _lock: UnixDatagram,
 }
 
 impl Port {
     pub fn free() -> Port {
         const RANGE: std::ops::Range<u32> = 10_000..20_000;
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        let locks = scratch().join("ports");
-        fs::create_dir_all(&locks).expect("the build directory can be written to");
         let start = std::process::id().wrapping_mul(131);
         for _ in RANGE {
             let step = COUNT.fetch_add(1, Ordering::Relaxed);
             let number = (RANGE.start + start.wrapping_add(step) % (RANGE.end - RANGE.start)) as u16;
-            let lock = File::create(locks.join(number.to_string())).expect("a lock file can be made");
-            if lock.try_lock().is_ok() && TcpListener::bind(("127.0.0.1", number)).is_ok() {
-                return Port { number, _lock: lock };
+            if let Ok(port) = Port::reserve(number) {
+                return port;
             }
         }
         panic!("no port from {RANGE:?} is free");
+    }
+
+    fn reserve(number: u16) -> io::Result<Port> {
+        let lock = UnixDatagram::bind_addr(&UnixAddr::from_abstract_name(format!("ringkeeper-test-port-{number}"))?)?;
+        // The probe does not listen: another thread's new child may hold a copy of it, which would block the port.
+        let probe = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+        sockopt::set_socket_reuseaddr(&probe, true)?;
+        bind(&probe, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, number))?;
+        Ok(Port { number, _lock: lock })
     }
 }
 
@@ -381,8 +391,7 @@ fn wait_for_log(pid: u32) {
 
 /// Configurations that serve clients on the core that orders writes, and on another core if there is one.
 pub fn shard_settings() -> &'static [&'static str] {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    if cores > 1 { &["", "ringkeeper.broadcastCore=0\nringkeeper.clientCores=1\n"] } else { &[""] }
+    if Need::TwoCores.check() { &["", "ringkeeper.broadcastCore=0\nringkeeper.clientCores=1\n"] } else { &[""] }
 }
 
 /// The answer to a four-letter word.

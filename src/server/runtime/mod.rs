@@ -43,7 +43,17 @@ enum Either<R, E> {
 }
 
 thread_local! {
+    #[cfg(not(test))]
     static RUNTIME: Cell<Runtime> = const { Cell::new(Runtime::IoUring) };
+    #[cfg(test)]
+    static RUNTIME: Cell<Runtime> =
+        Cell::new(if ringkeeper_testkit::Need::IoUring.is_met() { Runtime::IoUring } else { Runtime::Epoll });
+}
+
+/// The runtimes that a test can use on this machine. Reports a skip if io_uring is missing.
+#[cfg(test)]
+pub fn available() -> impl Iterator<Item = Runtime> {
+    ringkeeper_testkit::Need::IoUring.check().then_some(Runtime::IoUring).into_iter().chain([Runtime::Epoll])
 }
 
 /// The runtime of this thread, and of the executors that it starts.
@@ -251,7 +261,7 @@ mod tests {
     /// cancelled task had stayed open.
     #[test]
     fn results_without_a_receiver_are_dropped() {
-        for runtime in [Runtime::IoUring, Runtime::Epoll] {
+        for runtime in available() {
             choose(runtime);
             cancel_a_task_that_waits_for_blocking_work();
         }

@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn a_shard_that_works_for_too_long_is_found_out() {
-        for runtime in [Runtime::IoUring, Runtime::Epoll] {
+        for runtime in crate::runtime::available() {
             let stalls = stalls_of(runtime, || {
                 let cpu = || clock_gettime(ClockId::ThreadCPUTime);
                 let begin = cpu();
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn a_shard_without_a_core_has_not_stalled() {
-        for runtime in [Runtime::IoUring, Runtime::Epoll] {
+        for runtime in crate::runtime::available() {
             // The thread sleeps or has no core, so time passes without CPU time.
             let begin = Instant::now();
             let stalls = stalls_of(runtime, || std::thread::sleep(ENOUGH));

@@ -790,7 +790,7 @@ mod tests {
 
     #[test]
     fn a_client_that_connects_while_the_port_moves_is_served_or_refused() {
-        for runtime in [Runtime::IoUring, Runtime::Epoll] {
+        for runtime in runtime::available() {
             runtime::choose(runtime);
             let socket = net::TcpListener::bind("127.0.0.1:0").unwrap();
             let addr = socket.local_addr().unwrap();

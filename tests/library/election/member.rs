@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use ringkeeper::config::{Config, EnsembleConfig};
+use ringkeeper::config::{Config, EnsembleConfig, Runtime};
 use ringkeeper::runtime;
 use ringkeeper::shard::clock::Clock;
 use ringkeeper::shard::mesh::Queue;
@@ -17,7 +17,7 @@ use ringkeeper_core::node::elections::{Event, Report};
 use ringkeeper_core::proto::election::ServerState;
 use ringkeeper_core::types::{ServerId, Zxid};
 use ringkeeper_core::zab::election::{self, Elected};
-use ringkeeper_testkit::{Ensemble, WAIT_TIMEOUT};
+use ringkeeper_testkit::{Ensemble, Need, WAIT_TIMEOUT};
 
 /// The time between two checks for new events.
 const INTERVAL: Duration = Duration::from_millis(2);
@@ -50,6 +50,7 @@ impl Member {
         let (events, event_receiver) = mpsc::channel();
         let (report_sender, reports) = mpsc::channel();
         let thread = thread::spawn(move || {
+            runtime::choose(if Need::IoUring.is_met() { Runtime::IoUring } else { Runtime::Epoll });
             runtime::run(serve(config, sockets, event_receiver, report_sender));
         });
         Member { id, events, reports, thread: Some(thread) }

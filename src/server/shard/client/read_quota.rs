@@ -86,13 +86,12 @@ mod tests {
     use std::rc::Rc;
 
     use super::*;
-    use crate::config::Runtime;
     use crate::runtime;
 
     #[test]
     fn a_burst_reads_in_order_and_other_work_passes_it() {
         const BURST: u64 = 20 * READS_PER_ROUND_MAX;
-        for runtime in [Runtime::IoUring, Runtime::Epoll] {
+        for runtime in runtime::available() {
             runtime::choose(runtime);
             let (order, passed_after) = runtime::run(async {
                 let (quota, order) = (Rc::<ReadQuota>::default(), Rc::<RefCell<Vec<u64>>>::default());

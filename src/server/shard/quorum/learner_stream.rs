@@ -89,14 +89,13 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::config::Runtime;
     use crate::runtime::{self, TcpStream};
 
     #[test]
     fn the_shard_does_other_work_while_a_snapshot_arrives() {
         const SNAPSHOT_BYTES: usize = 32 << 20;
         const DECODING: Duration = Duration::from_millis(2);
-        for runtime in [Runtime::IoUring, Runtime::Epoll] {
+        for runtime in runtime::available() {
             runtime::choose(runtime);
             let leader = net::TcpListener::bind("127.0.0.1:0").unwrap();
             let addr = leader.local_addr().unwrap();

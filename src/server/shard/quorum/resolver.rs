@@ -196,7 +196,7 @@ mod tests {
                 _ => Ok(vec![SocketAddr::from(([127, 0, 0, 77], port))]),
             }
         }
-        for runtime in [Runtime::IoUring, Runtime::Epoll] {
+        for runtime in runtime::available() {
             runtime::choose(runtime);
             LOOKUPS.store(0, Ordering::Relaxed);
             runtime::run(async {
