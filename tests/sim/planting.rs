@@ -1,11 +1,14 @@
 //! Mutation testing of the simulator: it must find planted bugs.
 
-use std::thread;
+use std::{iter, thread};
 
 use ringkeeper_core::planted::{self, Bug};
 
 use crate::options::Options;
 use crate::{run, scenarios};
+
+/// Most seeds to try for each bug.
+const WITHIN: u64 = 450;
 
 /// The bug with this name.
 pub fn named(name: &str) -> Option<Bug> {
@@ -55,56 +58,70 @@ pub fn print_table(bugs: &[Bug], with: &str, seeds: u64) {
     }
 }
 
+/// Each bug with the seed that last found it, and the options that it needs, if few seeds have them.
+fn recorded() -> impl Iterator<Item = (Bug, u64, String)> {
+    include_str!("planted").lines().filter(|line| !line.starts_with('#')).map(|line| {
+        let mut words = line.split(' ');
+        let bug = words.next().and_then(named).unwrap_or_else(|| panic!("{line} names no bug"));
+        let seed = words.next().and_then(|seed| seed.parse().ok()).unwrap_or_else(|| panic!("{line} has no seed"));
+        (bug, seed, words.take_while(|word| *word != "#").collect::<Vec<_>>().join(" "))
+    })
+}
+
+/// Whether each of the bugs is found by a run that passes without it. Prints a line for each.
+pub fn check_all(bugs: &[Bug]) -> bool {
+    let mut failures = 0;
+    for &bug in bugs {
+        let (_, seed, with) = recorded().find(|row| row.0 == bug).unwrap_or((bug, 0, String::new()));
+        match check(bug, seed, &with) {
+            Ok(found) if found == seed => println!("{bug:?} is found"),
+            Ok(found) => println!("{bug:?} is found by seed {found}, not {seed}: update tests/sim/planted"),
+            Err(why) => {
+                println!("FAILED {bug:?}: {why}");
+                failures += 1;
+            }
+        }
+    }
+    println!("{} planted bugs; {failures} failures", bugs.len());
+    failures == 0
+}
+
+/// The seed that finds a bug. After a change of the code, a seed leads to another run, so `first` is only a hint.
+fn check(bug: Bug, first: u64, with: &str) -> Result<u64, String> {
+    let not_found = || format!("it is not found within {WITHIN} seeds");
+    if let Some((property, play, _)) = scenarios::ALL.into_iter().find(|(_, _, about)| *about == bug) {
+        return match scenarios::first_failure(play, 0..WITHIN) {
+            Some(seed) => Err(format!("seed {seed} violates {property} without it too")),
+            None => find_in_scene(bug, WITHIN).map(|(_, seed)| seed).ok_or_else(not_found),
+        };
+    }
+    let (options, _) = find(bug, with, iter::once(first).chain(0..WITHIN)).ok_or_else(not_found)?;
+    match run::run(&options, None).failure {
+        Some(failure) => Err(format!("sim --options '{options}' fails without it too: {failure}")),
+        None => Ok(options.seed),
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::iter;
     use std::rc::Rc;
 
     use super::*;
     use crate::world::Lines;
 
-    /// Each bug with the seed that last found it, and the options that it needs, if few seeds have them.
-    const FOUND: &str = include_str!("planted");
-    /// Most seeds to try for each bug.
-    const WITHIN: u64 = 450;
-
     #[test]
-    fn each_planted_bug_is_found() {
-        let _alone = run::alone();
-        run::keep_panics_quiet();
-        let found = FOUND.lines().filter(|line| !line.starts_with('#')).map(|line| {
-            let mut words = line.split(' ');
-            let bug = words.next().and_then(named).unwrap_or_else(|| panic!("{line} is no mistake"));
-            let seed: u64 = words.next().and_then(|seed| seed.parse().ok()).expect("the seed that finds it");
-            assert!(seed < WITHIN, "{line}");
-            (bug, seed, words.take_while(|word| *word != "#").collect::<Vec<_>>().join(" "))
-        });
-        let found: Vec<(Bug, u64, String)> = found.collect();
-        assert!(found.len() >= 20, "{} mistakes", found.len());
-        // The next test searches for the bugs of scenes.
-        let has_scene = |bug: Bug| scenarios::ALL.iter().any(|(_, _, about)| *about == bug);
-        for (bug, seed, with) in found.into_iter().filter(|(bug, ..)| !has_scene(*bug)) {
-            // After a change of the simulator, a seed leads to another run.
-            let (options, _) = find(bug, &with, iter::once(seed).chain(0..WITHIN)).unwrap_or_else(|| {
-                println!("{bug:?} is not found within {WITHIN} seeds");
-                panic!("a mistake is not found");
-            });
-            if options.seed != seed {
-                println!("{bug:?} is found by seed {} now, not {seed}: let tests/sim/planted say so", options.seed);
-            }
-            let without = run::run(&options, None).failure;
-            // Nobody sees the messages of panics here.
-            without.iter().for_each(|failure| println!("{options} fails without {bug:?} too: {failure}"));
-            assert!(without.is_none());
+    fn the_table_has_valid_options() {
+        assert!(recorded().count() >= 20);
+        for (bug, seed, with) in recorded() {
+            assert!(seed < WITHIN && Options::parse(&format!("seed={seed} {with}")).is_ok(), "{bug:?}");
         }
     }
 
     #[test]
-    fn each_scene_fails_only_with_its_bug() {
-        let _alone = run::alone();
-        for (property, play, bug) in scenarios::ALL {
-            assert_eq!(scenarios::first_failure(play, 0..WITHIN), None, "{property}");
-            assert!(find_in_scene(bug, WITHIN).is_some(), "{bug:?} is not found");
+    fn the_scenes_pass_with_a_few_seeds() {
+        let _no_bug = run::without_bugs();
+        for (property, play, _) in scenarios::ALL {
+            assert_eq!(scenarios::first_failure(play, 0..20), None, "{property}");
         }
     }
 

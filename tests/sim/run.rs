@@ -19,14 +19,29 @@ thread_local! {
 /// Turns panics into failures of their run, without printing them. Listens to the logs of the servers.
 pub fn keep_panics_quiet() {
     log_capture::listen();
-    panic::set_hook(Box::new(|info| PANIC.with(|said| *said.borrow_mut() = info.to_string())));
+    panic::set_hook(Box::new(|info| {
+        if cfg!(test) {
+            // The test harness shows it only if the test fails.
+            eprintln!("{info}");
+        }
+        PANIC.set(info.to_string());
+    }));
 }
 
-/// A planted bug affects the whole process, so such tests must not run in parallel.
+/// A planted bug affects the whole process.
+#[cfg(test)]
+static PLANTING: std::sync::RwLock<()> = std::sync::RwLock::new(());
+
+/// The lock for a test that plants a bug.
 #[cfg(test)]
 pub fn alone() -> impl Drop {
-    static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
-    TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    PLANTING.write().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
+
+/// The lock for all other tests, which run in parallel.
+#[cfg(test)]
+pub fn without_bugs() -> impl Drop {
+    PLANTING.read().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
 /// The directory with the disks of a run, in memory if possible.

@@ -89,6 +89,9 @@ struct Arguments {
     /// Plant each bug, or only those of --plant, and search for it with this many seeds
     #[arg(long)]
     planted: Option<u64>,
+    /// Fail unless each bug, or each of --plant, is found. Begins with the seeds of tests/sim/planted
+    #[arg(long)]
+    check_planted: bool,
     /// Plant this bug
     #[arg(long)]
     plant: Vec<String>,
@@ -124,12 +127,12 @@ fn main() -> ExitCode {
             };
             bugs.push(bug);
         }
+        let selected = if bugs.is_empty() { &ringkeeper_core::planted::Bug::ALL[..] } else { &bugs };
+        if arguments.check_planted {
+            return if planting::check_all(selected) { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+        }
         if let Some(seeds) = arguments.planted {
-            planting::print_table(
-                if bugs.is_empty() { &ringkeeper_core::planted::Bug::ALL } else { &bugs },
-                &arguments.with,
-                seeds,
-            );
+            planting::print_table(selected, &arguments.with, seeds);
             return ExitCode::SUCCESS;
         }
         ringkeeper_core::planted::plant(bugs.first().copied());
@@ -242,7 +245,7 @@ mod tests {
     const REGRESSIONS: &str = include_str!("regressions");
 
     fn check(options: &Options) -> u64 {
-        let _alone = run::alone();
+        let _no_bug = run::without_bugs();
         let outcome = run::run(options, None);
         if let Some(failure) = outcome.failure {
             panic!("sim --options '{options}' --log: {failure}");
@@ -273,7 +276,7 @@ mod tests {
     #[test]
     fn corrupt_servers_recover_and_servers_can_stop() {
         run::keep_panics_quiet();
-        let _alone = run::alone();
+        let _no_bug = run::without_bugs();
         let mut counts = Counts::default();
         for seed in 0..10 {
             let options =
@@ -312,7 +315,7 @@ mod tests {
     /// Runs ten seeds with these options, which must succeed.
     fn ten_runs(options: &str) -> Counts {
         run::keep_panics_quiet();
-        let _alone = run::alone();
+        let _no_bug = run::without_bugs();
         let mut counts = Counts::default();
         for seed in 0..10 {
             let options = Options::parse(&format!("seed={seed} {options}")).expect("options");
