@@ -1,8 +1,8 @@
 //! `ringkeeper-snapshot backup`, `restore` and `export`, and `ringkeeper-cli compare`, with running servers.
 
 use std::fs;
-use std::io::{self, Read as _, Write as _};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpListener};
 use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt as _;
 use std::process::{Command, Output, Stdio};

@@ -5,6 +5,7 @@
 //! `build.rs`), which keeps that buffer empty. rustyline 19 does not need this, but needs Rust 1.95.
 
 #![allow(unsafe_code)]
+#![cfg_attr(test, allow(dead_code, reason = "only the program is linked with --wrap"))]
 
 use std::ffi::{c_int, c_void};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -734,7 +734,7 @@ mod tests {
 
     use self::distributor::Recipient;
     use super::*;
-    use crate::config::{Config, Runtime};
+    use crate::config::Config;
 
     /// The client shard of an idle server, which accepts connections itself.
     fn shard() -> (Rc<ClientShard>, Distributor) {
