@@ -1,4 +1,4 @@
-"""A server whose instructions callgrind counts, and a client for it. Needs valgrind, which lacks io_uring."""
+"""A server whose instructions callgrind counts, and requests for it. Needs valgrind, which lacks io_uring."""
 
 import contextlib
 import ctypes
@@ -6,16 +6,15 @@ import errno
 import os
 import platform
 import signal
-import socket
 import struct
 from collections.abc import Iterator
 from pathlib import Path
 
-from harness import TIMEOUT_S, Server, fail, run
+from harness import Server, fail, run
+from wire import CREATE, DELETE, GET_DATA, MULTI, OPEN, SET_DATA, Client, text
 
 # With these arguments, the server does not execute itself again.
 MAIN_CLASS = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
-CREATE, DELETE, GET_DATA, SET_DATA, MULTI = 1, 2, 4, 5, 14
 # glibc copies and clears large blocks with one `rep` instruction, which callgrind would count once for each byte.
 TUNABLES = "glibc.cpu.x86_rep_movsb_threshold=0x7fffffff:glibc.cpu.x86_rep_stosb_threshold=0x7fffffff"
 # From the kernel's headers.
@@ -23,16 +22,11 @@ PR_SET_SECCOMP, PR_SET_NO_NEW_PRIVS, PR_GET_AUXV = 22, 38, 0x41555856
 SECCOMP_FILTER, SECCOMP_ERRNO, SECCOMP_ALLOW = 2, 0x50000, 0x7FFF0000
 
 
-def framed(data: bytes) -> bytes:
-    return struct.pack(">i", len(data)) + data
-
-
 def request(op: int, path: str, size: int = 100) -> bytes:
-    data, any_version = framed(bytes(size)), struct.pack(">i", -1)
-    open_acl = struct.pack(">ii", 1, 31) + framed(b"world") + framed(b"anyone")
-    rest = {CREATE: data + open_acl + bytes(4), SET_DATA: data + any_version, DELETE: any_version,
+    data, any_version = text(bytes(size)), struct.pack(">i", -1)
+    rest = {CREATE: data + OPEN + bytes(4), SET_DATA: data + any_version, DELETE: any_version,
             GET_DATA: bytes(1)}[op]
-    return framed(struct.pack(">ii", 1, op) + framed(path.encode()) + rest)
+    return text(struct.pack(">ii", 1, op) + text(path.encode()) + rest)
 
 
 @contextlib.contextmanager
@@ -48,18 +42,7 @@ def stopped(child: int) -> Iterator[None]:
 def multi(parts: list[bytes]) -> bytes:
     """`parts` are results of `request`."""
     bodies = (part[8:12] + struct.pack(">?i", False, -1) + part[12:] for part in parts)
-    return framed(struct.pack(">ii", 1, MULTI) + b"".join(bodies) + struct.pack(">i?i", -1, True, -1))
-
-
-class Client:
-    def __init__(self, port: int) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT_S)
-        self.input = self.socket.makefile("rb")
-        self.socket.sendall(framed(struct.pack(">iqiq", 0, 0, 40_000, 0) + framed(bytes(16))))
-        self.receive()
-
-    def receive(self) -> bytes:
-        return self.input.read(struct.unpack(">i", self.input.read(4))[0])
+    return text(struct.pack(">ii", 1, MULTI) + b"".join(bodies) + struct.pack(">i?i", -1, True, -1))
 
 
 def write(clients: list[Client], outstanding: int, requests: list[bytes], pid: int | None = None) -> None:

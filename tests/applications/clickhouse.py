@@ -11,13 +11,14 @@ import os
 import socket
 import struct
 import sys
-import threading
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import chdb
+from proxy import Proxy
+from wire import read_frame, text
 
-PATIENCE_S = 20
 PING, CLOSE, REMOVE_RECURSIVE = 11, -11, 503
 SERVER, DIRECTORY = sys.argv[1], Path(sys.argv[2])
 # Paths of this run.
@@ -36,47 +37,25 @@ CONFIG = """
 """
 
 
-class Proxy:
-    """Passes connections on to the server, and counts the requests by opcode."""
+class Counting(Proxy):
+    """Counts the requests by opcode."""
 
     def __init__(self, server: str) -> None:
-        host, port = server.rsplit(":", 1)
-        self.server = (host, int(port))
         self.counts: collections.Counter[int] = collections.Counter()
-        self.listener = socket.create_server(("127.0.0.1", 0))
-        self.port = self.listener.getsockname()[1]
-        threading.Thread(target=self.accept, daemon=True).start()
+        super().__init__(server)
 
-    def accept(self) -> None:
-        while True:
-            client, _ = self.listener.accept()
-            server = socket.create_connection(self.server, PATIENCE_S)
-            server.settimeout(None)
-            threading.Thread(target=self.requests, args=(client, server), daemon=True).start()
-            threading.Thread(target=self.answers, args=(server, client), daemon=True).start()
-
-    def requests(self, client: socket.socket, server: socket.socket) -> None:
-        """Frames of a client. The first is the handshake, which has no opcode."""
-        is_first = True
-        stream = client.makefile("rb")
-        while head := stream.read(4):
-            frame = stream.read(struct.unpack(">i", head)[0])
-            if not is_first:
-                self.counts[struct.unpack(">i", frame[4:8])[0]] += 1
-            is_first = False
-            server.sendall(head + frame)
-        server.shutdown(socket.SHUT_RDWR)
-
-    @staticmethod
-    def answers(server: socket.socket, client: socket.socket) -> None:
-        while data := server.recv(1 << 16):
-            client.sendall(data)
+    def requests(self, client: socket.socket) -> Iterator[bytes]:
+        # The handshake has no opcode.
+        yield text(read_frame(client))
+        while frame := read_frame(client):
+            self.counts[struct.unpack(">i", frame[4:8])[0]] += 1
+            yield text(frame)
 
 
 class Engine:
     """A ClickHouse that uses the proxy."""
 
-    def __init__(self, proxy: Proxy) -> None:
+    def __init__(self, proxy: Counting) -> None:
         config = DIRECTORY / "config.xml"
         config.write_text(CONFIG.format(port=proxy.port, root=ROOT))
         self.proxy = proxy
@@ -106,7 +85,7 @@ class Engine:
 
 
 def main() -> int:
-    engine = Engine(Proxy(SERVER))
+    engine = Engine(Counting(SERVER))
     keys = "select number, toString(number) from numbers(100)"
     engine.run("create table map (k UInt64, v String) engine=KeeperMap('/map') primary key k")
     engine.run(f"insert into map {keys}", requests=5)

@@ -1,4 +1,11 @@
-"""Measures how long ClickHouse takes no inserts when leaders are killed. clickhouse_kills.sh describes and runs this.
+"""Measures how long ClickHouse 18.16 takes no inserts when the leader of an ensemble is killed again and again.
+
+    tests/harness/python tests/applications/clickhouse_kills.py [--kind KIND] [--kills N]
+
+  --kind     the three servers: `ringkeeper` (the default), 3.8 or 3.9
+  --kills    how often the leader is killed (default 3)
+
+$RINGKEEPER is the program. With ringkeeper's servers, the exit code is 1 if a replica takes no inserts for 8 s.
 
 Two replicas have one table. A client of each inserts one row after the other. ClickHouse refuses inserts while it has no
 session, and it looks for a server again only ten seconds after a failed attempt.
@@ -92,7 +99,7 @@ def measure(root: str, kind: str, kills: int) -> tuple[list[float], list[Replica
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="clickhouse_kills.sh")
+    parser = argparse.ArgumentParser(usage=__doc__)
     parser.add_argument("--kind", default="ringkeeper", help="all servers: `ringkeeper`, 3.8 or 3.9")
     parser.add_argument("--kills", type=int, default=3)
     options = parser.parse_args()

@@ -1,17 +1,17 @@
-"""Tests the requests that ClickHouse sends to its own Keeper. keeper.sh runs them.
+"""Tests the requests that ClickHouse sends to its own Keeper, on a standalone server and on each of three.
 
 The client here speaks the protocol itself, because no library knows all of these requests. It counts on what ClickHouse
 counts on: the form of each answer, also of failed ones, and no byte too many. Each test has its own znode.
 """
 
-import argparse
 import os
-import socket
+import shutil
 import struct
 import sys
-from collections.abc import Iterator
 
-PATIENCE_S = 20
+import wire
+from servers import Ensemble, Server, scratch_directory
+from wire import STAT, STAT_FIELDS, acl, create, text
 
 CREATE, DELETE, EXISTS, GET, SET, SET_ACL, LIST_NAMES, LIST = 1, 2, 3, 4, 5, 7, 8, 12
 CHECK, MULTI, MULTI_READ = 13, 14, 22
@@ -24,26 +24,7 @@ NO_NODE, NO_AUTH, BAD_VERSION, NODE_EXISTS, NOT_EMPTY = -101, -102, -103, -110, 
 INVALID_ACL, AUTH_FAILED = -114, -115
 ANY = -1
 
-STAT = struct.Struct(">qqqqiiiqiiq")
-STAT_FIELDS = "czxid mzxid ctime mtime version cversion aversion owner length children pzxid".split()
 DELETED, CHANGED, CHILDREN_CHANGED = 2, 3, 4
-
-
-def text(value: str | bytes) -> bytes:
-    value = value.encode() if isinstance(value, str) else value
-    return struct.pack(">i", len(value)) + value
-
-
-def acl(*entries: tuple[int, str, str]) -> bytes:
-    packed = [struct.pack(">i", perms) + text(scheme) + text(name) for perms, scheme, name in entries]
-    return struct.pack(">i", len(packed)) + b"".join(packed)
-
-
-OPEN = acl((31, "world", "anyone"))
-
-
-def create(path: str, data: str = "", flags: int = 0, acls: bytes = OPEN) -> bytes:
-    return text(path) + text(data) + acls + struct.pack(">i", flags)
 
 
 def versioned(path: str, version: int = ANY) -> bytes:
@@ -62,87 +43,13 @@ def stat_of(path: str, expected: int = ANY, **fields: int) -> bytes:
     return versioned(path, expected) + STAT.pack(*(fields.get(name, ANY) for name in STAT_FIELDS))
 
 
-class Answer:
-    """The rest of an answer. The tests read all of it."""
-
-    def __init__(self, data: bytes) -> None:
-        self.data, self.at = data, 0
-
-    def take(self, length: int) -> bytes:
-        taken = self.data[self.at : self.at + length]
-        assert len(taken) == length, f"{length - len(taken)} bytes are missing"
-        self.at += length
-        return taken
-
-    def int(self) -> int:
-        return struct.unpack(">i", self.take(4))[0]
-
-    def text(self) -> str:
-        return self.take(self.int()).decode()
-
-    def texts(self) -> list[str]:
-        return [self.text() for _ in range(self.int())]
-
-    def stat(self) -> dict[str, int]:
-        return dict(zip(STAT_FIELDS, STAT.unpack(self.take(STAT.size)), strict=True))
-
-    def stats(self) -> list[dict[str, int]]:
-        return [self.stat() for _ in range(self.int())]
-
-    def ends(self) -> None:
-        rest = self.data[self.at :]
-        assert not rest, f"{len(rest)} bytes too many: {rest[:40]!r}"
-
-
-class Client:
+class Client(wire.Client):
     """A session. Unless `as_keeper` is false, it begins like one of ClickHouse."""
 
     def __init__(self, server: str, as_keeper: bool = True) -> None:
-        host, port = server.rsplit(":", 1)
-        self.socket = socket.create_connection((host, int(port)), PATIENCE_S)
-        self.xid = 0
-        self.events: list[tuple[int, str]] = []
-        self.send(struct.pack(">iqiq", 0, 0, 40_000, 0) + text(bytes(16)) + b"\0")
-        assert Answer(self.receive()).int() == 0, "the version of the protocol"
+        super().__init__(server)
         if as_keeper:
             self.flags = self.read("/keeper/feature_flags")
-
-    def send(self, frame: bytes) -> None:
-        self.socket.sendall(struct.pack(">i", len(frame)) + frame)
-
-    def receive(self) -> bytes:
-        def exactly(length: int) -> bytes:
-            data = b""
-            while len(data) < length:
-                more = self.socket.recv(length - len(data))
-                if not more:
-                    raise EOFError("the server has closed the connection")
-                data += more
-            return data
-
-        return exactly(struct.unpack(">i", exactly(4))[0])
-
-    def ask(self, op: int, body: bytes) -> tuple[int, Answer]:
-        """Sends a request. Returns the error code and the body of the answer, and keeps events that come before it."""
-        self.xid += 1
-        self.send(struct.pack(">ii", self.xid, op) + body)
-        while True:
-            frame = self.receive()
-            xid, _, error = struct.unpack(">iqi", frame[:16])
-            answer = Answer(frame[16:])
-            if xid == self.xid:
-                return error, answer
-            assert xid == -1, f"an answer to request {xid}, not {self.xid}"
-            kind, _ = answer.int(), answer.int()
-            self.events.append((kind, answer.text()))
-
-    def do(self, op: int, body: bytes, error: int = OK) -> Answer:
-        """Sends a request that has this result."""
-        found, answer = self.ask(op, body)
-        assert found == error, f"error {found}, not {error}"
-        if error != OK:
-            answer.ends()
-        return answer
 
     def read(self, path: str, error: int = OK) -> bytes:
         answer = self.do(GET, watched(path), error)
@@ -160,17 +67,6 @@ class Client:
     def exists(self, path: str) -> bool:
         return self.ask(EXISTS, watched(path))[0] == OK
 
-    def several(self, op: int, *parts: tuple[int, bytes]) -> Iterator[tuple[int, int, Answer]]:
-        """Sends a multi or multiRead. Yields the opcode and error of each part, with the answer from its body on."""
-        body = b"".join(struct.pack(">ibi", part, 0, -1) + data for part, data in parts)
-        answer = self.do(op, body + struct.pack(">ibi", -1, 1, -1))
-        for _ in parts:
-            part, done, error = struct.unpack(">ibi", answer.take(9))
-            assert not done
-            yield part, error, answer
-        assert struct.unpack(">ibi", answer.take(9)) == (-1, 1, -1)
-        answer.ends()
-
     def write(self, *parts: tuple[int, bytes]) -> list[int | str]:
         """Sends a multi. Returns the path or error of each part."""
         results: list[int | str] = []
@@ -184,10 +80,6 @@ class Client:
                 answer.stat()
             results.append(error)
         return results
-
-    def close(self) -> None:
-        self.do(-11, b"")
-        self.socket.close()
 
 
 def features(client: Client, other: Client, root: str) -> None:
@@ -463,21 +355,10 @@ TESTS = [
 ]
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description="Tests the requests of ClickHouse's Keeper.")
-    parser.add_argument("server", metavar="HOST:PORT")
-    parser.add_argument("--without", action="store_true", help="the server must offer no features")
-    asked = parser.parse_args()
-    if asked.without:
-        plain = Client(asked.server, as_keeper=False)
-        for path in ("/keeper/feature_flags", "/keeper/api_version"):
-            plain.read(path, NO_NODE)
-        plain.do(FILTERED_LIST, listed("/"), UNIMPLEMENTED)
-        print("no features are offered")
-        return 0
+def run_tests(server: str) -> int:
     failed = 0
     for test in TESTS:
-        client, other = Client(asked.server), Client(asked.server, as_keeper=False)
+        client, other = Client(server), Client(server, as_keeper=False)
         root = f"/keeper-{test.__name__}-{os.getpid()}"
         client.make(root)
         try:
@@ -488,7 +369,19 @@ def main() -> int:
             print(f"FAILED  {test.__name__}: {type(error).__name__} {error}, line {error.__traceback__.tb_lineno}")
         client.socket.close()
         other.socket.close()
-    return 1 if failed else 0
+    return failed
+
+
+def main() -> int:
+    root = scratch_directory("keeper.")
+    with Server(f"{root}/alone").start("ringkeeper") as alone, Ensemble(root, ["ringkeeper"] * 3) as ensemble:
+        ensemble.wait_until_all_serve()
+        for server in (alone, *ensemble.servers):
+            print(f"{server.mode()}, in {server.directory}:")
+            if run_tests(server.address()) or not server.mode():
+                return 1
+    shutil.rmtree(root)
+    return 0
 
 
 if __name__ == "__main__":

@@ -14,7 +14,8 @@ import time
 from collections.abc import Callable, Iterator
 
 import keeper as k
-from keeper import ANY, OK, Answer
+from keeper import ANY, OK
+from wire import Answer
 
 CREATE_WITH_STATS, CREATE_CONTAINER, CREATE_TTL, ADD_WATCH = 15, 19, 21, 106
 EPHEMERAL, CONTAINER, WITH_TTL = 1, 4, 5

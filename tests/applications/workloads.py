@@ -1,4 +1,4 @@
-"""Repeats how Kafka, HBase, Hadoop and Solr use ZooKeeper. workloads.sh runs these tests.
+"""Repeats how Kafka, HBase, Hadoop and Solr use ZooKeeper. Argument: HOST:PORT.
 
 Each workload has its own znode, and checks the behaviour that the system relies on. All waits have a time limit.
 """

@@ -35,11 +35,10 @@ apache start ttl --port "$((port + 1))" --java -Dzookeeper.extendedTypesEnabled=
 
 suite c_client.sh "$server"
 suite node_client.sh "$server"
-suite ../applications/workloads.sh "$server"
+suite ../harness/python "$repo/tests/applications/workloads.py" "$server"
 suite rust_client.sh --has add-watch --has counts --has multi-read --has whoami "$server"
 for client in 3.8 3.9; do
     suite zkcli.sh --client $client "$server"
-    suite zkcli_more.sh --client $client "$server"
     suite zkcli.sh --client $client "$ttl_server" ttl
     suite curator.sh --client $client --has add-watch "$server"
 done

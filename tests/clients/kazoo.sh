@@ -7,7 +7,7 @@
 #                     Without these commands, the tests that restart the server are skipped
 #   --has NEED        also run the tests that need this feature. kazoo_suite/skips.txt lists the features, and all
 #                     skipped tests with the reasons
-#   HOST:PORT         the server; several servers of one ensemble are written HOST:PORT,HOST:PORT
+#   HOST:PORT         the server, or several with commas. `ensemble` starts three new ones
 #   PYTEST OPTION     such as `-k Lock` or `-v`
 set -euo pipefail
 
@@ -28,7 +28,7 @@ export KAZOO_HAS KAZOO_SERVERS=$1
 shift
 export KAZOO_SKIP_FILE=$here/kazoo_suite/skips.txt
 
-"$harness/apache.sh" wait "${KAZOO_SERVERS%%,*}" 10
+[ "$KAZOO_SERVERS" = ensemble ] || "$harness/apache.sh" wait "${KAZOO_SERVERS%%,*}" 10
 
 # Some tests behave differently if CI is set.
 unset CI

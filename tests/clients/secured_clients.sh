@@ -14,34 +14,10 @@
 set -euo pipefail
 
 . "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
+. "$harness/standalone.sh"
 stores=$repo/tests/golden/tls
 # A client that sends more requests than this is in an endless loop. Others send only a few attempts, and pings.
 requests_max=100
-
-mkdir -p "$target/tmp"
-directory=$(mktemp -d "$target/tmp/secured.XXXXXX")
-at_exit() {
-    local code=$? name
-    for name in open secured; do
-        [ ! -f "$directory/$name/ringkeeper.pid" ] || "$harness/ringkeeper.sh" stop "$directory/$name/zoo.cfg" || code=1
-    done
-    if [ $code -eq 0 ]; then rm -rf "$directory"; else echo "logs are in $directory"; fi
-    exit $code
-}
-trap at_exit EXIT
-trap 'exit 130' INT
-trap 'exit 143' TERM
-
-# start NAME LINE...: starts a server with these additional lines in zoo.cfg. Sets `port`.
-start() {
-    local place=$directory/$1
-    shift
-    mkdir "$place"
-    free_port
-    printf '%s\n' tickTime=2000 "dataDir=$place/data" "clientPort=$port" clientPortAddress=127.0.0.1 \
-        '4lw.commands.whitelist=*' admin.enableServer=false "$@" >"$place/zoo.cfg"
-    "$harness/ringkeeper.sh" start "$place/zoo.cfg" >/dev/null
-}
 
 failed=0
 # The time limit of a client in seconds. After a failed login, the C client waits for ever, without further requests.
@@ -68,7 +44,7 @@ log_in() { printf '%s\n' --mechlist DIGEST-MD5 --server-fqdn zk-sasl-md5 --user 
     >"$directory/server.conf")
 free_port
 secured=$port
-start secured "secureClientPort=$secured" secureClientPortAddress=127.0.0.1 \
+serve "secureClientPort=$secured" secureClientPortAddress=127.0.0.1 \
     "ssl.keyStore.location=$stores/server.p12" ssl.keyStore.password=changeit \
     "ssl.trustStore.location=$stores/trust.jks" ssl.trustStore.password=changeit \
     authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider \
@@ -93,7 +69,7 @@ expect_end() {
         failed=1
     fi
 }
-start open
+serve
 printf 'Client { org.apache.zookeeper.server.auth.DigestLoginModule required username="bob" password="bobsecret"; };\n' \
     >"$directory/client.conf"
 expect_end "the C client at a server without logins" 'SASL authentication failed' \

@@ -8,14 +8,14 @@ import os
 import pty
 import re
 import select
-import socket
 import stat
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 import uuid
+
+from proxy import Proxy, chunks
 
 WAIT_SECONDS_MAX = 20
 # The number of znodes that an import creates at once. Each of them causes an event.
@@ -67,31 +67,16 @@ class Terminal:
         return os.waitstatus_to_exitcode(status)
 
 
-def slowed(server: str) -> str:
-    """The address of a proxy that serves one connection to the server, with one pause between the answers."""
-    listener = socket.create_server(("127.0.0.1", 0))
-    host, port = server.rsplit(":", 1)
+class Slowed(Proxy):
+    """Pauses once between the replies."""
 
-    def serve() -> None:
-        client, _ = listener.accept()
-        upstream = socket.create_connection((host, int(port)))
-
-        def pass_requests() -> None:
-            while data := client.recv(65536):
-                upstream.sendall(data)
-            upstream.shutdown(socket.SHUT_WR)
-
-        threading.Thread(target=pass_requests, daemon=True).start()
+    def replies(self, server):
         passed = 0
-        while data := upstream.recv(16384):
+        for data in chunks(server, 16384):
             if passed < FAST_BYTES <= passed + len(data):
                 time.sleep(PAUSE_SECONDS)
             passed += len(data)
-            client.sendall(data)
-        client.close()
-
-    threading.Thread(target=serve, daemon=True).start()
-    return f"127.0.0.1:{listener.getsockname()[1]}"
+            yield data
 
 
 def check(holds, what):
@@ -191,7 +176,7 @@ def main():
 
         # Work of more than a second shows how far it is.
         for command in [f"find /{node} nothing", f"setAcl -R /{node} world:anyone:cdrwa", f"deleteall /{node}"]:
-            shell = Terminal(program, slowed(server), home)
+            shell = Terminal(program, Slowed(server).address, home)
             shell.wait_for("0] ")
             shell.type(f"{command}\r")
             shell.wait_for(" znodes, ")

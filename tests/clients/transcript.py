@@ -35,12 +35,13 @@ import argparse
 import os
 import queue
 import re
-import socket
 import subprocess
 import sys
 import threading
 import time
 import uuid
+
+from proxy import Proxy
 
 WAIT_SECONDS_MAX = 20
 
@@ -129,75 +130,14 @@ class CliMt:
         return line.rstrip()
 
 
-class Relay:
-    """A proxy for a server, which can break connections and refuse new ones."""
-
-    def __init__(self, server):
-        self._server = server
-        self._lock = threading.Lock()
-        self._open = []
-        self._is_cut = False
-        self._listener = socket.create_server(("127.0.0.1", 0))
-        self.address = "127.0.0.1:%d" % self._listener.getsockname()[1]
-        threading.Thread(target=self._accept, daemon=True).start()
-
-    def cut(self):
-        with self._lock:
-            self._is_cut = True
-            for connection in self._open:
-                try:
-                    connection.shutdown(socket.SHUT_RDWR)
-                except OSError:
-                    pass  # The connection had ended already.
-            self._open.clear()
-
-    def heal(self):
-        with self._lock:
-            self._is_cut = False
-
-    def close(self):
-        self.cut()
-        self._listener.close()
-
-    def _accept(self):
-        while True:
-            try:
-                client, _ = self._listener.accept()
-            except OSError:
-                return
-            with self._lock:
-                if self._is_cut:
-                    client.close()
-                    continue
-                try:
-                    server = socket.create_connection(self._server)
-                except OSError:
-                    client.close()
-                    continue
-                for connection in (client, server):
-                    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                self._open += [client, server]
-            threading.Thread(target=self._pump, args=(client, server), daemon=True).start()
-            threading.Thread(target=self._pump, args=(server, client), daemon=True).start()
-
-    @staticmethod
-    def _pump(source, sink):
-        try:
-            while data := source.recv(65536):
-                sink.sendall(data)
-            sink.shutdown(socket.SHUT_RDWR)
-        except OSError:
-            pass  # The other direction ended the connection.
-
-
 class Session:
-    """A process of the command line, which connects through its own relay."""
+    """A process of the command line, which connects through its own proxy."""
 
     def __init__(self, tool, server, chroot):
         self._tool = tool
-        self._relay = Relay(server)
+        self._proxy = Proxy(server)
         self._process = subprocess.Popen(
-            tool.session(self._relay.address + chroot), stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+            tool.session(self._proxy.address + chroot), stdin=subprocess.PIPE, stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT, text=True, encoding="utf-8")
         self._lines = queue.Queue()
         threading.Thread(target=self._read, daemon=True).start()
@@ -254,9 +194,9 @@ class Session:
 
     def act(self, action):
         if action == "cut":
-            self._relay.cut()
+            self._proxy.cut()
         elif action == "heal":
-            self._relay.heal()
+            self._proxy.heal()
         else:
             raise Failure(f"no such action: {action}")
         return []
@@ -264,14 +204,12 @@ class Session:
     def close(self):
         self._process.kill()
         self._process.wait()
-        self._relay.close()
+        self._proxy.cut()
 
 
 class Player:
     def __init__(self, tool, server):
-        host, _, port = server.rpartition(":")
         self._tool = tool
-        self._server = (host, int(port))
         self._address = server
         self._base = "/transcript-" + uuid.uuid4().hex[:12]
         self._sessions = {}
@@ -306,7 +244,7 @@ class Player:
     def _session(self, name):
         if name not in self._sessions:
             chroot = "" if name.startswith("root") else self._base
-            self._sessions[name] = Session(self._tool, self._server, chroot)
+            self._sessions[name] = Session(self._tool, self._address, chroot)
         return self._sessions[name]
 
     def _once(self, chroot, text):

@@ -5,8 +5,8 @@
 #
 #   --client     Debian's 3.8.0, or 3.9 (the default), or our own shell, which must print the same
 #   --rewrite    replace the expected output by the printed output. Check the difference before you keep it
-#   TRANSCRIPT   names of files in zkcli/, without .txt. The default is `basic acl watches reconnect`, which every
-#                server passes. zkcli_more.sh plays the others
+#   TRANSCRIPT   names of files in zkcli/, without .txt. The default is all but `ttl`, which needs a server with
+#                extendedTypesEnabled=true
 #
 # transcript.py describes the format of a transcript.
 set -euo pipefail
@@ -24,7 +24,7 @@ done
 [ $# -ge 1 ] || usage
 server=$1
 shift
-[ $# -gt 0 ] || set -- basic acl watches reconnect
+[ $# -gt 0 ] || set -- basic acl watches reconnect container counts add_watch quota whoami config ttl_disabled
 transcripts=("${@/#/$here/zkcli/}")
 
 "$harness/apache.sh" wait "$server" 10

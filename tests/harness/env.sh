@@ -13,10 +13,10 @@ target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-$repo/target}")
 RINGKEEPER_TEST_PROGRAMS=$(realpath --canonicalize-missing "${RINGKEEPER_TEST_PROGRAMS:-$target/debug}")
 export RINGKEEPER_TEST_PROGRAMS RINGKEEPER=${RINGKEEPER:-$RINGKEEPER_TEST_PROGRAMS/ringkeeper}
 export PEERS_DIR=${PEERS_DIR:-$repo/target/peers}
-export PYTHONPATH=$harness:$PEERS_DIR/kazoo:$repo/tests/applications PYTHONDONTWRITEBYTECODE=1
+export PYTHONPATH=$harness:$PEERS_DIR/kazoo PYTHONDONTWRITEBYTECODE=1
 python=$PEERS_DIR/venv/bin/python
-# The exit code of a suite that cannot run on this machine.
-skip_code=77
+# The exit codes of a suite that cannot run on this machine, and of one that has found lost data.
+skip_code=77 lost_code=3
 
 . "$harness/process.sh"
 

@@ -1,60 +1,83 @@
-"""A proxy for a port on loopback, which delays data or breaks connections."""
+"""A TCP proxy on loopback, which delays data or breaks connections."""
 
 import contextlib
 import socket
 import threading
 import time
+from collections.abc import Callable, Iterator
+
+Ends = tuple[socket.socket, socket.socket]
+
+
+def chunks(source: socket.socket, size: int = 1 << 20) -> Iterator[bytes]:
+    return iter(lambda: source.recv(size), b"")
 
 
 class Proxy:
-    """Forwards connections from its `port` to another one.
+    """Forwards connections from its `port` to the address `to`. Subclasses may watch or delay both directions."""
 
-    It delays what it forwards by `delay_s`, but not the answers.
-    """
-
-    def __init__(self, to: int) -> None:
-        self.to = to
+    def __init__(self, to: str) -> None:
+        host, port = to.rsplit(":", 1)
+        self.to = host, int(port)
+        # Only for requests.
         self.delay_s = 0.0
-        self.open: set[tuple[socket.socket, socket.socket]] = set()
+        self.is_refusing = False
+        self.lock = threading.Lock()
+        self.open: set[Ends] = set()
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.port: int = self.listener.getsockname()[1]
+        self.address = f"127.0.0.1:{self.port}"
         threading.Thread(target=self._accept, daemon=True).start()
+
+    def requests(self, client: socket.socket) -> Iterator[bytes]:
+        for data in chunks(client):
+            time.sleep(self.delay_s)
+            yield data
+
+    def replies(self, server: socket.socket) -> Iterator[bytes]:
+        return chunks(server)
 
     def break_connections(self) -> int:
         """Both ends of each connection see its end. Returns the number of connections."""
-        broken, self.open = self.open, set()
+        with self.lock:
+            broken, self.open = self.open, set()
         for ends in broken:
             self._end(ends)
         return len(broken)
 
+    def cut(self) -> None:
+        """Also closes new connections, until `heal`."""
+        self.is_refusing = True
+        self.break_connections()
+
+    def heal(self) -> None:
+        self.is_refusing = False
+
     def _accept(self) -> None:
         while True:
             near, _ = self.listener.accept()
-            try:
-                far = socket.create_connection(("127.0.0.1", self.to))
-            except OSError:
-                near.close()
-                continue
-            ends = near, far
-            self.open.add(ends)
-            for is_late in (True, False):
-                threading.Thread(
-                    target=self._forward, args=(ends, is_late), daemon=True
-                ).start()
+            with self.lock, contextlib.suppress(OSError):
+                if not self.is_refusing:
+                    self._connect((near, socket.create_connection(self.to)))
+                    continue
+            near.close()
 
-    def _forward(
-        self, ends: tuple[socket.socket, socket.socket], is_late: bool
-    ) -> None:
-        source, target = ends if is_late else ends[::-1]
-        with contextlib.suppress(OSError):
-            while data := source.recv(1 << 20):
-                time.sleep(self.delay_s if is_late else 0)
+    def _connect(self, ends: Ends) -> None:
+        self.open.add(ends)
+        for read, (source, target) in ((self.requests, ends), (self.replies, ends[::-1])):
+            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            threading.Thread(target=self._forward, args=(read, source, target, ends), daemon=True).start()
+
+    def _forward(self, read: Callable, source: socket.socket, target: socket.socket, ends: Ends) -> None:
+        with contextlib.suppress(OSError, EOFError):
+            for data in read(source):
                 target.sendall(data)
-        self.open.discard(ends)
+        with self.lock:
+            self.open.discard(ends)
         self._end(ends)
 
     @staticmethod
-    def _end(ends: tuple[socket.socket, socket.socket]) -> None:
+    def _end(ends: Ends) -> None:
         for end in ends:
             with contextlib.suppress(OSError):
                 end.shutdown(socket.SHUT_RDWR)

@@ -1,11 +1,13 @@
 """Servers and ensembles for all Python tests and benchmarks: ringkeeper's or Apache's, on loopback or in a `Network`."""
 
+import contextlib
 import os
 import re
 import signal
 import socket
 import subprocess
 import tempfile
+import threading
 import time
 from pathlib import Path
 from typing import ClassVar
@@ -24,18 +26,33 @@ ENDED_OVER_LOSS = "Committed proposal cached out of order"
 # By default, Linux uses other ports for outgoing connections. Otherwise, a client that dials a stopped server could
 # connect to itself. Other tests must not take the port of a stopped server, so the Rust tests use lower ports, and the
 # shell scripts use higher ones.
-PORTS = iter(range(20000 + os.getpid() % 30 * 200, 28000))
+PORT_BLOCKS = range(20000, 28000, 100)
+
+
+def reserved_ports():
+    """Suites run in parallel. An abstract socket reserves each block of ports until this process ends."""
+    with contextlib.ExitStack() as held:
+        for first in PORT_BLOCKS:
+            try:
+                held.enter_context(socket.socket(socket.AF_UNIX)).bind(f"\0ringkeeper-test-ports-{first}")
+            except OSError:
+                continue
+            yield from range(first, first + PORT_BLOCKS.step)
+
+
+PORTS, PORTS_LOCK = reserved_ports(), threading.Lock()
 
 
 def free_port():
-    for port in PORTS:
-        with socket.socket() as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind(("127.0.0.1", port))
-                return port
-            except OSError:
-                pass
+    with PORTS_LOCK:
+        for port in PORTS:
+            with socket.socket() as probe:
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                try:
+                    probe.bind(("127.0.0.1", port))
+                    return port
+                except OSError:
+                    pass
     raise SystemExit("no port is free")
 
 
@@ -222,6 +239,53 @@ class Server:
         client = KazooClient(**{"hosts": self.address(), "timeout": 20, **self.options, **options})
         client.start(TIMEOUT_S)
         return client
+
+
+class Swappable(Server):
+    """A standalone server that begins as Apache's. ringkeeper can continue with its zoo.cfg and its directory."""
+
+    tuning = ("preAllocSize=64",)
+    SUPER = ("digest", "super:super")
+
+    def __init__(self, data, *lines, extended_types=False):
+        super().__init__(data)
+        self.own_lines = lines
+        self.flags = ["-Dzookeeper.DigestAuthenticationProvider.superDigest=super:gG7s8t3oDEtIqF6DM9LlI/R+9Ss="]
+        self.flags += ["-Dzookeeper.extendedTypesEnabled=true"] if extended_types else []
+
+    def settings(self, kind):
+        return self.own_lines, self.flags
+
+    def command(self):
+        return ["env", f"SERVER_JVMFLAGS={' '.join(self.flags)}", *super().command()]
+
+    def serve(self, kind):
+        """Stops the running server with SIGTERM, and returns when the next one serves."""
+        self.end(signal.SIGTERM)
+        return self.start(kind, None).__enter__()
+
+    def end(self, how):
+        assert not self.process or self.process.poll() is None, f"{self} ended: see {self.log}"
+        self.stop(how)
+
+    def client(self, auth=()):
+        # A starting Apache server may accept a connection and never answer. kazoo waits for the session timeout divided
+        # by the number of addresses. With a single address, the session would have expired by then.
+        return super().client(hosts=",".join([self.address()] * 4), timeout=40, auth_data=list(auth))
+
+
+def dump(client):
+    """One line for each znode: path, data (in hex, or `null`), the fields of the Stat, and the ACL."""
+    lines, paths = [], ["/"]
+    while paths:
+        path = paths.pop()
+        acls, _ = client.get_acls(path)
+        data, stat = client.get(path)
+        data = "null" if data is None else '"' + data.hex() + '"'
+        acls = " ".join(f"{acl.perms}:{acl.id.scheme}:{acl.id.id}" for acl in acls)
+        lines.append("\t".join([path, data, " ".join(str(field) for field in stat), acls]))
+        paths += [path.rstrip("/") + "/" + child for child in client.get_children(path)]
+    return "\n".join(sorted(lines)) + "\n"
 
 
 def leader_of(servers):

@@ -1,4 +1,4 @@
-"""Fills a server with data for golden.py, takeover.py and swap.py: makes every kind of change once."""
+"""Fills a server with data for golden.py and swap.py: makes every kind of change once."""
 
 import struct
 from collections import namedtuple

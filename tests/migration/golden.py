@@ -1,17 +1,28 @@
-"""See golden.sh. Arguments: version, directory to write to."""
+"""Writes new files to tests/golden/apache-VERSION: the data directory of an Apache server, and dump.txt with all data
+that a client can read at the end.
+
+    tests/harness/python tests/migration/golden.py VERSION    3.4 to 3.9, see apache.sh
+
+The script fills the server, restarts it, and then changes more data. The restart writes a snapshot, so the directory
+has a log, a snapshot, and a newer log. The script removes the zeros that Apache leaves at the end of a log.
+
+Times, session ids and digests differ in each run; no test depends on them.
+"""
 
 import logging
 import os
 import pathlib
 import shutil
+import signal
 import struct
 import sys
 import tempfile
 
-from apache_server import Apache, dump
 from contents import first_run, second_run
+from servers import Swappable, dump
 
-VERSION, GOLDEN = sys.argv[1], pathlib.Path(sys.argv[2])
+VERSION = sys.argv[1]
+GOLDEN = pathlib.Path(__file__).resolve().parents[1] / f"golden/apache-{VERSION}"
 
 
 def without_padding(log):
@@ -24,19 +35,17 @@ def without_padding(log):
 def main():
     logging.disable(logging.CRITICAL)
     data = tempfile.mkdtemp()
-    server = Apache(VERSION, data, extended_types=True)
-    server.start()
+    server = Swappable(data, extended_types=True).serve(VERSION)
     try:
         client, closing = server.client(), server.client()
         first_run(client, closing, with_kinds=VERSION != "3.4")
         closing.stop()
         # The other client is not closed: its session and ephemerals must outlive the server.
-        server.stop()
-        server.start()
+        server.serve(VERSION)
         second_run(server.client())
         text = dump(server.client(auth=[("digest", "super:super")]))
     finally:
-        server.stop()
+        server.stop(signal.SIGTERM)
 
     shutil.rmtree(GOLDEN, ignore_errors=True)
     os.makedirs(GOLDEN)

@@ -10,13 +10,15 @@ import sys
 import threading
 import time
 
-import keeper
 from kazoo.client import KazooClient
 from kazoo.exceptions import BadArgumentsError, KazooException, NodeExistsError
 from kazoo.handlers.threading import KazooTimeoutError
 from lost import EXIT_CODE, assert_kept
 from proxy import Proxy
 from servers import TIMEOUT_S, Ensemble, Server, free_port, scratch_directory, wait
+
+sys.path.append(os.path.join(os.path.dirname(__file__), "../applications"))
+import keeper  # noqa: E402
 
 # An Apache server that loses its leader replays its log while it still applies the last commits. Its tree may then be
 # ahead of the transaction whose digest it compares, so it reports mismatches. In the end, the tree is right.
@@ -166,7 +168,7 @@ def broken_connection(root: str, version: str) -> None:
     """ringkeeper loses its connection to an Apache leader that goes on. The clients of ringkeeper notice nothing."""
     with Ensemble(root, [None] * 3) as ensemble:
         ours, *others = ensemble.servers
-        proxies = [Proxy(server.quorum_port) for server in others]
+        proxies = [Proxy(f"{server.host}:{server.quorum_port}") for server in others]
         lines = ensemble.lines
         for server, proxy in zip(others, proxies):
             server.start(version, ensemble.lines)

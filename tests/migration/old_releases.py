@@ -1,4 +1,18 @@
-"""Replaces live ensembles of Apache 3.4 to 3.7, and goes back. old_releases.sh describes and runs this."""
+"""Replaces the servers of a live ensemble of Apache 3.4 to 3.7 by ringkeeper, one by one, and goes back.
+
+    tests/harness/python tests/migration/old_releases.py [--plain] [RELEASE...]
+
+  RELEASE   3.4, 3.5, 3.6 or 3.7. The default is all of them
+  --plain   without SASL, TLS and dynamic reconfiguration. By default, the servers use all that their release has
+
+Both kinds of servers use the same directory and the same zoo.cfg. The tree has 100,000 znodes, and clients write all
+the time. With both kinds in the ensemble:
+- each kind leads, and is killed;
+- under each leader, a server of the other kind starts with an empty disk;
+- clients send each kind of write that the release has to each server, and newer ones beside 3.4, which must fail;
+- a member becomes an observer, and a participant again.
+No acknowledged write and no session may be lost, and all servers must have the same tree.
+"""
 
 import argparse
 import contextlib
@@ -9,7 +23,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-import keeper
+import wire
 from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionLoss
 from kazoo.security import make_acl, make_digest_acl
@@ -112,19 +126,19 @@ def write_each_kind(member: Member) -> None:
 def write_newer_kinds(member: Member, error: int) -> None:
     """The transactions that 3.5 has added."""
     for operation, flags in ((CREATE2, 2), (CREATE_CONTAINER, CONTAINER)):
-        client = keeper.Client(member.address(), as_keeper=False)
+        client = wire.Client(member.address())
         path = f"/app/{operation}-{client.socket.getsockname()[1]}-"
-        client.do(operation, keeper.create(path, flags=flags), error)
+        client.do(operation, wire.create(path, flags=flags), error)
         client.socket.close()
 
 
 def write_create2_in_multi(member: Member) -> None:
     """Before 3.7.2, Apache would skip the first part and all that follow."""
-    client = keeper.Client(member.address(), as_keeper=False)
+    client = wire.Client(member.address())
     path = f"/app/multi-{member.number}-{client.socket.getsockname()[1]}"
-    parts = [(CREATE2, keeper.create(it)) for it in (path, f"{path}/child")]
-    for operation, error, answer in client.several(keeper.MULTI, *parts):
-        assert error == keeper.OK and answer.text().startswith(path)
+    parts = [(CREATE2, wire.create(it)) for it in (path, f"{path}/child")]
+    for operation, error, answer in client.several(wire.MULTI, *parts):
+        assert error == wire.OK and answer.text().startswith(path)
         if operation == CREATE2:
             answer.stat()
     client.socket.close()
@@ -187,10 +201,10 @@ class Move:
         for member in self.members:
             write_each_kind(member)
             if self.release != "3.4":
-                write_newer_kinds(member, keeper.OK)
+                write_newer_kinds(member, wire.OK)
                 write_create2_in_multi(member)
             elif member.kind == OURS:
-                write_newer_kinds(member, keeper.UNIMPLEMENTED)
+                write_newer_kinds(member, wire.UNIMPLEMENTED)
         if self.release != "3.4":
             other.stop()
             write_create2_in_multi(leader)
@@ -234,7 +248,7 @@ class Move:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="old_releases.sh")
+    parser = argparse.ArgumentParser(usage=__doc__)
     parser.add_argument("--plain", action="store_true")
     parser.add_argument("releases", nargs="*", default=RELEASES)
     options = parser.parse_args()

@@ -1,4 +1,4 @@
-"""See swap.sh. Argument: version.
+"""Swaps an ensemble after a crash. Argument: the version of Apache.
 
 Apache's servers start on the data of a crashed ensemble without `prepare-apache`, and no client connects. After a
 rolling return, each server must keep and name the writes that the ensemble has lost. A late `prepare-apache` must

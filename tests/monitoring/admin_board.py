@@ -103,7 +103,7 @@ class Monitored(Server):
 
     def detour_to(self, leader):
         """After its next start, this server reaches the leader only through the returned proxy."""
-        detour = Proxy(leader.quorum_port)
+        detour = Proxy(f"127.0.0.1:{leader.quorum_port}")
         self.lines = [line.replace(f":{leader.quorum_port}:", f":{detour.port}:") for line in self.lines]
         return detour
 

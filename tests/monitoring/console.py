@@ -1,18 +1,18 @@
 """Tests the console in a real browser.
 
-    console.py CLIENTS ADMIN DIRECTORY [PICTURES]
+    tests/harness/python tests/monitoring/console.py [PICTURES]
 
 The test opens all views in light and dark colours and on a phone's screen. It also covers hostile names and data, the
 keyboard, live figures, changes, and a znode with 100,000 children.
 
-CLIENTS and ADMIN are addresses of a new server. Its console can change znodes, and its super user is ops:secret.
-DIRECTORY is for the browser's files. The directory PICTURES gets a picture of each view.
+The directory PICTURES gets a picture of each view.
 """
 
 import concurrent.futures
 import contextlib
 import gzip
 import json
+import shutil
 import sys
 import threading
 import time
@@ -21,6 +21,7 @@ import urllib.parse
 from browser import DOWN, ENTER, ESCAPE, LEFT, RIGHT, Browser
 from kazoo.client import KazooClient
 from kazoo.security import ACL, OPEN_ACL_UNSAFE, Id, Permissions, make_digest_acl
+from servers import Server, free_port, scratch_directory
 
 SIZES = [(1440, "light"), (1440, "dark"), (1024, "light"), (360, "light"), (360, "dark")]
 VIEWS = ["overview", "tree", "tree?path=/app/config", "activity", "sessions", "ensemble", "configuration", "events"]
@@ -589,6 +590,21 @@ def check_crowd(browser, admin, client, other, pictures):
     assert len(times) > 20 and max(times) < CROWD_SECONDS_MAX, (len(times), max(times))
 
 
+class ConsoleServer(Server):
+    """Its console can change znodes, and its super user is ops:secret."""
+
+    tuning = ("admin.enableServer=true", "admin.serverAddress=127.0.0.1", "ringkeeper.consoleWrites=true",
+              "audit.enable=true", "DigestAuthenticationProvider.superDigest=ops:w4PIv8/Wzcq4qj4/MfEQ8pvUSS4=")
+
+    def __init__(self, root, number=None):
+        super().__init__(root, number)
+        self.admin_port = free_port()
+        self.admin = f"127.0.0.1:{self.admin_port}"
+
+    def settings(self, kind):
+        return [f"admin.serverPort={self.admin_port}"], []
+
+
 def main(clients, admin, directory, pictures=None):
     client, other = (KazooClient(clients, timeout=SESSION_SECONDS) for _ in range(2))
     client.start()
@@ -616,4 +632,7 @@ def main(clients, admin, directory, pictures=None):
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    root = scratch_directory("console.")
+    with ConsoleServer(f"{root}/server").start("ringkeeper") as alone:
+        main(alone.address(), alone.admin, root, *sys.argv[1:])
+    shutil.rmtree(root, ignore_errors=True)

@@ -1,61 +1,24 @@
 """Tests the console of an ensemble in a real browser: roles, servers that are behind, elections and events.
 
-    console_ensemble.py DIRECTORY BROWSER [PICTURES]
+    tests/harness/python tests/monitoring/console_ensemble.py [PICTURES]
 
-DIRECTORY contains the directories 1, 2 and 3 of the servers, each with zoo.cfg and ringkeeper.pid. BROWSER is a
-directory for the browser's files. The directory PICTURES gets a picture of each view.
+The directory PICTURES gets a picture of each view.
 """
 
-import json
-import os
-import pathlib
+import shutil
 import signal
 import subprocess
 import sys
 import threading
-import time
-import urllib.request
 
 import console_tasks
 from browser import Browser
-from console import SESSION_SECONDS, SIZES, check_page, open_view, show, writing
+from console import SESSION_SECONDS, SIZES, ConsoleServer, check_page, open_view, show, writing
 from kazoo.client import KazooClient
+from servers import Ensemble, leader_of, scratch_directory
 
 IDS = [1, 2, 3]
-WAIT_SECONDS_MAX = 30
 ROLES = "[...document.querySelectorAll('.members .role')].map((role) => role.textContent)"
-
-
-class Member:
-    """One server of the ensemble."""
-
-    def __init__(self, directory, number):
-        self.number = number
-        self.config = pathlib.Path(directory, str(number), "zoo.cfg")
-        settings = dict(line.split("=", 1) for line in self.config.read_text().splitlines())
-        self.clients = f"127.0.0.1:{settings['clientPort']}"
-        self.admin = f"127.0.0.1:{settings['admin.serverPort']}"
-
-    def run(self, command):
-        script = pathlib.Path(__file__).parents[1] / "harness/ringkeeper.sh"
-        subprocess.run([script, command, self.config], check=True, stdout=subprocess.DEVNULL)
-
-    def signal(self, number):
-        os.kill(int(self.config.with_name("ringkeeper.pid").read_text()), number)
-
-    def mode(self):
-        with urllib.request.urlopen(f"http://{self.admin}/console/api/overview", timeout=WAIT_SECONDS_MAX) as answer:
-            return json.load(answer)["role"]
-
-
-def leader_of(members):
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while time.monotonic() < deadline:
-        leading = [member for member in members if member.mode() == "leader"]
-        if leading:
-            return leading[0]
-        time.sleep(0.2)
-    raise AssertionError("no server leads")
 
 
 def check_everywhere(browser, name, admin, view, ready, pictures):
@@ -90,7 +53,7 @@ def check_members(browser, member):
 
 def check_watches(browser, leader, follower, pictures):
     """The leader's console counts the watches of a follower, and names their client."""
-    client = KazooClient(follower.clients, timeout=SESSION_SECONDS)
+    client = KazooClient(follower.address(), timeout=SESSION_SECONDS)
     client.start()
     for reply in [client.exists_async(f"/missing-{at}", watch=lambda event: None) for at in range(1234)]:
         reply.get()
@@ -103,7 +66,7 @@ def check_watches(browser, leader, follower, pictures):
 
 def check_lock(browser, leader, follower, pictures):
     """The console of one server tells who holds a lock and who waits, although their clients are at another."""
-    clients = [KazooClient(leader.clients, timeout=SESSION_SECONDS) for _ in range(3)]
+    clients = [KazooClient(leader.address(), timeout=SESSION_SECONDS) for _ in range(3)]
     for client in clients:
         client.start()
     locks = [client.Lock("/lock", f"worker-{number}") for number, client in enumerate(clients)]
@@ -131,7 +94,7 @@ def check_events(browser, leader, follower, pictures):
     holder = """import os, sys; from kazoo.client import KazooClient
 client = KazooClient(sys.argv[1], timeout=4, auth_data=[("digest", "<b>alice:secret")]); client.start()
 client.Lock("/lock").acquire(); print(hex(client.client_id[0]), flush=True); os._exit(0)"""
-    session = subprocess.check_output([sys.executable, "-c", holder, leader.clients], text=True).strip()
+    session = subprocess.check_output([sys.executable, "-c", holder, leader.address()], text=True).strip()
     browser.open(f"http://{follower.admin}/console/events")
     browser.wait("document.querySelector('.timeline')?.innerText.includes('digest:<b>alice) expired')")
     until = "const form = document.querySelector('form.until'); form[0].value = arguments[0]; form.requestSubmit()"
@@ -154,14 +117,14 @@ def check_lag(browser, leader, follower, client, pictures):
     """A follower that hangs falls behind, and catches up."""
     browser.open(f"http://{leader.admin}/console/ensemble")
     browser.wait("document.querySelector('.members')")
-    follower.signal(signal.SIGSTOP)
+    follower.process.send_signal(signal.SIGSTOP)
     try:
         for number in range(200):
             client.set("/written", str(number).encode())
         browser.wait(r"/\d+ writes/.test(document.querySelector('.members').innerText)")
         check_page(browser, "ensemble-lag", 360, "dark", pictures)
     finally:
-        follower.signal(signal.SIGCONT)
+        follower.process.send_signal(signal.SIGCONT)
     browser.wait("document.querySelector('.members').innerText.match(/up to date/g)?.length === 2")
 
 
@@ -169,7 +132,7 @@ def check_election(browser, leader, others, pictures):
     """After a leader's crash, the other servers elect a new leader, and the console lists the change."""
     # An open page of the crashed server would log errors.
     browser.open("about:blank")
-    leader.run("crash")
+    leader.stop()
     new = leader_of(others)
     ready = f"{ROLES}.includes('not connected') && document.querySelectorAll('.changes li').length > 1"
     check_everywhere(browser, "ensemble-election", new.admin, "ensemble", ready, pictures)
@@ -179,16 +142,16 @@ def check_election(browser, leader, others, pictures):
     for name, member in [("leader", new), ("follower", follower)]:
         check_everywhere(browser, f"overview-problem-{name}", member.admin, "overview", ready, pictures)
     console_tasks.notice_dead_server(browser, follower, new, leader)
-    leader.run("start")
+    leader.restart()
+    leader_of([leader, *others])
     browser.open(f"http://{new.admin}/console/ensemble")
     browser.wait("document.body.innerText.includes('3 of 3 voting servers are in sync')")
 
 
-def main(directory, files, pictures=None):
-    members = [Member(directory, number) for number in IDS]
+def main(members, files, pictures=None):
     leader = leader_of(members)
     others = [member for member in members if member is not leader]
-    client = KazooClient(leader.clients, timeout=SESSION_SECONDS)
+    client = KazooClient(leader.address(), timeout=SESSION_SECONDS)
     client.start()
     client.create("/written")
     try:
@@ -215,4 +178,8 @@ def main(directory, files, pictures=None):
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    root = scratch_directory("console.")
+    with Ensemble(root, ["ringkeeper"] * len(IDS), ConsoleServer) as ensemble:
+        main(ensemble.servers, root, *sys.argv[1:])
+        ensemble.wait_until_all_serve()
+    shutil.rmtree(root, ignore_errors=True)

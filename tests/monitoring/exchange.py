@@ -11,9 +11,9 @@ import http.client
 import json
 import sys
 
-from apache_server import dump
 from kazoo.client import KazooClient
 from kazoo.security import make_acl, make_digest_acl
+from servers import dump
 
 LOGIN = {"Authorization": "digest super:super"}
 

@@ -5,7 +5,7 @@ kazoo's harness normally starts and stops its own ensemble. The tests get that e
 
 ../kazoo.sh sets these environment variables:
 
-KAZOO_SERVERS        HOST:PORT of the servers, separated by commas
+KAZOO_SERVERS        HOST:PORT of the servers, separated by commas, or `ensemble` for three new ones
 KAZOO_SKIP_FILE      the file with the tests to leave out, see `read_skips`
 KAZOO_HAS            the needs in that file that the servers meet, separated by spaces
 KAZOO_STOP_COMMAND   a shell command that stops the server $SERVER (HOST:PORT), and waits until it has ended
@@ -18,6 +18,8 @@ KAZOO_STORES         the directory with ca.pem and bob.pem, which clients need f
 import logging
 import os
 import re
+import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -35,6 +37,7 @@ for unused in ("OpenSSL", "jks"):
 from kazoo.client import KazooClient  # noqa: E402
 from kazoo.handlers.threading import KazooTimeoutError  # noqa: E402
 from kazoo.testing import harness  # noqa: E402
+from servers import Ensemble, Server, scratch_directory, wait  # noqa: E402
 
 COMMAND_SECONDS_MAX = 60
 LOGIN_ATTEMPTS = 5
@@ -74,17 +77,60 @@ class ExternalServer:
         )
 
 
+class Member(Server):
+    """Has the settings of kazoo's own test setup. The super user is super:test."""
+
+    tuning = ("reconfigEnabled=true", "readonlymode.enabled=true",
+              "DigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=")
+
+    def line(self, role="participant"):
+        return f"{super().line(role)};{self.address()}"
+
+
+class OwnServer:
+    """Like ExternalServer, for a member that this plugin has started."""
+
+    def __init__(self, member):
+        self._member, self.address, self.secure_address = member, member.address(), None
+
+    def stop(self):
+        self._member.stop(signal.SIGTERM)
+
+    def run(self):
+        if not self._member.process:
+            self._member.start("ringkeeper", None)
+        wait(f"{self._member} to serve", self._member.mode)
+
+    @property
+    def running(self):
+        return self._member.process is not None
+
+
+def start_ensemble(config):
+    root = scratch_directory("kazoo.")
+    ensemble = Ensemble(root, ["ringkeeper"] * 3, Member)
+
+    def clean_up():
+        with ensemble:
+            ensemble.wait_until_all_serve()
+        if config.pluginmanager.get_plugin("session").testsfailed:
+            print(f"logs are in {root}")
+        else:
+            shutil.rmtree(root)
+
+    config.add_cleanup(clean_up)
+    ensemble.wait_until_all_serve()
+    return [OwnServer(member) for member in ensemble.servers]
+
+
 class ExternalCluster:
     """Replaces kazoo.testing.common.ZookeeperCluster, with only the members that the harness uses.
 
     The harness calls `terminate` at the end of each test class, but the servers must keep running.
     """
 
-    def __init__(self, addresses, secure_addresses, stop_command, start_command):
-        self._servers = [
-            ExternalServer(address, secure_address, stop_command, start_command)
-            for address, secure_address in zip_longest(addresses, secure_addresses)
-        ]
+    def __init__(self, servers):
+        self._servers = servers
 
     def __iter__(self):
         return iter(self._servers)
@@ -157,12 +203,13 @@ def repeat_overtaken_logins(request, monkeypatch):
 
 
 def pytest_configure(config):
-    cluster = ExternalCluster(
-        os.environ["KAZOO_SERVERS"].split(","),
-        os.environ.get("KAZOO_SECURE_SERVERS", "").split(","),
-        os.environ.get("KAZOO_STOP_COMMAND"),
-        os.environ.get("KAZOO_START_COMMAND"),
-    )
+    if os.environ["KAZOO_SERVERS"] == "ensemble":
+        servers = start_ensemble(config)
+    else:
+        addresses = (os.environ.get(name, "").split(",") for name in ("KAZOO_SERVERS", "KAZOO_SECURE_SERVERS"))
+        commands = [os.environ.get(name) for name in ("KAZOO_STOP_COMMAND", "KAZOO_START_COMMAND")]
+        servers = [ExternalServer(*pair, *commands) for pair in zip_longest(*addresses)]
+    cluster = ExternalCluster(servers)
     harness.get_global_cluster = lambda: cluster
     # Some tests leave a reconnecting client behind, which would print its warnings between the end
     # of pytest's log capture and the end of the process.
