@@ -1,16 +1,19 @@
 #!/usr/bin/env bash
-# Runs the same schedules of faults on Apache 3.9 and on ringkeeper, with Apache's Java client, and fails if ringkeeper
-# is worse. docs/internals/testing.md describes the faults, the counts and the verdict. Needs root.
+# Runs the same schedules of faults on Apache 3.9 and on ringkeeper, with Apache's Java client, and fails on
+# harm. docs/internals/testing.md describes the faults, the counts and the verdict. Needs root.
 #
-#   comparison.sh [--seed N] [--kind KIND]... [--part I N] [--jobs N] [--control] [KIND:SECONDS[:SHAPE[:SEED]]...]
+#   comparison.sh [--seed N] [--kind KIND]... [--part I N] [--jobs N] [--control | --safety]
+#                 [KIND:SECONDS[:SHAPE[:SEED]]...]
 #
-# Without schedules as arguments, it runs ten lengths of each kind. comparison/schedules.py lists kinds and shapes.
+# Without schedules as arguments, it runs ten lengths of each kind, and some faults with one server down or with a
+# large tree. comparison/schedules.py lists kinds and shapes.
 #
 #   --seed     chooses the lengths and shapes. The default is $RINGKEEPER_TEST_SEED, or 0
 #   --kind     only this kind
 #   --part     only each Nth schedule, from the Ith on
 #   --jobs     schedules that run at the same time (default 4). Each has two ensembles
 #   --control  compares Apache with itself, which shows what chance decides
+#   --safety   runs only ringkeeper, and so checks only writes and locks
 set -euo pipefail
 
 . "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"

@@ -42,6 +42,9 @@ final class Client {
     private volatile boolean isMoving;
     private volatile boolean isWriting;
     private volatile int expired;
+    private volatile int acknowledged;
+    /** Writes whose first attempt found their znode, so a server has applied it twice. */
+    private volatile int appliedTwice;
     private double connectedAt;
     private final List<double[]> connections = new ArrayList<>();
     private final List<List<Number>> disconnects = new ArrayList<>();
@@ -93,7 +96,7 @@ final class Client {
 
     void startWriting() {
         isWriting = true;
-        write(0, Run.now());
+        write(0, Run.now(), true);
     }
 
     /** Sends a request, which makes the leader apply the timeout of the current connection. */
@@ -136,7 +139,8 @@ final class Client {
         }
         long missed = role == Role.WATCHER ? written.stream().filter(path -> !events.containsKey(path)).count() : 0;
         return Map.of("connections", all, "disconnects", List.copyOf(disconnects), "expired", expired, "missed", missed,
-                "doubled", List.copyOf(doubled), "writes", List.copyOf(writes));
+                "doubled", List.copyOf(doubled), "writes", List.copyOf(writes), "acknowledged", acknowledged,
+                "applied_twice", appliedTwice);
     }
 
     void close() {
@@ -205,10 +209,16 @@ final class Client {
     }
 
     /** Repeats write `number` until it is known to be applied, and then goes on to the next. */
-    private void write(int number, double since) {
+    private void write(int number, double since, boolean isFirstAttempt) {
         String path = run.writes + "/" + name + "-" + number;
         zk.create(path, null, OPEN_ACL_UNSAFE, CreateMode.PERSISTENT, (rc, asked, context, created) -> {
             boolean isApplied = rc == Code.OK.intValue() || rc == Code.NODEEXISTS.intValue();
+            if (isApplied) {
+                acknowledged = number + 1;
+            }
+            if (isFirstAttempt && rc == Code.NODEEXISTS.intValue()) {
+                appliedTwice++;
+            }
             if (isApplied && Run.now() > run.began) {
                 run.written.add(path);
                 synchronized (this) {
@@ -218,9 +228,9 @@ final class Client {
             if (run.isClosed || (isApplied && run.isFinishing)) {
                 isWriting = false;
             } else if (isApplied) {
-                Run.TIMER.schedule(() -> write(number + 1, Run.now()), WRITE_INTERVAL_MS, MILLISECONDS);
+                Run.TIMER.schedule(() -> write(number + 1, Run.now(), true), WRITE_INTERVAL_MS, MILLISECONDS);
             } else {
-                Run.TIMER.schedule(() -> write(number, since), WRITE_INTERVAL_MS, MILLISECONDS);
+                Run.TIMER.schedule(() -> write(number, since, false), WRITE_INTERVAL_MS, MILLISECONDS);
             }
         }, null);
     }

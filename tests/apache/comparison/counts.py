@@ -4,9 +4,8 @@ import dataclasses
 import itertools
 from typing import Any, NamedTuple
 
-# The window of events that may come twice begins so many session timeouts before the fault: one until a receipt
-# is certain, and two intervals of its pings. Apache's servers issue no receipts. See docs/failover.md.
-WINDOW_TIMEOUTS, MIXED_WINDOW_TIMEOUTS = 5 / 3, 2
+# The window of events that may come twice begins so many session timeouts before the fault. See docs/failover.md.
+WINDOW_TIMEOUTS = 2
 WINDOW_MARGIN_S = 0.5
 
 
@@ -20,10 +19,6 @@ class Client(NamedTuple):
     @property
     def name(self) -> str:
         return f"{self.role}-{self.timeout_s}s-at-{self.home}"
-
-    @property
-    def ping_interval_s(self) -> float:
-        return {"writer": 0, "late": 2 / 3}.get(self.role, 1 / 3) * self.timeout_s
 
 
 class Disconnect(NamedTuple):
@@ -56,13 +51,15 @@ class Counts:
     stall_s: float = 0
     # Events from within that window that came again. No server can know whether the client had read them.
     repeated: int = 0
+    # Descriptions of lost, doubled and reordered writes.
+    bad_writes: list[str] = dataclasses.field(default_factory=list)
 
     @property
     def wait_s(self) -> float:
         return max(self.waits_s.values(), default=0)
 
 
-def from_report(clients: list[Client], report: dict[str, Any], began: float, is_mixed: bool) -> Counts:
+def from_report(clients: list[Client], report: dict[str, Any], began: float) -> Counts:
     """All times in the report are of the monotonic clock. What came before `began` does not count."""
     counts, acknowledgements = Counts(stall_s=report["stall_s"]), []
     for client in clients:
@@ -73,7 +70,7 @@ def from_report(clients: list[Client], report: dict[str, Any], began: float, is_
         counts.expired += [client] * seen["expired"]
         if seen["missed"]:
             counts.missed[client] = seen["missed"]
-        window_s = (MIXED_WINDOW_TIMEOUTS if is_mixed else WINDOW_TIMEOUTS) * client.timeout_s + WINDOW_MARGIN_S
+        window_s = WINDOW_TIMEOUTS * client.timeout_s + WINDOW_MARGIN_S
         if old := sum(first < began - window_s for first in seen["doubled"]):
             counts.doubled[client] = old
         counts.repeated += len(seen["doubled"]) - old

@@ -18,9 +18,9 @@ from clients import Jvm
 from runner import Side
 from schedules import KINDS, SHAPES, Schedule
 from servers import scratch_directory
-from verdict import Attempt, Outcome, decide, spoiled, worse
+from verdict import Attempt, Outcome, decide, spoiled, without_apache, worse
 
-# `skip_code` of tests/run.
+# `skip_code` of env.sh.
 SKIP_CODE = 77
 # Mostly idle servers and clients then run on time beside busy programs.
 NICENESS = -5
@@ -33,7 +33,9 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=int(os.environ.get("RINGKEEPER_TEST_SEED", "0")))
     parser.add_argument("--part", type=int, nargs=2, default=(1, 1), metavar=("I", "N"))
     parser.add_argument("--jobs", type=int, default=4)
-    parser.add_argument("--control", action="store_true")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--control", action="store_true")
+    mode.add_argument("--safety", action="store_true")
     return parser.parse_args()
 
 
@@ -52,7 +54,9 @@ def keep_evidence(directory: Path, attempt: Attempt, sides: list[Side]) -> None:
             (directory / name / server).write_text(log)
 
 
-def work(waiting: collections.deque[Schedule], is_control: bool, evidence: Path, jvm: Jvm) -> list[report.Result]:
+def work(
+    waiting: collections.deque[Schedule], options: argparse.Namespace, evidence: Path, jvm: Jvm
+) -> list[report.Result]:
     """Both sides run at the same time, so that they meet the same load on the machine."""
     memory = Path(os.environ["MEMORY_DIR"])
     sides, results = [Side(memory, jvm), Side(memory, jvm)], []
@@ -65,11 +69,14 @@ def work(waiting: collections.deque[Schedule], is_control: bool, evidence: Path,
             except IndexError:
                 return results
             shape, attempts = SHAPES[schedule.shape], []
-            shapes = [shape.baseline, shape.baseline if is_control else shape]
+            shapes = [shape.baseline, shape.baseline if options.control else shape]
             while not (outcome := decide(schedule, attempts)):
                 # With the same seed, the clients would repeat their luck.
                 varied = schedule._replace(seed=schedule.seed + len(attempts))
-                attempt = Attempt(*pool.map(Side.run, sides, [varied] * 2, shapes))
+                if options.safety:
+                    attempt = without_apache(sides[1].run(varied, shape))
+                else:
+                    attempt = Attempt(*pool.map(Side.run, sides, [varied] * 2, shapes))
                 attempts.append(attempt)
                 if any(isinstance(it, str) for it in attempt) or (not spoiled(attempt) and worse(schedule, attempt)):
                     keep_evidence(evidence / str(schedule) / str(len(attempts)), attempt, sides)
@@ -87,16 +94,21 @@ def main() -> int:
     with contextlib.suppress(PermissionError):
         os.nice(NICENESS)
     waiting, evidence = collections.deque(choose(options)), Path(scratch_directory("comparison."))
-    print(f"{len(waiting)} schedules. Counts are ringkeeper's/Apache's. Logs go to {evidence}", flush=True)
+    sides = "ringkeeper's, twice" if options.safety else "ringkeeper's/Apache's"
+    print(f"{len(waiting)} schedules. Counts are {sides}. Logs go to {evidence}", flush=True)
+    # Filling a large tree would starve the other schedules.
+    large = [it for it in waiting if SHAPES[it.shape].znodes]
+    waiting = collections.deque(it for it in waiting if it not in large)
     jvm = Jvm(evidence / "clients.log")
     with concurrent.futures.ThreadPoolExecutor(options.jobs) as pool:
-        jobs = [pool.submit(work, waiting, options.control, evidence, jvm) for _ in range(options.jobs)]
+        jobs = [pool.submit(work, waiting, options, evidence, jvm) for _ in range(options.jobs)]
         results = [result for job in jobs for result in job.result()]
     if options.jobs > 1:
         # The other schedules may have starved these.
         waiting.extend(it.schedule for it in results if it.outcome is Outcome.SPOILED)
         results = [it for it in results if it.outcome is not Outcome.SPOILED]
-        results += work(waiting, options.control, evidence / "alone", jvm)
+    waiting.extend(large)
+    results += work(waiting, options, evidence / "alone", jvm)
 
     print(f"\n{report.table(results)}\n")
     by_outcome = {outcome: [str(it.schedule) for it in results if it.outcome is outcome] for outcome in Outcome}

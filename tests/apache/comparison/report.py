@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from counts import Counts
 from schedules import KINDS, Schedule
-from verdict import Attempt, Outcome, excused, spoiled, worse
+from verdict import Attempt, Outcome, spoiled, worse
 
 LENGTH_BOUNDS_S = (1, 3, 10)
 LENGTH_NAMES = ("0.1–1", "1–3", "3–10", "10–30")
@@ -34,7 +34,7 @@ class Result(NamedTuple):
     @property
     def shown(self) -> Attempt | None:
         """The attempt for the table: the last one that agrees with the outcome."""
-        usable = [it for it in self.attempts if not spoiled(it) and isinstance(it.ours, Counts)]
+        usable = [it for it in self.attempts if not spoiled(it) and it.has_counts]
         agreeing = [it for it in usable if bool(worse(self.schedule, it)) == (self.outcome is Outcome.WORSE)]
         return (agreeing or usable or [None])[-1]
 
@@ -45,10 +45,10 @@ def summary(result: Result) -> str:
         if reason := spoiled(attempt):
             lines.append(f"spoiled: {reason}")
             continue
-        if isinstance(attempt.ours, Counts):
+        if attempt.has_counts:
             pairs = {name: (value(attempt.ours), value(attempt.apache)) for name, (_, value) in COLUMNS.items()}
             pairs = [f"{name} {own}/{other}" for name, (own, other) in pairs.items() if own or other]
-            lines.append(", ".join([*pairs, f"excused {excused(result.schedule, *attempt)}"]))
+            lines.append(", ".join(pairs))
         lines += [f"  worse: {name}: {text}" for name, text in worse(result.schedule, attempt).items()]
     return "\n    ".join(lines)
 
@@ -61,6 +61,7 @@ def details(side: Counts | str) -> str:
         f"{it.after_s:.2f} s: {it.client.name} is disconnected from rank {it.server}"
         for it in sorted(side.disconnects, key=lambda it: it.after_s)
     ]
+    lines += side.bad_writes
     lines += [f"{client.name} has expired" for client in side.expired]
     lines += [f"{client.name} missed {count} events" for client, count in side.missed.items()]
     lines += [f"{client.name} got {count} old events twice" for client, count in side.doubled.items()]

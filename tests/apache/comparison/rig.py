@@ -10,11 +10,13 @@ from pathlib import Path
 from partitions import Member, Network
 from schedules import APACHE, Shape
 from servers import Ensemble, leader_of, wait
+from wire import CREATE, MULTI, SYNC, Client, create, multi, text
 
 # Apache and ringkeeper log this when they get a SNAP.
 SNAP_LINE = "Getting a snapshot from leader"
 # So many elections are forced at most, until the wanted server leads.
 ELECTIONS_MAX = 6
+ZNODES_PER_MULTI, ZNODE_BYTES = 1000, 100
 KEYS = itertools.count(1)
 
 
@@ -51,19 +53,39 @@ class RigMember(Member):
         shutil.rmtree(self.data)
 
 
+class LargeMember(RigMember):
+    heap = "1500m"
+
+
 class Rig:
     def __init__(self, root: Path, shape: Shape, settings: tuple[str, ...]) -> None:
-        self.shape = shape
+        self.shape, self.is_prepared = shape, False
         self.network = Network(len(shape.kinds), next(KEYS))
         self.root = root / self.network.bridge
         self.network.create()
-        of = functools.partial(RigMember, network=self.network)
+        of = functools.partial(LargeMember if shape.znodes else RigMember, network=self.network)
         self.members: list[RigMember] = Ensemble(self.root, shape.kinds, of, shape.observers, settings).servers
 
     @property
     def is_reusable(self) -> bool:
         """A JVM is expensive to start. ringkeeper is not, and its failure detector remembers earlier faults."""
         return APACHE in self.shape.kinds
+
+    def prepare(self) -> None:
+        """Makes the starting state of the shape. Stopped servers leave `members`."""
+        if self.is_prepared:
+            return
+        self.is_prepared = True
+        leader, *followers = self.ranked()
+        if self.shape.znodes:
+            fill(leader, self.shape.znodes)
+            for follower in followers:
+                client = Client(follower.address())
+                client.do(SYNC, text("/"))
+                client.close()
+        for follower in followers[: self.shape.down]:
+            follower.stop()
+            self.members.remove(follower)
 
     def ranked(self) -> list[RigMember]:
         """Waits until all serve. Returns the leader, the followers and the observers, in this order."""
@@ -85,6 +107,15 @@ class Rig:
             member.stop()
         self.network.remove()
         shutil.rmtree(self.root)
+
+
+def fill(server: RigMember, znodes: int) -> None:
+    client = Client(server.address())
+    for parent in range(znodes // ZNODES_PER_MULTI):
+        paths = [f"/large-{parent}", *(f"/large-{parent}/{child}" for child in range(1, ZNODES_PER_MULTI))]
+        client.do(MULTI, multi(*((CREATE, create(path, "x" * ZNODE_BYTES)) for path in paths)))
+    client.close()
+    assert int(server.srvr("Node count")) >= znodes, "the tree is too small"
 
 
 def logs_since(ends: dict[RigMember, int]) -> dict[RigMember, str]:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import counts
 import faults
+import writes
 from clients import Jvm, population
 from kazoo.exceptions import KazooException
 from kazoo.handlers.threading import KazooTimeoutError
@@ -36,14 +37,16 @@ class Side:
         rig = self._rig_for(schedule, shape)
         log_ends, members, scene = rig.log_ends(), rig.members, None
         try:
+            rig.prepare()
             members = rig.ranked()
             with contextlib.ExitStack() as cleanup:
                 run = cleanup.enter_context(self.jvm.run([member.address() for member in members], schedule.seed))
                 scene = faults.Scene(schedule, members, lambda command: self.jvm.call(run, command), cleanup)
                 result = self._observe(scene, run)
-        except (AssertionError, OSError, KazooException, KazooTimeoutError) as error:
+        except (AssertionError, EOFError, OSError, KazooException, KazooTimeoutError) as error:
             result = repr(error) if scene and scene.began else Unprepared(repr(error))
-        self.logs = {f"rank{members.index(it)}-id{it.number}": log for it, log in logs_since(log_ends).items()}
+        logs = logs_since(log_ends)
+        self.logs = {f"rank{rank}-id{member.number}": logs[member] for rank, member in enumerate(members)}
         if isinstance(result, str) or not rig.is_reusable:
             self.close()
         return result
@@ -68,8 +71,9 @@ class Side:
         faults.inject(scene)
         faults.sleep_until(max(scene.began + scene.schedule.silence_s, time.monotonic()) + AFTERMATH_S)
         leader_of(scene.members)
-        report, is_mixed = self.jvm.call(run, "finish"), self.rig.shape.is_mixed
-        result = counts.from_report(population(len(scene.members)), report, scene.began, is_mixed)
+        report = self.jvm.call(run, "finish")
+        result = counts.from_report(population(len(scene.members)), report, scene.began)
+        result.bad_writes = writes.violations(scene.members, run, report)
         result.elections = self.rig.epoch() - epoch
         result.snaps = sum(log.count(SNAP_LINE) for log in logs_since(log_ends).values())
         result.stall_s = max(result.stall_s, scene.late_s)

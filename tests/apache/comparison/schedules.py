@@ -19,6 +19,9 @@ class Shape(NamedTuple):
 
     kinds: tuple[str, ...]
     observers: int = 0
+    # The starting state: followers that are stopped, and znodes beside those of the clients.
+    down: int = 0
+    znodes: int = 0
 
     @property
     def is_mixed(self) -> bool:
@@ -36,7 +39,15 @@ SHAPES = {
     "observer": Shape((OURS,) * 4, observers=1),
     "apache-leads": Shape((OURS, OURS, APACHE)),
     "apache-follows": Shape((APACHE, APACHE, OURS)),
+    "one-down": Shape((OURS,) * 3, down=1),
+    "large": Shape((OURS,) * 3, znodes=1_000_000),
 }
+# Each seed has these faults in these starting states, with one length from each of the ranges in `STATE_STEPS`.
+STATES = {
+    "one-down": ("pause-leader", "pause-follower", "blackout", "kill-leader", "kill-follower"),
+    "large": ("pause-leader", "isolate-leader", "kill-leader", "kill-follower"),
+}
+STATE_STEPS = (5, 6, 8)
 # Ranks of servers.
 LEADER, FOLLOWER, OBSERVER, ALL = (0,), (1,), (3,), (0, 1, 2, 3, 4)
 
@@ -47,16 +58,11 @@ class Kind:
     fault: str
     victims: tuple[int, ...]
     # The seed chooses one of these.
-    shapes: tuple[str, ...] = ("three", "three", *SHAPES)
+    shapes: tuple[str, ...] = ("three", "three", *(name for name in SHAPES if name not in STATES))
 
     @property
     def drops_packets(self) -> bool:
         return self.fault in ("isolate", "deafen", "mute", "blackout", "snap_and_isolate")
-
-    @property
-    def cut_off(self) -> tuple[int, ...]:
-        """The servers that cannot exchange messages with a quorum during the fault."""
-        return self.victims if self.drops_packets or self.fault == "pause" else ()
 
 
 KINDS = {
@@ -113,15 +119,17 @@ def parse(text: str) -> Schedule:
     if kind not in KINDS or len(rest) > 2 or not LENGTH_S_MIN <= float(length) <= LENGTH_S_MAX:
         raise ValueError(text)
     shape = rest[0] if rest else KINDS[kind].shapes[0]
-    if shape not in KINDS[kind].shapes:
+    if shape not in KINDS[kind].shapes and kind not in STATES.get(shape, ()):
         raise ValueError(text)
     return Schedule(kind, float(length), shape, int(rest[1]) if rest[1:] else 0)
 
 
 def generate(seed: int) -> list[Schedule]:
     choices, schedules = random.Random(seed), []
-    for name, kind in KINDS.items():
-        for step in range(LENGTHS):
+    plans = [(name, range(LENGTHS), kind.shapes) for name, kind in KINDS.items()]
+    plans += [(name, STATE_STEPS, (shape,)) for shape, names in STATES.items() for name in names]
+    for name, steps, shapes in plans:
+        for step in steps:
             length_s = LENGTH_S_MIN * (LENGTH_S_MAX / LENGTH_S_MIN) ** ((step + choices.random()) / LENGTHS)
-            schedules.append(Schedule(name, round(length_s, 2), choices.choice(kind.shapes), choices.randrange(1000)))
+            schedules.append(Schedule(name, round(length_s, 2), choices.choice(shapes), choices.randrange(1000)))
     return schedules
