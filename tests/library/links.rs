@@ -6,16 +6,7 @@ use std::path::{Path, PathBuf};
 
 fn pages() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let folders = [
-        ".",
-        "docs",
-        "docs/decisions",
-        "docs/internals",
-        "docs/internals/decisions",
-        "src/core/zab",
-        "tests",
-        "benches/runs",
-    ];
+    let folders = [".", "docs", "docs/internals", "docs/internals/decisions", "tests", "benches", "benches/runs"];
     let files = folders.iter().flat_map(|folder| fs::read_dir(root.join(folder)).expect("it is there"));
     let paths = files.map(|file| file.expect("it can be read").path());
     paths.filter(|path| path.extension().is_some_and(|end| end == "md")).collect()
