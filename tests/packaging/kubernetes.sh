@@ -16,8 +16,9 @@ if [ ! -e "$kubernetes/.complete" ]; then
     echo "SKIPPED: there is no Kubernetes here, because micromamba is missing. It installs programs of conda-forge"
     exit $skip_code
 fi
-if [ ! -d /sys/fs/cgroup/memory ]; then
-    echo "SKIPPED: the node needs control groups of version 1. Boot with systemd.unified_cgroup_hierarchy=0"
+# Only the root of cgroup v2 has no type.
+if [ -e /sys/fs/cgroup/cgroup.type ]; then
+    echo "SKIPPED: the node needs the root of cgroup v2. Start this container with --cgroupns=host"
     exit $skip_code
 fi
 

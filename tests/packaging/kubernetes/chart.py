@@ -27,7 +27,7 @@ APACHE_IMAGE = [
     "--set",
     "global.security.allowInsecureImages=true,image.registry=docker.io,image.repository=library/apache,image.tag=1",
 ]
-# The same number as `lost_code` in tests/run.
+# The same number as `lost_code` in tests/harness/env.sh.
 LOST = 3
 
 

@@ -3,7 +3,7 @@
 #
 #   node.sh PROGRAMS DIRECTORY COMMAND...    for example: node.sh target/peers/kubernetes /tmp/node bash
 #
-# Needs root and control groups of version 1. PROGRAMS is the part `kubernetes` of install.sh. The node has its own
+# Needs root, and cgroup v1 or v2. PROGRAMS is the part `kubernetes` of install.sh. The node has its own
 # network, mounts, processes and control groups, so that nothing of it stays on the machine. Names of pods and services
 # resolve in the command. 64 empty volumes without a class wait for claims, each for one. The logs are in DIRECTORY/log.
 set -euo pipefail
@@ -14,9 +14,20 @@ shift 2
 export PATH=$programs/bin:$programs/usr/sbin:$programs/usr/bin:$PATH
 address=10.244.0.1
 
-# Each control group of the node is a child of the caller's, so that the caller's limits hold for the node, too.
+is_v2=no
+[ ! -e /sys/fs/cgroup/cgroup.controllers ] || is_v2=yes
+
+# Makes all controllers of the cgroup v2 $1 available to its children.
+delegate() { sed 's/[^ ]\+/+&/g' "$1/cgroup.controllers" >"$1/cgroup.subtree_control"; }
+
+# With v1, each control group of the node is a child of the caller's, so that the caller's limits hold for the node, too.
+# With v2, only the root can have both processes and children with controllers.
 control_groups() {
     local controllers path
+    if [ $is_v2 = yes ]; then
+        echo "/sys/fs/cgroup/kubernetes-node-$$"
+        return
+    fi
     while IFS=: read -r _ controllers path; do
         controllers=${controllers#name=}
         [ -z "$controllers" ] || echo "/sys/fs/cgroup/$controllers${path%/}/kubernetes-node-$$"
@@ -25,9 +36,15 @@ control_groups() {
 
 if [ "${KUBERNETES_NODE:-}" != inside ]; then
     mapfile -t groups < <(control_groups)
+    enter=(unshare --cgroup)
+    if [ $is_v2 = yes ]; then
+        delegate /sys/fs/cgroup
+        # The top of the new namespace must be empty. Kubernetes and the command get one share of the CPU, as below.
+        enter+=(sh -c 'mkdir "$0" && echo $$ >"$0/cgroup.procs" && exec "$@"' "${groups[0]}/system")
+    fi
     for group in "${groups[@]}"; do
         mkdir "$group"
-        if [ -e "$group/cpuset.cpus" ]; then
+        if [ $is_v2 = no ] && [ -e "$group/cpuset.cpus" ]; then
             cat "$group/../cpuset.cpus" >"$group/cpuset.cpus"
             cat "$group/../cpuset.mems" >"$group/cpuset.mems"
         fi
@@ -36,8 +53,8 @@ if [ "${KUBERNETES_NODE:-}" != inside ]; then
     (
         for group in "${groups[@]}"; do echo $BASHPID >"$group/cgroup.procs"; done
         # If this script is killed, the node ends, too.
-        KUBERNETES_NODE=inside exec setpriv --pdeathsig KILL \
-            unshare --cgroup --ipc --mount --net --pid --uts --fork --kill-child --mount-proc "$0" "$programs" "$directory" "$@"
+        KUBERNETES_NODE=inside exec setpriv --pdeathsig KILL "${enter[@]}" \
+            unshare --ipc --mount --net --pid --uts --fork --kill-child --mount-proc "$0" "$programs" "$directory" "$@"
     ) || code=$?
     # The last processes may still be ending.
     for group in "${groups[@]}"; do
@@ -55,9 +72,14 @@ mount --make-rshared /
 mount --bind "$directory/var" /var
 mount -t tmpfs tmpfs /run
 mount -t sysfs sysfs /sys
-mount -t tmpfs tmpfs /sys/fs/cgroup
+if [ $is_v2 = yes ]; then
+    mount -t cgroup2 cgroup2 /sys/fs/cgroup
+    delegate /sys/fs/cgroup
+else
+    mount -t tmpfs tmpfs /sys/fs/cgroup
+fi
 while IFS=: read -r _ controllers _; do
-    [ -n "$controllers" ] || continue
+    [[ $is_v2 = no && -n $controllers ]] || continue
     mkdir "/sys/fs/cgroup/${controllers#name=}"
     mount -t cgroup -o "${controllers/#name=/none,name=}" cgroup "/sys/fs/cgroup/${controllers#name=}"
     # Kubernetes and the command get one share of the CPU together. With a share for each process, they starve the pods.
@@ -106,6 +128,7 @@ clusterDNS: [$address]
 clusterDomain: cluster.local
 containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
 evictionHard: {memory.available: 100Mi}
+failSwapOn: false
 imageGCHighThresholdPercent: 100
 oomScoreAdj: 0
 resolvConf: ""

@@ -10,7 +10,7 @@ version=${1##*/ringkeeper-}
 version=${version%-oci.tar}
 python=$3
 tests=$(dirname "${BASH_SOURCE[0]}")
-# The same number as in tests/run.
+# The same number as in tests/harness/env.sh.
 lost_code=3
 ctr -n k8s.io images import --base-name docker.io/library/ringkeeper "$1" >/dev/null
 ctr -n k8s.io images import --base-name docker.io/library/apache "$2" >/dev/null
