@@ -1,5 +1,5 @@
-# Runs .ci/run on each change, all suites once a week, and packaging/release on each tag of a version. Publishing is left
-# to the owner.
+# Runs the checks of .ci/run and the due suites on each change, all suites once a week, and packaging/release on each tag
+# of a version. Publishing is left to the owner.
 name: ci
 
 on:
@@ -13,36 +13,99 @@ on:
 permissions:
   contents: read
 
-jobs:
+concurrency:
+  group: ${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+defaults:
   run:
+    shell: bash
+
+jobs:
+  checks:
+    strategy:
+      fail-fast: false
+      matrix:
+        steps: [format scripts clippy docs, tests]
     runs-on: ubuntu-24.04
-    timeout-minutes: 360
-    container:
+    timeout-minutes: 45
+    container: &container
       # A fixed version, because a new lint would fail unchanged code.
       image: rust:1.95-bookworm
       # The suites need io_uring, mounts and network namespaces. Overlay mounts need a /tmp that is no overlay itself.
-      options: --privileged --init --volume /tmp
+      # The Kubernetes node needs the root of cgroup v2.
+      options: --privileged --init --volume /tmp --cgroupns=host
     steps:
-      - uses: actions/checkout@v4
+      - &checkout
+        uses: actions/checkout@v4
         with:
-          # .ci/lint reads the history.
+          # .ci/lint and the suite `upgrade` read the history.
           fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
+      - &prepare
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && apt-get -qq update
+      - &micromamba
+        uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && rustup component add clippy rustfmt
-      # The record of .ci/choose.
-      - uses: actions/cache@v4
+      - run: rustup component add clippy rustfmt
+      - run: .ci/run ${{ matrix.steps }}
+
+  build:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    container: *container
+    outputs:
+      suites: ${{ steps.choose.outputs.suites }}
+    steps:
+      - *checkout
+      - *prepare
+      - id: choose
+        env:
+          GROUP: ${{ github.event_name == 'schedule' && 'all' || 'due' }}
+        run: |
+          others=$(tests/run --list next "$GROUP" | awk '$2 != "usual" { printf ", \"%s\"", $1 }')
+          echo "suites=[\"usual\"$others]" >>"$GITHUB_OUTPUT"
+      - run: tests/harness/build.sh programs
+      - uses: actions/upload-artifact@v4
         with:
-          path: target/ci-history.json
-          key: ci-history-${{ github.run_id }}
-          restore-keys: ci-history-
-      - if: github.ref_type != 'tag'
-        run: .ci/run ${{ github.event_name == 'schedule' && 'all' || '' }}
-      - if: github.ref_type == 'tag'
-        run: packaging/release
-      - if: github.ref_type == 'tag'
-        uses: actions/upload-artifact@v4
+          name: programs
+          path: target/tested/bin
+          retention-days: 3
+
+  suite:
+    needs: build
+    strategy:
+      fail-fast: false
+      max-parallel: 16
+      matrix:
+        suite: ${{ fromJSON(needs.build.outputs.suites) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container: *container
+    steps:
+      - *checkout
+      - *prepare
+      - *micromamba
+      - uses: actions/download-artifact@v4
+        with:
+          name: programs
+          path: target/programs
+      - env:
+          SUITE: ${{ matrix.suite }}
+        run: chmod +x target/programs/* && tests/run --no-skips --programs target/programs "$SUITE"
+
+  release:
+    if: github.ref_type == 'tag'
+    needs: [checks, suite]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container: *container
+    steps:
+      - *checkout
+      - *prepare
+      - *micromamba
+      - run: packaging/release --pgo
+      - uses: actions/upload-artifact@v4
         with:
           name: ringkeeper-${{ github.ref_name }}
           path: target/dist

@@ -18,9 +18,7 @@ runner=$target/debug/examples/differential
 super=super:xQJmxLMiHGwaqBvst5y6rkB6HQs=
 mistakes=(version error time owner pzxid no-event late-event name null stays-open timeout trailing)
 
-targets=(--example differential)
-[ -n "${RINGKEEPER_TEST_PROGRAMS:-}" ] || targets+=(--bin ringkeeper)
-cargo build --quiet --workspace "${targets[@]}"
+"$harness/build.sh" differential
 mkdir -p "$target/tmp"
 directory=$(mktemp -d "$target/tmp/differential.XXXXXX")
 left='' right=''

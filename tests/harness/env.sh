@@ -25,3 +25,12 @@ usage() {
     sed -n '2,/^set -euo/{/^#/{s/^# \{0,1\}//;p}}' "${BASH_SOURCE[1]}" >&2
     exit 2
 }
+
+# cargo_test TARGET [OPTION...]: for programs from elsewhere, it builds only the package of the tests, without a server.
+cargo_test() {
+    local package=(--package ringkeeper-tests)
+    case $1:$RINGKEEPER_TEST_PROGRAMS in
+    library:* | *:"$target/debug" | *:"$target/tested/bin") package=() ;;
+    esac
+    (cd "$repo" && cargo test --locked "${package[@]}" --test "$@")
+}

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the real ZooKeeper servers and clients that the peer suites use.
+# Installs the real ZooKeeper servers and clients that the suites use.
 #
 #   tests/harness/install.sh [PART...]      all parts, or some of these:
 #
@@ -22,8 +22,7 @@
 #   kubernetes   the programs of a Kubernetes node, from conda-forge, and an image with Apache's server
 #   faults       tools for networks, file systems and clocks
 #   kernels      QEMU, and the kernels of Debian 11, 12 and 13
-#   nextest      cargo-nextest from conda-forge, for .ci/run
-#   openssl      the command `openssl`, for some of our own tests
+#   openssl      the command `openssl`
 #   valgrind     counts instructions, for the scan
 #   fio          measures disks, for benches/
 #   rust-src     the source of the standard library, from conda-forge if the toolchain lacks it, for the sanitizers
@@ -53,14 +52,13 @@ ruff_version=0.17.5
 eslint_version=9.39.5
 mypy_version=2.4.1
 actionlint_version=1.7.12
-nextest_version=0.9.132
 cargo_auditable_version=0.7.7
 syft_version=1.44.0
 glibc_version=2.28
 
 all_parts=(java old-java kazoo c node clickhouse patroni users-{zookeeper,curator,kafka,bookkeeper,go} porcupine kerberos certificates browser prometheus packages helm kubernetes faults kernels openssl valgrind fio rust-src arm64)
 # Only on demand: no suite needs them.
-more_parts=(release lint nextest drivers)
+more_parts=(release lint drivers)
 
 # The Debian packages of each part.
 debian_packages() {
@@ -103,7 +101,7 @@ as_root() {
     if [ "$(id -u)" -eq 0 ]; then
         "$@"
     elif command -v sudo >/dev/null; then
-        sudo "$@"
+        sudo --non-interactive "$@"
     else
         say "not root, and no sudo, so cannot run: $*" >&2
         return 1
@@ -499,19 +497,6 @@ install_kernel() {
     printf '%s\n' "$modules" >"$root/.complete"
 }
 
-install_nextest() {
-    local root=$peers_dir/nextest want=cargo-nextest=$nextest_version
-    is_current "$root" $want && return
-    if ! command -v micromamba >/dev/null; then
-        say "no micromamba, so cargo runs the tests without nextest"
-        return
-    fi
-    say "$want: $root"
-    rm -rf "$root"
-    micromamba create -y -q -p "$root" -c conda-forge $want 9>&-
-    printf '%s\n' $want >"$root/.complete"
-}
-
 install_release_tools() {
     local root=$peers_dir/release-tools want="gcc 14, glibc $glibc_version, syft $syft_version"
     is_current "$root" "$want" && return
@@ -649,7 +634,6 @@ if has_part c; then install_c_client; fi
 if has_part kernels && [ "$(uname -m)" = x86_64 ]; then
     for release in bullseye bookworm trixie; do install_kernel $release; done
 fi
-if has_part nextest; then install_nextest; fi
 if has_part rust-src; then install_rust_source; fi
 if has_part arm64; then
     install_minimum_rust

@@ -2,7 +2,7 @@
 
 import sys
 
-# The same number as `lost_code` in tests/run.
+# The same number as `lost_code` in tests/harness/env.sh.
 EXIT_CODE = 3
 
 

@@ -8,7 +8,7 @@
 set -euo pipefail
 
 # The commit of the last release.
-released=4e57bbc8
+released=420e6fc5
 
 . "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 mkdir -p "$PEERS_DIR/tmp"

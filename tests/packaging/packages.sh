@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the packages from the programs under test, and tests them in a shell, in runc, and on a Debian with
-# systemd. Also tests `cargo install`.
+# systemd.
 #
 #   packages.sh
 #
@@ -28,5 +28,4 @@ check image.sh "$packages/ringkeeper-$version-oci.tar"
 check debian.sh "$deb" "$debian"
 check walk.sh "$deb" "$debian"
 check rpm.sh "$packages/ringkeeper-$version-1.$(uname -m).rpm" "$debian"
-check cargo.sh "$repo"
 exit $failed

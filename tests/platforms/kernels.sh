@@ -19,8 +19,8 @@ if [ "$(uname -m)" != x86_64 ]; then
     exit $skip_code
 fi
 
-tests=$(cd "$repo" && cargo test --workspace --test faults --no-run --message-format=json |
-    sed -n 's/.*"executable":"\([^"]*\/deps\/faults-[^"]*\)".*/\1/p')
+tests=$(cargo_test faults --no-run --message-format=json |
+    sed -n 's|.*"src_path":"[^"]*/faults/main.rs".*"executable":"\([^"]*\)".*|\1|p')
 scratch=${tests%/*/deps/*}/tmp
 mkdir -p "$scratch"
 work=$(mktemp -d "$scratch/kernels.XXXXXX")

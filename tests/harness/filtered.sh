@@ -1,16 +1,14 @@
 #!/usr/bin/env bash
 # Runs some tests of a test target with `cargo test`. Unlike cargo, it fails if one of the filters selects no test.
 #
-#   tests/filtered TARGET FILTER... [-- OPTION...]
+#   filtered.sh TARGET FILTER... [-- OPTION...]
 #
 # The options are those of Rust's test harness, such as --ignored.
 set -euo pipefail
 
-if [ $# -lt 2 ] || [ "$2" = -- ]; then
-    sed -n '2,/^set -euo/{/^#/{s/^# \{0,1\}//;p}}' "${BASH_SOURCE[0]}" >&2
-    exit 2
-fi
-target=$1 filters=()
+. "$(dirname "${BASH_SOURCE[0]}")/env.sh"
+[[ $# -ge 2 && $2 != -- ]] || usage
+tests=$1 filters=()
 shift
 while [ $# -gt 0 ] && [ "$1" != -- ]; do
     filters+=("$1")
@@ -18,8 +16,7 @@ while [ $# -gt 0 ] && [ "$1" != -- ]; do
 done
 options=("${@:2}")
 
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
-harness() { cargo test --workspace --test "$target" -- "$@"; }
+harness() { cargo_test "$tests" -- "$@"; }
 list() { harness --list --format terse "$@" | sed -n 's/: test$//p' | sort; }
 
 runnable=$(list "${options[@]}")
@@ -30,7 +27,7 @@ if [[ " ${options[*]} " != *' --ignored '* && " ${options[*]} " != *' --include-
 fi
 for filter in "${filters[@]}"; do
     if ! grep -qF -- "$filter" <<<"$runnable"; then
-        echo "tests/filtered: the filter $filter selects no test of $target" >&2
+        echo "filtered.sh: the filter $filter selects no test of $tests" >&2
         exit 1
     fi
 done

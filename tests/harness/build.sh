@@ -1,0 +1,35 @@
+#!/usr/bin/env bash
+# Builds what suites need. tests/run calls this with the `builds` of tests/suites.toml.
+#
+#   build.sh PART...
+#
+#   server                 an optimized server without test hooks. It has no LTO, which takes minutes
+#   programs               that server and the tools of `cargo test`, in target/tested/bin
+#   it, faults, library    these Rust tests
+#   differential           the runner of tests/differential
+#   sim                    the simulator, the search and the scan, optimized
+set -euo pipefail
+
+. "$(dirname "${BASH_SOURCE[0]}")/env.sh"
+[ $# -ge 1 ] || usage
+cd "$repo"
+
+build_server() { CARGO_PROFILE_RELEASE_LTO=false cargo build-server --quiet --locked --target-dir "$target/tested"; }
+
+for part; do
+    case $part in
+    server) build_server ;;
+    programs)
+        build_server
+        # With an example, the crates have the features of `cargo test`, and are not compiled again.
+        cargo build --quiet --locked --bins --example differential
+        mkdir -p "$target/tested/bin"
+        cp --remove-destination "$target/tested/release/ringkeeper" \
+            "$target"/debug/ringkeeper-{cli,latency,log,snapshot} "$target/tested/bin"
+        ;;
+    it | faults | library) cargo_test "$part" --quiet --no-run ;;
+    differential) cargo build --quiet --locked --example differential ;;
+    sim) cargo build-sim --quiet --locked ;;
+    *) usage ;;
+    esac
+done

@@ -1,0 +1,102 @@
+"""Checks tests/suites.toml, and runs tests/run in a repository with small suites. .ci/lint runs this."""
+
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+import suites
+from suites import REPO
+
+
+class Table(unittest.TestCase):
+    def test_each_suite_is_well_formed(self):
+        for suite in suites.read_table():
+            with self.subTest(suite.name):
+                self.assertIn(suite.tier, suites.TIERS)
+                self.assertEqual(suites.plan([suite]), [suite], "it is too long for CI")
+                subprocess.run(["bash", "-n", "-c", suite.command], check=True)
+                for path in [*suite.paths, *re.findall(r"\b(?:tests|benches)/[\w./]+", suite.command)]:
+                    self.assertTrue(suites.git("ls-files", "--", path), f"{path} matches no file")
+
+
+class Runner(unittest.TestCase):
+    def setUp(self):
+        self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        shutil.copytree(REPO / "tests/harness", self.root / "tests/harness")
+        shutil.copy(REPO / "tests/run", self.root / "tests")
+        self.shell("git init -q; echo /target >.gitignore; echo '#' >tests/passes; touch source")
+
+    def shell(self, command, code=0):
+        environment = {"PATH": os.environ["PATH"]}
+        done = subprocess.run(["bash", "-ec", command], cwd=self.root, env=environment, capture_output=True, check=False)
+        self.assertEqual(done.returncode, code, done)
+        return done.stdout.decode()
+
+    def commit(self, options=""):
+        self.shell(f"git add .; git -c user.name=test -c user.email=test@example.org commit -qm test {options}")
+
+    def add(self, name, command="true", tier="other", minutes=0, more=""):
+        with (self.root / "tests/suites.toml").open("a") as table:
+            table.write(f"[{name}]\n{command=}\n{tier=}\n{minutes=}\npaths=['source']\nbuilds=[]\n{more}\n")
+        self.commit()
+
+    def results(self, arguments, code=0):
+        return dict(re.findall(r"^(\w+) +(\w+) +\d+$", self.shell(f"tests/run {arguments}", code), re.MULTILINE))
+
+    def listed(self, group):
+        return [line.split()[0] for line in self.shell(f"tests/run --list {group}").splitlines()]
+
+    def test_only_passes_are_recorded_and_lost_data_gets_no_retry(self):
+        self.add("good")
+        self.add("bad", "false; true")
+        self.add("skips", "exit 77")
+        for name, code in (("racy", 1), ("loses", 3)):
+            self.add(name, f"if mkdir target/{name}; then exit {code}; fi", more="retry=true\nparallel=true")
+        expected = {"good": "ok", "bad": "FAILED", "skips": "skipped", "racy": "flaky", "loses": "FAILED"}
+        self.assertEqual(self.results("all", code=1), expected)
+        self.assertEqual(self.listed("due"), ["bad", "skips", "loses"])
+        self.assertEqual(self.results("--no-skips skips", code=1), {"skips": "FAILED"})
+
+    def test_a_pass_lasts_until_its_paths_change(self):
+        self.add("good")
+        self.shell("tests/run good; tests/run good; [ $(wc -l <tests/passes) = 2 ]; touch unrelated")
+        self.commit("--amend")
+        self.assertEqual(self.listed("due"), [])
+        self.shell("echo change >source")
+        self.assertEqual(self.listed("due"), ["good"])
+        self.commit()
+        self.assertEqual(self.listed("due"), ["good"])
+
+    def test_no_record_unless_the_commit_was_tested(self):
+        self.add("good")
+        self.add("edits", "touch new")
+        self.shell("RINGKEEPER_TEST_CUTS=1 tests/run good")
+        self.shell("for name in '' -{cli,latency,log,snapshot}; do cp /bin/true target/ringkeeper$name; done")
+        self.shell("tests/run --programs target good; tests/run edits; tests/run good")
+        self.assertEqual(self.listed("due"), ["good", "edits"])
+
+    def test_the_time_limit_postpones_suites(self):
+        self.add("long", minutes=1)
+        self.add("hangs", "sleep 100")
+        self.assertEqual(self.results("--minutes 0.02 all"), {"long": "postponed", "hangs": "postponed"})
+        self.assertEqual(self.listed("due"), ["hangs", "long"])
+
+    def test_next_prefers_due_then_safety_then_short(self):
+        self.add("always", tier="usual")
+        self.add("wide", minutes=20)
+        self.add("small", minutes=1)
+        self.add("slow", tier="safety", minutes=15)
+        self.add("fast", tier="safety", minutes=5)
+        self.assertEqual(self.listed("next"), ["fast", "slow", "small"])
+        self.results("next")
+        self.assertEqual(self.listed("next"), ["wide", "small"])
+        self.shell("sed -Ei '/^slow/s/ [0-9]{4}-/ 2000-/' tests/passes; tests/run wide")
+        self.assertEqual(self.listed("next")[0], "slow")
+
+
+if __name__ == "__main__":
+    unittest.main()
