@@ -28,9 +28,9 @@ usage() {
 
 # cargo_test TARGET [OPTION...]: for programs from elsewhere, it builds only the package of the tests, without a server.
 cargo_test() {
-    local package=(--package ringkeeper-tests)
+    local selection=(--package ringkeeper-tests)
     case $1:$RINGKEEPER_TEST_PROGRAMS in
-    library:* | *:"$target/debug" | *:"$target/tested/bin") package=() ;;
+    library:* | *:"$target/debug" | *:"$target/tested/bin") selection=() ;;
     esac
-    (cd "$repo" && cargo test --locked "${package[@]}" --test "$@")
+    (cd "$repo" && cargo test --locked "${selection[@]}" --test "$@")
 }

@@ -1,4 +1,4 @@
-//! The console: who can open it, and what it shows. tests/monitoring/console.sh tests it in a browser.
+//! The console: who can open it, and what it shows. tests/monitoring/console.py tests it in a browser.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Reads the data directories of real Apache servers, both intact and damaged. `tests/migration/golden.sh` makes them.
+//! Reads the data directories of real Apache servers, both intact and damaged. `tests/migration/golden.py` makes them.
 
 use std::collections::BTreeMap;
 use std::fs;
