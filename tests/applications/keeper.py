@@ -4,7 +4,6 @@ The client here speaks the protocol itself, because no library knows all of thes
 counts on: the form of each answer, also of failed ones, and no byte too many. Each test has its own znode.
 """
 
-import os
 import shutil
 import struct
 import sys
@@ -359,7 +358,7 @@ def run_tests(server: str) -> int:
     failed = 0
     for test in TESTS:
         client, other = Client(server), Client(server, as_keeper=False)
-        root = f"/keeper-{test.__name__}-{os.getpid()}"
+        root = f"/keeper-{test.__name__}-{client.id:x}"
         client.make(root)
         try:
             test(client, other, root)
