@@ -12,7 +12,9 @@ if [ "$1" = "--config" ] && [ $# -gt 1 ]; then
   ZOOCFGDIR=$2
   shift 2
 fi
-read_environment
+ZOOBINDIR=$here
+. "$here/zkEnv.sh"
+export_environment
 config=$ZOOCFG
 [ -r "$config" ] || { echo "Error: the configuration file $config cannot be read." >&2; exit 1; }
 

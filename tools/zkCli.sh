@@ -15,6 +15,8 @@ if [ "$1" = "--config" ] && [ $# -gt 1 ]; then
   ZOOCFGDIR=$2
   shift 2
 fi
-read_environment
+ZOOBINDIR=$here
+. "$here/zkEnv.sh"
+export_environment
 
 exec -a zkCli.sh "$program" "$@"

@@ -19,19 +19,19 @@ find_program() {
   }
 }
 
-# Sources zkEnv.sh, and exports what it sets. Afterwards, ZOOCFG is the path of the configuration file, even if an
-# installation has replaced zkEnv.sh.
-read_environment() {
-  ZOOBINDIR=$here
-  set -a
-  # shellcheck source=tools/zkEnv.sh
-  . "$here/zkEnv.sh"
+# Exports what zkEnv.sh has set for the programs. Afterwards, ZOOCFG is the path of the configuration file, even if an
+# installation has replaced zkEnv.sh. The caller sources that file, because `declare` in a function is local.
+export_environment() {
   if [ -z "$ZOOCFGDIR" ]; then
     ZOOCFGDIR=$here/../conf
     [ -e "$ZOOCFGDIR" ] || ZOOCFGDIR=$here/../etc/zookeeper
   fi
   [[ $ZOOCFG == */* ]] || ZOOCFG=$ZOOCFGDIR/${ZOOCFG:-zoo.cfg}
-  set +a
+  # Apache's zkEnv.sh runs the environment files too.
+  ! grep -q 'zookeeper-env\.sh' "$here/zkEnv.sh" || export RINGKEEPER_ENVIRONMENT_READ=1
+  # Not JAVA_TOOL_OPTIONS and the like: as for a JVM, they count only if the file exports them.
+  export "${!ZOO@}" "${!RINGKEEPER@}" "${!KRB5@}" "${!JMX@}" JAVA_HOME JAVA_OPTS JVMFLAGS SERVER_JVMFLAGS CLIENT_JVMFLAGS \
+    KAFKA_JMX_PORT HOSTNAME USER LOGNAME TZ NO_COLOR SSL_CERT_FILE
 }
 
 # Prints the value of key $1 in the configuration file $2.

@@ -13,7 +13,9 @@ if [ "$1" = "--config" ] && [ $# -gt 1 ]; then
   ZOOCFGDIR=$2
   shift 2
 fi
-read_environment
+ZOOBINDIR=$here
+. "$here/zkEnv.sh"
+export_environment
 config=$ZOOCFG
 myid='' force=''
 

@@ -3,6 +3,8 @@
 #
 #   zkServer.sh [--config <conf-dir>] {start|start-foreground|stop|version|restart|status|print-cmd} [<config-file>]
 #
+# It also passes ringkeeper's other verbs on, such as check-config, after it has run the environment files.
+#
 # Variables: ZOOCFGDIR, ZOOCFG, ZOO_LOG_DIR, ZOOPIDFILE, ZOO_DATADIR_AUTOCREATE_DISABLE, and of JAVA_OPTS, SERVER_JVMFLAGS and
 # JVMFLAGS every -Dzookeeper.<key>=<value>. The files that zkEnv.sh reads may set them.
 
@@ -13,7 +15,9 @@ if [ "$1" = "--config" ] && [ $# -gt 1 ]; then
   ZOOCFGDIR=$2
   shift 2
 fi
-read_environment
+ZOOBINDIR=$here
+. "$here/zkEnv.sh"
+export_environment
 export ZOOCFGDIR
 ZOO_LOG_DIR=${ZOO_LOG_DIR:-$here/../logs}
 export ZOO_LOG_DIR
@@ -31,6 +35,7 @@ case $1 in
     exec "$program" "$1"
     ;;
   *)
+    [[ $1 == [a-z]* && $1 != help ]] && "$program" help "$1" >/dev/null 2>&1 && exec "$program" "$@"
     # Exit code 0, as ever.
     echo "Usage: $0 [--config <conf-dir>] {start|start-foreground|stop|version|restart|status|print-cmd}" >&2
     ;;

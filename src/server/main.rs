@@ -5,12 +5,13 @@ mod ring;
 
 use std::io::Write as _;
 use std::os::unix::process::CommandExt as _;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use ringkeeper::admin::http;
+use ringkeeper::config::env_files::{LIBRARY_VARIABLES, Variables};
 use ringkeeper::config::{Config, Environment, TraceFormat};
 use ringkeeper::process::apache_layout::ApacheLayout;
 use ringkeeper::process::log_output::LogOutput;
@@ -62,17 +63,24 @@ fn main() -> ExitCode {
 }
 
 fn start(cli: &Cli) -> Result<u8, Box<dyn std::error::Error>> {
-    let environment = Environment::of_this_process()?;
+    let inherited = Environment::of_this_process()?;
+    let environment = match cli.locate(&inherited) {
+        Ok((path, environment)) => {
+            export_for_libraries(&Variables::read(&path, &environment), &environment);
+            environment
+        }
+        Err(_) => inherited.clone(),
+    };
     let (mut out, mut err) = (std::io::stdout(), std::io::stderr());
     let mut console = Console { is_terminal: std::io::IsTerminal::is_terminal(&out), out: &mut out, err: &mut err };
-    let path = match cli::run(cli, &environment, &mut console)? {
+    let path = match cli::run(cli, &inherited, &mut console)? {
         Outcome::Exit(code) => return Ok(code),
         Outcome::Serve(path) => path,
         Outcome::List(path, arguments) => {
             let typed = std::env::args_os().next().unwrap_or_else(|| environment.program.clone().into());
             // `exec` returns only on an error, such as a replaced program file. The server then runs under this
             // process's name.
-            let _ = Command::new(&environment.program).arg0(typed).args(arguments).exec();
+            let _ = cli::server_command(&environment.program, &environment).arg0(typed).args(arguments).exec();
             path
         }
     };
@@ -114,6 +122,20 @@ fn start(cli: &Cli) -> Result<u8, Box<dyn std::error::Error>> {
     tap.flush();
     log.flush();
     ended
+}
+
+/// Applies the changes that environment files make to the variables of libraries.
+#[allow(unsafe_code)]
+fn export_for_libraries(variables: &Variables, environment: &Environment) {
+    for name in LIBRARY_VARIABLES {
+        match variables.get(name) {
+            value if value.as_deref() == environment.get(name) => {}
+            // SAFETY: the program has started no thread yet, and those of the allocator do not read the environment.
+            Some(value) => unsafe { std::env::set_var(name, value) },
+            // SAFETY: as above.
+            None => unsafe { std::env::remove_var(name) },
+        }
+    }
 }
 
 /// Runs the server to its end, and returns the exit code.

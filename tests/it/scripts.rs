@@ -182,6 +182,50 @@ fn zkenv_sets_apaches_variables_and_may_be_replaced() {
 }
 
 #[test]
+fn the_program_and_the_script_agree_on_the_variables() {
+    let scripts = Scripts::new();
+    for name in ["etc/zk/zoo.cfg", "etc/zk/other.cfg", "moved/zoo.cfg"] {
+        scripts.dir.write(name, "dataDir=/none\n");
+    }
+    std::os::unix::fs::symlink("etc/zk", scripts.path("conf")).unwrap();
+    scripts.dir.write("etc/default/zookeeper", "ZOO_LOG_DIR=logs\n");
+    scripts.dir.write("moved/java.env", "JVMFLAGS=-Xmoved\n");
+    for (text, expected) in [
+        ("declare -x JVMFLAGS=\"-Da=\\$1\"", "JVMFLAGS='-Da=$1' "),
+        ("\u{feff}ZOOCFG=other.cfg\r\nKRB5_CONFIG=$ZOOCFGDIR/krb5\r\n", "/conf/other.cfg "),
+        ("ZOOCFGDIR=moved", "JVMFLAGS=-Xmoved "),
+        ("JAVA_TOOL_OPTIONS=-Xa\nexport _JAVA_OPTIONS=-Xb", "env _JAVA_OPTIONS=-Xb "),
+        ("USER=zk HOSTNAME=h", "/logs/zookeeper-zk-server-h.out "),
+    ] {
+        scripts.dir.write("conf/zookeeper-env.sh", text);
+        let [by_script, by_program] = [scripts.path("zkServer.sh"), "ringkeeper".into()].map(|program| {
+            let mut command = Command::new(program);
+            command.args(["--config", "conf", "print-cmd"]).current_dir(scripts.dir.path());
+            command.env_clear().env("PATH", search_path()).env("ZOOCFGDIR", "/none");
+            String::from_utf8(command.output().unwrap().stdout).unwrap()
+        });
+        assert_eq!(by_script, by_program, "{text}");
+        assert!(by_script.contains(expected), "{text}: {by_script}");
+    }
+    scripts.dir.write("conf/zookeeper-env.sh", "JVMFLAGS=$(echo -Dzookeeper.snapCount=77)");
+    assert!(scripts.ends_with(0, "zkServer.sh", "--config conf check-config --all").out.contains("snapCount = 77 "));
+}
+
+#[test]
+fn a_server_starts_without_its_working_directory_and_names_a_new_relative_database() {
+    let scripts = Scripts::new();
+    scripts.dir.write("zoo.cfg", &format!("dataDir={}\nadmin.enableServer=false\n", scripts.path("own").display()));
+    scripts.dir.write("java.env", "ZOO_LOG_DIR=$ZOOCFGDIR; mkdir gone; cd gone; rmdir ../gone");
+    scripts.ends_with(0, "zkServer.sh", "start");
+    assert!(scripts.ends_with(0, "zkServer.sh", "stop").out.contains("STOPPED"));
+
+    scripts.dir.write("zoo.cfg", "dataDir=./data\nadmin.enableServer=false\n");
+    scripts.dir.write("java.env", "ZOO_LOG_DIR=$ZOOCFGDIR");
+    let said = ["start", "restart", "stop"].map(|verb| scripts.ends_with(0, "zkServer.sh", verb).err);
+    assert_eq!(said.map(|said| said.contains("a new, empty database in @/data,")), [true, false, false]);
+}
+
+#[test]
 fn options_without_quotes_cause_a_warning() {
     let scripts = Scripts::new();
     let root = scripts.dir.path().to_str().unwrap();

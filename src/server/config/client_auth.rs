@@ -254,7 +254,7 @@ pub(super) fn warn_of_readers(settings: &mut Settings, path: PathBuf) {
 }
 
 /// Java also accepts a `file:` URL, and a second `=` that makes the file the only one.
-fn path_of(value: &str) -> PathBuf {
+pub(super) fn path_of(value: &str) -> PathBuf {
     let value = value.trim_start_matches('=');
     let path = value.strip_prefix("file:").map(|path| path.strip_prefix("//").unwrap_or(path));
     PathBuf::from(path.unwrap_or(value))

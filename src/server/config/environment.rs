@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZero;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::{fs, io};
 
 use super::error::ConfigError;
@@ -11,18 +12,6 @@ use crate::config::placement::{CoreId, CoreLocation, Cores, parse_cores};
 
 /// Default name of the configuration file.
 pub const DEFAULT_FILE: &str = "zoo.cfg";
-
-/// The variables that `java_options.rs` and the Kerberos library read.
-const SERVER_VARIABLES: [&str; 8] = [
-    "JAVA_OPTS",
-    "SERVER_JVMFLAGS",
-    "JVMFLAGS",
-    "ZOO_DATADIR_AUTOCREATE_DISABLE",
-    "ZOO_LOG_DIR",
-    "RINGKEEPER_ENVIRONMENT_READ",
-    "KRB5_CONFIG",
-    "KRB5_KTNAME",
-];
 
 /// The environment of a process, read once.
 #[derive(Clone, Debug, Default)]
@@ -33,15 +22,16 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// Reads the environment of this process. Variables that are not UTF-8 are left out.
+    /// Reads the environment of this process.
     ///
-    /// Errors: the working directory does not exist, or the system does not report the program's path.
+    /// Errors: the system does not report the program's path.
     pub fn of_this_process() -> io::Result<Environment> {
         Ok(Environment {
             variables: std::env::vars_os()
-                .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+                .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()))
                 .collect(),
-            working_dir: std::env::current_dir()?,
+            // A deleted directory has no path, and only relative paths need it.
+            working_dir: std::env::current_dir().unwrap_or_default(),
             program: std::env::current_exe()?,
         })
     }
@@ -61,42 +51,60 @@ impl Environment {
         value.filter(|value| !value.is_empty())
     }
 
-    /// The variables that are set, and that affect the behaviour of a server.
-    pub fn of_the_server(&self) -> impl Iterator<Item = (&'static str, &str)> {
-        SERVER_VARIABLES.into_iter().filter_map(|name| Some((name, self.get(name)?)))
+    pub(super) fn variables(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.variables.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
+    /// A copy in which the variable has this value.
+    pub fn with(&self, name: &str, value: &str) -> Environment {
+        let mut changed = self.clone();
+        changed.variables.insert(name.to_owned(), value.to_owned());
+        changed
+    }
+
+    /// Gives a command this environment's values of some variables.
+    pub fn pass<'a>(&self, names: impl IntoIterator<Item = &'a str>, command: &mut Command) {
+        for name in names {
+            match self.variables.get(name) {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+    }
+
+    /// `HOSTNAME`, as bash sets it.
+    pub fn host_name(&self) -> String {
+        self.get("HOSTNAME").unwrap_or(&rustix::system::uname().nodename().to_string_lossy()).to_owned()
+    }
+
+    /// The directories in which zkServer.sh looks for a configuration by default.
+    pub(super) fn installed_dirs(&self) -> [PathBuf; 2] {
+        let prefix = self.program.ancestors().nth(2).unwrap_or(Path::new("/"));
+        [prefix.join("conf"), prefix.join("etc/zookeeper")]
     }
 
     /// Finds the configuration file for `argument`.
     ///
     /// A name with a `/` is used as a path. Any other name, by default the variable `ZOOCFG` or else `zoo.cfg`, is
-    /// looked up in `directory` if that is given (`--config`), or else in `ZOOCFGDIR` if that is set. Otherwise the
-    /// first existing file of these is used: the working directory (only for a name given as argument), its `conf/`,
-    /// `../conf` and `../etc/zookeeper` beside the program's directory, `/etc/zookeeper/conf`, `/etc/zookeeper`.
+    /// looked up in `ZOOCFGDIR` if that is set. Otherwise the first existing file of these is used: the working
+    /// directory (only for a name given as argument), its `conf/`, `../conf` and `../etc/zookeeper` beside the
+    /// program's directory, `/etc/zookeeper/conf`, `/etc/zookeeper`.
     ///
     /// Errors: [`ConfigError::NotFound`].
     ///
     /// Source: zkEnv.sh and zkServer.sh; `conf/` and `/etc/zookeeper` are additions.
-    pub fn locate(&self, argument: Option<&str>, directory: Option<&Path>) -> Result<PathBuf, ConfigError> {
+    pub(super) fn locate(&self, argument: Option<&str>) -> Result<PathBuf, ConfigError> {
         let name = argument.or_else(|| self.get("ZOOCFG")).unwrap_or(DEFAULT_FILE);
-        let directory = directory.or_else(|| self.get("ZOOCFGDIR").map(Path::new));
+        let directory = self.get("ZOOCFGDIR").map(Path::new);
         let looked_at: Vec<PathBuf> = if name.contains('/') {
-            vec![PathBuf::from(name)]
+            let below = directory.filter(|_| argument.is_none() && !name.starts_with('/'));
+            [PathBuf::from(name)].into_iter().chain(below.map(|directory| directory.join(name))).collect()
         } else if let Some(directory) = directory {
             vec![directory.join(name)]
         } else {
-            let program_dir = self.program.parent().unwrap_or(Path::new("/"));
-            let beside = program_dir.parent().unwrap_or(Path::new("/"));
-            argument
-                .map(PathBuf::from)
-                .into_iter()
-                .chain([
-                    Path::new("conf").join(name),
-                    beside.join("conf").join(name),
-                    beside.join("etc/zookeeper").join(name),
-                    Path::new("/etc/zookeeper/conf").join(name),
-                    Path::new("/etc/zookeeper").join(name),
-                ])
-                .collect()
+            let of_system = ["/etc/zookeeper/conf", "/etc/zookeeper"].map(PathBuf::from);
+            let dirs = ["conf".into()].into_iter().chain(self.installed_dirs()).chain(of_system);
+            argument.map(PathBuf::from).into_iter().chain(dirs.map(|dir| dir.join(name))).collect()
         };
         looked_at
             .iter()
@@ -172,7 +180,7 @@ mod tests {
         let check = |variables: &[(&str, &str)], argument: Option<&str>, expected: &str| {
             let program = scratch.path().join("opt/bin/ringkeeper");
             let environment = Environment::new(variables, scratch.path(), &program);
-            let found = match environment.locate(argument, None) {
+            let found = match environment.locate(argument) {
                 Ok(path) => path.display().to_string(),
                 Err(error) => error.to_string(),
             };
@@ -194,15 +202,12 @@ mod tests {
             "no configuration file; looked at none.cfg, conf/none.cfg, @/opt/conf/none.cfg, \
              @/opt/etc/zookeeper/none.cfg, /etc/zookeeper/conf/none.cfg, /etc/zookeeper/none.cfg",
         );
-        let error = |argument, dir| {
-            let environment = Environment::new(&[], scratch.path(), Path::new("/p"));
-            environment.locate(argument, dir).unwrap_err().to_string()
+        let error = |argument, dir: &str| {
+            let environment = Environment::new(&[("ZOOCFGDIR", dir)], scratch.path(), Path::new("/p"));
+            environment.locate(argument).unwrap_err().to_string()
         };
         let (dir, file) = (scratch.path(), scratch.path().join("here.cfg"));
-        assert!(error(dir.to_str(), None).ends_with("is a directory, so name the file in it"));
-        assert!(error(None, Some(&*file)).ends_with("here.cfg is a file, so name its directory"));
-        let environment = Environment::new(&[("ZOOCFGDIR", "conf")], scratch.path(), Path::new("/p"));
-        let found = environment.locate(None, Some(Path::new("c"))).unwrap();
-        assert_eq!(found, Path::new("c/zoo.cfg"), "--config wins over ZOOCFGDIR");
+        assert!(error(dir.to_str(), "").ends_with("is a directory, so name the file in it"));
+        assert!(error(None, file.to_str().unwrap()).ends_with("here.cfg is a file, so name its directory"));
     }
 }

@@ -43,7 +43,7 @@ pub enum ConfigError {
     },
     /// The configuration file cannot be read.
     Unreadable { path: PathBuf, cause: io::Error },
-    /// The text is not in properties syntax.
+    /// The text is not in properties syntax, or a line of an environment file cannot be read.
     Syntax { place: KeyLocation, what: String },
     /// A required key is not set.
     Missing {

@@ -35,10 +35,12 @@ mod client_auth;
 pub mod data_dirs;
 pub mod dynamic;
 pub mod ensemble;
+pub mod env_files;
 pub mod environment;
 pub mod error;
 mod hazards;
 mod java_options;
+mod jvm_options;
 pub mod keys;
 mod logback;
 pub mod outline;
@@ -51,6 +53,7 @@ mod resolve;
 pub mod running;
 mod secrets;
 mod settings;
+mod shell;
 pub mod tls;
 pub mod trial;
 pub mod values;
@@ -328,9 +331,12 @@ impl Config {
     pub fn load(path: &Path, environment: &Environment) -> Result<Loaded, ConfigError> {
         let text =
             properties::read(path).map_err(|cause| ConfigError::Unreadable { path: path.to_path_buf(), cause })?;
-        let mut options = JavaOptions::find(path, environment);
-        let warnings = std::mem::take(&mut options.warnings);
+        let mut options = JavaOptions::find(path, environment)?;
+        let mut warnings = std::mem::take(&mut options.warnings);
         let mut loaded = resolve::resolve(&text, path, options)?;
+        let jaas = loaded.config.effective.iter().find(|line| line.key == "java.security.auth.login.config");
+        let jaas = jaas.and_then(|line| std::fs::read(client_auth::path_of(&line.value)).ok()).unwrap_or_default();
+        warnings.retain(|warning| !jvm_options::is_used_by(&properties::text(&jaas), &warning.what));
         loaded.warnings.splice(0..0, warnings.into_iter().chain(logback::warning(path)));
         Ok(loaded)
     }
@@ -338,7 +344,11 @@ impl Config {
     /// The path of the audit log in a configuration that [`Config::load`] refuses. `None` if there is no audit log, or
     /// if its path cannot be known.
     pub fn audit_file_of_refused(path: &Path, environment: &Environment) -> Option<PathBuf> {
-        resolve::audit_file_of(&properties::read(path).ok()?, path, JavaOptions::find(path, environment))
+        resolve::audit_file_of(
+            &properties::read(path).ok()?,
+            path,
+            JavaOptions::find(path, environment).unwrap_or_default(),
+        )
     }
 
     /// Checks a text as if it were the file `path`, with no environment. Reads the same other files as

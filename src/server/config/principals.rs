@@ -47,10 +47,10 @@ pub(super) fn read(
     let unknown = |why: String| ConfigError::Missing {
         place: place.clone(),
         what: format!("identities depend on the default realm of Kerberos, which cannot be determined: {why}"),
-        allowed: format!("{FILE}=<file with default_realm in [libdefaults]>, or -D{REALM} with -D{KDC}"),
+        allowed: format!("{FILE}=<file with default_realm in [libdefaults]>, or {REALM} with {KDC}"),
     };
-    let realm = match (properties.get(REALM), properties.get(KDC)) {
-        (Some(realm), Some(_)) => Some(realm.clone()),
+    let realm = match (settings.set_text(REALM), settings.set_text(KDC)) {
+        (Some(realm), Some(_)) => Some(realm.to_owned()),
         (None, None) => realm_of_files(settings, &file).map_err(unknown)?,
         _ => return Err(unknown(format!("only one of {REALM} and {KDC} is set"))),
     };

@@ -13,6 +13,7 @@ use ringkeeper_core::types::ServerId;
 
 use super::environment::Environment;
 use super::java_options::{self, JavaOptions};
+use super::jvm_options;
 use super::keys::{self, Key, Support};
 use super::outline::Outline;
 use super::secrets;
@@ -40,6 +41,8 @@ pub struct ApacheProcess {
     pub config: PathBuf,
     /// Its `-D` options.
     pub properties: SystemProperties,
+    /// Warnings about its options that set no key, such as agents.
+    pub warnings: Vec<String>,
 }
 
 impl ApacheProcess {
@@ -63,21 +66,18 @@ impl ApacheProcess {
         let variables = list("environ");
         let variable = |name: &str| {
             let value = variables.iter().find_map(|variable| variable.strip_prefix(name)?.strip_prefix('='));
-            split(value.unwrap_or_default(), false)
+            jvm_options::split(name, value.unwrap_or_default())
         };
-        let typed = words[1..class].iter().flat_map(|word| match word.strip_prefix('@') {
-            Some(file) => split(&fs::read_to_string(reach(file)).unwrap_or_default(), true),
-            None => vec![word.clone()],
-        });
+        let typed = words[1..class].iter().cloned();
         let options = WEAK_VARIABLES.into_iter().flat_map(variable).chain(typed).chain(variable(STRONG_VARIABLE));
-        let property = |option: String| {
-            let (name, value) = option.strip_prefix("-D")?.split_once('=')?;
-            Some((name.to_owned(), value.to_owned()))
-        };
+        let options = jvm_options::expand(options.collect(), reach);
+        let properties = options.iter().filter_map(|option| jvm_options::property(option));
+        let others = options.iter().filter(|option| !java_options::is_of_zookeeper(option));
         Some(ApacheProcess {
             pid,
             config: reach(words.get(class + 1)?),
-            properties: options.filter_map(property).collect(),
+            properties: properties.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            warnings: others.filter_map(|option| Some(one_line(&jvm_options::warning(option)?).into_owned())).collect(),
         })
     }
 
@@ -111,31 +111,6 @@ fn reach(pid: u32, path: &Path) -> PathBuf {
 
 fn identity(path: &Path) -> Option<(u64, u64)> {
     fs::metadata(path).ok().map(|file| (file.dev(), file.ino()))
-}
-
-/// The options in a variable or an argument file, without quotes. A file also has comments, and escapes within quotes.
-fn split(text: &str, is_file: bool) -> Vec<String> {
-    let (mut options, mut option, mut quote) = (Vec::new(), String::new(), None);
-    let mut chars = text.chars().peekable();
-    while let Some(c) = chars.next() {
-        match (quote, c) {
-            (Some(open), _) if c == open => quote = None,
-            (None, '"' | '\'') => quote = Some(c),
-            (Some(_), '\\') if is_file => match chars.next() {
-                Some('\n' | '\r') => while chars.next_if(char::is_ascii_whitespace).is_some() {},
-                Some('n') => option.push('\n'),
-                Some('r') => option.push('\r'),
-                Some('t') => option.push('\t'),
-                Some('f') => option.push('\u{c}'),
-                escaped => option.extend(escaped),
-            },
-            (None, '#') if is_file => while chars.next_if(|c| *c != '\n').is_some() {},
-            (None, _) if c.is_ascii_whitespace() => options.push(std::mem::take(&mut option)),
-            _ => option.push(c),
-        }
-    }
-    options.push(option);
-    options
 }
 
 /// A Java option of a running server that ringkeeper would not get from the configuration.
@@ -186,7 +161,7 @@ impl LostOption {
 /// Those of a server's `properties` that the configuration at `path` and its Java options lack.
 pub fn lost_options(running: &SystemProperties, path: &Path, environment: &Environment) -> Vec<LostOption> {
     let file = properties::read(path).ok().and_then(|text| properties::parse(&text).ok()).unwrap_or_default();
-    let options = JavaOptions::find(path, environment).options;
+    let options = JavaOptions::find(path, environment).unwrap_or_default().options;
     let lost = |(name, value): (&String, &String)| {
         let key = java_options::key_of(name).filter(|key| !OF_SCRIPTS.contains(key))?;
         let known = keys::find(key);
@@ -268,9 +243,6 @@ mod tests {
 
     #[test]
     fn the_advised_line_has_the_value_of_the_option() {
-        let options = r#"-Da="CN=x, O=y\\z" # -Db=1"#;
-        assert_eq!(split(options, true).concat(), r"-Da=CN=x, O=y\z");
-        assert_eq!(split(options, false)[0], r"-Da=CN=x, O=y\\z");
         for (key, value) in [("superUser", "CN=é\\,\u{1b}[2J\nx=1\\"), ("superUser.a:b c", "=x")] {
             let running = SystemProperties::from([(format!("zookeeper.{key}"), value.to_owned())]);
             let advice = lost_options(&running, Path::new("/none/zoo.cfg"), &Environment::default())[0].advice();

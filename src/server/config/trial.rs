@@ -88,7 +88,7 @@ impl<'a> Original<'a> {
     pub fn members(&self) -> Result<Option<QuorumVerifier>, ConfigError> {
         let starts = ["dynamicConfigFile", "group", "multiAddress.enabled", "server.", "standaloneEnabled", "weight"];
         let text = self.without(|key| !starts.iter().any(|start| key.starts_with(start)))?;
-        let mut options = JavaOptions::find(self.path, self.environment).options;
+        let mut options = JavaOptions::find(self.path, self.environment)?.options;
         options.retain(|option| option.key == "multiAddress.enabled");
         Ok(match ensemble::read(&mut Settings::read(&text, self.path, options)?)? {
             Membership::Ensemble(lines) => Some(lines.verifier),
@@ -106,7 +106,7 @@ impl<'a> Original<'a> {
     pub fn with_data_dir(&self, dir: &Path) -> Result<Loaded, ConfigError> {
         let mut text = self.without(|key| matches!(key, "dataDir" | "dataLogDir"))?;
         text.extend(data_dir_line(dir).bytes());
-        resolve::resolve(&text, self.path, JavaOptions::find(self.path, self.environment))
+        resolve::resolve(&text, self.path, JavaOptions::find(self.path, self.environment)?)
     }
 
     /// The configuration of an observer that joins `members`.
@@ -127,7 +127,7 @@ impl<'a> Original<'a> {
             None => writeln!(own, "jute.maxbuffer={PACKET_BYTES_MAX}"),
         };
         let text = [self.without(is_dropped)?, own.into_bytes()].concat();
-        let mut java = JavaOptions::find(self.path, self.environment);
+        let mut java = JavaOptions::find(self.path, self.environment)?;
         for LostOption { name, key, value, .. } in options.iter().filter(|lost| lost.loss == Loss::NeedsLine) {
             let place = KeyLocation::Variable(format!("-D{name} of the running server"));
             java.options.push(JavaOption { place, key: key.clone(), value: value.clone() });

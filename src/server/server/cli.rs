@@ -3,13 +3,15 @@
 //! Verbs write to a [`Console`] and return an exit code, so that tests can read their output. Only `start-foreground`
 //! is not executed here: it returns [`Outcome::Serve`] or [`Outcome::List`].
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use clap::{Parser, Subcommand};
 use ringkeeper_common::terminal::shell_word;
 
+use crate::config::env_files::{self, LIBRARY_VARIABLES, LOCATION_VARIABLES, Variables};
 use crate::config::{Config, ConfigError, Environment, Outline};
 use crate::monitoring::health::Probe;
 
@@ -128,11 +130,39 @@ pub enum Outcome {
     List(PathBuf, Vec<OsString>),
 }
 
+impl Cli {
+    /// The configuration file, and the environment in which to read it.
+    pub fn locate(&self, environment: &Environment) -> Result<(PathBuf, Environment), ConfigError> {
+        let file = match &self.verb {
+            Verb::Version | Verb::Purge(_) => &File { name: None },
+            Verb::Start(file)
+            | Verb::StartForeground(Foreground { file, .. })
+            | Verb::Stop(file)
+            | Verb::Restart(file)
+            | Verb::Status(file)
+            | Verb::Health(Health { file, .. })
+            | Verb::PrintCmd(file)
+            | Verb::Trial(trial::Arguments { file, .. })
+            | Verb::PrepareApache(file)
+            | Verb::CheckConfig(check_config::Arguments { file, .. }) => file,
+        };
+        let selected = self.config.as_ref().map(|dir| environment.with("ZOOCFGDIR", &dir.to_string_lossy()));
+        env_files::locate(selected.as_ref().unwrap_or(environment), file.name.as_deref())
+    }
+}
+
+/// A command for a server that reads the same environment files as this process, with the same result.
+pub fn server_command(program: impl AsRef<OsStr>, environment: &Environment) -> Command {
+    let mut command = Command::new(program);
+    environment.pass(LIBRARY_VARIABLES.into_iter().chain(LOCATION_VARIABLES), &mut command);
+    command
+}
+
 /// Executes the verb.
 ///
 /// Errors only if the console cannot be written to. All other errors are printed there, and the exit code reports them.
 pub fn run(cli: &Cli, environment: &Environment, console: &mut Console<'_>) -> io::Result<Outcome> {
-    let file = match &cli.verb {
+    match &cli.verb {
         Verb::Version => {
             writeln!(console.out, "{VERSION_LINE}")?;
             return Ok(Outcome::Exit(EXIT_OK));
@@ -141,21 +171,13 @@ pub fn run(cli: &Cli, environment: &Environment, console: &mut Console<'_>) -> i
         Verb::StartForeground(Foreground { file: File { name: Some(path) }, listed }) if !listed.is_empty() => {
             return Ok(Outcome::Serve(path.into()));
         }
-        Verb::Start(file)
-        | Verb::StartForeground(Foreground { file, .. })
-        | Verb::Stop(file)
-        | Verb::Restart(file)
-        | Verb::Status(file)
-        | Verb::Health(Health { file, .. })
-        | Verb::PrintCmd(file)
-        | Verb::Trial(trial::Arguments { file, .. })
-        | Verb::PrepareApache(file)
-        | Verb::CheckConfig(check_config::Arguments { file, .. }) => file,
-    };
-    let path = match environment.locate(file.name.as_deref(), cli.config.as_deref()) {
-        Ok(path) => path,
+        _ => {}
+    }
+    let (path, environment) = match cli.locate(environment) {
+        Ok(located) => located,
         Err(error) => return config_failure(&error, console).map(Outcome::Exit),
     };
+    let environment = &environment;
     writeln!(console.err, "Using config: {}", path.display())?;
     if let Verb::StartForeground(_) = cli.verb {
         // The argument must be text.
@@ -163,7 +185,7 @@ pub fn run(cli: &Cli, environment: &Environment, console: &mut Console<'_>) -> i
             return Ok(Outcome::Serve(path));
         }
         let whole = std::path::absolute(environment.working_dir.join(&path))?;
-        let arguments = ["start-foreground".into(), path.clone().into(), MAIN_CLASS.into(), whole.into()];
+        let arguments = ["start-foreground".into(), with_slash(path.clone()).into(), MAIN_CLASS.into(), whole.into()];
         return Ok(Outcome::List(path, arguments.into()));
     }
     if let Verb::Trial(arguments) = &cli.verb {
@@ -182,6 +204,9 @@ pub fn run(cli: &Cli, environment: &Environment, console: &mut Console<'_>) -> i
         Err(error) => return config_failure(&error, console).map(Outcome::Exit),
     };
     let site = ServerPaths::new(path, outline, environment);
+    if let (Verb::Status(_) | Verb::Health(_), Err(error)) = (&cli.verb, site.variables.require(LOCATION_VARIABLES)) {
+        writeln!(console.err, "WARN {error}")?;
+    }
     let code = match cli.verb {
         Verb::Start(_) => daemon::start(&site, console)?,
         Verb::Stop(_) => daemon::stop(&site, console)?,
@@ -189,6 +214,9 @@ pub fn run(cli: &Cli, environment: &Environment, console: &mut Console<'_>) -> i
         Verb::Status(_) => status::status(&site.outline, console)?,
         Verb::Health(Health { probe, .. }) => status::health(&site.outline, probe, console)?,
         Verb::PrintCmd(_) => {
+            if let Err(error) = site.variables.require_all() {
+                return config_failure(&error, console).map(Outcome::Exit);
+            }
             // As in zkServer.sh. If this fails, the printed command reports the missing directory.
             let _ = site.console_log.parent().map(|dir| std::fs::create_dir_all(environment.working_dir.join(dir)));
             writeln!(console.out, "{}", site.command_line())?;
@@ -216,6 +244,7 @@ pub fn config_failure(error: &ConfigError, console: &mut Console<'_>) -> io::Res
 /// The files around one configured server.
 struct ServerPaths<'a> {
     environment: &'a Environment,
+    variables: Variables,
     /// Configuration file, with a `/` in it.
     path: PathBuf,
     outline: Outline,
@@ -227,34 +256,35 @@ struct ServerPaths<'a> {
 
 impl<'a> ServerPaths<'a> {
     fn new(path: PathBuf, outline: Outline, environment: &'a Environment) -> ServerPaths<'a> {
-        let pid_file = match environment.get("ZOOPIDFILE") {
-            Some(file) => Some(PathBuf::from(file)),
-            None => outline.data_dir().map(|dir| dir.join("zookeeper_server.pid")),
-        };
-        // Without a slash, the started server would search for the name again.
-        let bare = path.parent().is_some_and(|dir| dir.as_os_str().is_empty());
-        ServerPaths {
-            environment,
-            path: if bare { Path::new(".").join(path) } else { path },
-            outline,
-            pid_file,
-            console_log: console_log(environment),
-        }
+        let variables = Variables::read(&path, environment);
+        let pid_file = variables.get("ZOOPIDFILE").map(|file| with_slash(file.into()));
+        let pid_file = pid_file.or_else(|| default_pid_file(&outline));
+        let console_log = console_log(&variables, environment);
+        ServerPaths { environment, variables, path: with_slash(path), outline, pid_file, console_log }
     }
 
     /// The command of `start` with the variables that affect the server, as a line for any POSIX shell.
     fn command_line(&self) -> String {
         let word = |path: &Path| shell_word(&self.environment.working_dir.join(path).to_string_lossy()).into_owned();
-        let assignment = |(name, value)| format!("{name}={} ", shell_word(value));
-        let assignments: String = self.environment.of_the_server().map(assignment).collect();
+        let assignment = |(name, value): (&str, String)| format!("{name}={} ", shell_word(&value));
+        let assignments: String = self.variables.for_command_line().into_iter().map(assignment).collect();
         let env = if assignments.is_empty() { "" } else { "env " };
         let (program, config, log) = (word(&self.environment.program), word(&self.path), word(&self.console_log));
         format!("nohup {env}{assignments}{program} start-foreground {config} >>{log} 2>&1 </dev/null")
     }
 }
 
-fn console_log(environment: &Environment) -> PathBuf {
-    let log_dir = match environment.get("ZOO_LOG_DIR") {
+/// A bare name has no parent directory, and a started server would search for it again.
+fn with_slash(path: PathBuf) -> PathBuf {
+    if path.parent() == Some(Path::new("")) { Path::new(".").join(path) } else { path }
+}
+
+fn default_pid_file(outline: &Outline) -> Option<PathBuf> {
+    outline.data_dir().map(|dir| dir.join("zookeeper_server.pid"))
+}
+
+fn console_log(variables: &Variables, environment: &Environment) -> PathBuf {
+    let log_dir = match variables.get("ZOO_LOG_DIR") {
         Some(dir) => PathBuf::from(dir),
         None => match environment.program.parent() {
             // Installed by the Debian package.
@@ -264,15 +294,9 @@ fn console_log(environment: &Environment) -> PathBuf {
             _ => PathBuf::from("./logs"),
         },
     };
-    let user = environment.get("USER").or_else(|| environment.get("LOGNAME"));
-    let user = user.map_or_else(|| rustix::process::getuid().as_raw().to_string(), str::to_string);
-    let host = match environment.get("HOSTNAME") {
-        Some(host) => host.to_string(),
-        None => {
-            let system = rustix::system::uname();
-            system.nodename().to_string_lossy().into_owned()
-        }
-    };
+    let user = variables.get("USER").or_else(|| variables.get("LOGNAME"));
+    let user = user.unwrap_or_else(|| rustix::process::getuid().as_raw().to_string());
+    let host = variables.get("HOSTNAME").unwrap_or_else(|| environment.host_name());
     log_dir.join(format!("zookeeper-{user}-server-{host}.out"))
 }
 

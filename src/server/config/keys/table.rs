@@ -419,6 +419,8 @@ pub(super) static PROPERTIES: &[Key] = &[
     no_effect("netty.advancedFlowControl.enabled", Flag, "false", SHARDS).also(&["advancedFlowControlEnabled"]),
     honoured("java.security.auth.login.config", Text, "").does("JAAS file").takes("path"),
     honoured("java.security.krb5.conf", Text, "/etc/krb5.conf").does("Kerberos configuration").takes("path"),
+    honoured("java.security.krb5.realm", Text, "").does("default realm for identities, instead of that in `krb5.conf`"),
+    honoured("java.security.krb5.kdc", Text, "").does("required with the realm, as in Java; the KDC comes from `krb5.conf`"),
     honoured("sasl.serverconfig", Text, "Server").does("JAAS section for authenticating clients"),
     no_effect("sasl.*", Text, "", CLIENTS_SASL),
     honoured("kerberos.removeHostFromPrincipal", Either("true", "false"), "false")

@@ -8,8 +8,8 @@ use ringkeeper_common::terminal::one_line;
 use super::{Console, EXIT_OK, File, start_check};
 use crate::config::running::{ApacheProcess, lost_options};
 use crate::config::{
-    Config, ConfigError, Effective, Environment, Loaded, Runtime, StartError, allowed_cores, check_data_dirs, keys,
-    placement,
+    Config, ConfigError, Effective, Environment, Loaded, Runtime, StartError, Warning, allowed_cores, check_data_dirs,
+    keys, placement,
 };
 use crate::runtime::{self, ring_check};
 use crate::shard::machine_defaults;
@@ -73,12 +73,16 @@ pub(super) fn check(
         }
     }
     // These warnings come last, so that they are noticed.
-    let loses_options = print_lost_options(&config, environment, console.err)?;
+    let (notes, loses_options) = print_lost_options(&config, &warnings, environment, console.err)?;
     if let Some(error) = &refusal {
         writeln!(console.err, "WARN The server will not start. {error}")?;
     }
     if misleading.is_empty() && !loses_options && refusal.is_none() {
-        writeln!(console.out, "The configuration is valid, {}.", counted(plain.len() + hazards.len(), "warning"))?;
+        writeln!(
+            console.out,
+            "The configuration is valid, {}.",
+            counted(plain.len() + hazards.len() + notes, "warning")
+        )?;
         return Ok(EXIT_OK);
     }
     if !misleading.is_empty() {
@@ -105,21 +109,28 @@ fn print_settings(config: &Config, is_complete: bool, out: &mut dyn io::Write) -
     if is_complete { Ok(()) } else { writeln!(out, "{} keys have their defaults: --all prints them.", defaults.len()) }
 }
 
-/// Prints the Java options of an Apache server that runs with this file, if a move would lose them. Returns whether
-/// any of them matters.
-fn print_lost_options(config: &Config, environment: &Environment, err: &mut dyn io::Write) -> io::Result<bool> {
+/// Prints the Java options of an Apache server that runs with this file, if a move would lose them. Returns the
+/// number of plain warnings, and whether any other option matters.
+fn print_lost_options(
+    config: &Config,
+    printed: &[Warning],
+    environment: &Environment,
+    err: &mut dyn io::Write,
+) -> io::Result<(usize, bool)> {
     let Some(apache) = ApacheProcess::all().into_iter().find(|apache| apache.uses(&config.path)) else {
-        return Ok(false);
+        return Ok((0, false));
     };
     let lost = lost_options(&apache.properties, &config.path, environment);
     let (important, idle): (Vec<_>, Vec<_>) = lost.iter().partition(|option| option.matters());
-    for option in idle {
-        writeln!(err, "WARN the running Apache server's {}", option.advice())?;
+    let others = apache.warnings.iter().filter(|what| printed.iter().all(|warning| warning.what != **what));
+    let notes: Vec<String> = idle.iter().map(|option| option.advice()).chain(others.cloned()).collect();
+    for note in &notes {
+        writeln!(err, "WARN the running Apache server's {note}")?;
     }
     if !important.is_empty() {
         let (pid, count) = (apache.pid, counted(important.len(), "Java option"));
         writeln!(err, "The running Apache server, process {pid}, has {count} that this configuration lacks:")?;
     }
     important.iter().try_for_each(|option| writeln!(err, "WARN {}", option.advice()))?;
-    Ok(!important.is_empty())
+    Ok((notes.len(), !important.is_empty()))
 }

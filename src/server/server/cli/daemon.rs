@@ -9,17 +9,18 @@ use std::fmt;
 use std::fs;
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{Console, EXIT_FAILURE, EXIT_OK, ServerPaths, start_check, status};
+use super::{Console, EXIT_FAILURE, EXIT_OK, ServerPaths, default_pid_file, server_command, start_check, status};
+use crate::config::env_files::LOCATION_VARIABLES;
 use crate::config::running::APACHE_CLASSES;
-use crate::config::{Config, check_data_dirs};
+use crate::config::{Config, VERSION_DIR, check_data_dirs};
 use crate::telemetry::audit_log;
 
 /// A server that has run for this time has started, even if it does not answer yet because it has much data.
@@ -43,14 +44,19 @@ pub(super) fn start(site: &ServerPaths<'_>, console: &mut Console<'_>) -> io::Re
     }
     write!(console.out, "Starting zookeeper ... ")?;
     console.out.flush()?;
-    if let Some(pid) = running_server(site) {
+    if let Some((pid, _)) = running_server(site) {
         writeln!(console.out, "already running as process {pid}.")?;
         return Ok(EXIT_FAILURE);
     }
     let is_log_shared = is_log_in_use(&site.console_log);
+    let new_database = new_relative_data_dir(site);
     let (word, remarks) = match try_start(site) {
         Ok(()) => {
             writeln!(console.out, "STARTED")?;
+            if let Some(dir) = new_database {
+                let dir = dir.display();
+                writeln!(console.err, "The server has a new, empty database in {dir}, because dataDir is relative.")?;
+            }
             if is_log_shared {
                 let log = site.console_log.display();
                 writeln!(console.err, "Another server also logs to {log}. Give each its own ZOO_LOG_DIR.")?;
@@ -70,20 +76,7 @@ pub(super) fn start(site: &ServerPaths<'_>, console: &mut Console<'_>) -> io::Re
 pub(super) fn stop(site: &ServerPaths<'_>, console: &mut Console<'_>) -> io::Result<u8> {
     write!(console.out, "Stopping zookeeper ... ")?;
     console.out.flush()?;
-    let Some(pid_file) = &site.pid_file else {
-        writeln!(console.out, "no zookeeper to stop (dataDir is not set)")?;
-        return Ok(EXIT_FAILURE);
-    };
-    let shown = pid_file.display();
-    if !pid_file.is_file() {
-        writeln!(console.out, "no zookeeper to stop (could not find file {shown})")?;
-        return Ok(EXIT_OK);
-    }
-    let Some(pid) = running_server(site) else {
-        writeln!(console.out, "no zookeeper to stop (removed stale file {shown})")?;
-        fs::remove_file(pid_file)?;
-        return Ok(EXIT_OK);
-    };
+    let Some((pid, pid_file)) = running_server(site) else { return report_no_server(site, console) };
     if let Err(cause) = terminate(pid) {
         writeln!(console.out, "FAILED TO STOP process {pid}: {cause}")?;
         return Ok(EXIT_FAILURE);
@@ -93,9 +86,38 @@ pub(super) fn stop(site: &ServerPaths<'_>, console: &mut Console<'_>) -> io::Res
     Ok(EXIT_OK)
 }
 
+fn report_no_server(site: &ServerPaths<'_>, console: &mut Console<'_>) -> io::Result<u8> {
+    if let Err(error) = site.variables.require(LOCATION_VARIABLES.into_iter().chain(["ZOOPIDFILE"])) {
+        writeln!(console.out, "FAILED TO STOP: the pid file is unknown")?;
+        writeln!(console.err, "{error}")?;
+        return Ok(EXIT_FAILURE);
+    }
+    let Some(pid_file) = &site.pid_file else {
+        writeln!(console.out, "no zookeeper to stop (dataDir is not set)")?;
+        return Ok(EXIT_FAILURE);
+    };
+    let shown = pid_file.display();
+    if pid_file.is_file() {
+        writeln!(console.out, "no zookeeper to stop (removed stale file {shown})")?;
+        fs::remove_file(pid_file)?;
+    } else {
+        writeln!(console.out, "no zookeeper to stop (could not find file {shown})")?;
+        if pid_file.is_relative() {
+            writeln!(console.err, "This path is relative: run stop in the directory in which you ran start.")?;
+        }
+    }
+    Ok(EXIT_OK)
+}
+
+/// The absolute path of `dataDir`, if it depends on the working directory and has no database.
+fn new_relative_data_dir(site: &ServerPaths<'_>) -> Option<PathBuf> {
+    let dir = site.outline.data_dir().filter(|dir| dir.is_relative() && !dir.join(VERSION_DIR).exists())?;
+    std::path::absolute(dir).ok()
+}
+
 /// Stops and starts the server. A running server is left alone if the start would fail at its configuration.
 pub(super) fn restart(site: &ServerPaths<'_>, console: &mut Console<'_>) -> io::Result<u8> {
-    if let Some(pid) = running_server(site)
+    if let Some((pid, _)) = running_server(site)
         && let Err(why) = check_start(site, pid)
     {
         writeln!(console.out, "NOT RESTARTED: process {pid} keeps running, because a new server would not start")?;
@@ -117,8 +139,8 @@ fn check_start(site: &ServerPaths<'_>, running: Pid) -> Result<(), Box<dyn std::
 
 /// The message of zkServer.sh if a directory is missing and may not be created.
 fn missing_without_autocreate(site: &ServerPaths<'_>) -> Option<String> {
-    site.environment.get("ZOO_DATADIR_AUTOCREATE_DISABLE")?;
-    let missing = |name, dir: Option<std::path::PathBuf>| {
+    site.variables.get("ZOO_DATADIR_AUTOCREATE_DISABLE")?;
+    let missing = |name, dir: Option<PathBuf>| {
         let dir = dir?;
         let there = dir.join("version-2").is_dir();
         (!there).then(|| format!("ZooKeeper {name} is missing at {} fix the path or run initialize", dir.display()))
@@ -204,7 +226,7 @@ fn is_log_in_use(log: &Path) -> bool {
 fn spawn(site: &ServerPaths<'_>) -> io::Result<Child> {
     for file in site.pid_file.iter().chain([&site.console_log]) {
         // The server creates the data directory itself.
-        let is_ours = site.environment.get("ZOOPIDFILE").is_some() || *file == site.console_log;
+        let is_ours = site.variables.get("ZOOPIDFILE").is_some() || *file == site.console_log;
         if let Some(dir) = file.parent().filter(|_| is_ours) {
             fs::create_dir_all(dir)?;
         }
@@ -214,11 +236,15 @@ fn spawn(site: &ServerPaths<'_>) -> io::Result<Child> {
     let _ = out.try_lock_shared();
     let program = site.environment.program.as_os_str();
     let run = |words: &[&OsStr]| {
-        Command::new(words[0])
+        let mut command = server_command(words[0], site.environment);
+        // A process can inherit a directory that it may not enter.
+        if std::env::current_dir().is_ok_and(|dir| dir != site.environment.working_dir) {
+            command.current_dir(&site.environment.working_dir);
+        }
+        command
             .args(&words[1..])
             .arg("start-foreground")
             .arg(&site.path)
-            .current_dir(&site.environment.working_dir)
             .stdin(Stdio::null())
             .stdout(out.try_clone()?)
             .stderr(out.try_clone()?)
@@ -274,11 +300,13 @@ fn has_exited(pid: Pid) -> bool {
     status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n")
 }
 
-/// The process that the pid file names, if it runs and is a server.
-fn running_server(site: &ServerPaths<'_>) -> Option<Pid> {
-    let text = fs::read_to_string(site.pid_file.as_ref()?).ok()?;
-    let pid = Pid::from_raw(text.trim().parse().ok().filter(|pid| *pid > 0)?)?;
-    is_server(site, pid).then_some(pid)
+/// The running server and its pid file. It may have been started before `ZOOPIDFILE` was set.
+fn running_server(site: &ServerPaths<'_>) -> Option<(Pid, PathBuf)> {
+    site.pid_file.clone().into_iter().chain(default_pid_file(&site.outline)).find_map(|file| {
+        let text = fs::read_to_string(&file).ok()?;
+        let pid = Pid::from_raw(text.trim().parse().ok().filter(|pid| *pid > 0)?)?;
+        is_server(site, pid).then_some((pid, file))
+    })
 }
 
 /// Whether the process exists and runs this program or Apache's server. A zombie does not count.

@@ -78,6 +78,20 @@ fn start_status_and_stop() {
 }
 
 #[test]
+fn a_running_server_is_found_after_a_change_of_its_environment_file() {
+    let setup = Setup::new("dataDir=@/data\n", ENDLESS);
+    setup.check("start", "Starting zookeeper ... STARTED\nexit 0");
+    setup.scratch.write("conf/java.env", "ZOOPIDFILE=$ZOOCFGDIR/pid");
+    setup.check("restart", "Stopping zookeeper ... STOPPED\nStarting zookeeper ... STARTED\nexit 0");
+    setup.scratch.write("conf/java.env", "ZOOPIDFILE=$(pid-file)");
+    let said = setup.run("stop");
+    assert!(said.contains("java.env:1: cannot read the value of ZOOPIDFILE") && said.ends_with("exit 1"), "{said}");
+    setup.scratch.write("conf/java.env", "ZOOPIDFILE=$ZOOCFGDIR/pid\nJVMFLAGS=$(flags)");
+    assert!(setup.run("restart").starts_with("NOT RESTARTED"));
+    setup.check("stop", "Stopping zookeeper ... STOPPED\nexit 0");
+}
+
+#[test]
 fn a_server_that_ends_at_once_shows_its_last_words() {
     let setup = Setup::new("dataDir=@/data\n", "echo Address already in use; exit 1");
     setup.check(
@@ -173,7 +187,8 @@ fn version_print_cmd_and_start_foreground() {
     );
     for (program, dir) in [("/usr/bin/x", "/var/log/zookeeper"), ("/opt/x/bin/x", "/opt/x/logs"), ("/x", "./logs")] {
         let environment = Environment::new(&[("USER", "zk"), ("HOSTNAME", "h")], Path::new("/"), Path::new(program));
-        assert_eq!(console_log(&environment), Path::new(dir).join("zookeeper-zk-server-h.out"));
+        let variables = Variables::read(Path::new("/none/zoo.cfg"), &environment.with("ZOOCFGDIR", "/none"));
+        assert_eq!(console_log(&variables, &environment), Path::new(dir).join("zookeeper-zk-server-h.out"));
     }
     let listed = "start-foreground @/conf/zoo.cfg org.apache.zookeeper.server.quorum.QuorumPeerMain @/conf/zoo.cfg";
     setup.check("start-foreground", &format!("list @/conf/zoo.cfg: {listed}"));

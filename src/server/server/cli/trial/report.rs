@@ -63,6 +63,7 @@ impl Report {
 
     pub(super) fn add_servers(&mut self, servers: &Servers) {
         self.versions = servers.versions.iter().cloned().collect();
+        self.notes.extend(servers.warnings().into_iter().map(|warning| format!("The Java option {warning}")));
         for (at, (_, option)) in servers.lost.iter().enumerate() {
             let mut holders = servers.lost.iter().enumerate().filter(|(_, (_, other))| other == option).peekable();
             if holders.peek().is_some_and(|(first, _)| *first == at) {

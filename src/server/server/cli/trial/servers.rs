@@ -94,6 +94,11 @@ impl Servers {
         Servers { local, ..servers }
     }
 
+    /// Warnings about the local members' options that set no key.
+    pub(super) fn warnings(&self) -> BTreeSet<&String> {
+        self.local.iter().flat_map(|process| &process.warnings).collect()
+    }
+
     /// Errors: a member is too old for ringkeeper to join it.
     pub(super) fn check_versions(&self) -> Result<(), String> {
         let is_old = |version: &&String| {

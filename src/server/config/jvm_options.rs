@@ -1,0 +1,131 @@
+//! The options of Apache's JVM that set no key: which are harmless, and what the loss of the others means.
+
+use std::fs;
+use std::path::PathBuf;
+
+/// Variables with options, weakest first: Java uses the last `-D` of a name, and zkServer.sh puts `SERVER_JVMFLAGS`
+/// before `JVMFLAGS`.
+pub(super) const OPTION_VARIABLES: [&str; 6] =
+    ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "JAVA_OPTS", "SERVER_JVMFLAGS", "JVMFLAGS", "_JAVA_OPTIONS"];
+
+pub(super) const NO_JMX: &str = "ringkeeper has no JMX. For metrics, set metricsProvider.className to \
+    org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider, or use the AdminServer";
+pub(super) const NO_LOG_FILES: &str = "ringkeeper logs to standard output, and ringkeeper.logLevel sets the level";
+
+/// Beginnings of options, and what their loss means. The first match counts.
+const KNOWN: [(&str, &str); 8] = [
+    (
+        "-javaagent: -agentlib: -agentpath: -Xrun",
+        "ringkeeper loads no agents. To replace the JMX exporter, set metricsProvider.className to \
+         org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider, metricsProvider.httpPort to the \
+         exporter's port, and ringkeeper.jmxExporterNames=true",
+    ),
+    ("-Dcom.sun.management.jmxremote.port= -Dcom.sun.management.config.file= -Dcom.sun.management.snmp.port=", NO_JMX),
+    (
+        "-Djava.security.properties=",
+        "ringkeeper reads no security properties, so restrictions such as jdk.certpath.disabledAlgorithms end",
+    ),
+    (
+        "-Djavax.net.ssl. -Djdk.tls. -Djdk.certpath. -Dcom.sun.net.ssl. -Dcom.sun.security. -Dhttps.protocols=",
+        "only the keys ssl.* configure TLS",
+    ),
+    ("-Dlogback. -Dlog4j.configuration", NO_LOG_FILES),
+    ("-Duser.timezone=", "the variable TZ sets the time zone"),
+    ("-Xbootclasspath --patch-module", "Java classes cannot be loaded"),
+    ("@ -XX:VMOptionsFile= -XX:Flags=", "ringkeeper cannot read this file"),
+];
+
+/// Beginnings of the options that only tune or debug the JVM and its libraries, unless they are [`KNOWN`].
+const HARMLESS: &str = "-X -server -client -d64 -ea -da -esa -dsa -enableassertions -disableassertions -verbose \
+    -showversion -cp -classpath --class-path --add- --illegal-access --enable-native-access -Dcom.sun.management. \
+    -Djava.rmi. -Dsun.rmi. -Djava.awt. -Djava.io.tmpdir= -Djava.library.path= -Djava.net.preferIPv4Stack= \
+    -Djava.security.egd= -Djava.security.debug= -Djavax.net.debug= -Dsun.security.krb5.debug= -Dio.netty. -Djdk.nio. \
+    -Dlog4j2. -Dorg.xerial.snappy. -Duser.language= -Duser.country= -Dfile.encoding=UTF-8 -Dkafka.logs.dir= -Dproc_";
+
+/// Options whose value is the next word.
+const WITH_VALUE: [&str; 7] =
+    ["-cp", "-classpath", "--class-path", "--add-opens", "--add-exports", "--add-modules", "--add-reads"];
+
+/// Whether the JVM itself reads this variable, which must then be exported.
+pub(super) fn is_read_by_java(variable: &str) -> bool {
+    OPTION_VARIABLES.contains(&variable) && variable.ends_with("_OPTIONS")
+}
+
+/// The words of a variable. A start script splits at each blank, but Java honours quotes.
+pub(super) fn split(variable: &str, text: &str) -> Vec<String> {
+    match is_read_by_java(variable) {
+        true => split_like_java(text, false),
+        false => text.split_ascii_whitespace().map(str::to_owned).collect(),
+    }
+}
+
+/// The options among `words`, and in the files that they name. `resolve` gives the path of such a file.
+pub(super) fn expand(words: Vec<String>, resolve: impl Fn(&str) -> PathBuf) -> Vec<String> {
+    let inline = |word: String, prefix: &str| {
+        let file = word.strip_prefix(prefix).map(&resolve).filter(|file| file.is_file());
+        match file.and_then(|file| fs::read(file).ok()) {
+            Some(text) => split_like_java(&String::from_utf8_lossy(&text), prefix == "@"),
+            None => vec![word],
+        }
+    };
+    let words = words.into_iter().flat_map(|word| inline(word, "@"));
+    let words = words.flat_map(|word| inline(word, "-XX:VMOptionsFile="));
+    let mut is_value = false;
+    words.filter(|word| !std::mem::replace(&mut is_value, WITH_VALUE.contains(&word.as_str()))).collect()
+}
+
+/// The name and value of `-Dname=value` or `-Dname`.
+pub(super) fn property(option: &str) -> Option<(&str, &str)> {
+    option.strip_prefix("-D").map(|property| property.split_once('=').unwrap_or((property, "")))
+}
+
+/// The warning for an option that sets no key; `None` if it is harmless. It leaves out values, which may be secret.
+pub(super) fn warning(option: &str) -> Option<String> {
+    let why = match KNOWN.iter().find(|(beginnings, _)| begins(option, beginnings)) {
+        Some((_, why)) => why,
+        None if begins(option, HARMLESS) => return None,
+        None => "ringkeeper does not know it",
+    };
+    Some(format!("{} has no effect: {why}", option.split('=').next().unwrap_or_default()))
+}
+
+/// Whether a [`warning`] is about a property to which this text of a JAAS file refers.
+pub(super) fn is_used_by(jaas: &str, warning: &str) -> bool {
+    let name = warning.strip_prefix("-D").and_then(|rest| rest.split(' ').next());
+    name.is_some_and(|name| jaas.contains(&format!("${{{name}}}")))
+}
+
+/// Whether no option with this beginning sets a key.
+pub(super) fn never_sets_key(beginning: &str) -> bool {
+    beginning.starts_with("-javaagent:") || warning(beginning).is_none()
+}
+
+fn begins(option: &str, beginnings: &str) -> bool {
+    beginnings.split(' ').any(|beginning| option.starts_with(beginning))
+}
+
+/// The options in a variable or an argument file, without quotes. A file also has comments, and escapes within quotes.
+fn split_like_java(text: &str, is_file: bool) -> Vec<String> {
+    let (mut options, mut option, mut quote) = (Vec::new(), String::new(), None);
+    let mut chars = text.chars().peekable();
+    while let Some(c) = chars.next() {
+        match (quote, c) {
+            (Some(open), _) if c == open => quote = None,
+            (None, '"' | '\'') => quote = Some(c),
+            (Some(_), '\\') if is_file => match chars.next() {
+                Some('\n' | '\r') => while chars.next_if(char::is_ascii_whitespace).is_some() {},
+                Some('n') => option.push('\n'),
+                Some('r') => option.push('\r'),
+                Some('t') => option.push('\t'),
+                Some('f') => option.push('\u{c}'),
+                escaped => option.extend(escaped),
+            },
+            (None, '#') if is_file => while chars.next_if(|c| *c != '\n').is_some() {},
+            (None, _) if c.is_ascii_whitespace() => options.push(std::mem::take(&mut option)),
+            _ => option.push(c),
+        }
+    }
+    options.push(option);
+    options.retain(|option| !option.is_empty());
+    options
+}
