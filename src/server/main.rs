@@ -15,14 +15,14 @@ use ringkeeper::config::env_files::{LIBRARY_VARIABLES, Variables};
 use ringkeeper::config::{Config, Environment, TraceFormat};
 use ringkeeper::process::apache_layout::ApacheLayout;
 use ringkeeper::process::log_output::LogOutput;
-use ringkeeper::process::{log_filter, memory, panics};
+use ringkeeper::process::{log_filter, memory, panics, thread_dump};
 use ringkeeper::server::cli::{self, Cli, Console, Outcome};
 use ringkeeper::server::run::{self, StopReason};
 use ringkeeper::telemetry::audit_log;
 use ringkeeper::telemetry::journal::log_tap::LogTap;
 use ringkeeper_common::arguments;
 use ringkeeper_security::gssapi;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
@@ -84,6 +84,8 @@ fn start(cli: &Cli) -> Result<u8, Box<dyn std::error::Error>> {
             path
         }
     };
+    // Loading may wait for DNS, and a request for a thread dump must not end that.
+    let signals = Signals::new([SIGQUIT])?;
     let loaded = match Config::load(&path, &environment) {
         Ok(loaded) => loaded,
         Err(error) => {
@@ -118,7 +120,7 @@ fn start(cli: &Cli) -> Result<u8, Box<dyn std::error::Error>> {
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
-    let ended = serve(&loaded.config, &log);
+    let ended = serve(&loaded.config, signals, &log);
     tap.flush();
     log.flush();
     ended
@@ -139,13 +141,14 @@ fn export_for_libraries(variables: &Variables, environment: &Environment) {
 }
 
 /// Runs the server to its end, and returns the exit code.
-fn serve(config: &Config, log: &Arc<LogOutput>) -> Result<u8, Box<dyn std::error::Error>> {
+fn serve(config: &Config, mut signals: Signals, log: &Arc<LogOutput>) -> Result<u8, Box<dyn std::error::Error>> {
     memory::choose_page_size()?;
     if config.spin_before_park.is_none_or(|spin| spin == Duration::ZERO) {
         ring::leave_uninterrupted();
     }
     let (stopper, stop) = mpsc::channel();
-    let mut signals = Signals::new([SIGTERM, SIGINT])?;
+    signals.add_signal(SIGTERM)?;
+    signals.add_signal(SIGINT)?;
     if !ringkeeper_common::signals::is_ignored(SIGHUP) {
         signals.add_signal(SIGHUP)?;
     }
@@ -154,6 +157,10 @@ fn serve(config: &Config, log: &Arc<LogOutput>) -> Result<u8, Box<dyn std::error
     std::thread::Builder::new().name("signals".into()).spawn(move || {
         let mut counted: Option<Instant> = None;
         for signal in signals.forever() {
+            if signal == SIGQUIT {
+                thread_dump::log();
+                continue;
+            }
             if counted.is_some_and(|counted| counted.elapsed() < ONE_SIGNAL) {
                 continue;
             }

@@ -222,6 +222,20 @@ fn a_server_in_the_foreground_ends_in_good_order_when_its_terminal_goes() {
     server.stop();
 }
 
+/// `jstack` sends this signal too. A background job of a script inherits it as ignored.
+#[test]
+fn sigquit_logs_the_threads_and_the_server_continues() {
+    for prelude in ["", "trap '' QUIT"] {
+        let mut server = Server::new("");
+        server.prelude = prelude;
+        server.start();
+        kill_process(server.pid(), Signal::QUIT).expect("it runs");
+        wait_for("the dump", || server.printed().contains("Thread \"ordering\" tid=").then_some(()));
+        server.client().call(&create("/a", None)).ok();
+        server.stop();
+    }
+}
+
 /// `timeout` of coreutils sends its signal to the program, and then to its group. Two signals must not prevent the last
 /// snapshot.
 #[test]

@@ -8,3 +8,4 @@ pub mod memory;
 pub mod panics;
 #[cfg(feature = "jemalloc")]
 pub mod prefault;
+pub mod thread_dump;
