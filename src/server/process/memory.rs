@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// From this much memory on, new pages are huge.
 const HUGE_PAGES_FROM_BYTES: u64 = 128 << 20;
+/// Larger huge pages are not used. With 64 KiB pages, one has 512 MiB, and clearing it would pause a shard.
+const HUGE_PAGE_BYTES_MAX: u64 = 2 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The memory of the machine, or the limit of a control group if that is less.
@@ -36,6 +38,11 @@ pub fn bytes_used() -> [u64; 3] {
 /// new pages.
 pub fn choose_page_size() -> io::Result<()> {
     allow_huge_pages(false);
+    let huge_page_bytes = number_in("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size", "");
+    // One page of 8-byte entries maps a huge page.
+    if huge_page_bytes.unwrap_or((rustix::param::page_size() as u64).pow(2) / 8) > HUGE_PAGE_BYTES_MAX {
+        return Ok(());
+    }
     let choose = || {
         let (max, mut are_huge) = (bytes_max(), false);
         loop {

@@ -30,11 +30,10 @@ pub fn watches_max(config: &Config) -> usize {
     config.watches_max.map_or_else(|| default_watches_max(memory::bytes_max() as usize), |max| max as usize)
 }
 
-/// A watch takes about 100 bytes, so watches may fill two fifths of the memory.
+/// A watch takes up to about 125 bytes, so watches may fill half of the memory.
 fn default_watches_max(memory_bytes: usize) -> usize {
     const MEMORY_BYTES_PER_WATCH: usize = 256;
-    const WATCHES_MIN: usize = 8_000_000;
-    (memory_bytes / MEMORY_BYTES_PER_WATCH).max(WATCHES_MIN)
+    memory_bytes / MEMORY_BYTES_PER_WATCH
 }
 
 #[cfg(test)]
@@ -51,7 +50,7 @@ mod tests {
 
     #[test]
     fn the_limit_of_watches_follows_the_memory_unless_it_is_set() {
-        assert_eq!([1 << 30, 4 << 30].map(default_watches_max), [8_000_000, 16_777_216]);
+        assert_eq!([512 << 20, 4 << 30].map(default_watches_max), [2_097_152, 16_777_216]);
         let default = default_watches_max(memory::bytes_max() as usize);
         assert_eq!(shown("", "ringkeeper.maxWatches"), default.to_string());
         assert_eq!(shown("ringkeeper.maxWatches=5", "ringkeeper.maxWatches"), "5");

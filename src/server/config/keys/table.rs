@@ -458,7 +458,7 @@ pub(super) static PROPERTIES: &[Key] = &[
         .does("I/O backend"),
     honoured("ringkeeper.writesPerSecond.*", Text, "")
         .does("[rate limit](running.md#rate-limits-for-writes) for clients").takes("`rate scheme:id`"),
-    honoured("ringkeeper.maxWatches", decimal(1, MAX_INT, "watches"), "one for each 256 bytes of memory, at least 8000000")
+    honoured("ringkeeper.maxWatches", decimal(1, MAX_INT, "watches"), "one for each 256 bytes of memory")
         .does("limit on this server's watches"),
     in_ensemble("ringkeeper.committedLogBytes", decimal(0, MAX_LONG, "bytes"), "67108864")
         .does("cache of [recent transactions](ensembles.md#how-a-server-catches-up)"),
