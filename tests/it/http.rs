@@ -157,7 +157,7 @@ fn dashboards_for_the_jmx_exporter_get_their_names() {
         let labels = format!("{{replicaId=\"{}\",memberType=\"{role}\",}}", index + 1);
         let names = ["NumAliveConnections", "numaliveconnections", "inmemorydatatree_watchcount", "watchcount"];
         wait_for_lines(server, &names.map(|name| format!("zookeeper_{name}{labels} 1.0")));
-        wait_for_lines(server, &["zookeeper_quorumsize 3.0".to_owned()]);
+        wait_for_lines(server, &["zookeeper_quorumsize 3.0", "zookeeper_status_quorumsize 3.0"].map(str::to_owned));
         let body = metrics(server);
         check_meanings(&body);
         for name in ["avgrequestlatency", "minrequestlatency", "maxrequestlatency", "outstandingrequests", "nodecount"]

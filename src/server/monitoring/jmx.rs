@@ -63,7 +63,10 @@ pub(super) fn expose(out: &mut Exposition, config: &Config, role: &str, mntr: &M
         }
     }
     if let Some(voters) = mntr.get("quorum_size").and_then(Value::as_f64) {
-        put("QuorumSize", "gauge", help_text("quorum_size"), "", voters);
+        // The second name is that of cp-ansible.
+        for attribute in ["QuorumSize", "status_QuorumSize"] {
+            put(attribute, "gauge", help_text("quorum_size"), "", voters);
+        }
     }
     for (attribute, key, value) in [
         ("JuteMaxBufferSize", "jute.maxbuffer", f64::from(config.max_buffer_bytes)),
