@@ -47,6 +47,19 @@ fn check_config_shows_the_flush_engine_of_epoll_in_such_a_container() {
     assert!(engine.is_some_and(|line| line.contains("thread")), "{shown}");
 }
 
+/// As for the second server of a user. Other processes may leave so little that it runs on epoll.
+#[test]
+fn too_little_locked_memory_for_buffers_is_explained() {
+    let mut server = undecided();
+    // Root has no limit.
+    server.prelude = r#"ulimit -l 4096; [ "$(id -u)" != 0 ] || set -- setpriv --bounding-set=-ipc_lock "$@""#;
+    server.start();
+    let printed = wait_for("a warning", || {
+        Some(server.printed()).filter(|log| log.contains("limit on locked memory") || log.contains("on epoll"))
+    });
+    assert!(!printed.contains("OutOfMemory"), "{printed}");
+}
+
 #[test]
 fn a_low_limit_on_locked_memory_leaves_epoll() {
     require!(Need::IoUring);

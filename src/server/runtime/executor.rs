@@ -1,12 +1,16 @@
 //! Executors: threads that run the tasks of one shard.
 
+use std::fmt;
 use std::io;
-use std::sync::mpsc;
+use std::sync::{Once, mpsc};
 use std::time::Duration;
 
 use glommio::{CpuSet, LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
 use rustix::thread::{sched_getaffinity, sched_setaffinity};
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
+use tracing::field::Field;
+use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
 use super::ring_check::{self, RING_DEPTH};
 use super::{affinity, choose, chosen, stalls};
@@ -78,7 +82,7 @@ impl Executor {
             None => builder,
         };
         let builder = if self.stall_detector { stalls::detect_on_ring(builder) } else { builder };
-        let executor = builder.make()?;
+        let executor = with_clear_warnings(|| builder.make())?;
         if let Some(core) = self.core.filter(|_| fixed.is_none()) {
             // Only now, or the helper threads would inherit the core.
             affinity::allow(&[core])?;
@@ -111,6 +115,41 @@ impl Executor {
             stalls::detect_on_epoll(&mut builder);
         }
         builder.build_local(LocalOptions::default())
+    }
+}
+
+/// Rewords glommio's warning that it cannot register its buffers, which says `OutOfMemory` in several lines.
+fn with_clear_warnings<T>(make: impl FnOnce() -> T) -> T {
+    static WARNED: Once = Once::new();
+    let (sender, warnings) = mpsc::channel();
+    let collector = tracing_subscriber::registry().with(MessageSender(sender)).with(LevelFilter::WARN);
+    let made = tracing::subscriber::with_default(collector, make);
+    // Otherwise each place that logs would keep asking which subscriber is in use.
+    tracing::callsite::rebuild_interest_cache();
+    for warning in warnings.try_iter() {
+        if warning.contains("registering buffers") && warning.contains("OutOfMemory") {
+            WARNED.call_once(|| {
+                tracing::warn!(
+                    "Flushes may be slightly slower, because this user's processes have used up the limit on locked \
+                     memory. Raise it with: ulimit -l 65536, or LimitMEMLOCK=64M in the systemd unit"
+                );
+            });
+        } else {
+            tracing::warn!("{warning}");
+        }
+    }
+    made
+}
+
+struct MessageSender(mpsc::Sender<String>);
+
+impl<S: tracing::Subscriber> Layer<S> for MessageSender {
+    fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
+        event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
+            if field.name() == "message" {
+                drop(self.0.send(format!("{value:?}")));
+            }
+        });
     }
 }
 
