@@ -268,6 +268,17 @@ impl Closer {
     }
 }
 
+impl Drop for Closer {
+    /// Ends the timeout of [`TcpStream::limit_backoff`], for which a closed socket would retransmit to a dead host.
+    fn drop(&mut self) {
+        match &self.0 {
+            Closing::Real(socket) => drop(sockopt::set_tcp_user_timeout(socket, 0)),
+            #[cfg(any(test, feature = "sim"))]
+            Closing::Simulated(_) => {}
+        }
+    }
+}
+
 /// An accepted connection on its way to the executor that will serve it.
 pub struct AcceptedTcpStream(Accepted);
 
@@ -413,5 +424,18 @@ impl TcpListener {
             #[cfg(any(test, feature = "sim"))]
             Listener::Simulated(listener) => Accepted::Simulated(listener.accept().await?),
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ended_link_gets_the_kernels_timeout_back() {
+        let socket = socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
+        sockopt::set_tcp_user_timeout(&socket, UNACKNOWLEDGED_MS_MAX as u32).unwrap();
+        drop(Closer(Closing::Real(socket.try_clone().unwrap())));
+        assert_eq!(sockopt::tcp_user_timeout(&socket), Ok(0));
     }
 }
