@@ -7,6 +7,7 @@
 //! | `03:15`, `3:05:45`, `03:05:45.120` | the last time that the local clock showed this |
 //! | `2026-11-21`, `2026-11-21 22:53` | local time |
 //! | `2026-11-21T22:53:54Z`, `2026-11-21 22:53:54 +0100`, `2026-11-21 22:53 UTC` | |
+//! | `Sat Nov 21 22:53:54 CET 2026`, `11/21/26, 10:53:54 PM CET` | as the tools print it, in UTC or the local zone |
 //! | `1795301634`, `@1795301634`, `1795301634123` | Unix time. The number of digits gives the unit |
 //!
 //! Everything else is refused, and so is a local time that a change to or from daylight saving time repeats or skips.
@@ -14,11 +15,20 @@
 use std::fmt;
 
 use jiff::civil::{DateTime, Time};
-use jiff::tz::TimeZone;
+use jiff::tz::{Offset, TimeZone};
 use jiff::{Span, Timestamp, Zoned};
 
 /// Examples for errors.
 const FORMS: &str = "10m, '1 hour ago', 03:15, '2026-11-21 03:15', 2026-11-21T02:15:00Z, or the output of date +%s";
+
+/// The forms of `stat` and `date`, of logs in Apache's layout, of `purge`, and of a bundle's name. With each, the index
+/// of the word that names the zone; the format leaves that word out.
+const PRINTED: [(&str, Option<usize>); 4] = [
+    ("%a %b %d %H:%M:%S %Y", Some(4)),
+    ("%m/%d/%y, %I:%M:%S %p", Some(3)),
+    ("%b %d, %Y, %I:%M:%S %p", None),
+    ("%Y%m%d-%H%M%S", None),
+];
 
 /// The digits of a Unix time between 2001 and 2286 in seconds.
 const SECONDS_DIGITS: usize = 10;
@@ -47,6 +57,7 @@ enum Reason {
     BareNumber,
     PlusSign,
     ClockChange,
+    ForeignZone,
 }
 
 /// Parses a time. `now` also gives the local time zone.
@@ -79,6 +90,8 @@ pub fn parse_end(text: &str, now: &Zoned, start: Option<i64>) -> Result<Moment, 
         unix_time(text)
     } else if has_only(":.,") {
         time_of_day(text, now, start)
+    } else if let Some(moment) = printed(text, now.time_zone()) {
+        moment
     } else if text.get(..4).is_some_and(|year| year.bytes().all(|byte| byte.is_ascii_digit())) {
         // A span such as `3600s` begins like a date.
         span_ago(text, now).or_else(|_| date_and_time(text, now.time_zone()))
@@ -147,6 +160,32 @@ fn date_and_time(text: &str, zone: &TimeZone) -> Result<Moment, Reason> {
     Ok(Moment { length_ms: clock.map_or(1, length_ms), ..Moment::exact(found) })
 }
 
+/// `None` if the text has none of the [`PRINTED`] forms.
+fn printed(text: &str, zone: &TimeZone) -> Option<Result<Moment, Reason>> {
+    let (time, zone_name) = PRINTED.into_iter().find_map(|(format, zone_at)| {
+        let mut words: Vec<&str> = text.split_whitespace().collect();
+        let zone_name =
+            zone_at.filter(|at| words.len() > format.split(' ').count().max(*at)).map(|at| words.remove(at));
+        Some((DateTime::strptime(format, words.join(" ")).ok()?, zone_name))
+    })?;
+    let found = match zone_name {
+        None => local(time, zone),
+        Some("UTC" | "GMT") => Offset::UTC.to_timestamp(time).map_err(|_| Reason::UnknownForm),
+        // Abbreviations are not unique in the world, but they tell the two passes of a repeated local hour apart.
+        Some(name) => {
+            let both = zone.to_ambiguous_timestamp(time);
+            let is_named = |found: &Timestamp| zone.to_offset_info(*found).abbreviation().eq_ignore_ascii_case(name);
+            [both.earlier(), both.later()]
+                .into_iter()
+                .flatten()
+                .filter(|it| zone.to_datetime(*it) == time)
+                .find(is_named)
+                .ok_or(Reason::ForeignZone)
+        }
+    };
+    Some(found.map(|found| Moment { length_ms: 1000, ..Moment::exact(found) }))
+}
+
 fn span_ago(text: &str, now: &Zoned) -> Result<Moment, Reason> {
     let text = text.strip_prefix("now").filter(|rest| rest.starts_with(['-', '+'])).unwrap_or(text);
     if text.starts_with('+') {
@@ -181,6 +220,9 @@ impl fmt::Display for TimeError {
             Reason::UnknownForm => write!(f, "is not a time. Examples: {FORMS}"),
             Reason::BareNumber => write!(f, "has no unit, and is not a Unix time of this century. Examples: {FORMS}"),
             Reason::PlusSign => write!(f, "is ambiguous: a span counts back from now, so leave out the plus sign"),
+            Reason::ForeignZone => {
+                write!(f, "is neither in UTC nor in the local time zone. Set TZ, or give the offset")
+            }
             Reason::ClockChange => write!(
                 f,
                 "is ambiguous: the local clock repeats or skips this time. Give the date and the offset, as in \
@@ -209,7 +251,10 @@ mod tests {
 
     #[test]
     fn each_form_means_what_people_mean() {
-        let cases: [(&[&str], &str, i64); 12] = [
+        let cases: [(&[&str], &str, i64); 15] = [
+            (&["Sun Oct 25 02:30:00 CEST 2026", "Sun Oct 25 00:30:00 UTC 2026"], "2026-10-25T00:30:00Z", 1000),
+            (&["Sun Oct 25 02:30:00 CET 2026", "10/25/26, 2:30:00\u{202f}AM CET"], "2026-10-25T01:30:00Z", 1000),
+            (&["Mon Oct  5 14:00:00 2026", "Oct 5, 2026, 2:00:00 PM", "20261005-140000"], "2026-10-05T12:00:00Z", 1000),
             (&["now", " Now "], "2026-10-25T08:00:30Z", 1),
             (&["1h", "-1h", "1 hour ago", "60 minutes ago", "now-1h", "3600s", "-PT1H"], "2026-10-25T07:00:30Z", 1),
             (&["2h 30m", "2.5h", "2 hours, 30 minutes ago"], "2026-10-25T05:30:30Z", 1),
@@ -232,7 +277,8 @@ mod tests {
 
     #[test]
     fn what_is_ambiguous_is_refused_with_its_text() {
-        let cases: [(&[&str], Reason); 4] = [
+        let cases: [(&[&str], Reason); 5] = [
+            (&["Sat Oct 24 12:00:00 CST 2026", "Sat Oct 24 12:00:00 CET 2026"], Reason::ForeignZone),
             (&["", "@", "soon", "25:00", "1 day 03:00:00", "in 1h", "-5", "11/10/2026", "1,5"], Reason::UnknownForm),
             (&["10", "0315", "2026", "20261121", "202611212253", "20261121225354", "1.5"], Reason::BareNumber),
             (&["+1h", "now+1h"], Reason::PlusSign),
