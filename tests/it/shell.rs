@@ -912,3 +912,19 @@ fn a_shell_that_may_read_alone_is_served_without_a_quorum() {
     let (_, err, code) = once(&address, &["-timeout", "1000", "get", "/n"]);
     assert_eq!(code, Some(1), "who did not ask for it is not served: {err}");
 }
+
+#[test]
+fn get_writes_the_exact_bytes() {
+    let server = Server::run("");
+    let (address, file) = (server.address(), server.dir.path().join("out"));
+    done(&address, &["create", "/a"]);
+    for (data, printed) in [(&b"\xff\0\r"[..], &b"\xff\0\r"[..]), (b"text", b"text\n"), (b"", b"\n")] {
+        fs::write(&file, data).unwrap();
+        done(&address, &["set", "/a", "-f", file.to_str().unwrap()]);
+        fs::write(&file, "longer than the data").unwrap();
+        assert_eq!(done(&address, &["get", "/a", "-f", file.to_str().unwrap()]), "");
+        assert_eq!(fs::read(&file).unwrap(), data);
+        assert_eq!(shell(&address).args(["get", "/a", "-f", "-"]).output().unwrap().stdout, data);
+        assert_eq!(shell(&address).args(["get", "/a"]).output().unwrap().stdout, printed);
+    }
+}

@@ -85,11 +85,16 @@ static OUTPUT_ERROR: OnceLock<ErrorKind> = OnceLock::new();
 /// Writes to standard output. After an error, drops all texts, because the commands still have to be carried out. The
 /// reader may have closed the output, as `head` does.
 pub fn print(text: &str) {
+    print_bytes(text.as_bytes());
+}
+
+/// Like [`print()`], for data that need not be text.
+pub fn print_bytes(bytes: &[u8]) {
     if OUTPUT_ERROR.get().is_some() {
         return;
     }
     let mut out = io::stdout().lock();
-    if let Err(error) = out.write_all(text.as_bytes()).and_then(|()| out.flush())
+    if let Err(error) = out.write_all(bytes).and_then(|()| out.flush())
         && OUTPUT_ERROR.set(error.kind()).is_ok()
         && error.kind() != ErrorKind::BrokenPipe
     {
@@ -137,6 +142,18 @@ impl Output {
     pub fn line(&self, text: impl Display) {
         if self.json.is_none() {
             print_escaped(&format!("{text}\n"));
+        }
+    }
+
+    /// Prints the data of a znode as a line. A file or pipe gets binary data unchanged, and without a line end if it
+    /// `is_alone`.
+    pub fn data(&self, data: &[u8], is_alone: bool) {
+        if self.is_json() || self.is_apaches() || io::stdout().is_terminal() {
+            return self.line(String::from_utf8_lossy(data));
+        }
+        print_bytes(data);
+        if !is_alone || str::from_utf8(data).is_ok() {
+            print("\n");
         }
     }
 

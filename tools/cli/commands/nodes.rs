@@ -16,7 +16,7 @@ use crate::client::{Client, Error, Lists, Op, path};
 use crate::commands::acl;
 use crate::failure::Failure;
 use crate::flags::{self, Flag, ParsedArgs, switch, valued};
-use crate::output::{base64, data_json, hex_dump};
+use crate::output::{base64, data_json, hex_dump, print_bytes};
 
 /// The longest time to live in ms, which has 40 bits (`EphemeralType.TTL.maxValue`).
 const TTL_MS_MAX: i64 = (1 << 40) - 1;
@@ -33,6 +33,15 @@ const DATA_BYTES_MAX: u64 = 256 << 20;
 const LARGE_DATA_BYTES: usize = 1_000_000;
 
 const FROM_FILE: Flag = valued("f", "Take the data from this file, or with - from standard input");
+
+/// The options of `get` in Apache's shell, and `-f`.
+const GET_FLAGS: &[Flag] = &[
+    switch("s", "Print znode stats additionally"),
+    switch("w", "Watch for changes on the znode"),
+    switch("b", "Output data in base64 format"),
+    switch("x", "Output data in hexdump format"),
+    valued("f", "Write the exact bytes to this file, or with - to standard output"),
+];
 
 /// The options of `set` in Apache's shell, and `-f`.
 const SET_FLAGS: &[Flag] = &[
@@ -94,15 +103,11 @@ pub const COMMANDS: &[Command] = &[
     Command {
         former: former("'get path [watch]' has been deprecated. Please use 'get [-s] [-w] path' instead.", true),
         explains: true,
+        own: Some(("[-s] [-w] [-b] [-x] path [-f file]", GET_FLAGS)),
         ..Command::new(
             "get",
             "[-s] [-w] [-b] [-x] path",
-            &[
-                switch("s", "Print znode stats additionally"),
-                switch("w", "Watch for changes on the znode"),
-                switch("b", "Output data in base64 format"),
-                switch("x", "Output data in hexdump format"),
-            ],
+GET_FLAGS.split_at(4).0,
             1,
             get,
         )
@@ -220,14 +225,25 @@ fn create_parents(client: &Client, path: &str, acl: &[Acl]) -> Result<(), Error>
 
 fn get(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
     let path = &given.arguments[1];
+    let file = given.value("f");
+    if file.is_some() && (given.has("x") || given.has("b")) || file == Some("-") && context.out.is_json() {
+        return Err(Failure::malformed("-f writes the exact bytes: leave out -b, -x and --json"));
+    }
     let (data, stat) = context.client.data(path, given.has("w"))?;
     let bytes = data.as_deref().unwrap_or(b"null");
-    if given.has("x") {
+    if let Some(file) = file {
+        match (file, data.as_deref().unwrap_or_default()) {
+            ("-", exact) => print_bytes(exact),
+            (_, exact) => {
+                std::fs::write(file, exact).map_err(|error| Failure::malformed(format!("{file}: {error}")))?
+            }
+        }
+    } else if given.has("x") {
         context.out.line(hex_dump(bytes));
     } else if given.has("b") {
         context.out.line(base64(bytes));
     } else {
-        context.out.line(String::from_utf8_lossy(bytes));
+        context.out.data(bytes, !given.has("s") && !context.is_input_taken);
     }
     let (value, encoding) = match &data {
         Some(data) if given.has("b") => (base64(data).into(), "base64"),
