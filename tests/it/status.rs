@@ -49,6 +49,31 @@ fn a_dead_member_is_named_behind_a_usual_allowlist() {
 }
 
 #[test]
+fn what_an_allowlist_hides_is_called_unknown_and_each_member_is_listed_once() {
+    wait_for_status(&Server::run("4lw.commands.whitelist=ruok\n"), 0, &["Remark: It is unknown whether", "Add memb"]);
+    for (allowed, code, text) in [
+        ("srvr", 1, "Found no problem, but cannot see all members."),
+        ("srvr,conf", 0, "It is unknown whether"),
+        ("srvr,mntr,ruok", 0, "\n3  "),
+    ] {
+        let mut ensemble = Ensemble::run(3, 0, &format!("4lw.commands.whitelist={allowed}\n"));
+        let all = ensemble.addresses().join(",");
+        let expect = |code: i32, text: &str| {
+            let printed = wait_for(text, || {
+                let output = shell(&all).arg("status").output().expect("it can be run");
+                let printed = String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8");
+                (output.status.code() == Some(code) && printed.contains(text)).then_some(printed)
+            });
+            assert_eq!(printed.lines().skip(1).filter(|line| line.contains("  ")).count(), 3, "{printed}");
+        };
+        expect(code, text);
+        let follower = (ensemble.leader() + 1) % 3;
+        ensemble.servers[follower].kill();
+        expect(1, "does not serve.");
+    }
+}
+
+#[test]
 fn a_member_that_serves_alone_is_named_first() {
     for allowed in ["*", "srvr,mntr"] {
         let mut ensemble = Ensemble::run(3, 0, &format!("4lw.commands.whitelist={allowed}\n"));

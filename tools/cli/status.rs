@@ -1,8 +1,8 @@
 //! `status`: the state of all members of an ensemble. It needs no session, so it also works without a quorum.
 //!
 //! A ringkeeper server assesses the whole ensemble, and answers the word `memb` with the result. [`survey`] finds out
-//! the rest. What stays unknown is a problem too, so the exit code is 0 only if all is known to be well. Remarks
-//! are printed after the problems, and do not change it.
+//! the rest. The exit code is 0 only if there is no problem, and the state of each member is known. Remarks are
+//! printed after the problems, and do not change it.
 
 mod alone;
 mod survey;
@@ -77,16 +77,24 @@ pub fn status(out: &mut Output, servers: &str, tls: Tls<'_>) -> Result<(), Failu
     for finding in problems.iter().chain(&remarks) {
         let line = format!("{} {}", text(&finding["what"]), text(&finding["remedy"]));
         if summary.as_ref() != Some(&line) {
-            let (level, color) = if is_remark(finding) { ("Remark: ", Color::Yellow) } else { ("", Color::Red) };
+            let (level, color) = match (is_remark(finding), is_unknown(finding)) {
+                (true, _) => ("Remark: ", Color::Yellow),
+                (_, true) => ("", Color::Yellow),
+                _ => ("", Color::Red),
+            };
             out.painted_line(paint(&one_line(&format!("{level}{}", line.trim_end())), color, out.paints()));
-            shown += u64::from(!is_remark(finding));
+            shown += u64::from(!is_remark(finding) && !is_unknown(finding));
         }
     }
-    let is_well = problems.is_empty();
+    let verdict = match problems.iter().all(is_unknown) {
+        _ if problems.is_empty() => Ok(()),
+        true => Err("Found no problem, but cannot see all members.".to_owned()),
+        false => Err(format!("Found {}.", counted(shown.max(1), "problem"))),
+    };
     out.put("summary", summary);
     out.put("problems", problems);
     out.put("remarks", remarks);
-    if is_well { Ok(()) } else { Err(Failure::malformed(format!("Found {}.", counted(shown.max(1), "problem")))) }
+    verdict.map_err(Failure::malformed)
 }
 
 /// What the command prints.
@@ -157,11 +165,12 @@ fn of_servers(out: &mut Output, views: &[Value], servers: &[Server], tls: Tls<'_
             problems.extend(views.iter().flat_map(|view| [&view["problems"], &view["remarks"]]).flat_map(list).cloned())
         }
     }
+    problems.extend(survey.hidden_problems().filter(|_| views.len() < servers.len()));
     out.put("servers", survey.named().collect::<Vec<_>>());
     if !survey.members.is_empty() {
         out.put("members", survey.members.clone());
     }
-    let rows = survey.members.iter().cloned().chain(survey.strangers()).map(|member| row(&member)).collect();
+    let rows = survey.listed().map(|member| row(&member)).collect();
     let members = survey.has_ensemble().then(|| survey.members.clone());
     Status { rows, summary: survey.summary(), findings: problems, members }
 }
@@ -229,6 +238,15 @@ fn problem(kind: &str, what: impl Into<String>, remedy: &str) -> Value {
     json!({"urgent": true, "kind": kind, "what": what.into(), "remedy": remedy})
 }
 
+/// What could not be found out. It is listed among the problems, because it prevents the exit code 0.
+fn unknown(what: impl Into<String>, remedy: &str) -> Value {
+    json!({"urgent": true, "unknown": true, "kind": "other", "what": what.into(), "remedy": remedy})
+}
+
+fn is_unknown(finding: &Value) -> bool {
+    finding["unknown"] == true
+}
+
 /// Servers of earlier releases name no kind, and have only problems.
 fn is_remark(finding: &Value) -> bool {
     finding["urgent"] == false && finding["kind"].is_string()
@@ -241,7 +259,7 @@ fn problems_by_role(ensemble: &Value) -> Vec<Value> {
     }
     let of_member = |member: &Value| match text(&member["role"]).as_str() {
         "leader" | "follower" | "observer" => None,
-        "" => Some(problem("other", format!("The state of server {} is unknown.", member["id"]), "Ask the leader.")),
+        "" => Some(unknown(format!("The state of server {} is unknown.", member["id"]), "Ask the leader.")),
         role => Some(problem("not_connected", format!("Server {} is {role}.", member["id"]), "")),
     };
     list(&ensemble["members"]).iter().filter_map(of_member).collect()

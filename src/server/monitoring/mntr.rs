@@ -90,6 +90,8 @@ pub struct MetricsSnapshot<'a> {
     pub has_digest_mismatch: bool,
     /// The seconds left of this server's certificate that expires first, and its lifetime.
     pub certificate: Option<(i64, i64)>,
+    /// `None` for a standalone server.
+    pub server_id: Option<i64>,
     /// The port of the AdminServer, and whether it uses TLS.
     pub admin: Option<(u16, bool)>,
     /// How late the ticks of the ordering shard were, in ms.
@@ -545,6 +547,9 @@ impl MetricsSnapshot<'_> {
         ABSENT_LATENCIES.iter().for_each(|name| sink.latency(name, &none));
         sink.own("serving", u64::from(!matches!(self.role, "" | "read-only")).into());
         tell_health(self.health, sink);
+        if let Some(id) = self.server_id {
+            sink.own("server_id", Value::Int(id.into()));
+        }
         let (admin_port, admin_tls) = self.admin.unwrap_or_default();
         sink.own("admin_port", u64::from(admin_port).into());
         sink.own("admin_tls", u64::from(admin_tls).into());

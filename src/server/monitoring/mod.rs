@@ -164,6 +164,7 @@ impl Monitor {
             behind_ms: order.behind_ms,
             certificate: self.first_certificate(),
             has_digest_mismatch: order.has_digest_mismatch,
+            server_id: self.config.ensemble.as_ref().map(|ensemble| ensemble.my_id.0),
             admin: self.admin_place().map(|place| (place.port, place.secured)),
             pauses: locked(&telemetry.pauses).1.clone(),
             log: telemetry.log.read(),

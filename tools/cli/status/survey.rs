@@ -6,7 +6,7 @@ use ringkeeper_core::zab::quorum::QuorumVerifier;
 use ringkeeper_tools::counted::counted;
 use serde_json::{Value, json};
 
-use super::{Tls, ask, client_port_of, host_of, likely_client_port_of, problem};
+use super::{Tls, ask, client_port_of, host_of, likely_client_port_of, problem, unknown};
 use crate::client::address::Server;
 use crate::parallel::in_parallel;
 
@@ -124,7 +124,7 @@ impl Survey {
                         finding["urgent"] = (hangs || assessed != Some(0) || !self.has_assessment_of(member)).into();
                         Some(finding)
                     }
-                    None => Some(problem("other", format!("The state of server {id} is unknown."), &self.advice())),
+                    None => Some(unknown(format!("The state of server {id} is unknown."), &self.advice())),
                     _ => None,
                 });
             }
@@ -146,7 +146,7 @@ impl Survey {
                 ));
             }
             None if self.members.is_empty() && self.reports.iter().any(|it| it.serves() && !it.is_standalone()) => {
-                problems.push(problem("other", "The state of the other members is unknown.", &self.advice()));
+                problems.push(unknown("The state of the other members is unknown.", &self.advice()));
             }
             _ => {}
         }
@@ -175,6 +175,26 @@ impl Survey {
         let (count, report) = counts.filter(|(count, _)| *count > 0).max_by_key(|(count, _)| *count)?;
         let what = format!("{} reports {} that mntr does not name.", report.server, counted(count, "problem"));
         Some(problem("other", what, &format!("{ALLOW_MEMB}, or open the console.")))
+    }
+
+    /// The remark that ringkeeper's servers may have problems which their allowlists hide.
+    pub fn hidden_problems(&self) -> Option<Value> {
+        let is_told = |report: &Report| report.own("problems").is_some() && !report.is_standalone();
+        let hides = |report: &&Report| {
+            let is_covered = !report.is_standalone() && self.reports.iter().any(is_told);
+            report.kind() == Some("ringkeeper") && report.mntr.contains("not in the whitelist") && !is_covered
+        };
+        let server = &self.reports.iter().find(hides)?.server;
+        let what = format!("It is unknown whether {server} has problems, such as a full disk.");
+        let remedy = format!("{ALLOW_MEMB}, or open the console.");
+        Some(json!({"urgent": false, "unknown": true, "kind": "other", "what": what, "remedy": remedy}))
+    }
+
+    /// The rows of the table. A server that does not tell its id stands for the members that were not reached.
+    pub fn listed(&self) -> impl Iterator<Item = Value> {
+        let has_anonymous = self.reports.iter().any(|report| report.id.is_none() && !report.is_standalone());
+        let members = self.members.iter().filter(move |member| !has_anonymous || self.report_of(member).is_some());
+        members.cloned().chain(self.strangers())
     }
 
     /// How many voters are in sync, and how many may fail. `None` if that is unknown.
@@ -285,7 +305,7 @@ impl Report {
             _ => error.to_string(),
         });
         let [srvr, mntr, conf] = [srvr.ok(), mntr, conf].map(Option::unwrap_or_default);
-        let id = field(&conf, "serverId=").and_then(|id| id.parse().ok());
+        let id = field(&conf, "serverId=").and_then(|id| id.parse().ok()).or(metric(&mntr, "ringkeeper_server_id"));
         Report { server: server.clone(), is_named: true, id, error, is_slow, srvr, mntr, conf }
     }
 
