@@ -123,6 +123,7 @@ fn a_warning_names_log_settings_of_apache_without_effect() {
 /// Debian's package has the server's options in separate files.
 #[test]
 fn options_of_debians_package_count() {
+    require!(Need::Program("bash"));
     let dir = Dir::new();
     let port = Port::free();
     let text = format!(
@@ -163,6 +164,7 @@ fn options_of_debians_package_count() {
 /// Scripts search the output of `ps` for `QuorumPeerMain` or the configuration.
 #[test]
 fn a_server_is_found_in_the_list_of_processes() {
+    require!(Need::Program("bash"));
     let dir = Dir::new();
     let port = Port::free();
     let address = format!("127.0.0.1:{}", port.number);

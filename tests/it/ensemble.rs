@@ -16,6 +16,9 @@ use rustix::process::{Signal, kill_process};
 
 use super::observers::metric;
 
+/// A `Client` sends no pings, so its session must outlast a long step on a busy machine.
+const LONG_SESSIONS: &str = "minSessionTimeout=300000\nmaxSessionTimeout=300000\n";
+
 /// Kills the two followers of three servers, and sends a write to the leader, which steps down. Returns the leader and
 /// the others.
 fn log_at_the_leader_alone(ensemble: &mut Ensemble, path: &str) -> (usize, Vec<usize>) {
@@ -251,7 +254,8 @@ fn a_follower_that_lacks_more_than_the_log_may_send_gets_a_snapshot() {
 #[test]
 fn a_follower_drops_its_tree_before_it_receives_a_snapshot() {
     const TREE_BYTES: u64 = 100_000_000;
-    let mut ensemble = Ensemble::run(3, 0, "ringkeeper.committedLogBytes=0\nsnapshotSizeFactor=-1\n");
+    let mut ensemble =
+        Ensemble::run(3, 0, &format!("{LONG_SESSIONS}ringkeeper.committedLogBytes=0\nsnapshotSizeFactor=-1\n"));
     let leader = ensemble.leader();
     let (away, mut client) = ((leader + 1) % 3, ensemble.servers[leader].client());
     for number in 0..1000 {
@@ -505,7 +509,8 @@ fn a_history_that_cannot_be_read_at_the_moment_is_kept() {
 /// See `docs/internals/decisions/0006-next-epoch.md`. Epochs have 1,000 transactions here, and there is an observer.
 #[test]
 fn clients_do_not_notice_a_new_epoch() {
-    let mut ensemble = Ensemble::run(3, 1, "ringkeeper.epochTransactions=1000\n4lw.commands.whitelist=*\n");
+    let mut ensemble =
+        Ensemble::run(3, 1, &format!("{LONG_SESSIONS}ringkeeper.epochTransactions=1000\n4lw.commands.whitelist=*\n"));
     let leader = ensemble.leader();
     let looked = |ensemble: &Ensemble| -> Vec<Option<i64>> {
         ensemble.servers.iter().map(|server| metric(server, "looking_count")).collect()

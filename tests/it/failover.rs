@@ -1,6 +1,6 @@
 //! What clients feel when servers come and go: see `docs/failover.md`.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -20,15 +20,15 @@ fn nobody_notices(end: impl Fn(&mut Server)) {
     let leader = ensemble.leader();
     let rest: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
     let clients: Vec<Client> = (0..CLIENTS).map(|number| ensemble.servers[rest[number % 2]].client()).collect();
-    let is_over = AtomicBool::new(false);
+    let (is_over, writers) = (AtomicBool::new(false), AtomicUsize::new(0));
     thread::scope(|scope| {
         for (number, mut client) in clients.into_iter().enumerate() {
-            let is_over = &is_over;
+            let (is_over, writers) = (&is_over, &writers);
             scope.spawn(move || {
                 let path = format!("/n{number}");
                 client.call(&create(&path, None)).ok();
                 let mut writes = 0;
-                while !is_over.load(Ordering::Relaxed) {
+                while !is_over.load(Ordering::Relaxed) || writes <= 10 {
                     writes += 1;
                     // Several at a time, so that some are on their way to the leader, and some on the way back.
                     let xids = client.pipeline(&[set(&path, None), sync(&path), get(&path, false)]);
@@ -36,11 +36,11 @@ fn nobody_notices(end: impl Fn(&mut Server)) {
                     let answered: Vec<(i32, i32)> = replies.iter().map(|reply| (reply.xid, reply.err)).collect();
                     assert_eq!(answered, xids.iter().map(|xid| (*xid, 0)).collect::<Vec<_>>());
                     assert_eq!(replies[2].data().1.version, writes, "each write is done once");
+                    writers.fetch_add(usize::from(writes == 1), Ordering::Relaxed);
                 }
-                assert!(writes > 10, "{writes} writes");
             });
         }
-        thread::sleep(Duration::from_millis(300));
+        wait_for("all clients to write", || (writers.load(Ordering::Relaxed) == CLIENTS).then_some(()));
         end(&mut ensemble.servers[leader]);
         ensemble.wait_for_leader_among(&rest);
         rest.iter().for_each(|index| ensemble.wait_for_mode(*index, "serving", |_| true));

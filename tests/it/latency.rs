@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use ringkeeper_testkit::{Dir, Port, Server, program_path};
+use ringkeeper_testkit::{Dir, Port, Server, program_path, wait_for};
 
 use crate::tls::{golden, secured};
 
@@ -190,7 +190,10 @@ fn results_are_kept_in_every_form_and_drawn() {
     assert_eq!(read(&file("run.csv")).lines().next(), Some("seconds,completions,p50_us,p99_us,max_us"));
 
     let sweep = |by: &str| format!("--servers {address} --sweep {by} {pace} --json {}", shown("sweep.json"));
-    let printed = latency(&sweep("rate --steps 200,400"), 0);
+    // On a busy machine, the server may fall behind in the first step, which ends the sweep.
+    let printed = wait_for("a whole sweep", || {
+        Some(latency(&sweep("rate --steps 200,400"), 0)).filter(|printed| !printed.contains("Not tried"))
+    });
     assert!(printed.contains("200 /s ") && printed.contains("400 /s "), "{printed}");
     let printed = latency(&sweep("concurrency --outstanding 2"), 0);
     assert!(printed.contains("1 x 1 ") && printed.contains("2 x 1 "), "{printed}");

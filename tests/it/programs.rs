@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 
-use ringkeeper_testkit::{Dir, program_path};
+use ringkeeper_testkit::{Dir, Need, program_path, require};
 
 const PROGRAMS: [&str; 5] =
     ["ringkeeper", "ringkeeper-cli", "ringkeeper-latency", "ringkeeper-log", "ringkeeper-snapshot"];
@@ -46,6 +46,7 @@ fn each_tells_its_use_and_its_version() {
 
 #[test]
 fn each_has_completions_and_a_manual_page() {
+    require!(Need::Program("bash"));
     let commands = ["prepare-apache", "deleteall", "compare", "repair", "summary"];
     for (name, command) in PROGRAMS.into_iter().zip(commands) {
         let generated = |what: &str| {

@@ -78,6 +78,7 @@ fn golden(name: &str) -> PathBuf {
 
 #[test]
 fn a_server_is_started_asked_and_stopped() {
+    require!(Need::Program("bash"));
     let scripts = Scripts::new();
     let port = Port::free();
     let config = format!("dataDir={}\nclientPort={}\nclientPortAddress=127.0.0.1\n", "@/data", port.number);
@@ -98,6 +99,7 @@ fn a_server_is_started_asked_and_stopped() {
 
 #[test]
 fn data_directories_are_made_for_a_first_start() {
+    require!(Need::Program("bash"));
     let scripts = Scripts::new();
     let root = scripts.dir.path().to_str().unwrap();
     // As saved by an editor of Windows.
@@ -129,6 +131,7 @@ fn data_directories_are_made_for_a_first_start() {
 
 #[test]
 fn data_stay_if_the_lock_cannot_be_checked() {
+    require!(Need::Program("bash"));
     let scripts = Scripts::new();
     let root = scripts.dir.path().to_str().unwrap();
     fs::create_dir(scripts.path("conf")).unwrap();
@@ -147,6 +150,7 @@ fn data_stay_if_the_lock_cannot_be_checked() {
 /// Apache's scripts use bash, and so do the environment files of operators.
 #[test]
 fn the_environment_files_may_be_bash() {
+    require!(Need::Program("bash"));
     let scripts = Scripts::new();
     scripts.dir.write(
         "zookeeper-env.sh",
@@ -159,6 +163,7 @@ fn the_environment_files_may_be_bash() {
 
 #[test]
 fn zkenv_sets_apaches_variables_and_may_be_replaced() {
+    require!(Need::Program("bash"));
     let scripts = Scripts::new();
     let root = scripts.dir.path().to_str().unwrap();
     scripts.dir.write("site/zookeeper-env.sh", "ZOOPIDFILE=run/zk.pid\n");
@@ -183,6 +188,7 @@ fn zkenv_sets_apaches_variables_and_may_be_replaced() {
 
 #[test]
 fn the_program_and_the_script_agree_on_the_variables() {
+    require!(Need::Program("bash"));
     let scripts = Scripts::new();
     for name in ["etc/zk/zoo.cfg", "etc/zk/other.cfg", "moved/zoo.cfg"] {
         scripts.dir.write(name, "dataDir=/none\n");
@@ -213,6 +219,7 @@ fn the_program_and_the_script_agree_on_the_variables() {
 
 #[test]
 fn a_server_starts_without_its_working_directory_and_names_a_new_relative_database() {
+    require!(Need::Program("bash"));
     let scripts = Scripts::new();
     scripts.dir.write("zoo.cfg", &format!("dataDir={}\nadmin.enableServer=false\n", scripts.path("own").display()));
     scripts.dir.write("java.env", "ZOO_LOG_DIR=$ZOOCFGDIR; mkdir gone; cd gone; rmdir ../gone");
@@ -227,6 +234,7 @@ fn a_server_starts_without_its_working_directory_and_names_a_new_relative_databa
 
 #[test]
 fn options_without_quotes_cause_a_warning() {
+    require!(Need::Program("bash"));
     let scripts = Scripts::new();
     let root = scripts.dir.path().to_str().unwrap();
     scripts.dir.write("zoo.cfg", &format!("dataDir={root}/data\n"));
@@ -241,6 +249,7 @@ fn options_without_quotes_cause_a_warning() {
 
 #[test]
 fn logs_are_dumped_recovered_and_chopped() {
+    require!(Need::Program("bash"));
     let scripts = Scripts::new();
     fs::copy(golden("apache-3.9/log.1"), scripts.path("log.1")).unwrap();
     let dumped = scripts.ends_with(0, "zkTxnLogToolkit.sh", "@/log.1");
@@ -261,6 +270,7 @@ fn logs_are_dumped_recovered_and_chopped() {
 
 #[test]
 fn records_with_wrong_checksums_are_dumped_too() {
+    require!(Need::Program("bash"));
     let scripts = Scripts::new();
     let log = scripts.path("log.1");
     fs::copy(golden("apache-3.9/log.1"), &log).unwrap();
@@ -285,6 +295,7 @@ fn records_with_wrong_checksums_are_dumped_too() {
 /// As in Apache's tool, beside a server and with answers from a pipe.
 #[test]
 fn a_recovery_writes_a_repaired_file_or_none() {
+    require!(Need::Program("bash"));
     let scripts = Scripts::new();
     let dir = Dir::new();
     let log = dir.path().join("log.1");
@@ -322,6 +333,7 @@ pub fn spoil_checksums(log: &Path, records: &[usize]) {
 
 #[test]
 fn snapshots_are_printed_summed_up_and_compared() {
+    require!(Need::Program("bash"));
     let scripts = Scripts::new();
     for name in ["snapshot.0", "snapshot.3b"] {
         fs::copy(golden("apache-3.9").join(name), scripts.path(name)).unwrap();
@@ -359,6 +371,7 @@ fn contents(dir: &Path) -> (usize, usize, usize) {
 
 #[test]
 fn clean_up_keeps_all_files_that_a_start_needs() {
+    require!(Need::Program("bash"));
     let scripts = Scripts::new();
     // The server takes over an Apache directory, which leads to a snapshot, and each stop leads to another.
     let mut server = Server::new("preAllocSize=1024\n");

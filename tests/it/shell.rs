@@ -832,6 +832,7 @@ fn arguments_are_taken_as_they_come() {
 
 #[test]
 fn the_wrapper_finds_the_program_and_passes_everything_on() {
+    require!(Need::Program("bash"));
     let server = Server::run("");
     let dir = Dir::new();
     // Without programs from an earlier release build beside them.

@@ -12,7 +12,7 @@ use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
 use super::{Client, Need, WAIT_TIMEOUT, built_programs_dir, create, isolated_command, program, wait_for};
@@ -120,6 +120,9 @@ impl Server {
 
     /// Like [`Server::new`], with another address and network namespace.
     pub fn place(host: &str, namespace: Option<String>, settings: &str) -> Server {
+        // The tests share one process, and some have more connections than the usual soft limit of 1,024 files.
+        let maximum = getrlimit(Resource::Nofile).maximum;
+        setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("the hard limit allows it");
         let server = Server {
             dir: Dir::new(),
             port: Port::free(),

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 /// A test fails if a condition is not met within this time.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
-const POLL: Duration = Duration::from_millis(2);
+/// The pause grows with the wait, so that polling leaves the cores to the servers.
+const POLL_MIN: Duration = Duration::from_millis(2);
+const POLL_MAX: Duration = Duration::from_millis(20);
 
 /// Waits until `look` finds something.
 #[track_caller]
@@ -16,6 +18,6 @@ pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
             return found;
         }
         assert!(begin.elapsed() < WAIT_TIMEOUT, "waited {WAIT_TIMEOUT:?} for {what}");
-        thread::sleep(POLL);
+        thread::sleep((begin.elapsed() / 20).clamp(POLL_MIN, POLL_MAX));
     }
 }
