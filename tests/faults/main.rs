@@ -4,8 +4,8 @@
 //! Tests that are slow or need root are ignored by default:
 //!
 //! ```text
-//! cargo test --workspace --test faults -- --ignored --test-threads 1            all, in their short form
-//! RINGKEEPER_TEST_MINUTES=30 cargo test --workspace --test faults soak -- --ignored --nocapture
+//! cargo test --test faults -- --ignored --test-threads 1            all, in their short form
+//! RINGKEEPER_TEST_MINUTES=30 cargo test --test faults soak -- --ignored --nocapture
 //! ```
 //!
 //! `docs/internals/testing.md` describes each test and its long form. `RINGKEEPER_TEST_SEED` repeats a schedule of

@@ -6,7 +6,7 @@
 //! ```text
 //! cargo build --release
 //! RINGKEEPER_TEST_PROGRAMS=target/release \
-//!     cargo nextest run --run-ignored only --no-capture -E 'test(scale::)'
+//!     cargo test --test it scale:: -- --ignored --test-threads 1 --nocapture
 //! ```
 //!
 //! If the limit of open files is too low, the tests use as many connections as possible.
