@@ -192,11 +192,29 @@ pub enum Bug {
     OwnersLostOnPromotion,
     /// A leader's snapshot has the timeout that a session was opened with, not the longer one that was logged later.
     SnapshotHasFirstTimeout,
+    /// A server with a new directory votes beside members of an ensemble.
+    WipedServerVotes,
+    /// A server votes although some of its files are missing.
+    LostFilesIgnored,
+    /// A server votes with another server's directory.
+    OwnerIgnored,
+    /// A server votes although others have seen it with later data.
+    OldVolumeVotes,
+    /// Servers of different ensembles elect and follow each other.
+    ForeignVotesCounted,
+    /// A server votes at once after its list of voters was edited.
+    EditedMembersTrusted,
+    /// The id of an ensemble excludes others before a quorum has stored it.
+    IdBoundWithoutQuorum,
+    /// A server in doubt abstains even if all voters are there, and it is needed.
+    DoubtNeverEnds,
+    /// A learner lets a leader remove transactions that it knows as committed.
+    CommittedWritesDiscarded,
 }
 
 impl Bug {
     /// The bugs that the simulator searches for.
-    pub const ALL: [Bug; 77] = [
+    pub const ALL: [Bug; 85] = [
         Bug::AckBeforeFlush,
         Bug::EpochBeforeHistory,
         Bug::NewLeaderAckBeforeFlush,
@@ -274,6 +292,14 @@ impl Bug {
         Bug::LookUpsNotShared,
         Bug::LeaseIgnored,
         Bug::BackfillSkipped,
+        Bug::WipedServerVotes,
+        Bug::LostFilesIgnored,
+        Bug::OwnerIgnored,
+        Bug::OldVolumeVotes,
+        Bug::ForeignVotesCounted,
+        Bug::EditedMembersTrusted,
+        Bug::IdBoundWithoutQuorum,
+        Bug::DoubtNeverEnds,
     ];
 }
 

@@ -38,6 +38,9 @@ pub const LOG_DIR: &str = "logDir";
 pub const LOG_MOUNT: &str = "logMount";
 pub const SNAPSHOT_TAKEN: &str = "snapshotTaken";
 pub const CHARTS: &str = "charts";
+pub const IDENTITY: &str = "identity";
+pub const POSITIONS: &str = "positions";
+pub const OPEN_SEGMENTS: &str = "openSegments";
 pub const IN_DOUBT: &str = "in-doubt";
 
 // Beside the log.

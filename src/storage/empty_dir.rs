@@ -6,7 +6,7 @@
 //! for the first start. Source: `FileTxnSnapLog.restore`.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
@@ -29,9 +29,7 @@ use super::snapshot_marker::{self, SnapshotId};
 /// `found` is the last recovered transaction. `may_begin` says whether an empty directory is always valid
 /// (`db.autocreate`). `digests` is `digest.enabled`: without that, Apache 3.9 cannot read a snapshot that has one.
 pub fn judge(dirs: &DataDirs, found: Zxid, may_begin: bool, digests: bool) -> Result<(), StorageError> {
-    // Apache's server looks for it beside the log, but its script creates it beside the snapshots.
-    let initialize: BTreeSet<_> = [&dirs.snapshots, &dirs.log].map(|dir| dir.with_file_name(INITIALIZE)).into();
-    let initialize: Vec<_> = initialize.into_iter().filter(|file| file.exists()).collect();
+    let initialize = initialize_files(dirs);
     let has_snapshot = !snapshot::list_by_name(&dirs.snapshots)?.is_empty();
     let is_empty = found == Zxid::ZERO && !has_snapshot;
     if is_empty {
@@ -59,6 +57,13 @@ pub fn judge(dirs: &DataDirs, found: Zxid, may_begin: bool, digests: bool) -> Re
         sync_dir(file.parent().expect("it has a name"))?;
     }
     Ok(())
+}
+
+/// The files `initialize` that exist.
+pub(crate) fn initialize_files(dirs: &DataDirs) -> Vec<PathBuf> {
+    // Apache's server looks for it beside the log, but its script creates it beside the snapshots.
+    let initialize: BTreeSet<_> = [&dirs.snapshots, &dirs.log].map(|dir| dir.with_file_name(INITIALIZE)).into();
+    initialize.into_iter().filter(|file| file.exists()).collect()
 }
 
 /// Logs that there is no data, and whether there was some before.

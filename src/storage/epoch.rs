@@ -63,6 +63,11 @@ pub fn load(dir: &Path, last: Zxid) -> Result<Epochs, StorageError> {
     Ok(Epochs { accepted, current, session_ids: load_session_ids(dir) })
 }
 
+/// The current epoch as its file has it, or 0.
+pub fn noted_current(dir: &Path) -> Result<Epoch, StorageError> {
+    Ok(read(&dir.join(CURRENT_EPOCH))?.unwrap_or_default())
+}
+
 /// Whether any of the three files exists.
 pub fn is_noted(dir: &Path) -> bool {
     [ACCEPTED_EPOCH, CURRENT_EPOCH, SESSION_IDS].iter().any(|name| dir.join(name).exists())
@@ -111,6 +116,11 @@ pub fn raise(dir: &Path, epoch: Epoch) -> Result<(), StorageError> {
 /// this directory would otherwise win elections against servers with data. Keeps the accepted epoch, which is a promise
 /// to other servers.
 pub fn forget_current(dir: &Path) -> Result<(), StorageError> {
+    lower_current(dir, Epoch::default())
+}
+
+/// The same, if the data up to this epoch is left.
+pub fn lower_current(dir: &Path, epoch: Epoch) -> Result<(), StorageError> {
     let (accepted, current) = (dir.join(ACCEPTED_EPOCH), dir.join(CURRENT_EPOCH));
     if !current.exists() {
         return Ok(());
@@ -120,7 +130,7 @@ pub fn forget_current(dir: &Path) -> Result<(), StorageError> {
         let Ok(Some(epoch)) = read(&current) else { return Ok(()) };
         write(dir, ACCEPTED_EPOCH, epoch.0.into(), None)?;
     }
-    write(dir, CURRENT_EPOCH, 0, None)
+    write(dir, CURRENT_EPOCH, epoch.0.into(), None)
 }
 
 /// Saves the end of the used session ids.
@@ -191,7 +201,7 @@ fn corrupt(path: PathBuf, what: String) -> StorageError {
         what,
         remedy:
             "Copy the data directories first. Then restore them as a whole from a backup. Or, if the other servers have a \
-             leader with all data, set db.autocreate=false and rename version-2: the server then copies the leader's data \
+             leader with all data, rename version-2: the server then copies the leader's data \
              before it votes"
                 .to_owned(),
     }

@@ -25,6 +25,7 @@ mod kerberos;
 mod latency;
 mod limits;
 mod members;
+mod mishaps;
 mod moving;
 mod observers;
 mod points;

@@ -10,7 +10,7 @@ use super::shell::shell;
 
 /// Waits until `status` at this server has this exit code and prints all of these texts.
 #[track_caller]
-fn wait_for_status(server: &Server, code: i32, texts: &[&str]) {
+pub fn wait_for_status(server: &Server, code: i32, texts: &[&str]) {
     wait_for(&format!("exit code {code} and {texts:?}"), || {
         let output = shell(&server.address()).arg("status").output().expect("it can be run");
         let printed = String::from_utf8_lossy(&output.stdout);
@@ -98,13 +98,13 @@ fn a_member_that_serves_alone_is_named_first() {
 
 #[test]
 fn a_member_that_has_led_alone_returns_without_its_data() {
-    let mut ensemble = Ensemble::run(3, 0, "");
+    let mut ensemble = Ensemble::run(3, 0, "ringkeeper.dataGuard=false\n");
     let leader = ensemble.leader();
     let away = (leader + 1) % 3;
     ensemble.servers[away].client().call(&create("/before", None)).ok();
     let lines = [0, 1, 2].map(|index| ensemble.line(index, "127.0.0.1") + "\n");
     ensemble.servers[away].stop();
-    ensemble.configure(away, &format!("standaloneEnabled=false\n{}", lines[away]));
+    ensemble.configure(away, &format!("ringkeeper.dataGuard=false\nstandaloneEnabled=false\n{}", lines[away]));
     ensemble.servers[away].spawn();
     ensemble.wait_for_mode(away, "leading", |mode| mode == "leader");
     assert!(ensemble.servers[away].printed().contains("the only voter, but its data is from an ensemble of 3"));

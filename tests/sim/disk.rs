@@ -2,10 +2,12 @@
 //! that recovery is completely real.
 
 use std::cell::RefMut;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use ringkeeper::config::EnsembleConfig;
 use ringkeeper_core::log::SpareSegment;
 use ringkeeper_core::log::format::SegmentLink;
 use ringkeeper_core::node::upkeep::{self, SNAPSHOTS_COVERED};
@@ -21,13 +23,18 @@ use ringkeeper_storage::files;
 use ringkeeper_storage::readers::{FileKind, find_logs};
 use ringkeeper_storage::recovery::{self, Recovery};
 use ringkeeper_storage::replay::Replay;
-use ringkeeper_storage::{apache_log, empty_dir, epoch, interleaved_logs, replace, segments, snapshot};
+use ringkeeper_storage::{
+    apache_log, empty_dir, epoch, identity, interleaved_logs, open_segments, replace, segments, snapshot, trust,
+};
 use ringkeeper_testkit::Random;
 
 use crate::corruption::Health;
 use crate::drive::Drive;
 use crate::options::Options;
 use crate::power::Device;
+
+/// The contents of the files in a directory, by their names.
+pub type Files = BTreeMap<String, Vec<u8>>;
 
 pub struct Disk {
     pub dir: PathBuf,
@@ -39,6 +46,8 @@ pub struct Disk {
     full_until_us: u64,
     /// A full disk has made the server release the log of snapshots before this one.
     pub log_kept_from: Zxid,
+    /// Whether a mishap has deleted or replaced files.
+    pub has_had_mishap: bool,
     /// An epoch file that was damaged since the last start, with its previous content.
     epochs_before: Option<(PathBuf, Vec<u8>)>,
 }
@@ -67,6 +76,7 @@ impl Disk {
             drive,
             full_until_us: 0,
             log_kept_from: Zxid::ZERO,
+            has_had_mishap: false,
             epochs_before: None,
         }
     }
@@ -184,7 +194,8 @@ impl Disk {
     /// Whether a start may find the history corrupt.
     pub fn may_be_lost(&self) -> bool {
         // Also those that no longer look complete: when they did, the server removed the log before them.
-        self.health().may_be_lost(&self.with_log(snapshot::list_by_name(&self.dir).unwrap_or_default()))
+        self.has_had_mishap
+            || self.health().may_be_lost(&self.with_log(snapshot::list_by_name(&self.dir).unwrap_or_default()))
     }
 
     /// Whether there is no space, or was none so recently that the server still tells of it.
@@ -192,19 +203,43 @@ impl Disk {
         self.is_full() || self.full_until_us > 0 && now_us < self.full_until_us + 1_000_000
     }
 
-    /// Replaces the disk by an empty one. The operator has told the server not to vote then.
-    pub fn wipe(&mut self) {
+    /// Whether the server has joined the ensemble, and does not doubt its data.
+    pub fn is_trusted(&self) -> bool {
+        let identity = identity::load(&self.dir).expect("the scratch directory can be read");
+        epoch::is_noted(&self.dir) && identity.is_none_or(|identity| identity.trust.is_trusted())
+    }
+
+    pub fn files(&self) -> Files {
+        let entries = fs::read_dir(&self.dir).expect("the scratch directory can be read").flatten();
+        entries
+            .filter_map(|entry| Some((entry.file_name().into_string().ok()?, fs::read(entry.path()).ok()?)))
+            .collect()
+    }
+
+    /// Replaces the disk by one with these files.
+    pub fn put_files(&mut self, contents: &Files) {
         fs::remove_dir_all(&self.dir).expect("the scratch directory can be written to");
         fs::create_dir(&self.dir).expect("the scratch directory can be written to");
         *self.drive.device() = Device::new(self.dir.clone());
         self.epochs_before = None;
         self.health().begins_again();
+        let put = |(name, bytes): (&String, &Vec<u8>)| {
+            let path = self.dir.join(name);
+            files::create_empty(&path).and_then(|()| fs::write(&path, bytes)).and_then(|()| files::settle(&path))
+        };
+        let written = self.at_files(|| contents.iter().try_for_each(put).and_then(|()| files::sync_dir(&self.dir)));
+        written.expect("the scratch directory can be written to");
+    }
+
+    /// Replaces the disk by an empty one. The operator has told the server not to vote then.
+    pub fn wipe(&mut self) {
+        self.put_files(&Files::new());
         self.at_files(|| empty_dir::judge(&DataDirs::same(&self.dir), Zxid::ZERO, false, true))
             .expect("an empty directory is valid");
     }
 
     /// The first steps of a process. See `server::run`.
-    pub fn recover(&mut self) -> Result<StartResult, String> {
+    pub fn recover(&mut self, guarded: Option<&EnsembleConfig>) -> Result<StartResult, String> {
         let mut corruption = None;
         let recovered = match self.read_back(None) {
             Err(error) if error.is_corruption() => {
@@ -216,9 +251,14 @@ impl Disk {
             recovered => recovered,
         };
         let mut recovery = recovered.map_err(|error| error.to_string())?;
+        let epochs = self.load_epochs(recovery.data_tree.tree().zxid())?;
+        if let Some(it) = guarded {
+            let judged =
+                self.at_files(|| trust::judge(&DataDirs::same(&self.dir), &recovery, it.my_id, it.view.current()));
+            judged.map_err(|error| error.to_string())?;
+        }
         let files = recovery.take_found();
         let Recovery { data_tree, log, history, .. } = recovery;
-        let epochs = self.load_epochs(data_tree.tree().zxid())?;
         Ok(StartResult {
             data_tree,
             history: history.expect("it was asked for"),
@@ -233,7 +273,7 @@ impl Disk {
 
     /// Describes any snapshot that, together with the later log, does not lead to this state. Ignores damaged ones.
     pub fn parts_from(&self, zxid: Zxid, digest: u64) -> Option<String> {
-        if self.health().is_hurt() {
+        if self.health().is_hurt() || self.has_had_mishap {
             return None;
         }
         let kept = snapshot::list(&self.dir).expect("the scratch directory can be read");
@@ -281,6 +321,7 @@ impl Disk {
     /// Removes the segments from this number on.
     fn remove_segments(&mut self, from: u64) -> Result<(), StorageError> {
         self.at_files(|| {
+            open_segments::note(&self.dir, &[])?;
             for (_, path) in segments::list(&self.dir)?.into_iter().rev().filter(|(sequence, _)| *sequence >= from) {
                 files::remove(&path).map_err(StorageError::io("remove", &path))?;
             }

@@ -8,7 +8,6 @@ use ringkeeper::runtime::simulated::{self, Host, TappedWrite, Wiretap};
 use ringkeeper::shard::quorum::election_links::Peers;
 use ringkeeper_core::node::elections;
 use ringkeeper_core::proto::election::{Hello, ServerState};
-use ringkeeper_core::proto::heartbeat::Heartbeat;
 use ringkeeper_core::types::ServerId;
 use ringkeeper_testkit::Random;
 
@@ -84,7 +83,7 @@ impl Wiretap for Tap {
         let begin = hello.map_or(0, |(_, len)| len);
         let told = self.told.get(&(from, to)).cloned();
         // One frame is written at a time.
-        if bytes.get(begin + 4..).is_some_and(|payload| Heartbeat::decode(payload).is_none()) {
+        if bytes.get(begin + 4..).is_some_and(|payload| !payload.starts_with(b"ring")) {
             self.told.insert((from, to), bytes[begin..].to_vec());
         }
         if is_first

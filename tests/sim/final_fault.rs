@@ -238,7 +238,7 @@ impl World {
     }
 
     /// Ends a process for good.
-    fn take_away(&mut self, server: usize) {
+    pub fn take_away(&mut self, server: usize) {
         self.lost.insert(server);
         self.kill(server);
     }
@@ -256,7 +256,7 @@ impl World {
     }
 
     /// Brings everything back, and waits until all servers serve.
-    fn repair(&mut self) {
+    pub fn repair(&mut self) {
         self.clients.iter_mut().for_each(|client| client.keeps_members());
         self.lost.clear();
         self.doomed.clear();
@@ -284,7 +284,8 @@ impl World {
     /// proposed. Servers that may have lost their data do not count.
     pub fn is_enough_left(&self, missing: &BTreeSet<usize>) -> bool {
         let hurt = self.hurt().filter(|_| self.options.damages() + self.options.wipes() > 0 && !self.calm);
-        let left = (0..self.servers.len()).filter(|server| !missing.contains(server) && hurt != Some(*server));
+        let is_trusted = |server: &usize| hurt != Some(*server) && self.servers[*server].disk.is_trusted();
+        let left = (0..self.servers.len()).filter(|server| !missing.contains(server) && is_trusted(server));
         let left = left.map(|server| ServerId(server as i64 + 1)).collect();
         let mut peers = self.servers.iter().filter_map(|server| server.process.as_ref()?.peer());
         self.ensemble().contains_quorum(&left) && peers.all(|peer| peer.view().contains_quorum(&left))

@@ -187,9 +187,10 @@ impl World {
             self.take_turn(server);
         }
         self.servers[server].incarnation += 1;
+        let config = self.read_config(server);
         let disk = &mut self.servers[server].disk;
         let may_be_lost = disk.may_be_lost();
-        let mut found = match disk.recover() {
+        let mut found = match disk.recover(config.ensemble.as_ref().filter(|ensemble| ensemble.data_guard)) {
             Ok(found) => found,
             Err(why) if disk.is_full() => {
                 note!(self, "{id} does not start: {why}");
@@ -212,7 +213,6 @@ impl World {
         }
         note!(self, "{id} starts at {zxid}, {:?}{}", found.epochs, if found.in_doubt { ", in doubt" } else { "" });
         let tree = found.data_tree.tree().clone();
-        let config = self.read_config(server);
         let view = config.ensemble.as_ref().expect("it has server lines").view.clone();
         let shards = 0..self.options.shards() as u16;
         let settings = shard_settings(&config, &self.options);
@@ -291,7 +291,7 @@ impl World {
         write: impl FnOnce(&mut Disk, &mut Random) -> Result<Option<String>, E>,
     ) -> bool {
         let disk = &mut self.servers[server].disk;
-        if disk.health().is_hurt() {
+        if disk.health().is_hurt() || disk.has_had_mishap {
             return false;
         }
         let written = write(disk, &mut self.chance);

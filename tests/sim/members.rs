@@ -71,6 +71,9 @@ pub fn write_files(dir: &Path, server: usize, options: &Options) {
     if options.detector() == 0 || (server as u64) < options.strangers() {
         text += "ringkeeper.leaderTimeoutMs=0\n";
     }
+    if (server as u64) < options.strangers() || options.is_alone() {
+        text += "ringkeeper.dataGuard=false\n";
+    }
     // Another program may use a port for long.
     text += "electionPortBindRetry=0\n";
     fs::write(dir.join("myid"), format!("{}", server + 1)).expect("the scratch directory can be written to");

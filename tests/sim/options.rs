@@ -6,7 +6,7 @@ use std::fmt;
 use ringkeeper_core::zab::history::Limits;
 use ringkeeper_testkit::Random;
 
-use crate::final_fault;
+use crate::{final_fault, mishaps};
 
 /// For each kind of fault, an option contains the number of times that it happens.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -92,6 +92,7 @@ options! {
     watchers: "Clients with a persistent watch on the whole tree. No seed has any.",
     rate: "`ringkeeper.writesPerSecond.*` for all clients of a server together, or 0 for no limit, as with every seed.",
     hiccups: "Short disturbances after the other faults: see `hiccups.rs`. No seed has any.",
+    mishap: "A mishap to one server after all other faults: see `mishaps::MISHAPS`. 0 stands for none.",
     blow: "The last fault, during which the others must have a leader: see `final_fault::FINAL_FAULTS`. 8 stands for none.",
 }
 
@@ -329,6 +330,8 @@ impl Options {
                 options.leave_moves_alone();
             }
         }
+        let mishap = Random::new(seed ^ u64::from_le_bytes(*b"mishaps.")).below(2 * mishaps::MISHAPS.len());
+        options.set("mishap", mishaps::MISHAPS.len().saturating_sub(mishap) as u64).expect("it is one of the names");
         (options, r)
     }
 

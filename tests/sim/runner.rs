@@ -31,6 +31,7 @@ mod leases;
 mod links;
 mod log_capture;
 mod members;
+mod mishaps;
 mod model;
 mod monitoring;
 mod options;

@@ -270,6 +270,7 @@ impl World {
             if served_since.is_some_and(|(since, committed)| self.now_us > since + 500_000 && all_show(committed)) {
                 self.ride_out_hiccups();
                 self.strike_last_blow();
+                self.suffer_mishap();
                 self.settle();
                 break;
             }

@@ -1,4 +1,4 @@
-//! One server's part in elections: drives [`Election`], [`Detector`] and [`Links`] together.
+//! One server's part in elections: drives [`Election`], [`Guard`], [`Detector`] and [`Links`] together.
 //!
 //! ```text
 //! sockets <--bytes--> Links <--notifications--> Election <--events, reports--> the role that this server plays
@@ -20,6 +20,7 @@ use crate::proto::quorum::lease::Token;
 use crate::types::{Epoch, Instant, ServerId};
 use crate::zab::detector::{self, Detector};
 use crate::zab::election::{self, Elected, Election, Timing};
+use crate::zab::guard::{self, Guard};
 use crate::zab::links::{self, ElectionLinkId, Links};
 use crate::zab::peer;
 use crate::zab::quorum::{Host, HostPort, Member, PeerAddress, QuorumVerifier, QuorumView};
@@ -32,6 +33,9 @@ const SLOW_ELECTION_MS: u64 = 1000;
 pub enum Event {
     /// A change of the server's role. The first such event is [`election::Event::Look`].
     Role(election::Event),
+    /// From now on, this guard screens the events of the election. Comes before the first role.
+    StartGuard(Box<Guard>),
+    Guard(guard::Event),
     /// An event on the election port.
     Port(links::Event),
     /// [`Elections::wake_at`] has come.
@@ -74,18 +78,23 @@ pub enum Report {
     LeaderSuspected(ServerId),
     /// The leader has granted this lease request.
     LeaseGranted(Token),
+    Verdict(guard::Verdict),
+    Save(guard::Save),
 }
 
 impl Report {
-    pub fn into_event(self) -> peer::Event {
-        match self {
+    /// `None` if the report does not concern the server's role.
+    pub fn into_event(self) -> Option<peer::Event> {
+        Some(match self {
             Report::Elected(elected) => peer::Event::Elected(elected.vote.leader, elected.supporters),
             Report::Adopt(config) => peer::Event::Adopted(config),
             Report::VoterLooks(voter, epoch) => peer::Event::VoterLooks(voter, epoch),
             Report::LeaderSilent => peer::Event::LeaderSilent,
             Report::LeaderSuspected(leader) => peer::Event::LeaderSuspected(leader),
             Report::LeaseGranted(token) => peer::Event::LeaseGranted(token),
-        }
+            Report::Verdict(verdict) => peer::Event::Verdict(verdict),
+            Report::Save(_) => return None,
+        })
     }
 }
 
@@ -113,6 +122,7 @@ pub struct Elections {
     election: Election,
     links: Links,
     detector: Option<Detector>,
+    guard: Option<Box<Guard>>,
     /// The leader that a quorum suspects, until the next election. That does not wait for its vote.
     suspected: Option<ServerId>,
     /// The time of the last [`Event::Progress`].
@@ -127,6 +137,7 @@ pub struct Elections {
 /// An event for one of the state machines.
 enum Input {
     Election(election::Event),
+    Guard(guard::Event),
     Links(links::Event),
     Detector(detector::Event),
 }
@@ -141,6 +152,7 @@ impl Elections {
             links: Links::new(my_id, view.clone(), multi_address, hello_timeout_ms)
                 .with_detector(leader_timeout_ms.is_some()),
             detector: leader_timeout_ms.map(|timeout_ms| Detector::new(my_id, timeout_ms)),
+            guard: None,
             suspected: None,
             progress_at: None,
             has_resigned: false,
@@ -190,6 +202,8 @@ impl Elections {
                 }
                 self.on_role(now, event, actions);
             }
+            Event::StartGuard(guard) => self.guard = Some(guard),
+            Event::Guard(event) => self.drive(now, Input::Guard(event), actions),
             Event::Port(event) => self.drive(now, Input::Links(event), actions),
             Event::Timer => {
                 let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
@@ -249,12 +263,15 @@ impl Elections {
         let mut inputs = VecDeque::from([first]);
         while let Some(input) = inputs.pop_front() {
             match input {
-                Input::Election(event) => {
-                    let mut effects = Vec::new();
-                    self.election.handle(now, event, &mut effects);
-                    effects.into_iter().for_each(|effect| self.act_for_election(effect, &mut inputs, actions));
-                }
+                Input::Election(event) if self.guard.is_none() => self.drive_election(now, event, &mut inputs, actions),
+                Input::Election(event) => self.drive_guard(now, guard::Event::Election(event), &mut inputs, actions),
+                Input::Guard(event) => self.drive_guard(now, event, &mut inputs, actions),
                 Input::Links(event) => {
+                    if let (Some(guard), links::Event::Send { to, .. } | links::Event::SendStanding(to)) =
+                        (&self.guard, &event)
+                    {
+                        self.links.set_standing(*to, guard.standing_for(*to));
+                    }
                     let mut effects = Vec::new();
                     self.links.handle(now, event, &mut effects);
                     effects.into_iter().for_each(|effect| self.act_for_links(now, effect, &mut inputs, actions));
@@ -271,6 +288,41 @@ impl Elections {
                     detector.handle(now, event, context, &mut effects);
                     effects.into_iter().for_each(|effect| self.act_for_detector(effect, &mut inputs, actions));
                 }
+            }
+        }
+    }
+
+    fn drive_election(
+        &mut self,
+        now: Instant,
+        event: election::Event,
+        inputs: &mut VecDeque<Input>,
+        actions: &mut Vec<Action>,
+    ) {
+        let mut effects = Vec::new();
+        self.election.handle(now, event, &mut effects);
+        effects.into_iter().for_each(|effect| self.act_for_election(effect, inputs, actions));
+    }
+
+    fn drive_guard(
+        &mut self,
+        now: Instant,
+        event: guard::Event,
+        inputs: &mut VecDeque<Input>,
+        actions: &mut Vec<Action>,
+    ) {
+        let Some(guard) = &mut self.guard else { return };
+        let mut effects = Vec::new();
+        guard.retain_peers(|peer| self.links.connected().any(|connected| connected == peer));
+        guard.handle(now, event, &self.election, &mut effects);
+        for effect in effects {
+            match effect {
+                guard::Effect::Election(event) => self.drive_election(now, event, inputs, actions),
+                guard::Effect::Announce => {
+                    inputs.extend(self.links.connected().map(links::Event::SendStanding).map(Input::Links))
+                }
+                guard::Effect::Save(save) => actions.push(Action::Report(Report::Save(save))),
+                guard::Effect::Report(verdict) => actions.push(Action::Report(Report::Verdict(verdict))),
             }
         }
     }
@@ -324,11 +376,17 @@ impl Elections {
                 // A leader does not speak first. A looking peer could join it, and the vote with the epoch of that
                 // peer's data could be lost with the connection.
                 if self.election.state() != ServerState::Leading {
-                    self.announce_detector(peer, inputs);
+                    self.announce_features(peer, inputs);
                 }
                 election::Event::LinkUp(peer)
             }
             links::Effect::ReceivedGrant(token) => return actions.push(Action::Report(Report::LeaseGranted(token))),
+            links::Effect::ReceivedStanding(from, standing) => {
+                return inputs.push_back(Input::Guard(guard::Event::Received(from, standing)));
+            }
+            links::Effect::ReceivedHeartbeat(from, _) if self.guard.as_ref().is_some_and(|it| it.is_foreign(from)) => {
+                return;
+            }
             links::Effect::Refused(peer) => election::Event::Refused(peer),
             links::Effect::Received { .. } if self.is_hung_leader(now) => return,
             // After a pause of the process, its replacement may be known before the ordering shard has run again.
@@ -343,7 +401,7 @@ impl Elections {
             links::Effect::Received { from, notification } => {
                 let is_learner = matches!(notification.state, ServerState::Following | ServerState::Observing);
                 if is_learner && self.election.state() == ServerState::Leading {
-                    self.announce_detector(from, inputs);
+                    self.announce_features(from, inputs);
                 }
                 election::Event::Received { from, notification }
             }
@@ -351,9 +409,9 @@ impl Elections {
         inputs.push_back(Input::Election(event));
     }
 
-    /// Sends the result of the election, because only a notification can announce the detector.
-    fn announce_detector(&self, to: ServerId, inputs: &mut VecDeque<Input>) {
-        if let Some(notification) = self.election.result().filter(|_| self.detector.is_some()) {
+    /// Sends the result of the election, because only a notification can announce the detector and the guard.
+    fn announce_features(&self, to: ServerId, inputs: &mut VecDeque<Input>) {
+        if let Some(notification) = self.election.result().filter(|_| self.detector.is_some() || self.guard.is_some()) {
             inputs.push_back(Input::Links(links::Event::Send { to, notification }));
         }
     }

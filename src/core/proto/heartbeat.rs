@@ -1,16 +1,18 @@
-//! ringkeeper's own messages on the election port: those of the [failure detector](crate::zab::detector), and grants
-//! of leases.
+//! ringkeeper's own messages on the election port: those of the [failure detector](crate::zab::detector), grants of
+//! leases, and the [`Standing`] for the data guard.
 //!
 //! ```text
-//! announcement  after a notification: int "ring"  int features
+//! announcement  after a notification: int "ring"  int features  the standing, if any
 //! message       int "ring"  int kind  long leader  int epoch
 //! grant         int "ring"  int 7     long token  long learner
+//! standing      int "ring"  int 9     the standing
 //! ```
 //!
-//! A message is a frame of its own, and is sent only over a connection on which the other end has announced the
-//! detector. No notification begins with "ring", because that is no server state.
+//! A message is a frame of its own, and is sent only over a connection on which the other end has announced its
+//! feature. No notification begins with "ring", because that is no server state.
 
 use super::quorum::lease::Token;
+use super::standing::Standing;
 use crate::jute::{Reader, Write};
 use crate::types::{Epoch, ServerId};
 
@@ -19,6 +21,9 @@ const RINGKEEPER: i32 = i32::from_be_bytes(*b"ring");
 const DETECTOR: i32 = 1;
 /// The feature bit of a server that relays grants.
 const RELAY: i32 = 2;
+/// The feature bit of the data guard.
+const GUARD: i32 = 4;
+const STANDING: i32 = 9;
 /// The kind of a frame that grants a lease. Only a learner whose request has a token gets one.
 const GRANT: i32 = 7;
 /// The kind of a frame that 0.3.0 sends to every server with [`RELAY`].
@@ -103,10 +108,31 @@ fn body(frame: &[u8], kind: i32) -> Option<Reader<'_>> {
     (reader.int() == Ok(RINGKEEPER) && reader.int() == Ok(kind)).then_some(reader)
 }
 
-/// Appends the announcement of the detector to a notification.
-pub fn announce(out: &mut Vec<u8>) {
+/// Appends the announcement of these features to a notification.
+pub fn announce(has_detector: bool, standing: Option<&Standing>, out: &mut Vec<u8>) {
+    let features = standing.map_or(0, |_| GUARD) | if has_detector { DETECTOR | RELAY } else { 0 };
+    if features != 0 {
+        out.put_int(RINGKEEPER);
+        out.put_int(features);
+        standing.iter().for_each(|standing| standing.encode(out));
+    }
+}
+
+/// The standing in the bytes after a notification.
+pub fn announced_standing(trailer: &[u8]) -> Option<Standing> {
+    Standing::decode(trailer.get(8..).filter(|_| has_feature(trailer, GUARD))?)
+}
+
+/// Appends the payload of a frame.
+pub fn encode_standing(standing: &Standing, out: &mut Vec<u8>) {
     out.put_int(RINGKEEPER);
-    out.put_int(DETECTOR | RELAY);
+    out.put_int(STANDING);
+    standing.encode(out);
+}
+
+/// `None` for any other frame.
+pub fn decode_standing(frame: &[u8]) -> Option<Standing> {
+    Standing::decode(body(frame, STANDING)?.rest())
 }
 
 /// Whether the bytes after a notification announce the detector.
@@ -154,7 +180,7 @@ mod tests {
             assert_eq!(Heartbeat::decode(frame), None);
         };
         check(&frame, false);
-        announce(&mut frame);
+        announce(true, None, &mut frame);
         check(&frame, true);
     }
 }

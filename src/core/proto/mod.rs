@@ -10,6 +10,7 @@ pub mod heartbeat;
 pub mod keeper;
 pub mod op;
 pub mod quorum;
+pub mod standing;
 pub mod txn;
 
 pub use error::ErrorCode;

@@ -316,6 +316,16 @@ impl LearnerInfo {
         out.into()
     }
 
+    /// The same, followed by a number that differs between the processes of a server.
+    pub fn encode_for(&self, process: u64) -> Bytes {
+        [&self.encode()[..], &process.to_be_bytes()].concat().into()
+    }
+
+    /// That number, if the learner has sent one.
+    pub fn process(bytes: &[u8]) -> Option<u64> {
+        Some(u64::from_be_bytes(*bytes.get(28..)?.first_chunk()?))
+    }
+
     /// Reads the fields that are there: old learners send fewer.
     pub fn decode(bytes: &[u8]) -> Result<LearnerInfo, DecodeError> {
         let mut r = Reader::new(bytes);

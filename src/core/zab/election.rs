@@ -52,6 +52,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::quorum::{PeerType, QuorumVerifier, QuorumView};
 use crate::planted::{self, Bug};
 use crate::proto::election::{Notification, ServerState, Vote};
+use crate::proto::standing::Position;
 use crate::types::{Epoch, Instant, ServerId, Zxid};
 
 /// Input of an election.
@@ -64,6 +65,8 @@ pub enum Event {
         current_epoch: i64,
         avoided: Avoided,
     },
+    /// From now on, this server helps to elect only one that has reached this position.
+    Floor(Option<Position>),
     /// A message from another server.
     Received {
         /// The sender, as its hello says.
@@ -165,6 +168,8 @@ pub struct Election {
     /// Counts elections. A higher count from another server replaces it.
     round: i64,
     looking: Option<Looking>,
+    /// See [`Event::Floor`].
+    floor: Option<Position>,
 }
 
 /// State while an election is under way.
@@ -205,6 +210,10 @@ impl Candidate {
         Candidate { peer_epoch: vote.peer_epoch, zxid: vote.zxid, leader: vote.leader }
     }
 
+    fn reaches(self, floor: Option<Position>) -> bool {
+        floor.is_none_or(|floor| (self.peer_epoch, self.zxid) >= (floor.epoch.0.into(), floor.zxid))
+    }
+
     fn in_round(self, round: i64) -> Vote {
         Vote { leader: self.leader, zxid: self.zxid, round, peer_epoch: self.peer_epoch }
     }
@@ -233,7 +242,7 @@ impl Ballot {
 }
 
 /// The zxid in the vote of a server that does not trust its history.
-const IN_DOUBT_ZXID: Zxid = Zxid(-1);
+pub(super) const IN_DOUBT_ZXID: Zxid = Zxid(-1);
 /// Epoch, zxid and round of a server without a vote.
 const NOTHING: i64 = i64::MIN;
 const NO_ROUND: i64 = -1;
@@ -248,7 +257,7 @@ impl Election {
         let current = Vote { leader: my_id, zxid: Zxid::ZERO, round: NO_ROUND, peer_epoch: 0 };
         let config = view.current().to_string();
         let state = ServerState::Looking;
-        Election { my_id, timing, reconfig_enabled, view, config, state, current, round: 0, looking: None }
+        Election { my_id, timing, reconfig_enabled, view, config, state, current, round: 0, looking: None, floor: None }
     }
 
     pub fn state(&self) -> ServerState {
@@ -285,6 +294,7 @@ impl Election {
                 self.look(now, (last_zxid, current_epoch), avoided, effects);
             }
             Event::Received { from, notification } => self.received(now, from, &notification, effects),
+            Event::Floor(floor) => self.floor = floor,
             Event::LinkUp(peer) => {
                 if let Some(looking) = &mut self.looking {
                     looking.abstaining.remove(&peer);
@@ -461,6 +471,9 @@ impl Election {
             return;
         };
         looking.abstaining.remove(&from);
+        if state == ServerState::Looking && vote.zxid == IN_DOUBT_ZXID {
+            looking.curious.insert(from);
+        }
         if state == ServerState::Looking && vote.round < self.round {
             let (candidate, own) = (Candidate::of(&vote), looking.own);
             let may_vote = own.zxid != IN_DOUBT_ZXID && own.zxid != Zxid(NOTHING);
@@ -526,7 +539,6 @@ impl Election {
         }
         if ballot.vote.zxid == IN_DOUBT_ZXID {
             looking.abstaining.insert(from);
-            looking.curious.insert(from);
             return self.count(now, effects);
         }
         let candidate = Candidate::of(&ballot.vote);
@@ -563,7 +575,8 @@ impl Election {
     fn vote_of_settled(&mut self, now: Instant, from: ServerId, ballot: Ballot, effects: &mut Vec<Effect>) {
         let Some(looking) = &mut self.looking else { return };
         let vote = ballot.vote;
-        if vote.leader == self.my_id && looking.own.zxid == IN_DOUBT_ZXID {
+        let may_lead = looking.own.zxid != IN_DOUBT_ZXID && looking.own.reaches(self.floor);
+        if vote.leader == self.my_id && !may_lead {
             // This server led before it lost its history, and the others have not noticed yet.
             return;
         }
@@ -576,6 +589,7 @@ impl Election {
             if self.view.contains_quorum(&supporters)
                 && leads(&looking.received, self.my_id, self.round, &vote)
                 && !is_kept_away
+                && Candidate::of(&vote).reaches(self.floor)
             {
                 return self.elect(now, vote, supporters, effects);
             }
@@ -602,7 +616,7 @@ impl Election {
             // An observer gets no real votes from Apache's servers: while they look, they reply with their last leader.
             let is_alive = self.view.is_voter(self.my_id) || supporters.contains(&vote.leader);
             let wins = is_alive && self.view.contains_quorum(&supporters) && may_win(&self.view, looking, vote.leader);
-            wins.then_some((vote, supporters))
+            (wins && Candidate::of(&vote).reaches(self.floor)).then_some((vote, supporters))
         });
         let Some((vote, supporters)) = agreed else {
             looking.decision = None;

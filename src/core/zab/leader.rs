@@ -23,6 +23,7 @@
 mod apache_3_4;
 mod digest_check;
 mod discovery;
+mod duplicates;
 mod election_time;
 mod epoch_rollover;
 mod keeper;
@@ -244,6 +245,7 @@ pub struct Leader {
     of_3_4: BTreeSet<ServerId>,
     /// The version of a configuration that only has another name for this server's address.
     renamed_in: Option<i64>,
+    processes: duplicates::Processes,
 }
 
 impl Leader {
@@ -289,6 +291,7 @@ impl Leader {
             without_keeper: BTreeSet::new(),
             of_3_4: BTreeSet::new(),
             renamed_in: None,
+            processes: BTreeMap::new(),
         };
         leader.end_discovery_with_quorum(out);
         leader
@@ -489,7 +492,7 @@ impl Leader {
         }
         let result = match (learner.stage, packet.kind) {
             (Stage::Connected, PacketKind::FollowerInfo | PacketKind::ObserverInfo) => {
-                self.on_learner_info(link, packet, out)
+                self.on_learner_info(now, link, packet, out)
             }
             (Stage::Asked, PacketKind::AckEpoch) => self.on_ack_epoch(now, link, packet, past, out),
             (Stage::Syncing | Stage::Synced | Stage::Serving, PacketKind::Ack) => {

@@ -241,7 +241,7 @@ impl Learner {
             knows_keeper: true,
             knows_batches: learner.knows_batches(),
         };
-        learner.send(&Packet::with(kind, epochs.accepted.zxid(), info.encode()), out);
+        learner.send(&Packet::with(kind, epochs.accepted.zxid(), info.encode_for(settings.observing.seed)), out);
         learner
     }
 

@@ -33,6 +33,7 @@ use crate::proto::election::{HELLO_ADDRESS_BYTES_MAX, Hello, HelloVersion, Notif
 use crate::proto::frame;
 use crate::proto::heartbeat::{self, Heartbeat, HeartbeatKind};
 use crate::proto::quorum::lease::Token;
+use crate::proto::standing::Standing;
 use crate::types::{Instant, ServerId};
 
 /// Most connections that have not identified themselves. Beyond it the oldest is closed: honest servers send their
@@ -105,6 +106,8 @@ pub enum Event {
     SendGrant(ServerId, Token),
     /// Send it through the other participants.
     RelayGrant(ServerId, Token),
+    /// Send the standing of [`Links::set_standing`] if there is a connection that takes it.
+    SendStanding(ServerId),
     /// The election is over, and no server waits for a notification.
     Settled,
     /// The configuration has changed, or a new one was proposed.
@@ -140,6 +143,7 @@ pub enum Effect {
     },
     ReceivedHeartbeat(ServerId, Heartbeat),
     ReceivedGrant(Token),
+    ReceivedStanding(ServerId, Box<Standing>),
 }
 
 /// The election connections of one server, in both directions.
@@ -170,6 +174,12 @@ struct Peer {
     heartbeats: BTreeMap<HeartbeatKind, Heartbeat>,
     /// The newest grant for each learner, to write after those.
     grants: BTreeMap<ServerId, Token>,
+    /// This server's standing, which follows each notification.
+    standing: Option<Standing>,
+    /// Whether to write it last, also without a notification.
+    is_standing_due: bool,
+    /// Whether the peer has sent a standing on this connection.
+    takes_standings: bool,
     /// Whether the peer has announced on this connection that it relays grants.
     relays: bool,
     /// Whether the peer has announced the failure detector on this connection.
@@ -219,6 +229,13 @@ impl Links {
         links
     }
 
+    /// Sets what this server says about its data in the next messages to a peer.
+    pub fn set_standing(&mut self, to: ServerId, standing: Standing) {
+        if let Some(peer) = self.peers.get_mut(&to) {
+            peer.standing = Some(standing);
+        }
+    }
+
     /// Whether no member and no connected server is known to lack the failure detector.
     pub fn is_detector_everywhere(&self) -> bool {
         !self.peers.values().any(|peer| peer.lacks_detector)
@@ -262,6 +279,12 @@ impl Links {
                 let is_relay = |id: ServerId, peer: &Peer| peer.relays && id != to && self.view.is_voter(id);
                 for (_, peer) in self.peers.iter_mut().filter(|(id, peer)| is_relay(**id, peer)) {
                     peer.grants.insert(to, token);
+                    peer.write_next(self.has_detector, effects);
+                }
+            }
+            Event::SendStanding(to) => {
+                if let Some(peer) = self.peers.get_mut(&to).filter(|peer| peer.takes_standings) {
+                    peer.is_standing_due = true;
                     peer.write_next(self.has_detector, effects);
                 }
             }
@@ -396,6 +419,10 @@ impl Links {
             (peer.takes_heartbeats, peer.lacks_detector) = (true, false);
             return effects.push(Effect::ReceivedHeartbeat(from, heartbeat));
         }
+        if let Some(standing) = heartbeat::decode_standing(payload) {
+            peer.takes_standings = true;
+            return effects.push(Effect::ReceivedStanding(from, Box::new(standing)));
+        }
         match heartbeat::decode_grant(payload) {
             Some(_) if !self.view.is_voter(from) => return,
             Some((learner, token)) if learner == self.my_id => return effects.push(Effect::ReceivedGrant(token)),
@@ -408,6 +435,9 @@ impl Links {
                 let has_detector = heartbeat::is_announced(trailer);
                 (peer.takes_heartbeats, peer.lacks_detector) = (has_detector, !has_detector);
                 peer.relays = heartbeat::relays(trailer);
+                let standing = heartbeat::announced_standing(trailer);
+                peer.takes_standings = standing.is_some();
+                effects.extend(standing.map(|standing| Effect::ReceivedStanding(from, Box::new(standing))));
                 effects.push(Effect::Received { from, notification });
             }
             Err(error) => tracing::warn!(
@@ -496,7 +526,7 @@ impl Links {
         let peer = self.peers.get_mut(&id)?;
         let link = peer.link.take()?;
         (peer.writing, peer.next, peer.takes_heartbeats, peer.relays) = (false, None, false, false);
-        (peer.heartbeats, peer.grants) = Default::default();
+        (peer.heartbeats, peer.grants, peer.takes_standings, peer.is_standing_due) = Default::default();
         self.owners.remove(&link);
         Some(link)
     }
@@ -587,13 +617,15 @@ impl Peer {
         let start = frame::begin(&mut bytes);
         if let Some(notification) = self.next.take() {
             notification.encode(&mut bytes);
-            if has_detector {
-                heartbeat::announce(&mut bytes);
-            }
+            heartbeat::announce(has_detector, self.standing.as_ref(), &mut bytes);
+            self.is_standing_due = false;
         } else if let Some((_, heartbeat)) = self.heartbeats.pop_first() {
             heartbeat.encode(&mut bytes);
         } else if let Some((learner, token)) = self.grants.pop_first() {
             heartbeat::encode_grant(learner, token, &mut bytes);
+        } else if let Some(standing) = self.standing.as_ref().filter(|_| self.is_standing_due) {
+            heartbeat::encode_standing(standing, &mut bytes);
+            self.is_standing_due = false;
         } else {
             return;
         }

@@ -6,6 +6,7 @@ pub mod detector;
 pub mod effect;
 pub mod election;
 pub mod flush_lag;
+pub mod guard;
 pub mod history;
 pub mod leader;
 pub mod learner;

@@ -24,6 +24,7 @@
 use std::collections::BTreeSet;
 
 use self::backoff::Backoff;
+use self::commit_guard::CommitGuard;
 use self::dialing::Redials;
 use self::epoch_rollover::Rollover;
 pub use self::integrity::DataCondition;
@@ -36,6 +37,7 @@ use self::shutdown::ShutdownPhase;
 use self::status::{Counts, Times};
 use self::succession::Succession;
 use super::effect::{Effect, Epochs, LearnerLinkId, Mode, Settings};
+use super::guard::Verdict;
 use super::history::{History, StoredLog};
 use super::leader::{self, Leader};
 use super::learner::{self, Learner};
@@ -75,6 +77,8 @@ pub enum Event {
     LeaderSuspected(ServerId),
     /// The leader does not reply to heartbeats. If it replies on the link, [`Effect::LeaderReplied`] says so.
     LeaderSilent,
+    /// The [data guard](super::guard) has changed its verdict. Precedes an election's result that depends on it.
+    Verdict(Verdict),
     /// The grant of [`Effect::SendGrant`] has arrived.
     LeaseGranted(Token),
     /// The connection of [`Effect::Dial`] is up.
@@ -275,6 +279,7 @@ pub struct Peer {
     /// Whether an effect that changes the disk is under way.
     disk_at_work: bool,
     integrity: Integrity,
+    guard: CommitGuard,
     succession: Succession,
     backoff: Backoff,
     /// The voters that are known to be there since the last election, except for the elected server.
@@ -345,6 +350,7 @@ impl Peer {
             durable: last,
             disk_at_work: false,
             integrity,
+            guard: CommitGuard::default(),
             succession: Succession::default(),
             backoff: Backoff::default(),
             others: BTreeSet::new(),
@@ -391,6 +397,7 @@ impl Peer {
             Event::Elected(leader, supporters) => self.on_elected(now, wall, leader, supporters),
             Event::VoterLooks(voter, epoch) => self.on_voter_looks(voter, epoch),
             Event::LeaderSuspected(leader) => self.on_leader_suspected(leader),
+            Event::Verdict(verdict) => self.guard.verdict = verdict,
             Event::LeaderSilent => self.probe_leader(),
             Event::LeaseGranted(token) => self.on_early_grant(token),
             Event::LeaderConnected(link) => self.on_leader_connected(now, wall, link),
@@ -452,6 +459,7 @@ impl Peer {
                 self.let_clients_go("the history on disk is unusable");
                 (self.disk_at_work, self.appended, self.durable) = (false, Zxid::ZERO, Zxid::ZERO);
                 self.integrity.reset(DataCondition::InDoubt);
+                self.guard.forget();
                 // As on disk.
                 self.epochs.current = Epoch::default();
                 self.log_begins_again();
@@ -861,7 +869,7 @@ impl Peer {
             if let Some(observers) = observers {
                 observers.received(now, link, packet, &mut source, &mut self.output.effects);
             }
-        } else {
+        } else if mode.is_some() || !self.refuses_history(now, &packet) {
             self.as_learner(link, |learner, state, out| learner.received(now, packet, state, out));
         }
     }
@@ -989,6 +997,7 @@ impl Peer {
 }
 
 mod backoff;
+mod commit_guard;
 mod dialing;
 mod epoch_rollover;
 mod failover;

@@ -72,6 +72,8 @@ pub struct EnsembleConfig {
     pub standalone_enabled: bool,
     /// `db.autocreate`: an empty data directory belongs to a new server, and does not mean lost data.
     pub db_autocreate: bool,
+    /// `ringkeeper.dataGuard`.
+    pub data_guard: bool,
     /// `localSessionsEnabled`, and with it `localSessionsUpgradingEnabled`.
     pub local_sessions: Option<local::Rules>,
     /// `readonlymode.enabled`: reads are served without a leader.
@@ -297,6 +299,7 @@ pub(super) fn config(
         sends_create2_in_multi: settings.is_on("ringkeeper.sendCreate2InMulti"),
         hang_timeout: (tick_time * sync_limit / 2).max(HANG_TIMEOUT_MIN),
         standalone_enabled: settings.is_on("standaloneEnabled"),
+        data_guard: settings.is_on("ringkeeper.dataGuard"),
         db_autocreate: settings.is_on("db.autocreate"),
         local_sessions: settings
             .is_on("localSessionsEnabled")

@@ -10,6 +10,7 @@ use ringkeeper_core::request::pipeline::Pipeline;
 use ringkeeper_core::tree::Tree;
 use ringkeeper_core::types::{Instant, ServerId, SessionId, Zxid};
 use ringkeeper_core::zab::effect::LearnerLinkId;
+use ringkeeper_core::zab::guard::Problem;
 use ringkeeper_core::zab::leader::Leader;
 use ringkeeper_core::zab::peer::Peer;
 use ringkeeper_core::zab::peer::status::{Counts, Status, Times};
@@ -58,6 +59,7 @@ pub(crate) struct OrderingReport {
     pub(crate) lags_ms: BTreeMap<ServerId, u64>,
     /// On a leader: see [`Leader::members_with_newer_data`].
     pub(crate) with_newer_data: BTreeSet<ServerId>,
+    pub(crate) guard_problems: Vec<Problem>,
     pub(crate) phase: Option<&'static str>,
     /// How long a learner has been behind its leader.
     pub(crate) behind_ms: u64,
@@ -147,6 +149,7 @@ impl OrderingReport {
             lags_ms: acked.iter().map(|(sid, acked)| (*sid, telemetry.lag_ms(now, *acked))).collect(),
             acked,
             with_newer_data: leader.map(Leader::members_with_newer_data).unwrap_or_default(),
+            guard_problems: peer.map(|peer| peer.problems(now)).unwrap_or_default(),
             phase: peer.map(Peer::phase),
             behind_ms: peer.map_or(0, |peer| peer.behind_ms(now)),
             quota_refusals: pipeline.map_or_else(BTreeMap::new, |pipeline| pipeline.quota_refusals().clone()),

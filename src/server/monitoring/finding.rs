@@ -1,5 +1,7 @@
 //! What an assessment of health consists of. A *problem* needs a person now. A *remark* does not.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 /// A problem or a remark in words, with a remedy.
@@ -24,6 +26,7 @@ pub struct Finding {
 #[serde(rename_all = "snake_case")]
 pub enum Concern {
     NewerData,
+    DataGuard,
     Quorum,
     Hang,
     NotServing,
@@ -74,6 +77,7 @@ impl Finding {
     pub(super) fn of_server(self, id: i64) -> Finding {
         let what = match self.what.strip_prefix("This server ") {
             Some(rest) => format!("Server {id} {rest}"),
+            None if self.kind == Concern::DataGuard => self.what,
             None => format!("Server {id}: {}", self.what),
         };
         Finding { what, ..self }
@@ -89,6 +93,9 @@ impl Finding {
 /// The problems and the remarks, each with the worst first.
 pub(super) fn split(mut findings: Vec<Finding>) -> (Vec<Finding>, Vec<Finding>) {
     findings.sort_by_key(|finding| finding.kind);
+    // Several members may report the same.
+    let mut seen = BTreeSet::new();
+    findings.retain(|finding| seen.insert(finding.what.clone()));
     findings.into_iter().partition(|finding| finding.is_problem)
 }
 

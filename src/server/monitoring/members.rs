@@ -198,7 +198,7 @@ impl Monitor {
         journal.problems(texts(&own.problems), common.as_deref().filter(|_| is_settled).map(texts));
         if own.role.is_none() {
             // Others get this only once the server has a leader, and then it is no longer true.
-            own.problems.retain(|problem| problem.kind != Concern::NotServing);
+            own.problems.retain(|problem| !matches!(problem.kind, Concern::NotServing | Concern::DataGuard));
         }
         // Servers of earlier releases show the leader's problems of the ensemble, and do not find them themselves.
         own.problems.extend(common.unwrap_or_default());

@@ -72,7 +72,18 @@ impl Monitor {
             files,
         ];
         let disks = disks.iter().filter_map(|disk| self.disk_space(disk));
-        findings.into_iter().flatten().chain(disks).chain(locked(&self.client_findings).clone()).collect()
+        let guarded = sample
+            .order
+            .guard_problems
+            .iter()
+            .map(|it| Finding::problem(Concern::DataGuard, it.to_string(), it.remedy()));
+        findings
+            .into_iter()
+            .flatten()
+            .chain(disks)
+            .chain(guarded)
+            .chain(locked(&self.client_findings).clone())
+            .collect()
     }
 
     fn not_serving(&self, role: Option<&str>) -> Option<Finding> {

@@ -24,7 +24,7 @@ use ringkeeper_core::zab::quorum::QuorumVerifier;
 use ringkeeper_security::gssapi;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::recovery::{self, Recovery};
-use ringkeeper_storage::{empty_dir, member_data, replace, segments, snapshot_marker};
+use ringkeeper_storage::{empty_dir, identity, member_data, replace, segments, snapshot_marker, trust};
 use rustix::fs::{FlockOperation, flock};
 
 use self::clients::{cnxns, settings};
@@ -295,7 +295,7 @@ fn load_and_serve(
     serve(config, plan, sockets, recovery, parts, stops)
 }
 
-/// A sole voter needs no other server for a quorum. That is right after a recovery, so the server starts.
+/// A sole voter needs no other server for a quorum. Unless the data guard makes it wait, it serves.
 fn warn_of_lost_voters(config: &Config, recovery: &Recovery) {
     let voters = |it: &QuorumVerifier| it.members().filter(|member| member.votes()).count();
     let Some(now) = config.ensemble.as_ref().map(|ensemble| ensemble.view.current()) else { return };
@@ -370,6 +370,12 @@ fn recover(config: &Config) -> Result<Recovery, StorageError> {
     }
     if config.ensemble.is_none() {
         member_data::remove_obsolete_mark(&dirs)?;
+        identity::detach(&dirs.snapshots, u64::from_ne_bytes(runtime::random()), recovered.data_tree.tree().zxid())?;
+    }
+    match &config.ensemble {
+        Some(it) if it.data_guard => trust::judge(&dirs, &recovered, it.my_id, it.view.current())?,
+        Some(_) => identity::remove(&dirs.snapshots)?,
+        None => {}
     }
     let may_begin = config.ensemble.as_ref().is_none_or(|ensemble| ensemble.db_autocreate);
     empty_dir::judge(&dirs, recovered.data_tree.tree().zxid(), may_begin, config.digest_enabled)?;

@@ -212,7 +212,7 @@ impl OrderingShard {
             let takes_part = elected.state != ServerState::Observing;
             self.telemetry.elected(elected.vote.leader, takes_part.then_some(elected.took_ms));
         }
-        self.happened([report.into_event()]);
+        self.happened(report.into_event());
     }
 
     /// Begins a new log after `zxid`, because all data on disk was replaced.

@@ -8,6 +8,7 @@ pub mod broadcast_shard;
 pub mod dial;
 pub mod election_links;
 pub mod election_shard;
+mod guard_files;
 pub mod leader_dialer;
 pub mod learner_links;
 pub mod learner_port;
@@ -69,8 +70,19 @@ pub async fn join<S: LinkOwner>(
     ensemble: &EnsembleConfig,
     Member { owner, elections, broadcast, login, names }: Member<S>,
 ) {
-    let hears = Rc::clone(ordering_shard);
-    let to_election = elections.connect(move |report| hears.hear_election(report)).await;
+    let saves = Rc::new(Queue::default());
+    let (hears, to_save) = (Rc::clone(ordering_shard), Rc::clone(&saves));
+    let take = move |report| match report {
+        elections::Report::Save(save) => to_save.push(save),
+        report => hears.hear_election(report),
+    };
+    let to_election = elections.connect(take).await;
+    if ensemble.data_guard
+        && let Err(error) =
+            guard_files::start((ensemble.my_id, config.snapshot_dir()), ordering_shard, &to_election, saves)
+    {
+        return ordering_shard.fail(error.to_string());
+    }
     runtime::spawn(report_progress(Rc::clone(&to_election), ensemble.hang_timeout));
     runtime::spawn(Rc::clone(&names).get_to_know(Arc::clone(ensemble.view.current())));
     let link_ids = broadcast.as_ref().map(BroadcastChannels::link_ids).unwrap_or_default();

@@ -77,7 +77,9 @@ impl Member {
                 | Report::VoterLooks(..)
                 | Report::LeaderSilent
                 | Report::LeaderSuspected(_)
-                | Report::LeaseGranted(_) => {}
+                | Report::LeaseGranted(_)
+                | Report::Verdict(_)
+                | Report::Save(_) => {}
             }
         }
     }

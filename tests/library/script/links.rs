@@ -106,6 +106,7 @@ impl Stage {
                 Effect::Refused(peer) => format!("{peer} does not run"),
                 Effect::ReceivedHeartbeat(from, heartbeat) => format!("{from} says {:?}", heartbeat.kind),
                 Effect::ReceivedGrant(token) => format!("{token:?} is granted"),
+                Effect::ReceivedStanding(from, standing) => format!("{from} has {standing:?}"),
                 Effect::Received { from, notification } => {
                     format!("{from} says {} {}", notification.state, notification.vote.leader)
                 }

@@ -492,7 +492,7 @@ impl<'a> World<'a> {
                 election::Effect::Adopt(members) => Report::Adopt(members),
                 election::Effect::VoterLooks(voter, epoch) => Report::VoterLooks(voter, epoch),
             };
-            self.handle(id, Some(report.into_event()))?;
+            self.handle(id, report.into_event())?;
         }
         Ok(())
     }

@@ -46,6 +46,7 @@ impl Leader {
 
     pub(super) fn on_learner_info(
         &mut self,
+        now: Instant,
         link: LearnerLinkId,
         packet: &Packet,
         out: &mut LeaderOutput,
@@ -69,6 +70,7 @@ impl Leader {
             // Its acknowledgements would count as this server's own.
             return Err("it has the same id as this server: is myid the same on two servers?".to_owned());
         }
+        self.admit_process(now, sid, LearnerInfo::process(packet.data.as_deref().unwrap_or_default()))?;
         let observer = packet.kind == PacketKind::ObserverInfo;
         // The same server has connected again, so its old connection is obsolete.
         let old: Vec<LearnerLinkId> =

@@ -14,6 +14,7 @@ use crate::zab::election::Avoided;
 impl Peer {
     /// Ends the role. The server then looks for a leader again, or leaves.
     pub(super) fn end_role(&mut self, why: &str) {
+        self.note_committed();
         let led = self.leader().is_some();
         if !led && matches!(self.role, Role::Leading(_)) {
             self.backoff.elected_in_vain(self.settings.id);

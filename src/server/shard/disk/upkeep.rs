@@ -23,7 +23,9 @@ use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::replace::{self, StagedSnapshot};
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 use ringkeeper_storage::snapshot_marker::{self, SnapshotId};
-use ringkeeper_storage::{apache_log, before_restore, before_truncation, mtime, purge, recovery, segments};
+use ringkeeper_storage::{
+    apache_log, before_restore, before_truncation, mtime, open_segments, purge, recovery, segments,
+};
 
 use super::pacing::{leave_disk_to_flushes, spread_zeros};
 use crate::config::Config;
@@ -64,6 +66,8 @@ pub struct Upkeep {
     compression: Compression,
     /// `snapshot.trust.empty`.
     trust_empty: bool,
+    /// Whether the data guard needs the file `openSegments`.
+    notes_segments: bool,
     /// The prepared snapshot for the next [`Upkeep::replace`].
     prepared: Cell<Option<StagedSnapshot>>,
     rules: RefCell<upkeep::Upkeep>,
@@ -102,6 +106,7 @@ impl Upkeep {
             digests: config.digest_enabled,
             compression: config.snapshot.compression,
             trust_empty: config.snapshot.trust_empty,
+            notes_segments: config.ensemble.as_ref().is_some_and(|ensemble| ensemble.data_guard),
             prepared: Cell::default(),
             removal_pause: REMOVAL_PAUSE_PER_MIB * (settings.segment_bytes >> 20) as u32,
             rules: RefCell::new(rules),
@@ -142,6 +147,7 @@ impl Upkeep {
                 return false;
             }
         }
+        self.note_segments(None).await;
         self.tell_stored();
         self.depends_on(borrowed);
         runtime::spawn(Rc::clone(&self.ordering_shard).run());
@@ -405,6 +411,7 @@ impl Upkeep {
         );
         let taken = SnapshotId::of(&source.tree);
         self.ordering_shard.restart_log(taken.zxid).await;
+        self.note_segments(None).await;
         self.rules.borrow_mut().forget_files();
         let (dirs, compression) = (self.dirs.clone(), self.compression);
         let prepared = self.prepared.take();
@@ -644,6 +651,18 @@ impl Upkeep {
         }
     }
 
+    /// Records the open segments, and one that is about to be opened. Writes continue if that fails.
+    async fn note_segments(&self, next: Option<u64>) {
+        if !self.notes_segments {
+            return;
+        }
+        let open = self.ordering_shard.disk().open_segments().into_iter().map(|(sequence, _)| sequence);
+        let (dir, sequences) = (self.dirs.snapshots.clone(), open.chain(next).collect::<Vec<_>>());
+        if let Err(error) = runtime::at_files(move || open_segments::note(&dir, &sequences)).await {
+            tracing::warn!("{error}. A start may not notice if the end of the log is deleted");
+        }
+    }
+
     /// Prepares one segment. Returns false if there are enough.
     async fn prepare_one(&self) -> Result<bool, StorageError> {
         let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
@@ -671,6 +690,7 @@ impl Upkeep {
             self.rules.borrow_mut().segment_failed(segment, is_old_there);
         }
         let spare = made?;
+        self.note_segments(Some(spare.sequence)).await;
         self.rules.borrow_mut().segment_made(segment);
         self.ordering_shard.add_spare(spare).await.map(|()| true).map_err(|source| {
             // Keep it for the next attempt. Otherwise each attempt would leave a file.

@@ -239,7 +239,7 @@ impl Peers {
         // Before its first role, this server has no vote, and answers no other server.
         loop {
             let event = events.next().await;
-            let has_role = !matches!(event, Event::Progress);
+            let has_role = !matches!(event, Event::Progress | Event::StartGuard(_) | Event::Guard(_));
             self.handle(event);
             if has_role {
                 break;

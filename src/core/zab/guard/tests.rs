@@ -1,0 +1,181 @@
+//! Guards with their elections, on a network without delay. The simulator adds disks, roles and crashes.
+
+use std::collections::VecDeque;
+
+use super::*;
+use crate::zab::election::Timing;
+
+fn members(count: i64) -> QuorumVerifier {
+    let lines: String = (1..=count).map(|id| format!("server.{id}=h{id}:1:2\n")).collect();
+    QuorumVerifier::parse(&lines).unwrap()
+}
+
+fn member_of(ensemble: u64) -> Identity {
+    let ensemble = EnsembleId { numbers: [ensemble].into(), is_bound: true, origin: Zxid::ZERO };
+    Identity { ensemble, ..Identity::default() }
+}
+
+fn new() -> Identity {
+    Identity { trust: Trust::New, ..Identity::default() }
+}
+
+fn at(epoch: u32, counter: i64) -> Position {
+    Position { epoch: Epoch(epoch), zxid: Zxid(Epoch(epoch).zxid().0 + counter) }
+}
+
+struct Site {
+    voters: i64,
+    now: Instant,
+    servers: BTreeMap<ServerId, (Guard, Election)>,
+    queue: VecDeque<(ServerId, Event)>,
+}
+
+impl Site {
+    fn of(voters: i64) -> Site {
+        Site { voters, now: Instant(0), servers: BTreeMap::new(), queue: VecDeque::new() }
+    }
+
+    /// Starts a server, and returns the leader that any has some seconds later.
+    fn start(&mut self, id: i64, identity: Identity, own: Position) -> Option<i64> {
+        let me = ServerId(id);
+        let guard = Guard::new(me, self.now.0 + 1, identity, Positions { own, others: BTreeMap::new() });
+        let election = Election::new(me, QuorumView::new(members(self.voters)), Timing::default(), false);
+        self.queue.extend(self.servers.keys().map(|other| (*other, Event::Election(election::Event::LinkUp(me)))));
+        self.servers.insert(me, (guard, election));
+        let (last_zxid, current_epoch, avoided) = (own.zxid, own.epoch.0.into(), Avoided::new());
+        self.queue.push_front((me, Event::Election(election::Event::Look { last_zxid, current_epoch, avoided })));
+        self.wait(3);
+        self.servers.keys().find_map(|id| self.leader_of(id.0))
+    }
+
+    fn wait(&mut self, ticks: u64) {
+        for _ in 0..ticks {
+            for (id, (guard, _)) in &self.servers {
+                let tick = Event::Tick { committed: guard.positions.own.zxid, has_diverged: false };
+                self.queue.extend([(*id, Event::Election(election::Event::Timer)), (*id, tick)]);
+            }
+            while let Some((to, event)) = self.queue.pop_front() {
+                self.deliver(to, event);
+            }
+            self.now = self.now.after_ms(TICK_MS);
+        }
+    }
+
+    fn deliver(&mut self, me: ServerId, event: Event) {
+        let others: Vec<ServerId> = self.servers.keys().copied().filter(|id| *id != me).collect();
+        let Some((guard, election)) = self.servers.get_mut(&me) else { return };
+        let (mut effects, mut sent) = (Vec::new(), Vec::new());
+        guard.handle(self.now, event, election, &mut effects);
+        let standing = |to| (to, Event::Received(me, Box::new(guard.standing_for(to))));
+        for effect in effects {
+            match effect {
+                Effect::Election(event) => election.handle(self.now, event, &mut sent),
+                Effect::Announce => self.queue.extend(others.iter().copied().map(standing)),
+                Effect::Save(_) => self.queue.push_back((me, Event::Saved { is_written: true })),
+                Effect::Report(_) => {}
+            }
+        }
+        for effect in sent {
+            if let election::Effect::Send { to, notification } = effect {
+                let vote = Event::Election(election::Event::Received { from: me, notification });
+                self.queue.extend([standing(to), (to, vote)]);
+            }
+        }
+    }
+
+    fn leader_of(&self, id: i64) -> Option<i64> {
+        self.servers[&ServerId(id)].1.result().map(|result| result.vote.leader.0)
+    }
+
+    fn problems(&self, id: i64) -> String {
+        self.servers[&ServerId(id)].0.verdict.problems.iter().map(Problem::to_string).collect()
+    }
+
+    fn establish(&mut self, id: i64, leader: i64) {
+        let appointed = election::Event::Appointed { leader: ServerId(leader), zxid: Zxid::ZERO };
+        let events = [appointed, election::Event::Established { epoch: 1 }];
+        self.queue.extend(events.map(|event| (ServerId(id), Event::Election(event))));
+    }
+}
+
+#[test]
+fn two_new_servers_of_three_found_an_ensemble_with_one_id() {
+    let mut site = Site::of(3);
+    site.start(1, new(), at(0, 0));
+    assert_eq!(site.start(2, new(), at(0, 0)), Some(2));
+    [1, 2].into_iter().for_each(|id| site.establish(id, 2));
+    site.wait(1);
+    let [one, two] = [1, 2].map(|id| &site.servers[&ServerId(id)].0.saved.0);
+    assert_eq!((one.ensemble.numbers.len(), one.ensemble.is_bound, one.trust), (1, true, Trust::Intact));
+    assert_eq!(one.ensemble, two.ensemble);
+}
+
+#[test]
+fn a_wiped_server_waits_and_both_say_for_whom() {
+    let mut site = Site::of(3);
+    site.start(1, member_of(7), at(1, 5));
+    assert_eq!(site.start(2, new(), at(0, 0)), None);
+    let text = "Server 2 does not vote, because its data directory is new or was wiped. It waits for server 3, which \
+                may have newer writes.";
+    assert_eq!([site.problems(1), site.problems(2)], [text; 2]);
+    site.start(3, member_of(7), at(1, 9));
+    assert_eq!([1, 2, 3].map(|id| site.leader_of(id)), [Some(3); 3]);
+}
+
+#[test]
+fn the_operator_can_confirm_a_wiped_server() {
+    let mut site = Site::of(3);
+    site.start(1, member_of(7), at(1, 5));
+    assert_eq!(site.start(2, Identity { trust: Trust::Confirmed, ..new() }, at(0, 0)), Some(1));
+}
+
+#[test]
+fn a_majority_in_doubt_elects_the_newest_once_all_are_there() {
+    let mut site = Site::of(5);
+    assert_eq!(site.start(1, member_of(7), at(1, 5)), None);
+    (2..5).for_each(|id| assert_eq!(site.start(id, new(), at(0, 0)), None));
+    site.start(5, new(), at(0, 0));
+    assert_eq!([1, 2, 3, 4, 5].map(|id| site.leader_of(id)), [Some(1); 5]);
+}
+
+#[test]
+fn a_new_server_with_later_data_from_elsewhere_is_not_elected() {
+    let mut site = Site::of(2);
+    site.start(1, member_of(7), at(1, 5));
+    assert_eq!(site.start(2, new(), at(9, 1)), None);
+    assert!(site.problems(1).ends_with("It is unclear whose data is the ensemble's."));
+}
+
+#[test]
+fn foreign_data_and_that_of_a_standalone_server_stay_out() {
+    for (identity, position) in [(member_of(8), at(9, 1)), (new(), at(0, 50))] {
+        let mut site = Site::of(3);
+        site.start(3, identity, position);
+        assert_eq!(site.start(1, member_of(7), at(1, 5)), None);
+        assert_eq!((site.start(2, member_of(7), at(1, 5)), site.leader_of(3)), (Some(2), None));
+        assert!(site.problems(2).starts_with("Servers 2 and 3 have the data of different ensembles"));
+    }
+}
+
+#[test]
+fn edited_voters_wait_until_the_absent_ones_are_no_former_quorum() {
+    let (mut site, five) = (Site::of(3), Identity { members: Some(Arc::new(members(5))), ..member_of(7) });
+    site.start(3, five.clone(), at(1, 5));
+    assert_eq!(site.start(2, five.clone(), at(1, 5)), None);
+    assert!(site.problems(2).contains("waits for servers 1, 4, 5,"));
+    assert_eq!(site.start(1, five, at(1, 6)), Some(1));
+}
+
+#[test]
+fn a_second_leader_is_named_if_it_lasts() {
+    let mut site = Site::of(5);
+    [1, 2].into_iter().for_each(|id| assert_eq!(site.start(id, member_of(7), at(1, 5)), None));
+    [1, 2].into_iter().for_each(|id| site.establish(id, id));
+    site.wait(3);
+    assert_eq!(site.problems(1), "");
+    site.wait(2);
+    assert_eq!(site.problems(1), "There are two leaders: servers 1 and 2.");
+    site.servers.remove(&ServerId(2));
+    site.wait(4);
+    assert_eq!(site.problems(1), "");
+}

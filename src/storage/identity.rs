@@ -1,0 +1,107 @@
+//! The files `identity` and `positions` of the [data guard](ringkeeper_core::zab::guard). `docs/internals/format.md`
+//! has their lines.
+
+use std::fmt::Write as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use ringkeeper_core::proto::standing::{ENSEMBLE_NUMBERS_MAX, EnsembleId, Position, Trust};
+use ringkeeper_core::types::{Epoch, ServerId, Zxid};
+use ringkeeper_core::zab::guard::{Identity, Positions};
+use ringkeeper_core::zab::quorum::QuorumVerifier;
+
+use super::directory::{IDENTITY, OPEN_SEGMENTS, POSITIONS};
+use super::error::StorageError;
+use super::segments::sync_dir;
+use super::{checked_text, files};
+
+/// `None` if there is no file. A corrupt one gives [`Trust::Incomplete`], and nothing else.
+pub fn load(dir: &Path) -> Result<Option<Identity>, StorageError> {
+    let path = dir.join(IDENTITY);
+    let identity = checked_text::read(&path)?.and_then(|body| parse(&body));
+    Ok(identity.or_else(|| path.exists().then(incomplete)))
+}
+
+pub fn save(dir: &Path, Identity { ensemble, owner, members, trust }: &Identity) -> Result<(), StorageError> {
+    let mut body: String = ensemble.numbers.iter().map(|number| format!("ensemble={number:016x}\n")).collect();
+    let _ = writeln!(body, "bound={}\norigin={:x}\ntrust={}", ensemble.is_bound, ensemble.origin.0, trust.word());
+    body.extend(owner.map(|owner| format!("owner={owner}\n")));
+    let members = members.as_ref().map(ToString::to_string).unwrap_or_default();
+    body.extend(members.lines().map(|line| format!("config={line}\n")));
+    checked_text::replace(dir, IDENTITY, &body)
+}
+
+/// Nothing is known if the file is missing or torn.
+pub fn load_positions(dir: &Path) -> Result<Positions, StorageError> {
+    let (body, mut positions) = (checked_text::read(&dir.join(POSITIONS))?.unwrap_or_default(), Positions::default());
+    let position = |text: &str| {
+        let (epoch, zxid) = text.split_once(' ')?;
+        Some(Position { epoch: Epoch(epoch.parse().ok()?), zxid: Zxid(hex(zxid)? as i64) })
+    };
+    for (key, position) in checked_text::pairs(&body).filter_map(|(key, text)| Some((key, position(text)?))) {
+        match key {
+            "own" => positions.own = position,
+            id => positions.others.extend(id.parse().map(|id| (ServerId(id), position))),
+        }
+    }
+    Ok(positions)
+}
+
+pub fn save_positions(dir: &Path, Positions { own, others }: &Positions, is_durable: bool) -> Result<(), StorageError> {
+    let line = |key: &str, position: &Position| format!("{key}={} {:x}\n", position.epoch.0, position.zxid.0);
+    let others: String = others.iter().map(|(id, position)| line(&id.to_string(), position)).collect();
+    checked_text::overwrite(dir, POSITIONS, &(line("own", own) + &others), is_durable)
+}
+
+/// The data was given up. The server is in doubt, and joins any ensemble.
+pub fn discard(dir: &Path) -> Result<(), StorageError> {
+    save_positions(dir, &Positions::default(), true)?;
+    save(dir, &incomplete())
+}
+
+/// Gives a member's data another ensemble's identity, because a standalone server is about to change it.
+pub fn detach(dir: &Path, random: u64, last: Zxid) -> Result<(), StorageError> {
+    if load(dir)?.is_none_or(|identity| identity.owner.is_none()) {
+        return Ok(());
+    }
+    let ensemble = EnsembleId { numbers: [random].into(), is_bound: true, origin: last };
+    save_positions(dir, &Positions::default(), true)?;
+    save(dir, &Identity { ensemble, trust: Trust::Confirmed, ..Identity::default() })
+}
+
+/// Removes the guard's files, for a server that would not keep them current.
+pub fn remove(dir: &Path) -> Result<(), StorageError> {
+    for path in [IDENTITY, POSITIONS, OPEN_SEGMENTS].map(|name| dir.join(name)).iter().filter(|path| path.exists()) {
+        files::remove(path).map_err(StorageError::io("remove", path))?;
+        sync_dir(dir)?;
+    }
+    Ok(())
+}
+
+fn incomplete() -> Identity {
+    Identity { trust: Trust::Incomplete, ..Identity::default() }
+}
+
+/// Ignores unknown keys.
+fn parse(body: &str) -> Option<Identity> {
+    let (mut identity, mut config) = (incomplete(), Vec::new());
+    for (key, value) in checked_text::pairs(body) {
+        match key {
+            "ensemble" => identity.ensemble.numbers.extend([hex(value)?]),
+            "bound" => identity.ensemble.is_bound = value.parse().ok()?,
+            "origin" => identity.ensemble.origin = Zxid(hex(value)? as i64),
+            "trust" => identity.trust = Trust::ALL.into_iter().find(|trust| trust.word() == value)?,
+            "owner" => identity.owner = Some(ServerId(value.parse().ok()?)),
+            "config" => config.push(value),
+            _ => {}
+        }
+    }
+    if !config.is_empty() {
+        identity.members = Some(Arc::new(QuorumVerifier::parse(&config.join("\n")).ok()?));
+    }
+    (identity.ensemble.numbers.len() <= ENSEMBLE_NUMBERS_MAX).then_some(identity)
+}
+
+fn hex(digits: &str) -> Option<u64> {
+    u64::from_str_radix(digits, 16).ok()
+}

@@ -1,0 +1,131 @@
+//! The data guard on real servers. The simulator has more mishaps, in more orders.
+
+use std::fs;
+
+use ringkeeper_core::proto::standing::Trust;
+use ringkeeper_core::types::{ServerId, Zxid};
+use ringkeeper_storage::directory::DataDirs;
+use ringkeeper_storage::{identity, open_segments, segments};
+use ringkeeper_testkit::*;
+
+use super::status::wait_for_status;
+
+fn wipe(server: &Server) {
+    fs::remove_dir_all(server.log_dir()).expect("it has data");
+}
+
+fn wait_for_identity(ensemble: &Ensemble) {
+    let is_bound = |server: &Server| identity::load(&server.log_dir()).unwrap().is_some_and(|it| it.ensemble.is_bound);
+    wait_for("the identity", || ensemble.servers.iter().all(is_bound).then_some(()));
+}
+
+/// Only servers 2 and 3 get `/late`. Then 2 has the mishap, and 3 is down.
+fn one_forgets(settings: &str, mishap: impl Fn(&Server)) -> Ensemble {
+    let mut ensemble = Ensemble::run(3, 0, settings);
+    ensemble.servers[0].client().call(&create("/early", Some(b""))).ok();
+    ensemble.servers[0].stop();
+    ensemble.wait_for_leader_among(&[1, 2]);
+    ensemble.wait_for_mode(2, "serving", |_| true);
+    let late = ensemble.servers[2].client().call(&create("/late", Some(b""))).zxid;
+    if settings.is_empty() {
+        let committed = || identity::load_positions(&ensemble.servers[2].log_dir()).unwrap().own.zxid;
+        wait_for("the position", || (committed().0 >= late).then_some(()));
+    }
+    ensemble.servers[1..].iter_mut().for_each(Server::kill);
+    mishap(&ensemble.servers[1]);
+    ensemble.servers[..2].iter_mut().for_each(Server::spawn);
+    ensemble
+}
+
+#[test]
+fn a_member_without_its_last_segment_waits_for_the_one_with_the_writes() {
+    let delete = |server: &Server| fs::remove_file(segments::last_used(&server.log_dir()).unwrap().unwrap()).unwrap();
+    let mut ensemble = one_forgets("", delete);
+    wait_for_status(&ensemble.servers[0], 1, &["some of its data is missing. It waits for server 3"]);
+    ensemble.servers[2].spawn();
+    ensemble.wait_until_all_serve();
+    ensemble.assert_everywhere("/late", Some(b""));
+}
+
+#[test]
+fn after_the_override_the_member_with_the_lost_writes_stays_out() {
+    let mut ensemble = one_forgets("", wipe);
+    wait_for_status(&ensemble.servers[1], 1, &["new or was wiped. It waits for server 3"]);
+    ensemble.servers[1].kill();
+    ensemble.servers[1].dir.write("data/initialize", "");
+    ensemble.servers[1].spawn();
+    let leader = ensemble.wait_for_leader_among(&[0, 1]);
+    // With a later epoch than server 3 has.
+    ensemble.servers[leader].stop();
+    ensemble.servers[leader].spawn();
+    let leader = ensemble.wait_for_leader_among(&[0, 1]);
+    ensemble.servers[2].spawn();
+    wait_for_status(&ensemble.servers[leader], 1, &["Server 3 stays out: it has committed writes"]);
+
+    ensemble.servers[..2].iter_mut().for_each(Server::kill);
+    for server in &mut ensemble.servers[..2] {
+        wipe(server);
+        fs::create_dir(server.log_dir()).unwrap();
+        identity::discard(&server.log_dir()).unwrap();
+        server.spawn();
+    }
+    ensemble.wait_until_all_serve();
+    ensemble.assert_everywhere("/late", Some(b""));
+}
+
+#[test]
+fn without_the_guard_a_wiped_member_votes() {
+    let mut ensemble = one_forgets("ringkeeper.dataGuard=false\n", wipe);
+    assert_eq!(ensemble.wait_for_leader_among(&[0, 1]), 0);
+    assert_eq!(identity::load(&ensemble.servers[0].log_dir()).unwrap(), None);
+}
+
+#[test]
+fn a_copy_of_all_members_serves_at_other_addresses() {
+    let mut production = Ensemble::run(3, 0, "");
+    production.servers[0].client().call(&create("/a", Some(b""))).ok();
+    wait_for_identity(&production);
+    production.servers.iter_mut().for_each(Server::kill);
+    let staging = Ensemble::new(3, 0, "");
+    for (from, to) in production.servers.iter().zip(&staging.servers) {
+        fs::rename(from.log_dir(), to.log_dir()).unwrap();
+    }
+    let staging = staging.started();
+    staging.assert_everywhere("/a", Some(b""));
+    assert!(staging.servers[0].printed().contains("is from servers at other addresses"));
+}
+
+#[test]
+fn a_duplicate_id_is_named_and_the_first_server_keeps_its_place() {
+    let mut ensemble = Ensemble::run(3, 0, "");
+    let leader = ensemble.leader();
+    let (original, id) = ((leader + 1) % 3, (leader + 1) % 3 + 1);
+    ensemble.add(Server::new(""));
+    let lines = [leader, (leader + 2) % 3, 3].map(|index| ensemble.line(index, "127.0.0.1") + "\n");
+    ensemble.configure(3, &lines.concat().replace("server.4", &format!("server.{id}")));
+    ensemble.servers[3].dir.write("data/myid", &id.to_string());
+    ensemble.servers[3].spawn();
+    wait_for_status(&ensemble.servers[leader], 1, &[&format!("Two servers have the same myid, {id}.")]);
+    wait_for("the refusal", || ensemble.servers[leader].printed().contains("another server with myid").then_some(()));
+    ensemble.wait_for_mode(original, "following", |mode| mode == "follower");
+}
+
+#[test]
+fn the_golden_files_are_read_and_written_unchanged() {
+    let (golden, dir) = (repository().join("tests/golden/identity-1"), Dir::new());
+    let (found, positions) = (identity::load(&golden).unwrap().unwrap(), identity::load_positions(&golden).unwrap());
+    assert_eq!((found.owner, found.trust, found.ensemble.is_bound), (Some(ServerId(1)), Trust::Intact, true));
+    assert_eq!(found.members.as_ref().unwrap().voters().count(), 3);
+    assert!(positions.others.len() == 2 && positions.own.zxid > Zxid::ZERO, "{positions:?}");
+    let missing = |last_used| open_segments::missing(&DataDirs::same(&golden), last_used).unwrap();
+    assert_eq!([missing(Some(1)), missing(Some(3))], [Some(segments::path(&golden, 2)), None]);
+
+    identity::save(dir.path(), &found).unwrap();
+    identity::save_positions(dir.path(), &positions, false).unwrap();
+    open_segments::note(dir.path(), &[1, 2, 3]).unwrap();
+    for name in ["identity", "positions", "openSegments"] {
+        assert_eq!(fs::read(dir.path().join(name)).unwrap(), fs::read(golden.join(name)).unwrap(), "{name}");
+    }
+    dir.write("identity", &fs::read_to_string(golden.join("identity")).unwrap().replace("owner=1", "owner=3"));
+    assert_eq!(identity::load(dir.path()).unwrap().map(|it| (it.owner, it.trust)), Some((None, Trust::Incomplete)));
+}
