@@ -47,7 +47,8 @@ pub fn locate(environment: &Environment, argument: Option<&str>) -> Result<(Path
         }
     }
     let path = changed.locate(argument)?;
-    Ok(match variables.dir.filter(|_| !first.is_ok_and(|first| first == path)) {
+    let named = environment.get("ZOOCFGDIR").map(|dir| environment.working_dir.join(dir));
+    Ok(match variables.dir.filter(|dir| named.as_ref() != Some(dir) && !first.is_ok_and(|first| first == path)) {
         Some(dir) => (path, environment.with("ZOOCFGDIR", &dir.to_string_lossy())),
         None => (path, environment.clone()),
     })
@@ -122,11 +123,21 @@ impl Variables {
     }
 
     fn value(&self, name: &str) -> Option<&ShellValue> {
-        self.shell.variables.get(name).filter(|it| it.is_exported || !is_read_by_java(name))?.value.as_ref()
+        self.shell
+            .variables
+            .get(name)
+            .filter(|it| it.is_exported != Ok(false) || !is_read_by_java(name))?
+            .value
+            .as_ref()
     }
 
     /// The line that makes a variable unknown. Unknown text within an option that has no effect does not count.
     pub(super) fn gap(&self, name: &str) -> Option<KeyLocation> {
+        if let Err(place) = &self.shell.variables.get(name)?.is_exported
+            && is_read_by_java(name)
+        {
+            return Some(place.clone());
+        }
         let ShellValue { text, gap: Some(gap) } = self.value(name)? else { return None };
         let options = jvm_options::split(name, text);
         let mut beginnings = options.iter().filter_map(|option| Some(option.split_once(GAP)?.0));

@@ -328,6 +328,7 @@ mod tests {
             "printf -v JVMFLAGS x",
             "declare -n A=JVMFLAGS",
             "cd /data",
+            "check && export JAVA_TOOL_OPTIONS\nJAVA_TOOL_OPTIONS=-Dzookeeper.skipACL=yes",
         ] {
             check(&[], &[(FILE, &format!("\n{text}"))], &["error @:2: cannot read …"]);
         }

@@ -55,7 +55,8 @@ pub(super) struct ShellVariable {
     pub value: Option<ShellValue>,
     /// Its last assignment.
     pub place: KeyLocation,
-    pub is_exported: bool,
+    /// An error is the line that makes it unknown.
+    pub is_exported: Result<bool, KeyLocation>,
     is_read_only: bool,
 }
 
@@ -103,7 +104,8 @@ impl Evaluator {
     /// Adds a variable of the environment.
     pub fn inherit(&mut self, name: &str, value: &str) {
         let (value, place) = (Some(value.into()), KeyLocation::Variable(name.to_owned()));
-        self.variables.insert(name.to_owned(), ShellVariable { value, place, is_exported: true, is_read_only: false });
+        self.variables
+            .insert(name.to_owned(), ShellVariable { value, place, is_exported: Ok(true), is_read_only: false });
     }
 
     /// Evaluates `. file`. Like `tools/zkEnv.sh`, it accepts the encodings and line ends of other systems.
@@ -287,6 +289,7 @@ impl Evaluator {
         if !flags.chars().all(|flag| known_flags.contains(flag)) || command == "local" && self.is_certain() {
             return Err(self.unreadable(&format!("this use of `{command}`")));
         }
+        let exports = self.is_certain() && (command == "export" || flags.contains('x'));
         let mut success = Some(true);
         for argument in &arguments[count..] {
             if argument.text.starts_with('-') && argument.gap.is_none() {
@@ -294,7 +297,9 @@ impl Evaluator {
                 continue;
             }
             let variable = self.declare(argument.clone())?;
-            variable.is_exported |= command == "export" || flags.contains('x');
+            if exports {
+                variable.is_exported = Ok(true);
+            }
             variable.is_read_only |= command == "readonly" || flags.contains('r');
         }
         Ok(success)
@@ -319,14 +324,18 @@ impl Evaluator {
         if self.variable(name).is_read_only || expansion::is_of_bash(name) && name != "IFS" {
             return Err(self.unreadable(&format!("an assignment to {name}, which is read-only or special")));
         }
-        let value = if self.is_certain() { value } else { Some(self.unknown(false)) };
-        let is_exported = value.is_some() && (self.exports_all || self.variable(name).is_exported);
+        let (value, is_exported) = match value {
+            _ if !self.is_certain() => (Some(self.unknown(false)), Err(self.place())),
+            None => (None, Ok(false)),
+            Some(_) if self.exports_all => (value, Ok(true)),
+            Some(_) => (value, self.variable(name).is_exported.clone()),
+        };
         *self.variable(name) = ShellVariable { value, place: self.place(), is_exported, is_read_only: false };
         Ok(())
     }
 
     fn variable(&mut self, name: &str) -> &mut ShellVariable {
-        let unset = ShellVariable { value: None, place: self.place(), is_exported: false, is_read_only: false };
+        let unset = ShellVariable { value: None, place: self.place(), is_exported: Ok(false), is_read_only: false };
         self.variables.entry(name.to_owned()).or_insert(unset)
     }
 
