@@ -305,8 +305,16 @@ fn running_server(site: &ServerPaths<'_>) -> Option<(Pid, PathBuf)> {
     site.pid_file.clone().into_iter().chain(default_pid_file(&site.outline)).find_map(|file| {
         let text = fs::read_to_string(&file).ok()?;
         let pid = Pid::from_raw(text.trim().parse().ok().filter(|pid| *pid > 0)?)?;
-        is_server(site, pid).then_some((pid, file))
+        // An unused file may be old, and name another server by now.
+        let is_ours = site.pid_file.as_ref() == Some(&file) || has_argument(pid, &site.path);
+        (is_ours && is_server(site, pid)).then_some((pid, file))
     })
+}
+
+fn has_argument(pid: Pid, file: &Path) -> bool {
+    let command_line = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let paths = command_line.split('\0').filter(|argument| argument.starts_with('/'));
+    fs::canonicalize(file).is_ok_and(|file| paths.flat_map(fs::canonicalize).any(|path| path == file))
 }
 
 /// Whether the process exists and runs this program or Apache's server. A zombie does not count.

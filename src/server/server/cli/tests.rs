@@ -82,6 +82,8 @@ fn a_running_server_is_found_after_a_change_of_its_environment_file() {
     let setup = Setup::new("dataDir=@/data\n", ENDLESS);
     setup.check("start", "Starting zookeeper ... STARTED\nexit 0");
     setup.scratch.write("conf/java.env", "ZOOPIDFILE=$ZOOCFGDIR/pid");
+    fs::copy(setup.scratch.path().join("conf/zoo.cfg"), setup.scratch.path().join("conf/other.cfg")).unwrap();
+    assert!(setup.run("stop other.cfg").contains("no zookeeper to stop"));
     setup.check("restart", "Stopping zookeeper ... STOPPED\nStarting zookeeper ... STARTED\nexit 0");
     setup.scratch.write("conf/java.env", "ZOOPIDFILE=$(pid-file)");
     let said = setup.run("stop");
