@@ -108,7 +108,8 @@ fn only_tls_takes_random_numbers_from_aws_lc() {
 
 #[test]
 fn unsafe_stands_where_it_is_allowed_and_says_why() {
-    const ALLOWED: [&str; 17] = [
+    const ALLOWED: [&str; 18] = [
+        "src/server/main.rs",
         "src/server/barrier.rs",
         "src/core/jute/ascii.rs",
         "src/core/log/checksum.rs",
