@@ -179,7 +179,6 @@ fn a_snapshot_written_again_says_the_same() {
         let (ours, theirs) = (digest_at(bytes.len()), digest_at(apache_bytes));
         assert_eq!(bytes[ours..ours + 20], apache[theirs..theirs + 20], "{version}");
 
-        // This snapshot stays on disk, because tests/migration/handback.sh starts an Apache server with it.
         let mut replay = Replay::on(data_tree);
         apache_history::replay(&dir, &mut replay).unwrap();
         let data_tree = replay.data_tree;
