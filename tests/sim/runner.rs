@@ -255,6 +255,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow without optimization: cargo test-sim"]
     fn runs_that_have_failed_before_succeed() {
         run::keep_panics_quiet();
         for line in REGRESSIONS.lines() {
@@ -275,6 +276,7 @@ mod tests {
 
     /// Damage must be detected or harmless, and stopping a server is not a fault.
     #[test]
+    #[ignore = "slow without optimization: cargo test-sim"]
     fn corrupt_servers_recover_and_servers_can_stop() {
         run::keep_panics_quiet();
         let _no_bug = run::without_bugs();
@@ -295,6 +297,7 @@ mod tests {
 
     /// Servers are killed, and nothing else happens.
     #[test]
+    #[ignore = "slow without optimization: cargo test-sim"]
     fn clients_stay_connected_when_leaders_die() {
         let none: String =
             SHRINKABLE.iter().filter(|(_, least)| *least == 0).map(|(name, _)| format!("{name}=0 ")).collect();
@@ -303,6 +306,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow without optimization: cargo test-sim"]
     fn a_short_disturbance_closes_no_connection() {
         let none: String =
             SHRINKABLE.iter().filter(|(_, least)| *least == 0).map(|(name, _)| format!("{name}=0 ")).collect();
@@ -329,6 +333,7 @@ mod tests {
 
     /// Apache's log leads to the same state, alone or beside the native one.
     #[test]
+    #[ignore = "slow without optimization: cargo test-sim"]
     fn converted_logs_lead_to_the_same_state() {
         let counts = ten_runs("damages=0 converts=60");
         assert!(counts.converts > 10, "{counts:?}");
@@ -336,12 +341,14 @@ mod tests {
 
     /// A start needs ringkeeper's log before Apache's if the snapshot between them is damaged.
     #[test]
+    #[ignore = "slow without optimization: cargo test-sim"]
     fn no_transaction_is_lost_when_apache_takes_turns() {
         let counts = ten_runs("turns=60");
         assert!(counts.turns > 10, "{counts:?}");
     }
 
     #[test]
+    #[ignore = "slow without optimization: cargo test-sim"]
     fn persistent_watches_get_all_events_and_rate_limits_hold() {
         let counts = ten_runs("watchers=3 rate=20 seconds=10");
         assert!(counts.replayed > 10 && counts.rate_limited > 10, "{counts:?}");
