@@ -68,6 +68,7 @@ fn a_load_that_is_done_early_misses_nothing() {
 
 /// The poll's own timeout has whole milliseconds, which is too coarse for a schedule.
 #[test]
+#[ignore = "needs an idle machine: the suite `send-lag`"]
 fn sessions_and_fan_outs_begin_when_they_are_due() {
     for op in ["watch", "session", "resume"] {
         let is_on_time = |_| {
