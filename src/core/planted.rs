@@ -113,6 +113,8 @@ pub enum Bug {
     AttachedTooEarly,
     /// A read lacks a write that another client of the same server has seen.
     ReadBehindOthers,
+    /// The fast path for getData answers although an earlier write of the connection has no reply.
+    BatchedReadOvertakesWrite,
     /// A server does not look for its clients' writes in the history of the next leader, and repeats them.
     WritesRepeated,
     /// Clients stay connected although the next leader has sent a snapshot, which hides what they have missed.
@@ -214,7 +216,7 @@ pub enum Bug {
 
 impl Bug {
     /// The bugs that the simulator searches for.
-    pub const ALL: [Bug; 85] = [
+    pub const ALL: [Bug; 86] = [
         Bug::AckBeforeFlush,
         Bug::EpochBeforeHistory,
         Bug::NewLeaderAckBeforeFlush,
@@ -265,6 +267,7 @@ impl Bug {
         Bug::LostLeadersSnapshot,
         Bug::AttachedTooEarly,
         Bug::ReadBehindOthers,
+        Bug::BatchedReadOvertakesWrite,
         Bug::WritesRepeated,
         Bug::HeldAfterSnapshot,
         Bug::LostRequestsForgotten,

@@ -190,6 +190,10 @@ impl Checker {
         }
     }
 
+    pub fn leader_of(&self, epoch: u32) -> Option<usize> {
+        self.leaders.get(&epoch).copied()
+    }
+
     /// The newest epoch that a server has led with an established history.
     pub fn last_epoch(&self) -> u32 {
         self.leaders.last_key_value().map_or(0, |(epoch, _)| *epoch)

@@ -334,7 +334,12 @@ impl World {
                     let random = |client: &mut Client| if reads { client.choose_read() } else { client.choose() };
                     let op = client.wants.take().unwrap_or_else(|| random(client));
                     let is_last = op == Op::Close;
+                    // Several getData requests in one segment take the server's fast path.
+                    let is_batch = matches!(op, Op::Get { .. }) && client.next_xid % 4 == 0;
                     self.client_asks(index, op);
+                    for key in (0..4).filter(|_| is_batch) {
+                        self.client_asks(index, Op::Get { path: format!("/k{key}"), watch: false });
+                    }
                     let client = &mut self.clients[index];
                     if is_last && client.habits.chance(self.options.hasty() as usize) {
                         let path = format!("/e/{}", client.habits.below(6));
@@ -622,7 +627,9 @@ impl World {
         if let Some((session, _)) = &client.session {
             let sign = Heartbeat { asked_us, server: client.server, timeout_ms: client.timeout_ms };
             self.checker.signs.insert(*session, sign);
-            if self.checker.expired_us.get(session).is_some_and(|expired_us| *expired_us < asked_us) {
+            if self.checker.expired_us.get(session).is_some_and(|expired_us| *expired_us < asked_us)
+                && self.has_leases(client.server, client.timeout_ms)
+            {
                 let what = format!("server {} answers session {session} after its expiry", client.server + 1);
                 self.checker.violated("Lease", what);
             }

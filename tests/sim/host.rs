@@ -48,6 +48,8 @@ pub struct Process {
     pub held_us: Option<u64>,
     /// Whether it cannot know what happened to its clients' requests.
     pub has_lost_track: bool,
+    /// The end of its last role in which the property `Lease` did not apply.
+    pub unleased_until_us: Option<u64>,
     /// How often it has closed the connections of all clients.
     pub departures: u64,
     /// The last transaction handed to the log.
@@ -243,6 +245,7 @@ impl World {
             epoch: 0,
             held_us: None,
             has_lost_track: false,
+            unleased_until_us: None,
             departures: 0,
             appended: zxid,
             durable: zxid,

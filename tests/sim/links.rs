@@ -1,6 +1,6 @@
 //! Watches the links between simulated leaders and learners, and lets some servers behave like Apache's.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
@@ -55,6 +55,8 @@ pub struct Owner {
     /// So many servers behave like Apache's, beginning with the first.
     strangers: usize,
     server: Rc<LinkedServer>,
+    /// The leader or observer master to which it has last connected.
+    pub master: Cell<Option<Host>>,
     told: RefCell<VecDeque<LinkEvent>>,
     links: RefCell<BTreeMap<LearnerLinkId, Link>>,
     /// Links over which the log was to be sent although the server had begun to remove it.
@@ -70,8 +72,8 @@ struct Link {
 
 impl Owner {
     pub fn new(index: usize, strangers: usize, server: Rc<LinkedServer>) -> Owner {
-        let (told, links, released) = Default::default();
-        Owner { index, strangers, server, told, links, released }
+        let (master, told, links, released) = Default::default();
+        Owner { index, strangers, server, master, told, links, released }
     }
 
     fn tell(&self, told: LinkEvent) {
@@ -82,6 +84,7 @@ impl Owner {
     fn begins_to_learn(&self, link: LearnerLinkId) {
         if let Some(link) = self.links.borrow_mut().get_mut(&link) {
             let is_apache = link.peer.into_iter().chain([self.index]).any(|end| end < self.strangers);
+            self.master.set(link.peer);
             link.strict = Some(StrictLearner::new(is_apache));
         }
     }

@@ -98,6 +98,7 @@ impl World {
         } else {
             note!(self, "{} serves nobody any more", server + 1);
         }
+        serving.iter().for_each(|serving| self.watch_grantor(server, serving));
         self.held_no_longer(server, serving.is_some());
         let Some(process) = self.process(server) else { return };
         process.serving = serving.as_ref().map(|serving| serving.mode);

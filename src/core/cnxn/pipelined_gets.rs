@@ -10,6 +10,7 @@ use super::output::OUTPUT_PAUSE_BYTES;
 use super::read_samples::ReadSample;
 use super::state::Phase;
 use crate::jute::{Reader, Write as _};
+use crate::planted::{self, Bug};
 use crate::proto::client::perms;
 use crate::proto::frame::Request;
 use crate::proto::op::{OpCode, Target};
@@ -32,7 +33,8 @@ impl Cnxns {
         let Cnxns { slots, settings, counters, reads, tree, tight, .. } = self;
         let cnxn = slots.at_mut(id.slot).expect("looked up by the caller");
         let Phase::Established { session, .. } = cnxn.phase else { return (0, 0) };
-        if *tight || cnxn.close.is_some() || !cnxn.pending.is_empty() || !cnxn.listings.is_empty() {
+        let waits = !cnxn.pending.is_empty() && !planted::is(Bug::BatchedReadOvertakesWrite);
+        if *tight || cnxn.close.is_some() || waits || !cnxn.listings.is_empty() {
             return (0, 0);
         }
         let length_max = settings.frame_bytes_max.min(settings.large_request_bytes);
