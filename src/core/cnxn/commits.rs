@@ -238,7 +238,6 @@ impl Cnxns {
         self.journal.answered(cnxn, op, commit.zxid, since, now);
         cnxn.counts.sent += 1;
         if op.is_write() {
-            cnxn.lease.may_hold_lock = true;
             replied.add(now.since_ms(since), bytes, &mut self.counters);
         } else {
             self.counters.replied(bytes);

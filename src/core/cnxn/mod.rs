@@ -19,6 +19,7 @@ mod backpressure;
 mod charges;
 mod close_reason;
 mod commits;
+mod contact;
 mod counters;
 mod events;
 mod four_letter;
@@ -51,6 +52,7 @@ use self::audit::Audit;
 use self::backpressure::Backpressure;
 pub use self::close_reason::CloseReason;
 use self::commits::ReplyCounts;
+use self::contact::Contact;
 pub use self::counters::{Counters, Latency, Summary};
 use self::events::EVENTS_PER_STEP_MAX;
 pub use self::four_letter::{FourLetter, PendingCommand};
@@ -94,6 +96,7 @@ pub struct Cnxns {
     /// Set while clients wait for a leader: until when they can read.
     held: Option<Instant>,
     leases: Leases,
+    contact: Contact,
     tree: Tree,
     /// The epoch in which the server began to serve.
     epoch: Epoch,
@@ -113,8 +116,6 @@ pub struct Cnxns {
     listings: VecDeque<CnxnId>,
     /// Whether there is too much unsent output.
     tight: bool,
-    /// Whether any connection may have [deferred pings](state::DeferredPings).
-    has_deferred_pings: bool,
     now: Instant,
     /// When touches were last passed on. The ordering shard does not know later ones yet.
     touches_sent_at: Instant,
@@ -152,6 +153,7 @@ impl Cnxns {
             read_only: false,
             held: None,
             leases: Leases::default(),
+            contact: Contact::Joined,
             tree,
             epoch: Epoch::default(),
             watches: Watches::default(),
@@ -165,7 +167,6 @@ impl Cnxns {
             deferred_sends: VecDeque::new(),
             listings: VecDeque::new(),
             tight: false,
-            has_deferred_pings: false,
             now: Instant(0),
             touches_sent_at: Instant(0),
             woke: Instant(0),
@@ -187,6 +188,7 @@ impl Cnxns {
     pub fn serve(&mut self, role: &'static str, tree: Tree, epoch: Epoch) {
         (self.role, self.read_only, self.tree, self.epoch) = (Some(role), false, tree, epoch);
         self.lists.clear();
+        self.contact = Contact::Joined;
         self.restart_leases();
         if self.held.take().is_some() {
             self.counters.kept += self.by_session.len() as u64;
@@ -197,7 +199,8 @@ impl Cnxns {
     /// There is no leader. Clients keep their connections: the ordering shard holds their requests, and this one holds
     /// new clients. Reads are answered until `reads_until`. [`Cnxns::serve`] or [`Cnxns::unserve`] follows.
     pub fn hold(&mut self, reads_until: Instant) {
-        (self.held, self.leases.held_at) = (Some(reads_until), self.now);
+        self.held = Some(reads_until);
+        self.contact.on_leader_lost(self.now);
     }
 
     /// Starts serving reads of this version of the tree to read-only clients. Refuses writes.
@@ -241,7 +244,7 @@ impl Cnxns {
 
     /// Whether new clients may connect, even if they have to wait for a leader.
     pub fn welcomes(&self) -> bool {
-        self.role.is_some() && !(self.needs_leases() && self.leases.is_cut_off())
+        self.role.is_some() && !(self.needs_leases() && self.contact.is_cut_off())
     }
 
     /// The version of the tree that answers reads.
@@ -472,7 +475,6 @@ impl Cnxns {
         self.recent.expire(now, self.settings.timeout_max_ms.max(0) as u64);
         self.let_slowed_go(now);
         self.wake_stalled(now);
-        self.answer_deferred_pings(now);
         // In case that the server has changed its role, and the batch will never be written.
         self.begin_batch();
         if self.backpressure.throttle_check_is_due(now, self.settings.throttle.stall_ms) {

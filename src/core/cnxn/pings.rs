@@ -2,9 +2,6 @@
 //!
 //! A client closes a connection on which its ping gets no reply. So while requests wait for long, the server reads on
 //! and answers the pings among them. These stay in the buffer, and are skipped when they reach its start.
-//!
-//! At a server that lags behind its leader, the client is better off elsewhere. So there a ping waits for the earlier
-//! requests, as with Apache, and the client moves if it gets no reply for two thirds of its timeout.
 
 use bytes::{Buf as _, BytesMut};
 
@@ -20,16 +17,15 @@ use crate::types::{CnxnId, Instant};
 pub(super) const AHEAD_BYTES_MAX: usize = 256 << 10;
 /// Under backpressure, the server looks for pings once a request has waited so long. Before, that would only cost time.
 pub(super) const STALLED_MS: u64 = 200;
-/// With so many deferred pings, a connection's further ones are answered at once.
-const DEFERRED_MAX: usize = 16;
 
 impl Cnxn {
     /// Whether its oldest request has waited for long.
-    pub(super) fn is_stalled(&self, now: Instant) -> bool {
+    fn is_stalled(&self, now: Instant) -> bool {
         self.waits_since().is_some_and(|since| now.since_ms(since) >= STALLED_MS)
     }
 
-    fn waits_since(&self) -> Option<Instant> {
+    /// Since when its oldest request has waited for the leader or the throttle.
+    pub(super) fn waits_since(&self) -> Option<Instant> {
         match self.pending.front() {
             Some(Pending::Write { since, .. } | Pending::Sync { since, .. }) => Some(*since),
             _ => self.throttled,
@@ -50,7 +46,6 @@ impl Cnxn {
 
     /// So many bytes have left the buffer. Requests that waited there are no sign of life any more.
     pub(super) fn consumed(&mut self, now: Instant, bytes: usize) {
-        self.lease.silence_ms = now.since_ms(self.heard);
         if bytes > self.looked_ahead {
             self.heard = now;
         }
@@ -77,40 +72,9 @@ impl Cnxns {
         }
         cnxn.counts.received += pings;
         self.counters.received += pings;
-        (0..pings).for_each(|_| self.answer_or_defer_ping(now, id, XID_PING));
+        (0..pings).for_each(|_| self.answer_ping(now, id, XID_PING));
         let first_bytes = first(bytes).map_or(0, |(_, length)| length);
         if bytes.len() - first_bytes < AHEAD_BYTES_MAX { Progress::Need(bytes.len() + 1) } else { Progress::Paused }
-    }
-
-    pub(super) fn answer_or_defer_ping(&mut self, now: Instant, id: CnxnId, xid: i32) {
-        let is_lagging = self.is_lagging();
-        match self.get_mut(id).filter(|cnxn| is_lagging && cnxn.is_stalled(now)) {
-            Some(cnxn) if cnxn.deferred_pings.count < DEFERRED_MAX => {
-                if cnxn.deferred_pings.count == 0 {
-                    cnxn.deferred_pings.since = now;
-                }
-                cnxn.deferred_pings.count += 1;
-                self.has_deferred_pings = true;
-            }
-            _ => self.answer_ping(now, id, xid),
-        }
-    }
-
-    /// Answers the deferred pings once the requests before the first one have their replies, or the lag is over.
-    pub(super) fn answer_deferred_pings(&mut self, now: Instant) {
-        if !std::mem::take(&mut self.has_deferred_pings) {
-            return;
-        }
-        let (is_lagging, mut due) = (self.is_lagging(), Vec::new());
-        for cnxn in self.slots.iter_mut().filter(|cnxn| cnxn.deferred_pings.count > 0 && cnxn.close.is_none()) {
-            let waits = is_lagging && cnxn.waits_since().is_some_and(|since| since < cnxn.deferred_pings.since);
-            if waits || cnxn.is_listing() {
-                self.has_deferred_pings = true;
-            } else {
-                due.extend(std::iter::repeat_n(cnxn.id, std::mem::take(&mut cnxn.deferred_pings.count)));
-            }
-        }
-        due.into_iter().for_each(|id| self.answer_ping(now, id, XID_PING));
     }
 
     /// Wakes the stalled connections that are not being read, so that they look for pings.

@@ -31,23 +31,9 @@ impl Cnxns {
     pub fn begins_reconnect(&self, id: CnxnId, bytes: &[u8]) -> bool {
         self.settings.forwards
             && self.get(id).is_some_and(|cnxn| cnxn.phase == Phase::New)
-            && self.reconnect_request(bytes).is_some()
-    }
-
-    fn reconnect_request(&self, bytes: &[u8]) -> Option<ConnectRequest> {
-        let Next::Frame(frame) = frame::peek(bytes, self.settings.frame_bytes_max) else { return None };
-        ConnectRequest::decode(frame).ok().filter(|it| bytes.len() == 4 + frame.len() && it.session != SessionId::NONE)
-    }
-
-    /// Whether the handshake in `bytes` waits for the link. A client that is ahead of this server has found a better
-    /// one, and is refused at once.
-    pub(super) fn defers_handshake(&self, now: Instant, id: CnxnId, bytes: &[u8]) -> bool {
-        let (Some(cnxn), Some(request)) = (self.get(id), self.reconnect_request(bytes)) else { return false };
-        let timeout_ms = request.timeout_ms.clamp(self.settings.timeout_min_ms, self.settings.timeout_max_ms);
-        self.needs_leases()
-            && self.role().is_some()
-            && request.last_zxid_seen <= self.tree.zxid().max(self.epoch.zxid())
-            && self.leases.defers_reconnect(now, cnxn.heard, timeout_ms.max(0) as u64)
+            && matches!(frame::peek(bytes, self.settings.frame_bytes_max), Next::Frame(frame)
+                if bytes.len() == 4 + frame.len()
+                    && ConnectRequest::decode(frame).is_ok_and(|request| request.session != SessionId::NONE))
     }
 
     /// The leader has touched the session, and has given it to this connection.
@@ -61,7 +47,7 @@ impl Cnxns {
     /// within a timeout after its handshake, and a successor none within a timeout after the last granted request. So
     /// the lease begins at the earlier of the two, if half of it is left.
     pub(super) fn end_slow_handshakes(&mut self, now: Instant) {
-        let Some(led_at) = self.leases.led_at() else { return };
+        let Some(led_at) = self.contact.is_confirmed().then_some(self.leases.granted_at) else { return };
         let slow: Vec<CnxnId> = self.slots.iter().filter(|it| it.has_slow_handshake(now)).map(|it| it.id).collect();
         for id in slow {
             let cnxn = self.get_mut(id).expect("found just now");

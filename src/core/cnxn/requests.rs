@@ -151,7 +151,7 @@ impl Cnxns {
                 let mask = mask.map_or(0, |mask| i64::from_be_bytes(*mask));
                 return self.four_letter(PendingCommand { cnxn: id, word, mask });
             }
-            let is_refused = cnxn.phase == Phase::New && self.leases.is_cut_off();
+            let is_refused = cnxn.phase == Phase::New && self.contact.is_cut_off();
             let is_held = !is_refused && held.is_some_and(|until| needs_leader(cnxn.phase, bytes, now >= until));
             if is_held || cnxn.must_see > newest && shows_state(cnxn.phase, bytes) {
                 self.backpressure.wait_for_tree(id.slot);
@@ -164,10 +164,6 @@ impl Cnxns {
                 return self.pause(now, id, bytes);
             }
             let (is_slowed, was_throttled) = (limits_rates || cnxn.slowed.is_some(), cnxn.throttled.is_some());
-            if cnxn.phase == Phase::New && self.defers_handshake(now, id, bytes) {
-                self.backpressure.wait_for_tree(id.slot);
-                return Progress::Paused;
-            }
             let turn = if is_slowed { self.next_in_turn(now, id, bytes) } else { RateDecision::Now(None) };
             let RateDecision::Now(charge) = turn else { return self.look_ahead(now, id, bytes) };
             let cnxn = self.get_mut(id).expect("looked up above");
@@ -276,7 +272,7 @@ impl Cnxns {
         cnxn.phase = Phase::Shaking { timeout_ms, read_only: request.read_only.map(|_| read_only) };
         cnxn.lease = Lease::starting(cnxn.heard);
         if is_fenced && request.session != SessionId::NONE {
-            (cnxn.reconnect, cnxn.lease.may_hold_lock) = (Reconnect::Asked, true);
+            cnxn.reconnect = Reconnect::Asked;
         }
         self.counters.connects += 1;
         self.counters.renewals += u64::from(request.session != SessionId::NONE);
@@ -341,10 +337,7 @@ impl Cnxns {
                 self.wait(id, Pending::Refused { xid: header.xid, code: ErrorCode::BadArguments });
                 self.answer_reads(now, id.slot, None);
             }
-            Some(OpCode::Ping) => {
-                self.get_mut(id).expect("looked up by the caller").allow_late_ping(now);
-                self.answer_or_defer_ping(now, id, header.xid);
-            }
+            Some(OpCode::Ping) => self.answer_ping(now, id, header.xid),
             Some(OpCode::Auth) => self.authenticate(id, header.xid, body),
             Some(OpCode::Sasl) => self.log_in(id, header.xid, body),
             Some(code) if self.read_only && code.needs_leader() => {

@@ -76,7 +76,6 @@ pub(super) struct Cnxn {
     pub(super) heard: Instant,
     pub(super) lease: Lease,
     pub(super) reconnect: Reconnect,
-    pub(super) deferred_pings: DeferredPings,
     /// When the connection was accepted.
     pub(super) accepted: Instant,
     pub(super) counts: CnxnStats,
@@ -277,7 +276,6 @@ impl Cnxn {
             heard: now,
             lease: Lease::default(),
             reconnect: Reconnect::None,
-            deferred_pings: DeferredPings::default(),
             accepted: now,
             counts: CnxnStats::default(),
             secured: false,
@@ -362,14 +360,6 @@ impl Cnxn {
     }
 }
 
-/// Pings whose replies wait, because the server lags.
-#[derive(Default, Debug)]
-pub(super) struct DeferredPings {
-    pub(super) count: usize,
-    /// When the first one arrived.
-    pub(super) since: Instant,
-}
-
 /// The lease of one connection. Invariant: `confirmed <= requested <= heard`.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Lease {
@@ -377,19 +367,11 @@ pub(super) struct Lease {
     pub(super) confirmed: Instant,
     /// The last touch that a request covers.
     pub(super) requested: Instant,
-    /// A touch that the client has left out: see [`Cnxn::allow_late_ping`].
-    pub(super) assumed: Instant,
-    /// How long the client had been silent before its last request.
-    pub(super) silence_ms: u64,
-    /// The time of the last ping, if it was late.
-    pub(super) late_ping: Option<Instant>,
     /// The timeout in ms that the session was opened with, if it is shorter than that of this connection. A new leader
     /// knows only this one.
     pub(super) first_timeout_ms: Option<u32>,
     /// The session has moved to another server, so no grant renews this lease.
     pub(super) is_last: bool,
-    /// Whether the client may know of an ephemeral of its own: it has got the reply to a write, or has reconnected.
-    pub(super) may_hold_lock: bool,
 }
 
 impl Lease {

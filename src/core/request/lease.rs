@@ -32,8 +32,6 @@ pub struct LeaseRequest {
 pub struct LeaseGrant {
     pub request: LeaseRequest,
     pub grantor: Grantor,
-    /// This server leads, and has a follower of Apache. So nobody replaces it for a silence below `syncLimit`.
-    pub stays_leader: bool,
     /// This server's link is behind the leader's transactions, so another server may answer writes sooner.
     pub is_lagging: bool,
 }

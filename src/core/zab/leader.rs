@@ -992,11 +992,6 @@ impl Leader {
 }
 
 impl Learner {
-    /// Whether it is a serving follower that runs Apache.
-    fn is_apaches_follower(&self) -> bool {
-        self.kind.is_apache() && !self.observer && self.stage == Stage::Serving
-    }
-
     fn wants(&self) -> CommitStyle {
         let in_batches = self.knows_batches && self.stage == Stage::Serving || planted::is(Bug::OneCommitForApache);
         match self.observer {

@@ -13,17 +13,6 @@ pub(super) fn member() -> (World, CnxnId) {
     (world, client)
 }
 
-/// A client that has written, and so may hold a lock.
-fn holder() -> (World, CnxnId) {
-    let (mut world, client) = member();
-    world.create(client, 1, "/lock");
-    world.look();
-    world.commit();
-    world.look();
-    assert_eq!(world.replies(client), [(1, 0)]);
-    (world, client)
-}
-
 impl World {
     /// Runs the ticks of so many ms. Returns the lease requests, which `grantor` grants at once if there is one.
     pub(super) fn run(&mut self, ms: u64, grantor: Option<Grantor>) -> Vec<LeaseRequest> {
@@ -40,14 +29,14 @@ impl World {
     }
 
     pub(super) fn grant(&mut self, request: LeaseRequest, grantor: Grantor) {
-        let grant = LeaseGrant { request, grantor, stays_leader: false, is_lagging: false };
+        let grant = LeaseGrant { request, grantor, is_lagging: false };
         self.cnxns.answer(self.now, &OrderingReply::Lease(grant));
     }
 
     /// Runs the ticks of a second, with the grants of a lagging link.
     fn lag(&mut self) {
         for request in self.run(1_000, None) {
-            let grant = LeaseGrant { request, grantor: Grantor::Quorum, stays_leader: false, is_lagging: true };
+            let grant = LeaseGrant { request, grantor: Grantor::Quorum, is_lagging: true };
             self.cnxns.answer(self.now, &OrderingReply::Lease(grant));
         }
     }
@@ -84,69 +73,15 @@ fn a_server_without_a_quorum_releases_its_clients_after_two_thirds_of_their_time
     assert_eq!(world.cnxns.aborted(client), Some(CloseReason::LeaseExpired));
 }
 
-/// A client whose server has had a reply from a leader without leases.
-fn under_apaches_leader() -> (World, CnxnId) {
-    let (mut world, client) = member();
-    world.run(3_000, None);
-    world.ping(client);
-    assert_eq!(world.run(100, Some(LEGACY)).len(), 1);
-    (world, client)
-}
-
 #[test]
-fn a_client_without_a_lock_stays_until_the_link_to_apaches_leader_is_lost() {
-    let (mut world, client) = under_apaches_leader();
-    for _ in 0..2 {
-        world.run(6_600, None);
+fn a_lease_also_ends_under_apaches_leader() {
+    let (mut world, client) = member();
+    for grantor in [Some(LEGACY), Some(LEGACY), None, None] {
+        world.run(3_000, grantor);
         assert!(world.ping(client));
     }
-    world.cnxns.hold(world.now);
-    assert!(!world.ping(client));
-}
-
-#[test]
-fn a_cut_off_leader_of_apaches_followers_disconnects_only_for_a_lock() {
-    for ((mut world, client), closed) in [(member(), None), (holder(), Some(CloseReason::LeaseExpired))] {
-        world.run(3_000, None);
-        world.ping(client);
-        let (request, grantor) = (*world.run(100, None).last().unwrap(), Grantor::Quorum);
-        let grant = LeaseGrant { request, grantor, stays_leader: true, is_lagging: false };
-        world.cnxns.answer(world.now, &OrderingReply::Lease(grant));
-        for _ in 0..9 {
-            world.run(1_000, None);
-            assert!(world.ping(client), "no other server is better");
-        }
-        world.run(LEASE_MS - 9_100, None);
-        assert_eq!(world.cnxns.aborted(client), closed);
-    }
-}
-
-#[test]
-fn leases_count_again_on_the_link_after_apaches_leader() {
-    let (mut world, client) = under_apaches_leader();
-    world.cnxns.hold(world.now);
-    world.cnxns.serve("follower", world.cnxns.tree().clone(), Epoch(2));
-    world.run(5_000, None);
-    assert!(world.ping(client));
-    world.run(LEASE_MS - 5_100, None);
+    world.run(LEASE_MS - 9_000, None);
     assert_eq!(world.cnxns.aborted(client), Some(CloseReason::LeaseExpired));
-}
-
-#[test]
-fn under_apaches_leader_a_late_ping_gets_as_much_time_as_an_early_one() {
-    for (grantor, pings_after_ms, left_ms) in
-        [(LEGACY, 3_300, 6_200), (LEGACY, 6_600, 6_200), (Grantor::Quorum, 6_600, 2_900)]
-    {
-        let (mut world, client) = holder();
-        for _ in 0..2 {
-            world.run(pings_after_ms, Some(grantor));
-            assert!(world.ping(client));
-        }
-        world.run(left_ms - 100, None);
-        assert_eq!(world.cnxns.aborted(client), None);
-        world.run(100, None);
-        assert_eq!(world.cnxns.aborted(client), Some(CloseReason::LeaseExpired));
-    }
 }
 
 #[test]
@@ -269,72 +204,13 @@ fn standalone_and_read_only_servers_need_no_lease() {
 }
 
 #[test]
-fn a_single_late_ping_or_one_after_a_write_does_not_prolong_the_lease() {
-    for writes in [false, true] {
-        let (mut world, client) = holder();
-        world.run(if writes { 6_600 } else { 3_300 }, Some(LEGACY));
-        assert!(world.ping(client));
-        world.run(3_300, Some(LEGACY));
-        if writes {
-            world.create(client, 2, "/a");
-            world.look();
-        }
-        world.run(3_300, None);
-        assert!(world.ping(client));
-        world.run(LEASE_MS - 6_600, None);
-        assert_eq!(world.cnxns.aborted(client), Some(CloseReason::LeaseExpired));
+fn a_lagging_server_releases_only_a_client_whose_write_waits() {
+    let (mut world, idle) = member();
+    let writer = world.client();
+    world.create(writer, 1, "/a");
+    for _ in 0..7 {
+        assert!(world.ping(idle) && world.ping(writer));
+        world.lag();
     }
-}
-
-#[test]
-fn under_apaches_leader_handshakes_are_refused_only_after_two_seconds() {
-    let (mut world, client) = under_apaches_leader();
-    world.run(1_000, None);
-    world.ping(client);
-    world.run(2_000, None);
-    assert!(world.cnxns.welcomes());
-    world.run(100, None);
-    assert!(!world.cnxns.welcomes());
-}
-
-/// A client whose ping waits behind its write. The lag shows only after the grant for that write.
-fn at_a_lagging_server() -> (World, CnxnId) {
-    let (mut world, client) = member();
-    world.create(client, 1, "/first");
-    world.look();
-    world.run(1_000, Some(Grantor::Quorum));
-    world.lag();
-    assert!(!world.ping(client));
-    world.lag();
-    world.look();
-    assert_eq!(world.replies(client), []);
-    (world, client)
-}
-
-#[test]
-fn at_a_lagging_server_a_ping_waits_only_for_earlier_writes() {
-    let (mut world, client) = at_a_lagging_server();
-    world.commit();
-    world.create(client, 2, "/second");
-    world.look();
-    world.lag();
-    world.look();
-    assert_eq!(world.replies(client), [(1, 0), (-2, 0)]);
-    world.commit();
-    world.look();
-    assert_eq!(world.replies(client), [(2, 0)]);
-    assert!(world.ping(client), "an idle client stays");
-}
-
-#[test]
-fn a_ping_waits_no_longer_once_the_lag_is_over_or_the_leader_is_lost() {
-    for grantor in [Some(Grantor::Quorum), None] {
-        let (mut world, client) = at_a_lagging_server();
-        if grantor.is_none() {
-            world.cnxns.hold(world.now.after_ms(10_000));
-        }
-        world.run(1_000, grantor);
-        world.look();
-        assert_eq!(world.replies(client), [(-2, 0)]);
-    }
+    assert_eq!([idle, writer].map(|id| world.cnxns.aborted(id)), [None, Some(CloseReason::LeaseExpired)]);
 }

@@ -3,22 +3,17 @@
 use super::leases::member;
 use super::*;
 use crate::request::lease::Grantor;
-use crate::types::{SessionId, Zxid};
+use crate::types::SessionId;
 
 const HANDSHAKE_REPLY_BYTES: usize = 4 + 37;
 
 impl World {
     /// Sends the handshake of a reconnect, which the shard has not read yet.
     fn reconnect(&mut self, session: SessionId) -> CnxnId {
-        self.reconnect_after(session, Zxid::ZERO)
-    }
-
-    fn reconnect_after(&mut self, session: SessionId, last_zxid_seen: Zxid) -> CnxnId {
         let id = self.cnxns.accept(self.now, "127.0.0.1:1".parse().unwrap());
         self.sockets.insert(id.slot, Socket::default());
         let (password, mut payload) = (session::password(session).to_vec(), Vec::new());
-        ConnectRequest { session, password, last_zxid_seen, ..ConnectRequest::new_session(10_000) }
-            .encode(&mut payload);
+        ConnectRequest { session, password, ..ConnectRequest::new_session(10_000) }.encode(&mut payload);
         self.send(id, &payload);
         id
     }
@@ -119,46 +114,6 @@ fn a_server_without_grants_refuses_handshakes_until_the_next_one() {
     assert!(is_refused(&mut world));
     world.grant(request, Grantor::Quorum);
     assert!(!is_refused(&mut world));
-}
-
-#[test]
-fn a_reconnect_waits_for_a_silent_link_during_the_first_half_of_its_timeout() {
-    for (silent_ms, has_link, is_refused) in [(4_900, true, false), (5_400, true, true), (2_000, false, true)] {
-        let (mut world, _) = with_a_slow_disk();
-        world.run(silent_ms, None);
-        if !has_link {
-            world.cnxns.hold(world.now.after_ms(10_000));
-        }
-        let id = world.reconnect(SessionId(7));
-        world.look();
-        assert_eq!(world.cnxns.get(id).unwrap().close == Some(CloseReason::NotServing), is_refused, "{silent_ms} ms");
-    }
-}
-
-#[test]
-fn a_client_that_is_ahead_does_not_wait_for_a_silent_link() {
-    let (mut world, _) = with_a_slow_disk();
-    world.run(2_000, None);
-    let id = world.reconnect_after(SessionId(7), world.cnxns.tree().zxid().next());
-    world.look();
-    assert_eq!(world.cnxns.get(id).unwrap().close, Some(CloseReason::NotServing));
-}
-
-#[test]
-fn a_deferred_reconnect_reaches_the_leader_only_after_the_cut() {
-    let (mut world, _) = with_a_slow_disk();
-    let request = *world.run(4_000, None).last().unwrap();
-    let id = world.reconnect(SessionId(7));
-    world.run(2_000, None);
-    world.look();
-    world.grant(request, Grantor::Quorum);
-    world.look();
-    assert_eq!((world.cnxns.get(id).unwrap().close, world.cnxns.counters().renewals), (None, 1));
-    world.cnxns.ready.clear();
-    world.cnxns.tick(world.now.after_ms(100));
-    assert!(world.cnxns.ready.contains(&id.slot));
-    world.look();
-    assert_eq!(world.cnxns.counters().renewals, 2);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Leader, LeaderOutput, Learner, send};
+use super::{Leader, LeaderOutput, send};
 use crate::planted::{self, Bug};
 use crate::proto::quorum::lease::{self, Token};
 use crate::request::lease::{Grantor, LeaseGrant, LeaseRequest};
@@ -66,11 +66,9 @@ impl Leader {
     pub(super) fn grant_leases(&mut self, answered: u64, out: &mut LeaderOutput) {
         while let Some(first) = self.leases.0.first_entry().filter(|first| *first.key() <= answered) {
             let Requesters { shards, learners } = first.remove();
-            let (grantor, stays_leader) = (Grantor::Quorum, self.learners.values().any(Learner::is_apaches_follower));
             let grant = |(shard, at)| LeaseGrant {
                 request: LeaseRequest { shard, at },
-                grantor,
-                stays_leader,
+                grantor: Grantor::Quorum,
                 is_lagging: false,
             };
             out.answers.extend(shards.into_iter().map(grant).map(OrderingReply::Lease));

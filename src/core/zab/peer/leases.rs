@@ -142,7 +142,7 @@ impl Peer {
         let is_lagging = renewals.overtaken > 0 && self.at.0.since_ms(renewals.overtaken_since) >= LAG_MS;
         for (shard, at) in replied.requested {
             let at = if replied.has_touches { at } else { replied.pinged.get(&shard).copied().unwrap_or_default() };
-            let grant = LeaseGrant { request: LeaseRequest { shard, at }, grantor, stays_leader: false, is_lagging };
+            let grant = LeaseGrant { request: LeaseRequest { shard, at }, grantor, is_lagging };
             self.output.answers.push(OrderingReply::Lease(grant));
         }
         let must_repeat = is_granted && !replied.has_touches;

@@ -199,19 +199,6 @@ fn apaches_leader_gets_touches_without_its_ping() {
 }
 
 #[test]
-fn only_a_leader_with_a_follower_of_apache_is_sure_to_stay() {
-    for (stranger, at, stays) in [(None, 3, false), (Some(1), 3, true), (Some(1), 2, false)] {
-        let mut c = Cluster::three();
-        c.strangers.extend(stranger);
-        c.run(2);
-        let session = c.open_session(at);
-        c.renew(at, session);
-        let answer = c.server(at).answers.pop();
-        assert!(matches!(&answer, Some(OrderingReply::Lease(grant)) if grant.stays_leader == stays), "{answer:?}");
-    }
-}
-
-#[test]
 fn apaches_leader_and_one_of_four_followers_prove_no_quorum() {
     let mut c = Cluster::new(FIVE_VOTERS);
     c.strangers.insert(5);
