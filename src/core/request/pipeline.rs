@@ -96,6 +96,8 @@ pub struct DemotedState {
 pub struct Pipeline {
     head: DataTree,
     sessions: Sessions,
+    configured_rules: Rules,
+    /// The rules for writes, which are stricter beside Apache 3.4.
     rules: Rules,
     digests: bool,
     /// The results of the writes since the last [`Pipeline::take_proposals`].
@@ -131,7 +133,7 @@ pub struct Pipeline {
     /// Whether clients may use the requests of ClickHouse's Keeper.
     keeper: KeeperSupport,
     /// Whether a learner runs Apache 3.4. No transaction may then be newer than that.
-    pub serves_3_4: bool,
+    serves_3_4: bool,
     /// The epoch of new zxids.
     epoch: Epoch,
     spare_results: Vec<Results>,
@@ -162,6 +164,7 @@ impl Pipeline {
             held: VecDeque::new(),
             head: data_tree,
             sessions,
+            configured_rules: rules,
             rules,
             digests,
             results: Results::default(),
@@ -189,6 +192,12 @@ impl Pipeline {
     /// Sets which servers of the ensemble know the requests of ClickHouse's Keeper.
     pub fn support_keeper(&mut self, keeper: KeeperSupport) {
         self.keeper = keeper;
+    }
+
+    pub fn set_serves_3_4(&mut self, serves_3_4: bool) {
+        if std::mem::replace(&mut self.serves_3_4, serves_3_4) != serves_3_4 {
+            self.rules = if serves_3_4 { self.configured_rules.beside_3_4() } else { self.configured_rules };
+        }
     }
 
     /// A learner has lost its link or has a new one: its sessions go from one owner to the other.
@@ -658,7 +667,7 @@ impl Pipeline {
                 );
             }
         }
-        let (rules, mut exceeded) = (if self.serves_3_4 { self.rules.beside_3_4() } else { self.rules }, Vec::new());
+        let (rules, mut exceeded) = (self.rules, Vec::new());
         match op {
             WriteOp::CloseSession if self.is_local(session) => {
                 self.local.as_mut().expect("it has this session").close(session);
@@ -773,7 +782,7 @@ impl Pipeline {
         let mut bytes = 0;
         let fits = |path: &&Arc<str>| {
             bytes += 4 + path.len();
-            bytes <= self.rules.txn_bytes_max / 2
+            bytes <= self.configured_rules.txn_bytes_max / 2
         };
         let paths = self.head.ephemerals_of(session).take_while(fits).map(|path| path.to_string().into()).collect();
         let header = self.next_header(session, xid, wall);

@@ -39,6 +39,14 @@ pub struct Rules {
     pub multi_read_reply_bytes_max: u32,
 }
 
+/// The path that calls the checks of a setData or create.
+pub(super) enum Caller<'a> {
+    /// It collects the exceeded limits of quotas, and logs them.
+    General(&'a mut Vec<QuotaExceeded>),
+    /// It gets no znode below `/zookeeper`, and gives up at a soft limit too.
+    Fast,
+}
+
 /// Bytes before each part of a multi: type and length.
 const PART_HEAD_BYTES: usize = 8;
 /// Bytes of a transaction besides its parts: header, type, number of parts and digest.
@@ -128,12 +136,13 @@ impl Rules {
         path: &str,
         before: Option<Znode<'_>>,
         data: Option<&[u8]>,
-        exceeded: &mut Vec<QuotaExceeded>,
+        mut caller: Caller<'_>,
     ) -> Result<(), ErrorCode> {
         if !self.enforce_quota {
             return Ok(());
         }
         for limit in head.exceeded_quotas(path, before.map(Znode::data_len), data.map_or(0, <[u8]>::len)) {
+            let Caller::General(exceeded) = &mut caller else { return Err(ErrorCode::QuotaExceeded) };
             let hard = limit.hard;
             exceeded.push(limit);
             if hard {
@@ -164,7 +173,7 @@ pub fn prepare<'a>(
             let mode = CreateMode::from_wire(flags).ok_or(ErrorCode::BadArguments)?;
             check_ttl(head.extended_types(), mode, ttl_ms)?;
             let (path, acl, parent) = prepare_create(head, path, acl.as_ref(), mode, ids, rules)?;
-            rules.check_quota(head, &path, None, data.as_deref(), exceeded)?;
+            check_child(head, parent, &path, data.as_deref(), rules, Caller::General(exceeded))?;
             if has_no_time_to_live(op, flags) {
                 return Err(ErrorCode::BadArguments);
             }
@@ -197,11 +206,7 @@ pub fn prepare<'a>(
         }
         WriteOp::SetData { path, data, version } => {
             let node = valid_node(head, &path)?;
-            rules.check_acl(node, perms::WRITE, ids)?;
-            if quota::is_unreadable_count(&path, data.as_deref()) {
-                return Err(ErrorCode::BadArguments);
-            }
-            rules.check_quota(head, &path, Some(node), data.as_deref(), exceeded)?;
+            check_set_data(head, node, &path, data.as_deref(), ids, rules, Caller::General(exceeded))?;
             let version = check_version(version, node.version())?;
             *found = LookupHint::Znode(node.id());
             Txn::SetData { path, data, version }
@@ -413,8 +418,7 @@ fn prepare_create<'a, 'head>(
         return Err(ErrorCode::BadArguments);
     }
     let acl = fix_up_acl(acl, ids, rules)?;
-    let parent = head.get(parent_path).ok_or(ErrorCode::NoNode)?;
-    rules.check_acl(parent, perms::CREATE, ids)?;
+    let parent = check_parent(head, parent_path, ids, rules)?;
     let path = if mode.is_sequential() {
         // A minus sign counts as one of the ten characters, as with Java's %010d.
         format!("{asked}{:010}", parent.meta().cversion).into()
@@ -425,13 +429,56 @@ fn prepare_create<'a, 'head>(
     if !is_valid && path::validate(&path).is_err() || is_limit_of_nothing(&path) {
         return Err(ErrorCode::BadArguments);
     }
-    if head.get(&path).is_some() {
+    Ok((path, acl, parent))
+}
+
+/// The checks of a create before its sequence number is known.
+#[inline(always)]
+pub(super) fn check_parent<'a>(
+    head: &'a DataTree,
+    path: &str,
+    ids: &[Id],
+    rules: &Rules,
+) -> Result<Znode<'a>, ErrorCode> {
+    let parent = head.get(path).ok_or(ErrorCode::NoNode)?;
+    rules.check_acl(parent, perms::CREATE, ids).map(|()| parent)
+}
+
+/// The checks of a create with its final path.
+#[inline(always)]
+pub(super) fn check_child(
+    head: &DataTree,
+    parent: Znode<'_>,
+    path: &str,
+    data: Option<&[u8]>,
+    rules: &Rules,
+    caller: Caller<'_>,
+) -> Result<(), ErrorCode> {
+    if head.get(path).is_some() {
         return Err(ErrorCode::NodeExists);
     }
     if parent.is_ephemeral() {
         return Err(ErrorCode::NoChildrenForEphemerals);
     }
-    Ok((path, acl, parent))
+    rules.check_quota(head, path, None, data, caller)
+}
+
+/// The checks of a setData before that of its version.
+#[inline(always)]
+pub(super) fn check_set_data(
+    head: &DataTree,
+    node: Znode<'_>,
+    path: &str,
+    data: Option<&[u8]>,
+    ids: &[Id],
+    rules: &Rules,
+    caller: Caller<'_>,
+) -> Result<(), ErrorCode> {
+    rules.check_acl(node, perms::WRITE, ids)?;
+    if matches!(caller, Caller::General(_)) && quota::is_unreadable_count(path, data) {
+        return Err(ErrorCode::BadArguments);
+    }
+    rules.check_quota(head, path, Some(node), data, caller)
 }
 
 /// Whether Apache's leader accepts this write, and its servers then end. Learners must not forward it.

@@ -2,19 +2,18 @@
 //!
 //! It has the same effect as [`Pipeline::write`], but builds no `WriteOp`, `Txn` or `Outcome`, and copies the fields of
 //! the request into the transaction as they are. It never refuses a write. If a check fails, it changes nothing, and
-//! the general path decides the error. A new check in `request/prepare.rs` needs its counterpart here.
+//! the general path decides the error. Both call the checks of `request/prepare.rs`.
 
 use super::Pipeline;
 use crate::jute::Write as _;
-use crate::proto::client::perms;
 use crate::proto::frame::Request;
 use crate::proto::op::OpCode;
 use crate::proto::txn::LoggedTxn;
 use crate::request::precompute::{PlainCreate, PlainSet, Precomputed, Sums};
-use crate::request::prepare;
+use crate::request::prepare::{self, Caller};
 use crate::request::results::Requester;
 use crate::request::writes::Writer;
-use crate::tree::{NewData, Owner, PathHash, PreparedBody, Znode, path};
+use crate::tree::{NewData, Owner, PathHash, PreparedBody, path};
 use crate::types::WallMs;
 
 impl Pipeline {
@@ -49,9 +48,9 @@ impl Pipeline {
         self.check_session(session, cnxn, || false).ok()?;
         let PlainSet { path, data, version, fields } = PlainSet::decode(sent.body)?;
         let znode = self.head.tree().get_hashed(path, hash)?;
-        self.rules.check_acl(znode, perms::WRITE, ids).ok()?;
+        prepare::check_set_data(&self.head, znode, path, data, ids, &self.rules, Caller::Fast).ok()?;
         let version = prepare::check_version(version, znode.version()).ok()?;
-        if !self.is_within_limits(path, Some(znode), data) {
+        if !self.rules.is_clearly_short(path, data) {
             return None;
         }
 
@@ -81,14 +80,14 @@ impl Pipeline {
         let PlainCreate { path, data, is_ephemeral, fields } = PlainCreate::decode(sent.body)?;
         let with_stat = sent.op == OpCode::Create2 as i32;
         self.check_session(session, cnxn, || is_ephemeral).ok()?;
-        if with_stat && self.serves_3_4 || is_ephemeral && self.is_local(session) {
+        if with_stat && self.serves_3_4
+            || is_ephemeral && self.is_local(session)
+            || !self.rules.is_clearly_short(path, data)
+        {
             return None;
         }
-        let parent = self.head.get(path::split(path)?.0)?;
-        self.rules.check_acl(parent, perms::CREATE, ids).ok()?;
-        if parent.is_ephemeral() || self.head.get(path).is_some() || !self.is_within_limits(path, None, data) {
-            return None;
-        }
+        let parent = prepare::check_parent(&self.head, path::split(path)?.0, ids, &self.rules).ok()?;
+        prepare::check_child(&self.head, parent, path, data, &self.rules, Caller::Fast).ok()?;
 
         let (parent, cversion) = (parent.id(), parent.meta().cversion.wrapping_add(1));
         let header = self.next_header(session, sent.xid, wall);
@@ -112,13 +111,6 @@ impl Pipeline {
         });
         Some(())
     }
-
-    /// Whether the transaction is short enough, and exceeds no quota that is enforced or logged.
-    #[inline(always)]
-    fn is_within_limits(&self, path: &str, before: Option<Znode<'_>>, data: Option<&[u8]>) -> bool {
-        let exceeded = || self.head.exceeded_quotas(path, before.map(Znode::data_len), data.map_or(0, <[u8]>::len));
-        self.rules.is_clearly_short(path, data) && (!self.rules.enforce_quota || exceeded().next().is_none())
-    }
 }
 
 #[cfg(test)]
@@ -127,7 +119,7 @@ mod tests {
 
     use super::*;
     use crate::log::format::{self, Kind, RecordPosition};
-    use crate::proto::client::{Acl, AclList, Id};
+    use crate::proto::client::{Acl, AclList, Id, perms};
     use crate::proto::keeper::Dialect;
     use crate::random::SplitMix64;
     use crate::request::containers;
@@ -148,10 +140,11 @@ mod tests {
     /// Each bit of `options` enables a setting.
     fn pipeline(options: u64) -> Pipeline {
         let has = |bit: u32| options & 1 << bit != 0;
-        let rules = Rules { enforce_quota: has(0), txn_bytes_max: 1000, ..Rules::default() };
+        let rules = Rules { enforce_quota: has(0), txn_bytes_max: 2400, ..Rules::default() };
         let (sessions, settings) = (Sessions::new(500, 0, SessionId(1 << 56)), containers::Settings::default());
         let mut pipeline = Pipeline::new(DataTree::new(), sessions, rules, settings, has(1), Instant(0));
-        (pipeline.shares, pipeline.serves_3_4) = (has(2), has(3));
+        pipeline.shares = has(2);
+        pipeline.set_serves_3_4(has(3));
         let open = |session| OrderingRequest::OpenSession { cnxn: OWN, timeout_ms: 4000, session };
         pipeline.handle(Instant(0), WallMs(0), open(Some(GLOBAL)));
         if has(4) {
@@ -177,7 +170,7 @@ mod tests {
         let text = Some(&b"count=-1,bytes=-1=;byteHardLimit=200;countHardLimit=2"[..]);
         let data = pick(
             random,
-            &[None, Some(&[][..]), Some(&[7; 150]), Some(&[8; 600]), Some(&[7; 900]), Some(&[7; 990]), text],
+            &[None, Some(&[][..]), Some(&[7; 150]), Some(&[8; 600]), Some(&[7; 2200]), Some(&[7; 2390]), text],
         );
         let mut body = Vec::new();
         body.put_string(path);

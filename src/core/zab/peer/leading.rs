@@ -68,7 +68,7 @@ impl Peer {
         self.output.answers.extend(answers);
         self.counts.snapshots += snapshots.len() as u64;
         if let LeaderState::Ordering(pipeline) = &mut leading.state {
-            pipeline.serves_3_4 = leading.leader.serves_3_4();
+            pipeline.set_serves_3_4(leading.leader.serves_3_4());
         }
         self.counts.diffs += diffs;
         let mut snapshots = snapshots.into_iter().peekable();
@@ -128,7 +128,7 @@ impl Peer {
         let mut pipeline = Pipeline::new(data_tree, sessions, rules, containers, digests, now);
         pipeline.begin_epoch(epoch);
         pipeline.share_proposals();
-        pipeline.serves_3_4 = leading.leader.serves_3_4();
+        pipeline.set_serves_3_4(leading.leader.serves_3_4());
         pipeline.renegotiate(now, timeouts_ms);
         pipeline.inherit_owners(owners);
         if let Some(local) = kept.or(local) {
