@@ -30,6 +30,11 @@ impl Away {
     /// Reconnects, and returns the paths of the events.
     #[track_caller]
     fn events_at(&self, server: &Server) -> Vec<String> {
+        event_paths(&mut self.return_to(server))
+    }
+
+    #[track_caller]
+    fn return_to(&self, server: &Server) -> Client {
         let mut client = Client::attach(&server.address(), self.session, &self.password).expect("the session lives");
         let set_watches2 = Request::new(105, |body| {
             body.put_long(self.seen);
@@ -38,13 +43,27 @@ impl Away {
             }
         });
         client.call(&set_watches2).ok();
-        client.events_so_far().into_iter().map(|event| event.path).collect()
+        client
     }
+}
+
+fn event_paths(client: &mut Client) -> Vec<String> {
+    client.events_so_far().into_iter().map(|event| event.path).collect()
 }
 
 #[track_caller]
 fn write(server: &Server, path: &str) {
     server.client().call(&create(path, None)).ok();
+}
+
+#[test]
+fn without_replay_a_restored_watch_gets_only_later_events() {
+    let server = Server::run("ringkeeper.watchReplay=false\n");
+    let away = Away::from(&server);
+    write(&server, "/w/missed");
+    let mut client = away.return_to(&server);
+    client.call(&create("/w/later", None)).ok();
+    assert_eq!(event_paths(&mut client), ["/w/later"]);
 }
 
 /// A shard without connections gets no commits.

@@ -546,6 +546,7 @@ impl Cnxns {
                 let header = ReplyHeader { xid, zxid: tree.zxid(), err: 0 };
                 let in_steps = if let ReadOp::SetWatches(restored) = &asked
                     && restored.is_persistent()
+                    && settings.watch_replay
                 {
                     let mut replay = reader.replay(now, xid, restored, cnxn.timeout_ms());
                     if replay.step(recent, &mut { REPLAY_WORK_AT_ONCE }, &mut cnxn.out) {

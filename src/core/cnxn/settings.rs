@@ -35,6 +35,8 @@ pub struct Settings {
     pub output_bytes_max: usize,
     /// Memory for the server's history of changes, from which it replays events.
     pub history_bytes_max: usize,
+    /// `ringkeeper.watchReplay`.
+    pub watch_replay: bool,
     pub rules: Rules,
     /// Settings for authentication.
     pub auth: auth::Settings,
@@ -65,6 +67,7 @@ impl Default for Settings {
             watches_max: 1 << 20,
             output_bytes_max: OUTPUT_BUDGET_BYTES_MIN,
             history_bytes_max: HISTORY_BYTES_MIN,
+            watch_replay: true,
             rules: Rules::default(),
             auth: auth::Settings::default(),
             audit: None,

@@ -156,6 +156,8 @@ pub struct Config {
     pub multi_read_reply_bytes_max: Option<u32>,
     /// `ringkeeper.keeperFeatures`: whether ClickHouse is offered the features of its Keeper.
     pub keeper_features: bool,
+    /// `ringkeeper.watchReplay`: whether persistent watches get the events that they missed before a reconnect.
+    pub watch_replay: bool,
     pub log: LogConfig,
     pub snapshot: SnapshotConfig,
     /// `digest.enabled`: compute and compare the digest of the tree with each transaction.

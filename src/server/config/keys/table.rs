@@ -469,6 +469,8 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
         .does("sends Apache's members [a create with a Stat inside a multi](moving.md#an-ensemble) unchanged"),
     in_ensemble("ringkeeper.epochTransactions", decimal(1000, LAST_COUNTER as i64, "transactions"), "4293967295")
         .does("shortens epochs, for tests: under load, servers may fail to join"),
+    honoured("ringkeeper.watchReplay", Flag, "true")
+        .does("[replays missed events](failover.md#persistent-watches) of persistent watches"),
     honoured("ringkeeper.keeperFeatures", Flag, "true").does("offers [Keeper's features](clickhouse.md) to ClickHouse"),
     honoured("ringkeeper.jmxExporterNames", Flag, "false")
         .does("adds [the JMX exporter's names](monitoring.md#dashboards-for-the-jmx-exporter) to `/metrics`"),

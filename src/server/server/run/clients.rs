@@ -41,6 +41,7 @@ pub(super) fn settings(config: &Config, shard: usize, shards: usize, nonce_seed:
         watches_max: (machine_defaults::watches_max(config) / parts).max(1),
         output_bytes_max: (memory_bytes / OUTPUT_FRACTION / parts).max(OUTPUT_BUDGET_BYTES_MIN),
         history_bytes_max: (memory_bytes / HISTORY_FRACTION).min(HISTORY_BYTES_MAX),
+        watch_replay: config.watch_replay,
         forwards: config.ensemble.is_some(),
         keeper_features: config.keeper_features,
         four_letter_words: config.four_letter_words.iter().copied().collect(),
