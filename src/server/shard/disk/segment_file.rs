@@ -25,7 +25,8 @@ use crate::runtime::simulated::{self, LogFile};
 
 /// An open segment with its engine.
 pub enum SegmentFile {
-    Direct(DmaFile),
+    /// A flush that ends behind this position changes the file's metadata, and needs an explicit sync.
+    Direct(DmaFile, u64),
     Thread(Opened<File>),
     Mmap(Opened<MappedWriter>),
     #[cfg(any(test, feature = "sim"))]
@@ -126,7 +127,8 @@ impl SegmentFile {
                 // glommio would log the failed probe as an error.
                 let file = options.dma_open(path).with_subscriber(Dispatch::none()).await?;
                 lock(file::descriptor(&file));
-                Ok(SegmentFile::Direct(file))
+                let path = path.to_owned();
+                Ok(SegmentFile::Direct(file, runtime::blocking(move || trusted_bytes(&path)).await?))
             }
             FlushEngine::Thread => {
                 // With O_DSYNC, a write is durable when it ends, without `fdatasync`.
@@ -141,7 +143,7 @@ impl SegmentFile {
     pub fn allocator(&self) -> Allocate {
         match self {
             // Aligned, and registered with the ring if possible.
-            SegmentFile::Direct(_) => |bytes| Box::new(allocate_dma_buffer(bytes)),
+            SegmentFile::Direct(..) => |bytes| Box::new(allocate_dma_buffer(bytes)),
             _ => spare_or_new_buffer,
         }
     }
@@ -153,7 +155,10 @@ impl SegmentFile {
     /// was told.
     pub async fn write_durably(&self, blocks: Blocks, at: u64, force_sync: bool) -> io::Result<usize> {
         match self {
-            SegmentFile::Direct(file) => file::write_at(file, unpack(blocks, DmaBuffer::trim_to_size), at).await,
+            SegmentFile::Direct(file, trusted_bytes) => {
+                let syncs = force_sync && at + blocks.bytes as u64 > *trusted_bytes;
+                file::write_at(file, unpack(blocks, DmaBuffer::trim_to_size), at, syncs).await
+            }
             SegmentFile::Thread(opened) => opened.flush(blocks, move |file, bytes| file.write_all_at(bytes, at)).await,
             SegmentFile::Mmap(opened) => opened.flush(blocks, move |map, bytes| map.write(at, bytes, force_sync)).await,
             #[cfg(any(test, feature = "sim"))]
@@ -164,7 +169,7 @@ impl SegmentFile {
     /// Closes the file without blocking the shard.
     pub async fn close(self) {
         match self {
-            SegmentFile::Direct(file) => drop(file.close().await),
+            SegmentFile::Direct(file, _) => drop(file.close().await),
             SegmentFile::Thread(opened) => drop(opened),
             // Unmapping visits each page.
             SegmentFile::Mmap(opened) => runtime::blocking(move || drop(opened)).await,
@@ -172,6 +177,15 @@ impl SegmentFile {
             SegmentFile::Simulated(file) => drop(file),
         }
     }
+}
+
+/// The part of a segment in which `O_DSYNC` alone makes a direct write durable. Elsewhere the kernel must also sync the
+/// extent map, which Linux 6.15 to 6.16.3 omit. Those kernels get no trust at all, because a reflink can make an extent
+/// shared after this check.
+fn trusted_bytes(path: &Path) -> io::Result<u64> {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    let omits_sync = ["6.15.", "6.16."].iter().any(|series| release.starts_with(series));
+    Ok(if omits_sync { 0 } else { file::overwritable_bytes(&File::open(path)?) })
 }
 
 /// The memory of blocks as its engine knows it, without what lies behind them.
@@ -199,7 +213,7 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
-    use crate::shard::disk::engine_choice::choose_engine;
+    use crate::shard::disk::engine_choice::{choose_engine, default_engine};
 
     #[test]
     fn a_start_waits_while_a_segment_is_open_for_writing() {
@@ -248,12 +262,33 @@ mod tests {
                 let opened = match &file {
                     SegmentFile::Mmap(opened) => opened.free.borrow().len(),
                     SegmentFile::Thread(opened) => opened.free.borrow().len(),
-                    SegmentFile::Direct(_) | SegmentFile::Simulated(_) => unreachable!("it was not asked for"),
+                    SegmentFile::Direct(..) | SegmentFile::Simulated(_) => unreachable!("it was not asked for"),
                 };
                 file.close().await;
                 opened
             });
             assert_eq!(opened, FLUSHES, "{engine:?}");
         }
+    }
+
+    #[test]
+    fn holes_and_unwritten_extents_need_an_explicit_sync() {
+        const WRITTEN: u64 = 1 << 16;
+        let dir = TempDir::named("segment-file-extents");
+        let segment = File::create(dir.path().join("segment")).unwrap();
+        for at in [0, 2 * WRITTEN] {
+            segment.write_all_at(&[1; WRITTEN as usize], at).unwrap();
+        }
+        let check = |expected| {
+            segment.sync_all().unwrap();
+            let found = file::overwritable_bytes(&segment);
+            assert!(found == expected || found == 0 && default_engine(dir.path()) != FlushEngine::Direct, "{found}");
+        };
+        check(WRITTEN);
+        // Without support, the hole stays.
+        let _ = rustix::fs::fallocate(&segment, rustix::fs::FallocateFlags::empty(), WRITTEN, WRITTEN);
+        check(WRITTEN);
+        segment.write_all_at(&[1; WRITTEN as usize], WRITTEN).unwrap();
+        check(3 * WRITTEN);
     }
 }
