@@ -39,6 +39,10 @@ pub enum Bug {
     StaleLogKept,
     /// A server that takes over a leader's state does not write it to disk.
     ReplaceNotDurable,
+    /// The cut of a segment is not flushed.
+    CutNotDurable,
+    /// A rollback in memory keeps the sessions of the discarded transactions.
+    SessionsNotRolledBack,
     /// A server still serves a session on its old connection after the session has moved.
     MovedSessionWrites,
     /// A session that is being closed can still create ephemerals (ZOOKEEPER-1208).
@@ -216,7 +220,7 @@ pub enum Bug {
 
 impl Bug {
     /// The bugs that the simulator searches for.
-    pub const ALL: [Bug; 86] = [
+    pub const ALL: [Bug; 88] = [
         Bug::AckBeforeFlush,
         Bug::EpochBeforeHistory,
         Bug::NewLeaderAckBeforeFlush,
@@ -230,6 +234,8 @@ impl Bug {
         Bug::PartialSnapshotKept,
         Bug::StaleLogKept,
         Bug::ReplaceNotDurable,
+        Bug::CutNotDurable,
+        Bug::SessionsNotRolledBack,
         Bug::MovedSessionWrites,
         Bug::EphemeralAfterClose,
         Bug::TouchesLost,

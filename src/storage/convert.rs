@@ -238,6 +238,11 @@ impl NativeLogWriter {
         }
     }
 
+    /// Makes the first segment continue a log with this end.
+    pub fn after(self, end: SegmentLink) -> NativeLogWriter {
+        NativeLogWriter { end, ..self }
+    }
+
     /// Adds a transaction, in Apache's bytes. Errors: `Unsupported` if it does not follow the previous one, because a
     /// gap in a native log counts as damage.
     pub fn append(&mut self, zxid: Zxid, payload: &[u8]) -> Result<(), StorageError> {

@@ -53,9 +53,12 @@ pub const MY_ID: &str = "myid";
 // Directories that the server never reads.
 pub const OLDER_HISTORY: &str = "older-history";
 /// Inside [`OLDER_HISTORY`].
+pub const KEPT_NOTE: &str = "kept.json";
 pub const LATER_SNAPSHOTS: &str = "later-snapshots";
-pub const SET_ASIDE: &str = "set-aside";
 pub const BEFORE_APACHE: &str = "before-apache";
+
+// Kept histories of earlier releases.
+pub const SET_ASIDE: &str = "set-aside";
 pub const BEFORE_TRUNCATION: &str = "before-truncation";
 pub const BEFORE_RESTORE: &str = "before-restore";
 pub const BEFORE_RESTORE_OLD: &str = "before-restore.old";

@@ -10,15 +10,15 @@
 //! So their segments get hard links in `older-history.N`, which keeps them from being recycled. Nothing else changes.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
 use ringkeeper_core::types::Zxid;
 
-use super::before_restore;
 use super::directory::{BEFORE_APACHE, DataDirs};
 use super::error::StorageError;
 use super::fork::{self, Logs, Tip};
+use super::kept::{KeptHistory, Reason};
 use super::segments;
 use super::snapshot;
 
@@ -63,11 +63,10 @@ pub(crate) fn find(logs: &Logs, received: Option<Zxid>, dirs: &DataDirs) -> Resu
 }
 
 /// Returns the directory of the links. After a crash in between, the next start makes another one.
-pub(crate) fn keep(tail: &DroppedTail, log_dir: &Path) -> Result<PathBuf, StorageError> {
-    let kept = fork::make_directory(log_dir)?;
+pub(crate) fn keep(tail: &DroppedTail, dirs: &DataDirs) -> Result<KeptHistory, StorageError> {
+    let kept = KeptHistory::create(dirs, Reason::Conflict, None)?;
     fork::add_snapshot(&kept, &tail.snapshot);
-    tail.segments.iter().try_for_each(|path| before_restore::keep(path, &kept))?;
-    segments::sync_dir(&kept)?;
+    kept.add(&tail.segments)?;
     Ok(kept)
 }
 
@@ -81,6 +80,7 @@ fn is_prepared(dirs: &DataDirs, tip: Tip) -> bool {
 #[cfg(test)]
 mod tests {
     use std::ops::RangeInclusive;
+    use std::path::Path;
 
     use ringkeeper_testkit::TempDir;
 

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
 use std::hash::Hasher as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bytes::Bytes;
 use ringkeeper_core::proto::create2;
@@ -30,17 +30,14 @@ use ringkeeper_core::types::{WallMs, Zxid};
 use siphasher::sip::SipHasher13;
 
 use super::apache_log;
-use super::before_restore;
 use super::directory::{DataDirs, LATER_SNAPSHOTS, OLDER_HISTORY};
 use super::error::StorageError;
 use super::files;
+use super::kept::{KeptHistory, Reason};
 use super::readers::{ApacheReader, FileKind, Item, LogFile, LogReader, kind_of};
 use super::segments::{self, sync_dir};
 use super::snapshot::{self, SnapshotFile};
 use super::snapshot_marker;
-
-/// Most older histories in a directory. With more, the start fails without losing data.
-const DIRECTORIES_MAX: u32 = 1000;
 
 /// The owner of a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -128,10 +125,10 @@ pub(crate) fn find(logs: &Logs) -> Result<Option<Fork>, StorageError> {
     Ok(Some(Fork { first, apache: apache.zxid, native: native.zxid, newer }))
 }
 
-/// Moves the files of the older history away. Returns their directory. After a crash in between, the next start still
+/// Moves the files of the older history away. After a crash in between, the next start still
 /// finds the fork, or no remaining files of the older history that matter.
-pub fn resolve(fork: &Fork, dirs: &DataDirs) -> Result<PathBuf, StorageError> {
-    let aside = make_directory(&dirs.log)?;
+pub fn resolve(fork: &Fork, dirs: &DataDirs) -> Result<KeptHistory, StorageError> {
+    let aside = KeptHistory::create(dirs, Reason::Conflict, None)?;
     let (later, older): (Vec<_>, Vec<_>) =
         snapshot::list_by_name(&dirs.snapshots)?.into_iter().partition(|file| file.zxid >= fork.first);
     if let Some(common) = older.first() {
@@ -144,30 +141,30 @@ pub fn resolve(fork: &Fork, dirs: &DataDirs) -> Result<PathBuf, StorageError> {
             let logs = apache_log::list(&dirs.log)?;
             let goes_on = |from: Zxid| logs.iter().any(|log| log.zxid <= from || log.zxid.follows(from));
             if older.first().is_some_and(|older| goes_on(older.zxid)) {
-                move_later_snapshots(&aside, &later, dirs)?;
+                move_later_snapshots(&aside.dirs.snapshots, &later, dirs)?;
             }
             for (_, path) in segments::list(&dirs.log)?.into_iter().rev() {
-                move_to(&aside, &path)?;
+                move_to(&aside.dirs.log, &path)?;
             }
         }
         Side::Native => {
             // The owner of a later snapshot is unknown. Native ones can be made again from the log.
-            move_later_snapshots(&aside, &later, dirs)?;
+            move_later_snapshots(&aside.dirs.snapshots, &later, dirs)?;
             for file in apache_log::list(&dirs.log)?.into_iter().rev() {
-                move_to(&aside, &file.path)?;
+                move_to(&aside.dirs.log, &file.path)?;
             }
         }
     }
-    sync_dir(&aside)?;
+    aside.sync()?;
     sync_dir(&dirs.log)?;
     snapshot_marker::forget_which(&dirs.snapshots)?;
     Ok(aside)
 }
 
 /// Gives an older history the snapshot with which a restore begins. The original stays, so a failure is only logged.
-pub(crate) fn add_snapshot(aside: &Path, common: &Path) {
-    if let Err(error) = before_restore::keep(common, aside) {
-        tracing::warn!("{} has no snapshot: {error}", aside.display());
+pub(crate) fn add_snapshot(aside: &KeptHistory, common: &Path) {
+    if let Err(error) = aside.add(&[common]) {
+        tracing::warn!("{aside} has no snapshot: {error}");
     }
 }
 
@@ -183,32 +180,9 @@ fn move_later_snapshots(aside: &Path, later: &[SnapshotFile], dirs: &DataDirs) -
     [&place, aside, &dirs.snapshots].into_iter().try_for_each(sync_dir)
 }
 
-/// Creates the first free directory `older-history.N`.
-pub(crate) fn make_directory(log_dir: &Path) -> Result<PathBuf, StorageError> {
-    for number in 1..=DIRECTORIES_MAX {
-        let path = log_dir.join(format!("{OLDER_HISTORY}.{number}"));
-        match fs::create_dir(&path) {
-            Ok(()) => return sync_dir(log_dir).map(|()| path),
-            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
-            Err(error) => return Err(StorageError::io("create", &path)(error)),
-        }
-    }
-    let path = log_dir.join(OLDER_HISTORY);
-    let what = format!("there are {DIRECTORIES_MAX} directories {OLDER_HISTORY}.* already");
-    Err(StorageError::Unsupported { path, what, remedy: "Move them away".to_owned() })
-}
-
 fn move_to(aside: &Path, path: &Path) -> Result<(), StorageError> {
     let target = aside.join(path.file_name().expect("a file of a directory has a name"));
-    match files::rename(path, &target) {
-        // Snapshots may be on another device than logs.
-        Err(error) if error.kind() == std::io::ErrorKind::CrossesDevices => {
-            let copied = fs::copy(path, &target).and_then(|_| fs::File::open(&target)?.sync_all());
-            copied.map_err(StorageError::io("copy", path))?;
-            files::remove(path).map_err(StorageError::io("remove", path))
-        }
-        moved => moved.map_err(StorageError::io("move away", path)),
-    }
+    files::rename(path, &target).map_err(StorageError::io("move away", path))
 }
 
 /// The files of both logs, oldest first.
@@ -536,9 +510,9 @@ mod tests {
             let dir = Directory::new("fork-interrupted").snapshot(40).native(at(41..=50, 1).chain(at(51..=60, 9)));
             let dir = dir.apache(at(41..=50, 1).chain(at(51..=70, 3))).snapshot(55);
             // As if the machine had stopped after some of the moves.
-            let aside = make_directory(dir.0.path()).unwrap();
+            let aside = KeptHistory::create(&DataDirs::same(dir.0.path()), Reason::Conflict, None).unwrap();
             for name in ["snapshot.37"].iter().take(kept) {
-                move_to(&aside, &dir.0.path().join(name)).unwrap();
+                move_to(&aside.dirs.log, &dir.0.path().join(name)).unwrap();
             }
             assert_eq!(dir.recovered(), (60, vec![(1, 50), (9, 10)]), "after {kept}");
         }

@@ -2,8 +2,6 @@
 
 pub mod apache_history;
 pub mod apache_log;
-pub mod before_restore;
-pub mod before_truncation;
 pub mod catch_up;
 mod checked_text;
 pub mod compression;
@@ -20,6 +18,7 @@ pub mod fork;
 pub mod identity;
 pub mod interleaved_logs;
 pub mod journal;
+pub mod kept;
 pub mod member_data;
 pub mod missing_files;
 pub mod mmap;
@@ -38,6 +37,7 @@ pub mod snapshot;
 pub mod snapshot_load;
 pub mod snapshot_marker;
 pub mod subtree;
+pub mod truncate;
 pub mod trust;
 
 #[cfg(test)]

@@ -282,7 +282,7 @@ fn choose_history(dirs: &DataDirs) -> Result<Option<String>, StorageError> {
         return Ok(Some(format!(
             "There are two histories in {dir}, which differ from {first} on: Apache's log goes on to {apache}, ringkeeper's to \
              {native}. This server uses the newer one, {newer}, and keeps the files of the other in {}",
-            fork::resolve(&fork, dirs)?.display()
+            fork::resolve(&fork, dirs)?
         )));
     }
     let Some(tail @ DroppedTail { first, last, .. }) = dropped_tail::find(&logs, received, dirs)? else {
@@ -292,7 +292,7 @@ fn choose_history(dirs: &DataDirs) -> Result<Option<String>, StorageError> {
         "There may be two histories in {dir}, which differ from {first} on: Apache's server has started without prepare-apache, \
          and its files lack ringkeeper's transactions up to {last}. This server uses Apache's data, and keeps those \
          transactions in {}",
-        dropped_tail::keep(&tail, &dirs.log)?.display()
+        dropped_tail::keep(&tail, dirs)?
     )))
 }
 

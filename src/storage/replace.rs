@@ -1,4 +1,4 @@
-//! Atomically replaces all data on disk with one state, after TRUNC or SNAP, when the log differs from the ensemble's.
+//! Atomically replaces all data on disk with one state, as after a SNAP or a restore.
 //!
 //! ```text
 //! replaced-by.<z> is written ──> everything else goes ──> it is renamed to snapshot.<z>
@@ -20,14 +20,12 @@ use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Zxid;
 
 use super::apache_log;
-use super::before_restore;
-use super::before_truncation;
 use super::compression::Compression;
-use super::directory::{DataDirs, IN_DOUBT, REPLACED_BY, SET_ASIDE, SNAPSHOT};
+use super::directory::{DataDirs, IN_DOUBT, REPLACED_BY, SNAPSHOT};
 use super::epoch;
 use super::error::StorageError;
 use super::files;
-use super::fork;
+use super::kept::{KeptHistory, Reason};
 use super::segments::{self, sync_dir};
 use super::snapshot;
 use super::snapshot_marker;
@@ -99,9 +97,6 @@ pub fn finish(dirs: &DataDirs) -> Result<(), StorageError> {
     if planted::is(Bug::MarkerRemovedFirst) {
         rename()?;
     }
-    if let Some((zxid, _)) = snapshot::of_name(&snapshot) {
-        before_restore::keep_log(dirs, zxid);
-    }
     let others = snapshot::list_by_name(&dirs.snapshots)?.into_iter().filter(|file| file.path != snapshot);
     for file in others.filter(|_| !planted::is(Bug::NewerSnapshotKept)) {
         remove(&file.path)?;
@@ -141,27 +136,6 @@ pub fn doubt_no_more(snapshot_dir: &Path) -> Result<(), StorageError> {
     sync_dir(snapshot_dir)
 }
 
-/// Keeps all snapshots and logs [for a while](before_truncation), before a TRUNC replaces them. A failure is only
-/// logged, because a TRUNC usually discards nothing of value.
-pub fn keep_before_truncation(dirs: &DataDirs) {
-    if let Err(error) = history_files(dirs).and_then(|files| before_truncation::keep(dirs, files)) {
-        tracing::warn!("The files before the truncation are not kept: {error}");
-    }
-}
-
-/// Links all snapshots and logs into a new directory beside the log, where they survive a [`replace`]. The files before
-/// recent truncations get such directories too. Returns the paths as text, the oldest first.
-pub fn keep_files(dirs: &DataDirs) -> Result<String, StorageError> {
-    let earlier = before_truncation::keep_for_good(dirs)?;
-    let kept = fork::make_directory(&dirs.log)?;
-    for path in history_files(dirs)? {
-        before_restore::keep(&path, &kept)?;
-    }
-    sync_dir(&kept)?;
-    let places: Vec<String> = earlier.iter().chain([&kept]).map(|place| place.display().to_string()).collect();
-    Ok(places.join(" and "))
-}
-
 fn history_files(dirs: &DataDirs) -> Result<impl Iterator<Item = PathBuf>, StorageError> {
     let snapshots = snapshot::list_by_name(&dirs.snapshots)?.into_iter().map(|file| file.path);
     let segments = segments::list(&dirs.log)?.into_iter().map(|(_, path)| path);
@@ -169,41 +143,29 @@ fn history_files(dirs: &DataDirs) -> Result<impl Iterator<Item = PathBuf>, Stora
     Ok(snapshots.chain(segments).chain(logs))
 }
 
-/// Moves corrupt snapshots and logs to a subdirectory of their own directory, and marks the data as in doubt. An Apache
-/// server ignores the mark, so this also resets the current epoch. Returns the new places of the files, as text.
-///
-/// Deletes the files that were moved there earlier, unless the data is already in doubt. In that case, a crash may have
-/// interrupted this function, and it continues.
+/// Moves corrupt snapshots and logs to a kept history, and marks the data as in doubt. An Apache server ignores the
+/// mark, so this also resets the current epoch. Returns the new places of the files, as text.
 pub fn set_aside(dirs: &DataDirs) -> Result<String, StorageError> {
-    // The two directories may be on different devices, between which no file can be renamed.
-    let mut places = vec![dirs.snapshots.join(SET_ASIDE), dirs.log.join(SET_ASIDE)];
-    places.dedup();
-    if !is_in_doubt(&dirs.snapshots) {
-        for place in places.iter().filter(|place| place.exists()) {
-            fs::remove_dir_all(place).map_err(StorageError::io("remove", place))?;
-        }
-        doubt(&dirs.snapshots)?;
-    }
+    doubt(&dirs.snapshots)?;
     epoch::forget_current(&dirs.snapshots)?;
-    for place in &places {
-        fs::create_dir_all(place).map_err(StorageError::io("create", place))?;
+    let kept = KeptHistory::create(dirs, Reason::Corruption, None)?;
+    move_history(dirs, &kept).map(|()| kept.to_string())
+}
+
+/// Moves all snapshots and logs to `kept`.
+pub(crate) fn move_history(dirs: &DataDirs, kept: &KeptHistory) -> Result<(), StorageError> {
+    // With links, a crash cannot split the history. A copy could fail on a corrupt file.
+    let (linked, others): (Vec<_>, Vec<_>) =
+        history_files(dirs)?.partition(|path| fs::hard_link(path, kept.place_of(path)).is_ok());
+    for path in others {
+        files::rename(&path, &kept.place_of(&path)).map_err(StorageError::io("rename", &path))?;
     }
+    kept.sync()?;
     // The next log begins with the first transaction, so it needs no snapshot.
     snapshot_marker::forget(&dirs.snapshots)?;
-    for path in history_files(dirs)? {
-        let kept = path.with_file_name(SET_ASIDE).join(path.file_name().expect("a file of a directory has a name"));
-        // The file that was moved first is the damaged one. A later one belongs to a start that has not ended.
-        if kept.exists() {
-            remove(&path)?;
-        } else {
-            files::rename(&path, &kept).map_err(StorageError::io("rename", &path))?;
-        }
-    }
-    for dir in places.iter().chain([&dirs.log, &dirs.snapshots]) {
-        sync_dir(dir)?;
-    }
-    let places: Vec<String> = places.iter().map(|place| place.display().to_string()).collect();
-    Ok(places.join(" and "))
+    linked.iter().try_for_each(|path| remove(path))?;
+    sync_dir(&dirs.log)?;
+    sync_dir(&dirs.snapshots)
 }
 
 /// A snapshot that must replace everything, with its final name.
@@ -232,7 +194,9 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
-    use crate::recovery;
+    use crate::{kept, recovery};
+
+    const KEPT: &str = "older-history.1";
 
     /// A directory with files of both servers: Apache's log, older and newer snapshots, and segments.
     fn directory(name: &str) -> (TempDir, SnapshotSource) {
@@ -311,18 +275,15 @@ mod tests {
     fn corrupt_files_are_set_aside_and_the_doubt_stays_until_a_new_state() {
         let (dir, source) = directory("replace-aside");
         fs::write(dir.path().join("currentEpoch"), "7").unwrap();
-        let aside = dir.path().join(SET_ASIDE);
+        let aside = dir.path().join(KEPT);
         assert_eq!(set_aside(&DataDirs::same(dir.path())).unwrap(), aside.display().to_string());
-        assert_eq!(fs::read_dir(&aside).unwrap().count(), 6);
-        assert_eq!(dir.names(), ["acceptedEpoch", "currentEpoch", IN_DOUBT, SET_ASIDE]);
+        assert_eq!(fs::read_dir(&aside).unwrap().count(), 7, "with the note");
+        assert_eq!(dir.names(), ["acceptedEpoch", "currentEpoch", IN_DOUBT, KEPT]);
         let epochs = epoch::load(dir.path(), Zxid::ZERO).unwrap();
         assert_eq!((epochs.accepted.0, epochs.current.0), (7, 0), "Apache's server ignores the mark");
         assert!(is_in_doubt(dir.path()));
         replace(&DataDirs::same(dir.path()), &source, Compression::None).unwrap();
         assert!(!is_in_doubt(dir.path()));
-        // Once there is a new state, the old files are useless, and make room for the next ones.
-        set_aside(&DataDirs::same(dir.path())).unwrap();
-        assert_eq!(fs::read_dir(&aside).unwrap().count(), 1);
     }
 
     /// `/dev/shm` is another device, as the volume of a `dataLogDir` is.
@@ -334,13 +295,13 @@ mod tests {
         segments::prepare(&log_dir, 7, segments::file_bytes(0), 7, None).unwrap();
         fs::write(log_dir.join("log.5"), b"kept").unwrap();
         let places = set_aside(&DataDirs { snapshots: dir.path().to_owned(), log: log_dir.clone() });
-        let kept = fs::read(log_dir.join(SET_ASIDE).join("log.5"));
-        let count = fs::read_dir(log_dir.join(SET_ASIDE)).map(Iterator::count);
+        let kept = fs::read(log_dir.join(KEPT).join("log.5"));
+        let count = fs::read_dir(log_dir.join(KEPT)).map(Iterator::count);
         fs::remove_dir_all(&log_dir).unwrap();
         assert_eq!(kept.unwrap(), b"kept");
-        assert_eq!(count.unwrap(), 2);
-        assert_eq!(fs::read_dir(dir.path().join(SET_ASIDE)).unwrap().count(), 2, "the snapshots");
-        assert!(places.unwrap().ends_with(&format!(" and {}", log_dir.join(SET_ASIDE).display())));
+        assert_eq!(count.unwrap(), 3);
+        assert_eq!(fs::read_dir(dir.path().join(KEPT)).unwrap().count(), 3, "the snapshots, and logDir");
+        assert!(places.unwrap().ends_with(&format!(" and {}", log_dir.join(KEPT).display())));
     }
 
     /// The next start still finds damage, and moves the remaining files.
@@ -348,8 +309,6 @@ mod tests {
     fn a_crash_while_setting_files_aside_loses_none() {
         for steps in 0.. {
             let (dir, _) = directory(&format!("replace-aside-{steps}"));
-            fs::create_dir(dir.path().join(SET_ASIDE)).unwrap();
-            fs::write(dir.path().join(SET_ASIDE).join("log.0"), b"from an earlier time").unwrap();
             let names = ["snapshot.2", "ringlog.0000000000000001"];
             let whole = names.map(|name| fs::read(dir.path().join(name)).unwrap());
             let mut left = steps;
@@ -363,8 +322,8 @@ mod tests {
                 segments::prepare(dir.path(), 1, segments::file_bytes(0), 8, None).unwrap();
             }
             set_aside(&DataDirs::same(dir.path())).unwrap();
-            let aside = dir.path().join(SET_ASIDE);
-            assert_eq!(fs::read_dir(&aside).unwrap().count(), 6, "after {steps} steps");
+            let mut all = kept::list(&DataDirs::same(dir.path())).unwrap().into_iter().map(|kept| kept.dirs.log);
+            let aside = all.find(|kept| fs::read_dir(kept).unwrap().count() == 7).expect("one has all files");
             assert!(names.map(|name| fs::read(aside.join(name)).unwrap()) == whole, "after {steps} steps");
             if done {
                 return;

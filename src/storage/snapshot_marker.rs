@@ -88,7 +88,7 @@ pub fn expect(snapshot_dir: &Path, next: SnapshotId) -> Result<(), StorageError>
 }
 
 /// The snapshots in the mark. A damaged mark has none.
-fn noted(snapshot_dir: &Path) -> Vec<SnapshotId> {
+pub(crate) fn noted(snapshot_dir: &Path) -> Vec<SnapshotId> {
     let mark = snapshot_dir.join(SNAPSHOT_TAKEN);
     let text = fs::read(&mark).unwrap_or_default();
     let lines = String::from_utf8_lossy(&text);

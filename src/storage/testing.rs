@@ -14,8 +14,9 @@ use ringkeeper_core::types::{SessionId, WallMs, Zxid};
 use ringkeeper_testkit::TempDir;
 
 use super::convert::NativeLogWriter;
+use super::directory::DataDirs;
 use super::readers::{Item, NativeReader};
-use super::{segments, snapshot};
+use super::{recovery, segments, snapshot};
 
 /// A transaction that creates a znode, whose name is `/n` and the zxid.
 pub(crate) fn create(zxid: i64) -> (TxnHeader, Txn<'static>) {
@@ -75,4 +76,9 @@ pub(crate) fn continue_log(dir: &Path, txns: impl IntoIterator<Item = (Zxid, Vec
         file.write_all_at(&batch.bytes, batch.position).unwrap();
         log.flushed(batch);
     }
+}
+
+/// The last transaction that a start finds.
+pub(crate) fn last_of(dirs: &DataDirs) -> i64 {
+    recovery::recover(dirs, &recovery::Options::default()).unwrap().data_tree.tree().zxid().0
 }

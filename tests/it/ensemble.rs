@@ -470,13 +470,51 @@ fn a_lost_leaders_own_transaction_is_cut() {
     panic!("nothing was ever cut");
 }
 
-/// The server reads its log back to truncate it (TRUNC), and finds an obstacle that does not mean damage.
+#[test]
+fn a_replaced_leader_rolls_back_without_reading_or_writing_a_snapshot() {
+    let mut ensemble = Ensemble::run(3, 0, "");
+    for round in 0..5 {
+        let (lost, known) = (format!("/nobody_knows_{round}"), format!("/known_{round}"));
+        let (leader, rest) = log_at_the_leader_alone(&mut ensemble, &lost);
+        let dir = ensemble.servers[leader].log_dir();
+        let work = |server: &Server| {
+            (server.printed().matches("Snapshot loaded").count(), snapshot::list(&dir).expect("it can be read"))
+        };
+        let before = work(&ensemble.servers[leader]);
+        wait_for("its clients to go", || ensemble.servers[leader].printed().find("Closing the connections of all"));
+        ensemble.servers[leader].freeze();
+        rest.iter().for_each(|index| ensemble.servers[*index].spawn());
+        ensemble.wait_for_leader_among(&rest);
+        ensemble.servers[leader].thaw();
+        ensemble.wait_for_mode(leader, "following", |mode| mode == "follower");
+        // Sometimes the leader has stepped down before the write arrived.
+        if !ensemble.servers[leader].printed().contains("Keeping the transactions after") {
+            continue;
+        }
+        assert_eq!(work(&ensemble.servers[leader]), before);
+        ensemble.servers[leader].client().call(&create(&known, Some(b"x"))).ok();
+        ensemble.assert_everywhere(&lost, None);
+        ensemble.servers[leader].kill();
+        ensemble.servers[leader].spawn();
+        ensemble.wait_until_all_serve();
+        ensemble.assert_everywhere(&lost, None);
+        ensemble.assert_everywhere(&known, Some(b"x"));
+        return assert!(!ensemble.servers[leader].printed().contains("is set aside in"));
+    }
+    panic!("nothing was ever cut");
+}
+
+/// A restarted server reads its log back to truncate it (TRUNC), and finds an obstacle that does not mean damage.
 #[test]
 fn a_history_that_cannot_be_read_at_the_moment_is_kept() {
     let mut ensemble = Ensemble::run(3, 0, "");
     for round in 0..5 {
         let path = format!("/nobody_knows_{round}");
         let (leader, rest) = log_at_the_leader_alone(&mut ensemble, &path);
+        // A running leader would roll back in memory.
+        ensemble.servers[leader].kill();
+        ensemble.servers[leader].spawn();
+        wait_for("its recovery", || try_ask(&ensemble.servers[leader].address(), "srvr").filter(|it| !it.is_empty()));
         // The others elect a new leader.
         kill_process(ensemble.servers[leader].pid(), Signal::STOP).expect("it runs");
         rest.iter().for_each(|index| ensemble.servers[*index].spawn());

@@ -98,6 +98,7 @@ pub enum DiskStep {
     SavesEpochs(Epochs),
     ReadsBack(Option<Zxid>),
     Replaces(Zxid),
+    Cuts(Zxid),
     KeepsFiles,
     SetsAside,
     /// The work is done. The flag says whether a leader has saved the epoch after a full one.
@@ -155,6 +156,11 @@ impl DriverEvents {
                     self.appended.set(source.tree.zxid());
                     DiskStep::Replaces(source.tree.zxid())
                 }
+                Step::Cut(zxid, _) => {
+                    self.appended.set(*zxid);
+                    DiskStep::Cuts(*zxid)
+                }
+                Step::Tell(Event::Truncated) => DiskStep::Ends(false, Some(self.appended.get())),
                 Step::KeepFiles => DiskStep::KeepsFiles,
                 Step::SetAside => {
                     self.appended.set(Zxid::ZERO);

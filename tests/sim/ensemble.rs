@@ -115,6 +115,10 @@ impl World {
                 self.servers[server].history_after = self.servers[server].history_after.max(zxid);
                 self.log_ends(server, zxid);
             }
+            DiskStep::Cuts(zxid) => {
+                note!(self, "{id} cuts its log after {zxid}");
+                self.servers[server].disk.health().log_ends();
+            }
             DiskStep::SetsAside => {
                 note!(self, "{id} gives its history up");
                 self.may_give_up(server);
@@ -133,7 +137,7 @@ impl World {
             self.has_no_converted_log(server);
         }
         if let Some(zxid) = read {
-            note!(self, "{} has read back {zxid}", server + 1);
+            note!(self, "{} has the state after {zxid}", server + 1);
             self.set_appended(server, zxid);
         }
     }

@@ -120,6 +120,13 @@ impl Log {
         Log::new(end, self.group.flushes_max()).with_force_sync(self.force_sync).with_overlap(self.overlap.is_some())
     }
 
+    /// The files were cut, and end here now. The next record begins a prepared segment. Returns the number of that.
+    pub fn cut(&mut self, end: SegmentLink) -> Option<u64> {
+        assert!(self.group.oldest_segment().is_none(), "only a durable log is cut");
+        (self.current, self.end) = (None, end);
+        self.spares.front().map(|spare| spare.sequence)
+    }
+
     /// Adds a prepared segment. Segments are used in this order.
     pub fn add_spare(&mut self, spare: SpareSegment) {
         assert!(

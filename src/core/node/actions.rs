@@ -96,7 +96,9 @@ pub fn each_action(mut output: Output, mut act: impl FnMut(Action)) {
             Effect::RelayGrant(to, token) => Action::Elect(elections::Event::Port(links::Event::RelayGrant(to, token))),
             Effect::Close(link, why) => Action::Close(link, why),
             Effect::SaveEpochs(epochs) => disk(DiskWork::save_epochs(epochs)),
-            Effect::Truncate { zxid, digests } => disk(DiskWork::truncate(zxid, digests)),
+            Effect::Truncate { zxid, digests, is_rolled_back } => {
+                disk(DiskWork::truncate(zxid, digests, is_rolled_back))
+            }
             Effect::Reload => disk(DiskWork::reload()),
             Effect::Install(source) => disk(DiskWork::install(*source)),
             Effect::InstallAndKeep(source) => disk((DiskWork::Keeping { replacement: *source }, Step::KeepFiles)),

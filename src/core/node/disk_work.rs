@@ -6,8 +6,10 @@
 //! install:     Replace    -> Installed
 //!              KeepFiles  -> Replace -> Installed      (the files contradict the quorum's tree)
 //! reload:      ReadBack   -> Reloaded
-//! truncate:    ReadBack   -> Replace -> Reloaded
-//!                     `----> SetAside -> HistoryLost      (corruption, or another history)
+//! truncate:    Cut        -> Truncated          (the tree was rolled back in memory)
+//!              Cut        -> reload
+//!              Cut fails  -> ReadBack -> Replace -> Reloaded      (other files have later transactions)
+//!                                  `--> SetAside -> HistoryLost      (corruption, or another history)
 //! ```
 //!
 //! The driver carries out each [`Step`] and passes its result to [`DiskWork::next`], which returns the next step. Any
@@ -34,9 +36,12 @@ pub enum Step {
     SaveEpochsLater(Epochs, u64),
     /// Read the state back from disk, up to this transaction or to the end.
     ReadBack(Option<Zxid>),
-    /// Make this state durable as the only one, and begin the log after it.
+    /// Cut the log after this transaction, if possible. If the flag is set, this process has logged all later ones, and
+    /// no snapshot has them.
+    Cut(Zxid, bool),
+    /// Keep the files unless this state contains them, make it durable as the only one, and begin the log after it.
     Replace(SnapshotSource),
-    /// Link or copy all files into a new subdirectory.
+    /// Keep all files for good.
     KeepFiles,
     /// Move all files to subdirectories.
     SetAside,
@@ -53,6 +58,8 @@ pub enum StepResult {
     Written,
     /// The state that was read back, and whether it differs from the digests in the log.
     Read(Box<DataTree>, bool),
+    /// Whether the log could be cut.
+    Cut(bool),
     /// The new places of the files, for the log.
     Aside(String),
 }
@@ -80,6 +87,12 @@ pub enum DiskWork {
     Saving {
         epochs: Epochs,
         is_full: bool,
+    },
+    /// Cutting the log. See [`DiskWork::truncate`].
+    Cutting {
+        zxid: Zxid,
+        digests: bool,
+        is_rolled_back: bool,
     },
     /// Reading the state back.
     Reading {
@@ -112,9 +125,10 @@ impl DiskWork {
         (DiskWork::Saving { epochs, is_full: false }, Step::SaveEpochs(epochs))
     }
 
-    /// Truncates the history after a transaction.
-    pub fn truncate(zxid: Zxid, digests: bool) -> (DiskWork, Step) {
-        (DiskWork::Reading { until: Some(zxid), digests }, Step::ReadBack(Some(zxid)))
+    /// Truncates the history after a transaction. Reads the tree back, unless it `is_rolled_back` in memory.
+    pub fn truncate(zxid: Zxid, digests: bool, is_rolled_back: bool) -> (DiskWork, Step) {
+        tracing::info!("Truncating log to get in sync with the leader {zxid}");
+        (DiskWork::Cutting { zxid, digests, is_rolled_back }, Step::Cut(zxid, is_rolled_back))
     }
 
     pub fn reload() -> (DiskWork, Step) {
@@ -147,6 +161,15 @@ impl DiskWork {
             (DiskWork::Saving { epochs, .. }, Err(error)) => {
                 Step::Fail(format!("the epochs {epochs:?} could not be saved: {error}"))
             }
+            (DiskWork::Cutting { is_rolled_back: true, .. }, Ok(StepResult::Cut(true))) => Step::Tell(Event::Truncated),
+            (DiskWork::Cutting { zxid, digests, .. }, Ok(StepResult::Cut(is_cut))) => {
+                let until = (!is_cut).then_some(zxid);
+                *self = DiskWork::Reading { until, digests };
+                Step::ReadBack(until)
+            }
+            (DiskWork::Cutting { zxid, .. }, Err(error)) => {
+                Step::Fail(format!("the log could not be cut after {zxid}: {error}"))
+            }
             (DiskWork::Reading { until: None, .. }, Ok(StepResult::Read(data_tree, differs))) => {
                 Step::Tell(Event::Reloaded(data_tree, differs))
             }
@@ -158,7 +181,6 @@ impl DiskWork {
                          last transaction before that is {found}"
                     ));
                 }
-                tracing::info!("Truncating log to get in sync with the leader {zxid}");
                 let source = SnapshotSource::of(&data_tree, digests);
                 let what = format!("the log could not be cut after {zxid}");
                 *self = DiskWork::Replacing { what, then: Event::Reloaded(data_tree, differs) };
@@ -228,12 +250,14 @@ mod tests {
 
     #[test]
     fn a_history_is_cut_only_where_the_leader_says() {
-        let (mut work, _) = DiskWork::truncate(Zxid::ZERO, true);
+        let (mut work, _) = DiskWork::truncate(Zxid::ZERO, true, false);
+        assert!(matches!(work.next(Ok(StepResult::Cut(false))), Step::ReadBack(Some(Zxid::ZERO))));
         let Step::Replace(source) = work.next(Ok(StepResult::Read(Box::default(), false))) else { panic!("{work:?}") };
         assert_eq!(source.tree.zxid(), Zxid::ZERO);
         assert!(matches!(work.next(Ok(StepResult::Written)), Step::Tell(Event::Reloaded(..))));
 
-        let (mut work, _) = DiskWork::truncate(Zxid(5), true);
+        let (mut work, _) = DiskWork::truncate(Zxid(5), true, false);
+        work.next(Ok(StepResult::Cut(false)));
         assert!(matches!(work.next(Ok(StepResult::Read(Box::default(), false))), Step::SetAside));
         assert!(matches!(work.next(Ok(StepResult::Aside("/y".to_owned()))), Step::Tell(Event::HistoryLost)));
     }

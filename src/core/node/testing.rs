@@ -152,6 +152,14 @@ impl Node {
                     StepResult::Written
                 }
                 Step::ReadBack(until) => StepResult::Read(Box::new(disk.replay(until, |_, _| {})), false),
+                Step::Cut(zxid, _) => {
+                    let is_there = disk.base.tree().zxid() == zxid || disk.log.iter().any(|(at, _)| *at == zxid);
+                    if is_there {
+                        self.ordering.restart_log(zxid);
+                        disk.log.retain(|(at, _)| *at <= zxid);
+                    }
+                    StepResult::Cut(is_there)
+                }
                 Step::Replace(source) => {
                     self.ordering.restart_log(source.tree.zxid());
                     (disk.base, disk.log) = (received(&source, source.tree.zxid()), Vec::new());

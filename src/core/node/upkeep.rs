@@ -473,6 +473,17 @@ impl Upkeep {
         SnapshotSource::of(data_tree, self.settings.digests)
     }
 
+    /// The log was cut after `last`, which has changed these segments.
+    pub fn cut(&mut self, last: Zxid, changed: Vec<SealedSegment>) {
+        let is_unchanged = |sequence: u64| changed.iter().all(|segment| segment.sequence != sequence);
+        self.recyclable.segments.retain(|sequence, _| is_unchanged(*sequence));
+        self.filled.retain(|segment| is_unchanged(segment.sequence));
+        self.filled.extend(changed);
+        self.filled.make_contiguous().sort_by_key(|segment| segment.sequence);
+        self.filled.iter_mut().for_each(|segment| segment.last = segment.last.min(last));
+        self.log_bytes = self.filled.iter().map(|segment| segment.bytes).sum();
+    }
+
     /// Call this before all files are replaced or moved.
     pub fn forget_files(&mut self) {
         self.filled.clear();

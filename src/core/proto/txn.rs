@@ -138,6 +138,15 @@ impl<'a> Txn<'a> {
         self.path().map(|path| Target { path: path.as_bytes(), is_new: matches!(self, Txn::Create { .. }) })
     }
 
+    /// The parts of a multi, none if it has failed, or else the transaction itself.
+    pub fn applied_parts(&self) -> &[Txn<'a>] {
+        match self {
+            Txn::Multi(parts) if Txn::is_failed_multi(parts) => &[],
+            Txn::Multi(parts) => parts,
+            txn => std::slice::from_ref(txn),
+        }
+    }
+
     /// The type in the header and before each part of a multi.
     pub fn type_code(&self) -> i32 {
         match self {

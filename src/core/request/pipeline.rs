@@ -228,6 +228,7 @@ impl Pipeline {
 
     /// Ends the role.
     pub fn into_demoted(mut self) -> DemotedState {
+        self.head.set_checkpoint(self.committed_tree.clone(), self.committed_sessions());
         let attaching = |(_, answer): &(Zxid, OrderingReply)| match answer {
             OrderingReply::Attached { cnxn, .. } => Some(*cnxn),
             _ => None,
@@ -248,8 +249,8 @@ impl Pipeline {
         }
     }
 
-    /// The committed state. Its sessions are those of the head, without the uncommitted changes.
-    pub fn committed_snapshot(&self) -> SnapshotSource {
+    /// The sessions of the head, without the uncommitted changes.
+    fn committed_sessions(&self) -> BTreeMap<SessionId, i32> {
         let mut sessions = self.head.sessions().clone();
         for (_, session, before_ms) in self.session_undo.iter().rev() {
             match before_ms {
@@ -257,9 +258,13 @@ impl Pipeline {
                 None => sessions.remove(session),
             };
         }
+        sessions
+    }
+
+    pub fn committed_snapshot(&self) -> SnapshotSource {
         SnapshotSource {
             tree: self.committed_tree.clone(),
-            sessions: sessions.into_iter().collect(),
+            sessions: self.committed_sessions().into_iter().collect(),
             acls: self.head.acls().iter().cloned().collect(),
             digest_enabled: self.digests,
         }

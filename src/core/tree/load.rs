@@ -167,6 +167,7 @@ impl Loader {
             quotas,
             digest_log,
             unwanted,
+            checkpoint: Default::default(),
         })
     }
 

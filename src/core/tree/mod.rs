@@ -10,6 +10,7 @@
 pub mod acl;
 mod body;
 pub mod changes;
+mod checkpoint;
 mod children;
 pub mod expiry;
 mod index;
@@ -41,6 +42,7 @@ pub use node::{ExtendedTypes, Meta, Owner, OwnerKind, PartialDigest, PartialDige
 pub use store::Prefetch;
 pub use walk::Walk;
 
+use self::checkpoint::Checkpoint;
 use self::expiry::Expiries;
 use self::index::Id;
 use self::newest::Newest;
@@ -276,6 +278,7 @@ pub struct DataTree {
     digest_log: VecDeque<(Zxid, u64)>,
     /// Memory for changes that nobody looks at. Empty between transactions.
     unwanted: Changes,
+    checkpoint: Checkpoint,
 }
 
 /// A znode that was below a deleted one.
@@ -829,7 +832,7 @@ impl DataTree {
         let (acls, quotas, digest_log) = (self.acls.clone(), self.quotas.clone(), self.digest_log.clone());
         let seen = look(self);
         self.newest.undo(&before);
-        let DataTree { newest, types, unwanted, .. } = std::mem::take(self);
+        let DataTree { newest, types, unwanted, checkpoint, .. } = std::mem::take(self);
         *self = DataTree {
             newest,
             sessions,
@@ -841,6 +844,7 @@ impl DataTree {
             quotas,
             digest_log,
             unwanted,
+            checkpoint,
         };
         seen
     }

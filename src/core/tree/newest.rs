@@ -324,12 +324,23 @@ impl Newest {
     }
 
     pub(super) fn keep(&mut self) {
-        self.store.keep();
+        self.store.take_recorded();
     }
 
     /// Makes the znodes the same as in `before`, which [`Newest::record`] has returned.
     pub(super) fn undo(&mut self, before: &Tree) {
-        self.store.undo(&mut self.tree.view, &before.view);
+        let changed = self.store.take_recorded();
+        self.revert(before, changed);
+    }
+
+    /// See [`Store::changed_since`].
+    pub(super) fn changed_since(&self, before: &Tree) -> impl Iterator<Item = Id> {
+        self.store.changed_since(&before.view)
+    }
+
+    /// Makes the znodes the same as in `before`, from which only the `changed` ones differ.
+    pub(super) fn revert(&mut self, before: &Tree, changed: Vec<Id>) {
+        self.store.undo(&mut self.tree.view, &before.view, changed);
         let Tree { zxid, znodes, data_bytes, digest, .. } = *before;
         (self.tree.zxid, self.tree.znodes, self.tree.data_bytes, self.tree.digest) = (zxid, znodes, data_bytes, digest);
         self.tree.rates.clone_from(&before.rates);

@@ -967,15 +967,24 @@ impl Store {
         self.recorded = Some(Vec::new());
     }
 
-    /// Forgets the recorded changes.
-    pub(super) fn keep(&mut self) {
-        self.recorded = None;
+    /// Ends the recording, and returns the cells.
+    pub(super) fn take_recorded(&mut self) -> Vec<Id> {
+        self.recorded.take().unwrap_or_default()
     }
 
-    /// Puts the content of an older version back into the recorded cells, as new changes.
-    pub(super) fn undo(&mut self, view: &mut View, before: &View) {
+    /// The znodes of a pinned version that have changed or were deleted since, some more than once. Their replaced
+    /// bodies wait in the queue of that version or of a later one.
+    pub(super) fn changed_since(&self, before: &View) -> impl Iterator<Item = Id> {
+        let pinned = self.pins.iter().map(|ended| (ended.version, &ended.shown));
+        let queues = pinned.chain(self.unused.iter().map(|(version, shown)| (*version, shown)));
+        let later = queues.filter(|(version, _)| *version >= before.pin.version);
+        let replaced = later.flat_map(|(_, queue)| queue.full.iter().flatten().chain(&queue.last));
+        replaced.map(|(Replaced::Body(_, id, _) | Replaced::Znode(id))| *id).filter(|id| before.body(*id).is_some())
+    }
+
+    /// Puts the content of an older version back into these cells, as new changes.
+    pub(super) fn undo(&mut self, view: &mut View, before: &View, mut cells: Vec<Id>) {
         assert!(Arc::ptr_eq(&before.pin._left, &self.left), "a version of another tree");
-        let mut cells = self.recorded.take().unwrap_or_default();
         cells.sort_unstable();
         cells.dedup();
         let (kept, new): (Vec<Id>, Vec<Id>) = cells.into_iter().partition(|id| before.body(*id).is_some());

@@ -95,17 +95,18 @@ pub enum Effect {
     Close(LearnerLinkId, String),
     /// Makes these numbers durable.
     SaveEpochs(Epochs),
-    /// Cuts the log after a transaction, removes every newer snapshot, and reads the state back from disk.
+    /// Cuts the log after a transaction, and removes every newer snapshot.
     Truncate {
         zxid: Zxid,
         /// Whether snapshots contain the digest of the tree.
         digests: bool,
+        /// Whether the tree has that state already. Otherwise it is read back from disk.
+        is_rolled_back: bool,
     },
-    /// Makes this state durable and discards all older snapshots and logs, so that the next start finds only this
-    /// state.
+    /// Makes this state durable, so that the next start finds no other. The older files are kept for a limited time.
     Install(Box<SnapshotSource>),
-    /// The same, but the older files stay in a directory that a start ignores. They contradict the quorum's tree, so
-    /// they may be the only copy of another history.
+    /// The same, but the older files are kept for good. They contradict the quorum's tree, so they may be the only copy
+    /// of another history.
     InstallAndKeep(Box<SnapshotSource>),
     /// Reads the state back from disk, because the tree in memory has changes that were never durable.
     Reload,

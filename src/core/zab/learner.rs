@@ -98,7 +98,7 @@ enum Stage {
     SavingAccepted,
     /// ACKEPOCH was sent.
     AwaitsHistory,
-    /// The log is being cut and read back.
+    /// The log is being cut.
     Truncating,
     ReceivingSnapshot,
     /// The transactions that this server lacks are arriving.
@@ -385,13 +385,11 @@ impl Learner {
         self.work_off_deferred(state, out);
     }
 
-    /// The log was cut, and `data_tree` is the resulting state.
-    pub fn truncated(&mut self, now: Instant, data_tree: DataTree, state: &mut State<'_>, out: &mut LearnerOutput) {
+    /// The log was cut, and the replica has the resulting state.
+    pub fn truncated(&mut self, now: Instant, state: &mut State<'_>, out: &mut LearnerOutput) {
         self.heard = now;
         assert_eq!(self.stage, Stage::Truncating, "the log is cut because of TRUNC");
-        self.logged = data_tree.tree().zxid();
-        state.history.truncate(self.logged);
-        state.replica.roll_back(data_tree);
+        self.logged = state.replica.committed();
         self.durable = self.logged;
         self.stage = Stage::Syncing { from_snapshot: false };
         self.work_off_deferred(state, out);
@@ -545,7 +543,9 @@ impl Learner {
             }
             (Stage::AwaitsHistory, Trunc) => {
                 self.stage = Stage::Truncating;
-                out.effects.push(Effect::Truncate { zxid: packet.zxid, digests: state.replica.digests() });
+                let (zxid, digests) = (packet.zxid, state.replica.digests());
+                let is_rolled_back = state.replica.roll_back_to(zxid, |from| state.history.after(from));
+                out.effects.push(Effect::Truncate { zxid, digests, is_rolled_back });
                 Ok(())
             }
             (Stage::AwaitsHistory, Snap) => self.check_epoch(packet.zxid).map(|()| {

@@ -9,7 +9,7 @@
 //!
 //! A server that looks for a leader has a tree with all transactions of its log, including uncommitted ones at the end.
 //! It votes with the last of them, so that no committed transaction can be lost (ZOOKEEPER-2845). If the next leader
-//! lacks some of them, it sends TRUNC, and the tree is read back from disk.
+//! lacks some of them, it sends TRUNC, and the tree is rolled back: in memory, or after a restart from disk.
 //!
 //! Its clients stay connected meanwhile: see `failover`.
 //!
@@ -105,6 +105,8 @@ pub enum Event {
     Reloaded(Box<DataTree>, bool),
     /// [`Effect::Truncate`] or [`Effect::Reload`] found the data on disk unusable, and set it aside.
     HistoryLost,
+    /// See [`Effect::Truncate`], for a tree that was rolled back.
+    Truncated,
     /// See [`Effect::Install`].
     Installed,
     /// See [`Effect::Configure`].
@@ -468,6 +470,7 @@ impl Peer {
                 self.settle_with(DataTree::with_types(self.ordering.extended_types));
                 self.look_when_settled();
             }
+            Event::Truncated => self.on_rolled_back(now),
             Event::Installed => self.on_installed(),
             Event::Configured => {
                 self.unconfigured -= 1;
@@ -896,21 +899,29 @@ impl Peer {
             data_tree = DataTree::with_types(self.ordering.extended_types);
             condition = DataCondition::InDoubt;
         }
-        self.disk_at_work = false;
         self.integrity.reset(condition);
-        self.appended = data_tree.tree().zxid();
-        self.durable = self.appended;
+        match &mut self.role {
+            Role::Following(following) => following.replica.roll_back(data_tree),
+            _ => {
+                self.history = History::new(data_tree.tree().zxid(), self.settings.history);
+                self.settle_with(data_tree);
+            }
+        }
+        self.on_rolled_back(now);
+    }
+
+    /// The tree has exactly the transactions on disk again.
+    fn on_rolled_back(&mut self, now: Instant) {
+        let last = self.replica().expect("a leader rolls nothing back").committed();
+        (self.disk_at_work, self.appended, self.durable) = (false, last, last);
+        self.history.truncate(last);
         self.log_begins_again();
         match &self.role {
             Role::Following(following) => {
                 let link = following.learner.link();
-                self.as_learner(link, |learner, state, out| learner.truncated(now, data_tree, state, out));
+                self.as_learner(link, |learner, state, out| learner.truncated(now, state, out));
             }
-            _ => {
-                self.history = History::new(self.appended, self.settings.history);
-                self.settle_with(data_tree);
-                self.look_when_settled();
-            }
+            _ => self.look_when_settled(),
         }
     }
 

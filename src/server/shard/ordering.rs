@@ -23,6 +23,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use ringkeeper_core::log::SpareSegment;
+use ringkeeper_core::log::format::SegmentLink;
 use ringkeeper_core::log::group_commit::Batch;
 use ringkeeper_core::node::actions::{Action, Serving, each_action};
 use ringkeeper_core::node::elections::Report;
@@ -220,6 +221,13 @@ impl OrderingShard {
         self.ordering.borrow_mut().restart_log(zxid);
         self.appended.take();
         self.disk.close_all().await;
+    }
+
+    /// Continues the log at `end`, where its files were cut.
+    pub async fn cut_log(&self, end: SegmentLink) {
+        let next = self.ordering.borrow_mut().log.cut(end);
+        self.appended.take();
+        self.disk.close_before(next.unwrap_or(u64::MAX)).await;
     }
 
     /// The open segments.

@@ -19,6 +19,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::{ClientsState, Forward, Replica, Revalidating, Syncing, Waiting, create_session, is_harmless};
 use crate::planted::{self, Bug};
 use crate::proto::keeper::Dialect;
@@ -159,6 +161,7 @@ impl Replica {
     pub fn lose_leader(&mut self) {
         assert!(self.serves() && self.results.is_empty(), "clients have seen what was committed");
         self.audience = ClientsState::Held(FailoverState::after(self.committed()));
+        self.data_tree.set_checkpoint(self.tree().clone(), self.data_tree.sessions().clone());
         self.forwards.clear();
         // Observers connect again, and know what they have asked.
         self.answers_to_learners.clear();
@@ -187,7 +190,22 @@ impl Replica {
 
     /// The log was cut, and this is the resulting state. The transactions after it will never be committed.
     pub fn roll_back(&mut self, data_tree: DataTree) {
-        let (last, newest) = (data_tree.tree().zxid(), self.committed());
+        let newest = std::mem::replace(&mut self.data_tree, data_tree).tree().zxid();
+        self.roll_back_results(newest);
+    }
+
+    /// The same in memory, if [`DataTree::roll_back`] succeeds. Returns whether it did.
+    pub fn roll_back_to<'a, Txns>(&mut self, last: Zxid, history: impl FnOnce(Zxid) -> Option<Txns>) -> bool
+    where
+        Txns: Iterator<Item = &'a (Zxid, Bytes)>,
+    {
+        let newest = self.committed();
+        self.data_tree.roll_back(last, history).then(|| self.roll_back_results(newest)).is_some()
+    }
+
+    /// The tree has gone back from the state after `newest`.
+    fn roll_back_results(&mut self, newest: Zxid) {
+        let last = self.committed();
         match &mut self.audience {
             ClientsState::Held(held) if held.shown <= last && last <= newest => {
                 let mut repeated = BTreeSet::new();
@@ -200,12 +218,12 @@ impl Replica {
                 let own = lost.iter().filter(|it| it.zxid <= led_until && !repeated.contains(&(it.zxid, it.to)));
                 let own = own.filter_map(|commit| commit.to);
                 let clients = own.map(|(cnxn, _)| cnxn).filter(|cnxn| !cnxn.is_learner()).collect();
-                self.data_tree = data_tree;
                 self.close(&clients);
             }
             _ => {
                 let mut backlog = self.take_backlog();
                 backlog.iter_mut().for_each(|backlog| backlog.roll_back(last));
+                let data_tree = std::mem::take(&mut self.data_tree);
                 self.replace(data_tree);
                 self.continue_backlog(backlog);
             }
@@ -215,6 +233,7 @@ impl Replica {
     /// A quorum has the history that is applied here. Clients are served from now on. Returns what those have missed
     /// that waited for this.
     pub fn serve(&mut self) -> Option<CommitBatch> {
+        self.data_tree.clear_checkpoint();
         let ClientsState::Held(held) = std::mem::replace(&mut self.audience, ClientsState::Clients) else {
             return None;
         };

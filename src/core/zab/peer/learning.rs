@@ -175,6 +175,10 @@ impl Peer {
                     self.epochs = *epochs;
                     self.disk_at_work = true;
                 }
+                Effect::Truncate { is_rolled_back: false, .. } => {
+                    self.disk_at_work = true;
+                    self.let_clients_go("their reads would be stale until the tree is loaded again");
+                }
                 Effect::Truncate { .. } | Effect::Install(_) | Effect::InstallAndKeep(_) => self.disk_at_work = true,
                 Effect::DropTree => self.mind_held_clients(),
                 _ => {}

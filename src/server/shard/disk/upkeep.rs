@@ -1,6 +1,8 @@
 //! Carries out the decisions of [`node::upkeep`](ringkeeper_core::node::upkeep): preallocates and recycles segments,
 //! and writes snapshots.
 
+mod history;
+
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -12,7 +14,6 @@ use std::time::Duration;
 
 use ringkeeper_core::log::SpareSegment;
 use ringkeeper_core::node::upkeep::{self, RecoveredFiles, SEGMENT_RETRY_MS, Settings};
-use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_core::zab::effect::LearnerLinkId;
@@ -20,12 +21,10 @@ use ringkeeper_core::zab::peer::{Event, Stored};
 use ringkeeper_storage::compression::Compression;
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::replace::{self, StagedSnapshot};
+use ringkeeper_storage::replace::StagedSnapshot;
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 use ringkeeper_storage::snapshot_marker::{self, SnapshotId};
-use ringkeeper_storage::{
-    apache_log, before_restore, before_truncation, mtime, open_segments, purge, recovery, segments,
-};
+use ringkeeper_storage::{apache_log, mtime, open_segments, purge, segments};
 
 use super::pacing::{leave_disk_to_flushes, spread_zeros};
 use crate::config::Config;
@@ -70,6 +69,10 @@ pub struct Upkeep {
     notes_segments: bool,
     /// The prepared snapshot for the next [`Upkeep::replace`].
     prepared: Cell<Option<StagedSnapshot>>,
+    /// Whether the files that the next [`Upkeep::replace`] removes are kept already.
+    is_history_kept: Cell<bool>,
+    /// Whether kept histories may exceed their limits of count or age.
+    is_expiry_due: Cell<bool>,
     rules: RefCell<upkeep::Upkeep>,
     has_warned_of_space: Cell<bool>,
     /// Segments whose files somebody has deleted, and which are still in use.
@@ -108,6 +111,8 @@ impl Upkeep {
             trust_empty: config.snapshot.trust_empty,
             notes_segments: config.ensemble.as_ref().is_some_and(|ensemble| ensemble.data_guard),
             prepared: Cell::default(),
+            is_history_kept: Cell::new(false),
+            is_expiry_due: Cell::new(false),
             removal_pause: REMOVAL_PAUSE_PER_MIB * (settings.segment_bytes >> 20) as u32,
             rules: RefCell::new(rules),
             has_warned_of_space: Cell::new(false),
@@ -278,6 +283,8 @@ impl Upkeep {
             }
             drop(alone);
             self.ordering_shard.safe_some.notify();
+            // A server without a leader may wait for an operator, who needs those histories.
+            self.is_expiry_due.set(self.is_expiry_due.get() || newest.is_some());
             runtime::sleep(AGE_CHECK_INTERVAL).await;
         }
     }
@@ -286,6 +293,7 @@ impl Upkeep {
     async fn watch_disk(self: Rc<Self>) {
         loop {
             runtime::sleep(DISK_CHECK_INTERVAL).await;
+            self.expire_kept(self.stored().snapshot_bytes).await;
             self.look_for_deleted().await;
             self.make_room_if_low().await;
         }
@@ -383,73 +391,6 @@ impl Upkeep {
         self.tell_stored();
     }
 
-    /// Reads the state back from disk, up to a transaction if one is given. Returns also whether it differs from the
-    /// digests in the log. Locks the files, because reading removes unfinished snapshots.
-    pub async fn read_back(&self, until: Option<Zxid>) -> Result<(DataTree, bool), StorageError> {
-        let _nobody_else = (
-            self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED),
-            self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED),
-        );
-        let dirs = self.dirs.clone();
-        let trust_empty = self.trust_empty;
-        let options = recovery::Options { until, ignores_digests: true, trust_empty, ..recovery::Options::default() };
-        let read = move || {
-            let recovery = recovery::recover(&dirs, &options)?;
-            if until == Some(recovery.data_tree.tree().zxid()) {
-                replace::keep_before_truncation(&dirs);
-            }
-            Ok((recovery.data_tree, recovery.differs_since.is_some()))
-        };
-        runtime::at_files(read).await
-    }
-
-    /// Makes `source` durable as the only state, and starts the log again after it.
-    pub async fn replace(&self, source: SnapshotSource) -> Result<(), StorageError> {
-        let _nobody_else = (
-            self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED),
-            self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED),
-        );
-        let taken = SnapshotId::of(&source.tree);
-        self.ordering_shard.restart_log(taken.zxid).await;
-        self.note_segments(None).await;
-        self.rules.borrow_mut().forget_files();
-        let (dirs, compression) = (self.dirs.clone(), self.compression);
-        let prepared = self.prepared.take();
-        let replace = move || {
-            let is_done = prepared.map(|prepared| prepared.replace(&source, &dirs)).transpose()?;
-            if is_done != Some(true) {
-                replace::replace(&dirs, &source, compression)?;
-            }
-            snapshot_marker::note(&dirs.snapshots, taken)?;
-            Ok::<_, StorageError>(newest_bytes(&dirs.snapshots))
-        };
-        let snapshot_bytes = runtime::at_files(replace).await?;
-        self.rules.borrow_mut().replaced(Some((taken.zxid, snapshot_bytes)));
-        self.tell_stored();
-        self.ordering_shard.segment_wanted.notify();
-        Ok(())
-    }
-
-    /// Writes the snapshot for the next [`Upkeep::replace`] in advance, so that replacing is fast.
-    pub async fn prepare(&self, source: SnapshotSource) -> Result<(), StorageError> {
-        let _nobody_else = self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED);
-        // First remove one that was abandoned.
-        drop(self.prepared.take());
-        let (dir, compression) = (self.dirs.snapshots.clone(), self.compression);
-        let write = move || replace::prepare(&dir, &source, compression);
-        let written = runtime::in_background(write)
-            .await
-            .map_err(StorageError::io("write snapshots to", &self.dirs.snapshots))??;
-        self.prepared.set(Some(written));
-        Ok(())
-    }
-
-    /// Abandons a prepared snapshot.
-    pub async fn give_up_prepared(&self) {
-        let prepared = self.prepared.take();
-        runtime::at_files(move || drop(prepared)).await;
-    }
-
     /// Writes a snapshot of everything ordered so far, once it is committed and durable, unless there is one already.
     pub async fn snapshot_now(&self) -> Result<SnapshotFile, String> {
         let serving_changes = self.ordering_shard.serving_changes();
@@ -482,42 +423,9 @@ impl Upkeep {
         found.into_iter().find(|file| file.zxid == zxid)
     }
 
-    /// Keeps the state that a restore will replace. Returns the directory.
-    pub async fn keep_before(&self) -> Result<PathBuf, String> {
-        let snapshot = self.snapshot_now().await?.path;
-        let dir = self.dirs.snapshots.clone();
-        let kept = runtime::at_files(move || before_restore::keep_snapshot(&dir, &snapshot)).await;
-        kept.map_err(|error| error.to_string())
-    }
-
-    /// See [`replace::keep_files`].
-    pub async fn keep_files(&self) -> Result<String, StorageError> {
-        let _nobody_else = (
-            self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED),
-            self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED),
-        );
-        let dirs = self.dirs.clone();
-        runtime::at_files(move || replace::keep_files(&dirs)).await
-    }
-
-    /// See [`replace::set_aside`].
-    pub async fn set_aside(&self) -> Result<String, StorageError> {
-        let _nobody_else = (
-            self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED),
-            self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED),
-        );
-        self.ordering_shard.restart_log(Zxid::ZERO).await;
-        self.rules.borrow_mut().forget_files();
-        self.rules.borrow_mut().replaced(None);
-        let dirs = self.dirs.clone();
-        let aside = runtime::at_files(move || replace::set_aside(&dirs)).await;
-        self.ordering_shard.segment_wanted.notify();
-        aside
-    }
-
     async fn snapshot(&self, source: SnapshotSource) -> Result<(), StorageError> {
         let _nobody_else = self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED);
-        let (dirs, dir) = (self.dirs.clone(), self.dirs.snapshots.clone());
+        let dir = self.dirs.snapshots.clone();
         let metrics = Arc::clone(self.ordering_shard.metrics());
         let compression = self.compression;
         let begin = runtime::now();
@@ -527,7 +435,6 @@ impl Upkeep {
             snapshot_marker::expect(&dir, taken)?;
             let pace = leave_disk_to_flushes(&metrics, runtime::block_for);
             let written = snapshot::write_as(&dir, source, compression, pace)?;
-            before_truncation::discard(&dirs);
             snapshot_marker::note(&dir, taken).map(|()| written)
         };
         let written = runtime::in_background(write)
@@ -732,6 +639,7 @@ mod tests {
     use ringkeeper_core::request::pipeline::Pipeline;
     use ringkeeper_core::request::prepare::Rules;
     use ringkeeper_core::session::Sessions;
+    use ringkeeper_core::tree::DataTree;
     use ringkeeper_core::types::SessionId;
     use ringkeeper_testkit::TempDir;
 

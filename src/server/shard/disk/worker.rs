@@ -45,6 +45,7 @@ impl DiskWorker {
                     .read_back(until)
                     .await
                     .map(|(data_tree, differs)| StepResult::Read(Box::new(data_tree), differs)),
+                Step::Cut(zxid, is_own_tail) => self.upkeep.cut(zxid, is_own_tail).await.map(StepResult::Cut),
                 Step::Replace(source) => self.upkeep.replace(source).await.map(|()| StepResult::Written),
                 Step::KeepFiles => self.upkeep.keep_files().await.map(StepResult::Aside),
                 Step::SetAside => self.upkeep.set_aside().await.map(StepResult::Aside),

@@ -21,6 +21,7 @@ use ringkeeper_core::types::{Epoch, Zxid};
 use ringkeeper_core::zab::effect::Mode;
 use ringkeeper_core::zab::peer::restore::{epoch_beyond, last_of};
 use ringkeeper_core::zab::peer::{Event, Peer};
+use ringkeeper_storage::directory::BEFORE_RESTORE;
 use ringkeeper_storage::epoch;
 
 use crate::config::Config;
@@ -91,7 +92,8 @@ impl Backups {
         })
         .await;
         self.upkeep.prepare(source.clone()).await.map_err(|error| error.to_string())?;
-        let before = self.upkeep.keep_before().await?;
+        // The kept history begins with this snapshot.
+        self.upkeep.snapshot_now().await?;
         if is_alone {
             self.replace_alone(data_tree, source).await?;
         } else {
@@ -100,7 +102,7 @@ impl Backups {
         tracing::warn!(
             "Restored a backup with transactions up to {last}, as {zxid}. All sessions have ended. The previous state is kept \
              in {}",
-            before.display()
+            self.config.snapshot_dir().join(BEFORE_RESTORE).display()
         );
         Ok(zxid)
     }

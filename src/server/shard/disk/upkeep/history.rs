@@ -1,0 +1,137 @@
+//! Work on the whole history: reads it back, cuts it, replaces it, and keeps what was replaced.
+
+use ringkeeper_core::tree::DataTree;
+use ringkeeper_core::tree::snapshot_format::SnapshotSource;
+use ringkeeper_core::types::Zxid;
+use ringkeeper_storage::error::StorageError;
+use ringkeeper_storage::snapshot_marker::{self, SnapshotId};
+use ringkeeper_storage::{kept, recovery, replace, truncate};
+
+use super::{NEVER_CLOSED, Upkeep, newest_bytes, salt};
+use crate::runtime;
+
+impl Upkeep {
+    /// See [`Step::Cut`](ringkeeper_core::node::disk_work::Step::Cut). Returns whether the log was cut.
+    pub async fn cut(&self, zxid: Zxid, is_own_tail: bool) -> Result<bool, StorageError> {
+        // Otherwise a running snapshot cannot have later transactions, and the wait for it would depend on the tree.
+        if !is_own_tail {
+            let (_nobody_else, dirs) = (self.lock_files().await, self.dirs.clone());
+            if !runtime::blocking(move || truncate::is_only_in_segments(&dirs, zxid)).await? {
+                return Ok(false);
+            }
+        }
+        let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        self.note_filled().await;
+        let dirs = self.dirs.clone();
+        let Some(cut) = runtime::at_files(move || truncate::cut(&dirs, zxid, salt)).await? else { return Ok(false) };
+        self.rules.borrow_mut().cut(zxid, cut.segments);
+        self.ordering_shard.cut_log(cut.end).await;
+        self.is_expiry_due.set(true);
+        Ok(true)
+    }
+
+    /// Reads the state back from disk, up to a transaction if one is given. Returns also whether it differs from the
+    /// digests in the log. Locks the files, because reading removes unfinished snapshots.
+    pub async fn read_back(&self, until: Option<Zxid>) -> Result<(DataTree, bool), StorageError> {
+        let _nobody_else = self.lock_files().await;
+        let dirs = self.dirs.clone();
+        let trust_empty = self.trust_empty;
+        let options = recovery::Options { until, ignores_digests: true, trust_empty, ..recovery::Options::default() };
+        let read = move || {
+            let recovery = recovery::recover(&dirs, &options)?;
+            Ok((recovery.data_tree, recovery.differs_since.is_some()))
+        };
+        runtime::at_files(read).await
+    }
+
+    /// Keeps the old history, makes `source` durable as the only state, and starts the log again after it.
+    pub async fn replace(&self, source: SnapshotSource) -> Result<(), StorageError> {
+        self.expire_kept(source.tree.approximate_snapshot_bytes()).await;
+        let _nobody_else = self.lock_files().await;
+        let taken = SnapshotId::of(&source.tree);
+        self.ordering_shard.restart_log(taken.zxid).await;
+        self.note_segments(None).await;
+        self.rules.borrow_mut().forget_files();
+        let (dirs, compression) = (self.dirs.clone(), self.compression);
+        let (prepared, is_kept) = (self.prepared.take(), self.is_history_kept.take());
+        let replace = move || {
+            if !is_kept {
+                kept::before_replacement(&dirs, &source.tree)?;
+            }
+            let is_done = prepared.map(|prepared| prepared.replace(&source, &dirs)).transpose()?;
+            if is_done != Some(true) {
+                replace::replace(&dirs, &source, compression)?;
+            }
+            snapshot_marker::note(&dirs.snapshots, taken)?;
+            Ok::<_, StorageError>(newest_bytes(&dirs.snapshots))
+        };
+        let snapshot_bytes = runtime::at_files(replace).await?;
+        self.rules.borrow_mut().replaced(Some((taken.zxid, snapshot_bytes)));
+        self.is_expiry_due.set(true);
+        self.tell_stored();
+        self.ordering_shard.segment_wanted.notify();
+        Ok(())
+    }
+
+    /// Writes the snapshot for the next [`Upkeep::replace`] in advance, so that replacing is fast.
+    pub async fn prepare(&self, source: SnapshotSource) -> Result<(), StorageError> {
+        let _nobody_else = self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        // First remove one that was abandoned.
+        drop(self.prepared.take());
+        let (dir, compression) = (self.dirs.snapshots.clone(), self.compression);
+        let write = move || replace::prepare(&dir, &source, compression);
+        let written = runtime::in_background(write)
+            .await
+            .map_err(StorageError::io("write snapshots to", &self.dirs.snapshots))??;
+        self.prepared.set(Some(written));
+        Ok(())
+    }
+
+    /// Abandons a prepared snapshot.
+    pub async fn give_up_prepared(&self) {
+        let prepared = self.prepared.take();
+        runtime::at_files(move || drop(prepared)).await;
+    }
+
+    /// See [`kept::before_conflict`].
+    pub async fn keep_files(&self) -> Result<String, StorageError> {
+        let _nobody_else = self.lock_files().await;
+        let dirs = self.dirs.clone();
+        self.is_history_kept.set(true);
+        runtime::at_files(move || kept::before_conflict(&dirs)).await
+    }
+
+    /// See [`replace::set_aside`].
+    pub async fn set_aside(&self) -> Result<String, StorageError> {
+        let _nobody_else = self.lock_files().await;
+        self.ordering_shard.restart_log(Zxid::ZERO).await;
+        self.rules.borrow_mut().forget_files();
+        self.rules.borrow_mut().replaced(None);
+        let dirs = self.dirs.clone();
+        let aside = runtime::at_files(move || replace::set_aside(&dirs)).await;
+        self.ordering_shard.segment_wanted.notify();
+        aside
+    }
+
+    /// Applies the limits for kept histories, if that is due or space is low. Space is also low without room for two
+    /// snapshots of this size.
+    pub(super) async fn expire_kept(&self, snapshot_bytes: u64) {
+        let is_low = self.free_for_snapshots().await / 2 < snapshot_bytes || self.rules.borrow().is_space_low();
+        let is_due = self.is_expiry_due.take();
+        if is_due || is_low {
+            let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+            let dirs = self.dirs.clone();
+            // While space is low, each check would repeat the warning.
+            if let (Err(error), true) = (runtime::blocking(move || kept::expire(&dirs, is_low)).await, is_due) {
+                tracing::warn!("Could not remove an older history: {error}");
+            }
+        }
+    }
+
+    async fn lock_files(&self) -> impl Sized {
+        (
+            self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED),
+            self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED),
+        )
+    }
+}
