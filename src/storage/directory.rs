@@ -44,6 +44,7 @@ pub const OPEN_SEGMENTS: &str = "openSegments";
 pub const IN_DOUBT: &str = "in-doubt";
 
 // Beside the log.
+pub const APACHE_GUARD: &str = "log.7fffffffffffffff.needs-prepare-apache";
 pub const APACHE_LOGS: &str = "apacheLogs";
 
 // Beside the directories.

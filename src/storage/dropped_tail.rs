@@ -124,13 +124,14 @@ mod tests {
         assert_eq!(start(&dir.path().join("older-history.1")), (120, true));
     }
 
-    /// Later starts say nothing, because the transactions are kept by then.
     #[test]
-    fn the_preparation_for_apache_returns_the_warning() {
+    fn a_late_preparation_for_apache_fails_until_a_start_has_kept_the_transactions() {
         let dir = directory_of("tail-prepared", 1..=120, &[50]);
         add_apache_log(&dir, SECOND + 1..=SECOND + 5);
-        let warning = for_apache::prepare(&DataDirs::same(dir.path()), false, true, true).unwrap().two_histories;
-        assert!(warning.is_some_and(|it| it.contains("from 0x33 on") && it.ends_with("older-history.1")));
+        let is_prepared = || for_apache::prepare(&DataDirs::same(dir.path()), false, true, true).is_ok();
+        assert_eq!([is_prepared(), is_prepared()], [false; 2]);
+        start(dir.path());
+        assert!(is_kept(&dir, 1) && is_prepared());
     }
 
     #[test]

@@ -16,12 +16,13 @@ use ringkeeper_core::types::Zxid;
 use super::convert::{self, ApacheLogsWriter, Step, WrittenLog};
 use super::directory::{BEFORE_APACHE, CONVERTING, DataDirs};
 use super::error::StorageError;
+use super::fork::{self, Logs};
 use super::readers::{Entry, FileKind, LogFile, LogReader, Start, find_logs};
 use super::recovery::{self, Options};
 use super::segments::sync_dir;
 use super::snapshot::SnapshotFile;
 use super::snapshot_marker::SnapshotId;
-use super::{apache_log, epoch, files, replace, snapshot};
+use super::{apache_guard, apache_log, dropped_tail, epoch, files, replace, snapshot};
 
 /// The result of [`prepare`].
 pub struct Prepared {
@@ -35,18 +36,18 @@ pub struct Prepared {
     pub converted: u64,
     /// The new places of Apache's old logs. They have a gap where ringkeeper ran, and a leader would not notice it.
     pub moved: Vec<PathBuf>,
-    /// See [`recovery::Recovery::two_histories`].
-    pub two_histories: Option<String>,
-    /// Whether an election has followed the converted transactions. If Apache held it, its leader lacks them.
-    pub has_later_epoch: bool,
 }
 
 /// Prepares the directories, which no server may use meanwhile. `digests` is `digest.enabled`.
 ///
-/// Errors: those of a recovery, and `Unsupported` if only a running ringkeeper can complete the data.
+/// Errors: those of a recovery, and `Unsupported` if only a running ringkeeper can complete the data, or if Apache
+/// has started too early.
 pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: bool) -> Result<Prepared, StorageError> {
     if replace::is_in_doubt(&dirs.snapshots) {
         return Err(incomplete(dirs, "this server has lost its data, and waits for a copy from the leader"));
+    }
+    if has_two_histories(dirs)? {
+        return Err(too_late(dirs, "Apache has already run here without ringkeeper's latest writes"));
     }
     let options = Options { trust_empty, ignores_digests: is_member, ..Options::default() };
     let recovery = recovery::recover(dirs, &options)?;
@@ -73,20 +74,36 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
         return Err(incomplete(dirs, "the files that Apache reads would not give the same data as ringkeeper's"));
     }
 
+    let epochs = is_member.then(|| epoch::load(&dirs.snapshots, expected.0.zxid)).transpose()?;
+    // With the guard, ringkeeper has held that election. Apache's leader would discard the converted transactions.
+    let has_later_epoch = epochs.is_some_and(|epochs| epochs.current.0 > expected.0.zxid.epoch());
+    if has_later_epoch && !written.is_empty() && !apache_guard::is_set(&dirs.log) {
+        return Err(too_late(dirs, "an election has followed the last write, and Apache may have held it"));
+    }
+
     let copy = copy_snapshot(&start.snapshot.path, &dirs.snapshots.join(BEFORE_APACHE))?;
     let moved = move_all(old.iter(), &dirs.log.join(BEFORE_APACHE))?;
     move_all(written.iter().map(|log| &log.path), &dirs.log)?;
-    let mut has_later_epoch = false;
-    if is_member {
-        let epochs = epoch::load(&dirs.snapshots, expected.0.zxid)?;
-        has_later_epoch = !written.is_empty() && epochs.current.0 > expected.0.zxid.epoch();
+    if let Some(epochs) = epochs {
         // Apache's server does not start if these files are behind the log.
         epoch::save(&dirs.snapshots, epochs, None)?;
     }
+    apache_guard::remove(&dirs.log)?;
     let repeated = written.first().is_some_and(|log| log.first <= start.snapshot.zxid);
     let converted = written.iter().map(|log| log.transactions).sum::<u64>() - u64::from(repeated);
-    let (snapshot, two_histories) = (start.snapshot.path, recovery.two_histories);
-    Ok(Prepared { data_tree: checked.data_tree, snapshot, copy, converted, moved, two_histories, has_later_epoch })
+    Ok(Prepared { data_tree: checked.data_tree, snapshot: start.snapshot.path, copy, converted, moved })
+}
+
+/// Unlike a recovery, this changes nothing, so a second attempt fails too.
+fn has_two_histories(dirs: &DataDirs) -> Result<bool, StorageError> {
+    let received = dropped_tail::snapshot_of_idle_leader(dirs)?;
+    let Some(logs) = Logs::list(&dirs.log, received.is_some())? else { return Ok(false) };
+    Ok(fork::find(&logs)?.is_some() || dropped_tail::find(&logs, received, dirs)?.is_some())
+}
+
+fn too_late(dirs: &DataDirs, what: &str) -> StorageError {
+    let remedy = "Do not start Apache. See \"Apache has started too early\" in docs/troubleshooting.md";
+    StorageError::Unsupported { path: dirs.log.clone(), what: what.to_owned(), remedy: remedy.to_owned() }
 }
 
 fn incomplete(dirs: &DataDirs, what: &str) -> StorageError {
@@ -228,5 +245,21 @@ mod tests {
         let error = prepare(&DataDirs::same(dir.path()), false, true, true).err().expect("it is refused").to_string();
         assert!(error.contains("has lost its data"), "{error}");
         assert_eq!(dir.names(), names);
+    }
+
+    #[test]
+    fn an_election_after_the_last_write_is_harmless_only_behind_the_guard() {
+        let dir = directory_of("for-apache-late", 1..=20, &[10]);
+        let dirs = DataDirs::same(dir.path());
+        dir.write("currentEpoch", "1");
+        let names = dir.names();
+        assert!(prepare(&dirs, false, true, true).is_err_and(|error| error.to_string().contains("too early")));
+        assert_eq!(dir.names(), names);
+        apache_guard::set(dir.path()).unwrap();
+        apache_guard::remove_if_covered(&dirs, Zxid(20)).unwrap();
+        for converted in [10, 0] {
+            assert_eq!(prepare(&dirs, false, true, true).unwrap().converted, converted);
+            assert!(!apache_guard::is_set(dir.path()));
+        }
     }
 }

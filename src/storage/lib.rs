@@ -1,5 +1,6 @@
 //! Data on disk: the log, the snapshots, and the recovery of a state from them.
 
+pub mod apache_guard;
 pub mod apache_history;
 pub mod apache_log;
 pub mod catch_up;

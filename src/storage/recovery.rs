@@ -48,8 +48,6 @@ pub struct Recovery {
     pub recent: RecentChanges,
     /// See [`Replay::differs_since`].
     pub differs_since: Option<Zxid>,
-    /// The warning that was logged, if this recovery has found two histories.
-    pub two_histories: Option<String>,
     pub took: RecoveryTimes,
 }
 
@@ -100,7 +98,7 @@ pub fn recover(dirs: &DataDirs, options: &Options) -> Result<Recovery, StorageEr
     let begin = Instant::now();
     let Options { trust_empty, until, keep_history, ignores_digests, reads_before_snapshot } = *options;
     replace::finish(dirs)?;
-    let two_histories = choose_history(dirs)?.inspect(|warning| tracing::warn!("{warning}"));
+    choose_history(dirs)?.inspect(|warning| tracing::warn!("{warning}"));
     settle_logs(&dirs.log)?;
     let snapshot_begin = Instant::now();
     let loaded = thread::scope(|scope| {
@@ -192,18 +190,7 @@ pub fn recover(dirs: &DataDirs, options: &Options) -> Result<Recovery, StorageEr
         data_tree.tree().digest(),
     );
     let begun = begun.map(|(_, begun)| begun);
-    Ok(Recovery {
-        data_tree,
-        log,
-        snapshot: from,
-        begun,
-        borrowed,
-        history,
-        recent,
-        differs_since,
-        two_histories,
-        took,
-    })
+    Ok(Recovery { data_tree, log, snapshot: from, begun, borrowed, history, recent, differs_since, took })
 }
 
 /// Whether a snapshot contains later transactions than its name says, and no log has them. It was renamed, or Apache

@@ -178,6 +178,10 @@ class Server:
             self.process.wait(TIMEOUT_S)
             self.process = None
 
+    def remove_apache_guard(self) -> None:
+        """Lets Apache start after a crash of ringkeeper, as the releases before 0.4 did."""
+        (self.data / "version-2/log.7fffffffffffffff.needs-prepare-apache").unlink()
+
     def restart(self):
         """Starts the server as before. If it runs, it is killed first."""
         self.stop()

@@ -99,3 +99,21 @@ fn the_kept_files_have_all_writes_of_a_server_that_ran_alone() {
     let restored = restore(&["--at", last]);
     assert!(restored.status.success(), "{restored:?}");
 }
+
+#[test]
+fn a_file_stops_apache_until_it_can_read_all_writes() {
+    let mut server = Server::run("");
+    let guard = server.log_dir().join("log.7fffffffffffffff.needs-prepare-apache");
+    server.client().call(&create("/a", None)).ok();
+    fs::remove_file(&guard).expect("it precedes the first write");
+    wait_for("the file to return", || fs::read(&guard).ok().filter(|text| !text.is_empty()));
+    server.kill();
+    assert!(guard.exists());
+    let prepared = program().arg("prepare-apache").arg(server.config_path()).output().expect("it can be run");
+    assert!(prepared.status.success() && !guard.exists(), "{prepared:?}");
+    server.start();
+    server.client().call(&create("/b", None)).ok();
+    assert!(guard.exists());
+    server.stop();
+    assert!(!guard.exists());
+}

@@ -132,6 +132,10 @@ def fork(digests):
     server.end(SIGKILL)
     lost.stop()
     lost.close()
+    server.start(VERSION, server.lines)
+    assert_kept(server.process.wait(120) != 0 and "needs-prepare-apache" in server.output(), "Apache was not stopped")
+    server.stop()
+    server.remove_apache_guard()
     server.serve(VERSION)
     kept = server.client()
     for number in range(10):
@@ -147,7 +151,7 @@ def fork(digests):
         server.end(SIGKILL)
     aside = [file.name for file in pathlib.Path(server.data, "version-2", "older-history.1").iterdir()]
     # ringkeeper's log, and the snapshot from which both have continued.
-    assert {name.split(".")[0] for name in aside} == {"ringlog", "snapshot"}, aside
+    assert {name.split(".")[0] for name in aside} == {"ringlog", "snapshot", "kept"}, aside
     print(f"Apache {VERSION}: two histories, digests {digests}: the newer one counts, {len(aside)} files of the other are kept")
 
 
@@ -162,6 +166,7 @@ def first_snapshot(digests):
     expected = read_all(server)
     server.end(SIGKILL)
     assert [file.name for file in pathlib.Path(server.data, "version-2").glob("snapshot.*")] == ["snapshot.0"]
+    server.remove_apache_guard()
     server.serve(VERSION)
     assert_same(expected, read_all(server), f"digests {digests}")
 

@@ -2,7 +2,7 @@
 
 Apache's servers start on the data of a crashed ensemble without `prepare-apache`, and no client connects. After a
 rolling return, each server must keep and name the writes that the ensemble has lost. A late `prepare-apache` must
-warn."""
+fail."""
 
 import logging
 import shutil
@@ -36,19 +36,21 @@ def has_write(directory):
     return "/acknowledged" in subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
 
-def prepare_warns(server):
-    done = subprocess.run([RINGKEEPER, "prepare-apache", server.config], capture_output=True, text=True, check=True)
-    return "Apache has started too early" in done.stderr
+def prepare_fails(server):
+    done = subprocess.run([RINGKEEPER, "prepare-apache", server.config], capture_output=True, text=True, check=False)
+    assert done.returncode == int("Apache has started too early" in done.stderr), done
+    return done.returncode != 0
 
 
 def check_late_preparation(ensemble):
     write_and_crash(ensemble)
     for server in ensemble.servers:
+        server.remove_apache_guard()
         server.start(VERSION, ensemble.lines)
     leader = ensemble.wait_until_all_serve()
     for server in ensemble.servers:
         server.stop()
-    assert_kept(prepare_warns(leader), f"{leader} does not warn")
+    assert_kept(prepare_fails(leader), f"{leader} is prepared too late")
 
 
 def check(ensemble, is_prepared):
@@ -56,7 +58,9 @@ def check(ensemble, is_prepared):
     # The first two agree by a DIFF. The third gets a SNAP.
     for server in ensemble.servers:
         if is_prepared:
-            assert not prepare_warns(server), f"{server} warns without a reason"
+            assert not prepare_fails(server), f"{server} fails without a reason"
+        else:
+            server.remove_apache_guard()
         server.start(VERSION, ensemble.lines)
         if server.number > 1:
             ensemble.wait_until_all_serve()

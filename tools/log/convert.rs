@@ -8,8 +8,8 @@ use std::path::Path;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::convert::{self, ApacheLogWriter, ApacheLogsWriter, NativeLogWriter, Step, WrittenLog};
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::fork;
-use ringkeeper_storage::readers::{Entry, find_logs};
+use ringkeeper_storage::readers::{Entry, directory, find_logs};
+use ringkeeper_storage::{apache_guard, fork};
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::progress::Progress;
 use ringkeeper_tools::offline::{Verdict, say};
@@ -62,6 +62,10 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
     }
     if written.is_empty() {
         return Err("there are no transactions to write".into());
+    }
+    let is_in_place = directory(&options.path).canonicalize().ok() == dir.canonicalize().ok();
+    if options.to == Format::Apache && is_in_place && options.until.is_none() {
+        apache_guard::remove(dir)?;
     }
     Ok(Verdict::Fine)
 }

@@ -19,6 +19,7 @@ use std::slice;
 
 use options::{Command, DumpOptions, Options, StatsOptions};
 use ringkeeper_common::arguments;
+use ringkeeper_storage::apache_guard;
 use ringkeeper_storage::directory::noted_log_dir;
 use ringkeeper_storage::readers::{directory, find_logs};
 use ringkeeper_tools::offline::Verdict;
@@ -26,8 +27,22 @@ use ringkeeper_tools::offline::Verdict;
 /// Runs the program.
 pub fn main() -> ExitCode {
     let mut options: Options = arguments::parse(|word| arguments::before_path(word, "ringkeeper-log dump"));
+    skip_apache_guard(&mut options.command);
     find_data_log_dir(&mut options.command);
     ringkeeper_tools::offline::finish("ringkeeper-log", run(&mut options))
+}
+
+/// The shell's pattern `log.*` matches that file too.
+fn skip_apache_guard(command: &mut Command) {
+    let paths = match command {
+        Command::Dump(options) => &mut options.paths,
+        Command::Stats(options) => &mut options.paths,
+        Command::Verify(options) => &mut options.paths,
+        Command::Repair(_) | Command::Convert(_) => return,
+    };
+    if !paths.iter().all(|path| apache_guard::is_guard(path)) {
+        paths.retain(|path| !apache_guard::is_guard(path));
+    }
 }
 
 /// Replaces a `dataDir` without a log by the `dataLogDir` that the server has noted there. Not for `repair`: in a copy

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use ringkeeper_core::tree::snapshot_format::{Encoder, Framing, SnapshotSource};
+use ringkeeper_storage::apache_guard;
 use ringkeeper_storage::apache_log;
 use ringkeeper_storage::readers::directory;
 use ringkeeper_storage::snapshot;
@@ -34,6 +35,7 @@ pub fn run(options: &RestoreOptions) -> Result<Verdict, Box<dyn Error>> {
         let written = snapshot::write(&dir, &source, |_| {})?;
         // A member of an ensemble may have marked its data as damaged.
         replace::doubt_no_more(&dir)?;
+        apache_guard::remove(&dir)?;
         say(format_args!(
             "{}: the state after {as_of}. Start a server on {}. If it has a dataLogDir, that must be empty too",
             written.path.display(),

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf, absolute};
 use std::{fs, io};
 
 use ringkeeper_core::types::Zxid;
+use ringkeeper_storage::apache_guard;
 use ringkeeper_storage::directory::{APACHE_LOG, LOG_DIR, LOG_MOUNT, SEGMENT, SNAPSHOT, noted, noted_log_dir};
 use ringkeeper_storage::readers::{FileKind, Item, LogReader, find_logs};
 use ringkeeper_storage::{member_data, snapshot};
@@ -186,6 +187,7 @@ fn first_named(dir: &Path, prefix: &str) -> Option<PathBuf> {
         .filter_map(Result::ok)
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix))
         .map(|entry| entry.path())
+        .filter(|path| !apache_guard::is_guard(path))
         .collect();
     names.sort();
     names.into_iter().next()

@@ -17,30 +17,19 @@ pub(super) const HELP: &str = "\
 Stop ringkeeper first, and run this as the server's user. It also works after a crash, and without a quorum. It
 converts the transactions after the newest snapshot, checks that the files that Apache reads give the same data, copies
 the snapshot, and moves Apache's old logs aside. It deletes no data, and ringkeeper can still start afterwards.
+It fails if Apache has already run without the latest writes.
 
 Exit codes: 0 Apache can start; 1 it must not; 2 the configuration is invalid.";
 
 /// Returns the exit code.
 pub(super) fn prepare_apache(config: &Config, console: &mut Console<'_>) -> io::Result<u8> {
-    let Prepared { data_tree, snapshot, copy, converted, moved, two_histories, has_later_epoch } = match prepare(config)
-    {
+    let Prepared { data_tree, snapshot, copy, converted, moved } = match prepare(config) {
         Ok(prepared) => prepared,
         Err(error) => {
             writeln!(console.err, "Not prepared for Apache: {error}")?;
             return Ok(EXIT_FAILURE);
         }
     };
-    if let Some(warning) = two_histories {
-        writeln!(console.err, "WARN {warning}")?;
-    }
-    if has_later_epoch {
-        writeln!(
-            console.err,
-            "WARN There was an election after the last write. That is harmless if ringkeeper ran here last. If Apache \
-             did, do not start it, because its leader would discard writes. See \"Apache has started too early\" in \
-             docs/troubleshooting.md."
-        )?;
-    }
     let (tree, out) = (data_tree.tree(), &mut console.out);
     writeln!(out, "Apache will start from {}.", snapshot.display())?;
     if converted > 0 {

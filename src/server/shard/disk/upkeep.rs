@@ -24,7 +24,7 @@ use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::replace::StagedSnapshot;
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 use ringkeeper_storage::snapshot_marker::{self, SnapshotId};
-use ringkeeper_storage::{apache_log, mtime, open_segments, purge, segments};
+use ringkeeper_storage::{apache_guard, apache_log, mtime, open_segments, purge, segments};
 
 use super::pacing::{leave_disk_to_flushes, spread_zeros};
 use crate::config::Config;
@@ -73,6 +73,8 @@ pub struct Upkeep {
     is_history_kept: Cell<bool>,
     /// Whether kept histories may exceed their limits of count or age.
     is_expiry_due: Cell<bool>,
+    /// Set once the log gets no more transactions.
+    is_stopped: Cell<bool>,
     rules: RefCell<upkeep::Upkeep>,
     has_warned_of_space: Cell<bool>,
     /// Segments whose files somebody has deleted, and which are still in use.
@@ -113,6 +115,7 @@ impl Upkeep {
             prepared: Cell::default(),
             is_history_kept: Cell::new(false),
             is_expiry_due: Cell::new(false),
+            is_stopped: Cell::new(false),
             removal_pause: REMOVAL_PAUSE_PER_MIB * (settings.segment_bytes >> 20) as u32,
             rules: RefCell::new(rules),
             has_warned_of_space: Cell::new(false),
@@ -146,6 +149,9 @@ impl Upkeep {
     /// Opens the prepared segments, and starts the tasks that order writes and keep the files in order. Returns `false`
     /// if the server has failed. `borrowed`: see [`Recovery`](ringkeeper_storage::recovery::Recovery).
     pub async fn start(self: &Rc<Self>, spares: Vec<SpareSegment>, borrowed: &[PathBuf]) -> bool {
+        if let Err(error) = self.guard_against_apache().await {
+            tracing::warn!("Apache could start here without the latest writes: {error}. Trying again every second");
+        }
         for spare in spares {
             if let Err(error) = self.ordering_shard.add_spare(spare).await {
                 self.ordering_shard.fail(format!("cannot open log segment {:x}: {error}", spare.sequence));
@@ -294,6 +300,8 @@ impl Upkeep {
         loop {
             runtime::sleep(DISK_CHECK_INTERVAL).await;
             self.expire_kept(self.stored().snapshot_bytes).await;
+            // A clean-up job may have removed the file.
+            let _ = self.guard_against_apache().await;
             self.look_for_deleted().await;
             self.make_room_if_low().await;
         }
@@ -533,6 +541,22 @@ impl Upkeep {
             snapshot_marker::note(&dir, SnapshotId::of(&source.tree))
         };
         runtime::at_files(write).await
+    }
+
+    async fn guard_against_apache(&self) -> Result<(), StorageError> {
+        let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        let dir = self.dirs.log.clone();
+        if self.is_stopped.get() { Ok(()) } else { runtime::blocking(move || apache_guard::set(&dir)).await }
+    }
+
+    /// At the end of a stop: lets Apache start here, if a snapshot has all transactions.
+    pub async fn admit_apache(&self) {
+        self.is_stopped.set(true);
+        let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        let (dirs, last) = (self.dirs.clone(), self.ordering_shard.ordering().borrow().log.last_zxid());
+        if let Err(error) = runtime::blocking(move || apache_guard::remove_if_covered(&dirs, last)).await {
+            tracing::warn!("{error}. Before you start Apache here, run `ringkeeper prepare-apache`");
+        }
     }
 
     /// Notes which snapshots are on disk. The caller must have locked them.

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_lite::future;
 use ringkeeper_core::node::ordering;
 
 use crate::runtime;
@@ -19,6 +20,9 @@ use crate::shard::ordering::OrderingShard;
 
 /// Interval of checks whether a stop is complete.
 pub const POLL: Duration = Duration::from_millis(10);
+/// After this time, the file that stops Apache stays.
+const GUARD_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Shared between the main thread and the ordering shard.
 #[derive(Default)]
 pub struct GracefulShutdown {
@@ -70,5 +74,7 @@ pub async fn close_when_asked(closing: &GracefulShutdown, ordering_shard: Rc<Ord
              continues from its log. Before you start Apache here, run `ringkeeper prepare-apache`"
         ),
     }
+    // A disk that hangs must not delay the stop.
+    future::or(upkeep.admit_apache(), runtime::sleep(GUARD_TIMEOUT)).await;
     closing.done.store(true, Ordering::Release);
 }
