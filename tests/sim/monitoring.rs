@@ -49,7 +49,7 @@ impl World {
         let now_us = self.now_us;
         let Some(process) = self.process(server) else { return };
         process.serving = None;
-        process.held_us = Some(now_us);
+        process.held_us.get_or_insert(now_us);
     }
 
     /// A server without a leader must let its clients go in time.

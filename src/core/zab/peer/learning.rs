@@ -175,9 +175,10 @@ impl Peer {
                     self.epochs = *epochs;
                     self.disk_at_work = true;
                 }
-                Effect::Truncate { is_rolled_back: false, .. } => {
+                Effect::Truncate { .. } if self.held_until.is_some() => {
                     self.disk_at_work = true;
-                    self.let_clients_go("their reads would be stale until the tree is loaded again");
+                    // Another leader has continued, so reads would be stale. They wait too.
+                    self.output.effects.push(Effect::Hold(Instant::default()));
                 }
                 Effect::Truncate { .. } | Effect::Install(_) | Effect::InstallAndKeep(_) => self.disk_at_work = true,
                 Effect::DropTree => self.mind_held_clients(),

@@ -89,6 +89,8 @@ struct Server {
     serving: Option<(Mode, Tree)>,
     /// The version of the tree that clients see while they wait for a leader.
     held: Option<Tree>,
+    /// An earlier end of their reads.
+    reads_end: Option<Instant>,
     /// How often all clients have lost their connections.
     unserved: usize,
     /// The epoch that the server's election answers with.
@@ -244,6 +246,7 @@ impl Cluster {
             listening: None,
             serving: None,
             held: None,
+            reads_end: None,
             unserved: 0,
             voted_epoch: Epoch::default(),
             resignations: 0,
@@ -371,6 +374,7 @@ impl Cluster {
                 self.server(id).unserved += usize::from(serving.is_none());
                 self.server(id).serving = serving.map(|serving| (serving.mode, serving.tree));
             }
+            Action::Hold(until) if self.server(id).held.is_some() => self.server(id).reads_end = Some(until),
             Action::Hold(_) => {
                 let (_, tree) = self.server(id).serving.take().expect("only serving servers hold clients");
                 self.server(id).held = Some(tree);

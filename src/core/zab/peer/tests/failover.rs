@@ -123,6 +123,7 @@ fn a_write_is_cut_from_the_log(client_leaves: bool) -> Cluster {
 #[test]
 fn a_write_that_is_cut_from_the_log_goes_to_the_next_leader() {
     let c = a_write_is_cut_from_the_log(false);
+    assert_eq!(c.servers[&1].reads_end, Some(Instant::default()), "reads wait during the truncation");
     assert_eq!(results(&c, 1), [(1, true)]);
     c.assert_everywhere("/a", true);
 }
