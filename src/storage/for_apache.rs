@@ -22,7 +22,7 @@ use super::recovery::{self, Options};
 use super::segments::sync_dir;
 use super::snapshot::SnapshotFile;
 use super::snapshot_marker::SnapshotId;
-use super::{apache_guard, apache_log, dropped_tail, epoch, files, replace, snapshot};
+use super::{apache_guard, apache_log, dropped_tail, epoch, files, identity, replace, snapshot};
 
 /// The result of [`prepare`].
 pub struct Prepared {
@@ -88,6 +88,7 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
         // Apache's server does not start if these files are behind the log.
         epoch::save(&dirs.snapshots, epochs, None)?;
     }
+    identity::remove(&dirs.snapshots)?;
     apache_guard::remove(&dirs.log)?;
     let repeated = written.first().is_some_and(|log| log.first <= start.snapshot.zxid);
     let converted = written.iter().map(|log| log.transactions).sum::<u64>() - u64::from(repeated);

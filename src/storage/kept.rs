@@ -21,7 +21,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::retention::expire;
 use super::directory::{
-    BEFORE_RESTORE, BEFORE_RESTORE_OLD, BEFORE_TRUNCATION, DataDirs, KEPT_NOTE, LOG_DIR, OLDER_HISTORY, SET_ASIDE,
+    BEFORE_RESTORE, BEFORE_RESTORE_OLD, BEFORE_TRUNCATION, DataDirs, IDENTITY, KEPT_NOTE, LOG_DIR, OLDER_HISTORY,
+    POSITIONS, SET_ASIDE,
 };
 use super::error::StorageError;
 use super::segments::{self, sync_dir};
@@ -44,6 +45,12 @@ pub enum Reason {
     Restore,
     /// It contradicts the history that the server continued with.
     Conflict,
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
 }
 
 /// The file `kept.json`.
@@ -72,6 +79,10 @@ impl KeptHistory {
         for dir in kept.parts() {
             fs::create_dir(dir).map_err(StorageError::io("create", dir))?;
             sync_dir(dir.parent().expect("it has a name"))?;
+        }
+        // Only reports read these copies, so they may be missing.
+        for name in [IDENTITY, POSITIONS] {
+            let _ = fs::copy(dirs.snapshots.join(name), kept.dirs.snapshots.join(name));
         }
         match kept.write_note(Note { reason, time: now(), tail_segment }) {
             Err(error) if !error.is_full() => Err(error),

@@ -38,6 +38,7 @@ pub mod snapshot;
 pub mod snapshot_load;
 pub mod snapshot_marker;
 pub mod subtree;
+pub mod summary;
 pub mod truncate;
 pub mod trust;
 

@@ -21,10 +21,11 @@ use ringkeeper_core::types::Zxid;
 
 use super::apache_log;
 use super::compression::Compression;
-use super::directory::{DataDirs, IN_DOUBT, REPLACED_BY, SNAPSHOT};
+use super::directory::{ACCEPTED_EPOCH, CURRENT_EPOCH, DataDirs, IN_DOUBT, REPLACED_BY, SNAPSHOT};
 use super::epoch;
 use super::error::StorageError;
 use super::files;
+use super::identity;
 use super::kept::{KeptHistory, Reason};
 use super::segments::{self, sync_dir};
 use super::snapshot;
@@ -152,8 +153,24 @@ pub fn set_aside(dirs: &DataDirs) -> Result<String, StorageError> {
     move_history(dirs, &kept).map(|()| kept.to_string())
 }
 
+/// Keeps the data of a stopped server for good, so that it starts without any. A member then joins any ensemble. After
+/// a crash in between, it is in doubt.
+pub fn give_up(dirs: &DataDirs, is_member: bool) -> Result<KeptHistory, StorageError> {
+    let kept = KeptHistory::create(dirs, Reason::Conflict, None)?;
+    doubt(&dirs.snapshots)?;
+    // The next start would finish an interrupted replacement.
+    let replacement = find_replacement(&dirs.snapshots)?.map(|(path, _)| path);
+    let epochs = [CURRENT_EPOCH, ACCEPTED_EPOCH].map(|name| dirs.snapshots.join(name));
+    for path in epochs.into_iter().filter(|path| path.exists()).chain(replacement) {
+        files::rename(&path, &kept.place_of(&path)).map_err(StorageError::io("rename", &path))?;
+    }
+    move_history(dirs, &kept)?;
+    if is_member { identity::discard(&dirs.snapshots) } else { identity::remove(&dirs.snapshots) }?;
+    doubt_no_more(&dirs.snapshots).map(|()| kept)
+}
+
 /// Moves all snapshots and logs to `kept`.
-pub(crate) fn move_history(dirs: &DataDirs, kept: &KeptHistory) -> Result<(), StorageError> {
+fn move_history(dirs: &DataDirs, kept: &KeptHistory) -> Result<(), StorageError> {
     // With links, a crash cannot split the history. A copy could fail on a corrupt file.
     let (linked, others): (Vec<_>, Vec<_>) =
         history_files(dirs)?.partition(|path| fs::hard_link(path, kept.place_of(path)).is_ok());

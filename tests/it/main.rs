@@ -35,6 +35,7 @@ mod quorum_auth;
 mod quorums;
 mod read_pacing;
 mod reconfig;
+mod recover;
 mod replay;
 mod revocation;
 mod runtimes;

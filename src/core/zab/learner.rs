@@ -668,7 +668,7 @@ impl Learner {
                 tracing::error!(
                     "Cannot follow server {}: it leads in epoch {epoch}, and the data here is of epoch {}. If the other \
                      servers have lost their data, this server may have the only copy. Stop it now, and copy its data \
-                     directories. Then see \"A server has newer data\" in docs/troubleshooting.md",
+                     directories. Then see \"A server stays out\" in docs/troubleshooting.md",
                     self.leader,
                     self.epochs.current
                 );

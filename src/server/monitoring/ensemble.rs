@@ -321,7 +321,7 @@ impl MembersView {
             _ if has_newer_data => Some(seen(
                 Concern::NewerData,
                 format!("Server {id} has newer data than the leader, and may have the only copy."),
-                "Stop it now, and copy its data directories. Then see \"A server has newer data\" in \
+                "Stop it now, and copy its data directories. Then see \"A server stays out\" in \
                  docs/troubleshooting.md.",
             )),
             (NOT_CONNECTED, _) if self.has_full_disk(member) => Some(seen(

@@ -20,8 +20,10 @@ mod daemon;
 mod data_needs;
 mod prepare_apache;
 mod purge;
+mod recover;
 mod start_check;
 mod status;
+mod stopped;
 mod trial;
 
 /// The output of `version`.
@@ -75,6 +77,9 @@ enum Verb {
     /// Prepare and check the data of a stopped server for the way back to Apache
     #[command(after_help = prepare_apache::HELP)]
     PrepareApache(File),
+    /// Compare data directories and kept histories, and print the steps that choose one
+    #[command(after_help = recover::HELP)]
+    Recover(recover::Arguments),
     /// Remove old snapshots and logs, as zkCleanup.sh does
     Purge(purge::Arguments),
 }
@@ -134,7 +139,7 @@ impl Cli {
     /// The configuration file, and the environment in which to read it.
     pub fn locate(&self, environment: &Environment) -> Result<(PathBuf, Environment), ConfigError> {
         let file = match &self.verb {
-            Verb::Version | Verb::Purge(_) => &File { name: None },
+            Verb::Version | Verb::Purge(_) | Verb::Recover(_) => &File { name: None },
             Verb::Start(file)
             | Verb::StartForeground(Foreground { file, .. })
             | Verb::Stop(file)
@@ -166,6 +171,9 @@ pub fn run(cli: &Cli, environment: &Environment, console: &mut Console<'_>) -> i
         Verb::Version => {
             writeln!(console.out, "{VERSION_LINE}")?;
             return Ok(Outcome::Exit(EXIT_OK));
+        }
+        Verb::Recover(arguments) => {
+            return recover::recover(arguments, cli.config.as_deref(), environment, console).map(Outcome::Exit);
         }
         Verb::Purge(arguments) => return purge::purge(arguments, console).map(Outcome::Exit),
         Verb::StartForeground(Foreground { file: File { name: Some(path) }, listed }) if !listed.is_empty() => {
@@ -227,6 +235,7 @@ pub fn run(cli: &Cli, environment: &Environment, console: &mut Console<'_>) -> i
         | Verb::Trial(_)
         | Verb::PrepareApache(_)
         | Verb::Purge(_)
+        | Verb::Recover(_)
         | Verb::Version => {
             unreachable!("returned above")
         }

@@ -37,7 +37,7 @@ impl Leader {
             tracing::error!(
                 "Server {sid} has data up to {last}, which this leader has not written. If the other servers have lost \
                  their data, server {sid} may have the only copy. It stays out, and its data is unchanged. Stop it now, and \
-                 copy its data directories. Then see \"A server has newer data\" in \
+                 copy its data directories. Then see \"A server stays out\" in \
                  docs/troubleshooting.md"
             );
         }

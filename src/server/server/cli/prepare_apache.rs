@@ -2,16 +2,13 @@
 
 use std::error::Error;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 
 use ringkeeper_common::counted::counted;
 use ringkeeper_storage::for_apache::{self, Prepared};
 
 use super::data_needs::DataNeeds;
-use super::{Console, EXIT_FAILURE, EXIT_OK};
-use crate::config::running::ApacheProcess;
+use super::{Console, EXIT_FAILURE, EXIT_OK, stopped};
 use crate::config::{Config, check_data_dirs};
-use crate::server::run;
 
 pub(super) const HELP: &str = "\
 Stop ringkeeper first, and run this as the server's user. It also works after a crash, and without a quorum. It
@@ -53,24 +50,8 @@ pub(super) fn prepare_apache(config: &Config, console: &mut Console<'_>) -> io::
 }
 
 fn prepare(config: &Config) -> Result<Prepared, Box<dyn Error>> {
-    if let Some(apache) = ApacheProcess::all().iter().find(|apache| apache.uses(&config.path)) {
-        return Err(format!("Apache's server already runs with this configuration, as process {}", apache.pid).into());
-    }
-    let dirs = config.data_dirs();
-    for dir in [&dirs.snapshots, &dirs.log] {
-        if dir.try_exists().is_ok_and(|exists| !exists) {
-            return Err(format!("{} does not exist, so this server has no data. Check dataDir", dir.display()).into());
-        }
-        let owner = dir.metadata().map_err(|error| format!("{}: {error}", dir.display()))?.uid();
-        if owner != 0 && rustix::process::geteuid().is_root() {
-            let dir = dir.display();
-            return Err(
-                format!("{dir} belongs to user {owner}, who must own the new files: run this as that user").into()
-            );
-        }
-    }
+    let (_lock, dirs) = (stopped::lock(config)?, config.data_dirs());
     check_data_dirs(config)?;
-    let _lock = run::lock(config).map_err(|error| error.to_string())?;
     match for_apache::prepare(&dirs, config.snapshot.trust_empty, config.ensemble.is_some(), config.digest_enabled) {
         Err(error) if error.is_corruption() && config.ensemble.is_some() => Err(format!(
             "{error}\nThis server is a member: start ringkeeper while the others have a leader, which repairs its \

@@ -1,0 +1,140 @@
+//! `recover`: compares data directories and kept histories, and prints the steps that choose one of them.
+
+mod report;
+
+use std::error::Error;
+use std::path::{self, Path, PathBuf};
+use std::{fs, io};
+
+use ringkeeper_storage::directory::{DataDirs, noted_log_dir};
+use ringkeeper_storage::kept::{self, Note};
+use ringkeeper_storage::summary::Summary;
+use ringkeeper_storage::{readers, replace};
+use serde::{Deserialize, Serialize};
+
+use super::{Console, EXIT_FAILURE, EXIT_OK, stopped};
+use crate::config::{Config, Environment, env_files};
+
+pub(super) const HELP: &str = "\
+Run this as the server's user. It loads each tree, so it needs as much memory as the server. It changes nothing without
+--set-aside, and never deletes data. To compare servers on different hosts:
+
+  ringkeeper recover --json zoo.cfg >zk1.json      on each host
+  ringkeeper recover zk1.json zk2.json zk3.json    anywhere
+
+Exit codes: 0 done; 1 a source cannot be read or set aside.";
+
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+pub(super) struct Arguments {
+    /// A configuration file, a dataDir, a kept history, or a file with the output of --json [default: zoo.cfg]
+    #[arg(value_name = "SOURCE")]
+    sources: Vec<String>,
+    /// Print summaries for a comparison on another host. They contain no znode data
+    #[arg(long)]
+    json: bool,
+    /// Move the data of this stopped server to a kept history. A member then copies the leader's data
+    #[arg(long, value_name = "CONFIG", conflicts_with_all = ["sources", "json"])]
+    set_aside: Option<String>,
+}
+
+/// The output of `--json`.
+#[derive(Serialize, Deserialize)]
+struct Summaries {
+    histories: Vec<Found>,
+}
+
+/// A history, and where it is.
+#[derive(Serialize, Deserialize)]
+struct Found {
+    host: String,
+    snapshots: PathBuf,
+    log: PathBuf,
+    /// Of the server that has it, as far as they are known.
+    config: Option<PathBuf>,
+    data_dir: Option<PathBuf>,
+    /// Whether a start reads it.
+    is_current: bool,
+    kept: Option<Note>,
+    summary: Summary,
+}
+
+/// Returns the exit code.
+pub(super) fn recover(
+    arguments: &Arguments,
+    config_dir: Option<&Path>,
+    environment: &Environment,
+    console: &mut Console<'_>,
+) -> io::Result<u8> {
+    let selected = config_dir.map(|dir| environment.with("ZOOCFGDIR", &dir.to_string_lossy()));
+    let load = |name: Option<&str>| {
+        let (path, environment) = env_files::locate(selected.as_ref().unwrap_or(environment), name)?;
+        Ok(Config::load(&path, &environment)?.config)
+    };
+    match run(arguments, load) {
+        Ok(text) => console.out.write_all(text.as_bytes()).map(|()| EXIT_OK),
+        Err(error) => writeln!(console.err, "{error}").map(|()| EXIT_FAILURE),
+    }
+}
+
+fn run(
+    arguments: &Arguments,
+    load: impl Fn(Option<&str>) -> Result<Config, Box<dyn Error>>,
+) -> Result<String, Box<dyn Error>> {
+    if let Some(name) = &arguments.set_aside {
+        let config = load(Some(name))?;
+        let _lock = stopped::lock(&config)?;
+        let kept = replace::give_up(&config.data_dirs(), config.ensemble.is_some())?;
+        return Ok(format!("The data is now in {kept}. This server will start without it.\n"));
+    }
+    let of_config = |name| load(name).and_then(|config| read(&config.data_dirs(), Some(path::absolute(&config.path)?)));
+    let mut histories = if arguments.sources.is_empty() { of_config(None)? } else { Vec::new() };
+    for source in &arguments.sources {
+        let text = fs::read_to_string(source).unwrap_or_default();
+        let text = text.trim_start_matches('\u{feff}').trim_start();
+        histories.extend(if Path::new(source).is_dir() {
+            read(&dirs_at(Path::new(source)), None)?
+        } else if text.starts_with('{') || source.ends_with(".json") {
+            let parsed = serde_json::from_str::<Summaries>(text);
+            parsed.map_err(|error| format!("{source} is not a file from `recover --json`: {error}"))?.histories
+        } else {
+            of_config(Some(source))?
+        });
+    }
+    Ok(if arguments.json { serde_json::to_string(&Summaries { histories })? + "\n" } else { report::text(&histories) })
+}
+
+fn dirs_at(path: &Path) -> DataDirs {
+    let snapshots = readers::directory(path);
+    let noted = noted_log_dir(&snapshots).filter(|_| readers::find_logs(&snapshots).is_err());
+    DataDirs { log: noted.unwrap_or_else(|| snapshots.clone()), snapshots }
+}
+
+/// The history in these directories, and those that are kept there.
+fn read(dirs: &DataDirs, config: Option<PathBuf>) -> Result<Vec<Found>, Box<dyn Error>> {
+    let (snapshots, log) = (path::absolute(&dirs.snapshots)?, path::absolute(&dirs.log)?);
+    let version_dir = snapshots.ancestors().take(2).find(|dir| dir.ends_with("version-2"));
+    let found = |dirs: DataDirs, kept, summary| Found {
+        host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+        config: config.clone(),
+        data_dir: version_dir.and_then(Path::parent).map(Path::to_owned),
+        is_current: dirs.snapshots.ends_with("version-2"),
+        snapshots: dirs.snapshots,
+        log: dirs.log,
+        kept,
+        summary,
+    };
+    let dirs = DataDirs { snapshots: snapshots.clone(), log: log.clone() };
+    // A wiped volume has no directory.
+    let present = match (snapshots.try_exists(), log.try_exists()) {
+        (Ok(false), Ok(false)) => return Ok(vec![found(dirs, None, Summary::default())]),
+        (Ok(false), _) => DataDirs::same(&log),
+        (_, Ok(false)) if config.is_some() => DataDirs::same(&snapshots),
+        _ => dirs.clone(),
+    };
+    let mut all = vec![found(dirs, None, Summary::read(&present)?)];
+    for kept in kept::list(&present)? {
+        let summary = Summary::read(&kept.dirs)?;
+        all.push(found(kept.dirs, kept.note, summary));
+    }
+    Ok(all)
+}

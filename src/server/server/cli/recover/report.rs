@@ -1,0 +1,167 @@
+//! The text of `recover`: the histories by group, and then each choice with its losses and its steps.
+
+use std::cmp::Reverse;
+use std::path::Path;
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use ringkeeper_common::counted::counted;
+use ringkeeper_common::terminal::{one_line, shell_word};
+use ringkeeper_core::types::Zxid;
+use ringkeeper_storage::directory::INITIALIZE;
+use ringkeeper_storage::summary::{Loss, Summary};
+
+use super::Found;
+
+/// A history with its number in the text.
+type Numbered<'a> = (usize, &'a Found);
+
+pub(super) fn text(histories: &[Found]) -> String {
+    let all: Vec<Numbered<'_>> = (1..).zip(histories).collect();
+    let mut lines: Vec<String> = all.iter().flat_map(|numbered| describe(*numbered)).collect();
+    let with_data: Vec<_> = all.iter().copied().filter(|(_, it)| it.summary.time_ms().is_some()).collect();
+    for group in groups(&with_data).iter().filter(|_| with_data.len() > 1) {
+        let newest = group.iter().min_by_key(|(_, it)| (Reverse(it.summary.last), !it.is_current));
+        let (newest, _) = newest.expect("no group is empty");
+        let numbers: Vec<String> = group.iter().map(|(number, _)| format!("[{number}]")).collect();
+        lines.push(match group.len() {
+            1 => format!("[{newest}] has nothing in common with the others."),
+            _ => format!("{} belong together. The newest is [{newest}].", numbers.join(" ")),
+        });
+    }
+    let choices = choices(&with_data);
+    if choices.is_empty() {
+        lines.push("None of these has a complete tree. Compare the other servers, or restore a backup.".to_owned());
+    }
+    for (number, chosen) in choices {
+        lines.extend([String::new(), format!("To continue with [{number}]:")]);
+        let others = all.iter().filter(|(other, _)| *other != number);
+        let losses: Vec<String> = others.flat_map(|other| loss(*other, &chosen.summary)).collect();
+        lines.extend(losses.is_empty().then(|| "  Loses nothing of the histories above.".to_owned()));
+        lines.extend(losses);
+        lines.extend((1..).zip(steps(chosen, histories)).map(|(number, step)| format!("  {number}. {step}")));
+    }
+    lines.push(String::new());
+    lines.push("Nothing was changed. A server that is not listed may have other writes: see --help.".to_owned());
+    lines.iter().map(|line| format!("{}\n", one_line(line))).collect()
+}
+
+fn describe((number, found): Numbered<'_>) -> Vec<String> {
+    let Summary { ensemble, owner, doubt, last, znodes, top_level, fault, .. } = &found.summary;
+    let mut about = vec![match found.kept {
+        Some(note) => format!("kept after a {} at {}", note.reason, time(note.time.saturating_mul(1000) as i64)),
+        None => if found.is_current { "current data" } else { "kept" }.to_owned(),
+    }];
+    let expires = found.kept.and_then(|note| note.expires());
+    about.extend(expires.map(|at| format!("removed by {}", time(at.saturating_mul(1000) as i64))));
+    about.extend(owner.map(|owner| format!("server {owner}")));
+    about.extend(ensemble.first().map(|id| format!("ensemble {id}")));
+    about.extend(doubt.as_ref().map(|why| format!("in doubt ({why})")));
+    let mut lines = vec![format!("[{number}] {}:{}", found.host, found.snapshots.display())];
+    lines.extend((found.log != found.snapshots).then(|| format!("    with the log in {}", found.log.display())));
+    lines.push(format!("    {}", about.join(", ")));
+    let time_ms = found.summary.time_ms();
+    lines.extend(time_ms.map(|ms| format!("    ends at {}, last written at {}", Zxid(*last), time(ms))));
+    lines.push(match fault {
+        Some(fault) => format!("    no complete tree: {fault}"),
+        None if time_ms.is_none() => "    empty".to_owned(),
+        None => format!("    {}, such as {}", counted(*znodes, "znode"), top_level.join(" ")),
+    });
+    lines.push(String::new());
+    lines
+}
+
+fn groups<'a>(all: &[Numbered<'a>]) -> Vec<Vec<Numbered<'a>>> {
+    let mut groups: Vec<Vec<Numbered<'a>>> = Vec::new();
+    for (number, found) in all {
+        let related = groups.extract_if(.., |group| group.iter().any(|(_, it)| it.summary.is_related(&found.summary)));
+        let mut group: Vec<_> = related.flatten().chain([(*number, *found)]).collect();
+        group.sort_by_key(|(number, _)| *number);
+        groups.push(group);
+    }
+    groups
+}
+
+/// The complete histories that no other one contains, the newest first.
+fn choices<'a>(all: &[Numbered<'a>]) -> Vec<Numbered<'a>> {
+    let mut complete: Vec<_> =
+        all.iter().copied().filter(|(_, it)| it.summary.fault.is_none() && !it.summary.awaits_copy).collect();
+    complete.sort_by_key(|(_, it)| (Reverse(it.summary.last), needs_restore(it), it.summary.doubt.is_some()));
+    let mut choices: Vec<Numbered<'a>> = Vec::new();
+    for (number, found) in complete {
+        if choices.iter().all(|(_, chosen)| found.summary.loss(&chosen.summary) != Loss::Nothing) {
+            choices.push((number, found));
+        }
+    }
+    choices
+}
+
+fn loss((number, found): Numbered<'_>, chosen: &Summary) -> Vec<String> {
+    let (what, after) = match found.summary.loss(chosen) {
+        Loss::Nothing => return Vec::new(),
+        Loss::Everything => return vec![format!("  Loses all of [{number}].")],
+        Loss::Unknown(after) => (format!("May contain the end of [{number}], but the logs do not show it"), after),
+        Loss::After(after) => {
+            let count = counted(found.summary.count_after(after).max(1), "transaction");
+            let kind =
+                if found.summary.committed > after.0 { "including committed ones" } else { "perhaps uncommitted" };
+            (format!("Loses at least {count} of [{number}], {kind}"), after)
+        }
+    };
+    vec![
+        format!("  {what}. To list the writes, on {}:", found.host),
+        format!("      ringkeeper-log dump --beyond --data 1048576 --from {} {}", after.next(), word(&found.log)),
+    ]
+}
+
+/// Whether no voter starts with this history.
+fn needs_restore(found: &Found) -> bool {
+    !found.is_current || found.summary.is_observer
+}
+
+fn steps(chosen: &Found, all: &[Found]) -> Vec<String> {
+    let is_in_the_way = |Found { summary, .. }: &Found| {
+        // A member that waits for a leader's copy never votes, so a majority of them would wait for ever.
+        let is_contained = summary.loss(&chosen.summary) == Loss::Nothing
+            && !summary.is_foreign(&chosen.summary)
+            && !summary.awaits_copy;
+        // Without znodes or a fault, there is no directory.
+        (needs_restore(chosen) || !is_contained) && (summary.znodes > 0 || summary.fault.is_some())
+    };
+    let set_aside = all.iter().filter(|it| it.is_current && is_in_the_way(it)).map(|it| {
+        let config = it.config.as_deref().map_or_else(|| format!("ZOO_CFG  # of {}", word(&it.snapshots)), word);
+        format!("On {}, stop the server, and run: ringkeeper recover --set-aside {config}", it.host)
+    });
+    let mut steps: Vec<String> = set_aside.collect();
+    let (host, data_dir) = match &chosen.data_dir {
+        Some(dir) if !chosen.summary.is_observer => (chosen.host.as_str(), dir.as_path()),
+        _ => ("a voter", Path::new("DATADIR")),
+    };
+    if needs_restore(chosen) {
+        let mut source = word(&chosen.snapshots);
+        if chosen.summary.is_observer {
+            let copy =
+                format!("Copy the snapshots and logs of that history from {} into COPY on a voter.", chosen.host);
+            steps.insert(0, copy);
+            source = "COPY".to_owned();
+        } else if chosen.log != chosen.snapshots {
+            source = format!("--log {} {source}", word(&chosen.log));
+        }
+        steps.push("Stop each member that is not listed, and use --set-aside there too.".to_owned());
+        steps.push(format!("On {host}, run: ringkeeper-snapshot restore -o {} {source}", word(data_dir)));
+    }
+    if needs_restore(chosen) || chosen.summary.doubt.is_some() {
+        steps.push(format!("On {host}, stop the server, and run: touch {}", word(&data_dir.join(INITIALIZE))));
+    }
+    steps
+        .push("Start that server, and then all other members. Set up a lost one with its myid and no data.".to_owned());
+    steps
+}
+
+fn word(path: &Path) -> String {
+    shell_word(&path.to_string_lossy()).into_owned()
+}
+
+fn time(ms: i64) -> String {
+    Timestamp::from_millisecond(ms).unwrap_or_default().to_zoned(TimeZone::system()).strftime("%F %T %Z").to_string()
+}

@@ -1,0 +1,268 @@
+//! A summary of a history that is small enough to carry to another host, and the comparison of two summaries.
+//!
+//! A *mark* is the zxid and the time of a transaction, from the log or from a znode. Two histories with a common mark
+//! are the same up to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringkeeper_core::proto::txn::LoggedTxn;
+use ringkeeper_core::tree::{CONFIG, DataTree, Tree};
+use ringkeeper_core::types::Zxid;
+use ringkeeper_core::zab::history::{History, Limits};
+use serde::{Deserialize, Serialize};
+
+use super::directory::DataDirs;
+use super::error::StorageError;
+use super::readers::{Item, LogFile, LogReader, find_logs};
+use super::replay::Replay;
+use super::{dropped_tail, fork, identity, interleaved_logs, replace, snapshot};
+
+/// So many of the oldest marks are kept, and as many of the newest. Between them, only each epoch's first and last.
+const MARKS_AT_EACH_END: usize = 1000;
+/// Further top-level znodes are not named.
+const NAMES_MAX: usize = 8;
+
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+pub struct Summary {
+    /// The numbers of the ensemble's id, in hex.
+    pub ensemble: BTreeSet<String>,
+    pub owner: Option<i64>,
+    pub is_observer: bool,
+    /// Why the server does not vote with this data.
+    pub doubt: Option<String>,
+    /// Whether the server ignores this data, and waits for a leader's.
+    pub awaits_copy: bool,
+    /// The last transaction, and the last one that the server knew as committed.
+    pub last: i64,
+    pub committed: i64,
+    pub znodes: usize,
+    pub top_level: Vec<String>,
+    /// Why the files do not lead to a tree.
+    pub fault: Option<String>,
+    /// The marks include the ends of all epochs after this transaction.
+    logged_after: i64,
+    /// Times in ms since 1970, by zxid.
+    marks: BTreeMap<i64, i64>,
+}
+
+/// What is lost of one history if another one replaces it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Loss {
+    Nothing,
+    /// The other history is later, but its log does not reach back to this last common transaction.
+    Unknown(Zxid),
+    /// The transactions after this one.
+    After(Zxid),
+    /// The histories have nothing in common.
+    Everything,
+}
+
+impl Summary {
+    /// Loads the tree as a start would, but changes no file. Corruption is no error: see [`Summary::fault`].
+    pub fn read(dirs: &DataDirs) -> Result<Summary, StorageError> {
+        let mut summary = Summary { awaits_copy: replace::is_in_doubt(&dirs.snapshots), ..Summary::default() };
+        if let Some(identity) = identity::load(&dirs.snapshots)? {
+            summary.ensemble = identity.ensemble.numbers.iter().map(|number| format!("{number:016x}")).collect();
+            summary.owner = identity.owner.map(|owner| owner.0);
+            summary.is_observer = identity.members.zip(identity.owner).is_some_and(|(all, me)| all.is_observer(me));
+            summary.doubt = (!identity.trust.is_trusted()).then(|| identity.trust.word().to_owned());
+        }
+        summary.committed = identity::load_positions(&dirs.snapshots)?.own.zxid.0;
+        let logs = match find_logs(&dirs.log) {
+            Err(StorageError::Unsupported { .. }) => Vec::new(),
+            logs => logs?,
+        };
+        match summary.read_state(dirs, &logs) {
+            Err(error) if error.is_denial() => return Err(error),
+            read => summary.fault = read.err().map(|error| error.without_remedy()),
+        }
+        // Where Apache has run, the segments may have transactions that the tree lacks.
+        let has_apache_run =
+            logs.iter().any(|log| log.sequence.is_none()) || dropped_tail::snapshot_of_idle_leader(dirs)?.is_some();
+        if summary.fault.is_some() || !has_apache_run {
+            logs.iter().for_each(|log| summary.read_log(log));
+        }
+        summary.thin_out();
+        summary.last = summary.marks.last_key_value().map_or(0, |(zxid, _)| *zxid).max(summary.last);
+        Ok(summary)
+    }
+
+    /// The time of the last transaction whose time is known, in ms since 1970. `None` for an empty history.
+    pub fn time_ms(&self) -> Option<i64> {
+        self.marks.last_key_value().map(|(_, time)| *time)
+    }
+
+    pub fn is_related(&self, other: &Summary) -> bool {
+        !self.ensemble.is_disjoint(&other.ensemble) || self.last_common(other).is_some()
+    }
+
+    /// Whether the servers of both would ignore each other.
+    pub fn is_foreign(&self, other: &Summary) -> bool {
+        !self.ensemble.is_empty() && !other.ensemble.is_empty() && self.ensemble.is_disjoint(&other.ensemble)
+    }
+
+    /// What this history has that `chosen` lacks.
+    pub fn loss(&self, chosen: &Summary) -> Loss {
+        if self.marks.is_empty() && self.fault.is_none() {
+            return Loss::Nothing;
+        } else if !self.is_related(chosen) {
+            return Loss::Everything;
+        }
+        let mut common = self.last_common(chosen).unwrap_or(0);
+        let differs = |(zxid, time)| chosen.marks.get(zxid).is_some_and(|other| other != time);
+        let has_forked = self.is_foreign(chosen) || self.marks.iter().any(differs);
+        if !has_forked && Zxid(common).epoch() > 0 {
+            // An epoch has one leader and no gaps.
+            common = self.end_of_epoch(common).min(chosen.end_of_epoch(common));
+        }
+        let is_same = self.last == chosen.last && self.marks.range(common..).nth(1).is_none();
+        let is_out_of_sight = chosen.logged_after > common || Zxid(chosen.last).epoch() == 0;
+        match () {
+            () if common >= self.last || is_same && !has_forked => Loss::Nothing,
+            () if !has_forked && chosen.last > self.last && is_out_of_sight => Loss::Unknown(Zxid(common)),
+            () => Loss::After(Zxid(common)),
+        }
+    }
+
+    /// A lower bound of the number of transactions after this one.
+    pub fn count_after(&self, after: Zxid) -> u64 {
+        let ends: BTreeSet<i64> = self.marks.range(after.0..).map(|(zxid, _)| self.end_of_epoch(*zxid)).collect();
+        ends.into_iter().map(|end| (end - after.0).min(Zxid(end).counter().into()) as u64).sum()
+    }
+
+    fn last_common(&self, other: &Summary) -> Option<i64> {
+        self.marks.iter().rfind(|(zxid, time)| other.marks.get(zxid) == Some(time)).map(|(zxid, _)| *zxid)
+    }
+
+    /// The last known transaction in the epoch of this mark. The last zxid of an epoch is that of a restore.
+    fn end_of_epoch(&self, mark: i64) -> i64 {
+        let rest = mark..mark | i64::from(u32::MAX);
+        if rest.contains(&self.last) { self.last } else { self.marks.range(rest).next_back().map_or(mark, |it| *it.0) }
+    }
+
+    fn read_state(&mut self, dirs: &DataDirs, logs: &[LogFile]) -> Result<(), StorageError> {
+        fork::refuse(logs)?;
+        let mut loaded = Ok(DataTree::new());
+        for file in snapshot::list_by_name(&dirs.snapshots)? {
+            loaded = snapshot::load(&file).map(|loaded| loaded.data_tree);
+            if loaded.as_ref().err().is_none_or(StorageError::is_denial) {
+                break;
+            }
+        }
+        let mut replay = Replay::on(loaded?);
+        self.logged_after = replay.last().0;
+        (replay.history, replay.ignores_digests) = (Some(History::new(replay.last(), Limits::default())), true);
+        let replayed = interleaved_logs::replay(dirs, &mut replay);
+        self.read_tree(replay.data_tree.tree());
+        replay.history.iter().flat_map(|history| history.from(0)).for_each(|(_, payload)| self.mark_logged(payload));
+        replayed?;
+        match replay.differs_since {
+            None => Ok(()),
+            Some(zxid) => Err(StorageError::Unsupported {
+                path: dirs.log.clone(),
+                what: format!("the log continues with another history at {zxid}"),
+                remedy: "`ringkeeper-snapshot restore --at` gives an earlier state".to_owned(),
+            }),
+        }
+    }
+
+    fn read_tree(&mut self, tree: &Tree) {
+        (self.last, self.znodes) = (tree.zxid().0, tree.node_count());
+        let names = tree.root().children().map(|child| format!("/{}", String::from_utf8_lossy(child.name())));
+        self.top_level = names.take(NAMES_MAX).collect();
+        self.top_level.sort();
+        let mut walk = tree.walk();
+        while let Some((path, znode)) = walk.next() {
+            // Each server writes that znode by itself.
+            if path != CONFIG.as_bytes() {
+                let meta = znode.meta();
+                self.mark(meta.czxid, meta.ctime.0);
+                self.mark(meta.mzxid, meta.mtime.0);
+            }
+        }
+    }
+
+    /// Takes the marks of all readable records.
+    fn read_log(&mut self, log: &LogFile) {
+        let Ok(Some(mut reader)) = LogReader::open(log) else { return };
+        loop {
+            match reader.read() {
+                Ok(Item::Txn(entry)) if entry.zxid.0 <= self.last || self.fault.is_some() => {
+                    self.logged_after = self.logged_after.min(log.after.0);
+                    self.mark_logged(&entry.payload);
+                }
+                Ok(Item::Break(_)) if self.fault.is_some() => {}
+                _ => return,
+            }
+        }
+    }
+
+    fn mark_logged(&mut self, payload: &[u8]) {
+        if let Ok(LoggedTxn { header, .. }) = LoggedTxn::decode(payload) {
+            self.mark(header.zxid, header.time.0);
+        }
+    }
+
+    fn mark(&mut self, zxid: Zxid, time_ms: i64) {
+        let is_new = zxid > Zxid::ZERO && self.marks.insert(zxid.0, time_ms).is_none();
+        if is_new && self.marks.len().is_multiple_of(16 * MARKS_AT_EACH_END) {
+            self.thin_out();
+        }
+    }
+
+    fn thin_out(&mut self) {
+        let zxids: Vec<i64> = self.marks.keys().copied().collect();
+        for at in MARKS_AT_EACH_END..zxids.len().saturating_sub(MARKS_AT_EACH_END) {
+            if Zxid(zxids[at - 1]).epoch() == Zxid(zxids[at + 1]).epoch() {
+                self.marks.remove(&zxids[at]);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::segments;
+    use crate::testing::directory_of;
+
+    const FIRST: i64 = 1 << 32;
+    const SECOND: i64 = 2 << 32;
+
+    /// A history with so many transactions of two epochs.
+    fn summary(first: i64, second: i64) -> Summary {
+        let dir = directory_of("summary", (FIRST + 1..=FIRST + first).chain(SECOND + 1..=SECOND + second), &[]);
+        Summary::read(&DataDirs::same(dir.path())).unwrap()
+    }
+
+    #[test]
+    fn a_choice_loses_what_only_the_other_history_has() {
+        let (behind, ahead, forked) = (summary(1100, 0), summary(2300, 0), summary(1150, 5));
+        assert_eq!(ahead.marks.len(), 2 * MARKS_AT_EACH_END);
+        assert_eq!([behind.loss(&ahead), behind.loss(&forked), summary(0, 0).loss(&ahead)], [Loss::Nothing; 3]);
+        let fork = Zxid(FIRST + 1150);
+        assert_eq!([ahead.loss(&forked), forked.loss(&ahead)], [Loss::After(fork); 2]);
+        assert_eq!([ahead.count_after(fork), forked.count_after(fork)], [1150, 5]);
+        assert_eq!(ahead.loss(&Summary { logged_after: SECOND + 2, ..forked }), Loss::Unknown(fork));
+
+        // The same zxids, at other times.
+        let mut other = behind;
+        other.marks.range_mut(FIRST + 8..).for_each(|(_, time)| *time += 1);
+        assert_eq!(other.loss(&ahead), Loss::After(Zxid(FIRST + 7)));
+        other.marks.values_mut().for_each(|time| *time += 1);
+        assert_eq!(other.loss(&ahead), Loss::Everything);
+    }
+
+    #[test]
+    fn a_corrupt_history_shows_its_later_writes_and_stays_unchanged() {
+        let dir = directory_of("summary-corrupt", 1..=120, &[10]);
+        fs::remove_file(segments::path(dir.path(), 2)).unwrap();
+        dir.write("ringkeeper-snapshot-1.tmp", "a running server writes this");
+        let names = dir.names();
+        let summary = Summary::read(&DataDirs::same(dir.path())).unwrap();
+        assert!(summary.fault.is_some_and(|fault| fault.contains("is missing")));
+        assert_eq!((summary.last, dir.names()), (120, names));
+    }
+}

@@ -1,0 +1,66 @@
+//! `ringkeeper recover`, and the steps that it prints.
+
+use std::ffi::OsStr;
+
+use ringkeeper_testkit::*;
+
+fn recover(arguments: &[impl AsRef<OsStr>]) -> String {
+    let done = program().arg("recover").args(arguments).output().expect("it can be run");
+    assert!(done.status.success(), "{done:?}");
+    String::from_utf8(done.stdout).expect("it is text")
+}
+
+/// Compares the servers as if each had its own host.
+fn compare(ensemble: &Ensemble) -> String {
+    let summary = |it: &Server| it.dir.write("summary.json", &recover(&["--json".into(), it.config_path()]));
+    recover(&ensemble.servers.iter().map(summary).collect::<Vec<_>>())
+}
+
+/// Follows the steps for the history that has this znode.
+fn choose(ensemble: &mut Ensemble, znode: &str) {
+    ensemble.servers.iter_mut().for_each(Server::kill);
+    let text = compare(ensemble);
+    let numbers = text.split("\n\n").filter(|it| it.contains(znode)).filter_map(|it| it.split(' ').next());
+    let steps = numbers.filter_map(|it| text.split_once(&format!("To continue with {it}:\n"))).next().expect(&text).1;
+    for (_, command) in steps.lines().take_while(|line| !line.is_empty()).filter_map(|line| line.split_once("run: ")) {
+        let done = isolated_command("sh").env("PATH", search_path()).args(["-c", command]).output().expect("it runs");
+        assert!(done.status.success(), "{done:?}\n{text}");
+    }
+    ensemble.servers.iter_mut().for_each(Server::spawn);
+    ensemble.wait_until_all_serve();
+    ensemble.assert_everywhere(znode, Some(b"x"));
+}
+
+#[test]
+fn the_steps_choose_a_foreign_volume_and_then_the_kept_history() {
+    let [mut other, mut ensemble] = ["/theirs", "/ours"].map(|znode| {
+        let ensemble = Ensemble::run(3, 0, "");
+        ensemble.servers[0].client().call(&create(znode, Some(b"x"))).ok();
+        ensemble.assert_everywhere(znode, Some(b"x"));
+        ensemble
+    });
+    let running = program().args(["recover", "--set-aside"]).arg(ensemble.servers[0].config_path()).output();
+    assert_eq!(running.expect("it can be run").status.code(), Some(1));
+    other.servers.iter_mut().chain(&mut ensemble.servers).for_each(Server::kill);
+    std::fs::remove_dir_all(ensemble.servers[2].log_dir()).expect("it is there");
+    assert!(compare(&ensemble).contains("    empty\n"));
+    std::fs::rename(other.servers[2].log_dir(), ensemble.servers[2].log_dir()).expect("it can be moved");
+    let text = compare(&ensemble);
+    for expected in ["[1] [2] belong together", "[3] has nothing in common", "Loses all of [3]", "Loses all of [1]"] {
+        assert!(text.contains(expected), "{text}");
+    }
+    choose(&mut ensemble, "/theirs");
+    ensemble.assert_everywhere("/ours", None);
+    choose(&mut ensemble, "/ours");
+    ensemble.assert_everywhere("/theirs", None);
+}
+
+#[test]
+fn a_released_kept_history_and_its_summary_stay_readable() {
+    for source in ["version-2", "summary.json"] {
+        let text = recover(&[repository().join("tests/golden/kept-1").join(source)]);
+        for expected in ["kept after a truncation", "[1] [2] belong together", "Loses at least 1 transaction of [2]"] {
+            assert!(text.contains(expected), "{text}");
+        }
+    }
+}
