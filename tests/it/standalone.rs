@@ -50,7 +50,8 @@ fn a_members_data_is_served_standalone_only_on_purpose() {
 #[test]
 fn the_kept_files_have_all_writes_of_a_server_that_ran_alone() {
     const WRITES: usize = 50;
-    let mut ensemble = Ensemble::run(3, 0, "");
+    // With the guard, that server would stay out.
+    let mut ensemble = Ensemble::run(3, 0, "ringkeeper.dataGuard=false\n");
     let leader = ensemble.leader();
     let alone = (leader + 1) % 3;
     let mut client = ensemble.servers[leader].client();
