@@ -60,5 +60,5 @@ fuzz_target!(|data: &[u8]| {
     let _ = distinguished_name::is_valid(&text);
     let rules =
         NameRules { remove_host: true, remove_realm: true, default_realm: "R".to_owned(), ..NameRules::default() };
-    assert_eq!(rules.identity(&text).is_ok(), principal::is_valid(&text));
+    assert_eq!(rules.map(&text).is_ok(), principal::is_valid(&text));
 });

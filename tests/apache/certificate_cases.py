@@ -1,7 +1,9 @@
 """The matrix of certificates for certificates.py. Each case has its own CAs, so one truststore serves them all."""
 
+import base64
 import itertools
-from dataclasses import dataclass
+import time
+from dataclasses import dataclass, replace
 
 import pki
 from pki import Certificate, alternative_names, basic_constraints, key_usage, name_constraints, policies, purposes
@@ -25,6 +27,8 @@ class Case:
     is_stricter: bool = False
     # For the certificate of a server: its host in the line `server.N`.
     host: str = "localhost"
+    # Collects the identities that the servers give the client, which must be equal.
+    identities: set | None = None
 
 
 def root(*extensions, **options):
@@ -45,12 +49,12 @@ def direct(name, why, *extensions, anchor=None, is_stricter=False, **options):
     return Case(name, [leaf(anchor, *extensions, **options)], [anchor], why, is_stricter)
 
 
-def below(name, why, of_cas, *extensions, **options):
+def below(name, why, of_cas, *extensions, is_stricter=False, **options):
     """A certificate below intermediate CAs with these lists of extensions, the highest CA first."""
     chain = [root()]
     for of_ca in of_cas:
         chain.insert(0, ca(chain[0], *of_ca))
-    return Case(name, [leaf(chain[0], *extensions, **options), *chain[:-1]], chain[-1:], why)
+    return Case(name, [leaf(chain[0], *extensions, **options), *chain[:-1]], chain[-1:], why, is_stricter)
 
 
 def validity():
@@ -80,6 +84,11 @@ def chains():
     yield direct("forged", "not signed with the key of its issuer", signing_key=stranger.key)
     middle = ca(anchor := root(), signing_key=stranger.key)
     yield Case("forged intermediate", [leaf(middle), middle], [anchor], "not signed with the key of its issuer")
+    yield direct("unique identifier", "", LOCALHOST, unique_id=b"1")
+    yield direct("valid since before 1970", "", days=(-time.time() / pki.DAY - 9, 1))
+    yield direct("version 1 with extensions", "wrong version", LOCALHOST, version=1)
+    padded = pki.extension("2.5.29.37", b"\x30\x81" + pki.sequence(pki.oid(pki.PURPOSES["clientAuth"]))[1:])
+    yield direct("length that is not DER", "violates RFC 5280", padded, is_stricter=True)
     yield direct("version 1", "", version=1)
     yield direct("version 1, expired", "it has expired", version=1, days=EXPIRED)
     yield direct("anchor of version 1", "", anchor=leaf(None, version=1))
@@ -191,6 +200,8 @@ def names():
             f"issuer in string type {string}", None, anchor=anchor, issuer_name=pki.name(f"CN=Strings {string}", string)
         )
     anchor = Certificate("CN=Upper Case", None, basic_constraints())
+    middle = Certificate("CN=Middle", anchor, basic_constraints())
+    yield Case("intermediate in other case", [leaf(middle, issuer_name=pki.name("CN=MIDDLE")), middle], [anchor])
     yield direct("issuer in other case", "", anchor=anchor, issuer_name=pki.name("CN= upper  case"))
     for base, subjects in {
         "DNS:ex.com": [
@@ -219,6 +230,54 @@ def names():
     yield below("constraints of a higher CA", "name constraints", [[constraints], []], outside)
     yield direct("constraints of the anchor", "name constraints", outside, anchor=root(constraints), is_stricter=True)
     yield direct("constraints of the anchor, common name", "", subject="CN=bob", anchor=root(constraints))
+
+
+def evasions():
+    """Names and constraints that a lenient parser or comparison lets pass. Some JDKs accept some of them."""
+    why = "name constraints"
+    # webpki cannot read a certificate with a critical policy, so our checks alone must refuse that one.
+    for more in [], [policies(POLICY, critical=True)]:
+        for kind, base, subjects in [
+            ("permitted", "DNS:ex.com", ["CN=a.ex.org", "CN=*.ex.org", "CN=zk*", "CN=a_b.ex.org", "CN=a.ex.org."]),
+            ("excluded", "DNS:zk1.ex.com", ["DNS:*.ex.com", "DNS:z*.EX.com", "DNS:zk1.*.com", "DNS:zk1.ex.com."]),
+            ("excluded", "URI:ex.com", ["URI:urn:a:b", "URI:file:///a", "URI:a://e%78.com", "URI:a:b://ex.org"]),
+            ("excluded", "email:ex.com", ["email:ex.com", "email:a@ex.com."]),
+            ("excluded", "IP:10.0.0.0/8", ["CN=10.1", "CN=::ffff:10.0.0.1", "IP:10.0.0.0/24"]),
+            ("excluded", "DN:O=Strasse 2", ["O=Straße \xb2/CN=a", "O=Strasse 2\t/CN=a"]),
+        ]:
+            of_cas = [[name_constraints(**{kind: [base]})]]
+            for it in subjects:
+                name = f"{it} with {kind} {base}, {len(more)} policies"
+                if "=" not in it:
+                    yield below(name, why, of_cas, alternative_names(it), *more, is_stricter=True)
+                    continue
+                for string in pki.UTF8, pki.TELETEX, pki.BMP, pki.UNIVERSAL:
+                    yield below(f"{name}, type {string}", why, of_cas, *more, subject=it, string=string, is_stricter=True)
+        base, inside = pki.general_name("DNS:ex.com"), alternative_names("DNS:a.ex.com")
+        for name, content in {
+            "a minimum": pki.der(0xA0, pki.sequence(base, pki.integer(1, 0x80))),
+            "a maximum": pki.der(0xA0, pki.sequence(base, pki.integer(1, 0x81))),
+            "a malformed subtree": pki.der(0xA1, pki.sequence(base), pki.NULL),
+            "the wrong order": pki.der(0xA1, pki.sequence(pki.general_name("DNS:a"))) + pki.der(0xA0, pki.sequence(base)),
+        }.items():
+            of_ca = [pki.extension("2.5.29.30", pki.sequence(content), True)]
+            yield below(f"constraints with {name}", why, [of_ca], inside, *more, is_stricter=True)
+    constraints = name_constraints(["DNS:ex.com"], ["DNS:a.b.ex.com"])
+    for allowed in "DNS:*.ex.com", "DNS:zk*.b.ex.com":
+        yield below(f"{allowed} beside an excluded name", "", [[constraints]], alternative_names(allowed))
+    yield below("common name that is no host", "", [[constraints]], subject="CN=svc_kafka")
+
+
+def of_identities():
+    for string in pki.UTF8, pki.PRINTABLE, pki.TELETEX, pki.IA5, pki.BMP, pki.UNIVERSAL:
+        wide = ["CN=\u726f\u6f74"] * (string in (pki.UTF8, pki.BMP, pki.UNIVERSAL))
+        for subject in "CN=root", "O=Müller/CN=Möller", "CN=MÃ¼ller", "CN= a,b+\0#\\ ", "O=/CN=a", *wide:
+            yield replace(direct(f"{subject!a} in type {string}", "", subject=subject, string=string), identities=set())
+
+
+def without_identity():
+    for subject, why in ("CN=M\ufffdller", "U+FFFD"), ("CN=\U0001f600", "U+FFFF"):
+        yield direct(ascii(subject), why, subject=subject, is_stricter=True)
 
 
 def policy_cases():
@@ -281,6 +340,25 @@ def with_crls(web):
         lambda anchor, own, _: pki.crl(anchor, revoked=[own], revoked_at=1),
         is_stricter=True,
     )
+
+    def with_padded_serial(anchor, own, _):
+        return pki.crl(anchor, entries=pki.sequence(pki.der(0x02, own.serial.to_bytes(9, "big")), pki.moment(-1)))
+
+    yield case("padded serial number", "it is revoked", with_padded_serial)
+    yield case(
+        "two lists in DER", "other data", lambda anchor, own, _: pki.crl(anchor, revoked=[own]) + pki.crl(anchor)
+    )
+
+    def two_in_pem(anchor, own, _):
+        lists = map(base64.encodebytes, [pki.crl(anchor, revoked=[own]), pki.crl(anchor)])
+        return b"".join(b"-----BEGIN X509 CRL-----\n%s-----END X509 CRL-----\n" % it for it in lists)
+
+    yield case("two lists in PEM", "it is revoked", two_in_pem)
+    entry = pki.sequence(pki.integer(1), pki.moment(-1), pki.sequence(UNKNOWN_CRITICAL))
+    yield with_options("critical extension of an entry", "an entry has", UNKNOWN, entries=entry, is_stricter=True)
+    yield with_options("delta list", "DeltaCrl", pki.extension("2.5.29.27", pki.integer(1)), is_stricter=True)
+    for scope in pki.NULL, pki.sequence(pki.NULL):
+        yield with_options("malformed scope", "not a valid", pki.extension("2.5.29.28", scope), is_stricter=True)
     yield case("another one revoked", "", lambda anchor, *_: pki.crl(anchor, revoked=[anchor]))
     yield case("missing list", "404", lambda *_: None)
     yield case("list of another CA", "another CA", lambda *_: pki.crl(root()))

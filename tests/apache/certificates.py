@@ -3,12 +3,16 @@
 
 ringkeeper must never accept what Apache refuses. Where it is stricter on purpose, its log must have the true cause, and
 so must `check-config` for a server with that certificate. The cases are in certificate_cases.py.
+
+Apache runs on the current JDK from install.sh, or on the one in $CERTIFICATES_JDK.
 """
 
 import http.server
+import os
 import shutil
 import socket
 import ssl
+import struct
 import subprocess
 import sys
 import threading
@@ -17,9 +21,11 @@ from pathlib import Path
 
 import certificate_cases as matrix
 import pki
-from servers import RINGKEEPER, TIMEOUT_S, Server, free_port, scratch_directory, wait
+from servers import RINGKEEPER, TARGET, TIMEOUT_S, Server, free_port, scratch_directory, wait
 
 APACHE = "3.9"
+JDK = Path(os.environ.get("CERTIFICATES_JDK") or Path(os.environ.get("PEERS_DIR", TARGET / "peers"), "jdk/lib/jvm"))
+SKIPPED = 77
 VERSIONS = ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3
 OWN = matrix.leaf(None, matrix.LOCALHOST)
 
@@ -97,6 +103,16 @@ def reason(server, mark, since=0):
     return wait(f"a line with {mark}", find)
 
 
+def identities(client):
+    """The body of the reply to whoAmI in a new session."""
+    with client.makefile("rb") as replies:
+        for request in struct.pack(">iqiqi16x", 0, 0, 20_000, 0, 16), struct.pack(">ii", 1, 107):
+            client.sendall(struct.pack(">i", len(request)) + request)
+            reply = replies.read(int.from_bytes(replies.read(4), "big"))
+    assert b"x509" in reply, reply
+    return reply[16:]
+
+
 def judge_clients(directory, kind, cases, lines):
     """For each case, the verdicts with both versions of TLS: `None` if it is accepted, or else the reason, if known."""
     port = free_port()
@@ -112,7 +128,8 @@ def judge_clients(directory, kind, cases, lines):
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", port)) == 0
 
-    def verdict(context, version):
+    def verdict(case, version):
+        context = context_of(directory, case, ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = context.maximum_version = version
         # An earlier connection may have had the same port.
         since = server.log.stat().st_size
@@ -121,6 +138,9 @@ def judge_clients(directory, kind, cases, lines):
             mark = f"127.0.0.1:{plain.getsockname()[1]}"
             try:
                 with context.wrap_socket(plain) as client:
+                    if case.identities is not None:
+                        case.identities.add(identities(client))
+                        return None
                     client.sendall(b"ruok")
                     if client.recv(4) == b"imok":
                         return None
@@ -130,8 +150,7 @@ def judge_clients(directory, kind, cases, lines):
 
     with Judge(directory).start(kind, lines) as server:
         wait("the secure port", is_listening)
-        contexts = (context_of(directory, case, ssl.PROTOCOL_TLS_CLIENT) for case in cases)
-        return [[verdict(context, version) for version in VERSIONS] for context in contexts]
+        return [[verdict(case, version) for version in VERSIONS] for case in cases]
 
 
 def judge_servers(directory, kind, cases, lines):
@@ -199,10 +218,14 @@ def unannounced(directory, case, *lines):
 
 
 def main():
+    if not (JDK / "bin/java").exists():
+        print(f"skipped: no JDK in {JDK}; `install.sh certificates` needs micromamba")
+        sys.exit(SKIPPED)
+    os.environ["PATH"] = f"{JDK / 'bin'}:{os.environ['PATH']}"
     root, web, faults = Path(scratch_directory("certificates.")), Web(), []
-    of_clients = matrix.of_clients()
+    of_clients, named = matrix.of_clients(), list(matrix.of_identities())
     for group, judge, cases, lines in [
-        ("clients", judge_clients, of_clients, []),
+        ("clients", judge_clients, [*of_clients, *named, *matrix.without_identity(), *matrix.evasions()], []),
         # Without FIPS mode, Apache 3.9.5 and older compare host names too. ringkeeper never uses reverse DNS.
         ("servers", judge_servers, matrix.of_servers(), ["fips-mode=false", "ssl.quorum.allowReverseDnsLookup=false"]),
         ("crl", judge_clients, list(matrix.with_crls(web)), ["ssl.crl=true"]),
@@ -216,6 +239,7 @@ def main():
             faults += {f"{group}: {case.name}: {it}" for pair in zip(of_apache, own) if (it := difference(case, *pair))}
         accepted = [sum(it[-1] is None for it in of_kind) for of_kind in verdicts]
         print(f"{group}: {len(cases)} cases; Apache accepts {accepted[0]}, and ringkeeper {accepted[1]}", flush=True)
+    faults += [f"{case.name}: the identities are {case.identities}" for case in named if len(case.identities) != 1]
     pinned = matrix.leaf(None, days=matrix.EXPIRED)
     announced = [(case, []) for case in of_clients if case.is_stricter] + [
         (matrix.Case("expired and pinned", [pinned], [pinned], "has expired. As in Java, it is trusted"), []),

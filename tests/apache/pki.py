@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import dsa, ec, ed448, ed25519, padding, rsa
 
 DAY = 24 * 3600
-UTF8, PRINTABLE, TELETEX, IA5, BMP = 0x0C, 0x13, 0x14, 0x16, 0x1E
+UTF8, PRINTABLE, TELETEX, IA5, UNIVERSAL, BMP = 0x0C, 0x13, 0x14, 0x16, 0x1C, 0x1E
 NULL, TRUE = b"\x05\x00", b"\x01\x01\xff"
 ATTRIBUTES = {"CN": "2.5.4.3", "O": "2.5.4.10", "OU": "2.5.4.11", "E": "1.2.840.113549.1.9.1"}
 KEY_USAGES = [
@@ -82,9 +82,10 @@ def moment(days, generalized=False):
 
 def name(text, string=UTF8):
     """A name such as `O=Example/CN=bob`."""
+    encoding = {UTF8: "utf-8", BMP: "utf-16-be", UNIVERSAL: "utf-32-be"}.get(string, "latin-1")
 
     def attribute(kind, value):
-        value = der(IA5 if kind == "E" else string, value.encode("utf-16-be" if string == BMP else "utf-8"))
+        value = der(IA5 if kind == "E" else string, value.encode(encoding))
         return der(0x31, sequence(oid(ATTRIBUTES[kind]), value))
 
     return sequence(*(attribute(*part.split("=")) for part in text.split("/") if part))
@@ -239,9 +240,11 @@ class Certificate:
         version=3,
         issuer_name=None,
         signing_key=None,
+        string=UTF8,
+        unique_id=b"",
     ):
         self.common_name = subject.rpartition("CN=")[2]
-        self.subject, self.serial = name(subject), next(SERIALS)
+        self.subject, self.serial = name(subject, string), next(SERIALS)
         self.key = new_key(key, issuer is None) if isinstance(key, str) else key
         self.issuer = issuer_name or (issuer or self).subject
         signing_key = signing_key or (issuer or self).key
@@ -260,6 +263,7 @@ class Certificate:
                 sequence(*map(moment, days)),
                 self.subject,
                 public,
+                unique_id and der(0x82, b"\0", unique_id),
                 tagged_extensions(0xA3, extensions),
             ),
         )
@@ -272,9 +276,9 @@ class Certificate:
         return self.key.private_bytes(*form).decode()
 
 
-def crl(issuer, *extensions, revoked=(), revoked_at=-1, days=(-1, 1), digest="SHA256", key=None):
+def crl(issuer, *extensions, revoked=(), revoked_at=-1, days=(-1, 1), digest="SHA256", key=None, entries=b""):
     key = key or issuer.key
-    entries = sequence(*(sequence(integer(it.serial), moment(revoked_at)) for it in revoked)) if revoked else b""
+    entries += b"".join(sequence(integer(it.serial), moment(revoked_at)) for it in revoked)
     return signed(
         key,
         digest,
@@ -283,7 +287,7 @@ def crl(issuer, *extensions, revoked=(), revoked_at=-1, days=(-1, 1), digest="SH
             signer(key, digest)[0],
             issuer.subject,
             *map(moment, days),
-            entries,
+            entries and sequence(entries),
             tagged_extensions(0xA0, extensions),
         ),
     )

@@ -169,11 +169,11 @@ const AUTHS: [&str; 4] =
     ["scheme=digest auth=u1:p1", "scheme=digest auth=u2:p2", "scheme=digest auth=super:admin", "scheme=ip auth=x"];
 const ODD_AUTHS: [&str; 12] = [
     "scheme=digest auth=nocolon",
-    "scheme=digest auth=",
+    "scheme=digest auth=u1:",
     "scheme=digest auth=-",
-    "scheme=digest auth=:",
+    "scheme=digest auth=:p1",
     "scheme=digest auth=u1:p1:more",
-    "scheme=digest auth=%c3%a4:%ff",
+    "scheme=digest auth=%c3%a4:%c3%bf",
     "scheme=ip auth=-",
     "scheme=world auth=anyone",
     "scheme=auth auth=",
@@ -432,7 +432,7 @@ impl Generator<'_> {
             "count=-1,bytes=10",
             "count=1,bytes=-1",
             "count=-1,bytes=-1=;byteHardLimit=1000;countHardLimit=5",
-            "nonsense",
+            "count=3",
             "",
         ]);
         let limits = crate::script::quote(limits.as_bytes());

@@ -14,7 +14,7 @@
 #   drivers      the clients of BookKeeper, Pulsar, Curator and ZooKeeper, from Maven Central, for benches/users
 #   porcupine    a checker of histories, built with Go
 #   kerberos     a Kerberos key server
-#   certificates Python's package cryptography, which signs certificates
+#   certificates Python's package cryptography, which signs certificates, and a current JDK from conda-forge
 #   browser      Chromium, for the console
 #   prometheus   Prometheus and promtool, from Debian's package
 #   packages     tools that build and run our packages, and a Debian with systemd and zookeeperd to install them in
@@ -46,6 +46,7 @@ chdb_version=4.5.1
 chdb_core_version=26.11.1
 patroni_version=4.1.5
 psycopg2_version=2.9.13
+jdk_version=25.0.2
 helm_version=4.2.0
 cargo_deny_version=0.19.0
 ruff_version=0.17.5
@@ -349,6 +350,20 @@ install_prometheus() {
 }
 
 # Unpacks Debian's packages, because installed ones would start services. conda-forge lacks these programs.
+install_current_jdk() {
+    local root=$peers_dir/jdk want="openjdk $jdk_version"
+    is_current "$root" "$want" && return
+    if ! command -v micromamba >/dev/null; then
+        say "no micromamba, so there is no current JDK"
+        return
+    fi
+    say "JDK: $root"
+    rm -rf "$root"
+    # A server needs none of its libraries for graphics and sound.
+    micromamba create -y -q -p "$root" -c conda-forge --no-deps "openjdk=$jdk_version" 9>&-
+    printf '%s\n' "$want" >"$root/.complete"
+}
+
 install_helm() {
     local root=$peers_dir/helm want="helm $helm_version"
     is_current "$root" "$want" && return
@@ -621,6 +636,7 @@ fi
 if has_part patroni; then install_patroni; fi
 if has_part prometheus; then install_prometheus; fi
 if has_part packages; then install_debian; fi
+if has_part certificates; then install_current_jdk; fi
 if has_part helm; then install_helm; fi
 if has_part kubernetes; then install_kubernetes; fi
 for project in zookeeper curator kafka bookkeeper; do

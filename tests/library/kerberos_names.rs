@@ -51,7 +51,7 @@ fn generated_rules_give_the_identities_of_apache() {
         if names.needs_default_realm() {
             names.default_realm = REALM.to_owned();
         }
-        let found = names.identity(name).unwrap_or_else(|_| "!name".to_owned());
+        let found = names.map(name).unwrap_or_else(|_| "!name".to_owned());
         if found != expected {
             differences.push(format!("{question:?}: {found:?}, but {expected:?} in Apache"));
         }

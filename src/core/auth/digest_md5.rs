@@ -157,7 +157,9 @@ impl Challenge {
         let (cnonce, response) = (sent.required("cnonce")?, sent.required("response")?);
         let authorization = sent.get("authzid");
 
-        let user = String::from_utf8_lossy(user).into_owned();
+        let Ok(user) = String::from_utf8(user.to_vec()) else {
+            return refused(format!("the name of user '{}' is not UTF-8", user.escape_ascii()));
+        };
         let password = users.0.get(&user);
         let exchange = Exchange {
             realm: self.service.realm,

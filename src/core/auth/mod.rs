@@ -13,6 +13,20 @@ pub mod quorum;
 
 use std::fmt;
 
+/// Refuses an id of `sasl` or `x509` that different users could share. An error is the predicate of a clause.
+///
+/// U+FFFD is what lossy decoding leaves. jute also turns characters above U+FFFF into it, in the log and between
+/// servers.
+pub fn check_identity(id: &str) -> Result<(), &'static str> {
+    if id.is_empty() {
+        Err("is empty")
+    } else if id.chars().any(|c| c == char::REPLACEMENT_CHARACTER || c.len_utf16() > 1) {
+        Err("contains U+FFFD or a character above U+FFFF, which ACLs cannot tell apart")
+    } else {
+        Ok(())
+    }
+}
+
 /// The reason of a failed login, for the log: one line, without passwords.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AuthError(pub String);

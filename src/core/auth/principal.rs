@@ -4,7 +4,7 @@
 //!
 //! Source: `org.apache.zookeeper.server.auth.KerberosName`, `SaslServerCallbackHandler`.
 
-use super::AuthError;
+use super::{AuthError, check_identity};
 
 mod auth_to_local;
 mod java_regex;
@@ -49,8 +49,18 @@ impl NameRules {
         shortens && self.auth_to_local.has_default() || self.auth_to_local.has_rule_after_default()
     }
 
-    /// The identity for a proved name. Errors if the name is not valid, or a rule fails on it.
+    /// The identity for a proved name. Errors as [`NameRules::map`], and if other users could get it by accident.
     pub fn identity(&self, name: &str) -> Result<String, AuthError> {
+        let identity = self.map(name)?;
+        let refused = |why| AuthError(format!("the identity of {name:?} would be {identity:?}, whose name {why}"));
+        // An empty short name may keep its host or its realm.
+        let has_no_user = name.contains('@') && identity.starts_with(['/', '@']);
+        check_identity(if has_no_user { "" } else { &identity }).map_err(refused)?;
+        Ok(identity)
+    }
+
+    /// Applies the rules as Apache does. Errors if the name is not valid, or a rule fails on it.
+    pub fn map(&self, name: &str) -> Result<String, AuthError> {
         let Some((service, host, realm)) = split(name) else {
             let malformed = || AuthError(format!("Malformed Kerberos name: {}", name.escape_debug()));
             return is_valid(name).then(|| name.to_owned()).ok_or_else(malformed);
@@ -132,6 +142,21 @@ mod tests {
         }
         for name in ["a@b@c", "a/b/c@R", "a@b/c"] {
             assert!(!is_valid(name), "{name:?}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn no_rule_gives_an_identity_without_a_user(
+            name in "[ab]{0,2}(/h)?(@R)?",
+            rules in r"RULE:\[[12]:(\$1)?\](s/(a|\.\*)//g?)?( DEFAULT)?",
+            remove_host: bool,
+            remove_realm: bool,
+        ) {
+            let (auth_to_local, default_realm) = (rules.parse().unwrap(), "R".to_owned());
+            let names = NameRules { remove_host, remove_realm, auth_to_local, default_realm };
+            let expected = names.map(&name).ok().filter(|id| id.starts_with(['a', 'b']) || name == "/h");
+            assert_eq!(names.identity(&name).ok(), expected);
         }
     }
 }

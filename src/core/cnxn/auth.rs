@@ -11,9 +11,10 @@ use sha1::{Digest as _, Sha1};
 
 use crate::auth::digest_md5::{Seed, Users};
 use crate::auth::principal::NameRules;
-use crate::jute::{DecodeError, Reader};
+use crate::jute::{Charset, DecodeError, Reader};
 use crate::proto::client::Id;
 use crate::request::prepare::Rules;
+use crate::types;
 
 /// The body of a request with opcode 100.
 pub struct AuthPacket<'a> {
@@ -35,6 +36,8 @@ pub fn decode(body: &[u8]) -> Result<AuthPacket<'_>, DecodeError> {
 pub struct Settings {
     /// `DigestAuthenticationProvider.superDigest`.
     pub super_digest: Option<String>,
+    /// `ringkeeper.digestLoginCharset`: a `digest` login also gets the identity that Apache computes in this charset.
+    pub digest_charset: Option<Charset>,
     /// `X509AuthenticationProvider.superUser`.
     pub x509_super_user: Option<String>,
     /// `enforce.auth.schemes`. Empty if authentication is optional.
@@ -45,6 +48,23 @@ pub struct Settings {
     pub nonce_seed: Seed,
     /// `ensembleAuthName`, if the scheme `ensemble` is enabled (`authProvider.*`).
     pub ensemble_names: Option<Vec<String>>,
+}
+
+impl Settings {
+    /// The identities of a `digest` login, including that of the super user. Empty credentials have none.
+    pub fn digest_identities(&self, login: &[u8]) -> Vec<Id> {
+        let mut digests = Vec::from_iter((!is_empty_login(login)).then(|| digest_id(login)));
+        if let Some(charset) = self.digest_charset {
+            // Apache hashes the decoded text as UTF-8, and before 3.7 in the default charset.
+            let text = charset.decode(login);
+            digests.extend([Charset::Utf8, charset].map(|charset| hashed(&text, &charset.encode(&text))));
+            digests.sort_unstable();
+            digests.dedup();
+        }
+        let is_super = self.super_digest.as_ref().is_some_and(|digest| digests.contains(digest));
+        let ids = digests.into_iter().map(|digest| Id::new("digest", digest));
+        is_super.then(|| Id::new("super", "")).into_iter().chain(ids).collect()
+    }
 }
 
 impl fmt::Debug for Settings {
@@ -84,6 +104,24 @@ pub enum Verdict {
 }
 
 impl AuthPacket<'_> {
+    /// A line for the log, if existing ACLs may have another identity for this login.
+    pub fn warning(&self, settings: &Settings) -> Option<String> {
+        let login = self.auth.filter(|_| self.scheme == "digest" && settings.digest_charset.is_none())?;
+        let what = match str::from_utf8(login) {
+            _ if is_empty_login(login) => "is empty, so it gets no identity, unlike in ringkeeper 0.3 and Apache",
+            _ if login.is_ascii() => return None,
+            Ok(_) => "is not ASCII, so it had another identity if Apache ran without UTF-8",
+            Err(_) => "is not UTF-8, so it had another identity in ringkeeper 0.3 and Apache",
+        };
+        // Credentials without a colon may be only a password.
+        let text = String::from_utf8_lossy(login);
+        let user = types::for_log(text.split_once(':').map_or("", |(user, _)| user));
+        Some(format!(
+            "The digest login of user '{user}' {what}. If its ACL entries no longer match, set \
+             ringkeeper.digestLoginCharset until you have replaced them (docs/security.md, \"Changed identities\")"
+        ))
+    }
+
     /// `world` and `auth` cannot be used for authentication. Neither can a digest of null: Apache's provider throws an
     /// exception, which counts as a failure. `shown` are the identities that the client already has: a certificate
     /// counts without a packet.
@@ -91,12 +129,7 @@ impl AuthPacket<'_> {
         match (self.scheme.as_str(), self.auth, &settings.ensemble_names) {
             ("ip", _, _) => Verdict::Proved(Vec::new()),
             ("x509", _, _) if shown.iter().any(|id| id.scheme == "x509") => Verdict::Proved(Vec::new()),
-            ("digest", Some(auth), _) if rules.digest_scheme => {
-                let digest = digest_id(auth);
-                let is_super = settings.super_digest.as_ref() == Some(&digest);
-                let super_id = is_super.then(|| Id::new("super", ""));
-                Verdict::Proved(super_id.into_iter().chain([Id::new("digest", digest)]).collect())
-            }
+            ("digest", Some(auth), _) if rules.digest_scheme => Verdict::Proved(settings.digest_identities(auth)),
             ("ensemble", name, Some(names)) => match name.map(String::from_utf8_lossy) {
                 Some(name) if !name.is_empty() && !names.is_empty() => match names.iter().any(|known| *known == name) {
                     true => Verdict::SameEnsemble { was_named: true },
@@ -110,13 +143,24 @@ impl AuthPacket<'_> {
 }
 
 /// Turns `user:password` into `user:base64(SHA1("user:password"))` (`generateDigest`).
+///
+/// Apache decodes the bytes first, which gives different passwords the same hash.
 pub fn digest_id(user_and_password: &[u8]) -> String {
-    let text = String::from_utf8_lossy(user_and_password);
-    let user = text.split(':').next().unwrap_or_default();
-    let hash = base64::engine::general_purpose::STANDARD.encode(Sha1::digest(text.as_bytes()));
-    format!("{user}:{hash}")
+    hashed(&String::from_utf8_lossy(user_and_password), user_and_password)
 }
 
+fn hashed(login: &str, bytes: &[u8]) -> String {
+    let user = login.split(':').next().unwrap_or_default();
+    format!("{user}:{}", base64::engine::general_purpose::STANDARD.encode(Sha1::digest(bytes)))
+}
+
+/// All clients whose credentials are unset send the same.
+fn is_empty_login(login: &[u8]) -> bool {
+    matches!(login, b"" | b":")
+}
+
+/// Most different warnings about logins that a shard logs. Further ones are dropped.
+pub(super) const LOGIN_WARNINGS_MAX: usize = 64;
 /// Most identities of one connection. All of them go to the leader with each write (`proto::quorum` accepts at most
 /// 1024), and into each ACL with `auth`.
 pub const IDENTITIES_MAX: usize = 256;
@@ -158,6 +202,7 @@ fn java_hash(id: &Id) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::jute::Write as _;
 
     #[test]
     fn identities_are_in_the_order_of_apaches_set() {
@@ -181,13 +226,15 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_of_null_is_refused() {
+    fn null_and_empty_digest_logins_get_no_identity() {
         let judge = |auth| {
             let packet = AuthPacket { scheme: "digest".to_owned(), auth };
             packet.judge(&Rules::default(), &Settings::default(), &[])
         };
         assert_eq!(judge(None), Verdict::Refused("digest".to_owned()));
-        assert!(matches!(judge(Some(b"")), Verdict::Proved(ids) if ids.len() == 1));
+        for empty in [&b""[..], b":"] {
+            assert_eq!(judge(Some(empty)), Verdict::Proved(Vec::new()));
+        }
     }
 
     #[test]
@@ -211,5 +258,55 @@ mod tests {
     fn digest_vectors() {
         assert_eq!(digest_id(b"super:admin"), "super:xQJmxLMiHGwaqBvst5y6rkB6HQs=");
         assert_eq!(digest_id(b"user1:12345"), "user1:+owfoSBn/am19roBPzR1/MfCblE=");
+    }
+
+    /// An id as the leader gets it from a follower, or from the log.
+    fn transmitted(id: &str) -> String {
+        let mut bytes = Vec::new();
+        bytes.put_string(id);
+        Reader::new(&bytes).required_string().unwrap().into_owned()
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn different_digest_logins_never_share_an_identity(
+            logins in proptest::collection::btree_set(
+                proptest::string::bytes_regex(r"(a|:|\?|ü|😀|😁|\u{fffd}|(?-u:[\xf6\xfc\xc3])){0,4}").unwrap(),
+                50,
+            ),
+        ) {
+            let mut seen = std::collections::BTreeSet::new();
+            for id in logins.iter().flat_map(|login| Settings::default().digest_identities(login)) {
+                assert!(seen.insert(transmitted(&id.id)), "{id:?}");
+            }
+            assert!(seen.len() >= logins.len() - 2);
+        }
+
+        #[test]
+        fn sasl_identities_are_transmitted_without_loss(name in "[aü日😀\u{fffd}]{0,3}") {
+            let is_distinct = !name.is_empty() && !transmitted(&name).contains('\u{fffd}');
+            let identity = NameRules::default().identity(&name).ok();
+            assert_eq!(identity.map(|id| transmitted(&id)), is_distinct.then_some(name));
+        }
+    }
+
+    #[test]
+    fn apaches_lossy_identity_needs_the_setting() {
+        for (charset, login, of_apache) in [
+            (Charset::Ascii, "bob:grün".as_bytes(), "bob:gr\u{fffd}\u{fffd}n"),
+            (Charset::Ascii, "bob:grün".as_bytes(), "bob:gr??n"),
+            (Charset::Latin1, "bob:grün".as_bytes(), "bob:grÃ¼n"),
+            (Charset::Utf8, b"bob:gr\xfcn", "bob:gr\u{fffd}n"),
+            (Charset::Utf8, b":", ":"),
+        ] {
+            for digest_charset in [None, Some(charset)] {
+                let super_digest = Some(digest_id(of_apache.as_bytes()));
+                let settings = Settings { digest_charset, super_digest, ..Settings::default() };
+                let is_super = settings.digest_identities(login).contains(&Id::new("super", ""));
+                let warning = AuthPacket { scheme: "digest".to_owned(), auth: Some(login) }.warning(&settings);
+                assert_eq!([is_super, warning.is_none()], [digest_charset.is_some(); 2], "{of_apache}");
+                assert_eq!(settings.digest_identities(b"bob:green").len(), 1);
+            }
+        }
     }
 }

@@ -134,6 +134,8 @@ pub struct Cnxns {
     large_replies: LargeReplies,
     /// When a client that expects another ensemble was last logged.
     wrong_ensemble_logged: Option<Instant>,
+    /// The warnings about logins that were logged.
+    login_warnings: Vec<String>,
 }
 
 impl Cnxns {
@@ -142,6 +144,7 @@ impl Cnxns {
         Cnxns {
             nonces: Nonces::new(settings.auth.nonce_seed, settings.shard),
             wrong_ensemble_logged: None,
+            login_warnings: Vec::new(),
             journal: EventCollector::default(),
             large_replies: LargeReplies::default(),
             tickets: Vec::new(),

@@ -426,6 +426,13 @@ impl Cnxns {
         let Ok(packet) = auth::decode(body) else {
             return self.close(id, CloseReason::BadRequest);
         };
+        if let Some(warning) = packet.warning(&self.settings.auth)
+            && self.login_warnings.len() < auth::LOGIN_WARNINGS_MAX
+            && !self.login_warnings.contains(&warning)
+        {
+            tracing::warn!("{warning}");
+            self.login_warnings.push(warning);
+        }
         let shown = &self.get(id).expect("looked up by the caller").ids;
         match packet.judge(&self.settings.rules, &self.settings.auth, shown) {
             Verdict::Proved(identities) => {

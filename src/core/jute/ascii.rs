@@ -4,7 +4,7 @@
 
 /// Whether no byte has its highest bit.
 #[inline(always)]
-pub(super) fn is_ascii(bytes: &[u8]) -> bool {
+pub(crate) fn is_ascii(bytes: &[u8]) -> bool {
     const HIGHEST_BITS: u128 = u128::from_ne_bytes([0x80; 16]);
     // The last bytes may overlap with those before them.
     let Some(last) = bytes.last_chunk() else { return bytes.is_ascii() };

@@ -5,8 +5,11 @@
 //! the same as empty. Source: `BinaryInputArchive.java`, `BinaryOutputArchive.java`.
 
 mod ascii;
+mod charset;
 mod reader;
 mod writer;
 
+pub(crate) use ascii::is_ascii;
+pub use charset::Charset;
 pub use reader::{DecodeError, Reader, from_utf8_as_java};
 pub use writer::Write;

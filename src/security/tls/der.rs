@@ -39,6 +39,24 @@ pub fn expect<'a>(rest: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
     next(rest).filter(|element| element.tag == tag).map(|element| element.body)
 }
 
+/// The content of an element with this tag. `None` if anything follows it.
+pub fn only(mut whole: &[u8], tag: u8) -> Option<&[u8]> {
+    expect(&mut whole, tag).filter(|_| whole.is_empty())
+}
+
+/// The contents of all elements, which must have this tag.
+pub fn list(mut rest: &[u8], tag: u8) -> Option<Vec<&[u8]>> {
+    std::iter::from_fn(|| (!rest.is_empty()).then(|| expect(&mut rest, tag))).collect()
+}
+
+/// The content of an integer without redundant leading bytes, so that equal numbers have equal bytes.
+pub fn minimal_integer(mut body: &[u8]) -> &[u8] {
+    while let [0, 0..=0x7f, ..] | [0xff, 0x80..=0xff, ..] = body {
+        body = &body[1..];
+    }
+    body
+}
+
 /// Builds an element from these parts.
 pub fn wrap(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let len: usize = parts.iter().map(|part| part.len()).sum();

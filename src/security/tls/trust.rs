@@ -1,8 +1,7 @@
 //! Validates certificates as Apache does on Java. `tests/apache/certificates.py` compares the two.
 //!
 //! A certificate that is itself in the truststore is *pinned*: neither its dates nor its usages count. Any other one
-//! needs a valid path to the truststore. webpki cannot decide that, because it refuses much of what enterprise CAs
-//! issue, and accepts some paths that Java refuses.
+//! needs a valid path to the truststore. Both webpki and our checks of Java's rules must accept it.
 
 use std::collections::BTreeMap;
 use std::error::Error as StdError;
@@ -25,7 +24,9 @@ use super::signature::{Signed, check_key, is_signed_by};
 
 mod certificate;
 mod chain;
+mod name_constraints;
 mod path;
+mod webpki_check;
 
 use certificate::Certificate;
 pub(super) use certificate::key_identifier;
@@ -186,7 +187,7 @@ impl Trust {
                      refused, though Java accepts them",
                 );
             }
-            if anchor.name_constraints().is_ok_and(|constraints| constraints.is_some()) {
+            if !matches!(anchor.name_constraints(), Ok(None)) {
                 remark("has name constraints. Certificates that break them are refused, though Java accepts them");
             }
             if anchor.validity().not_after < time(now) {
@@ -218,7 +219,7 @@ impl Trust {
         if self.is_pinned(certificate) {
             return Ok(Vec::new());
         }
-        let links = path::find(self, &presented, time(now))?;
+        let links = path::find(self, &presented, now)?;
         role.map_or(Ok(()), |role| own.check_usage(role)).map_err(PathError::Invalid)?;
         Ok(links)
     }
@@ -393,9 +394,10 @@ pub fn is_for_server(certificate: &CertificateDer<'_>, host: &str) -> bool {
     let names = names(&parsed);
     let is_name = |name: &GeneralName<'_>| matches!(name, GeneralName::DNSName(_) | GeneralName::IPAddress(_));
     match host.parse::<IpAddr>() {
-        _ if !names.iter().any(is_name) => {
-            let common = parsed.subject().iter_common_name().last().and_then(|name| name.as_str().ok());
-            common.is_some_and(|name| has_form(host, name))
+        address if !names.iter().any(is_name) => {
+            // Name constraints cannot limit a wildcard for addresses.
+            let common = name::common_name(parsed.subject().as_raw()).flatten();
+            common.is_some_and(|name| has_form(host, &name) && !(address.is_ok() && name.contains('*')))
         }
         Ok(address) => has_address(&names, address),
         Err(_) => names.iter().any(|name| matches!(name, GeneralName::DNSName(form) if has_form(host, form))),
@@ -448,7 +450,7 @@ fn is_named(parsed: &X509Certificate<'_>, host: &ServerName<'_>) -> bool {
         .peekable();
     match dns.peek() {
         Some(_) => dns.any(is_it),
-        None => parsed.subject().iter_common_name().any(|name| name.as_str().is_ok_and(is_it)),
+        None => name::common_name(parsed.subject().as_raw()).flatten().is_some_and(|name| is_it(&name)),
     }
 }
 

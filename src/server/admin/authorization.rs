@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use futures_lite::future;
-use ringkeeper_core::cnxn::auth::digest_id;
 use ringkeeper_core::proto::client::Id;
 use ringkeeper_security::tls::context::View;
 use ringkeeper_security::tls::name;
@@ -20,9 +19,7 @@ pub(super) fn identities(config: &Config, authorization: &str, asked: &Request) 
     let super_id = |is_super: bool| is_super.then(|| Id::new("super", ""));
     match parts[..] {
         ["digest", login] if config.digest_auth_enabled => {
-            let digest = digest_id(login.as_bytes());
-            let super_id = super_id(auth.super_digest.as_ref() == Some(&digest));
-            Some(super_id.into_iter().chain([Id::new("digest", digest)]).collect())
+            Some(auth.digest_identities(login.as_bytes())).filter(|ids| !ids.is_empty())
         }
         ["ip"] | ["ip", _] => {
             let trusts = config.admin_server.as_ref().is_some_and(|admin| admin.trusts_forwarded);
@@ -38,7 +35,7 @@ pub(super) fn identities(config: &Config, authorization: &str, asked: &Request) 
             if let (Some(revocation), Some(shown)) = (&tls.revocation, view.context().shown(Some(shown))) {
                 future::block_on(revocation.check(shown)).ok()?;
             }
-            let name = name::of_certificate(shown.first()?)?;
+            let name = name::identity(shown.first()?).ok()??.id;
             let super_id = super_id(auth.x509_super_user.as_ref() == Some(&name));
             Some(super_id.into_iter().chain([Id::new("x509", name)]).collect())
         }

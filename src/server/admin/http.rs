@@ -285,7 +285,7 @@ async fn answer(
     };
     let text = |name: &str| {
         let value = request.headers().get(name)?;
-        Some(String::from_utf8_lossy(value.as_bytes()).into_owned())
+        String::from_utf8(value.as_bytes().to_vec()).ok()
     };
     let (bringing, brought) = upload();
     let asked = HttpRequest {

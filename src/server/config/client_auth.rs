@@ -15,6 +15,7 @@ use ringkeeper_core::auth::jaas::{self, Module, Sections};
 use ringkeeper_core::auth::kerberos::{Keytab, MODULE as KERBEROS_MODULE};
 use ringkeeper_core::cnxn::auth;
 use ringkeeper_core::cnxn::auth::Login;
+use ringkeeper_core::jute::Charset;
 
 use super::error::{ConfigError, KeyLocation, Warning};
 use super::principals;
@@ -57,6 +58,9 @@ pub(super) fn read(
     let ensemble_names = has(".ensembleauthenticationprovider").then(|| names.map(str::to_string).collect());
     let settings = auth::Settings {
         super_digest: settings.set_text("DigestAuthenticationProvider.superDigest").map(str::to_string),
+        digest_charset: settings
+            .set_text("ringkeeper.digestLoginCharset")
+            .and_then(|name| Charset::ALL.into_iter().find(|charset| charset.name().eq_ignore_ascii_case(name))),
         x509_super_user: settings.set_text("X509AuthenticationProvider.superUser").map(str::to_string),
         enforced_schemes,
         sasl: sasl.map(Arc::new),

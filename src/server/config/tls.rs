@@ -157,6 +157,13 @@ pub(super) fn protocols(settings: &mut Settings, prefix: &str) -> Result<Protoco
     };
     let (versions, list) = (options::versions(list), list.to_string());
     let versions = picked(settings, key, versions, "TLSv1.2, TLSv1.3")?;
+    if key == "ssl.protocol" && versions.len() == 1 {
+        let what = format!(
+            "{key}={list} refuses clients of other TLS versions, which Apache serves since 3.9.6. List the versions \
+             that you allow in {enabled}"
+        );
+        settings.warn(settings.place(key), what);
+    }
     let suites = options::cipher_suites(settings.set_text(&ciphers).unwrap_or_default());
     let suites = picked(settings, &ciphers, suites, "names such as TLS_AES_256_GCM_SHA384")?;
     if !options::fit(&versions, &suites) {

@@ -6,6 +6,7 @@ mod member;
 mod ordering;
 mod other_server;
 mod sockets;
+mod stale_acls;
 
 use std::fmt;
 use std::fs::File;
@@ -383,6 +384,7 @@ fn recover(config: &Config) -> Result<Recovery, StorageError> {
         snapshot_marker::note_loaded(&dirs.snapshots, begun)?;
     }
     segments::trim(&dirs.log, &mut recovered.log);
+    stale_acls::warnings(&recovered.data_tree).iter().for_each(|warning| tracing::warn!("{warning}"));
     Ok(recovered)
 }
 

@@ -21,10 +21,8 @@ use super::{CheckRequest, Settings, THREAD, files};
 use crate::tls::name;
 use crate::tls::trust::{PresentedChain, Trust, explain};
 
-/// How long a downloaded list or an OCSP answer is used before it is requested again.
-const CACHE_TTL: Duration = Duration::from_secs(5 * 60);
-/// How long a failed address is not tried again, as in Java.
-const FAILURE_CACHE_TTL: Duration = Duration::from_secs(30);
+/// How long a downloaded list, an OCSP answer or a failure is cached, as in Java's `URICertStore`.
+const CACHE_TTL: Duration = Duration::from_secs(30);
 /// Certificates that are checked at the same time. Further requests wait in the queue.
 const CONCURRENT_CHECKS_MAX: usize = 128;
 /// Downloaded lists and OCSP answers that are cached. With more, the whole cache is cleared.
@@ -72,8 +70,8 @@ type CachedOcspResponse = (Instant, Result<OcspResponse, String>);
 /// A list at an address that certificates name.
 #[derive(Default)]
 struct CachedCrl {
-    /// The newest readable list. It is used until it expires, even if the next download fails.
-    list: Option<Rc<Crl>>,
+    /// The lists of the last download. They are used until they expire, even if the next download fails.
+    list: Option<Rc<[Crl]>>,
     /// Time and result of the last download.
     asked: Option<(Instant, Result<(), String>)>,
 }
@@ -116,6 +114,10 @@ impl RevocationChecker {
     ) -> Result<bool, String> {
         let now = UnixTime::now().as_secs() as i64;
         let has = |list: &Crl| list.has(certificate, issuer.public_key().raw, now, trust.algorithms());
+        // A revocation in any list of a download counts.
+        let any_has = |lists: &[Crl]| {
+            lists.iter().map(has).max_by_key(|verdict| verdict.clone().ok()).expect("a file has at least one list")
+        };
         let mut reasons = Vec::new();
         let mut is_good = false;
         for list in lists.iter().filter(|list| list.is_of_issuer(certificate)) {
@@ -134,8 +136,9 @@ impl RevocationChecker {
                 Ok(answer) if answer.is_revoked => return Ok(true),
                 // A list that is already here may be newer. A download would delay each connection.
                 Ok(_) => {
-                    let has_newer =
-                        |address: &String| self.kept_list(address).is_some_and(|list| matches!(has(&list), Ok(true)));
+                    let has_newer = |address: &String| {
+                        self.kept_list(address).is_some_and(|list| matches!(any_has(&list), Ok(true)))
+                    };
                     return Ok(list::points(certificate).iter().any(has_newer));
                 }
                 Err(why) => reasons.push(why),
@@ -158,7 +161,7 @@ impl RevocationChecker {
             addresses.clear();
         }
         for address in addresses {
-            match self.list(&address).await.and_then(|list| has(&list)) {
+            match self.list(&address).await.and_then(|list| any_has(&list)) {
                 Ok(is_revoked) => return Ok(is_revoked),
                 Err(why) => reasons.push(format!("{address}: {why}")),
             }
@@ -179,10 +182,8 @@ impl RevocationChecker {
             return Err("it names no responder (OCSP)".to_owned());
         };
         if let Some((at, answer)) = self.answers.borrow().get(&id)
-            && match answer {
-                Ok(answer) => at.elapsed() < CACHE_TTL && now < answer.until,
-                Err(_) => at.elapsed() < FAILURE_CACHE_TTL,
-            }
+            && at.elapsed() < CACHE_TTL
+            && !answer.as_ref().is_ok_and(|answer| answer.until <= now)
         {
             return answer.clone();
         }
@@ -198,13 +199,13 @@ impl RevocationChecker {
     }
 
     /// The newest list that was downloaded from this address.
-    fn kept_list(&self, address: &str) -> Option<Rc<Crl>> {
+    fn kept_list(&self, address: &str) -> Option<Rc<[Crl]>> {
         let named = self.lists.borrow().get(address).cloned()?;
         let named = named.try_lock().ok()?;
         named.list.clone()
     }
 
-    async fn list(&self, address: &str) -> Result<Rc<Crl>, String> {
+    async fn list(&self, address: &str) -> Result<Rc<[Crl]>, String> {
         let named = {
             let mut lists = self.lists.borrow_mut();
             if lists.len() >= CRLS_MAX && !lists.contains_key(address) {
@@ -213,13 +214,12 @@ impl RevocationChecker {
             Rc::clone(lists.entry(address.to_owned()).or_default())
         };
         let mut named = named.lock().await;
-        let is_fresh = named
-            .asked
-            .as_ref()
-            .is_some_and(|(at, result)| at.elapsed() < if result.is_ok() { CACHE_TTL } else { FAILURE_CACHE_TTL });
-        if !is_fresh {
-            let fetched = fetch(address, None).await.and_then(files::parse);
-            let result = fetched.map(|mut lists| named.list = lists.pop().map(Rc::new));
+        if named.asked.as_ref().is_none_or(|(at, _)| at.elapsed() >= CACHE_TTL) {
+            let result = fetch(address, None).await.and_then(|whole| {
+                // A list that cannot be read may revoke any certificate.
+                named.list = None;
+                files::parse(whole).map(|lists| named.list = Some(lists.into()))
+            });
             named.asked = Some((Instant::now(), result));
         }
         match (&named.list, &named.asked) {

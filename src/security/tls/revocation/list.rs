@@ -8,13 +8,17 @@ use std::sync::OnceLock;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{DistributionPointName, GeneralName, ParsedExtension};
+use x509_parser::oid_registry::{OID_X509_EXT_ISSUER_DISTRIBUTION_POINT, OID_X509_EXT_REASON_CODE};
 use x509_parser::prelude::FromDer as _;
-use x509_parser::revocation_list::CertificateRevocationList;
+use x509_parser::revocation_list::{CertificateRevocationList, RevokedCertificate};
 use x509_parser::time::ASN1Time;
+use x509_parser::x509::X509Version;
 
 use super::CLOCK_SKEW_SECS;
-use crate::tls::name;
 use crate::tls::signature::{Sha1Use, SignatureError, Signed};
+use crate::tls::{der, name};
+
+const MALFORMED: &str = "it is not a valid revocation list (CRL)";
 
 pub struct Crl {
     whole: Vec<u8>,
@@ -43,9 +47,10 @@ struct Scope {
 impl Crl {
     /// Reads a list in DER. Errors with the reason.
     pub fn read(whole: Vec<u8>) -> Result<Crl, String> {
-        let Ok((_, list)) = CertificateRevocationList::from_der(&whole) else {
-            return Err("it is not a valid revocation list (CRL)".to_owned());
-        };
+        let Ok((rest, list)) = CertificateRevocationList::from_der(&whole) else { return Err(MALFORMED.to_owned()) };
+        if !rest.trim_ascii().is_empty() {
+            return Err("other data follows the list; several lists in one file must be in PEM".to_owned());
+        }
         let mut scope = Scope::default();
         for extension in list.extensions() {
             match extension.parsed_extension() {
@@ -58,7 +63,9 @@ impl Crl {
                         );
                     }
                     let points = point.distribution_point.as_ref().map(addresses);
-                    if points.as_ref().is_some_and(Vec::is_empty) {
+                    // x509-parser skips a name that it cannot read.
+                    let has_name = matches!(der::only(extension.value, der::SEQUENCE), Some([0xa0, ..]));
+                    if has_name && points.as_ref().is_none_or(Vec::is_empty) {
                         return Err("its distribution point has no URI, which is not supported".to_owned());
                     }
                     scope = Scope {
@@ -67,6 +74,7 @@ impl Crl {
                         authorities_alone: point.only_contains_ca_certs,
                     };
                 }
+                _ if extension.oid == OID_X509_EXT_ISSUER_DISTRIBUTION_POINT => return Err(MALFORMED.to_owned()),
                 _ if extension.critical => {
                     return Err(format!("it has a critical extension that is not supported, {}", extension.oid));
                 }
@@ -76,7 +84,8 @@ impl Crl {
         let Some(end) = list.next_update() else {
             return Err("it does not contain the time of the next list (nextUpdate)".to_owned());
         };
-        let mut serials: Vec<Box<[u8]>> = list.iter_revoked_certificates().map(|it| it.raw_serial().into()).collect();
+        check_structure(&list, &whole[..whole.len() - rest.len()])?;
+        let mut serials = list.iter_revoked_certificates().map(serial_of).collect::<Result<Vec<_>, _>>()?;
         serials.sort_unstable();
         let (issuer, begin) = (list.issuer().as_raw().to_vec(), list.last_update());
         Ok(Crl { issuer, begin, end, serials, scope, signer: OnceLock::new(), whole })
@@ -130,8 +139,33 @@ impl Crl {
         if is_other_kind || is_elsewhere {
             return Err("the list is for other certificates of the CA".to_owned());
         }
-        let serial = certificate.raw_serial();
+        let serial = der::minimal_integer(certificate.raw_serial());
         Ok(self.serials.binary_search_by(|known| (**known).cmp(serial)).is_ok())
+    }
+}
+
+/// Refuses malformed lists and delta CRLs.
+fn check_structure(list: &CertificateRevocationList<'_>, whole: &[u8]) -> Result<(), String> {
+    let signed = &list.tbs_cert_list;
+    if signed.signature.algorithm != list.signature_algorithm.algorithm
+        || signed.version.is_some_and(|version| version != X509Version::V2)
+        || signed.extensions_map().is_err()
+    {
+        return Err(MALFORMED.to_owned());
+    }
+    // webpki supports neither a list without extensions, nor a scope without a distribution point.
+    match webpki::BorrowedCertRevocationList::from_der(whole) {
+        Ok(_) | Err(webpki::Error::UnsupportedCrlIssuingDistributionPoint) => Ok(()),
+        Err(_) if list.extensions().is_empty() => Ok(()),
+        Err(error) => Err(format!("{MALFORMED}: {error}")),
+    }
+}
+
+/// Errors if an extension of the entry may change the meaning of the list.
+fn serial_of(entry: &RevokedCertificate<'_>) -> Result<Box<[u8]>, String> {
+    match entry.extensions().iter().find(|it| it.critical && it.oid != OID_X509_EXT_REASON_CODE) {
+        Some(extension) => Err(format!("an entry has a critical extension that is not supported, {}", extension.oid)),
+        None => Ok(der::minimal_integer(entry.raw_serial()).into()),
     }
 }
 

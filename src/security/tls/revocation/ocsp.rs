@@ -57,7 +57,7 @@ impl CertificateId {
         Some(CertificateId {
             issuer: Sha1::digest(certificate.issuer().as_raw()).into(),
             key: Sha1::digest(bits).into(),
-            serial: certificate.raw_serial().to_vec(),
+            serial: der::minimal_integer(certificate.raw_serial()).to_vec(),
         })
     }
 
@@ -74,7 +74,7 @@ impl CertificateId {
         der::expect(&mut algorithm, OID) == Some(&SHA1)
             && der::expect(&mut id, OCTET_STRING) == Some(&self.issuer)
             && der::expect(&mut id, OCTET_STRING) == Some(&self.key)
-            && der::expect(&mut id, INTEGER) == Some(&self.serial)
+            && der::expect(&mut id, INTEGER).map(der::minimal_integer) == Some(&self.serial)
     }
 
     /// Reads the responder's answer. An error says why the answer does not settle the certificate's state.
@@ -206,10 +206,12 @@ fn response_data(mut text: &[u8]) -> Option<ResponseData<'_>> {
 }
 
 /// Refuses critical extensions, because none is supported.
-fn check_extensions(mut tagged: &[u8]) -> Result<(), String> {
-    let list = der::expect(&mut tagged, SECOND).and_then(|mut list| der::expect(&mut list, SEQUENCE));
-    let mut list = list.unwrap_or_default();
-    while let Some(mut extension) = der::expect(&mut list, SEQUENCE) {
+fn check_extensions(tagged: &[u8]) -> Result<(), String> {
+    if tagged.is_empty() {
+        return Ok(());
+    }
+    let list = der::only(tagged, SECOND).and_then(|list| der::list(der::only(list, SEQUENCE)?, SEQUENCE));
+    for mut extension in list.ok_or("its answer has malformed extensions")? {
         let oid = der::expect(&mut extension, OID).unwrap_or_default();
         if der::expect(&mut extension, BOOLEAN).is_some_and(|critical| critical != [0]) {
             return Err(format!("its answer has a critical extension that is not supported, {}", name::oid_text(oid)));

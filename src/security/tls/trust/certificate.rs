@@ -10,7 +10,7 @@ use x509_parser::time::ASN1Time;
 use x509_parser::x509::X509Version;
 
 use super::Role;
-use crate::tls::name;
+use crate::tls::{der, name};
 
 /// The extensions that path validation evaluates: key usage, alternative names, basic constraints, name constraints,
 /// policies, policy mappings, policy constraints, extended key usage and inhibitAnyPolicy. Only these may be critical.
@@ -74,13 +74,21 @@ impl<'a> Certificate<'a> {
         if self.signature_algorithm.algorithm != self.tbs_certificate.signature.algorithm {
             return Err("names two different signature algorithms".to_owned());
         }
+        if name::parts(self.subject().as_raw()).is_none() {
+            return Err("has a malformed subject".to_owned());
+        }
+        if self.version() != X509Version::V3 && (self.version().0 > X509Version::V3.0 || !self.extensions().is_empty())
+        {
+            return Err("has a wrong version".to_owned());
+        }
         if self.extensions_map().is_err() {
             return Err("has the same extension twice".to_owned());
         }
         for extension in self.extensions() {
             let number = extension.oid.as_bytes().strip_prefix(&EXTENSIONS);
             let is_evaluated = matches!(number, Some([number]) if EVALUATED.contains(number));
-            if is_evaluated && extension.parsed_extension().error().is_some() {
+            let is_one_element = der::next(&mut &*extension.value).is_some_and(|it| it.whole == extension.value);
+            if is_evaluated && (!is_one_element || extension.parsed_extension().error().is_some()) {
                 return Err(format!("has a malformed extension, {}", extension.oid));
             }
             if !is_evaluated && extension.critical {

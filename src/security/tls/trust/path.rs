@@ -5,11 +5,10 @@
 //!
 //! Source: `PKIXValidator`, `PKIXCertPathValidator` and `SunCertPathBuilder` of Java 17.
 
-use rustls::pki_types::CertificateDer;
-use x509_parser::time::ASN1Time;
+use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::certificate::Certificate;
-use super::{Trust, chain};
+use super::{Trust, chain, time, webpki_check};
 use crate::tls::name;
 use crate::tls::signature::{Sha1Use, SignatureError, Signed};
 
@@ -41,14 +40,14 @@ pub(super) enum PathError {
 
 struct Search<'a> {
     trust: &'a Trust,
-    now: ASN1Time,
+    now: UnixTime,
     steps_left: u32,
     /// The most specific reason so far.
     error: Option<PathError>,
 }
 
 /// The path of the first presented certificate, which is not itself in the truststore.
-pub(super) fn find(trust: &Trust, presented: &[Certificate<'_>], now: ASN1Time) -> Result<Vec<Link>, PathError> {
+pub(super) fn find(trust: &Trust, presented: &[Certificate<'_>], now: UnixTime) -> Result<Vec<Link>, PathError> {
     if presented.len() > PRESENTED_MAX {
         return Err(PathError::Invalid(format!("its chain has more than {PRESENTED_MAX} certificates")));
     }
@@ -136,7 +135,8 @@ impl Search<'_> {
                     || issuer.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.crl_sign())),
             });
         }
-        chain::validate(path, anchor, self.now).map_err(PathError::Invalid)?;
+        chain::validate(path, anchor, time(self.now)).map_err(PathError::Invalid)?;
+        webpki_check::validate(path, anchor, self.now, &self.trust.algorithms).map_err(PathError::Invalid)?;
         links.reverse();
         Ok(links)
     }

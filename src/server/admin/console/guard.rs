@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringkeeper_core::cnxn::auth::digest_id;
 use ringkeeper_core::proto::client::{Id, perms};
 use ringkeeper_core::tree::{Tree, Znode, acl};
 use ringkeeper_core::types::Zxid;
@@ -67,9 +66,8 @@ impl Console {
         match &console.login {
             Some(login) => {
                 let shown = header("authorization").and_then(|value| credentials(value.strip_prefix("Basic ")?));
-                let digest = shown.as_deref().map(digest_id);
-                let is_super = digest.is_some() && digest == self.config.client_auth.super_digest;
-                if digest.as_ref() != Some(login) && !is_super {
+                let ids = self.config.client_auth.digest_identities(shown.as_deref().unwrap_or_default());
+                if shown.is_none() || !ids.iter().any(|id| id.scheme == "super" || id.id == *login) {
                     let mut answer = refused(401, "This console needs a login.");
                     answer
                         .headers
@@ -148,14 +146,14 @@ impl Console {
     /// Whether `USER:PASSWORD` can have an effect. Refuses a wrong password. Blocks.
     pub(super) fn check_login(&self, login: &[u8]) -> Result<LoginMatch, Refusal> {
         let user = user_of(login);
-        let digest = digest_id(login);
+        let ids = self.config.client_auth.digest_identities(login);
         let admin = self.config.admin_server.as_ref();
         let console_login = admin.and_then(|admin| admin.console.as_ref()?.login.as_ref());
         let of_settings = self.config.client_auth.super_digest.iter().chain(console_login);
         let is_of_user = |id: &str| id.split_once(':').is_some_and(|(name, _)| name == user);
         let mut other = false;
         for known in of_settings {
-            if *known == digest {
+            if ids.iter().any(|id| id.id == *known) {
                 return Ok(LoginMatch::Known);
             }
             other |= is_of_user(known);
@@ -171,7 +169,7 @@ impl Console {
                 break;
             }
             for entry in znode.acl().entries().unwrap_or_default().iter().filter(|entry| entry.id.scheme == "digest") {
-                if *entry.id.id == *digest {
+                if ids.contains(&entry.id) {
                     return Ok(LoginMatch::Known);
                 }
                 other |= is_of_user(&entry.id.id);
@@ -186,12 +184,8 @@ impl Console {
 
     fn add_login(&self, viewer: &mut Viewer, shown: Option<Vec<u8>>) {
         let Some(shown) = shown.filter(|_| self.config.digest_auth_enabled) else { return };
-        let digest = digest_id(&shown);
+        viewer.ids.extend(self.config.client_auth.digest_identities(&shown));
         viewer.logins.push(shown);
-        if self.config.client_auth.super_digest.as_ref() == Some(&digest) {
-            viewer.ids.push(Id::new("super", ""));
-        }
-        viewer.ids.push(Id::new("digest", digest));
     }
 }
 

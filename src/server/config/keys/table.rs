@@ -455,6 +455,8 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
     honoured("ringkeeper.flushesInFlight", decimal(1, 16, "flushes"), "3").does("limit on concurrent flushes"),
     honoured("ringkeeper.flushEngine", Choice(&["direct", "thread", "mmap", "ring"]), "direct on ext4 and XFS, otherwise thread")
         .does("[how the log is flushed](running.md#file-systems)"),
+    honoured("ringkeeper.digestLoginCharset", Choice(&["UTF-8", "US-ASCII", "ISO-8859-1"]), "")
+        .does("`digest` logins also get [Apache's lossy identity](security.md#changed-identities)"),
     honoured("ringkeeper.runtime", Choice(&["io_uring", "epoll"]), "io_uring, or epoll if the kernel refuses it")
         .does("I/O backend"),
     honoured("ringkeeper.writesPerSecond.*", Text, "")

@@ -100,8 +100,14 @@ impl Security {
         if self.tls.checks_address && certificate.is_some_and(|shown| !trust::is_for_client(shown, peer.ip())) {
             return Err(Failure::Reason("its certificate does not contain its address".to_owned()));
         }
-        // A certificate may name its owner only in other fields. An empty name would be shared by all such clients.
-        let client = certificate.and_then(|certificate| name::of_certificate(certificate));
+        let identity = certificate.map_or(Ok(None), |shown| name::identity(shown)).map_err(Failure::Reason)?;
+        if let Some(name::Identity { id, former: Some(former) }) = &identity {
+            tracing::warn!(
+                "Client {peer} has the x509 identity {id:?}. In ringkeeper 0.3 and on older JDKs it was {former:?}: \
+                 change the ACL entries that have that id for this client"
+            );
+        }
+        let client = identity.map(|identity| identity.id);
         Ok(Stream::Secured(Box::new(SecuredStream::new(stream, channel, early, client))))
     }
 }

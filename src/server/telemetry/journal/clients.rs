@@ -187,7 +187,9 @@ fn identity(ids: &[Id]) -> Option<String> {
     let named = |id: &Id| match (id.scheme.as_str(), id.id.split_once(':')) {
         ("ip" | "super", _) => None,
         // Credentials without a colon are their own user name.
-        ("digest", Some((user, _))) if digest_id(user.as_bytes()) != id.id => Some(format!("digest:{user}")),
+        ("digest", Some((user, _))) if digest_id(user.as_bytes()) != id.id && !user.contains('\u{fffd}') => {
+            Some(format!("digest:{user}"))
+        }
         ("digest", _) => Some("digest".to_owned()),
         (scheme, _) => Some(format!("{scheme}:{}", id.id)),
     };
