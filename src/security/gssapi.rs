@@ -7,13 +7,16 @@
 
 #![allow(unsafe_code)]
 
-use std::ffi::{CStr, CString, c_char, c_int, c_void};
+use std::ffi::{CStr, CString, OsStr, c_char, c_int, c_long, c_void};
+use std::path::Path;
 use std::ptr::{null, null_mut};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ringkeeper_core::auth::gssapi;
 use ringkeeper_core::auth::kerberos::{Cache, Keytab, Tickets};
+
+use crate::krb5_conf;
 
 const FILE: &CStr = c"libgssapi_krb5.so.2";
 
@@ -53,6 +56,9 @@ const PRINCIPAL: &[u8] = b"\x2a\x86\x48\x86\xf7\x12\x01\x02\x02\x01";
 const KERBEROS: &[u8] = b"\x2a\x86\x48\x86\xf7\x12\x01\x02\x02";
 
 const CONTINUE_NEEDED: u32 = 1;
+/// `gss_cred_usage_t`.
+const INITIATE: c_int = 1;
+const ACCEPT: c_int = 2;
 
 /// A context, a name, a credential or an OID. Only the library knows its content.
 type Handle = *mut c_void;
@@ -122,6 +128,23 @@ type DeleteContext = unsafe extern "C" fn(*mut u32, *mut Handle, *mut Buffer) ->
 /// Makes the library read this file instead of `/etc/krb5.conf`, unless the environment names one. Call it at the start
 /// of a program: asserts that there is only one thread, besides those of the allocator.
 pub fn read_settings_from(file: &str) {
+    if std::env::var_os("KRB5_CONFIG").is_none() {
+        set_variable("KRB5_CONFIG", file.as_ref());
+    }
+}
+
+/// Moves the replay cache to `fallback` if its usual directory is not writable, because each login would fail. Call it
+/// like [`read_settings_from`].
+pub fn ensure_replay_cache(fallback: &Path) {
+    let usual = ["KRB5RCACHEDIR", "TMPDIR"].into_iter().find_map(std::env::var_os).unwrap_or("/var/tmp".into());
+    // SAFETY: the path ends in a zero byte, and lives until it returns.
+    let is_writable = |dir: CString| unsafe { libc::access(dir.as_ptr(), libc::W_OK | libc::X_OK) } == 0;
+    if !CString::new(usual.into_encoded_bytes()).is_ok_and(is_writable) {
+        set_variable("KRB5RCACHEDIR", fallback.as_ref());
+    }
+}
+
+fn set_variable(name: &str, value: &OsStr) {
     let threads = || {
         let tasks = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
         let names = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("comm")).ok());
@@ -133,10 +156,42 @@ pub fn read_settings_from(file: &str) {
         threads() <= 1
     });
     assert!(is_alone, "other threads may read the environment");
-    if std::env::var_os("KRB5_CONFIG").is_none() {
-        // SAFETY: no other thread reads the environment meanwhile, because there is none.
-        unsafe { std::env::set_var("KRB5_CONFIG", file) };
+    // SAFETY: no other thread reads the environment meanwhile, because there is none.
+    unsafe { std::env::set_var(name, value) };
+}
+
+/// Has the library read `krb5.conf`. Its other functions would report an error there as a missing key or ticket.
+///
+/// SAFETY: the caller promises that `loaded` is the handle of MIT's library.
+unsafe fn check_settings(loaded: *mut c_void) -> Result<(), String> {
+    type InitContext = unsafe extern "C" fn(*mut Handle) -> i32;
+    type FreeContext = unsafe extern "C" fn(Handle);
+    type ErrorMessage = unsafe extern "C" fn(c_long) -> *const c_char;
+    // SAFETY: the functions have these types in `krb5.h` and `com_err.h`.
+    let (init, free, message): (InitContext, FreeContext, ErrorMessage) = unsafe {
+        (
+            symbol(loaded, c"krb5_init_context")?,
+            symbol(loaded, c"krb5_free_context")?,
+            symbol(loaded, c"error_message")?,
+        )
+    };
+    let mut context = null_mut();
+    // SAFETY: the variable lives until it returns.
+    let code = unsafe { init(&mut context) };
+    if code == 0 {
+        // SAFETY: the context is the library's own, and is not used after this.
+        unsafe { free(context) };
+        return Ok(());
     }
+    // SAFETY: each code has a text that ends in a zero byte, and is valid until this thread's next call.
+    let why = unsafe { CStr::from_ptr(message(code.into())) }.to_string_lossy().into_owned();
+    let files = std::env::var("KRB5_CONFIG").unwrap_or("/etc/krb5.conf".to_owned());
+    let suspects: Vec<String> = files.split(':').flat_map(|file| krb5_conf::suspect_lines(file.as_ref())).collect();
+    let remedy = match suspects.is_empty() {
+        true => "Change it so that kinit accepts it".to_owned(),
+        false => format!("Remove the comment or the single quotes in {}", suspects.join(", ")),
+    };
+    Err(format!("MIT's Kerberos library, which is stricter than Java, cannot read {files}: {why}. {remedy}"))
 }
 
 /// The loaded library. It is never unloaded.
@@ -185,12 +240,13 @@ impl Library {
                 delete_context: symbol(loaded, c"gss_delete_sec_context")?,
             }
         };
+        // SAFETY: it is the library that was loaded above.
+        unsafe { check_settings(loaded) }?;
         Ok(Arc::new(library))
     }
 
     /// The keys that verify tickets for the service of this process, under each host name in the file.
     pub fn keys(self: &Arc<Library>, keytab: &Keytab) -> Result<Arc<Credential>, String> {
-        const ACCEPT: c_int = 2;
         let Keytab { file, service, .. } = keytab;
         let name = self.name(service, HOST_BASED_SERVICE)?;
         let acquired = self.acquire(Some(&name), ACCEPT, &[(c"keytab", file)]);
@@ -198,8 +254,7 @@ impl Library {
     }
 
     /// The tickets of this process. Requests a new one if there is none, or if half of its lifetime is over.
-    fn tickets(self: &Arc<Library>, tickets: &Tickets) -> Result<Credential, String> {
-        const INITIATE: c_int = 1;
+    pub fn tickets(self: &Arc<Library>, tickets: &Tickets) -> Result<Credential, String> {
         let Tickets { principal, keytab, cache } = tickets;
         let name = principal.as_ref().map(|principal| self.name(principal, PRINCIPAL)).transpose()?;
         let mut store = Vec::new();
@@ -229,15 +284,16 @@ impl Library {
         let store = Store { count: entries.len() as u32, entries: entries.as_ptr() };
         // The library refuses an empty store.
         let store = if entries.is_empty() { null() } else { &raw const store };
-        let (mut minor, mut credential) = (0, null_mut());
+        let (mut minor, mut credential, mut left_s) = (0, null_mut(), 0);
         let name = name.map_or(null_mut(), |name| name.handle);
         // SAFETY: all pointers are to variables that live until it returns, and texts end in a zero byte. The name is
         // the library's own; null stands for what we do not ask for.
         let status = unsafe {
-            (self.acquire)(&mut minor, name, 0, null_mut(), usage, store, &mut credential, null_mut(), null_mut())
+            (self.acquire)(&mut minor, name, 0, null_mut(), usage, store, &mut credential, null_mut(), &mut left_s)
         };
         self.check(status, minor)?;
-        Ok(Credential { library: Arc::clone(self), handle: credential })
+        let credential = Credential { library: Arc::clone(self), handle: credential };
+        if usage == INITIATE && left_s == 0 { Err("the ticket has expired".to_owned()) } else { Ok(credential) }
     }
 
     fn name(self: &Arc<Library>, text: &str, kind: &'static [u8]) -> Result<Name, String> {

@@ -56,6 +56,16 @@ pub fn default_realm(file: &Path) -> Result<Option<String>, String> {
     }
 }
 
+/// The places in `[libdefaults]` whose value has a comment or single quotes, which MIT's library takes literally.
+pub fn suspect_lines(file: &Path) -> Vec<String> {
+    let mut lines = Vec::new();
+    // After an error, the lines so far are still useful.
+    let _ = read(&std::path::absolute(file).unwrap_or_default(), &[], &mut BTreeSet::new(), &mut lines);
+    let lines = join_braces(lines);
+    let defaults = libdefaults(&lines).unwrap_or_default().into_iter().map(|relation| relation.line);
+    defaults.filter(|line| line.text.contains(['#', ';', '\''])).map(|line| line.place.clone()).collect()
+}
+
 fn unreadable(path: &Path, error: &io::Error) -> String {
     format!("{} cannot be read: {error}", path.display())
 }

@@ -21,7 +21,6 @@ use ringkeeper::server::run::{self, StopReason};
 use ringkeeper::telemetry::audit_log;
 use ringkeeper::telemetry::journal::log_tap::LogTap;
 use ringkeeper_common::arguments;
-use ringkeeper_security::gssapi;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tracing_subscriber::filter::LevelFilter;
@@ -95,10 +94,7 @@ fn start(cli: &Cli) -> Result<u8, Box<dyn std::error::Error>> {
             return Ok(error.exit_code_of_server());
         }
     };
-    if let Some(file) = &loaded.config.krb5_conf {
-        // Only while there is no other thread.
-        gssapi::read_settings_from(file);
-    }
+    loaded.config.set_kerberos_environment();
     let levels = log_filter::parse(&loaded.config.trace_filter)?;
     let log = LogOutput::start(std::io::stdout())?;
     let output = tracing_subscriber::fmt::layer()

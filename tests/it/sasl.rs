@@ -348,6 +348,29 @@ fn the_tools_log_in_with_a_name_and_a_password() {
     }
 }
 
+#[test]
+#[ignore = "needs a key server: tests/harness/install.sh"]
+fn kerberos_needs_no_writable_temporary_directory_and_names_a_line_that_it_cannot_read() {
+    let realm = Realm::start(&["zookeeper/localhost", "alice"], 3600);
+    let [own, alice] =
+        ["zookeeper/localhost", "alice"].map(|it| realm.module(it).replace("keyTab=\"", "keyTab=\"file:"));
+    let jaas = realm.dir.write("both.conf", &format!("Server {{ {own} }}; Client {{ {alice} }};"));
+    let (jaas, settings) = (jaas.display(), realm.file("krb5.conf"));
+    let options = format!("java.security.auth.login.config={jaas}\njava.security.krb5.conf={}", settings.display());
+    let mut server = Server::new(&format!("{options}\n{PROVIDER}"));
+    server.environment.push(("KRB5RCACHEDIR", "/nonexistent".into()));
+    server.start();
+    let whoami = || {
+        let mut shell = shell(&server.address().replace("127.0.0.1", "localhost"));
+        shell.env("CLIENT_JVMFLAGS", format!("-D{}", options.replace('\n', " -D"))).arg("whoami");
+        let output = shell.output().expect("it can be run");
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    };
+    assert!(whoami().contains("sasl: alice@"), "{}", whoami());
+    fs::write(&settings, "[libdefaults]\nallow_weak_crypto = false # by policy\n").expect("it can be written");
+    assert!(whoami().contains("krb5.conf:2"), "{}", whoami());
+}
+
 /// With the key in a file, and with tickets from `kinit`.
 #[test]
 #[ignore = "needs a key server: tests/harness/install.sh"]
@@ -383,7 +406,7 @@ fn the_tools_log_in_by_kerberos() {
     let cached = "com.sun.security.auth.module.Krb5LoginModule required useTicketCache=true";
     let cached = format!("{cached} ticketCache=\"{}\";", cache.display());
     let said = whoami(&flags(&cached));
-    assert!(said.contains("state:AuthFailed") && said.contains("there is no ticket to log in with"), "{said}");
+    assert!(said.contains("does not log in; run kinit") && !said.contains("sasl: alice"), "{said}");
     let mut kinit = Command::new("kinit");
     kinit.env("KRB5_CONFIG", &settings).arg("-c").arg(&cache).arg("-k").arg("-t").arg(realm.file("servers.keytab"));
     assert!(kinit.arg("alice").status().expect("kinit can be run").success());

@@ -56,7 +56,7 @@ impl Tickets {
         let cache = match module.options.get("ticketCache") {
             _ if !is_on("useTicketCache") => Cache::Own,
             None => Cache::Usual,
-            Some(file) => Cache::File(file.clone()),
+            Some(file) => Cache::File(without_type(file)),
         };
         let keytab = is_on("useKeyTab").then(|| keytab(module));
         if keytab.is_none() && cache == Cache::Own {
@@ -76,8 +76,13 @@ impl Tickets {
 }
 
 fn keytab(module: &Module) -> String {
-    let file = module.options.get("keyTab").map_or(KEYTAB, String::as_str);
-    file.strip_prefix("FILE:").unwrap_or(file).to_owned()
+    without_type(module.options.get("keyTab").map_or(KEYTAB, String::as_str))
+}
+
+/// Removes the prefixes that Java ignores, in any case (`KeyTab.normalize`). MIT's library knows only `FILE:`.
+fn without_type(name: &str) -> String {
+    let strip = |prefix: &str| name.split_at_checked(prefix.len()).filter(|(it, _)| it.eq_ignore_ascii_case(prefix));
+    ["FILE:", "ANY:FILE:", "SRVTAB:"].into_iter().find_map(strip).map_or(name, |(_, path)| path).to_owned()
 }
 
 /// Replaces `_HOST` in `service/_HOST` by the name of a host.
@@ -110,7 +115,7 @@ mod tests {
         assert_eq!(of("useTicketCache=TRUE"), Ok(usual));
         let cache = Cache::File("/t".to_owned());
         assert_eq!(
-            of("useTicketCache=true ticketCache=\"/t\" useKeyTab=true keyTab=\"/k\""),
+            of("useTicketCache=true ticketCache=\"file:/t\" useKeyTab=true keyTab=\"Any:File:/k\""),
             Ok(Tickets { principal: None, keytab, cache })
         );
         assert!(of("keyTab=\"/k\" ticketCache=\"/t\"").is_err(), "both must be asked for");

@@ -27,6 +27,7 @@ use ringkeeper_core::auth::kerberos::Keytab;
 use ringkeeper_core::cnxn::{ClientRateLimit, FourLetter, RequestThrottle, auth};
 use ringkeeper_core::request::{containers, throttle};
 use ringkeeper_core::tree::ExtendedTypes;
+use ringkeeper_security::gssapi;
 use ringkeeper_storage::compression::Compression;
 use ringkeeper_storage::directory::DataDirs;
 
@@ -357,6 +358,14 @@ impl Config {
     /// [`Config::load`].
     pub fn parse(text: &[u8], path: &Path) -> Result<Loaded, ConfigError> {
         resolve::resolve(text, path, JavaOptions::default())
+    }
+
+    /// Tells the Kerberos library where its files are. The process must have only one thread.
+    pub fn set_kerberos_environment(&self) {
+        self.krb5_conf.iter().for_each(|file| gssapi::read_settings_from(file));
+        if self.keytab.is_some() || self.ensemble.as_ref().is_some_and(|ensemble| ensemble.login.is_some()) {
+            gssapi::ensure_replay_cache(&self.data_dir);
+        }
     }
 
     /// Both directories of the server's data.

@@ -168,6 +168,12 @@ impl Sasl {
                     gssapi::read_settings_from(file);
                 }
                 let library = gssapi::Library::load().map_err(in_section)?;
+                if let Err(why) = library.tickets(&own) {
+                    // Apache's client continues too: a site may give all users the same JAAS file.
+                    let remedy = if own.keytab.is_some() { "check the keytab and the KDC" } else { "run kinit" };
+                    eprintln!("{}. The client does not log in; {remedy}", in_section(why));
+                    return Ok(None);
+                }
                 Credentials::Tickets { library, own, server: server(properties) }
             }
             class if class.ends_with(".DigestLoginModule") || class.ends_with(".PlainLoginModule") => {

@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use jiff::{Span, SpanRelativeTo};
 use ringkeeper_core::zab::quorum::QuorumVerifier;
-use ringkeeper_security::gssapi;
 
 use self::report::Report;
 use self::scratch::Scratch;
@@ -124,10 +123,7 @@ fn run(
     let ports = free_ports().map_err(|error| format!("no port on loopback is free: {error}"))?;
     let own = Observer { id, dir: scratch.path(), ports, clients: arguments.serve, options: &servers.options };
     let config = original.for_observer(&members, &own).map_err(|error| error.to_string())?;
-    if let Some(file) = &config.krb5_conf {
-        // Only while there is no other thread.
-        gssapi::read_settings_from(file);
-    }
+    config.set_kerberos_environment();
     // The trial goes on if nobody reads the remarks.
     let _ = writeln!(remarks, "{}", plan(&members, &own, &config, arguments.duration));
     let observed = observer::observe(config, arguments.duration, arguments.verbose, remarks)?;
