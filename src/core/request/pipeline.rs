@@ -649,6 +649,9 @@ impl Pipeline {
             }
             Err(SessionError::Moved) => return self.answers.push(OrderingReply::Close(cnxn)),
             Err(SessionError::Expired) => return self.refuse(session, xid, wall, asker, ErrorCode::SessionExpired),
+            Ok(()) if self.keeper != KeeperSupport::Everywhere && prepare::ends_apache_before_3_7(&op) => {
+                return self.refuse(session, xid, wall, asker, ErrorCode::BadArguments);
+            }
             Ok(()) if self.serves_3_4 && op.is_newer_than_3_4() => {
                 return self.refuse(session, xid, wall, asker, ErrorCode::Unimplemented);
             }

@@ -174,7 +174,7 @@ pub fn prepare<'a>(
             check_ttl(head.extended_types(), mode, ttl_ms)?;
             let (path, acl, parent) = prepare_create(head, path, acl.as_ref(), mode, ids, rules)?;
             check_child(head, parent, &path, data.as_deref(), rules, Caller::General(exceeded))?;
-            if has_no_time_to_live(op, flags) {
+            if has_no_time_to_live(op, flags) || quota::is_unreadable_limit(&path, data.as_deref()) {
                 return Err(ErrorCode::BadArguments);
             }
             *found = LookupHint::Parent(parent.id());
@@ -475,7 +475,9 @@ pub(super) fn check_set_data(
     caller: Caller<'_>,
 ) -> Result<(), ErrorCode> {
     rules.check_acl(node, perms::WRITE, ids)?;
-    if matches!(caller, Caller::General(_)) && quota::is_unreadable_count(path, data) {
+    if matches!(caller, Caller::General(_))
+        && (quota::is_unreadable_count(path, data) || quota::is_unreadable_limit(path, data))
+    {
         return Err(ErrorCode::BadArguments);
     }
     rules.check_quota(head, path, Some(node), data, caller)
@@ -488,6 +490,16 @@ pub fn ends_apaches_server(op: &WriteOp<'_>) -> bool {
         WriteOp::Delete { path, .. } => is_limit_of_nothing(path),
         WriteOp::SetData { path, data, .. } => quota::is_unreadable_count(path, data.as_deref()),
         WriteOp::Multi(parts) => parts.iter().any(ends_apaches_server),
+        _ => false,
+    }
+}
+
+/// Whether Apache's servers before 3.7 cannot survive this write. A leader cannot tell them from later releases.
+pub fn ends_apache_before_3_7(op: &WriteOp<'_>) -> bool {
+    match op {
+        WriteOp::Create { path, data, .. } => quota::is_unreadable_before_3_7(path, data.as_deref(), true),
+        WriteOp::SetData { path, data, .. } => quota::is_unreadable_before_3_7(path, data.as_deref(), false),
+        WriteOp::Multi(parts) => parts.iter().any(ends_apache_before_3_7),
         _ => false,
     }
 }
@@ -654,6 +666,21 @@ mod tests {
         };
         assert!(refused(set(stats, Some("none"))) && refused(set(stats, None)));
         assert!(!refused(set(stats, Some("count=1,bytes=2"))) && !refused(set("/zookeeper", None)));
+        for (limits, is_readable, is_readable_before_3_7) in [
+            ("count=1,bytes=-1=;byteHardLimit=5", true, true),
+            ("count=10", true, false),
+            ("count=3000000000,bytes=1", true, false),
+            ("count=1,bytes=1,writesPerSecond=1", true, false),
+            ("count=x,bytes=1", false, false),
+        ] {
+            let (path, data) = ("/zookeeper/quota/q/zookeeper_limits".into(), Some(limits.as_bytes().into()));
+            let op = WriteOp::Create { op: OpCode::Create, path, data, acl: Some(AclList::OPEN), flags: 0, ttl_ms: -1 };
+            for op in [op.clone(), set(stats, Some(limits))] {
+                assert_eq!(ends_apache_before_3_7(&WriteOp::Multi(vec![op])), !is_readable_before_3_7, "{limits}");
+            }
+            let result = prepare(&head, op, &[], &Rules::default(), &mut Vec::new(), &mut LookupHint::Unknown);
+            assert_eq!(result.is_ok(), is_readable, "{limits}");
+        }
         for parent in ["/zookeeper", "/zookeeper2", "/zookeeper/a", "/zookeeper/quota", "/zookeeper/quota/ "] {
             let path = format!("{parent}/zookeeper_limits").into();
             assert!(refused(WriteOp::Delete { path, version: -1 }), "{parent}");

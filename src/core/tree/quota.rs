@@ -192,6 +192,24 @@ pub fn is_unreadable_count(path: &str, data: Option<&[u8]>) -> bool {
     matches!(quota_node(path), Some((_, STATS))) && !is_readable(data)
 }
 
+/// Whether this data is for the limits of a quota, but has text instead of numbers. Apache refuses that since 3.9.7.
+#[inline]
+pub fn is_unreadable_limit(path: &str, data: Option<&[u8]>) -> bool {
+    matches!(quota_node(path), Some((_, LIMITS))) && data.is_some() && !is_readable(data)
+}
+
+/// Whether this data is for the limits or the counts of a quota, but is not `count=INT,bytes=LONG`. Apache's servers
+/// before 3.7 then exit at the next write below the quota, and at each start. They ignore text after a further `=`.
+pub fn is_unreadable_before_3_7(path: &str, data: Option<&[u8]>, is_new: bool) -> bool {
+    // The counts of a new quota are computed.
+    if !matches!((quota_node(path), is_new), (Some((_, LIMITS)), _) | (Some((_, STATS)), false)) {
+        return false;
+    }
+    let text = String::from_utf8_lossy(data.unwrap_or_default());
+    let values: Vec<_> = text.trim_end_matches(',').split(',').map(|field| field.split('=').nth(1)).collect();
+    !matches!(values[..], [Some(count), Some(bytes)] if count.parse::<i32>().is_ok() && bytes.parse::<i64>().is_ok())
+}
+
 /// Whether Apache's servers can read these counts or limits (`StatsTrack`).
 fn is_readable(data: Option<&[u8]>) -> bool {
     const SEPARATORS: [char; 2] = [',', ';'];
