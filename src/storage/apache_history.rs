@@ -254,7 +254,7 @@ pub(super) fn replay_between(
         last = header.zxid;
         if let Some(digest) = *digest {
             digests += 1;
-            diverged_at = match digest == replay.data_tree.tree().digest() {
+            diverged_at = match replay.data_tree.accept_digest(digest) {
                 true => None,
                 false => diverged_at.or(Some(header.zxid)),
             };

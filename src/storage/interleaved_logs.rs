@@ -80,7 +80,7 @@ fn needs_rest(log_dir: &Path, replay: &mut Replay, file: &LogFile, before: Zxid)
     };
     let leads_there = |data_tree: &mut DataTree| {
         data_tree.apply(&first.header, &first.txn);
-        first.digest == Some(data_tree.tree().digest())
+        first.digest.is_some_and(|digest| data_tree.tree().charset_of_digest(digest).is_some())
     };
     if replay.data_tree.look_ahead(leads_there) {
         return Ok(false);

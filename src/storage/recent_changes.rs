@@ -5,7 +5,7 @@ use std::path::Path;
 
 use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::request::recent_changes::{BeforeSnapshot, RecentChanges};
-use ringkeeper_core::tree::Tree;
+use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::types::Zxid;
 
 use super::catch_up::CatchUp;
@@ -15,12 +15,14 @@ use super::segments;
 const SEGMENTS_MAX: usize = 2;
 
 /// The history up to `snapshot`. It is empty if the log does not have these transactions, which the snapshot replaces.
-pub fn before(snapshot: &Tree, log_dir: &Path) -> RecentChanges {
-    read(snapshot, log_dir).unwrap_or_else(|| RecentChanges::new(snapshot.zxid()))
+///
+/// `snapshot` also learns the charset of the logged digests, which it does not record itself.
+pub fn before(snapshot: &mut DataTree, log_dir: &Path) -> RecentChanges {
+    read(snapshot, log_dir).unwrap_or_else(|| RecentChanges::new(snapshot.tree().zxid()))
 }
 
-fn read(snapshot: &Tree, log_dir: &Path) -> Option<RecentChanges> {
-    let last = snapshot.zxid();
+fn read(snapshot: &mut DataTree, log_dir: &Path) -> Option<RecentChanges> {
+    let last = snapshot.tree().zxid();
     let links = segments::list(log_dir).ok()?.into_iter().rev();
     let begins = links.filter_map(|(sequence, path)| segments::link_of(sequence, &path).ok()?).map(|link| link.zxid);
     let mut after = last;
@@ -30,10 +32,16 @@ fn read(snapshot: &Tree, log_dir: &Path) -> Option<RecentChanges> {
         }
     }
     let (mut log, mut changes) = (CatchUp::open(log_dir, after, last).ok()?, BeforeSnapshot::new(after));
+    let mut digest = None;
     while let Some(entry) = log.next_entry().ok()? {
-        changes.add(&LoggedTxn::decode(&entry.payload).ok()?);
+        let logged = LoggedTxn::decode(&entry.payload).ok()?;
+        changes.add(&logged);
+        digest = logged.digest.or(digest);
     }
-    Some(changes.finish(snapshot))
+    if let Some(digest) = digest {
+        snapshot.accept_digest(digest);
+    }
+    Some(changes.finish(snapshot.tree()))
 }
 
 /// Whether there are certainly enough transactions between these.

@@ -121,10 +121,10 @@ pub fn recover(dirs: &DataDirs, options: &Options) -> Result<Recovery, StorageEr
     };
     let fuzzy = loaded.as_ref().and_then(|loaded| Some((loaded.last_recorded?, loaded.path.clone())));
     let begun = loaded.as_ref().map(|loaded| (loaded.path.clone(), SnapshotId::of(loaded.data_tree.tree())));
-    let data_tree = loaded.map_or_else(DataTree::new, |loaded| loaded.data_tree);
+    let mut data_tree = loaded.map_or_else(DataTree::new, |loaded| loaded.data_tree);
     let from = data_tree.tree().zxid();
     let recent = match reads_before_snapshot {
-        true => recent_changes::before(data_tree.tree(), &dirs.log),
+        true => recent_changes::before(&mut data_tree, &dirs.log),
         false => RecentChanges::new(from),
     };
     let mut replay = Replay::new(data_tree, keep_history.map(|limits| History::new(from, limits)), until);

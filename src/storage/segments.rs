@@ -529,7 +529,7 @@ fn apply(path: &Path, decoded: &Decoded<'_>, replay: &mut Replay) -> Result<(), 
     let digest = replay.data_tree.tree().digest();
     match logged.digest {
         None => Ok(()),
-        Some(expected) if expected == digest => {
+        Some(expected) if replay.data_tree.accept_digest(expected) => {
             replay.differs_since = None;
             Ok(())
         }

@@ -105,7 +105,7 @@ run() {
     else
         memory=(-Xmx256m -XX:+UseSerialGC)
     fi
-    # UTF-8, because Apache decodes digest credentials with the default charset of the JVM.
+    # UTF-8, because Apache decodes digest credentials with the default charset of the JVM. real_host.py tests others.
     exec java "${memory[@]}" -Dfile.encoding=UTF-8 -Djava.awt.headless=true -Dzookeeper.jmx.log4j.disable=true \
         -Dorg.slf4j.simpleLogger.defaultLogLevel=warn \
         "${java_options[@]}" -cp "$class_path" \

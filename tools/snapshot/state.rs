@@ -201,7 +201,7 @@ fn apply(data_tree: &mut DataTree, has_snapshot: bool, file: &LogFile, entry: &E
         // Apache's snapshots may contain parts of later transactions, so digests may differ for a while.
         let is_exact = file.sequence.is_some();
         let found = data_tree.tree().digest();
-        return match logged.digest.filter(|digest| is_exact && *digest != found) {
+        return match logged.digest.filter(|digest| is_exact && !data_tree.accept_digest(*digest)) {
             // A member logs the leader's DIFF before it notices that its own history differs.
             Some(digest) => Err(StorageError::Corrupt {
                 path,

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 
+use ringkeeper_core::tree::CharsetDigests;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::readers::{Piece, SnapshotReader};
@@ -22,6 +23,7 @@ struct Found {
     sessions: u64,
     unknown_acls: u64,
     digest: u64,
+    charsets: CharsetDigests,
     recorded: Option<(Zxid, i32, u64)>,
     last: Option<Zxid>,
 }
@@ -36,13 +38,12 @@ pub fn run(options: &FileOptions) -> Result<Verdict, Box<dyn Error>> {
     let named = snapshot::of_name(&options.file).map(|(zxid, _)| zxid);
     // Whether the digest belongs to exactly this tree: by the name of the file, or by the value if the file was
     // renamed.
-    let is_own = |zxid: Zxid, digest: u64| Some(zxid) == named || digest == found.digest;
+    let is_own =
+        |zxid: Zxid, digest: u64| Some(zxid) == named || found.charsets.charset_of(found.digest, digest).is_some();
     let recorded = found.recorded.filter(|(zxid, version, _)| zxid.0 > 0 && *version == 2);
     let comparable = recorded.filter(|(zxid, _, digest)| is_own(*zxid, *digest));
-    let mismatch = comparable.filter(|(_, _, digest)| *digest != found.digest && corruption.is_none());
-    let corruption = corruption.or(mismatch.map(|(_, _, digest)| {
-        (0, format!("the digest of the tree is {:#x}, but the snapshot says {digest:#x}", found.digest))
-    }));
+    let mismatch = comparable.and_then(|(_, _, digest)| found.charsets.check(found.digest, digest).err());
+    let corruption = corruption.or(mismatch.map(|what| (0, what)));
     let Found { znodes, data_bytes, sessions, unknown_acls, .. } = found;
     let digest = match (comparable.is_some(), found.recorded) {
         (true, _) => "compared",
@@ -89,7 +90,7 @@ fn read(options: &FileOptions, found: &mut Found) -> Result<(), StorageError> {
                 found.znodes += 1;
                 found.data_bytes += znode.data.as_ref().map_or(0, |data| data.len() as u64);
                 found.unknown_acls += u64::from(znode.acl.is_none());
-                found.digest = found.digest.wrapping_add(znode.digest());
+                znode.add_to(&mut found.digest, &mut found.charsets);
             }
             Piece::Digest(zxid, version, digest) => found.recorded = Some((zxid, version, digest)),
             Piece::LastZxid(zxid) => found.last = Some(zxid),

@@ -59,7 +59,7 @@ enum Pass {
 enum Part {
     None,
     List(OpCode, Box<List>),
-    Data(ListData),
+    Data(Box<ListData>),
 }
 
 impl LongRead {
@@ -156,7 +156,7 @@ impl LongRead {
                         }
                         let (names, _, data) = list.finish_without_data();
                         out.put_raw(&names);
-                        self.part = Part::Data(data);
+                        self.part = Part::Data(Box::new(data));
                     }
                     Err(error) => fail(code, error, out)?,
                 },

@@ -856,7 +856,7 @@ impl Pipeline {
         checksum: Option<PartialChecksum>,
         encode: impl FnOnce(&mut Vec<u8>, Option<u64>),
     ) {
-        let digest = self.digests.then(|| self.head.tree().digest());
+        let digest = self.digests.then(|| self.head.txn_digest());
         let out = &mut self.proposals.bytes;
         let start = if self.shares { quorum::begin_proposal(out, zxid) } else { out.len() };
         encode(out, digest);

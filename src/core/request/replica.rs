@@ -436,8 +436,8 @@ impl Replica {
             self.answer_own(header.session);
         }
         self.limit_held();
-        let found = self.data_tree.tree().digest();
-        let mismatch = digest.filter(|logged| self.digests && *logged != found).map(|logged| (logged, found));
+        let mismatch = digest.filter(|logged| self.digests && !self.data_tree.accept_digest(*logged));
+        let mismatch = mismatch.map(|logged| (logged, self.data_tree.txn_digest()));
         self.digest_mismatches += u64::from(mismatch.is_some());
         mismatch
     }

@@ -11,6 +11,7 @@ pub mod acl;
 mod body;
 pub mod changes;
 mod checkpoint;
+mod charset_digests;
 mod children;
 pub mod expiry;
 mod index;
@@ -34,6 +35,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 pub use changes::{Change, ChangeKind, Changes, ChangesIter};
+pub use charset_digests::CharsetDigests;
 pub use children::{LongList, child_order};
 pub use index::{Id as ZnodeId, PathHash, PathHasher};
 pub use load::{LoadError, Loader};
@@ -49,6 +51,7 @@ use self::newest::Newest;
 use self::quota::Quotas;
 use self::rate_limit::RateLimits;
 use self::store::View;
+use crate::jute::Charset;
 use crate::proto::ErrorCode;
 use crate::proto::client::{AclList, Stat};
 use crate::proto::op::Target;
@@ -76,6 +79,7 @@ pub struct Tree {
     znodes: usize,
     data_bytes: u64,
     digest: u64,
+    charsets: CharsetDigests,
     rates: Option<Arc<RateLimits>>,
 }
 
@@ -181,6 +185,11 @@ impl Tree {
     /// Apache's digest of the tree: the sum of the digests of all znodes modulo 2^64.
     pub fn digest(&self) -> u64 {
         self.digest
+    }
+
+    /// The charset in which this tree has the digest `recorded`. `None` if that belongs to another tree.
+    pub fn charset_of_digest(&self, recorded: u64) -> Option<Charset> {
+        self.charsets.charset_of(self.digest, recorded)
     }
 
     /// The limits of rate that quotas of this version set. `None` if there are none.
@@ -329,6 +338,26 @@ impl DataTree {
     #[inline]
     fn znode(&self, id: Id) -> Znode<'_> {
         Znode { tree: self.tree(), id, body: self.tree().view.newest_body(id) }
+    }
+
+    /// Whether the tree has the digest of a transaction, in any charset. Later transactions get digests in the same
+    /// charset, so that Apache's servers report no mismatch. Snapshots always get those of UTF-8, which loses nothing.
+    #[inline]
+    pub fn accept_digest(&mut self, logged: u64) -> bool {
+        logged == self.txn_digest() || self.switch_charset(logged)
+    }
+
+    #[cold]
+    fn switch_charset(&mut self, logged: u64) -> bool {
+        let charset = self.tree().charset_of_digest(logged);
+        self.newest.charset = charset.unwrap_or(self.newest.charset);
+        charset.is_some()
+    }
+
+    /// The digest to log with the last transaction.
+    #[inline]
+    pub fn txn_digest(&self) -> u64 {
+        self.tree().charsets.convert(self.tree().digest, self.newest.charset)
     }
 
     /// Digests of the tree after every 128th transaction: the newest 1024, oldest first. Servers with the same data
@@ -539,7 +568,7 @@ impl DataTree {
             if self.digest_log.len() == DIGESTS_MAX {
                 self.digest_log.pop_front();
             }
-            self.digest_log.push_back((zxid, self.tree().digest()));
+            self.digest_log.push_back((zxid, self.txn_digest()));
         }
     }
 
@@ -624,7 +653,7 @@ impl DataTree {
         if parent_meta.owner != Owner::NONE {
             self.unindex_expiry(parent_path, parent_id);
         }
-        let digest = self.newest.digest(path, data, &meta, partial);
+        let digest = self.newest.next_digest(None, path, data, &meta, partial);
         let id = self.newest.create(parent_id, (path, name), data, &acl, &meta, digest);
         if is_ttl {
             self.newest.mark_ttl(id);
@@ -740,7 +769,7 @@ impl DataTree {
         let meta = Meta { version, mzxid: header.zxid, mtime: header.time, ..znode.meta() };
         let data_len = data.map_or(0, <[u8]>::len);
         let stat = Stat { data_length: data_len as i32, ..znode.stat_of(&meta) };
-        let digest = self.newest.digest(path, data, &meta, partial);
+        let digest = self.newest.next_digest(Some(id), path, data, &meta, partial);
         if meta.owner != Owner::NONE {
             self.set_data_of_owned(path, id, data, &meta, digest);
         } else if !prepared.is_some_and(|prepared| self.newest.set_prepared(id, prepared, &meta, digest)) {

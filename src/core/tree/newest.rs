@@ -9,12 +9,15 @@ use super::node::{Digester, PartialDigest};
 use super::packed::{self, Packed};
 use super::rate_limit::RateLimits;
 use super::store::{ROOT, Store};
-use super::{Meta, Tree, path};
+use super::{CharsetDigests, Meta, Tree, path};
+use crate::jute::Charset;
 use crate::proto::client::AclList;
 use crate::types::Zxid;
 
 pub(super) struct Newest {
     pub(super) tree: Tree,
+    /// The charset of the digests in transactions: see [`super::DataTree::accept_digest`].
+    pub(super) charset: Charset,
     store: Store,
     digester: Digester,
 }
@@ -101,23 +104,24 @@ impl Default for Newest {
     /// No znodes. The first one must be the root.
     fn default() -> Newest {
         let (store, view) = Store::new();
-        let tree = Tree { view, zxid: Zxid::ZERO, znodes: 0, data_bytes: 0, digest: 0, rates: None };
-        Newest { tree, store, digester: Digester::default() }
+        let charsets = CharsetDigests::default();
+        let tree = Tree { view, zxid: Zxid::ZERO, znodes: 0, data_bytes: 0, digest: 0, charsets, rates: None };
+        Newest { tree, charset: Charset::Utf8, store, digester: Digester::default() }
     }
 }
 
 impl Clone for Newest {
     /// Copies every znode.
     fn clone(&self) -> Newest {
-        let mut copy = Newest::default();
+        let mut copy = Newest { charset: self.charset, ..Newest::default() };
         let mut walk = self.tree.walk();
         while let Some((path, znode)) = walk.next() {
             let parent = path.iter().rposition(|byte| *byte == b'/').map(|slash| copy.tree.view.find(&path[..slash]));
             copy.store.add(&mut copy.tree.view, parent.flatten(), path, OwnedBody::new(&znode.body.content()));
         }
-        let Tree { zxid, znodes, data_bytes, digest, .. } = self.tree;
+        let Tree { zxid, znodes, data_bytes, digest, charsets, .. } = self.tree;
         let rates = self.tree.rates.clone();
-        copy.tree = Tree { zxid, znodes, data_bytes, digest, rates, ..copy.tree };
+        copy.tree = Tree { zxid, znodes, data_bytes, digest, charsets, rates, ..copy.tree };
         copy
     }
 }
@@ -155,6 +159,7 @@ impl Newest {
         cells: &mut Unindexed,
     ) -> Id {
         self.sum_up(path, &znode);
+        self.tree.charsets.add(path, (znode.0.body().digest(), znode.0.body().data_len()));
         let id = self.store.add_unindexed(&mut self.tree.view, parent, znode.0);
         if parent.is_some() {
             cells.push(self.tree.view.hash(path.as_bytes()), id);
@@ -174,19 +179,32 @@ impl Newest {
         self.tree.digest = self.tree.digest.wrapping_add(body.digest().into());
     }
 
-    /// The digest of a znode. `partial` must be of this path and data.
+    /// The digest of a znode that gets this data now: the `existing` one, or a new one. Also updates the digests in
+    /// other charsets. `partial` must be of this path and data.
     #[inline(always)]
-    pub(super) fn digest(
+    pub(super) fn next_digest(
         &mut self,
+        existing: Option<Id>,
         path: &str,
         data: Option<&[u8]>,
         meta: &Meta,
         partial: Option<PartialDigest>,
     ) -> u32 {
-        match partial {
-            Some(partial) => self.digester.complete(partial, meta),
-            None => self.digester.digest(path, data, meta),
+        if let Some(partial) = partial {
+            debug_assert!(path.is_ascii());
+            return self.digester.complete(partial, meta);
         }
+        let digest = self.digester.digest(path, data, meta);
+        let after = (digest, data.map_or(0, <[u8]>::len));
+        match existing {
+            None => self.tree.charsets.add(path, after),
+            Some(_) if self.tree.charsets.is_empty() => {}
+            Some(id) => {
+                let body = self.tree.view.newest_body(id);
+                self.tree.charsets.change(path, Some((body.digest(), body.data_len())), Some(after));
+            }
+        }
+        digest
     }
 
     /// `name` is the last part of `path`.
@@ -217,6 +235,9 @@ impl Newest {
         self.tree.znodes -= 1;
         self.tree.data_bytes -= (path.len() + body.data_len()) as u64;
         self.tree.digest = self.tree.digest.wrapping_sub(body.digest().into());
+        if !self.tree.charsets.is_empty() {
+            self.tree.charsets.change(path, Some((body.digest(), body.data_len())), None);
+        }
         self.store.delete(&mut self.tree.view, path.as_bytes(), id);
     }
 
@@ -291,6 +312,9 @@ impl Newest {
         let digest = self.digester.with_meta(path, before, &packed::meta(body.meta()), meta);
         let packed = Packed::new(meta, packed::data_is_null(body.meta()));
         self.tree.digest = self.tree.digest.wrapping_sub(before.into()).wrapping_add(digest.into());
+        if !self.tree.charsets.is_empty() {
+            self.tree.charsets.change(path, Some((before, body.data_len())), Some((digest, body.data_len())));
+        }
         (digest, packed)
     }
 
@@ -343,6 +367,7 @@ impl Newest {
         self.store.undo(&mut self.tree.view, &before.view, changed);
         let Tree { zxid, znodes, data_bytes, digest, .. } = *before;
         (self.tree.zxid, self.tree.znodes, self.tree.data_bytes, self.tree.digest) = (zxid, znodes, data_bytes, digest);
+        self.tree.charsets = before.charsets;
         self.tree.rates.clone_from(&before.rates);
     }
 }

@@ -229,7 +229,8 @@ pub fn digest(path: &str, data: Option<&[u8]>, meta: &Meta) -> u32 {
 }
 
 /// Apache leaves these znodes out.
-const NOT_SUMMED: &str = "/zookeeper/";
+pub(super) const NOT_SUMMED: &str = "/zookeeper/";
+pub(super) const DIGESTED_META_BYTES: usize = size_of::<DigestedMeta>();
 
 /// The CRC-32 of a znode's path and data. Its digest continues with the metadata, which only the writer knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -242,7 +243,8 @@ pub struct PartialDigester {
 }
 
 impl PartialDigester {
-    /// `None` for the root and for paths that begin with `/zookeeper`, some of which have their own rules.
+    /// `None` for the root and for paths that begin with `/zookeeper`, some of which have their own rules. The path
+    /// must be ASCII.
     #[inline]
     pub fn of(&self, path: &str, data: Option<&[u8]>) -> Option<PartialDigest> {
         (path.len() > 1 && !path.starts_with(super::ZOOKEEPER)).then(|| {

@@ -428,14 +428,12 @@ impl Decoder {
             stage => return Err(FormatError { offset: end, what: format!("the bytes end inside {}", stage.name()) }),
         };
         let zxid = sections.renamed.unwrap_or(self.zxid);
-        let data_tree =
+        let mut data_tree =
             self.loader.finish(zxid).map_err(|error| FormatError { offset: end, what: error.to_string() })?;
-        let found = data_tree.tree().digest();
-        if let Some((offset, recorded)) = sections.digest
-            && recorded != found
-        {
-            let what = format!("the digest of the tree is {found:#x}, but the snapshot says {recorded:#x}");
-            return Err(FormatError { offset, what });
+        if let Some((offset, recorded)) = sections.digest {
+            let tree = data_tree.tree();
+            data_tree.newest.charset =
+                tree.charsets.check(tree.digest, recorded).map_err(|what| FormatError { offset, what })?;
         }
         let Sections { last_recorded, any_digest: digest, .. } = sections;
         Ok(Decoded { data_tree, last_recorded, digest, unknown_acls: self.unknown_acls })

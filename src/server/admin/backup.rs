@@ -221,7 +221,7 @@ fn load(mut from: impl Read) -> Result<(DataTree, Zxid), String> {
         LoadError::Format(error) => format!("this is not a valid snapshot: {error}"),
     })?;
     let tree = decoded.data_tree.tree();
-    if decoded.digest.is_some_and(|digest| digest != tree.digest()) {
+    if decoded.digest.is_some_and(|digest| tree.charset_of_digest(digest).is_none()) {
         tracing::warn!("The snapshot was written during transactions, and may contain parts of the last ones");
     }
     let last = tree.last_shown().max(decoded.last_recorded.unwrap_or_default());

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use ringkeeper_core::proto::client::{Acl, AclList, Id};
 use ringkeeper_core::tree::snapshot_format::{STAT_BYTES, decode_stat};
-use ringkeeper_core::tree::{self, Meta};
+use ringkeeper_core::tree::{self, CharsetDigests, Meta};
 use ringkeeper_core::types::{SessionId, Zxid};
 use simd_adler32::Adler32;
 
@@ -53,9 +53,11 @@ pub struct SnapshotZnode {
 }
 
 impl SnapshotZnode {
-    /// The znode's part of the digest of the tree.
-    pub fn digest(&self) -> u64 {
-        tree::digest(&self.path, self.data.as_deref(), &self.meta).into()
+    /// Adds the znode to the digests of the tree.
+    pub fn add_to(&self, sum: &mut u64, charsets: &mut CharsetDigests) {
+        let digest = tree::digest(&self.path, self.data.as_deref(), &self.meta);
+        *sum = sum.wrapping_add(digest.into());
+        charsets.add(&self.path, (digest, self.data.as_deref().map_or(0, <[u8]>::len)));
     }
 }
 
@@ -63,14 +65,13 @@ impl SnapshotZnode {
 /// `Io`.
 pub fn check_snapshot(file: &SnapshotFile) -> Result<(), StorageError> {
     let mut reader = SnapshotReader::open(&file.path)?;
-    let mut digest = 0u64;
+    let (mut digest, mut charsets) = (0, CharsetDigests::default());
     loop {
         match reader.read()? {
-            Piece::Znode(znode) => digest = digest.wrapping_add(znode.digest()),
+            Piece::Znode(znode) => znode.add_to(&mut digest, &mut charsets),
             // The digest of another moment says nothing about this tree.
-            Piece::Digest(zxid, 2, recorded) if zxid == file.zxid && zxid > Zxid::ZERO && recorded != digest => {
-                let what = format!("the digest of the tree is {digest:#x}, but the snapshot says {recorded:#x}");
-                return Err(reader.corrupt(0, what));
+            Piece::Digest(zxid, 2, recorded) if zxid == file.zxid && zxid > Zxid::ZERO => {
+                charsets.check(digest, recorded).map_err(|what| reader.corrupt(0, what))?;
             }
             Piece::End => return Ok(()),
             _ => {}
