@@ -130,7 +130,7 @@ pub struct Pipeline {
     session_undo: VecDeque<(Zxid, SessionId, Option<i32>)>,
     /// Set if new sessions are local.
     local: Option<LocalSessions>,
-    /// Whether clients may use the requests of ClickHouse's Keeper.
+    /// Whether clients may use the requests of ClickHouse's Keeper. Unless all servers know them, one may run Apache.
     keeper: KeeperSupport,
     /// Whether a learner runs Apache 3.4. No transaction may then be newer than that.
     serves_3_4: bool,
@@ -922,6 +922,33 @@ mod tests {
         assert_eq!(pipeline.committed_snapshot().sessions, [(session, 30_000)]);
         commit_all(&mut pipeline);
         assert_eq!(pipeline.committed_snapshot().sessions, [(SessionId(7), 5000)]);
+    }
+
+    #[test]
+    fn limits_of_one_field_are_refused_while_a_member_may_run_apache() {
+        use crate::jute::Write as _;
+        use crate::proto::client::AclList;
+        use crate::proto::frame::Request;
+        use crate::proto::keeper::Dialect;
+        use crate::proto::op::OpCode;
+        use crate::request::writes::Writes;
+
+        let (mut pipeline, session) = with_a_session();
+        let mut create = |path: &str, support| {
+            let mut body = Vec::new();
+            body.put_string(path);
+            body.put_string("count=10");
+            AclList::OPEN.encode(&mut body);
+            body.put_int(0);
+            let writer = Writer { cnxn: cnxn(0), session, ids: Default::default(), dialect: Dialect::Zookeeper };
+            let writes = Writes::one(writer, Request { xid: 1, op: OpCode::Create as i32, body: &body });
+            pipeline.support_keeper(support);
+            pipeline.write(Instant(0), WallMs(0), writes.first());
+            pipeline.head().get(path).is_some()
+        };
+        assert!(create("/zookeeper/quota/q", KeeperSupport::Leader));
+        assert!(!create("/zookeeper/quota/q/zookeeper_limits", KeeperSupport::Leader));
+        assert!(create("/zookeeper/quota/q/zookeeper_limits", KeeperSupport::Everywhere));
     }
 
     #[test]

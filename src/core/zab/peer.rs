@@ -734,12 +734,9 @@ impl Peer {
             return self.end_role("too many requests wait for the next epoch");
         }
         let OrderingRequest::Writes(writes) = &ask else { return pipeline.handle(now, wall, ask) };
+        pipeline.support_keeper(leader.keeper_support());
         match writes.first_op() {
             Some(OpCode::Reconfig) if self.settings.reconfig => {}
-            Some(OpCode::GetData) => {
-                pipeline.support_keeper(leader.keeper_support());
-                return pipeline.handle(now, wall, ask);
-            }
             _ => return pipeline.handle(now, wall, ask),
         }
         let (zxid, mut request, mut next) = (pipeline.next_zxid(), writes.first(), None);
