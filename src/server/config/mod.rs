@@ -24,6 +24,7 @@ use java_options::JavaOptions;
 use ringkeeper_common::properties;
 use ringkeeper_common::terminal::shell_word;
 use ringkeeper_core::auth::kerberos::Keytab;
+use ringkeeper_core::auth::quorum::AcceptedCredentials;
 use ringkeeper_core::cnxn::{ClientRateLimit, FourLetter, RequestThrottle, auth};
 use ringkeeper_core::request::{containers, throttle};
 use ringkeeper_core::tree::ExtendedTypes;
@@ -363,7 +364,8 @@ impl Config {
     /// Tells the Kerberos library where its files are. The process must have only one thread.
     pub fn set_kerberos_environment(&self) {
         self.krb5_conf.iter().for_each(|file| gssapi::read_settings_from(file));
-        if self.keytab.is_some() || self.ensemble.as_ref().is_some_and(|ensemble| ensemble.login.is_some()) {
+        let login = self.ensemble.as_ref().and_then(|ensemble| ensemble.login.as_ref());
+        if self.keytab.is_some() || login.is_some_and(|it| matches!(it.accepted, AcceptedCredentials::Tickets(..))) {
             gssapi::ensure_replay_cache(&self.data_dir);
         }
     }
