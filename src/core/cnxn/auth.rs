@@ -272,14 +272,14 @@ mod tests {
         fn different_digest_logins_never_share_an_identity(
             logins in proptest::collection::btree_set(
                 proptest::string::bytes_regex(r"(a|:|\?|ü|😀|😁|\u{fffd}|(?-u:[\xf6\xfc\xc3])){0,4}").unwrap(),
-                50,
+                0..100,
             ),
         ) {
             let mut seen = std::collections::BTreeSet::new();
             for id in logins.iter().flat_map(|login| Settings::default().digest_identities(login)) {
                 assert!(seen.insert(transmitted(&id.id)), "{id:?}");
             }
-            assert!(seen.len() >= logins.len() - 2);
+            assert!(seen.len() + 2 >= logins.len());
         }
 
         #[test]
