@@ -9,6 +9,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use ringkeeper_core::jute::Charset;
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Zxid;
@@ -50,16 +51,17 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
         return Err(too_late(dirs, "Apache has already run here without ringkeeper's latest writes"));
     }
     let options = Options { trust_empty, ignores_digests: is_member, ..Options::default() };
-    let recovery = recovery::recover(dirs, &options)?;
+    let recovery = recovery::recover(dirs, &Options { reads_before_snapshot: true, ..options })?;
     if let Some(since) = recovery.differs_since {
         return Err(incomplete(dirs, &format!("the data differs from the leader's digests since {since}")));
     }
     let (expected, needed) = ((SnapshotId::of(recovery.data_tree.tree()), recovery.took.txns), recovery.borrowed);
+    let charset = recovery.data_tree.digest_charset();
     // Frees the memory before the second recovery.
     drop(recovery.data_tree);
     let start = Start::find(dirs)?.ok_or_else(|| incomplete(dirs, "there is no snapshot"))?;
-    if !digests {
-        remove_digest(&start.snapshot, &dirs.snapshots)?;
+    if !digests || charset != Charset::Utf8 {
+        rewrite_digest(&start.snapshot, &dirs.snapshots, digests, charset)?;
     }
     let (kept, old): (Vec<_>, Vec<_>) =
         apache_log::list(&dirs.log)?.into_iter().map(|log| log.path).partition(|path| needed.contains(path));
@@ -112,14 +114,15 @@ fn incomplete(dirs: &DataDirs, what: &str) -> StorageError {
     StorageError::Unsupported { path: dirs.snapshots.clone(), what: what.to_owned(), remedy: remedy.to_owned() }
 }
 
-/// Atomically replaces a snapshot by the same state without a digest. With digests off, Apache 3.9 skips a snapshot
-/// that has one, such as that of a restore.
-fn remove_digest(file: &SnapshotFile, dir: &Path) -> Result<(), StorageError> {
+/// Atomically replaces a snapshot by the same state with a digest in Apache's charset, or without one. With digests
+/// off, Apache 3.9 skips a snapshot that has one, such as that of a restore.
+fn rewrite_digest(file: &SnapshotFile, dir: &Path, digests: bool, charset: Charset) -> Result<(), StorageError> {
     let loaded = snapshot::load(file)?;
     // Any other has no digest, or is Apache's own.
     if loaded.last_recorded == Some(file.zxid) && loaded.unknown_acls == 0 {
         let name = snapshot::file_name(file.zxid) + file.compression.suffix();
-        snapshot::write_named(dir, &name, SnapshotSource::of(&loaded.data_tree, false), file.compression, |_| {})?;
+        let source = SnapshotSource::of(&loaded.data_tree, digests).with_digest_in(charset);
+        snapshot::write_named(dir, &name, source, file.compression, |_| {})?;
     }
     Ok(())
 }

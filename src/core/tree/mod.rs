@@ -10,8 +10,8 @@
 pub mod acl;
 mod body;
 pub mod changes;
-mod checkpoint;
 mod charset_digests;
+mod checkpoint;
 mod children;
 pub mod expiry;
 mod index;
@@ -341,7 +341,7 @@ impl DataTree {
     }
 
     /// Whether the tree has the digest of a transaction, in any charset. Later transactions get digests in the same
-    /// charset, so that Apache's servers report no mismatch. Snapshots always get those of UTF-8, which loses nothing.
+    /// charset, so that Apache's servers report no mismatch. Our snapshots get those of UTF-8, which loses nothing.
     #[inline]
     pub fn accept_digest(&mut self, logged: u64) -> bool {
         logged == self.txn_digest() || self.switch_charset(logged)
@@ -352,6 +352,11 @@ impl DataTree {
         let charset = self.tree().charset_of_digest(logged);
         self.newest.charset = charset.unwrap_or(self.newest.charset);
         charset.is_some()
+    }
+
+    /// See [`DataTree::accept_digest`].
+    pub fn digest_charset(&self) -> Charset {
+        self.newest.charset
     }
 
     /// The digest to log with the last transaction.

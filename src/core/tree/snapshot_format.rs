@@ -75,6 +75,12 @@ impl SnapshotSource {
             digest_enabled,
         }
     }
+
+    /// Records the digest that Apache computes in this charset.
+    pub fn with_digest_in(mut self, charset: crate::jute::Charset) -> SnapshotSource {
+        self.tree.digest = std::mem::take(&mut self.tree.charsets).convert(self.tree.digest, charset);
+        self
+    }
 }
 
 pub struct Encoder<'a> {
