@@ -39,7 +39,8 @@ pub fn judge(dirs: &DataDirs, found: &Recovery, me: ServerId, members: &QuorumVe
     {
         tracing::warn!("{why}. This server does not vote until it has caught up");
         identity.trust = Trust::Incomplete;
-    } else if before.trust == Trust::New {
+    } else if before.trust == Trust::New && position.epoch.0 > tree.zxid().epoch() {
+        // Only a complete synchronization saves an epoch beyond that of the data.
         identity.trust = Trust::Intact;
     }
     if let Some(why) = misplaced(&identity, me, members) {
