@@ -23,7 +23,7 @@ use super::recovery::{self, Options};
 use super::segments::sync_dir;
 use super::snapshot::SnapshotFile;
 use super::snapshot_marker::SnapshotId;
-use super::{apache_guard, apache_log, dropped_tail, epoch, files, identity, replace, snapshot};
+use super::{apache_guard, apache_log, dropped_tail, epoch, files, identity, replace, snapshot, trust};
 
 /// The result of [`prepare`].
 pub struct Prepared {
@@ -54,6 +54,9 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
     let recovery = recovery::recover(dirs, &Options { reads_before_snapshot: true, ..options })?;
     if let Some(since) = recovery.differs_since {
         return Err(incomplete(dirs, &format!("the data differs from the leader's digests since {since}")));
+    }
+    if is_member && let Some(why) = trust::doubt(dirs, &recovery)? {
+        return Err(incomplete(dirs, &why));
     }
     let (expected, needed) = ((SnapshotId::of(recovery.data_tree.tree()), recovery.took.txns), recovery.borrowed);
     let charset = recovery.data_tree.digest_charset();
@@ -90,7 +93,7 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
         // Apache's server does not start if these files are behind the log.
         epoch::save(&dirs.snapshots, epochs, None)?;
     }
-    identity::remove(&dirs.snapshots)?;
+    identity::unbind(&dirs.snapshots)?;
     apache_guard::remove(&dirs.log)?;
     let repeated = written.first().is_some_and(|log| log.first <= start.snapshot.zxid);
     let converted = written.iter().map(|log| log.transactions).sum::<u64>() - u64::from(repeated);
@@ -249,6 +252,23 @@ mod tests {
         let error = prepare(&DataDirs::same(dir.path()), false, true, true).err().expect("it is refused").to_string();
         assert!(error.contains("has lost its data"), "{error}");
         assert_eq!(dir.names(), names);
+    }
+
+    #[test]
+    fn a_member_in_doubt_is_refused_and_another_keeps_its_id() {
+        let dir = directory_of("for-apache-doubt", 1..=20, &[10]);
+        let error = || prepare(&DataDirs::same(dir.path()), false, true, true).err().map(|error| error.to_string());
+        identity::discard(dir.path()).unwrap();
+        assert!(error().is_some_and(|error| error.contains("in doubt (incomplete)")));
+        let mut member = ringkeeper_core::zab::guard::Identity::default();
+        (member.ensemble.numbers, member.ensemble.is_bound) = ([7].into(), true);
+        identity::save(dir.path(), &member).unwrap();
+        crate::open_segments::note(dir.path(), &[0x99]).unwrap();
+        assert!(error().is_some_and(|error| error.contains("99 is missing")));
+        crate::open_segments::note(dir.path(), &[]).unwrap();
+        assert_eq!(error(), None);
+        member.ensemble.is_bound = false;
+        assert_eq!(identity::load(dir.path()).unwrap(), Some(member));
     }
 
     #[test]

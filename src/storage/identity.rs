@@ -13,7 +13,7 @@ use ringkeeper_core::zab::quorum::QuorumVerifier;
 use super::directory::{IDENTITY, OPEN_SEGMENTS, POSITIONS};
 use super::error::StorageError;
 use super::segments::sync_dir;
-use super::{checked_text, files};
+use super::{checked_text, files, open_segments};
 
 /// `None` if there is no file. A corrupt one gives [`Trust::Incomplete`], and nothing else.
 pub fn load(dir: &Path) -> Result<Option<Identity>, StorageError> {
@@ -67,6 +67,15 @@ pub fn detach(dir: &Path, random: u64, last: Zxid) -> Result<(), StorageError> {
     let ensemble = EnsembleId { numbers: [random].into(), is_bound: true, origin: last };
     save_positions(dir, &Positions::default(), true)?;
     save(dir, &Identity { ensemble, trust: Trust::Confirmed, ..Identity::default() })
+}
+
+/// Keeps only what stays true while Apache's server uses the directory. The ensemble may get another id meanwhile.
+pub(crate) fn unbind(dir: &Path) -> Result<(), StorageError> {
+    let Some(mut identity) = load(dir)? else { return Ok(()) };
+    (identity.ensemble.is_bound, identity.members) = (false, None);
+    open_segments::note(dir, &[])?;
+    save_positions(dir, &Positions::default(), true)?;
+    save(dir, &identity)
 }
 
 /// Removes the guard's files, for a server that would not keep them current.

@@ -65,6 +65,19 @@ pub fn judge(dirs: &DataDirs, found: &Recovery, me: ServerId, members: &QuorumVe
     if positions != positions_before { identity::save_positions(dir, &positions, true) } else { Ok(()) }
 }
 
+/// Why a member would not vote with this data, whatever the others have. Changes nothing.
+pub(crate) fn doubt(dirs: &DataDirs, found: &Recovery) -> Result<Option<String>, StorageError> {
+    let (dir, zxid) = (&dirs.snapshots, found.data_tree.tree().zxid());
+    match identity::load(dir)?.map(|identity| identity.trust) {
+        None | Some(Trust::New) => Ok(None),
+        Some(trust) if trust.is_trusted() => {
+            let position = Position { epoch: epoch::load(dir, zxid)?.current, zxid };
+            lost(dirs, found, position, identity::load_positions(dir)?.own)
+        }
+        Some(trust) => Ok(Some(format!("the data is in doubt ({})", trust.word()))),
+    }
+}
+
 /// The operator accepts the data as it is. The only member begins another ensemble, in case the old one still exists.
 fn confirm(identity: &mut Identity, positions: &mut Positions, me: ServerId, members: &QuorumVerifier) {
     if members.members().count() == 1 && identity.members.as_ref().is_some_and(|it| it.members().count() > 1) {
