@@ -35,6 +35,8 @@ pub struct Summary {
     /// The last transaction, and the last one that the server knew as committed.
     pub last: i64,
     pub committed: i64,
+    /// The file `currentEpoch`, or 0. It outranks the last transaction in an election.
+    pub epoch: u32,
     pub znodes: usize,
     pub top_level: Vec<String>,
     /// Why the files do not lead to a tree.
@@ -68,6 +70,7 @@ impl Summary {
             summary.doubt = (!identity.trust.is_trusted()).then(|| identity.trust.word().to_owned());
         }
         summary.committed = identity::load_positions(&dirs.snapshots)?.own.zxid.0;
+        summary.epoch = super::epoch::noted_current(&dirs.snapshots).unwrap_or_default().0;
         let logs = match find_logs(&dirs.log) {
             Err(StorageError::Unsupported { .. }) => Vec::new(),
             logs => logs?,

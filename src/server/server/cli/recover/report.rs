@@ -121,10 +121,13 @@ fn needs_restore(found: &Found) -> bool {
 
 fn steps(chosen: &Found, all: &[Found]) -> Vec<String> {
     let is_in_the_way = |Found { summary, .. }: &Found| {
+        let chosen_epoch = chosen.summary.epoch.max(Zxid(chosen.summary.last).epoch());
+        let would_win = summary.epoch > chosen_epoch && summary.last < chosen.summary.last;
         // A member that waits for a leader's copy never votes, so a majority of them would wait for ever.
         let is_contained = summary.loss(&chosen.summary) == Loss::Nothing
             && !summary.is_foreign(&chosen.summary)
-            && !summary.awaits_copy;
+            && !summary.awaits_copy
+            && !would_win;
         // Without znodes or a fault, there is no directory.
         (needs_restore(chosen) || !is_contained) && (summary.znodes > 0 || summary.fault.is_some())
     };
