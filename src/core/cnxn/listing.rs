@@ -42,7 +42,7 @@ pub(super) enum Content {
     /// Reaches the output when it is complete. `None` after that.
     List(Option<ListReply>),
     /// Reaches the output step by step.
-    Read(LongRead),
+    Read(Box<LongRead>),
     /// Events that reach the output step by step, and then the reply.
     Replay(Box<Replay>),
 }

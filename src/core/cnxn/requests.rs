@@ -570,7 +570,7 @@ impl Cnxns {
                     cnxn.report_limit(reader.exceeded);
                     None
                 } else {
-                    Some(Content::Read(LongRead::new(&reader, xid, cnxn.dialect, op, body)))
+                    Some(Content::Read(Box::new(LongRead::new(&reader, xid, cnxn.dialect, op, body))))
                 };
                 if let Some(content) = in_steps {
                     if cnxn.listings.is_empty() {
