@@ -93,7 +93,7 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
         // Apache's server does not start if these files are behind the log.
         epoch::save(&dirs.snapshots, epochs, None)?;
     }
-    identity::unbind(&dirs.snapshots)?;
+    identity::unbind(dirs)?;
     apache_guard::remove(&dirs.log)?;
     let repeated = written.first().is_some_and(|log| log.first <= start.snapshot.zxid);
     let converted = written.iter().map(|log| log.transactions).sum::<u64>() - u64::from(repeated);
@@ -263,9 +263,9 @@ mod tests {
         let mut member = ringkeeper_core::zab::guard::Identity::default();
         (member.ensemble.numbers, member.ensemble.is_bound) = ([7].into(), true);
         identity::save(dir.path(), &member).unwrap();
-        crate::open_segments::note(dir.path(), &[0x99]).unwrap();
+        crate::open_segments::note(&DataDirs::same(dir.path()), &[0x99]).unwrap();
         assert!(error().is_some_and(|error| error.contains("99 is missing")));
-        crate::open_segments::note(dir.path(), &[]).unwrap();
+        crate::open_segments::note(&DataDirs::same(dir.path()), &[]).unwrap();
         assert_eq!(error(), None);
         member.ensemble.is_bound = false;
         assert_eq!(identity::load(dir.path()).unwrap(), Some(member));

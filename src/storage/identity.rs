@@ -10,7 +10,7 @@ use ringkeeper_core::types::{Epoch, ServerId, Zxid};
 use ringkeeper_core::zab::guard::{Identity, Positions};
 use ringkeeper_core::zab::quorum::QuorumVerifier;
 
-use super::directory::{IDENTITY, OPEN_SEGMENTS, POSITIONS};
+use super::directory::{DataDirs, IDENTITY, OPEN_SEGMENTS, POSITIONS};
 use super::error::StorageError;
 use super::segments::sync_dir;
 use super::{checked_text, files, open_segments};
@@ -70,10 +70,11 @@ pub fn detach(dir: &Path, random: u64, last: Zxid) -> Result<(), StorageError> {
 }
 
 /// Keeps only what stays true while Apache's server uses the directory. The ensemble may get another id meanwhile.
-pub(crate) fn unbind(dir: &Path) -> Result<(), StorageError> {
+pub(crate) fn unbind(dirs: &DataDirs) -> Result<(), StorageError> {
+    let dir = &dirs.snapshots;
     let Some(mut identity) = load(dir)? else { return Ok(()) };
     (identity.ensemble.is_bound, identity.members) = (false, None);
-    open_segments::note(dir, &[])?;
+    open_segments::note(dirs, &[])?;
     save_positions(dir, &Positions::default(), true)?;
     save(dir, &identity)
 }

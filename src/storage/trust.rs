@@ -91,7 +91,8 @@ fn confirm(identity: &mut Identity, positions: &mut Positions, me: ServerId, mem
 /// Why data must be missing.
 fn lost(dirs: &DataDirs, found: &Recovery, now: Position, was: Position) -> Result<Option<String>, StorageError> {
     let last_used = found.log.filled.last().map(|segment| segment.sequence);
-    let missing = open_segments::missing(dirs, last_used)?.map(|path| format!("{} is missing", path.display()));
+    let missing =
+        open_segments::missing(dirs, last_used)?.map(|path| format!("{} is missing, or was replaced", path.display()));
     let shorter = now.has_lost(was).then(|| {
         format!(
             "The data ends at {} in epoch {}, but had reached {} in epoch {}",

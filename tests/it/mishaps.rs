@@ -117,12 +117,20 @@ fn the_golden_files_are_read_and_written_unchanged() {
     assert_eq!((found.owner, found.trust, found.ensemble.is_bound), (Some(ServerId(1)), Trust::Intact, true));
     assert_eq!(found.members.as_ref().unwrap().voters().count(), 3);
     assert!(positions.others.len() == 2 && positions.own.zxid > Zxid::ZERO, "{positions:?}");
-    let missing = |last_used| open_segments::missing(&DataDirs::same(&golden), last_used).unwrap();
-    assert_eq!([missing(Some(1)), missing(Some(3))], [Some(segments::path(&golden, 2)), None]);
+    let dirs = DataDirs { snapshots: golden.clone(), log: dir.path().to_owned() };
+    let missing = |count, salts| {
+        for sequence in 1..=count {
+            segments::prepare(&dirs.log, sequence, segments::file_bytes(0), salts + sequence, None).unwrap();
+        }
+        open_segments::missing(&dirs, Some(1)).unwrap()
+    };
+    assert_eq!(missing(2, 0xa0), Some(segments::path(&dirs.log, 3)));
+    assert_eq!(missing(3, 0xb0), Some(segments::path(&dirs.log, 1)), "another server's log");
+    assert_eq!(missing(3, 0xa0), None);
 
     identity::save(dir.path(), &found).unwrap();
     identity::save_positions(dir.path(), &positions, false).unwrap();
-    open_segments::note(dir.path(), &[1, 2, 3]).unwrap();
+    open_segments::note(&DataDirs::same(dir.path()), &[1, 2, 3]).unwrap();
     for name in ["identity", "positions", "openSegments"] {
         assert_eq!(fs::read(dir.path().join(name)).unwrap(), fs::read(golden.join(name)).unwrap(), "{name}");
     }

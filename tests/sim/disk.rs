@@ -321,7 +321,7 @@ impl Disk {
     /// Removes the segments from this number on.
     fn remove_segments(&mut self, from: u64) -> Result<(), StorageError> {
         self.at_files(|| {
-            open_segments::note(&self.dir, &[])?;
+            open_segments::note(&DataDirs::same(&self.dir), &[])?;
             for (_, path) in segments::list(&self.dir)?.into_iter().rev().filter(|(sequence, _)| *sequence >= from) {
                 files::remove(&path).map_err(StorageError::io("remove", &path))?;
             }

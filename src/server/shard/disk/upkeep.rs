@@ -588,8 +588,8 @@ impl Upkeep {
             return;
         }
         let open = self.ordering_shard.disk().open_segments().into_iter().map(|(sequence, _)| sequence);
-        let (dir, sequences) = (self.dirs.snapshots.clone(), open.chain(next).collect::<Vec<_>>());
-        if let Err(error) = runtime::at_files(move || open_segments::note(&dir, &sequences)).await {
+        let (dirs, sequences) = (self.dirs.clone(), open.chain(next).collect::<Vec<_>>());
+        if let Err(error) = runtime::at_files(move || open_segments::note(&dirs, &sequences)).await {
             tracing::warn!("{error}. A start may not notice if the end of the log is deleted");
         }
     }
