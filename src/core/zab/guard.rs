@@ -119,6 +119,8 @@ pub struct Guard {
     has_synchronized: bool,
     /// Whether it has heard of an ensemble that exists already.
     has_met_member: bool,
+    /// Voters that last ran without the guard. Their directories may still have an id.
+    unguarded: BTreeSet<ServerId>,
     voting: Voting,
     heard: BTreeMap<ServerId, Heard>,
     processes: problems::Processes,
@@ -140,6 +142,7 @@ impl Guard {
             leader: None,
             has_synchronized: false,
             has_met_member: false,
+            unguarded: BTreeSet::new(),
             voting: Voting::Free,
             heard: BTreeMap::new(),
             processes: problems::Processes::default(),
@@ -244,6 +247,7 @@ impl Guard {
                 if heard.standing.is_none() {
                     // Its directory may return without an identity.
                     self.positions.others.remove(from);
+                    self.unguarded.extend(Some(*from).filter(|from| election.view().is_voter(*from)));
                     self.has_met_member |= rules::is_of_ensemble(notification.vote.zxid);
                 }
             }
@@ -257,6 +261,9 @@ impl Guard {
             if standing.leader.is_some() && standing.ensemble.is_same(&self.identity.ensemble) {
                 self.positions.others.insert(from, standing.committed);
             }
+        }
+        if standing.ensemble.numbers.is_empty() || !self.identity.ensemble.numbers.is_empty() {
+            self.unguarded.remove(&from);
         }
         let is_rival = standing.leader.zip(self.leader).is_some_and(|((theirs, _), ours)| theirs != ours);
         let heard = self.heard.entry(from).or_default();
@@ -272,7 +279,7 @@ impl Guard {
     }
 
     /// Servers under the same leader have one history, so they merge their ids. A leader draws one if a quorum has
-    /// none.
+    /// none, and no voter may still bring one.
     fn share_identity(&mut self, election: &Election) {
         let (own, view) = (self.standing_for(self.me), election.view());
         let Some((leader, process)) = own.leader else { return };
@@ -283,9 +290,10 @@ impl Guard {
             view.contains_quorum(&stored.iter().filter(|(_, it)| has(it)).map(|(id, _)| *id).collect())
         };
         let origin = election.vote().zxid.max(Zxid::ZERO);
+        let may_draw = leader == self.me && !self.unguarded.iter().any(|id| view.is_voter(*id));
         let ensemble = &mut self.identity.ensemble;
         stored.iter().for_each(|(_, other)| ensemble.merge(other));
-        if ensemble.numbers.is_empty() && leader == self.me && is_quorum(&|_| true) {
+        if ensemble.numbers.is_empty() && may_draw && is_quorum(&|_| true) {
             let is_bound = planted::is(Bug::IdBoundWithoutQuorum);
             *ensemble = EnsembleId { numbers: BTreeSet::from([self.process]), is_bound, origin };
         }

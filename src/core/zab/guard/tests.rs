@@ -111,6 +111,21 @@ fn two_new_servers_of_three_found_an_ensemble_with_one_id() {
 }
 
 #[test]
+fn a_rolling_upgrade_adopts_the_id_of_an_earlier_one() {
+    let mut site = Site::of(3);
+    site.start(1, Identity::default(), at(1, 5));
+    site.start(2, Identity::default(), at(1, 5));
+    let notification = site.servers[&ServerId(1)].1.result().unwrap();
+    site.deliver(ServerId(2), Event::Election(election::Event::Received { from: ServerId(3), notification }));
+    [1, 2].into_iter().for_each(|id| site.establish(id, 2));
+    site.wait(1);
+    site.start(3, member_of(7), at(1, 5));
+    site.establish(3, 2);
+    site.wait(1);
+    assert!(site.servers.values().all(|(guard, _)| guard.saved.0.ensemble == member_of(7).ensemble));
+}
+
+#[test]
 fn a_wiped_server_waits_and_both_say_for_whom() {
     let mut site = Site::of(3);
     site.start(1, member_of(7), at(1, 5));
