@@ -56,7 +56,7 @@ impl fmt::Display for Problem {
                     Trust::Intact | Trust::Confirmed => "the voters in its configuration have changed",
                     Trust::New => "its data directory is new or was wiped",
                     Trust::Incomplete => "some of its data is missing",
-                    Trust::Misplaced => "its data directory is another server's",
+                    Trust::Misplaced => "its data directory is another server's, or all addresses have changed",
                     Trust::Outdated => "its data is not what the others have seen there",
                     Trust::Diverged => "its data differs from the last leader's",
                 };
