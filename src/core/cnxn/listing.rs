@@ -40,7 +40,7 @@ pub(super) struct Listing {
 
 pub(super) enum Content {
     /// Reaches the output when it is complete. `None` after that.
-    List(Option<ListReply>),
+    List(Option<Box<ListReply>>),
     /// Reaches the output step by step.
     Read(Box<LongRead>),
     /// Events that reach the output step by step, and then the reply.
@@ -77,7 +77,7 @@ impl Listing {
                 let is_complete = replay.step(shard.recent, work, &mut out);
                 (out, is_complete)
             }
-            Content::List(list) => match list.take_if(ListReply::step) {
+            Content::List(list) => match list.take_if(|list| list.step()) {
                 Some(complete) => (complete.into_frame(self.header, shard.lists), true),
                 None => (Vec::new(), false),
             },

@@ -565,7 +565,7 @@ impl Cnxns {
                 } else if cnxn.listings.is_empty()
                     && let Some(list) = reader.long_list(&asked, LISTED_AT_ONCE_MAX)
                 {
-                    Some(Content::List(Some(ListReply::new(header, list, ids, rules))))
+                    Some(Content::List(Some(Box::new(ListReply::new(header, list, ids, rules)))))
                 } else if reader.answer(xid, &asked, &mut cnxn.out) {
                     cnxn.report_limit(reader.exceeded);
                     None
