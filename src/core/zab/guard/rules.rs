@@ -76,6 +76,15 @@ impl Guard {
             let is_unknown = it.trust == Trust::Misplaced || !it.trust.is_trusted() && it.ensemble.numbers.is_empty();
             is_unknown && known.is_some_and(|known| it.position > known)
         };
+        // Either a quorum has gone back by an epoch, or the newest data is from a copy of this ensemble.
+        let newest = present.values().map(|position| position.epoch).max().unwrap_or_default();
+        let has_gone_back = |id: &ServerId| {
+            let it = if *id == self.me { Some(&own) } else { self.standing_of(*id) };
+            it.is_some_and(|it| it.position.epoch < newest && matches!(it.trust, Trust::Outdated | Trust::Intact))
+        };
+        if view.contains_quorum(&present.keys().copied().filter(has_gone_back).collect()) {
+            return false;
+        }
         !all.iter().any(|one| is_intruder(one) || all.iter().any(|other| are_foreign(one, other)))
             && !planted::is(Bug::DoubtNeverEnds)
     }
@@ -149,6 +158,8 @@ fn may_have_forgotten(server: &Standing, other: &Standing) -> bool {
         Trust::New if other.trust != Trust::New && !planted::is(Bug::WipedServerVotes) => {
             other.ensemble.is_bound || !other.trust.is_trusted() || is_of_ensemble(other.position.zxid)
         }
+        // Its memory may be of a copy of this ensemble.
+        Trust::Intact if matches!(other.trust, Trust::Misplaced | Trust::Diverged) => false,
         Trust::Intact if !planted::is(Bug::OldVolumeVotes) => other
             .remembered
             .is_some_and(|seen| server.position.has_lost(seen) || !server.ensemble.is_same(&other.ensemble)),

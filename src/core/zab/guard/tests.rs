@@ -126,6 +126,18 @@ fn a_rolling_upgrade_adopts_the_id_of_an_earlier_one() {
 }
 
 #[test]
+fn a_directory_from_a_copy_of_the_ensemble_is_not_elected() {
+    for (trust, leader) in [(Trust::Misplaced, Some(3)), (Trust::Intact, None)] {
+        let mut site = Site::of(3);
+        site.start(2, Identity { trust, ..member_of(7) }, at(5, 9));
+        site.servers.get_mut(&ServerId(2)).unwrap().0.positions.others =
+            [1, 3].map(|id| (ServerId(id), at(5, 9))).into();
+        assert_eq!(site.start(1, member_of(7), at(2, 5)), None);
+        assert_eq!(site.start(3, member_of(7), at(2, 5)), leader);
+    }
+}
+
+#[test]
 fn a_wiped_server_waits_and_both_say_for_whom() {
     let mut site = Site::of(3);
     site.start(1, member_of(7), at(1, 5));
