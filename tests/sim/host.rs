@@ -198,6 +198,13 @@ impl World {
                 note!(self, "{id} does not start: {why}");
                 return self.after(1_000_000, WorldEvent::Fault(crate::faults::Fault::Start(server)));
             }
+            // The operator replaces a server that refuses the rest of its files.
+            Err(why) if disk.has_had_mishap => {
+                disk.has_had_mishap = false;
+                disk.put_files(&Default::default());
+                note!(self, "{id} does not start, and is wiped: {why}");
+                return self.start(server);
+            }
             Err(why) => return self.checker.violated("Recovery", format!("server {id} does not start: {why}")),
         };
         if let Some(corruption) = &found.corruption {
