@@ -5,10 +5,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::client_auth::path_of;
 use super::environment::{DEFAULT_FILE, Environment};
 use super::error::{ConfigError, KeyLocation, Warning};
 use super::jvm_options::{self, OPTION_VARIABLES, is_read_by_java};
-use super::shell::{Evaluator, GAP, ShellValue, Unreadable};
+use super::keys::{self, Key};
+use super::shell::{Evaluator, GAP, HARMLESS_OPTIONS, ShellValue, Unreadable, is_harmless_option};
+use super::{Config, Effective};
 
 /// Set by `tools/zkEnv.sh`, which has already run the files, so their variables are in the environment.
 const FILES_WERE_RUN: &str = "RINGKEEPER_ENVIRONMENT_READ";
@@ -26,6 +29,8 @@ pub const LIBRARY_VARIABLES: [&str; 8] = [
     "TZ",
 ];
 const SCRIPT_VARIABLES: [&str; 2] = ["ZOO_DATADIR_AUTOCREATE_DISABLE", "ZOO_LOG_DIR"];
+/// Replaces unknown text in an option.
+pub(super) const ELLIPSIS: &str = "...";
 
 #[derive(Debug)]
 pub struct Variables {
@@ -112,14 +117,20 @@ impl Variables {
         self.get("ZOOCFGDIR").map_or(dir.to_owned(), |dir| environment.working_dir.join(dir)).join("java.env")
     }
 
-    /// The value, if it is known and not empty.
+    /// The value, if it is known and not empty. An optional variable keeps its last known value.
     pub fn get(&self, name: &str) -> Option<String> {
+        if is_optional(name) {
+            return Some(self.shell.variables.get(name)?.last_known.clone()).filter(|value| !value.is_empty());
+        }
         self.get_with_place(name).map(|(value, _)| value)
     }
 
     pub(super) fn get_with_place(&self, name: &str) -> Option<(String, KeyLocation)> {
         let value = self.value(name).filter(|value| !value.text.is_empty() && self.gap(name).is_none())?;
-        Some((value.text.replace(GAP, "..."), self.shell.variables[name].place.clone()))
+        Some((
+            value.text.replace(HARMLESS_OPTIONS, "").replace(GAP, ELLIPSIS),
+            self.shell.variables[name].place.clone(),
+        ))
     }
 
     fn value(&self, name: &str) -> Option<&ShellValue> {
@@ -140,15 +151,21 @@ impl Variables {
         }
         let ShellValue { text, gap: Some(gap) } = self.value(name)? else { return None };
         let options = jvm_options::split(name, text);
-        let mut beginnings = options.iter().filter_map(|option| Some(option.split_once(GAP)?.0));
+        let mut unknown = options.iter().filter(|option| option.contains(GAP));
         let is_irrelevant =
-            gap.is_within_word && OPTION_VARIABLES.contains(&name) && beginnings.all(jvm_options::never_sets_key);
+            gap.is_within_word && OPTION_VARIABLES.contains(&name) && unknown.all(|it| is_harmless_option(it));
         (!is_irrelevant).then(|| gap.place.clone())
+    }
+
+    fn unknown(&self, name: &str) -> Option<Unreadable> {
+        let cause = self.value(name).and_then(|value| value.gap.as_ref()?.variable.as_ref()).filter(|it| *it != name);
+        let cause = cause.map(|cause| format!(", because {cause} is unknown")).unwrap_or_default();
+        Some(Unreadable { place: self.gap(name)?, why: format!("the value of {name}{cause}") })
     }
 
     /// Errors: the line because of which one of these variables is unknown.
     pub fn require<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> Result<(), ConfigError> {
-        let unknown = |name| Some(Unreadable { place: self.gap(name)?, why: format!("the value of {name}") });
+        let unknown = |name| self.unknown(name);
         let Some(Unreadable { place, why }) = self.unreadable.clone().or_else(|| names.into_iter().find_map(unknown))
         else {
             return Ok(());
@@ -160,9 +177,35 @@ impl Variables {
         Err(ConfigError::Syntax { place, what })
     }
 
-    /// Requires all variables that affect a start.
+    /// Requires all variables that each start needs.
     pub fn require_all(&self) -> Result<(), ConfigError> {
-        self.require(of_the_server().chain(LOCATION_VARIABLES).chain(["ZOOPIDFILE"]))
+        self.require(ours().filter(|name| !is_optional(name)))
+    }
+
+    /// Requires what only some configurations need: the variables of Kerberos, and the base of relative paths.
+    pub(super) fn require_for(&self, effective: &[Effective], jaas: &str) -> Result<(), ConfigError> {
+        let uses_kerberos = jaas.contains("Krb5LoginModule");
+        self.require(ours().filter(|name| uses_kerberos && name.starts_with("KRB5")))?;
+        let Some(place) = self.shell.changes_dir.clone() else { return Ok(()) };
+        let is_relative = |path: &str| !path.is_empty() && path_of(path).is_relative();
+        let mut set = effective.iter().filter(|it| it.place.is_some() && keys::find(&it.key).is_some_and(Key::is_path));
+        let key = set.find(|it| is_relative(&it.value)).map(|it| it.key.as_str());
+        let has_relative_path = |name: &&str| match (*name, self.get_with_place(name)) {
+            ("KRB5_CONFIG" | "ZOOCFGDIR", Some((path, KeyLocation::Line(..)))) => is_relative(&path),
+            (_, value) => jvm_options::split(name, &value.unzip().0.unwrap_or_default()).iter().any(|word| {
+                word.strip_prefix('@').or(word.strip_prefix("-XX:VMOptionsFile=")).is_some_and(is_relative)
+            }),
+        };
+        let Some(name) = key.or(ours().find(has_relative_path)) else { return Ok(()) };
+        let what = format!("only zkServer.sh changes the directory, and {name} has a relative path: make it absolute");
+        Err(ConfigError::Syntax { place, what })
+    }
+
+    /// The printed command reads no files, so it cannot check the variables of Kerberos or the directory later.
+    pub fn require_for_command_line(&self, config: &Path, environment: &Environment) -> Result<(), ConfigError> {
+        self.require_all()?;
+        let is_in_doubt = self.shell.changes_dir.is_some() || self.require(LIBRARY_VARIABLES).is_err();
+        if is_in_doubt { Config::load(config, environment).map(drop) } else { Ok(()) }
     }
 
     /// The environment with which a server behaves the same without reading the files.
@@ -172,9 +215,26 @@ impl Variables {
         set.chain(were_read.then(|| (FILES_WERE_RUN, "1".to_owned()))).collect()
     }
 
-    pub(super) fn warnings(&self) -> &[Warning] {
-        &self.shell.warnings
+    pub(super) fn warnings(&self) -> Vec<Warning> {
+        let unknown = ours().filter_map(|name| self.unknown(name));
+        let ignored =
+            unknown.map(|it| Warning::new(it.place, format!("ignored: only zkServer.sh can read {}", it.why)));
+        self.shell.warnings.iter().cloned().chain(ignored).collect()
     }
+}
+
+/// Whether the server or its start reads this variable.
+pub(super) fn is_ours(name: &str) -> bool {
+    ours().any(|it| it == name)
+}
+
+/// Whether a server without Kerberos may start although this variable is unknown.
+fn is_optional(name: &str) -> bool {
+    matches!(name, "ZOO_LOG_DIR" | "ZOOPIDFILE") || LIBRARY_VARIABLES.contains(&name)
+}
+
+fn ours<'a>() -> impl Iterator<Item = &'a str> {
+    of_the_server().chain(LOCATION_VARIABLES).chain(["ZOOPIDFILE"])
 }
 
 fn of_the_server<'a>() -> impl Iterator<Item = &'a str> {

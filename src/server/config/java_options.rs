@@ -6,10 +6,10 @@ use std::path::Path;
 
 use ringkeeper_common::spelling::edit_distance;
 
-use super::env_files::Variables;
+use super::env_files::{ELLIPSIS, Variables};
 use super::environment::Environment;
 use super::error::{ConfigError, KeyLocation, Warning};
-use super::jvm_options::{self, NO_JMX, NO_LOG_FILES, OPTION_VARIABLES};
+use super::jvm_options::{self, LOG_DIR_OPTION, NO_JMX, NO_LOG_FILES, OPTION_VARIABLES};
 use super::keys;
 
 /// zkServer.sh's switch for `datadir.autocreate=false`.
@@ -70,7 +70,7 @@ impl JavaOptions {
             options: Vec::new(),
             properties: properties_of_java(&variables, &environment.working_dir),
             log_dir: variables.get("ZOO_LOG_DIR"),
-            warnings: variables.warnings().to_vec(),
+            warnings: variables.warnings(),
         };
         if let Some((_, place)) = variables.get_with_place(AUTOCREATE_DISABLE) {
             found.options.push(JavaOption { place, key: "datadir.autocreate".to_string(), value: "false".to_string() });
@@ -99,6 +99,9 @@ impl JavaOptions {
                 true,
                 format!("a word of {variable} is no option; a blank ends an option, even within quotes"),
             );
+        }
+        if option.starts_with(LOG_DIR_OPTION) && option.contains(ELLIPSIS) {
+            return warn(false, "ignored: only zkServer.sh can read the value of zookeeper.log.dir".to_owned());
         }
         let property = jvm_options::property(option);
         self.properties.extend(property.map(|(name, value)| (name.to_owned(), value.to_owned())));
@@ -317,7 +320,12 @@ mod tests {
             "JVMFLAGS=-Djute.maxbuffer=`nproc`",
             "JVMFLAGS=\"-Dzookeeper.a=$1\"",
             "A=$(flags)\nJVMFLAGS=$A",
-            "if grep -q a b; then ZOO_LOG_DIR=/l; fi",
+            "if grep -q a b; then JVMFLAGS=-Dzookeeper.a=1; fi",
+            "JVMFLAGS=-Dzookeeper.a=1; check && JVMFLAGS=-Xmx1g",
+            "check && JVMFLAGS=-Xmx1g; JVMFLAGS=${JVMFLAGS:--Dzookeeper.a=1}",
+            "check && JVMFLAGS=-Xmx1g; JVMFLAGS+=-Dzookeeper.a=1",
+            "while check; do JVMFLAGS=$A; A=-Dzookeeper.a=1; done",
+            "for i in 1 2; do JVMFLAGS=$A; A=-Dzookeeper.a=1; done",
             "f() { JVMFLAGS=-Da; }\nf",
             "JVMFLAGS[0]=-Da=/b",
             "JVMFLAGS=\"-Da\n\n",
@@ -327,11 +335,51 @@ mod tests {
             "read JVMFLAGS <flags",
             "printf -v JVMFLAGS x",
             "declare -n A=JVMFLAGS",
-            "cd /data",
+            "cd /data; JVMFLAGS=-Dzookeeper.a=$PWD",
             "check && export JAVA_TOOL_OPTIONS\nJAVA_TOOL_OPTIONS=-Dzookeeper.skipACL=yes",
         ] {
             check(&[], &[(FILE, &format!("\n{text}"))], &["error @:2: cannot read …"]);
         }
+    }
+
+    #[test]
+    fn an_unknown_line_that_affects_no_setting_causes_a_warning() {
+        for text in [
+            "ZOO_LOG_DIR=$ZOOKEEPER_PREFIX/logs",
+            "ZOOPIDFILE=/x/$(hostname)",
+            "JAVA_OPTS=\"-XX:HeapDumpPath=/$$.hprof -Dfile.encoding=utf8 -Dzookeeper.log.dir=/$(id -u)\"",
+            "if [ \"$1\" = start ]; then JAVA_OPTS=-Dzookeeper.log.file=$(whoami).log; fi",
+            "case $1 in start) JVMFLAGS=\"$JVMFLAGS -Xmx1g\";; esac",
+            "[ -z \"$JAVA_HOME\" ] && { echo no java; exit 1; }",
+        ] {
+            let text = format!("JVMFLAGS=-Dzookeeper.a=1; {text}");
+            check(&[], &[(FILE, &text)], &["@:1: a=1", "! @:1: …"]);
+        }
+    }
+
+    #[test]
+    fn an_unreadable_sourced_file_is_an_error_only_if_a_setting_may_depend_on_it() {
+        let profile = ("profile", "for i in ./d/*.sh; do . $i; done");
+        let plain = (FILE, ". ./profile\nJVMFLAGS=\"$JVMFLAGS -Dzookeeper.a=1\"");
+        check(&[], &[plain, profile, ("d/a.sh", "A=1 \n# JVMFLAGS")], &["@:2: a=1", "! @:1: only zkServer.sh can…"]);
+        check(&[], &[plain, profile, ("d/a.sh", "JVMFLAGS=-Da")], &["error ./profile:1: cannot read…"]);
+        for inherited in [&[][..], &[("A", "-Xmx1g")]] {
+            let error = "error @:1: cannot read the value of JVMFLAGS, because A is unknown…";
+            check(inherited, &[(FILE, ". ./profile; JVMFLAGS=$A"), profile], &[error]);
+        }
+    }
+
+    #[test]
+    fn some_unknown_lines_are_errors_only_with_kerberos_or_relative_paths() {
+        let dir = TempDir::new();
+        let environment = Environment::new(&[("ZOO_LOG_DIR", "/l")], dir.path(), &dir.path().join("bin/p"));
+        let load = |text| crate::config::Config::load(&dir.write("zoo.cfg", text), &environment);
+        let file = dir.write("java.env", "cd /\nKRB5CCNAME=/$(id -u) ZOO_LOG_DIR=$(logs)");
+        load("clientPort=2181\ndataDir=/none").unwrap();
+        assert!(load("clientPort=2181\ndataDir=none").unwrap_err().to_string().contains("dataDir has a relative path"));
+        let variables = Variables::read(&file, &environment);
+        assert_eq!(variables.get("ZOO_LOG_DIR").as_deref(), Some("/l"));
+        assert!(variables.require_for(&[], "Krb5LoginModule").unwrap_err().to_string().contains("KRB5CCNAME"));
     }
 
     #[test]

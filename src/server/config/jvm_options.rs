@@ -8,12 +8,13 @@ use std::path::PathBuf;
 pub(super) const OPTION_VARIABLES: [&str; 6] =
     ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "JAVA_OPTS", "SERVER_JVMFLAGS", "JVMFLAGS", "_JAVA_OPTIONS"];
 
+pub(super) const LOG_DIR_OPTION: &str = "-Dzookeeper.log.dir=";
 pub(super) const NO_JMX: &str = "ringkeeper has no JMX. For metrics, set metricsProvider.className to \
     org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider, or use the AdminServer";
 pub(super) const NO_LOG_FILES: &str = "ringkeeper logs to standard output, and ringkeeper.logLevel sets the level";
 
 /// Beginnings of options, and what their loss means. The first match counts.
-const KNOWN: [(&str, &str); 8] = [
+const KNOWN: [(&str, &str); 9] = [
     (
         "-javaagent: -agentlib: -agentpath: -Xrun",
         "ringkeeper loads no agents. To replace the JMX exporter, set metricsProvider.className to \
@@ -30,6 +31,7 @@ const KNOWN: [(&str, &str); 8] = [
         "only the keys ssl.* configure TLS",
     ),
     ("-Dlogback. -Dlog4j.configuration", NO_LOG_FILES),
+    ("-Dfile.encoding=", "for its effect on digests and passwords, see docs/moving.md#apache-without-utf-8"),
     ("-Duser.timezone=", "the variable TZ sets the time zone"),
     ("-Xbootclasspath --patch-module", "Java classes cannot be loaded"),
     ("@ -XX:VMOptionsFile= -XX:Flags=", "ringkeeper cannot read this file"),
@@ -40,7 +42,7 @@ const HARMLESS: &str = "-X -server -client -d64 -ea -da -esa -dsa -enableasserti
     -showversion -cp -classpath --class-path --add- --illegal-access --enable-native-access -Dcom.sun.management. \
     -Djava.rmi. -Dsun.rmi. -Djava.awt. -Djava.io.tmpdir= -Djava.library.path= -Djava.net.preferIPv4Stack= \
     -Djava.security.egd= -Djava.security.debug= -Djavax.net.debug= -Dsun.security.krb5.debug= -Dio.netty. -Djdk.nio. \
-    -Dlog4j2. -Dorg.xerial.snappy. -Duser.language= -Duser.country= -Dfile.encoding=UTF-8 -Dkafka.logs.dir= -Dproc_";
+    -Dlog4j2. -Dorg.xerial.snappy. -Duser.language= -Duser.country= -Dkafka.logs.dir= -Dproc_";
 
 /// Options whose value is the next word.
 const WITH_VALUE: [&str; 7] =
@@ -81,6 +83,11 @@ pub(super) fn property(option: &str) -> Option<(&str, &str)> {
 
 /// The warning for an option that sets no key; `None` if it is harmless. It leaves out values, which may be secret.
 pub(super) fn warning(option: &str) -> Option<String> {
+    if let Some(("file.encoding", name)) = property(option)
+        && name.replace('-', "").eq_ignore_ascii_case("UTF8")
+    {
+        return None;
+    }
     let why = match KNOWN.iter().find(|(beginnings, _)| begins(option, beginnings)) {
         Some((_, why)) => why,
         None if begins(option, HARMLESS) => return None,
@@ -95,9 +102,10 @@ pub(super) fn is_used_by(jaas: &str, warning: &str) -> bool {
     name.is_some_and(|name| jaas.contains(&format!("${{{name}}}")))
 }
 
-/// Whether no option with this beginning sets a key.
+/// Whether no option with this beginning sets a key that has an effect.
 pub(super) fn never_sets_key(beginning: &str) -> bool {
-    beginning.starts_with("-javaagent:") || warning(beginning).is_none()
+    let without_effect = "-javaagent: -Dlogback. -Dlog4j.configuration -Dzookeeper.log.file= -Dzookeeper.root.logger=";
+    begins(beginning, without_effect) || warning(beginning).is_none()
 }
 
 fn begins(option: &str, beginnings: &str) -> bool {

@@ -91,6 +91,10 @@ impl Key {
         self
     }
 
+    pub(super) fn is_path(&self) -> bool {
+        matches!(self.kind, Kind::Path) || self.syntax == "path"
+    }
+
     /// The part before the `*` of a family; `None` for a single key.
     pub fn family(&self) -> Option<&'static str> {
         self.name.strip_suffix('*')

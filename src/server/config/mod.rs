@@ -340,7 +340,9 @@ impl Config {
         let mut loaded = resolve::resolve(&text, path, options)?;
         let jaas = loaded.config.effective.iter().find(|line| line.key == "java.security.auth.login.config");
         let jaas = jaas.and_then(|line| std::fs::read(client_auth::path_of(&line.value)).ok()).unwrap_or_default();
-        warnings.retain(|warning| !jvm_options::is_used_by(&properties::text(&jaas), &warning.what));
+        let jaas = properties::text(&jaas);
+        env_files::Variables::read(path, environment).require_for(&loaded.config.effective, &jaas)?;
+        warnings.retain(|warning| !jvm_options::is_used_by(&jaas, &warning.what));
         loaded.warnings.splice(0..0, warnings.into_iter().chain(logback::warning(path)));
         Ok(loaded)
     }

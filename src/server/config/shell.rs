@@ -10,7 +10,8 @@
 //! grep -q x y && JMXPORT=1            has a gap, because the assignment may run or not
 //! ```
 //!
-//! It assumes that the script does not abort, and that a command substitution changes no file.
+//! It assumes that the script does not abort, and that a command substitution changes no file. It also assumes, with a
+//! warning, that a sourced file sets no variable of the server unless it mentions one.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,23 +19,28 @@ use std::path::{Path, PathBuf};
 
 use ringkeeper_common::properties;
 
+use super::env_files::is_ours;
 use super::error::{KeyLocation, Warning};
+use super::jvm_options::{LOG_DIR_OPTION, OPTION_VARIABLES, is_read_by_java, never_sets_key};
 use syntax::{Construct, DEPTH_MAX, Part, Statement, Word, is_name, literal};
 
 mod expansion;
+mod mentions;
 mod syntax;
 #[cfg(test)]
 mod tests;
 
 /// Stands for unknown text in a value. No variable can contain it.
 pub(super) const GAP: char = '\0';
+/// As a whole word, stands for any number of Java options that set no key.
+pub(super) const HARMLESS_OPTIONS: &str = "\0\0\0\0\0\0\0\0";
 
 /// A script that runs more statements is unreadable.
 const STATEMENTS_MAX: u32 = 100_000;
 const DECLARATIONS: [&str; 5] = ["export", "readonly", "declare", "typeset", "local"];
-/// Builtins and reserved words that can set any variable, or change the meaning of later lines or of relative paths.
-const UNPREDICTABLE: &str = "! alias builtin cd command compgen coproc enable eval exec exit fc getopts jobs let mapfile \
-    popd printf pushd read readarray select set shopt time trap unset wait";
+/// Builtins and reserved words that can set any variable, or change the meaning of later lines.
+const UNPREDICTABLE: &str = "! alias builtin command compgen coproc enable eval exec fc getopts jobs let mapfile \
+    printf read readarray select set shopt time trap unset wait";
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ShellValue {
@@ -47,12 +53,16 @@ pub(super) struct Gap {
     pub place: KeyLocation,
     /// The unknown text has no blank, so it adds no word to the value.
     pub is_within_word: bool,
+    /// The first variable from which the unknown text was taken.
+    pub variable: Option<String>,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct ShellVariable {
     /// `None` if it is unset.
     pub value: Option<ShellValue>,
+    /// The last value without a gap.
+    pub last_known: String,
     /// Its last assignment.
     pub place: KeyLocation,
     /// An error is the line that makes it unknown.
@@ -74,12 +84,17 @@ type Success = Option<bool>;
 pub(super) struct Evaluator {
     pub variables: BTreeMap<String, ShellVariable>,
     pub warnings: Vec<Warning>,
+    /// The last line that may change the working directory.
+    pub changes_dir: Option<KeyLocation>,
     working_dir: PathBuf,
     functions: BTreeMap<String, (PathBuf, Vec<Statement>)>,
     /// `set -a`
     exports_all: bool,
     /// A command was skipped, so files may differ from those that bash would see.
     has_skipped: bool,
+    /// A sourced file was not evaluated, so a variable that seems unset may be set.
+    has_unread_file: bool,
+    is_in_loop: bool,
     statements: u32,
     frame: CallFrame,
 }
@@ -103,9 +118,12 @@ impl Evaluator {
 
     /// Adds a variable of the environment.
     pub fn inherit(&mut self, name: &str, value: &str) {
+        let last_known = value.to_owned();
         let (value, place) = (Some(value.into()), KeyLocation::Variable(name.to_owned()));
-        self.variables
-            .insert(name.to_owned(), ShellVariable { value, place, is_exported: Ok(true), is_read_only: false });
+        self.variables.insert(
+            name.to_owned(),
+            ShellVariable { value, last_known, place, is_exported: Ok(true), is_read_only: false },
+        );
     }
 
     /// Evaluates `. file`. Like `tools/zkEnv.sh`, it accepts the encodings and line ends of other systems.
@@ -155,7 +173,7 @@ impl Evaluator {
             }
             (self.frame.line, self.statements) = (statement.line, self.statements + 1);
             if self.frame.depth > DEPTH_MAX || self.statements > STATEMENTS_MAX {
-                return Err(self.unreadable("too deep nesting, or too many commands"));
+                return Err(self.unreadable(TOO_LARGE));
             }
             if statement.opens_file {
                 self.skip();
@@ -192,7 +210,11 @@ impl Evaluator {
             Construct::Branches { variable, words, body } => self.conditionally(|shell| {
                 shell.arguments(words)?;
                 variable.iter().try_for_each(|name| shell.assign(name, None))?;
-                shell.list(body)
+                let before = shell.is_in_loop;
+                shell.is_in_loop |= variable.is_some() || words.is_empty();
+                let success = shell.list(body);
+                shell.is_in_loop = before;
+                success
             }),
             Construct::Function(_, _) if !self.is_certain() => Err(self.unreadable("a conditional function")),
             Construct::Function(name, body) => {
@@ -232,8 +254,11 @@ impl Evaluator {
             ("test", operands) | ("[", [operands @ .., "]"]) => Ok(self.test(operands)),
             ("command", ["-v" | "-V", ..]) | ("type" | "which" | "break" | "continue", _) => Ok(None),
             ("printf", [format, ..]) if !format.starts_with(['-', GAP]) && !format.contains("%n") => Ok(None),
-            ("exit", _) if !self.is_certain() => Ok(self.warn(SKIPPED)),
-            ("ulimit" | "umask", _) => Ok(self.warn(SKIPPED)),
+            ("cd" | "pushd" | "popd", _) => {
+                self.changes_dir = Some(self.place());
+                self.assign("PWD", Some(self.unknown(false))).map(|()| self.skip())
+            }
+            ("exit" | "ulimit" | "umask", _) => Ok(self.warn(SKIPPED)),
             ("return", _) => {
                 (self.frame.has_returned, self.frame.may_have_returned) = (self.is_certain(), true);
                 Ok(None)
@@ -260,10 +285,23 @@ impl Evaluator {
         let path = self.working_dir.join(file);
         // Without a slash, bash searches PATH.
         let is_known = file.contains('/') && !file.contains(GAP) && (path.is_file() || !path.exists());
-        if !is_known || !self.is_certain() || self.has_skipped {
-            return Err(self.unreadable("a sourced file that depends on a command or on PATH"));
+        let is_known = is_known && (file.starts_with('/') || self.changes_dir.is_none());
+        let warnings = self.warnings.len();
+        let result = match is_known && self.is_certain() && !self.has_skipped {
+            true => self.source(&path),
+            false => Err(self.unreadable("a sourced file that depends on a command or on PATH")),
+        };
+        let is_unread = result.as_ref().is_err_and(|error| error.why != TOO_LARGE);
+        if !is_unread || !is_known || !path.is_file() || self.mentions_ours(&path) {
+            return result;
         }
-        self.source(&path)
+        let unknown = self.unknown(false);
+        for (_, variable) in self.variables.iter_mut().filter(|(name, _)| !outlasts_unread_file(name)) {
+            variable.value = Some(unknown.clone());
+        }
+        self.has_unread_file = true;
+        self.warnings.truncate(warnings);
+        Ok(self.warn(UNREAD_FILE))
     }
 
     fn set_options(&mut self, options: &[&str]) -> Result<Success, Unreadable> {
@@ -325,17 +363,43 @@ impl Evaluator {
             return Err(self.unreadable(&format!("an assignment to {name}, which is read-only or special")));
         }
         let (value, is_exported) = match value {
-            _ if !self.is_certain() => (Some(self.unknown(false)), Err(self.place())),
+            _ if !self.is_certain() => {
+                (self.common_options(name, value).or_else(|| Some(self.unknown(false))), Err(self.place()))
+            }
             None => (None, Ok(false)),
             Some(_) if self.exports_all => (value, Ok(true)),
             Some(_) => (value, self.variable(name).is_exported.clone()),
         };
-        *self.variable(name) = ShellVariable { value, place: self.place(), is_exported, is_read_only: false };
+        let ShellValue { text, gap } = value.clone().unwrap_or_default();
+        let last_known = if gap.is_none() { text } else { self.variable(name).last_known.clone() };
+        *self.variable(name) =
+            ShellVariable { value, last_known, place: self.place(), is_exported, is_read_only: false };
         Ok(())
     }
 
+    /// The value after an assignment that may not run, if it changes only Java options that set no key.
+    fn common_options(&mut self, name: &str, new: Option<ShellValue>) -> Option<ShellValue> {
+        let relevant = |value: ShellValue| {
+            let words = value.text.split_ascii_whitespace().filter(|word| !is_harmless_option(word));
+            let words = words.collect::<Vec<_>>().join(" ");
+            value.gap.is_none_or(|gap| gap.is_within_word).then_some(words)
+        };
+        let new = new.filter(|_| OPTION_VARIABLES.contains(&name) && !is_read_by_java(name) && !self.is_in_loop);
+        let new = relevant(new?)?;
+        let common = relevant(self.value(name).unwrap_or_default()).filter(|old| *old == new)?;
+        self.warn(CONDITIONAL_OPTIONS);
+        let rest = if common.is_empty() { common } else { format!(" {common} {HARMLESS_OPTIONS}") };
+        Some(ShellValue { text: format!("{HARMLESS_OPTIONS}{rest}"), ..self.unknown(true) })
+    }
+
     fn variable(&mut self, name: &str) -> &mut ShellVariable {
-        let unset = ShellVariable { value: None, place: self.place(), is_exported: Ok(false), is_read_only: false };
+        let unset = ShellVariable {
+            value: None,
+            last_known: String::new(),
+            place: self.place(),
+            is_exported: Ok(false),
+            is_read_only: false,
+        };
         self.variables.entry(name.to_owned()).or_insert(unset)
     }
 
@@ -400,9 +464,23 @@ impl Evaluator {
     }
 }
 
+const TOO_LARGE: &str = "too deep nesting, or too many commands";
+const UNREAD_FILE: &str =
+    "only zkServer.sh can read the file that this line sources; it names no variable of the server";
+const CONDITIONAL_OPTIONS: &str = "the options that this line adds depend on a condition, and have no effect";
 const SKIPPED: &str = "this line has a command, which only zkServer.sh runs";
 /// systemd reads `JVMFLAGS=-Xmx1g -Da=b` as one value.
 const UNQUOTED: &str = "a shell loses options of this line: put the value in quotes, because it contains a blank";
+
+/// Whether this Java option sets no key, whatever its gaps stand for. They must be within the word.
+pub(super) fn is_harmless_option(word: &str) -> bool {
+    let only_places_logs = word.starts_with(LOG_DIR_OPTION) && word.contains(GAP);
+    word == HARMLESS_OPTIONS || !word.contains(HARMLESS_OPTIONS) && (only_places_logs || never_sets_key(word))
+}
+
+fn outlasts_unread_file(name: &str) -> bool {
+    is_ours(name) || ["HOME", "HOSTNAME", "LOGNAME", "USER", "ZOOBINDIR", "ZOOKEEPER_PREFIX"].contains(&name)
+}
 
 fn is_assignment(word: &[Part]) -> bool {
     let Some(Part::Unquoted(text)) = word.first() else { return false };

@@ -222,7 +222,7 @@ pub fn run(cli: &Cli, environment: &Environment, console: &mut Console<'_>) -> i
         Verb::Status(_) => status::status(&site.outline, console)?,
         Verb::Health(Health { probe, .. }) => status::health(&site.outline, probe, console)?,
         Verb::PrintCmd(_) => {
-            if let Err(error) = site.variables.require_all() {
+            if let Err(error) = site.variables.require_for_command_line(&site.path, site.environment) {
                 return config_failure(&error, console).map(Outcome::Exit);
             }
             // As in zkServer.sh. If this fails, the printed command reports the missing directory.

@@ -1,7 +1,7 @@
 //! From words to values.
 
 use super::syntax::{Construct, Modifier, Part, Statement, Word, literal};
-use super::{Evaluator, GAP, Gap, ShellValue, Unreadable, is_assignment};
+use super::{Evaluator, GAP, Gap, ShellValue, Unreadable, is_assignment, outlasts_unread_file};
 
 /// Linux passes no longer variable to a program. A longer word is unreadable.
 pub(super) const VALUE_BYTES_MAX: usize = 128 << 10;
@@ -11,6 +11,8 @@ const OF_BASH: &str = "_ DIRSTACK EPOCHREALTIME EPOCHSECONDS EUID FUNCNAME GROUP
     OLDPWD OPTERR OPTIND OSTYPE PIPESTATUS POSIXLY_CORRECT PPID RANDOM SECONDS SHELLOPTS SHLVL SRANDOM UID";
 /// Variables that bash or a start script sets if the environment lacks them.
 const WITH_DEFAULT: &str = "HOSTNAME PATH PS4 PWD SHELL TERM ZOOBIN ZOOBINDIR ZOOKEEPER_PREFIX";
+/// Variables of both lists that have no blank.
+const ONE_WORD: &str = "EUID PPID RANDOM UID ZOOBIN ZOOBINDIR ZOOKEEPER_PREFIX";
 
 pub(super) fn is_of_bash(name: &str) -> bool {
     name.starts_with("BASH") || OF_BASH.split(' ').any(|special| special == name)
@@ -127,7 +129,7 @@ impl Evaluator {
         let words: Vec<String> = words.iter().map(|word| word.iter().map(text).collect()).collect();
         match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
             [name, ..] if self.functions.contains_key(name) => false,
-            ["hostname" | "nproc" | "whoami"] | ["hostname", "-f" | "-s" | "--fqdn"] => true,
+            ["hostname" | "nproc" | "whoami"] | ["hostname", "-f" | "-s" | "--fqdn"] | ["id", "-u" | "-un"] => true,
             ["date", format] => {
                 let is_number = |field: &str| field.starts_with(|c| "YymdHMSFTs".contains(c));
                 format.starts_with('+')
@@ -140,11 +142,17 @@ impl Evaluator {
 
     pub(super) fn value(&self, name: &str) -> Option<ShellValue> {
         let value = self.variables.get(name).and_then(|variable| variable.value.clone());
-        let is_unknown = is_of_bash(name) || value.is_none() && WITH_DEFAULT.split(' ').any(|it| it == name);
-        if is_unknown { Some(self.unknown(false)) } else { value }
+        let is_in = |names: &str| names.split(' ').any(|it| it == name);
+        let may_be_set = is_in(WITH_DEFAULT) || self.has_unread_file && !outlasts_unread_file(name);
+        let is_unknown = is_of_bash(name) || value.is_none() && may_be_set;
+        let mut value = if is_unknown { self.unknown(is_in(ONE_WORD)) } else { value? };
+        if let Some(gap) = &mut value.gap {
+            gap.variable.get_or_insert_with(|| name.to_owned());
+        }
+        Some(value)
     }
 
     pub(super) fn unknown(&self, is_within_word: bool) -> ShellValue {
-        ShellValue { text: GAP.into(), gap: Some(Gap { place: self.place(), is_within_word }) }
+        ShellValue { text: GAP.into(), gap: Some(Gap { place: self.place(), is_within_word, variable: None }) }
     }
 }

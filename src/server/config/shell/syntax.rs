@@ -22,7 +22,7 @@ pub(super) enum Part {
     },
     /// `$(…)`
     Output(Vec<Statement>),
-    /// `$((…))`
+    /// `$((…))` or `$$`
     Arithmetic,
     /// Any other expansion that sets no variable.
     Opaque,
@@ -89,7 +89,7 @@ pub(super) fn literal(word: &[Part]) -> Option<&str> {
     if let [Part::Unquoted(text)] = word { Some(text) } else { None }
 }
 
-fn is_name_char(c: char) -> bool {
+pub(super) fn is_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
@@ -337,7 +337,8 @@ impl ShellParser<'_> {
         match self.peek() {
             Some('[') => Err(UNSUPPORTED),
             Some('"') if !is_quoted => Ok(Part::Opaque),
-            Some('0'..='9' | '@' | '*' | '#' | '?' | '-' | '$' | '!') => self.take().map(|_| Part::Opaque),
+            Some('$') => self.take().map(|_| Part::Arithmetic),
+            Some('0'..='9' | '@' | '*' | '#' | '?' | '-' | '!') => self.take().map(|_| Part::Opaque),
             Some(c) if is_name_char(c) => Ok(Part::Variable { name: self.name()?, modifier: None, is_quoted }),
             _ => Ok(Part::Quoted("$".to_owned())),
         }

@@ -172,6 +172,12 @@ fn try_start(site: &ServerPaths<'_>) -> Result<(), StartFailure> {
     let alive_wait = if is_taken { START_TIMEOUT } else { ALIVE_WAIT };
     let port = port.filter(|_| !is_taken);
 
+    // The server creates the data directory itself.
+    if let Some(dir) = pid_file.parent().filter(|_| site.variables.get("ZOOPIDFILE").is_some()) {
+        fs::create_dir_all(dir).map_err(|cause| {
+            ("FAILED TO WRITE PID", format!("cannot create {} for ZOOPIDFILE: {cause}", dir.display()))
+        })?;
+    }
     let said_before = fs::metadata(&site.console_log).map_or(0, |log| log.len());
     let mut server = spawn(site).map_err(|cause| {
         let log = site.console_log.display();
@@ -224,13 +230,7 @@ fn is_log_in_use(log: &Path) -> bool {
 /// Runs this program in its own process group, so that keys typed here do not reach it, and with `nohup`, so that it
 /// survives the end of the terminal. Its output is appended to the console log.
 fn spawn(site: &ServerPaths<'_>) -> io::Result<Child> {
-    for file in site.pid_file.iter().chain([&site.console_log]) {
-        // The server creates the data directory itself.
-        let is_ours = site.variables.get("ZOOPIDFILE").is_some() || *file == site.console_log;
-        if let Some(dir) = file.parent().filter(|_| is_ours) {
-            fs::create_dir_all(dir)?;
-        }
-    }
+    site.console_log.parent().map_or(Ok(()), fs::create_dir_all)?;
     let out = fs::File::options().create(true).append(true).open(&site.console_log)?;
     // The server inherits the lock, for `is_log_in_use`. Some file systems have no locks.
     let _ = out.try_lock_shared();

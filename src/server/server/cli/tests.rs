@@ -94,6 +94,16 @@ fn a_running_server_is_found_after_a_change_of_its_environment_file() {
 }
 
 #[test]
+fn an_unusable_pid_file_is_named_and_an_unknown_one_is_ignored() {
+    let setup = Setup::new("dataDir=@/data\n", ENDLESS);
+    setup.scratch.write("conf/java.env", "ZOOPIDFILE=$ZOOCFGDIR/zoo.cfg/pid");
+    assert!(setup.run("start").contains("zoo.cfg for ZOOPIDFILE"));
+    setup.scratch.write("conf/java.env", "ZOOPIDFILE=$(pid-file)");
+    setup.check("start", "Starting zookeeper ... STARTED\nexit 0");
+    setup.check("stop", "Stopping zookeeper ... STOPPED\nexit 0");
+}
+
+#[test]
 fn a_server_that_ends_at_once_shows_its_last_words() {
     let setup = Setup::new("dataDir=@/data\n", "echo Address already in use; exit 1");
     setup.check(
