@@ -116,7 +116,6 @@ fn a_member_that_has_led_alone_returns_without_its_data() {
     ensemble.servers[away].spawn();
     wait_for_status(&ensemble.servers[leader], 1, &[&format!("Server {} has newer data", away + 1)]);
 
-    // The steps of docs/troubleshooting.md.
     ensemble.servers[away].kill();
     let data = ensemble.servers[away].dir.path().join("data");
     fs::rename(data.join("version-2"), data.join("version-2.kept")).expect("it has data");
@@ -199,7 +198,8 @@ fn the_only_copy_is_not_truncated_by_a_leader_that_uses_its_epoch_again() {
             client.call(&create(&format!("/{count}-{at}"), None)).ok();
         }
     };
-    let mut ensemble = Ensemble::run(3, 0, "");
+    // As beside Apache's members, which have no ensemble id.
+    let mut ensemble = Ensemble::run(3, 0, "ringkeeper.dataGuard=false\n");
     write(&ensemble.servers[0], 10);
     ensemble.servers.iter_mut().for_each(Server::kill);
     for server in &mut ensemble.servers[1..] {
@@ -219,7 +219,7 @@ fn the_only_copy_is_not_truncated_by_a_leader_that_uses_its_epoch_again() {
 
 #[test]
 fn the_last_server_with_data_is_said_to_have_the_only_copy() {
-    let mut ensemble = Ensemble::run(3, 0, "");
+    let mut ensemble = Ensemble::run(3, 0, "ringkeeper.dataGuard=false\n");
     ensemble.servers[0].client().call(&create("/precious", None)).ok();
     // The data is of the second epoch, and the empty servers start with the first.
     ensemble.servers.iter_mut().for_each(Server::kill);
@@ -242,7 +242,6 @@ fn the_last_server_with_data_is_said_to_have_the_only_copy() {
         assert!(!wait_for("the advice", log).contains("remove"));
     }
 
-    // The steps of docs/troubleshooting.md.
     ensemble.servers.iter_mut().for_each(Server::kill);
     for server in &ensemble.servers[1..] {
         let data = server.dir.path().join("data");

@@ -24,7 +24,8 @@ use ringkeeper_storage::readers::{FileKind, find_logs};
 use ringkeeper_storage::recovery::{self, Recovery};
 use ringkeeper_storage::replay::Replay;
 use ringkeeper_storage::{
-    apache_log, empty_dir, epoch, identity, interleaved_logs, open_segments, replace, segments, snapshot, trust,
+    apache_log, empty_dir, epoch, identity, interleaved_logs, open_segments, replace, segments, snapshot,
+    snapshot_marker, trust,
 };
 use ringkeeper_testkit::Random;
 
@@ -256,6 +257,9 @@ impl Disk {
             let judged =
                 self.at_files(|| trust::judge(&DataDirs::same(&self.dir), &recovery, it.my_id, it.view.current()));
             judged.map_err(|error| error.to_string())?;
+        }
+        if let Some(begun) = recovery.begun.filter(|_| self.has_had_mishap) {
+            self.at_files(|| snapshot_marker::note_loaded(&self.dir, begun)).map_err(|error| error.to_string())?;
         }
         let files = recovery.take_found();
         let Recovery { data_tree, log, history, .. } = recovery;
