@@ -54,6 +54,8 @@ impl World {
         self.repair();
         match mishap {
             Mishap::Adoption => self.interrupt_adoption(),
+            // A member of every quorum has all writes, and the others cannot commit without it. It may go on alone.
+            Mishap::Alone if self.is_needed(victim) => {}
             _ => self.forget(victim, mishap),
         }
         self.repair();
