@@ -390,6 +390,7 @@ impl TcpListener {
     ///
     /// Panics if the kernel has no memory to watch another socket.
     pub fn adopt(socket: ListeningSocket) -> TcpListener {
+        #[allow(clippy::infallible_destructuring_match, reason = "the simulator adds a variant")]
         let socket = match socket.0 {
             Listening::Real(socket) => socket,
             #[cfg(any(test, feature = "sim"))]
