@@ -40,7 +40,7 @@ pub struct Variables {
     dir: Option<PathBuf>,
 }
 
-/// Like [`Environment::locate`], but environment files may select another configuration file. With the returned
+/// Like `Environment::locate`, but environment files may select another configuration file. With the returned
 /// environment, [`Variables::read`] finds those files again.
 pub fn locate(environment: &Environment, argument: Option<&str>) -> Result<(PathBuf, Environment), ConfigError> {
     let first = environment.locate(argument);

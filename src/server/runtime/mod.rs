@@ -2,7 +2,7 @@
 //!
 //! A server uses one of two runtimes ([`choose`]): glommio on io_uring, or tokio on epoll if the kernel offers no
 //! io_uring. Both have one thread for each core. On epoll, flushes run on helper threads and are slower
-//! (`docs/internals/decisions/0004-glommio.md`). Tests also have a simulated runtime ([`simulated`]). Release builds
+//! (`docs/internals/decisions/0004-glommio.md`). Tests also have a simulated runtime (`simulated`). Release builds
 //! have no trace of it.
 
 mod affinity;
