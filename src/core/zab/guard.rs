@@ -1,7 +1,7 @@
 //! The data guard: a server whose data was lost or replaced elects no leader that lacks acknowledged writes.
 //!
 //! Zab assumes that a server keeps what it has acknowledged. The guard checks that. It stands in front of the
-//! [election](super::election), and exchanges a [`Standing`] with each other server: with every vote, and every second.
+//! [election], and exchanges a [`Standing`] with each other server: with every vote, and every second.
 //!
 //! ```text
 //! 1 lags               2 was wiped            3 has all writes, and is down
