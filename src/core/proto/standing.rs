@@ -121,6 +121,8 @@ pub struct Standing {
     pub trust: Trust,
     /// Whether the sender's vote is safe whatever it has lost before its start.
     pub is_verified: bool,
+    /// Whether all voters of its pending configuration are there, and only servers in doubt can complete its quorums.
+    pub needs_last_resort: bool,
     /// The end of its log when it last looked for a leader.
     pub position: Position,
     /// What is committed, and durable there.
@@ -140,6 +142,7 @@ impl Standing {
         out.put_long(self.ensemble.origin.0);
         out.put_int(self.trust as i32);
         out.put_bool(self.is_verified);
+        out.put_bool(self.needs_last_resort);
         self.position.encode(out);
         self.committed.encode(out);
         let (leader, process) = self.leader.unwrap_or((ServerId::NOBODY, 0));
@@ -160,6 +163,7 @@ impl Standing {
             ensemble: EnsembleId { numbers, is_bound: r.bool().ok()?, origin: Zxid(r.long().ok()?) },
             trust: Trust::ALL.get(r.int().ok()? as usize).copied().unwrap_or(Trust::Incomplete),
             is_verified: r.bool().ok()?,
+            needs_last_resort: r.bool().ok()?,
             position: Position::decode(r)?,
             committed: Position::decode(r)?,
             leader: Some((ServerId(r.long().ok()?), r.long().ok()? as u64)).filter(|it| it.0 != ServerId::NOBODY),
@@ -185,6 +189,7 @@ mod tests {
                 ensemble: ensemble(numbers),
                 trust: Trust::Outdated,
                 is_verified: true,
+                needs_last_resort: numbers > 0,
                 position: at(9),
                 committed: at(8),
                 leader: Some((ServerId(3), 5)),
@@ -192,7 +197,7 @@ mod tests {
             };
             let mut bytes = Vec::new();
             standing.encode(&mut bytes);
-            assert_eq!(bytes.len(), 79 + 8 * numbers);
+            assert_eq!(bytes.len(), 80 + 8 * numbers);
             assert!((0..bytes.len()).all(|len| Standing::decode(&bytes[..len]).is_none()));
             bytes.push(1);
             assert_eq!(Standing::decode(&bytes), (numbers <= ENSEMBLE_NUMBERS_MAX).then_some(standing));

@@ -122,6 +122,8 @@ pub struct Guard {
     /// Voters that last ran without the guard. Their directories may still have an id.
     unguarded: BTreeSet<ServerId>,
     voting: Voting,
+    /// See [`Standing::needs_last_resort`].
+    needs_last_resort: bool,
     heard: BTreeMap<ServerId, Heard>,
     processes: problems::Processes,
     verdict: Verdict,
@@ -144,6 +146,7 @@ impl Guard {
             has_met_member: false,
             unguarded: BTreeSet::new(),
             voting: Voting::Free,
+            needs_last_resort: false,
             heard: BTreeMap::new(),
             processes: problems::Processes::default(),
             verdict: Verdict::default(),
@@ -160,6 +163,7 @@ impl Guard {
             ensemble: self.saved.0.ensemble.clone(),
             trust: self.identity.trust,
             is_verified: self.has_synchronized || self.is_in_doubt() && self.voting != Voting::Abstains,
+            needs_last_resort: self.needs_last_resort,
             position: self.position(),
             committed: self.positions.own,
             leader: self.leader.map(|leader| (leader, process_of(leader))),
@@ -185,6 +189,8 @@ impl Guard {
             self.check_own_data();
             self.voting = self.decide(view);
         }
+        self.needs_last_resort =
+            is_looking && view.pending().is_some() && self.is_last_resort(view, &self.present(view));
         self.share_identity(election);
         let problems = if is_tick { self.problems(now, view, is_looking) } else { self.verdict.problems.clone() };
         self.report(problems, effects);

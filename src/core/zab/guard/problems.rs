@@ -111,7 +111,7 @@ impl Guard {
             // The leader reports the rest.
             return problems;
         }
-        let members = || self.standings().filter(|(id, _)| view.current().member(*id).is_some());
+        let members = || self.standings().filter(|(id, _)| view.current().member(*id).is_some() || view.is_voter(*id));
         problems.extend(members().filter(|(id, _)| self.is_foreign(*id)).map(|(id, _)| Problem::Foreign(id, self.me)));
         let others = members().filter(|(id, it)| !self.is_foreign(*id) && !it.trust.is_trusted());
         let own = (self.me, self.identity.trust);

@@ -63,9 +63,12 @@ impl Guard {
     }
 
     /// Whether waiting cannot help: all voters are here, with one ensemble's data, and the trusted ones are no quorum.
-    fn is_last_resort(&self, view: &QuorumView, present: &BTreeMap<ServerId, Position>) -> bool {
+    pub(super) fn is_last_resort(&self, view: &QuorumView, present: &BTreeMap<ServerId, Position>) -> bool {
         let trusted: BTreeSet<ServerId> = present.keys().copied().filter(|id| self.trusts(*id)).collect();
-        if present.len() < view.voters().len() || view.contains_quorum(&trusted) {
+        // A server without data does not know of a pending configuration.
+        let is_asked =
+            view.pending().is_none() && self.standings().any(|(id, it)| it.needs_last_resort && trusted.contains(&id));
+        if present.len() < view.voters().len() || view.contains_quorum(&trusted) && !is_asked {
             return false;
         }
         let own = self.standing_for(self.me);

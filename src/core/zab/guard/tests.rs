@@ -24,7 +24,8 @@ fn at(epoch: u32, counter: i64) -> Position {
 }
 
 struct Site {
-    voters: i64,
+    /// Of the servers that start next.
+    view: QuorumView,
     now: Instant,
     servers: BTreeMap<ServerId, (Guard, Election)>,
     queue: VecDeque<(ServerId, Event)>,
@@ -32,14 +33,19 @@ struct Site {
 
 impl Site {
     fn of(voters: i64) -> Site {
-        Site { voters, now: Instant(0), servers: BTreeMap::new(), queue: VecDeque::new() }
+        Site {
+            view: QuorumView::new(members(voters)),
+            now: Instant(0),
+            servers: BTreeMap::new(),
+            queue: VecDeque::new(),
+        }
     }
 
     /// Starts a server, and returns the leader that any has some seconds later.
     fn start(&mut self, id: i64, identity: Identity, own: Position) -> Option<i64> {
         let me = ServerId(id);
         let guard = Guard::new(me, self.now.0 + 1, identity, Positions { own, others: BTreeMap::new() });
-        let election = Election::new(me, QuorumView::new(members(self.voters)), Timing::default(), false);
+        let election = Election::new(me, self.view.clone(), Timing::default(), false);
         self.queue.extend(self.servers.keys().map(|other| (*other, Event::Election(election::Event::LinkUp(me)))));
         self.servers.insert(me, (guard, election));
         let (last_zxid, current_epoch, avoided) = (own.zxid, own.epoch.0.into(), Avoided::new());
@@ -135,6 +141,20 @@ fn a_directory_from_a_copy_of_the_ensemble_is_not_elected() {
         assert_eq!(site.start(1, member_of(7), at(2, 5)), None);
         assert_eq!(site.start(3, member_of(7), at(2, 5)), leader);
     }
+}
+
+#[test]
+fn new_servers_complete_a_pending_configuration_once_all_its_voters_run() {
+    let mut site = Site::of(2);
+    let lines: String = (1..=5).map(|id| format!("server.{id}=h{id}:1:2\n")).collect();
+    site.view.see(QuorumVerifier::parse(&(lines + "version=100000005")).unwrap());
+    site.start(1, member_of(7), at(1, 6));
+    site.start(2, member_of(7), at(1, 5));
+    site.view = QuorumView::new(members(2));
+    assert_eq!([3, 4].map(|id| site.start(id, new(), at(0, 0))), [None; 2]);
+    assert!(site.problems(1).contains("It waits for server 5"), "{}", site.problems(1));
+    site.start(5, new(), at(0, 0));
+    assert_eq!([1, 2, 3, 4, 5].map(|id| site.leader_of(id)), [Some(1); 5]);
 }
 
 #[test]
