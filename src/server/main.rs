@@ -11,7 +11,8 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use ringkeeper::admin::http;
-use ringkeeper::config::env_files::{LIBRARY_VARIABLES, Variables};
+use ringkeeper::config::env_files::Variables;
+use ringkeeper::config::variable_names::LIBRARY_VARIABLES;
 use ringkeeper::config::{Config, Environment, TraceFormat};
 use ringkeeper::process::apache_layout::ApacheLayout;
 use ringkeeper::process::log_output::LogOutput;

@@ -18,6 +18,7 @@ use ringkeeper_core::cnxn::auth::Login;
 use ringkeeper_core::jute::Charset;
 
 use super::error::{ConfigError, KeyLocation, Warning};
+use super::jvm_options::path_of;
 use super::principals;
 use super::settings::{Setting, Settings};
 
@@ -255,13 +256,6 @@ pub(super) fn warn_of_readers(settings: &mut Settings, path: PathBuf) {
     if is_open && !settings.warnings.iter().any(|warning| warning.place == place && warning.what == what) {
         settings.warn(place, what);
     }
-}
-
-/// Java also accepts a `file:` URL, and a second `=` that makes the file the only one.
-pub(super) fn path_of(value: &str) -> PathBuf {
-    let value = value.trim_start_matches('=');
-    let path = value.strip_prefix("file:").map(|path| path.strip_prefix("//").unwrap_or(path));
-    PathBuf::from(path.unwrap_or(value))
 }
 
 /// All options `user_<name>="<password>"` of all modules, as in Apache.

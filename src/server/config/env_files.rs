@@ -5,30 +5,16 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::client_auth::path_of;
 use super::environment::{DEFAULT_FILE, Environment};
 use super::error::{ConfigError, KeyLocation, Warning};
-use super::jvm_options::{self, OPTION_VARIABLES, is_read_by_java};
+use super::jvm_options::{self, OPTION_VARIABLES, is_read_by_java, path_of};
 use super::keys::{self, Key};
 use super::shell::{Evaluator, GAP, HARMLESS_OPTIONS, ShellValue, Unreadable, is_harmless_option};
+use super::variable_names::{LIBRARY_VARIABLES, LOCATION_VARIABLES, is_optional, of_the_server, ours};
 use super::{Config, Effective};
 
 /// Set by `tools/zkEnv.sh`, which has already run the files, so their variables are in the environment.
 const FILES_WERE_RUN: &str = "RINGKEEPER_ENVIRONMENT_READ";
-/// The variables that select the configuration file.
-pub const LOCATION_VARIABLES: [&str; 2] = ["ZOOCFGDIR", "ZOOCFG"];
-/// Variables that libraries read from the environment of the process.
-pub const LIBRARY_VARIABLES: [&str; 8] = [
-    "KRB5_CONFIG",
-    "KRB5_KTNAME",
-    "KRB5_CLIENT_KTNAME",
-    "KRB5CCNAME",
-    "KRB5RCACHEDIR",
-    "KRB5RCACHENAME",
-    "KRB5RCACHETYPE",
-    "TZ",
-];
-const SCRIPT_VARIABLES: [&str; 2] = ["ZOO_DATADIR_AUTOCREATE_DISABLE", "ZOO_LOG_DIR"];
 /// Replaces unknown text in an option.
 pub(super) const ELLIPSIS: &str = "...";
 
@@ -221,24 +207,6 @@ impl Variables {
             unknown.map(|it| Warning::new(it.place, format!("ignored: only zkServer.sh can read {}", it.why)));
         self.shell.warnings.iter().cloned().chain(ignored).collect()
     }
-}
-
-/// Whether the server or its start reads this variable.
-pub(super) fn is_ours(name: &str) -> bool {
-    ours().any(|it| it == name)
-}
-
-/// Whether a server without Kerberos may start although this variable is unknown.
-fn is_optional(name: &str) -> bool {
-    matches!(name, "ZOO_LOG_DIR" | "ZOOPIDFILE") || LIBRARY_VARIABLES.contains(&name)
-}
-
-fn ours<'a>() -> impl Iterator<Item = &'a str> {
-    of_the_server().chain(LOCATION_VARIABLES).chain(["ZOOPIDFILE"])
-}
-
-fn of_the_server<'a>() -> impl Iterator<Item = &'a str> {
-    OPTION_VARIABLES.into_iter().chain(SCRIPT_VARIABLES).chain(LIBRARY_VARIABLES)
 }
 
 fn files(dir: &Path) -> impl Iterator<Item = PathBuf> {

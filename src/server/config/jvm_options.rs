@@ -137,3 +137,10 @@ fn split_like_java(text: &str, is_file: bool) -> Vec<String> {
     options.retain(|option| !option.is_empty());
     options
 }
+
+/// Java also accepts a `file:` URL, and a second `=` that makes the file the only one.
+pub(super) fn path_of(value: &str) -> PathBuf {
+    let value = value.trim_start_matches('=');
+    let path = value.strip_prefix("file:").map(|path| path.strip_prefix("//").unwrap_or(path));
+    PathBuf::from(path.unwrap_or(value))
+}

@@ -59,6 +59,7 @@ mod shell;
 pub mod tls;
 pub mod trial;
 pub mod values;
+pub mod variable_names;
 
 #[cfg(test)]
 mod tests;
@@ -339,7 +340,7 @@ impl Config {
         let mut warnings = std::mem::take(&mut options.warnings);
         let mut loaded = resolve::resolve(&text, path, options)?;
         let jaas = loaded.config.effective.iter().find(|line| line.key == "java.security.auth.login.config");
-        let jaas = jaas.and_then(|line| std::fs::read(client_auth::path_of(&line.value)).ok()).unwrap_or_default();
+        let jaas = jaas.and_then(|line| std::fs::read(jvm_options::path_of(&line.value)).ok()).unwrap_or_default();
         let jaas = properties::text(&jaas);
         env_files::Variables::read(path, environment).require_for(&loaded.config.effective, &jaas)?;
         warnings.retain(|warning| !jvm_options::is_used_by(&jaas, &warning.what));

@@ -19,9 +19,9 @@ use std::path::{Path, PathBuf};
 
 use ringkeeper_common::properties;
 
-use super::env_files::is_ours;
 use super::error::{KeyLocation, Warning};
 use super::jvm_options::{LOG_DIR_OPTION, OPTION_VARIABLES, is_read_by_java, never_sets_key};
+use super::variable_names::is_ours;
 use syntax::{Construct, DEPTH_MAX, Part, Statement, Word, is_name, literal};
 
 mod expansion;

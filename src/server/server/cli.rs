@@ -11,7 +11,8 @@ use std::process::Command;
 use clap::{Parser, Subcommand};
 use ringkeeper_common::terminal::shell_word;
 
-use crate::config::env_files::{self, LIBRARY_VARIABLES, LOCATION_VARIABLES, Variables};
+use crate::config::env_files::{self, Variables};
+use crate::config::variable_names::{LIBRARY_VARIABLES, LOCATION_VARIABLES};
 use crate::config::{Config, ConfigError, Environment, Outline};
 use crate::monitoring::health::Probe;
 

@@ -7,7 +7,7 @@ use ringkeeper_common::properties;
 
 use super::Evaluator;
 use super::syntax::is_name_char;
-use crate::config::env_files::is_ours;
+use crate::config::variable_names::is_ours;
 
 /// More files count as a mention.
 const FILES_MAX: usize = 256;

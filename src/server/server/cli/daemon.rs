@@ -18,8 +18,8 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Console, EXIT_FAILURE, EXIT_OK, ServerPaths, default_pid_file, server_command, start_check, status};
-use crate::config::env_files::LOCATION_VARIABLES;
 use crate::config::running::APACHE_CLASSES;
+use crate::config::variable_names::LOCATION_VARIABLES;
 use crate::config::{Config, VERSION_DIR, check_data_dirs};
 use crate::telemetry::audit_log;
 
