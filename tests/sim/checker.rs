@@ -84,6 +84,8 @@ pub struct Checker {
     committed: Vec<Zxid>,
     /// The digest of the tree after some transactions, and the server that showed it first.
     digests: BTreeMap<Zxid, (u64, usize)>,
+    /// The timeouts of the open sessions after some transactions. The digest does not cover them.
+    session_tables: BTreeMap<Zxid, BTreeMap<SessionId, i32>>,
     leaders: BTreeMap<u32, usize>,
     /// When each server last became leader.
     elected_us: BTreeMap<usize, u64>,
@@ -206,6 +208,16 @@ impl Checker {
         if known != digest {
             let what = format!("after {zxid} server {server} has another tree than server {first} had");
             self.violated("Consistency", what);
+        }
+    }
+
+    /// A server has these sessions after a committed transaction.
+    pub fn has_sessions(&mut self, server: usize, zxid: Zxid, sessions: &BTreeMap<SessionId, i32>) {
+        if self.session_tables.entry(zxid).or_insert_with(|| sessions.clone()) != sessions {
+            self.violated(
+                "Consistency",
+                format!("after {zxid} server {} has other sessions than the rest", server + 1),
+            );
         }
     }
 

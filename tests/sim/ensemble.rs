@@ -8,7 +8,7 @@ use ringkeeper_core::types::{Epoch, ServerId, Zxid};
 use ringkeeper_core::zab::effect::LearnerLinkId;
 use ringkeeper_core::zab::election;
 use ringkeeper_core::zab::quorum::QuorumView;
-use ringkeeper_storage::{apache_log, epoch, snapshot};
+use ringkeeper_storage::{apache_log, epoch, segments, snapshot};
 use ringkeeper_testkit::Random;
 
 use crate::drivers::DiskStep;
@@ -52,15 +52,15 @@ pub struct EnsembleWork {
     is_at_work: bool,
     /// The transaction up to which that has read the history, if not to its end.
     reads_until: Option<Zxid>,
-    /// Whether it has replaced all files.
-    has_replaced: bool,
+    /// The zxid of the state with which it has replaced all files.
+    replaced_at: Option<Zxid>,
     /// The newest configuration that it knows.
     view: QuorumView,
 }
 
 impl EnsembleWork {
     pub fn new(view: QuorumView) -> EnsembleWork {
-        EnsembleWork { is_at_work: false, reads_until: None, has_replaced: false, view }
+        EnsembleWork { is_at_work: false, reads_until: None, replaced_at: None, view }
     }
 
     /// Whether the disk is working, so that a crash may interrupt it.
@@ -132,9 +132,9 @@ impl World {
     pub fn disk_work_ends(&mut self, server: usize, read: Option<Zxid>) {
         let Some(process) = self.process(server) else { return };
         process.ensemble.is_at_work = false;
-        if std::mem::take(&mut process.ensemble.has_replaced) {
+        if let Some(zxid) = process.ensemble.replaced_at.take() {
             self.servers[server].disk.health().begins_again();
-            self.has_no_converted_log(server);
+            self.check_old_log_is_gone(server, zxid);
         }
         if let Some(zxid) = read {
             note!(self, "{} has the state after {zxid}", server + 1);
@@ -147,15 +147,19 @@ impl World {
         self.set_appended(server, zxid);
         self.servers[server].disk.health().log_ends();
         if let Some(process) = self.process(server) {
-            process.ensemble.has_replaced = true;
+            process.ensemble.replaced_at = Some(zxid);
         }
     }
 
-    fn has_no_converted_log(&mut self, server: usize) {
-        let left = apache_log::list(&self.servers[server].disk.dir).expect("the scratch directory can be read");
-        if let Some(left) = left.first() {
-            let id = server + 1;
-            let what = format!("server {id} keeps a converted log from {} on, and all files were replaced", left.zxid);
+    /// All files were replaced by the state at `zxid`.
+    fn check_old_log_is_gone(&mut self, server: usize, zxid: Zxid) {
+        let dir = &self.servers[server].disk.dir;
+        let converted = apache_log::list(dir).expect("the scratch directory can be read");
+        let native = segments::list(dir).expect("the scratch directory can be read");
+        let links = native.iter().filter_map(|(sequence, path)| segments::link_of(*sequence, path).ok()?);
+        let older = links.map(|link| link.zxid).find(|start| *start < zxid);
+        if let Some(start) = older.or(converted.first().map(|file| file.zxid)) {
+            let what = format!("server {} keeps a log from {start} on, and all files were replaced", server + 1);
             self.checker.violated("Recovery", what);
         }
     }

@@ -174,6 +174,11 @@ impl World {
             self.is_flushed(server, "answers", zxid, durable);
         }
         self.checker.shown(server, zxid, digest);
+        if let Some(peer) = self.servers[server].process.as_ref().and_then(Process::peer)
+            && let Some((state, _)) = peer.state().filter(|(state, _)| state.tree().zxid() == zxid)
+        {
+            self.checker.has_sessions(server, zxid, state.sessions());
+        }
         self.check_leases();
         self.servers[server].shown = zxid;
         note!(self, "{} shows {zxid}, digest {digest:x}", server + 1);
