@@ -24,7 +24,7 @@ use std::sync::Arc;
 pub use self::problems::Problem;
 use self::rules::Voting;
 use super::election::{self, Avoided, Election, IN_DOUBT_ZXID};
-use super::quorum::{QuorumVerifier, QuorumView};
+use super::quorum::QuorumVerifier;
 use crate::planted::{self, Bug};
 use crate::proto::election::{Notification, ServerState};
 use crate::proto::standing::{EnsembleId, Position, Standing, Trust};
@@ -125,6 +125,8 @@ pub struct Guard {
     /// See [`Standing::needs_last_resort`].
     needs_last_resort: bool,
     heard: BTreeMap<ServerId, Heard>,
+    /// The ids of the voters in the last election. They outlast the connections.
+    candidate_ids: BTreeMap<ServerId, EnsembleId>,
     processes: problems::Processes,
     verdict: Verdict,
 }
@@ -148,6 +150,7 @@ impl Guard {
             voting: Voting::Free,
             needs_last_resort: false,
             heard: BTreeMap::new(),
+            candidate_ids: BTreeMap::new(),
             processes: problems::Processes::default(),
             verdict: Verdict::default(),
         }
@@ -212,15 +215,16 @@ impl Guard {
                 let position = Position { epoch: Epoch(current_epoch as u32), zxid: last_zxid };
                 // A server saves an epoch only after its leader's history.
                 if self.look.is_some() && position.epoch > self.position().epoch {
-                    self.synchronized(election.view());
+                    self.synchronized(election);
                 }
+                self.candidate_ids.clear();
                 (self.look, self.leader) = (Some((position, avoided, now)), None);
             }
             Event::Election(event) => {
                 self.observe(&event, election);
                 return Some(event);
             }
-            Event::Received(from, standing) => self.on_standing(now, from, *standing, election.view()),
+            Event::Received(from, standing) => self.on_standing(now, from, *standing, election),
             Event::Tick { committed, has_diverged } => {
                 (self.positions.own.zxid, self.has_save_failed) = (committed, false);
                 self.positions.others.retain(|id, _| election.view().current().member(*id).is_some());
@@ -240,7 +244,7 @@ impl Guard {
     fn observe(&mut self, event: &election::Event, election: &Election) {
         match event {
             election::Event::Established { epoch } => {
-                self.synchronized(election.view());
+                self.synchronized(election);
                 (self.leader, self.positions.own.epoch) = (Some(election.vote().leader), Epoch(*epoch as u32));
             }
             election::Event::Appointed { .. } | election::Event::Succeed { .. } => self.leader = None,
@@ -261,8 +265,11 @@ impl Guard {
         }
     }
 
-    fn on_standing(&mut self, now: Instant, from: ServerId, standing: Standing, view: &QuorumView) {
-        if view.current().member(from).is_some() {
+    fn on_standing(&mut self, now: Instant, from: ServerId, standing: Standing, election: &Election) {
+        if election.state() == ServerState::Looking && election.view().is_voter(from) {
+            self.candidate_ids.insert(from, standing.ensemble.clone());
+        }
+        if election.view().current().member(from).is_some() {
             self.processes.note(now, from, standing.process);
             if standing.leader.is_some() && standing.ensemble.is_same(&self.identity.ensemble) {
                 self.positions.others.insert(from, standing.committed);
@@ -278,10 +285,16 @@ impl Guard {
     }
 
     /// This server has a leader's history, which ends any doubt.
-    fn synchronized(&mut self, view: &QuorumView) {
+    fn synchronized(&mut self, election: &Election) {
+        // A reconfiguration may replace all voters that have the id before this server serves beside them.
+        if let Some(id) = self.candidate_ids.get(&election.vote().leader)
+            && self.identity.ensemble.numbers.is_empty()
+        {
+            self.identity.ensemble.merge(id);
+        }
         (self.has_synchronized, self.voting) = (true, Voting::Free);
         (self.identity.trust, self.identity.owner) = (Trust::Intact, Some(self.me));
-        self.identity.members = Some(Arc::clone(view.current()));
+        self.identity.members = Some(Arc::clone(election.view().current()));
     }
 
     /// Servers under the same leader have one history, so they merge their ids. A leader draws one if a quorum has

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use super::*;
 use crate::zab::election::Timing;
+use crate::zab::quorum::QuorumView;
 
 fn members(count: i64) -> QuorumVerifier {
     let lines: String = (1..=count).map(|id| format!("server.{id}=h{id}:1:2\n")).collect();
@@ -155,6 +156,20 @@ fn new_servers_complete_a_pending_configuration_once_all_its_voters_run() {
     assert!(site.problems(1).contains("It waits for server 5"), "{}", site.problems(1));
     site.start(5, new(), at(0, 0));
     assert_eq!([1, 2, 3, 4, 5].map(|id| site.leader_of(id)), [Some(1); 5]);
+}
+
+#[test]
+fn a_new_server_gets_the_id_with_the_history_even_if_it_never_serves() {
+    for (current_epoch, expected) in [(0, new()), (2, member_of(7))] {
+        let mut site = Site::of(3);
+        site.start(1, member_of(7), at(1, 5));
+        site.start(2, member_of(7), at(1, 5));
+        site.start(3, new(), at(0, 0));
+        site.servers.get_mut(&ServerId(3)).unwrap().0.retain_peers(|_| false);
+        let look = election::Event::Look { last_zxid: at(1, 5).zxid, current_epoch, avoided: Avoided::new() };
+        site.deliver(ServerId(3), Event::Election(look));
+        assert_eq!(site.servers[&ServerId(3)].0.identity.ensemble, expected.ensemble);
+    }
 }
 
 #[test]
