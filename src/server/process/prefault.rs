@@ -162,7 +162,8 @@ fn prepare(rest: Range<usize>, ready: &Range<usize>) -> io::Result<Range<usize>>
 
 #[cfg(test)]
 mod tests {
-    use std::mem;
+    use std::process::Command;
+    use std::{env, mem};
 
     use tikv_jemalloc_sys::{MALLOCX_TCACHE_NONE, dallocx, mallocx};
 
@@ -170,6 +171,20 @@ mod tests {
 
     const PIECE: usize = 64 << 10;
     const TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// Runs the calling test in a process of its own, because the hooks and the resident size belong to the process.
+    /// Returns false in that process.
+    fn has_run_in_child() -> bool {
+        const IS_CHILD: &str = "RINGKEEPER_TEST_IS_CHILD";
+        if env::var_os(IS_CHILD).is_some() {
+            return false;
+        }
+        let mut child = Command::new(env::current_exe().unwrap());
+        let output = child.args(["--exact", thread::current().name().unwrap()]).env(IS_CHILD, "1").output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && text.contains(" 1 passed"), "{text}");
+        true
+    }
 
     fn page_faults() -> i64 {
         // SAFETY: all fields are numbers, and the kernel fills them in.
@@ -200,6 +215,9 @@ mod tests {
 
     #[test]
     fn a_fast_growing_thread_finds_its_memory_ready() {
+        if has_run_in_child() {
+            return;
+        }
         rustix::thread::disable_transparent_huge_pages(true).unwrap();
         let alone = grow();
         begin().unwrap();
@@ -214,6 +232,9 @@ mod tests {
     #[test]
     fn memory_that_was_used_before_returns() {
         const PIECES: usize = 1 << 10;
+        if has_run_in_child() {
+            return;
+        }
         begin().unwrap();
         // SAFETY: these are the types of the values.
         unsafe {
