@@ -122,7 +122,10 @@ mod tests {
                 }
             });
             work();
-            sleep(Duration::from_millis(1)).await;
+            // A stall is reported in the next turn. A sleep begins none if its time passes while the thread has no core.
+            for _ in 0..3 {
+                sleep(ENOUGH).await;
+            }
             ticks.cancel();
         };
         match runtime {
