@@ -122,7 +122,7 @@ mod tests {
                 }
             });
             work();
-            // A stall is reported in the next turn. A sleep begins none if its time passes while the thread has no core.
+            // The next turn reports a stall. On a busy machine, a sleep may end within the same turn.
             for _ in 0..3 {
                 sleep(ENOUGH).await;
             }
