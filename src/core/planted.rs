@@ -220,7 +220,7 @@ pub enum Bug {
 
 impl Bug {
     /// The bugs that the simulator searches for.
-    pub const ALL: [Bug; 88] = [
+    pub const ALL: [Bug; 89] = [
         Bug::AckBeforeFlush,
         Bug::EpochBeforeHistory,
         Bug::NewLeaderAckBeforeFlush,
@@ -309,6 +309,7 @@ impl Bug {
         Bug::EditedMembersTrusted,
         Bug::IdBoundWithoutQuorum,
         Bug::DoubtNeverEnds,
+        Bug::CommittedWritesDiscarded,
     ];
 }
 

@@ -39,7 +39,7 @@
 //! | `Patience` | no server ends because another program uses its learner port for a moment |
 //! | `Links` | a server knows which of its connections to others have ended |
 //! | `Recovery` | a server starts after any crash, and finds its data intact |
-//! | `Identity` | a server with foreign data, or without its members, does not serve (`mishaps.rs`) |
+//! | `Identity` | a server with foreign or diverged data, or without its members, does not serve (`mishaps.rs`) |
 //! | `Assertion` | no code of a server panics |
 
 use std::collections::{BTreeMap, BTreeSet};

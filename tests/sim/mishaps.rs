@@ -30,16 +30,20 @@ pub enum Mishap {
     Alone,
     /// No server has an identity, as after an upgrade. Some lose power while they adopt one.
     Adoption,
+    /// It knows writes as committed that all others lack, as after an operator has ended their wait for it.
+    Diverged,
 }
 
 /// By the numbers of the option, from 1.
-pub const MISHAPS: [Mishap; 9] = {
+pub const MISHAPS: [Mishap; 10] = {
     use Mishap::*;
-    [Wiped, LostLog, LostSegment, LostFiles, Cloned, OldVolume, Foreign, Alone, Adoption]
+    [Wiped, LostLog, LostSegment, LostFiles, Cloned, OldVolume, Foreign, Alone, Adoption, Diverged]
 };
 
 /// Enough for an election, and for members to exchange and save their positions.
 const PAUSE_US: u64 = 3_500_000;
+/// A value of the option `history` that no run reaches.
+const WHOLE_HISTORY: u64 = 1_000_000;
 
 impl World {
     pub fn suffer_mishap(&mut self) {
@@ -54,6 +58,7 @@ impl World {
         self.repair();
         match mishap {
             Mishap::Adoption => self.interrupt_adoption(),
+            Mishap::Diverged => self.diverge(),
             // A member of every quorum has all writes, and the others cannot commit without it. It may go on alone.
             Mishap::Alone if self.is_needed(victim) => {}
             _ => self.forget(victim, mishap),
@@ -122,7 +127,7 @@ impl World {
                 let settings = text.split("server.1=").next().expect("there is a first part");
                 fs::write(&path, settings.to_owned() + &members::member_line(victim, true, 0)).expect("it is writable");
             }
-            Mishap::LostFiles | Mishap::Adoption => {}
+            Mishap::LostFiles | Mishap::Adoption | Mishap::Diverged => {}
         }
         self.servers[victim].held = None;
         let disk = &mut self.servers[victim].disk;
@@ -148,6 +153,31 @@ impl World {
         match mishap {
             Mishap::Alone => members::write_files(disk.dir.parent().expect("it has one"), victim, &self.options),
             _ => disk.put_files(&Files::new()),
+        }
+    }
+
+    /// Marks the last proposals of an isolated leader as committed. No client has seen them, so all other checks hold.
+    fn diverge(&mut self) {
+        // Only a TRUNC shows what the next leader lacks, and that needs its history.
+        let gets_trunc = self.options.history() >= WHOLE_HISTORY && self.options.epoch() == 0;
+        self.wait_for_writes();
+        self.pause();
+        let Some(victim) = self.leader().filter(|leader| gets_trunc && !self.is_needed(*leader)) else { return };
+        let others = (0..self.servers.len()).filter(|other| *other != victim);
+        self.faults().cuts.extend(others.map(|other| (victim, other)));
+        self.runtime.faults_changed();
+        self.pause();
+        let Some(last) = self.servers[victim].process.as_ref().map(|process| process.durable) else { return };
+        self.take_away(victim);
+        let disk = &self.servers[victim].disk;
+        let mut positions = identity::load_positions(&disk.dir).expect("the scratch directory can be read");
+        positions.own.zxid = last;
+        disk.at_files(|| identity::save_positions(&disk.dir, &positions, true)).expect("there is room");
+        self.wait_for_writes();
+        if !self.checker.is_committed(last) {
+            self.faults().cuts.clear();
+            self.runtime.faults_changed();
+            self.correct(victim, Mishap::Diverged);
         }
     }
 
