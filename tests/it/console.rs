@@ -355,6 +355,7 @@ fn sessions_show_their_ephemerals_and_watches() {
 
 #[test]
 fn the_leader_tells_how_far_the_others_are() {
+    require!(Need::FreeSpace);
     let settings = "admin.enableServer=true\nadmin.serverAddress=127.0.0.1\nadmin.serverPort=0\n";
     let mut ensemble = Ensemble::run(3, 1, settings);
     let leader = ensemble.leader();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::process::Stdio;
 
-use ringkeeper_testkit::{Dir, Port, Server, create, multi};
+use ringkeeper_testkit::{Dir, Need, Port, Server, create, multi, require};
 use serde_json::{Deserializer, Value, json};
 
 use crate::shell::{done, json_of, shell};
@@ -99,6 +99,7 @@ const ANSWERS: &[(&str, i32, &str)] = &[
 
 #[test]
 fn every_command_prints_an_object_and_fails_if_it_has_an_error() {
+    require!(Need::FreeSpace);
     let server = Server::run("");
     let address = server.address();
     let mut seen = BTreeSet::new();

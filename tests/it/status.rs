@@ -11,15 +11,21 @@ use super::shell::shell;
 /// Waits until `status` at this server has this exit code and prints all of these texts.
 #[track_caller]
 pub fn wait_for_status(server: &Server, code: i32, texts: &[&str]) {
+    let mut last = String::new();
     wait_for(&format!("exit code {code} and {texts:?}"), || {
         let output = shell(&server.address()).arg("status").output().expect("it can be run");
         let printed = String::from_utf8_lossy(&output.stdout);
+        if printed != last {
+            last = printed.to_string();
+            println!("{last}");
+        }
         (output.status.code() == Some(code) && texts.iter().all(|text| printed.contains(text))).then_some(())
     });
 }
 
 #[test]
 fn a_follower_reports_a_lagging_and_a_dead_member() {
+    require!(Need::FreeSpace);
     let mut ensemble = Ensemble::run(3, 0, "syncLimit=120\n4lw.commands.whitelist=*\n");
     let leader = ensemble.leader();
     let (here, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -40,6 +46,7 @@ fn a_follower_reports_a_lagging_and_a_dead_member() {
 
 #[test]
 fn a_dead_member_is_named_behind_a_usual_allowlist() {
+    require!(Need::FreeSpace);
     let mut ensemble = Ensemble::run(3, 0, "4lw.commands.whitelist=mntr,srvr,ruok,stat,cons,conf\n");
     let leader = ensemble.leader();
     let (here, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -50,6 +57,7 @@ fn a_dead_member_is_named_behind_a_usual_allowlist() {
 
 #[test]
 fn what_an_allowlist_hides_is_called_unknown_and_each_member_is_listed_once() {
+    require!(Need::FreeSpace);
     wait_for_status(&Server::run("4lw.commands.whitelist=ruok\n"), 0, &["Remark: It is unknown whether", "Add memb"]);
     for (allowed, code, text) in [
         ("srvr", 1, "Found no problem, but cannot see all members."),
@@ -75,6 +83,7 @@ fn what_an_allowlist_hides_is_called_unknown_and_each_member_is_listed_once() {
 
 #[test]
 fn a_member_that_serves_alone_is_named_first() {
+    require!(Need::FreeSpace);
     for allowed in ["*", "srvr,mntr"] {
         let mut ensemble = Ensemble::run(3, 0, &format!("4lw.commands.whitelist={allowed}\n"));
         let leader = ensemble.leader();
@@ -98,6 +107,7 @@ fn a_member_that_serves_alone_is_named_first() {
 
 #[test]
 fn a_member_that_has_led_alone_returns_without_its_data() {
+    require!(Need::FreeSpace);
     let mut ensemble = Ensemble::run(3, 0, "ringkeeper.dataGuard=false\n");
     let leader = ensemble.leader();
     let away = (leader + 1) % 3;
@@ -127,6 +137,7 @@ fn a_member_that_has_led_alone_returns_without_its_data() {
 
 #[test]
 fn a_long_list_is_a_remark_while_it_grows_and_a_problem_when_it_is_read() {
+    require!(Need::FreeSpace);
     let server = Server::run("");
     let mut client = server.client();
     client.call(&create("/queue", None)).ok();
@@ -172,6 +183,7 @@ fn a_list_of_ephemerals_that_is_too_large_for_a_client_is_a_problem() {
 
 #[test]
 fn an_expired_certificate_that_is_pinned_is_only_a_remark() {
+    require!(Need::FreeSpace);
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/tls/expired.pem");
     let stores = format!("ssl.quorum.keyStore.location={file}\nssl.quorum.trustStore.location={file}");
     let ensemble = Ensemble::run(3, 0, &format!("sslQuorum=true\nssl.quorum.hostnameVerification=false\n{stores}\n"));

@@ -1,5 +1,6 @@
 //! A server with its own directory and port.
 
+use std::cell::RefCell;
 use std::fs::{self, File};
 use std::io::{self, Read, Write as _};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
@@ -27,7 +28,7 @@ impl Dir {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let test = thread::current().name().unwrap_or("unnamed").replace("::", "-");
-        let path = scratch().join(format!("{test}-{}-{number}", std::process::id()));
+        let path = SCRATCH.with_borrow(|dir| dir.join(format!("{test}-{}-{number}", std::process::id())));
         let _ = fs::remove_dir_all(&path);
         fs::create_dir_all(&path).expect("the build directory can be written to");
         Dir(path)
@@ -56,8 +57,23 @@ impl Drop for Dir {
     }
 }
 
-fn scratch() -> PathBuf {
-    built_programs_dir().with_file_name("tmp").join("it")
+thread_local! {
+    /// See [`use_disk_with_room`].
+    static SCRATCH: RefCell<PathBuf> = RefCell::new(built_programs_dir().with_file_name("tmp").join("it"));
+}
+
+/// For a test that expects a server without problems. An almost full disk is one, so the test's further directories
+/// move to another file system if necessary. Returns whether one has room.
+pub(crate) fn use_disk_with_room() -> bool {
+    /// The server wants a tenth of the disk or 5 GiB. These have a margin for the other tests' files.
+    const FREE_FRACTION: u64 = 7;
+    const FREE_BYTES: u64 = 8 << 30;
+    let has_room = |dir: &PathBuf| {
+        let system = dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok());
+        system.is_some_and(|it| it.f_bavail > it.f_blocks / FREE_FRACTION || it.f_bavail * it.f_frsize > FREE_BYTES)
+    };
+    let dirs = [SCRATCH.with_borrow(PathBuf::clone), std::env::temp_dir(), "/dev/shm".into()];
+    dirs.into_iter().find(has_room).map(|dir| SCRATCH.set(dir)).is_some()
 }
 
 /// A port that no other test uses, also while a server restarts. For this, the process binds an abstract Unix socket

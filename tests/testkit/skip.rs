@@ -15,6 +15,8 @@ pub enum Need {
     IoUring,
     /// The cores 0 and 1.
     TwoCores,
+    /// A disk that servers do not report as almost full. The check moves the test's directories to one.
+    FreeSpace,
     /// A program in `PATH`.
     Program(&'static str),
     /// This shell command succeeds.
@@ -30,6 +32,7 @@ impl Need {
                 let allowed = rustix::thread::sched_getaffinity(None).expect("it is our thread");
                 allowed.is_set(0) && allowed.is_set(1)
             }
+            Need::FreeSpace => crate::use_disk_with_room(),
             Need::Program(name) => {
                 env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|dir| dir.join(name).is_file())
             }
@@ -44,6 +47,7 @@ impl Need {
             _ if is_met => {}
             Need::IoUring => report_skip("io_uring is not available"),
             Need::TwoCores => report_skip("the cores 0 and 1 are not both available"),
+            Need::FreeSpace => report_skip("all disks for temporary files are almost full"),
             Need::Program(name) => report_skip(&format!("{name} is not installed")),
             Need::Shell(line) => report_skip(&format!("this command fails: {line}")),
         }
