@@ -5,7 +5,8 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use ringkeeper_testkit::{Dir, Port, Server, program_path, wait_for};
+use ringkeeper_core::proto::ErrorCode;
+use ringkeeper_testkit::{Dir, Port, Server, children, get, program_path, wait_for};
 
 use crate::tls::{golden, secured};
 
@@ -105,6 +106,19 @@ fn every_operation_is_right_and_nothing_is_left_behind() {
     assert_eq!(znodes(&address), before, "the subtree is removed");
     latency(&format!("--servers {address} --op set --keep {pace}"), 0);
     assert!(znodes(&address) > before);
+}
+
+#[test]
+fn keys_with_an_acl_belong_to_the_certificate() {
+    let port = Port::free();
+    let server = Server::run(&secured(&port, ""));
+    let load = format!("--servers localhost:{} --acl --connections 1 --keys 1 --count 5 --keep", port.number);
+    assert!(latency(&load, 2).contains("--acl needs an identity"));
+    latency(&format!("{load} --ca {} --cert {}", golden("ca.pem").display(), golden("bob.pem").display()), 0);
+    let mut stranger = server.client();
+    let run = stranger.call(&children("/ringkeeper-latency", false)).children().0.remove(0);
+    let key = format!("/ringkeeper-latency/{run}/p00000/n0000000000");
+    assert_eq!(stranger.call(&get(&key, false)).err, ErrorCode::NoAuth.code());
 }
 
 #[test]

@@ -169,9 +169,8 @@ impl Connection {
     }
 
     /// Assigns work. Panics if earlier requests are unanswered.
-    pub fn assign(&mut self, lane: Lane, root: &str, payload_bytes: usize, multi_parts: u32) {
+    pub fn assign(&mut self, lane: Lane, below: ParentContext<'_>) {
         assert!(self.pending.is_empty(), "a lane is changed under {} requests", self.pending.len());
-        let below = ParentContext { root, parent: lane.parent, payload_bytes, multi_parts };
         self.templates = REQUESTS.map(|kind| Template::new(kind, below)).into();
         self.next_sequence = lane.first;
         self.random = Random(lane.parent.wrapping_mul(0x9e37_79b9) | 1);

@@ -120,7 +120,8 @@ impl Fanout {
         keys: u32,
     ) -> io::Result<Fanout> {
         let poll = Poll::new()?;
-        let below = ParentContext { root, parent: 0, payload_bytes: options.size as usize, multi_parts: 1 };
+        let below =
+            ParentContext { root, parent: 0, payload_bytes: options.size as usize, multi_parts: 1, has_acl: false };
         let mut peers = Vec::with_capacity(sessions.len());
         for (i, session) in sessions.into_iter().enumerate() {
             let server = servers[session.server].name.clone();

@@ -302,7 +302,7 @@ impl Load {
         let mut workers = Vec::new();
         for sessions in by_worker {
             let mut worker = Worker::new(servers, sessions, root, options.size as usize, options.multi)?;
-            worker.is_unbatched = options.unbatched;
+            (worker.is_unbatched, worker.has_acl) = (options.unbatched, options.acl);
             workers.push(worker);
         }
         Ok(Load { workers, shares, present: vec![0..0; options.connections as usize] })

@@ -105,6 +105,9 @@ pub struct LoadOptions {
     /// ready together share a packet.
     #[arg(long)]
     pub unbatched: bool,
+    /// Give each key an ACL with only the identity of --cert or --login-file, which the server checks for each request.
+    #[arg(long)]
+    pub acl: bool,
     /// Send this many requests per second over all connections, instead of --outstanding. Latency counts from the time
     /// when a request was due.
     #[arg(long, value_name = "OPS_PER_SECOND", conflicts_with = "outstanding", value_parser = positive)]
@@ -351,6 +354,9 @@ impl LoadOptions {
         if self.during.is_some() && !is_plain {
             return Err(format!("--during cannot have --op {op}: only set, create, get, mixed and multi"));
         }
+        if self.acl && !is_plain {
+            return Err(format!("--acl cannot have --op {op}: only set, create, get, mixed and multi"));
+        }
         if self.threads > 1 && !self.op.is_pipelined() {
             return Err(format!("--op {op} has one thread: leave out --threads"));
         }
@@ -369,6 +375,9 @@ impl LoadOptions {
         let mut settings = Settings::read(self.client_configuration.as_deref(), |_, _| Ok(()))?;
         settings.take_files(self.ca.as_deref(), self.cert.as_deref(), self.login_file.as_deref());
         self.access = settings.access()?;
+        if self.acl && self.access.in_words().is_none() {
+            return Err("--acl needs an identity: use --cert or --login-file".to_owned());
+        }
         Ok(())
     }
 

@@ -8,7 +8,7 @@
 //! remembering what was written.
 
 use ringkeeper_core::jute::Write;
-use ringkeeper_core::proto::client::{AclList, Stat};
+use ringkeeper_core::proto::client::{Acl, AclList, Id, Stat, perms};
 use ringkeeper_core::proto::frame;
 use ringkeeper_core::proto::op::{CreateMode, MultiHeader, OpCode};
 
@@ -24,7 +24,7 @@ const PAYLOAD_WINDOWS: usize = 4096;
 pub enum Kind {
     /// setData with a payload, for any version.
     Set,
-    /// Creates a persistent znode with a payload and the open ACL.
+    /// Creates a persistent znode with a payload.
     Create,
     /// getData without a watch.
     Get,
@@ -185,6 +185,8 @@ pub struct ParentContext<'a> {
     pub payload_bytes: usize,
     /// Number of parts in a multi.
     pub multi_parts: u32,
+    /// Whether only the creator may use a new znode.
+    pub has_acl: bool,
 }
 
 /// Offset of the xid in a frame.
@@ -225,7 +227,8 @@ impl Template {
         match kind {
             Kind::Set | Kind::Multi => tail.put_int(-1),
             Kind::Create => {
-                AclList::OPEN.encode(&mut tail);
+                let creator = AclList::new(vec![Acl { perms: perms::ALL, id: Id::new("auth", "") }]);
+                if below.has_acl { creator } else { AclList::OPEN }.encode(&mut tail);
                 tail.put_int(CreateMode::Persistent as i32);
             }
             Kind::Get => part.put_bool(false),
@@ -434,7 +437,8 @@ mod tests {
 
     use super::*;
 
-    const BELOW: ParentContext<'_> = ParentContext { root: "/r", parent: 7, payload_bytes: 100, multi_parts: 3 };
+    const BELOW: ParentContext<'_> =
+        ParentContext { root: "/r", parent: 7, payload_bytes: 100, multi_parts: 3, has_acl: false };
 
     /// Appends a request and decodes its xid, opcode and body.
     fn request(kind: Kind, sequence: u32) -> (i32, i32, Vec<u8>) {

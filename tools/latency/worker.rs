@@ -68,6 +68,8 @@ pub struct Worker {
     multi_parts: u32,
     /// Whether each request is written at once, without waiting for others that are ready.
     pub is_unbatched: bool,
+    /// See [`ParentContext::has_acl`].
+    pub has_acl: bool,
     /// Replies are read into this buffer and checked in place.
     inbox: Vec<u8>,
     /// Memory for requests, lent to the current connection.
@@ -131,7 +133,7 @@ impl Worker {
             poll.registry().register(connection.stream.tcp_mut(), Token(i), INTEREST)?;
             connections.push(connection);
         }
-        let below = ParentContext { root, parent: 0, payload_bytes, multi_parts };
+        let below = ParentContext { root, parent: 0, payload_bytes, multi_parts, has_acl: false };
         let reply_bytes_max = reply_bytes_max(below);
         let request_bytes = [Kind::Create, Kind::Multi].map(|kind| Template::new(kind, below).request_bytes());
         Ok(Worker {
@@ -144,6 +146,7 @@ impl Worker {
             root: root.to_owned(),
             multi_parts,
             is_unbatched: false,
+            has_acl: false,
             inbox: vec![0; READ_BYTES.max(2 * reply_bytes_max)],
             spare: Vec::with_capacity(READ_BYTES),
             wire: Wire::default(),
@@ -157,7 +160,9 @@ impl Worker {
 
     /// Assigns a connection its work for the next phase.
     pub fn assign(&mut self, connection: usize, lane: crate::connection::Lane) {
-        self.connections[connection].assign(lane, &self.root, self.payloads.size_bytes(), self.multi_parts);
+        let (payload_bytes, multi_parts, has_acl) = (self.payloads.size_bytes(), self.multi_parts, self.has_acl);
+        let below = ParentContext { root: &self.root, parent: lane.parent, payload_bytes, multi_parts, has_acl };
+        self.connections[connection].assign(lane, below);
     }
 
     /// Works until `end_ns` or until all work is done, and waits for the answers.
