@@ -1,5 +1,5 @@
-//! The files `identity` and `positions` of the [data guard](ringkeeper_core::zab::guard). `docs/internals/format.md`
-//! has their lines.
+//! The files `identity` and `positions` of the [data guard](ringkeeper_core::zab::guard). Their lines are in
+//! `docs/internals/data-guard.md`.
 
 use std::fmt::Write as _;
 use std::path::Path;

@@ -113,8 +113,8 @@ impl Leader {
                         tracing::error!(
                             "Server {sid} has data of epoch {current}, and this leader is in epoch {}. If the other servers \
                              have lost their data, server {sid} may have the only copy. It stays out, and its data is \
-                             unchanged. Stop it now, and copy its data directories. Then see \"A server has \
-                             newer data\" in docs/troubleshooting.md",
+                             unchanged. Stop it now, and copy its data directories. Then see \"A server \
+                             stays out\" in docs/troubleshooting.md",
                             self.epoch
                         );
                         self.announce_epoch(link, out);

@@ -1,7 +1,7 @@
 //! An open segment, with one of the engines that make its bytes durable.
 //!
 //! All engines write whole blocks over blocks that were allocated earlier, so a flush never changes the file's size.
-//! `docs/internals/decisions/0003-flush-engine.md` has their benchmark results, and `benches/engines` measures them.
+//! `docs/internals/decisions/0003-flush-engine.md` compares them, and `benches/engines` measures them.
 
 use std::any::Any;
 use std::cell::RefCell;
