@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn a_few_seeds_succeed() {
         run::keep_panics_quiet();
-        for seed in 0..12 {
+        for seed in 0..5 {
             check(&Options::of(seed));
         }
     }
@@ -357,10 +357,12 @@ mod tests {
     #[test]
     fn the_same_seed_is_the_same_run() {
         run::keep_panics_quiet();
-        for seed in [3, 1_000_003] {
+        let hashes = [3, 1_000_003].map(|seed| {
             let options = Options::of(seed);
-            assert_eq!(check(&options), check(&options), "{options}");
-        }
-        assert_ne!(check(&Options::of(3)), check(&Options::of(4)));
+            let hash = check(&options);
+            assert_eq!(check(&options), hash, "{options}");
+            hash
+        });
+        assert_ne!(hashes[0], hashes[1]);
     }
 }

@@ -11,7 +11,6 @@ use ringkeeper_core::types::SessionId;
 use ringkeeper_storage::{segments, snapshot};
 use ringkeeper_testkit::*;
 
-const KILLS: u64 = 200;
 const WORKERS: usize = 3;
 const KEYS: u64 = 4;
 /// Greatest number of unanswered requests of a worker.
@@ -280,7 +279,17 @@ impl Worker {
 }
 
 #[test]
+fn acknowledged_writes_survive_40_kills() {
+    kill_under_load(40);
+}
+
+#[test]
+#[ignore = "slow; part of the suite `processes-short`"]
 fn acknowledged_writes_survive_200_kills() {
+    kill_under_load(200);
+}
+
+fn kill_under_load(kills_min: u64) {
     let mut random = Random::from_environment();
     // Small segments and many snapshots, so that kills interrupt those too. One shard, because on two cores several
     // write too little between two kills.
@@ -294,13 +303,13 @@ fn acknowledged_writes_survive_200_kills() {
     let is_enough = |server: &Server, kills: u64| {
         let last = segments::list(&server.log_dir()).expect("it can be read").pop().expect("there is a log").0;
         let snapshots = snapshot::list(&server.log_dir()).expect("it can be read").len();
-        kills >= KILLS && last > kills + 30 && snapshots >= 3
+        kills >= kills_min && last > kills + kills_min * 3 / 20 && snapshots >= 3
     };
-    while kills < KILLS || !is_enough(&server, kills) {
-        assert!(kills < 5 * KILLS, "no further segments or snapshots: the load cannot have been one");
+    while kills < kills_min || !is_enough(&server, kills) {
+        assert!(kills < 5 * kills_min, "no further segments or snapshots: the load cannot have been one");
         let address = server.address();
         // A busy machine needs longer to fill a segment.
-        let load = Duration::from_micros(random.below(60_000 << (kills / KILLS)));
+        let load = Duration::from_micros(random.below(60_000 << (kills / kills_min)));
         let ready = Barrier::new(WORKERS + 1);
         thread::scope(|scope| {
             for worker in &mut workers {
