@@ -124,7 +124,7 @@ impl Guard {
             doubted.extend((self.voting == Voting::Abstains).then_some(own));
             doubted.retain(|(id, _)| view.is_voter(*id));
             let (mut absent, present) = (view.voters(), self.present(view));
-            absent.extend(self.former_members(view).into_iter().flat_map(|former| former.voters()));
+            absent.extend(self.former_members(view).into_iter().flat_map(|it| self.absent_of(it, view, &present)));
             absent.retain(|id| !present.contains_key(id));
             let waits = |(server, trust)| Problem::Waits { server, trust, absent: absent.clone() };
             problems.extend(doubted.into_iter().map(waits));

@@ -50,16 +50,35 @@ impl Guard {
             return Voting::Free;
         }
         let present = self.present(view);
-        let absent = |it: &QuorumVerifier| it.voters().filter(|id| !present.contains_key(id)).collect();
-        if former.is_some_and(|former| former.contains_quorum(&absent(former)))
+        if former.is_some_and(|former| former.contains_quorum(&self.absent_of(former, view, &present)))
             || self.is_in_doubt() && !self.is_last_resort(view, &present)
         {
             return Voting::Abstains;
         }
+        Voting::AtLeast(self.best_position(view, &present))
+    }
+
+    fn best_position(&self, view: &QuorumView, present: &BTreeMap<ServerId, Position>) -> Position {
         let may_lead = |id: ServerId| view.current().is_voter(id) && view.current().weight(id) > 0;
         // A server in doubt is a candidate only as a last resort.
         let candidates = present.iter().filter(|(id, _)| may_lead(**id) && (self.is_in_doubt() || self.trusts(**id)));
-        Voting::AtLeast(candidates.map(|(_, position)| *position).max().unwrap_or_default())
+        candidates.map(|(_, position)| *position).max().unwrap_or_default()
+    }
+
+    /// The former voters that may have writes that no candidate has. Some may be observers now.
+    pub(super) fn absent_of(
+        &self,
+        former: &QuorumVerifier,
+        view: &QuorumView,
+        present: &BTreeMap<ServerId, Position>,
+    ) -> BTreeSet<ServerId> {
+        let best = self.best_position(view, present);
+        let has_no_more = |id: ServerId| {
+            let has_looked = self.heard.get(&id).is_some_and(|heard| heard.vote.is_some());
+            let is_covered = self.standing_of(id).is_some_and(|it| it.leader.is_none() && it.position <= best);
+            view.current().is_observer(id) && has_looked && is_covered && self.trusts(id) && !self.is_foreign(id)
+        };
+        former.voters().filter(|id| !present.contains_key(id) && !has_no_more(*id)).collect()
     }
 
     /// Whether waiting cannot help: all voters are here, with one ensemble's data, and the trusted ones are no quorum.
