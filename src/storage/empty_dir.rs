@@ -52,11 +52,17 @@ pub fn judge(dirs: &DataDirs, found: Zxid, may_begin: bool, digests: bool) -> Re
         snapshot::write(&dirs.snapshots, &SnapshotSource::of(&empty, digests), |_| {})?;
         snapshot_marker::note(&dirs.snapshots, SnapshotId::of(empty.tree()))?;
     }
-    for file in initialize {
-        files::remove(&file).map_err(StorageError::io("remove", &file))?;
+    remove_initialize(dirs).map(drop)
+}
+
+/// Removes the files `initialize`. Returns whether there was one.
+pub fn remove_initialize(dirs: &DataDirs) -> Result<bool, StorageError> {
+    let initialize = initialize_files(dirs);
+    for file in &initialize {
+        files::remove(file).map_err(StorageError::io("remove", file))?;
         sync_dir(file.parent().expect("it has a name"))?;
     }
-    Ok(())
+    Ok(!initialize.is_empty())
 }
 
 /// The files `initialize` that exist.

@@ -53,6 +53,13 @@ pub fn save_positions(dir: &Path, Positions { own, others }: &Positions, is_dura
     checked_text::overwrite(dir, POSITIONS, &(line("own", own) + &others), is_durable)
 }
 
+/// Records the commits since the guard's last tick, when the server stops.
+pub fn note_committed(dir: &Path, zxid: Zxid) -> Result<(), StorageError> {
+    let mut positions = load_positions(dir)?;
+    positions.own.zxid = zxid;
+    save_positions(dir, &positions, false)
+}
+
 /// The data was given up. The server is in doubt, and joins any ensemble.
 pub fn discard(dir: &Path) -> Result<(), StorageError> {
     save_positions(dir, &Positions::default(), true)?;

@@ -26,12 +26,9 @@ fn one_forgets(settings: &str, mishap: impl Fn(&Server)) -> Ensemble {
     ensemble.servers[0].stop();
     ensemble.wait_for_leader_among(&[1, 2]);
     ensemble.wait_for_mode(2, "serving", |_| true);
-    let late = ensemble.servers[2].client().call(&create("/late", Some(b""))).zxid;
-    if settings.is_empty() {
-        let committed = || identity::load_positions(&ensemble.servers[2].log_dir()).unwrap().own.zxid;
-        wait_for("the position", || (committed().0 >= late).then_some(()));
-    }
-    ensemble.servers[1..].iter_mut().for_each(Server::kill);
+    ensemble.servers[2].client().call(&create("/late", Some(b""))).ok();
+    ensemble.servers[1].kill();
+    ensemble.servers[2].stop();
     mishap(&ensemble.servers[1]);
     ensemble.servers[..2].iter_mut().for_each(Server::spawn);
     ensemble
@@ -71,6 +68,38 @@ fn after_the_override_the_member_with_the_lost_writes_stays_out() {
     }
     ensemble.wait_until_all_serve();
     ensemble.assert_everywhere("/late", Some(b""));
+}
+
+#[test]
+fn an_unused_override_does_not_outlast_further_writes() {
+    let ensemble = Ensemble::run(3, 0, "");
+    let file = ensemble.servers[0].dir.write("data/initialize", "");
+    ensemble.servers[0].client().call(&create("/a", None)).ok();
+    wait_for("its removal", || (!file.exists()).then_some(()));
+}
+
+#[test]
+fn voters_and_observers_swap_their_roles_unless_only_the_new_observers_have_a_write() {
+    for is_ahead in [false, true] {
+        let mut ensemble = Ensemble::run(3, 2, "");
+        wait_for_identity(&ensemble);
+        if is_ahead {
+            ensemble.servers[2..].iter_mut().for_each(Server::kill);
+            let leader = ensemble.wait_for_leader_among(&[0, 1]);
+            ensemble.servers[leader].client().call(&create("/late", None)).ok();
+        }
+        let role = |index| if index < 2 { "observer" } else { "participant" };
+        let lines: String = (0..5).map(|at| format!("{}:{}\n", ensemble.line(at, "127.0.0.1"), role(at))).collect();
+        ensemble.servers.iter_mut().filter(|server| server.is_running()).for_each(Server::kill);
+        for index in 0..5 {
+            ensemble.configure(index, &format!("{lines}peerType={}\n", role(index)));
+            ensemble.servers[index].spawn();
+        }
+        match is_ahead {
+            true => wait_for_status(&ensemble.servers[4], 1, &["It waits for servers 1, 2"]),
+            false => ensemble.wait_until_all_serve(),
+        }
+    }
 }
 
 #[test]

@@ -79,7 +79,7 @@ pub async fn join<S: LinkOwner>(
     let to_election = elections.connect(take).await;
     if ensemble.data_guard
         && let Err(error) =
-            guard_files::start((ensemble.my_id, config.snapshot_dir()), ordering_shard, &to_election, saves)
+            guard_files::start((ensemble.my_id, config.data_dirs()), ordering_shard, &to_election, saves)
     {
         return ordering_shard.fail(error.to_string());
     }

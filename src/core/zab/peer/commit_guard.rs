@@ -41,6 +41,11 @@ impl Peer {
         guard::Event::Tick { committed: self.known_committed(), has_diverged: self.has_diverged() }
     }
 
+    /// The last durable transaction that is known to be committed. `None` without the guard.
+    pub fn guarded_zxid(&self) -> Option<Zxid> {
+        self.guard.is_enabled.then(|| self.known_committed())
+    }
+
     /// What the guard and the leader have found.
     pub fn problems(&self, now: Instant) -> Vec<Problem> {
         let known = &self.guard.verdict.problems;

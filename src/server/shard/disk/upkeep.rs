@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringkeeper_core::log::SpareSegment;
+use ringkeeper_core::node::ordering::Engine;
 use ringkeeper_core::node::upkeep::{self, RecoveredFiles, SEGMENT_RETRY_MS, Settings};
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Zxid;
@@ -24,7 +25,7 @@ use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::replace::StagedSnapshot;
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 use ringkeeper_storage::snapshot_marker::{self, SnapshotId};
-use ringkeeper_storage::{apache_guard, apache_log, mtime, open_segments, purge, segments};
+use ringkeeper_storage::{apache_guard, apache_log, identity, mtime, open_segments, purge, segments};
 
 use super::pacing::{leave_disk_to_flushes, spread_zeros};
 use crate::config::Config;
@@ -549,6 +550,18 @@ impl Upkeep {
         if self.is_stopped.get() { Ok(()) } else { runtime::blocking(move || apache_guard::set(&dir)).await }
     }
 
+    /// At the end of a stop: lets the data guard protect the last commits too.
+    pub async fn note_committed(&self) {
+        let zxid = match &self.ordering_shard.ordering().borrow().engine {
+            Engine::Ensemble(peer) => peer.guarded_zxid(),
+            Engine::Standalone(_) => None,
+        };
+        let (Some(zxid), dir) = (zxid, self.dirs.snapshots.clone()) else { return };
+        if let Err(error) = runtime::at_files(move || identity::note_committed(&dir, zxid)).await {
+            tracing::warn!("{error}");
+        }
+    }
+
     /// At the end of a stop: lets Apache start here, if a snapshot has all transactions.
     pub async fn admit_apache(&self) {
         self.is_stopped.set(true);
@@ -659,7 +672,7 @@ mod tests {
 
     use ringkeeper_core::log::Log;
     use ringkeeper_core::log::format::SegmentLink;
-    use ringkeeper_core::node::ordering::{Engine, OrderingState};
+    use ringkeeper_core::node::ordering::OrderingState;
     use ringkeeper_core::request::pipeline::Pipeline;
     use ringkeeper_core::request::prepare::Rules;
     use ringkeeper_core::session::Sessions;

@@ -75,6 +75,10 @@ pub async fn close_when_asked(closing: &GracefulShutdown, ordering_shard: Rc<Ord
         ),
     }
     // A disk that hangs must not delay the stop.
-    future::or(upkeep.admit_apache(), runtime::sleep(GUARD_TIMEOUT)).await;
+    let last_files = async {
+        upkeep.admit_apache().await;
+        upkeep.note_committed().await;
+    };
+    future::or(last_files, runtime::sleep(GUARD_TIMEOUT)).await;
     closing.done.store(true, Ordering::Release);
 }

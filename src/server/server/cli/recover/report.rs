@@ -156,8 +156,10 @@ fn steps(chosen: &Found, all: &[Found]) -> Vec<String> {
     if needs_restore(chosen) || chosen.summary.doubt.is_some() {
         steps.push(format!("On {host}, stop the server, and run: touch {}", word(&data_dir.join(INITIALIZE))));
     }
-    steps
-        .push("Start that server, and then all other members. Set up a lost one with its myid and no data.".to_owned());
+    steps.push(format!(
+        "Start the server of {} on {host}, and then all other members. Set up a lost one with its myid and no data.",
+        word(data_dir)
+    ));
     steps
 }
 
