@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::planted::{self, Bug};
 use crate::proto::client::Password;
-use crate::types::{BySession, CnxnId, Instant, SessionId, WallMs};
+use crate::types::{BySession, CnxnId, Instant, SessionId, WallMs, Zxid};
 
 /// The sessions of the ensemble, and their deadlines.
 pub struct Sessions {
@@ -42,6 +42,8 @@ struct Session {
     outages: u8,
     closing: bool,
     owner: Option<CnxnId>,
+    /// See [`Sessions::fenced_at`].
+    fenced_at: Option<Zxid>,
 }
 
 /// A server opens far fewer sessions per millisecond than this mask allows.
@@ -115,7 +117,8 @@ impl Sessions {
         self.allowed = None;
         let timeout_ms = timeout_ms.max(0) as u64;
         let expires = deadline(self.tick_ms, now, timeout_ms.max(self.timeout_ms_min));
-        let before = self.live.insert(id, Session { timeout_ms, expires, outages: 0, closing: false, owner });
+        let session = Session { timeout_ms, expires, outages: 0, closing: false, owner, fenced_at: None };
+        let before = self.live.insert(id, session);
         if let Some(before) = before {
             self.leave_bucket(id, before.expires);
         }
@@ -133,9 +136,20 @@ impl Sessions {
         self.allowed = None;
         let session = self.live.get_mut(&id).filter(|session| !session.closing).ok_or(SessionError::Expired)?;
         session.timeout_ms = timeout_ms.max(0) as u64;
+        session.fenced_at = None;
         let before = session.owner.replace(owner).filter(|before| *before != owner);
         self.touch(id, now);
         Ok(before)
+    }
+
+    /// A fence that follows all requests of the session, if only learners of Apache have asked for the session since.
+    pub fn fenced_at(&self, id: SessionId) -> Option<Zxid> {
+        self.live.get(&id)?.fenced_at
+    }
+
+    /// Must follow [`Sessions::attach`].
+    pub fn set_fenced_at(&mut self, id: SessionId, fence: Zxid) {
+        self.live.get_mut(&id).expect("it was attached").fenced_at = Some(fence);
     }
 
     /// Records a learner's report at `now` that a session is alive, and has this timeout.
@@ -216,6 +230,7 @@ impl Sessions {
     fn look_up(&mut self, id: SessionId, cnxn: CnxnId) -> Result<(), SessionError> {
         let refuses = |session: &&mut Session| session.closing && !planted::is(Bug::EphemeralAfterClose);
         let session = self.live.get_mut(&id).filter(|session| !refuses(session)).ok_or(SessionError::Expired)?;
+        session.fenced_at = None;
         if cnxn.is_learner() {
             session.owner.get_or_insert(cnxn);
         }

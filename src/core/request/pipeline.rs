@@ -410,6 +410,7 @@ impl Pipeline {
                 self.answer_once_committed(attached);
             }
             OrderingRequest::Revalidate { cnxn, revalidation: Revalidation { session, timeout_ms, sends_fence } } => {
+                let fenced_at = self.sessions.fenced_at(session);
                 let attached = self.sessions.attach(session, timeout_ms, cnxn, now);
                 if let Ok(Some(before)) = attached
                     && !before.is_learner()
@@ -420,13 +421,17 @@ impl Pipeline {
                 if valid {
                     self.log_longer_timeout(session, timeout_ms, wall);
                 }
+                let mut behind = self.head.tree().zxid();
                 if valid && !sends_fence {
                     self.fence(session, fence::ANONYMOUS, wall);
+                    // A retry waits only for the first fence. Otherwise every attempt could time out on slow disks.
+                    behind = fenced_at.filter(|_| self.is_committed(session)).unwrap_or(self.head.tree().zxid());
+                    self.sessions.set_fenced_at(session, behind);
                 }
                 // A learner's own fence follows the session's earlier writes, so it need not wait for them here.
                 let is_early =
                     valid && (sends_fence && self.is_committed(session) || planted::is(Bug::AttachedTooEarly));
-                let behind = if is_early { self.committed } else { self.head.tree().zxid() };
+                let behind = if is_early { self.committed } else { behind.max(self.committed) };
                 self.answers_to_learners.push((behind, OrderingReply::Revalidated { cnxn, session, valid }));
             }
             // In an ensemble, the leader first makes sure that it still leads.
@@ -1013,6 +1018,25 @@ mod tests {
             matches!(answers[..], [OrderingReply::Moved(_), OrderingReply::Attached { session: Some(_), .. }]),
             "{answers:?}"
         );
+    }
+
+    #[test]
+    fn a_retry_at_apaches_learners_waits_only_for_the_first_fence() {
+        let (mut pipeline, session) = with_a_session();
+        let waits_for = |pipeline: &mut Pipeline, link| {
+            let revalidation = Revalidation { session, timeout_ms: TIMEOUT_MS, sends_fence: false };
+            let cnxn = CnxnId::of_learner(link);
+            pipeline.handle(Instant(1000), WallMs(0), OrderingRequest::Revalidate { cnxn, revalidation });
+            pipeline.take_answers_to_learners()[0].0
+        };
+        let first = waits_for(&mut pipeline, 2);
+        assert_eq!(first, pipeline.head().tree().zxid());
+        assert_eq!(waits_for(&mut pipeline, 3), first);
+
+        pipeline.sessions.check(session, CnxnId::of_learner(3)).unwrap();
+        assert_eq!(waits_for(&mut pipeline, 2), pipeline.head().tree().zxid(), "after a request");
+        attach(&mut pipeline, Instant(1000), 1, session);
+        assert_eq!(waits_for(&mut pipeline, 2), pipeline.head().tree().zxid(), "after a connection to ringkeeper");
     }
 
     #[test]
