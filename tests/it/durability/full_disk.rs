@@ -198,7 +198,7 @@ fn a_small_file_system_that_is_full() {
 }
 
 /// Whether the server has opened its segments so that writes are durable when they end (O_DSYNC). `None` if it has none
-/// open for writing.
+/// open for writing. A segment may have a second handle, whose writes are followed by `fdatasync`.
 fn writes_are_durable(server: &Server) -> Option<bool> {
     const O_DSYNC: u32 = 0o10000;
     // O_SYNC would include O_DSYNC, but each flush would also make the file's times durable, which needs a commit of
@@ -207,7 +207,7 @@ fn writes_are_durable(server: &Server) -> Option<bool> {
     /// O_WRONLY or O_RDWR.
     const WRITABLE: u32 = 0o3;
     let process = PathBuf::from(format!("/proc/{}", server.pid().as_raw_nonzero()));
-    let mut flags = Vec::new();
+    let mut flags = std::collections::BTreeMap::<_, u32>::new();
     for entry in fs::read_dir(process.join("fd")).expect("the server is ours").flatten() {
         let target = fs::read_link(entry.path()).unwrap_or_default();
         if !target.to_string_lossy().contains("/ringlog.") {
@@ -215,9 +215,9 @@ fn writes_are_durable(server: &Server) -> Option<bool> {
         }
         let Ok(info) = fs::read_to_string(process.join("fdinfo").join(entry.file_name())) else { continue };
         let line = info.lines().find_map(|line| line.strip_prefix("flags:")).expect("Linux shows them");
-        flags.push(u32::from_str_radix(line.trim(), 8).expect("octal"));
+        *flags.entry(target).or_default() |= u32::from_str_radix(line.trim(), 8).expect("octal");
     }
-    flags.retain(|flags| flags & WRITABLE != 0);
+    let flags: Vec<u32> = flags.into_values().filter(|flags| flags & WRITABLE != 0).collect();
     assert!(
         flags.iter().all(|flags| flags & O_SYNC_BEYOND == 0),
         "{flags:x?}: a flush commits more than the log's bytes"

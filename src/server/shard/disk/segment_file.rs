@@ -25,12 +25,19 @@ use crate::runtime::simulated::{self, LogFile};
 
 /// An open segment with its engine.
 pub enum SegmentFile {
-    /// A flush that ends behind this position changes the file's metadata, and needs an explicit sync.
-    Direct(DmaFile, u64),
+    Direct(DmaFile, Option<Box<ExplicitSync>>),
     Thread(Opened<File>),
     Mmap(Opened<MappedWriter>),
     #[cfg(any(test, feature = "sim"))]
     Simulated(LogFile),
+}
+
+/// For the part of a segment in which a direct flush changes the file's metadata, and so needs `fdatasync`.
+pub struct ExplicitSync {
+    /// Where that part begins.
+    from: u64,
+    /// It lacks `O_DSYNC`, with which each flush would sync twice.
+    file: DmaFile,
 }
 
 /// A file that helper threads write. It is opened once for each flush at a time.
@@ -117,18 +124,13 @@ impl SegmentFile {
         }
         match engine {
             FlushEngine::Direct => {
-                let mut options = OpenOptions::new();
-                // Write-only, so that glommio's probe for polled I/O fails. Linux 6.1 accepts the probe on every
-                // device, and the shard would then busy-poll during each flush.
-                options.write(true);
-                if force_sync {
-                    options.custom_flags(libc::O_DSYNC);
-                }
-                // glommio would log the failed probe as an error.
-                let file = options.dma_open(path).with_subscriber(Dispatch::none()).await?;
-                lock(file::descriptor(&file));
-                let path = path.to_owned();
-                Ok(SegmentFile::Direct(file, runtime::blocking(move || trusted_bytes(&path)).await?))
+                let file = open_direct(path, if force_sync { libc::O_DSYNC } else { 0 }).await?;
+                let owned = path.to_owned();
+                let explicit = match runtime::blocking(move || untrusted_from(&owned)).await?.filter(|_| force_sync) {
+                    Some(from) => Some(Box::new(ExplicitSync { from, file: open_direct(path, 0).await? })),
+                    None => None,
+                };
+                Ok(SegmentFile::Direct(file, explicit))
             }
             FlushEngine::Thread => {
                 // With O_DSYNC, a write is durable when it ends, without `fdatasync`.
@@ -155,8 +157,9 @@ impl SegmentFile {
     /// was told.
     pub async fn write_durably(&self, blocks: Blocks, at: u64, force_sync: bool) -> io::Result<usize> {
         match self {
-            SegmentFile::Direct(file, trusted_bytes) => {
-                let syncs = force_sync && at + blocks.bytes as u64 > *trusted_bytes;
+            SegmentFile::Direct(file, explicit) => {
+                let explicit = explicit.as_ref().filter(|explicit| at + blocks.bytes as u64 > explicit.from);
+                let (file, syncs) = explicit.map_or((file, false), |explicit| (&explicit.file, true));
                 file::write_at(file, unpack(blocks, DmaBuffer::trim_to_size), at, syncs).await
             }
             SegmentFile::Thread(opened) => opened.flush(blocks, move |file, bytes| file.write_all_at(bytes, at)).await,
@@ -169,7 +172,11 @@ impl SegmentFile {
     /// Closes the file without blocking the shard.
     pub async fn close(self) {
         match self {
-            SegmentFile::Direct(file, _) => drop(file.close().await),
+            SegmentFile::Direct(file, explicit) => {
+                for file in [file].into_iter().chain(explicit.map(|explicit| explicit.file)) {
+                    drop(file.close().await);
+                }
+            }
             SegmentFile::Thread(opened) => drop(opened),
             // Unmapping visits each page.
             SegmentFile::Mmap(opened) => runtime::blocking(move || drop(opened)).await,
@@ -179,13 +186,26 @@ impl SegmentFile {
     }
 }
 
-/// The part of a segment in which `O_DSYNC` alone makes a direct write durable. Elsewhere the kernel must also sync the
-/// extent map, which Linux 6.15 to 6.16.3 omit. Those kernels get no trust at all, because a reflink can make an extent
-/// shared after this check.
-fn trusted_bytes(path: &Path) -> io::Result<u64> {
+async fn open_direct(path: &Path, flags: i32) -> io::Result<DmaFile> {
+    let mut options = OpenOptions::new();
+    // Write-only, so that glommio's probe for polled I/O fails. Linux 6.1 accepts the probe on every device, and the
+    // shard would then busy-poll during each flush.
+    options.write(true).custom_flags(flags);
+    // glommio would log the failed probe as an error.
+    let file = options.dma_open(path).with_subscriber(Dispatch::none()).await?;
+    lock(file::descriptor(&file));
+    Ok(file)
+}
+
+/// From where on `O_DSYNC` alone may not make a direct write durable. The kernel must then also sync the extent map,
+/// which Linux 6.15 to 6.16.3 omit. Those kernels get no trust at all, because a reflink can make an extent shared
+/// after this check.
+fn untrusted_from(path: &Path) -> io::Result<Option<u64>> {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let omits_sync = ["6.15.", "6.16."].iter().any(|series| release.starts_with(series));
-    Ok(if omits_sync { 0 } else { file::overwritable_bytes(&File::open(path)?) })
+    let file = File::open(path)?;
+    let from = if omits_sync { 0 } else { file::overwritable_bytes(&file) };
+    Ok((from < file.metadata()?.len()).then_some(from))
 }
 
 /// The memory of blocks as its engine knows it, without what lies behind them.
