@@ -83,6 +83,10 @@ fn counted(server: &Server, write: impl FnOnce()) -> (u64, u64, u64, Vec<u64>) {
 fn a_flush_writes_its_records_in_whole_blocks_and_at_most_one_block_more() {
     for engine in ENGINES {
         let (server, mut client) = quiet_server(engine);
+        // Without a ring, `thread` replaces `direct`. The pieces of `mmap` are single pages.
+        let is_epoll =
+            std::env::var("RINGKEEPER_TEST_RUNTIME").is_ok_and(|it| it == "epoll") || !Need::IoUring.is_met();
+        let is_cached = engine == "thread" || engine == "direct" && is_epoll;
         for size in [0, 100, 1000, 4096, 5000, 70_000] {
             const WRITES: usize = 40;
             let data = vec![7; size];
@@ -94,7 +98,9 @@ fn a_flush_writes_its_records_in_whole_blocks_and_at_most_one_block_more() {
             assert_eq!((flushes, records.len()), (WRITES as u64, WRITES), "{engine}: one flush for each lone write");
             let bound: u64 = records.iter().map(|bytes| blocks(*bytes) + BLOCK_BYTES as u64).sum();
             let least: u64 = records.iter().sum();
-            assert!((least..=bound).contains(&kernel), "{engine}: {kernel} bytes for {WRITES} of {size}, not {bound}");
+            let has_large_pieces = is_cached && size as u64 > CACHED_PIECE_BYTES;
+            let most = bound + if has_large_pieces { flushes * CACHED_PIECE_BYTES } else { 0 };
+            assert!((least..=most).contains(&kernel), "{engine}: {kernel} bytes for {WRITES} of {size}, not {most}");
             assert!((least..=bound).contains(&told), "{engine}: {told} bytes are told of, {kernel} were written");
         }
         // Many writes at once. How they share flushes depends on the disk.
@@ -109,9 +115,6 @@ fn a_flush_writes_its_records_in_whole_blocks_and_at_most_one_block_more() {
         assert_eq!(records.len(), requests.len());
         assert!(flushes < requests.len() as u64 / 4, "{engine}: {flushes} flushes are not shared");
         let bound = records.iter().sum::<u64>() + flushes * 2 * BLOCK_BYTES as u64;
-        // Without a ring, `thread` replaces `direct`. The pieces of `mmap` are single pages.
-        let is_epoll = std::env::var("RINGKEEPER_TEST_RUNTIME").is_ok_and(|it| it == "epoll");
-        let is_cached = engine == "thread" || engine == "direct" && is_epoll;
         let counted_again = if is_cached { flushes * CACHED_PIECE_BYTES } else { 0 };
         assert!(
             kernel <= bound + counted_again && told <= bound,
