@@ -229,6 +229,8 @@ fn sigquit_logs_the_threads_and_the_server_continues() {
         let mut server = Server::new("");
         server.prelude = prelude;
         server.start();
+        // The client shards answer `srvr` before the ordering thread runs.
+        server.client();
         kill_process(server.pid(), Signal::QUIT).expect("it runs");
         wait_for("the dump", || server.printed().contains("Thread \"ordering\" tid=").then_some(()));
         server.client().call(&create("/a", None)).ok();

@@ -116,10 +116,14 @@ fn a_sweep_goes_up_to_the_limit_of_the_server() {
         sweep.steps.iter().map(|run| (run.connections, run.outstanding, run.rate)).collect()
     };
     let given = sweep("--sweep rate --steps 100,300 --op create --connections 2");
-    assert_eq!(paces(&given), [(2, None, Some(100.0)), (2, None, Some(300.0))]);
-    // A request that is due at an end of the measurement may belong to it or not.
-    let operations: Vec<u64> = given.steps.iter().map(|run| run.operations).collect();
-    assert!(operations[0].abs_diff(10) <= 1 && operations[1].abs_diff(30) <= 1, "{operations:?}");
+    // On a busy machine, the first step may end the sweep.
+    let steps = if given.steps[0].operations < 10 { 1 } else { 2 };
+    assert_eq!(paces(&given), [(2, None, Some(100.0)), (2, None, Some(300.0))][..steps]);
+    for (run, due) in given.steps.iter().zip([10, 30]) {
+        // A request that is due at an end of the measurement may belong to it or not.
+        let unsent = run.open_loop.as_ref().map_or(0, |it| it.never_sent);
+        assert!((run.latency_us["create"].count + unsent).abs_diff(due) <= 1, "{run:?}");
+    }
     assert!(given.steps.iter().all(|run| run.faults.is_empty()), "a second step creates other znodes: {given:?}");
 
     let given = sweep("--sweep concurrency --steps 1,2,8 --connections 4");
