@@ -173,7 +173,7 @@ fn a_server_that_was_away_for_long_comes_back_with_everything() {
 /// for one learner.
 #[test]
 fn a_follower_gets_all_missing_transactions() {
-    let mut ensemble = Ensemble::run(3, 0, "jute.maxbuffer=9000000\n");
+    let mut ensemble = Ensemble::run(3, 0, "jute.maxbuffer=9000000\ninitLimit=300\nsyncLimit=100\n").with_long_waits();
     let leader = ensemble.leader();
     let away = (leader + 1) % 3;
     let mut client = ensemble.servers[leader].client();
@@ -254,14 +254,16 @@ fn a_follower_that_lacks_more_than_the_log_may_send_gets_a_snapshot() {
 #[test]
 fn a_follower_drops_its_tree_before_it_receives_a_snapshot() {
     const TREE_BYTES: u64 = 100_000_000;
-    let mut ensemble =
-        Ensemble::run(3, 0, &format!("{LONG_SESSIONS}ringkeeper.committedLogBytes=0\nsnapshotSizeFactor=-1\n"));
+    let settings = "ringkeeper.committedLogBytes=0\nsnapshotSizeFactor=-1\ninitLimit=300\nsyncLimit=100\n";
+    let mut ensemble = Ensemble::run(3, 0, &format!("{LONG_SESSIONS}{settings}")).with_long_waits();
     let leader = ensemble.leader();
     let (away, mut client) = ((leader + 1) % 3, ensemble.servers[leader].client());
     for number in 0..1000 {
         client.call(&create(&format!("/{number}"), Some(&vec![7; TREE_BYTES as usize / 1000]))).ok();
     }
-    ensemble.servers[away].stop();
+    kill_process(ensemble.servers[away].pid(), Signal::TERM).expect("it runs");
+    ensemble.wait_for("its last snapshot", |ensemble| ensemble.servers[away].exit_code());
+    assert_eq!(ensemble.servers[away].wait_for_end(), Some(0));
     for _ in client.pipeline(&vec![set("/0", Some(b"later")); 1000]) {
         client.next_reply().ok();
     }

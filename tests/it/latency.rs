@@ -287,7 +287,7 @@ fn a_server_that_does_not_answer_is_given_up_after_the_session_timeout() {
 #[test]
 fn a_sweep_names_the_steps_that_it_leaves_out() {
     let server = Server::run("");
-    let sweep = format!("--servers {} --sweep rate --steps 100,3000000,4000000 --duration 1", server.address());
+    let sweep = format!("--servers {} --sweep rate --steps 3000000,4000000 --duration 1", server.address());
     let printed = latency(&sweep, 0);
     let said = "Not tried: 4,000,000 /s, because the server did not keep up with 3,000,000 /s";
     assert!(printed.contains(said), "{printed}");

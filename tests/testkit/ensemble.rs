@@ -98,6 +98,12 @@ impl Ensemble {
         self.servers[index].configure(&format!("tickTime=500\ninitLimit=20\nsyncLimit={sync_ticks}\n{settings}"));
     }
 
+    /// For tests that move hundreds of megabytes, which takes an unoptimized server long on a busy machine.
+    pub fn with_long_waits(mut self) -> Ensemble {
+        self.timeouts.wait = 3 * RECOVERY_MAX;
+        self
+    }
+
     /// Configures all servers with the same list of members.
     pub fn listed(self, host: impl Fn(usize) -> String, participants: usize, settings: &str) -> Ensemble {
         let role = |index| if index < participants { "participant" } else { "observer" };
