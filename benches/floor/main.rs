@@ -2,8 +2,7 @@
 //! machine, and what each feature of io_uring is worth. It trusts its input, and nothing reads its log: keep no data in
 //! it.
 //!
-//! `cargo build --release -p ringkeeper-floor --example floor`, then
-//! `benches/headline --floor target/release/examples/floor`.
+//! `benches/beside_floor` runs it.
 
 #![allow(unsafe_code)]
 
