@@ -1,7 +1,7 @@
 //! Many connections, sessions, znodes and watches, with another client that must be served meanwhile.
 //!
 //! The normal run uses small numbers. Tests that are ignored by default use the numbers promised to operators, and
-//! print the response times of the other client (benches/runs/large.md has the figures):
+//! print the latency of the other client (benches/runs/large.md has the results):
 //!
 //! ```text
 //! cargo build --release
