@@ -1,7 +1,7 @@
 //! A medium as a loop device. Its backing file is served through FUSE, and a flush of the device arrives as an fsync.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -15,7 +15,8 @@ use crate::commands::{run, text};
 
 pub struct LoopDevice {
     pub path: String,
-    _backing_file: BackgroundSession,
+    backing_file: PathBuf,
+    _session: BackgroundSession,
 }
 
 impl LoopDevice {
@@ -28,7 +29,7 @@ impl LoopDevice {
         // Some kernels give the device the size in the inode, which FUSE sets only when it is asked.
         assert!(fs::metadata(backing_file).expect("it is mounted").len() > 0);
         let path = run("losetup", &["--find", "--show", text(backing_file)]);
-        let device = LoopDevice { path, _backing_file: session };
+        let device = LoopDevice { path, backing_file: backing_file.to_owned(), _session: session };
         device.report(cache).expect("the kernel lets root set the cache mode");
         device
     }
@@ -45,6 +46,8 @@ impl Drop for LoopDevice {
         // The mode would outlast this use of the device.
         let _ = self.report(Cache::Volatile);
         let _ = Command::new("losetup").args(["--detach", &self.path]).status();
+        // Lazily, because the device may close the file only later.
+        let _ = Command::new("umount").arg("--lazy").arg(&self.backing_file).status();
     }
 }
 
