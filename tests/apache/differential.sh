@@ -8,8 +8,8 @@
 #   differential.sh --replay FILE... [--show]     run these scripts, such as tests/differential/regressions/*.txt
 #
 # The script passes all options to tests/differential/runner.rs, whose --help describes them. Both servers are new, have
-# their data under target/tmp, and do not wait for flushes. With APACHE_AGAIN=1, a second Apache server replaces
-# ringkeeper. A difference is then a bug in the runner.
+# their data under target/tmp, and do not wait for flushes. With RINGKEEPER_TEST_APACHE_AGAIN=1, a second Apache server
+# replaces ringkeeper. A difference is then a bug in the runner.
 set -euo pipefail
 
 . "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
@@ -44,7 +44,7 @@ start_apache() {
 free_port && left=127.0.0.1:$port
 start_apache "$directory/apache" "${left##*:}"
 free_port && address=127.0.0.1:$port
-if [ -n "${APACHE_AGAIN:-}" ]; then
+if [ -n "${RINGKEEPER_TEST_APACHE_AGAIN:-}" ]; then
     start_apache "$directory/again" "${address##*:}"
     right=apache
 else
