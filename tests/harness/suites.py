@@ -50,7 +50,7 @@ class Suite:
 
     @property
     def is_due(self) -> bool:
-        return not self.last or self.last.digest != self.digest
+        return not self.last or not (REPO / ".git").exists() or self.last.digest != self.digest
 
 
 def git(*arguments: str) -> str:
@@ -72,7 +72,11 @@ def read_table() -> list[Suite]:
 
 
 def record(suite: Suite, commit: str, seconds: float) -> None:
-    line = f"{suite.name:18} {commit} {time.strftime('%F', time.gmtime())} {seconds / 60:4.1f} {suite.digest}\n"
+    date = time.strftime("%F", time.gmtime())
+    replace_pass(suite, f"{suite.name:18} {commit} {date} {seconds / 60:4.1f} {suite.digest}\n")
+
+
+def replace_pass(suite: Suite, line: str) -> None:
     with PASSES.open("r+") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         heading, *lines = file

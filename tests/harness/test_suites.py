@@ -81,9 +81,25 @@ class Runner(unittest.TestCase):
 
     def test_the_time_limit_postpones_suites(self):
         self.add("long", minutes=1)
-        self.add("hangs", "sleep 100")
-        self.assertEqual(self.results("--minutes 0.02 all"), {"long": "postponed", "hangs": "postponed"})
-        self.assertEqual(self.listed("due"), ["hangs", "long"])
+        self.add("slow", "sleep 100", minutes=0.03)
+        self.assertEqual(self.results("--minutes 0.05 all"), {"long": "postponed", "slow": "postponed"})
+        self.assertEqual(self.listed("due"), ["slow", "long"])
+
+    def test_a_suite_that_hangs_until_the_time_limit_fails(self):
+        self.add("hangs", "sleep 100", minutes=0.001)
+        self.assertEqual(self.results("--minutes 0.05 all", code=1), {"hangs": "FAILED"})
+
+    def test_a_failure_removes_the_pass(self):
+        self.add("once", "mkdir target/once")
+        self.results("once")
+        self.assertEqual(self.listed("due"), [])
+        self.results("once", code=1)
+        self.assertEqual(self.listed("due"), ["once"])
+
+    def test_without_git_each_suite_is_due(self):
+        self.add("good")
+        self.shell("tests/run good; rm -rf .git")
+        self.assertEqual(self.listed("due"), ["good"])
 
     def test_next_prefers_due_then_safety_then_short(self):
         self.add("always", tier="usual")
