@@ -42,11 +42,16 @@ class Suite:
     builds: Sequence[str] = ("programs",)
     parallel: bool = False
     retry: bool = False
+    first: bool = False
 
     @functools.cached_property
     def digest(self) -> str:
         files = git("ls-files", "--stage", "--", *self.paths) + git("status", "--porcelain", "--", *self.paths)
         return hashlib.sha256((self.command + files).encode()).hexdigest()[:12]
+
+    @property
+    def passed_on(self) -> str:
+        return self.last.date if self.last else ""
 
     @property
     def is_due(self) -> bool:
@@ -88,13 +93,14 @@ def replace_pass(suite: Suite, line: str) -> None:
 def urgency(suite: Suite) -> tuple:
     """Due suites come first, by tier. Then the oldest pass decides, and then the shorter time."""
     rank = TIERS.index(suite.tier) if suite.is_due else len(TIERS)
-    return rank, suite.last.date if suite.last else "", suite.minutes
+    return rank, not (suite.first and suite.is_due), suite.passed_on, suite.minutes
 
 
 def plan(suites: list[Suite]) -> list[Suite]:
-    """The most urgent ones that fit into `MINUTES_MAX`."""
+    """The most urgent ones that fit into `MINUTES_MAX`. The oldest pass always gets a place, so that none starves."""
+    queue = sorted(suites, key=urgency)
     chosen: list[Suite] = []
-    for suite in sorted(suites, key=urgency):
+    for suite in dict.fromkeys([min(queue, key=lambda it: it.passed_on), *queue]):
         wanted = [*chosen, suite]
         builds = {build for it in wanted for build in it.builds}
         if sum(it.minutes for it in wanted) + sum(BUILD_MINUTES.get(it, 0) for it in builds) <= MINUTES_MAX:

@@ -113,6 +113,13 @@ class Runner(unittest.TestCase):
         self.shell("sed -Ei '/^slow/s/ [0-9]{4}-/ 2000-/' tests/passes; tests/run wide")
         self.assertEqual(self.listed("next")[0], "slow")
 
+    def test_next_begins_with_the_oldest_pass_of_any_tier(self):
+        self.add("old", minutes=10)
+        self.add("short", tier="safety", minutes=10)
+        self.add("marked", tier="safety", minutes=15, more="first=true")
+        self.shell("tests/run all; sed -Ei '/^old/s/ [0-9]{4}-/ 2000-/' tests/passes; echo change >source")
+        self.assertEqual(self.listed("next"), ["old", "marked"])
+
 
 if __name__ == "__main__":
     unittest.main()
