@@ -319,7 +319,10 @@ fn leave_out_restored(steps: &[Step], left: &mut Vec<Line>, right: &mut Vec<Line
             found.map(|at| others.swap_remove(at)).is_some() || !path.is_some_and(is_known)
         });
     };
-    let is_replayed = |line: &&Line| line.step < steps.len() && is_missed(line, "") && !left.contains(line);
+    // A replayed event may equal one that both servers have just sent.
+    let count = |lines: &[Line], line: &Line| lines.iter().filter(|other| *other == line).count();
+    let is_replayed =
+        |line: &&Line| line.step < steps.len() && is_missed(line, "") && count(right, line) > count(left, line);
     let replayed: Vec<Line> = right.iter().filter(is_replayed).cloned().collect();
     for lines in [&mut *left, &mut *right] {
         lines.retain(|line| !replayed.iter().any(|replayed| replaces(replayed, line)));
