@@ -114,7 +114,9 @@ fn keys_with_an_acl_belong_to_the_certificate() {
     let server = Server::run(&secured(&port, ""));
     let load = format!("--servers localhost:{} --acl --connections 1 --keys 1 --count 5 --keep", port.number);
     assert!(latency(&load, 2).contains("--acl needs an identity"));
-    latency(&format!("{load} --ca {} --cert {}", golden("ca.pem").display(), golden("bob.pem").display()), 0);
+    let with_tls = format!("{load} --ca {}", golden("ca.pem").display());
+    assert!(latency(&with_tls, 2).contains("--acl needs an identity"));
+    latency(&format!("{with_tls} --cert {}", golden("bob.pem").display()), 0);
     let mut stranger = server.client();
     let run = stranger.call(&children("/ringkeeper-latency", false)).children().0.remove(0);
     let key = format!("/ringkeeper-latency/{run}/p00000/n0000000000");

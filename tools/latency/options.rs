@@ -375,7 +375,8 @@ impl LoadOptions {
         let mut settings = Settings::read(self.client_configuration.as_deref(), |_, _| Ok(()))?;
         settings.take_files(self.ca.as_deref(), self.cert.as_deref(), self.login_file.as_deref());
         self.access = settings.access()?;
-        if self.acl && self.access.in_words().is_none() {
+        let has_certificate = self.access.tls.as_ref().is_some_and(|tls| tls.client_auth_cert_resolver.has_certs());
+        if self.acl && !has_certificate && self.access.login.is_none() {
             return Err("--acl needs an identity: use --cert or --login-file".to_owned());
         }
         Ok(())
