@@ -91,7 +91,7 @@ def replace_pass(suite: Suite, line: str) -> None:
 
 
 def urgency(suite: Suite) -> tuple:
-    """Due suites come first, by tier. Then the oldest pass decides, and then the shorter time."""
+    """Due suites come first, by tier. Then `first` decides, then the oldest pass, and then the shorter time."""
     rank = TIERS.index(suite.tier) if suite.is_due else len(TIERS)
     return rank, not (suite.first and suite.is_due), suite.passed_on, suite.minutes
 
