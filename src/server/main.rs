@@ -97,6 +97,8 @@ fn start(cli: &Cli) -> Result<u8, Box<dyn std::error::Error>> {
     };
     loaded.config.set_kerberos_environment();
     let levels = log_filter::parse(&loaded.config.trace_filter)?;
+    // Before another thread gets a huge page. A ring's buffer in it would count as 2 MiB of locked memory.
+    memory::choose_page_size()?;
     let log = LogOutput::start(std::io::stdout())?;
     let output = tracing_subscriber::fmt::layer()
         .with_target(false)
@@ -139,7 +141,6 @@ fn export_for_libraries(variables: &Variables, environment: &Environment) {
 
 /// Runs the server to its end, and returns the exit code.
 fn serve(config: &Config, mut signals: Signals, log: &Arc<LogOutput>) -> Result<u8, Box<dyn std::error::Error>> {
-    memory::choose_page_size()?;
     if config.spin_before_park.is_none_or(|spin| spin == Duration::ZERO) {
         ring::leave_uninterrupted();
     }
