@@ -56,6 +56,20 @@ fn the_steps_choose_a_foreign_volume_and_then_the_kept_history() {
 }
 
 #[test]
+fn an_observers_history_goes_to_a_voter_also_if_its_data_names_no_role() {
+    let mut ensemble = Ensemble::run(3, 1, "");
+    ensemble.servers[0].client().call(&create("/ours", Some(b"x"))).ok();
+    ensemble.assert_everywhere("/ours", Some(b"x"));
+    ensemble.servers.iter_mut().for_each(Server::kill);
+    for voter in &ensemble.servers[..3] {
+        std::fs::remove_dir_all(voter.log_dir()).expect("it is there");
+    }
+    std::fs::remove_file(ensemble.servers[3].log_dir().join("identity")).expect("it is there");
+    let text = compare(&ensemble);
+    assert!(text.contains("On a voter, run: ringkeeper-snapshot restore -o DATADIR COPY"), "{text}");
+}
+
+#[test]
 fn a_released_kept_history_and_its_summary_stay_readable() {
     for source in ["version-2", "summary.json"] {
         let text = recover(&[repository().join("tests/golden/kept-1").join(source)]);

@@ -86,7 +86,7 @@ fn run(
         let kept = replace::give_up(&config.data_dirs(), config.ensemble.is_some())?;
         return Ok(format!("The data is now in {kept}. This server will start without it.\n"));
     }
-    let of_config = |name| load(name).and_then(|config| read(&config.data_dirs(), Some(path::absolute(&config.path)?)));
+    let of_config = |name| load(name).and_then(|config| read_server(&config));
     let mut histories = if arguments.sources.is_empty() { of_config(None)? } else { Vec::new() };
     for source in &arguments.sources {
         let text = fs::read_to_string(source).unwrap_or_default();
@@ -107,6 +107,14 @@ fn dirs_at(path: &Path) -> DataDirs {
     let snapshots = readers::directory(path);
     let noted = noted_log_dir(&snapshots).filter(|_| readers::find_logs(&snapshots).is_err());
     DataDirs { log: noted.unwrap_or_else(|| snapshots.clone()), snapshots }
+}
+
+fn read_server(config: &Config) -> Result<Vec<Found>, Box<dyn Error>> {
+    let mut all = read(&config.data_dirs(), Some(path::absolute(&config.path)?))?;
+    // The data does not name the role after `initialize`, or if Apache or an earlier release has written it.
+    let is_observer = config.ensemble.as_ref().is_some_and(|it| it.view.current().is_observer(it.my_id));
+    all.iter_mut().for_each(|found| found.summary.is_observer |= is_observer);
+    Ok(all)
 }
 
 /// The history in these directories, and those that are kept there.

@@ -160,6 +160,10 @@ fn steps(chosen: &Found, all: &[Found]) -> Vec<String> {
         "Start the server of {} on {host}, and then all other members. Set up a lost one with its myid and no data.",
         word(data_dir)
     ));
+    steps.push(format!(
+        "If the empty voters have db.autocreate=false and no server leads, restart just enough of them for a quorum \
+         with that server, each with the file {INITIALIZE} in its dataDir."
+    ));
     steps
 }
 
