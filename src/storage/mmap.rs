@@ -9,7 +9,7 @@
 mod sigbus;
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read};
 use std::ops::Deref;
 use std::path::Path;
 
@@ -60,7 +60,7 @@ impl MappedFile {
         if !map.is_empty() {
             map.advise(Advice::PopulateRead).or_else(|error| match Errno::from_io_error(&error) {
                 // Linux before 5.14 does not support this.
-                Some(Errno::INVAL) => Ok(()),
+                Some(Errno::INVAL) => io::copy(&mut file.take(len), &mut io::sink()).map(drop),
                 // The kernel's error for a page that would have caused SIGBUS.
                 Some(Errno::FAULT) => Err(Errno::IO.into()),
                 _ => Err(error),
