@@ -14,6 +14,9 @@ for module in /modules/*; do /busybox insmod "$module"; done
 /busybox ip link set lo up
 echo "Linux $(/busybox uname -r)"
 export TMPDIR=/run
+# As in the systemd unit. With the default of Linux before 5.16, the server would run on epoll.
+# shellcheck disable=SC3045 # BusyBox has this option.
+ulimit -l 65536
 # The first run of strace is slow, and would shorten a measurement.
 run='timeout 60 strace -f -o /dev/null true
 if "$@"; then echo "the tests have passed"; else dmesg | tail -n 20; fi
