@@ -3,18 +3,19 @@
 //! A page that the kernel cannot read or allocate raises SIGBUS, and so does one after the end of a truncated file. The
 //! first mapping installs a handler. It makes a [`MappedReader`] or a [`MappedWriter`] return an error, and ends the
 //! process with a message for any other mapping.
+//!
+//! Do not use `MADV_POPULATE_*` on files. Linux before 5.14 lacks it, and 6.1 hangs in it at an unreadable page.
 
 #![allow(unsafe_code)]
 
 mod sigbus;
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, BufReader, Read};
 use std::ops::Deref;
 use std::path::Path;
 
 use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
-use rustix::io::Errno;
 
 use self::sigbus::GuardedMap;
 use super::readahead;
@@ -25,8 +26,8 @@ const RELEASE_BYTES: usize = 1 << 20;
 const AHEAD_BYTES: u64 = 2 << 20;
 /// It requests so many bytes at a time.
 const AHEAD_STEP_BYTES: u64 = 256 << 10;
-/// From this size on, one system call that makes all pages writable is cheaper than a page fault for each.
-const POPULATE_BYTES_MIN: usize = 16 << 10;
+/// A [`MappedFile`] reads its pages into the cache in steps of this size.
+const READ_BYTES: usize = 128 << 10;
 
 /// The beginning of a file that does not change, or all of it, mapped for reading.
 pub struct MappedFile(memmap2::Mmap);
@@ -57,15 +58,7 @@ impl MappedFile {
         // mapped during recovery, before the first write, or once they are full. Only a start shortens them, after
         // its recovery.
         let map = unsafe { MmapOptions::new().len(len as usize).map(&file)? };
-        if !map.is_empty() {
-            map.advise(Advice::PopulateRead).or_else(|error| match Errno::from_io_error(&error) {
-                // Linux before 5.14 does not support this.
-                Some(Errno::INVAL) => io::copy(&mut file.take(len), &mut io::sink()).map(drop),
-                // The kernel's error for a page that would have caused SIGBUS.
-                Some(Errno::FAULT) => Err(Errno::IO.into()),
-                _ => Err(error),
-            })?;
-        }
+        io::copy(&mut BufReader::with_capacity(READ_BYTES, file.take(len)), &mut io::sink())?;
         Ok(MappedFile(map))
     }
 }
@@ -121,10 +114,6 @@ impl MappedWriter {
         let ahead = (at + len as u64 + AHEAD_BYTES).next_multiple_of(AHEAD_STEP_BYTES).min(self.map.raw().len() as u64);
         readahead::ask(&self.file, self.requested.max(at), ahead);
         self.requested = self.requested.max(ahead);
-        if len >= POPULATE_BYTES_MIN {
-            // The copy reports any errors.
-            let _ = self.map.raw().advise_range(Advice::PopulateWrite, offset, len);
-        }
         // SAFETY: the range is within the mapping, which is writable, and `bytes` is other memory.
         self.map.access(|map| unsafe { map.add(offset).copy_from_nonoverlapping(bytes.as_ptr(), len) })?;
         if sync { self.map.raw().flush_range(offset, len) } else { Ok(()) }

@@ -66,6 +66,26 @@ impl Corruption {
     }
 }
 
+/// Kernels differ in this case, and the few random corruptions of the suites `kernels-*` can miss it.
+#[test]
+#[ignore = "needs root and FUSE; part of the suite `corruption`"]
+fn an_unreadable_page_of_the_log_is_named() {
+    const SEGMENT: &str = "version-2/ringlog.0000000000000001";
+    let mut server = Server::new("");
+    let data = server.dir.path().join("data");
+    std::fs::create_dir(&data).expect("it can be made");
+    let disk = Disk::mount(&data, Files::default(), Random::from_environment());
+    server.start();
+    server.client().call(&create("/a", Some(&vec![1; 100 * PAGE_BYTES]))).ok();
+    server.kill();
+    let mut files = disk.unmount();
+    files.file_at(SEGMENT).expect("it is there").unreadable.insert(80);
+    let _disk = Disk::mount(&data, files, Random::from_environment());
+    let (code, printed) = server.start_in_vain();
+    let is_named = printed.lines().any(|line| line.contains(" ERROR ") && line.contains(SEGMENT));
+    assert!(code == Some(1) && is_named, "{code:?}\n{printed}");
+}
+
 #[test]
 #[ignore = "needs root and FUSE; part of the suite `corruption`"]
 fn a_corrupt_server_recovers_or_names_the_corruption() {

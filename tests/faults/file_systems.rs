@@ -180,7 +180,7 @@ fn loop_devices_of_three_servers_at_once() {
 }
 
 #[test]
-#[ignore = "needs root and the module nbd; part of the suite `kernels`"]
+#[ignore = "needs root and the module nbd; part of the suites `kernels-*`"]
 fn device_with_fua() {
     let cases = [
         case(EXT4, Sharing::None),

@@ -54,7 +54,7 @@ fn start_idle(server: &mut Server) -> Client {
 }
 
 #[test]
-#[ignore = "needs root, FUSE, loop devices and strace; part of the suites `file-systems` and `kernels`"]
+#[ignore = "needs root, FUSE, loop devices and strace; part of the suites `file-systems` and `kernels-*`"]
 fn a_server_sleeps_while_a_flush_is_in_flight() {
     for engine in FLUSH_ENGINES {
         let mut server = Server::new("");
@@ -91,7 +91,7 @@ fn blocked_tasks() -> u64 {
 
 /// The kernel has the number only for the whole machine, so this compares it with that for a suspended server.
 #[test]
-#[ignore = "needs a quiet disk; part of the suites `file-systems` and `kernels`"]
+#[ignore = "needs a quiet disk; part of the suites `file-systems` and `kernels-*`"]
 fn an_idle_server_is_not_in_iowait() {
     let mut server = Server::new("");
     let _client = start_idle(&mut server);
