@@ -82,9 +82,9 @@ class Answer:
 class Client:
     """A new session at HOST:PORT. Each read waits for at most `timeout_s`."""
 
-    def __init__(self, server: str, timeout_s: float = 60) -> None:
+    def __init__(self, server: str, timeout_s: float = 60, session_timeout_ms: int = SESSION_TIMEOUT_MS) -> None:
         host, port = server.rsplit(":", 1)
-        self.address, self.timeout_s = (host, int(port)), timeout_s
+        self.address, self.timeout_s, self.session_timeout_ms = (host, int(port)), timeout_s, session_timeout_ms
         self.id, self.password, self.xid, self.zxid = 0, bytes(16), 0, 0
         self.events: list[tuple[int, str]] = []
         self.connect()
@@ -93,7 +93,7 @@ class Client:
     def connect(self) -> None:
         """Opens a connection for this session. `await_handshake` must follow."""
         self.socket = socket.create_connection(self.address, self.timeout_s)
-        self.send(struct.pack(">iqiq", 0, self.zxid, SESSION_TIMEOUT_MS, self.id) + text(self.password) + b"\0")
+        self.send(struct.pack(">iqiq", 0, self.zxid, self.session_timeout_ms, self.id) + text(self.password) + b"\0")
 
     def await_handshake(self) -> None:
         version, timeout_ms, session, self.password = struct.unpack_from(">iiq4x16s", self.receive())
