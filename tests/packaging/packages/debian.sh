@@ -15,7 +15,8 @@ expect() {
 serving() {
     local deadline=$((SECONDS + 60))
     # `srvr` also works with Apache's server.
-    until inside bash -c 'exec 3<>/dev/tcp/127.0.0.1/2181; printf srvr >&3; cat <&3' 2>/dev/null | grep -q ^Mode:; do
+    until inside bash -c 'exec 3<>/dev/tcp/127.0.0.1/2181; printf srvr >&3; timeout 5 cat <&3' 2>/dev/null |
+        grep -q ^Mode:; do
         [ $SECONDS -lt $deadline ] || fail "no server answers"
         sleep 0.2
     done
