@@ -16,7 +16,7 @@ use super::{Config, Effective};
 /// Set by `tools/zkEnv.sh`, which has already run the files, so their variables are in the environment.
 const FILES_WERE_RUN: &str = "RINGKEEPER_ENVIRONMENT_READ";
 /// Replaces unknown text in an option.
-pub(super) const ELLIPSIS: &str = "...";
+const ELLIPSIS: &str = "...";
 
 #[derive(Debug)]
 pub struct Variables {
@@ -112,11 +112,17 @@ impl Variables {
     }
 
     pub(super) fn get_with_place(&self, name: &str) -> Option<(String, KeyLocation)> {
+        let (text, place) = self.get_with_gaps(name)?;
+        // A server that gets this value must not take the ellipsis for the value of a property.
+        let is_left_out = |word: &&str| word.starts_with("-D") && word.contains(GAP) && !word.contains(['"', '\'']);
+        let text: String = text.split_inclusive(char::is_whitespace).filter(|word| !is_left_out(word)).collect();
+        Some((text.replace(GAP, ELLIPSIS), place))
+    }
+
+    /// The value with a [`GAP`] for unknown text, which is only within options without effect.
+    pub(super) fn get_with_gaps(&self, name: &str) -> Option<(String, KeyLocation)> {
         let value = self.value(name).filter(|value| !value.text.is_empty() && self.gap(name).is_none())?;
-        Some((
-            value.text.replace(HARMLESS_OPTIONS, "").replace(GAP, ELLIPSIS),
-            self.shell.variables[name].place.clone(),
-        ))
+        Some((value.text.replace(HARMLESS_OPTIONS, ""), self.shell.variables[name].place.clone()))
     }
 
     fn value(&self, name: &str) -> Option<&ShellValue> {
@@ -136,10 +142,9 @@ impl Variables {
             return Some(place.clone());
         }
         let ShellValue { text, gap: Some(gap) } = self.value(name)? else { return None };
-        let options = jvm_options::split(name, text);
+        let options = jvm_options::without_values(jvm_options::split(name, text));
         let mut unknown = options.iter().filter(|option| option.contains(GAP));
-        let is_irrelevant =
-            gap.is_within_word && OPTION_VARIABLES.contains(&name) && unknown.all(|it| is_harmless_option(it));
+        let is_irrelevant = OPTION_VARIABLES.contains(&name) && unknown.all(|it| is_harmless_option(it));
         (!is_irrelevant).then(|| gap.place.clone())
     }
 

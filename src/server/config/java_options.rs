@@ -6,34 +6,15 @@ use std::path::Path;
 
 use ringkeeper_common::spelling::edit_distance;
 
-use super::env_files::{ELLIPSIS, Variables};
+use super::env_files::Variables;
 use super::environment::Environment;
 use super::error::{ConfigError, KeyLocation, Warning};
-use super::jvm_options::{self, LOG_DIR_OPTION, NO_JMX, NO_LOG_FILES, OPTION_VARIABLES};
+use super::jvm_options::{self, NO_JMX, NO_LOG_FILES, OPTION_VARIABLES, UNPREFIXED, key_of};
 use super::keys;
+use super::shell::GAP;
 
 /// zkServer.sh's switch for `datadir.autocreate=false`.
 const AUTOCREATE_DISABLE: &str = "ZOO_DATADIR_AUTOCREATE_DISABLE";
-
-/// System properties that Apache reads without the prefix `zookeeper.`.
-pub(super) const UNPREFIXED: [&str; 12] = [
-    "fsync.warningthresholdms",
-    "follower.nodelay",
-    "java.security.auth.login.config",
-    "java.security.krb5.conf",
-    "java.security.krb5.kdc",
-    "java.security.krb5.realm",
-    "jute.maxbuffer",
-    "leader.nodelay",
-    "readonlymode.enabled",
-    "znode.container.checkIntervalMs",
-    "znode.container.maxNeverUsedIntervalMs",
-    "znode.container.maxPerMinute",
-];
-
-/// Prefixes of keys that Apache reads only from files. `zookeeper.server.principal` and similar keys are meant for
-/// clients.
-const FILE_ONLY: [&str; 3] = ["server.", "group", "weight"];
 
 /// A key that a Java option sets.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +57,7 @@ impl JavaOptions {
             found.options.push(JavaOption { place, key: "datadir.autocreate".to_string(), value: "false".to_string() });
         }
         for variable in OPTION_VARIABLES {
-            let Some((text, place)) = variables.get_with_place(variable) else { continue };
+            let Some((text, place)) = variables.get_with_gaps(variable) else { continue };
             let words = jvm_options::split(variable, &text);
             for option in jvm_options::expand(words, |file| environment.working_dir.join(file)) {
                 if is_garbled(&option) {
@@ -100,10 +81,15 @@ impl JavaOptions {
                 format!("a word of {variable} is no option; a blank ends an option, even within quotes"),
             );
         }
-        if option.starts_with(LOG_DIR_OPTION) && option.contains(ELLIPSIS) {
-            return warn(false, "ignored: only zkServer.sh can read the value of zookeeper.log.dir".to_owned());
-        }
         let property = jvm_options::property(option);
+        if option.contains(GAP) {
+            // A JAAS file that refers to the property then fails, instead of using an earlier value.
+            self.properties.remove(property.unwrap_or_default().0);
+            let known = option.split(GAP).next().unwrap_or_default();
+            let name = known.split('=').next().unwrap_or_default();
+            let loss = jvm_options::warning(known).filter(|_| !is_of_zookeeper(known));
+            return warn(false, loss.unwrap_or(format!("ignored: only zkServer.sh can read the value of {name}")));
+        }
         self.properties.extend(property.map(|(name, value)| (name.to_owned(), value.to_owned())));
         let (name, value) = property.unwrap_or_default();
         let Some(key) = key_of(name) else {
@@ -159,12 +145,6 @@ fn is_garbled(option: &str) -> bool {
     name.contains(|c| is_odd_space(c) || matches!(c, '\u{2010}'..='\u{201e}' | '\u{2212}'))
         || option.split(is_odd_space).skip(1).any(|rest| rest.is_empty() || rest.starts_with('-'))
         || is_of_zookeeper(option) && option.contains(char::REPLACEMENT_CHARACTER)
-}
-
-/// The key that a system property sets.
-pub(super) fn key_of(name: &str) -> Option<&str> {
-    let key = name.strip_prefix("zookeeper.").or_else(|| UNPREFIXED.contains(&name).then_some(name))?;
-    (!FILE_ONLY.iter().any(|start| key.starts_with(start))).then_some(key)
 }
 
 /// The property that was meant by one that nobody reads: another spelling, or the same with its prefix.
@@ -316,7 +296,11 @@ mod tests {
     #[test]
     fn an_unknown_line_that_can_affect_a_setting_is_an_error() {
         for text in [
-            "JVMFLAGS=-Xmx$(flags -a)",
+            "JVMFLAGS=-$(flags -a)",
+            "JVMFLAGS=-D$(name)=1",
+            "JVMFLAGS=-XX:VMOptionsFile=$(file)",
+            "JVMFLAGS=\"-Xmx$(heap) $(flags)\"",
+            "A=$(flags)\nJVMFLAGS=-Xmx$(heap)\nJVMFLAGS=\"$JVMFLAGS $A -Xms$(heap)\"",
             "JVMFLAGS=-Djute.maxbuffer=`nproc`",
             "JVMFLAGS=\"-Dzookeeper.a=$1\"",
             "A=$(flags)\nJVMFLAGS=$A",
@@ -347,7 +331,15 @@ mod tests {
         for text in [
             "ZOO_LOG_DIR=$ZOOKEEPER_PREFIX/logs",
             "ZOOPIDFILE=/x/$(hostname)",
-            "JAVA_OPTS=\"-XX:HeapDumpPath=/$$.hprof -Dfile.encoding=utf8 -Dzookeeper.log.dir=/$(id -u)\"",
+            "JAVA_OPTS=-XX:HeapDumpPath=/$$.hprof",
+            "JAVA_OPTS=\"-Dfile.encoding=utf8 -Dzookeeper.log.dir=/$(id -u)\"",
+            "HEAP=$(free -m | awk '/Mem/ { print $2 / 2 }'); JVMFLAGS=\"$JVMFLAGS -Xmx${HEAP%.*}m\"",
+            "if [ $(nproc) -gt 4 ]; then HEAP=4g; else HEAP=1g; fi; export JVMFLAGS+=\" -Xmx$HEAP\"",
+            "JAVA_OPTS=\"-cp $(jars) -Xloggc:gc-`date +'%Y%m%d'`\"",
+            "JAVA_OPTS=-Djava.rmi.server.hostname=$(hostname -I | cut -d' ' -f1)",
+            "JAVA_OPTS=-Dcom.sun.management.jmxremote.port=$((9000 + 1))",
+            "JAVA_OPTS=-Dzookeeper.jmx.log4j.disable=$(choose)",
+            "JAVA_OPTS=-Dsite.rack=$(cat /etc/rack)",
             "if [ \"$1\" = start ]; then JAVA_OPTS=-Dzookeeper.log.file=$(whoami).log; fi",
             "case $1 in start) JVMFLAGS=\"$JVMFLAGS -Xmx1g\";; esac",
             "[ -z \"$JAVA_HOME\" ] && { echo no java; exit 1; }",
@@ -355,6 +347,20 @@ mod tests {
             let text = format!("JVMFLAGS=-Dzookeeper.a=1; {text}");
             check(&[], &[(FILE, &text)], &["@:1: a=1", "! @:1: …"]);
         }
+    }
+
+    #[test]
+    fn a_jaas_file_cannot_use_an_unknown_property() {
+        let dir = TempDir::new();
+        let environment = Environment::new(&[], dir.path(), &dir.path().join("bin/p"));
+        let jaas = "Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_a=\"${secret}\"; };";
+        let jaas = format!("-Djava.security.auth.login.config={}", dir.write("jaas", jaas).display());
+        let load = |secret: &str| {
+            dir.write("java.env", &format!("JVMFLAGS=\"{jaas} -Dsecret=old -Dsecret={secret}\""));
+            crate::config::Config::load(&dir.write("zoo.cfg", "clientPort=2181\ndataDir=/none"), &environment)
+        };
+        load("known").unwrap();
+        assert!(load("$(cat secret)").unwrap_err().to_string().contains("unable to expand property secret"));
     }
 
     #[test]
@@ -389,7 +395,6 @@ mod tests {
             "export CLASSPATH=$CLASSPATH:/usr/share/zookeeper/*\nexport ZOOPIDFILE=${ZOOPIDFILE:-/run/zk.pid}",
             "for jar in \"$ZOOBINDIR\"/../lib/*.jar\ndo CLASSPATH=\"$jar:$CLASSPATH\"; done",
             "case \"`uname`\" in\n CYGWIN*|MINGW*) cygwin=true ;;\n *) cygwin=false ;;\nesac",
-            "JAVA_OPTS=\"-Xmx$((2 * 512))m -Xloggc:gc-`date +'%Y%m%d'` -Djava.rmi.server.hostname=$(hostname -f)\"",
             "set -eo pipefail\nif [ -e /none/detect-java ]; then\n . /none/detect-java\nfi",
             "JAVA_OPTS=$(flags)\nunset JAVA_OPTS",
         ] {

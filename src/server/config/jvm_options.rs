@@ -1,7 +1,9 @@
-//! The options of Apache's JVM that set no key: which are harmless, and what the loss of the others means.
+//! The options of Apache's JVM: which set a key, which are harmless, and what the loss of the others means.
 
 use std::fs;
 use std::path::PathBuf;
+
+use super::keys::{self, Support};
 
 /// Variables with options, weakest first: Java uses the last `-D` of a name, and zkServer.sh puts `SERVER_JVMFLAGS`
 /// before `JVMFLAGS`.
@@ -12,6 +14,29 @@ pub(super) const LOG_DIR_OPTION: &str = "-Dzookeeper.log.dir=";
 pub(super) const NO_JMX: &str = "ringkeeper has no JMX. For metrics, set metricsProvider.className to \
     org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider, or use the AdminServer";
 pub(super) const NO_LOG_FILES: &str = "ringkeeper logs to standard output, and ringkeeper.logLevel sets the level";
+
+/// System properties that Apache reads without the prefix `zookeeper.`.
+pub(super) const UNPREFIXED: [&str; 12] = [
+    "fsync.warningthresholdms",
+    "follower.nodelay",
+    "java.security.auth.login.config",
+    "java.security.krb5.conf",
+    "java.security.krb5.kdc",
+    "java.security.krb5.realm",
+    "jute.maxbuffer",
+    "leader.nodelay",
+    "readonlymode.enabled",
+    "znode.container.checkIntervalMs",
+    "znode.container.maxNeverUsedIntervalMs",
+    "znode.container.maxPerMinute",
+];
+
+/// Prefixes of keys that Apache reads only from files. `zookeeper.server.principal` and similar keys are meant for
+/// clients.
+const FILE_ONLY: [&str; 3] = ["server.", "group", "weight"];
+
+/// Beginnings of the options that name a file with more options.
+const OPTION_FILES: &str = "@ -XX:VMOptionsFile= -XX:Flags=";
 
 /// Beginnings of options, and what their loss means. The first match counts.
 const KNOWN: [(&str, &str); 9] = [
@@ -34,7 +59,7 @@ const KNOWN: [(&str, &str); 9] = [
     ("-Dfile.encoding=", "for its effect on digests and passwords, see docs/moving.md#apache-without-utf-8"),
     ("-Duser.timezone=", "the variable TZ sets the time zone"),
     ("-Xbootclasspath --patch-module", "Java classes cannot be loaded"),
-    ("@ -XX:VMOptionsFile= -XX:Flags=", "ringkeeper cannot read this file"),
+    (OPTION_FILES, "ringkeeper cannot read this file"),
 ];
 
 /// Beginnings of the options that only tune or debug the JVM and its libraries, unless they are [`KNOWN`].
@@ -71,14 +96,24 @@ pub(super) fn expand(words: Vec<String>, resolve: impl Fn(&str) -> PathBuf) -> V
         }
     };
     let words = words.into_iter().flat_map(|word| inline(word, "@"));
-    let words = words.flat_map(|word| inline(word, "-XX:VMOptionsFile="));
+    without_values(words.flat_map(|word| inline(word, "-XX:VMOptionsFile=")))
+}
+
+/// Leaves out the words that are the value of the option before them.
+pub(super) fn without_values(words: impl IntoIterator<Item = String>) -> Vec<String> {
     let mut is_value = false;
-    words.filter(|word| !std::mem::replace(&mut is_value, WITH_VALUE.contains(&word.as_str()))).collect()
+    words.into_iter().filter(|word| !std::mem::replace(&mut is_value, WITH_VALUE.contains(&word.as_str()))).collect()
 }
 
 /// The name and value of `-Dname=value` or `-Dname`.
 pub(super) fn property(option: &str) -> Option<(&str, &str)> {
     option.strip_prefix("-D").map(|property| property.split_once('=').unwrap_or((property, "")))
+}
+
+/// The key that a system property sets.
+pub(super) fn key_of(name: &str) -> Option<&str> {
+    let key = name.strip_prefix("zookeeper.").or_else(|| UNPREFIXED.contains(&name).then_some(name))?;
+    (!FILE_ONLY.iter().any(|start| key.starts_with(start))).then_some(key)
 }
 
 /// The warning for an option that sets no key; `None` if it is harmless. It leaves out values, which may be secret.
@@ -104,8 +139,13 @@ pub(super) fn is_used_by(jaas: &str, warning: &str) -> bool {
 
 /// Whether no option with this beginning sets a key that has an effect.
 pub(super) fn never_sets_key(beginning: &str) -> bool {
-    let without_effect = "-javaagent: -Dlogback. -Dlog4j.configuration -Dzookeeper.log.file= -Dzookeeper.root.logger=";
-    begins(beginning, without_effect) || warning(beginning).is_none()
+    let has_no_effect = |key| keys::find(key).is_some_and(|key| matches!(key.support, Support::NoEffect(_)));
+    match beginning.strip_prefix("-D").map(|property| property.split_once('=')) {
+        Some(Some((name, _))) => key_of(name).is_none_or(has_no_effect),
+        // The name may continue.
+        Some(None) => begins(beginning, HARMLESS),
+        None => beginning.len() > 1 && beginning.starts_with('-') && !begins(beginning, OPTION_FILES),
+    }
 }
 
 fn begins(option: &str, beginnings: &str) -> bool {

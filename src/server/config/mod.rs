@@ -390,7 +390,7 @@ impl Config {
 
     /// The `-D` options for settings that Apache's server does not read from zoo.cfg, as words for a shell.
     pub fn java_options_for_apache(&self) -> Vec<String> {
-        let needs_option = |line: &&Effective| line.place.is_some() && java_options::UNPREFIXED.contains(&&*line.key);
+        let needs_option = |line: &&Effective| line.place.is_some() && jvm_options::UNPREFIXED.contains(&&*line.key);
         let option = |line: &Effective| format!("-D{}={}", line.key, shell_word(&line.value));
         self.effective.iter().filter(needs_option).map(option).collect()
     }

@@ -100,7 +100,7 @@ impl ApacheProcess {
 }
 
 /// The path of a file of another process, which may run in a container and have another working directory.
-fn reach(pid: u32, path: &Path) -> PathBuf {
+pub fn reach(pid: u32, path: &Path) -> PathBuf {
     let inside = match path.strip_prefix("/") {
         Ok(path) => Path::new(&format!("/proc/{pid}/root")).join(path),
         Err(_) => Path::new(&format!("/proc/{pid}/cwd")).join(path),
@@ -163,7 +163,7 @@ pub fn lost_options(running: &SystemProperties, path: &Path, environment: &Envir
     let file = properties::read(path).ok().and_then(|text| properties::parse(&text).ok()).unwrap_or_default();
     let options = JavaOptions::find(path, environment).unwrap_or_default().options;
     let lost = |(name, value): (&String, &String)| {
-        let key = java_options::key_of(name).filter(|key| !OF_SCRIPTS.contains(key))?;
+        let key = jvm_options::key_of(name).filter(|key| !OF_SCRIPTS.contains(key))?;
         let known = keys::find(key);
         if known.is_some_and(Key::is_native) {
             return None;

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! It assumes that the script does not abort, and that a command substitution changes no file. It also assumes, with a
-//! warning, that a sourced file sets no variable of the server unless it mentions one.
+//! warning, that a sourced file sets no variable of the server unless it mentions one, and that unknown text within a
+//! Java option without effect adds no other option.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -51,8 +52,6 @@ pub(super) struct ShellValue {
 #[derive(Clone, Debug)]
 pub(super) struct Gap {
     pub place: KeyLocation,
-    /// The unknown text has no blank, so it adds no word to the value.
-    pub is_within_word: bool,
     /// The first variable from which the unknown text was taken.
     pub variable: Option<String>,
 }
@@ -256,7 +255,7 @@ impl Evaluator {
             ("printf", [format, ..]) if !format.starts_with(['-', GAP]) && !format.contains("%n") => Ok(None),
             ("cd" | "pushd" | "popd", _) => {
                 self.changes_dir = Some(self.place());
-                self.assign("PWD", Some(self.unknown(false))).map(|()| self.skip())
+                self.assign("PWD", Some(self.unknown())).map(|()| self.skip())
             }
             ("exit" | "ulimit" | "umask", _) => Ok(self.warn(SKIPPED)),
             ("return", _) => {
@@ -295,7 +294,7 @@ impl Evaluator {
         if !is_unread || !is_known || !path.is_file() || self.mentions_ours(&path) {
             return result;
         }
-        let unknown = self.unknown(false);
+        let unknown = self.unknown();
         for (_, variable) in self.variables.iter_mut().filter(|(name, _)| !outlasts_unread_file(name)) {
             variable.value = Some(unknown.clone());
         }
@@ -364,7 +363,7 @@ impl Evaluator {
         }
         let (value, is_exported) = match value {
             _ if !self.is_certain() => {
-                (self.common_options(name, value).or_else(|| Some(self.unknown(false))), Err(self.place()))
+                (self.common_options(name, value).or_else(|| Some(self.unknown())), Err(self.place()))
             }
             None => (None, Ok(false)),
             Some(_) if self.exports_all => (value, Ok(true)),
@@ -381,15 +380,14 @@ impl Evaluator {
     fn common_options(&mut self, name: &str, new: Option<ShellValue>) -> Option<ShellValue> {
         let relevant = |value: ShellValue| {
             let words = value.text.split_ascii_whitespace().filter(|word| !is_harmless_option(word));
-            let words = words.collect::<Vec<_>>().join(" ");
-            value.gap.is_none_or(|gap| gap.is_within_word).then_some(words)
+            Some(words.collect::<Vec<_>>().join(" ")).filter(|words| !words.contains(GAP))
         };
         let new = new.filter(|_| OPTION_VARIABLES.contains(&name) && !is_read_by_java(name) && !self.is_in_loop);
         let new = relevant(new?)?;
         let common = relevant(self.value(name).unwrap_or_default()).filter(|old| *old == new)?;
         self.warn(CONDITIONAL_OPTIONS);
         let rest = if common.is_empty() { common } else { format!(" {common} {HARMLESS_OPTIONS}") };
-        Some(ShellValue { text: format!("{HARMLESS_OPTIONS}{rest}"), ..self.unknown(true) })
+        Some(ShellValue { text: format!("{HARMLESS_OPTIONS}{rest}"), ..self.unknown() })
     }
 
     fn variable(&mut self, name: &str) -> &mut ShellVariable {
@@ -472,10 +470,11 @@ const SKIPPED: &str = "this line has a command, which only zkServer.sh runs";
 /// systemd reads `JVMFLAGS=-Xmx1g -Da=b` as one value.
 const UNQUOTED: &str = "a shell loses options of this line: put the value in quotes, because it contains a blank";
 
-/// Whether this Java option sets no key, whatever its gaps stand for. They must be within the word.
+/// Whether this Java option sets no key that has an effect, whatever its gaps stand for.
 pub(super) fn is_harmless_option(word: &str) -> bool {
+    let known = word.split(GAP).next().unwrap_or_default();
     let only_places_logs = word.starts_with(LOG_DIR_OPTION) && word.contains(GAP);
-    word == HARMLESS_OPTIONS || !word.contains(HARMLESS_OPTIONS) && (only_places_logs || never_sets_key(word))
+    word == HARMLESS_OPTIONS || !word.contains(HARMLESS_OPTIONS) && (only_places_logs || never_sets_key(known))
 }
 
 fn outlasts_unread_file(name: &str) -> bool {

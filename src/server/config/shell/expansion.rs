@@ -1,7 +1,7 @@
 //! From words to values.
 
-use super::syntax::{Construct, Modifier, Part, Statement, Word, literal};
-use super::{Evaluator, GAP, Gap, ShellValue, Unreadable, is_assignment, outlasts_unread_file};
+use super::syntax::{Modifier, Part, Word, is_name, literal};
+use super::{Evaluator, GAP, Gap, ShellValue, Unreadable, is_assignment, is_harmless_option, outlasts_unread_file};
 
 /// Linux passes no longer variable to a program. A longer word is unreadable.
 pub(super) const VALUE_BYTES_MAX: usize = 128 << 10;
@@ -11,8 +11,6 @@ const OF_BASH: &str = "_ DIRSTACK EPOCHREALTIME EPOCHSECONDS EUID FUNCNAME GROUP
     OLDPWD OPTERR OPTIND OSTYPE PIPESTATUS POSIXLY_CORRECT PPID RANDOM SECONDS SHELLOPTS SHLVL SRANDOM UID";
 /// Variables that bash or a start script sets if the environment lacks them.
 const WITH_DEFAULT: &str = "HOSTNAME PATH PS4 PWD SHELL TERM ZOOBIN ZOOBINDIR ZOOKEEPER_PREFIX";
-/// Variables of both lists that have no blank.
-const ONE_WORD: &str = "EUID PPID RANDOM UID ZOOBIN ZOOBINDIR ZOOKEEPER_PREFIX";
 
 pub(super) fn is_of_bash(name: &str) -> bool {
     name.starts_with("BASH") || OF_BASH.split(' ').any(|special| special == name)
@@ -26,8 +24,17 @@ impl From<&str> for ShellValue {
 
 impl ShellValue {
     pub(super) fn append(&mut self, more: ShellValue) {
+        if more.gap.is_some() && !self.has_gap_that_matters() {
+            self.gap = more.gap;
+        }
         self.text += &more.text;
-        self.gap = self.gap.take().into_iter().chain(more.gap).min_by_key(|gap| gap.is_within_word);
+    }
+
+    /// An error should name the line of such a gap. The text may still begin with `NAME=`.
+    fn has_gap_that_matters(&self) -> bool {
+        let value = self.text.split_once('=').filter(|(name, _)| is_name(name.trim_end_matches('+')));
+        let mut words = value.map_or(&*self.text, |(_, value)| value).split_ascii_whitespace();
+        self.gap.is_some() && words.any(|word| word.contains(GAP) && !is_harmless_option(word))
     }
 }
 
@@ -51,10 +58,10 @@ impl Evaluator {
             Part::Variable { is_quoted, modifier, .. } => {
                 !self.is_certain() || !is_quoted && (may_split || modifier.is_some() && value.text.is_empty())
             }
-            Part::Output(_) | Part::Arithmetic | Part::Opaque => true,
+            Part::Opaque => true,
         };
         if word.iter().any(may_multiply) {
-            let mut unknown = self.unknown(false);
+            let mut unknown = self.unknown();
             // A command that may be split is a program only if its first word is a path.
             unknown.text.extend(value.text.split_whitespace().next());
             return Ok(Some(unknown));
@@ -71,9 +78,7 @@ impl Evaluator {
                 Part::Unquoted(text) => self.expand_tildes(text, at == 0, is_assignment(word)),
                 Part::Variable { name, modifier: None, .. } => self.value(name).unwrap_or_default(),
                 Part::Variable { name, modifier: Some(modifier), .. } => self.modified(name, modifier)?,
-                Part::Output(commands) => self.unknown(self.prints_one_word(commands)),
-                Part::Arithmetic => self.unknown(true),
-                Part::Opaque => self.unknown(false),
+                Part::Opaque => self.unknown(),
             });
             if value.text.len() > VALUE_BYTES_MAX {
                 return Err(self.unreadable("a value of more than 128 KiB"));
@@ -88,7 +93,7 @@ impl Evaluator {
         for (at, c) in text.char_indices() {
             if c == '~' && (start == Some(at) || is_assignment && text[..at].ends_with(':')) {
                 let home = self.value("HOME").filter(|_| text[at..].starts_with("~/"));
-                value.append(home.unwrap_or_else(|| self.unknown(false)));
+                value.append(home.unwrap_or_else(|| self.unknown()));
             } else {
                 value.text.push(c);
             }
@@ -105,7 +110,7 @@ impl Evaluator {
                 shell.expand(word)?;
                 if *operator == '=' { shell.assign(name, None) } else { Ok(()) }
             })?;
-            return Ok(self.unknown(false));
+            return Ok(self.unknown());
         }
         match (operator, value.filter(|value| !has_colon || !value.text.is_empty())) {
             ('+', Some(_)) | ('-', None) => self.expand(word),
@@ -119,40 +124,19 @@ impl Evaluator {
         }
     }
 
-    /// Whether it is a usual command in the name of a GC log or a JMX host.
-    fn prints_one_word(&self, commands: &[Statement]) -> bool {
-        let [Statement { construct: Construct::Simple(words), .. }] = commands else { return false };
-        let text = |part: &Part| match part {
-            Part::Quoted(text) | Part::Unquoted(text) => text.clone(),
-            _ => " ".to_owned(),
-        };
-        let words: Vec<String> = words.iter().map(|word| word.iter().map(text).collect()).collect();
-        match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-            [name, ..] if self.functions.contains_key(name) => false,
-            ["hostname" | "nproc" | "whoami"] | ["hostname", "-f" | "-s" | "--fqdn"] | ["id", "-u" | "-un"] => true,
-            ["date", format] => {
-                let is_number = |field: &str| field.starts_with(|c| "YymdHMSFTs".contains(c));
-                format.starts_with('+')
-                    && !format.contains(char::is_whitespace)
-                    && format.split('%').skip(1).all(is_number)
-            }
-            _ => false,
-        }
-    }
-
     pub(super) fn value(&self, name: &str) -> Option<ShellValue> {
         let value = self.variables.get(name).and_then(|variable| variable.value.clone());
-        let is_in = |names: &str| names.split(' ').any(|it| it == name);
-        let may_be_set = is_in(WITH_DEFAULT) || self.has_unread_file && !outlasts_unread_file(name);
+        let has_default = WITH_DEFAULT.split(' ').any(|it| it == name);
+        let may_be_set = has_default || self.has_unread_file && !outlasts_unread_file(name);
         let is_unknown = is_of_bash(name) || value.is_none() && may_be_set;
-        let mut value = if is_unknown { self.unknown(is_in(ONE_WORD)) } else { value? };
+        let mut value = if is_unknown { self.unknown() } else { value? };
         if let Some(gap) = &mut value.gap {
             gap.variable.get_or_insert_with(|| name.to_owned());
         }
         Some(value)
     }
 
-    pub(super) fn unknown(&self, is_within_word: bool) -> ShellValue {
-        ShellValue { text: GAP.into(), gap: Some(Gap { place: self.place(), is_within_word, variable: None }) }
+    pub(super) fn unknown(&self) -> ShellValue {
+        ShellValue { text: GAP.into(), gap: Some(Gap { place: self.place(), variable: None }) }
     }
 }

@@ -20,11 +20,7 @@ pub(super) enum Part {
         modifier: Option<Modifier>,
         is_quoted: bool,
     },
-    /// `$(…)`
-    Output(Vec<Statement>),
-    /// `$((…))` or `$$`
-    Arithmetic,
-    /// Any other expansion that sets no variable.
+    /// Any other expansion that sets no variable, such as `$(…)`.
     Opaque,
 }
 
@@ -299,10 +295,7 @@ impl ShellParser<'_> {
                     next => Part::Quoted(next.into()),
                 },
                 '$' => self.nested(|parser| parser.expansion(is_quoted))?,
-                '`' => {
-                    let text = self.raw_until('`', true)?;
-                    if text.contains('\\') { Part::Opaque } else { parse(&text).map_or(Part::Opaque, Part::Output) }
-                }
+                '`' => self.raw_until('`', true).map(|_| Part::Opaque)?,
                 _ if is_quoted => Part::Quoted(c.into()),
                 '\'' => Part::Quoted(self.raw_until('\'', false)?),
                 '"' => {
@@ -327,7 +320,7 @@ impl ShellParser<'_> {
         if self.eat("((") {
             return self.arithmetic();
         } else if self.eat("(") {
-            return self.list_until(")").map(Part::Output);
+            return self.list_until(")").map(|_| Part::Opaque);
         } else if self.eat("{") {
             return self.braces(is_quoted);
         } else if !is_quoted && self.eat("'") {
@@ -337,8 +330,7 @@ impl ShellParser<'_> {
         match self.peek() {
             Some('[') => Err(UNSUPPORTED),
             Some('"') if !is_quoted => Ok(Part::Opaque),
-            Some('$') => self.take().map(|_| Part::Arithmetic),
-            Some('0'..='9' | '@' | '*' | '#' | '?' | '-' | '!') => self.take().map(|_| Part::Opaque),
+            Some('0'..='9' | '$' | '@' | '*' | '#' | '?' | '-' | '!') => self.take().map(|_| Part::Opaque),
             Some(c) if is_name_char(c) => Ok(Part::Variable { name: self.name()?, modifier: None, is_quoted }),
             _ => Ok(Part::Quoted("$".to_owned())),
         }
@@ -379,7 +371,7 @@ impl ShellParser<'_> {
                 _ => return Err(UNSUPPORTED),
             }
         }
-        Ok(Part::Arithmetic)
+        Ok(Part::Opaque)
     }
 
     fn name(&mut self) -> Parsed<String> {
