@@ -4,7 +4,7 @@ mod clients;
 mod http;
 mod member;
 mod ordering;
-mod other_server;
+pub(super) mod other_server;
 mod sockets;
 mod stale_acls;
 
@@ -312,7 +312,7 @@ fn warn_of_lost_voters(config: &Config, recovery: &Recovery) {
 }
 
 /// io_uring, unless the configuration names epoll or the kernel refuses io_uring.
-fn choose_runtime(config: &Config, shards: usize) -> Result<Runtime, RunError> {
+pub(super) fn choose_runtime(config: &Config, shards: usize) -> Result<Runtime, RunError> {
     if config.runtime == Some(Runtime::Epoll) {
         return Ok(Runtime::Epoll);
     }

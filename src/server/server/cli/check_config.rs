@@ -5,11 +5,11 @@ use std::io;
 use ringkeeper_common::counted::counted;
 use ringkeeper_common::terminal::one_line;
 
-use super::{Console, EXIT_OK, File, start_check};
+use super::{Console, EXIT_OK, File, ServerPaths, daemon, start_check};
 use crate::config::running::{ApacheProcess, lost_options};
 use crate::config::{
-    Config, ConfigError, Effective, Environment, Loaded, Runtime, StartError, Warning, allowed_cores, check_data_dirs,
-    keys, placement,
+    Config, ConfigError, Effective, Environment, Loaded, Outline, Runtime, StartError, Warning, allowed_cores,
+    check_data_dirs, keys, placement,
 };
 use crate::runtime::{self, ring_check};
 use crate::shard::machine_defaults;
@@ -44,6 +44,11 @@ pub(super) fn check(
         Err(error @ StartError::MemberData { .. }) => refusal = Some(error.to_string()),
         Err(error) => writeln!(console.err, "WARN {error}")?,
         Ok(()) => {}
+    }
+    let site = Outline::read(&config.path).map(|outline| ServerPaths::new(config.path.clone(), outline, environment));
+    let site = site.ok().filter(|site| site.variables.get("ZOOPIDFILE").is_some());
+    if let Some(Err(error)) = site.as_ref().map(daemon::check_pid_file) {
+        writeln!(console.err, "WARN `start` will fail: {error}")?;
     }
     let refusal = refusal.or_else(|| start_check::check_kerberos(&config).err());
     let cores = allowed_cores()?;

@@ -1,8 +1,10 @@
 //! `start` and `stop`: a server in the background and its pid file.
 //!
 //! zkServer.sh only waits for a second. Here, `start` waits until the server responds, exits, or has run for
-//! [`START_TIMEOUT`], and `stop` waits until the process has exited. An old pid file may have the pid of another
-//! program, so a process counts as the server only if it runs this program or is Apache's server.
+//! [`START_TIMEOUT`], and `stop` waits until the process has exited. A pid file may be stale or shared, so a
+//! process counts as the server only if it runs with this configuration or its data directory.
+
+mod process;
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -14,11 +16,10 @@ use std::process::{Child, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Pid;
 
+use self::process::{ServerProcess, terminate};
 use super::{Console, EXIT_FAILURE, EXIT_OK, ServerPaths, default_pid_file, server_command, start_check, status};
-use crate::config::running::APACHE_CLASSES;
 use crate::config::variable_names::LOCATION_VARIABLES;
 use crate::config::{Config, VERSION_DIR, check_data_dirs};
 use crate::telemetry::audit_log;
@@ -27,8 +28,6 @@ use crate::telemetry::audit_log;
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// A server that cannot be asked at its port has started if it has run for this time, as in zkServer.sh.
 const ALIVE_WAIT: Duration = Duration::from_secs(1);
-/// How long a server may take to stop.
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time between two checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Lines of the console log to show of a server that did not start.
@@ -51,8 +50,12 @@ pub(super) fn start(site: &ServerPaths<'_>, console: &mut Console<'_>) -> io::Re
     let is_log_shared = is_log_in_use(&site.console_log);
     let new_database = new_relative_data_dir(site);
     let (word, remarks) = match try_start(site) {
-        Ok(()) => {
+        Ok(pid_file) => {
             writeln!(console.out, "STARTED")?;
+            if site.pid_file.as_ref() != Some(&pid_file) {
+                let file = pid_file.display();
+                writeln!(console.err, "Another server has the same ZOOPIDFILE, so the pid is in {file}.")?;
+            }
             if let Some(dir) = new_database {
                 let dir = dir.display();
                 writeln!(console.err, "The server has a new, empty database in {dir}, because dataDir is relative.")?;
@@ -81,7 +84,8 @@ pub(super) fn stop(site: &ServerPaths<'_>, console: &mut Console<'_>) -> io::Res
         writeln!(console.out, "FAILED TO STOP process {pid}: {cause}")?;
         return Ok(EXIT_FAILURE);
     }
-    fs::remove_file(pid_file)?;
+    // A stale file does no harm, and an error here would keep `restart` from starting the server.
+    let _ = fs::remove_file(pid_file);
     writeln!(console.out, "STOPPED")?;
     Ok(EXIT_OK)
 }
@@ -97,7 +101,10 @@ fn report_no_server(site: &ServerPaths<'_>, console: &mut Console<'_>) -> io::Re
         return Ok(EXIT_FAILURE);
     };
     let shown = pid_file.display();
-    if pid_file.is_file() {
+    if let Some(ServerProcess { pid, config }) = other_server(site) {
+        let config = config.display();
+        writeln!(console.out, "no zookeeper to stop ({shown} names process {pid}, the server of {config})")?;
+    } else if pid_file.is_file() {
         writeln!(console.out, "no zookeeper to stop (removed stale file {shown})")?;
         fs::remove_file(pid_file)?;
     } else {
@@ -134,7 +141,8 @@ fn check_start(site: &ServerPaths<'_>, running: Pid) -> Result<(), Box<dyn std::
     if let Some(what) = missing_without_autocreate(site) {
         return Err(what.into());
     }
-    start_check::check(&Config::load(&site.path, site.environment)?.config, &site.console_log, running)
+    start_check::check(&Config::load(&site.path, site.environment)?.config, &site.console_log, running)?;
+    Ok(check_pid_file(site)?)
 }
 
 /// The message of zkServer.sh if a directory is missing and may not be created.
@@ -152,7 +160,8 @@ fn missing_without_autocreate(site: &ServerPaths<'_>) -> Option<String> {
 /// The word to print, and the explanation.
 type StartFailure = (&'static str, String);
 
-fn try_start(site: &ServerPaths<'_>) -> Result<(), StartFailure> {
+/// Returns the pid file.
+fn try_start(site: &ServerPaths<'_>) -> Result<PathBuf, StartFailure> {
     let failed = |remarks: String| ("FAILED TO START", remarks);
     let refused = |error: &dyn fmt::Display| {
         let audit_file = Config::audit_file_of_refused(&site.path, site.environment);
@@ -161,10 +170,7 @@ fn try_start(site: &ServerPaths<'_>) -> Result<(), StartFailure> {
     };
     let loaded = Config::load(&site.path, site.environment).map_err(|error| refused(&error))?;
     check_data_dirs(&loaded.config).map_err(|error| refused(&error))?;
-    let Some(pid_file) = &site.pid_file else {
-        // Only a variable can have set it, and stop would not find the file.
-        return Err(failed("dataDir is not set in the file".to_string()));
-    };
+    let pid_file = &new_pid_file(site).map_err(failed)?;
     let port = site.outline.client_port().found.filter(|port| !port.tls && port.port != 0);
     // If this port answers already, it belongs to another server. Then its answers say nothing about the new one, which
     // waits for the port at each address of the host, and ends if it remains in use.
@@ -173,7 +179,7 @@ fn try_start(site: &ServerPaths<'_>) -> Result<(), StartFailure> {
     let port = port.filter(|_| !is_taken);
 
     // The server creates the data directory itself.
-    if let Some(dir) = pid_file.parent().filter(|_| site.variables.get("ZOOPIDFILE").is_some()) {
+    if let Some(dir) = pid_file.parent().filter(|_| Some(pid_file) != default_pid_file(&site.outline).as_ref()) {
         fs::create_dir_all(dir).map_err(|cause| {
             ("FAILED TO WRITE PID", format!("cannot create {} for ZOOPIDFILE: {cause}", dir.display()))
         })?;
@@ -210,7 +216,7 @@ fn try_start(site: &ServerPaths<'_>) -> Result<(), StartFailure> {
             None => lived >= alive_wait,
         };
         if ready && has_pid_file {
-            return Ok(());
+            return Ok(pid_file.clone());
         }
         if lived >= START_TIMEOUT {
             end(&mut server);
@@ -273,94 +279,33 @@ fn tail(file: &Path, from: u64) -> String {
     lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
 }
 
-/// Sends SIGTERM and waits for the exit. It uses no pidfd, because Linux 4.18 (RHEL 8) may lack it.
-fn terminate(pid: Pid) -> io::Result<()> {
-    match kill_process(pid, Signal::TERM) {
-        Err(Errno::SRCH) => return Ok(()),
-        sent => sent?,
-    }
-    let told = Instant::now();
-    while !has_exited(pid) {
-        if told.elapsed() >= STOP_TIMEOUT {
-            let what = format!("still running after {} s", STOP_TIMEOUT.as_secs());
-            return Err(io::Error::new(io::ErrorKind::TimedOut, what));
-        }
-        thread::sleep(POLL_INTERVAL);
-    }
-    Ok(())
-}
-
-/// Whether all threads of the process have exited. Only then are its ports and file locks free. [`is_server`] turns
-/// false earlier, when the main thread begins to exit.
-fn has_exited(pid: Pid) -> bool {
-    let Ok(status) = fs::read(format!("/proc/{}/status", pid.as_raw_nonzero())) else {
-        return true;
-    };
-    let status = String::from_utf8_lossy(&status);
-    status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n")
-}
-
-/// The running server and its pid file. It may have been started before `ZOOPIDFILE` was set.
+/// The running server and its pid file. It may have been started before `ZOOPIDFILE` was set, or while another server
+/// had that file.
 fn running_server(site: &ServerPaths<'_>) -> Option<(Pid, PathBuf)> {
     site.pid_file.clone().into_iter().chain(default_pid_file(&site.outline)).find_map(|file| {
-        let text = fs::read_to_string(&file).ok()?;
-        let pid = Pid::from_raw(text.trim().parse().ok().filter(|pid| *pid > 0)?)?;
-        // An unused file may be old, and name another server by now.
-        let is_ours = site.pid_file.as_ref() == Some(&file) || has_argument(pid, &site.path);
-        (is_ours && is_server(site, pid)).then_some((pid, file))
+        let server = ServerProcess::named_in(&file, &site.environment.program)?;
+        // After a move from Apache, the server may run with another copy of the configuration.
+        let has_our_data = || site.outline.data_dir().is_some_and(|dir| server.has_data_dir(&dir));
+        let is_ours = server.has_config(&site.path) || site.pid_file.as_ref() == Some(&file) && has_our_data();
+        is_ours.then_some((server.pid, file))
     })
 }
 
-fn has_argument(pid: Pid, file: &Path) -> bool {
-    let command_line = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let paths = command_line.split('\0').filter(|argument| argument.starts_with('/'));
-    fs::canonicalize(file).is_ok_and(|file| paths.flat_map(fs::canonicalize).any(|path| path == file))
+/// The server that the pid file names, if that is another one.
+fn other_server(site: &ServerPaths<'_>) -> Option<ServerProcess> {
+    let server = ServerProcess::named_in(site.pid_file.as_ref()?, &site.environment.program)?;
+    Some(server).filter(|server| running_server(site).is_none_or(|(pid, _)| pid != server.pid))
 }
 
-/// Whether the process exists and runs this program or Apache's server. A zombie does not count.
-fn is_server(site: &ServerPaths<'_>, pid: Pid) -> bool {
-    let process = Path::new("/proc").join(pid.as_raw_nonzero().to_string());
-    let Ok(command_line) = fs::read(process.join("cmdline")) else {
-        return false;
-    };
-    // The program may have been replaced since. Another user's process hides it, but not its arguments.
-    let program = fs::read_link(process.join("exe")).unwrap_or_default();
-    let program = program.to_string_lossy();
-    let program = program.strip_suffix(" (deleted)").unwrap_or(&program);
-    let ours = site.environment.program.to_string_lossy();
-    runs_server(&ours, program, &command_line)
+/// The file for the pid of a new server. If servers share `ZOOPIDFILE`, only the first one uses it.
+fn new_pid_file(site: &ServerPaths<'_>) -> Result<PathBuf, String> {
+    let file = if other_server(site).is_some() { default_pid_file(&site.outline) } else { site.pid_file.clone() };
+    // Only a variable can have set it, and stop would not find the file.
+    file.ok_or_else(|| "dataDir is not set in the file".to_owned())
 }
 
-/// `command_line` is `/proc/<pid>/cmdline`: arguments that end in a zero byte each.
-fn runs_server(ours: &str, program: &str, command_line: &[u8]) -> bool {
-    let command_line = String::from_utf8_lossy(command_line);
-    let mut arguments = command_line.split_terminator('\0');
-    let Some(first) = arguments.next() else {
-        return false;
-    };
-    let file_name = |path: &str| path.rsplit('/').next().map(str::to_string);
-    file_name(program) == file_name(ours)
-        || file_name(first) == file_name(ours)
-        || arguments.any(|argument| APACHE_CLASSES.contains(&argument))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_process_is_known_by_program_or_main_class() {
-        let ours = "/opt/bin/ringkeeper";
-        let check = |program: &str, command_line: &str, expected: bool| {
-            let found = runs_server(ours, program, command_line.as_bytes());
-            assert_eq!(found, expected, "{program} {command_line:?}");
-        };
-        check("/usr/local/bin/ringkeeper", "ringkeeper\0start-foreground\0", true);
-        check("", "./ringkeeper\0", true);
-        check("/opt/bin/ringkeeper", "", false);
-        check("/usr/bin/vim", "vim\0ringkeeper\0", false);
-        let apache = "java\0-Xmx1g\0org.apache.zookeeper.server.quorum.QuorumPeerMain\0zoo.cfg\0";
-        check("/usr/lib/jvm/bin/java", apache, true);
-        check("/usr/lib/jvm/bin/java", "java\0kafka.Kafka\0", false);
-    }
+/// An error says why a start could not write its pid file. Changes no file.
+pub(super) fn check_pid_file(site: &ServerPaths<'_>) -> Result<(), String> {
+    let file = new_pid_file(site)?;
+    start_check::check_writable(&file).map_err(|cause| format!("cannot write the pid file {}: {cause}", file.display()))
 }

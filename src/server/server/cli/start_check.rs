@@ -5,20 +5,23 @@ use std::error::Error;
 use std::fs::{self, File};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ringkeeper_security::gssapi;
 use rustix::process::Pid;
 
 use crate::config::{ClientAddr, Config, allowed_cores, check_data_dirs, placement};
-use crate::server::run::credentials;
+use crate::server::run::{RunError, choose_runtime, credentials, other_server};
 
 /// An error says why a server with this configuration could not take the place of the process `running`.
 pub(super) fn check(config: &Config, console_log: &Path, running: Pid) -> Result<(), Box<dyn Error>> {
     check_data_dirs(config)?;
     check_kerberos(config)?;
-    placement::plan(&allowed_cores()?, &config.overrides()).map_err(|error| error.to_string())?;
-    check_ports(config, &listening_ports(running))?;
+    let plan = placement::plan(&allowed_cores()?, &config.overrides()).map_err(|error| error.to_string())?;
+    choose_runtime(config, plan.executors()).map_err(|error| error.to_string())?;
+    let open = open_files(running);
+    check_ports(config, &listening_ports(running, &open))?;
+    check_locks(config, running, &open)?;
     for file in config.audit_file.as_deref().into_iter().chain([console_log]) {
         check_writable(file).map_err(|cause| format!("cannot write {}: {cause}", file.display()))?;
     }
@@ -67,12 +70,29 @@ fn overlap(one: ClientAddr, other: ClientAddr) -> bool {
     one.port != 0 && one.port == other.port && (one.ip == other.ip || is_wildcard(one) || is_wildcard(other))
 }
 
-/// The TCP ports on which a process listens.
-fn listening_ports(process: Pid) -> BTreeSet<u16> {
+/// Checks that no other server than `running` uses the data directories. `open` are its files.
+fn check_locks(config: &Config, running: Pid, open: &BTreeSet<PathBuf>) -> Result<(), String> {
+    let is_locked = |dir: &PathBuf| {
+        !open.contains(dir)
+            && File::open(dir).is_ok_and(|dir| matches!(dir.try_lock(), Err(fs::TryLockError::WouldBlock)))
+    };
+    let locked = [config.snapshot_dir(), config.log_dir()].into_iter().flat_map(fs::canonicalize).find(is_locked);
+    // The files of another user's process are hidden, so the lock may be its own.
+    let locked = locked.filter(|_| !open.is_empty()).map(RunError::Locked);
+    let apache = other_server::writing_to(&config.log_dir()).filter(|(pid, _)| *pid != running.as_raw_pid() as u32);
+    let error = locked.or(apache.map(|(pid, file)| RunError::OtherServer(pid, file)));
+    error.map_or(Ok(()), |error| Err(error.to_string()))
+}
+
+fn open_files(process: Pid) -> BTreeSet<PathBuf> {
+    let files = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
+    files.filter_map(|file| fs::read_link(file.path()).ok()).collect()
+}
+
+/// The TCP ports on which a process with these open files listens.
+fn listening_ports(process: Pid, open: &BTreeSet<PathBuf>) -> BTreeSet<u16> {
     const LISTEN: &str = "0A";
     let dir = format!("/proc/{}", process.as_raw_nonzero());
-    let files = fs::read_dir(format!("{dir}/fd")).into_iter().flatten().flatten();
-    let open: BTreeSet<_> = files.filter_map(|file| fs::read_link(file.path()).ok()).collect();
     let tables = ["tcp", "tcp6"].map(|table| fs::read_to_string(format!("{dir}/net/{table}")).unwrap_or_default());
     let port = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
         [_, local, _, LISTEN, _, _, _, _, _, inode, ..] if open.contains(Path::new(&format!("socket:[{inode}]"))) => {
@@ -83,12 +103,12 @@ fn listening_ports(process: Pid) -> BTreeSet<u16> {
     tables.iter().flat_map(|table| table.lines()).filter_map(port).collect()
 }
 
-/// Creates a missing directory, as the start would.
-fn check_writable(file: &Path) -> io::Result<()> {
-    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    fs::create_dir_all(dir)?;
+/// Whether the file can be written, or created with its missing directories. Changes nothing.
+pub(super) fn check_writable(file: &Path) -> io::Result<()> {
     match File::options().append(true).open(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let file = std::path::absolute(file)?;
+            let dir = file.ancestors().find(|dir| dir.exists()).unwrap_or(&file);
             Ok(rustix::fs::access(dir, rustix::fs::Access::WRITE_OK)?)
         }
         opened => opened.map(drop),

@@ -104,6 +104,53 @@ fn an_unusable_pid_file_is_named_and_an_unknown_one_is_ignored() {
 }
 
 #[test]
+fn restart_and_check_config_find_a_pid_file_that_cannot_be_written() {
+    let setup = Setup::new("dataDir=@/data\n", ENDLESS);
+    setup.check("start", "Starting zookeeper ... STARTED\nexit 0");
+    for file in ["$ZOOCFGDIR/zoo.cfg/pid", "$ZOOCFGDIR"] {
+        setup.scratch.write("conf/java.env", &format!("ZOOPIDFILE={file}"));
+        let said = setup.run("restart");
+        assert!(said.starts_with("NOT RESTARTED") && said.contains("cannot write the pid file @/conf"), "{said}");
+        assert!(setup.run("check-config").contains("WARN `start` will fail: cannot write the pid file @/conf"));
+    }
+    setup.check("stop", "Stopping zookeeper ... STOPPED\nexit 0");
+}
+
+#[test]
+fn restart_finds_a_data_directory_that_another_server_uses() {
+    let setup = Setup::new("dataDir=@/data\n", ENDLESS);
+    setup.check("start", "Starting zookeeper ... STARTED\nexit 0");
+    let dir = setup.scratch.path().join("data/version-2");
+    fs::create_dir(&dir).unwrap();
+    let lock = fs::File::open(dir).unwrap();
+    lock.lock().unwrap();
+    let said = setup.run("restart");
+    assert!(said.starts_with("NOT RESTARTED") && said.contains("@/data/version-2 is in use"), "{said}");
+    setup.check("stop", "Stopping zookeeper ... STOPPED\nexit 0");
+}
+
+#[test]
+fn a_shared_or_copied_pid_file_stops_no_other_server() {
+    let setup = Setup::new("dataDir=@/data\n", &ENDLESS.replace("@/data", "@/data @/other"));
+    let root = setup.scratch.path().display();
+    setup.scratch.write("conf/other.cfg", &format!("dataDir={root}/other\n"));
+    setup.scratch.write("conf/copy.cfg", &format!("dataDir={root}/data\n"));
+    setup.scratch.write("conf/java.env", "ZOOPIDFILE=$ZOOCFGDIR/pid");
+    setup.check("start", "Starting zookeeper ... STARTED\nexit 0");
+    let pid = fs::read_to_string(setup.scratch.path().join("conf/pid")).unwrap();
+    setup.scratch.write("other/zookeeper_server.pid", &pid);
+    let spared = format!("no zookeeper to stop (@/conf/pid names process {pid}, the server of @/conf/zoo.cfg)");
+    assert!(setup.run("stop other.cfg").contains(&spared));
+    for verb in ["start", "restart"] {
+        let said = setup.run(&format!("{verb} other.cfg"));
+        assert!(said.contains("STARTED\n") && said.contains("the pid is in @/other/zookeeper_server.pid"), "{said}");
+    }
+    assert!(setup.run("stop other.cfg").contains("STOPPED"));
+    setup.check("start", &format!("Starting zookeeper ... already running as process {pid}.\nexit 1"));
+    assert!(setup.run("stop copy.cfg").contains("STOPPED"), "it has the same data, so it is the same server");
+}
+
+#[test]
 fn a_server_that_ends_at_once_shows_its_last_words() {
     let setup = Setup::new("dataDir=@/data\n", "echo Address already in use; exit 1");
     setup.check(

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// A process that has a log of Apache in this directory open for writing, and the file. Finds only processes that this
 /// user may look at.
-pub(super) fn writing_to(log_dir: &Path) -> Option<(u32, PathBuf)> {
+pub fn writing_to(log_dir: &Path) -> Option<(u32, PathBuf)> {
     let dir = log_dir.canonicalize().ok()?;
     let processes = fs::read_dir("/proc").ok()?.flatten();
     let numbers = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
