@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use ringkeeper_storage::directory::CHARTS;
 
-use super::history::{COLUMNS, MINUTES_MAX, Row, SECONDS_MAX, TimedRow};
+use super::history::{COLUMNS, MINUTES_MAX, Row, SECONDS_MAX, TimedRow, empty_row};
 
 /// Pause between two writes. After a crash, as much is missing.
 pub const PAUSE: Duration = Duration::from_secs(10);
@@ -67,7 +67,7 @@ impl Ring {
     }
 
     /// The rows before `now`, the newest first, without those that are older than any in the file. While the server was
-    /// down, all figures are 0. The clock can skip a second between two rows, and that gets the later one.
+    /// down, they are empty. The clock can skip a second between two rows, and that gets the later one.
     pub fn read(self, bytes: &[u8], now: i64) -> Vec<Row> {
         let at = |time: i64| -> Option<Row> {
             let place = self.place(time);
@@ -81,7 +81,7 @@ impl Ring {
         let times = (1..=self.rows as i64).map(|age| now - age);
         let rows: Vec<Option<Row>> = times.map(|time| at(time).or_else(|| at(time - 1).and(at(time + 1)))).collect();
         let known = rows.iter().rposition(Option::is_some).map_or(0, |oldest| oldest + 1);
-        rows.into_iter().take(known).map(Option::unwrap_or_default).collect()
+        rows.into_iter().take(known).map(|row| row.unwrap_or_else(empty_row)).collect()
     }
 }
 

@@ -42,8 +42,13 @@ pub const COLUMNS: [&str; 14] = [
 const PEAKS: [bool; COLUMNS.len()] =
     [false, false, true, false, true, false, true, false, true, false, true, false, false, false];
 
-/// The figures of a second or a minute.
+/// The figures of a second or a minute. A latency without a sample is NaN, and `null` in JSON.
 pub type Row = [f32; COLUMNS.len()];
+
+/// The row for a time in which the server was down.
+pub fn empty_row() -> Row {
+    COLUMNS.map(|name| if name.ends_with("_ms") || name.ends_with("_us") { f32::NAN } else { 0.0 })
+}
 
 /// A row with its time, in seconds or minutes since 1970.
 pub type TimedRow = (i64, Row);
@@ -157,18 +162,13 @@ fn rounded(row: &Row) -> Vec<f64> {
 }
 
 /// Joins several rows into one.
-fn together<'a>(rows: impl Iterator<Item = &'a Row>) -> Row {
-    let (mut sum, mut peak, mut count) = ([0.0; COLUMNS.len()], [0.0_f32; COLUMNS.len()], 0.0);
-    for row in rows {
-        count += 1.0;
-        for (column, value) in row.iter().enumerate() {
-            sum[column] += f64::from(*value);
-            peak[column] = peak[column].max(*value);
+fn together<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> Row {
+    std::array::from_fn(|column| {
+        let values = rows.clone().map(|row| row[column]).filter(|value| !value.is_nan());
+        match PEAKS[column] {
+            true => values.fold(f32::NAN, f32::max),
+            false => (values.clone().map(f64::from).sum::<f64>() / values.count() as f64) as f32,
         }
-    }
-    std::array::from_fn(|column| match PEAKS[column] {
-        true => peak[column],
-        false => (sum[column] / f64::max(count, 1.0)) as f32,
     })
 }
 
@@ -196,11 +196,11 @@ impl Reading {
     }
 }
 
-/// The quantile `part` of the values that were added between two readings, or 0 if there were none.
+/// The quantile `part` of the values that were added between two readings, or NaN if there were none.
 fn quantile_since(new: &Latency, old: &Latency, part: f64) -> f32 {
     let added = new.summary.count.saturating_sub(old.summary.count);
     if added == 0 {
-        return 0.0;
+        return f32::NAN;
     }
     let wanted = (added as f64 * part).ceil() as u64;
     let is_reached = |time: u64| new.count_within(time).saturating_sub(old.count_within(time)) >= wanted;
@@ -224,7 +224,14 @@ mod tests {
         (1..=100).for_each(|time| latency.add(time));
         assert_eq!(quantile_since(&latency, &before, 0.5), 50.0);
         assert_eq!(quantile_since(&latency, &before, 0.99), 99.0);
-        assert_eq!(quantile_since(&latency, &latency, 0.99), 0.0);
+        assert!(quantile_since(&latency, &latency, 0.99).is_nan());
+    }
+
+    #[test]
+    fn a_time_without_samples_has_no_latency_and_lowers_no_mean() {
+        let shown = |rows: &[Row]| json!(rounded(&together(rows.iter()))[1..5]);
+        assert_eq!(shown(&[empty_row(); 2]), json!([0.0, null, null, null]));
+        assert_eq!(shown(&[empty_row(), [6.0; COLUMNS.len()]]), json!([3.0, 6.0, 6.0, 6.0]));
     }
 
     #[test]

@@ -61,7 +61,9 @@ export function chart({ title, lines, format, least = 1, unit }) {
     const { rows, columns, step_seconds: step, newest } = told;
     const row = rows[at] ?? rows.at(-1);
     lines.forEach((line, place) => {
-      figures[place].textContent = row ? format(row[columns.indexOf(line.column)]) : '–';
+      // A latency is null if the time has no sample.
+      const value = row?.[columns.indexOf(line.column)] ?? null;
+      figures[place].textContent = value === null ? '–' : format(value);
     });
     when.textContent = at === undefined || !row ? '' : date(newest - (rows.length - 1 - at) * step * 1000);
     cursor.setAttribute('visibility', at === undefined ? 'hidden' : 'visible');
