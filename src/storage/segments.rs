@@ -767,6 +767,8 @@ mod tests {
             first_segment_bytes: SEGMENT_BYTES,
             snap_count: 100,
             snap_bytes: None,
+            snapshots_retained: 3,
+            retention_bytes: 0,
             digests: true,
         };
         let next_sequence = filled.last().map_or(1, |segment| segment.sequence + 1);

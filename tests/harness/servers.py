@@ -98,7 +98,8 @@ class Server:
     # The heap of an Apache server, such as 1g for benchmarks. The default is small.
     heap = None
     # Overrides of DEFAULTS that suit tests.
-    tuning = ("tickTime=1000", "initLimit=20", "syncLimit=10", "ringkeeper.segmentBytes=1048576")
+    tuning = ("tickTime=1000", "initLimit=20", "syncLimit=10", "ringkeeper.segmentBytes=1048576",
+              "ringkeeper.logRetentionBytes=0")
 
     def __init__(self, root, number=None):
         self.number, self.root = number, os.path.abspath(root)

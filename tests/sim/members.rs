@@ -91,7 +91,7 @@ impl World {
         }
         let mut config = found.unwrap_or_else(|error| panic!("server {} cannot start: {error}", server + 1)).config;
         config.skip_acl = config.reconfig_enabled;
-        config.log.segment_bytes = 0;
+        (config.log.segment_bytes, config.log.retention_bytes) = (0, Some(0));
         config.snapshot.transactions = self.options.snap_count() as u32;
         config.snapshot.retain = self.options.purge() as u32;
         config.snapshot.purge_interval = (config.snapshot.retain > 0).then_some(PURGE_INTERVAL);

@@ -191,7 +191,7 @@ impl Server {
         }
         let usual = format!(
             "{usual}tickTime=2000\ndataDir={}\nclientPort={}\nclientPortAddress={}\nmaxClientCnxns=0\n\
-             ringkeeper.segmentBytes=1048576\nadmin.enableServer=false\n",
+             ringkeeper.segmentBytes=1048576\nringkeeper.logRetentionBytes=0\nadmin.enableServer=false\n",
             self.dir.path().join("data").display(),
             self.port.number,
             self.host

@@ -29,7 +29,7 @@ use crate::parallel::in_parallel;
 pub const NAME: &str = "status";
 /// How long a server may be silent.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
-const HEADS: [&str; 12] = [
+const HEADS: [&str; 13] = [
     "SERVER",
     "ROLE",
     "BEHIND",
@@ -42,6 +42,7 @@ const HEADS: [&str; 12] = [
     "CERTIFICATE",
     "WATCHES",
     "UPTIME",
+    "RESTORE WINDOW",
 ];
 
 type Row = [String; HEADS.len()];
@@ -141,8 +142,7 @@ fn of_ensemble(out: &mut Output, ensemble: &Value, views: &[Value], servers: &[S
         if ensemble["voters_in_sync"].is_null() {
             summary = survey.summary().unwrap_or(summary);
         }
-        members =
-            survey.members.iter().cloned().chain(survey.strangers().filter(|it| it["kind"] == "Apache")).collect();
+        members = survey.listed_with_apache();
         out.put("members", survey.members);
     }
     // The server does not page for what it cannot know, but this command must not report success then.
@@ -287,6 +287,9 @@ fn row(member: &Value) -> Row {
         member["certificate_seconds_left"].as_i64().map_or_else(String::new, validity),
         text(&member["watches"]),
         member["uptime_ms"].as_u64().map_or_else(String::new, uptime),
+        member["restore_window_seconds"]
+            .as_u64()
+            .map_or_else(String::new, |seconds| uptime(seconds.saturating_mul(1000))),
     ]
 }
 

@@ -27,8 +27,7 @@ pub(super) const SPARES_READY: usize = 2;
 /// Old segments that are kept for reuse, besides the prepared ones. Further ones are removed, unless the log needs as
 /// many between two snapshots: a new segment must be filled with zeros, which doubles the writes to the disk.
 const RECYCLED_MIN: usize = 8;
-/// A start must be able to continue from each of this many newest snapshots. Segments that are older than the oldest of
-/// them can be reused.
+/// A start must be able to continue from each of this many newest snapshots, whatever the settings are.
 pub const SNAPSHOTS_COVERED: usize = 3;
 /// Pause in ms after a failure to prepare a segment, usually on a full disk.
 pub const SEGMENT_RETRY_MS: u64 = 250;
@@ -42,7 +41,8 @@ const SMALL_SNAPSHOT_BYTES: u64 = 16 << 20;
 /// A snapshot is due when more full-size segments than this follow the newest one, unless it is larger than they are.
 /// This bounds the log of large transactions, and of a server that crashes often: each start begins a segment.
 const SEGMENTS_AFTER_SNAPSHOT_MAX: u64 = 8;
-/// For that limit, a segment counts as at least this fraction of a full-size one, which bounds the number of files.
+/// For that limit and for [`Settings::retention_bytes`], a segment counts as at least this fraction of a full-size one,
+/// which bounds the number of files.
 const SEGMENT_WEIGHT_MIN: u64 = 16;
 /// Space is low if less than this fraction of the log's size is free. A new segment takes at most this fraction of the
 /// free space, so that a snapshot has room.
@@ -68,6 +68,10 @@ pub struct Settings {
     pub snap_count: u64,
     /// `snapSizeLimitInKb` in bytes.
     pub snap_bytes: Option<u64>,
+    /// `autopurge.snapRetainCount`: the log covers this many snapshots, whatever its size is.
+    pub snapshots_retained: usize,
+    /// It also covers older snapshots, as long as its full segments take at most this many bytes.
+    pub retention_bytes: u64,
     /// Whether snapshots contain the digest of the tree.
     pub digests: bool,
 }
@@ -202,8 +206,16 @@ impl Upkeep {
 
     /// Whether the disk has no room for a snapshot and the prepared segments, or the log has taken most of it.
     pub fn is_space_low(&self) -> bool {
-        let needed = self.stored.snapshot_bytes + SPARES_READY as u64 * self.next_bytes;
-        self.free_bytes < needed.max(self.log_bytes / FREE_FRACTION)
+        self.free_bytes < self.free_bytes_min()
+    }
+
+    fn free_bytes_min(&self) -> u64 {
+        self.work_bytes().max(self.log_bytes / FREE_FRACTION)
+    }
+
+    /// The space for a snapshot and the prepared segments.
+    fn work_bytes(&self) -> u64 {
+        self.stored.snapshot_bytes + SPARES_READY as u64 * self.next_bytes
     }
 
     /// Whether space is low, and [`Upkeep::release`] or [`Upkeep::make_room`] may free some.
@@ -259,11 +271,8 @@ impl Upkeep {
         is_any.then(|| log.oldest_segment_in_use().unwrap_or(0))
     }
 
-    /// Releases segments that no start needs, whichever of the newest snapshots it loads, and that no link is sending.
-    /// `snapshots` are those on disk, newest first. Pass [`Upkeep::stored`] on before removing or reusing a segment.
-    ///
-    /// A clean-up job may always leave fewer than [`SNAPSHOTS_COVERED`]. Then the segments that are older than all
-    /// snapshots are released once there are too many of them.
+    /// Releases segments that no covered snapshot needs, and that no link is sending. `snapshots` are those on disk,
+    /// newest first. Pass [`Upkeep::stored`] on before removing or reusing a segment.
     ///
     /// While space is low, fewer snapshots keep their log, down to the newest one. Returns the oldest that does, if an
     /// older one has lost its log that way.
@@ -273,22 +282,45 @@ impl Upkeep {
             self.interval_segments = self.filled.iter().filter(is_between).count();
         }
         let is_low = self.is_space_low();
-        let older_max = if is_low { 0 } else { SNAPSHOTS_COVERED * self.segments_after_snapshot_max() };
-        let has_more_before =
-            |oldest: &&Zxid| self.filled.get(older_max).is_some_and(|segment| segment.last <= **oldest);
-        if let Some(oldest) = snapshots.get(SNAPSHOTS_COVERED - 1).or_else(|| snapshots.last().filter(has_more_before))
-        {
-            self.release_through(log, *oldest);
+        if let Some(oldest) = self.oldest_covered(snapshots) {
+            self.release_through(log, oldest);
         }
         // A later file than `newest_snapshot` may be corrupt: the start has passed over it.
-        let newest = self.newest_snapshot.filter(|newest| is_low && snapshots.contains(newest))?;
+        let newest = self.newest_snapshot.filter(|newest| snapshots.contains(newest));
         let mut oldest_with_log = None;
-        for zxid in snapshots.iter().take(SNAPSHOTS_COVERED - 1).rev().filter(|zxid| **zxid <= newest) {
-            if self.recyclable.len() <= 1 && self.release_through(log, *zxid) {
+        for (at, zxid) in snapshots.iter().enumerate().rev().filter(|_| is_low) {
+            // The log of the last fallbacks for a start goes only when nothing else is left.
+            let is_last_resort = at < SNAPSHOTS_COVERED - 1;
+            let is_enough = self.recyclable.len() > 1
+                && (is_last_resort || self.free_bytes.saturating_add(self.recyclable.bytes()) >= self.free_bytes_min());
+            if !is_enough && (!is_last_resort || Some(*zxid) <= newest) && self.release_through(log, *zxid) {
                 oldest_with_log = Some(*zxid);
             }
         }
         oldest_with_log
+    }
+
+    /// The oldest snapshot whose log stays: the last retained one, or an older one if its log fits into the budget.
+    ///
+    /// A clean-up job may always leave fewer than [`SNAPSHOTS_COVERED`]. Then the segments that are older than all
+    /// snapshots are released once there are too many of them.
+    fn oldest_covered(&self, snapshots: &[Zxid]) -> Option<Zxid> {
+        if snapshots.len() < SNAPSHOTS_COVERED {
+            let older_max =
+                if self.is_space_low() { 0 } else { SNAPSHOTS_COVERED * self.segments_after_snapshot_max() };
+            let first_surplus = self.filled.get(older_max)?;
+            return snapshots.last().copied().filter(|oldest| first_surplus.last <= *oldest);
+        }
+        // The older log gives way before space is low.
+        let room = self.log_bytes.saturating_add(self.free_bytes).saturating_sub(2 * self.work_bytes());
+        let (budget, mut bytes) = (self.settings.retention_bytes.min(room), 0);
+        let first_over_budget = self.filled.iter().rev().find(|segment| {
+            bytes += self.weight(segment);
+            bytes > budget
+        });
+        let fitting = snapshots.iter().take_while(|zxid| first_over_budget.is_none_or(|over| over.last <= **zxid));
+        let covered = fitting.count().max(self.settings.snapshots_retained).clamp(SNAPSHOTS_COVERED, snapshots.len());
+        Some(snapshots[covered - 1])
     }
 
     /// Releases the segments that a start from this snapshot does not need. Returns whether there were any.
@@ -436,9 +468,12 @@ impl Upkeep {
     /// Whether too many full segments follow the newest snapshot. Small ones count by their size.
     fn has_many_segments(&self) -> bool {
         let full_size = self.settings.segment_bytes;
-        let weight = |segment: &SealedSegment| segment.bytes.clamp(full_size / SEGMENT_WEIGHT_MIN, full_size);
-        let bytes: u64 = self.after_newest_snapshot().map(weight).sum();
+        let bytes: u64 = self.after_newest_snapshot().map(|segment| self.weight(segment).min(full_size)).sum();
         bytes > self.segments_after_snapshot_max() as u64 * full_size
+    }
+
+    fn weight(&self, segment: &SealedSegment) -> u64 {
+        segment.bytes.max(self.settings.segment_bytes / SEGMENT_WEIGHT_MIN)
     }
 
     /// The snapshot is on disk, with a file of this size. `chance` as for [`Upkeep::new`].
@@ -534,6 +569,10 @@ impl Recyclable {
         self.segments.len()
     }
 
+    fn bytes(&self) -> u64 {
+        self.segments.values().sum()
+    }
+
     /// Removes and returns the oldest segment and its size, if there are more than `kept`.
     fn take_surplus(&mut self, kept: usize) -> Option<(u64, u64)> {
         if self.segments.len() > kept { self.segments.pop_first() } else { None }
@@ -593,8 +632,15 @@ mod tests {
 
     /// Segments grow from 64 KiB to `segment_bytes`.
     fn growing(segment_bytes: u64, filled: Vec<SealedSegment>, snapshot_bytes: u64) -> Upkeep {
-        let settings =
-            Settings { segment_bytes, first_segment_bytes: 1 << 16, snap_count: 100, snap_bytes: None, digests: true };
+        let settings = Settings {
+            segment_bytes,
+            first_segment_bytes: 1 << 16,
+            snap_count: 100,
+            snap_bytes: None,
+            snapshots_retained: 3,
+            retention_bytes: 0,
+            digests: true,
+        };
         let (end, last, snapshot) = (Zxid::ZERO, Zxid::ZERO, None);
         let found = RecoveredFiles { next_sequence: 1, filled, end, last, snapshot, snapshot_bytes, replayed: 0 };
         // Half of 100, and 50 more.
@@ -648,6 +694,45 @@ mod tests {
         assert_eq!([left(5, &[500, 400, 300]), left(5, &[500, 400]), left(5, &[])], [2, 5, 5]);
         // A job always leaves one.
         assert_eq!([left(24, &[2400]), left(25, &[2499]), left(25, &[2500]), left(40, &[2500])], [24, 25, 0, 15]);
+    }
+
+    /// 40 segments, and a snapshot after every second one.
+    fn with_long_log(snapshots_retained: usize, retention_segments: u64) -> (Upkeep, Vec<Zxid>) {
+        let mut upkeep = growing(1 << 16, (1..=40).map(segment).collect(), 4096);
+        upkeep.settings = Settings { snapshots_retained, retention_bytes: retention_segments << 16, ..upkeep.settings };
+        upkeep.snapshot_written(Zxid(4000), 4096, 50);
+        (upkeep, (1..=20).rev().map(|n| Zxid(200 * n)).collect())
+    }
+
+    #[test]
+    fn the_log_covers_the_retained_snapshots_and_older_ones_within_the_budget() {
+        let log = Log::new(crate::log::format::SegmentLink::default(), 1);
+        let left = |retained, budget, on_disk: usize| {
+            let (mut upkeep, snapshots) = with_long_log(retained, budget);
+            assert_eq!(upkeep.release(&log, &snapshots[..on_disk]), None);
+            let recycled = upkeep.next_segment(&log, 0).unwrap().recycled;
+            assert_eq!((recycled, upkeep.stored().after), (Some(1), upkeep.filled[0].before));
+            upkeep.filled.len()
+        };
+        assert_eq!([left(3, 0, 20), left(10, 0, 20), left(10, 5, 20), left(100, 0, 20)], [4, 18, 18, 38]);
+        assert_eq!([left(3, 9, 20), left(3, 10, 20), left(3, 11, 20), left(3, 999, 20)], [8, 10, 10, 38]);
+        assert_eq!([left(3, 999, 6), left(100, 0, 6)], [10, 10], "no snapshot is older");
+    }
+
+    #[test]
+    fn low_space_overrides_the_budget_and_the_retained_snapshots_as_far_as_needed() {
+        let log = Log::new(crate::log::format::SegmentLink::default(), 1);
+        for (retained, budget) in [(100, 0), (3, 999)] {
+            let (mut upkeep, snapshots) = with_long_log(retained, budget);
+            upkeep.set_free_bytes(0);
+            assert_eq!(upkeep.release(&log, &snapshots), Some(Zxid(800)));
+            upkeep.make_room(0);
+            assert_eq!(upkeep.filled.len(), 32, "a quarter of that is released");
+        }
+        let (mut upkeep, snapshots) = with_long_log(3, 999);
+        upkeep.stored.snapshot_bytes = 10 << 16;
+        upkeep.set_free_bytes(14 << 16);
+        assert_eq!((upkeep.release(&log, &snapshots), upkeep.filled.len()), (None, 30), "room for two snapshots");
     }
 
     #[test]

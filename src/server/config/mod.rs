@@ -190,6 +190,8 @@ pub struct LogConfig {
     /// `ringkeeper.segmentBytes`: size of a log segment, a multiple of [`SEGMENT_BLOCK_BYTES`]; by default
     /// `pre_alloc_bytes`, at least [`SEGMENT_BYTES_MIN`].
     pub segment_bytes: u64,
+    /// `ringkeeper.logRetentionBytes`. `None`: the size of the volume decides.
+    pub retention_bytes: Option<u64>,
     /// `forceSync=yes`: writes are durable before they are acknowledged.
     pub force_sync: bool,
     /// `fsync.warningthresholdms`: a longer flush causes a warning.
@@ -242,7 +244,7 @@ pub struct SnapshotConfig {
     pub compression: Compression,
     /// `snapshot.trust.empty`: replay a log without any snapshot, instead of refusing it.
     pub trust_empty: bool,
-    /// `autopurge.snapRetainCount`, at least 3: snapshots that purging keeps.
+    /// `autopurge.snapRetainCount`, at least 3: snapshots that purging keeps, and that the log covers.
     pub retain: u32,
     /// `autopurge.purgeInterval`; `None` (0 and less) is off.
     pub purge_interval: Option<Duration>,

@@ -364,6 +364,7 @@ fn log(settings: &Settings) -> LogConfig {
     LogConfig {
         pre_alloc_bytes,
         segment_bytes: segment_bytes.next_multiple_of(SEGMENT_BLOCK_BYTES),
+        retention_bytes: settings.set_number("ringkeeper.logRetentionBytes"),
         force_sync: settings.is_on("forceSync"),
         flush_warning_threshold: millis(settings, "fsync.warningthresholdms"),
         flushes_in_flight: settings.set_number("ringkeeper.flushesInFlight"),

@@ -462,6 +462,7 @@ fn defaults() {
     let log = LogConfig {
         pre_alloc_bytes: 64 << 20,
         segment_bytes: 64 << 20,
+        retention_bytes: None,
         force_sync: true,
         flush_warning_threshold: ms(1000),
         flushes_in_flight: None,

@@ -82,7 +82,14 @@ impl Monitor {
         let Some(view) = self.members_view(&sample) else {
             let Assessment { problems, remarks, .. } = self.assess(&sample);
             let zxid = total.zxid.to_string();
-            return json!({"role": total.role, "zxid": zxid, "admin": admin, "problems": problems, "remarks": remarks});
+            return json!({
+                "role": total.role,
+                "zxid": zxid,
+                "admin": admin,
+                "restore_window_seconds": self.restore_window_seconds(),
+                "problems": problems,
+                "remarks": remarks,
+            });
         };
         let health = view.assess();
         let members = view.members.iter().map(|member| {
@@ -394,6 +401,7 @@ impl MembersView {
             "connections": status.map(|status| status.connections),
             "watches": status.and_then(|status| status.watches),
             "uptime_ms": status.and_then(|status| status.uptime_ms),
+            "restore_window_seconds": status.and_then(|status| status.restore_window_seconds),
             "release": status.map(|status| &status.version),
             "admin_url": last.and_then(MemberStatus::admin_or_console).map(|place| admin_url(member, place)),
             "console": status.and_then(|status| status.console.as_ref()).map(|place| console_of(member, place)),

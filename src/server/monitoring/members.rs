@@ -52,6 +52,7 @@ pub struct MemberStatus {
     /// Its AdminServer, with or without a console.
     pub admin: Option<ConsoleAddress>,
     pub disks: Vec<Disk>,
+    pub restore_window_seconds: Option<u64>,
     /// The size of its log segments. A disk with less free space is full.
     pub segment_bytes: Option<u64>,
     /// How long it has been behind its leader, or as a leader behind its own log.
@@ -251,6 +252,7 @@ impl Monitor {
             settings: shared_settings::values(&self.config, membership.as_deref()),
             clocks_ahead_ms: self.gossip.clocks_ahead_ms().into_iter().map(|(id, ms)| (id.0, ms)).collect(),
             disks,
+            restore_window_seconds: self.restore_window_seconds(),
             led: self.led(sample),
             ..MemberStatus::default()
         }

@@ -169,6 +169,7 @@ const HELP_TEXTS: &[(&str, &str)] = &[
     ("ringkeeper_problems_urgent", "The same as ringkeeper_problems: each problem needs a person now"),
     ("ringkeeper_read_seconds", "Read latency, from request to reply"),
     ("ringkeeper_remarks", "Remarks of `ringkeeper-cli status`, which need nobody now"),
+    ("ringkeeper_restore_window_seconds", "How far back a point-in-time restore from this server's files can go"),
     ("ringkeeper_server_id", "The id of this member of an ensemble"),
     ("ringkeeper_serving", "1 if this server is standalone or has a leader, otherwise 0"),
     ("ringkeeper_snapshot_dir_free_bytes", "Free bytes on the disk of the snapshots"),

@@ -102,6 +102,8 @@ pub struct MetricsSnapshot<'a> {
     pub quotas: &'a Quotas,
     /// Writes that were refused because of a quota, by top-level znode.
     pub quota_refusals: &'a BTreeMap<String, u64>,
+    /// How far back a restore can go. `None` without a snapshot.
+    pub restore_window_seconds: Option<u64>,
     /// Bytes that are free where the snapshots are, and where the log is.
     pub free: [Option<u64>; 2],
 }
@@ -561,6 +563,9 @@ impl MetricsSnapshot<'_> {
         }
         for (name, free) in ["snapshot_dir_free_bytes", "log_dir_free_bytes"].into_iter().zip(self.free) {
             free.into_iter().for_each(|bytes| sink.own(name, bytes.into()));
+        }
+        if let Some(seconds) = self.restore_window_seconds {
+            sink.own("restore_window_seconds", seconds.into());
         }
         sink.own_counter("clients_kept", self.counters.kept);
         sink.own_counter("clients_let_go", self.counters.let_go);

@@ -170,6 +170,7 @@ impl Monitor {
             log: telemetry.log.read(),
             quotas: &quotas,
             quota_refusals: &order.quota_refusals,
+            restore_window_seconds: self.restore_window_seconds(),
             free: [self.config.snapshot_dir(), self.config.log_dir()].map(|dir| free_bytes(&dir)),
         }))
     }

@@ -163,6 +163,11 @@ impl Monitor {
         };
         dirs.into_iter().filter_map(disk).collect()
     }
+
+    /// How far back a point-in-time restore from this server's files can go.
+    pub(super) fn restore_window_seconds(&self) -> Option<u64> {
+        ringkeeper_storage::readers::restore_window(&self.config.data_dirs()).map(|window| window.as_secs())
+    }
 }
 
 fn digest(has_mismatch: bool, mismatches: u64) -> Option<Finding> {

@@ -12,6 +12,7 @@ pub fn effective(config: &Config) -> Vec<Effective> {
         match line.key.as_str() {
             "ringkeeper.flushEngine" => line.value = flush_engine(config).to_string(),
             "ringkeeper.maxWatches" => line.value = watches_max(config).to_string(),
+            "ringkeeper.logRetentionBytes" => line.value = log_retention_bytes(config).to_string(),
             _ => {}
         }
     }
@@ -23,6 +24,20 @@ fn flush_engine(config: &Config) -> FlushEngine {
         Runtime::Epoll => FlushEngine::Thread,
         Runtime::IoUring => default_engine(&config.log_dir()),
     }
+}
+
+/// The size up to which the log covers more snapshots than `autopurge.snapRetainCount`.
+pub fn log_retention_bytes(config: &Config) -> u64 {
+    config.log.retention_bytes.unwrap_or_else(|| {
+        let dir = std::path::absolute(config.log_dir()).unwrap_or_default();
+        let volume = dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok());
+        default_retention_bytes(volume.map_or(0, |volume| volume.f_blocks.saturating_mul(volume.f_frsize)))
+    })
+}
+
+fn default_retention_bytes(volume_bytes: u64) -> u64 {
+    const BYTES_MAX: u64 = 4 << 30;
+    BYTES_MAX.min(volume_bytes / 10)
 }
 
 /// The greatest number of watches of all connections.
@@ -54,6 +69,14 @@ mod tests {
         let default = default_watches_max(memory::bytes_max() as usize);
         assert_eq!(shown("", "ringkeeper.maxWatches"), default.to_string());
         assert_eq!(shown("ringkeeper.maxWatches=5", "ringkeeper.maxWatches"), "5");
+    }
+
+    #[test]
+    fn the_retention_of_the_log_follows_the_volume_unless_it_is_set() {
+        assert_eq!([10 << 30, 1 << 40].map(default_retention_bytes), [1 << 30, 4 << 30]);
+        let on_disk = format!("dataLogDir={}/none", env!("CARGO_MANIFEST_DIR"));
+        assert!(shown(&on_disk, "ringkeeper.logRetentionBytes").parse::<u64>().unwrap() > 0);
+        assert_eq!(shown("ringkeeper.logRetentionBytes=5", "ringkeeper.logRetentionBytes"), "5");
     }
 
     #[test]

@@ -6,7 +6,7 @@ use ringkeeper_core::zab::quorum::QuorumVerifier;
 use ringkeeper_tools::counted::counted;
 use serde_json::{Value, json};
 
-use super::{Tls, ask, client_port_of, host_of, likely_client_port_of, problem, unknown};
+use super::{Tls, ask, client_port_of, host_of, likely_client_port_of, problem, unknown, view_of};
 use crate::client::address::Server;
 use crate::parallel::in_parallel;
 
@@ -40,6 +40,8 @@ struct Report {
     srvr: String,
     mntr: String,
     conf: String,
+    /// Asked only if `mntr` is not allowed.
+    memb: Value,
 }
 
 impl Survey {
@@ -80,15 +82,19 @@ impl Survey {
                 (ids.into_iter().map(|id| json!({"id": id})).collect(), false)
             }
         };
-        for report in reports.iter_mut().filter(|report| report.id.is_none()) {
-            let is_it = |member: &&Value| match client_port_of(member) {
-                _ if report.role() == Some("leader") && member["role"] == "leader" => true,
-                Some(server) => server == report.server,
-                None => host_of(member) == Some(&report.server.host),
-            };
-            if let [only] = members.iter().filter(is_it).collect::<Vec<_>>()[..] {
-                report.id = only["id"].as_i64();
-            }
+        // From the best evidence to the weakest. Members may share a host.
+        let is_on_host = |member: &Value, report: &Report| {
+            client_port_of(member).is_none() && host_of(member) == Some(&report.server.host)
+        };
+        identify(&mut reports, &members, |member, report| {
+            report.role() == Some("leader") && member["role"] == "leader"
+        });
+        identify(&mut reports, &members, |member, report| client_port_of(member).as_ref() == Some(&report.server));
+        identify(&mut reports, &members, is_on_host);
+        let taken: Vec<i64> = reports.iter().filter_map(|report| report.id).collect();
+        let is_free = |member: &Value| member["release"].is_null() && taken.iter().all(|id| member["id"] != *id);
+        if reports.iter().filter(|report| report.id.is_none()).count() == 1 {
+            identify(&mut reports, &members, |member, report| is_on_host(member, report) && is_free(member));
         }
         Survey { members, is_weighted, reports }
     }
@@ -197,6 +203,15 @@ impl Survey {
         members.cloned().chain(self.strangers())
     }
 
+    /// The rows for the members of an answer to `memb`. Apache's servers that do not tell their ids stand for the
+    /// members that have sent no status, if they are as many.
+    pub fn listed_with_apache(&self) -> Vec<Value> {
+        let strangers: Vec<Value> = self.strangers().filter(|it| it["kind"] == "Apache").collect();
+        let is_anonymous = |member: &&Value| member["release"].is_null() && member["role"] != "not connected";
+        let are_same = self.members.iter().filter(is_anonymous).count() == strangers.len();
+        self.members.iter().filter(|member| !are_same || !is_anonymous(member)).cloned().chain(strangers).collect()
+    }
+
     /// How many voters are in sync, and how many may fail. `None` if that is unknown.
     pub fn summary(&self) -> Option<String> {
         let voters = || self.members.iter().filter(|member| member["votes"] == true);
@@ -219,7 +234,7 @@ impl Survey {
     }
 
     /// The named servers that are not known as members.
-    pub fn strangers(&self) -> impl Iterator<Item = Value> {
+    fn strangers(&self) -> impl Iterator<Item = Value> {
         self.reports.iter().filter(|report| self.member_of(report).is_none()).map(Report::as_member)
     }
 
@@ -306,7 +321,11 @@ impl Report {
         });
         let [srvr, mntr, conf] = [srvr.ok(), mntr, conf].map(Option::unwrap_or_default);
         let id = field(&conf, "serverId=").and_then(|id| id.parse().ok()).or(metric(&mntr, "ringkeeper_server_id"));
-        Report { server: server.clone(), is_named: true, id, error, is_slow, srvr, mntr, conf }
+        // The default allowlist has neither `mntr` nor `conf`.
+        let needs_memb = srvr.contains("-ringkeeper-") && mntr.contains("not in the whitelist");
+        let memb = needs_memb.then(|| view_of(server, tls)).flatten().unwrap_or_default();
+        let id = id.or(memb["id"].as_i64());
+        Report { server: server.clone(), is_named: true, id, error, is_slow, srvr, mntr, conf, memb }
     }
 
     fn role(&self) -> Option<&str> {
@@ -391,8 +410,18 @@ impl Report {
             "release": self.release(),
             "lag_ms": self.own("behind_ms").filter(|_| !self.is_standalone()),
             "disks": free.map(|free| [json!({"free": free})]),
+            "restore_window_seconds": self.own("restore_window_seconds").or(self.memb["restore_window_seconds"].as_i64()),
             "certificate_seconds_left": self.own("certificate_seconds_left"),
         })
+    }
+}
+
+/// Gives each report without an id that of the only member that fits it.
+fn identify(reports: &mut [Report], members: &[Value], fits: impl Fn(&Value, &Report) -> bool) {
+    for report in reports.iter_mut().filter(|report| report.id.is_none()) {
+        if let [only] = members.iter().filter(|member| fits(member, report)).collect::<Vec<_>>()[..] {
+            report.id = only["id"].as_i64();
+        }
     }
 }
 
@@ -418,7 +447,7 @@ mod tests {
         let srvr = format!("Zookeeper version: 3.9.5-abc, built on then\nMode: {mode}\n");
         let server = Server { host: format!("zk{id}"), port: 2181 };
         let (mntr, conf) = (mntr.to_owned(), conf.to_owned());
-        Report { server, is_named: true, id: None, error: None, is_slow: false, srvr, mntr, conf }
+        Report { server, is_named: true, id: None, error: None, is_slow: false, srvr, mntr, conf, memb: Value::Null }
     }
 
     fn leader(followers: usize, conf: &str) -> Report {
@@ -455,6 +484,24 @@ mod tests {
         check(vec![follower(1), leader(1, MEMBERS)], None, one_left, &["Server 2 is not in sync."]);
         check(vec![follower(1), follower(2), apache(3, "leader", "", MEMBERS)], None, Some(WELL), &[]);
         check(vec![follower(1), follower(2), leader(1, "")], None, one_left, &["The leader lacks 1 voting follower."]);
+    }
+
+    #[test]
+    fn members_on_one_host_get_one_row_each() {
+        let member = |id: i64, role: &str| {
+            let (in_sync, release) = ((!role.is_empty()).then_some(true), (id == 1).then_some("ringkeeper"));
+            json!({"id": id, "votes": true, "addresses": ["zk:1"], "role": role, "in_sync": in_sync, "release": release})
+        };
+        let at = |port, mode| Report { server: Server { host: "zk".to_owned(), port }, ..apache(0, mode, "", "") };
+        let rows = |roles: [&str; 3], reports| {
+            let members: Vec<Value> = (1..).zip(roles).map(|(id, role)| member(id, role)).collect();
+            let survey = check(reports, Some(&json!({"members": members})), Some(WELL), &[]);
+            survey.listed_with_apache().iter().map(|row| text(&row["id"]) + &text(&row["role"])).collect::<Vec<_>>()
+        };
+        let under_apache = rows(["follower", "", "leader"], vec![at(2, "follower"), at(3, "leader")]);
+        assert_eq!(under_apache, ["1follower", "2follower", "3leader"]);
+        let anonymous = rows(["leader", "follower", "follower"], vec![at(2, "follower"), at(3, "follower")]);
+        assert_eq!(anonymous, ["1leader", "follower", "follower"]);
     }
 
     #[test]

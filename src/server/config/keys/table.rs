@@ -137,7 +137,7 @@ pub(super) static NATIVE: &[Key] = &[
     honoured("standaloneEnabled", Bool, "true").does("a single member runs standalone"),
     honoured("reconfigEnabled", Bool, "false").does("allows [`reconfig`](ensembles.md#changing-the-members)"),
     honoured("autopurge.snapRetainCount", any_int("snapshots; below 3 counts as 3"), "3")
-        .does("snapshots that a purge keeps"),
+        .does("snapshots that a purge keeps, with their log"),
     honoured("autopurge.purgeInterval", any_int("hours; 0 or less: off"), "0").does("time between purges"),
     in_ensemble("sslQuorum", Bool, "false").does("[TLS between servers](security.md#tls-between-servers)"),
     in_ensemble("portUnification", Bool, "false").does("accepts servers with and without TLS"),
@@ -447,6 +447,8 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
     honoured("ringkeeper.clientCores", Cores, "depends on the number of cores").does("cores of the client shards"),
     honoured("ringkeeper.segmentBytes", decimal(SEGMENT_BYTES.0, SEGMENT_BYTES.1, "bytes"), "preAllocSize, at least 1 MiB")
         .does("fixed size of a log segment"),
+    honoured("ringkeeper.logRetentionBytes", decimal(0, MAX_LONG, "bytes"), "a tenth of the volume, at most 4 GiB")
+        .does("[older log](running.md#disk-space) for restores"),
     honoured("ringkeeper.spinBeforeParkUs", decimal(0, 1_000_000, "μs"), "0")
         .does("busy-polls before sleeping: trades CPU time for latency"),
     honoured("ringkeeper.logLevel", Text, "info")

@@ -30,6 +30,7 @@ use ringkeeper_storage::{apache_guard, apache_log, identity, mtime, open_segment
 use super::pacing::{leave_disk_to_flushes, spread_zeros};
 use crate::config::Config;
 use crate::runtime::{self, Semaphore};
+use crate::shard::machine_defaults;
 use crate::shard::mesh::Notify;
 use crate::shard::ordering::OrderingShard;
 use crate::shard::test_hook::DriverEvent;
@@ -97,6 +98,8 @@ impl Upkeep {
             first_segment_bytes: segments::file_bytes(config.first_segment_bytes()),
             snap_count: config.snapshot.transactions.into(),
             snap_bytes: config.snapshot.log_bytes,
+            snapshots_retained: config.snapshot.retain as usize,
+            retention_bytes: machine_defaults::log_retention_bytes(config),
             digests: config.digest_enabled,
         };
         let found = RecoveredFiles { snapshot_bytes: newest_bytes(&config.snapshot_dir()), ..found };
@@ -456,7 +459,7 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Releases segments that no start needs, from whichever of the last snapshots.
+    /// Releases segments that no covered snapshot needs.
     async fn release_covered(&self) {
         let dir = self.dirs.snapshots.clone();
         let kept = match runtime::blocking(move || snapshot::list(&dir)).await {
