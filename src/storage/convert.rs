@@ -8,6 +8,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
+use ringkeeper_common::terminal::shell_word;
 use ringkeeper_core::log::format::{self, BLOCK_BYTES, Kind, RecordPosition, SegmentHeader, SegmentLink};
 use ringkeeper_core::proto::create2;
 use ringkeeper_core::tree::DataTree;
@@ -110,7 +111,9 @@ fn check_torn(
 }
 
 fn corrupt(file: &LogFile, offset: u64, what: String) -> StorageError {
-    let remedy = "Check it with verify, and repair a copy".to_owned();
+    let dir = file.path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
+    let remedy =
+        format!("Check it with `ringkeeper-log verify {}`, and repair a copy", shell_word(&dir.to_string_lossy()));
     StorageError::Corrupt { path: file.path.clone(), offset, what, remedy }
 }
 

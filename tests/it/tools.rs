@@ -20,25 +20,25 @@ use serde_json::Value;
 
 use crate::scripts::spoil_checksums;
 
-fn log_tool(arguments: &[&str]) -> Command {
+pub fn log_tool(arguments: &[&str]) -> Command {
     let mut command = Command::new(program_path("ringkeeper-log"));
     command.args(arguments).env("TZ", "UTC").stdin(Stdio::null());
     command
 }
 
-fn snapshot_tool(arguments: &[&str]) -> Command {
+pub fn snapshot_tool(arguments: &[&str]) -> Command {
     let mut command = Command::new(program_path("ringkeeper-snapshot"));
     command.args(arguments).env("TZ", "UTC").stdin(Stdio::null());
     command
 }
 
-struct Said {
-    code: Option<i32>,
-    out: String,
-    err: String,
+pub struct Said {
+    pub code: Option<i32>,
+    pub out: String,
+    pub err: String,
 }
 
-fn run(mut command: Command) -> Said {
+pub fn run(mut command: Command) -> Said {
     let Output { status, stdout, stderr } = command.output().expect("the tool can be run");
     let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
     Said { code: status.code(), out: text(stdout), err: text(stderr) }
@@ -54,7 +54,7 @@ fn run_closed(mut command: Command) -> Said {
 
 /// Runs a tool, checks its exit code, and returns its output.
 #[track_caller]
-fn ends_with(code: i32, command: Command) -> String {
+pub fn ends_with(code: i32, command: Command) -> String {
     let described = format!("{command:?}");
     let said = run(command);
     assert_eq!(said.code, Some(code), "{described}\n{}\n{}", said.out, said.err);
@@ -62,15 +62,15 @@ fn ends_with(code: i32, command: Command) -> String {
     said.out
 }
 
-fn lines(out: &str) -> Vec<Value> {
+pub fn lines(out: &str) -> Vec<Value> {
     out.lines().map(|line| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"))).collect()
 }
 
-fn text(path: &Path) -> &str {
+pub fn text(path: &Path) -> &str {
     path.to_str().expect("UTF-8")
 }
 
-fn golden(name: &str) -> PathBuf {
+pub fn golden(name: &str) -> PathBuf {
     ringkeeper_testkit::repository().join("tests/golden").join(name)
 }
 
@@ -104,7 +104,7 @@ fn offsets_in(dump: &str, file: &Path) -> Vec<(u64, String)> {
     of_file.map(|line| (line["offset"].as_u64().unwrap(), line["zxid"].as_str().unwrap().to_owned())).collect()
 }
 
-fn segments(dir: &Path) -> Vec<PathBuf> {
+pub fn segments(dir: &Path) -> Vec<PathBuf> {
     ringkeeper_storage::segments::list(dir).unwrap().into_iter().map(|(_, path)| path).collect()
 }
 
@@ -339,7 +339,7 @@ fn apaches_directory() -> Dir {
 }
 
 /// Changes one bit.
-fn flip(path: &Path, at: u64) {
+pub fn flip(path: &Path, at: u64) {
     let file = File::options().read(true).write(true).open(path).unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, at).unwrap();
@@ -697,7 +697,7 @@ fn a_directory_stands_for_its_newest_snapshot() {
         assert_eq!(of_dir, of_file, "{command}");
     }
     let said = run(snapshot_tool(&["summary", dir])).err;
-    assert!(said.contains("snapshot.3b is the newest snapshot. `--at last`"), "{said}");
+    assert!(said.contains("snapshot.3b is the newest snapshot. `ringkeeper-snapshot summary --at last "), "{said}");
     let summary = |more: &[&str]| lines(&ends_with(0, snapshot_tool(&[&["summary", "--json", dir], more].concat())));
     let (of_snapshot, with_log) = (summary(&[]), summary(&["--at", "last"]));
     assert_eq!(of_snapshot[0], summary(&["--at", "0x3b"])[0]);
@@ -782,7 +782,7 @@ fn a_corrupt_snapshot_is_found_at_every_length_and_byte() {
     fs::write(&file, "").unwrap();
     check("empty");
     fs::copy(golden("apache-3.9/log.1"), &file).unwrap();
-    check("Use ringkeeper-log for it");
+    check("`ringkeeper-log dump ");
     fs::write(&file, b"what is this?").unwrap();
     check("neither a log nor a snapshot");
     File::create(&file).unwrap().set_len(10 << 30).unwrap();

@@ -14,7 +14,8 @@ use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::progress::Progress;
 use ringkeeper_tools::offline::{Verdict, say};
 
-use crate::options::{ConvertOptions, Format};
+use crate::omissions::{Omissions, directory_of_file};
+use crate::options::{ConvertOptions, FilterOptions, Format};
 
 pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
     let files = find_logs(&options.path)?;
@@ -22,7 +23,7 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
     let is_file =
         options.to == Format::Apache && files.len() == 1 && !options.output.is_dir() && options.path.is_file();
     let dir = match is_file {
-        true => options.output.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new(".")),
+        true => directory_of_file(&options.output),
         false => &options.output,
     };
     fs::create_dir_all(dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
@@ -45,12 +46,19 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
     let mut progress = Progress::new(sizes.sum(), false);
     // Earlier damage does not matter.
     let after = options.from.map_or(Zxid::ZERO, |from| Zxid((from.0 - 1).max(0)));
-    convert::each(&files, after, |_, step| match step {
+    let range = FilterOptions::between(options.from, options.until);
+    let (mut omissions, mut is_new_file) = (Omissions::new(&options.path, &range), true);
+    convert::each(&files, after, |file, step| match step {
         Step::Txn(entry) => {
+            if std::mem::take(&mut is_new_file) {
+                omissions.coverage.begin_file(file);
+            }
+            omissions.coverage.add(entry);
             progress.at(entry.end);
             if is_wanted(entry) { writer.append(entry) } else { Ok(()) }
         }
         Step::FileEnds(bytes) => {
+            is_new_file = true;
             progress.file_done(bytes);
             writer.file_ends()
         }
@@ -60,6 +68,7 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
     for WrittenLog { path, first, last, transactions } in &written {
         say(format_args!("{}: {}, {first} to {last}", path.display(), counted(*transactions, "transaction")));
     }
+    let verdict = omissions.coverage.first().map_or(Verdict::Fine, |_| omissions.report());
     if written.is_empty() {
         return Err("there are no transactions to write".into());
     }
@@ -67,7 +76,7 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
     if options.to == Format::Apache && is_in_place && options.until.is_none() {
         apache_guard::remove(dir)?;
     }
-    Ok(Verdict::Fine)
+    Ok(verdict)
 }
 
 enum Writer<'a> {

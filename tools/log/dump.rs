@@ -1,37 +1,21 @@
 //! `dump`: prints the transactions, one per line.
 
 use std::error::Error;
-use std::fs;
 use std::io::{self, IsTerminal as _};
 
-use ringkeeper_storage::readers::find_logs;
 use ringkeeper_tools::offline::Verdict;
-use ringkeeper_tools::offline::progress::Progress;
 
-use crate::follow;
 use crate::options::DumpOptions;
 use crate::printer::Printer;
+use crate::{follow, reading};
 
 pub fn run(options: &DumpOptions) -> Result<Verdict, Box<dyn Error>> {
-    if options.follow && options.paths.len() > 1 {
-        return Err("-f follows one PATH: run the command once for each".into());
-    }
     let mut printer = Printer::new(options);
-    for path in &options.paths {
-        let files = find_logs(path)?;
-        if options.follow {
-            follow::run(path, files, &mut printer)?;
-            continue;
-        }
-        let bytes = files.iter().map(|file| fs::metadata(&file.path).map_or(0, |metadata| metadata.len()));
-        let mut progress = Progress::new(bytes.sum(), io::stdout().is_terminal());
-        for (i, file) in files.iter().enumerate() {
-            if options.filter.may_be_in(file, files.get(i + 1)) {
-                printer.file(file, &mut progress)?;
-            }
-            progress.file_done(fs::metadata(&file.path).map_or(0, |metadata| metadata.len()));
-        }
-    }
+    let verdict = match &options.paths[..] {
+        [path] if options.follow => follow::run(path, &options.filter, &mut printer)?,
+        _ if options.follow => return Err("-f follows one PATH: run the command once for each".into()),
+        paths => reading::each_file(paths, &options.filter, io::stdout().is_terminal(), |log| printer.file(log))?,
+    };
     printer.out.flush()?;
-    Ok(printer.verdict)
+    Ok(verdict.max(printer.verdict))
 }

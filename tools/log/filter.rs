@@ -3,35 +3,72 @@
 use ringkeeper_core::proto::txn::Txn;
 use ringkeeper_storage::readers::LogFile;
 
-use crate::logged::{Logged, type_code, type_name};
+use crate::logged::{Logged, type_name};
 use crate::options::FilterOptions;
 
 impl FilterOptions {
-    /// Whether the file may contain selected transactions, judging by the beginning of the next file.
-    pub fn may_be_in(&self, file: &LogFile, next: Option<&LogFile>) -> bool {
-        let begins_too_late = self.to.is_some_and(|to| file.after >= to);
+    /// Whether any transaction may be left out.
+    pub fn is_set(&self) -> bool {
+        let has_range = self.from.or(self.to).is_some() || self.since_ms.or(self.until_ms).is_some();
+        has_range || !self.session.is_empty() || !self.types.is_empty() || !self.path.is_empty()
+    }
+
+    /// Whether all selected transactions are before this file.
+    pub fn ends_before(&self, file: &LogFile) -> bool {
+        self.to.is_some_and(|to| file.after >= to)
+    }
+
+    /// Whether all selected transactions are after this file, judging by the beginning of the next one.
+    pub fn begins_after(&self, file: &LogFile, next: Option<&LogFile>) -> bool {
         // An unused segment has the beginning of the one before it, and a log of the other kind may overlap.
         let next = next.filter(|next| next.after > file.after && next.kind == file.kind);
-        let ends_too_early = self.from.is_some_and(|from| next.is_some_and(|next| next.after < from));
-        !begins_too_late && !ends_too_early
+        self.from.is_some_and(|from| next.is_some_and(|next| next.after < from))
     }
 
     pub fn wants(&self, logged: &Logged<'_>) -> bool {
-        let header = &logged.txn.header;
+        let (header, txn) = (&logged.txn.header, &logged.txn.txn);
         let time = header.time.0;
-        self.from.is_none_or(|from| logged.entry.zxid >= from)
+        let is_in_range = self.from.is_none_or(|from| logged.entry.zxid >= from)
             && self.to.is_none_or(|to| logged.entry.zxid <= to)
             && self.since_ms.is_none_or(|since| time >= since)
             && self.until_ms.is_none_or(|until| time < until)
-            && (self.session.is_empty() || self.session.contains(&header.session))
-            && (self.types.is_empty() || self.has_type(&logged.txn.txn, type_code(&logged.entry.payload)))
-            && (self.path.is_empty() || self.has_path(&logged.txn.txn))
+            && (self.session.is_empty() || self.session.contains(&header.session));
+        if !is_in_range {
+            return false;
+        }
+        let is_wanted = (self.types.is_empty() || self.has_type(txn)) && (self.path.is_empty() || self.has_path(txn));
+        if !is_wanted && matches!(txn, Txn::CloseSession { paths: None }) {
+            self.warn_of_unlisted_ephemerals();
+        }
+        is_wanted
     }
 
-    fn has_type(&self, txn: &Txn, code: i32) -> bool {
-        let is_wanted = |code: i32| self.types.contains(&type_name(code));
-        let parts = if let Txn::Multi(parts) = txn { &parts[..] } else { &[] };
-        is_wanted(code) || parts.iter().any(|part| is_wanted(part.type_code()))
+    /// Apache lists the ephemerals of a closed session only since 3.6, and only with `closeSessionTxn.enabled`.
+    fn warn_of_unlisted_ephemerals(&self) {
+        let may_matter = self.types.is_empty() || self.is_named("delete") || self.is_named("closeSession");
+        if may_matter && !self.has_warned.replace(true) {
+            eprintln!(
+                "This log does not list the ephemerals that end with a session, so their deletes are left out. \
+                 `--type closeSession` without --path prints those transactions"
+            );
+        }
+    }
+
+    /// The types `create`, `delete` and `setData` stand for all transactions with that effect.
+    fn has_type(&self, txn: &Txn) -> bool {
+        self.is_named(&type_name(txn.type_code()))
+            || match txn {
+                Txn::Create { .. } => self.is_named("create"),
+                Txn::Delete { .. } => self.is_named("delete"),
+                Txn::CloseSession { paths: Some(paths) } => !paths.is_empty() && self.is_named("delete"),
+                Txn::Reconfig { .. } => self.is_named("setData"),
+                Txn::Multi(parts) => parts.iter().any(|part| self.has_type(part)),
+                _ => false,
+            }
+    }
+
+    fn is_named(&self, name: &str) -> bool {
+        self.types.iter().any(|wanted| wanted == name)
     }
 
     fn has_path(&self, txn: &Txn) -> bool {

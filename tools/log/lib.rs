@@ -6,8 +6,10 @@ mod dump;
 mod filter;
 mod follow;
 mod logged;
+mod omissions;
 mod options;
 mod printer;
+mod reading;
 mod repair;
 mod stats;
 mod text;
@@ -17,32 +19,40 @@ use std::error::Error;
 use std::process::ExitCode;
 use std::slice;
 
+use omissions::directory_of_file;
 use options::{Command, DumpOptions, Options, StatsOptions};
 use ringkeeper_common::arguments;
-use ringkeeper_storage::apache_guard;
 use ringkeeper_storage::directory::noted_log_dir;
 use ringkeeper_storage::readers::{directory, find_logs};
-use ringkeeper_tools::offline::Verdict;
+use ringkeeper_storage::{apache_guard, apache_log};
+use ringkeeper_tools::offline::{Verdict, word};
 
 /// Runs the program.
 pub fn main() -> ExitCode {
     let mut options: Options = arguments::parse(|word| arguments::before_path(word, "ringkeeper-log dump"));
-    skip_apache_guard(&mut options.command);
-    find_data_log_dir(&mut options.command);
     ringkeeper_tools::offline::finish("ringkeeper-log", run(&mut options))
 }
 
-/// The shell's pattern `log.*` matches that file too.
-fn skip_apache_guard(command: &mut Command) {
-    let paths = match command {
-        Command::Dump(options) => &mut options.paths,
-        Command::Stats(options) => &mut options.paths,
-        Command::Verify(options) => &mut options.paths,
-        Command::Repair(_) | Command::Convert(_) => return,
+/// The shell's pattern `log.*` matches that file too, but not the segments with the latest writes.
+fn skip_apache_guard(command: &mut Command) -> Result<(), String> {
+    let (name, paths) = match command {
+        Command::Dump(options) => ("dump", &mut options.paths),
+        Command::Stats(options) => ("stats", &mut options.paths),
+        Command::Verify(options) => ("verify", &mut options.paths),
+        Command::Repair(_) | Command::Convert(_) => return Ok(()),
     };
-    if !paths.iter().all(|path| apache_guard::is_guard(path)) {
-        paths.retain(|path| !apache_guard::is_guard(path));
+    let Some(guard) = paths.iter().find(|path| apache_guard::is_guard(path)) else { return Ok(()) };
+    let dir = word(directory_of_file(guard));
+    let advice =
+        format!("ringkeeper's own log is in ringlog.*, not in log.*. `ringkeeper-log {name} {dir}` reads both");
+    paths.retain(|path| !apache_guard::is_guard(path));
+    if paths.is_empty() {
+        return Err(advice);
     }
+    if paths.iter().all(|path| apache_log::is_log(path)) {
+        eprintln!("{advice}");
+    }
+    Ok(())
 }
 
 /// Replaces a `dataDir` without a log by the `dataLogDir` that the server has noted there. Not for `repair`: in a copy
@@ -70,6 +80,8 @@ fn find_data_log_dir(command: &mut Command) {
 }
 
 fn run(options: &mut Options) -> Result<Verdict, Box<dyn Error>> {
+    skip_apache_guard(&mut options.command)?;
+    find_data_log_dir(&mut options.command);
     if let Command::Dump(DumpOptions { filter, .. }) | Command::Stats(StatsOptions { filter, .. }) =
         &mut options.command
     {

@@ -1,5 +1,6 @@
 //! The command line.
 
+use std::cell::Cell;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
@@ -76,7 +77,8 @@ Each line has the time, the zxid, the session, the cxid, and what was done. With
 fields file, offset, zxid, time, session, cxid, type, those of the type (path, data in base64, acl, version, ...), and
 digest. Zxids and session ids are strings in hex.
 
-If the log is corrupt, the dump of that file ends there, with a line on standard error and exit code 1.";
+Standard error says which of the wanted transactions are missing. The exit code is 1 if the log has a gap, also because
+a running server has recycled a file meanwhile, or if it is corrupt. The dump of a corrupt file ends there.";
 
 /// Options of `dump`.
 #[derive(Args, Debug)]
@@ -135,12 +137,20 @@ pub struct FilterOptions {
     #[arg(long, value_name = "PREFIX", value_parser = znode)]
     pub path: Vec<String>,
     /// Of these types: create, create2, createContainer, createTTL, delete, deleteContainer, setData, setACL, check,
-    /// multi, reconfig, createSession, closeSession, error. Parts of a multi count.
+    /// multi, reconfig, createSession, closeSession, error. Parts of a multi count. create includes all kinds of
+    /// creates; delete includes deleteContainer, and a closeSession that deletes ephemerals.
     #[arg(long = "type", value_name = "TYPE,..", value_delimiter = ',', value_parser = type_name)]
     pub types: Vec<String>,
+    /// Whether the user knows that the log does not list ephemerals.
+    #[arg(skip)]
+    pub has_warned: Cell<bool>,
 }
 
 impl FilterOptions {
+    pub fn between(from: Option<Zxid>, to: Option<Zxid>) -> FilterOptions {
+        FilterOptions { from, to, ..FilterOptions::default() }
+    }
+
     /// clap parses each option alone, but the day of `--until 00:10` depends on `--since`.
     pub fn parse_times(&mut self) -> Result<(), String> {
         let (since, until) = time::parse_range(self.since.as_deref(), self.until.as_deref(), &Zoned::now())?;

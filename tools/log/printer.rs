@@ -2,16 +2,18 @@
 
 use std::error::Error;
 use std::io::{self, IsTerminal as _};
+use std::ops::ControlFlow;
 use std::path::Path;
 
 use ringkeeper_core::proto::txn::LoggedTxn;
-use ringkeeper_storage::readers::{Break, Entry, Item, LogFile, LogReader};
+use ringkeeper_storage::readers::{Break, Entry, Item, LogReader};
 use ringkeeper_tools::offline::Verdict;
+use ringkeeper_tools::offline::coverage::Coverage;
 use ringkeeper_tools::offline::output::{DATA_BYTES, Out};
-use ringkeeper_tools::offline::progress::Progress;
 
 use crate::logged::Logged;
 use crate::options::DumpOptions;
+use crate::reading::OpenLog;
 use crate::{apache, text};
 
 /// The meaning of an incomplete record, if no later record proves damage.
@@ -31,8 +33,9 @@ impl Printer<'_> {
         Printer { options, is_human, out: Out::stdout(), verdict: Verdict::Fine }
     }
 
-    pub fn file(&mut self, file: &LogFile, progress: &mut Progress) -> Result<(), Box<dyn Error>> {
-        let Some(mut reader) = LogReader::open(file)? else { return Ok(()) };
+    /// Breaks when the reader of the output has closed it.
+    pub fn file(&mut self, log: OpenLog<'_>) -> Result<ControlFlow<()>, Box<dyn Error>> {
+        let OpenLog { file, mut reader, coverage, progress } = log;
         if let (true, LogReader::Apache(reader)) = (self.options.apache, &reader) {
             let (dbid, version) = (reader.dbid(), reader.version());
             self.out
@@ -44,11 +47,12 @@ impl Printer<'_> {
         loop {
             match reader.read()? {
                 Item::Txn(entry) => {
+                    coverage.add(&entry);
                     self.entry(&file.path, &entry)?;
                     transactions += 1;
                     progress.at(entry.end);
                     if self.out.is_closed() {
-                        return Ok(());
+                        return Ok(ControlFlow::Break(()));
                     }
                 }
                 Item::Break(broken) => {
@@ -58,14 +62,14 @@ impl Printer<'_> {
                         && let Some(entry) = reader.take_broken()?
                     {
                         self.verdict = Verdict::Found;
+                        coverage.add(&entry);
                         self.put(&file.path, &entry, true)?;
                         transactions += 1;
                         continue;
                     }
                     self.out.flush()?;
-                    if !self.broken(&file.path, &broken, &mut reader)? {
-                        break;
-                    }
+                    self.broken(&file.path, &broken, &mut reader, coverage)?;
+                    break;
                 }
                 Item::End => break,
             }
@@ -73,7 +77,9 @@ impl Printer<'_> {
         if self.options.apache {
             self.out.line(&format!("EOF reached after {transactions} txns."))?;
         }
-        Ok(())
+        // What is missing is said after the transactions before it.
+        self.out.flush()?;
+        Ok(ControlFlow::Continue(()))
     }
 
     /// Prints a record.
@@ -108,12 +114,18 @@ impl Printer<'_> {
         Ok(())
     }
 
-    /// Reports a break. Returns whether to continue in this file.
-    fn broken(&mut self, path: &Path, broken: &Break, reader: &mut LogReader) -> Result<bool, Box<dyn Error>> {
+    /// Reports a break. Reads the rest of the file.
+    fn broken(
+        &mut self,
+        path: &Path,
+        broken: &Break,
+        reader: &mut LogReader,
+        coverage: &mut Coverage,
+    ) -> Result<(), Box<dyn Error>> {
         let Break { position, what, is_torn, .. } = broken;
         if *is_torn {
             eprintln!("{} at byte {position}: {what}: {UNFINISHED}", path.display());
-            return Ok(false);
+            return Ok(());
         }
         let is_native = matches!(reader, LogReader::Native(_));
         // A later record that was written when this place was durable proves damage.
@@ -124,6 +136,7 @@ impl Printer<'_> {
                     beyond += 1;
                     is_corrupt |= entry.durable.is_some_and(|durable| durable > *position);
                     if self.options.beyond {
+                        coverage.add(&entry);
                         self.entry(path, &entry)?;
                     }
                 }
@@ -144,6 +157,6 @@ impl Printer<'_> {
         if is_corrupt {
             self.verdict = Verdict::Found;
         }
-        Ok(false)
+        Ok(())
     }
 }

@@ -2,22 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::fs;
+use std::ops::ControlFlow;
 
 use hdrhistogram::Histogram;
+use ringkeeper_core::jute::DecodeError;
 use ringkeeper_core::proto::txn::{LoggedTxn, Txn};
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::readers::{Entry, Item, LogReader, find_logs};
+use ringkeeper_storage::readers::{Entry, Item};
 use ringkeeper_tools::counted::counted;
-use ringkeeper_tools::offline::Verdict;
-use ringkeeper_tools::offline::human_bytes;
 use ringkeeper_tools::offline::output::Out;
-use ringkeeper_tools::offline::progress::Progress;
-use ringkeeper_tools::offline::times;
+use ringkeeper_tools::offline::{Verdict, human_bytes, times, word};
 use serde_json::{Value, json};
 
 use crate::logged::{Logged, type_code, type_name};
 use crate::options::StatsOptions;
+use crate::reading::{self, OpenLog};
 
 /// Most prefixes and sessions that are counted separately. Others are counted together.
 const KEYS_MAX: usize = 100_000;
@@ -27,37 +26,33 @@ const SPANS_MAX: usize = 60;
 pub fn run(options: &StatsOptions) -> Result<Verdict, Box<dyn Error>> {
     let mut stats = Stats::new();
     let mut verdict = Verdict::Fine;
-    for path in &options.paths {
-        let files = find_logs(path)?;
-        let sizes = files.iter().map(|file| fs::metadata(&file.path).map_or(0, |metadata| metadata.len()));
-        let mut progress = Progress::new(sizes.sum(), false);
-        for (i, file) in files.iter().enumerate() {
-            let size = fs::metadata(&file.path).map_or(0, |metadata| metadata.len());
-            let Some(mut reader) = LogReader::open(file)? else { continue };
-            stats.batch_ends();
-            if !options.filter.may_be_in(file, files.get(i + 1)) {
-                progress.file_done(size);
-                continue;
-            }
-            loop {
-                match reader.read()? {
-                    Item::Txn(entry) => {
-                        progress.at(entry.end);
-                        stats.entry(&entry, options);
+    let omissions = reading::each_file(&options.paths, &options.filter, false, |log| {
+        let OpenLog { file, mut reader, coverage, progress } = log;
+        let mut report = |position: u64, what: String, found: Verdict| {
+            let path = word(&file.path);
+            eprintln!("{path} at byte {position}: {what}. `ringkeeper-log verify {path}` says more");
+            verdict = verdict.max(found);
+        };
+        stats.batch_ends();
+        loop {
+            match reader.read()? {
+                Item::Txn(entry) => {
+                    progress.at(entry.end);
+                    coverage.add(&entry);
+                    if let Err(error) = stats.entry(&entry, options) {
+                        let what = format!("the record of {} is not a transaction: {error}", entry.zxid);
+                        report(entry.position, what, Verdict::Found);
                     }
-                    Item::Break(broken) => {
-                        eprintln!("{} at byte {}: {}: see verify", file.path.display(), broken.position, broken.what);
-                        if !broken.is_torn {
-                            verdict = Verdict::Found;
-                        }
-                        break;
-                    }
-                    Item::End => break,
                 }
+                Item::Break(broken) => {
+                    report(broken.position, broken.what, if broken.is_torn { Verdict::Fine } else { Verdict::Found });
+                    break;
+                }
+                Item::End => break,
             }
-            progress.file_done(size);
         }
-    }
+        Ok(ControlFlow::Continue(()))
+    })?;
     stats.batch_ends();
     let mut out = Out::stdout();
     if options.json {
@@ -66,7 +61,7 @@ pub fn run(options: &StatsOptions) -> Result<Verdict, Box<dyn Error>> {
         out.text(&stats.text(options.top))?;
     }
     out.flush()?;
-    Ok(verdict)
+    Ok(verdict.max(omissions))
 }
 
 #[derive(Clone, Copy, Default)]
@@ -119,7 +114,7 @@ impl Stats {
         }
     }
 
-    fn entry(&mut self, entry: &Entry, options: &StatsOptions) {
+    fn entry(&mut self, entry: &Entry, options: &StatsOptions) -> Result<(), DecodeError> {
         // Records between two ends of flushes wait for the same flush.
         match (&mut self.batch, entry.durable) {
             (Some((durable, records)), Some(now)) if *durable == now => *records += 1,
@@ -129,10 +124,9 @@ impl Stats {
             }
             (_, None) => {}
         }
-        let Ok(txn) = LoggedTxn::decode(&entry.payload) else { return };
-        let logged = Logged { entry, txn };
+        let logged = Logged { entry, txn: LoggedTxn::decode(&entry.payload)? };
         if !options.filter.wants(&logged) {
-            return;
+            return Ok(());
         }
         let (header, bytes) = (logged.txn.header, entry.payload.len() as u64);
         self.all.add(bytes);
@@ -143,6 +137,7 @@ impl Stats {
         add(&mut self.types, type_name(type_code(&entry.payload)), bytes);
         add(&mut self.sessions, header.session.to_string(), bytes);
         self.add_paths(&logged.txn.txn, bytes, options.depth);
+        Ok(())
     }
 
     /// Counts each part of a multi at its own path, with its share of the bytes.

@@ -9,7 +9,7 @@ use ringkeeper_storage::snapshot;
 use ringkeeper_tools::offline::output::Out;
 use ringkeeper_tools::offline::{Verdict, say};
 
-use crate::dump::{Line, put_session};
+use crate::dump::{Line, is_below, put_session};
 use crate::moment::Purpose;
 use crate::options::AtOptions;
 
@@ -30,6 +30,9 @@ pub fn run(options: &AtOptions) -> Result<Verdict, Box<dyn Error>> {
             break;
         }
         let path = if path.is_empty() { "/".to_owned() } else { path };
+        if options.path.as_ref().is_some_and(|top| !is_below(&path, top)) {
+            continue;
+        }
         let meta = znode.meta();
         let line = Line { path: &path, data: znode.data(), acl: Some(znode.acl()), meta: &meta };
         line.put(&mut out, options.data, options.json)?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{self, IsTerminal as _};
+use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -19,15 +20,17 @@ use ringkeeper_tools::offline::times;
 use ringkeeper_tools::terminal::is_control;
 use serde_json::{Value, json};
 
-use crate::options::DumpOptions;
+use crate::options::{DumpOptions, newest_snapshot};
 
 pub fn run(options: &DumpOptions) -> Result<Verdict, Box<dyn Error>> {
+    let file = newest_snapshot(&options.file, "at last", options.path.as_deref());
+    let file = &file.map_err(|why| format!("{}: {why}", options.file.display()))?;
     let mut out = Out::stdout();
     if options.apache {
-        apache(options, &mut out)?;
+        apache(file, options, &mut out)?;
         return Ok(Verdict::Fine);
     }
-    let mut reader = SnapshotReader::open(&options.file)?;
+    let mut reader = SnapshotReader::open(file)?;
     let mut progress = Progress::new(reader.bytes(), io::stdout().is_terminal());
     loop {
         match reader.read() {
@@ -104,7 +107,7 @@ impl Line<'_> {
         let owner = if owner.0 == 0 { String::new() } else { format!(" owner 0x{:x}", owner.0) };
         format!(
             "{path} data {data} acl {} version {version} cversion {cversion} aversion {aversion} created {czxid} {ctime} \
-             modified {mzxid} {mtime} children {pzxid}{owner}",
+             modified {mzxid} {mtime} pzxid {pzxid}{owner}",
             self.acl.map_or("missing".to_owned(), acl_line)
         )
     }
@@ -130,9 +133,9 @@ impl Line<'_> {
 }
 
 /// Prints Apache's text. It begins with the number of znodes, so the file is read twice.
-fn apache(options: &DumpOptions, out: &mut Out) -> Result<(), Box<dyn Error>> {
+fn apache(file: &Path, options: &DumpOptions, out: &mut Out) -> Result<(), Box<dyn Error>> {
     let mut znodes = 0u64;
-    let mut reader = SnapshotReader::open(&options.file)?;
+    let mut reader = SnapshotReader::open(file)?;
     loop {
         match reader.read()? {
             Piece::Znode(_) => znodes += 1,
@@ -144,8 +147,8 @@ fn apache(options: &DumpOptions, out: &mut Out) -> Result<(), Box<dyn Error>> {
     out.line(&format!("ZNode Details (count={}):", znodes + 1))?;
     let mut sessions = BTreeMap::new();
     let mut ephemerals: BTreeMap<i64, u64> = BTreeMap::new();
-    let mut last = snapshot::of_name(&options.file).map_or(0, |(zxid, _)| zxid.0);
-    let mut reader = SnapshotReader::open(&options.file)?;
+    let mut last = snapshot::of_name(file).map_or(0, |(zxid, _)| zxid.0);
+    let mut reader = SnapshotReader::open(file)?;
     loop {
         match reader.read()? {
             Piece::Session(session, timeout_ms) => drop(sessions.insert(session.0, timeout_ms)),

@@ -10,7 +10,7 @@ mod export;
 mod moment;
 mod options;
 mod restore;
-mod state;
+pub mod state;
 mod summary;
 mod verify;
 

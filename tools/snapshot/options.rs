@@ -1,12 +1,13 @@
 //! The command line.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use ringkeeper_storage::readers::directory;
 use ringkeeper_storage::snapshot;
-use ringkeeper_tools::offline::znode;
+use ringkeeper_tools::offline::{word, znode};
+use ringkeeper_tools::terminal::shell_word;
 
 use crate::moment::Moment;
 
@@ -76,7 +77,6 @@ pub enum Command {
 #[derive(Args, Debug)]
 pub struct DumpOptions {
     /// The snapshot, or a directory, whose newest one is taken.
-    #[arg(value_parser = PathBufValueParser::new().try_map(snapshot_file))]
     pub file: PathBuf,
     /// Bytes of each znode's data to print. The default is 64, and with --json all.
     #[arg(long, value_name = "BYTES")]
@@ -221,6 +221,9 @@ pub struct AtOptions {
     /// Write snapshot.ZXID into this directory, which may be new, instead of printing.
     #[arg(long, short, value_name = "DIR")]
     pub output: Option<PathBuf>,
+    /// Print only this znode and everything below it.
+    #[arg(long, value_name = "PREFIX", value_parser = znode, conflicts_with = "output")]
+    pub path: Option<String>,
     /// Bytes of each znode's data to print. The default is 64, and with --json all.
     #[arg(long, value_name = "BYTES")]
     pub data: Option<usize>,
@@ -299,16 +302,18 @@ pub struct ExportOptions {
 
 /// A file, or the newest snapshot in a directory. Says which one that is, because it may be older than expected.
 fn snapshot_file(path: PathBuf) -> Result<PathBuf, String> {
-    newest_snapshot(path, "ringkeeper-snapshot at last")
+    newest_snapshot(&path, "at last", None)
 }
 
-/// Like [`snapshot_file`]. `with_log` is the way to a newer state.
-pub fn newest_snapshot(path: PathBuf, with_log: &str) -> Result<PathBuf, String> {
+/// Like [`snapshot_file`]. `command` is the one for the newest state, which gets the same `--path`.
+pub fn newest_snapshot(path: &Path, command: &str, top: Option<&str>) -> Result<PathBuf, String> {
     if !path.is_dir() {
-        return Ok(path);
+        return Ok(path.to_owned());
     }
-    let found = snapshot::list(&directory(&path)).map_err(|error| error.to_string())?;
+    let found = snapshot::list(&directory(path)).map_err(|error| error.to_string())?;
     let newest = found.into_iter().next().ok_or("there is no snapshot in this directory")?.path;
+    let top = top.filter(|top| !top.is_empty()).map(|top| format!(" --path {}", shell_word(top))).unwrap_or_default();
+    let with_log = format!("ringkeeper-snapshot {command}{top} {}", word(path));
     eprintln!("{} is the newest snapshot. `{with_log}` adds the changes in the log", newest.display());
     Ok(newest)
 }

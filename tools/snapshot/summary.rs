@@ -30,7 +30,7 @@ pub fn run(options: &SummaryOptions) -> Result<Verdict, Box<dyn Error>> {
             sums.add(if path.is_empty() { "/".to_owned() } else { path }, znode.data_len() as u64);
         }
     } else {
-        let file = newest_snapshot(options.file.clone(), "--at last");
+        let file = newest_snapshot(&options.file, "summary --at last", Some(&options.path));
         let mut reader = SnapshotReader::open(&file.map_err(|why| format!("{}: {why}", options.file.display()))?)?;
         let mut progress = Progress::new(reader.bytes(), false);
         loop {

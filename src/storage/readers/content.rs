@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use super::log::{is_gzipped_log, wrong_kind};
 use super::{FileKind, WINDOW_BYTES, kind_of};
 use crate::compression::Compression;
 use crate::error::StorageError;
@@ -40,9 +41,9 @@ impl Content {
         let kind = kind_of(path)?;
         let compression = match kind {
             FileKind::Snapshot => Compression::None,
-            FileKind::Gzip => Compression::Gzip,
+            FileKind::Gzip if !is_gzipped_log(path) => Compression::Gzip,
             FileKind::Snappy => Compression::Snappy,
-            _ => return Err(unsupported(path, &kind)),
+            _ => return Err(wrong_kind(path, &kind, "a snapshot", "Name a file snapshot.*")),
         };
         let file = File::open(path).map_err(StorageError::io("open", path))?;
         let file_bytes = file.metadata().map_err(StorageError::io("look at", path))?.len();
@@ -117,18 +118,6 @@ impl Content {
 /// Whether an error of a decompressor means damaged data, not a failed read.
 fn is_of_the_bytes(kind: io::ErrorKind) -> bool {
     matches!(kind, io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput | io::ErrorKind::UnexpectedEof)
-}
-
-fn unsupported(path: &Path, kind: &FileKind) -> StorageError {
-    let remedy = match kind {
-        FileKind::NativeLog | FileKind::ApacheLog => "Use ringkeeper-log for it",
-        _ => "Name a file snapshot.*",
-    };
-    StorageError::Unsupported {
-        path: path.to_owned(),
-        what: format!("this file is {}, not a snapshot", kind.words()),
-        remedy: remedy.to_owned(),
-    }
 }
 
 struct Counted {

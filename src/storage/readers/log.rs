@@ -1,14 +1,18 @@
 //! Finds and sorts log files, and reads both kinds.
 
+use std::fs::File;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use ringkeeper_common::terminal::shell_word;
 use ringkeeper_core::log::format::{self, SegmentLink};
 use ringkeeper_core::types::Zxid;
 
 use super::{ApacheReader, Entry, Item, NativeReader, Window};
 use crate::apache_log::{self, FILE_HEADER_BYTES};
+use crate::compression::Compression;
 use crate::error::StorageError;
-use crate::segments;
+use crate::{apache_guard, segments};
 
 /// The type of a file, from its first bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -146,16 +150,40 @@ fn look_at(path: &Path) -> Result<(LogFile, Zxid), StorageError> {
             };
             Ok((LogFile { path: path.to_owned(), kind, after, sequence: None }, after))
         }
-        kind => Err(StorageError::Unsupported {
-            path: path.to_owned(),
-            what: format!("this file is {}, not a transaction log", kind.words()),
-            remedy: match kind {
-                FileKind::Snapshot | FileKind::Gzip | FileKind::Snappy => "Use ringkeeper-snapshot for it",
-                _ => "Name a file log.* or ringlog.*",
-            }
-            .to_owned(),
-        }),
+        kind => Err(wrong_kind(path, &kind, "a transaction log", "Name a file log.* or ringlog.*, or their directory")),
     }
+}
+
+/// The error for a file that is not `wanted`. It advises the command that reads the file, or else `otherwise`.
+pub(super) fn wrong_kind(path: &Path, kind: &FileKind, wanted: &str, otherwise: &str) -> StorageError {
+    let file = shell_word(&path.to_string_lossy()).into_owned();
+    let (what, remedy) = match kind {
+        _ if apache_guard::is_guard(path) => ("only a marker for Apache".to_owned(), "Name its directory".to_owned()),
+        FileKind::Gzip if is_gzipped_log(path) => {
+            let unpacked =
+                Some(path.with_extension("")).filter(|it| path.extension() == Some("gz".as_ref()) && !it.exists());
+            let unpacked = unpacked.unwrap_or_else(|| path.with_added_extension("unpacked"));
+            let unpacked = shell_word(&unpacked.to_string_lossy()).into_owned();
+            let remedy = format!("Unpack it, and name the result: `gunzip <{file} >{unpacked}`");
+            return StorageError::Unsupported {
+                path: path.to_owned(),
+                what: "this log is compressed".to_owned(),
+                remedy,
+            };
+        }
+        FileKind::NativeLog | FileKind::ApacheLog => (kind.words(), format!("`ringkeeper-log dump {file}` reads it")),
+        FileKind::Snapshot | FileKind::Gzip | FileKind::Snappy => {
+            (kind.words(), format!("`ringkeeper-snapshot dump {file}` reads it"))
+        }
+        FileKind::Empty | FileKind::Unknown(_) => (kind.words(), otherwise.to_owned()),
+    };
+    StorageError::Unsupported { path: path.to_owned(), what: format!("this file is {what}, not {wanted}"), remedy }
+}
+
+pub(super) fn is_gzipped_log(path: &Path) -> bool {
+    let mut head = [0; 8];
+    let read = File::open(path).and_then(|file| Compression::Gzip.reader(file).read_exact(&mut head));
+    read.is_ok() && (head[..] == format::MAGIC[..] || head.starts_with(apache_log::MAGIC))
 }
 
 pub enum LogReader {

@@ -1,17 +1,20 @@
 //! Shared parts of the offline tools: output, progress, times and exit codes.
 
+pub mod coverage;
 pub mod output;
 pub mod progress;
 pub mod times;
 
 use std::error::Error;
+use std::path::Path;
 use std::process::ExitCode;
 
 pub use crate::say::say;
 pub use crate::size::human_bytes;
+use crate::terminal::shell_word;
 
-/// The result of a tool.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The result of a tool. The worse one is greater.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Verdict {
     /// Exit code 0.
     Fine,
@@ -32,6 +35,11 @@ pub fn finish(name: &str, result: Result<Verdict, Box<dyn Error>>) -> ExitCode {
             ExitCode::from(COULD_NOT_RUN)
         }
     }
+}
+
+/// A path as a word of a command that a message advises.
+pub fn word(path: &Path) -> String {
+    shell_word(&path.to_string_lossy()).into_owned()
 }
 
 /// A path that selects a znode and everything below it. Removes a trailing slash, so the root is empty.

@@ -1,0 +1,76 @@
+//! Reads the files of logs one after the other, for `dump` and `stats`, and reports what is missing.
+
+use std::error::Error;
+use std::fs;
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+
+use ringkeeper_storage::readers::{FileKind, LogFile, LogReader, find_logs};
+use ringkeeper_storage::segments;
+use ringkeeper_tools::offline::Verdict;
+use ringkeeper_tools::offline::coverage::Coverage;
+use ringkeeper_tools::offline::progress::Progress;
+
+use crate::omissions::{Omissions, Rest};
+use crate::options::FilterOptions;
+
+/// A file that is being read. Each of its transactions must be added to `coverage`.
+pub struct OpenLog<'a> {
+    pub file: &'a LogFile,
+    pub reader: LogReader,
+    pub coverage: &'a mut Coverage,
+    pub progress: &'a mut Progress,
+}
+
+/// Passes each file that may have wanted transactions to `read`, until that breaks. Consecutive files of a directory
+/// count as one log.
+pub fn each_file(
+    paths: &[PathBuf],
+    filter: &FilterOptions,
+    hides_progress: bool,
+    mut read: impl FnMut(OpenLog<'_>) -> Result<ControlFlow<()>, Box<dyn Error>>,
+) -> Result<Verdict, Box<dyn Error>> {
+    let mut verdict = Verdict::Fine;
+    for paths in paths.chunk_by(|one, next| !one.is_dir() && !next.is_dir() && one.parent() == next.parent()) {
+        let files = paths.iter().map(|path| find_logs(path)).collect::<Result<Vec<_>, _>>()?.concat();
+        let mut omissions = Omissions::new(&paths[0], filter);
+        let size = |file: &LogFile| fs::metadata(&file.path).map_or(0, |metadata| metadata.len());
+        let mut progress = Progress::new(files.iter().map(size).sum(), hides_progress);
+        // The log ends with the segment that is in use now. Later ones would follow an end that has moved since.
+        let unused = files.iter().rev().take_while(|file| is_unused(file)).count();
+        for (i, file) in files.iter().enumerate() {
+            let (bytes, was_unused) = (size(file), i >= files.len() - unused);
+            let last = omissions.coverage.last();
+            if filter.ends_before(file) {
+                let is_next = last.is_none_or(|last| file.after >= last.zxid) && !was_unused;
+                omissions.rest = omissions.rest.or(Some(Rest::Skipped(file.after)).filter(|_| is_next));
+            } else if !filter.begins_after(file, files.get(i + 1)) && (!was_unused || is_unused(file)) {
+                let reader = LogReader::open(file)?;
+                // A removed file of Apache's stays readable. A recycled segment is overwritten.
+                let may_be_lost = if reader.is_some() { file.sequence.is_some() } else { file.kind != FileKind::Empty };
+                if let Some(reader) = reader {
+                    omissions.coverage.begin_file(file);
+                    let (coverage, progress) = (&mut omissions.coverage, &mut progress);
+                    if read(OpenLog { file, reader, coverage, progress })?.is_break() {
+                        return Ok(verdict.max(omissions.report_gaps()));
+                    }
+                }
+                if may_be_lost && !was_unused && !file.path.exists() {
+                    omissions.rest = Some(Rest::Recycled);
+                } else if omissions.coverage.last() != last {
+                    omissions.rest = None;
+                }
+            }
+            progress.file_done(bytes);
+        }
+        drop(progress);
+        verdict = verdict.max(omissions.report());
+    }
+    Ok(verdict)
+}
+
+/// Whether this is an existing segment without a link.
+fn is_unused(file: &LogFile) -> bool {
+    let has_no_link = |sequence| matches!(segments::link_of(sequence, &file.path), Ok(None));
+    file.sequence.is_some_and(has_no_link) && file.path.exists()
+}
