@@ -1,7 +1,10 @@
-//! What the tools share: TLS and SASL for clients, requests to the AdminServer, and output for terminals.
+//! What the tools share: connection strings, TLS and SASL for clients, requests to the AdminServer, and output for
+//! terminals.
 
+pub mod address;
 pub mod admin_server;
 pub mod offline;
+pub mod path;
 pub mod say;
 pub mod secured;
 pub mod text;

@@ -29,9 +29,10 @@ use ringkeeper_tools::secured::socket::Socket;
 use rustls::ClientConfig;
 
 use super::Options;
-use super::address::{Rotation, Server, random_below};
+use super::address::{Server, random_below};
 use super::error::code;
 use super::event::{EventKind, KeeperState, Level, Sink, State, WatchedEvent};
+use super::rotation::Rotation;
 use super::watches::{Change, Watches};
 
 const XID_AUTH: i32 = -4;

@@ -6,12 +6,11 @@
 //! when they are dropped, but cannot be removed by type. An unknown error code ends the connection. None of this can be
 //! added from outside. This client uses the server's codecs, waits with `mio`, and needs no async runtime.
 
-pub mod address;
 pub mod error;
 pub mod event;
 mod link;
 mod lists;
-pub mod path;
+mod rotation;
 mod watches;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,12 +23,13 @@ use ringkeeper_core::jute::{DecodeError, Reader, Write};
 use ringkeeper_core::proto::client::{Acl, Stat};
 use ringkeeper_core::proto::op::{CreateMode, MultiHeader, OpCode, WatcherType};
 
-pub use address::Address;
 pub use error::{Error, code};
 pub use event::{Level, Sink, State, WatchedEvent};
 pub use link::ask;
 use link::{Link, Message, Reply, Request, Shared};
 pub use lists::{Listing, Lists};
+pub use ringkeeper_tools::address::{self, Address};
+pub use ringkeeper_tools::path;
 use watches::Change;
 
 use ringkeeper_tools::secured::settings::Access;

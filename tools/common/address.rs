@@ -1,4 +1,4 @@
-//! The connection string, `host:port,host:port/chroot`, and the order in which its servers are tried.
+//! The connection string, `host:port,host:port/chroot`.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -76,41 +76,7 @@ impl fmt::Display for Server {
     }
 }
 
-/// The order in which the servers are tried: shuffled once, then round and round, so that the clients of an ensemble
-/// spread over its servers.
-pub struct Rotation {
-    servers: Vec<Server>,
-    next: usize,
-}
-
-impl Rotation {
-    /// Starts with a random server.
-    pub fn new(mut servers: Vec<Server>) -> Rotation {
-        shuffle(&mut servers);
-        Rotation { servers, next: 0 }
-    }
-
-    /// Number of servers.
-    pub fn len(&self) -> usize {
-        self.servers.len()
-    }
-
-    /// The server to try now.
-    pub fn next(&mut self) -> Server {
-        let server = self.servers[self.next].clone();
-        self.next = (self.next + 1) % self.servers.len();
-        server
-    }
-
-    /// Tries `server` next.
-    pub fn prefer(&mut self, server: &Server) {
-        if let Some(at) = self.servers.iter().position(|known| known == server) {
-            self.next = at;
-        }
-    }
-}
-
-fn shuffle<T>(list: &mut [T]) {
+pub fn shuffle<T>(list: &mut [T]) {
     for last in (1..list.len()).rev() {
         list.swap(last, random_below(last + 1));
     }
@@ -153,21 +119,5 @@ mod tests {
         for text in ["", "/x", "a:port", "a:70000", "a/x/", "a/x//y"] {
             assert!(Address::parse(text).is_err(), "{text}");
         }
-    }
-
-    #[test]
-    fn every_server_gets_its_turn_after_a_random_first_one() {
-        let servers: Vec<Server> = (1..=3).map(|port| server("a", port)).collect();
-        let mut firsts = std::collections::BTreeSet::new();
-        // With three servers, one that never comes first in 200 attempts has a probability of 10^-35.
-        for _ in 0..200 {
-            let mut rotation = Rotation::new(servers.clone());
-            let mut round: Vec<u16> = (0..3).map(|_| rotation.next().port).collect();
-            assert_eq!(rotation.next().port, round[0]);
-            firsts.insert(round[0]);
-            round.sort();
-            assert_eq!(round, [1, 2, 3]);
-        }
-        assert_eq!(firsts.len(), 3);
     }
 }
