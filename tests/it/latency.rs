@@ -1,23 +1,37 @@
 //! The load generator against a real server.
 
+use std::cell::RefCell;
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use ringkeeper_core::proto::ErrorCode;
-use ringkeeper_testkit::{Dir, Port, Server, children, get, program_path, wait_for};
+use ringkeeper_testkit::{Dir, Port, Server, children, create, get, program_path, wait_for};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::tls::{golden, secured};
 
 /// Runs the program, and checks its exit code.
 #[track_caller]
-fn latency(arguments: &str, exit_code: i32) -> String {
+pub fn latency(arguments: &str, exit_code: i32) -> String {
     let output = output(arguments);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert_eq!(output.status.code(), Some(exit_code), "{arguments}\n{out}{err}");
     format!("{out}{err}")
+}
+
+/// Runs the program, and presses Ctrl-C once `is_time`.
+#[track_caller]
+pub fn interrupted(arguments: &str, is_time: impl Fn() -> bool) -> String {
+    let child = command(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it can be run");
+    wait_for("the time for Ctrl-C", || is_time().then_some(()));
+    kill_process(Pid::from_child(&child), Signal::INT).expect("it is our child");
+    let Output { status, stdout, stderr } = child.wait_with_output().expect("it is our child");
+    let said = String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned();
+    assert_eq!(status.code(), Some(130), "{arguments}\n{said}");
+    said
 }
 
 fn output(arguments: &str) -> Output {
@@ -109,6 +123,70 @@ fn every_operation_is_right_and_nothing_is_left_behind() {
 }
 
 #[test]
+fn the_tree_of_parts_is_kept_and_reused() {
+    let server = Server::run("");
+    let (address, before) = (server.address(), znodes(&server.address()));
+    let load = format!("--servers {address} --op parts --connections 2 --count 1200");
+    assert!(latency(&format!("{load} --keys 250"), 0).contains("parts, 50 bytes, 2 connections x 16"));
+    assert_eq!(znodes(&address), before);
+    let said = latency(&format!("{load} --keys 10050 --keep"), 0);
+    let kept = said.lines().find_map(|line| line.strip_prefix("  kept")).unwrap();
+    // The prefix, the root, the marker and two levels; then 2 tables, 101 replicas and the keys.
+    let whole = before + 5 + 2 * 3 + 101 * 2 + 10_050;
+    assert_eq!(znodes(&address), whole);
+    assert!(latency(&format!("{load} --reuse {kept} --rate 3000"), 0).contains("(1,200 operations"));
+    assert_eq!(znodes(&address), whole);
+    assert!(latency(&format!("{load} --reuse /ringkeeper-latency"), 2).contains("is no complete tree"));
+}
+
+#[test]
+fn ctrl_c_ends_each_kind_of_benchmark_with_its_results_and_without_its_znodes() {
+    let server = Server::run("");
+    let (address, before) = (server.address(), znodes(&server.address()));
+    let client = RefCell::new(server.client());
+    let zxid = || client.borrow_mut().call(&get("/", false)).zxid;
+    let interrupt = |load: &str| {
+        let begin = zxid();
+        let load = format!("--servers {address} --connections 2 --size 10 --duration 600 {load}");
+        let said = interrupted(&load, || zxid() > begin + 100);
+        assert_eq!(znodes(&address), before, "{load}");
+        said
+    };
+    for load in ["create --rate 2000", "set --threads 2", "watch", "session", "queue", "set --sweep rate --steps 2000"]
+    {
+        let said = interrupt(&format!("--warmup 0 --keys 4 --op {load}"));
+        assert!(said.contains("p99") && said.contains(", interrupted\n"), "{load}: {said}");
+    }
+    for load in ["--keys 10000000", "--keys 4 --warmup 600", "--keys 4 --warmup 600 --sweep rate"] {
+        assert!(interrupt(load).contains("interrupted before the benchmark began"), "{load}");
+    }
+}
+
+#[test]
+fn the_limit_of_connections_is_named_and_can_be_used_up() {
+    let server = Server::run("maxClientCnxns=5\n");
+    let (address, before) = (server.address(), znodes(&server.address()));
+    for op in ["set", "watch", "lock"] {
+        let said = latency(&format!("--servers {address} --op {op} --connections 9 --count 20"), 2);
+        assert!(said.contains("accepted 5 connections") && said.contains("maxClientCnxns"), "{op}: {said}");
+    }
+    latency(&format!("--servers {address} --connections 5 --count 20"), 0);
+    assert_eq!(znodes(&address), before);
+}
+
+#[test]
+fn a_chroot_holds_the_znodes_and_results_name_date_and_version() {
+    let (server, dir) = (Server::run(""), Dir::new());
+    let (address, json) = (server.address(), dir.path().join("run.json"));
+    server.client().call(&create("/tenant", None)).ok();
+    latency(&format!("--servers '{address}, {address}/tenant' --count 20 --keep --json {}", json.display()), 0);
+    let run: serde_json::Value = serde_json::from_str(&read(&json)).unwrap();
+    let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
+    assert!(text(&run["kept"]).starts_with("/tenant/ringkeeper-latency/run-"), "{run}");
+    assert!(text(&run["date"]).ends_with('Z') && text(&run["server_versions"][0]).contains("-ringkeeper-"), "{run}");
+}
+
+#[test]
 fn keys_with_an_acl_belong_to_the_certificate() {
     let port = Port::free();
     let server = Server::run(&secured(&port, ""));
@@ -173,7 +251,7 @@ fn secured_servers_are_measured_too() {
 }
 
 /// The number of znodes, from `srvr`.
-fn znodes(address: &str) -> u64 {
+pub fn znodes(address: &str) -> u64 {
     let answer = ringkeeper_testkit::ask(address, "srvr");
     let count = answer.lines().find_map(|line| line.strip_prefix("Node count: "));
     count.and_then(|count| count.trim().parse().ok()).unwrap_or_else(|| panic!("no count in {answer}"))

@@ -24,6 +24,8 @@ mod keeper;
 mod kerberos;
 mod latency;
 mod limits;
+mod log_history;
+mod log_replay;
 mod members;
 mod mishaps;
 mod moving;

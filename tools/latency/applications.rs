@@ -42,7 +42,7 @@ const PINGS_PER_TIMEOUT: u64 = 4;
 /// Runs the load below `base`, which is empty. It is empty again after a load without faults or `--keep`.
 pub fn run(options: &LoadOptions, servers: &[Server], base: &str) -> Result<Outcome, Box<dyn Error>> {
     let prepare_start_ns = now_ns();
-    let sessions = open_sessions(servers, options.connections as usize, options.session_timeout)?;
+    let sessions = open_sessions(servers, options.connections as usize, options.target.session_timeout)?;
     let (all, writer) = (0..sessions.len(), WRITER..WRITER + 1);
     let recipe = Recipe::new(options, base);
     let clients: Vec<Client> = all.clone().map(|_| Client::default()).collect();
@@ -57,9 +57,9 @@ pub fn run(options: &LoadOptions, servers: &[Server], base: &str) -> Result<Outc
     let until_ns = options.duration_ns().map_or(u64::MAX, |duration_ns| from_ns + duration_ns);
     let live = Arc::<Live>::default();
     let window = Window { from_ns, until_ns, by_due_time: options.rate.is_some() };
-    let mut recorder = Recorder::new(window, Arc::clone(&live), &options.server_pid);
+    let mut recorder = Recorder::new(window, Arc::clone(&live), &options.target.server_pid);
     let progress = Progress::of_measurement("", live, options);
-    let measured = driver.load(&recipe, options, start_ns..until_ns, &mut recorder);
+    let measured = driver.load(&recipe, options, start_ns, &mut recorder);
     recorder.finish(driver.wire);
     drop(progress);
 
@@ -68,7 +68,7 @@ pub fn run(options: &LoadOptions, servers: &[Server], base: &str) -> Result<Outc
     let ended = measured.and_then(|_| {
         // The watchers first, so that the deletions trigger no events.
         driver.close(WRITER + 1..all.end)?;
-        if !options.keep {
+        if !options.target.keep {
             driver.run_on(writer.clone(), |_, client| recipe.clean_up(client))?;
         }
         driver.close(writer)
@@ -154,24 +154,25 @@ impl<'a> Driver<'a> {
         })
     }
 
-    /// Begins operations during `time_ns`, and waits for their ends.
+    /// Begins operations until the end of the recorder's window, and waits for their ends.
     fn load(
         &mut self,
         recipe: &'a Recipe,
         options: &LoadOptions,
-        time_ns: Range<u64>,
+        start_ns: u64,
         recorder: &mut Recorder,
     ) -> Result<Backlog, Failure> {
         // A group of sessions has one operation at a time: when it was due, and how many of its tasks run.
         let width = if options.op.has_watchers() { self.peers.len() } else { 1 };
         let mut groups = vec![(0, 0); self.peers.len() / width];
         let mut free: VecDeque<usize> = (0..groups.len()).collect();
-        let mut schedule = options.rate.map(|rate| Schedule::new(time_ns.start, rate, 0, 1));
+        let mut schedule = options.rate.map(|rate| Schedule::new(start_ns, rate, 0, 1));
         let mut backlog = Backlog { limit: groups.len(), ..Backlog::default() };
         let (mut begun, count) = (0, options.count.unwrap_or(u64::MAX));
+        let mut end_ns;
         loop {
             let now = now_ns();
-            recorder.tick(now, self.wire);
+            end_ns = recorder.tick(now, self.wire);
             for session in self.ended.drain(..) {
                 let (due_ns, running) = &mut groups[session / width];
                 *running -= 1;
@@ -181,7 +182,7 @@ impl<'a> Driver<'a> {
                     free.push_back(session / width);
                 }
             }
-            while let Some(&group) = free.front().filter(|_| begun < count && now < time_ns.end) {
+            while let Some(&group) = free.front().filter(|_| begun < count && now < end_ns) {
                 let due_ns = schedule.as_ref().map_or(now, Schedule::next_due_ns);
                 if due_ns > now {
                     self.ticker.once(due_ns.max(now + Ticker::NS_MIN)).map_err(lost)?;
@@ -202,14 +203,14 @@ impl<'a> Driver<'a> {
             }
             backlog.peak = backlog.peak.max(groups.len() - free.len());
             if free.len() == groups.len() {
-                if begun == count || now >= time_ns.end {
+                if begun == count || now >= end_ns {
                     break;
                 }
                 self.progress_ns = now;
             }
             self.turn()?;
         }
-        backlog.never_sent = schedule.map_or(0, |schedule| schedule.left_before(time_ns.end)).min(count - begun);
+        backlog.never_sent = schedule.map_or(0, |schedule| schedule.left_before(end_ns)).min(count - begun);
         Ok(backlog)
     }
 

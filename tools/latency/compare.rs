@@ -43,6 +43,11 @@ pub fn run(options: &CompareOptions) -> Result<Comparison, String> {
             vec!["The loads differ.".into(), format!("{first_name}: {one}"), format!("{second_name}: {other}")]
         }
     };
+    for (name, run) in [(&first_name, &first), (&second_name, &second)] {
+        let interrupted = run.interrupted.then(|| "interrupted".to_owned());
+        let facts: Vec<String> = run.server_versions.iter().chain(&run.date).cloned().chain(interrupted).collect();
+        lines.extend((!facts.is_empty()).then(|| format!("{name}: {}", facts.join(", "))));
+    }
     let width = first_name.chars().count().max(second_name.chars().count()).max(12) + 2;
     let line = |name: &str, [one, other]: [&str; 2], change: &str| {
         format!("  {name:<20}{one:>width$}{other:>width$}{change:>12}").trim_end().to_owned()

@@ -1,8 +1,8 @@
 //! Opens sessions, and provides a simple blocking client for requests outside the load.
 
 use std::fmt;
-use std::io::{self, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,11 +12,13 @@ use ringkeeper_core::proto::client::{AclList, ConnectRequest, ConnectResponse, P
 use ringkeeper_core::proto::frame;
 use ringkeeper_core::proto::op::{CreateMode, OpCode};
 use ringkeeper_core::types::SessionId;
+use ringkeeper_tools::address;
 use ringkeeper_tools::secured::settings::Access;
 use ringkeeper_tools::secured::socket::Socket;
 
 use crate::handshake::{Next, SessionHandshake, is_refusal};
-use crate::options::LoadOptions;
+use crate::interrupt;
+use crate::options::Target;
 
 /// Most simultaneous handshakes. The listen backlog of a Java server is 50, and TCP retries further connections only
 /// after a second.
@@ -32,6 +34,11 @@ const REDIAL_PAUSE: Duration = Duration::from_millis(50);
 /// After this long without a new session, a server that has answered before counts as lost. Before the first answer,
 /// the session timeout applies.
 const DIAL_LIMIT: Duration = Duration::from_secs(30);
+/// The same after Ctrl-C.
+const INTERRUPTED_DIAL_LIMIT: Duration = Duration::from_secs(3);
+/// After this long without a new session, servers that have opened some and close all further connections count as
+/// full.
+const FULL_WAIT: Duration = Duration::from_secs(1);
 /// Size of a read.
 const READ_BYTES: usize = 512;
 /// Time limit for a blocking call.
@@ -80,6 +87,8 @@ enum DialFailure {
     Refused,
     /// No server has answered for this long.
     Silent(Duration),
+    /// The servers close further connections after this many sessions.
+    Full(usize),
 }
 
 /// The error if no server opens a session.
@@ -99,13 +108,19 @@ impl fmt::Display for DialError {
             // An expired timeout of a socket has the text of EAGAIN.
             io::ErrorKind::WouldBlock => "no answer in time".into(),
             io::ErrorKind::UnexpectedEof => "the server has closed the connection. It may be waiting for a leader \
-                                             (see ringkeeper-cli status), or this port needs TLS"
+                                             (see ringkeeper-cli status), this address may have reached \
+                                             maxClientCnxns, or this port needs TLS"
                 .into(),
             _ => last.to_string(),
         };
         match why {
             DialFailure::Absent => write!(f, "there is no server at {servers}: {last}"),
             DialFailure::Refused => write!(f, "no session with {servers}: {last}"),
+            DialFailure::Full(sessions) => write!(
+                f,
+                "{servers} accepted {sessions} connections, and closes further ones. Use fewer, or raise maxClientCnxns \
+                 in zoo.cfg: it limits the connections from one address, by default to 60"
+            ),
             DialFailure::Silent(tried_for) => {
                 write!(f, "no session with {servers} within {} s: {last}", tried_for.as_secs_f64())
             }
@@ -117,17 +132,25 @@ impl std::error::Error for DialError {}
 
 impl Server {
     /// Resolves all servers of the options.
-    pub fn resolve_all(options: &LoadOptions) -> Result<Arc<[Server]>, String> {
-        options.servers.iter().map(|name| Server::resolve(name, options.access.clone())).collect()
+    pub fn resolve_all(target: &Target) -> Result<Arc<[Server]>, String> {
+        target.address()?.servers.iter().map(|server| Server::resolve(server, target.access.clone())).collect()
     }
 
-    /// Resolves `host:port`.
-    fn resolve(name: &str, access: Access) -> Result<Server, String> {
-        let addresses: Vec<SocketAddr> = name.to_socket_addrs().map_err(|error| format!("{name}: {error}"))?.collect();
-        if addresses.is_empty() {
-            return Err(format!("{name}: no address"));
-        }
-        Ok(Server { name: name.to_owned(), addresses, answered: OnceLock::new(), access })
+    fn resolve(server: &address::Server, access: Access) -> Result<Server, String> {
+        let address::Server { host, port } = server;
+        let name = if host.contains(':') { format!("[{host}]:{port}") } else { server.to_string() };
+        let addresses = server.resolve().map_err(|error| format!("{name}: {error}"))?;
+        Ok(Server { name, addresses, answered: OnceLock::new(), access })
+    }
+
+    /// The version in the answer to `srvr`, without the time of the build. `None` if the server does not tell it.
+    pub fn version(&self) -> Option<String> {
+        let stream = self.addresses.iter().find_map(|at| TcpStream::connect_timeout(at, CONNECT_WAIT).ok())?;
+        stream.set_read_timeout(Some(CONNECT_WAIT)).ok()?;
+        let (mut stream, mut line) = (self.secure(stream).ok()?, String::new());
+        stream.write_all(b"srvr").ok()?;
+        BufReader::new(stream.take(READ_BYTES as u64)).read_line(&mut line).ok()?;
+        Some(line.split_once(" version: ")?.1.split(',').next()?.trim().to_owned())
     }
 
     /// Adds TLS to a connection, if it is enabled.
@@ -188,7 +211,7 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
             })
             .collect();
         let deadline = (Instant::now() + answer_wait).min(progress + limit);
-        let mut failed = None;
+        let (mut failed, mut closed, mut late) = (None, false, false);
         for (i, server, begun) in dialled {
             match begun.and_then(|(stream, handshake)| receive_handshake(stream, handshake, server, deadline)) {
                 Ok(session) => {
@@ -201,6 +224,8 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
                 }
                 Err(last) => {
                     is_anyone_there |= !is_absence(last.kind());
+                    closed |= is_closure(last.kind());
+                    late |= !is_closure(last.kind()) && !is_absence(last.kind());
                     failed = Some(last);
                 }
             }
@@ -208,11 +233,17 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
         let Some(last) = failed else { continue };
         failed_rounds += 1;
         // Something else listens there, and will not change.
-        let is_other = last.kind() == io::ErrorKind::InvalidData && sessions.iter().all(Option::is_none);
+        let opened = sessions.iter().flatten().count();
+        let is_other = last.kind() == io::ErrorKind::InvalidData && opened == 0;
+        if interrupt::is_requested() {
+            limit = limit.min(INTERRUPTED_DIAL_LIMIT);
+        }
         let why = if last.kind() == io::ErrorKind::PermissionDenied || is_other {
             DialFailure::Refused
         } else if !is_anyone_there && failed_rounds >= servers.len() * addresses {
             DialFailure::Absent
+        } else if opened > 0 && closed && !late && progress.elapsed() >= FULL_WAIT {
+            DialFailure::Full(opened)
         } else {
             DialFailure::Silent(limit)
         };
@@ -229,6 +260,12 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
 fn is_absence(kind: io::ErrorKind) -> bool {
     use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable};
     matches!(kind, ConnectionRefused | HostUnreachable | NetworkUnreachable)
+}
+
+/// Whether such an error means that the server has closed the connection.
+fn is_closure(kind: io::ErrorKind) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    matches!(kind, BrokenPipe | ConnectionReset | UnexpectedEof)
 }
 
 fn send_handshake(

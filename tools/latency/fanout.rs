@@ -83,11 +83,11 @@ pub fn run(
     let until_ns = options.duration_ns().map_or(u64::MAX, |duration_ns| from_ns + duration_ns);
     let live = Arc::<Live>::default();
     let window = Window { from_ns, until_ns, by_due_time: options.rate.is_some() };
-    let mut recorder = Recorder::new(window, Arc::clone(&live), &options.server_pid);
+    let mut recorder = Recorder::new(window, Arc::clone(&live), &options.target.server_pid);
     let schedule = options.rate.map(|rate| Schedule::new(start_ns, rate, 0, 1));
     thread::sleep(Duration::from_nanos(start_ns.saturating_sub(now_ns())));
     let progress = Progress::of_measurement("", live, options);
-    let backlog = fanout.load(schedule, options.count.unwrap_or(u64::MAX), until_ns, &mut recorder)?;
+    let backlog = fanout.load(schedule, options.count.unwrap_or(u64::MAX), &mut recorder)?;
     drop(progress);
     let backlog = options.rate.map(|_| backlog);
     Ok(FanoutResult { summary: Recorder::summarize(vec![recorder]), backlog, faults: fanout.faults })
@@ -178,21 +178,16 @@ impl Fanout {
         }
     }
 
-    /// Begins rounds until `end_ns`, at most `count`, and waits for their ends.
-    fn load(
-        &mut self,
-        mut schedule: Option<Schedule>,
-        count: u64,
-        end_ns: u64,
-        recorder: &mut Recorder,
-    ) -> io::Result<Backlog> {
+    /// Begins rounds until the end of the recorder's window, at most `count`, and waits for their ends.
+    fn load(&mut self, mut schedule: Option<Schedule>, count: u64, recorder: &mut Recorder) -> io::Result<Backlog> {
         let mut events = Events::with_capacity(1024);
         let mut backlog = Backlog { limit: self.keys.len(), ..Backlog::default() };
         let mut left = count;
         let mut drain_ns = u64::MAX;
+        let mut end_ns;
         loop {
             let now = now_ns();
-            recorder.tick(now, self.wire);
+            end_ns = recorder.tick(now, self.wire);
             while left > 0 && now < end_ns && self.faults.lost == 0 {
                 let due_ns = schedule.as_ref().map_or(now, Schedule::next_due_ns);
                 if due_ns > now || due_ns >= end_ns {

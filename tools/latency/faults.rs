@@ -28,6 +28,14 @@ impl Faults {
         *self.refused.entry((kind.name(), err)).or_default() += 1;
     }
 
+    /// The same, with a message that names the request.
+    pub fn refused_request(&mut self, kind: Kind, err: i32, request: impl FnOnce() -> String) {
+        if self.refused_total() < MESSAGES_MAX {
+            self.say(format!("error {err} to {}", request()));
+        }
+        self.refused(kind, err);
+    }
+
     /// Records a wrong reply.
     pub fn wrong(&mut self, message: impl FnOnce() -> String) {
         if self.wrong < MESSAGES_MAX {
@@ -58,6 +66,13 @@ impl Faults {
 
     pub fn is_empty(&self) -> bool {
         self.refused.is_empty() && self.wrong == 0 && self.lost == 0 && self.unanswered == 0
+    }
+
+    /// For an error message.
+    pub fn in_words(&self) -> String {
+        let refused = self.refused.iter().map(|((kind, err), count)| format!("{count} times error {err} to {kind}"));
+        let words: Vec<String> = refused.chain(self.messages.iter().cloned()).collect();
+        words.join("; ")
     }
 
     /// Adds the faults of another thread or phase.

@@ -3,7 +3,8 @@
 //!
 //! One thread drives all connections, to leave the other cores to the server. Requests are templates that are patched
 //! in place (`request`), replies are checked where they were read (`connection`), and one wake-up of a connection
-//! costs one read and one write (`worker`). `load` runs everything from beginning to end.
+//! costs one read and one write (`worker`). `load` runs everything from beginning to end. `replay` sends recorded
+//! writes instead, through `pipeline`.
 
 mod applications;
 #[cfg(test)]
@@ -17,37 +18,48 @@ mod fake_server;
 mod fanout;
 mod faults;
 mod handshake;
+mod interrupt;
 mod link;
 mod live;
 mod load;
 mod numbers;
 mod options;
+mod parts;
 mod pipe;
+mod pipeline;
 mod plot;
 mod probe;
 mod progress;
 mod recorder;
+mod replay;
 mod report;
 mod request;
 mod results;
 mod schedule;
 mod sessions;
 mod side_command;
+mod subtree;
 mod sweep;
 mod thresholds;
 mod timeline;
 mod worker;
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::fs;
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{self, ExitCode};
+use std::time::UNIX_EPOCH;
 
-use options::{Command, CompareOptions, LoadOptions, Options, PlotOptions, ProbeOptions};
+use dial::Server;
+use options::{
+    Command, CompareOptions, LoadOptions, Options, PlotOptions, ProbeOptions, ReplayOptions, Reporting, Target,
+};
 use report::Units;
-use results::{Results, Run};
+use results::{Outcome, Results, Run};
 use ringkeeper_common::arguments;
 use ringkeeper_common::open_files::raise_open_files_max;
+use ringkeeper_tools::offline::times;
 use ringkeeper_tools::say::say;
 
 /// Exit code after a measurement with wrong replies or lost connections.
@@ -64,43 +76,83 @@ pub fn main() -> ExitCode {
     let mut options: Options = arguments::parse(|word| is_server(word).then(|| tip(word)));
     raise_open_files_max();
     let result = match &mut options.command {
+        Some(Command::Replay(options)) => replay(options),
         Some(Command::Probe(options)) => probe(options),
         Some(Command::Plot(options)) => plot(options),
         Some(Command::Compare(options)) => compare(options),
         None => load(&mut options.load),
     };
-    result.unwrap_or_else(|error| {
+    let code = result.unwrap_or_else(|error| {
         eprintln!("ringkeeper-latency: {error}");
         ExitCode::from(EXIT_ERROR)
-    })
+    });
+    interrupt::exit_code().map_or(code, ExitCode::from)
 }
 
 fn load(options: &mut LoadOptions) -> Result<ExitCode, Box<dyn Error>> {
     options.check()?;
-    options.read_access()?;
-    // An error is reported after the table, which may be all that is left of the measurement.
-    let mut written = Ok(());
-    let (units, mut missed) = (Units::chosen(options.human), Vec::new());
-    let (results, text, is_clean) = match options.sweep {
-        Some(by) => {
-            let sweep = sweep::run(options, by)?;
-            let (text, is_clean) = (report::sweep_text(&sweep, units), sweep.steps.iter().all(Run::is_clean));
-            (Results::Sweep(sweep), text, is_clean)
-        }
+    let date = begin(&mut options.target)?;
+    if options.acl && !options.target.has_identity() {
+        return Err("--acl needs an identity: use --cert or --login-file".into());
+    }
+    if let Some(root) = &options.reuse {
+        options.keys = Some(parts::keys_of(root, options)?);
+    }
+    let (target, reporting) = (&options.target, &options.reporting);
+    match options.sweep {
+        Some(by) => finish(Results::Sweep(sweep::run(options, by)?), None, (target, reporting), &date),
         None => {
             let outcome = load::run(options)?;
-            let run = Run::new(options, &outcome);
-            written = write(options.hgrm.as_deref(), || report::hgrm(&outcome.summary.total()))
-                .and_then(|()| write(options.timeseries.as_deref(), || report::timeseries(&run)));
-            missed = run.missed(&options.thresholds);
-            let (text, is_clean) = (report::text(&run, units), run.is_clean());
-            (Results::Run(Box::new(run)), text, is_clean)
+            finish(Results::Run(Box::new(Run::new(options, &outcome))), Some(&outcome), (target, reporting), &date)
         }
-    };
-    written = written.and_then(|()| write(options.json.as_deref(), || results::to_json(&results)));
-    say(text.trim_end());
+    }
+}
+
+fn replay(options: &mut ReplayOptions) -> Result<ExitCode, Box<dyn Error>> {
+    options.reporting.check()?;
+    let date = begin(&mut options.target)?;
+    let (run, outcome) = replay::run(options)?;
+    finish(Results::Run(Box::new(run)), Some(&outcome), (&options.target, &options.reporting), &date)
+}
+
+/// Prepares a benchmark. Returns its date.
+fn begin(target: &mut Target) -> Result<String, Box<dyn Error>> {
+    target.read_access()?;
+    interrupt::listen(format!("the znodes in {}/run-*-{}", target.whole_prefix()?, process::id()))?;
+    Ok(times::rfc3339(UNIX_EPOCH.elapsed()?.as_millis() as i64))
+}
+
+/// Prints and writes the results. `outcome` is that of a single run.
+fn finish(
+    mut results: Results,
+    outcome: Option<&Outcome>,
+    (target, reporting): (&Target, &Reporting),
+    date: &str,
+) -> Result<ExitCode, Box<dyn Error>> {
+    if interrupt::is_requested() && outcome.is_some_and(|outcome| outcome.summary.window_ns == 0) {
+        return Err(interrupt::TOO_EARLY.into());
+    }
+    let servers = Server::resolve_all(target).unwrap_or_default();
+    let versions: BTreeSet<String> = servers.iter().filter_map(Server::version).collect();
+    for run in results.runs_mut() {
+        run.server_versions = versions.iter().cloned().collect();
+        (run.date, run.interrupted) = (Some(date.to_owned()), interrupt::is_requested());
+    }
+    // An error is reported after the table, which may be all that is left of the measurement.
+    let mut written = write(reporting.json.as_deref(), || results::to_json(&results));
+    let units = Units::chosen(reporting.human);
+    match &results {
+        Results::Sweep(sweep) => say(report::sweep_text(sweep, units).trim_end()),
+        Results::Run(run) => say(report::text(run, units).trim_end()),
+    }
+    if let (Results::Run(run), Some(outcome)) = (&results, outcome) {
+        written = written
+            .and(write(reporting.hgrm.as_deref(), || report::hgrm(&outcome.summary.total())))
+            .and(write(reporting.timeseries.as_deref(), || report::timeseries(run)));
+    }
     written?;
-    Ok(verdict(is_clean, &missed))
+    let missed: Vec<String> = results.runs().iter().flat_map(|run| run.missed(&reporting.thresholds)).collect();
+    Ok(verdict(results.runs().iter().all(Run::is_clean), &missed))
 }
 
 fn compare(options: &CompareOptions) -> Result<ExitCode, Box<dyn Error>> {
@@ -127,6 +179,7 @@ fn plot(options: &PlotOptions) -> Result<ExitCode, Box<dyn Error>> {
 }
 
 fn probe(options: &ProbeOptions) -> Result<ExitCode, Box<dyn Error>> {
+    interrupt::listen(format!("{}/ringkeeper-latency-probe-{}", options.dir.display(), process::id()))?;
     let floor = probe::run(options)?;
     let written = write(options.json.as_deref(), || probe::json(options, &floor));
     say(probe::text(options, &floor).trim_end());

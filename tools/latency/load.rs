@@ -9,19 +9,21 @@
 use std::error::Error;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use std::{io, process, thread};
+use std::time::Duration;
+use std::{io, thread};
 
 use ringkeeper_core::proto::ErrorCode;
 
 use crate::applications;
 use crate::clock::now_ns;
 use crate::connection::{Lane, Mix};
-use crate::dial::{Control, Server, open_sessions};
+use crate::dial::{Server, open_sessions};
 use crate::fanout::{self, FanoutResult};
 use crate::faults::Faults;
+use crate::interrupt;
 use crate::live::Live;
 use crate::options::{LoadOptions, Op};
+use crate::parts;
 use crate::progress::Progress;
 use crate::recorder::{Recorder, Summary, Window};
 use crate::request::{Kind, parent_path};
@@ -29,6 +31,7 @@ use crate::results::Outcome;
 use crate::schedule::Schedule;
 use crate::sessions;
 use crate::side_command::{CommandRun, Runner};
+use crate::subtree::SubtreeRoot;
 use crate::worker::{Backlog, Pacing, Recovery, Worker};
 
 /// Unanswered requests per connection while the subtree is created and removed.
@@ -40,6 +43,9 @@ const NO_END: u64 = u64::MAX;
 pub fn run(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
     if matches!(options.op, Op::Session | Op::Resume) {
         return sessions::run(options);
+    }
+    if options.op == Op::Parts {
+        return parts::run(options);
     }
     if options.op.is_recipe() {
         return run_recipe(options);
@@ -59,14 +65,14 @@ pub fn run(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
 }
 
 fn run_recipe(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
-    let servers = Server::resolve_all(options)?;
-    let one_parent = LoadOptions { connections: 1, ..options.clone() };
-    let top = SubtreeRoot::make(&servers, &one_parent)?;
-    let mut outcome = applications::run(options, &servers, &parent_path(&top.root, 0))?;
-    if options.keep || !outcome.faults.is_empty() {
+    let servers = Server::resolve_all(&options.target)?;
+    let top = SubtreeRoot::make(&servers, &options.target, 1)?;
+    let outcome = applications::run(options, &servers, &parent_path(&top.root, 0));
+    let mut outcome = outcome.inspect_err(|_| top.discard(&servers, &options.target))?;
+    if options.target.keep || !outcome.faults.is_empty() {
         outcome.kept = Some(top.root);
     } else {
-        top.remove(&servers, &one_parent)?;
+        top.remove(&servers, &options.target)?;
     }
     Ok(outcome)
 }
@@ -83,12 +89,21 @@ pub fn run_steps(
         let outcome = trial.measure(&step, &format!("step {}: ", steps.len() + 1))?;
         let is_broken = outcome.faults.lost > 0;
         steps.push((step, outcome));
-        if is_broken {
+        if is_broken || interrupt::is_requested() {
             break;
         }
     }
     if let Some((_, last)) = steps.last_mut() {
         trial.close(options, last)?;
+    }
+    if interrupt::is_requested() {
+        // The step was in its warm-up.
+        let unmeasured = steps.pop_if(|(_, last)| last.summary.window_ns == 0);
+        let (_, last) = steps.last_mut().ok_or(interrupt::TOO_EARLY)?;
+        if let Some((_, unmeasured)) = unmeasured {
+            last.faults.add(unmeasured.faults);
+            last.kept = unmeasured.kept;
+        }
     }
     Ok(steps)
 }
@@ -103,13 +118,22 @@ struct Trial {
 
 impl Trial {
     fn open(options: &LoadOptions) -> Result<Trial, Box<dyn Error>> {
-        let servers: Arc<[Server]> = Server::resolve_all(options)?;
-        let top = SubtreeRoot::make(&servers, options)?;
+        let servers: Arc<[Server]> = Server::resolve_all(&options.target)?;
+        let top = SubtreeRoot::make(&servers, &options.target, options.connections)?;
         let prepare_start_ns = now_ns();
-        let mut load = Load::open(options, &servers, &top.root, Shares::new(options))?;
-        load.prepare()?;
-        let prepare_ns = now_ns() - prepare_start_ns;
-        Ok(Trial { servers, top, load, prepare_ns })
+        let load = Load::open(options, &servers, &top.root, Shares::new(options));
+        let load = load.inspect_err(|_| top.discard(&servers, &options.target))?;
+        let mut trial = Trial { servers, top, load, prepare_ns: 0 };
+        trial.load.prepare().inspect_err(|_| trial.discard(options))?;
+        trial.prepare_ns = now_ns() - prepare_start_ns;
+        Ok(trial)
+    }
+
+    /// Removes the subtree after an error.
+    fn discard(&mut self, options: &LoadOptions) {
+        // If one of these fails, so does the removal of the root, which reports it.
+        let _ = self.load.clean_up(&mut Faults::default()).and_then(|()| self.load.close());
+        self.top.discard(&self.servers, &options.target);
     }
 
     /// Runs one measurement. `label` begins the progress line.
@@ -124,12 +148,13 @@ impl Trial {
     fn measure_fan_out(&mut self, options: &LoadOptions, around: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
         // The other sessions would expire meanwhile.
         self.load.close()?;
-        let sessions = open_sessions(&self.servers, options.connections as usize, options.session_timeout)?;
-        let fanned_out = fanout::run(options, &self.servers, sessions, &self.top.root, options.keys())?;
-        let FanoutResult { summary, backlog, faults } = fanned_out;
+        let sessions = open_sessions(&self.servers, options.connections as usize, options.target.session_timeout);
+        let fan_out = |sessions| fanout::run(options, &self.servers, sessions, &self.top.root, options.keys());
+        let fanned_out = sessions.map_err(Box::from).and_then(fan_out);
         let present = std::mem::take(&mut self.load.present);
         self.load = Load::open(around, &self.servers, &self.top.root, self.load.shares)?;
         self.load.present = present;
+        let FanoutResult { summary, backlog, faults } = fanned_out.inspect_err(|_| self.discard(around))?;
         let (recovery, during, prepare_ns) = (Recovery::default(), None, self.prepare_ns);
         Ok(Outcome { summary, backlog, faults, recovery, during, kept: None, prepare_ns, clean_up_ns: 0 })
     }
@@ -138,75 +163,24 @@ impl Trial {
     fn close(mut self, options: &LoadOptions, outcome: &mut Outcome) -> Result<(), Box<dyn Error>> {
         let clean_up_start_ns = now_ns();
         let Outcome { faults, kept, .. } = outcome;
-        if options.keep {
-            *kept = Some(self.top.root);
-        } else {
+        if !options.target.keep {
             self.load.clean_up(faults)?;
+        }
+        let is_connected = self.load.is_connected();
+        // Before the next connection, because these may be as many as `maxClientCnxns` allows.
+        self.load.close()?;
+        if options.target.keep {
+            *kept = Some(self.top.root);
+        } else if !is_connected {
             // Lost connections may leave unknown znodes. The faults already mention them.
-            if !self.load.is_connected() {
-                faults.say(format!("{} was not deleted: all connections are closed", self.top.root));
-            } else if let Err(error) = self.top.remove(&self.servers, options) {
-                if faults.is_empty() {
-                    return Err(error);
-                }
-                faults.say(error.to_string());
+            faults.say(format!("{} was not deleted: all connections are closed", self.top.root));
+        } else if let Err(error) = self.top.remove(&self.servers, &options.target) {
+            if faults.is_empty() {
+                return Err(error);
             }
+            faults.say(error.to_string());
         }
         outcome.clean_up_ns = now_ns() - clean_up_start_ns;
-        self.load.close()
-    }
-}
-
-/// The top of the subtree, which exists before the load.
-struct SubtreeRoot {
-    root: String,
-    /// Parts of the prefix that did not exist before, the outermost first.
-    made: Vec<String>,
-}
-
-impl SubtreeRoot {
-    fn make(servers: &[Server], options: &LoadOptions) -> Result<SubtreeRoot, Box<dyn Error>> {
-        let mut control = Control::open(servers, options.session_timeout)?;
-        let mut made = Vec::new();
-        for (end, _) in options.prefix.match_indices('/').skip(1).chain([(options.prefix.len(), "")]) {
-            let path = &options.prefix[..end];
-            match control.create(path)? {
-                0 => made.push(path.to_owned()),
-                err if err == ErrorCode::NodeExists.code() => {}
-                err => return Err(format!("creating {path}: error {err}").into()),
-            }
-        }
-        let time_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis();
-        let root = format!("{}/run-{time_ms}-{}", options.prefix, process::id());
-        let parents = (0..options.connections).map(|parent| parent_path(&root, parent));
-        for path in [root.clone()].into_iter().chain(parents) {
-            match control.create(&path)? {
-                0 => {}
-                err => return Err(format!("creating {path}: error {err}").into()),
-            }
-        }
-        control.close()?;
-        Ok(SubtreeRoot { root, made })
-    }
-
-    fn remove(&self, servers: &[Server], options: &LoadOptions) -> Result<(), Box<dyn Error>> {
-        let mut control = Control::open(servers, options.session_timeout)?;
-        let parents = (0..options.connections).map(|parent| parent_path(&self.root, parent));
-        for path in parents.chain([self.root.clone()]) {
-            match control.delete(&path)? {
-                0 => {}
-                err => return Err(format!("{} was not deleted: deleting {path}: error {err}", self.root).into()),
-            }
-        }
-        for path in self.made.iter().rev() {
-            match control.delete(path)? {
-                0 => {}
-                // There is the subtree of another run.
-                err if err == ErrorCode::NotEmpty.code() => break,
-                err => return Err(format!("deleting {path}: error {err}").into()),
-            }
-        }
-        control.close()?;
         Ok(())
     }
 }
@@ -261,7 +235,15 @@ impl Shares {
             Op::Get => around(Mix::Only(Kind::Get)),
             Op::Multi => around(Mix::Only(Kind::Multi)),
             Op::Mixed => around(Mix::Reads(options.reads)),
-            Op::Watch | Op::Session | Op::Resume | Op::Lock | Op::Queue | Op::Discovery | Op::Poll | Op::Cache => {
+            Op::Watch
+            | Op::Session
+            | Op::Resume
+            | Op::Lock
+            | Op::Queue
+            | Op::Discovery
+            | Op::Poll
+            | Op::Cache
+            | Op::Parts => {
                 unreachable!("they have loops of their own")
             }
             Op::Create => Lane::growing(connection, Kind::Create, present.end, operations),
@@ -294,7 +276,7 @@ impl Load {
         shares: Shares,
     ) -> Result<Load, Box<dyn Error>> {
         let threads = options.threads.min(options.connections) as usize;
-        let sessions = open_sessions(servers, options.connections as usize, options.session_timeout)?;
+        let sessions = open_sessions(servers, options.connections as usize, options.target.session_timeout)?;
         let mut by_worker: Vec<Vec<_>> = (0..threads).map(|_| Vec::new()).collect();
         for (i, session) in sessions.into_iter().enumerate() {
             by_worker[i % threads].push(session);
@@ -312,14 +294,16 @@ impl Load {
     fn prepare(&mut self) -> Result<(), Box<dyn Error>> {
         let shares = self.shares;
         let create = |connection| Lane::growing(connection, Kind::Create, 0, shares.keys(connection).into());
-        self.bulk("making the keys", create)?;
-        // Another server of an ensemble may be behind.
-        self.bulk("", |connection| Lane::growing(connection, Kind::Sync, 0, 1))?;
-        for (connection, present) in (0..).zip(&mut self.present) {
-            *present = 0..shares.keys(connection);
+        self.assign(create);
+        self.run_bulk("making the keys", Recorder::preparing)?;
+        self.note_what_is_present(Op::Create);
+        if interrupt::is_requested() {
+            return Err(interrupt::TOO_EARLY.into());
         }
+        // Another server of an ensemble may be behind.
+        self.bulk(Kind::Sync)?;
         let faults = self.take_faults();
-        if faults.is_empty() { Ok(()) } else { Err(format!("making the keys: {}", in_words(&faults)).into()) }
+        if faults.is_empty() { Ok(()) } else { Err(format!("making the keys: {}", faults.in_words()).into()) }
     }
 
     fn measure(&mut self, options: &LoadOptions, label: &str) -> Result<Measurement, Box<dyn Error>> {
@@ -337,14 +321,14 @@ impl Load {
         let at_ns = options.during_at_ns();
         let command = options.during.as_deref().map(|command| Runner::start(command, from_ns, at_ns));
         let results = self.each_worker(|thread, worker| {
-            let server_pids = if thread == 0 { &options.server_pid[..] } else { &[] };
+            let server_pids = if thread == 0 { &options.target.server_pid[..] } else { &[] };
             let mut recorder = Recorder::new(window, Arc::clone(&live), server_pids);
             let pacing = match options.rate {
                 Some(rate) => Pacing::Open(Schedule::new(start_ns, rate, thread, threads)),
                 None => Pacing::Closed { outstanding: options.outstanding as usize },
             };
             thread::sleep(Duration::from_nanos(start_ns.saturating_sub(now_ns())));
-            let backlog = worker.run(pacing, until_ns, &mut recorder)?;
+            let backlog = worker.run(pacing, &mut recorder)?;
             Ok((recorder, backlog))
         })?;
         let during = command.map(Runner::finish);
@@ -390,7 +374,7 @@ impl Load {
                 });
                 worker.assign(i / threads, lane);
             }
-            self.run_bulk("cleaning up")?;
+            self.run_bulk("cleaning up", Recorder::idle)?;
         }
         let mut of_clean_up = self.take_faults();
         if any_lost {
@@ -406,20 +390,21 @@ impl Load {
     }
 
     fn close(&mut self) -> Result<(), Box<dyn Error>> {
-        self.bulk("", |_| Lane::growing(0, Kind::Close, 0, 1))
+        self.bulk(Kind::Close)
     }
 
-    fn bulk(&mut self, label: &str, lane: impl Fn(u32) -> Lane) -> Result<(), Box<dyn Error>> {
-        self.assign(lane);
-        self.run_bulk(label)
+    /// Sends one such request on each connection.
+    fn bulk(&mut self, kind: Kind) -> Result<(), Box<dyn Error>> {
+        self.assign(|connection| Lane::growing(connection, kind, 0, 1));
+        self.run_bulk("", Recorder::idle)
     }
 
-    fn run_bulk(&mut self, label: &str) -> Result<(), Box<dyn Error>> {
+    fn run_bulk(&mut self, label: &str, recorder: fn(Arc<Live>) -> Recorder) -> Result<(), Box<dyn Error>> {
         let live = Arc::<Live>::default();
         let operations = self.workers.iter().flat_map(|worker| &worker.connections).map(|c| c.lane().operations).sum();
         let _progress = Progress::of_bulk(label, Arc::clone(&live), operations);
         let pacing = || Pacing::Closed { outstanding: BULK_OUTSTANDING };
-        self.each_worker(|_, worker| worker.run(pacing(), NO_END, &mut Recorder::idle(Arc::clone(&live)))).map(drop)
+        self.each_worker(|_, worker| worker.run(pacing(), &mut recorder(Arc::clone(&live)))).map(drop)
     }
 
     /// Assigns work to all remaining connections.
@@ -470,10 +455,4 @@ impl Load {
         }
         faults
     }
-}
-
-fn in_words(faults: &Faults) -> String {
-    let refused = faults.refused.iter().map(|((kind, err), count)| format!("{count} times error {err} to {kind}"));
-    let words: Vec<String> = refused.chain(faults.messages.iter().cloned()).collect();
-    words.join("; ")
 }

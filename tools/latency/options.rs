@@ -1,10 +1,12 @@
 //! The command line. Its documentation is the text of `--help`.
 
+mod shared;
+
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use ringkeeper_tools::secured::settings::{Access, Settings};
 
+pub use self::shared::{Reporting, Target};
 use crate::thresholds::Thresholds;
 
 /// Most keys of a load that lists them. Their names must fit into one frame.
@@ -17,7 +19,7 @@ const LISTED_KEYS_MAX: u32 = 50_000;
 /// fixed times, whether the server keeps up or not.
 ///
 /// Exit codes: 0 after a benchmark, 1 if it had wrong replies or lost connections, 2 if nothing was measured, 3 if
-/// it missed a threshold.
+/// it missed a threshold. Ctrl-C ends a benchmark early, with its results and exit code 130.
 #[derive(Parser, Debug)]
 #[command(name = "ringkeeper-latency", version, args_conflicts_with_subcommands = true, after_help = EXAMPLES)]
 pub struct Options {
@@ -36,12 +38,20 @@ Examples:
   ringkeeper-latency --servers zk1:2281 --ca ca.pem         connect by TLS
   ringkeeper-latency --json run.json                        keep the results
   ringkeeper-latency --rate 1000 --max-latency p99=10ms     fail if the server is slower
+  ringkeeper-latency replay /backup --speed max             send the writes of a data directory
   ringkeeper-latency compare before.json run.json           show two results in one table
   ringkeeper-latency plot run.json --out pictures           draw them";
 
 /// Another action than a load.
 #[derive(Subcommand, Debug)]
 pub enum Command {
+    /// Send the writes in a data directory of Apache or ringkeeper to any server
+    ///
+    /// The program builds the tree of the oldest snapshot that has a log, below --prefix. Then it sends the logged
+    /// writes in their order, checks each reply, compares the final paths and data, and deletes the znodes. It does not
+    /// change the directory. Reads, watches, ACLs, versions and sessions are not reproduced.
+    #[command(after_help = "Example:\n  ringkeeper-latency replay /backup --servers test1:2181 --speed 5 --copies 4")]
+    Replay(Box<ReplayOptions>),
     /// Measure this machine without a server: durable writes, and round trips over loopback
     #[command(after_help = "Example:\n  ringkeeper-latency probe --dir /var/lib/zookeeper")]
     Probe(ProbeOptions),
@@ -56,30 +66,8 @@ pub enum Command {
 /// Options of a load.
 #[derive(Args, Clone, Debug)]
 pub struct LoadOptions {
-    /// The servers. Connections are spread over them; a lost one is reopened at the next server.
-    #[arg(
-        long,
-        alias = "server",
-        value_name = "HOST:PORT,..",
-        value_delimiter = ',',
-        default_value = "127.0.0.1:2181"
-    )]
-    pub servers: Vec<String>,
-    /// Use TLS, and trust servers with certificates from this CA.
-    #[arg(long, value_name = "FILE")]
-    pub ca: Option<PathBuf>,
-    /// Use TLS with this client certificate. Its key is in the same file, or in NAME.key for NAME.crt.
-    #[arg(long, value_name = "FILE")]
-    pub cert: Option<PathBuf>,
-    /// Log in by SASL with the USER:PASSWORD in this file.
-    #[arg(long, value_name = "FILE")]
-    pub login_file: Option<PathBuf>,
-    /// A Java properties file for clients, which can enable TLS and SASL. CLIENT_JVMFLAGS can do that too.
-    #[arg(long, value_name = "FILE")]
-    pub client_configuration: Option<PathBuf>,
-    /// The settings from these files.
-    #[arg(skip)]
-    pub access: Access,
+    #[command(flatten)]
+    pub target: Target,
     /// The operation of each request.
     #[arg(long, value_enum, default_value_t = Op::Set)]
     pub op: Op,
@@ -92,8 +80,8 @@ pub struct LoadOptions {
     /// How the requests choose their znodes.
     #[arg(long, value_enum, default_value_t = Spread::Turns)]
     pub spread: Spread,
-    /// The size of the data in each znode.
-    #[arg(long, value_name = "BYTES", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(0..=1_040_000))]
+    /// The size of the data in each znode. For --op parts, the default is 50.
+    #[arg(long, value_name = "BYTES", default_value_t = 1024, default_value_if("op", "parts", "50"), value_parser = clap::value_parser!(u32).range(0..=1_040_000))]
     pub size: u32,
     /// The number of sessions, each on its own connection.
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=20_000))]
@@ -121,16 +109,13 @@ pub struct LoadOptions {
     /// Stop after this many requests, including those of the warm-up.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=4_000_000_000))]
     pub count: Option<u64>,
-    /// The number of znodes that are created before the benchmark [default: 1000; for delete 100000, for watch 1, for
-    /// discovery 100, for poll 5, for create, session, resume and lock none].
+    /// The number of znodes that are created before the benchmark [default: 1000; for delete and parts 100000, for
+    /// watch 1, for discovery 100, for poll 5, for create, session, resume and lock none].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     pub keys: Option<u32>,
-    /// The znode below which the program creates its own.
-    #[arg(long, value_name = "PATH", default_value = "/ringkeeper-latency", value_parser = prefix)]
-    pub prefix: String,
-    /// The session timeout. If no server opens a session within this time at the start, the program fails.
-    #[arg(long, value_name = "MS", default_value_t = 30_000)]
-    pub session_timeout: u32,
+    /// With --op parts: use the tree that --keep has left, and keep it. PATH is the one in the line `kept`.
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["keys", "prefix"], value_parser = shared::prefix)]
+    pub reuse: Option<String>,
     /// The number of threads that send requests. One is enough for most servers.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub threads: u32,
@@ -149,28 +134,47 @@ pub struct LoadOptions {
     /// When to run that command, from the beginning of the benchmark [default: after a quarter of it].
     #[arg(long, value_name = "SECONDS", requires = "during", value_parser = not_negative)]
     pub during_at: Option<f64>,
-    /// Keep the znodes at the end.
-    #[arg(long)]
-    pub keep: bool,
-    /// The process of a server on this machine, whose CPU time the table shows. For several processes, separated by
-    /// commas, it shows the sum.
-    #[arg(long, value_name = "PID", value_delimiter = ',')]
-    pub server_pid: Vec<u32>,
-    /// Write the results to a file for `plot` and other programs.
-    #[arg(long, value_name = "FILE")]
-    pub json: Option<PathBuf>,
-    /// Write the distribution of all latencies in HdrHistogram's text form, in microseconds.
-    #[arg(long, value_name = "FILE")]
-    pub hgrm: Option<PathBuf>,
-    /// Write completions and latencies over time as CSV, in microseconds. A line covers 20 ms, or more if the
-    /// benchmark takes more than 30 s.
-    #[arg(long, value_name = "FILE")]
-    pub timeseries: Option<PathBuf>,
-    /// Print each latency with its unit, as at a terminal. Otherwise the table has plain microseconds.
-    #[arg(long)]
-    pub human: bool,
     #[command(flatten)]
-    pub thresholds: Thresholds,
+    pub reporting: Reporting,
+}
+
+/// Options of a replay.
+#[derive(Args, Clone, Debug)]
+pub struct ReplayOptions {
+    /// A dataDir, or a backup.
+    pub directory: PathBuf,
+    /// The directory with logs, if it is another one.
+    #[arg(long, value_name = "DIR")]
+    pub log: Option<PathBuf>,
+    /// Begin with this snapshot of the directory [default: the oldest one that has a log].
+    #[arg(long, value_name = "FILE")]
+    pub snapshot: Option<PathBuf>,
+    /// A multiple of the recorded pace, or max for full speed. With a pace, latency counts from the time when a write
+    /// was due.
+    #[arg(long, value_name = "FACTOR|max", default_value = "1", value_parser = speed)]
+    pub speed: Speed,
+    /// The number of copies of the tree. Each gets all writes, on its own connection.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=20_000))]
+    pub copies: u32,
+    /// With --speed max: outstanding requests per copy.
+    #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub outstanding: u32,
+    /// Stop after this time [default: at the end of the log].
+    #[arg(long, value_name = "SECONDS", value_parser = positive)]
+    pub duration: Option<f64>,
+    #[command(flatten)]
+    pub target: Target,
+    #[command(flatten)]
+    pub reporting: Reporting,
+}
+
+/// The pace of a replay.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Speed {
+    /// A multiple of the recorded one.
+    Times(f64),
+    /// As fast as the server replies.
+    Max,
 }
 
 /// Settings of the probe.
@@ -236,6 +240,8 @@ pub enum Op {
     Mixed,
     /// Several setData in one transaction, see --multi
     Multi,
+    /// A multi on a deep tree like ClickHouse's: it sets a key, creates two znodes and deletes two
+    Parts,
     /// One session writes; all others watch, and set their watches again after each event
     Watch,
     /// Open a session on a new connection, and close it
@@ -305,6 +311,7 @@ impl Op {
             Op::Delete => "delete",
             Op::Mixed => "mixed",
             Op::Multi => "multi",
+            Op::Parts => "parts",
             Op::Watch => "watch",
             Op::Session => "session",
             Op::Resume => "resume",
@@ -357,29 +364,13 @@ impl LoadOptions {
         if self.acl && !is_plain {
             return Err(format!("--acl cannot have --op {op}: only set, create, get, mixed and multi"));
         }
-        if self.threads > 1 && !self.op.is_pipelined() {
+        if self.reuse.is_some() && self.op != Op::Parts {
+            return Err("--reuse needs --op parts".to_owned());
+        }
+        if self.threads > 1 && (!self.op.is_pipelined() || self.op == Op::Parts) {
             return Err(format!("--op {op} has one thread: leave out --threads"));
         }
-        for file in [&self.json, &self.hgrm, &self.timeseries].into_iter().flatten() {
-            // Checked now, because a failure after the measurement would lose the results.
-            let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
-            if let Some(dir) = dir.filter(|dir| !dir.is_dir()) {
-                return Err(format!("{}: there is no directory {}", file.display(), dir.display()));
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads the files and variables with the settings for connecting.
-    pub fn read_access(&mut self) -> Result<(), String> {
-        let mut settings = Settings::read(self.client_configuration.as_deref(), |_, _| Ok(()))?;
-        settings.take_files(self.ca.as_deref(), self.cert.as_deref(), self.login_file.as_deref());
-        self.access = settings.access()?;
-        let has_certificate = self.access.tls.as_ref().is_some_and(|tls| tls.client_auth_cert_resolver.has_certs());
-        if self.acl && !has_certificate && self.access.login.is_none() {
-            return Err("--acl needs an identity: use --cert or --login-file".to_owned());
-        }
-        Ok(())
+        self.reporting.check()
     }
 
     /// The percentage of gets, if the operation uses it.
@@ -394,6 +385,7 @@ impl LoadOptions {
             (Op::Watch, keys) => keys.unwrap_or(1),
             (_, Some(keys)) => keys,
             (Op::Delete, None) => self.count.map_or(100_000, |count| count as u32),
+            (Op::Parts, None) => 100_000,
             (Op::Discovery, None) => 100,
             (Op::Poll, None) => 5,
             (_, None) => 1_000,
@@ -444,11 +436,9 @@ fn positive(text: &str) -> Result<f64, String> {
     not_negative(text).and_then(|number| if number > 0.0 { Ok(number) } else { Err("expected more than 0".to_owned()) })
 }
 
-fn prefix(text: &str) -> Result<String, String> {
-    let components = text.strip_prefix('/').map(|rest| rest.split('/'));
-    if components.is_some_and(|mut names| names.all(|name| !matches!(name, "" | "." | ".."))) {
-        Ok(text.to_owned())
-    } else {
-        Err("expected a znode path other than /, such as /bench".to_owned())
+fn speed(text: &str) -> Result<Speed, String> {
+    match text {
+        "max" => Ok(Speed::Max),
+        _ => positive(text).map(Speed::Times).map_err(|why| format!("{why}, or max")),
     }
 }

@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 
 use crate::dial::Stream;
 
-/// Longest accepted frame.
+/// The default of [`Pipe::frame_bytes_max`].
 const FRAME_BYTES_MAX: usize = 2 << 20;
 /// Size of a read.
 const READ_BYTES: usize = 16 << 10;
@@ -16,12 +16,14 @@ pub struct Pipe {
     inbox: Vec<u8>,
     /// Bytes to send. Append to them, then flush.
     pub unsent: Vec<u8>,
+    /// A longer frame is an error.
+    pub frame_bytes_max: usize,
 }
 
 impl Pipe {
     /// For a connection without pending data.
     pub fn new(stream: Stream) -> Pipe {
-        Pipe { stream, inbox: Vec::new(), unsent: Vec::new() }
+        Pipe { stream, inbox: Vec::new(), unsent: Vec::new(), frame_bytes_max: FRAME_BYTES_MAX }
     }
 
     /// Writes as much as the socket accepts. Returns the number of bytes.
@@ -60,7 +62,7 @@ impl Pipe {
         let mut bytes = &self.inbox[..];
         while let Some((head, rest)) = bytes.split_first_chunk::<4>() {
             let len = u32::from_be_bytes(*head) as usize;
-            if len > FRAME_BYTES_MAX {
+            if len > self.frame_bytes_max {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a frame of {len} bytes")));
             }
             let Some((frame, next)) = rest.split_at_checked(len) else { break };

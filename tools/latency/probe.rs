@@ -12,6 +12,7 @@ use hdrhistogram::Histogram;
 use rustix::fs::OFlags;
 
 use crate::clock::{SECOND_NS, now_ns};
+use crate::interrupt;
 use crate::options::ProbeOptions;
 use crate::recorder::latency_histogram;
 use crate::report::{Units, latency_columns};
@@ -166,7 +167,7 @@ fn repeat(length_ns: u64, mut once: impl FnMut(u64) -> io::Result<()>) -> io::Re
         once(i)?;
         let after_ns = now_ns();
         histogram.saturating_record(after_ns - before_ns);
-        if after_ns - start_ns >= length_ns {
+        if after_ns - start_ns >= length_ns || interrupt::is_requested() {
             break;
         }
         before_ns = after_ns;

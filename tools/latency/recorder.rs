@@ -5,6 +5,7 @@ use std::sync::Arc;
 use hdrhistogram::Histogram;
 
 use crate::clock::{SECOND_NS, now_ns, process_cpu_ns, thread_cpu_ns};
+use crate::interrupt;
 use crate::live::Live;
 use crate::request::Kind;
 use crate::timeline::Timeline;
@@ -33,6 +34,8 @@ pub struct Window {
 /// The record of one thread in one phase.
 pub struct Recorder {
     window: Window,
+    /// Whether Ctrl-C closes the window.
+    is_interruptible: bool,
     latencies: [Histogram<u64>; Kind::MEASURED],
     /// How late requests were passed to the socket, compared with their due time. Empty in a closed loop.
     lag: Histogram<u64>,
@@ -103,6 +106,7 @@ impl Recorder {
     pub fn new(window: Window, live: Arc<Live>, server_pids: &[u32]) -> Recorder {
         Recorder {
             window,
+            is_interruptible: true,
             latencies: std::array::from_fn(|_| latency_histogram()),
             lag: latency_histogram(),
             timeline: Timeline::new(),
@@ -117,9 +121,14 @@ impl Recorder {
         }
     }
 
-    /// A record that ignores everything, for phases that prepare and clean up.
-    pub fn idle(live: Arc<Live>) -> Recorder {
+    /// A record that ignores everything, for a phase that prepares the benchmark.
+    pub fn preparing(live: Arc<Live>) -> Recorder {
         Recorder::new(Window { from_ns: u64::MAX, until_ns: u64::MAX, by_due_time: false }, live, &[])
+    }
+
+    /// The same for a phase that continues after Ctrl-C, such as the clean-up.
+    pub fn idle(live: Arc<Live>) -> Recorder {
+        Recorder { is_interruptible: false, ..Recorder::preparing(live) }
     }
 
     /// Records an answer at `at_ns` to an operation that was due at `due_ns`. In a closed loop, that is when it was
@@ -169,14 +178,19 @@ impl Recorder {
         }
     }
 
-    /// Reads the counters when the window opens or closes. Must be called often.
-    pub fn tick(&mut self, now_ns: u64, wire: Wire) {
-        if self.opened.is_none() && now_ns >= self.window.from_ns {
+    /// Reads the counters when the window opens or closes. Must be called often. Returns the end of the window, after
+    /// which no operation may begin.
+    pub fn tick(&mut self, now_ns: u64, wire: Wire) -> u64 {
+        if self.is_interruptible && interrupt::is_requested() {
+            self.window.until_ns = self.window.until_ns.min(now_ns);
+        }
+        if self.opened.is_none() && self.closed.is_none() && now_ns >= self.window.from_ns {
             self.opened = Some(self.mark(wire));
         }
         if self.closed.is_none() && now_ns >= self.window.until_ns {
             self.closed = Some(self.mark(wire));
         }
+        self.window.until_ns
     }
 
     /// Ends the phase, and closes the window if it is still open.

@@ -4,9 +4,10 @@ use std::fmt::Write;
 use std::io::IsTerminal as _;
 
 use hdrhistogram::Histogram;
+use ringkeeper_tools::terminal::one_line;
 
 use crate::numbers::{STATISTICS, readable, thousands};
-use crate::results::{Command, FaultCounts, Latency, Run, Sweep, us};
+use crate::results::{Command, FaultCounts, Latency, Replayed, Run, Sweep, us};
 
 /// How a table shows latencies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -108,6 +109,8 @@ pub fn text(run: &Run, units: Units) -> String {
     if let Some(kept) = &run.kept {
         lines.push(format!("  kept          {kept}"));
     }
+    lines.extend(run.replay.iter().flat_map(replay_lines));
+    lines.extend(origin_lines(run));
     lines.extend(fault_lines(&run.faults));
     lines.join("\n") + "\n"
 }
@@ -132,7 +135,28 @@ pub fn sweep_text(sweep: &Sweep, units: Units) -> String {
             lines.extend(fault_lines(&step.faults));
         }
     }
+    lines.extend(sweep.steps.last().into_iter().flat_map(origin_lines));
     lines.join("\n") + "\n"
+}
+
+fn replay_lines(replay: &Replayed) -> [String; 4] {
+    let Replayed { first, last, recorded_seconds, not_reproduced, .. } = replay;
+    let [znodes, left_out] = [replay.znodes, replay.left_out].map(|count| thousands(count as f64));
+    let compared = replay.compared.map(|znodes| format!("paths and data of {} znodes", thousands(znodes as f64)));
+    [
+        format!("  recording     {first} to {last}, {recorded_seconds:.1} s, on a tree of {znodes} znodes"),
+        format!("  left out      {left_out} transactions that have failed, or change only sessions or /zookeeper"),
+        format!("  not replayed  {not_reproduced}"),
+        format!("  compared      {}", compared.as_deref().unwrap_or("nothing, because of the faults")),
+    ]
+}
+
+/// When a run was made, and against what.
+fn origin_lines(run: &Run) -> Vec<String> {
+    let Some(date) = &run.date else { return Vec::new() };
+    let versions = if run.server_versions.is_empty() { "unknown".into() } else { run.server_versions.join(", ") };
+    let interrupted = if run.interrupted { ", interrupted" } else { "" };
+    vec![format!("  version       {}", one_line(&versions)), format!("  date          {date}{interrupted}")]
 }
 
 fn command_line(command: &Command) -> String {
@@ -159,7 +183,12 @@ fn fault_lines(faults: &FaultCounts) -> Vec<String> {
 
 /// The load of a run, with its rate.
 pub fn describe(run: &Run) -> String {
+    let copies = if run.connections == 1 { "1 copy".to_owned() } else { format!("{} copies", run.connections) };
     let pace = match (run.rate, run.outstanding) {
+        _ if run.replay.is_some() => match run.replay.as_ref().and_then(|replay| replay.speed) {
+            Some(speed) => format!("{copies} at {speed} x the recorded pace"),
+            None => format!("{copies} x {} outstanding, at full speed", run.outstanding.unwrap_or(1)),
+        },
         (Some(rate), _) => format!("{} connections at {} /s (open loop)", run.connections, thousands(rate)),
         (None, Some(outstanding)) => {
             format!("{} connections x {outstanding} outstanding (closed loop)", run.connections)
@@ -173,6 +202,9 @@ pub fn describe(run: &Run) -> String {
 
 /// The operations of a run.
 pub fn what(run: &Run) -> String {
+    if let Some(replay) = &run.replay {
+        return format!("replay of {} writes", thousands(replay.writes as f64));
+    }
     let mut text = run.op.clone();
     if let Some(percent) = run.reads_percent {
         text += &format!(", {percent}% reads");

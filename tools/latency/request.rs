@@ -44,13 +44,15 @@ pub enum Kind {
     Close,
     /// All requests of one operation of an application.
     Recipe,
+    /// setACL, in a replay.
+    SetAcl,
     /// sync of the parent. Later requests on this connection see all earlier writes.
     Sync,
 }
 
 impl Kind {
     /// In the order of their discriminants.
-    pub const ALL: [Kind; 12] = [
+    pub const ALL: [Kind; 13] = [
         Kind::Set,
         Kind::Create,
         Kind::Get,
@@ -62,10 +64,11 @@ impl Kind {
         Kind::Resume,
         Kind::Close,
         Kind::Recipe,
+        Kind::SetAcl,
         Kind::Sync,
     ];
     /// Number of kinds whose latency is recorded: the first ones of [`Kind::ALL`].
-    pub const MEASURED: usize = 11;
+    pub const MEASURED: usize = 12;
 
     /// The name in options and reports.
     pub fn name(self) -> &'static str {
@@ -81,6 +84,7 @@ impl Kind {
             Kind::Resume => "resume",
             Kind::Close => "close",
             Kind::Recipe => "recipe",
+            Kind::SetAcl => "setACL",
             Kind::Sync => "sync",
         }
     }
@@ -100,7 +104,9 @@ impl Kind {
             Kind::Multi => OpCode::Multi,
             Kind::Sync => OpCode::Sync,
             Kind::Close => OpCode::CloseSession,
-            Kind::Event | Kind::Open | Kind::Resume | Kind::Recipe => unreachable!("{self:?} is not a request"),
+            Kind::Event | Kind::Open | Kind::Resume | Kind::Recipe | Kind::SetAcl => {
+                unreachable!("{self:?} has no template")
+            }
         }
     }
 }

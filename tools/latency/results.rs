@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::ser::{Formatter, PrettyFormatter, Serializer};
 
 use crate::faults::Faults;
-use crate::options::{LoadOptions, Spread};
+use crate::options::{LoadOptions, Spread, Target};
 use crate::recorder::Summary;
 use crate::request::Kind;
 use crate::side_command::CommandRun;
@@ -70,7 +70,7 @@ pub struct Sweep {
     pub steps: Vec<Run>,
 }
 
-#[derive(Serialize, Deserialize, Clone, Debug)]
+#[derive(Serialize, Deserialize, Clone, Default, Debug)]
 pub struct Run {
     pub op: String,
     /// Set for mixed operations.
@@ -82,10 +82,21 @@ pub struct Run {
     /// How keys are chosen, unless in turn.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spread: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay: Option<Replayed>,
     /// Bytes of data in a znode.
     pub size_bytes: u32,
     /// As given on the command line.
     pub servers: Vec<String>,
+    /// The different versions of those that tell theirs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub server_versions: Vec<String>,
+    /// When the program was started, in RFC 3339.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub date: Option<String>,
+    /// Whether a signal has ended the benchmark early.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub interrupted: bool,
     /// How the program connected, unless in plain text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<String>,
@@ -154,6 +165,28 @@ pub struct Run {
     pub timeline: TimelineRows,
 }
 
+/// What a replay has sent. The counts are for one copy.
+#[derive(Serialize, Deserialize, Clone, Debug)]
+pub struct Replayed {
+    pub directory: String,
+    /// The zxids of the first and the last transaction.
+    pub first: String,
+    pub last: String,
+    /// The time between them.
+    pub recorded_seconds: f64,
+    /// The multiple of the recorded pace. `None` for full speed.
+    pub speed: Option<f64>,
+    /// Number of requests.
+    pub writes: u64,
+    /// Number of transactions that have failed, or change only sessions or `/zookeeper`.
+    pub left_out: u64,
+    /// Number of znodes at the beginning.
+    pub znodes: u64,
+    /// Number of znodes at the end, if their paths and data were compared.
+    pub compared: Option<u64>,
+    pub not_reproduced: String,
+}
+
 /// Latencies of one kind of operation, in microseconds.
 #[derive(Serialize, Deserialize, Clone, Debug)]
 pub struct Latency {
@@ -213,7 +246,7 @@ pub struct Command {
 }
 
 /// Counts of faults: see [`Faults`].
-#[derive(Serialize, Deserialize, Clone, Debug)]
+#[derive(Serialize, Deserialize, Clone, Default, Debug)]
 pub struct FaultCounts {
     /// Replies with an error code.
     pub error_replies: u64,
@@ -241,6 +274,20 @@ pub struct TimelineRows {
 }
 
 impl Results {
+    pub fn runs(&self) -> &[Run] {
+        match self {
+            Results::Sweep(sweep) => &sweep.steps,
+            Results::Run(run) => std::slice::from_ref(run),
+        }
+    }
+
+    pub fn runs_mut(&mut self) -> &mut [Run] {
+        match self {
+            Results::Sweep(sweep) => &mut sweep.steps,
+            Results::Run(run) => std::slice::from_mut(run),
+        }
+    }
+
     /// Reads a file with the output of [`to_json`].
     pub fn read(file: &Path) -> Result<Results, String> {
         let text = File::open(file).and_then(text::read).map_err(|error| format!("{}: {error}", file.display()))?;
@@ -278,20 +325,12 @@ impl Run {
 
     /// The results of a run with these options.
     pub fn new(options: &LoadOptions, outcome: &Outcome) -> Run {
-        let summary = &outcome.summary;
-        let window_ns = summary.window_ns.max(1) as f64;
-        let seconds = window_ns / 1e9;
-        let operations = summary.completed.max(1) as f64;
-        let server_cpu_ns = summary.server_cpu_ns.map(|ns| ns as f64);
-        let kinds = Kind::ALL.iter().zip(&summary.latencies).filter(|(_, histogram)| !histogram.is_empty());
         Run {
             op: options.op.name().to_owned(),
             reads_percent: options.reads_percent(),
             multi_parts: options.multi_parts(),
             spread: (options.spread != Spread::Turns).then(|| options.spread.name().to_owned()),
             size_bytes: options.size,
-            servers: options.servers.clone(),
-            access: options.access.in_words().map(str::to_owned),
             connections: options.connections,
             rate: options.rate,
             outstanding: options.outstanding(),
@@ -299,6 +338,21 @@ impl Run {
             threads: options.threads,
             keys: options.keys(),
             warmup_seconds: options.warmup_ns() as f64 / 1e9,
+            ..Run::measured(&options.target, outcome)
+        }
+    }
+
+    /// The results without the description of the load.
+    pub fn measured(target: &Target, outcome: &Outcome) -> Run {
+        let summary = &outcome.summary;
+        let window_ns = summary.window_ns.max(1) as f64;
+        let seconds = window_ns / 1e9;
+        let operations = summary.completed.max(1) as f64;
+        let server_cpu_ns = summary.server_cpu_ns.map(|ns| ns as f64);
+        let kinds = Kind::ALL.iter().zip(&summary.latencies).filter(|(_, histogram)| !histogram.is_empty());
+        Run {
+            servers: target.servers.clone(),
+            access: target.access.in_words().map(str::to_owned),
             seconds: thousandths(seconds),
             operations: summary.completed,
             operations_per_second: thousandths(summary.completed as f64 / seconds),
@@ -325,6 +379,7 @@ impl Run {
             recovery: Recovered::new(&outcome.recovery),
             during: outcome.during.as_ref().map(Command::new),
             timeline: TimelineRows::new(&summary.timeline),
+            ..Run::default()
         }
     }
 }

@@ -64,9 +64,9 @@ enum State {
 
 /// Runs the load.
 pub fn run(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
-    let servers: Arc<[Server]> = Server::resolve_all(options)?;
+    let servers: Arc<[Server]> = Server::resolve_all(&options.target)?;
     // A run waits for a slow server, so check first whether there is one at all.
-    Control::open(&servers, options.session_timeout)?.close()?;
+    Control::open(&servers, options.target.session_timeout)?.close()?;
     let begin_ns = now_ns();
     let mut storm = Storm::new(&servers, options)?;
     let prepare_ns = now_ns() - begin_ns;
@@ -76,11 +76,11 @@ pub fn run(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
     let until_ns = options.duration_ns().map_or(u64::MAX, |duration_ns| from_ns + duration_ns);
     let live = Arc::<Live>::default();
     let window = Window { from_ns, until_ns, by_due_time: options.rate.is_some() };
-    let mut recorder = Recorder::new(window, Arc::clone(&live), &options.server_pid);
+    let mut recorder = Recorder::new(window, Arc::clone(&live), &options.target.server_pid);
     let schedule = options.rate.map(|rate| Schedule::new(start_ns, rate, 0, 1));
     thread::sleep(Duration::from_nanos(start_ns.saturating_sub(now_ns())));
     let progress = Progress::of_measurement("", live, options);
-    let backlog = storm.load(schedule, options.count.unwrap_or(u64::MAX), until_ns, &mut recorder)?;
+    let backlog = storm.load(schedule, options.count.unwrap_or(u64::MAX), &mut recorder)?;
     drop(progress);
 
     let clean_up_ns = now_ns();
@@ -131,7 +131,7 @@ impl Storm {
             wire: Wire::default(),
             faults: Faults::default(),
         };
-        let opened = if resumes { open_sessions(servers, count, options.session_timeout)? } else { Vec::new() };
+        let opened = if resumes { open_sessions(servers, count, options.target.session_timeout)? } else { Vec::new() };
         let mut opened = opened.into_iter();
         for i in 0..count {
             let session = opened.next();
@@ -142,7 +142,7 @@ impl Storm {
                 }
                 None => {
                     let server = i % servers.len();
-                    Link::without_session(Arc::clone(servers), server, options.session_timeout.into()).patient()
+                    Link::without_session(Arc::clone(servers), server, options.target.session_timeout.into()).patient()
                 }
             };
             storm.slots.push(Slot { state: State::Free, link, pipe: None, due_ns: 0, until_ns: 0 });
@@ -151,20 +151,15 @@ impl Storm {
         Ok(storm)
     }
 
-    /// Begins operations until `end_ns`, at most `count`, and waits for their ends.
-    fn load(
-        &mut self,
-        mut schedule: Option<Schedule>,
-        count: u64,
-        end_ns: u64,
-        recorder: &mut Recorder,
-    ) -> io::Result<Backlog> {
+    /// Begins operations until the end of the recorder's window, at most `count`, and waits for their ends.
+    fn load(&mut self, mut schedule: Option<Schedule>, count: u64, recorder: &mut Recorder) -> io::Result<Backlog> {
         let mut events = Events::with_capacity(1024);
         let mut backlog = Backlog { limit: self.slots.len(), ..Backlog::default() };
         let mut left = count;
+        let mut end_ns;
         loop {
             let now = now_ns();
-            recorder.tick(now, self.wire);
+            end_ns = recorder.tick(now, self.wire);
             while left > 0 && now < end_ns {
                 let due_ns = schedule.as_ref().map_or(now, Schedule::next_due_ns);
                 if due_ns > now || due_ns >= end_ns {
@@ -374,6 +369,6 @@ impl Storm {
         (self.resumes, self.is_cleaning_up) = (false, true);
         self.open.clear();
         let count = self.slots.len() as u64;
-        self.load(None, count, u64::MAX, &mut Recorder::idle(Arc::default())).map(drop)
+        self.load(None, count, &mut Recorder::idle(Arc::default())).map(drop)
     }
 }

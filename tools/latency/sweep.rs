@@ -2,6 +2,7 @@
 
 use std::error::Error;
 
+use crate::interrupt;
 use crate::load::run_steps;
 use crate::numbers::thousands;
 use crate::options::{LoadOptions, SweepBy};
@@ -46,7 +47,7 @@ fn rates(options: &LoadOptions) -> Result<Vec<(LoadOptions, Outcome)>, Box<dyn E
         Some(LoadOptions { rate: Some(rate), ..options.clone() })
     })?;
     let left_out = rates.get(steps.len() - usize::from(finds_top)..).unwrap_or_default();
-    if let (false, Some((last, _))) = (left_out.is_empty() || finds_top, steps.last()) {
+    if let (false, Some((last, _))) = (left_out.is_empty() || finds_top || interrupt::is_requested(), steps.last()) {
         let rates: Vec<String> = left_out.iter().map(|rate| thousands(*rate)).collect();
         eprintln!(
             "Not tried: {} /s, because the server did not keep up with {} /s",
@@ -58,6 +59,7 @@ fn rates(options: &LoadOptions) -> Result<Vec<(LoadOptions, Outcome)>, Box<dyn E
         let (_, top) = steps.remove(0);
         match steps.last_mut() {
             Some((_, last)) => last.faults.add(top.faults),
+            None if interrupt::is_requested() => return Err(interrupt::TOO_EARLY.into()),
             None => return Err("the first step lost its connections".into()),
         }
     }

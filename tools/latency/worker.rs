@@ -165,8 +165,8 @@ impl Worker {
         self.connections[connection].assign(lane, below);
     }
 
-    /// Works until `end_ns` or until all work is done, and waits for the answers.
-    pub fn run(&mut self, mut pacing: Pacing, end_ns: u64, recorder: &mut Recorder) -> io::Result<Backlog> {
+    /// Works until the end of the recorder's window or until all work is done, and waits for the answers.
+    pub fn run(&mut self, mut pacing: Pacing, recorder: &mut Recorder) -> io::Result<Backlog> {
         let mut events = Events::with_capacity(1024);
         let backlog_limit = BACKLOG_MAX.min(BACKLOG_BYTES_MAX / self.request_bytes_max).max(1);
         let mut open =
@@ -180,7 +180,7 @@ impl Worker {
         }
         loop {
             let now = now_ns();
-            recorder.tick(now, self.wire);
+            let end_ns = recorder.tick(now, self.wire);
             let is_sweep = now >= sweep_ns;
             if is_sweep {
                 self.sweep(now);

@@ -1,0 +1,248 @@
+//! `--op parts`: multis on a large, deep tree in the shape of ClickHouse's.
+//!
+//! ```text
+//! <root>/cluster-main/tables/<uuid>/shard-01/replicas/replica-<n>/parts/<name>
+//!       /keys-<number>           created last, so it marks a complete tree
+//! ```
+//!
+//! A table has 100 replicas, and a replica 100 keys. A multi sets a random key, creates two znodes below random
+//! replicas, and deletes the two oldest that its connection has created. After a run, the tree has only its keys again.
+
+use std::collections::VecDeque;
+use std::error::Error;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use ringkeeper_core::random::SplitMix64;
+
+use crate::clock::now_ns;
+use crate::dial::Server;
+use crate::interrupt;
+use crate::live::Live;
+use crate::options::LoadOptions;
+use crate::pipeline::{BULK_OUTSTANDING, Lost, Pipeline, Request};
+use crate::progress::Progress;
+use crate::recorder::{Recorder, Window};
+use crate::request::{Key, Payloads};
+use crate::results::Outcome;
+use crate::schedule::Schedule;
+use crate::subtree::SubtreeRoot;
+use crate::worker::{Backlog, Recovery};
+
+const REPLICAS_PER_TABLE: u32 = 100;
+const KEYS_PER_REPLICA: u32 = 100;
+/// The znodes that each connection keeps.
+const OWN_ZNODES: usize = 1000;
+/// Most unanswered multis of an open loop. Later ones are sent late, and their latencies count from their due times.
+const BACKLOG_MAX: usize = 100_000;
+const MARKER: &str = "/keys-";
+
+/// The number of keys in a tree that an earlier run has kept.
+pub fn keys_of(root: &str, options: &LoadOptions) -> Result<u32, Box<dyn Error>> {
+    let mut pipeline = Pipeline::open(&Server::resolve_all(&options.target)?, &options.target, &[root.to_owned()])?;
+    pipeline.send_to_all(Request::Sync, 1, None)?;
+    let keys = pipeline.list(&[String::new()])?.iter().find_map(|path| path.strip_prefix(MARKER)?.parse().ok());
+    pipeline.close()?;
+    Ok(keys.filter(|keys| *keys > 0).ok_or(format!("{root} is no complete tree of --op parts --keep"))?)
+}
+
+pub fn run(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
+    let (target, servers) = (&options.target, Server::resolve_all(&options.target)?);
+    let load = |root| Parts { options, servers: &servers, root, payloads: Payloads::new(options.size as usize) };
+    if let Some(root) = &options.reuse {
+        return Ok(Outcome { kept: Some(root.clone()), ..load(root.clone()).measure(now_ns())? });
+    }
+    let (top, prepare_start_ns) = (SubtreeRoot::make(&servers, target, 0)?, now_ns());
+    let parts = load(top.root.clone());
+    let mut outcome = parts.make_tree().and_then(|()| parts.measure(prepare_start_ns));
+    top.end(&servers, target, outcome.as_mut().ok());
+    outcome
+}
+
+struct Parts<'a> {
+    options: &'a LoadOptions,
+    servers: &'a [Server],
+    root: String,
+    payloads: Payloads,
+}
+
+/// The znodes of one connection.
+struct Writer {
+    /// Differs between connections, and between runs on the same tree.
+    name: String,
+    random: SplitMix64,
+    created: u64,
+    /// The oldest first.
+    own: VecDeque<String>,
+}
+
+impl Parts<'_> {
+    fn make_tree(&self) -> Result<(), Box<dyn Error>> {
+        let mut pipeline = Pipeline::open(self.servers, &self.options.target, std::slice::from_ref(&self.root))?;
+        let (live, keys) = (Arc::default(), self.options.keys());
+        pipeline.recorder = Recorder::idle(Arc::clone(&live));
+        let _progress = Progress::of_bulk("making the keys", live, self.replicas().into());
+        for replica in (0..self.replicas()).take_while(|_| !interrupt::is_requested()) {
+            let parent = parts_of(replica);
+            // The levels that this replica does not share with the one before it.
+            let new_levels = if replica == 0 {
+                usize::MAX
+            } else if replica % REPLICAS_PER_TABLE == 0 {
+                5
+            } else {
+                2
+            };
+            let ends: Vec<usize> = parent.match_indices('/').skip(1).map(|(at, _)| at).chain([parent.len()]).collect();
+            let ancestors = ends[ends.len().saturating_sub(new_levels)..].iter();
+            let ancestors = ancestors.map(|end| Request::Create(parent[..*end].to_owned(), Some(Vec::new())));
+            let own = replica * KEYS_PER_REPLICA..keys.min((replica + 1) * KEYS_PER_REPLICA);
+            let leaves = own.map(|key| Request::Create(key_path(key), self.data(key)));
+            for multi in Request::multis(ancestors.chain(leaves), self.root.len()) {
+                pipeline.send_to_all(multi, BULK_OUTSTANDING, None)?;
+            }
+        }
+        pipeline.send_to_all(Request::Create(format!("{MARKER}{keys}"), None), BULK_OUTSTANDING, None)?;
+        match pipeline.close()? {
+            _ if interrupt::is_requested() => Err(interrupt::TOO_EARLY.into()),
+            faults if faults.is_empty() => Ok(()),
+            faults => Err(format!("making the keys: {}", faults.in_words()).into()),
+        }
+    }
+
+    fn measure(&self, prepare_start_ns: u64) -> Result<Outcome, Box<dyn Error>> {
+        let Parts { options, root, .. } = self;
+        let roots = vec![root.clone(); options.connections as usize];
+        let mut pipeline = Pipeline::open(self.servers, &options.target, &roots)?;
+        let run = UNIX_EPOCH.elapsed()?.as_micros() as u64;
+        let writer = |connection| Writer {
+            name: format!("{run:x}_{connection}"),
+            random: SplitMix64(connection),
+            created: 0,
+            own: VecDeque::new(),
+        };
+        let mut writers: Vec<Writer> = (0..options.connections.into()).map(writer).collect();
+        self.for_each_writer(&mut pipeline, &mut writers, |it| (0..OWN_ZNODES).map(|_| self.create(it)).collect())?;
+
+        let (live, start_ns) = (Arc::<Live>::default(), now_ns());
+        let from_ns = start_ns + options.warmup_ns();
+        let until_ns = options.duration_ns().map_or(u64::MAX, |duration_ns| from_ns + duration_ns);
+        let window = Window { from_ns, until_ns, by_due_time: options.rate.is_some() };
+        pipeline.recorder = Recorder::new(window, Arc::clone(&live), &options.target.server_pid);
+        pipeline.outstanding_peak = 0;
+        let progress = Progress::of_measurement("", live, options);
+        let mut backlog = Backlog { limit: BACKLOG_MAX, ..Backlog::default() };
+        let schedule = options.rate.map(|rate| Schedule::new(start_ns, rate, 0, 1));
+        let sent = self.send(&mut pipeline, &mut writers, schedule, &mut backlog);
+        let summary = Recorder::summarize(vec![pipeline.finish(sent)]);
+        let backlog = options.rate.map(|_| Backlog { peak: pipeline.outstanding_peak, ..backlog });
+        drop(progress);
+
+        let clean_up_start_ns = now_ns();
+        if pipeline.faults.lost == 0 {
+            self.for_each_writer(&mut pipeline, &mut writers, |it| it.own.drain(..).map(Request::Delete).collect())?;
+        }
+        let (faults, recovery) = (pipeline.close()?, Recovery::default());
+        let (prepare_ns, clean_up_ns) = (start_ns - prepare_start_ns, now_ns() - clean_up_start_ns);
+        Ok(Outcome { summary, backlog, faults, recovery, during: None, kept: None, prepare_ns, clean_up_ns })
+    }
+
+    /// Sends multis until the end of the recorder's window, or until `--count`.
+    fn send(
+        &self,
+        pipeline: &mut Pipeline,
+        writers: &mut [Writer],
+        mut schedule: Option<Schedule>,
+        backlog: &mut Backlog,
+    ) -> Result<(), Lost> {
+        let (mut left, mut turn, mut held_until_ns) = (self.options.count.unwrap_or(u64::MAX), 0, 0);
+        loop {
+            let now = now_ns();
+            let end_ns = pipeline.tick(now);
+            match &mut schedule {
+                None => {
+                    for (connection, writer) in writers.iter_mut().enumerate() {
+                        while left > 0
+                            && now < end_ns
+                            && pipeline.has_room(connection, self.options.outstanding as usize)
+                        {
+                            pipeline.send(connection, self.multi(writer), now);
+                            left -= 1;
+                        }
+                    }
+                }
+                Some(schedule) => {
+                    while left > 0 && schedule.next_due_ns() < end_ns.min(now + 1) {
+                        if !pipeline.has_room(turn, BACKLOG_MAX.div_ceil(writers.len())) {
+                            held_until_ns = now;
+                            break;
+                        }
+                        let due_ns = schedule.next_due_ns();
+                        pipeline.send(turn, self.multi(&mut writers[turn]), due_ns);
+                        pipeline.recorder.sent(due_ns, now);
+                        backlog.held_back += u64::from(due_ns <= held_until_ns);
+                        schedule.advance();
+                        (left, turn) = (left - 1, (turn + 1) % writers.len());
+                    }
+                }
+            }
+            if left == 0 || now >= end_ns {
+                backlog.never_sent = schedule.map_or(0, |schedule| schedule.left_before(end_ns).min(left));
+                return Ok(());
+            }
+            let due_ns = schedule.as_ref().map(Schedule::next_due_ns).filter(|_| held_until_ns != now);
+            pipeline.wait(due_ns.unwrap_or(u64::MAX).min(end_ns))?;
+        }
+    }
+
+    /// Sends the writes of each writer on its connection, and waits for their replies.
+    fn for_each_writer(
+        &self,
+        pipeline: &mut Pipeline,
+        writers: &mut [Writer],
+        writes: impl Fn(&mut Writer) -> Vec<Request>,
+    ) -> Result<(), Lost> {
+        for (connection, writer) in writers.iter_mut().enumerate() {
+            for multi in Request::multis(writes(writer), self.root.len()) {
+                pipeline.send(connection, Rc::new(multi), now_ns());
+                pipeline.drain()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn multi(&self, writer: &mut Writer) -> Rc<Request> {
+        let key = writer.random.below(self.options.keys().into()) as u32;
+        let mut parts = vec![Request::Set(key_path(key), self.data(key)), self.create(writer), self.create(writer)];
+        parts.extend(writer.own.drain(..2).map(Request::Delete));
+        Rc::new(Request::Multi(parts))
+    }
+
+    fn create(&self, writer: &mut Writer) -> Request {
+        let replica = writer.random.below(self.replicas().into()) as u32;
+        writer.created += 1;
+        let path = format!("{}/{}_{}", parts_of(replica), writer.name, writer.created);
+        writer.own.push_back(path.clone());
+        Request::Create(path, self.data(writer.created as u32))
+    }
+
+    fn data(&self, sequence: u32) -> Option<Vec<u8>> {
+        Some(self.payloads.of(Key { parent: 0, sequence }).to_vec())
+    }
+
+    fn replicas(&self) -> u32 {
+        self.options.keys().div_ceil(KEYS_PER_REPLICA)
+    }
+}
+
+/// The parent of the keys of a replica. Replicas are numbered over all tables.
+fn parts_of(replica: u32) -> String {
+    let (table, replica) = (replica / REPLICAS_PER_TABLE, replica % REPLICAS_PER_TABLE);
+    let id = SplitMix64(table.into()).next_u64();
+    let uuid = format!("{:08x}-{:04x}-{:04x}-8000-{table:012x}", id >> 32, id >> 16 & 0xffff, id & 0xffff);
+    format!("/cluster-main/tables/{uuid}/shard-01/replicas/replica-{replica}/parts")
+}
+
+fn key_path(key: u32) -> String {
+    format!("{0}/202701_{1}_{1}_0", parts_of(key / KEYS_PER_REPLICA), key % KEYS_PER_REPLICA)
+}
