@@ -584,6 +584,30 @@ fn a_server_with_a_certificate_of_others_stays_outside() {
     assert_eq!(ensemble.mode(2), None);
 }
 
+#[test]
+fn each_direction_between_servers_may_have_its_own_ca() {
+    let dir = Dir::new();
+    let outgoing = dir.path().join("outgoing.pem");
+    fs::copy(golden("bob.pem"), &outgoing).expect("it can be copied");
+    let lines = format!(
+        "sslQuorum=true\n{}{ANY_NAME}ssl.quorum.client.keyStore.location={}\nssl.quorum.server.trustStore.location={}\n",
+        stores("server.p12"),
+        golden("stranger.pem").display(),
+        golden("other-ca.pem").display()
+    );
+    let mut ensemble = Ensemble::new(3, 0, &lines);
+    // Its CA is trusted only for servers that accept.
+    add_lines(&ensemble.servers[2], &format!("ssl.quorum.client.keyStore.location={}", outgoing.display()));
+    ensemble.servers.iter_mut().for_each(Server::spawn);
+    ensemble.wait_for_mode(0, "following", |mode| mode == "follower");
+    let refused = "to the election port: the certificate of \"CN=bob,O=Example Org\" is refused";
+    wait_for("a refusal", || ensemble.servers[0].printed().contains(refused).then_some(()));
+    assert_eq!(ensemble.mode(2), None);
+    fs::copy(golden("stranger.pem"), &outgoing).expect("it can be copied");
+    ensemble.wait_for_mode(2, "following", |mode| mode == "follower");
+    assert_all_take_part(&ensemble, "by");
+}
+
 /// Java's greeting has 4 KB when it resumes an earlier session.
 #[test]
 fn a_long_client_hello_may_come_in_pieces() {

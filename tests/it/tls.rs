@@ -126,6 +126,23 @@ fn pair(scheme: &str, user: &str) -> (String, String) {
 }
 
 #[test]
+fn the_stores_of_one_direction_replace_the_common_ones() {
+    let port = Port::free();
+    let trusted = format!("ssl.server.trustStore.location={}", golden("other-ca.pem").display());
+    let _server = Server::run(&secured(&port, &trusted));
+    assert!(is_served(&tunnel(port.number, client(Some("stranger.pem"), ""))));
+    assert!(!is_served(&tunnel(port.number, bob())));
+    let stores = [("trustStore", "ca.pem"), ("keyStore", "bob.pem"), ("client.keyStore", "stranger.pem")];
+    let flags = stores.map(|(store, file)| format!("-Dzookeeper.ssl.{store}.location={}", golden(file).display()));
+    let output = super::shell::shell(&format!("localhost:{}", port.number))
+        .env("CLIENT_JVMFLAGS", format!("-Dzookeeper.client.secure=true {}", flags.join(" ")))
+        .arg("whoami")
+        .output()
+        .expect("it can be run");
+    assert!(String::from_utf8_lossy(&output.stdout).contains(BOB), "{output:?}");
+}
+
+#[test]
 fn clients_of_both_tls_versions_get_the_name_in_their_certificate() {
     let port = Port::free();
     let server = Server::run(&secured(&port, &format!("X509AuthenticationProvider.superUser={BOB}")));

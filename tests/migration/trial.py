@@ -214,6 +214,10 @@ def secured(root):
         for server in ensemble.servers:
             server.write_options()
         assert "\nReady." in Trial(ensemble.servers[1], "--for", "2s").finish(0)
+        with open(ensemble.servers[1].file("zoo.cfg"), "a") as config:
+            config.write("ssl.quorum.ofTheNextRelease=true\n")
+        report = Trial(ensemble.servers[1], "--for", "2s").finish(1)
+        assert "ssl.quorum.ofTheNextRelease: NOT ENFORCED" in report.partition("Not ready, 1 problem")[2], report
         wait("writes", lambda: len(load.acknowledged) > 100)
         load.finish()
     print(f"Apache {VERSION}: with TLS and SASL between servers, not ready and then ready")

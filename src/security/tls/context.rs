@@ -93,9 +93,20 @@ pub struct ServerContext {
     identity: Identity,
 }
 
+/// The configuration for outgoing connections.
+#[derive(Debug)]
+struct ClientContext {
+    config: Arc<ClientConfig>,
+    trust: Arc<Trust>,
+    /// `None` without a keystore.
+    identity: Option<Identity>,
+}
+
 /// The certificate of a server.
 #[derive(Clone, Debug)]
 pub struct Identity {
+    /// Prefix of the keys of its store, such as `ssl.keyStore`.
+    pub key: &'static str,
     /// The store with the certificate.
     pub file: PathBuf,
     /// The file with the private key, usually the same one.
@@ -217,6 +228,7 @@ impl StoreFile {
             x509_parser::parse_x509_certificate(&certificate).expect("it was read before").1.validity().clone();
         let (end, lifetime) = (validity.not_after, validity.not_after.timestamp() - validity.not_before.timestamp());
         Identity {
+            key: self.key,
             file: self.path.clone(),
             key_file,
             lifetime,
@@ -301,13 +313,15 @@ impl Settings {
     /// Builds the configuration of a client. `names_host`: check the server's name. Asserts [`Settings::fit`] and a
     /// trust store.
     pub fn client(&self, names_host: bool) -> Result<Arc<ClientConfig>, Problem> {
-        self.client_and_trust(names_host).map(|(config, _)| config)
+        self.client_context(names_host).map(|context| context.config)
     }
 
-    fn client_and_trust(&self, names_host: bool) -> Result<(Arc<ClientConfig>, Arc<Trust>), Problem> {
+    fn client_context(&self, names_host: bool) -> Result<ClientContext, Problem> {
         let provider = self.provider();
         let trust = self.trust_store.as_ref().expect("a client has a trust store").trust(&provider)?;
         let key = self.key_store.as_ref().map(|store| store.certified_key(&provider)).transpose()?;
+        let identity = self.key_store.as_ref().zip(key.as_ref());
+        let identity = identity.map(|(store, (key, key_file))| store.identity(key, key_file.clone()));
         let config = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&self.versions)
             .expect("versions and suites fit")
@@ -317,7 +331,7 @@ impl Settings {
             Some((key, _)) => config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
             None => config.with_no_client_auth(),
         };
-        Ok((Arc::new(config), trust))
+        Ok(ClientContext { config: Arc::new(config), trust, identity })
     }
 
     /// Differs after a change of one of the files.
@@ -325,6 +339,12 @@ impl Settings {
         let stores = self.key_store.iter().chain(&self.trust_store);
         let key = self.key_store.as_ref().map(|store| FileStamp::of(&store.path_beside()));
         stores.flat_map(StoreFile::files).map(FileStamp::of).chain(key).collect()
+    }
+
+    /// Whether a file differs from the `known` stamps, which it updates.
+    fn has_changed(&self, known: &Mutex<Vec<Option<FileStamp>>>) -> bool {
+        let stamps = self.stamps();
+        std::mem::replace(&mut *locked(known), stamps.clone()) != stamps
     }
 }
 
@@ -382,12 +402,9 @@ impl Source {
     /// Reads the stores again if a file has changed since the last call; otherwise returns `None`. After an error, the
     /// previous configuration stays in use. Blocks.
     pub fn refresh(&self) -> Option<Result<(), Problem>> {
-        let mut known = locked(&self.stamps);
-        let stamps = self.settings.stamps();
-        if *known == stamps {
+        if !self.settings.has_changed(&self.stamps) {
             return None;
         }
-        *known = stamps;
         let made = self.settings.server();
         Some(made.map(|context| {
             *locked(&self.newest) = Arc::new(context);
@@ -396,29 +413,46 @@ impl Source {
     }
 }
 
-/// The configurations for connections between servers: each server accepts and makes connections, with one certificate.
+/// The configurations for connections between servers. Each server accepts and makes connections, and may have other
+/// stores for each direction.
 #[derive(Debug)]
 pub struct PeerSource {
     accepting: Source,
-    connecting: Mutex<(Arc<ClientConfig>, Arc<Trust>)>,
+    /// The settings, their stamps and the configuration for outgoing connections.
+    settings: Settings,
+    stamps: Mutex<Vec<Option<FileStamp>>>,
+    connecting: Mutex<ClientContext>,
 }
 
 impl PeerSource {
-    /// Reads the stores. Asserts a trust store.
-    pub fn new(settings: Settings) -> Result<PeerSource, Problem> {
-        let connecting = Mutex::new(settings.client_and_trust(false)?);
-        Ok(PeerSource { accepting: Source::new(settings)?, connecting })
+    /// Reads the stores. Asserts a keystore and a truststore for each direction.
+    pub fn new(accepting: Settings, connecting: Settings) -> Result<PeerSource, Problem> {
+        let (stamps, context) = (Mutex::new(connecting.stamps()), Mutex::new(connecting.client_context(false)?));
+        Ok(PeerSource { accepting: Source::new(accepting)?, settings: connecting, stamps, connecting: context })
     }
 
-    /// The server's current certificate. Assumes that all servers have the same truststore.
-    pub fn identity(&self) -> Identity {
-        let identity = self.accepting.identity();
-        Identity { is_pinned: self.trust().is_pinned(&identity.certificate), ..identity }
+    /// The server's current certificate in this role. Assumes that all servers have the same truststores.
+    pub fn identity(&self, role: Role) -> Identity {
+        let identity = match role {
+            Role::Server => self.accepting.identity(),
+            Role::Client => locked(&self.connecting).identity.clone().expect("a server has a keystore"),
+        };
+        let is_pinned = self.trust(role).is_some_and(|trust| trust.is_pinned(&identity.certificate));
+        Identity { is_pinned, ..identity }
     }
 
-    /// The current truststore.
-    pub fn trust(&self) -> Arc<Trust> {
-        Arc::clone(&locked(&self.connecting).1)
+    /// The current certificates that other servers check.
+    pub fn identities(&self) -> impl Iterator<Item = Identity> {
+        let checked = [Role::Server, Role::Client].into_iter().filter(|role| self.trust(*role).is_some());
+        checked.map(|role| self.identity(role))
+    }
+
+    /// The current truststore for other servers in this role; `None` if they are not asked for certificates.
+    pub fn trust(&self, role: Role) -> Option<Arc<Trust>> {
+        match role {
+            Role::Server => Some(Arc::clone(&locked(&self.connecting).trust)),
+            Role::Client => self.accepting.trust(),
+        }
     }
 
     /// The configuration for accepted connections.
@@ -428,21 +462,22 @@ impl PeerSource {
 
     /// The configuration for one outgoing connection. It does not check names.
     pub fn client(&self) -> Connecting {
-        let (config, trust) = locked(&self.connecting).clone();
-        let check = Arc::new(ServerCheck::new(trust, false));
-        let mut config = (*config).clone();
+        let context = locked(&self.connecting);
+        let check = Arc::new(ServerCheck::new(Arc::clone(&context.trust), false));
+        let mut config = (*context.config).clone();
         config.dangerous().set_certificate_verifier(Arc::clone(&check) as _);
         // Only a full handshake contains a stapled OCSP answer.
         config.resumption = Resumption::disabled();
         Connecting { config: Arc::new(config), check }
     }
 
+    /// Like [`Source::refresh`], for each direction.
     pub fn refresh(&self) -> Option<Result<(), Problem>> {
-        let refreshed = self.accepting.refresh()?;
-        Some(refreshed.and_then(|()| {
-            *locked(&self.connecting) = self.accepting.settings.client_and_trust(false)?;
-            Ok(())
-        }))
+        let connecting = self.settings.has_changed(&self.stamps).then(|| {
+            let made = self.settings.client_context(false);
+            made.map(|context| *locked(&self.connecting) = context)
+        });
+        self.accepting.refresh().into_iter().chain(connecting).reduce(Result::and)
     }
 }
 

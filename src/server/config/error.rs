@@ -180,12 +180,14 @@ pub struct Warning {
     pub what: String,
     /// The line has another effect than it says, as with Apache. The server starts, but `check-config --strict` fails.
     pub misleads: bool,
+    /// The line misleads, and may ask for a protection that this server does not give. A trial is not ready.
+    pub is_unenforced: bool,
 }
 
 impl Warning {
     /// A warning about a line that has the effect it says.
     pub fn new(place: KeyLocation, what: impl Into<String>) -> Warning {
-        Warning { place, what: what.into(), misleads: false }
+        Warning { place, what: what.into(), misleads: false, is_unenforced: false }
     }
 }
 

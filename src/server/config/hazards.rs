@@ -41,7 +41,7 @@ impl Config {
     /// The server's current certificates, one for each file.
     pub fn identities(&self) -> Vec<Identity> {
         let of_clients = self.client_tls.as_ref().map(|tls| tls.source.identity());
-        let of_servers = self.ensemble.as_ref().and_then(|it| it.tls.as_ref()).map(|tls| tls.source.identity());
+        let of_servers = self.ensemble.iter().flat_map(|it| &it.tls).flat_map(|tls| tls.source.identities());
         let of_admin = self.admin_server.as_ref().and_then(|it| it.tls.as_ref()).map(|tls| tls.source.identity());
         let mut identities: Vec<Identity> = Vec::new();
         for identity in of_clients.into_iter().chain(of_servers).chain(of_admin) {

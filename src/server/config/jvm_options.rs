@@ -16,7 +16,9 @@ pub(super) const NO_JMX: &str = "ringkeeper has no JMX. For metrics, set metrics
 pub(super) const NO_LOG_FILES: &str = "ringkeeper logs to standard output, and ringkeeper.logLevel sets the level";
 
 /// System properties that Apache reads without the prefix `zookeeper.`.
-pub(super) const UNPREFIXED: [&str; 12] = [
+pub(super) const UNPREFIXED: [&str; 13] = [
+    // Since 3.10, the default of `ssl.crl`. Here it is an unknown key about TLS.
+    "com.sun.net.ssl.checkRevocation",
     "fsync.warningthresholdms",
     "follower.nodelay",
     "java.security.auth.login.config",

@@ -186,15 +186,34 @@ fn without_packages(values: &str) -> String {
 }
 
 /// The key for `name`, found by its own name, an alias, or the longest matching family. `None` if only the case of a
-/// letter is wrong.
+/// letter is wrong. A family without effect, such as `admin.*`, does not hide an unknown key about security.
 pub fn find(name: &str) -> Option<&'static Key> {
     let is_misspelt = || all().any(|key| key.family().is_none() && key.name.eq_ignore_ascii_case(name));
-    exact(name).or_else(|| {
-        if is_misspelt() {
-            return None;
-        }
-        all().filter(|key| key.family().is_some_and(|prefix| name.starts_with(prefix))).max_by_key(|key| key.name.len())
-    })
+    let is_its_family = |key: &&Key| {
+        let rest = key.family().and_then(|prefix| name.strip_prefix(prefix));
+        rest.is_some_and(|rest| key.support.is_honoured() || !is_about_security(rest))
+    };
+    exact(name).or_else(|| all().filter(is_its_family).max_by_key(|key| key.name.len()).filter(|_| !is_misspelt()))
+}
+
+/// Beginnings of the words in the names of keys about TLS, SASL and ACLs.
+const SECURITY_WORDS: &str = "acl auth cert cipher crl fips https jaas kerberos keystore keytab krb mtls ocsp sasl \
+    secur ssl superuser tls truststore x509";
+
+/// What the operator is told about an unknown key that [`is_about_security`].
+pub(super) const NOT_ENFORCED: &str = "NOT ENFORCED: this key is about TLS, SASL or ACLs, and ringkeeper does not know \
+    it. Apache may refuse what ringkeeper allows";
+
+/// Whether the name suggests that the key is about TLS, SASL or ACLs. A word begins after a separator, or with a
+/// capital letter after a small one.
+pub(super) fn is_about_security(name: &str) -> bool {
+    let (bytes, lower) = (name.as_bytes(), name.to_ascii_lowercase());
+    let begins_word = |at: &usize| {
+        let before = at.checked_sub(1).map_or(b'.', |before| bytes[before]);
+        !before.is_ascii_alphabetic() || before.is_ascii_lowercase() && bytes[*at].is_ascii_uppercase()
+    };
+    let is_such_word = |at: usize| SECURITY_WORDS.split(' ').any(|word| lower.as_bytes()[at..].starts_with(word.as_bytes()));
+    (0..bytes.len()).filter(begins_word).any(is_such_word)
 }
 
 fn exact(name: &str) -> Option<&'static Key> {
@@ -305,9 +324,10 @@ mod tests {
         check("requestThrottleLimit", Some("request_throttle_max_requests"));
         check("server.1", Some("server.*"));
         check("ssl.keyStore.location", Some("ssl.keyStore.location"));
-        check("ssl.closeHandshakeTimeout", Some("ssl.*"));
+        check("ssl.closeHandshakeTimeout", None);
         check("ssl.quorum.keyStore.location", Some("ssl.quorum.keyStore.location"));
-        check("ssl.quorum.other", Some("ssl.quorum.*"));
+        check("sasl.client.username", Some("sasl.client.*"));
+        check("metricsProvider.ssl.need.client.auth", None);
         check("metricsProvider.className", Some("metricsProvider.className"));
         check("metricsProvider.httpPort", Some("metricsProvider.httpPort"));
         check("metricsProvider.numWorkerThreads", Some("metricsProvider.*"));

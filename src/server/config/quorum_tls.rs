@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ringkeeper_common::dns;
 use ringkeeper_core::zab::member::Member;
-use ringkeeper_security::tls::context::{self, PeerSource};
+use ringkeeper_security::tls::context::{self, Identity, PeerSource};
 use ringkeeper_security::tls::options::ClientAuth;
 use ringkeeper_security::tls::revocation::Revocation;
 use ringkeeper_security::tls::trust::{self, Role};
@@ -62,22 +62,24 @@ pub(super) fn read(settings: &mut Settings) -> Result<Option<QuorumTls>, ConfigE
         return Err(tls::invalid(settings, "ssl.quorum.clientAuth", "it is not known", "none, want, need"));
     };
     let (versions, suites) = tls::protocols(settings, "ssl.quorum")?;
-    let source = PeerSource::new(context::Settings {
-        key_store: Some(key_store),
-        trust_store: Some(trust_store),
-        client_auth,
-        versions,
-        suites,
-    });
-    let source = source.map_err(|problem| tls::told(settings, problem))?;
+    let of_incoming = tls::store(settings, "ssl.quorum.server.trustStore").unwrap_or_else(|| trust_store.clone());
+    let for_outgoing = tls::store(settings, "ssl.quorum.client.keyStore").unwrap_or_else(|| key_store.clone());
+    let (incoming_key, outgoing_key) = (of_incoming.key, trust_store.key);
+    let accepting =
+        context::Settings { key_store: Some(key_store), trust_store: Some(of_incoming), client_auth, versions, suites };
+    let connecting =
+        context::Settings { key_store: Some(for_outgoing), trust_store: Some(trust_store), ..accepting.clone() };
+    let source = PeerSource::new(accepting, connecting).map_err(|problem| tls::told(settings, problem))?;
     let keys = ["ssl.quorum.crl", "ssl.quorum.ocsp", "ringkeeper.ssl.quorum.crlLocation"];
     let revocation = tls::revocation(settings, keys, client_auth)?;
-    let (identity, trust) = (source.identity(), source.trust());
-    tls::remark_on(settings, "ssl.quorum.trustStore.location", &trust);
-    let roles: &[Role] = if client_auth == ClientAuth::None { &[Role::Server] } else { &[Role::Server, Role::Client] };
-    if let Some(why) = tls::fault_of_own(&identity, &trust, revocation.as_deref(), roles) {
-        let what = format!("ringkeeper servers will refuse the certificate in {}: {why}", identity.file.display());
-        settings.mislead(settings.place("ssl.quorum.keyStore.location"), what);
+    for (role, trust_key) in [(Role::Server, outgoing_key), (Role::Client, incoming_key)] {
+        let Some(trust) = source.trust(role) else { continue };
+        tls::remark_on(settings, trust_key, &trust);
+        let identity = source.identity(role);
+        if let Some(why) = tls::fault_of_own(&identity, &trust, revocation.as_deref(), role) {
+            let what = format!("ringkeeper servers will refuse the certificate in {}: {why}", identity.file.display());
+            settings.mislead(tls::place_of(settings, identity.key), what);
+        }
     }
     let checks_names = settings.is_on(NAMES_KEY);
     Ok(Some(QuorumTls {
@@ -92,20 +94,27 @@ pub(super) fn read(settings: &mut Settings) -> Result<Option<QuorumTls>, ConfigE
     }))
 }
 
-/// Warns if other servers will refuse this one's certificate because of its names. Earlier releases, and Apache up to
-/// 3.9.5, do not compare names by default, so an operator must learn this before an upgrade. May wait for DNS.
+/// Warns if other servers will refuse this one's certificates because of their names. Earlier releases, and Apache up
+/// to 3.9.5, do not compare names by default, so an operator must learn this before an upgrade. May wait for DNS.
 pub(super) fn check_own_names(settings: &mut Settings, tls: &QuorumTls, me: &Member) {
-    let identity = tls.source.identity();
+    for (role, is_checked) in [(Role::Server, tls.checks_names), (Role::Client, tls.checks_clients_names)] {
+        if is_checked && tls.source.trust(role).is_some() {
+            check_names(settings, &tls.source.identity(role), me);
+        }
+    }
+}
+
+fn check_names(settings: &mut Settings, identity: &Identity, me: &Member) {
     let is_for = |host: &str| trust::is_for_server(&identity.certificate, host);
     let has_address_of = |host: &str| {
         dns::addresses_of(host, 0).is_ok_and(|addresses| addresses.iter().any(|at| is_for(&at.ip().to_string())))
     };
     let hosts = me.addresses.iter().filter(|address| !address.host.is_wildcard());
     let hosts: Vec<&str> = hosts.map(|address| address.host.as_str()).collect();
-    if !tls.checks_names || hosts.iter().any(|host| is_for(host)) {
+    if hosts.iter().any(|host| is_for(host)) {
         return;
     }
-    let place = settings.place("ssl.quorum.keyStore.location");
+    let place = tls::place_of(settings, identity.key);
     let (file, id) = (identity.file.display(), me.id.0);
     let remedy = format!("Use a certificate with that name, or set {NAMES_KEY}=false on all servers");
     match hosts.first() {

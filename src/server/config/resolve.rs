@@ -164,10 +164,14 @@ pub(super) fn resolve(text: &[u8], path: &Path, options: JavaOptions) -> Result<
     };
     let effective = effective(&settings, &config);
     let mut warnings = settings.warnings;
+    // The last warnings are noticed most.
     warnings.sort_by_key(|warning| match &warning.place {
-        KeyLocation::Line(_, line) => *line,
-        KeyLocation::File(_) | KeyLocation::Variable(_) => 0,
+        KeyLocation::Line(_, line) => (warning.is_unenforced, *line),
+        KeyLocation::File(_) | KeyLocation::Variable(_) => (warning.is_unenforced, 0),
     });
+    // One store may serve both directions between servers.
+    let mut seen = BTreeSet::new();
+    warnings.retain(|warning| seen.insert(warning.to_string()));
     Ok(Loaded { config: Config { effective, ..config }, warnings })
 }
 

@@ -131,7 +131,7 @@ pub struct LostOption {
 pub enum Loss {
     /// A line in zoo.cfg keeps its effect.
     NeedsLine,
-    /// ringkeeper does not start with it, for this reason.
+    /// ringkeeper does not start with it or does not enforce it, for this reason.
     Refused(String),
     /// It would have no effect on ringkeeper, for this reason.
     NoEffect(&'static str),
@@ -199,7 +199,12 @@ fn is_same(key: Option<&Key>, one: &str, other: &str) -> bool {
 
 /// `None` if ringkeeper always behaves as the option says.
 fn loss(key: Option<&Key>, name: &str, value: &str) -> Option<Loss> {
-    let Some(key) = key else { return Some(Loss::NoEffect("ringkeeper does not know this key")) };
+    let Some(key) = key else {
+        return Some(match keys::is_about_security(name) {
+            true => Loss::Refused(keys::NOT_ENFORCED.to_owned()),
+            false => Loss::NoEffect("ringkeeper does not know this key"),
+        });
+    };
     let is_valid = key.kind.check(name, value).is_ok();
     Some(match key.support {
         Support::NoEffect(why) => Loss::NoEffect(why),
@@ -239,6 +244,9 @@ mod tests {
         check("snapCount=7", "", &[("zookeeper.snapCount", "5")], &[]);
         let harmless = [("zookeeper.enforceQuota", "FALSE"), ("zookeeper.log.dir", "/l"), ("user.language", "de")];
         check("", "", &harmless, &[]);
+        for name in ["zookeeper.ssl.new", "com.sun.net.ssl.checkRevocation"] {
+            check("", "", &[(name, "true")], &[&format!("-D{name}=true is not supported: {}", keys::NOT_ENFORCED)]);
+        }
     }
 
     #[test]

@@ -182,9 +182,15 @@ impl Settings {
         typed.map_or_else(String::new, |(place, typed)| format!(", but {place} has `{typed}`"))
     }
 
-    /// Apache turns an unknown key into a system property that it never reads.
+    /// Apache turns an unknown key into a system property, which a later release may read.
     fn warn_of_unknown(&mut self, name: &str, place: KeyLocation) {
-        let Some(miss) = keys::nearest(name) else {
+        let miss = keys::nearest(name);
+        if keys::is_about_security(name) || miss.is_some_and(|miss| keys::is_about_security(miss.name)) {
+            let meant = miss.map_or_else(String::new, |miss| format!("; did you mean `{}`?", miss.name));
+            let what = format!("{name}: {}{meant}", keys::NOT_ENFORCED);
+            return self.warnings.push(Warning { misleads: true, is_unenforced: true, ..Warning::new(place, what) });
+        }
+        let Some(miss) = miss else {
             return self.warn(place, format!("{name}: unknown key, ignored"));
         };
         let what = format!("{name}: unknown key, ignored; did you mean `{}`?", miss.name);

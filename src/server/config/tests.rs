@@ -184,13 +184,31 @@ fn tls_needs_stores() {
     );
     check(
         "requireClientAuthScheme=sasl",
-        "zoo.cfg:3: requireClientAuthScheme = sasl has no effect: no release of Apache reads it, so it protects \
-         nothing; see ssl.clientAuth and enforce.auth.schemes",
+        "zoo.cfg:3: requireClientAuthScheme = sasl has no effect: it protects nothing, also in Apache 3.10.0; \
+         see ssl.clientAuth and enforce.auth.schemes",
     );
     check(
         "secureClientPortAddress=127.0.0.1",
         "error: zoo.cfg:3: secureClientPortAddress is set but secureClientPort is not set; allowed: secureClientPort=<port>",
     );
+}
+
+#[test]
+fn unknown_keys_about_security_are_not_enforced() {
+    let warnings = |key: &str| {
+        let text = format!("{key}=x\nmy.own=1\ndataDir=/d\nclientPort=1");
+        Config::parse(text.as_bytes(), Path::new("zoo.cfg")).unwrap().warnings
+    };
+    let unknown = "ssl.server.crl ssl.quorum.new sasl.mechanisms kerberos.new quorum.auth.new admin.requireTls \
+        metricsProvider.httpsPort metricsProvider.ssl.need.client.auth enforceACLs strict_acl skipacl sslquorum";
+    for key in unknown.split(' ') {
+        let last = warnings(key).pop().unwrap();
+        assert!(last.is_unenforced && last.misleads && last.what.starts_with(&format!("{key}: NOT ENFORCED")), "{last}");
+    }
+    let harmless = "accessLog oracleHome admin.threads client.secure sasl.client.username ssl.client.keyStore.location";
+    for key in harmless.split(' ') {
+        assert!(!warnings(key).iter().any(|warning| warning.is_unenforced || warning.misleads), "{key}");
+    }
 }
 
 const MEMBERS: &str = "server.1=h:1:2\nserver.2=h:3:4\nserver.3=h:5:6";

@@ -85,7 +85,8 @@ pub(super) fn resolve(settings: &mut Settings) -> Result<Option<ClientTls>, Conf
             "ssl.keyStore.location=<file with key and certificate>",
         )
     })?;
-    let trust_store = store(settings, "ssl.trustStore");
+    let trust_store = store(settings, "ssl.server.trustStore").or_else(|| store(settings, "ssl.trustStore"));
+    let trust_key = trust_store.as_ref().map(|store| store.key);
     match (&trust_store, client_auth) {
         (None, ClientAuth::Need) => {
             return Err(missing(
@@ -110,11 +111,11 @@ pub(super) fn resolve(settings: &mut Settings) -> Result<Option<ClientTls>, Conf
     };
     let source = Source::new(tls).map_err(|problem| told(settings, problem))?;
     let revocation = revocation(settings, ["ssl.crl", "ssl.ocsp", "ringkeeper.ssl.crlLocation"], client_auth)?;
-    if let Some(trust) = source.trust() {
-        remark_on(settings, "ssl.trustStore.location", &trust);
+    if let Some((key, trust)) = trust_key.zip(source.trust()) {
+        remark_on(settings, key, &trust);
         // The certificates of clients are not known here, but often come from the same CA as that of the server.
         let identity = source.identity();
-        if let Some(why) = fault_of_own(&identity, &trust, revocation.as_deref(), &[Role::Server]) {
+        if let Some(why) = fault_of_own(&identity, &trust, revocation.as_deref(), Role::Server) {
             let file = identity.file.display();
             let what = format!("clients will be refused if their certificate is like that in {file}: {why}");
             settings.warn(settings.place("ssl.keyStore.location"), what);
@@ -200,26 +201,32 @@ pub(super) fn revocation(
     Ok(Some(Arc::new(revocation)))
 }
 
-/// Warns of the certificates in the truststore at `key` that have expired, or that Java treats differently.
+/// Warns of the certificates in the truststore with the prefix `key` that have expired, or that Java treats
+/// differently.
 pub(super) fn remark_on(settings: &mut Settings, key: &str, trust: &Trust) {
     for remark in trust.remarks(UnixTime::now()) {
-        settings.warn(settings.place(key), format!("{key}: {remark}"));
+        settings.warn(place_of(settings, key), format!("{key}.location: {remark}"));
     }
 }
 
-/// Why a server with this truststore would refuse this one's certificate in one of the roles. An expiry is left to
+/// The line that names the store with the prefix `key`.
+pub(super) fn place_of(settings: &Settings, key: &str) -> KeyLocation {
+    settings.place(&format!("{key}.location"))
+}
+
+/// Why a server with this truststore would refuse this one's certificate in this role. An expiry is left to
 /// [`Config::hazards`].
 pub(super) fn fault_of_own(
     identity: &Identity,
     trust: &Trust,
     revocation: Option<&Revocation>,
-    roles: &[Role],
+    role: Role,
 ) -> Option<String> {
     let (Identity { certificate, chain, end, .. }, now) = (identity, UnixTime::now());
     if *end <= now.as_secs() as i64 {
         return None;
     }
-    roles.iter().find_map(|role| trust.fault_of_own(certificate, chain, now, *role)).or_else(|| {
+    trust.fault_of_own(certificate, chain, now, role).or_else(|| {
         let (revocation, path) = (revocation?, trust.path(certificate, chain, now).ok()?);
         let address = path.iter().find_map(|link| revocation.unsupported_addresses(&link.certificate).pop())?;
         Some(format!("its revocation status is at {address:?}, but only http: and file: are supported"))

@@ -231,7 +231,8 @@ impl Monitor {
         let (disks, membership) = (self.disks(), self.membership_in(order));
         let (problems, remarks) = finding::split(self.own_findings(sample, &disks));
         let of_log = self.config.ensemble.as_ref().and_then(|ensemble| order.lags_ms.get(&ensemble.my_id));
-        let certificate = self.config.ensemble.as_ref().and_then(|it| Some(it.tls.as_ref()?.source.identity()));
+        let certificates = self.config.ensemble.iter().flat_map(|it| &it.tls).flat_map(|tls| tls.source.identities());
+        let certificate = certificates.min_by_key(|identity| (identity.is_pinned, identity.end));
         MemberStatus {
             role: total.role.map(str::to_owned),
             version: VERSION.to_owned(),

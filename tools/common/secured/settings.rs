@@ -221,6 +221,9 @@ struct Tls {
 
 impl Tls {
     fn take_files(&mut self, authorities: Option<&Path>, certificate: Option<&Path>) {
+        if certificate.is_some() {
+            self.settings.remove("client.keyStore.location");
+        }
         for (key, file) in [("trustStore.location", authorities), ("keyStore.location", certificate)] {
             let Some(file) = file else { continue };
             self.is_on = true;
@@ -261,7 +264,9 @@ impl Tls {
         };
         let unusable = |name: String| format!("{name} cannot be used for TLS");
         let stores = Stores {
-            key_store: self.store("zookeeper.ssl.keyStore", "keyStore"),
+            key_store: self
+                .store("zookeeper.ssl.client.keyStore", "client.keyStore")
+                .or_else(|| self.store("zookeeper.ssl.keyStore", "keyStore")),
             trust_store,
             client_auth: ClientAuth::None,
             versions: options::versions(versions).map_err(unusable)?.used,

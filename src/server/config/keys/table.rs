@@ -76,9 +76,9 @@ const MULTI_ADDRESS: &str = "the server tries all addresses of a member in turn,
 const ADMIN: &str = "the AdminServer has no such setting";
 const STORES_FOLLOWED: &str = "the server reloads key stores and trust stores whenever their files change";
 const STORE_KIND: &str = "the server recognizes the type of a store from its content";
-const NOT_READ: &str =
-    "no release of Apache reads it, so it protects nothing; see ssl.clientAuth and enforce.auth.schemes";
-const CLIENTS_SASL: &str = "only clients use it";
+const NO_PROTECTION: &str = "it protects nothing, also in Apache 3.10.0; see ssl.clientAuth and enforce.auth.schemes";
+const CLIENTS: &str = "only clients use it";
+const TICKETS: &str = "MIT's library renews the tickets";
 const SHARDS: &str = "each thread serves its own connections; see ringkeeper.cores";
 const COMMIT: &str = "ringkeeper has no commit processor";
 const GROUP_COMMIT: &str = "group commit adapts to the disk by itself";
@@ -86,7 +86,7 @@ const NO_CACHE: &str = "each client shard caches up to 64 MiB of child lists, an
 const WATCHES: &str = "ringkeeper has one watch manager, which needs no tuning";
 const NO_JVM: &str = "ringkeeper has no JVM";
 const PATH_STATS: &str = "the AdminServer's command activity counts requests by path";
-const METRICS: &str = "the metrics port has no workers, queues or TLS to configure";
+const METRICS: &str = "the metrics port has no workers or queues to configure";
 const LOGGING: &str = "set ringkeeper.logLevel and ringkeeper.logFormat instead";
 
 /// Digest algorithms: only SHA1 is built in. Java also calls it `SHA`.
@@ -359,7 +359,7 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
     no_effect("pathStats.*", Text, "", PATH_STATS),
     no_effect("traceFile", Text, "", LOGGING),
     no_effect("snapRetainCount", any_property(""), "", "since 3.4 the key is autopurge.snapRetainCount"),
-    no_effect("electionPort", Text, "", "no release reads it; the election port is in the server.N line"),
+    no_effect("electionPort", Text, "", "the election port is in the server.N line"),
 
     // TLS, SASL and Kerberos.
     honoured("client.portUnification", Flag, "false").does("`clientPort` also accepts TLS"),
@@ -373,6 +373,14 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
     in_ensemble("ssl.quorum.trustStore.password", Secret, "").does("its password"),
     in_ensemble("ssl.quorum.trustStore.passwordPath", Text, "").does("its password file").takes("path"),
     no_effect("ssl.quorum.trustStore.type", Text, "", STORE_KIND),
+    in_ensemble("ssl.quorum.client.keyStore.location", Text, "").does("replaces the keystore for outgoing connections").takes("path"),
+    in_ensemble("ssl.quorum.client.keyStore.password", Secret, "").does("its password"),
+    in_ensemble("ssl.quorum.client.keyStore.passwordPath", Text, "").does("its password file").takes("path"),
+    no_effect("ssl.quorum.client.keyStore.type", Text, "", STORE_KIND),
+    in_ensemble("ssl.quorum.server.trustStore.location", Text, "").does("replaces the truststore for incoming connections").takes("path"),
+    in_ensemble("ssl.quorum.server.trustStore.password", Secret, "").does("its password"),
+    in_ensemble("ssl.quorum.server.trustStore.passwordPath", Text, "").does("its password file").takes("path"),
+    no_effect("ssl.quorum.server.trustStore.type", Text, "", STORE_KIND),
     in_ensemble("ssl.quorum.protocol", Text, "TLSv1.2 and TLSv1.3").does("TLS version").takes("TLSv1.2, TLSv1.3, TLS"),
     in_ensemble("ssl.quorum.enabledProtocols", Text, "as ssl.quorum.protocol")
         .does("allowed TLS versions").takes("list"),
@@ -387,7 +395,6 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
     refused_in_ensemble("ssl.quorum.context.supplier.class", Text, "", "Java classes cannot be loaded; remove the key"),
     in_ensemble("ssl.quorum.handshakeDetectionTimeoutMillis", any_property("ms; 0 or less: the default"), "5000")
         .does("timeout of the TLS handshake"),
-    no_effect("ssl.quorum.*", Text, "", "no release of Apache reads it"),
     honoured("ssl.keyStore.location", Text, "").does("keystore: PEM, PKCS12 or JKS").takes("path"),
     honoured("ssl.keyStore.password", Secret, "").does("password of keystore and key"),
     honoured("ssl.keyStore.passwordPath", Text, "").does("file that overrides this password").takes("path"),
@@ -396,6 +403,12 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
     honoured("ssl.trustStore.password", Secret, "").does("its password"),
     honoured("ssl.trustStore.passwordPath", Text, "").does("file that overrides this password").takes("path"),
     no_effect("ssl.trustStore.type", Text, "", STORE_KIND),
+    honoured("ssl.server.trustStore.location", Text, "").does("replaces that truststore").takes("path"),
+    honoured("ssl.server.trustStore.password", Secret, "").does("its password"),
+    honoured("ssl.server.trustStore.passwordPath", Text, "").does("its password file").takes("path"),
+    no_effect("ssl.server.trustStore.type", Text, "", STORE_KIND),
+    no_effect("ssl.client.keyStore.*", Text, "", CLIENTS),
+    no_effect("client.secure", Text, "", CLIENTS),
     honoured("ssl.protocol", Text, "TLSv1.2 and TLSv1.3").does("TLS version").takes("TLSv1.2, TLSv1.3, TLS"),
     honoured("ssl.enabledProtocols", Text, "as ssl.protocol").does("allowed TLS versions").takes("list"),
     honoured("ssl.ciphersuites", Text, "all safe ones").does("allowed cipher suites").takes("list"),
@@ -408,11 +421,10 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
     honoured("ssl.crl", Flag, "false").does("checks CRL distribution points"),
     honoured("ssl.ocsp", Flag, "false").does("checks OCSP responders"),
     refused("ssl.context.supplier.class", Text, "", "Java classes cannot be loaded; remove the key"),
-    no_effect("ssl.sslProvider", Text, "JDK", "ringkeeper has one TLS library"),
+    no_effect("ssl.sslProvider", Text, "JDK", "ringkeeper has one TLS library").also(&["ssl.quorum.sslProvider"]),
     no_effect("ssl.handshakeDetectionTimeoutMillis", any_property("ms"), "5000", "a client always has 10 s for its handshake"),
-    no_effect("ssl.*", Text, "", NOT_READ),
-    no_effect("requireClientAuthScheme", Text, "", NOT_READ),
-    no_effect("clientCertIdType", Text, "", NOT_READ),
+    no_effect("requireClientAuthScheme", Text, "", NO_PROTECTION),
+    no_effect("clientCertIdType", Text, "", NO_PROTECTION),
     honoured("netty.server.outstandingHandshake.limit", any_property("handshakes; 0 or less: no limit"), "-1").also(&["outstandingHandshake.limit"])
         .does("closes connections above this many TLS handshakes"),
     honoured("netty.server.earlyDropSecureConnectionHandshakes", Flag, "false")
@@ -423,12 +435,16 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
     honoured("java.security.krb5.realm", Text, "").does("default realm for identities, instead of that in `krb5.conf`"),
     honoured("java.security.krb5.kdc", Text, "").does("required with the realm, as in Java; the KDC comes from `krb5.conf`"),
     honoured("sasl.serverconfig", Text, "Server").does("JAAS section for authenticating clients"),
-    no_effect("sasl.*", Text, "", CLIENTS_SASL),
+    no_effect("sasl.client", Text, "", CLIENTS),
+    no_effect("sasl.clientconfig", Text, "", CLIENTS),
+    no_effect("sasl.client.*", Text, "", CLIENTS),
     honoured("kerberos.removeHostFromPrincipal", Either("true", "false"), "false")
         .does("drops `/host` from identities"),
     honoured("kerberos.removeRealmFromPrincipal", Either("true", "false"), "false")
         .does("drops the default realm from identities"),
-    no_effect("kerberos.*", Text, "", CLIENTS_SASL),
+    no_effect("kerberos.canonicalizeHostNames", Text, "", "principals have the host names of the server.N lines"),
+    no_effect("kerberos.minReLoginTimeMs", Text, "", TICKETS),
+    no_effect("kerberos.shutdownTimeoutMs", Text, "", TICKETS),
     honoured("security.auth_to_local", Text, "DEFAULT").does("maps principals to identities").takes("rules"),
     no_effect("letAnySaslUserDoX", Text, "", "it would give each user with a login the rights of one of them"),
 

@@ -56,7 +56,12 @@ impl Report {
     /// `moved` is the configuration with which ringkeeper would replace a member.
     pub(super) fn add_config(&mut self, moved: &Result<Loaded, ConfigError>) {
         match moved {
-            Ok(loaded) => self.notes.extend(loaded.warnings.iter().map(ToString::to_string)),
+            Ok(loaded) => {
+                for warning in &loaded.warnings {
+                    let list = if warning.is_unenforced { &mut self.problems } else { &mut self.notes };
+                    list.push(warning.to_string());
+                }
+            }
             Err(error) => self.problems.push(format!("ringkeeper would not start with this configuration: {error}")),
         }
     }
