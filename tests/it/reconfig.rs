@@ -11,7 +11,9 @@ use ringkeeper_core::jute::Write as _;
 use ringkeeper_testkit::*;
 
 use super::http::{asked, port_in};
+use super::quorum_auth::add_lines;
 use super::shell::shell;
+use super::tls::{client, golden, is_served, tunnel};
 
 /// `super:admin`.
 const SUPER: &str = "DigestAuthenticationProvider.superDigest=super:xQJmxLMiHGwaqBvst5y6rkB6HQs=\n";
@@ -315,6 +317,32 @@ fn a_client_port_moves_and_connections_stay() {
     e.server(moved).kill();
     e.server(moved).spawn();
     wait_for("the new port", || try_ask(&address, "srvr").filter(|answer| answer.contains("Mode: follower")));
+}
+
+#[test]
+fn a_reconfiguration_replaces_the_plain_port_by_a_secure_one() {
+    let mut e = Dynamic::run(&["participant"; 3]);
+    let id = e.leader(&[1, 2, 3]) % 3 + 1;
+    let [keys, trusted] = ["server.pem", "ca.pem"].map(|name| golden(name).display().to_string());
+    e.server(id).kill();
+    add_lines(e.server(id), &format!("ssl.keyStore.location={keys}\nssl.trustStore.location={trusted}"));
+    e.server(id).start();
+    let (leader, plain, ports) = (e.leader(&[1, 2, 3]), e.server(id).address(), [Port::free(), Port::free()]);
+    let is_served_at = |port: &Port| is_served(&tunnel(port.number, client(Some("bob.pem"), ""))).then_some(());
+    for (clients, port) in [&*plain, ""].into_iter().zip(&ports) {
+        let line = e.line(id, "participant").replace(&plain, &format!("{clients};127.0.0.1:{}", port.number));
+        let reply = e.admin(leader).call(&reconfig(std::slice::from_ref(&line), &[], -1));
+        assert!(String::from_utf8_lossy(reply.ok()).contains(&line), "{line}");
+        wait_for("the secure port", || is_served_at(port));
+    }
+    for closed in [plain, format!("127.0.0.1:{}", ports[0].number)] {
+        wait_for("the old port to be closed", || Wire::try_dial(&closed).is_none().then_some(()));
+    }
+    e.wait_for_line(id, "configuration", "\"client_port\" : -1");
+    assert!(!fs::read_to_string(e.server(id).config_path()).expect("it is there").contains("clientPort"));
+    e.server(id).kill();
+    e.server(id).spawn();
+    wait_for("the secure port after a restart", || is_served_at(&ports[1]));
 }
 
 /// Another program has the new address, and takes the old one too once the server has closed it.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_lite::{AsyncReadExt as _, AsyncWriteExt as _, future};
-use ringkeeper::config::Config;
+use ringkeeper::config::{PortKind, Config};
 use ringkeeper::monitoring::Monitor;
 use ringkeeper::runtime::simulated::{self, Process, Simulation};
 use ringkeeper::runtime::{self, ListeningSocket, Rounds, TcpListener, TcpStream};
@@ -151,7 +151,7 @@ fn a_client_connects_while_its_port_closes(stage: &Fixture) -> bool {
     let pause = Duration::from_micros(Random::new(stage.seed).below(2 * DELAY_US));
     let closes = async move {
         runtime::sleep(pause).await;
-        shard.take(&ToClients::Listen(Arc::default()));
+        shard.take(&ToClients::Listen(PortKind::Plain, Arc::default()));
     };
     stage.simulation.run_as(stage.server, || runtime::spawn(closes));
     let asks = async {

@@ -1,8 +1,9 @@
 //! A server of the ensemble, as its `server.N` line describes it.
 //!
 //! ```text
-//! server.<id>=<address>[|<address>...][;[<client host>:]<client port>]
+//! server.<id>=<address>[|<address>...][;[<client>][;<secure client>]]
 //! address = <host>:<quorum port>:<election port>[:participant|:observer]
+//! client = [<host>:]<port>
 //! ```
 //!
 //! zoo.cfg, the dynamic file, the znode `/zookeeper/config`, notifications and proposals all use this text. Source:
@@ -15,7 +16,9 @@ use crate::types::{ServerId, java_address};
 
 /// Apache's error for an invalid server line. It follows the line itself.
 const WRONG_FORM: &str = " does not have the form server_config or server_config;client_config where server_config \
-    is the pipe separated list of host:port:port or host:port:port:type and client_config is port or host:port";
+    is the pipe separated list of host:port:port or host:port:port:type and client_config is \
+    host:clientPort;host:secureClientPort or clientPort or host:clientPort or ';secureClientPort' or \
+    ';host:secureClientPort'";
 
 /// A valid line, which is easier to read than Apache's description.
 const EXAMPLE: &str = "for example zk1:2888:3888";
@@ -162,6 +165,8 @@ pub struct Member {
     pub peer_type: PeerType,
     /// The address for clients, if the line has one. The host is `0.0.0.0` if the line has only a port.
     pub client: Option<HostPort>,
+    /// The same for clients with TLS. Apache reads it since 3.10.
+    pub secure_client: Option<HostPort>,
 }
 
 impl Member {
@@ -173,20 +178,21 @@ impl Member {
             return Err(QuorumError::new(key, format!("{id} is not a valid server id"), "a whole number from 0"));
         }
         let wrong_form = || QuorumError::new(key, format!("{value}{WRONG_FORM}"), EXAMPLE);
-        let (addresses, client) = match value.split_once(';') {
-            Some((_, client)) if client.contains(';') => return Err(wrong_form()),
-            Some((addresses, client)) => (addresses, Some(client)),
-            None => (value, None),
+        let mut parts = value.split(';');
+        let addresses = parts.next().unwrap_or_default();
+        let mut next_client = || {
+            let Some(text) = parts.next().filter(|text| !text.is_empty()) else { return Ok(None) };
+            match split_address(text).ok_or_else(wrong_form)?.as_slice() {
+                [at] => Ok(Some(HostPort { host: Host::new("0.0.0.0"), port: port(key, at)? })),
+                [host, at] if is_host(host) => Ok(Some(HostPort { host: Host::new(host), port: port(key, at)? })),
+                _ => Err(wrong_form()),
+            }
         };
-        let client = match client {
-            None | Some("") => None,
-            Some(text) => Some(match split_address(text).ok_or_else(wrong_form)?.as_slice() {
-                [at] => HostPort { host: Host::new("0.0.0.0"), port: port(key, at)? },
-                [host, at] if is_host(host) => HostPort { host: Host::new(host), port: port(key, at)? },
-                _ => return Err(wrong_form()),
-            }),
-        };
-        let mut member = Member { id, addresses: Vec::new(), peer_type: PeerType::Participant, client };
+        let (client, secure_client) = (next_client()?, next_client()?);
+        if parts.any(|text| !text.is_empty()) {
+            return Err(wrong_form());
+        }
+        let mut member = Member { id, addresses: Vec::new(), peer_type: PeerType::Participant, client, secure_client };
         let mut role = None;
         for text in addresses.split('|') {
             let parts = split_address(text).ok_or_else(wrong_form)?;
@@ -238,9 +244,11 @@ impl fmt::Display for Member {
             write!(f, "{separator}{host}:{quorum_port}:{election_port}")?;
         }
         write!(f, ":{}", self.peer_type.word())?;
-        match &self.client {
-            Some(client) => write!(f, ";{client}"),
-            None => Ok(()),
+        match (&self.client, &self.secure_client) {
+            (Some(client), Some(secure)) => write!(f, ";{client};{secure}"),
+            (Some(client), None) => write!(f, ";{client}"),
+            (None, Some(secure)) => write!(f, ";;{secure}"),
+            (None, None) => Ok(()),
         }
     }
 }
@@ -295,6 +303,9 @@ mod tests {
         check("h:1:2;2181", "h:1:2:participant;0.0.0.0:2181");
         check("h:1:2: participant;c:2181", "h:1:2:participant;c:2181");
         check("h:1:2;", "h:1:2:participant");
+        check("h:1:2;;2281", "h:1:2:participant;;0.0.0.0:2281");
+        check("h:1:2;2181;[::1]:2281", "h:1:2:participant;0.0.0.0:2181;[0:0:0:0:0:0:0:1]:2281");
+        check("h:1:2;2181;", "h:1:2:participant;0.0.0.0:2181");
         check("[::1]:1:2;[fe80::a]:3", "[0:0:0:0:0:0:0:1]:1:2:participant;[fe80:0:0:0:0:0:0:a]:3");
         check("[::ffff:10.0.0.1]:1:2", "10.0.0.1:1:2:participant");
         check("b:1:2|a:1:2:observer|b:1:2", "a:1:2|b:1:2:observer");
@@ -306,7 +317,7 @@ mod tests {
         check(":1:2", "server.1: :1:2 WRONG FORM");
         check("[::1:1:2", "server.1: [::1:1:2 WRONG FORM");
         check("h:1:2;a:b:3", "server.1: h:1:2;a:b:3 WRONG FORM");
-        check("h:1:2;;2281", "server.1: h:1:2;;2281 WRONG FORM");
+        check("h:1:2;;;2281", "server.1: h:1:2;;;2281 WRONG FORM");
         check("h:1:2|", "server.1: h:1:2| WRONG FORM");
         check("h:x:2", "server.1: Address unresolved: h:x");
         check("h:1:65536", "server.1: port out of range:65536; allowed: 0 to 65535");

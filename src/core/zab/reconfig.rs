@@ -115,7 +115,7 @@ fn incremental(current: &QuorumVerifier, request: &ReconfigRequest) -> Result<Qu
             tracing::warn!("Reconfig failed - {}", for_log(&error.to_string()));
             ErrorCode::BadArguments
         })?;
-        if member.client.is_none() {
+        if member.client.is_none() && member.secure_client.is_none() {
             tracing::warn!(
                 "Reconfig failed - each server should have at least 3 ports specified: {}",
                 for_log(joining)
@@ -149,6 +149,7 @@ fn exclusive_addresses(member: &Member) -> impl Iterator<Item = HostPort> {
     let is_local = |host: &str| host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
     peers
         .chain(member.client.clone())
+        .chain(member.secure_client.clone())
         .filter(move |address| !address.host.is_wildcard() && !is_local(address.host.as_str()))
 }
 

@@ -17,6 +17,7 @@ use serde_json::{Map, Value, json};
 
 use super::http::{CONSOLE, HttpRequest as Request, HttpResponse};
 use super::json;
+use crate::config::PortKind;
 use crate::admin::Routes;
 use crate::control::QueryError;
 use crate::control::queries::Sessions;
@@ -257,7 +258,7 @@ impl Routes {
         let c = &self.config;
         let (snapshots, logs) = self.monitor.dirs();
         Ok(object(json!({
-            "client_port": self.monitor.client_port(self.monitor.membership()?.as_deref()),
+            "client_port": self.monitor.client_port(PortKind::Plain, self.monitor.membership()?.as_deref()),
             "data_dir": snapshots,
             "data_log_dir": logs,
             "tick_time": c.tick_time.as_millis() as u64,

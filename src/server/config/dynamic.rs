@@ -22,7 +22,7 @@ use ringkeeper_core::types::ServerId;
 use ringkeeper_core::zab::quorum::{QuorumVerifier, QuorumView};
 use ringkeeper_storage::segments::sync_dir;
 
-use super::Config;
+use super::{Config, PortKind};
 
 /// A file that could not be written.
 #[derive(Debug)]
@@ -94,9 +94,10 @@ impl DynamicFiles {
         // Keep a symbolic link, and replace its target.
         let path = fs::canonicalize(&self.path).map_err(failed(&self.path))?;
         let dynamic = fs::canonicalize(dynamic).map_err(failed(dynamic))?;
-        let moves_client = current.member(self.my_id).is_some_and(|me| me.client.is_some());
+        let is_in_line = |kind: &PortKind| current.member(self.my_id).is_some_and(|me| kind.in_line(me).is_some());
+        let port_keys: Vec<&str> = PortKind::ALL.into_iter().filter(is_in_line).flat_map(PortKind::keys).collect();
         let before = properties::read(&path).map_err(failed(&path))?;
-        let after = edit(&before, &dynamic, moves_client).map_err(|error| {
+        let after = edit(&before, &dynamic, &port_keys).map_err(|error| {
             let what = format!("line {}: {}", error.line, error.what);
             failed(&path)(io::Error::new(ErrorKind::InvalidData, what))
         })?;
@@ -113,10 +114,10 @@ fn lines(config: &QuorumVerifier, with_version: bool) -> String {
 }
 
 /// zoo.cfg without the lines that moved to the dynamic file, and with that file's name at the end.
-fn edit(text: &[u8], dynamic: &Path, moves_client: bool) -> Result<Vec<u8>, SyntaxError> {
+fn edit(text: &[u8], dynamic: &Path, port_keys: &[&str]) -> Result<Vec<u8>, SyntaxError> {
     let moves = |key: &str| {
         ["server.", "group", "weight", "dynamicConfigFile", "peerType"].iter().any(|start| key.starts_with(start))
-            || (moves_client && matches!(key, "clientPort" | "clientPortAddress"))
+            || port_keys.contains(&key)
     };
     let mut edited = Vec::with_capacity(text.len());
     let mut kept_from = 0;
@@ -200,7 +201,8 @@ mod tests {
     }
 
     fn edited(text: &str, dynamic: &str, moves_client: bool) -> String {
-        String::from_utf8(edit(text.as_bytes(), Path::new(dynamic), moves_client).unwrap()).unwrap()
+        let port_keys = if moves_client { &PortKind::Plain.keys()[..] } else { &[] };
+        String::from_utf8(edit(text.as_bytes(), Path::new(dynamic), port_keys).unwrap()).unwrap()
     }
 
     #[test]

@@ -16,7 +16,7 @@ use ringkeeper_core::request::local;
 use ringkeeper_core::types::ServerId;
 use ringkeeper_core::zab::election::Timing;
 use ringkeeper_core::zab::history;
-use ringkeeper_core::zab::quorum::{Host, HostPort, Member, QuorumError, QuorumVerifier, QuorumView};
+use ringkeeper_core::zab::quorum::{Host, Member, QuorumError, QuorumVerifier, QuorumView};
 
 use super::error::{ConfigError, InvalidValue, KeyLocation, Warning};
 use super::settings::{Settings, oddities};
@@ -112,20 +112,29 @@ impl EnsembleConfig {
     }
 }
 
-/// The client address in a server line.
+/// The line that describes this server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ClientPart {
-    /// Host and port; the host is `0.0.0.0` if the line names only a port.
-    pub address: HostPort,
+pub(super) struct OwnLine {
+    pub member: Member,
     pub key: String,
     pub place: KeyLocation,
 }
 
 /// The result of reading the server lines.
 pub(super) enum Membership {
-    /// No ensemble; the client address of a lone server line.
-    Standalone(Option<ClientPart>),
+    /// No ensemble, and at most one server line.
+    Standalone(Option<OwnLine>),
     Ensemble(Lines),
+}
+
+impl Membership {
+    /// Whether any line has a secure client port.
+    pub(super) fn has_secure_port(&self) -> bool {
+        match self {
+            Membership::Standalone(line) => line.iter().any(|line| line.member.secure_client.is_some()),
+            Membership::Ensemble(lines) => lines.verifier.members().any(|member| member.secure_client.is_some()),
+        }
+    }
 }
 
 /// The lines of an ensemble, and the configuration that they describe.
@@ -154,9 +163,8 @@ impl Line {
         .into()
     }
 
-    fn client(&self, member: &Member) -> Option<ClientPart> {
-        let (key, place) = (self.key.clone(), self.place.clone());
-        member.client.clone().map(|address| ClientPart { address, key, place })
+    fn own(&self, member: &Member) -> OwnLine {
+        OwnLine { member: member.clone(), key: self.key.clone(), place: self.place.clone() }
     }
 }
 
@@ -214,16 +222,15 @@ pub(super) fn read(settings: &mut Settings) -> Result<Membership, ConfigError> {
         }
         ([only], None) if standalone_enabled => {
             let line = line_of(only);
-            let client = line.client(only);
             settings.warn(line.place.clone(), "Invalid configuration, only one server specified (ignoring)");
-            Ok(Membership::Standalone(client))
+            Ok(Membership::Standalone(Some(line.own(only))))
         }
         _ => Ok(Membership::Ensemble(Lines { lines, verifier, dynamic_file })),
     }
 }
 
-/// Reads `myid` and the other settings of an ensemble, except for authentication between servers. Also returns the
-/// client address of this server's line.
+/// Reads `myid` and the other settings of an ensemble, except for authentication between servers. Also returns this
+/// server's line.
 ///
 /// Errors: `initLimit` or `syncLimit` is not set, `myid` is unusable, or no line has its id.
 ///
@@ -233,13 +240,13 @@ pub(super) fn config(
     lines: Lines,
     data_dir: &Path,
     tick_time: Duration,
-) -> Result<(EnsembleConfig, Option<ClientPart>), ConfigError> {
+) -> Result<(EnsembleConfig, Option<OwnLine>), ConfigError> {
     let Lines { lines, verifier, dynamic_file } = lines;
     let (init_limit, sync_limit) = (ticks(settings, "initLimit")?, ticks(settings, "syncLimit")?);
     let my_id = my_id(data_dir, &verifier)?;
     let me = verifier.member(my_id).expect("it was looked up");
     let my_line = lines.iter().find(|line| Member::parse(&line.key, &line.value).as_ref() == Ok(me));
-    let client = my_line.and_then(|line| line.client(me));
+    let own_line = my_line.map(|line| line.own(me));
     if let Some(set) = settings.get("peerType")
         && PeerType::from_word(&set.value) != Some(me.peer_type)
     {
@@ -314,7 +321,7 @@ pub(super) fn config(
         login: None,
         tls: None,
     };
-    Ok((config, client))
+    Ok((config, own_line))
 }
 
 fn ticks(settings: &Settings, name: &str) -> Result<u32, ConfigError> {

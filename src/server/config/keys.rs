@@ -166,7 +166,7 @@ fn allowed_values(key: &Key) -> String {
         Kind::Path => "path".to_owned(),
         Kind::Host => "host".to_owned(),
         Kind::Text | Kind::Secret => "text".to_owned(),
-        Kind::Either(..) | Kind::Word(_) | Kind::Choice(_) | Kind::Cores => without_packages(&key.kind.to_string()),
+        Kind::Interval | Kind::Either(..) | Kind::Word(_) | Kind::Choice(_) | Kind::Cores => without_packages(&key.kind.to_string()),
     }
 }
 

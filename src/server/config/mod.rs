@@ -7,7 +7,8 @@
 //! The table in [`keys`] says for every key of Apache whether it is honoured, has no effect, or prevents the start.
 //! This server starts with every file with which Apache runs, and does what Apache does:
 //!
-//! * An unknown key has no effect, even if it resembles a known one. The warning names the value in effect.
+//! * An unknown key has no effect, even if it resembles a known one. The warning names the value in effect. If the key
+//!   is about TLS, SASL or ACLs, the warning says that it is not enforced.
 //! * An invalid value of a key that Apache turns into a system property has no effect either: Java reads the default
 //!   instead, or false. An invalid value of a native key stops Apache, and this server too.
 //! * A key is an error if this server lacks its feature, and the ensemble would be less safe without it.
@@ -34,6 +35,7 @@ use ringkeeper_storage::directory::DataDirs;
 
 mod admin;
 mod client_auth;
+mod client_ports;
 pub mod data_dirs;
 pub mod dynamic;
 pub mod ensemble;
@@ -64,6 +66,7 @@ pub mod variable_names;
 #[cfg(test)]
 mod tests;
 
+pub use client_ports::PortKind;
 pub use admin::{AdminServer, AdminTls};
 pub use data_dirs::{check_data_dirs, create_data_dirs, is_same_dir, note_log_dir};
 pub use ensemble::EnsembleConfig;

@@ -89,16 +89,17 @@ impl Outline {
             return None;
         };
         let key = format!("server.{id}");
+        // The plain port, or else the secure one.
         let client_part = |outline: &Outline| {
-            let (_, client) = outline.text(&key)?.rsplit_once(';')?;
-            Some(client.to_string())
+            let mut parts = outline.text(&key)?.split(';').skip(1).zip([false, true]);
+            parts.find(|(part, _)| !part.is_empty()).map(|(part, tls)| (part.to_string(), tls))
         };
         let client = client_part(self).or_else(|| {
             notes.push("Client port not found in static config file. Looking in dynamic config file.");
             let dynamic = Path::new(self.text("dynamicConfigFile")?);
             client_part(&Outline::read(dynamic).ok()?)
         });
-        let Some(client) = client else {
+        let Some((client, tls)) = client else {
             notes.push("Client port not found in the server configs");
             return None;
         };
@@ -106,7 +107,7 @@ impl Outline {
             Some((host, port)) => (host.trim_matches(['[', ']']), port),
             None => ("localhost", client.as_str()),
         };
-        Some(ClientPort { host: host.to_string(), port: port.parse().ok()?, tls: false })
+        Some(ClientPort { host: host.to_string(), port: port.parse().ok()?, tls })
     }
 
     fn text(&self, key: &str) -> Option<&str> {
@@ -144,6 +145,8 @@ mod tests {
         check("clientPort:2181\nclientPortAddress=::1", None, &["::1 2181 false"]);
         check("server.1=h:1:2;2181\ndataDir=@/data", Some("1\n"), &["localhost 2181 false"]);
         check("server.1=h:1:2;0.0.0.0:2181\ndataDir=@/data", Some("1"), &["0.0.0.0 2181 false"]);
+        check("server.1=h:1:2;2181;2281\ndataDir=@/data", Some("1"), &["localhost 2181 false"]);
+        check("server.1=h:1:2;;h:2281\ndataDir=@/data", Some("1"), &["h 2281 true"]);
         check("dynamicConfigFile=@/dynamic\ndataDir=@/data", Some("2"), &[dynamic, "::1 2182 false"]);
         check(
             "secureClientPort=2281\ndataDir=@/data",

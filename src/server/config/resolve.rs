@@ -10,7 +10,7 @@ use ringkeeper_common::dns;
 use ringkeeper_storage::compression::Compression;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
-use super::ensemble::{self, ClientPart, Membership};
+use super::ensemble::{self, Membership};
 use super::error::{ConfigError, InvalidValue, KeyLocation};
 use super::java_options::JavaOptions;
 use super::keys::{self, Support};
@@ -25,8 +25,8 @@ const SNAP_COUNT_MIN: i64 = 2;
 const SNAP_RETAIN_MIN: i64 = 3;
 /// Greatest packet: the length field and the extra size added to it must fit a Java `int`.
 const PACKET_BYTES_MAX: u32 = 1 << 30;
-/// Longest `autopurge.purgeInterval`, in hours: more than a century.
-const PURGE_HOURS_MAX: u64 = 1 << 20;
+/// Bounds of `autopurge.purgeInterval`: a second, and more than a century. Other values count as the nearest bound.
+const PURGE_INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600 << 20));
 /// Numbers that ringkeeper also reads from the file, and Apache's server only from Java options.
 const ONLY_OPTIONS_OF_APACHE: [&str; 4] = [
     "jute.maxbuffer",
@@ -41,7 +41,7 @@ const MAX_SESSION_TICKS: i64 = 20;
 pub(super) fn resolve(text: &[u8], path: &Path, options: JavaOptions) -> Result<Loaded, ConfigError> {
     let mut settings = Settings::read(text, path, options.options)?;
     let membership = ensemble::read(&mut settings)?;
-    settings.refuse(matches!(membership, Membership::Ensemble(_)))?;
+    settings.refuse(matches!(membership, Membership::Ensemble(_)), membership.has_secure_port())?;
     let data_dir = path_of(&mut settings, "dataDir").ok_or_else(|| ConfigError::Missing {
         place: KeyLocation::File(path.to_path_buf()),
         what: format!("dataDir is not set{}", settings.mistyped("dataDir")),
@@ -49,11 +49,11 @@ pub(super) fn resolve(text: &[u8], path: &Path, options: JavaOptions) -> Result<
     })?;
     let data_log_dir = path_of(&mut settings, "dataLogDir").unwrap_or_else(|| data_dir.clone());
     let tick_time = millis(&settings, "tickTime");
-    let (ensemble, client_part) = match membership {
+    let (ensemble, own_line) = match membership {
         Membership::Ensemble(lines) => {
             let mut login = quorum_auth::read(&mut settings, &options.properties)?;
             let tls = quorum_tls::read(&mut settings)?;
-            let (ensemble, client_part) = ensemble::config(&mut settings, lines, &data_dir, tick_time)?;
+            let (ensemble, own_line) = ensemble::config(&mut settings, lines, &data_dir, tick_time)?;
             if let Some(login) = &mut login {
                 quorum_auth::admit(login, ensemble.view.current());
             }
@@ -61,17 +61,21 @@ pub(super) fn resolve(text: &[u8], path: &Path, options: JavaOptions) -> Result<
                 quorum_tls::check_own_names(&mut settings, tls, me);
             }
             let ensemble = EnsembleConfig { login: login.map(Arc::new), tls, ..ensemble };
-            (Some(ensemble), client_part)
+            (Some(ensemble), own_line)
         }
-        Membership::Standalone(client_part) => {
+        Membership::Standalone(own_line) => {
             let used = if admin::is_secured(&settings) { &admin::STORES[..] } else { &[] };
             settings.warn_of_ensemble_keys(used);
-            (None, client_part)
+            (None, own_line)
         }
     };
-    let client_host = client_host(&settings, client_part.as_ref());
-    let client_tls = tls::resolve(&mut settings)?;
-    let client_addr = client_addr(&mut settings, client_part, ensemble.is_some())?;
+    let client_host = client_ports::client_host(&settings, own_line.as_ref());
+    let mut read_port = |kind| client_ports::read(&mut settings, kind, own_line.as_ref(), ensemble.is_some());
+    let (client_addr, secure_addr) = (read_port(PortKind::Plain)?, read_port(PortKind::Secure)?);
+    if client_addr.is_none() && secure_addr.is_none() {
+        settings.warn(KeyLocation::File(path.to_path_buf()), "clientPort is not set: no client can reach this server");
+    }
+    let client_tls = tls::resolve(&mut settings, secure_addr, ensemble.is_some())?;
     let (min_session_ms, max_session_ms) = session_timeouts(&settings)?;
     let snapshot = snapshot(&mut settings);
     let four_letter_words = four_letter_words(&mut settings);
@@ -200,80 +204,6 @@ fn path_of(settings: &mut Settings, name: &str) -> Option<PathBuf> {
     Some(path)
 }
 
-/// Like Apache, prefers the server's own line. Java does not look up a name for an address.
-fn client_host(settings: &Settings, part: Option<&ClientPart>) -> String {
-    let host = part.map(|part| part.address.host.as_str()).or(settings.set_text("clientPortAddress"));
-    match host {
-        Some(host) if host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() => String::new(),
-        host => host.unwrap_or("0.0.0.0").to_owned(),
-    }
-}
-
-/// The client address: `clientPort` and `clientPortAddress`, or the client address in this server's line.
-///
-/// Source: `QuorumPeerConfig.setupClientPort`.
-fn client_addr(
-    settings: &mut Settings,
-    part: Option<ClientPart>,
-    in_ensemble: bool,
-) -> Result<Option<ClientAddr>, ConfigError> {
-    let host = settings.set_text("clientPortAddress").map(str::to_string);
-    let ip = |host: &String| look_up(host, &settings.place("clientPortAddress"), "clientPortAddress");
-    let own = match settings.set_number("clientPort") {
-        // 0.0.0.0 is every interface, as without the key.
-        Some(port) => {
-            let ip = host.as_ref().map(ip).transpose()?.filter(|ip| !ip.is_unspecified());
-            Some(ClientAddr { ip, port })
-        }
-        None if host.is_none() => None,
-        None => {
-            return Err(ConfigError::Missing {
-                place: settings.place("clientPortAddress"),
-                what: "clientPortAddress is set but clientPort is not set".to_string(),
-                allowed: "clientPort=<port>".to_string(),
-            });
-        }
-    };
-    let Some(ClientPart { address, key, place }) = part else {
-        if own.is_none() && settings.set_text("secureClientPort").is_none() {
-            let place = KeyLocation::File(settings.path.clone());
-            settings.warn(place, "clientPort is not set: no client can reach this server");
-        }
-        return Ok(own);
-    };
-    let wildcard = address.host.is_wildcard();
-    let ip = if wildcard { None } else { Some(look_up(address.host.as_str(), &place, &key)?) };
-    let told = ClientAddr { ip, port: address.port };
-    // For Apache, an address for every interface equals any other address with the same port.
-    if let Some(own) = own.filter(|own| own.port != told.port || own.ip.is_some_and(|ip| Some(ip) != told.ip)) {
-        let host = host.as_deref().unwrap_or("0.0.0.0");
-        let port = own.port;
-        let invalid = InvalidValue {
-            key,
-            value: format!("…;{address}"),
-            what: format!(
-                "client address for this server in static config file is {host}:{port}, \
-                 different from the client address of the server line"
-            ),
-            allowed: "one of the two, or both alike".to_string(),
-            place,
-        };
-        if in_ensemble {
-            return Err(invalid.into());
-        }
-        // A standalone server often has no file `myid`. Apache then ignores the line.
-        settings.warnings.push(invalid.into_warning(&format!("clients connect to {host}:{port}")));
-        return Ok(Some(own));
-    }
-    if own.is_none() {
-        settings.derive("clientPort", &told.port.to_string(), &place);
-    }
-    if own.is_none_or(|own| own.ip.is_none()) && !wildcard {
-        settings.derive("clientPortAddress", address.host.as_str(), &place);
-    }
-    Ok(Some(told))
-}
-
 pub(super) fn look_up(host: &str, place: &KeyLocation, key: &str) -> Result<IpAddr, ConfigError> {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     match dns::addresses_of(bare, 0) {
@@ -355,9 +285,9 @@ fn snapshot(settings: &mut Settings) -> SnapshotConfig {
         },
         trust_empty: settings.is_on("snapshot.trust.empty"),
         retain,
-        purge_interval: settings
-            .limit::<u64>("autopurge.purgeInterval")
-            .map(|hours| Duration::from_secs(hours.min(PURGE_HOURS_MAX) * 60 * 60)),
+        purge_interval: values::interval(settings.text("autopurge.purgeInterval"))
+            .filter(|interval| !interval.is_zero())
+            .map(|interval| interval.clamp(PURGE_INTERVAL.0, PURGE_INTERVAL.1)),
     }
 }
 

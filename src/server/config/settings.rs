@@ -207,11 +207,12 @@ impl Settings {
     }
 
     /// Refuses settings without which the ensemble would be less safe, unless Apache ignores them on this server too.
+    /// `has_secure_port`: a server line has a secure client port.
     ///
     /// Errors: the first refused key, in the order of the file.
-    pub fn refuse(&mut self, in_ensemble: bool) -> Result<(), ConfigError> {
+    pub fn refuse(&mut self, in_ensemble: bool, has_secure_port: bool) -> Result<(), ConfigError> {
         let set = |name: &str| self.single.get(name).is_some_and(|setting| !setting.value.is_empty());
-        let by_tls = set("secureClientPort") || set("client.portUnification");
+        let by_tls = has_secure_port || set("secureClientPort") || set("client.portUnification");
         let between_servers = self.is_on("sslQuorum") || self.is_on("portUnification");
         for (key, setting) in std::mem::take(&mut self.refused) {
             let idle = match key.support {

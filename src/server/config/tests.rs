@@ -91,7 +91,9 @@ fn errors_that_apache_reports_as_well() {
 #[test]
 fn errors_in_server_lines() {
     let form = " does not have the form server_config or server_config;client_config where server_config is the pipe \
-                separated list of host:port:port or host:port:port:type and client_config is port or host:port; \
+                separated list of host:port:port or host:port:port:type and client_config is \
+                host:clientPort;host:secureClientPort or clientPort or host:clientPort or ';secureClientPort' or \
+                ';host:secureClientPort'; \
                 allowed: for example zk1:2888:3888";
     check("server.1=h:1", &format!("error: zoo.cfg:2: server.1 = h:1: h:1{form}"));
     check("server.1=h:1:2;h:3:4", &format!("error: zoo.cfg:2: server.1 = h:1:2;h:3:4: h:1:2;h:3:4{form}"));
@@ -171,6 +173,10 @@ fn tls_needs_stores() {
     );
     check(&format!("secureClientPort=2281\n{key}\nssl.clientAuth=none"), "ok");
     check(&format!("client.portUnification=true\n{key}\n{trust}"), "ok");
+    check(
+        "server.1=h:1:2;;2281\nssl.context.supplier.class=x",
+        "error: zoo.cfg:4: ssl.context.supplier.class = x: Java classes cannot be loaded; remove the key",
+    );
     check(
         &format!(
             "secureClientPort=2281\n{key}\n{trust}\nssl.ciphersuites=TLS_AES_128_GCM_SHA256\nssl.protocol=TLSv1.2"

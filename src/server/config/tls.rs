@@ -12,7 +12,6 @@ use rustls::pki_types::UnixTime;
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
 use super::error::{ConfigError, InvalidValue, KeyLocation};
-use super::resolve::look_up;
 use super::settings::Settings;
 use super::{ClientAddr, Config};
 
@@ -22,7 +21,7 @@ pub struct ClientTls {
     pub source: Arc<Source>,
     /// `ssl.crl`, `ssl.ocsp` and `ringkeeper.ssl.crlLocation`: certificates may be revoked.
     pub revocation: Option<Arc<Revocation>>,
-    /// `secureClientPort` and `secureClientPortAddress`; `None` if only the client port accepts TLS.
+    /// `secureClientPort` and `secureClientPortAddress`, or the same in the server's line.
     pub addr: Option<ClientAddr>,
     /// `client.portUnification`: the client port accepts TLS too.
     pub on_client_port: bool,
@@ -41,12 +40,14 @@ type Protocols = (Vec<&'static SupportedProtocolVersion>, Vec<SupportedCipherSui
 /// The class whose scheme is `x509`.
 const PROVIDER: &str = "org.apache.zookeeper.server.auth.X509AuthenticationProvider";
 const PORT: &str = "secureClientPort";
-const ADDRESS: &str = "secureClientPortAddress";
 const UNIFICATION: &str = "client.portUnification";
 
-/// TLS for clients; `None` if no port has it. Reads the stores.
-pub(super) fn resolve(settings: &mut Settings) -> Result<Option<ClientTls>, ConfigError> {
-    let addr = secure_addr(settings)?;
+/// TLS for clients; `None` if no port has it, or can get it by a reconfiguration. Reads the stores.
+pub(super) fn resolve(
+    settings: &mut Settings,
+    addr: Option<ClientAddr>,
+    in_ensemble: bool,
+) -> Result<Option<ClientTls>, ConfigError> {
     let has_key_store = settings.set_text("ssl.keyStore.location").is_some();
     let on_client_port = settings.is_on(UNIFICATION) && (has_key_store || settings.has_netty());
     if settings.is_on(UNIFICATION) && !on_client_port {
@@ -59,8 +60,14 @@ pub(super) fn resolve(settings: &mut Settings) -> Result<Option<ClientTls>, Conf
             let what = format!("{key} has no effect: no port for clients uses TLS; set {PORT} or {UNIFICATION}=true");
             settings.mislead(settings.place(key), what);
         }
-        return Ok(None);
+        // A reconfiguration may add the secure port. Until then, unusable stores must not prevent the start.
+        let is_for_later = has_key_store && in_ensemble && settings.is_on("reconfigEnabled");
+        return Ok(is_for_later.then(|| read(settings, None, false).ok()).flatten());
     }
+    read(settings, addr, on_client_port).map(Some)
+}
+
+fn read(settings: &mut Settings, addr: Option<ClientAddr>, on_client_port: bool) -> Result<ClientTls, ConfigError> {
     let asked_by = if addr.is_some() { PORT } else { UNIFICATION };
     let asked_at = settings.place(asked_by);
     let missing = |what: &str, allowed: &str| ConfigError::Missing {
@@ -121,7 +128,7 @@ pub(super) fn resolve(settings: &mut Settings) -> Result<Option<ClientTls>, Conf
             settings.warn(settings.place("ssl.keyStore.location"), what);
         }
     }
-    Ok(Some(ClientTls {
+    Ok(ClientTls {
         source: Arc::new(source),
         revocation,
         addr,
@@ -129,23 +136,7 @@ pub(super) fn resolve(settings: &mut Settings) -> Result<Option<ClientTls>, Conf
         handshakes_max: settings.limit("netty.server.outstandingHandshake.limit"),
         drops_early: settings.is_on("netty.server.earlyDropSecureConnectionHandshakes"),
         checks_address: settings.is_on("ssl.clientHostnameVerification"),
-    }))
-}
-
-fn secure_addr(settings: &Settings) -> Result<Option<ClientAddr>, ConfigError> {
-    let host = settings.set_text(ADDRESS);
-    match settings.set_number(PORT) {
-        Some(port) => {
-            let ip = host.map(|host| look_up(host, &settings.place(ADDRESS), ADDRESS)).transpose()?;
-            Ok(Some(ClientAddr { ip: ip.filter(|ip| !ip.is_unspecified()), port }))
-        }
-        None if host.is_none() => Ok(None),
-        None => Err(ConfigError::Missing {
-            place: settings.place(ADDRESS),
-            what: format!("{ADDRESS} is set but {PORT} is not set"),
-            allowed: format!("{PORT}=<port>"),
-        }),
-    }
+    })
 }
 
 /// Matching versions and cipher suites, from the keys that begin with `prefix`.

@@ -5,6 +5,7 @@
 //! [instead](Kind::instead). If there is none, the server does not start.
 
 use std::fmt;
+use std::time::Duration;
 
 use crate::config::placement;
 
@@ -18,6 +19,8 @@ pub enum Kind {
         unit: &'static str,
         reading: NumberSyntax,
     },
+    /// A whole number of hours of a native key, or one with a unit: see [`interval`].
+    Interval,
     /// A decimal number such as `0.33`. Anything else means the default.
     Decimal,
     /// `true` or `false`, in any case, of a native key.
@@ -86,6 +89,8 @@ impl Kind {
                 Ok(number) if number.is_finite() => return Ok(()),
                 _ => format!("For input string: {value:?}"),
             },
+            Kind::Interval if interval(value).is_some() => return Ok(()),
+            Kind::Interval => format!("For input string: {value:?}"),
             Kind::Path if value.is_empty() => "no path given".to_string(),
             Kind::Host if value.is_empty() => "no address given".to_string(),
             Kind::Path | Kind::Host | Kind::Text | Kind::Secret => return Ok(()),
@@ -104,9 +109,8 @@ impl Kind {
     /// The value that Apache uses instead of one that [`Kind::check`] refuses. `None` if Apache does not start.
     pub fn instead(&self) -> Option<Fallback> {
         match self {
-            Kind::Int { reading: NumberSyntax::Native, .. } | Kind::Bool | Kind::Port | Kind::Path | Kind::Word(_) => {
-                None
-            }
+            Kind::Int { reading: NumberSyntax::Native, .. } | Kind::Interval => None,
+            Kind::Bool | Kind::Port | Kind::Path | Kind::Word(_) => None,
             Kind::Flag => Some(Fallback::Word("false")),
             Kind::Host => Some(Fallback::Word("127.0.0.1")),
             Kind::Either(_, other) => Some(Fallback::Word(other)),
@@ -153,6 +157,7 @@ impl fmt::Display for Kind {
                     unit => write!(f, " ({unit})"),
                 }
             }
+            Kind::Interval => f.write_str("whole hours, or with ms, s, m, h or d"),
             Kind::Decimal => f.write_str("a decimal number"),
             Kind::Bool | Kind::Flag => f.write_str("true, false"),
             Kind::Either(one, other) => write!(f, "{one}, {other} (lower case)"),
@@ -171,6 +176,15 @@ impl fmt::Display for Kind {
 
 fn is_bool(value: &str) -> bool {
     value.eq_ignore_ascii_case("true") || value.eq_ignore_ascii_case("false")
+}
+
+/// Reads `2` as hours, and `30m` by its unit. A negative time is zero. Source: `Time.parseTimeInterval`.
+pub fn interval(text: &str) -> Option<Duration> {
+    const UNITS_MS: [(&str, u64); 6] =
+        [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000), ("", 3_600_000)];
+    let text = text.to_ascii_lowercase();
+    let (number, unit_ms) = UNITS_MS.iter().find_map(|(unit, ms)| Some((text.strip_suffix(unit)?, ms)))?;
+    Some(Duration::from_millis(u64::from(number.parse::<i32>().ok()?.max(0).unsigned_abs()) * unit_ms))
 }
 
 /// A number as `java.lang.Long.decode` reads it.
@@ -234,6 +248,16 @@ mod tests {
         check(Kind::Word(&["text", "json"]), "xml", "\"xml\" is not known; allowed: text, json");
         check(Kind::Cores, "0-1,3", "ok");
         check(Kind::Cores, "1-", "\"1-\" is neither a core number nor a range; allowed: core numbers such as 0-1,3");
+    }
+
+    #[test]
+    fn an_interval_is_in_hours_unless_it_has_a_unit() {
+        for (text, seconds) in [("2", 7200), ("30m", 1800), ("1D", 86_400), ("5000MS", 5), ("9s", 9), ("-1h", 0)] {
+            assert_eq!(interval(text), Some(Duration::from_secs(seconds)), "{text}");
+        }
+        for text in ["", "m", "1.5h", "1 h", "1w", "1hs"] {
+            assert_eq!(interval(text), None, "{text}");
+        }
     }
 
     #[test]

@@ -15,6 +15,7 @@ use serde_json::Value;
 use super::finding::{self, Concern, Finding};
 use super::large_replies::ReplyCheck;
 use super::{Monitor, Sample, shared_settings};
+use crate::config::PortKind;
 use crate::control::QueryError;
 use crate::telemetry::journal::wall_ms;
 use crate::telemetry::{LearnerLink, VERSION, locked};
@@ -238,7 +239,7 @@ impl Monitor {
             version: VERSION.to_owned(),
             zxid: total.zxid.0,
             connections: total.connections,
-            client_port: self.client_port(membership.as_deref()),
+            client_port: self.client_port(PortKind::Plain, membership.as_deref()),
             watches: Some(total.watches),
             local_sessions: order.local_sessions,
             uptime_ms: Some(self.telemetry.start.elapsed().as_millis() as u64),

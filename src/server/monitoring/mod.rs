@@ -18,7 +18,7 @@ use self::finding::Finding;
 use self::mntr::MetricsSnapshot;
 use self::prometheus::{Exposition, Process};
 use self::quotas::Quotas;
-use crate::config::{Config, without_secrets};
+use crate::config::{PortKind, Config, without_secrets};
 use crate::control::queries::OrderingReport;
 use crate::control::{Control, QueryError};
 use crate::gossip::Gossip;
@@ -203,11 +203,14 @@ impl Monitor {
         order.membership.as_ref().or(self.config.ensemble.as_ref().map(|ensemble| ensemble.view.current())).cloned()
     }
 
-    /// The port for clients, which a reconfiguration can change, or -1 if there is none.
-    pub(crate) fn client_port(&self, membership: Option<&QuorumVerifier>) -> i32 {
-        let me = self.config.ensemble.as_ref().and_then(|ensemble| membership?.member(ensemble.my_id));
-        let moved = me.and_then(|me| Some(me.client.as_ref()?.port));
-        moved.or(self.config.client_addr.map(|addr| addr.port)).map_or(-1, i32::from)
+    /// A port for clients, which a reconfiguration can change, or -1 if there is none.
+    pub(crate) fn client_port(&self, kind: PortKind, membership: Option<&QuorumVerifier>) -> i32 {
+        let at_start = self.config.addr_of(kind).map(|addr| addr.port);
+        let port = self.config.ensemble.as_ref().map_or(at_start, |ensemble| {
+            let me = membership.and_then(|members| members.member(ensemble.my_id)).unwrap_or(ensemble.me());
+            kind.in_line(me).map(|address| address.port).or(at_start.filter(|_| kind.in_line(ensemble.me()).is_none()))
+        });
+        port.map_or(-1, i32::from)
     }
 }
 

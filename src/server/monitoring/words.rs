@@ -15,6 +15,7 @@ use ringkeeper_core::zab::quorum::{Host, HostPort, PeerAddress, QuorumVerifier};
 
 use super::mntr::four_decimals;
 use super::{DirSizes, Monitor};
+use crate::config::PortKind;
 use crate::control::QueryError;
 use crate::control::queries::Sessions;
 use crate::telemetry::{Report, VERSION};
@@ -135,13 +136,13 @@ impl Monitor {
     fn conf(&self, membership: Option<&QuorumVerifier>) -> String {
         let c = &self.config;
         let sizes = self.dir_sizes();
-        let port = self.client_port(membership);
+        let port = self.client_port(PortKind::Plain, membership);
         let (snapshots, logs) = self.dirs();
         format!(
             "clientPort={port}\nsecureClientPort={}\ndataDir={}\ndataDirSize={}\ndataLogDir={}\ndataLogSize={}\n\
              tickTime={}\nmaxClientCnxns={}\nminSessionTimeout={}\nmaxSessionTimeout={}\nclientPortListenBacklog={}\n\
              serverId={}\n{}",
-            c.secure_client_addr().map_or(-1, |addr| i32::from(addr.port)),
+            self.client_port(PortKind::Secure, membership),
             snapshots,
             sizes.snapshots,
             logs,

@@ -37,6 +37,7 @@ use self::inbox::Inbox;
 use self::read_pacing::ReadPacer;
 use self::read_quota::{ReadQuota, ReadTicket};
 use self::stream::ClientStream;
+use crate::config::PortKind;
 use crate::control::{ClientQuery, InProcessClient};
 use crate::monitoring::Monitor;
 use crate::process::limits::{self, ACCEPT_PAUSE};
@@ -71,7 +72,7 @@ pub enum ToClients {
     /// A batch of writes was full, and the next one begins.
     NextBatch,
     /// Clients now connect to this socket, or to none. The shard that accepts connections takes the socket.
-    Listen(Arc<Mutex<Option<ListeningSocket>>>),
+    Listen(PortKind, Arc<Mutex<Option<ListeningSocket>>>),
 }
 
 /// The connection to the ordering shard.
@@ -113,8 +114,8 @@ pub struct ClientShard {
 /// The state of the shard that accepts connections.
 struct Accepting {
     distributor: Rc<Distributor>,
-    /// The client port, if there is one.
-    port: Option<Rc<Port>>,
+    /// The open ports, by [`PortKind`].
+    ports: [Option<Rc<Port>>; 2],
 }
 
 impl ClientShard {
@@ -187,8 +188,8 @@ impl ClientShard {
     /// Handles a message from the ordering shard.
     pub fn take(self: &Rc<Self>, message: &ToClients) {
         let now = self.clock.now();
-        if let ToClients::Listen(socket) = message {
-            return self.listen(socket);
+        if let ToClients::Listen(kind, socket) = message {
+            return self.listen(*kind, socket);
         }
         {
             let mut cnxns = self.cnxns.borrow_mut();
@@ -209,7 +210,7 @@ impl ClientShard {
                     memory::release_unused();
                 }
                 ToClients::NextBatch => cnxns.begin_batch(),
-                ToClients::Listen(_) => unreachable!("taken above"),
+                ToClients::Listen(..) => unreachable!("taken above"),
             }
             if matches!(message, ToClients::Serving(_)) {
                 // Health checks tell it from now on, not from the next tick.
@@ -235,29 +236,31 @@ impl ClientShard {
         secured: Option<ListeningSocket>,
         distributor: Distributor,
     ) {
-        let distributor = Rc::new(distributor);
-        if let Some(secured) = secured {
-            runtime::spawn(Rc::clone(self).accept(Rc::default(), secured, Rc::clone(&distributor), Protocol::Tls));
-        }
         if let Some(tls) = self.monitor.config.client_tls.as_ref() {
             let source = Arc::clone(&tls.source);
             let names = ["Key store and trust store", "The revocation lists"];
             runtime::spawn(follow_stores(move || source.refresh(), tls.revocation.clone(), names));
         }
-        *self.accepting.borrow_mut() = Some(Accepting { distributor, port: None });
-        self.listen(&Mutex::new(socket));
+        *self.accepting.borrow_mut() = Some(Accepting { distributor: Rc::new(distributor), ports: [None, None] });
+        self.listen(PortKind::Secure, &Mutex::new(secured));
+        self.listen(PortKind::Plain, &Mutex::new(socket));
     }
 
     /// Replaces the listening socket. Accepted connections stay.
-    fn listen(self: &Rc<Self>, socket: &Mutex<Option<ListeningSocket>>) {
+    fn listen(self: &Rc<Self>, kind: PortKind, socket: &Mutex<Option<ListeningSocket>>) {
         let mut accepting = self.accepting.borrow_mut();
-        let Some(Accepting { distributor, port }) = &mut *accepting else { return };
+        let Some(Accepting { distributor, ports }) = &mut *accepting else { return };
+        let port = &mut ports[kind as usize];
         if let Some(before) = port.take() {
             before.close();
         }
         if let Some(socket) = socket.lock().unwrap_or_else(PoisonError::into_inner).take() {
             let takes_tls = self.monitor.config.client_tls.as_ref().is_some_and(|tls| tls.on_client_port);
-            let protocol = if takes_tls { Protocol::Either } else { Protocol::Plain };
+            let protocol = match kind {
+                PortKind::Secure => Protocol::Tls,
+                PortKind::Plain if takes_tls => Protocol::Either,
+                PortKind::Plain => Protocol::Plain,
+            };
             let open = Rc::clone(port.insert(Rc::default()));
             runtime::spawn(Rc::clone(self).accept(open, socket, Rc::clone(distributor), protocol));
         }
@@ -800,7 +803,7 @@ mod tests {
                 // The kernel now accepts the next connection by itself.
                 shard.rounds.pass().await;
                 let mut client = net::TcpStream::connect(addr).unwrap();
-                shard.take(&ToClients::Listen(Arc::default()));
+                shard.take(&ToClients::Listen(PortKind::Plain, Arc::default()));
                 let ask = move || {
                     client.set_read_timeout(Some(Duration::from_secs(10)))?;
                     client.write_all(b"srvr")?;

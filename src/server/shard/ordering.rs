@@ -40,7 +40,7 @@ use ringkeeper_core::zab::quorum::HostPort;
 
 use self::remote_shard::RemoteShard;
 use self::request_queue::RequestQueue;
-use crate::config::Config;
+use crate::config::{PortKind, Config};
 use crate::control::{Control, OrderingView};
 use crate::gossip::Gossip;
 use crate::monitoring::Monitor;
@@ -547,9 +547,9 @@ impl OrderingShard {
     }
 
     /// Lets clients connect at another socket, or at none.
-    pub fn listen_for_clients(&self, socket: Option<ListeningSocket>) {
+    pub fn listen_for_clients(&self, kind: PortKind, socket: Option<ListeningSocket>) {
         let socket = Arc::new(Mutex::new(socket));
-        self.tell_all(|| ToClients::Listen(Arc::clone(&socket)));
+        self.tell_all(|| ToClients::Listen(kind, Arc::clone(&socket)));
     }
 
     /// Clients wait for a leader. They keep the state that they have.

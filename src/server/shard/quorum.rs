@@ -38,7 +38,7 @@ use self::link_owner::{LinkOwner, LinkedServer};
 use self::resolver::Resolver;
 use self::server_login::QuorumAuth;
 use crate::config::dynamic::DynamicFiles;
-use crate::config::{Config, EnsembleConfig};
+use crate::config::{PortKind, Config, EnsembleConfig};
 use crate::runtime;
 use crate::shard::client::port::ClientPort;
 use crate::shard::disk::worker::DiskWorker;
@@ -115,7 +115,7 @@ pub async fn join<S: LinkOwner>(
         broadcast,
         dialer: Rc::new(dialer),
         links,
-        client_port: Rc::new(ClientPort::new(ensemble, config, Rc::clone(ordering_shard))),
+        client_ports: PortKind::ALL.map(|kind| Rc::new(ClientPort::new(kind, ensemble, config, Rc::clone(ordering_shard)))),
         takes_writes: WritableAnnouncer::new(config),
         names,
         dynamic_files: DynamicFiles::new(&config.path, ensemble.my_id),
@@ -133,7 +133,7 @@ struct EnsembleDriver<S> {
     dialer: Rc<LeaderDialer<S>>,
     /// The links on this core.
     links: Rc<LearnerLinks<S>>,
-    client_port: Rc<ClientPort>,
+    client_ports: [Rc<ClientPort>; 2],
     takes_writes: WritableAnnouncer,
     names: Rc<Resolver>,
     dynamic_files: DynamicFiles,
@@ -219,7 +219,7 @@ impl<S: LinkOwner> EnsembleDriver<S> {
             }
             self.ordering_shard.happened([Event::Configured]);
             if let Some(me) = me {
-                self.client_port.follow(me.client);
+                self.client_ports.iter().for_each(|port| port.follow(&me));
             }
         }
     }

@@ -63,7 +63,7 @@ fn client_servers(config: &str) -> (String, Vec<String>) {
         if key.trim() == "version" {
             version = value.trim().to_owned();
         } else if key.trim().starts_with("server.") {
-            let client = value.split_once(';').map_or("", |(_, client)| client.trim());
+            let client = value.split(';').nth(1).unwrap_or_default().trim();
             // A port without a host means all addresses.
             let is_port = !client.is_empty() && !client.contains(':');
             servers.push(if is_port { format!("0.0.0.0:{client}") } else { client.to_owned() });

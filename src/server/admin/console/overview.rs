@@ -9,6 +9,7 @@ use ringkeeper_core::types::WallMs;
 use serde_json::{Map, Value, json};
 
 use super::{ApiResult, Console};
+use crate::config::PortKind;
 use crate::admin::commands::object;
 use crate::monitoring::mntr::rounded;
 use crate::shard::machine_defaults;
@@ -46,7 +47,7 @@ impl Console {
         Ok(object(json!({
             "version": VERSION,
             "host": rustix::system::uname().nodename().to_string_lossy(),
-            "port": self.monitor.client_port(self.monitor.membership_in(order).as_deref()),
+            "port": self.monitor.client_port(PortKind::Plain, self.monitor.membership_in(order).as_deref()),
             "role": total.role,
             "id": ensemble.map(|ensemble| ensemble.my_id.0),
             "leader": ensemble.filter(|_| leader >= 0).map(|_| leader),

@@ -4,7 +4,7 @@
 //! `no_effect(…, why)`, `refused(…, why)` or `refused_in_ensemble(…, why)`. The reason is a clause that follows
 //! `<key> = <value> has no effect:` or `<key> = <value>:`. Add `.takes(syntax)` to a text that has a syntax.
 
-use Kind::{Bool, Choice, Cores, Decimal, Either, Flag, Host, Path, Port, Secret, Text, Word};
+use Kind::{Bool, Choice, Cores, Decimal, Either, Flag, Host, Interval, Path, Port, Secret, Text, Word};
 use ringkeeper_core::zab::effect::LAST_COUNTER;
 
 use super::super::values::{Kind, MAX_INT, MAX_LONG, MIN_INT, NumberSyntax};
@@ -138,7 +138,7 @@ pub(super) static NATIVE: &[Key] = &[
     honoured("reconfigEnabled", Bool, "false").does("allows [`reconfig`](ensembles.md#changing-the-members)"),
     honoured("autopurge.snapRetainCount", any_int("snapshots; below 3 counts as 3"), "3")
         .does("snapshots that a purge keeps, with their log"),
-    honoured("autopurge.purgeInterval", any_int("hours; 0 or less: off"), "0").does("time between purges"),
+    honoured("autopurge.purgeInterval", Interval, "0").does("time between purges; 0: off"),
     in_ensemble("sslQuorum", Bool, "false").does("[TLS between servers](security.md#tls-between-servers)"),
     in_ensemble("portUnification", Bool, "false").does("accepts servers with and without TLS"),
     no_effect("sslQuorumReloadCertFiles", Bool, "true", STORES_FOLLOWED),
@@ -163,7 +163,7 @@ pub(super) static NATIVE: &[Key] = &[
     no_effect("metricsProvider.*", Text, "", METRICS),
     refused_in_ensemble("oraclePath", Text, "", "a quorum of two with an oracle is not supported; remove the key"),
     honoured("server.*", Text, "")
-        .does("a [member](ensembles.md#three-machines)").takes("`host:port:port[:role][;[address:]port]`"),
+        .does("a [member](ensembles.md#three-machines)").takes("`host:port:port[:role][;client[;secure]]`, each `[address:]port`"),
     honoured("group*", Text, "").does("a group of a hierarchical quorum").takes("`id:id:…`"),
     honoured("weight*", Text, "").does("a member's weight in its group").takes("integer"),
 ];

@@ -1,4 +1,4 @@
-//! The client port of an ensemble's server, which a reconfiguration can move. Connections stay.
+//! A client port of an ensemble's server, which a reconfiguration can move. Connections stay.
 //!
 //! Source: `QuorumPeer.processReconfig`, `NIOServerCnxnFactory.reconfigure`.
 
@@ -8,16 +8,19 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use ringkeeper_core::node::moving_port::MovingPort;
-use ringkeeper_core::zab::quorum::{Host, HostPort};
+use ringkeeper_core::zab::quorum::{Host, HostPort, Member};
 
-use crate::config::{Config, EnsembleConfig};
+use crate::config::{Config, EnsembleConfig, PortKind};
 use crate::runtime::ListeningSocket;
 use crate::shard::moving_port::{self, PortOwner};
 use crate::shard::ordering::OrderingShard;
 
 pub struct ClientPort {
+    kind: PortKind,
+    /// False for the secure port of a server that has started without usable stores.
+    can_open: bool,
     port: RefCell<MovingPort>,
-    /// The address of the current socket. The client shards have one socket at a time.
+    /// The address of the current socket. The client shards have one socket of each kind at a time.
     open: RefCell<Option<HostPort>>,
     /// The address is in zoo.cfg and not in the server's line: a configuration without a client address does not change
     /// it.
@@ -28,14 +31,16 @@ pub struct ClientPort {
 
 impl ClientPort {
     /// The port that the server uses at the start.
-    pub fn new(ensemble: &EnsembleConfig, config: &Config, ordering_shard: Rc<OrderingShard>) -> ClientPort {
-        let in_line = ensemble.me().client.clone();
+    pub fn new(kind: PortKind, ensemble: &EnsembleConfig, config: &Config, ordering_shard: Rc<OrderingShard>) -> ClientPort {
+        let in_line = kind.in_line(ensemble.me()).cloned();
         let is_static = in_line.is_none();
-        let open = config.client_addr.map(|addr| {
+        let open = config.addr_of(kind).map(|addr| {
             let host = addr.ip.map_or_else(|| "0.0.0.0".to_owned(), |ip| ip.to_string());
             in_line.unwrap_or_else(|| HostPort { host: Host::new(&host), port: addr.port })
         });
         ClientPort {
+            kind,
+            can_open: kind == PortKind::Plain || config.client_tls.is_some(),
             port: RefCell::new(MovingPort::new(open.iter().cloned().collect(), None)),
             open: RefCell::new(open),
             is_static,
@@ -45,12 +50,19 @@ impl ClientPort {
     }
 
     /// Moves the port to the address in the current configuration.
-    pub fn follow(self: &Rc<Self>, wanted: Option<HostPort>) {
+    pub fn follow(self: &Rc<Self>, me: &Member) {
+        let (wanted, word) = (self.kind.in_line(me).cloned(), self.kind.word());
         if wanted.is_none() && self.is_static {
             return;
         }
         if wanted.is_none() && self.open.borrow().is_some() {
-            tracing::info!("Closed the client port: the ensemble's configuration no longer names one for this server");
+            tracing::info!("Closed the {word} port: the ensemble's configuration no longer names one for this server");
+        }
+        if let Some(address) = wanted.as_ref().filter(|_| !self.can_open) {
+            return tracing::error!(
+                "Cannot open {address}, the {word} port in the ensemble's configuration: TLS for clients is not set up. \
+                 Set ssl.keyStore.location and ssl.trustStore.location, run check-config, and restart the server"
+            );
         }
         moving_port::follow(self, wanted.into_iter().collect());
     }
@@ -66,15 +78,15 @@ impl PortOwner for ClientPort {
     }
 
     fn listen(self: &Rc<Self>, address: HostPort, _: SocketAddr, socket: ListeningSocket) {
-        tracing::info!("The client port is now {address}");
+        tracing::info!("The {} port is now {address}", self.kind.word());
         self.open.replace(Some(address));
-        self.ordering_shard.listen_for_clients(Some(socket));
+        self.ordering_shard.listen_for_clients(self.kind, Some(socket));
     }
 
     fn close(&self, address: &HostPort) {
         // A newer socket has already replaced the one for an old address.
         if self.open.borrow_mut().take_if(|open| open == address).is_some() {
-            self.ordering_shard.listen_for_clients(None);
+            self.ordering_shard.listen_for_clients(self.kind, None);
         }
     }
 
@@ -82,12 +94,13 @@ impl PortOwner for ClientPort {
         if tries > 1 {
             return;
         }
+        let word = self.kind.word();
         if self.port.borrow().is_wanted(address) {
             tracing::error!(
-                "Cannot open {address}, the client port in the ensemble's configuration: {why}. Trying again every second"
+                "Cannot open {address}, the {word} port in the ensemble's configuration: {why}. Trying again every second"
             );
         } else {
-            tracing::error!("Cannot open {address}, the previous client port, again: {why}. Trying again every second");
+            tracing::error!("Cannot open {address}, the previous {word} port, again: {why}. Trying again every second");
         }
     }
 }

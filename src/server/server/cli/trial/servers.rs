@@ -106,7 +106,7 @@ impl Servers {
             matches!((numbers.next(), numbers.next()), (Some(Ok(major)), Some(Ok(minor))) if (major, minor) < VERSION_MIN)
         };
         match self.versions.iter().find(is_old) {
-            Some(old) => Err(format!("a member runs Apache {old}. The trial and a rolling upgrade need 3.8 or 3.9")),
+            Some(old) => Err(format!("a member runs Apache {old}. The trial and a rolling upgrade need 3.8 or later")),
             None => Ok(()),
         }
     }

@@ -1,0 +1,131 @@
+//! The two ports for clients. Each is set by its own keys, or in this server's `server.N` line.
+//!
+//! Source: `QuorumPeerConfig.setupClientPort`, `setupSecureClientPort`.
+
+use std::net::IpAddr;
+
+use ringkeeper_core::zab::quorum::{HostPort, Member};
+
+use super::ensemble::OwnLine;
+use super::error::{ConfigError, InvalidValue};
+use super::resolve::look_up;
+use super::settings::Settings;
+use super::{ClientAddr, Config};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PortKind {
+    /// `clientPort`. With `client.portUnification`, it also accepts TLS.
+    Plain,
+    /// `secureClientPort`: TLS only.
+    Secure,
+}
+
+impl PortKind {
+    pub const ALL: [PortKind; 2] = [PortKind::Plain, PortKind::Secure];
+
+    /// The address of this port in a member's line.
+    pub fn in_line(self, member: &Member) -> Option<&HostPort> {
+        match self {
+            PortKind::Plain => member.client.as_ref(),
+            PortKind::Secure => member.secure_client.as_ref(),
+        }
+    }
+
+    /// The keys of the port and of its address.
+    pub(super) fn keys(self) -> [&'static str; 2] {
+        match self {
+            PortKind::Plain => ["clientPort", "clientPortAddress"],
+            PortKind::Secure => ["secureClientPort", "secureClientPortAddress"],
+        }
+    }
+
+    /// The word before "port" or "address" in messages.
+    pub fn word(self) -> &'static str {
+        match self {
+            PortKind::Plain => "client",
+            PortKind::Secure => "secure client",
+        }
+    }
+}
+
+impl Config {
+    /// The address of a port at the start.
+    pub fn addr_of(&self, kind: PortKind) -> Option<ClientAddr> {
+        match kind {
+            PortKind::Plain => self.client_addr,
+            PortKind::Secure => self.secure_client_addr(),
+        }
+    }
+}
+
+/// Like Apache, prefers the server's own line. Java does not look up a name for an address.
+pub(super) fn client_host(settings: &Settings, line: Option<&OwnLine>) -> String {
+    let in_line = line.and_then(|line| line.member.client.as_ref());
+    match in_line.map(|address| address.host.as_str()).or(settings.set_text("clientPortAddress")) {
+        Some(host) if host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() => String::new(),
+        host => host.unwrap_or("0.0.0.0").to_owned(),
+    }
+}
+
+/// The address of a port. If the line has it, its keys get the line's values.
+///
+/// Errors: an address without a port, an unknown host, or keys that contradict the line of an ensemble's member.
+pub(super) fn read(
+    settings: &mut Settings,
+    kind: PortKind,
+    line: Option<&OwnLine>,
+    in_ensemble: bool,
+) -> Result<Option<ClientAddr>, ConfigError> {
+    let [port_key, address_key] = kind.keys();
+    let host = settings.set_text(address_key).map(str::to_string);
+    let ip = |host: &String| look_up(host, &settings.place(address_key), address_key);
+    let own = match settings.set_number(port_key) {
+        // 0.0.0.0 is every interface, as without the key.
+        Some(port) => {
+            let ip = host.as_ref().map(ip).transpose()?.filter(|ip| !ip.is_unspecified());
+            Some(ClientAddr { ip, port })
+        }
+        None if host.is_none() => None,
+        None => {
+            return Err(ConfigError::Missing {
+                place: settings.place(address_key),
+                what: format!("{address_key} is set but {port_key} is not set"),
+                allowed: format!("{port_key}=<port>"),
+            });
+        }
+    };
+    let Some((address, OwnLine { key, place, .. })) = line.and_then(|line| Some((kind.in_line(&line.member)?, line)))
+    else {
+        return Ok(own);
+    };
+    let wildcard = address.host.is_wildcard();
+    let ip = if wildcard { None } else { Some(look_up(address.host.as_str(), place, key)?) };
+    let told = ClientAddr { ip, port: address.port };
+    // For Apache, an address for every interface equals any other address with the same port.
+    if let Some(own) = own.filter(|own| own.port != told.port || own.ip.is_some_and(|ip| Some(ip) != told.ip)) {
+        let (host, port, word) = (host.as_deref().unwrap_or("0.0.0.0"), own.port, kind.word());
+        let invalid = InvalidValue {
+            key: key.clone(),
+            value: format!("…;{address}"),
+            what: format!(
+                "{word} address for this server in static config file is {host}:{port}, \
+                 different from the {word} address of the server line"
+            ),
+            allowed: "one of the two, or both alike".to_string(),
+            place: place.clone(),
+        };
+        if in_ensemble {
+            return Err(invalid.into());
+        }
+        // A standalone server often has no file `myid`. Apache then ignores the line.
+        settings.warnings.push(invalid.into_warning(&format!("clients connect to {host}:{port}")));
+        return Ok(Some(own));
+    }
+    if own.is_none() {
+        settings.derive(port_key, &told.port.to_string(), place);
+    }
+    if own.is_none_or(|own| own.ip.is_none()) && !wildcard {
+        settings.derive(address_key, address.host.as_str(), place);
+    }
+    Ok(Some(told))
+}
