@@ -1,20 +1,19 @@
 //! Certificates of other hosts, lists of revoked certificates, and OCSP responses: their DER and the names in it.
 #![no_main]
 
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
 use ringkeeper_security::tls::name;
 use ringkeeper_security::tls::revocation::{files, list, ocsp};
 use ringkeeper_security::tls::trust::{self, Role, Trust};
-use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::parse_x509_certificate;
 
 /// Trusts one authority, which has signed some of the inputs.
 static TRUST: LazyLock<Trust> = LazyLock::new(|| {
     let authority = CertificateDer::from(&include_bytes!("../corpus/certificates/authority")[..]);
-    Trust::new(vec![authority], &Arc::new(aws_lc_rs::default_provider())).expect("it can be trusted")
+    Trust::new(vec![authority]).expect("it can be trusted")
 });
 
 fuzz_target!(|data: &[u8]| {

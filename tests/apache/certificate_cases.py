@@ -105,10 +105,12 @@ def chains():
     yield below("intermediate with a critical extension", "critical extension", [[UNKNOWN_CRITICAL]])
     yield below("intermediate without keyCertSign", "lacks the key usage keyCertSign", [[key_usage("cRLSign")]])
     yield below("intermediate for other purposes", "", [[purposes("codeSigning")]])
+    yield below("intermediate with an empty list of purposes", "", [[purposes()]])
+    yield direct("empty list of purposes", "extended key usage lacks", purposes())
     for name, options in ("no CA", {}), ("of version 1", {"version": 1}):
         middle = leaf(anchor := root(), **options)
         yield Case(f"intermediate {name}", [leaf(middle), middle], [anchor], "is not a CA")
-    for pathlen, why in (0, "pathlen"), (1, ""):
+    for pathlen, why in (0, "pathlen"), (1, ""), (2**31 - 1, ""):
         lower = ca(upper := ca(anchor := root(), pathlen=pathlen))
         yield Case(f"pathlen {pathlen}", [leaf(lower), lower, upper], [anchor], why)
     middle = ca(anchor := leaf(None, basic_constraints(True, 0)))
@@ -177,6 +179,8 @@ def algorithms():
     ):
         why = {"SHA1": "signed with SHA-1", "SHA224": "signed with SHA-224"}.get(digest, "")
         yield direct(f"{key} with {digest}", why, anchor=root(key=key), digest=digest, is_stricter=bool(why))
+    for key, digest in ("p256", "SHA256"), ("p384", "SHA384"), ("p521", "SHA512"):
+        yield direct(f"{key} with NULL parameters", "", anchor=root(key=key), digest=f"{digest}+NULL")
     for digest, why in ("MD5", "signed with MD5"), ("PSS32", ""), ("PSS64", "RSASSA-PSS"):
         yield direct(digest, why, anchor=root(key="rsa2048"), digest=digest, is_stricter=digest == "PSS64")
     for key, why in ("rsa1024", "RSA key of 1024 bits"), ("dsa", "DSA"), ("ed25519", ""), ("ed448", "Ed448"):

@@ -199,7 +199,9 @@ def new_key(kind, is_ca):
 
 
 def signer(key, digest):
-    """The AlgorithmIdentifier, and a function that signs. `digest` is a name such as SHA256, or PSS and a salt length."""
+    """The AlgorithmIdentifier, and a function that signs. `digest` is a name such as SHA256, or PSS and a salt length.
+    With `+NULL`, ECDSA gets the parameters that the keytool of Java 8 writes."""
+    digest, has_null, _ = digest.partition("+NULL")
     if isinstance(key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey):
         return sequence(oid("1.3.101.113" if isinstance(key, ed448.Ed448PrivateKey) else "1.3.101.112")), key.sign
     if digest.startswith("PSS"):
@@ -214,7 +216,8 @@ def signer(key, digest):
         return algorithm, lambda text: key.sign(text, padding.PKCS1v15(), function)
     if isinstance(key, dsa.DSAPrivateKey):
         return sequence(oid("2.16.840.1.101.3.4.3.2")), lambda text: key.sign(text, hashes.SHA256())
-    return sequence(oid("1.2.840.10045.4." + SIGNATURES["ec"][digest])), lambda text: key.sign(text, ec.ECDSA(function))
+    algorithm = sequence(oid("1.2.840.10045.4." + SIGNATURES["ec"][digest]), NULL if has_null else b"")
+    return algorithm, lambda text: key.sign(text, ec.ECDSA(function))
 
 
 def signed(key, digest, text, *more):

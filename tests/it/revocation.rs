@@ -281,8 +281,7 @@ fn connections_that_wait_for_an_answer_are_limited() {
     let certificate = authority.certificate("alice", &format!("crlDistributionPoints=URI:{}/", web.address));
     let read = |file: &str| CertificateDer::from_pem_file(file).expect("it is there");
     let certificates = vec![read(&certificate)];
-    let provider = Arc::new(aws_lc_rs::default_provider());
-    let trust = Arc::new(Trust::new(vec![read(&authority.file("ca.pem"))], &provider).expect("an authority"));
+    let trust = Arc::new(Trust::new(vec![read(&authority.file("ca.pem"))]).expect("an authority"));
     let settings = revocation::Settings { by_address: true, ..revocation::Settings::default() };
     let revocation = Revocation::new(settings).expect("there are no files");
     let mut waiting = Vec::new();

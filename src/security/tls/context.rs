@@ -240,7 +240,7 @@ impl StoreFile {
         }
     }
 
-    fn trust(&self, provider: &Arc<CryptoProvider>) -> Result<Arc<Trust>, Problem> {
+    fn trust(&self) -> Result<Arc<Trust>, Problem> {
         let trusted = self.read()?.trusted;
         if trusted.is_empty() {
             return Err(self.problem(
@@ -248,7 +248,7 @@ impl StoreFile {
                 "a trust store as made by: keytool -importcert -file ca.pem -keystore trust.p12 -storetype PKCS12",
             ));
         }
-        let trust = Trust::new(trusted, provider);
+        let trust = Trust::new(trusted);
         trust.map(Arc::new).map_err(|what| self.problem(what, "a store of certificates"))
     }
 
@@ -279,7 +279,7 @@ impl Settings {
 
     /// Checks that the trust store is usable. [`Settings::server`] reads it only if clients are asked for certificates.
     pub fn check_trust_store(&self) -> Result<(), Problem> {
-        self.trust_store.as_ref().map_or(Ok(()), |store| store.trust(&self.provider()).map(drop))
+        self.trust_store.as_ref().map_or(Ok(()), |store| store.trust().map(drop))
     }
 
     /// Builds the configuration of a server. Reads the stores, which takes up to a few tenths of a second. Asserts
@@ -292,7 +292,7 @@ impl Settings {
         let check = match (&self.trust_store, self.client_auth) {
             (Some(store), ClientAuth::Need | ClientAuth::Want) => {
                 let mandatory = self.client_auth == ClientAuth::Need;
-                Some(ClientCheck { trust: store.trust(&provider)?, mandatory })
+                Some(ClientCheck { trust: store.trust()?, mandatory })
             }
             _ => None,
         };
@@ -318,7 +318,7 @@ impl Settings {
 
     fn client_context(&self, names_host: bool) -> Result<ClientContext, Problem> {
         let provider = self.provider();
-        let trust = self.trust_store.as_ref().expect("a client has a trust store").trust(&provider)?;
+        let trust = self.trust_store.as_ref().expect("a client has a trust store").trust()?;
         let key = self.key_store.as_ref().map(|store| store.certified_key(&provider)).transpose()?;
         let identity = self.key_store.as_ref().zip(key.as_ref());
         let identity = identity.map(|(store, (key, key_file))| store.identity(key, key_file.clone()));

@@ -1,8 +1,10 @@
 //! Signatures in DER. Certificates, CRLs and OCSP responses have the same structure: content, algorithm, and signature.
 
+use std::sync::LazyLock;
+
 use aws_lc_rs::signature::{self as primitives, UnparsedPublicKey, VerificationAlgorithm};
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::{SignatureVerificationAlgorithm, alg_id};
+use rustls::pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, alg_id};
 
 use super::{der, name};
 
@@ -12,9 +14,47 @@ type Algorithm = &'static dyn SignatureVerificationAlgorithm;
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 /// The first byte of a point on an elliptic curve that is not compressed.
 const UNCOMPRESSED: u8 = 4;
+/// ASN.1's NULL.
+const NULL: &[u8] = &[5, 0];
 const RSA_WITH_SHA1: &str = "1.2.840.113549.1.1.5";
 const ECDSA_WITH_SHA1: &str = "1.2.840.10045.4.1";
 const ELLIPTIC_CURVE_KEY: &str = "1.2.840.10045.2.1";
+
+/// The supported algorithms: those of rustls, and ECDSA with NULL parameters. RFC 5758 forbids these parameters, but
+/// the `keytool` of Java 8 writes them (JDK-8252377), and Java accepts them.
+pub fn algorithms() -> WebPkiSupportedAlgorithms {
+    fn usual() -> WebPkiSupportedAlgorithms {
+        rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms
+    }
+    static WITH_NULL: LazyLock<Vec<WithNull>> = LazyLock::new(|| {
+        let ecdsa = usual().all.iter().filter(|known| oid(&known.public_key_alg_id()) == ELLIPTIC_CURVE_KEY);
+        ecdsa.map(|known| WithNull { usual: *known, id: [&known.signature_alg_id(), NULL].concat().leak() }).collect()
+    });
+    static ALL: LazyLock<Vec<Algorithm>> =
+        LazyLock::new(|| usual().all.iter().copied().chain(WITH_NULL.iter().map(|it| it as Algorithm)).collect());
+    WebPkiSupportedAlgorithms { all: &ALL, ..usual() }
+}
+
+/// An algorithm whose identifier has NULL parameters.
+#[derive(Debug)]
+struct WithNull {
+    usual: Algorithm,
+    id: &'static [u8],
+}
+
+impl SignatureVerificationAlgorithm for WithNull {
+    fn verify_signature(&self, key: &[u8], text: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+        self.usual.verify_signature(key, text, signature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        self.usual.public_key_alg_id()
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        AlgorithmIdentifier::from_slice(self.id)
+    }
+}
 
 /// Whether a signature may use SHA-1.
 #[derive(Clone, Copy, PartialEq, Eq)]

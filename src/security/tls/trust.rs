@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::{fmt, iter};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme};
@@ -20,7 +20,7 @@ use x509_parser::time::ASN1Time;
 use x509_parser::x509::X509Name;
 
 use super::name;
-use super::signature::{Signed, check_key, is_signed_by};
+use super::signature::{self, Signed, check_key, is_signed_by};
 
 mod certificate;
 mod chain;
@@ -110,8 +110,8 @@ fn time(now: UnixTime) -> ASN1Time {
 
 impl Trust {
     /// Trusts these certificates, at least one. Errors with the reason if one cannot be used.
-    pub fn new(certificates: Vec<CertificateDer<'static>>, provider: &Arc<CryptoProvider>) -> Result<Trust, String> {
-        let algorithms = provider.signature_verification_algorithms;
+    pub fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Trust, String> {
+        let algorithms = signature::algorithms();
         let mut trust = Trust { certificates: BTreeMap::new(), subjects: Vec::new(), algorithms };
         for certificate in certificates {
             let unreadable = || "a certificate in it cannot be read".to_owned();
@@ -460,9 +460,8 @@ mod tests {
     use crate::tls::{golden, store::Store};
 
     fn judge(trusted: &[&str], name: &str, role: Role) -> String {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let read = |name: &&str| Store::read(&golden(name), "changeit").unwrap().trusted;
-        let trust = Trust::new(trusted.iter().flat_map(read).collect(), &provider).unwrap();
+        let trust = Trust::new(trusted.iter().flat_map(read).collect()).unwrap();
         let shown = read(&name);
         match trust.judge(&shown[0], &shown[1..], UnixTime::now(), role) {
             Ok(()) => String::new(),

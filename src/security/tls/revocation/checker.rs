@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use hyper::HeaderMap;
 use rustls::pki_types::UnixTime;
 use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::task::LocalSet;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 
-use super::fetch::fetch;
+use super::fetch::{Fetched, fetch};
 use super::list::{self, Crl};
 use super::ocsp::{self, CertificateId, OcspResponse};
 use super::{CheckRequest, Settings, THREAD, files};
@@ -72,8 +73,21 @@ type CachedOcspResponse = (Instant, Result<OcspResponse, String>);
 struct CachedCrl {
     /// The lists of the last download. They are used until they expire, even if the next download fails.
     list: Option<Rc<[Crl]>>,
+    /// See [`Fetched::conditions`]. Empty without a list.
+    conditions: HeaderMap,
     /// Time and result of the last download.
     asked: Option<(Instant, Result<(), String>)>,
+}
+
+impl CachedCrl {
+    /// Downloads the list, unless it is unchanged.
+    async fn download(&mut self, address: &str) -> Result<(), String> {
+        let Some(Fetched { body, conditions }) = fetch(address, None, &self.conditions).await? else { return Ok(()) };
+        // A list that cannot be read may revoke any certificate.
+        (self.list, self.conditions) = (None, HeaderMap::new());
+        (self.list, self.conditions) = (Some(files::parse(body)?.into()), conditions);
+        Ok(())
+    }
 }
 
 impl RevocationChecker {
@@ -187,7 +201,8 @@ impl RevocationChecker {
         {
             return answer.clone();
         }
-        let answer = fetch(&responder, Some(&id.request())).await;
+        let answer = fetch(&responder, Some(&id.request()), &HeaderMap::new()).await;
+        let answer = answer.map(|answer| answer.expect("the request has no condition").body);
         let said = answer.and_then(|answer| id.read(&answer, issuer, now, trust.algorithms()));
         let said = said.map_err(|why| format!("{responder}: {why}"));
         let mut answers = self.answers.borrow_mut();
@@ -215,11 +230,7 @@ impl RevocationChecker {
         };
         let mut named = named.lock().await;
         if named.asked.as_ref().is_none_or(|(at, _)| at.elapsed() >= CACHE_TTL) {
-            let result = fetch(address, None).await.and_then(|whole| {
-                // A list that cannot be read may revoke any certificate.
-                named.list = None;
-                files::parse(whole).map(|lists| named.list = Some(lists.into()))
-            });
+            let result = named.download(address).await;
             named.asked = Some((Instant::now(), result));
         }
         match (&named.list, &named.asked) {
@@ -241,4 +252,44 @@ fn read_stapled(
     let id = CertificateId::new(certificate, issuer.public_key().raw).ok_or("the key of its CA is malformed")?;
     let said = id.read(answer, issuer, now, trust.algorithms());
     said.map_err(|why| format!("the stapled OCSP answer cannot be used: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn an_unchanged_list_is_not_downloaded_again() {
+        let list = std::fs::read(ringkeeper_testkit::repository().join("fuzz/corpus/certificates/list")).unwrap();
+        let both = "if-none-match: \"a\"|if-modified-since: Monday";
+        // The expected conditions, the response, and whether there is a list afterwards.
+        let steps = [
+            ("", "200 OK\r\nETag: \"a\"\r\nLast-Modified: Monday\r\nDate: Friday", list.clone(), true),
+            (both, "304 Not Modified", Vec::new(), true),
+            (both, "200 OK\r\nETag: \"b\"", b"corrupt".to_vec(), false),
+            ("", "304 Not Modified", Vec::new(), false),
+            ("", "200 OK\r\nLast-Modified: Friday\r\nDate: Friday", list.clone(), true),
+            ("", "200 OK", list, true),
+        ];
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = format!("http://{}/ca.crl", listener.local_addr().unwrap());
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let mut cached = CachedCrl::default();
+        for (expected, head, body, has_list) in steps {
+            let listener = listener.try_clone().unwrap();
+            let server = thread::spawn(move || {
+                let mut stream = listener.accept().unwrap().0;
+                let lines = BufReader::new(&stream).lines().map(Result::unwrap).take_while(|line| !line.is_empty());
+                let conditions: Vec<String> = lines.filter(|line| line.starts_with("if-")).collect();
+                stream.write_all(&[format!("HTTP/1.1 {head}\r\n\r\n").as_bytes(), &body].concat()).unwrap();
+                conditions.join("|")
+            });
+            let result = runtime.block_on(cached.download(&address));
+            assert_eq!(server.join().unwrap(), expected, "{head}");
+            assert_eq!((result.is_ok(), cached.list.is_some()), (has_list, has_list), "{head}: {result:?}");
+        }
+    }
 }

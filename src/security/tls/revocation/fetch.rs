@@ -9,8 +9,10 @@ use bytes::Bytes;
 use futures_lite::future;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1;
-use hyper::header::{CONTENT_TYPE, HOST, LOCATION};
-use hyper::{Method, Request, Uri};
+use hyper::header::{
+    CONTENT_TYPE, DATE, ETAG, HOST, HeaderMap, IF_MODIFIED_SINCE, IF_NONE_MATCH, LAST_MODIFIED, LOCATION,
+};
+use hyper::{Method, Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -27,23 +29,32 @@ pub fn is_supported(address: &str) -> bool {
     address.get(..5).is_some_and(|scheme| ["http:", "file:"].iter().any(|known| scheme.eq_ignore_ascii_case(known)))
 }
 
-/// Downloads a list, or sends `request` to an OCSP responder. Errors with the reason.
-pub async fn fetch(address: &str, request: Option<&[u8]>) -> Result<Vec<u8>, String> {
+/// A downloaded file.
+pub struct Fetched {
+    pub body: Vec<u8>,
+    /// The headers with which a later request gets the file only if it has changed.
+    pub conditions: HeaderMap,
+}
+
+/// Downloads a list, or sends `request` to an OCSP responder. `None` if the file has not changed since the download
+/// with these `conditions`. Errors with the reason.
+pub async fn fetch(address: &str, request: Option<&[u8]>, conditions: &HeaderMap) -> Result<Option<Fetched>, String> {
     let fetched = match address.get(..5) {
         Some(scheme) if scheme.eq_ignore_ascii_case("file:") => {
             let path = address[5..].trim_start_matches("//").to_owned();
-            return files::read_in_background(path.into()).await;
+            let body = files::read_in_background(path.into()).await?;
+            return Ok(Some(Fetched { body, conditions: HeaderMap::new() }));
         }
-        _ => timeout(FETCH_MAX, follow(address, request)).await,
+        _ => timeout(FETCH_MAX, follow(address, request, conditions)).await,
     };
     fetched.unwrap_or_else(|_| Err(format!("it did not answer within {FETCH_MAX:?}")))
 }
 
-async fn follow(address: &str, request: Option<&[u8]>) -> Result<Vec<u8>, String> {
+async fn follow(address: &str, request: Option<&[u8]>, conditions: &HeaderMap) -> Result<Option<Fetched>, String> {
     let mut address = address.to_owned();
     for _ in 0..=REDIRECTS_MAX {
-        match ask(&address, request).await? {
-            Download::Body(body) => return Ok(body),
+        match ask(&address, request, conditions).await? {
+            Download::Done(fetched) => return Ok(fetched),
             Download::Elsewhere(next) => address = next,
         }
     }
@@ -51,11 +62,11 @@ async fn follow(address: &str, request: Option<&[u8]>) -> Result<Vec<u8>, String
 }
 
 enum Download {
-    Body(Vec<u8>),
+    Done(Option<Fetched>),
     Elsewhere(String),
 }
 
-async fn ask(address: &str, body: Option<&[u8]>) -> Result<Download, String> {
+async fn ask(address: &str, body: Option<&[u8]>, conditions: &HeaderMap) -> Result<Download, String> {
     let uri: Uri = address.parse().map_err(|_| "it is not a valid address".to_owned())?;
     let (Some("http"), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
         return Err("only addresses with http: and file: are supported".to_owned());
@@ -69,18 +80,23 @@ async fn ask(address: &str, body: Option<&[u8]>) -> Result<Download, String> {
         request = request.method(Method::POST).header(CONTENT_TYPE, "application/ocsp-request");
     }
     let body = Full::<Bytes>::from(Bytes::copy_from_slice(body.unwrap_or_default()));
-    let request = request.body(body).map_err(text)?;
+    let mut request = request.body(body).map_err(text)?;
+    request.headers_mut().extend(conditions.clone());
     let answer = async {
         let response = sender.send_request(request).await.map_err(text)?;
         let status = response.status();
+        if status == StatusCode::NOT_MODIFIED && !conditions.is_empty() {
+            return Ok(Download::Done(None));
+        }
         if let Some(next) = response.headers().get(LOCATION).filter(|_| status.is_redirection()) {
             return next.to_str().map(|next| Download::Elsewhere(resolved(&uri, next))).map_err(text);
         }
         if !status.is_success() {
             return Err(format!("it answers {status}"));
         }
+        let conditions = conditions_of(response.headers());
         let body = Limited::new(response.into_body(), CRL_BYTES_MAX).collect().await.map_err(text)?;
-        Ok(Download::Body(body.to_bytes().to_vec()))
+        Ok(Download::Done(Some(Fetched { body: body.to_bytes().to_vec(), conditions })))
     };
     // The connection must be driven while the answer is awaited, and ends with it.
     let going_on = async {
@@ -88,6 +104,14 @@ async fn ask(address: &str, body: Option<&[u8]>) -> Result<Download, String> {
         future::pending().await
     };
     future::or(answer, going_on).await
+}
+
+/// See [`Fetched::conditions`]. A file of this very second may change again with the same time, and many servers make
+/// their `ETag` from that time. So it gets none (RFC 9110, section 8.8.2.2).
+fn conditions_of(response: &HeaderMap) -> HeaderMap {
+    let is_new = response.get(LAST_MODIFIED).is_some_and(|modified| Some(modified) == response.get(DATE));
+    let pairs = [(IF_NONE_MATCH, ETAG), (IF_MODIFIED_SINCE, LAST_MODIFIED)].into_iter().filter(|_| !is_new);
+    pairs.filter_map(|(condition, validator)| Some((condition, response.get(validator)?.clone()))).collect()
 }
 
 /// The whole address for a `Location`, which may leave out what it has in common with `base` (RFC 3986, section 5.2).

@@ -59,6 +59,13 @@ fn is_missing_feature(error: &Error, path: &[&Certificate<'_>], anchor: &Certifi
         | Error::MaximumPathDepthExceeded => true,
         // Issuers in another string type or case, and wildcards such as `zk*.example.org`.
         Error::UnknownIssuer | Error::MalformedDnsIdentifier => true,
+        // `keytool` of Java 8 writes the greatest `int` as pathlen, and webpki reads only a byte.
+        Error::BadDer => path[1..].iter().any(|ca| {
+            let pathlen = ca.basic_constraints().ok().flatten().and_then(|it| it.value.path_len_constraint);
+            pathlen.is_some_and(|pathlen| pathlen > u8::MAX.into())
+        }),
+        // See [`AnyPurpose`].
+        Error::EmptyEkuExtension => true,
         Error::BadDerTime => path.iter().any(|it| it.validity().not_before.timestamp() < 0),
         Error::TrailingData(_) => path.iter().any(|it| it.issuer_uid.is_some() || it.subject_uid.is_some()),
         Error::NameConstraintViolation => {
