@@ -96,15 +96,16 @@ fn own_groups() -> Vec<Group> {
 fn limiting_groups(groups: &str, dir: &str) -> Vec<Group> {
     let mut found = Vec::new();
     for (controllers, group) in groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':')) {
-        let (dir, limit, used) = match controllers {
-            "" => (dir.to_owned(), "memory.max", ["anon ", "shmem "]),
-            "memory" => (format!("{dir}/memory"), "memory.limit_in_bytes", ["total_rss ", "total_shmem "]),
+        let (dir, limits, used) = match controllers {
+            // Above `memory.high`, the kernel throttles the process.
+            "" => (dir.to_owned(), &["memory.max", "memory.high"][..], ["anon ", "shmem "]),
+            "memory" => (format!("{dir}/memory"), &["memory.limit_in_bytes"][..], ["total_rss ", "total_shmem "]),
             _ => continue,
         };
         // In a container, the path can be that of the host, while only the container's own group is there, at the top.
         found.extend(Path::new(group).ancestors().filter_map(|group| {
             let number = |file, name| number_in(&format!("{dir}{}/{file}", group.display()), name);
-            let limit = number(limit, "")?;
+            let limit = limits.iter().filter_map(|file| number(*file, "")).min()?;
             Some(Group { limit, used: used.iter().filter_map(|name| number("memory.stat", name)).sum() })
         }));
     }
@@ -137,6 +138,9 @@ mod tests {
             groups.iter().map(|group| (group.limit, group.used)).collect::<Vec<_>>()
         };
         assert_eq!(found("5:cpu:/docker/0a\n4:memory:/docker/0a\n0::/\n"), [(8192, 73)]);
+        dir.write("high/memory.max", "9000\n");
+        dir.write("high/memory.high", "7000\n");
+        assert_eq!(found("0::/high\n"), [(7000, 0)]);
         assert_eq!(found("4:memory:/here\n"), [(4096, 0), (8192, 73)]);
         assert_eq!(found("0::/slice/service\n"), [(12288, 52)]);
         assert_eq!(found("0::/none\n"), []);
