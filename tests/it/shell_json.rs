@@ -81,6 +81,7 @@ const ANSWERS: &[(&str, i32, &str)] = &[
     ("connect a:b", 1, "error"),
     ("close", 0, "closed"),
     ("quit", 0, "closed"),
+    ("exit", 0, "closed"),
     ("help", 0, "commands"),
     ("help get", 0, "usage"),
     ("help bogus", 127, "error"),

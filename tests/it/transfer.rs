@@ -378,3 +378,27 @@ fn a_state_from_a_later_epoch_is_taken() {
     new.wait_until_all_serve();
     new.assert_everywhere("/old", Some(b"x"));
 }
+
+#[test]
+fn an_operator_sheds_connections_and_their_sessions_stay() {
+    let server = Server::run(ADMIN);
+    let admin = admin_of(&server);
+    let shed = |login: &str, body: &str| {
+        let (status, _, body) = transfer(&admin, "POST /commands/shed", login, Some(body.as_bytes()));
+        (status, serde_json::from_slice::<serde_json::Value>(&body).expect("JSON")["connections_shed"].as_u64())
+    };
+    let mut clients: Vec<Client> = (0..40).map(|_| server.client()).collect();
+    clients[0].call(&create_ephemeral("/held")).ok();
+    let all = r#"{"percentage": 100}"#;
+    assert_eq!([shed("", all), shed(LOGIN, all)], [(401, None), (403, None)]);
+    for body in ["", "{}", r#"{"percentage": 101}"#, r#"{"percentage": -1}"#, r#"{"percentage": "all"}"#] {
+        assert_eq!(shed(SUPER, body), (400, None), "{body}");
+    }
+    assert_eq!(shed(SUPER, r#"{"percentage": 0}"#), (200, Some(0)));
+    let half = shed(SUPER, r#"{"percentage": "50"}"#).1.expect("a number");
+    clients.retain_mut(|client| client.try_call(&get("/", false)).is_some());
+    assert!((1..40).contains(&half) && clients.len() as u64 == 40 - half, "{half}, and {} are left", clients.len());
+    assert_eq!(shed(SUPER, all), (200, Some(40 - half)));
+    assert!(clients.iter_mut().all(|client| client.try_call(&get("/", false)).is_none()));
+    server.client().call(&get("/held", false)).ok();
+}

@@ -227,9 +227,29 @@ fn srst_resets_the_counters() {
     });
 }
 
+/// The metrics of Apache's standalone server, without the counts of TTL znodes (docs/compat.md).
+fn metrics_of_apache() -> impl Iterator<Item = &'static str> + Clone {
+    let added = include_str!("../golden/apache-3.10/mntr-keys-added.txt").lines();
+    include_str!("../golden/apache-3.9/mntr-keys.txt").lines().chain(added.filter(|key| !key.starts_with("zk_ttl_")))
+}
+
+#[test]
+fn mntr_counts_requests_by_operation() {
+    let server = Server::run("4lw.commands.whitelist=*\n");
+    let mut client = server.client();
+    client.call(&create("/a", None)).ok();
+    (0..3).for_each(|_| drop(client.call(&get("/a", false))));
+    client.call(&sync("/"));
+    let expected = [("create_session", 1), ("create", 1), ("get_data", 3), ("sync", 1), ("delete", 0), ("total", 6)];
+    wait_for("the counts", || {
+        let metrics = metrics(&server.address());
+        expected.iter().all(|(op, count)| metrics[&format!("zk_op_count_{op}")] == count.to_string()).then_some(())
+    });
+}
+
 #[test]
 fn mntr_has_every_metric_of_apache() {
-    let golden: BTreeSet<&str> = include_str!("../golden/apache-3.9/mntr-keys.txt").lines().collect();
+    let golden: BTreeSet<&str> = metrics_of_apache().collect();
     everywhere_with_words(|place| {
         let mut client = place.client();
         client.call(&create_ephemeral(&place.path("e"))).ok();
@@ -338,7 +358,7 @@ fn metrics(address: &str) -> std::collections::BTreeMap<String, String> {
 
 #[test]
 fn mntr_and_srvr_have_every_metric_of_apache_in_each_role() {
-    let standalone = include_str!("../golden/apache-3.9/mntr-keys.txt").lines();
+    let standalone = metrics_of_apache();
     let roles = include_str!("../golden/apache-3.9/mntr-keys-of-roles.txt");
     let mut ensemble = Ensemble::run(3, 1, "4lw.commands.whitelist=*\n");
     let leader = ensemble.leader();

@@ -149,7 +149,9 @@ def main():
     left_clients, left, right_clients, right, exported = sys.argv[1:]
     sessions = populate(left_clients) + populate(right_clients)
     for path in ["/commands", "/commands/"]:
-        if ask(left, path) != ask(right, path):
+        *head, page = ask(right, path)
+        # Apache has this command since 3.10.
+        if ask(left, path) != (*head, re.sub(r"<a .*>shed_connections</a>\n<br/>\n", "", page)):
             fail(f"{path}: {ask(left, path)} there, {ask(right, path)} here")
     if ask(left, "/other")[:2] != ask(right, "/other")[:2]:
         fail(f"/other: {ask(left, '/other')} there, {ask(right, '/other')} here")

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_lite::{AsyncReadExt as _, AsyncWriteExt as _, future};
-use ringkeeper::config::{PortKind, Config};
+use ringkeeper::config::{Config, PortKind};
 use ringkeeper::monitoring::Monitor;
 use ringkeeper::runtime::simulated::{self, Process, Simulation};
 use ringkeeper::runtime::{self, ListeningSocket, Rounds, TcpListener, TcpStream};

@@ -16,7 +16,6 @@ const FOREIGN: &[(&str, &str)] = &[
     ("cd", "ls"),
     ("del", "delete"),
     ("dir", "ls"),
-    ("exit", "quit"),
     ("ls2", "ls -s"),
     ("mkdir", "create"),
     ("put", "set"),

@@ -45,6 +45,7 @@ const BUILTINS: &[Entry] = &[
     },
     entry("close", "", "Ends the session. `connect` begins another.", "close"),
     entry("connect", "host:port", "Ends the session and begins one with another server.", "connect 10.0.0.5:2181"),
+    Entry { is_extra: true, ..entry("exit", "", "The same as `quit`.", "exit") },
     Entry { is_extra: true, ..entry("help", "[command]", "Explains the commands.", "help create") },
     Entry {
         is_extra: true,
@@ -312,7 +313,7 @@ impl Shell {
         }
         let argument = words.get(1).map(String::as_str);
         match (name, argument) {
-            ("quit", _) => {
+            ("quit" | "exit", _) => {
                 self.close();
                 self.out.put("closed", true);
                 return Ok(Next::Quit);

@@ -64,6 +64,8 @@ pub enum CloseReason {
     LargeRequest,
     /// There are too many watches, and this connection has the most (`ringkeeper.maxWatches`).
     TooManyWatches,
+    /// An operator has asked for it (`shed_connections`).
+    Shed,
 }
 
 impl CloseReason {
@@ -118,6 +120,7 @@ impl fmt::Display for CloseReason {
                 "the client reads its replies too slowly: the memory for unread output is used up, or a long reply \
                  has timed out (\"Limits and quotas\" in docs/compat.md)"
             ),
+            CloseReason::Shed => write!(f, "the AdminServer's command shed_connections has chosen it"),
             CloseReason::NotServing => write!(f, "ZooKeeperServer not running"),
             CloseReason::Throttled => write!(f, "too many new connections (connection_throttle_tokens)"),
             CloseReason::Stale => {

@@ -203,6 +203,7 @@ impl Cnxns {
             let Phase::Shaking { timeout_ms, read_only } = cnxn.phase else { return };
             self.establish(now, id, session, password, timeout_ms, read_only);
             self.journal_established(now, id, true);
+            self.counters.ops.add_session();
             if let Some(cnxn) = self.get_mut(id) {
                 cnxn.counts.opened(commit.zxid, now);
             }
@@ -236,6 +237,7 @@ impl Cnxns {
         }
         cnxn.counts.answered(op, xid, commit.zxid, since, now);
         self.journal.answered(cnxn, op, commit.zxid, since, now);
+        self.counters.ops.add(op, 1);
         cnxn.counts.sent += 1;
         if op.is_write() {
             replied.add(now.since_ms(since), bytes, &mut self.counters);

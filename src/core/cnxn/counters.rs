@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hdrhistogram::Histogram;
 
-use super::{Namespaces, QueueMetrics};
+use super::{Namespaces, OpCounts, QueueMetrics};
 use crate::types::{Instant, WallMs};
 
 /// The number of values, their sum, the smallest and the largest.
@@ -279,6 +279,7 @@ pub struct Counters {
     pub queues: QueueMetrics,
     /// Reads and writes by top-level znode.
     pub namespaces: Namespaces,
+    pub ops: OpCounts,
 }
 
 impl Counters {
@@ -372,6 +373,7 @@ impl Counters {
             dropped,
             queues,
             namespaces,
+            ops,
         } = self;
         *last_reply_bytes = other.last_reply_bytes.or(*last_reply_bytes);
         for (mine, theirs) in [
@@ -421,6 +423,7 @@ impl Counters {
         throttle_ms.merge(&other.throttle_ms);
         queues.merge(&other.queues);
         namespaces.merge(&other.namespaces);
+        ops.merge(&other.ops);
     }
 }
 

@@ -28,6 +28,7 @@ pub mod large_replies;
 mod leases;
 mod listing;
 mod namespaces;
+mod op_counts;
 mod output;
 mod pings;
 mod pipelined_gets;
@@ -60,6 +61,7 @@ use self::journal::EventCollector;
 use self::large_replies::LargeReplies;
 use self::leases::Leases;
 pub use self::namespaces::{Namespace, Namespaces};
+pub use self::op_counts::OpCounts;
 pub use self::output::{OUTPUT_BUDGET_BYTES_MIN, OUTPUT_PAUSE_BYTES};
 use self::queues::QueuedTotals;
 pub use self::queues::{QueueMetrics, RequestCounts};
@@ -74,6 +76,7 @@ pub use self::state::CnxnInfo;
 use self::state::{Cnxn, CnxnStats, Phase};
 use crate::auth::digest_md5::Nonces;
 use crate::proto::client::Id;
+use crate::random::SplitMix64;
 use crate::request::list_cache::ListCache;
 use crate::request::messages::OrderingRequest;
 use crate::request::recent_changes::{REPLAY_WORK_PER_STEP, SharedRecent};
@@ -447,6 +450,14 @@ impl Cnxns {
             cnxn.close(reason);
             self.ready.push(id.slot);
         }
+    }
+
+    /// Closes each connection that has a session with a probability of `percent`. Returns their number.
+    pub fn shed(&mut self, percent: u64, random: &mut SplitMix64) -> usize {
+        let clients = self.slots.iter().filter(|cnxn| cnxn.session().is_some() && cnxn.close.is_none());
+        let ids: Vec<CnxnId> = clients.filter(|_| random.chance(percent)).map(|cnxn| cnxn.id).collect();
+        ids.iter().for_each(|id| self.close(*id, CloseReason::Shed));
+        ids.len()
     }
 
     /// Handles timeouts: reports active sessions, and closes connections that are silent or sent no handshake. Must be

@@ -206,6 +206,7 @@ impl Cnxns {
         self.journal.answered(cnxn, op, header.zxid, since, now);
         cnxn.counts.sent += 1;
         self.counters.replied(bytes);
+        self.counters.ops.add(op, 1);
         self.counters.answered(now.since_ms(since), false);
         self.ready.push(id.slot);
     }

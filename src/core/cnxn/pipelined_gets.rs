@@ -68,6 +68,7 @@ impl Cnxns {
         if count > 0 {
             cnxn.counts.received += count as u64;
             cnxn.counts.sent += count as u64;
+            counters.ops.add(OpCode::GetData, count as u64);
             counters.received_reads(count as u64, taken as u64);
         }
         (count, taken)

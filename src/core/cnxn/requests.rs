@@ -478,6 +478,7 @@ impl Cnxns {
     pub(super) fn answer_ping(&mut self, now: Instant, id: CnxnId, xid: i32) {
         let zxid = self.tree.zxid();
         self.put_header(id, XID_PING, zxid, 0);
+        self.counters.ops.add(OpCode::Ping, 1);
         if let Some(cnxn) = self.get_mut(id) {
             cnxn.counts.answered(OpCode::Ping, xid, zxid, now, now);
         }
@@ -606,6 +607,7 @@ impl Cnxns {
         if let Some(path) = namespaces::path(op, body) {
             reads.note(ReadSample { session: cnxn.session().unwrap_or_default(), path, bytes: bytes as u32 });
         }
+        counters.ops.add(op, 1);
         counters.answered(now.since_ms(since), false);
         ready.push(slot);
         self.mind_watches();

@@ -222,9 +222,8 @@ pub fn prepare<'a>(
         WriteOp::Check { path, version } => {
             let node = valid_node(head, &path)?;
             rules.check_acl(node, perms::READ, ids)?;
-            check_version(version, node.version())?;
-            // Apache logs the current version plus 1, which nothing reads.
-            let version = node.version().wrapping_add(1);
+            // Apache logs the next version, which nothing reads.
+            let version = check_version(version, node.version())?;
             Txn::Check { path, version }
         }
         // A standalone server has no members to change.
@@ -548,9 +547,12 @@ fn parent_and_node<'a>(head: &'a DataTree, path: &str) -> Result<(Znode<'a>, Opt
     Ok((head.get(parent).ok_or(ErrorCode::NoNode)?, None))
 }
 
-/// The new version. -1 matches any.
+/// The new version. -1 matches any, so no znode gets it: as in Apache 3.10, 0 follows -2.
 pub(super) fn check_version(expected: i32, found: i32) -> Result<i32, ErrorCode> {
-    if expected != -1 && expected != found { Err(ErrorCode::BadVersion) } else { Ok(found.wrapping_add(1)) }
+    if expected != -1 && expected != found {
+        return Err(ErrorCode::BadVersion);
+    }
+    Ok(if found == -2 { 0 } else { found.wrapping_add(1) })
 }
 
 /// Replaces `auth` entries by the client's identities, removes duplicates, and refuses entries that no scheme can match
@@ -604,6 +606,13 @@ mod tests {
     use super::*;
     use crate::proto::txn::TxnHeader;
     use crate::types::{SessionId, WallMs, Zxid};
+
+    #[test]
+    fn versions_wrap_around_without_the_one_that_matches_any() {
+        for (found, next) in [(0, 1), (i32::MAX, i32::MIN), (-3, -2), (-2, 0), (-1, 0)] {
+            assert_eq!(check_version(found, found), Ok(next));
+        }
+    }
 
     #[test]
     fn limits_of_an_empty_path_are_refused() {

@@ -1,4 +1,4 @@
-//! The commands `snapshot` and `restore` of the AdminServer: permissions, limits and answers.
+//! The commands `snapshot` and `restore` of the AdminServer: limits and answers.
 //! `shard::ordering::backups` does the work.
 //!
 //! Source: `Commands.SnapshotCommand`, `Commands.RestoreCommand`, `RateLimiter`.
@@ -8,9 +8,7 @@ use std::io::{self, Read};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use ringkeeper_core::cnxn::audit;
-use ringkeeper_core::proto::client::{Acl, AclList, Id, perms};
-use ringkeeper_core::tree::{DataTree, acl};
+use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::types::{Instant, Zxid};
 use ringkeeper_storage::compression::Compression;
 use ringkeeper_storage::snapshot::SnapshotFile;
@@ -19,7 +17,6 @@ use serde_json::{Map, json};
 
 use super::commands::finished;
 use crate::admin::Routes;
-use crate::admin::authorization::identities;
 use crate::admin::http::{Content, HttpRequest as Request, HttpResponse};
 use crate::control::backups::{BACKUP_TIMEOUT, BackupRequest};
 use crate::telemetry::locked;
@@ -78,26 +75,11 @@ impl Routes {
         let refused = |status, error: Option<&str>| {
             finished(status, command, Map::new(), error.map_or(Ok(()), |error| Err(error.to_owned())))
         };
-        let Some(authorization) = &asked.authorization else {
-            return refused(401, Some("Auth info is missing for the command"));
-        };
-        let Some(ids) = identities(&self.config, authorization, &asked) else {
-            return refused(401, Some("Not authenticated"));
-        };
-        let (root, is_new) = match self.control.root() {
-            Ok(root) => root,
-            Err(error) => return refused(503, Some(&error.to_string())),
-        };
         let is_restore = command == "restore";
-        if let Err(why) = self.may_do_all(&root, &ids, is_restore && !is_new) {
-            self.tell_audit(command, &ids, &asked, false);
-            let is_known = self.has_wrong_password(&root, &ids);
-            return if is_known {
-                refused(401, Some("Not authenticated: wrong password"))
-            } else {
-                refused(403, Some(why))
-            };
-        }
+        let ids = match self.authorize(command, &asked, |is_new| is_restore && !is_new) {
+            Ok(ids) => ids,
+            Err((status, why)) => return refused(status, Some(&why)),
+        };
         if asked.upload.is_some() != is_restore {
             return HttpResponse::text(405, "", "");
         }
@@ -156,56 +138,6 @@ impl Routes {
         let data = Map::from_iter([("last_zxid".to_owned(), json!(zxid.0))]);
         Ok(finished(200, "restore", data, Ok(())))
     }
-
-    /// Whether these identities have all permissions on the root, possibly by several entries. If everybody has all
-    /// permissions, a command that `replaces` existing data needs an entry for the identities themselves, because
-    /// otherwise any stranger could use it.
-    fn may_do_all(&self, root: &AclList, ids: &[Id], replaces: bool) -> Result<(), &'static str> {
-        match has_all(root, ids) {
-            _ if self.config.skip_acl => Ok(()),
-            true if replaces && has_all(root, &[]) && !has_all_by_name(root, ids) => Err(OPEN_ROOT_REFUSAL),
-            true => Ok(()),
-            false => Err("Not authorized"),
-        }
-    }
-
-    /// Whether the super user or a user in the ACL of the root has this name, and another password. Any other name and
-    /// password is an identity of its own, as for clients.
-    fn has_wrong_password(&self, root: &AclList, ids: &[Id]) -> bool {
-        let entries = root.entries().into_iter().flatten().map(|entry| &entry.id);
-        let known = entries.filter(|id| id.scheme == "digest").map(|id| id.id.as_str());
-        let known: Vec<&str> = known.chain(self.config.client_auth.super_digest.as_deref()).collect();
-        let name = |digest: &str| digest.split(':').next().unwrap_or_default().to_owned();
-        ids.iter().filter(|id| id.scheme == "digest" && !known.contains(&id.id.as_str())).any(|id| {
-            let name_given = name(&id.id);
-            known.iter().any(|known| name(known) == name_given)
-        })
-    }
-
-    fn tell_audit(&self, operation: &str, ids: &[Id], asked: &Request, is_done: bool) {
-        let Some(audit) = self.telemetry.audit.get() else { return };
-        let result = if is_done { "success" } else { "failure" };
-        let (user, ip) = (audit::users(ids), Some(asked.client.ip));
-        (audit.sink.0)(audit::Fields { user: &user, ip, operation, result, ..audit::Fields::default() }.event());
-    }
-}
-
-/// The refusal of a restore if everybody has all permissions on the root, and there is data that would be lost.
-const OPEN_ROOT_REFUSAL: &str = "Not authorized: everybody has all permissions on /, so that this login proves nothing. Log in as the super \
-                           user, or give this login an entry of its own in the access control list of /";
-
-fn has_all(list: &AclList, ids: &[Id]) -> bool {
-    const ALL: [i32; 5] = [perms::READ, perms::WRITE, perms::CREATE, perms::DELETE, perms::ADMIN];
-    ALL.iter().all(|perm| acl::check(list, *perm, ids).is_ok())
-}
-
-/// Like [`has_all`], without the entries for everybody.
-fn has_all_by_name(list: &AclList, ids: &[Id]) -> bool {
-    let entries = list.entries().unwrap_or_default().iter();
-    let named: Vec<Acl> = entries.filter(|entry| entry.id.scheme != "world").cloned().collect();
-    // An empty list allows everything.
-    let is_super = ids.iter().any(|id| id.scheme == "super");
-    is_super || (!named.is_empty() && has_all(&AclList::new(named), ids))
 }
 
 /// Reads a snapshot, compressed or not. Returns the tree, and the last transaction that is visible in it.

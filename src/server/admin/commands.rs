@@ -16,9 +16,9 @@ use ringkeeper_storage::snapshot;
 use serde_json::{Map, Value, json};
 
 use super::http::{CONSOLE, HttpRequest as Request, HttpResponse};
-use super::json;
-use crate::config::PortKind;
+use super::{json, shed};
 use crate::admin::Routes;
+use crate::config::PortKind;
 use crate::control::QueryError;
 use crate::control::queries::Sessions;
 use crate::monitoring::health::Probe;
@@ -39,7 +39,7 @@ const fn command(name: &'static str, aliases: &'static [&'static str], always: b
 }
 
 /// All of them, in the order of the page that lists them.
-const COMMANDS: [Command; 28] = [
+const COMMANDS: [Command; 29] = [
     command("configuration", &["conf", "config"], false),
     command("connection_stat_reset", &["crst"], false),
     command("connections", &["cons"], false),
@@ -59,6 +59,7 @@ const COMMANDS: [Command; 28] = [
     command("ruok", &[], false),
     command("server_stats", &["srvr"], false),
     command("set_trace_mask", &["stmk"], true),
+    command(shed::NAME, &["shed"], false),
     command("snapshot", &["snap"], false),
     command("stat_reset", &["srst"], false),
     command("stats", &["stat"], false),
@@ -119,6 +120,12 @@ impl Routes {
         }
         if matches!(*primary, "snapshot" | "restore") {
             return self.run_backup_command(primary, asked, now);
+        }
+        if *primary == shed::NAME {
+            return match self.shed_connections(asked) {
+                Ok(data) => finished(200, primary, data, Ok(())),
+                Err((status, why)) => finished(status, primary, Map::new(), Err(why)),
+            };
         }
         if asked.upload.is_some() {
             return HttpResponse::text(405, "", "");

@@ -20,6 +20,7 @@ mod console;
 pub mod http;
 pub mod json;
 mod rates;
+mod shed;
 
 /// The routes of the AdminServer: commands, health checks and the console.
 pub struct Routes {

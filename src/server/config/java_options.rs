@@ -73,7 +73,8 @@ impl JavaOptions {
     }
 
     fn add(&mut self, option: &str, variable: &str, place: &KeyLocation) {
-        let mut warn = |misleads, what: String| self.warnings.push(Warning { misleads, ..Warning::new(place.clone(), what) });
+        let mut warn =
+            |misleads, what: String| self.warnings.push(Warning { misleads, ..Warning::new(place.clone(), what) });
         if !option.starts_with(['-', '@']) {
             // The word may be a part of a password.
             return warn(

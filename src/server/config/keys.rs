@@ -166,7 +166,9 @@ fn allowed_values(key: &Key) -> String {
         Kind::Path => "path".to_owned(),
         Kind::Host => "host".to_owned(),
         Kind::Text | Kind::Secret => "text".to_owned(),
-        Kind::Interval | Kind::Either(..) | Kind::Word(_) | Kind::Choice(_) | Kind::Cores => without_packages(&key.kind.to_string()),
+        Kind::Interval | Kind::Either(..) | Kind::Word(_) | Kind::Choice(_) | Kind::Cores => {
+            without_packages(&key.kind.to_string())
+        }
     }
 }
 
@@ -212,7 +214,8 @@ pub(super) fn is_about_security(name: &str) -> bool {
         let before = at.checked_sub(1).map_or(b'.', |before| bytes[before]);
         !before.is_ascii_alphabetic() || before.is_ascii_lowercase() && bytes[*at].is_ascii_uppercase()
     };
-    let is_such_word = |at: usize| SECURITY_WORDS.split(' ').any(|word| lower.as_bytes()[at..].starts_with(word.as_bytes()));
+    let is_such_word =
+        |at: usize| SECURITY_WORDS.split(' ').any(|word| lower.as_bytes()[at..].starts_with(word.as_bytes()));
     (0..bytes.len()).filter(begins_word).any(is_such_word)
 }
 

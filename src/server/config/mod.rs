@@ -66,8 +66,8 @@ pub mod variable_names;
 #[cfg(test)]
 mod tests;
 
-pub use client_ports::PortKind;
 pub use admin::{AdminServer, AdminTls};
+pub use client_ports::PortKind;
 pub use data_dirs::{check_data_dirs, create_data_dirs, is_same_dir, note_log_dir};
 pub use ensemble::EnsembleConfig;
 pub use environment::{Environment, allowed_cores};

@@ -209,7 +209,10 @@ fn unknown_keys_about_security_are_not_enforced() {
         metricsProvider.httpsPort metricsProvider.ssl.need.client.auth enforceACLs strict_acl skipacl sslquorum";
     for key in unknown.split(' ') {
         let last = warnings(key).pop().unwrap();
-        assert!(last.is_unenforced && last.misleads && last.what.starts_with(&format!("{key}: NOT ENFORCED")), "{last}");
+        assert!(
+            last.is_unenforced && last.misleads && last.what.starts_with(&format!("{key}: NOT ENFORCED")),
+            "{last}"
+        );
     }
     let harmless = "accessLog oracleHome admin.threads client.secure sasl.client.username ssl.client.keyStore.location";
     for key in harmless.split(' ') {

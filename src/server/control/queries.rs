@@ -1,11 +1,13 @@
 //! The queries to the shards. Those that list in bounded parts are in `lists.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use ringkeeper_core::cnxn::{Cnxns, Latency};
 use ringkeeper_core::proto::client::AclList;
+use ringkeeper_core::random::SplitMix64;
 use ringkeeper_core::request::pipeline::Pipeline;
 use ringkeeper_core::tree::Tree;
 use ringkeeper_core::types::{Instant, ServerId, SessionId, Zxid};
@@ -112,6 +114,15 @@ impl Control {
             Some(())
         };
         self.query_clients(|_| reset).map(drop)
+    }
+
+    /// Closes about `percent` of the clients' connections. Returns their number.
+    pub(crate) fn shed_connections(&self, percent: u64) -> Result<usize, QueryError> {
+        let query = |shard| {
+            let mut random = SplitMix64(RandomState::new().hash_one(shard));
+            move |cnxns: &mut Cnxns| Some(cnxns.shed(percent, &mut random))
+        };
+        Ok(self.query_clients(query)?.into_iter().sum())
     }
 
     /// The clients of those sessions that `select` returns for each shard, and that are connected.

@@ -233,6 +233,9 @@ pub fn help_text(name: &str) -> &str {
     if name.starts_with("ringkeeper_log_flushes_within_") {
         return "Flushes of the log that took no longer than the time in the name";
     }
+    if name.starts_with("op_count_") {
+        return "Answered requests of this operation, including those that failed";
+    }
     if name.starts_with("ringkeeper_in_sync_server_") {
         return "1 if the member with this id is in sync, otherwise 0";
     }

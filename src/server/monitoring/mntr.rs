@@ -471,6 +471,8 @@ impl MetricsSnapshot<'_> {
         sink.counter("ensemble_auth_fail", c.ensemble_auth_fail);
         sink.counter("connection_drop_count", c.dropped);
         sink.counter("stale_requests", c.stale);
+        c.ops.iter().for_each(|(op, count)| sink.counter(&format!("op_count_{op}"), count));
+        sink.counter("op_count_total", c.ops.iter().map(|(_, count)| count).sum());
         sink.counter("stale_replies", c.stale_replies);
         sink.counter("dead_watchers_queued", c.dead_watchers);
         sink.counter("dead_watchers_cleared", c.dead_watchers_cleared);

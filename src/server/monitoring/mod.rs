@@ -18,7 +18,7 @@ use self::finding::Finding;
 use self::mntr::MetricsSnapshot;
 use self::prometheus::{Exposition, Process};
 use self::quotas::Quotas;
-use crate::config::{PortKind, Config, without_secrets};
+use crate::config::{Config, PortKind, without_secrets};
 use crate::control::queries::OrderingReport;
 use crate::control::{Control, QueryError};
 use crate::gossip::Gossip;

@@ -40,7 +40,7 @@ use ringkeeper_core::zab::quorum::HostPort;
 
 use self::remote_shard::RemoteShard;
 use self::request_queue::RequestQueue;
-use crate::config::{PortKind, Config};
+use crate::config::{Config, PortKind};
 use crate::control::{Control, OrderingView};
 use crate::gossip::Gossip;
 use crate::monitoring::Monitor;

@@ -38,7 +38,7 @@ use self::link_owner::{LinkOwner, LinkedServer};
 use self::resolver::Resolver;
 use self::server_login::QuorumAuth;
 use crate::config::dynamic::DynamicFiles;
-use crate::config::{PortKind, Config, EnsembleConfig};
+use crate::config::{Config, EnsembleConfig, PortKind};
 use crate::runtime;
 use crate::shard::client::port::ClientPort;
 use crate::shard::disk::worker::DiskWorker;
@@ -115,7 +115,8 @@ pub async fn join<S: LinkOwner>(
         broadcast,
         dialer: Rc::new(dialer),
         links,
-        client_ports: PortKind::ALL.map(|kind| Rc::new(ClientPort::new(kind, ensemble, config, Rc::clone(ordering_shard)))),
+        client_ports: PortKind::ALL
+            .map(|kind| Rc::new(ClientPort::new(kind, ensemble, config, Rc::clone(ordering_shard)))),
         takes_writes: WritableAnnouncer::new(config),
         names,
         dynamic_files: DynamicFiles::new(&config.path, ensemble.my_id),

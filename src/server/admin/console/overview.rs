@@ -9,8 +9,8 @@ use ringkeeper_core::types::WallMs;
 use serde_json::{Map, Value, json};
 
 use super::{ApiResult, Console};
-use crate::config::PortKind;
 use crate::admin::commands::object;
+use crate::config::PortKind;
 use crate::monitoring::mntr::rounded;
 use crate::shard::machine_defaults;
 use crate::telemetry::{VERSION, locked};

@@ -31,7 +31,12 @@ pub struct ClientPort {
 
 impl ClientPort {
     /// The port that the server uses at the start.
-    pub fn new(kind: PortKind, ensemble: &EnsembleConfig, config: &Config, ordering_shard: Rc<OrderingShard>) -> ClientPort {
+    pub fn new(
+        kind: PortKind,
+        ensemble: &EnsembleConfig,
+        config: &Config,
+        ordering_shard: Rc<OrderingShard>,
+    ) -> ClientPort {
         let in_line = kind.in_line(ensemble.me()).cloned();
         let is_static = in_line.is_none();
         let open = config.addr_of(kind).map(|addr| {
