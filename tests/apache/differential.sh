@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Sends the same requests to Apache 3.9 and to the built ringkeeper, and compares the answers.
+# Sends the same requests to Apache and to the built ringkeeper, and compares the answers.
 #
 #   differential.sh                               repeat the scripts that have failed once, check that planted bugs are
 #                                                 found, and run generated scripts: a fixed range of seeds and some new
@@ -9,7 +9,7 @@
 #
 # The script passes all options to tests/differential/runner.rs, whose --help describes them. Both servers are new, have
 # their data under target/tmp, and do not wait for flushes. With RINGKEEPER_TEST_APACHE_AGAIN=1, a second Apache server
-# replaces ringkeeper. A difference is then a bug in the runner.
+# replaces ringkeeper. A difference is then a bug in the runner. RINGKEEPER_TEST_APACHE_VERSION is 3.9 by default.
 set -euo pipefail
 
 . "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
@@ -38,6 +38,7 @@ trap 'exit 143' TERM
 
 start_apache() {
     "$harness/apache.sh" start --data "$1" --port "$2" --heap 1g --cfg forceSync=no \
+        --version "${RINGKEEPER_TEST_APACHE_VERSION:-3.9}" \
         --java "-Dzookeeper.DigestAuthenticationProvider.superDigest=$super" >/dev/null
 }
 

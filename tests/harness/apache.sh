@@ -14,7 +14,7 @@
 # OPTIONS
 #   --data DIR           required: data directory. zoo.cfg, myid, apache.pid and apache.log are also written there
 #   --port P             required: client port, on 127.0.0.1
-#   --version VERSION    3.9 (the default) or 3.8, or after `install.sh old-java` 3.4, 3.5, 3.6 or 3.7
+#   --version VERSION    3.9 (the default) or 3.8; 3.10 after `install.sh java-3.10`; 3.4 to 3.7 after `old-java`
 #   --cfg KEY=VALUE      a line for zoo.cfg, as often as needed; wins over the defaults below
 #   --myid N             for a member of an ensemble (give every server.N by --cfg)
 #   --heap SIZE          such as 1g: for speed comparisons, with the garbage collector that the JVM chooses. The default
@@ -52,12 +52,12 @@ classpath() {
         jars=("${jars[@]/#//usr/share/java/}")
         jars=("${jars[@]/%/.jar}")
         ;;
-    3.[4-79])
-        [ -d "$peers_dir/jars/$1" ] || fail "no jars in $peers_dir/jars/$1: run install.sh java old-java"
+    3.[4-79] | 3.10)
+        [ -d "$peers_dir/jars/$1" ] || fail "no jars in $peers_dir/jars/$1: run install.sh java-3.10 old-java"
         # Without the link, which install.sh may change while the JVM runs. Our directory has simplelogger.properties.
         jars=("$(realpath "$peers_dir/jars/$1")"/*.jar "$harness")
         ;;
-    *) fail "version $1 is not one of 3.4 to 3.9" ;;
+    *) fail "version $1 is not one of 3.4 to 3.10" ;;
     esac
     local IFS=:
     printf '%s\n' "${jars[*]}"

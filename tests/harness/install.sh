@@ -4,13 +4,14 @@
 #   tests/harness/install.sh [PART...]      all parts, or some of these:
 #
 #   java         Apache ZooKeeper 3.8 (from Debian) and 3.9 (with Curator 5, from Maven Central), servers and clients
+#   java-3.10    Apache ZooKeeper 3.10, from Maven Central
 #   old-java     Apache ZooKeeper 3.4 to 3.7, from Maven Central
 #   kazoo        Python with kazoo, the source of kazoo with its tests, and the packages that these need
 #   c            the C client: Debian's, and one with TLS and SASL built from Debian's source
 #   node         clients for node, from npm
 #   clickhouse   ClickHouse's engine as a Python module, and Debian's old ClickHouse server
 #   patroni      Patroni, with a PostgreSQL server
-#   users-NAME   the published tests of zookeeper, curator, kafka or bookkeeper (Maven Central), or of go (go-zookeeper)
+#   users-NAME   the published tests of zookeeper, zookeeper-3.10, curator, kafka or bookkeeper (Maven Central), or of go
 #   drivers      the clients of BookKeeper, Pulsar, Curator and ZooKeeper, from Maven Central, for benches/users
 #   porcupine    a checker of histories, built with Go
 #   kerberos     a Kerberos key server
@@ -57,7 +58,7 @@ cargo_auditable_version=0.7.7
 syft_version=1.44.0
 glibc_version=2.28
 
-all_parts=(java old-java kazoo c node clickhouse patroni users-{zookeeper,curator,kafka,bookkeeper,go} porcupine kerberos certificates browser prometheus packages helm kubernetes faults kernels openssl valgrind fio rust-src arm64)
+all_parts=(java java-3.10 old-java kazoo c node clickhouse patroni users-{zookeeper,zookeeper-3.10,curator,kafka,bookkeeper,go} porcupine kerberos certificates browser prometheus packages helm kubernetes faults kernels openssl valgrind fio rust-src arm64)
 # Only on demand: no suite needs them.
 more_parts=(release lint drivers)
 
@@ -611,7 +612,7 @@ has_part() { [[ " ${parts[*]} " == *" $1 "* ]]; }
 if has_part c || has_part drivers || [[ " ${parts[*]}" == *" users-"* ]]; then parts+=(java); fi
 if has_part kubernetes; then parts+=(java); fi
 if has_part release; then parts+=(packages arm64); fi
-if has_part old-java; then parts+=(java); fi
+if has_part old-java || has_part java-3.10; then parts+=(java); fi
 if has_part java; then parts+=(kazoo); fi
 
 mkdir -p "$peers_dir"
@@ -625,6 +626,7 @@ if has_part kazoo; then
     install_kazoo_source
 fi
 if has_part java; then install_apache_jars 3.9; fi
+if has_part java-3.10; then install_apache_jars 3.10; fi
 if has_part old-java; then
     for release in 3.4 3.5 3.6 3.7; do install_apache_jars $release; done
 fi
@@ -639,7 +641,7 @@ if has_part packages; then install_debian; fi
 if has_part certificates; then install_current_jdk; fi
 if has_part helm; then install_helm; fi
 if has_part kubernetes; then install_kubernetes; fi
-for project in zookeeper curator kafka bookkeeper; do
+for project in zookeeper zookeeper-3.10 curator kafka bookkeeper; do
     if has_part "users-$project"; then install_user_jars $project; fi
 done
 if has_part drivers; then install_user_jars drivers "$harness/../../benches/drivers/pom.xml"; fi

@@ -60,5 +60,19 @@
         </dependency>
       </dependencies>
     </profile>
+    <profile>
+      <id>3.10</id>
+      <properties><zookeeper.version>3.10.0</zookeeper.version></properties>
+      <dependencies>
+        <!-- For TLS. It is optional since this release. -->
+        <dependency>
+          <groupId>io.netty</groupId><artifactId>netty-handler</artifactId><version>4.1.138.Final</version>
+        </dependency>
+        <dependency>
+          <groupId>io.netty</groupId><artifactId>netty-transport-native-epoll</artifactId>
+          <version>4.1.138.Final</version>
+        </dependency>
+      </dependencies>
+    </profile>
   </profiles>
 </project>

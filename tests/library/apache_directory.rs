@@ -14,7 +14,7 @@ use ringkeeper_storage::recovery::{self, Options};
 use ringkeeper_storage::replay::Replay;
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 
-const VERSIONS: [&str; 2] = ["3.8", "3.9"];
+const VERSIONS: [&str; 3] = ["3.8", "3.9", "3.10"];
 /// Releases whose clusters can move to ringkeeper directly, but whose logs say less.
 const OLD_VERSIONS: [&str; 3] = ["3.4", "3.5", "3.7"];
 /// The transaction in the name of the second snapshot.

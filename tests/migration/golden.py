@@ -1,7 +1,7 @@
 """Writes new files to tests/golden/apache-VERSION: the data directory of an Apache server, and dump.txt with all data
 that a client can read at the end.
 
-    tests/harness/python tests/migration/golden.py VERSION    3.4 to 3.9, see apache.sh
+    tests/harness/python tests/migration/golden.py VERSION    3.4 to 3.10, see apache.sh
 
 The script fills the server, restarts it, and then changes more data. The restart writes a snapshot, so the directory
 has a log, a snapshot, and a newer log. The script removes the zeros that Apache leaves at the end of a log.

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests ensembles of ringkeeper and Apache servers. Each kind leads, follows, and is replaced by the other.
 #
-#   mixed.sh 3.8|3.9 [--brief|--long]
+#   mixed.sh 3.8|3.9|3.10 [--brief|--long]
 #
 #   --brief   test only two mixes, one ringkeeper server with two Apache servers and the reverse, and a broken connection
 #   --long    replace servers more often
@@ -16,6 +16,7 @@
 #   load by kazoo and Apache's Java client. No acknowledged write may be lost, and the sessions must survive.
 # - Security, only with 3.9: an ensemble of 3.8, 3.9 and ringkeeper uses TLS and logins for all connections
 #   (secured.py).
+# - Only with 3.10: servers with its new settings are replaced and come back, on the same zoo.cfg (settings_3_10.py).
 # - Reconfiguration under load: servers join, become observers and then participants again, and leaders are removed
 #   (reconfig.py).
 # - Answers: many sessions write and sync at every server, with a leader of either kind. Every request must get an
@@ -35,5 +36,6 @@ export JAVA_LOAD=$classes:$class_path
 "$python" "$here/mixed.py" "$@"
 [ "${2:-}" != --brief ] || exit 0
 [ "$1" != 3.9 ] || "$python" "$here/secured.py"
+[ "$1" != 3.10 ] || "$python" "$here/settings_3_10.py"
 "$python" "$here/reconfig.py" "$@"
 exec "$python" "$here/answers.py" "$@"

@@ -1,6 +1,6 @@
 """Swaps a standalone Apache server for ringkeeper and back, on the same zoo.cfg and the same data.
 
-    tests/harness/python tests/migration/swap.py 3.8|3.9
+    tests/harness/python tests/migration/swap.py 3.8|3.9|3.10
 
 Nothing is converted. After each swap, all data must still exist, also the sessions and their ephemerals.
 """

@@ -1,6 +1,6 @@
 """Runs `ringkeeper trial` against Apache ensembles, and `ringkeeper prepare-apache` for the way back.
 
-    tests/harness/python tests/migration/trial.py 3.8|3.9
+    tests/harness/python tests/migration/trial.py 3.8|3.9|3.10
 
 The tests:
 - Without load, a trial changes no file, member or znode, also if it is killed.

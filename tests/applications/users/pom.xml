@@ -80,6 +80,44 @@
       </dependencies>
     </profile>
     <profile>
+      <id>zookeeper-3.10</id>
+      <properties><zookeeper.version>3.10.0</zookeeper.version></properties>
+      <dependencies>
+        <dependency>
+          <groupId>org.apache.zookeeper</groupId><artifactId>zookeeper</artifactId>
+          <version>${zookeeper.version}</version><classifier>tests</classifier>
+        </dependency>
+        <dependency>
+          <groupId>io.netty</groupId><artifactId>netty-handler</artifactId><version>4.1.138.Final</version>
+        </dependency>
+        <dependency>
+          <groupId>io.netty</groupId><artifactId>netty-transport-native-epoll</artifactId>
+          <version>4.1.138.Final</version>
+        </dependency>
+        <dependency>
+          <groupId>ch.qos.logback</groupId><artifactId>logback-classic</artifactId><version>1.5.37</version>
+        </dependency>
+        <dependency>
+          <groupId>org.mockito</groupId><artifactId>mockito-core</artifactId><version>5.14.2</version>
+        </dependency>
+        <dependency>
+          <groupId>commons-cli</groupId><artifactId>commons-cli</artifactId><version>1.5.0</version>
+        </dependency>
+        <dependency>
+          <groupId>org.apache.commons</groupId><artifactId>commons-collections4</artifactId><version>4.4</version>
+        </dependency>
+        <dependency>
+          <groupId>org.bouncycastle</groupId><artifactId>bcpkix-jdk18on</artifactId><version>1.78.1</version>
+        </dependency>
+        <dependency>
+          <groupId>org.apache.kerby</groupId><artifactId>kerb-simplekdc</artifactId><version>2.0.3</version>
+        </dependency>
+        <dependency>
+          <groupId>jakarta.servlet</groupId><artifactId>jakarta.servlet-api</artifactId><version>6.0.0</version>
+        </dependency>
+      </dependencies>
+    </profile>
+    <profile>
       <id>curator</id>
       <properties><tested.version>5.9.0</tested.version><zookeeper.version>3.9.3</zookeeper.version></properties>
       <dependencies>

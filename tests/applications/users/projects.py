@@ -63,11 +63,11 @@ class Java:
         # Class data sharing accepts only jars.
         for directory in (classes, patched):
             Path(shutil.make_archive(str(directory), "zip", directory)).rename(directory.with_suffix(".jar"))
-        if self.name == "zookeeper":
+        if self.name.startswith("zookeeper"):
             write_stores(self.work / "data/ssl")
 
     def command(self, test: plan.TestClass, rounds: int, directory: Path) -> list[str]:
-        if self.name == "zookeeper":
+        if self.name.startswith("zookeeper"):
             shutil.copytree(self.work / "data", directory / "src/test/resources/data")
         return [
             *["java", *QUICK_JVM, "-ea", "-Xmx1g", "-cp", joined(self.class_path)],

@@ -22,7 +22,7 @@ from pathlib import Path
 import projects
 from plan import TestClass
 
-PROJECTS = ("zookeeper", "curator", "kafka", "bookkeeper", "go")
+PROJECTS = ("zookeeper", "zookeeper-3.10", "curator", "kafka", "bookkeeper", "go")
 CLASS_SECONDS_MAX = 1000
 # All processes of a class end with its first one, which ends with this program.
 ISOLATED = ["setpriv", "--pdeathsig=KILL", "unshare", "--net", "--uts", "--pid", "--kill-child", "--mount-proc"]

@@ -58,8 +58,12 @@ public final class Patch {
     private static void replaceServers() throws Exception {
         // Kafka and BookKeeper name this class.
         OPENED.add(POOL.makeClass(ZOOKEEPER + "server.NIOServerCnxnFactory", POOL.get("users.Standalone")));
-        open("server.ServerCnxnFactory").getDeclaredMethod("createFactory", new CtClass[0])
-            .setBody("return new users.Standalone();");
+        for (CtMethod method : open("server.ServerCnxnFactory").getDeclaredMethods("createFactory")) {
+            // The others call these. The one with a flag for TLS is new in 3.10.
+            if (method.getSignature().matches("\\(Z?\\).*")) {
+                method.setBody("return new users.Standalone();");
+            }
+        }
         open("server.embedded.ZooKeeperServerEmbeddedImpl").getDeclaredConstructors()[0]
             .insertBefore("users.Settings.choosePorts($1);");
 
