@@ -129,8 +129,9 @@ fn finish(
     (target, reporting): (&Target, &Reporting),
     date: &str,
 ) -> Result<ExitCode, Box<dyn Error>> {
-    if interrupt::is_requested() && outcome.is_some_and(|outcome| outcome.summary.window_ns == 0) {
-        return Err(interrupt::TOO_EARLY.into());
+    if let Some(outcome) = outcome.filter(|outcome| interrupt::is_requested() && outcome.summary.window_ns == 0) {
+        let kept = outcome.kept.as_ref().map(|root| format!("; {root} is kept")).unwrap_or_default();
+        return Err(format!("{}{kept}", interrupt::TOO_EARLY).into());
     }
     let servers = Server::resolve_all(target).unwrap_or_default();
     let versions: BTreeSet<String> = servers.iter().filter_map(Server::version).collect();

@@ -312,7 +312,7 @@ impl Peer {
 
     fn lost(&self, why: &io::Error) -> Lost {
         let longest = self.pending.iter().map(|(request, _)| request.bytes(self.root.len())).max();
-        let too_long = longest.filter(|bytes| *bytes > frame::JUTE_MAXBUFFER_DEFAULT as usize);
+        let too_long = longest.filter(|bytes| *bytes > frame::JUTE_MAXBUFFER_DEFAULT);
         let hint =
             too_long.map(|bytes| format!(". Its jute.maxbuffer may be too small for a request of {bytes} bytes"));
         Lost(format!("{}: {why}{}", self.server, hint.unwrap_or_default()))

@@ -46,7 +46,7 @@ impl Request {
         for part in parts {
             bytes += part.bytes(root_bytes);
             match multis.last_mut() {
-                Some(last) if bytes + OVERHEAD_BYTES <= JUTE_MAXBUFFER_DEFAULT as usize => last.push(part),
+                Some(last) if bytes + OVERHEAD_BYTES <= JUTE_MAXBUFFER_DEFAULT => last.push(part),
                 _ => {
                     bytes = part.bytes(root_bytes);
                     multis.push(vec![part]);
@@ -206,7 +206,7 @@ mod tests {
         for multi in Request::multis(deletes(), root.len()) {
             let mut bytes = Vec::new();
             multi.encode(&root, &mut bytes);
-            assert!(bytes.len() < JUTE_MAXBUFFER_DEFAULT as usize);
+            assert!(bytes.len() < JUTE_MAXBUFFER_DEFAULT);
             let Request::Multi(more) = multi else { panic!("{multi}") };
             parts.extend(more);
         }

@@ -32,12 +32,17 @@ pub struct Recording {
     pub transactions: u64,
 }
 
+/// An error, and the first transaction whose snapshot avoids it.
+type Defect = (Box<dyn Error>, Zxid);
+
 impl Recording {
     /// Checks the whole log, so that no replay stops in the middle. Returns also the state at the beginning.
     pub fn open(options: &ReplayOptions) -> Result<(Recording, DataTree), Box<dyn Error>> {
         let (dir, log_dir) = (options.directory.clone(), options.log.clone());
         fs::read_dir(&dir).map_err(|error| format!("cannot read the data directory {}: {error}", dir.display()))?;
-        let (logs, snapshots) = (logs_of(&dir, log_dir.as_deref())?, snapshot::list(&directory(&dir))?);
+        let no_log =
+            |error: StorageError| format!("{}. Name the dataDir, and a dataLogDir with --log", error.without_remedy());
+        let (logs, snapshots) = (logs_of(&dir, log_dir.as_deref()).map_err(no_log)?, snapshot::list(&directory(&dir))?);
         fork::refuse(&logs)?;
         let base = match &options.snapshot {
             Some(name) => Some(named(&snapshots, name)?),
@@ -122,13 +127,12 @@ fn last_change(data_tree: &DataTree) -> Zxid {
     last
 }
 
-/// The first and the last transaction after `begin`, and their number. The files continue the snapshot of `base`. An
-/// error comes with the first transaction whose snapshot avoids it.
+/// The first and the last transaction after `begin`, and their number. The files continue the snapshot of `base`.
 fn check(
     files: &[LogFile],
     (base, begin): (Zxid, Zxid),
     snapshots: &[SnapshotFile],
-) -> Result<(Point, Point, u64), (Box<dyn Error>, Zxid)> {
+) -> Result<(Point, Point, u64), Defect> {
     let (never, size) = (Zxid(i64::MAX), |file: &LogFile| fs::metadata(&file.path).map_or(0, |file| file.len()));
     let mut progress = Progress::new(files.iter().map(size).sum(), false).named("Checking the log");
     let mut survey = Survey::after(base);
