@@ -38,7 +38,12 @@ SETTINGS = [
 class Member(Server):
     """Its first start writes zoo.cfg. All later ones, of either kind, only read it."""
 
-    options: ClassVar = {"use_ssl": True, "ca": str(STORES / "ca.pem"), "certfile": str(TRUSTED), "keyfile": str(TRUSTED)}
+    options: ClassVar = {
+        "use_ssl": True,
+        "ca": str(STORES / "ca.pem"),
+        "certfile": str(TRUSTED),
+        "keyfile": str(TRUSTED),
+    }
 
     def __init__(self, root: str, number: int):
         super().__init__(root, number)
