@@ -351,16 +351,6 @@ const TXN_BYTES: usize = 128;
 pub const DELETED_TREE_BYTES_MAX: usize = 1 << 20;
 
 impl WriteOp<'_> {
-    /// The znode that a usual part of a multi is about.
-    #[inline]
-    pub fn target(&self) -> Option<Target<'_>> {
-        use WriteOp::*;
-        let (Create { path, .. } | Delete { path, .. } | SetData { path, .. } | Check { path, .. }) = self else {
-            return None;
-        };
-        Some(Target { path: path.as_bytes(), is_new: matches!(self, Create { .. }) })
-    }
-
     /// About how many bytes the transaction needs in the log, or more.
     pub fn bytes(&self) -> usize {
         let acl_bytes = |acl: &Option<AclList>| {
@@ -519,14 +509,15 @@ impl MultiHeader {
 
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.put_int(self.op);
-        out.put_bool(self.done);
-        out.put_int(self.err);
+        let ([a, b, c, d], [e, f, g, h]) = (self.op.to_be_bytes(), self.err.to_be_bytes());
+        out.put_raw(&[a, b, c, d, self.done.into(), e, f, g, h]);
     }
 }
 
 fn decode_multi<'a>(dialect: Dialect, r: &mut Reader<'a>) -> Result<WriteOp<'a>, DecodeError> {
-    let mut ops = Vec::new();
+    /// Most multis have no more parts.
+    const USUAL_PARTS: usize = 8;
+    let mut ops = Vec::with_capacity(USUAL_PARTS);
     loop {
         let position = r.position();
         let header = MultiHeader::decode(r)?;
@@ -554,6 +545,7 @@ fn decode_multi<'a>(dialect: Dialect, r: &mut Reader<'a>) -> Result<WriteOp<'a>,
 /// `MultiOperationRecord.deserialize` derives the opcode from the flag. With opcode 21, it leaves unknown flags to the
 /// validation; with others, it refuses them. The same applies to a time to live with an opcode that has none, and to
 /// nulls.
+#[inline(always)]
 fn in_multi(op: WriteOp<'_>) -> Option<WriteOp<'_>> {
     Some(match op {
         WriteOp::Create { op, acl: None, .. } if op != OpCode::CreateTtl => return None,

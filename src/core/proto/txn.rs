@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use super::client::AclList;
 use super::frame;
 use super::op::Target;
-use crate::jute::{DecodeError, Reader, Write};
+use crate::jute::{DecodeError, Reader, Write, is_ascii};
 use crate::types::{SessionId, WallMs, Zxid};
 
 /// The fields that all transactions have.
@@ -132,12 +132,6 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// The same as a target of a prefetch.
-    #[inline]
-    pub fn target(&self) -> Option<Target<'_>> {
-        self.path().map(|path| Target { path: path.as_bytes(), is_new: matches!(self, Txn::Create { .. }) })
-    }
-
     /// The parts of a multi, none if it has failed, or else the transaction itself.
     pub fn applied_parts(&self) -> &[Txn<'a>] {
         match self {
@@ -184,7 +178,7 @@ impl<'a> Txn<'a> {
     pub fn record_bytes(&self) -> usize {
         // Characters beyond U+FFFF are written as two surrogates.
         let surrogates =
-            |text: &str| if text.is_ascii() { 0 } else { text.bytes().filter(|byte| *byte >= 0xf0).count() };
+            |text: &str| if is_ascii(text.as_bytes()) { 0 } else { text.bytes().filter(|byte| *byte >= 0xf0).count() };
         let text = |text: &str| 4 + text.len() + 2 * surrogates(text);
         let buffer = |data: &Option<Cow<'_, [u8]>>| 4 + data.as_deref().map_or(0, <[u8]>::len);
         let acl = |acl: &AclList| match acl.entries() {

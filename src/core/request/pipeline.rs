@@ -27,6 +27,7 @@ use super::fence;
 use super::keeper::{self, KeeperSupport};
 use super::local::{self, Admission, LocalSessions};
 use super::messages::{OrderingReply, OrderingRequest, Place, Proposals, SharedProposals};
+use super::precompute::Precomputed;
 use super::prepare::{self, Rules};
 use super::quota_log::QuotaLog;
 use super::results::{CommitBatch, EndedBy, Requester, Results, SessionChange};
@@ -41,7 +42,7 @@ use crate::proto::quorum::{self, Revalidation};
 use crate::proto::txn::{LoggedTxn, Txn, TxnHeader};
 use crate::session::{self, SessionError, Sessions};
 use crate::tree::snapshot_format::SnapshotSource;
-use crate::tree::{DataTree, LookupHint, Outcome, Owner, Tree};
+use crate::tree::{DataTree, EXPECTED_AT_ONCE, LookupHint, Outcome, Owner, Tree};
 use crate::types::{CnxnId, Epoch, Instant, SessionId, WallMs, Zxid};
 
 /// Most bytes that the log adds to the body of a request, or to the paths in the end of a session.
@@ -623,8 +624,10 @@ impl Pipeline {
         let first = self.next_zxid();
         let (precomputed, mut capture) = (writes.take_precomputed(), writes.capture);
         for (sent, precomputed) in writes.requests().zip(precomputed) {
-            if !self.try_fast_path(wall, &writes.writer, sent, precomputed, capture) {
-                self.decode_and_write(now, wall, &writes.writer, sent, capture);
+            if let Precomputed::Multi(hints) = precomputed {
+                self.decode_and_write(now, wall, &writes.writer, sent, capture, &hints);
+            } else if !self.try_fast_path(wall, &writes.writer, sent, precomputed, capture) {
+                self.decode_and_write(now, wall, &writes.writer, sent, capture, &[]);
             }
             capture = false;
         }
@@ -635,12 +638,25 @@ impl Pipeline {
     }
 
     #[inline(never)]
-    fn decode_and_write(&mut self, now: Instant, wall: WallMs, writer: &Writer, sent: Request<'_>, capture: bool) {
-        self.write(now, wall, writer.request(sent, capture));
+    fn decode_and_write(
+        &mut self,
+        now: Instant,
+        wall: WallMs,
+        writer: &Writer,
+        sent: Request<'_>,
+        capture: bool,
+        hints: &[LookupHint],
+    ) {
+        self.write_hinted(now, wall, writer.request(sent, capture), hints);
     }
 
     /// Orders one write.
     pub fn write(&mut self, now: Instant, wall: WallMs, request: WriteRequest<'_>) {
+        self.write_hinted(now, wall, request, &[]);
+    }
+
+    /// `hints` are for the first parts of a multi.
+    fn write_hinted(&mut self, now: Instant, wall: WallMs, request: WriteRequest<'_>, hints: &[LookupHint]) {
         let WriteRequest { writer: &Writer { cnxn, session, ref ids, .. }, sent, op, capture } = request;
         let (xid, asker) = (sent.xid, Requester::new(cnxn, sent.xid, capture, self.head.tree()));
         let checked = self.check_session(session, cnxn, || local::makes_ephemeral(&op));
@@ -694,10 +710,16 @@ impl Pipeline {
             }
             WriteOp::Multi(parts) => {
                 let header = self.next_header(session, xid, wall);
-                self.head.tree().fetch_parts(parts.iter().map(WriteOp::target));
                 let (changes, mut bytes) = (&mut self.results.changes, 0);
-                let (txn, outcome) = self.head.apply_multi(&header, &parts, changes, |head, part, txns| {
-                    prepare::prepare_part(head, part, ids, &rules, &mut exceeded, &mut bytes, txns)
+                let parts = parts.into_iter().enumerate();
+                let (txn, outcome) = self.head.apply_multi(&header, parts, changes, |head, (at, part), txns| {
+                    // The first group was fetched together with other requests.
+                    if at > 0 && at.is_multiple_of(EXPECTED_AT_ONCE) {
+                        head.tree()
+                            .fetch_hinted(hints.chunks(EXPECTED_AT_ONCE).nth(at / EXPECTED_AT_ONCE).unwrap_or(&[]));
+                    }
+                    let hint = hints.get(at).copied().unwrap_or_default();
+                    prepare::prepare_part(head, (part, hint), ids, &rules, &mut exceeded, &mut bytes, txns)
                 });
                 self.accept(header, &txn, &outcome, asker, SessionChange::None);
                 if rules.is_too_long(bytes) {

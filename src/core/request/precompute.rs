@@ -1,17 +1,19 @@
 //! The work on a write that needs no order. The shard that received the write does it, so that the ordering shard has
 //! less to do: a client shard, or the broadcast shard for the writes of a learner's clients.
 //!
-//! Every write of one znode gets the hash of its path. The two most frequent kinds, [`PlainSet`] and [`PlainCreate`],
-//! also get the checks of their form and the CRCs of their path and data, and a long setData the new body of its znode.
-//! The pipeline has a fast path for those.
+//! Every write of one znode, and every part of a multi, gets the hash of its path. The two most frequent kinds of
+//! writes, [`PlainSet`] and [`PlainCreate`], also get the checks of their form and the CRCs of their path and data, and
+//! a long setData the new body of its znode. The pipeline has a fast path for those.
 
 use crate::jute::Reader;
 use crate::log::PartialChecksum;
-use crate::proto::client::AclList;
+use crate::proto::client::{AclList, Stat};
 use crate::proto::frame::Request;
-use crate::proto::op::{CreateMode, OpCode, Target};
+use crate::proto::op::{CreateMode, MultiHeader, OpCode, Target};
 use crate::proto::txn;
-use crate::tree::{PartialDigest, PartialDigester, PathHash, PathHasher, PreparedBody, path};
+use crate::tree::{
+    EXPECTED_AT_ONCE, LookupHint, PartialDigest, PartialDigester, PathHash, PathHasher, Prefetch, PreparedBody, path,
+};
 
 /// What is known about a write before it is ordered.
 #[derive(Clone, Debug)]
@@ -19,7 +21,9 @@ pub enum Precomputed {
     /// A [`PlainSet`] whose path does not begin with `/zookeeper`.
     Set(PathHash, Sums, Option<PreparedBody>),
     /// The same for a [`PlainCreate`]. Its path is valid.
-    Create(PathHash, Sums),
+    Create(LookupHint, Sums),
+    /// One for each part, as far as they can be read. A create has hashes only if its path is valid and complete.
+    Multi(Box<[LookupHint]>),
     /// Another write of one znode.
     Target {
         hash: PathHash,
@@ -82,7 +86,13 @@ impl Precomputed {
             && path::validate(path).is_ok()
             && let Some(digest) = digester.of(path, data)
         {
-            return Precomputed::Create(hasher.hash(path.as_bytes()), Sums { digest, checksum: checksum(fields) });
+            return Precomputed::Create(
+                LookupHint::of(hasher, path, true),
+                Sums { digest, checksum: checksum(fields) },
+            );
+        }
+        if request.op == OpCode::Multi as i32 {
+            return Precomputed::of_multi(request.body, hasher);
         }
         match Target::of(request.op, request.body) {
             Some(Target { path, is_new }) => Precomputed::Target { hash: hasher.hash(path), is_new },
@@ -90,16 +100,55 @@ impl Precomputed {
         }
     }
 
-    /// The hash of the write's path, and whether it creates that znode.
+    #[inline(never)]
+    fn of_multi(body: &[u8], hasher: PathHasher) -> Precomputed {
+        let mut r = Reader::new(body);
+        let mut next = || hint_for_part(&mut r, hasher);
+        // A short list is copied once, to memory of its final size.
+        let (mut first, mut count) = ([LookupHint::Unknown; EXPECTED_AT_ONCE], 0);
+        while count < first.len() {
+            let Some(hint) = next() else { return Precomputed::Multi(first[..count].into()) };
+            (first[count], count) = (hint, count + 1);
+        }
+        Precomputed::Multi(first.into_iter().chain(std::iter::from_fn(next)).collect())
+    }
+
+    /// Adds the znodes that the write will look up first.
     #[inline]
-    pub fn target(&self) -> Option<(PathHash, bool)> {
-        match *self {
-            Precomputed::Set(hash, ..) => Some((hash, false)),
-            Precomputed::Create(hash, _) => Some((hash, true)),
-            Precomputed::Target { hash, is_new } => Some((hash, is_new)),
-            Precomputed::Nothing => None,
+    pub fn prefetch(&self, prefetch: &mut Prefetch<'_>) {
+        match self {
+            Precomputed::Set(hash, ..) => prefetch.add(*hash, false),
+            Precomputed::Create(hint, _) => hint.prefetch(prefetch),
+            Precomputed::Multi(hints) => hints.iter().take(EXPECTED_AT_ONCE).for_each(|hint| hint.prefetch(prefetch)),
+            Precomputed::Target { hash, is_new } => prefetch.add(*hash, *is_new),
+            Precomputed::Nothing => {}
         }
     }
+}
+
+/// Passes over the next part of a multi, which has the fields that `WriteOp::decode` reads. `None` at the end, and for
+/// anything that is no such part.
+#[inline(always)]
+fn hint_for_part(r: &mut Reader<'_>, hasher: PathHasher) -> Option<LookupHint> {
+    use OpCode::*;
+    let op = OpCode::from_wire(MultiHeader::decode(r).ok().filter(|header| !header.done)?.op)?;
+    // Decoding may change other paths.
+    let path = r.ascii_string()?;
+    let rest_bytes = match op {
+        Create | Create2 | CreateContainer | CreateTtl | CreateIfMissing => {
+            r.buffer().ok()?;
+            AclList::skip(r).ok()?;
+            let mode = CreateMode::from_wire(r.int().ok()?)?;
+            r.skip(if op == CreateTtl { size_of::<i64>() } else { 0 }).ok()?;
+            let is_final = !mode.is_sequential() && path::validate(path).is_ok();
+            return Some(if is_final { LookupHint::of(hasher, path, true) } else { LookupHint::Unknown });
+        }
+        SetData => r.buffer().ok().map(|_| size_of::<i32>())?,
+        Delete | Check | CheckMissing | TryDelete | DeleteTree => size_of::<i32>(),
+        CheckStat => size_of::<i32>() + Stat::LEN,
+        _ => return None,
+    };
+    r.skip(rest_bytes).ok().map(|()| LookupHint::of(hasher, path, false))
 }
 
 impl<'a> PlainSet<'a> {

@@ -13,7 +13,7 @@ use crate::proto::frame::JUTE_MAXBUFFER_DEFAULT;
 use crate::proto::op::{CreateMode, DELETED_TREE_BYTES_MAX, NO_PATH, OpCode, WriteOp};
 use crate::proto::txn::{CreateKind, Txn};
 use crate::tree::quota::{self, QuotaExceeded};
-use crate::tree::{self, DataTree, ExtendedTypes, LookupHint, Owner, Znode, acl, path};
+use crate::tree::{self, DataTree, ExtendedTypes, LookupHint, Owner, PathHash, Znode, acl, path};
 use crate::types::SessionId;
 
 #[derive(Clone, Copy, Debug)]
@@ -155,8 +155,8 @@ impl Rules {
 
 /// Turns one write into its transaction. The caller splits multis, and handles closes itself.
 ///
-/// `exceeded` gets the hard and soft limits of quotas that the write exceeds. `found` gets what the transaction need
-/// not look for again.
+/// `exceeded` gets the hard and soft limits of quotas that the write exceeds. `found` may have precomputed hashes,
+/// and gets what the transaction need not look for again.
 ///
 /// Panics on `Multi`, `GetEphemerals` and `CloseSession`.
 #[inline(always)]
@@ -172,12 +172,13 @@ pub fn prepare<'a>(
         WriteOp::Create { op, path, data, acl, flags, ttl_ms } => {
             let mode = CreateMode::from_wire(flags).ok_or(ErrorCode::BadArguments)?;
             check_ttl(head.extended_types(), mode, ttl_ms)?;
-            let (path, acl, parent) = prepare_create(head, path, acl.as_ref(), mode, ids, rules)?;
-            check_child(head, parent, &path, data.as_deref(), rules, Caller::General(exceeded))?;
+            let (path, acl, parent) = prepare_create(head, path, *found, acl.as_ref(), mode, ids, rules)?;
+            let hash = found.hash(head.tree(), &path);
+            check_child(head, parent, (&path, hash), data.as_deref(), rules, Caller::General(exceeded))?;
             if has_no_time_to_live(op, flags) || quota::is_unreadable_limit(&path, data.as_deref()) {
                 return Err(ErrorCode::BadArguments);
             }
-            *found = LookupHint::Parent(parent.id());
+            *found = LookupHint::Parent(parent.id(), hash);
             Txn::Create {
                 path,
                 data,
@@ -189,26 +190,28 @@ pub fn prepare<'a>(
                     _ => CreateKind::Plain { ephemeral: mode.is_ephemeral() },
                 },
                 with_stat: !matches!(op, OpCode::Create | OpCode::CreateIfMissing),
-                parent_cversion: parent.meta().cversion.wrapping_add(1),
+                parent_cversion: parent.children_meta().cversion.wrapping_add(1),
             }
         }
         WriteOp::Delete { path, version } => {
             check_path_shape(&path)?;
-            let (parent, node) = parent_and_node(head, &path)?;
+            let hash = found.hash(head.tree(), &path);
+            let (parent, node) = parent_and_node(head, &path, hash)?;
             rules.check_acl(parent, perms::DELETE, ids)?;
             let node = node.ok_or(ErrorCode::NoNode)?;
             check_version(version, node.version())?;
             if node.child_count() > 0 {
                 return Err(ErrorCode::NotEmpty);
             }
-            *found = LookupHint::Znode(node.id());
+            *found = LookupHint::Znode(node.id(), hash);
             Txn::Delete { path, by_server: false }
         }
         WriteOp::SetData { path, data, version } => {
-            let node = valid_node(head, &path)?;
+            let hash = found.hash(head.tree(), &path);
+            let node = valid_node(head, &path, hash)?;
             check_set_data(head, node, &path, data.as_deref(), ids, rules, Caller::General(exceeded))?;
             let version = check_version(version, node.version())?;
-            *found = LookupHint::Znode(node.id());
+            *found = LookupHint::Znode(node.id(), hash);
             Txn::SetData { path, data, version }
         }
         WriteOp::SetAcl { path, acl, version } => {
@@ -220,7 +223,7 @@ pub fn prepare<'a>(
             Txn::SetAcl { path, acl, version }
         }
         WriteOp::Check { path, version } => {
-            let node = valid_node(head, &path)?;
+            let node = valid_node(head, &path, found.hash(head.tree(), &path))?;
             rules.check_acl(node, perms::READ, ids)?;
             // Apache logs the next version, which nothing reads.
             let version = check_version(version, node.version())?;
@@ -237,7 +240,7 @@ pub fn prepare<'a>(
         WriteOp::Refused(code) => return Err(code),
         WriteOp::CheckMissing { path, version } => {
             path::validate(&path).map_err(|_| ErrorCode::BadArguments)?;
-            if let Some(node) = head.get(&path) {
+            if let Some(node) = head.tree().lookup(&path, found.hash(head.tree(), &path)) {
                 rules.check_acl(node, perms::READ, ids)?;
                 if check_version(version, node.meta().version).is_ok() {
                     return Err(ErrorCode::NodeExists);
@@ -248,7 +251,7 @@ pub fn prepare<'a>(
         WriteOp::CheckStat { path, version, stat } => {
             let check = WriteOp::Check { path: path.clone(), version };
             let checked = prepare_outlined(head, check, ids, rules, exceeded, found)?;
-            if !is_as_expected(&stat, &valid_node(head, &path)?.stat()) {
+            if !is_as_expected(&stat, &valid_node(head, &path, found.hash(head.tree(), &path))?.stat()) {
                 return Err(ErrorCode::BadVersion);
             }
             checked
@@ -281,31 +284,30 @@ fn prepare_outlined<'a>(
 /// Each part becomes one change, except for those that delete: they may find nothing to do, or a whole subtree.
 pub fn prepare_part<'a>(
     head: &DataTree,
-    part: &WriteOp<'a>,
+    (part, mut found): (WriteOp<'a>, LookupHint),
     ids: &[Id],
     rules: &Rules,
     exceeded: &mut Vec<QuotaExceeded>,
     bytes: &mut usize,
     txns: &mut Vec<Txn<'a>>,
 ) -> Result<LookupHint, ErrorCode> {
-    let mut found = LookupHint::Unknown;
     let txn = match part {
         WriteOp::DeleteTree { path, znodes_max } => {
             let before = txns.len();
-            prepare_delete_tree(head, path, *znodes_max, ids, rules, txns)?;
+            prepare_delete_tree(head, &path, znodes_max, ids, rules, txns)?;
             *bytes += txns[before..].iter().map(|txn| PART_HEAD_BYTES + txn.record_bytes()).sum::<usize>();
             // Clients know what to do if there are too many znodes.
-            return if rules.is_too_long(*bytes) { Err(ErrorCode::NotEmpty) } else { Ok(found) };
+            return if rules.is_too_long(*bytes) { Err(ErrorCode::NotEmpty) } else { Ok(LookupHint::Unknown) };
         }
         WriteOp::TryDelete { path, version } => {
-            let delete = WriteOp::Delete { path: path.clone(), version: *version };
+            let delete = WriteOp::Delete { path, version };
             match prepare_outlined(head, delete, ids, rules, exceeded, &mut found) {
                 Err(ErrorCode::NoNode | ErrorCode::BadVersion | ErrorCode::NotEmpty) => return Ok(found),
                 txn => txn?,
             }
         }
-        WriteOp::Create { op: OpCode::CreateIfMissing, path, flags, .. } => {
-            if !matches!(CreateMode::from_wire(*flags), Some(CreateMode::Persistent | CreateMode::Ephemeral)) {
+        WriteOp::Create { op: OpCode::CreateIfMissing, ref path, flags, .. } => {
+            if !matches!(CreateMode::from_wire(flags), Some(CreateMode::Persistent | CreateMode::Ephemeral)) {
                 return Err(ErrorCode::BadArguments);
             }
             match prepare_outlined(head, part.clone(), ids, rules, exceeded, &mut found) {
@@ -316,7 +318,7 @@ pub fn prepare_part<'a>(
                 txn => txn?,
             }
         }
-        part => prepare_outlined(head, part.clone(), ids, rules, exceeded, &mut found)?,
+        part => prepare_outlined(head, part, ids, rules, exceeded, &mut found)?,
     };
     rules.check_length(&txn, bytes)?;
     txns.push(txn);
@@ -334,7 +336,7 @@ fn prepare_delete_tree(
     txns: &mut Vec<Txn<'_>>,
 ) -> Result<(), ErrorCode> {
     check_path_shape(path)?;
-    let (parent, top) = match parent_and_node(head, path) {
+    let (parent, top) = match parent_and_node(head, path, head.tree().hash(path.as_bytes())) {
         Err(ErrorCode::NoNode) => return Ok(()),
         found => found?,
     };
@@ -390,7 +392,7 @@ fn check_ttl(types: ExtendedTypes, mode: CreateMode, ttl_ms: i64) -> Result<(), 
 
 /// The deletion of a container or an expired znode by the server, if it is still due.
 pub fn prepare_delete_container<'a>(head: &DataTree, path: &'a str) -> Result<Txn<'a>, ErrorCode> {
-    let (_, node) = parent_and_node(head, path)?;
+    let (_, node) = parent_and_node(head, path, head.tree().hash(path.as_bytes()))?;
     let node = node.ok_or(ErrorCode::NoNode)?;
     if node.child_count() > 0 {
         return Err(ErrorCode::NotEmpty);
@@ -405,6 +407,7 @@ pub fn prepare_delete_container<'a>(head: &DataTree, path: &'a str) -> Result<Tx
 fn prepare_create<'a, 'head>(
     head: &'head DataTree,
     asked: Cow<'a, str>,
+    hint: LookupHint,
     acl: Option<&AclList>,
     mode: CreateMode,
     ids: &[Id],
@@ -412,15 +415,18 @@ fn prepare_create<'a, 'head>(
 ) -> Result<(Cow<'a, str>, AclList, Znode<'head>), ErrorCode> {
     let no_parent = || if asked == NO_PATH { ErrorCode::MarshallingError } else { ErrorCode::BadArguments };
     let (parent_path, _) = path::split(&asked).ok_or_else(no_parent)?;
-    let is_valid = path::validate(&asked).is_ok();
+    // See `Precomputed::Multi`.
+    let is_hashed = matches!(hint, LookupHint::HashedNew { .. });
+    assert!(!is_hashed || !mode.is_sequential(), "a sequence number would change the hash");
+    let is_valid = is_hashed || path::validate(&asked).is_ok();
     if !is_valid && asked.contains('\0') {
         return Err(ErrorCode::BadArguments);
     }
     let acl = fix_up_acl(acl, ids, rules)?;
-    let parent = check_parent(head, parent_path, ids, rules)?;
+    let parent = check_parent(head, parent_path, hint, ids, rules)?;
     let path = if mode.is_sequential() {
         // A minus sign counts as one of the ten characters, as with Java's %010d.
-        format!("{asked}{:010}", parent.meta().cversion).into()
+        format!("{asked}{:010}", parent.children_meta().cversion).into()
     } else {
         asked
     };
@@ -436,10 +442,11 @@ fn prepare_create<'a, 'head>(
 pub(super) fn check_parent<'a>(
     head: &'a DataTree,
     path: &str,
+    of_child: LookupHint,
     ids: &[Id],
     rules: &Rules,
 ) -> Result<Znode<'a>, ErrorCode> {
-    let parent = head.get(path).ok_or(ErrorCode::NoNode)?;
+    let parent = of_child.parent(head.tree(), path).ok_or(ErrorCode::NoNode)?;
     rules.check_acl(parent, perms::CREATE, ids).map(|()| parent)
 }
 
@@ -448,12 +455,12 @@ pub(super) fn check_parent<'a>(
 pub(super) fn check_child(
     head: &DataTree,
     parent: Znode<'_>,
-    path: &str,
+    (path, hash): (&str, PathHash),
     data: Option<&[u8]>,
     rules: &Rules,
     caller: Caller<'_>,
 ) -> Result<(), ErrorCode> {
-    if head.get(path).is_some() {
+    if head.tree().lookup(path, hash).is_some() {
         return Err(ErrorCode::NodeExists);
     }
     if parent.is_ephemeral() {
@@ -529,16 +536,20 @@ fn check_path_shape(path: &str) -> Result<(), ErrorCode> {
     if reserved || !is_valid { Err(ErrorCode::BadArguments) } else { Ok(()) }
 }
 
-fn valid_node<'a>(head: &'a DataTree, path: &str) -> Result<Znode<'a>, ErrorCode> {
-    match head.get(path) {
+fn valid_node<'a>(head: &'a DataTree, path: &str, hash: PathHash) -> Result<Znode<'a>, ErrorCode> {
+    match head.tree().lookup(path, hash) {
         // The paths of all znodes are valid. Only the root also has the empty one.
         Some(node) if !path.is_empty() => Ok(node),
         _ => Err(path::validate(path).map_or(ErrorCode::BadArguments, |()| ErrorCode::NoNode)),
     }
 }
 
-fn parent_and_node<'a>(head: &'a DataTree, path: &str) -> Result<(Znode<'a>, Option<Znode<'a>>), ErrorCode> {
-    if let Some(node) = head.get(path)
+fn parent_and_node<'a>(
+    head: &'a DataTree,
+    path: &str,
+    hash: PathHash,
+) -> Result<(Znode<'a>, Option<Znode<'a>>), ErrorCode> {
+    if let Some(node) = head.tree().lookup(path, hash)
         && let Some(parent) = node.parent()
     {
         return Ok((parent, Some(node)));
@@ -618,7 +629,8 @@ mod tests {
     fn limits_of_an_empty_path_are_refused() {
         let create = |head: &DataTree, path: &str| {
             let mode = CreateMode::Persistent;
-            prepare_create(head, path.into(), Some(&AclList::OPEN), mode, &[], &Rules::default()).map(drop)
+            prepare_create(head, path.into(), LookupHint::Unknown, Some(&AclList::OPEN), mode, &[], &Rules::default())
+                .map(drop)
         };
         let mut head = DataTree::new();
         for (zxid, (name, expected)) in (1..).zip([

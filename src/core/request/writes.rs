@@ -136,9 +136,7 @@ impl Writes {
         if self.precomputed.is_empty() {
             return self.targets().for_each(|target| prefetch.add(tree.hash(target.path), target.is_new));
         }
-        for (hash, is_new) in self.precomputed.iter().filter_map(Precomputed::target) {
-            prefetch.add(hash, is_new);
-        }
+        self.precomputed.iter().for_each(|precomputed| precomputed.prefetch(prefetch));
     }
 
     /// The znodes that the requests are about, without decoding them.

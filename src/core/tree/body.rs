@@ -9,7 +9,8 @@ use std::marker::PhantomData;
 use std::ptr::{NonNull, null_mut};
 use std::sync::atomic::AtomicPtr;
 
-use super::packed;
+use super::descendants::Descendants;
+use super::{packed, path};
 use crate::proto::client::AclList;
 
 /// The beginning of a body. The other parts follow at once, from [`HEAD_BYTES`] on: see [`Body`].
@@ -21,24 +22,26 @@ pub(super) struct Head {
     /// This znode's part of the tree's digest, or 0 if it does not count. A deleted one has the hash of its path here.
     digest: u32,
     data_len: u32,
-    name_len: u32,
+    label_len: u32,
+    /// Only with [`PARENT`]. Otherwise these bytes belong to the next part.
+    children: u32,
 }
 
-/// Less than the size of [`Head`], which ends with padding.
+/// The size of [`Head`] without its last field.
 const HEAD_BYTES: usize = 28;
 const FLAG_BITS: u32 = 5;
 /// The znode is deleted.
 const DELETED: u64 = 1;
-/// The znode has or had children, so [`DescendantCount`] follows.
+/// The znode has or had children, so it has [`Counts`].
 const PARENT: u64 = 1 << 1;
-/// An [`AclList`] follows, in front of everything else. Without it, the list is the open one.
+/// An [`AclList`] follows. Without it, the list is the open one.
 const ACL: u64 = 1 << 2;
 /// The owner is a time to live.
 const TTL: u64 = 1 << 3;
 /// The data is not in the body: a [`SharedData`] follows, behind the ACL.
 const SHARED: u64 = 1 << 4;
-/// The place of ACL and shared data, which need the alignment of a pointer.
-const POINTERS_AT: usize = 32;
+/// The place of the optional parts, which need the alignment of a pointer.
+const OPTIONAL_AT: usize = size_of::<Head>();
 static OPEN: AclList = AclList::OPEN;
 
 /// Data that several bodies of a znode have, so that a change of the metadata does not copy it.
@@ -46,29 +49,20 @@ pub(super) type SharedData = triomphe::ThinArc<(), u8>;
 
 /// How many znodes are below a znode.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-#[repr(C)]
-pub(super) struct DescendantCount {
+pub(super) struct Counts {
     pub(super) children: u32,
-    /// At any depth.
-    pub(super) all: u32,
-}
-
-impl DescendantCount {
-    #[inline]
-    pub(super) fn plus(self, children: i32, all: i32) -> DescendantCount {
-        DescendantCount {
-            children: self.children.wrapping_add_signed(children),
-            all: self.all.wrapping_add_signed(all),
-        }
-    }
+    /// At any depth, in the newest version that shows the body: see `tree/descendants.rs`.
+    pub(super) descendants: u32,
 }
 
 /// The content of a znode in one version:
 ///
 /// ```text
-/// Head   AclList (if it is not the open one)   SharedData (in place of the data)   Below (of a parent)
-/// name   metadata   data
+/// Head   Descendants (of a parent)   AclList (if it is not the open one)   SharedData (in place of the data)
+/// label   metadata   data
 /// ```
+///
+/// The *label* is the znode's name, or its whole path. Only a path begins with a slash.
 #[derive(Clone, Copy)]
 pub(super) struct Body<'a> {
     head: NonNull<Head>,
@@ -78,11 +72,11 @@ pub(super) struct Body<'a> {
 /// What a new body contains.
 #[derive(Clone, Copy)]
 pub(super) struct Content<'a> {
-    pub(super) name: &'a [u8],
+    pub(super) label: &'a [u8],
     pub(super) acl: &'a AclList,
     pub(super) is_ttl: bool,
     pub(super) digest: u32,
-    pub(super) below: DescendantCount,
+    pub(super) counts: Counts,
     /// See `tree/packed.rs`.
     pub(super) meta: &'a [u8],
     /// The data, if it is not shared.
@@ -90,31 +84,33 @@ pub(super) struct Content<'a> {
     pub(super) shared: Option<&'a SharedData>,
 }
 
-/// The place of the shared data.
-const fn shared_at(flags: u64) -> usize {
-    POINTERS_AT + if flags & ACL != 0 { size_of::<AclList>() } else { 0 }
+/// The place of the ACL.
+const fn acl_at(flags: u64) -> usize {
+    OPTIONAL_AT + if flags & PARENT != 0 { size_of::<Descendants>() } else { 0 }
 }
 
-/// The end of the head and the optional parts, where the name begins, by flags.
-const NAMES_AT: [u8; 1 << FLAG_BITS] = {
-    let mut names_at = [0; 1 << FLAG_BITS];
+/// The place of the shared data.
+const fn shared_at(flags: u64) -> usize {
+    acl_at(flags) + if flags & ACL != 0 { size_of::<AclList>() } else { 0 }
+}
+
+/// The end of the head and the optional parts, where the label begins, by flags.
+const LABELS_AT: [u8; 1 << FLAG_BITS] = {
+    let mut labels_at = [0; 1 << FLAG_BITS];
     let mut flags = 0;
     while flags < 1 << FLAG_BITS {
-        let pointers_end = match flags & (ACL | SHARED) {
+        labels_at[flags as usize] = match flags & (PARENT | ACL | SHARED) {
             0 => HEAD_BYTES,
-            ACL => shared_at(flags),
-            _ => shared_at(flags) + size_of::<SharedData>(),
-        };
-        names_at[flags as usize] =
-            (pointers_end + if flags & PARENT != 0 { size_of::<DescendantCount>() } else { 0 }) as u8;
+            _ => shared_at(flags) + if flags & SHARED != 0 { size_of::<SharedData>() } else { 0 },
+        } as u8;
         flags += 1;
     }
-    names_at
+    labels_at
 };
 
 #[inline]
-fn name_at(stamp: u64) -> usize {
-    NAMES_AT[(stamp % (1 << FLAG_BITS)) as usize].into()
+fn label_at(stamp: u64) -> usize {
+    LABELS_AT[(stamp % (1 << FLAG_BITS)) as usize].into()
 }
 
 impl<'a> Body<'a> {
@@ -161,16 +157,24 @@ impl<'a> Body<'a> {
     }
 
     #[inline]
-    pub(super) fn name(self) -> &'a [u8] {
+    pub(super) fn label(self) -> &'a [u8] {
         // SAFETY: as in `stamp`.
-        let len = unsafe { (*self.head.as_ptr()).name_len };
-        self.bytes(name_at(self.stamp()), len as usize)
+        let len = unsafe { (*self.head.as_ptr()).label_len };
+        self.bytes(label_at(self.stamp()), len as usize)
+    }
+
+    #[inline]
+    pub(super) fn name(self) -> &'a [u8] {
+        match self.label() {
+            whole @ [b'/', ..] => &whole[path::last_slash(whole).map_or(0, |slash| slash + 1)..],
+            name => name,
+        }
     }
 
     #[inline]
     fn meta_at(self) -> usize {
         // SAFETY: as in `stamp`.
-        name_at(self.stamp()) + unsafe { (*self.head.as_ptr()).name_len } as usize
+        label_at(self.stamp()) + unsafe { (*self.head.as_ptr()).label_len } as usize
     }
 
     /// The packed metadata.
@@ -215,17 +219,25 @@ impl<'a> Body<'a> {
             return &OPEN;
         }
         // SAFETY: with this flag, a list is there.
-        unsafe { self.head.cast::<u8>().add(POINTERS_AT).cast::<AclList>().as_ref() }
+        unsafe { self.head.cast::<u8>().add(acl_at(self.stamp())).cast::<AclList>().as_ref() }
     }
 
     #[inline]
-    pub(super) fn below(self) -> DescendantCount {
-        if self.stamp() & PARENT == 0 {
-            return DescendantCount::default();
-        }
-        let at = name_at(self.stamp()) - size_of::<DescendantCount>();
-        // SAFETY: with this flag, the counts are there, at a multiple of 4 bytes.
-        unsafe { self.head.cast::<u8>().add(at).cast::<DescendantCount>().read() }
+    pub(super) fn children(self) -> u32 {
+        // SAFETY: with this flag, the field is there.
+        if self.stamp() & PARENT == 0 { 0 } else { unsafe { (*self.head.as_ptr()).children } }
+    }
+
+    /// `None` means that there are none.
+    #[inline]
+    pub(super) fn descendants(self) -> Option<&'a Descendants> {
+        // SAFETY: with this flag, the number is there. It is atomic.
+        (self.stamp() & PARENT != 0).then(|| unsafe { self.head.cast::<u8>().add(OPTIONAL_AT).cast().as_ref() })
+    }
+
+    #[inline]
+    pub(super) fn counts(self) -> Counts {
+        Counts { children: self.children(), descendants: self.descendants().map_or(0, Descendants::last) }
     }
 
     #[inline]
@@ -253,28 +265,24 @@ impl<'a> Body<'a> {
 
     /// Whether [`Body::overwrite`] is possible.
     #[inline]
-    pub(super) fn fits(self, meta: &[u8], below: DescendantCount, data: Option<&[u8]>) -> bool {
+    pub(super) fn fits(self, meta: &[u8], children: u32, data: Option<&[u8]>) -> bool {
         let data_fits = |data: &[u8]| data.len() == self.data_len() && self.shared().is_none();
         let meta_fits = self.meta().len() == meta.len() && packed::is_whole(meta);
-        self.has_place_for(below) && meta_fits && data.is_none_or(data_fits)
+        (self.stamp() & PARENT != 0 || children == 0) && meta_fits && data.is_none_or(data_fits)
     }
 
-    /// Whether [`Body::count`] is possible.
-    #[inline]
-    pub(super) fn has_place_for(self, below: DescendantCount) -> bool {
-        self.stamp() & PARENT != 0 || below == DescendantCount::default()
-    }
-
-    /// Replaces everything but the name and the ACL. `data` stays if it is `None`.
+    /// Replaces everything but label, ACL and descendants. `data` stays if it is `None`.
     #[inline(always)]
-    // SAFETY: the caller has asked `fits`. Meanwhile, nobody else reads more of this body than version, name and
+    // SAFETY: the caller has asked `fits`. Meanwhile, nobody else reads more of this body than version, label and
     // pointer.
-    pub(super) unsafe fn overwrite(self, digest: u32, meta: &[u8], below: DescendantCount, data: Option<&[u8]>) {
+    pub(super) unsafe fn overwrite(self, digest: u32, meta: &[u8], children: u32, data: Option<&[u8]>) {
         let meta_at = self.meta_at();
         // SAFETY: as above, so all writes are within the body, whose parts have these lengths.
         unsafe {
             (&raw mut (*self.head()).digest).write(digest);
-            self.count(below);
+            if self.stamp() & PARENT != 0 {
+                (&raw mut (*self.head()).children).write(children);
+            }
             let bytes = self.head().cast::<u8>();
             bytes.add(meta_at).copy_from_nonoverlapping(meta.as_ptr(), meta.len());
             if let Some(data) = data {
@@ -283,25 +291,14 @@ impl<'a> Body<'a> {
         }
     }
 
-    /// Replaces the number of znodes below this one.
-    #[inline]
-    // SAFETY: the caller has asked `has_place_for`. The rest is as for `overwrite`.
-    pub(super) unsafe fn count(self, below: DescendantCount) {
-        if self.stamp() & PARENT != 0 {
-            let at = name_at(self.stamp()) - size_of::<DescendantCount>();
-            // SAFETY: with this flag, the counts are there, at a multiple of 4 bytes.
-            unsafe { self.head().cast::<u8>().add(at).cast::<DescendantCount>().write(below) };
-        }
-    }
-
     #[inline(always)]
     pub(super) fn content(self) -> Content<'a> {
         Content {
-            name: self.name(),
+            label: self.label(),
             acl: self.acl(),
             is_ttl: self.is_ttl(),
             digest: self.digest(),
-            below: self.below(),
+            counts: self.counts(),
             meta: self.meta(),
             data: self.data(),
             shared: self.shared(),
@@ -326,18 +323,13 @@ thread_local! {
 impl OwnedBody {
     #[inline(always)]
     pub(super) fn new(content: &Content<'_>) -> OwnedBody {
-        OwnedBody::with(content, if content.below == DescendantCount::default() { 0 } else { PARENT })
-    }
-
-    /// With a place for the number of znodes below, also if there are none now.
-    pub(super) fn of_parent(content: &Content<'_>) -> OwnedBody {
-        OwnedBody::with(content, PARENT)
+        OwnedBody::with(content, if content.counts == Counts::default() { 0 } else { PARENT })
     }
 
     /// For a znode that is deleted. `hash` is that of its path.
     pub(super) fn deleted(name: &[u8], hash: u32) -> OwnedBody {
-        let (acl, below, meta, data) = (&OPEN, DescendantCount::default(), packed::NOTHING, &[][..]);
-        OwnedBody::with(&Content { name, acl, is_ttl: false, digest: hash, below, meta, data, shared: None }, DELETED)
+        let (label, acl, counts, meta, data) = (name, &OPEN, Counts::default(), packed::NOTHING, &[][..]);
+        OwnedBody::with(&Content { label, acl, is_ttl: false, digest: hash, counts, meta, data, shared: None }, DELETED)
     }
 
     // SAFETY: nobody else owns this body or will read it after the drop.
@@ -347,22 +339,22 @@ impl OwnedBody {
 
     #[inline(always)]
     fn with(content: &Content<'_>, flags: u64) -> OwnedBody {
-        let Content { name, acl, is_ttl, digest, below, meta, data, shared } = *content;
+        let Content { label, acl, is_ttl, digest, counts, meta, data, shared } = *content;
         assert!(packed::is_whole(meta), "readers and `drop` take the length of the metadata from its first byte");
         let flags = flags | if is_ttl { TTL } else { 0 } | if acl.is_open() { 0 } else { ACL };
         let (flags, data, data_len) = match shared {
             Some(shared) => (flags | SHARED, &[][..], shared.slice.len()),
             None => (flags, data, data.len()),
         };
-        let start = name_at(flags);
-        let layout = OwnedBody::layout(start + name.len() + meta.len() + data.len());
+        let start = label_at(flags);
+        let layout = OwnedBody::layout(start + label.len() + meta.len() + data.len());
         #[cfg(test)]
         BODY_BYTES.set(BODY_BYTES.get() + layout.size() as isize);
         // SAFETY: the layout has a size, because a head is there.
         let memory = unsafe { alloc(layout) };
         let Some(head) = NonNull::new(memory.cast::<Head>()) else { handle_alloc_error(layout) };
         let length = |bytes: usize| u32::try_from(bytes).expect("a packet is shorter");
-        let (name_len, data_len) = (length(name.len()), length(data_len));
+        let (label_len, data_len) = (length(label.len()), length(data_len));
         // SAFETY: every write is within the allocation of `layout`, which adds up the same parts, and nobody else has
         // it. The fields of the head and the pointers are aligned, because the allocation is.
         unsafe {
@@ -371,18 +363,19 @@ impl OwnedBody {
             (&raw mut (*head).version).write(flags);
             (&raw mut (*head).digest).write(digest);
             (&raw mut (*head).data_len).write(data_len);
-            (&raw mut (*head).name_len).write(name_len);
+            (&raw mut (*head).label_len).write(label_len);
             if flags & ACL != 0 {
-                memory.add(POINTERS_AT).cast::<AclList>().write(acl.clone());
+                memory.add(acl_at(flags)).cast::<AclList>().write(acl.clone());
             }
             if let Some(shared) = shared {
                 memory.add(shared_at(flags)).cast::<SharedData>().write(shared.clone());
             }
             if flags & PARENT != 0 {
-                memory.add(start - size_of::<DescendantCount>()).cast::<DescendantCount>().write(below);
+                (&raw mut (*head).children).write(counts.children);
+                memory.add(OPTIONAL_AT).cast::<Descendants>().write(Descendants::new(counts.descendants));
             }
             let mut at = memory.add(start);
-            for part in [name, meta, data] {
+            for part in [label, meta, data] {
                 at.copy_from_nonoverlapping(part.as_ptr(), part.len());
                 at = at.add(part.len());
             }
@@ -403,12 +396,12 @@ impl OwnedBody {
     /// Replaces digest and metadata. `None` if the body has optional parts, or metadata of another length.
     #[inline(always)]
     pub(super) fn with_meta(self, digest: u32, meta: &[u8]) -> Option<OwnedBody> {
-        let (body, below) = (self.body(), DescendantCount::default());
-        if !body.is_plain() || !body.fits(meta, below, None) {
+        let body = self.body();
+        if !body.is_plain() || !body.fits(meta, 0, None) {
             return None;
         }
         // SAFETY: it fits, and nobody else has this body.
-        unsafe { body.overwrite(digest, meta, below, None) };
+        unsafe { body.overwrite(digest, meta, 0, None) };
         Some(self)
     }
 
@@ -437,7 +430,7 @@ impl Drop for OwnedBody {
         // layout, and the owner of an `OwnedBody` is the last one who knows it.
         unsafe {
             if body.stamp() & ACL != 0 {
-                self.0.cast::<u8>().add(POINTERS_AT).cast::<AclList>().drop_in_place();
+                self.0.cast::<u8>().add(acl_at(body.stamp())).cast::<AclList>().drop_in_place();
             }
             if body.stamp() & SHARED != 0 {
                 self.0.cast::<u8>().add(shared_at(body.stamp())).cast::<SharedData>().drop_in_place();

@@ -67,7 +67,7 @@ impl DataTree {
                 self.unindex(path, owner.kind(self.types));
             }
         }
-        self.newest.revert(before, ids.into_iter().collect());
+        self.newest.revert(before, ids);
         for path in &paths {
             if let Some((id, owner)) = self.get(path).map(|znode| (znode.id, znode.owner())) {
                 self.index_expiry(path, id);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
+use super::body::Counts;
 use super::expiry::Expiries;
 use super::index::{Id, Unindexed};
 use super::newest::{NewZnode, Newest};
@@ -46,8 +47,7 @@ struct Open {
     id: Id,
     path_bytes: usize,
     /// Counted here, because a change of the znode for each child would take longer.
-    children: i32,
-    descendants: i32,
+    counts: Counts,
 }
 
 /// An error in the order or the paths of znodes.
@@ -121,7 +121,7 @@ impl Loader {
         self.path.push_str(&path[parent.len()..]);
         let parent = self.open.last().map(|parent| parent.id);
         let id = self.newest.add_unindexed(parent, path, znode, &mut self.cells);
-        self.open.push(Open { id, path_bytes: path.len(), children: 0, descendants: 0 });
+        self.open.push(Open { id, path_bytes: path.len(), counts: Counts::default() });
         Ok(())
     }
 
@@ -141,14 +141,15 @@ impl Loader {
         newest.tree.zxid = zxid;
         // The path of the root counts as "/".
         newest.tree.data_bytes += 1;
-        if newest.tree.get(ZOOKEEPER).is_some() && newest.tree.get(CONFIG).is_none() {
-            let (parent, _) = path::split(CONFIG).expect("a constant");
-            let parent = newest.tree.get(parent).map(|znode| znode.id);
+        if let (Some(parent), None) = (newest.tree.get(ZOOKEEPER).map(|znode| znode.id), newest.tree.get(CONFIG)) {
+            let (_, name) = path::split(CONFIG).expect("a constant");
             let mut meta = Meta::created(Zxid::ZERO, WallMs(0), Owner::NONE);
             meta.aversion = -1;
             let acl = acls.intern(&AclList::read_only());
-            newest.add(parent, CONFIG, Loader::make(CONFIG, Some(b""), acl, meta));
-            newest.count(parent.expect("it is there"), 1, 1);
+            let digest = newest.next_digest(None, CONFIG, Some(b""), &meta, None);
+            let (unchanged, hash) = (newest.tree.znode(parent).children_meta(), newest.tree.hash(CONFIG.as_bytes()));
+            newest.count_child(ZOOKEEPER, parent, 1, unchanged);
+            newest.create(parent, (CONFIG, name, hash), Some(b""), &acl, &meta, digest);
         }
         let mut quotas = Quotas::default();
         quotas.rebuild(&mut newest);
@@ -174,13 +175,13 @@ impl Loader {
     /// The last znode gets no more children. There must be one.
     fn close_last(&mut self) {
         let last = self.open.pop().expect("the caller has looked");
-        if last.children > 0 {
-            self.newest.tell_below(last.id, last.children, last.descendants);
+        if last.counts.children > 0 {
+            self.newest.make_parent(&self.path, last.id, last.counts);
         }
         if let Some(parent) = self.open.last_mut() {
             self.path.truncate(parent.path_bytes);
-            parent.children += 1;
-            parent.descendants += 1 + last.descendants;
+            parent.counts.children += 1;
+            parent.counts.descendants += 1 + last.counts.descendants;
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The replicated state: znodes, the owners of ephemerals, and sessions.
 //!
-//! [`Tree`] is one version of the znodes. It is immutable (MVCC), and a clone costs two reference counts. So each
+//! [`Tree`] is one version of the znodes. It is immutable (MVCC), and a clone costs some reference counts. So each
 //! client shard can hold the newest committed version, and a snapshot can be written during writes. [`DataTree`]
 //! belongs to the writer: the newest version, with the indexes that only the writer needs. Only [`DataTree::apply`]
 //! changes it. All versions share their memory: see `tree/store.rs`.
@@ -13,7 +13,9 @@ pub mod changes;
 mod charset_digests;
 mod checkpoint;
 mod children;
+mod descendants;
 pub mod expiry;
+mod hint;
 mod index;
 mod load;
 mod newest;
@@ -37,17 +39,18 @@ use std::sync::Arc;
 pub use changes::{Change, ChangeKind, Changes, ChangesIter};
 pub use charset_digests::CharsetDigests;
 pub use children::{LongList, child_order};
+pub use hint::LookupHint;
 pub use index::{Id as ZnodeId, PathHash, PathHasher};
 pub use load::{LoadError, Loader};
 pub use newest::{NewZnode, PreparedBody};
-pub use node::{ExtendedTypes, Meta, Owner, OwnerKind, PartialDigest, PartialDigester, Znode, digest};
+pub use node::{ChildrenMeta, ExtendedTypes, Meta, Owner, OwnerKind, PartialDigest, PartialDigester, Znode, digest};
 pub use store::Prefetch;
 pub use walk::Walk;
 
 use self::checkpoint::Checkpoint;
 use self::expiry::Expiries;
 use self::index::Id;
-use self::newest::Newest;
+use self::newest::{Newest, Totals};
 use self::quota::Quotas;
 use self::rate_limit::RateLimits;
 use self::store::View;
@@ -68,8 +71,6 @@ pub const CONFIG: &str = "/zookeeper/config";
 /// So many requests or transactions are looked at together, so that the memory of their znodes is on its way before the
 /// first one needs it. The others follow in further groups.
 pub const EXPECTED_AT_ONCE: usize = 16;
-/// Most parts of a multi that are prefetched. More would push the first ones out of the cache.
-const FETCHED_PARTS_MAX: usize = 1024;
 
 /// One version of all znodes. A clone costs little, however large the tree is, and keeps the version in memory.
 #[derive(Clone)]
@@ -111,12 +112,11 @@ impl Tree {
         prefetch.finish();
     }
 
-    /// Like [`Tree::fetch`], for the parts of a multi.
-    #[inline]
-    pub fn fetch_parts<'a>(&self, parts: impl ExactSizeIterator<Item = Option<Target<'a>>>) {
-        if parts.len() >= EXPECTED_AT_ONCE {
-            self.fetch(parts.take(FETCHED_PARTS_MAX).flatten());
-        }
+    /// Like [`Tree::fetch`], for what these writes will look up.
+    pub fn fetch_hinted(&self, hints: &[LookupHint]) {
+        let mut prefetch = self.prefetch();
+        hints.iter().for_each(|hint| hint.prefetch(&mut prefetch));
+        prefetch.finish();
     }
 
     /// Like [`Tree::fetch`], by hashes.
@@ -139,6 +139,11 @@ impl Tree {
     #[inline(always)]
     pub fn get_hashed(&self, path: &str, hash: PathHash) -> Option<Znode<'_>> {
         self.view.get_hashed(path.as_bytes(), hash.0).map(|(id, body)| Znode { tree: self, id, body })
+    }
+
+    /// Like [`Tree::get`], with the hash of the path.
+    pub fn lookup(&self, path: &str, hash: PathHash) -> Option<Znode<'_>> {
+        if path.len() <= 1 { self.get(path) } else { self.get_hashed(path, hash) }
     }
 
     fn at(&self, path: &[u8]) -> Option<Znode<'_>> {
@@ -245,18 +250,6 @@ pub enum Outcome<'a> {
     Multi(Vec<Outcome<'a>>),
 }
 
-/// What the check of a request has found in the newest version, so that its transaction need not look for it again.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub enum LookupHint {
-    /// Nothing is known.
-    #[default]
-    Unknown,
-    /// The znode at the path.
-    Znode(ZnodeId),
-    /// There is none, and this is the parent.
-    Parent(ZnodeId),
-}
-
 /// The path and the new data of a znode.
 #[derive(Clone, Copy, Debug)]
 pub struct NewData<'a> {
@@ -338,6 +331,15 @@ impl DataTree {
     #[inline]
     fn znode(&self, id: Id) -> Znode<'_> {
         Znode { tree: self.tree(), id, body: self.tree().view.newest_body(id) }
+    }
+
+    /// The znode at the path of a hint.
+    #[inline(always)]
+    fn found(&self, path: &str, hint: LookupHint) -> Option<Znode<'_>> {
+        match hint {
+            LookupHint::Znode(id, _) => Some(self.znode(id)),
+            _ => self.tree().lookup(path, hint.hash(self.tree(), path)),
+        }
     }
 
     /// Whether the tree has the digest of a transaction, in any charset. Later transactions get digests in the same
@@ -462,9 +464,8 @@ impl DataTree {
         }
     }
 
-    /// Returns to an older version of the znodes after a failed multi. Repairs the indexes after `changes` that were
-    /// made for `session`.
-    fn undo(&mut self, before: &Tree, session: SessionId, changes: &Changes) {
+    /// Undoes the parts of a failed multi. Repairs the indexes after their `changes`, which were made for `session`.
+    fn undo(&mut self, before: Totals, session: SessionId, changes: &Changes) {
         let with_parent = |path| [Some(path), path::split(path).map(|(parent, _)| parent)].into_iter().flatten();
         let touched = || changes.iter().flat_map(|change| with_parent(change.path));
         touched().for_each(|path| self.expiries.remove(path, self.newest.tree.get(path)));
@@ -515,11 +516,7 @@ impl DataTree {
                 Outcome::Done
             }
             Txn::Multi(parts) if Txn::is_failed_multi(parts) => Outcome::Multi(failed_parts(parts)),
-            Txn::Multi(parts) => {
-                self.tree().fetch_parts(parts.iter().map(Txn::target));
-                let outcomes = parts.iter().map(|part| self.apply_part(header, part, LookupHint::Unknown, changes));
-                Outcome::Multi(outcomes.collect())
-            }
+            Txn::Multi(parts) => Outcome::Multi(self.apply_parts(header, parts, changes)),
             txn => self.apply_part(header, txn, found, changes),
         };
         self.passed(header.zxid);
@@ -532,31 +529,33 @@ impl DataTree {
     pub fn apply_set_data(
         &mut self,
         header: &TxnHeader,
-        id: ZnodeId,
+        (id, hash): (ZnodeId, PathHash),
         new: NewData<'_>,
         prepared: Option<PreparedBody>,
         version: i32,
         changes: &mut Changes,
     ) -> Stat {
         self.newest.begin();
-        let stat = self.set_data(header, new, prepared, version, LookupHint::Znode(id), changes).expect("it was found");
+        let stat =
+            self.set_data(header, new, prepared, version, LookupHint::Znode(id, hash), changes).expect("it was found");
         self.passed(header.zxid);
         stat
     }
 
     /// Like [`DataTree::apply_found`], for a `Txn::Create` with the open ACL, of a znode that `parent` lacks.
+    /// `hash` is that of the new path.
     #[inline(always)]
     pub fn apply_create(
         &mut self,
         header: &TxnHeader,
-        parent: ZnodeId,
+        (parent, hash): (ZnodeId, PathHash),
         new: NewData<'_>,
         owner: Owner,
         parent_cversion: i32,
         changes: &mut Changes,
     ) -> Stat {
         self.newest.begin();
-        let (acl, found) = (&AclList::OPEN, LookupHint::Parent(parent));
+        let (acl, found) = (&AclList::OPEN, LookupHint::Parent(parent, hash));
         let stat = self.create(header, new, acl, owner, parent_cversion, false, found, changes);
         self.passed(header.zxid);
         stat.expect("its parent was found")
@@ -575,6 +574,20 @@ impl DataTree {
             }
             self.digest_log.push_back((zxid, self.txn_digest()));
         }
+    }
+
+    fn apply_parts<'a>(&mut self, header: &TxnHeader, parts: &[Txn<'a>], changes: &mut Changes) -> Vec<Outcome<'a>> {
+        let (mut outcomes, hasher) = (Vec::with_capacity(parts.len()), PathHasher::default());
+        for group in parts.chunks(EXPECTED_AT_ONCE) {
+            let mut hints = [LookupHint::Unknown; EXPECTED_AT_ONCE];
+            for (hint, part) in hints.iter_mut().zip(group) {
+                let (path, is_new) = (part.path(), matches!(part, Txn::Create { .. }));
+                *hint = path.map_or(LookupHint::Unknown, |path| LookupHint::of(hasher, path, is_new));
+            }
+            self.tree().fetch_hinted(&hints[..group.len()]);
+            outcomes.extend(group.iter().zip(hints).map(|(part, hint)| self.apply_part(header, part, hint, changes)));
+        }
+        outcomes
     }
 
     fn apply_part<'a>(
@@ -632,40 +645,35 @@ impl DataTree {
         changes: &mut Changes,
     ) -> Result<Stat, ErrorCode> {
         let (parent_path, name) = path::split(path).ok_or(ErrorCode::NoNode)?;
-        let parent = match found {
-            LookupHint::Parent(id) => self.znode(id),
-            _ => self.get(parent_path).ok_or(ErrorCode::NoNode)?,
-        };
-        let (parent_id, parent_acl, mut parent_meta) = (parent.id, parent.acl().clone(), parent.meta());
+        let (parent, hash) = (found.parent(self.tree(), parent_path), found.hash(self.tree(), path));
+        let parent = parent.ok_or(ErrorCode::NoNode)?;
+        let (parent_id, parent_acl, before) = (parent.id, parent.acl().clone(), parent.children_meta());
+        let is_parent_owned = parent.owner() != Owner::NONE;
         // A snapshot that Apache took during writes may already have later changes of the parent. Its count and pzxid
         // must not go back.
-        let cversion = if parent_cversion == -1 { parent_meta.cversion.wrapping_add(1) } else { parent_cversion };
-        let is_later = cversion > parent_meta.cversion;
-        (parent_meta.cversion, parent_meta.pzxid) = (cversion, header.zxid);
+        let cversion = if parent_cversion == -1 { before.cversion.wrapping_add(1) } else { parent_cversion };
+        let after = if cversion > before.cversion { ChildrenMeta { cversion, pzxid: header.zxid } } else { before };
         let acl = self.acls.intern(acl);
-        if !matches!(found, LookupHint::Parent(_))
-            && let Some(there) = self.get(path)
+        if !matches!(found, LookupHint::Parent(..))
+            && let Some(there) = self.tree().lookup(path, hash)
         {
             let (id, meta) = (there.id, there.meta());
-            if fix_parent_if_exists && is_later {
-                self.newest.set_meta(parent_path, parent_id, &parent_meta);
+            if fix_parent_if_exists && after != before {
+                self.newest.count_child(parent_path, parent_id, 0, after);
             }
             self.newest.set_acl(path, id, &acl, &meta);
             return Err(ErrorCode::NodeExists);
         }
         let is_ttl = matches!(owner.kind(self.types), OwnerKind::Ttl(_));
         let meta = Meta::created(header.zxid, header.time, owner);
-        if parent_meta.owner != Owner::NONE {
+        if is_parent_owned {
             self.unindex_expiry(parent_path, parent_id);
         }
         let digest = self.newest.next_digest(None, path, data, &meta, partial);
-        let id = self.newest.create(parent_id, (path, name), data, &acl, &meta, digest);
+        self.newest.count_child(parent_path, parent_id, 1, after);
+        let id = self.newest.create(parent_id, (path, name, hash), data, &acl, &meta, digest);
         if is_ttl {
             self.newest.mark_ttl(id);
-        }
-        self.newest.count(parent_id, 1, 1);
-        if is_later {
-            self.newest.set_meta(parent_path, parent_id, &parent_meta);
         }
         if owner != Owner::NONE {
             self.index(path, owner);
@@ -679,40 +687,19 @@ impl DataTree {
 
     fn delete(&mut self, zxid: Zxid, path: &str, found: LookupHint, changes: &mut Changes) -> Result<(), ErrorCode> {
         let (parent_path, _) = path::split(path).ok_or(ErrorCode::NoNode)?;
-        let id = match found {
-            LookupHint::Znode(id) => Some(id),
-            _ => self.get(path).map(Znode::id),
-        };
+        let hash = found.hash(self.tree(), path);
+        let id = self.found(path, found).map(Znode::id).filter(|id| *id != store::ROOT);
         let parent = match id {
-            Some(id) if id != store::ROOT => self.tree().view.parent(id),
-            _ => self.get(parent_path).ok_or(ErrorCode::NoNode)?.id,
+            Some(id) => self.znode(self.tree().view.parent(id)),
+            None => self.get(parent_path).ok_or(ErrorCode::NoNode)?,
         };
-        let parent = self.touch_parent(zxid, parent_path, parent);
-        self.delete_child(zxid, &parent, path, id.ok_or(ErrorCode::NoNode)?, changes);
-        Ok(())
-    }
-
-    /// Raises the pzxid of a parent before a deletion, even if the child is gone already (see `create`). Returns its id
-    /// and its ACL.
-    #[inline(always)]
-    fn touch_parent(&mut self, zxid: Zxid, path: &str, id: Id) -> (Id, AclList) {
-        let parent = self.znode(id);
-        let (acl, meta) = (parent.acl().clone(), parent.meta());
-        // An earlier part of a multi may have done it.
-        if meta.pzxid < zxid {
-            self.newest.set_meta(path, id, &Meta { pzxid: zxid, ..meta });
+        // The pzxid rises even if the child is gone already (see `create`).
+        let (parent_id, parent_acl, before) = (parent.id, parent.acl().clone(), parent.children_meta());
+        let after = ChildrenMeta { pzxid: before.pzxid.max(zxid), ..before };
+        if id.is_some() || after != before {
+            self.newest.count_child(parent_path, parent_id, -i32::from(id.is_some()), after);
         }
-        (id, acl)
-    }
-
-    fn delete_child(
-        &mut self,
-        zxid: Zxid,
-        (parent_id, parent_acl): &(Id, AclList),
-        path: &str,
-        id: Id,
-        changes: &mut Changes,
-    ) {
+        let id = id.ok_or(ErrorCode::NoNode)?;
         let znode = self.znode(id);
         let (owner, acl, data_len) = (znode.owner(), znode.acl().clone(), znode.data_len());
         let has_children = znode.child_count() > 0;
@@ -720,12 +707,9 @@ impl DataTree {
             self.unindex_expiry(path, id);
         }
         let below = if has_children { self.remove_below(path, id) } else { Vec::new() };
-        self.newest.remove(path, id);
-        self.newest.count(*parent_id, -1, -1 - below.len() as i32);
-        if self.znode(*parent_id).child_count() == 0
-            && let Some((parent_path, _)) = path::split(path)
-        {
-            self.index_expiry(parent_path, *parent_id);
+        self.newest.remove(path, hash, id);
+        if self.znode(parent_id).child_count() == 0 {
+            self.index_expiry(parent_path, parent_id);
         }
         self.unindex(path, owner.kind(self.types));
         for Removed { path, owner, data_len } in below {
@@ -735,7 +719,8 @@ impl DataTree {
         }
         self.quotas.changed(path, &self.newest.tree);
         self.quotas.count(&mut self.newest, path, -1, -(data_len as i64));
-        changes.push(Change { zxid, kind: ChangeKind::Deleted, path, acl: &acl, parent_acl });
+        changes.push(Change { zxid, kind: ChangeKind::Deleted, path, acl: &acl, parent_acl: &parent_acl });
+        Ok(())
     }
 
     /// Removes the znodes below a znode that is being deleted. No request can delete a znode with children. But a
@@ -751,7 +736,9 @@ impl DataTree {
             found.push((znode.id, Removed { path: path.into(), owner, data_len }));
         }
         // Each znode goes before its parent.
-        found.iter().rev().for_each(|(id, removed)| self.newest.remove(&removed.path, *id));
+        for (id, Removed { path, .. }) in found.iter().rev() {
+            self.newest.remove(path, self.tree().hash(path.as_bytes()), *id);
+        }
         found.into_iter().map(|(_, removed)| removed).collect()
     }
 
@@ -765,10 +752,7 @@ impl DataTree {
         found: LookupHint,
         changes: &mut Changes,
     ) -> Result<Stat, ErrorCode> {
-        let znode = match found {
-            LookupHint::Znode(id) => self.znode(id),
-            _ => self.get(path).ok_or(ErrorCode::NoNode)?,
-        };
+        let znode = self.found(path, found).ok_or(ErrorCode::NoNode)?;
         changes.push(Change { acl: znode.acl(), ..Change::open(header.zxid, ChangeKind::Data, path) });
         let (id, before) = (znode.id, znode.data_len());
         let meta = Meta { version, mzxid: header.zxid, mtime: header.time, ..znode.meta() };
@@ -797,14 +781,20 @@ impl DataTree {
         self.sessions.remove(&header.session);
         let owned = self.take_ephemerals(header.session);
         changes.reserve(owned.len(), owned.iter().map(|path| path.len()).sum());
-        self.delete_all(header.zxid, listed.iter(), changes);
-        self.delete_all(header.zxid, owned.into_iter(), changes);
+        self.delete_all(header.zxid, listed.iter(), true, changes);
+        self.delete_all(header.zxid, owned.into_iter(), false, changes);
         self.newest.defer_reclamation();
     }
 
-    /// Deletes those of the znodes that exist. Sorted paths are fastest, because siblings touch their parent once.
-    fn delete_all(&mut self, zxid: Zxid, mut paths: impl Iterator<Item = impl AsRef<str>>, changes: &mut Changes) {
-        let (mut group, mut parent_path, mut parent) = (Vec::new(), String::new(), None);
+    /// Deletes those of the znodes that exist. If the transaction lists them, the others still touch their parents.
+    fn delete_all(
+        &mut self,
+        zxid: Zxid,
+        mut paths: impl Iterator<Item = impl AsRef<str>>,
+        are_listed: bool,
+        changes: &mut Changes,
+    ) {
+        let mut group = Vec::new();
         loop {
             group.extend(paths.by_ref().take(EXPECTED_AT_ONCE));
             if group.is_empty() {
@@ -812,15 +802,10 @@ impl DataTree {
             }
             self.tree().fetch(group.iter().map(|path| Target { path: path.as_ref().as_bytes(), is_new: false }));
             for path in group.drain(..) {
-                let Some((above, _)) = path::split(path.as_ref()) else { continue };
-                if parent.is_none() || above != parent_path {
-                    above.clone_into(&mut parent_path);
-                    parent = self.get(above).map(Znode::id).map(|id| self.touch_parent(zxid, above, id));
-                }
-                if let Some(parent) = &parent
-                    && let Some(id) = self.get(path.as_ref()).map(Znode::id)
-                {
-                    self.delete_child(zxid, parent, path.as_ref(), id, changes);
+                let hash = self.tree().hash(path.as_ref().as_bytes());
+                let found = self.tree().lookup(path.as_ref(), hash).map(|znode| LookupHint::Znode(znode.id, hash));
+                if found.is_some() || are_listed {
+                    let _ = self.delete(zxid, path.as_ref(), found.unwrap_or_default(), changes);
                 }
             }
         }
@@ -856,16 +841,15 @@ impl DataTree {
     }
 
     /// Lets `look` apply transactions and look at the result, then undoes them all. Copies the lists of ephemerals and
-    /// the like, and the znodes that change. `look` must not apply the parts of a multi one by one.
+    /// the like, and visits every znode.
     pub fn look_ahead<R>(&mut self, look: impl FnOnce(&mut DataTree) -> R) -> R {
-        self.newest.begin();
-        let before = self.newest.record();
+        let before = self.tree().clone();
         let sessions = self.sessions.clone();
         let (ephemerals, ephemeral_count, expiries) =
             (self.ephemerals.clone(), self.ephemeral_count, self.expiries.clone());
         let (acls, quotas, digest_log) = (self.acls.clone(), self.quotas.clone(), self.digest_log.clone());
         let seen = look(self);
-        self.newest.undo(&before);
+        self.newest.revert(&before, self.newest.all_changed_since(&before));
         let DataTree { newest, types, unwanted, checkpoint, .. } = std::mem::take(self);
         *self = DataTree {
             newest,
@@ -889,15 +873,16 @@ impl DataTree {
     pub fn apply_multi<'a, Part>(
         &mut self,
         header: &TxnHeader,
-        parts: &[Part],
+        parts: impl IntoIterator<Item = Part, IntoIter: ExactSizeIterator>,
         changes: &mut Changes,
-        mut next: impl FnMut(&DataTree, &Part, &mut Vec<Txn<'a>>) -> Result<LookupHint, ErrorCode>,
+        mut next: impl FnMut(&DataTree, Part, &mut Vec<Txn<'a>>) -> Result<LookupHint, ErrorCode>,
     ) -> (Txn<'a>, Outcome<'a>) {
         self.newest.begin();
         let before = self.newest.record();
-        let mut txns = Vec::with_capacity(parts.len());
-        let mut outcomes = Vec::with_capacity(parts.len());
-        for (index, part) in parts.iter().enumerate() {
+        let parts = parts.into_iter();
+        let count = parts.len();
+        let (mut txns, mut outcomes) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        for (index, part) in parts.enumerate() {
             let applied = txns.len();
             match next(self, part, &mut txns) {
                 Ok(mut found) => {
@@ -906,20 +891,20 @@ impl DataTree {
                     }
                 }
                 Err(code) => {
-                    self.undo(&before, header.session, &changes.split_off(header.zxid));
+                    self.undo(before, header.session, &changes.split_off(header.zxid));
+                    self.passed(header.zxid);
                     if code == ErrorCode::MarshallingError {
                         // `next` fails only for a request that cannot be decoded.
-                        self.passed(header.zxid);
                         let err = code.code();
                         return (Txn::Error { err }, Outcome::Failed(err));
                     }
                     // The result has one entry for each part, whatever led to it.
                     txns.resize(index, Txn::Error { err: 0 });
                     txns.push(Txn::Error { err: code.code() });
-                    let rest = parts.len() - txns.len();
+                    let rest = count - txns.len();
                     txns.extend((0..rest).map(|_| Txn::Error { err: ErrorCode::RuntimeInconsistency.code() }));
-                    outcomes = failed_parts(&txns);
-                    break;
+                    let outcomes = failed_parts(&txns);
+                    return (Txn::Multi(txns), Outcome::Multi(outcomes));
                 }
             }
         }

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::body::{Content, DescendantCount, OwnedBody, SharedData};
-use super::index::{Id, Unindexed};
-use super::node::{Digester, PartialDigest};
+use super::body::{Content, Counts, OwnedBody, SharedData};
+use super::index::{Id, PathHash, Unindexed};
+use super::node::{self, ChildrenMeta, Digester, PartialDigest};
 use super::packed::{self, Packed};
 use super::rate_limit::RateLimits;
 use super::store::{ROOT, Store};
@@ -22,8 +22,21 @@ pub(super) struct Newest {
     digester: Digester,
 }
 
-/// Each change below a znode also changes its counts. Longer data than this is not copied then: see [`SharedData`].
+/// The totals of a version, without its znodes.
+pub(super) struct Totals {
+    zxid: Zxid,
+    znodes: usize,
+    data_bytes: u64,
+    digest: u64,
+    charsets: CharsetDigests,
+    rates: Option<Arc<RateLimits>>,
+}
+
+/// A create or a delete changes the parent. Longer data than this is not copied then: see [`SharedData`].
 const COPIED_BYTES_MAX: usize = 256;
+/// A znode with so many children gets its whole path as its label, so that a lookup compares no ancestor above it. With
+/// fewer, the memory for the path would be too much for each child.
+const WHOLE_PATH_CHILDREN_MIN: u32 = if cfg!(test) { 3 } else { 8 };
 /// Shorter data gets no [`PreparedBody`].
 const PREPARED_BYTES_MIN: usize = 512;
 
@@ -46,11 +59,11 @@ impl NewZnode {
     fn with_digest(name: &str, data: Option<&[u8]>, acl: &AclList, meta: &Meta, digest: u32) -> NewZnode {
         let packed = Packed::new(meta, data.is_none());
         let content = Content {
-            name: name.as_bytes(),
+            label: name.as_bytes(),
             acl,
             is_ttl: false,
             digest,
-            below: DescendantCount::default(),
+            counts: Counts::default(),
             meta: packed.as_bytes(),
             data: data.unwrap_or_default(),
             shared: None,
@@ -73,14 +86,14 @@ impl PreparedBody {
     #[inline]
     pub fn new(path: &str, data: Option<&[u8]>) -> Option<PreparedBody> {
         let data = data.filter(|data| data.len() >= PREPARED_BYTES_MIN)?;
-        let (name, below) = (path::split(path)?.1.as_bytes(), DescendantCount::default());
+        let (label, counts) = (path::split(path)?.1.as_bytes(), Counts::default());
         let (acl, meta) = (&AclList::OPEN, packed::NOTHING);
         Some(PreparedBody(OwnedBody::new(&Content {
-            name,
+            label,
             acl,
             is_ttl: false,
             digest: 0,
-            below,
+            counts,
             meta,
             data,
             shared: None,
@@ -117,12 +130,18 @@ impl Clone for Newest {
         let mut walk = self.tree.walk();
         while let Some((path, znode)) = walk.next() {
             let parent = path.iter().rposition(|byte| *byte == b'/').map(|slash| copy.tree.view.find(&path[..slash]));
-            copy.store.add(&mut copy.tree.view, parent.flatten(), path, OwnedBody::new(&znode.body.content()));
+            let hash = copy.tree.view.hash(path);
+            copy.store.add(&mut copy.tree.view, parent.flatten(), hash, OwnedBody::new(&znode.body.content()));
         }
-        let Tree { zxid, znodes, data_bytes, digest, charsets, .. } = self.tree;
-        let rates = self.tree.rates.clone();
-        copy.tree = Tree { zxid, znodes, data_bytes, digest, charsets, rates, ..copy.tree };
+        copy.set_totals(self.tree.totals());
         copy
+    }
+}
+
+impl Tree {
+    fn totals(&self) -> Totals {
+        let Tree { zxid, znodes, data_bytes, digest, charsets, .. } = *self;
+        Totals { zxid, znodes, data_bytes, digest, charsets, rates: self.rates.clone() }
     }
 }
 
@@ -143,14 +162,7 @@ impl Newest {
         self.store.defer_reclamation();
     }
 
-    /// Adds a znode below `parent`, which does not count it yet. The path must not exist, and no znode that was there
-    /// may have been deleted.
-    pub(super) fn add(&mut self, parent: Option<Id>, path: &str, znode: NewZnode) -> Id {
-        self.sum_up(path, &znode);
-        self.store.add(&mut self.tree.view, parent, path.as_bytes(), znode.0)
-    }
-
-    /// Like [`Newest::add`], for a new tree that gets its index later.
+    /// Adds a znode to a new tree, which gets its index and its counts later.
     pub(super) fn add_unindexed(
         &mut self,
         parent: Option<Id>,
@@ -207,30 +219,34 @@ impl Newest {
         digest
     }
 
-    /// `name` is the last part of `path`.
+    /// `name` is the last part of `path`. The parent must [count](Newest::count_child) the child already.
     #[inline]
     pub(super) fn create(
         &mut self,
         parent: Id,
-        (path, name): (&str, &str),
+        (path, name, PathHash(hash)): (&str, &str, PathHash),
         data: Option<&[u8]>,
         acl: &AclList,
         meta: &Meta,
         digest: u32,
     ) -> Id {
         let znode = NewZnode::with_digest(name, data, acl, meta, digest);
-        // A znode that was deleted a short time ago still has its cell.
-        let deleted = self.store.has_deleted().then(|| self.tree.view.find(path.as_bytes()));
-        let Some(deleted) = deleted.flatten() else {
-            return self.add(Some(parent), path, znode);
-        };
         self.sum_up(path, &znode);
-        self.store.replace(&mut self.tree.view, deleted, znode.0);
-        deleted
+        let view = &mut self.tree.view;
+        // A znode that was deleted a short time ago still has its cell.
+        let id = match self.store.has_deleted().then(|| view.find_hashed(path.as_bytes(), hash)).flatten() {
+            Some(deleted) => {
+                self.store.replace(view, deleted, znode.0);
+                deleted
+            }
+            None => self.store.add(view, Some(parent), hash, znode.0),
+        };
+        self.store.count_in_ancestors(view, id, 1);
+        id
     }
 
-    /// Removes a znode. Those below it must be removed already. The parent still counts it.
-    pub(super) fn remove(&mut self, path: &str, id: Id) {
+    /// Removes a znode. Those below it must be removed already. See also [`Newest::count_child`].
+    pub(super) fn remove(&mut self, path: &str, PathHash(hash): PathHash, id: Id) {
         let body = self.tree.view.newest_body(id);
         self.tree.znodes -= 1;
         self.tree.data_bytes -= (path.len() + body.data_len()) as u64;
@@ -238,35 +254,33 @@ impl Newest {
         if !self.tree.charsets.is_empty() {
             self.tree.charsets.change(path, Some((body.digest(), body.data_len())), None);
         }
-        self.store.delete(&mut self.tree.view, path.as_bytes(), id);
+        self.store.delete(&mut self.tree.view, id, hash);
     }
 
-    /// Adds to the number of znodes below a znode and all its ancestors.
-    pub(super) fn count(&mut self, id: Id, children: i32, all: i32) {
-        let mut next = Some((id, children));
-        while let Some((id, children)) = next {
-            if !self.store.count_in_place(&mut self.tree.view, id, children, all) {
-                self.share_data(id);
-                self.store.count(&mut self.tree.view, id, children, all);
-            }
-            next = (id != ROOT).then(|| (self.tree.view.parent(id), 0));
-        }
-    }
-
-    /// Moves long data to where the later bodies of a znode need no copy of it.
-    fn share_data(&mut self, id: Id) {
+    /// Adds to the number of children of the znode at `path`, and gives it these fields.
+    pub(super) fn count_child(&mut self, path: &str, id: Id, more: i32, meta: ChildrenMeta) {
         let body = self.tree.view.newest_body(id);
-        if body.data_len() <= COPIED_BYTES_MAX || body.shared().is_some() {
-            return;
+        let (packed, before) = Packed::with_children(body.meta(), meta);
+        let digest = node::digest_with_children(path, body.digest(), before, meta);
+        self.sum_up_meta(path, id, digest);
+        let body = self.tree.view.newest_body(id);
+        let children = body.children().wrapping_add_signed(more);
+        let needs_path = children >= WHOLE_PATH_CHILDREN_MIN && body.label().len() < path.len() && id != ROOT;
+        if needs_path || body.data_len() > COPIED_BYTES_MAX && body.shared().is_none() {
+            self.make_parent(path, id, Counts { children, ..body.counts() });
         }
-        let shared = SharedData::from_header_and_slice((), body.data());
-        let new = OwnedBody::new(&Content { shared: Some(&shared), ..body.content() });
-        self.store.replace(&mut self.tree.view, id, new);
+        self.store.change(&mut self.tree.view, id, digest, packed.as_bytes(), children, None);
     }
 
-    /// Tells the number of znodes below a znode that has none yet.
-    pub(super) fn tell_below(&mut self, id: Id, children: i32, all: i32) {
-        self.store.count(&mut self.tree.view, id, children, all);
+    /// Gives a znode these counts, and the form in which the changes and lookups of its children cost least.
+    #[cold]
+    pub(super) fn make_parent(&mut self, path: &str, id: Id, counts: Counts) {
+        let old = self.tree.view.newest_body(id).content();
+        let label = if counts.children >= WHOLE_PATH_CHILDREN_MIN && id != ROOT { path.as_bytes() } else { old.label };
+        let is_long = old.data.len() > COPIED_BYTES_MAX && old.shared.is_none();
+        let moved = is_long.then(|| SharedData::from_header_and_slice((), old.data));
+        let new = OwnedBody::new(&Content { label, counts, shared: moved.as_ref().or(old.shared), ..old });
+        self.store.replace(&mut self.tree.view, id, new);
     }
 
     /// Like [`Newest::set_data`], with a body for this znode. Returns `false` if that does not fit.
@@ -286,36 +300,30 @@ impl Newest {
         let data_bytes = data.map_or(0, <[u8]>::len) as u64;
         self.tree.data_bytes = self.tree.data_bytes - body.data_len() as u64 + data_bytes;
         self.tree.digest = self.tree.digest.wrapping_sub(body.digest().into()).wrapping_add(digest.into());
-        let (below, packed) = (body.below(), Packed::new(meta, data.is_none()));
+        let (children, packed) = (body.children(), Packed::new(meta, data.is_none()));
         let data = Some(data.unwrap_or_default());
-        self.store.change(&mut self.tree.view, id, digest, packed.as_bytes(), below, data);
-    }
-
-    pub(super) fn set_meta(&mut self, path: &str, id: Id, meta: &Meta) {
-        let (digest, packed) = self.sum_up_meta(path, id, meta);
-        let below = self.tree.view.newest_body(id).below();
-        self.store.change(&mut self.tree.view, id, digest, packed.as_bytes(), below, None);
+        self.store.change(&mut self.tree.view, id, digest, packed.as_bytes(), children, data);
     }
 
     pub(super) fn set_acl(&mut self, path: &str, id: Id, acl: &AclList, meta: &Meta) {
-        let (digest, packed) = self.sum_up_meta(path, id, meta);
+        let body = self.tree.view.newest_body(id);
+        let digest = self.digester.with_meta(path, body.digest(), &packed::meta(body.meta()), meta);
+        let packed = Packed::new(meta, packed::data_is_null(body.meta()));
+        self.sum_up_meta(path, id, digest);
         let old = self.tree.view.newest_body(id).content();
         let body = OwnedBody::new(&Content { acl, digest, meta: packed.as_bytes(), ..old });
         self.store.replace(&mut self.tree.view, id, body);
     }
 
-    /// Counts a znode with new metadata in the digest of the tree. Returns its own digest, and the packed metadata.
+    /// Counts a znode in the digest of the tree, whose own digest becomes this one because of new metadata.
     #[inline(always)]
-    fn sum_up_meta(&mut self, path: &str, id: Id, meta: &Meta) -> (u32, Packed) {
+    fn sum_up_meta(&mut self, path: &str, id: Id, digest: u32) {
         let body = self.tree.view.newest_body(id);
         let before = body.digest();
-        let digest = self.digester.with_meta(path, before, &packed::meta(body.meta()), meta);
-        let packed = Packed::new(meta, packed::data_is_null(body.meta()));
         self.tree.digest = self.tree.digest.wrapping_sub(before.into()).wrapping_add(digest.into());
         if !self.tree.charsets.is_empty() {
             self.tree.charsets.change(path, Some((before, body.data_len())), Some((digest, body.data_len())));
         }
-        (digest, packed)
     }
 
     /// Marks the owner of a znode as a time to live.
@@ -341,20 +349,20 @@ impl Newest {
         }
     }
 
-    /// Remembers this version, for [`Newest::undo`] or [`Newest::keep`].
-    pub(super) fn record(&mut self) -> Tree {
+    /// Opens the undo log, for [`Newest::undo`] or [`Newest::keep`].
+    pub(super) fn record(&mut self) -> Totals {
         self.store.record();
-        self.tree.clone()
+        self.tree.totals()
     }
 
     pub(super) fn keep(&mut self) {
-        self.store.take_recorded();
+        self.store.keep(&self.tree.view);
     }
 
-    /// Makes the znodes the same as in `before`, which [`Newest::record`] has returned.
-    pub(super) fn undo(&mut self, before: &Tree) {
-        let changed = self.store.take_recorded();
-        self.revert(before, changed);
+    /// Undoes all changes since [`Newest::record`] has returned `before`.
+    pub(super) fn undo(&mut self, before: Totals) {
+        self.store.undo(&mut self.tree.view);
+        self.set_totals(before);
     }
 
     /// See [`Store::changed_since`].
@@ -362,12 +370,20 @@ impl Newest {
         self.store.changed_since(&before.view)
     }
 
-    /// Makes the znodes the same as in `before`, from which only the `changed` ones differ.
-    pub(super) fn revert(&mut self, before: &Tree, changed: Vec<Id>) {
-        self.store.undo(&mut self.tree.view, &before.view, changed);
-        let Tree { zxid, znodes, data_bytes, digest, .. } = *before;
-        (self.tree.zxid, self.tree.znodes, self.tree.data_bytes, self.tree.digest) = (zxid, znodes, data_bytes, digest);
-        self.tree.charsets = before.charsets;
-        self.tree.rates.clone_from(&before.rates);
+    /// See [`Store::all_changed_since`].
+    pub(super) fn all_changed_since(&self, before: &Tree) -> Vec<Id> {
+        self.store.all_changed_since(&self.tree.view, &before.view)
+    }
+
+    /// Makes the znodes the same as in `before`, from which only the `changed` ones differ. Each may occur once.
+    pub(super) fn revert(&mut self, before: &Tree, changed: impl IntoIterator<Item = Id>) {
+        self.store.revert(&mut self.tree.view, &before.view, changed.into_iter());
+        self.set_totals(before.totals());
+    }
+
+    fn set_totals(&mut self, Totals { zxid, znodes, data_bytes, digest, charsets, rates }: Totals) {
+        let tree = &mut self.tree;
+        (tree.zxid, tree.znodes, tree.data_bytes, tree.digest) = (zxid, znodes, data_bytes, digest);
+        (tree.charsets, tree.rates) = (charsets, rates);
     }
 }

@@ -96,7 +96,18 @@ pub struct Meta {
     pub aversion: i32,
 }
 
+/// The fields of [`Meta`] that a create or a delete changes in the parent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ChildrenMeta {
+    pub cversion: i32,
+    pub pzxid: Zxid,
+}
+
 impl Meta {
+    pub(super) fn children(&self) -> ChildrenMeta {
+        ChildrenMeta { cversion: self.cversion, pzxid: self.pzxid }
+    }
+
     /// Metadata of a new znode.
     #[inline]
     pub fn created(zxid: Zxid, time: WallMs, owner: Owner) -> Meta {
@@ -162,6 +173,12 @@ impl<'a> Znode<'a> {
         packed::version(self.body.meta())
     }
 
+    /// These fields from [`Znode::meta`].
+    #[inline]
+    pub fn children_meta(self) -> ChildrenMeta {
+        packed::children(self.body.meta())
+    }
+
     /// The owner from [`Znode::meta`].
     #[inline]
     pub(super) fn owner(self) -> Owner {
@@ -170,12 +187,12 @@ impl<'a> Znode<'a> {
 
     #[inline]
     pub fn child_count(self) -> usize {
-        self.body.below().children as usize
+        self.body.children() as usize
     }
 
     /// Number of znodes below this one, at any depth.
     pub fn descendant_count(self) -> usize {
-        self.body.below().all as usize
+        self.tree.view.descendants(self.id, self.body) as usize
     }
 
     /// `None` for the root.
@@ -360,6 +377,43 @@ impl Digester {
     }
 }
 
+/// Like [`Digester::with_meta`], for the two fields that every create and delete changes. Looks up the effect of each
+/// of their bytes, which takes a fifth of the time.
+#[inline]
+pub(super) fn digest_with_children(path: &str, digest: u32, before: ChildrenMeta, after: ChildrenMeta) -> u32 {
+    static OF_PZXID: [[u32; 256]; 8] = effects(std::mem::offset_of!(DigestedMeta, pzxid));
+    static OF_CVERSION: [[u32; 256]; 4] = effects(std::mem::offset_of!(DigestedMeta, cversion));
+    if path.starts_with(NOT_SUMMED) {
+        return 0;
+    }
+    let add = |digest: u32, (effects, byte): (&[u32; 256], u8)| digest ^ effects[usize::from(byte)];
+    let digest = OF_PZXID.iter().zip((before.pzxid.0 ^ after.pzxid.0).to_be_bytes()).fold(digest, add);
+    OF_CVERSION.iter().zip((before.cversion ^ after.cversion).to_be_bytes()).fold(digest, add)
+}
+
+/// For each byte of the field at this offset of [`DigestedMeta`]: how a digest changes with the XOR of its values.
+const fn effects<const BYTES: usize>(offset: usize) -> [[u32; 256]; BYTES] {
+    /// That of CRC-32, reflected.
+    const POLYNOMIAL: u32 = 0xedb8_8320;
+    let (mut effects, mut byte) = ([[0; 256]; BYTES], 0);
+    while byte < 256 {
+        // Each round appends a zero, so it gives the effect of the byte at one place further from the end.
+        let (mut sum, mut at) = (byte as u32, DIGESTED_META_BYTES);
+        while at > offset {
+            let mut bits = 0;
+            while bits < 8 {
+                (sum, bits) = ((sum >> 1) ^ ((sum & 1) * POLYNOMIAL), bits + 1);
+            }
+            at -= 1;
+            if at - offset < BYTES {
+                effects[at - offset][byte] = sum;
+            }
+        }
+        byte += 1;
+    }
+    effects
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -411,6 +465,8 @@ mod tests {
         for (path, bytes) in [("/", 0), ("/a", 5), ("/a", 5000), ("/zookeeper/quota", 5)] {
             let of = |meta| digest(path, Some(&vec![7; bytes]), meta);
             assert_eq!(Digester::default().with_meta(path, of(&before), &before, &after), of(&after), "{path} {bytes}");
+            let after = Meta { pzxid: Zxid(-0x1234_5678_9abc_def0), cversion: -0x1234_5678, ..before };
+            assert_eq!(digest_with_children(path, of(&before), before.children(), after.children()), of(&after));
         }
     }
 }

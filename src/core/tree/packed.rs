@@ -19,7 +19,7 @@
 use zerocopy::little_endian::{I16, I32, I64, U16, U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
-use super::node::{Meta, Owner};
+use super::node::{ChildrenMeta, Meta, Owner};
 use crate::types::{WallMs, Zxid};
 
 const CHILDREN: u8 = 1;
@@ -143,6 +143,21 @@ impl Packed {
         packed
     }
 
+    /// `packed` after a change of the children. Also returns the fields before.
+    #[inline(always)]
+    pub(super) fn with_children(packed: &[u8], new: ChildrenMeta) -> (Packed, ChildrenMeta) {
+        if packed[0] & CHILDREN == 0 {
+            let old = meta(packed);
+            let changed = Meta { cversion: new.cversion, pzxid: new.pzxid, ..old };
+            return (Packed::new(&changed, data_is_null(packed)), old.children());
+        }
+        let mut copy = Packed { bytes: [0; PACKED_MAX], len: packed.len() };
+        copy.bytes[..packed.len()].copy_from_slice(packed);
+        let group = Children { cversion: new.cversion.into(), pzxid: new.pzxid.0.into() };
+        copy.bytes[size_of::<CommonMeta>()..][..size_of::<Children>()].copy_from_slice(group.as_bytes());
+        (copy, children(packed))
+    }
+
     #[inline]
     pub(super) fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.len]
@@ -199,6 +214,17 @@ pub(super) fn meta(mut packed: &[u8]) -> Meta {
         meta.mtime.0 |= i64::from(mtime_top.get()) << TIME_BITS;
     }
     meta
+}
+
+/// Reads only the fields that children change.
+#[inline]
+pub(super) fn children(mut packed: &[u8]) -> ChildrenMeta {
+    let CommonMeta { form, czxid, .. } = take(&mut packed);
+    if form & CHILDREN == 0 {
+        return ChildrenMeta { cversion: 0, pzxid: Zxid(czxid.get()) };
+    }
+    let Children { cversion, pzxid } = take(&mut packed);
+    ChildrenMeta { cversion: cversion.get(), pzxid: Zxid(pzxid.get()) }
 }
 
 /// Reads only the owner, which few znodes have.

@@ -52,8 +52,14 @@ fn is_plain(path: &[u8]) -> bool {
     let is_odd = |before: u8, byte: u8| !matches!(byte, b' '..=b'~') | ((before == b'/') & matches!(byte, b'/' | b'.'));
     let has_odd = |run: &[u8; AT_ONCE + 1]| (0..AT_ONCE).fold(false, |found, at| found | is_odd(run[at], run[at + 1]));
     let Some(last) = path.last_chunk() else { return !path.windows(2).any(|pair| is_odd(pair[0], pair[1])) };
-    let mut runs = (0..path.len()).step_by(AT_ONCE).map_while(|at| path[at..].first_chunk());
-    !runs.any(has_odd) && !has_odd(last)
+    let mut rest = path;
+    while let Some(run) = rest.first_chunk() {
+        if has_odd(run) {
+            return false;
+        }
+        rest = &rest[AT_ONCE..];
+    }
+    !has_odd(last)
 }
 
 fn is_allowed(c: char) -> bool {
@@ -64,6 +70,7 @@ fn is_allowed(c: char) -> bool {
 /// Splits a path into parent and name: `/a/b` is (`/a`, `b`), `/a` is (`/`, `a`). `None` without a `/`.
 ///
 /// A trailing slash gives an empty name, which sequential creates use. `/` is (`/`, empty).
+#[inline]
 pub fn split(path: &str) -> Option<(&str, &str)> {
     let slash = last_slash(path.as_bytes())?;
     Some((if slash == 0 { "/" } else { &path[..slash] }, &path[slash + 1..]))
@@ -71,7 +78,7 @@ pub fn split(path: &str) -> Option<(&str, &str)> {
 
 /// Looks at eight bytes at a time. Most names are so short that a call of `memrchr` takes longer.
 #[inline]
-fn last_slash(mut path: &[u8]) -> Option<usize> {
+pub(super) fn last_slash(mut path: &[u8]) -> Option<usize> {
     const LOW_BITS: u64 = u64::from_ne_bytes([0x7f; 8]);
     while let Some((before, word)) = path.split_last_chunk() {
         let differences = u64::from_le_bytes(*word) ^ u64::from_ne_bytes([b'/'; 8]);

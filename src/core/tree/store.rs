@@ -9,7 +9,8 @@
 //!
 //! A version is a number. It shows of each znode the first body that is not later. A deleted znode has a body that says
 //! so. Whoever holds a [`View`] has *pinned* its version: it stays as it is. The owner changes a body in place if it is
-//! newer than all pinned versions. Otherwise, it puts a new body before the old one.
+//! newer than all pinned versions. Otherwise, it puts a new body before the old one. The one exception is the number of
+//! descendants, which has its own versions: see `tree/descendants.rs`.
 //!
 //! **Reclamation.** A replaced body belongs to the newest pinned version that shows it. When that version
 //! is not pinned any more, the body goes to the next older one that shows it. If there is none, it is unlinked from its
@@ -18,9 +19,9 @@
 //!
 //! These rules make all unsafe code here correct:
 //!
-//! - A body that a pinned version shows is neither changed nor freed.
+//! - A body that a pinned version shows is neither freed nor changed, except for that number, which is atomic.
 //! - On the way to it, readers pass newer bodies and other cells. They look only at those parts that never change:
-//!   version, name, and pointers. They hold a guard of `crossbeam-epoch` meanwhile (epoch-based reclamation). Whatever
+//!   version, label, and pointers. They hold a guard of `crossbeam-epoch` meanwhile (epoch-based reclamation). Whatever
 //!   was unlinked is freed only after all guards of that time are gone: the *grace period*.
 //! - A body is unreachable before its grace period begins. A cell is not: a reader's copy of the index may keep its
 //!   entry. So a cell gives up its last body when it leaves the tree. A reader that follows a stale entry finds no
@@ -28,6 +29,10 @@
 
 #![allow(unsafe_code)]
 
+mod queue;
+mod undo;
+
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ptr::{NonNull, null_mut};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -36,7 +41,10 @@ use std::sync::{Arc, Mutex};
 
 use crossbeam_epoch::{self as epoch, Guard};
 
-use super::body::{Body, Content, DescendantCount, Head, OwnedBody};
+use self::queue::{Part, Queue, Replaced};
+use self::undo::UndoLog;
+use super::body::{Body, Content, Counts, Head, OwnedBody};
+use super::descendants::DescendantLog;
 use super::index::{Id, Index, PathHash, PathHasher, Unindexed};
 use crate::planted::{self, Bug};
 
@@ -139,6 +147,7 @@ struct Pin {
 pub(super) struct View {
     cells: Arc<Cells>,
     index: Arc<Index>,
+    descendants: DescendantLog,
     pin: triomphe::Arc<Pin>,
     hasher: PathHasher,
     /// The owner frees nothing while it reads, so its view needs no guards.
@@ -153,10 +162,11 @@ pub(super) struct ReadGuard {
 impl Clone for View {
     /// Pins the version once more, for a reader.
     fn clone(&self) -> View {
-        let View { cells, index, pin, hasher, .. } = self;
+        let View { cells, index, descendants, pin, hasher, .. } = self;
         View {
             cells: Arc::clone(cells),
             index: Arc::clone(index),
+            descendants: descendants.clone(),
             pin: triomphe::Arc::clone(pin),
             hasher: *hasher,
             is_owners: false,
@@ -215,12 +225,23 @@ impl View {
         self.body(id).expect("this version has the znode")
     }
 
+    /// Number of znodes below a znode, of which this version shows `body`.
+    pub(super) fn descendants(&self, id: Id, body: Body<'_>) -> u32 {
+        body.descendants().map_or(0, |of_body| self.descendants.count(id, of_body))
+    }
+
     /// The znode at a path, if this version has it. The empty path is the root's too.
     #[inline]
     pub(super) fn get(&self, path: &[u8]) -> Option<(Id, Body<'_>)> {
         let guard = self.guard();
         let id = self.lookup(path, &guard)?;
         self.shown_body(id, &guard).map(|body| (id, body))
+    }
+
+    /// Like [`View::find`], with the hash of the path. It does not find the root.
+    #[inline]
+    pub(super) fn find_hashed(&self, path: &[u8], hash: u32) -> Option<Id> {
+        self.search(path, hash, &self.guard())
     }
 
     /// The cell for a path, in whatever version its znode exists.
@@ -281,13 +302,16 @@ impl View {
         twice
     }
 
-    /// Compares all names up to the root.
+    /// Compares the names up to the root, or up to a znode whose label is its whole path.
     #[inline(always)]
     fn is_at(&self, mut id: Id, path: &[u8], _: &ReadGuard) -> bool {
         let mut left = path;
         while !left.is_empty() {
             let Some(cell) = self.known(id) else { return false };
-            let Some(name) = load(&cell.body).map(Body::name) else { return false };
+            let Some(name) = load(&cell.body).map(Body::label) else { return false };
+            if name.first() == Some(&b'/') {
+                return name.len() == left.len() && is_same(left, name);
+            }
             let Some(slash) = left.len().checked_sub(name.len() + 1) else { return false };
             let (above, last) = left.split_at(slash);
             if last[0] != b'/' || !is_same(&last[1..], name) {
@@ -392,78 +416,14 @@ fn is_same(a: &[u8], b: &[u8]) -> bool {
     }
 }
 
-/// Something that a pinned version may show, and no later one.
-enum Replaced {
-    /// With its cell, and its length in cache lines.
-    Body(OwnedBody, Id, u8),
-    /// A deleted znode, which is still in the index and in the list of its siblings.
-    Znode(Id),
-}
-
-/// A queue in parts, which takes no pause to grow. Its length is limited by the znodes that its version shows, and by
-/// the changes of one batch.
-#[derive(Default)]
-struct Queue {
-    /// The older things, usually none.
-    full: VecDeque<Part>,
-    last: Part,
-}
-
-type Part = VecDeque<Replaced>;
-
-const QUEUE_PART: usize = 4096;
-/// Most empty parts that are kept. Their memory is in the processor's cache, unlike new memory.
-const SPARE_PARTS_MAX: usize = 16;
-const FETCHED_AHEAD: usize = 8;
-
-impl Queue {
-    #[inline(always)]
-    fn push(&mut self, what: Replaced, spare: &mut Vec<Part>) {
-        if self.last.len() == self.last.capacity().min(QUEUE_PART) {
-            self.make_room(spare);
-        }
-        self.last.push_back(what);
-    }
-
-    #[cold]
-    fn make_room(&mut self, spare: &mut Vec<Part>) {
-        if self.last.len() == QUEUE_PART {
-            self.full.push_back(std::mem::take(&mut self.last));
-        }
-        if self.last.is_empty() {
-            self.last = spare.pop().unwrap_or_default();
-        }
-    }
-
-    /// Also fetches a body behind it, because the next new body gets its memory.
-    #[inline(always)]
-    fn pop(&mut self, spare: &mut Vec<Part>) -> Option<Replaced> {
-        let part = self.full.front_mut().unwrap_or(&mut self.last);
-        let first = part.pop_front();
-        if let Some(Replaced::Body(body, _, lines)) = part.get(FETCHED_AHEAD) {
-            prefetch(body.body().head(), usize::from(*lines));
-        }
-        if part.is_empty() {
-            self.give_up_first_part(spare);
-        }
-        first
-    }
-
-    #[cold]
-    fn give_up_first_part(&mut self, spare: &mut Vec<Part>) {
-        let empty = self.full.pop_front().unwrap_or_else(|| std::mem::take(&mut self.last));
-        if spare.len() < SPARE_PARTS_MAX && empty.capacity() > 0 {
-            spare.push(empty);
-        }
-    }
-}
-
 /// An ended version, which somebody may use.
 struct RetiredVersion {
     version: u64,
     pin: triomphe::Arc<Pin>,
     /// What the next newer pinned version does not show.
     shown: Queue,
+    /// See [`DescendantLog::end`].
+    log_end: u64,
 }
 
 /// Something that was taken out, and that readers may still pass.
@@ -479,6 +439,8 @@ pub(super) struct Store {
     pins: VecDeque<RetiredVersion>,
     /// The version of the last one, or 0.
     newest_pinned: u64,
+    /// The newest one that cannot read the next entries of the [`DescendantLog`], or 0. It may be unused by now.
+    newest_behind_log: u64,
     /// The next one of these to look at: whether somebody still uses it.
     next_pin: usize,
     /// Number of versions that were ended since the last transaction.
@@ -491,6 +453,11 @@ pub(super) struct Store {
     replaced: usize,
     /// Number of things that earlier transactions have replaced, and that later ones free in parts.
     deferred: usize,
+    /// Bodies that no version shows, far back in the chains of their cells. One search of a chain takes out all.
+    buried: Vec<(Id, OwnedBody)>,
+    /// They wait until they are as many as the other bodies that the last such searches have passed. So each costs a
+    /// constant time, however many versions are pinned.
+    buried_max: usize,
     /// What was taken out since the last grace period began. Neither this list nor the next gets longer than the list
     /// of all changes during one lookup of a reader.
     passed: Vec<Garbage>,
@@ -503,8 +470,7 @@ pub(super) struct Store {
     cells: u32,
     /// How many of them have a deleted znode.
     deleted: u32,
-    /// The cells that have changed since [`Store::record`].
-    recorded: Option<Vec<Id>>,
+    undo: UndoLog,
     left: Arc<Mutex<Vec<OwnedBody>>>,
 }
 
@@ -522,30 +488,41 @@ const PINS_FOR_EACH: usize = 2;
 const RECLAIM_INTERVAL: u32 = 16;
 /// Each of those transactions also frees one of so many parts of what was deferred.
 const DEFERRED_PARTS: usize = 256;
+/// A body behind more newer ones than this is [buried](Store::buried).
+const SEARCHED_MAX: usize = 4;
+
+#[cfg(test)]
+thread_local! {
+    /// Number of bodies that [`Store::take_out`] has passed on this thread.
+    static PASSED_BODIES: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
 
 impl Store {
     /// An empty store, which needs a root first.
     pub(super) fn new() -> (Store, View) {
         let left = Arc::<Mutex<Vec<OwnedBody>>>::default();
         let pin = triomphe::Arc::new(Pin { version: 1, _left: Arc::clone(&left) });
-        let hasher = PathHasher::default();
-        let view = View { cells: Arc::default(), index: Arc::default(), pin, hasher, is_owners: true };
+        let (cells, index, descendants, hasher) = Default::default();
+        let view = View { cells, index, descendants, pin, hasher, is_owners: true };
         let store = Store {
             pins: VecDeque::new(),
             newest_pinned: 0,
+            newest_behind_log: 0,
             next_pin: 0,
             ended: 0,
             unused: VecDeque::new(),
             spare: Vec::new(),
             replaced: 0,
             deferred: 0,
+            buried: Vec::new(),
+            buried_max: 0,
             passed: Vec::new(),
             grace: None,
             transactions: 0,
             free: NONE,
             cells: ROOT,
             deleted: 0,
-            recorded: None,
+            undo: UndoLog::default(),
             left,
         };
         (store, view)
@@ -553,13 +530,14 @@ impl Store {
 
     /// Prepares for a transaction: frees some of what was replaced. Ids of deleted znodes are not valid afterwards.
     pub(super) fn begin(&mut self, view: &mut View) {
+        assert!(!self.undo.is_open, "the undo log needs what this would free");
         self.own(view);
         self.transactions = self.transactions.wrapping_add(1);
         let is_due = self.transactions.is_multiple_of(RECLAIM_INTERVAL);
         if is_due || self.ended > 0 {
             self.look_at_pins();
         }
-        let is_large = |(_, shown): &(u64, Queue)| !shown.full.is_empty();
+        let is_large = |(_, shown): &(u64, Queue)| shown.is_large();
         let is_much =
             self.replaced == 0 || self.unused.len() > UNUSED_USUAL || self.unused.front().is_some_and(is_large);
         for _ in 0..std::mem::take(&mut self.replaced) + if is_much { FREED_AT_ONCE } else { 0 } {
@@ -596,7 +574,9 @@ impl Store {
 
     /// Frees some of what was replaced, for times without transactions. Ids of deleted znodes are not valid afterwards.
     pub(super) fn rest(&mut self, view: &mut View) {
-        if self.pins.is_empty() && self.unused.is_empty() && self.passed.is_empty() && self.grace.is_none() {
+        assert!(!self.undo.is_open, "the undo log needs what this would free");
+        let has_garbage = !self.buried.is_empty() || !self.passed.is_empty() || self.grace.is_some();
+        if self.pins.is_empty() && self.unused.is_empty() && !has_garbage {
             return;
         }
         self.own(view);
@@ -606,6 +586,7 @@ impl Store {
                 break;
             }
         }
+        self.take_out_buried(view);
         if self.grace.is_some() || !self.passed.is_empty() {
             self.look_at_grace(view);
         }
@@ -613,6 +594,11 @@ impl Store {
 
     /// Finds versions that nobody uses any more.
     fn look_at_pins(&mut self) {
+        // Most are given up in their order, and then their bodies need not be taken out of their cells.
+        while let Some(ended) = self.pins.pop_front_if(|ended| ended.pin.is_unique()) {
+            self.unused.push_back((ended.version, ended.shown));
+            self.next_pin = self.next_pin.saturating_sub(1);
+        }
         for _ in 0..(1 + PINS_FOR_EACH * std::mem::take(&mut self.ended)).min(self.pins.len()) {
             if self.next_pin >= self.pins.len() {
                 self.next_pin = 0;
@@ -653,9 +639,15 @@ impl Store {
                 older.shown.push(Replaced::Body(body, id, lines), &mut self.spare);
             }
             (Replaced::Body(body, id, _), _) => {
-                self.take_out(view, id, &body);
-                self.pass(view, Garbage::Body(body));
-                self.leave(view, id);
+                if self.take_out(view, id, [body.body()].into_iter(), SEARCHED_MAX) < SEARCHED_MAX {
+                    self.pass(view, Garbage::Body(body));
+                    self.leave(view, id);
+                } else {
+                    self.buried.push((id, body));
+                    if self.buried.len() > self.buried_max {
+                        self.take_out_buried(view);
+                    }
+                }
             }
             (Replaced::Znode(id), _) => {
                 if !self.leave(view, id)
@@ -667,19 +659,42 @@ impl Store {
         }
     }
 
-    /// Takes a body that no version shows out of its cell, if it is still there.
-    fn take_out(&self, view: &View, id: Id, body: &OwnedBody) {
-        let oldest = self.oldest();
-        let mut next = load(&view.cell(id).body);
-        while let Some(newer) = next {
-            // Nobody gets past such a body, so those behind it may be freed already.
-            if newer.version() <= oldest || newer.version() < body.body().version() {
-                return;
+    /// Takes bodies that no version shows out of their cell, if they are still there. The newest must come first.
+    /// Returns how many others it has passed, and gives up when these are `passed_max`.
+    #[inline(always)]
+    fn take_out<'a>(&self, view: &View, id: Id, bodies: impl Iterator<Item = Body<'a>>, passed_max: usize) -> usize {
+        let (oldest, mut next, mut passed) = (self.oldest(), load(&view.cell(id).body), 0);
+        for body in bodies {
+            // Nobody gets past a body that is as old as the oldest version, so those behind it may be freed already.
+            while let Some(newer) = next.filter(|newer| newer.version() > oldest.max(body.version())) {
+                if newer.older().load(Relaxed) == body.head() {
+                    newer.older().store(body.older().load(Relaxed), Release);
+                    break;
+                }
+                passed += 1;
+                #[cfg(test)]
+                PASSED_BODIES.set(PASSED_BODIES.get() + 1);
+                if passed == passed_max {
+                    return passed;
+                }
+                next = load(newer.older());
             }
-            if newer.older().load(Relaxed) == body.body().head() {
-                return newer.older().store(body.body().older().load(Relaxed), Release);
-            }
-            next = load(newer.older());
+        }
+        passed
+    }
+
+    #[cold]
+    fn take_out_buried(&mut self, view: &View) {
+        let mut buried = std::mem::take(&mut self.buried);
+        buried.sort_unstable_by_key(|(id, body)| (*id, Reverse(body.body().version())));
+        let of_cells = buried.chunk_by(|(one, _), (next, _)| one == next);
+        let take_out = |of_cell: &[(Id, OwnedBody)]| {
+            self.take_out(view, of_cell[0].0, of_cell.iter().map(|(_, body)| body.body()), usize::MAX)
+        };
+        self.buried_max = of_cells.map(take_out).sum();
+        for (id, body) in buried {
+            self.pass(view, Garbage::Body(body));
+            self.leave(view, id);
         }
     }
 
@@ -736,10 +751,15 @@ impl Store {
     #[inline]
     fn own(&mut self, view: &mut View) {
         assert!(view.is_owners, "the view of a reader");
-        assert!(Arc::ptr_eq(&self.left, &view.pin._left), "the view of another store");
+        self.assert_is_mine(view);
         if !view.pin.is_unique() {
             self.end_version(view);
         }
+    }
+
+    #[inline]
+    fn assert_is_mine(&self, view: &View) {
+        assert!(Arc::ptr_eq(&self.left, &view.pin._left), "the view of another store");
     }
 
     #[cold]
@@ -747,16 +767,16 @@ impl Store {
         let next = Pin { version: view.pin.version + 1, _left: Arc::clone(&self.left) };
         let pin = std::mem::replace(&mut view.pin, triomphe::Arc::new(next));
         self.newest_pinned = pin.version;
-        self.pins.push_back(RetiredVersion { version: pin.version, pin, shown: Queue::default() });
+        let (shown, log_end) = (Queue::default(), view.descendants.end());
+        self.pins.push_back(RetiredVersion { version: pin.version, pin, shown, log_end });
         self.ended += 1;
     }
 
-    /// Adds a znode behind the other children of `parent`. Its path must have no cell.
+    /// Adds a znode behind the other children of `parent`. Its path has this hash, and must have no cell.
     /// Without a parent, it is the root, which must come first.
-    pub(super) fn add(&mut self, view: &mut View, parent: Option<Id>, path: &[u8], body: OwnedBody) -> Id {
+    pub(super) fn add(&mut self, view: &mut View, parent: Option<Id>, hash: u32, body: OwnedBody) -> Id {
         let id = self.add_unindexed(view, parent, body);
         if parent.is_some() {
-            let hash = view.hash(path);
             Index::insert(&mut view.index, hash, id, self.cells as usize);
         }
         id
@@ -788,7 +808,7 @@ impl Store {
         } else {
             assert!(id == ROOT, "only the root has no parent");
         }
-        self.note(id);
+        self.undo.note(id, None, self.newest_pinned);
         id
     }
 
@@ -874,6 +894,7 @@ impl Store {
     fn replace_unpinned(&mut self, view: &mut View, id: Id, body: OwnedBody) {
         let cell = view.cell(id);
         let last = cell.newest();
+        self.undo.note(id, Some(last), self.newest_pinned);
         self.deleted = self.deleted + u32::from(body.body().is_deleted()) - u32::from(last.is_deleted());
         let (is_unseen, head) = (self.is_unseen(last), last.head());
         let lines = (last.size() / LINE_BYTES + 2).min(BODY_LINES_MAX) as u8;
@@ -886,7 +907,6 @@ impl Store {
             Some(newest) if !is_unseen => newest.shown.push(Replaced::Body(last, id, lines), &mut self.spare),
             _ => self.pass(view, Garbage::Body(last)),
         }
-        self.note(id);
     }
 
     /// Changes a znode, in place if possible. `data` stays if it is `None`.
@@ -897,45 +917,58 @@ impl Store {
         id: Id,
         digest: u32,
         meta: &[u8],
-        below: DescendantCount,
+        children: u32,
         data: Option<&[u8]>,
     ) {
         self.own(view);
         let body = view.cell(id).newest();
-        if !self.is_unseen(body) || !body.fits(meta, below, data) {
+        if !self.is_unseen(body) || !body.fits(meta, children, data) {
             let old = body.content();
             let (data, shared) = data.map_or((old.data, old.shared), |data| (data, None));
-            let new = OwnedBody::new(&Content { digest, meta, below, data, shared, ..old });
+            let counts = Counts { children, ..old.counts };
+            let new = OwnedBody::new(&Content { digest, meta, counts, data, shared, ..old });
             return self.replace_unpinned(view, id, new);
         }
+        self.undo.note(id, Some(body), self.newest_pinned);
         // SAFETY: it fits, and nobody else reads these parts: no pinned version shows the body, `view` is borrowed as
-        // `&mut`, and who passes the body on the way to an older one reads only version, name and pointer.
-        unsafe { body.overwrite(digest, meta, below, data) };
-        self.note(id);
+        // `&mut`, and who passes the body on the way to an older one reads only version, label and pointer.
+        unsafe { body.overwrite(digest, meta, children, data) };
     }
 
-    /// Changes only the number of znodes below a znode, if this is possible in place.
-    #[inline(always)]
-    pub(super) fn count_in_place(&mut self, view: &mut View, id: Id, children: i32, all: i32) -> bool {
+    /// Adds to the number of descendants of all znodes above this one. Its parent must count it as a child already if
+    /// it is new. Nothing else may change that number while a version is pinned.
+    pub(super) fn count_in_ancestors(&mut self, view: &mut View, mut id: Id, more: i32) {
         self.own(view);
-        let body = view.cell(id).newest();
-        let below = body.below().plus(children, all);
-        if !self.is_unseen(body) || !body.has_place_for(below) {
-            return false;
+        id = view.parent(id);
+        loop {
+            let (cells, newest_behind_log) = (&view.cells[..], self.newest_behind_log);
+            let ancestors = std::iter::from_fn(|| {
+                // The cell of `NONE` has no body.
+                let cell = &cells[id as usize / GROUP_CELLS][id as usize % GROUP_CELLS];
+                let body = load(&cell.body).filter(|body| body.version() > newest_behind_log)?;
+                let of_body = body.descendants().expect("an ancestor has counts");
+                Some((std::mem::replace(&mut id, cell.parent.load(Relaxed)), of_body))
+            });
+            view.descendants.add(ancestors, more);
+            match id {
+                NONE => return,
+                _ if view.descendants.is_full() => self.begin_log_part(view),
+                _ => self.copy_body(view, id),
+            }
         }
-        // SAFETY: as in `change`.
-        unsafe { body.count(below) };
-        self.note(id);
-        true
     }
 
-    /// Changes only the number of znodes below a znode.
-    pub(super) fn count(&mut self, view: &mut View, id: Id, children: i32, all: i32) {
-        if !self.count_in_place(view, id, children, all) {
-            let content = view.cell(id).newest().content();
-            let below = content.below.plus(children, all);
-            self.replace(view, id, OwnedBody::of_parent(&Content { below, ..content }));
-        }
+    #[cold]
+    fn begin_log_part(&mut self, view: &mut View) {
+        view.descendants.begin_part();
+        let behind = self.pins.partition_point(|ended| ended.log_end <= view.descendants.position());
+        self.newest_behind_log = behind.checked_sub(1).map_or(0, |at| self.pins[at].version);
+    }
+
+    #[cold]
+    fn copy_body(&mut self, view: &mut View, id: Id) {
+        let copy = OwnedBody::new(&view.newest_body(id).content());
+        self.replace(view, id, copy);
     }
 
     /// Whether a new znode may get the cell of a deleted one.
@@ -943,60 +976,22 @@ impl Store {
         self.deleted > 0
     }
 
-    /// Deletes a znode. Those below it must be deleted already.
-    pub(super) fn delete(&mut self, view: &mut View, path: &[u8], id: Id) {
-        let deleted = OwnedBody::deleted(view.newest_body(id).name(), view.hash(path));
+    /// Deletes a znode, whose path has this hash. Those below it must be deleted already.
+    pub(super) fn delete(&mut self, view: &mut View, id: Id, hash: u32) {
+        self.count_in_ancestors(view, id, -1);
+        let deleted = OwnedBody::deleted(view.newest_body(id).name(), hash);
         self.replace(view, id, deleted);
+        if self.undo.is_open { self.undo.deleted.push(id) } else { self.leave_soon(view, id) }
+    }
+
+    /// Like [`Store::leave`], now or when no version shows the znode any more.
+    fn leave_soon(&mut self, view: &View, id: Id) {
         if !self.leave(view, id)
             && let Some(newest) = self.pins.back_mut()
         {
             self.replaced += 1;
             newest.shown.push(Replaced::Znode(id), &mut self.spare);
         }
-    }
-
-    #[inline]
-    fn note(&mut self, id: Id) {
-        if let Some(recorded) = &mut self.recorded {
-            recorded.push(id);
-        }
-    }
-
-    /// Records the cells that change from now on, for [`Store::undo`].
-    pub(super) fn record(&mut self) {
-        self.recorded = Some(Vec::new());
-    }
-
-    /// Ends the recording, and returns the cells.
-    pub(super) fn take_recorded(&mut self) -> Vec<Id> {
-        self.recorded.take().unwrap_or_default()
-    }
-
-    /// The znodes of a pinned version that have changed or were deleted since, some more than once. Their replaced
-    /// bodies wait in the queue of that version or of a later one.
-    pub(super) fn changed_since(&self, before: &View) -> impl Iterator<Item = Id> {
-        let pinned = self.pins.iter().map(|ended| (ended.version, &ended.shown));
-        let queues = pinned.chain(self.unused.iter().map(|(version, shown)| (*version, shown)));
-        let later = queues.filter(|(version, _)| *version >= before.pin.version);
-        let replaced = later.flat_map(|(_, queue)| queue.full.iter().flatten().chain(&queue.last));
-        replaced.map(|(Replaced::Body(_, id, _) | Replaced::Znode(id))| *id).filter(|id| before.body(*id).is_some())
-    }
-
-    /// Puts the content of an older version back into these cells, as new changes.
-    pub(super) fn undo(&mut self, view: &mut View, before: &View, mut cells: Vec<Id>) {
-        assert!(Arc::ptr_eq(&before.pin._left, &self.left), "a version of another tree");
-        cells.sort_unstable();
-        cells.dedup();
-        let (kept, new): (Vec<Id>, Vec<Id>) = cells.into_iter().partition(|id| before.body(*id).is_some());
-        for id in kept {
-            let old = before.body(id).expect("looked at just now");
-            self.replace(view, id, OwnedBody::new(&old.content()));
-        }
-        let there = new.into_iter().filter(|id| view.body(*id).is_some());
-        let mut paths: Vec<(Vec<u8>, Id)> = there.map(|id| (view.path(id), id)).collect();
-        // Each znode goes before its parent.
-        paths.sort_unstable_by_key(|(path, _)| std::cmp::Reverse(path.len()));
-        paths.into_iter().for_each(|(path, id)| self.delete(view, &path, id));
     }
 }
 
@@ -1024,8 +1019,8 @@ impl Drop for Store {
     fn drop(&mut self) {
         let pins = std::mem::take(&mut self.pins).into_iter().map(|ended| ended.shown);
         let shown = pins.chain(std::mem::take(&mut self.unused).into_iter().map(|(_, shown)| shown));
-        let shown = shown.flat_map(|queue| queue.full.into_iter().flatten().chain(queue.last));
-        let bodies = shown.filter_map(|what| if let Replaced::Body(body, ..) = what { Some(body) } else { None });
+        let buried = std::mem::take(&mut self.buried).into_iter().map(|(_, body)| body);
+        let bodies = shown.flat_map(Queue::into_bodies).chain(buried);
         let grace = self.grace.take().into_iter().flat_map(|(_, passed)| passed);
         let passed = std::mem::take(&mut self.passed).into_iter().chain(grace);
         let passed = passed.filter_map(|what| if let Garbage::Body(body) = what { Some(body) } else { None });

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
 
 use proptest::prelude::*;
 
@@ -29,13 +30,16 @@ enum Step {
     Pin,
     /// Lets go of a kept version.
     Unpin(usize),
+    /// Time passes without transactions.
+    Rest,
 }
 
 const SESSION: SessionId = SessionId(5);
 
 fn a_path() -> impl Strategy<Value = String> {
     // Few names, so that znodes are often deleted and created again.
-    prop::collection::vec(0u8..4, 1..4).prop_map(|names| names.iter().map(|name| format!("/n{name}")).collect())
+    let names = prop_oneof![prop::collection::vec(0u8..4, 1..4), prop::collection::vec(0u8..2, 1..6)];
+    names.prop_map(|names| names.iter().map(|name| format!("/n{name}")).collect())
 }
 
 fn some_data() -> impl Strategy<Value = Option<Vec<u8>>> {
@@ -57,11 +61,12 @@ fn a_step() -> impl Strategy<Value = Step> {
     prop_oneof![
         10 => a_write(),
         1 => Just(Step::Close),
-        2 => (prop::collection::vec(a_write(), 1..6), any::<bool>()).prop_map(|(parts, fails)| Step::Multi(parts, fails)),
+        4 => (prop::collection::vec(a_write(), 1..24), any::<bool>()).prop_map(|(parts, fails)| Step::Multi(parts, fails)),
         1 => (prop::collection::vec(a_write(), 1..20), any::<bool>())
             .prop_map(|(writes, closes)| Step::LookAhead(writes, closes)),
         3 => Just(Step::Pin),
-        2 => (0usize..4).prop_map(Step::Unpin),
+        2 => (0usize..8).prop_map(Step::Unpin),
+        1 => Just(Step::Rest),
     ]
 }
 
@@ -123,6 +128,7 @@ fn check_sums(tree: &Tree) {
     }
     assert_eq!((tree.node_count(), tree.approximate_data_bytes()), (znodes + 1, bytes as u64));
     assert_eq!(tree.digest(), digest_sum);
+    assert_eq!(tree.root().descendant_count() + 1, znodes);
 }
 
 fn check(tree: &Tree, model: &Model) {
@@ -159,14 +165,38 @@ fn new_tree() -> (DataTree, Model) {
     (loader.finish(Zxid::ZERO).unwrap(), Model::from([(String::new(), (None, 0))]))
 }
 
+/// Everything about the znodes that a client can see, and the ephemerals.
+fn state(data_tree: &DataTree) -> String {
+    let (mut walk, mut znodes) = (data_tree.tree().walk(), BTreeMap::new());
+    while let Some((path, znode)) = walk.next() {
+        znodes.insert(path.to_vec(), (znode.stat(), znode.data(), znode.acl(), znode.descendant_count()));
+    }
+    format!("{znodes:?} {:?} {}", data_tree.ephemerals(), data_tree.tree().digest())
+}
+
+/// Another thread checks each version that the steps give up, while the next steps run.
 fn run(steps: Vec<Step>) {
+    let (given_up, to_check) = mpsc::sync_channel::<(Tree, Model)>(2);
+    let (data_tree, pinned) = std::thread::scope(|scope| {
+        scope.spawn(|| to_check.into_iter().for_each(|(tree, model)| check(&tree, &model)));
+        write(steps, given_up)
+    });
+    // Old versions outlive the writer, on any thread.
+    drop(data_tree);
+    std::thread::scope(|scope| scope.spawn(|| pinned.iter().for_each(|(tree, model)| check(tree, model))).join())
+        .unwrap();
+}
+
+/// Also returns the versions that are still pinned.
+fn write(steps: Vec<Step>, given_up: mpsc::SyncSender<(Tree, Model)>) -> (DataTree, Vec<(Tree, Model)>) {
     let (mut data_tree, mut model) = new_tree();
     let mut pinned: Vec<(Tree, Model)> = Vec::new();
     for step in steps {
         match step {
             Step::Pin => pinned.push((data_tree.tree().clone(), model.clone())),
-            Step::Unpin(at) if at < pinned.len() => drop(pinned.swap_remove(at)),
+            Step::Unpin(at) if at < pinned.len() => given_up.send(pinned.swap_remove(at)).unwrap(),
             Step::Unpin(_) => {}
+            Step::Rest => data_tree.rest(),
             Step::Close => {
                 let owned: Vec<String> = data_tree.ephemerals_of(SESSION).map(|path| path.to_string()).collect();
                 data_tree.apply(&header(&data_tree), &Txn::CloseSession { paths: None });
@@ -175,7 +205,7 @@ fn run(steps: Vec<Step>) {
             Step::Multi(parts, fails) => {
                 let mut parts: Vec<Option<Step>> = parts.into_iter().map(Some).collect();
                 parts.extend(fails.then_some(None));
-                let mut changed = model.clone();
+                let (mut changed, before) = (model.clone(), state(&data_tree));
                 let (result, _) =
                     data_tree.apply_multi(&header(&data_tree), &parts, &mut Changes::default(), |head, part, txns| {
                         let part = part.as_ref().ok_or(ErrorCode::BadVersion)?;
@@ -184,13 +214,15 @@ fn run(steps: Vec<Step>) {
                         txns.push(txn);
                         Ok(crate::tree::LookupHint::Unknown)
                     });
-                if !matches!(&result, Txn::Multi(parts) if Txn::is_failed_multi(parts)) {
+                if fails {
+                    assert_eq!(state(&data_tree), before);
+                } else {
                     model = changed;
                 }
                 assert_eq!(fails, matches!(&result, Txn::Multi(parts) if Txn::is_failed_multi(parts)));
             }
             Step::LookAhead(writes, closes) => {
-                let ephemerals = data_tree.ephemerals().clone();
+                let before = state(&data_tree);
                 data_tree.look_ahead(|data_tree| {
                     for write in writes {
                         if let Some(txn) = txn(data_tree.tree(), &write) {
@@ -201,7 +233,7 @@ fn run(steps: Vec<Step>) {
                         data_tree.apply(&header(data_tree), &Txn::CloseSession { paths: None });
                     }
                 });
-                assert_eq!(*data_tree.ephemerals(), ephemerals);
+                assert_eq!(state(&data_tree), before);
             }
             write => {
                 if let Some(txn) = txn(data_tree.tree(), &write) {
@@ -216,10 +248,7 @@ fn run(steps: Vec<Step>) {
     for (tree, model) in &pinned {
         check(tree, model);
     }
-    // Old versions outlive the writer, on any thread.
-    drop(data_tree);
-    std::thread::scope(|scope| scope.spawn(|| pinned.iter().for_each(|(tree, model)| check(tree, model))).join())
-        .unwrap();
+    (data_tree, pinned)
 }
 
 proptest! {
@@ -241,6 +270,34 @@ proptest! {
 fn a_failed_multi_may_have_created_many_znodes() {
     let create = |i| Step::Create(format!("/n{i}"), None, false);
     run(vec![create(0), Step::Multi((1..200).map(create).collect(), true), create(1)]);
+}
+
+/// Each write has its own version, as if a read waited behind it.
+#[test]
+fn a_write_copies_no_ancestor_above_the_parent() {
+    let (mut data_tree, _) = new_tree();
+    let create = |path: &str| Step::Create(path.to_owned(), None, false);
+    let apply = |data_tree: &mut DataTree, parts: &[Step]| {
+        data_tree.apply_multi(&header(data_tree), parts, &mut Changes::default(), |head, part, txns| {
+            txns.push(txn(head.tree(), part).ok_or(ErrorCode::NoNode)?);
+            Ok(LookupHint::Unknown)
+        });
+    };
+    let body = |data_tree: &DataTree, path| data_tree.get(path).unwrap().body.head();
+    apply(&mut data_tree, &["/a", "/a/b", "/a/b/c", "/a/b/c/first"].map(create));
+    let ancestors = ["/", "/a", "/a/b"].map(|path| body(&data_tree, path));
+    for number in 1..100 {
+        let (before, new) = (data_tree.tree().clone(), create(&format!("/a/b/c/{number}")));
+        apply(&mut data_tree, &[new, create("/a/b/c/brief"), Step::Delete("/a/b/c/brief".to_owned())]);
+        assert_eq!(["/", "/a", "/a/b"].map(|path| body(&data_tree, path)), ancestors);
+        let counts = [&before, data_tree.tree()].map(|tree| tree.get("/a").unwrap().descendant_count());
+        assert_eq!(counts, [number + 2, number + 3]);
+    }
+    // Without a reader, a multi changes the parent in place too.
+    apply(&mut data_tree, &[create("/a/b/c/x")]);
+    let parent = body(&data_tree, "/a/b/c");
+    apply(&mut data_tree, &[create("/a/b/c/y")]);
+    assert_eq!(body(&data_tree, "/a/b/c"), parent);
 }
 
 /// A writer changes the tree without a pause, while readers look at whole versions.
@@ -437,7 +494,7 @@ fn an_old_version_keeps_no_later_ones_in_memory() {
     }
 }
 
-/// Otherwise each batch with such a change would copy the data of all znodes above.
+/// Otherwise each batch with such a change would copy the data of the parent.
 #[test]
 fn a_change_below_a_znode_does_not_copy_its_data() {
     const BYTES: usize = if cfg!(miri) { 300 } else { 100_000 };
@@ -469,9 +526,11 @@ fn a_change_below_a_znode_does_not_copy_its_data() {
 #[test]
 fn a_new_znode_takes_few_bytes_beside_its_name_and_data() {
     let (mut data_tree, _) = new_tree();
+    let (unchanged, hash) = (data_tree.tree().root().children_meta(), data_tree.tree().hash(b"/name"));
+    data_tree.newest.count_child("/", store::ROOT, 1, unchanged);
     let before = body::BODY_BYTES.get();
     let created = Meta::created(Zxid(3 << 32 | 1_000_000), WallMs(1_795_323_840_140), Owner::NONE);
-    data_tree.newest.create(store::ROOT, ("/name", "name"), Some(&[7; 100]), &AclList::OPEN, &created, 0);
+    data_tree.newest.create(store::ROOT, ("/name", "name", hash), Some(&[7; 100]), &AclList::OPEN, &created, 0);
     assert_eq!(body::BODY_BYTES.get() - before, 4 + 100 + 61);
 }
 

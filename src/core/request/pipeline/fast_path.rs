@@ -13,7 +13,7 @@ use crate::request::precompute::{PlainCreate, PlainSet, Precomputed, Sums};
 use crate::request::prepare::{self, Caller};
 use crate::request::results::Requester;
 use crate::request::writes::Writer;
-use crate::tree::{NewData, Owner, PathHash, PreparedBody, path};
+use crate::tree::{LookupHint, NewData, Owner, PathHash, PreparedBody, path};
 use crate::types::WallMs;
 
 impl Pipeline {
@@ -31,8 +31,8 @@ impl Pipeline {
             Precomputed::Set(hash, sums, body) => {
                 self.try_set(wall, writer, sent, (hash, sums, body), capture).is_some()
             }
-            Precomputed::Create(_, sums) => self.try_create(wall, writer, sent, sums, capture).is_some(),
-            Precomputed::Target { .. } | Precomputed::Nothing => false,
+            Precomputed::Create(hint, sums) => self.try_create(wall, writer, sent, (hint, sums), capture).is_some(),
+            Precomputed::Multi(_) | Precomputed::Target { .. } | Precomputed::Nothing => false,
         }
     }
 
@@ -57,7 +57,7 @@ impl Pipeline {
         let (id, header) = (znode.id(), self.next_header(session, sent.xid, wall));
         let asker = Requester::new(cnxn, sent.xid, capture, self.head.tree());
         let new = NewData { path, data, partial: Some(digest) };
-        let stat = self.head.apply_set_data(&header, id, new, body, version, &mut self.results.changes);
+        let stat = self.head.apply_set_data(&header, (id, hash), new, body, version, &mut self.results.changes);
         self.add_proposal(header.zxid, checksum, |out, digest| {
             LoggedTxn::encode_head(out, &header, OpCode::SetData as i32);
             out.put_raw(fields);
@@ -74,7 +74,7 @@ impl Pipeline {
         wall: WallMs,
         &Writer { cnxn, session, ref ids, .. }: &Writer,
         sent: Request<'_>,
-        Sums { digest, checksum }: Sums,
+        (hint, Sums { digest, checksum }): (LookupHint, Sums),
         capture: bool,
     ) -> Option<()> {
         let PlainCreate { path, data, is_ephemeral, fields } = PlainCreate::decode(sent.body)?;
@@ -86,15 +86,16 @@ impl Pipeline {
         {
             return None;
         }
-        let parent = prepare::check_parent(&self.head, path::split(path)?.0, ids, &self.rules).ok()?;
-        prepare::check_child(&self.head, parent, path, data, &self.rules, Caller::Fast).ok()?;
+        let parent = prepare::check_parent(&self.head, path::split(path)?.0, hint, ids, &self.rules).ok()?;
+        let hash = hint.hash(self.head.tree(), path);
+        prepare::check_child(&self.head, parent, (path, hash), data, &self.rules, Caller::Fast).ok()?;
 
-        let (parent, cversion) = (parent.id(), parent.meta().cversion.wrapping_add(1));
+        let (parent, cversion) = (parent.id(), parent.children_meta().cversion.wrapping_add(1));
         let header = self.next_header(session, sent.xid, wall);
         let asker = Requester::new(cnxn, sent.xid, capture, self.head.tree());
         let new = NewData { path, data, partial: Some(digest) };
         let owner = if is_ephemeral { Owner(session.0) } else { Owner::NONE };
-        let stat = self.head.apply_create(&header, parent, new, owner, cversion, &mut self.results.changes);
+        let stat = self.head.apply_create(&header, (parent, hash), new, owner, cversion, &mut self.results.changes);
         self.add_proposal(header.zxid, checksum, |out, digest| {
             // The transaction has the number of its operation.
             LoggedTxn::encode_head(out, &header, sent.op);
@@ -119,8 +120,9 @@ mod tests {
 
     use super::*;
     use crate::log::format::{self, Kind, RecordPosition};
-    use crate::proto::client::{Acl, AclList, Id, perms};
+    use crate::proto::client::{Acl, AclList, Id, Stat, perms};
     use crate::proto::keeper::Dialect;
+    use crate::proto::op::MultiHeader;
     use crate::random::SplitMix64;
     use crate::request::containers;
     use crate::request::local::{self, LocalSessions};
@@ -191,6 +193,54 @@ mod tests {
         let mut writes = Writes::one(writer, Request { xid, op: op as i32, body: &body });
         writes.capture = pick(random, &[false, true]);
         writes
+    }
+
+    /// Also has ClickHouse Keeper's parts, and sequential ones.
+    fn any_multi(random: &mut SplitMix64, xid: i32) -> Writes {
+        use OpCode::*;
+        let mut body = Vec::new();
+        for _ in 0..pick(random, &[1, 1, 2, 3, 20]) {
+            let others = [CreateContainer, CreateTtl, Check, CheckMissing, CheckStat, DeleteTree];
+            let other = pick(random, &others);
+            let op = pick(random, &[Create, Create2, CreateIfMissing, SetData, Delete, TryDelete, TryDelete, other]);
+            MultiHeader { op: op as i32, done: false, err: -1 }.encode(&mut body);
+            let odd = pick(random, &[&b""[..], b"/", b"a", b"/a/", b"//a", b"/a/.", b"/\xc3\xa4", b"/\xff"]);
+            body.put_buffer(Some(pick(random, &[&b"/a"[..], b"/a", b"/b", b"/a/b", b"/a/c", b"/a/b/c", odd])));
+            let creates = matches!(op, Create | Create2 | CreateIfMissing | CreateContainer | CreateTtl);
+            if creates || op == SetData {
+                body.put_buffer(pick(random, &[None, Some(&[7; 9][..])]));
+            }
+            if creates {
+                let entry = Acl { perms: pick(random, &[perms::ALL, 15]), id: Id::new("world", "anyone") };
+                AclList::new(vec![entry]).encode(&mut body);
+            }
+            body.put_int(if creates { pick(random, &[0, 0, 0, 0, 1, 2, 4]) } else { -1 });
+            body.put_raw(
+                &[0xff; Stat::LEN][..if op == CheckStat { Stat::LEN } else { 8 * usize::from(op == CreateTtl) }],
+            );
+        }
+        MultiHeader::END.encode(&mut body);
+        let writer = Writer { cnxn: OWN, session: GLOBAL, ids: Arc::default(), dialect: Dialect::Keeper };
+        Writes::one(writer, Request { xid, op: Multi as i32, body: &body })
+    }
+
+    #[test]
+    fn precomputed_hashes_do_not_change_the_effects_of_a_multi() {
+        let (mut hinted, mut changed) = (0, 0);
+        for seed in 0..32 {
+            let (mut with, mut without, mut random) = (pipeline(2), pipeline(2), SplitMix64(seed));
+            for xid in 1..200 {
+                let (now, wall, writes) = (Instant(0), WallMs(xid.into()), any_multi(&mut random, xid));
+                let Precomputed::Multi(hints) = writes.clone().take_precomputed().remove(0) else { panic!() };
+                hinted += hints.iter().filter(|hint| **hint != LookupHint::Unknown).count();
+                let before = without.head.tree().digest();
+                without.write(now, wall, writes.first());
+                with.handle(now, wall, OrderingRequest::Writes(writes));
+                assert_eq!(effects(&mut with), effects(&mut without), "seed {seed}, xid {xid}");
+                changed += usize::from(without.head.tree().digest() != before);
+            }
+        }
+        assert!(hinted > 10_000 && changed > 500, "only {hinted} hints, and {changed} multis with an effect");
     }
 
     /// Commits all writes, and returns everything that they have caused.

@@ -1,12 +1,13 @@
 //! Memory reclamation beside readers. The stress test is meant for ThreadSanitizer, which reports a free that is not
 //! ordered after a read, whatever their timing. Without a sanitizer, it checks snapshot isolation.
 
+use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 
-use super::{DescendantCount, OwnedBody, ROOT, Store, View};
+use super::{OwnedBody, PASSED_BODIES, ROOT, Store, View};
 use crate::proto::ErrorCode;
 use crate::proto::client::{Acl, AclList, Id};
 use crate::proto::txn::{CreateKind, Txn, TxnHeader};
@@ -57,9 +58,29 @@ fn a_stale_index_entry_does_not_lead_to_a_body_that_waits_to_be_freed() {
     assert_eq!(old.view.find(b"/gone"), None, "the lookup has read the name in a retired body");
 }
 
+/// As beside a snapshot, while a read waits behind each write of one znode.
+#[test]
+fn a_body_is_freed_without_a_search_behind_each_pinned_version() {
+    const WRITES: usize = if cfg!(miri) { 100 } else { 5000 };
+    let mut data_tree = DataTree::new();
+    apply(&mut data_tree, &create("/hot", 0));
+    let (snapshot, mut waiting) = (data_tree.tree().clone(), VecDeque::new());
+    let before = PASSED_BODIES.get();
+    for version in 1..=WRITES as i32 {
+        apply(&mut data_tree, &Txn::SetData { path: "/hot".into(), data: None, version });
+        waiting.push_back((data_tree.tree().clone(), version));
+        if let Some((tree, version)) = (waiting.len() > WRITES / 10).then(|| waiting.pop_front()).flatten() {
+            assert_eq!(tree.get("/hot").unwrap().version(), version);
+        }
+    }
+    assert_eq!(snapshot.get("/hot").unwrap().version(), 0);
+    let passed = PASSED_BODIES.get() - before;
+    assert!((WRITES..10 * WRITES).contains(&passed), "searches have passed {passed} bodies");
+}
+
 fn store_with_root() -> (Store, View) {
     let (mut store, mut view) = Store::new();
-    store.add(&mut view, None, b"", OwnedBody::new(&OwnedBody::deleted(b"", 0).body().content()));
+    store.add(&mut view, None, 0, OwnedBody::new(&OwnedBody::deleted(b"", 0).body().content()));
     (store, view)
 }
 
@@ -90,7 +111,7 @@ fn a_body_refuses_metadata_that_announces_another_length() {
     let mut meta = packed::NOTHING.to_vec();
     meta[0] = 1;
     assert!(packed::length(meta[0]) > meta.len());
-    store.change(&mut view, ROOT, 0, &meta, DescendantCount::default(), None);
+    store.change(&mut view, ROOT, 0, &meta, 0, None);
 }
 
 #[test]
@@ -135,6 +156,7 @@ fn stress() {
             if random.chance(5) {
                 old = old.xor(Some(version));
             }
+            old.iter().filter(|_| random.chance(10)).for_each(|old| check_all(&old.tree));
             old.iter().for_each(check_queue);
         }
     };
@@ -190,6 +212,7 @@ fn random_txn(random: &mut SplitMix64) -> Txn<'static> {
 /// Also looks up the znodes that were deleted just before this version, and those that are created just after it.
 fn check_queue(Published { tree, tail }: &Published) {
     let queue = tail.saturating_sub(QUEUE_LEN)..*tail;
+    assert_eq!(tree.get("/queue").unwrap().descendant_count() as u64, queue.end - queue.start);
     for number in queue.start.saturating_sub(QUEUE_LEN)..queue.end + QUEUE_LEN {
         assert_eq!(tree.get(&format!("/queue/{number}")).is_some(), queue.contains(&number), "{number} in {queue:?}");
     }
@@ -198,10 +221,13 @@ fn check_queue(Published { tree, tail }: &Published) {
 /// Reads every part of every znode.
 fn check_all(tree: &Tree) {
     let (mut walk, mut znodes, mut digest_sum) = (tree.walk(), 0, 0u64);
+    assert_eq!(tree.root().descendant_count() + 1, tree.znodes);
     while let Some((path, znode)) = walk.next() {
         let path = str::from_utf8(path).unwrap();
         assert_eq!(tree.get(path).map(|same| (same.id, same.acl())), Some((znode.id, znode.acl())), "{path}");
         assert_eq!(znode.children().count(), znode.child_count(), "{path}");
+        let below: usize = znode.unsorted_children().map(|child| 1 + child.descendant_count()).sum();
+        assert_eq!(znode.descendant_count(), below, "{path}");
         digest_sum = digest_sum.wrapping_add(digest(path, znode.data(), &znode.meta()).into());
         znodes += 1;
     }

@@ -1,0 +1,67 @@
+//! What the steps of a write tell each other about its path, so that it is hashed once and looked up once.
+
+use super::index::{Id, PathHash, PathHasher};
+use super::store::Prefetch;
+use super::{Tree, Znode, path};
+
+/// The hashes hold for any tree. An id holds only for the newest version, until its next change.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum LookupHint {
+    /// Nothing is known.
+    #[default]
+    Unknown,
+    /// The hash of a path whose znode probably exists.
+    Hashed(PathHash),
+    /// The hashes of a path to create, and of its parent's.
+    HashedNew { own: PathHash, parent: PathHash },
+    /// The znode at the path, and the hash of the path.
+    Znode(Id, PathHash),
+    /// There is none, and this is the parent. The hash is that of the path itself.
+    Parent(Id, PathHash),
+}
+
+impl LookupHint {
+    /// Hashes a path. Any shard can do that.
+    #[inline]
+    pub fn of(hasher: PathHasher, path: &str, is_new: bool) -> LookupHint {
+        let own = hasher.hash(path.as_bytes());
+        match is_new.then(|| path::split(path)).flatten() {
+            Some((parent, _)) => LookupHint::HashedNew { own, parent: hasher.hash(parent.as_bytes()) },
+            None => LookupHint::Hashed(own),
+        }
+    }
+
+    /// The hash of `path`, which the hint must be about.
+    #[inline]
+    pub fn hash(self, tree: &Tree, path: &str) -> PathHash {
+        use LookupHint::*;
+        let (Hashed(hash) | HashedNew { own: hash, .. } | Znode(_, hash) | Parent(_, hash)) = self else {
+            return tree.hash(path.as_bytes());
+        };
+        debug_assert_eq!(hash, tree.hash(path.as_bytes()), "the hint is about another path than {path}");
+        hash
+    }
+
+    /// The znode at `parent_path`, which must be the parent of the hint's path.
+    #[inline]
+    pub fn parent<'a>(self, tree: &'a Tree, parent_path: &str) -> Option<Znode<'a>> {
+        match self {
+            LookupHint::HashedNew { parent, .. } => tree.lookup(parent_path, parent),
+            LookupHint::Parent(id, _) => Some(tree.znode(id)),
+            _ => tree.get(parent_path),
+        }
+    }
+
+    /// Adds the znodes that the write will look up.
+    #[inline(always)]
+    pub fn prefetch(self, prefetch: &mut Prefetch<'_>) {
+        match self {
+            LookupHint::Hashed(hash) => prefetch.add(hash, false),
+            LookupHint::HashedNew { own, parent } => {
+                prefetch.add(own, true);
+                prefetch.add(parent, false);
+            }
+            LookupHint::Unknown | LookupHint::Znode(..) | LookupHint::Parent(..) => {}
+        }
+    }
+}
