@@ -45,6 +45,11 @@ def multi(parts: list[bytes]) -> bytes:
     return text(struct.pack(">ii", 1, MULTI) + b"".join(bodies) + struct.pack(">i?i", -1, True, -1))
 
 
+def is_refusal(reply: bytes) -> bool:
+    """A failed multi has no error in its header, but its first result has the type -1."""
+    return reply[12:16] != bytes(4) or reply[16:21] == struct.pack(">i?", -1, False)
+
+
 def write(clients: list[Client], outstanding: int, requests: list[bytes], pid: int | None = None) -> None:
     """The process `pid` is stopped while a round is sent, so that its batches do not depend on the scheduler."""
     unsent = iter(requests)
@@ -52,7 +57,7 @@ def write(clients: list[Client], outstanding: int, requests: list[bytes], pid: i
         with stopped(pid) if pid else contextlib.nullcontext():
             for client in clients:
                 client.socket.sendall(b"".join(next(unsent) for _ in range(outstanding)))
-        if any(client.receive()[12:16] != bytes(4) for client in clients for _ in range(outstanding)):
+        if any(is_refusal(client.receive()) for client in clients for _ in range(outstanding)):
             fail("a request was refused")
 
 
