@@ -22,7 +22,8 @@
 //! It also makes a request on its link to the leader. A reply counts like that to a ping, so a leader stays if only its
 //! election port is cut off.
 //!
-//! A suspicion was false if the leader replies within one more timeout. That doubles the timeout for a while.
+//! A suspicion was false if the leader replies within one more timeout. So was its replacement, if it replies within
+//! the longest timeout. The timeout then doubles for a while, until it exceeds that silence.
 //!
 //! The detector only ends a role, as a broken connection may at any time. So no error here can lose a transaction.
 
@@ -96,9 +97,19 @@ pub struct Detector {
     doublings: u32,
     /// When one doubling is undone.
     halve_at: Instant,
-    /// The last suspected leadership, and until when a reply proves that suspicion false.
-    suspected: Option<(Leadership, Instant)>,
+    suspected: Option<Suspicion>,
     monitor: Option<Monitor>,
+}
+
+/// The last suspicion of this server.
+#[derive(Clone, Copy, Debug)]
+struct Suspicion {
+    about: Leadership,
+    /// When it arose, and how long the leader had been silent then.
+    at: Instant,
+    silent_ms: u64,
+    /// A reply after no longer a silence than this proves it false.
+    silent_ms_max: u64,
 }
 
 /// State while this server has a leader.
@@ -188,7 +199,7 @@ impl Detector {
         let pings_max = pings_max.max(monitor.excused);
         if unanswered == pings_max + 1 {
             tracing::warn!("The leader, server {}, has not replied to heartbeats for {timeout_ms} ms", about.leader);
-            self.suspected = Some((about, now.after_ms(timeout_ms)));
+            self.suspected = Some(Suspicion { about, at: now, silent_ms: timeout_ms, silent_ms_max: 2 * timeout_ms });
         }
         if unanswered > pings_max {
             effects.push(Effect::Broadcast(Heartbeat { kind: HeartbeatKind::Suspect, about }));
@@ -235,11 +246,15 @@ impl Detector {
         }
     }
 
-    /// The leader has replied. Doubles the timeout if it was suspected a moment ago.
+    /// The leader has replied. Raises the timeout if it was suspected in vain.
     fn adapt_timeout(&mut self, now: Instant, leadership: Leadership) {
-        let suspected = self.suspected.take_if(|(suspected, _)| *suspected == leadership);
-        if suspected.is_some_and(|(_, until)| now <= until) {
-            (self.doublings, self.halve_at) = ((self.doublings + 1).min(DOUBLINGS_MAX), now.after_ms(DOUBLING_MS));
+        let Some(suspicion) = self.suspected.take_if(|it| it.about == leadership) else { return };
+        let silent_ms = suspicion.silent_ms + now.since_ms(suspicion.at);
+        if silent_ms <= suspicion.silent_ms_max {
+            while self.doublings < DOUBLINGS_MAX && self.timeout_ms() <= silent_ms {
+                self.doublings += 1;
+            }
+            self.halve_at = now.after_ms(DOUBLING_MS);
             let (leader, timeout_ms) = (leadership.leader, self.timeout_ms());
             tracing::warn!("Server {leader} was only slow. The timeout for heartbeats is now {timeout_ms} ms");
         }
@@ -257,6 +272,8 @@ impl Detector {
 
     fn leave(&mut self, about: Leadership, effects: &mut Vec<Effect>) {
         self.monitor = None;
+        let longest_ms = (PINGS_PER_TIMEOUT << DOUBLINGS_MAX) * self.interval_ms;
+        self.suspected.iter_mut().filter(|it| it.about == about).for_each(|it| it.silent_ms_max = longest_ms);
         effects.push(Effect::Broadcast(Heartbeat { kind: HeartbeatKind::Replace, about }));
         effects.push(Effect::Leave(about.leader));
     }
