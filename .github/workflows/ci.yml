@@ -47,7 +47,7 @@ jobs:
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: rustup component add clippy rustfmt
+      - run: rustup component add clippy rustfmt && apt-get -qq install -y iproute2
       - run: .ci/run ${{ matrix.steps }}
 
   build:

@@ -67,13 +67,13 @@ fn check(apaches: &[&str]) {
 }
 
 #[test]
-#[ignore = "takes a minute; part of the suite `mixed-3.9`"]
+#[ignore = "takes a minute; part of the suite `processes`"]
 fn histories_hold_for_clients_that_stay_connected() {
     check(&[]);
 }
 
 #[test]
-#[ignore = "needs Apache's servers; part of the suite `mixed-3.9`"]
+#[ignore = "needs Apache's servers; part of the suite `processes`"]
 fn histories_hold_beside_servers_of_apache() {
     check(&["3.9"]);
     check(&["3.9", "3.8"]);

@@ -58,7 +58,7 @@ fn assert_flat(server: usize, looks: &[Look]) {
 
 /// Server 1 is suspended and disconnected like the others, but never killed, so that it runs for a long time.
 #[test]
-#[ignore = "takes as long as it is told to: RINGKEEPER_TEST_MINUTES"]
+#[ignore = "takes RINGKEEPER_TEST_MINUTES; part of the suite `soak`"]
 fn soak() {
     let mut random = Random::from_environment();
     let mut cluster = Ensemble::in_networks(3, SETTINGS).started();

@@ -27,7 +27,8 @@
 #   valgrind     counts instructions, for the scan
 #   fio          measures disks, for benches/
 #   rust-src     the source of the standard library, from conda-forge if the toolchain lacks it, for the sanitizers
-#   arm64        the minimum Rust version with its ARM library, a C cross compiler, qemu, and a kernel with 16 KiB pages
+#   rust-minimum the oldest Rust version that builds the programs, with its ARM library
+#   arm64        a C cross compiler, qemu, and a kernel with 16 KiB pages
 #   release      for packaging/release: compilers for glibc 2.28 and syft from conda-forge, cargo-auditable, clean roots
 #   lint         cargo-deny, actionlint, shellcheck, ruff, mypy and ESLint, for .ci/lint
 #
@@ -58,7 +59,7 @@ cargo_auditable_version=0.7.7
 syft_version=1.44.0
 glibc_version=2.28
 
-all_parts=(java java-3.10 old-java kazoo c node clickhouse patroni users-{zookeeper,zookeeper-3.10,curator,kafka,bookkeeper,go} porcupine kerberos certificates browser prometheus packages helm kubernetes faults kernels openssl valgrind fio rust-src arm64)
+all_parts=(java java-3.10 old-java kazoo c node clickhouse patroni users-{zookeeper,zookeeper-3.10,curator,kafka,bookkeeper,go} porcupine kerberos certificates browser prometheus packages helm kubernetes faults kernels openssl valgrind fio rust-src rust-minimum arm64)
 # Only on demand: no suite needs them.
 more_parts=(release lint drivers)
 
@@ -612,6 +613,7 @@ has_part() { [[ " ${parts[*]} " == *" $1 "* ]]; }
 if has_part c || has_part drivers || [[ " ${parts[*]}" == *" users-"* ]]; then parts+=(java); fi
 if has_part kubernetes; then parts+=(java); fi
 if has_part release; then parts+=(packages arm64); fi
+if has_part arm64; then parts+=(rust-minimum); fi
 if has_part old-java || has_part java-3.10; then parts+=(java); fi
 if has_part java; then parts+=(kazoo); fi
 
@@ -653,10 +655,8 @@ if has_part kernels && [ "$(uname -m)" = x86_64 ]; then
     for release in bullseye bookworm trixie; do install_kernel $release; done
 fi
 if has_part rust-src; then install_rust_source; fi
-if has_part arm64; then
-    install_minimum_rust
-    install_arm_machine
-fi
+if has_part rust-minimum; then install_minimum_rust; fi
+if has_part arm64; then install_arm_machine; fi
 if has_part release; then
     install_release_tools
     install_cargo_auditable

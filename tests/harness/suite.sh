@@ -14,6 +14,9 @@ unset RINGKEEPER
 # Servers have four shards or more, even on two cores. Rust tests set the key themselves.
 export JAVA_OPTS=-Dzookeeper.ringkeeper.clientShards=3
 
+# Runs a check of safety or identity. After its failure, the suite gets no retry.
+once() { "$@" || exit $(($? == skip_code ? skip_code : lost_code)); }
+
 py() { "$harness/python" "$@"; }
 rust() { "$harness/filtered.sh" "$@"; }
 example() { "$target/debug/examples/$1" "${@:2}"; }

@@ -26,6 +26,8 @@ class Pass(NamedTuple):
     minutes: str
     # Unlike the commit, it survives a rebase, and needs no history.
     digest: str
+    # `flaky` if the pass needed a retry.
+    remark: str = ""
 
 
 @dataclasses.dataclass(eq=False)
@@ -76,9 +78,10 @@ def read_table() -> list[Suite]:
     return [Suite(name, passes.get(name), **fields) for name, fields in table.items()]
 
 
-def record(suite: Suite, commit: str, seconds: float) -> None:
+def record(suite: Suite, commit: str, seconds: float, is_flaky: bool) -> None:
     date = time.strftime("%F", time.gmtime())
-    replace_pass(suite, f"{suite.name:18} {commit} {date} {seconds / 60:4.1f} {suite.digest}\n")
+    remark = " flaky" if is_flaky else ""
+    replace_pass(suite, f"{suite.name:18} {commit} {date} {seconds / 60:4.1f} {suite.digest}{remark}\n")
 
 
 def replace_pass(suite: Suite, line: str) -> None:

@@ -1,5 +1,6 @@
 """Checks tests/suites.toml, and runs tests/run in a repository with small suites. .ci/lint runs this."""
 
+import fnmatch
 import os
 import re
 import shutil
@@ -18,9 +19,16 @@ class Table(unittest.TestCase):
             with self.subTest(suite.name):
                 self.assertIn(suite.tier, suites.TIERS)
                 self.assertEqual(suites.plan([suite]), [suite], "it is too long for CI")
+                self.assertFalse(suite.retry and suite.tier == "safety", "a retry could hide a loss")
                 subprocess.run(["bash", "-n", "-c", suite.command], check=True)
                 for path in [*suite.paths, *re.findall(r"\b(?:tests|benches)/[\w./]+", suite.command)]:
                     self.assertTrue(suites.git("ls-files", "--", path), f"{path} matches no file")
+
+    def test_each_ignored_test_names_its_suite(self):
+        names = [suite.name for suite in suites.read_table()]
+        for line in suites.git("grep", "-E", r"^ *#\[ignore", "--", "*.rs").splitlines():
+            patterns = re.findall(r"`([\w.*-]+)`", line.partition("suite")[2])
+            self.assertTrue(patterns and all(fnmatch.filter(names, it) for it in patterns), line)
 
 
 class Runner(unittest.TestCase):
@@ -56,9 +64,11 @@ class Runner(unittest.TestCase):
         self.add("skips", "exit 77")
         for name, code in (("racy", 1), ("loses", 3)):
             self.add(name, f"if mkdir target/{name}; then exit {code}; fi", more="retry=true\nparallel=true")
-        expected = {"good": "ok", "bad": "FAILED", "skips": "skipped", "racy": "flaky", "loses": "FAILED"}
-        self.assertEqual(self.results("all", code=1), expected)
-        self.assertEqual(self.listed("due"), ["bad", "skips", "loses"])
+        self.add("checks", "once sh -c '! mkdir target/checks'", more="retry=true")
+        expected = {"good": "ok", "skips": "skipped", "racy": "flaky"}
+        self.assertEqual(self.results("all", code=1), expected | dict.fromkeys(("bad", "loses", "checks"), "FAILED"))
+        self.assertEqual(self.listed("due"), ["bad", "skips", "loses", "checks"])
+        self.assertEqual(self.shell("tests/run --list all | grep flaky | cut -d ' ' -f 1"), "racy\n")
         self.assertEqual(self.results("--no-skips skips", code=1), {"skips": "FAILED"})
 
     def test_a_pass_lasts_until_its_paths_change(self):

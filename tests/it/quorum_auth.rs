@@ -324,7 +324,7 @@ fn logins_are_introduced_and_given_up_server_by_server() {
 }
 
 #[test]
-#[ignore = "needs Apache's server: tests/harness/install.sh"]
+#[ignore = "needs Apache's server; part of the suite `mixed-3.9`"]
 fn apaches_server_logs_in_and_is_logged_in_to() {
     let dir = Dir::new();
     let jaas = jaas(&dir, "jaas.conf", "zksecret");
@@ -355,7 +355,7 @@ fn kerberos_lines(realm: &Realm, learner: &str) -> String {
 
 /// Tickets last for 5 s here, so servers need new ones.
 #[test]
-#[ignore = "needs a key server: tests/harness/install.sh"]
+#[ignore = "needs a key server; part of the suite `mixed-3.9`"]
 fn servers_log_in_by_kerberos() {
     let realm = Realm::start(&["zkquorum/localhost", "learner/localhost", "learner/elsewhere", "learner"], 5);
     let mut ensemble = Ensemble::at(on_localhost, 3, 1, &kerberos_lines(&realm, "learner/localhost"));
@@ -383,7 +383,7 @@ fn servers_log_in_by_kerberos() {
 }
 
 #[test]
-#[ignore = "needs Apache's server and a key server: tests/harness/install.sh"]
+#[ignore = "needs Apache's server and a key server; part of the suite `mixed-3.9`"]
 fn apaches_server_logs_in_by_kerberos() {
     let realm = Realm::start(&["zkquorum/localhost", "learner/localhost"], 3600);
     let lines = kerberos_lines(&realm, "learner/localhost");
@@ -689,7 +689,7 @@ fn an_ensemble_changes_to_tls_and_back_server_by_server() {
 }
 
 #[test]
-#[ignore = "needs Apache's server: tests/harness/install.sh"]
+#[ignore = "needs Apache's server; part of the suite `mixed-3.9`"]
 fn apaches_server_speaks_tls() {
     mix_with_apache(&format!("sslQuorum=true\n{}", stores("server.p12")), &[]);
 }

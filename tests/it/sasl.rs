@@ -349,7 +349,7 @@ fn the_tools_log_in_with_a_name_and_a_password() {
 }
 
 #[test]
-#[ignore = "needs a key server: tests/harness/install.sh"]
+#[ignore = "needs a key server; part of the suite `mixed-3.9`"]
 fn kerberos_needs_no_writable_temporary_directory_and_names_a_line_that_it_cannot_read() {
     let realm = Realm::start(&["zookeeper/localhost", "alice"], 3600);
     let [own, alice] =
@@ -373,7 +373,7 @@ fn kerberos_needs_no_writable_temporary_directory_and_names_a_line_that_it_canno
 
 /// With the key in a file, and with tickets from `kinit`.
 #[test]
-#[ignore = "needs a key server: tests/harness/install.sh"]
+#[ignore = "needs a key server; part of the suite `mixed-3.9`"]
 fn the_tools_log_in_by_kerberos() {
     let realm = Realm::start(&["zookeeper/localhost", "alice"], 3600);
     let (settings, cache) = (realm.file("krb5.conf"), realm.file("alice.tickets"));

@@ -155,7 +155,7 @@ fn a_parent_with_5_000_children() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "takes minutes; part of the suite `scale`"]
 fn a_parent_with_1_000_000_children() {
     a_parent_with_many_children(1_000_000);
 }
@@ -192,7 +192,7 @@ fn a_session_with_2_000_ephemerals_closes_in_one_transaction() {
 }
 
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = "takes a minute; part of the suite `scale`"]
 fn a_session_with_100_000_ephemerals_closes_in_one_transaction() {
     a_session_with_many_ephemerals(100_000);
 }
@@ -252,7 +252,7 @@ fn a_thousand_sessions_come_and_go_together() {
 }
 
 #[test]
-#[ignore = "takes two minutes, and as many files as there may be"]
+#[ignore = "takes two minutes, and as many files as there may be; part of the suite `scale`"]
 fn twenty_thousand_sessions_come_and_go_together() {
     many_sessions(20_000, 20_000);
 }
@@ -293,7 +293,7 @@ fn a_thousand_watches_fire_at_once() {
 }
 
 #[test]
-#[ignore = "takes minutes, and as many files as there may be"]
+#[ignore = "takes minutes, and as many files as there may be; part of the suite `scale`"]
 fn a_hundred_thousand_watches_fire_at_once() {
     many_watches_on_one_path(100_000);
 }
@@ -339,7 +339,7 @@ fn fifty_thousand_paths_are_watched() {
 }
 
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = "takes a minute; part of the suite `scale`"]
 fn a_million_paths_are_watched_in_64_mb_beyond_them() {
     let (taken, paths) = many_watched_paths(1_000_000);
     let beyond = taken.saturating_sub(paths) as f64 / 1e6;

@@ -18,7 +18,7 @@ const NAMES_FOR_EACH: usize = 4;
 const FILES: usize = 1500;
 
 #[test]
-#[ignore = "needs Java and Apache's jars"]
+#[ignore = "needs Java and Apache's jars; part of the suite `kerberos-names`"]
 fn generated_rules_give_the_identities_of_apache() {
     let random = &mut Random::from_environment();
     let mut questions = Vec::new();
@@ -68,7 +68,7 @@ fn generated_rules_give_the_identities_of_apache() {
 }
 
 #[test]
-#[ignore = "needs Java and Apache's jars"]
+#[ignore = "needs Java and Apache's jars; part of the suite `kerberos-names`"]
 fn generated_files_give_the_default_realm_of_java() {
     let (random, scratch) = (&mut Random::from_environment(), TempDir::new());
     let mut questions = Vec::new();
