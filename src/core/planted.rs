@@ -216,11 +216,15 @@ pub enum Bug {
     DoubtNeverEnds,
     /// A learner lets a leader remove transactions that it knows as committed.
     CommittedWritesDiscarded,
+    /// Doubt ends with the leader's epoch, before the outstanding proposals are logged.
+    DoubtEndsWithEpoch,
+    /// The directory of the snapshots is flushed instead of that of the log.
+    WrongDirectoryFlushed,
 }
 
 impl Bug {
     /// The bugs that the simulator searches for.
-    pub const ALL: [Bug; 89] = [
+    pub const ALL: [Bug; 90] = [
         Bug::AckBeforeFlush,
         Bug::EpochBeforeHistory,
         Bug::NewLeaderAckBeforeFlush,
@@ -310,6 +314,7 @@ impl Bug {
         Bug::IdBoundWithoutQuorum,
         Bug::DoubtNeverEnds,
         Bug::CommittedWritesDiscarded,
+        Bug::WrongDirectoryFlushed,
     ];
 }
 

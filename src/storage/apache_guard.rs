@@ -4,15 +4,14 @@
 //! file for their newest log, fail on its content, and never purge it. For every release of ringkeeper, the suffix
 //! makes it no log.
 
-use std::fs::{self, File};
-use std::io::{ErrorKind, Write as _};
+use std::io::ErrorKind;
 use std::path::Path;
 
 use ringkeeper_core::types::Zxid;
 
 use super::directory::{APACHE_GUARD, DataDirs};
 use super::error::StorageError;
-use super::{segments, snapshot};
+use super::{files, segments, snapshot};
 
 const TEXT: &str = "\
 This file stops Apache ZooKeeper, which cannot read the latest writes in ringlog.*.
@@ -35,15 +34,13 @@ pub fn set(log_dir: &Path) -> Result<(), StorageError> {
         return Ok(());
     }
     let path = log_dir.join(APACHE_GUARD);
-    let written =
-        File::create(&path).and_then(|mut file| file.write_all(TEXT.as_bytes()).and_then(|()| file.sync_all()));
-    written.map_err(StorageError::io("write", &path))?;
+    files::write(&path, TEXT.as_bytes()).map_err(StorageError::io("write", &path))?;
     segments::sync_dir(log_dir)
 }
 
 pub fn remove(log_dir: &Path) -> Result<(), StorageError> {
     let path = log_dir.join(APACHE_GUARD);
-    match fs::remove_file(&path) {
+    match files::remove(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed.map_err(StorageError::io("remove", &path)).and_then(|()| segments::sync_dir(log_dir)),
     }

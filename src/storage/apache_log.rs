@@ -17,6 +17,7 @@ use ringkeeper_core::types::Zxid;
 
 use super::directory::{APACHE_LOG, APACHE_LOGS, SEGMENT};
 use super::error::StorageError;
+use super::files;
 use super::snapshot::SnapshotFile;
 
 /// The first bytes of a log.
@@ -123,7 +124,7 @@ pub fn note_needed(files: &[PathBuf]) {
     let logs: Vec<&PathBuf> = files.iter().filter(|file| is_log(file)).collect();
     let Some(dir) = logs.first().and_then(|log| log.parent()) else { return };
     let names: String = logs.iter().filter_map(|log| Some(format!("{}\n", log.file_name()?.to_str()?))).collect();
-    if let Err(error) = fs::write(dir.join(APACHE_LOGS), names) {
+    if let Err(error) = files::write(&dir.join(APACHE_LOGS), names.as_bytes()) {
         tracing::debug!("{} could not be written: {error}", dir.join(APACHE_LOGS).display());
     }
 }

@@ -9,6 +9,7 @@
 
 use std::path::{Path, PathBuf};
 
+use ringkeeper_common::terminal::shell_word;
 use ringkeeper_core::planted::{self, Bug};
 use ringkeeper_core::proto::quorum;
 use ringkeeper_core::types::Zxid;
@@ -142,12 +143,10 @@ impl CatchUp {
 }
 
 fn corrupt(path: &Path, offset: u64, what: String) -> StorageError {
-    StorageError::Corrupt {
-        path: path.to_owned(),
-        offset,
-        what,
-        remedy: "look at the log with `ringkeeper-log verify`; learners get a snapshot instead".to_owned(),
-    }
+    let file = path.to_string_lossy();
+    let remedy =
+        format!("Check it with `ringkeeper-log verify {}`. Learners get a snapshot instead", shell_word(&file));
+    StorageError::Corrupt { path: path.to_owned(), offset, what, remedy }
 }
 
 #[cfg(test)]

@@ -28,14 +28,8 @@ pub(crate) fn pairs(body: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// Replaces the file atomically and durably.
 pub(crate) fn replace(dir: &Path, name: &str, body: &str) -> Result<(), StorageError> {
-    let (path, temp) = (dir.join(name), dir.join(name).with_extension("tmp"));
-    let written =
-        files::open(&temp, OpenOptions::new().write(true).create(true).truncate(true)).and_then(|mut file| {
-            file.write_all(checked(body).as_bytes())?;
-            files::sync(&file, &temp)?;
-            files::rename(&temp, &path)
-        });
-    written.map_err(StorageError::io("write", &path))?;
+    let path = dir.join(name);
+    files::replace(&path, checked(body).as_bytes()).map_err(StorageError::io("write", &path))?;
     sync_dir(dir)
 }
 

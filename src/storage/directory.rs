@@ -20,6 +20,17 @@ impl DataDirs {
     pub fn same(dir: &Path) -> DataDirs {
         DataDirs { snapshots: dir.to_owned(), log: dir.to_owned() }
     }
+
+    /// The directories at the paths that a user has named. Without `log`, the log is beside the snapshots, or else in
+    /// the `dataLogDir` that the server has noted there.
+    pub fn at(snapshots: &Path, log: Option<&Path>) -> DataDirs {
+        let snapshots = version_dir(snapshots);
+        let is_log = |name: &str| name.starts_with(SEGMENT) || name.starts_with(APACHE_LOG) && name != APACHE_GUARD;
+        let mut entries = fs::read_dir(&snapshots).into_iter().flatten().flatten();
+        let has_log = entries.any(|entry| is_log(&entry.file_name().to_string_lossy()));
+        let noted = noted_log_dir(&snapshots).filter(|_| !has_log);
+        DataDirs { log: log.map(version_dir).or(noted).unwrap_or_else(|| snapshots.clone()), snapshots }
+    }
 }
 
 // Beginnings of names. A number follows, or the name of another file.
@@ -41,6 +52,7 @@ pub const CHARTS: &str = "charts";
 pub const IDENTITY: &str = "identity";
 pub const POSITIONS: &str = "positions";
 pub const OPEN_SEGMENTS: &str = "openSegments";
+pub const LOST_WRITES: &str = "lostWrites";
 pub const IN_DOUBT: &str = "in-doubt";
 
 // Beside the log.
@@ -63,6 +75,12 @@ pub const SET_ASIDE: &str = "set-aside";
 pub const BEFORE_TRUNCATION: &str = "before-truncation";
 pub const BEFORE_RESTORE: &str = "before-restore";
 pub const BEFORE_RESTORE_OLD: &str = "before-restore.old";
+
+/// The directory with a server's files: `version-2` in the given one if that exists, otherwise `path` itself.
+pub fn version_dir(path: &Path) -> PathBuf {
+    let below = path.join("version-2");
+    if below.is_dir() { below } else { path.to_owned() }
+}
 
 /// The log directory that a server has noted in this directory, if any.
 pub fn noted_log_dir(snapshot: &Path) -> Option<PathBuf> {

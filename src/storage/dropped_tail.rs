@@ -87,7 +87,7 @@ mod tests {
     use super::*;
     use crate::convert::ApacheLogWriter;
     use crate::for_apache;
-    use crate::recovery::{self, Options};
+    use crate::open::{self, Options};
     use crate::testing::{directory_of, payload};
 
     const SECOND: i64 = 1 << 32;
@@ -100,7 +100,7 @@ mod tests {
 
     /// The last transaction of a start, and whether its tree has the last one of the native log.
     fn start(dir: &Path) -> (i64, bool) {
-        let recovery = recovery::recover(&DataDirs::same(dir), &Options::default()).unwrap();
+        let recovery = open::recover(&DataDirs::same(dir), &Options::default()).unwrap();
         (recovery.data_tree.tree().zxid().0, recovery.data_tree.tree().get("/n120").is_some())
     }
 

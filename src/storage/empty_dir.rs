@@ -4,8 +4,12 @@
 //! could be a quorum without them. An empty directory does not show which case it is. With `db.autocreate=false` the
 //! data counts as lost, unless there is a file `initialize` beside `version-2`, which `zkServer-initialize.sh` creates
 //! for the first start. Source: `FileTxnSnapLog.restore`.
+//!
+//! The same file from an operator also overrides the data guard. Sites run the script on each new disk, so the file
+//! from ringkeeper's script does not.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::tree::DataTree;
@@ -20,6 +24,14 @@ use super::replace;
 use super::segments::sync_dir;
 use super::snapshot;
 use super::snapshot_marker::{self, SnapshotId};
+
+/// What `tools/zkServer-initialize.sh` writes.
+const FROM_SCRIPT: &[u8] = b"zkServer-initialize.sh\n";
+
+/// Whether an operator accepts the data as it is.
+pub(crate) fn is_confirmed(dirs: &DataDirs) -> bool {
+    initialize_files(dirs).iter().any(|file| !fs::read(file).is_ok_and(|text| text == FROM_SCRIPT))
+}
 
 /// Starts an empty directory with a snapshot of the empty tree, as Apache does.
 ///
@@ -66,7 +78,7 @@ pub fn remove_initialize(dirs: &DataDirs) -> Result<bool, StorageError> {
 }
 
 /// The files `initialize` that exist.
-pub(crate) fn initialize_files(dirs: &DataDirs) -> Vec<PathBuf> {
+fn initialize_files(dirs: &DataDirs) -> Vec<PathBuf> {
     // Apache's server looks for it beside the log, but its script creates it beside the snapshots.
     let initialize: BTreeSet<_> = [&dirs.snapshots, &dirs.log].map(|dir| dir.with_file_name(INITIALIZE)).into();
     initialize.into_iter().filter(|file| file.exists()).collect()

@@ -23,9 +23,6 @@ use super::error::StorageError;
 use super::files;
 use super::segments::sync_dir;
 
-/// Suffix of an unfinished file.
-const TEMP_SUFFIX: &str = "tmp";
-
 /// Reads the three files. `last` is the last transaction on disk. Neither epoch is less than its epoch.
 ///
 /// The file with the current epoch may be behind the log: a learner makes the leader's history durable before the
@@ -141,7 +138,7 @@ pub fn save_session_ids(dir: &Path, used: u64) {
 /// On a full disk, overwrites a number of any length. If that fails too, the old number stays: reads must continue, and
 /// ids are reused only if the clock also goes back.
 fn keep_session_ids(dir: &Path, used: u64, saved: Option<u64>) {
-    let over = || put(&dir.join(SESSION_IDS), OpenOptions::new().write(true), &used.to_string());
+    let over = || overwrite(&dir.join(SESSION_IDS), &used.to_string());
     if let Err(error) = write(dir, SESSION_IDS, used, saved).or_else(|_| over()) {
         tracing::warn!("{error}: if the clock is set back, new sessions may get the ids of closed ones");
     }
@@ -173,21 +170,19 @@ fn write(dir: &Path, name: &str, number: u64, saved: Option<u64>) -> Result<(), 
     match read_text(&path).ok().flatten() {
         Some(text) if text == digits && saved == Some(number) => Ok(()),
         Some(text) if text.len() == digits.len() => {
-            put(&path, OpenOptions::new().write(true), &digits)?;
+            overwrite(&path, &digits)?;
             // An earlier process may have ended before the name was durable.
             if saved.is_none() { sync_dir(dir) } else { Ok(()) }
         }
         _ => {
-            let temp = path.with_extension(TEMP_SUFFIX);
-            put(&temp, OpenOptions::new().write(true).create(true).truncate(true), &digits)?;
-            files::rename(&temp, &path).map_err(StorageError::io("rename to its final name", &temp))?;
+            files::replace(&path, digits.as_bytes()).map_err(StorageError::io("write", &path))?;
             sync_dir(dir)
         }
     }
 }
 
-fn put(path: &Path, options: &OpenOptions, digits: &str) -> Result<(), StorageError> {
-    let written = files::open(path, options).and_then(|mut file| {
+fn overwrite(path: &Path, digits: &str) -> Result<(), StorageError> {
+    let written = files::open(path, OpenOptions::new().write(true)).and_then(|mut file| {
         file.write_all(digits.as_bytes())?;
         files::sync_data(&file, path)
     });
@@ -260,7 +255,7 @@ mod tests {
     fn used_session_ids_are_saved_on_a_full_disk() {
         let dir = TempDir::named("epoch-no-room");
         // A directory with the temporary name prevents writing it.
-        fs::create_dir(dir.path().join(SESSION_IDS).with_extension(TEMP_SUFFIX)).unwrap();
+        fs::create_dir(dir.path().join(SESSION_IDS).with_extension("tmp")).unwrap();
         let epochs = Epochs { accepted: Epoch(5), current: Epoch(4), session_ids: 17 };
         save(dir.path(), epochs, None).unwrap();
         assert_eq!(load(dir.path(), LAST).unwrap(), Epochs { session_ids: 0, ..epochs });

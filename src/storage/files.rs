@@ -1,11 +1,11 @@
-//! The file operations whose order matters after a crash: create, flush, rename, remove, and flush the directory.
+//! All changes of files and directories, whose order matters after a crash.
 //!
 //! Each function only calls the standard library. With the feature `sim`, a thread can also `observe` its own steps,
 //! and make all fail from some step on. So the simulator can crash between any two steps, and knows what a
 //! power loss may undo. Flushes of the log are not here, because they use io_uring (`shard::disk`).
 
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, Read};
 use std::path::Path;
 
 use ringkeeper_core::planted::{self, Bug};
@@ -17,7 +17,11 @@ pub enum Step<'a> {
     Open(&'a Path),
     /// Renames a file, and replaces any file with the new name. Not durable.
     Rename(&'a Path, &'a Path),
-    /// Removes a file. Not durable.
+    /// Gives a file a second name. Not durable.
+    Link(&'a Path, &'a Path),
+    /// Not durable.
+    CreateDir(&'a Path),
+    /// Removes a file, or an empty directory. Not durable.
     Remove(&'a Path),
     /// Makes the content of a file durable.
     Sync(&'a Path),
@@ -31,10 +35,23 @@ pub fn open(path: &Path, options: &OpenOptions) -> io::Result<File> {
     options.open(path)
 }
 
-/// Creates an empty file. Its name is not durable.
-pub fn create_empty(path: &Path) -> io::Result<()> {
-    let file = open(path, OpenOptions::new().write(true).create(true).truncate(true))?;
+/// Creates a file with durable content. Its name is not durable.
+pub fn write(path: &Path, mut content: impl Read) -> io::Result<()> {
+    let mut file = open(path, OpenOptions::new().write(true).create(true).truncate(true))?;
+    io::copy(&mut content, &mut file)?;
     sync(&file, path)
+}
+
+/// Like [`write()`], atomically.
+pub(crate) fn replace(path: &Path, content: impl Read) -> io::Result<()> {
+    let temp = path.with_extension("tmp");
+    write(&temp, content)?;
+    rename(&temp, path)
+}
+
+/// Unlike `fs::copy`, this sets no permissions, which SMB shares refuse.
+pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    write(to, File::open(from)?)
 }
 
 /// Makes the content of a file durable. `path` is its name.
@@ -72,6 +89,37 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 pub fn remove(path: &Path) -> io::Result<()> {
     observer::tell(Step::Remove(path))?;
     fs::remove_file(path)
+}
+
+pub(crate) fn link(from: &Path, to: &Path) -> io::Result<()> {
+    observer::tell(Step::Link(from, to))?;
+    fs::hard_link(from, to)
+}
+
+/// The simulator makes none, so it has no step.
+pub(crate) fn symlink(target: &Path, link: &Path) -> io::Result<()> {
+    std::os::unix::fs::symlink(target, link)
+}
+
+/// Creates a directory, unless it exists.
+pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
+    if dir.is_dir() {
+        return Ok(());
+    }
+    observer::tell(Step::CreateDir(dir))?;
+    fs::create_dir(dir)
+}
+
+/// Removes a file, a symbolic link, or a directory with its content.
+pub(crate) fn remove_all(path: &Path) -> io::Result<()> {
+    if !path.symlink_metadata()?.is_dir() {
+        return remove(path);
+    }
+    let mut inside = fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    inside.sort();
+    inside.iter().try_for_each(|path| remove_all(path))?;
+    observer::tell(Step::Remove(path))?;
+    fs::remove_dir(path)
 }
 
 /// Makes the names in a directory durable.

@@ -6,7 +6,6 @@
 //! so an interrupted run can be repeated.
 
 use std::fs;
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::jute::Charset;
@@ -17,13 +16,12 @@ use ringkeeper_core::types::Zxid;
 use super::convert::{self, ApacheLogsWriter, Step, WrittenLog};
 use super::directory::{BEFORE_APACHE, CONVERTING, DataDirs};
 use super::error::StorageError;
-use super::fork::{self, Logs};
-use super::readers::{Entry, FileKind, LogFile, LogReader, Start, find_logs};
-use super::recovery::{self, Options};
+use super::open::{self, Options, Outline};
+use super::readers::{Entry, FileKind, LogFile, LogReader, find_logs};
 use super::segments::sync_dir;
 use super::snapshot::SnapshotFile;
 use super::snapshot_marker::SnapshotId;
-use super::{apache_guard, apache_log, dropped_tail, epoch, files, identity, replace, snapshot, trust};
+use super::{apache_guard, apache_log, epoch, files, identity, snapshot};
 
 /// The result of [`prepare`].
 pub struct Prepared {
@@ -44,25 +42,24 @@ pub struct Prepared {
 /// Errors: those of a recovery, and `Unsupported` if only a running ringkeeper can complete the data, or if Apache
 /// has started too early.
 pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: bool) -> Result<Prepared, StorageError> {
-    if replace::is_in_doubt(&dirs.snapshots) {
-        return Err(incomplete(dirs, "this server has lost its data, and waits for a copy from the leader"));
-    }
-    if has_two_histories(dirs)? {
+    let options = Options { is_locked: true, trust_empty, ignores_digests: is_member, ..Options::default() };
+    let plan = open::inspect(dirs, &Options { reads_before_snapshot: true, ..options })?;
+    // Nothing has changed yet, so a second attempt fails too.
+    if plan.sources.has_two_histories() {
         return Err(too_late(dirs, "Apache has already run here without ringkeeper's latest writes"));
     }
-    let options = Options { trust_empty, ignores_digests: is_member, ..Options::default() };
-    let recovery = recovery::recover(dirs, &Options { reads_before_snapshot: true, ..options })?;
-    if let Some(since) = recovery.differs_since {
-        return Err(incomplete(dirs, &format!("the data differs from the leader's digests since {since}")));
-    }
-    if is_member && let Some(why) = trust::doubt(dirs, &recovery)? {
+    let doubt = plan.doubt().filter(|_| is_member || plan.evidence().awaits_copy);
+    let recovery = plan.repair()?;
+    let differs =
+        recovery.differs_since.map(|since| format!("the data differs from the leader's digests since {since}"));
+    if let Some(why) = doubt.or(differs) {
         return Err(incomplete(dirs, &why));
     }
     let (expected, needed) = ((SnapshotId::of(recovery.data_tree.tree()), recovery.took.txns), recovery.borrowed);
     let charset = recovery.data_tree.digest_charset();
     // Frees the memory before the second recovery.
     drop(recovery.data_tree);
-    let start = Start::find(dirs)?.ok_or_else(|| incomplete(dirs, "there is no snapshot"))?;
+    let start = Outline::find(dirs)?.ok_or_else(|| incomplete(dirs, "there is no snapshot"))?;
     if !digests || charset != Charset::Utf8 {
         rewrite_digest(&start.snapshot, &dirs.snapshots, digests, charset)?;
     }
@@ -74,7 +71,7 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
     let written = if has_more { convert_log(&dirs.log, &start, kept.is_empty(), &staging.0)? } else { Vec::new() };
     let snapshots = snapshot::list_by_name(&dirs.snapshots)?.into_iter().map(|file| file.path);
     snapshots.chain(kept).try_for_each(|path| staging.link(&path))?;
-    let checked = recovery::recover(&DataDirs::same(&staging.0), &options)?;
+    let checked = open::recover(&DataDirs::same(&staging.0), &options)?;
     if (SnapshotId::of(checked.data_tree.tree()), checked.took.txns) != expected {
         return Err(incomplete(dirs, "the files that Apache reads would not give the same data as ringkeeper's"));
     }
@@ -98,13 +95,6 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
     let repeated = written.first().is_some_and(|log| log.first <= start.snapshot.zxid);
     let converted = written.iter().map(|log| log.transactions).sum::<u64>() - u64::from(repeated);
     Ok(Prepared { data_tree: checked.data_tree, snapshot: start.snapshot.path, copy, converted, moved })
-}
-
-/// Unlike a recovery, this changes nothing, so a second attempt fails too.
-fn has_two_histories(dirs: &DataDirs) -> Result<bool, StorageError> {
-    let received = dropped_tail::snapshot_of_idle_leader(dirs)?;
-    let Some(logs) = Logs::list(&dirs.log, received.is_some())? else { return Ok(false) };
-    Ok(fork::find(&logs)?.is_some() || dropped_tail::find(&logs, received, dirs)?.is_some())
 }
 
 fn too_late(dirs: &DataDirs, what: &str) -> StorageError {
@@ -134,7 +124,7 @@ fn rewrite_digest(file: &SnapshotFile, dir: &Path, digests: bool, charset: Chars
 ///
 /// `is_first`: no log of Apache's precedes them. The last transaction of the snapshot is then written too, because
 /// Apache's truncation keeps the first record at or after its target.
-fn convert_log(log_dir: &Path, start: &Start, is_first: bool, to: &Path) -> Result<Vec<WrittenLog>, StorageError> {
+fn convert_log(log_dir: &Path, start: &Outline, is_first: bool, to: &Path) -> Result<Vec<WrittenLog>, StorageError> {
     let (logs, after) = (find_logs(log_dir)?, start.snapshot.zxid);
     let mut writer = ApacheLogsWriter::new(to);
     if is_first && let Some(entry) = find_native(&logs, after)? {
@@ -168,9 +158,9 @@ fn find_native(logs: &[LogFile], zxid: Zxid) -> Result<Option<Entry>, StorageErr
 
 /// Makes a durable copy in `dir`, and then removes the copies of earlier runs.
 fn copy_snapshot(path: &Path, dir: &Path) -> Result<PathBuf, StorageError> {
-    fs::create_dir_all(dir).map_err(StorageError::io("create", dir))?;
+    files::create_dir(dir).map_err(StorageError::io("create", dir))?;
     let (temp, copy) = (dir.join(format!("{CONVERTING}snapshot")), dir.join(path.file_name().unwrap_or_default()));
-    if let Err(error) = fs::copy(path, &temp).and_then(|_| files::settle(&temp)) {
+    if let Err(error) = files::copy(path, &temp) {
         let _ = files::remove(&temp);
         return Err(StorageError::io("write", &temp)(error));
     }
@@ -200,35 +190,39 @@ impl Staging {
     fn create(log_dir: &Path) -> Result<Staging, StorageError> {
         let dir = log_dir.join(BEFORE_APACHE).join(format!("{CONVERTING}log"));
         // An interrupted run leaves it behind.
-        let _ = fs::remove_dir_all(&dir);
-        fs::create_dir_all(&dir).map_err(StorageError::io("create", &dir))?;
+        let _ = files::remove_all(&dir);
+        let created = files::create_dir(&log_dir.join(BEFORE_APACHE)).and_then(|()| files::create_dir(&dir));
+        created.map_err(StorageError::io("create", &dir))?;
         Ok(Staging(dir))
     }
 
     fn link(&self, path: &Path) -> Result<(), StorageError> {
         let link = self.0.join(path.file_name().unwrap_or_default());
-        std::path::absolute(path).and_then(|path| symlink(path, &link)).map_err(StorageError::io("create", &link))
+        std::path::absolute(path)
+            .and_then(|path| files::symlink(&path, &link))
+            .map_err(StorageError::io("create", &link))
     }
 }
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-        // This fails unless the directory is empty.
-        let _ = self.0.parent().map(fs::remove_dir);
+        let _ = files::remove_all(&self.0);
+        let is_empty = |dir: &&Path| fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_none());
+        let _ = self.0.parent().filter(is_empty).map(files::remove_all);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replace;
     use crate::segments;
     use crate::testing::directory_of;
 
     /// The last transaction that a server finds without ringkeeper's log.
     fn last_without_native_log(dir: &Path) -> Zxid {
         segments::list(dir).unwrap().into_iter().for_each(|(_, path)| fs::remove_file(path).unwrap());
-        recovery::recover(&DataDirs::same(dir), &Options::default()).unwrap().data_tree.tree().zxid()
+        open::recover(&DataDirs::same(dir), &Options::default()).unwrap().data_tree.tree().zxid()
     }
 
     #[test]
@@ -260,7 +254,7 @@ mod tests {
         let error = || prepare(&DataDirs::same(dir.path()), false, true, true).err().map(|error| error.to_string());
         identity::discard(dir.path()).unwrap();
         assert!(error().is_some_and(|error| error.contains("in doubt (incomplete)")));
-        let mut member = ringkeeper_core::zab::guard::Identity::default();
+        let mut member = ringkeeper_core::zab::identity::Identity::default();
         (member.ensemble.numbers, member.ensemble.is_bound) = ([7].into(), true);
         identity::save(dir.path(), &member).unwrap();
         crate::open_segments::note(&DataDirs::same(dir.path()), &[0x99]).unwrap();

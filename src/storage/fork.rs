@@ -19,7 +19,6 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs;
 use std::hash::Hasher as _;
 use std::path::Path;
 
@@ -129,36 +128,31 @@ pub(crate) fn find(logs: &Logs) -> Result<Option<Fork>, StorageError> {
 /// finds the fork, or no remaining files of the older history that matter.
 pub fn resolve(fork: &Fork, dirs: &DataDirs) -> Result<KeptHistory, StorageError> {
     let aside = KeptHistory::create(dirs, Reason::Conflict, None)?;
-    let (later, older): (Vec<_>, Vec<_>) =
-        snapshot::list_by_name(&dirs.snapshots)?.into_iter().partition(|file| file.zxid >= fork.first);
-    if let Some(common) = older.first() {
+    let snapshots = snapshot::list_by_name(&dirs.snapshots)?;
+    if let Some(common) = snapshots.iter().find(|file| file.zxid < fork.first) {
         add_snapshot(&aside, &common.path);
     }
-    match fork.newer {
-        Side::Apache => {
-            // The owner of a later snapshot is unknown. Apache's log can make its own again from an older one. Without
-            // that, Apache must have started from the later snapshot.
-            let logs = apache_log::list(&dirs.log)?;
-            let goes_on = |from: Zxid| logs.iter().any(|log| log.zxid <= from || log.zxid.follows(from));
-            if older.first().is_some_and(|older| goes_on(older.zxid)) {
-                move_later_snapshots(&aside.dirs.snapshots, &later, dirs)?;
-            }
-            for (_, path) in segments::list(&dirs.log)?.into_iter().rev() {
-                move_to(&aside.dirs.log, &path)?;
-            }
-        }
-        Side::Native => {
-            // The owner of a later snapshot is unknown. Native ones can be made again from the log.
-            move_later_snapshots(&aside.dirs.snapshots, &later, dirs)?;
-            for file in apache_log::list(&dirs.log)?.into_iter().rev() {
-                move_to(&aside.dirs.log, &file.path)?;
-            }
-        }
-    }
+    move_later_snapshots(&aside.dirs.snapshots, &discarded_snapshots(fork, dirs)?, dirs)?;
+    let older: Vec<_> = match fork.newer {
+        Side::Apache => segments::list(&dirs.log)?.into_iter().map(|(_, path)| path).collect(),
+        Side::Native => apache_log::list(&dirs.log)?.into_iter().map(|file| file.path).collect(),
+    };
+    older.iter().rev().try_for_each(|path| move_to(&aside.dirs.log, path))?;
     aside.sync()?;
     sync_dir(&dirs.log)?;
     snapshot_marker::forget_which(&dirs.snapshots)?;
     Ok(aside)
+}
+
+/// The snapshots after the fork, whose owner is unknown, if the newer log can make its own again from an older one.
+/// Otherwise Apache must have started from one of them.
+pub(crate) fn discarded_snapshots(fork: &Fork, dirs: &DataDirs) -> Result<Vec<SnapshotFile>, StorageError> {
+    let (later, older): (Vec<_>, Vec<_>) =
+        snapshot::list_by_name(&dirs.snapshots)?.into_iter().partition(|file| file.zxid >= fork.first);
+    let logs = apache_log::list(&dirs.log)?;
+    let goes_on = |from: Zxid| logs.iter().any(|log| log.zxid <= from || log.zxid.follows(from));
+    let can_be_made_again = fork.newer == Side::Native || older.first().is_some_and(|older| goes_on(older.zxid));
+    Ok(if can_be_made_again { later } else { Vec::new() })
 }
 
 /// Gives an older history the snapshot with which a restore begins. The original stays, so a failure is only logged.
@@ -175,7 +169,7 @@ fn move_later_snapshots(aside: &Path, later: &[SnapshotFile], dirs: &DataDirs) -
         return Ok(());
     }
     let place = aside.join(LATER_SNAPSHOTS);
-    fs::create_dir(&place).map_err(StorageError::io("create", &place))?;
+    files::create_dir(&place).map_err(StorageError::io("create", &place))?;
     later.iter().try_for_each(|file| move_to(&place, &file.path))?;
     [&place, aside, &dirs.snapshots].into_iter().try_for_each(sync_dir)
 }
@@ -307,6 +301,8 @@ fn hash(payload: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use ringkeeper_core::proto::client::AclList;
     use ringkeeper_core::proto::txn::{CreateKind, Txn, TxnHeader};
     use ringkeeper_core::tree::DataTree;
@@ -316,8 +312,8 @@ mod tests {
 
     use super::*;
     use crate::convert::{ApacheLogWriter, NativeLogWriter};
+    use crate::open::{self, Options};
     use crate::readers::find_logs;
-    use crate::recovery::{self, Options};
 
     /// A transaction that opens a session. Its id is the zxid.
     fn txn(zxid: i64, time: i64) -> (TxnHeader, Txn<'static>) {
@@ -388,7 +384,7 @@ mod tests {
 
     /// The last zxid, and the number of transactions by time.
     fn state_of(dir: &Path) -> (i64, Vec<(i64, usize)>) {
-        let recovery = recovery::recover(&DataDirs::same(dir), &Options::default()).unwrap();
+        let recovery = open::recover(&DataDirs::same(dir), &Options::default()).unwrap();
         let mut times = BTreeMap::new();
         recovery.data_tree.sessions().keys().for_each(|session| *times.entry(session.0 / 1000).or_default() += 1);
         (recovery.data_tree.tree().zxid().0, times.into_iter().collect())

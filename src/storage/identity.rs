@@ -1,16 +1,17 @@
-//! The files `identity` and `positions` of the [data guard](ringkeeper_core::zab::guard). Their lines are in
-//! `docs/internals/data-guard.md`.
+//! The files `identity`, `positions` and `lostWrites` of the [data guard](ringkeeper_core::zab::guard). Their lines are
+//! in `docs/internals/data-guard.md`.
 
 use std::fmt::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use ringkeeper_core::proto::standing::{ENSEMBLE_NUMBERS_MAX, EnsembleId, Position, Trust};
+use ringkeeper_core::proto::lineage::EpochStart;
+use ringkeeper_core::proto::standing::{ENSEMBLE_NUMBERS_MAX, Position, Trust};
 use ringkeeper_core::types::{Epoch, ServerId, Zxid};
-use ringkeeper_core::zab::guard::{Identity, Positions};
+use ringkeeper_core::zab::identity::{Identity, Positions};
 use ringkeeper_core::zab::quorum::QuorumVerifier;
 
-use super::directory::{DataDirs, IDENTITY, OPEN_SEGMENTS, POSITIONS};
+use super::directory::{DataDirs, IDENTITY, LOST_WRITES, OPEN_SEGMENTS, POSITIONS};
 use super::error::StorageError;
 use super::segments::sync_dir;
 use super::{checked_text, files, open_segments};
@@ -22,10 +23,14 @@ pub fn load(dir: &Path) -> Result<Option<Identity>, StorageError> {
     Ok(identity.or_else(|| path.exists().then(incomplete)))
 }
 
-pub fn save(dir: &Path, Identity { ensemble, owner, members, trust }: &Identity) -> Result<(), StorageError> {
+pub fn save(dir: &Path, identity: &Identity) -> Result<(), StorageError> {
+    let Identity { ensemble, lineage, owner, members, trust } = identity;
     let mut body: String = ensemble.numbers.iter().map(|number| format!("ensemble={number:016x}\n")).collect();
     let _ = writeln!(body, "bound={}\norigin={:x}\ntrust={}", ensemble.is_bound, ensemble.origin.0, trust.word());
     body.extend(owner.map(|owner| format!("owner={owner}\n")));
+    body.extend(
+        lineage.starts().iter().map(|it| format!("epoch={} {:x} {:016x}\n", it.epoch.0, it.after.0, it.leader)),
+    );
     let members = members.as_ref().map(ToString::to_string).unwrap_or_default();
     body.extend(members.lines().map(|line| format!("config={line}\n")));
     checked_text::replace(dir, IDENTITY, &body)
@@ -56,7 +61,8 @@ pub fn save_positions(dir: &Path, Positions { own, others }: &Positions, is_dura
 /// Records the commits since the guard's last tick, when the server stops.
 pub fn note_committed(dir: &Path, zxid: Zxid) -> Result<(), StorageError> {
     let mut positions = load_positions(dir)?;
-    positions.own.zxid = zxid;
+    // A later one is the evidence of a loss.
+    positions.own.zxid = zxid.max(positions.own.zxid);
     save_positions(dir, &positions, false)
 }
 
@@ -66,14 +72,25 @@ pub fn discard(dir: &Path) -> Result<(), StorageError> {
     save(dir, &incomplete())
 }
 
-/// Gives a member's data another ensemble's identity, because a standalone server is about to change it.
-pub fn detach(dir: &Path, random: u64, last: Zxid) -> Result<(), StorageError> {
-    if load(dir)?.is_none_or(|identity| identity.owner.is_none()) {
-        return Ok(());
-    }
-    let ensemble = EnsembleId { numbers: [random].into(), is_bound: true, origin: last };
+/// Notes that a standalone server is about to continue a member's data after `last`.
+pub(crate) fn detach(dir: &Path, random: u64, last: Zxid) -> Result<(), StorageError> {
+    let Some(mut identity) = load(dir)?.filter(|identity| identity.owner.is_some()) else { return Ok(()) };
+    identity.lineage.push(EpochStart { epoch: Epoch(last.epoch()), after: last, leader: random });
     save_positions(dir, &Positions::default(), true)?;
-    save(dir, &Identity { ensemble, trust: Trust::Confirmed, ..Identity::default() })
+    save(dir, &Identity { owner: None, members: None, ..identity })
+}
+
+/// Notes that the ensemble has lost the writes up to `zxid`, until the operator removes the file.
+pub fn note_loss(dir: &Path, zxid: Zxid) -> Result<(), StorageError> {
+    checked_text::replace(dir, LOST_WRITES, &format!("committed={:x}", zxid.0))
+}
+
+/// The zxid of [`note_loss`], or 0 if the file is corrupt.
+pub fn noted_loss(dir: &Path) -> Option<Zxid> {
+    let path = Some(dir.join(LOST_WRITES)).filter(|path| path.exists())?;
+    let body = checked_text::read(&path).ok().flatten().unwrap_or_default();
+    let committed = checked_text::pairs(&body).find(|(key, _)| *key == "committed");
+    Some(Zxid(committed.and_then(|(_, zxid)| hex(zxid)).unwrap_or(0) as i64))
 }
 
 /// Keeps only what stays true while Apache's server uses the directory. The ensemble may get another id meanwhile.
@@ -96,7 +113,7 @@ pub fn remove(dir: &Path) -> Result<(), StorageError> {
 }
 
 fn incomplete() -> Identity {
-    Identity { trust: Trust::Incomplete, ..Identity::default() }
+    Identity::unknown(Trust::Incomplete)
 }
 
 /// Ignores unknown keys.
@@ -109,6 +126,11 @@ fn parse(body: &str) -> Option<Identity> {
             "origin" => identity.ensemble.origin = Zxid(hex(value)? as i64),
             "trust" => identity.trust = Trust::ALL.into_iter().find(|trust| trust.word() == value)?,
             "owner" => identity.owner = Some(ServerId(value.parse().ok()?)),
+            "epoch" => {
+                let [epoch, after, leader] = value.split(' ').collect::<Vec<_>>()[..] else { return None };
+                let (epoch, after) = (Epoch(epoch.parse().ok()?), Zxid(hex(after)? as i64));
+                identity.lineage.push(EpochStart { epoch, after, leader: hex(leader)? });
+            }
             "config" => config.push(value),
             _ => {}
         }

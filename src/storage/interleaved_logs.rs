@@ -24,7 +24,7 @@ use super::error::StorageError;
 use super::missing_files;
 use super::replay::Replay;
 use super::segments::{self, Recovered};
-use super::snapshot::{self, SnapshotFile};
+use super::snapshot::SnapshotFile;
 
 /// Result of [`replay`].
 pub struct Replayed {
@@ -34,19 +34,33 @@ pub struct Replayed {
     pub applied: u64,
 }
 
-/// Applies the transactions after those of `replay`.
+impl Replayed {
+    pub(crate) fn nothing(last: Zxid) -> Replayed {
+        let apache = ReplayReport { applied: 0, skipped: 0, last, torn_tail: None, digests: 0, diverged_at: None };
+        Replayed { apache, native: Recovered::nothing(last), applied: 0 }
+    }
+}
+
+/// Applies the transactions after those of `replay`, from Apache's log and from the native one if each is wanted.
 ///
 /// Errors: those of both logs, and `Missing` if neither has the transactions up to the snapshot with which Apache's
 /// server has begun.
-pub fn replay(dirs: &DataDirs, replay: &mut Replay) -> Result<Replayed, StorageError> {
-    let snapshots = snapshot::list_by_name(&dirs.snapshots)?;
-    let mut applied = 0;
-    let apache = apache_history::replay_between(&dirs.log, replay, |replay, file| {
-        applied += fill(&snapshots, &dirs.log, replay, file)?;
-        Ok(())
-    })?;
+pub fn replay(
+    dirs: &DataDirs,
+    snapshots: &[SnapshotFile],
+    [wants_apache, wants_native]: [bool; 2],
+    replay: &mut Replay,
+) -> Result<Replayed, StorageError> {
+    let Replayed { mut apache, mut applied, .. } = Replayed::nothing(replay.last());
+    if wants_apache {
+        apache = apache_history::replay_between(&dirs.log, replay, |replay, file| {
+            applied += if wants_native { fill(snapshots, &dirs.log, replay, file)? } else { 0 };
+            Ok(())
+        })?;
+    }
     let found = replay.last();
-    let native = segments::recover(&dirs.log, replay).map_err(|error| missing_files::explain(error, dirs, found))?;
+    let native = if wants_native { segments::recover(&dirs.log, replay) } else { Ok(Recovered::nothing(found)) };
+    let native = native.map_err(|error| missing_files::explain(error, dirs, found))?;
     applied += apache.applied + native.applied;
     Ok(Replayed { apache, native, applied })
 }
@@ -85,10 +99,10 @@ fn needs_rest(log_dir: &Path, replay: &mut Replay, file: &LogFile, before: Zxid)
     if replay.data_tree.look_ahead(leads_there) {
         return Ok(false);
     }
-    let ignores_digests = replay.ignores_digests;
+    let settings = (replay.ignores_digests, replay.is_locked);
     replay.data_tree.look_ahead(|data_tree| {
         let mut with_rest = Replay::on(std::mem::take(data_tree));
-        with_rest.ignores_digests = ignores_digests;
+        (with_rest.ignores_digests, with_rest.is_locked) = settings;
         let applied = segments::apply_through(log_dir, &mut with_rest, before);
         *data_tree = with_rest.data_tree;
         Ok(applied? > 0 && leads_there(data_tree))
@@ -106,7 +120,8 @@ mod tests {
 
     use super::*;
     use crate::convert::ApacheLogWriter;
-    use crate::recovery::{self, Options};
+    use crate::open::{self, Options};
+    use crate::snapshot;
     use crate::testing::{continue_log, create};
 
     const EPOCH: i64 = 1 << 32;
@@ -159,7 +174,7 @@ mod tests {
     fn check(test: &str, turns: &[(In, RangeInclusive<i64>)], snapshots: &[i64]) {
         let dir = directory(test, turns, snapshots);
         for snapshot in snapshots.iter().rev() {
-            let found = recovery::recover(&DataDirs::same(dir.path()), &Options::default());
+            let found = open::recover(&DataDirs::same(dir.path()), &Options::default());
             let found = found.unwrap_or_else(|error| panic!("{test}, from {snapshot:x}: {error}"));
             let tree = found.data_tree.tree();
             assert_eq!(found.snapshot.0, *snapshot, "{test}");
@@ -214,7 +229,7 @@ mod tests {
     fn a_start_does_not_leave_out_what_only_a_corrupt_snapshot_has() {
         let dir = directory("gap", &[(Native, 1..=100), (Apache, EPOCH + 1..=EPOCH + 50)], &[80]);
         fs::write(dir.path().join("snapshot.69"), b"damaged").unwrap();
-        let found = recovery::recover(&DataDirs::same(dir.path()), &Options::default());
+        let found = open::recover(&DataDirs::same(dir.path()), &Options::default());
         let error = found.err().expect("transactions are missing").to_string();
         assert!(
             error.contains("transactions 0x65 to 0x69 are in no file here, and the snapshot of 0x69 cannot be loaded"),

@@ -4,14 +4,13 @@
 //! has a directory beside the snapshots and one beside the log, and the first names the second in its file `logDir`.
 //! A [`Note`] says why the history is kept, which decides [for how long](expire).
 
-mod containment;
+mod confirmation;
 mod retention;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::symlink;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -26,7 +25,7 @@ use super::directory::{
 };
 use super::error::StorageError;
 use super::segments::{self, sync_dir};
-use super::{apache_log, snapshot, snapshot_marker};
+use super::{apache_log, files, snapshot, snapshot_marker};
 
 /// A copy that is not complete yet.
 const UNFINISHED: &str = "unfinished";
@@ -35,11 +34,11 @@ const UNFINISHED: &str = "unfinished";
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Reason {
-    /// A leader's snapshot replaced it, and nothing shows that a write is missing there.
+    /// A leader's snapshot replaced it that has all its committed writes.
     CatchUp,
     /// The leader lacked the end of its log. Those writes are usually uncommitted.
     Truncation,
-    /// A leader's snapshot replaced it that lacks writes of its snapshot, or has no znode in common with it.
+    /// A leader's snapshot replaced it, and nothing has confirmed its committed writes yet.
     Replacement,
     Corruption,
     Restore,
@@ -77,12 +76,12 @@ impl KeptHistory {
         let number = names(dirs)?.last().map_or(0, |(number, _)| *number).saturating_add(1);
         let mut kept = KeptHistory::open(dirs, &format!("{OLDER_HISTORY}.{number}"));
         for dir in kept.parts() {
-            fs::create_dir(dir).map_err(StorageError::io("create", dir))?;
+            files::create_dir(dir).map_err(StorageError::io("create", dir))?;
             sync_dir(dir.parent().expect("it has a name"))?;
         }
-        // Only reports read these copies, so they may be missing.
+        // Without these copies, the history only stays for longer.
         for name in [IDENTITY, POSITIONS] {
-            let _ = fs::copy(dirs.snapshots.join(name), kept.dirs.snapshots.join(name));
+            let _ = files::copy(&dirs.snapshots.join(name), &kept.dirs.snapshots.join(name));
         }
         match kept.write_note(Note { reason, time: now(), tail_segment }) {
             Err(error) if !error.is_full() => Err(error),
@@ -99,10 +98,8 @@ impl KeptHistory {
     }
 
     fn write_note(&mut self, note: Note) -> Result<(), StorageError> {
-        let write = |path: PathBuf, bytes: &[u8]| {
-            let written = File::create(&path).and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()));
-            written.map_err(StorageError::io("write", &path))
-        };
+        let write =
+            |path: PathBuf, bytes: &[u8]| files::replace(&path, bytes).map_err(StorageError::io("write", &path));
         let text = serde_json::to_string(&note).expect("it has only numbers and names") + "\n";
         write(self.dirs.log.join(KEPT_NOTE), text.as_bytes())?;
         self.note = Some(note);
@@ -126,16 +123,14 @@ impl KeptHistory {
     }
 
     /// Adds files durably. Copies them if the file system has no hard links.
-    pub(crate) fn add(&self, files: &[impl AsRef<Path>]) -> Result<(), StorageError> {
-        for file in files.iter().map(AsRef::as_ref) {
+    pub(crate) fn add(&self, paths: &[impl AsRef<Path>]) -> Result<(), StorageError> {
+        for file in paths.iter().map(AsRef::as_ref) {
             let place = self.place_of(file);
             let copy = |_| {
                 let unfinished = place.with_file_name(UNFINISHED);
-                fs::copy(file, &unfinished)?;
-                File::open(&unfinished)?.sync_all()?;
-                fs::rename(&unfinished, &place)
+                files::copy(file, &unfinished).and_then(|()| files::rename(&unfinished, &place))
             };
-            fs::hard_link(file, &place).or_else(copy).map_err(StorageError::io("keep", file))?;
+            files::link(file, &place).or_else(copy).map_err(StorageError::io("keep", file))?;
         }
         self.sync()
     }
@@ -183,17 +178,22 @@ fn names(dirs: &DataDirs) -> Result<BTreeSet<(u64, String)>, StorageError> {
     Ok(names)
 }
 
-/// Keeps the history that `replacement` is about to replace, unless that is shown to contain it.
-pub fn before_replacement(dirs: &DataDirs, replacement: &Tree) -> Result<(), StorageError> {
-    let files = needed_files(dirs)?;
+/// Whether this is a directory of a kept history.
+pub(crate) fn is_kept(dir: &Path) -> bool {
+    dir.join(KEPT_NOTE).exists() || dir.file_name().is_some_and(|it| it.to_string_lossy().starts_with(OLDER_HISTORY))
+}
+
+/// Keeps the history that `replacement` is about to replace, unless that contains it. Its log ends with `last`.
+pub fn before_replacement(dirs: &DataDirs, last: Zxid, replacement: &Tree) -> Result<(), StorageError> {
     // Only restored states have the last zxid of an epoch.
     let is_restore = replacement.zxid().counter() == u32::MAX;
-    let verdict = if is_restore { Some((Reason::Restore, None)) } else { containment::judge(&files, replacement) };
-    let Some((reason, tail_segment)) = verdict.filter(|_| !files.is_empty()) else { return Ok(()) };
-    let kept = KeptHistory::create(dirs, reason, tail_segment)?;
+    let reason = if is_restore { Some(Reason::Restore) } else { confirmation::reason(dirs, last, replacement)? };
+    let files = needed_files(dirs)?;
+    let Some(reason) = reason.filter(|_| !files.is_empty()) else { return Ok(()) };
+    let kept = KeptHistory::create(dirs, reason, None)?;
     kept.add(&files)?;
     match reason {
-        Reason::Replacement => tracing::warn!(
+        Reason::Replacement if replacement.zxid() < last => tracing::warn!(
             "The leader's data may lack writes that this server had. The old files are kept in {kept}. \
              `ringkeeper recover` compares them"
         ),
@@ -210,11 +210,11 @@ fn name_as_before_restore(kept: &Path) -> io::Result<()> {
     let (link, older) = (kept.with_file_name(BEFORE_RESTORE), kept.with_file_name(BEFORE_RESTORE_OLD));
     if link.symlink_metadata().is_ok() {
         if older.symlink_metadata().is_ok() {
-            fs::remove_dir_all(&older)?;
+            files::remove_all(&older)?;
         }
-        fs::rename(&link, &older)?;
+        files::rename(&link, &older)?;
     }
-    symlink(kept.file_name().unwrap_or_default(), link)
+    files::symlink(kept.file_name().unwrap_or_default().as_ref(), &link)
 }
 
 /// Keeps all files for good, because they contradict the quorum's tree. If two histories have used the same zxids, a

@@ -24,12 +24,12 @@ pub mod member_data;
 pub mod missing_files;
 pub mod mmap;
 pub mod mtime;
+pub mod open;
 pub mod open_segments;
 pub mod purge;
 pub mod readahead;
 pub mod readers;
 pub mod recent_changes;
-pub mod recovery;
 mod remedy;
 pub mod replace;
 pub mod replay;
@@ -40,7 +40,6 @@ pub mod snapshot_marker;
 pub mod subtree;
 pub mod summary;
 pub mod truncate;
-pub mod trust;
 
 #[cfg(test)]
 pub(crate) mod testing;

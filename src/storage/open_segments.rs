@@ -24,9 +24,9 @@ pub fn note(dirs: &DataDirs, sequences: &[u64]) -> Result<(), StorageError> {
     checked_text::overwrite(&dirs.snapshots, OPEN_SEGMENTS, &body, true)
 }
 
-/// A missing file that may have had transactions after those of the segment `last_used`. Another server's
-/// segment of the same number does not count.
-pub fn missing(dirs: &DataDirs, last_used: Option<u64>) -> Result<Option<PathBuf>, StorageError> {
+/// A missing file that may have had transactions after those of the last used segment. Another server's segment of the
+/// same number does not count.
+pub fn missing(dirs: &DataDirs) -> Result<Option<PathBuf>, StorageError> {
     let note = dirs.snapshots.join(OPEN_SEGMENTS);
     let Some(body) = checked_text::read(&note)? else {
         return Ok(dirs.snapshots.join(IDENTITY).exists().then_some(note));
@@ -37,6 +37,7 @@ pub fn missing(dirs: &DataDirs, last_used: Option<u64>) -> Result<Option<PathBuf
     let noted: Vec<(u64, u64)> = values.filter_map(|(sequence, salt)| hex(sequence).zip(hex(salt))).collect();
     // A truncation replaces some segments.
     let is_own = noted.iter().any(|(sequence, noted)| salt(&dirs.log, *sequence) == Some(*noted));
+    let last_used = segments::last_used(&dirs.log)?.as_deref().and_then(segments::sequence_of);
     let path = |sequence| segments::path(&dirs.log, sequence);
     let is_missing = |sequence: &u64| !is_own || Some(*sequence) > last_used && !path(*sequence).exists();
     Ok(noted.iter().map(|(sequence, _)| *sequence).find(is_missing).map(path))

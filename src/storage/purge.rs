@@ -91,7 +91,7 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
-    use crate::recovery::{Options, recover};
+    use crate::open::{Options, recover};
     use crate::testing::directory_of;
 
     /// A directory with 300 transactions in about ten segments, each of which creates a znode, and snapshots after some

@@ -60,11 +60,11 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
-    use crate::recovery::{self, Options};
+    use crate::open::{self, Options};
     use crate::testing::{continue_log, directory_of, payload};
 
     fn refusal(dirs: &DataDirs) -> String {
-        recovery::recover(dirs, &Options::default()).err().expect("it is refused").to_string()
+        open::recover(dirs, &Options::default()).err().expect("it is refused").to_string()
     }
 
     #[test]

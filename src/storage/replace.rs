@@ -28,7 +28,7 @@ use super::files;
 use super::identity;
 use super::kept::{KeptHistory, Reason};
 use super::segments::{self, sync_dir};
-use super::snapshot;
+use super::snapshot::{self, SnapshotFile};
 use super::snapshot_marker;
 
 /// The unfinished file of [`prepare`]. A start deletes it, like any unfinished snapshot.
@@ -93,7 +93,10 @@ impl StagedSnapshot {
 
 /// Finishes an interrupted [`replace`]. Does nothing if there was none.
 pub fn finish(dirs: &DataDirs) -> Result<(), StorageError> {
-    let Some((replacement, snapshot)) = find_replacement(&dirs.snapshots)? else { return Ok(()) };
+    let Some(SnapshotFile { zxid, path: replacement, compression, .. }) = pending(&dirs.snapshots)? else {
+        return Ok(());
+    };
+    let snapshot = dirs.snapshots.join(snapshot::file_name(zxid) + compression.suffix());
     let rename = || files::rename(&replacement, &snapshot).map_err(StorageError::io("rename", &replacement));
     if planted::is(Bug::MarkerRemovedFirst) {
         rename()?;
@@ -125,7 +128,7 @@ pub fn is_in_doubt(snapshot_dir: &Path) -> bool {
 /// Marks the directory as in doubt: the server does not vote until the leader's state replaces its own.
 pub fn doubt(snapshot_dir: &Path) -> Result<(), StorageError> {
     let doubt = snapshot_dir.join(IN_DOUBT);
-    files::create_empty(&doubt).map_err(StorageError::io("create", &doubt))?;
+    files::write(&doubt, std::io::empty()).map_err(StorageError::io("create", &doubt))?;
     sync_dir(snapshot_dir)
 }
 
@@ -159,7 +162,7 @@ pub fn give_up(dirs: &DataDirs, is_member: bool) -> Result<KeptHistory, StorageE
     let kept = KeptHistory::create(dirs, Reason::Conflict, None)?;
     doubt(&dirs.snapshots)?;
     // The next start would finish an interrupted replacement.
-    let replacement = find_replacement(&dirs.snapshots)?.map(|(path, _)| path);
+    let replacement = pending(&dirs.snapshots)?.map(|file| file.path);
     let epochs = [CURRENT_EPOCH, ACCEPTED_EPOCH].map(|name| dirs.snapshots.join(name));
     for path in epochs.into_iter().filter(|path| path.exists()).chain(replacement) {
         files::rename(&path, &kept.place_of(&path)).map_err(StorageError::io("rename", &path))?;
@@ -173,7 +176,7 @@ pub fn give_up(dirs: &DataDirs, is_member: bool) -> Result<KeptHistory, StorageE
 fn move_history(dirs: &DataDirs, kept: &KeptHistory) -> Result<(), StorageError> {
     // With links, a crash cannot split the history. A copy could fail on a corrupt file.
     let (linked, others): (Vec<_>, Vec<_>) =
-        history_files(dirs)?.partition(|path| fs::hard_link(path, kept.place_of(path)).is_ok());
+        history_files(dirs)?.partition(|path| files::link(path, &kept.place_of(path)).is_ok());
     for path in others {
         files::rename(&path, &kept.place_of(&path)).map_err(StorageError::io("rename", &path))?;
     }
@@ -185,15 +188,16 @@ fn move_history(dirs: &DataDirs, kept: &KeptHistory) -> Result<(), StorageError>
     sync_dir(&dirs.snapshots)
 }
 
-/// A snapshot that must replace everything, with its final name.
-fn find_replacement(dir: &Path) -> Result<Option<(PathBuf, PathBuf)>, StorageError> {
+/// A snapshot that must replace everything.
+pub(crate) fn pending(dir: &Path) -> Result<Option<SnapshotFile>, StorageError> {
     let failed = || StorageError::io("list the directory", dir);
     for entry in fs::read_dir(dir).map_err(failed())? {
         let path = entry.map_err(failed())?.path();
         let rest = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.strip_prefix(REPLACED_BY));
-        let snapshot = rest.map(|rest| dir.join(format!("{}{rest}", SNAPSHOT)));
-        if let Some(snapshot) = snapshot.filter(|snapshot| snapshot::of_name(snapshot).is_some()) {
-            return Ok(Some((path, snapshot)));
+        if let Some((zxid, compression)) = rest.and_then(|rest| snapshot::of_name(format!("{SNAPSHOT}{rest}").as_ref()))
+        {
+            let bytes = path.metadata().map_err(StorageError::io("look at", &path))?.len();
+            return Ok(Some(SnapshotFile { zxid, path, bytes, compression }));
         }
     }
     Ok(None)
@@ -211,7 +215,7 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
-    use crate::{kept, recovery};
+    use crate::{kept, open};
 
     const KEPT: &str = "older-history.1";
 
@@ -241,7 +245,7 @@ mod tests {
         let (dir, source) = directory("replace-crash");
         snapshot::write_named(dir.path(), "replaced-by.0", &source, Compression::None, |_| {}).unwrap();
         fs::remove_file(dir.path().join("snapshot.2")).unwrap();
-        recovery::recover(&DataDirs::same(dir.path()), &recovery::Options::default()).unwrap();
+        open::recover(&DataDirs::same(dir.path()), &open::Options::default()).unwrap();
         assert_eq!(dir.names(), ["currentEpoch", "snapshot.0"]);
     }
 

@@ -23,6 +23,10 @@ pub struct Replay {
     pub ignores_digests: bool,
     /// From this transaction to the last, no digest in ringkeeper's log matches the tree.
     pub differs_since: Option<Zxid>,
+    /// The transaction before that one.
+    pub agrees_until: Zxid,
+    /// Whether no other process changes the log.
+    pub is_locked: bool,
     applied: u64,
     pace: ProgressThrottle,
 }
@@ -67,6 +71,8 @@ impl Replay {
             until,
             ignores_digests: false,
             differs_since: None,
+            agrees_until: Zxid::ZERO,
+            is_locked: true,
             applied: 0,
             pace: ProgressThrottle::new(),
         }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, Read as _};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -18,6 +18,7 @@ use ringkeeper_core::log::format::{
 };
 use ringkeeper_core::log::{SealedSegment, SpareSegment};
 use ringkeeper_core::node::upkeep::NewSegment;
+use ringkeeper_core::planted::{self, Bug};
 use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::tree::EXPECTED_AT_ONCE;
 use ringkeeper_core::types::Zxid;
@@ -25,7 +26,7 @@ use rustix::fs::{FallocateFlags, FlockOperation, IFlags, flock};
 use rustix::io::Errno;
 
 use super::direct::{self, Aligned};
-use super::directory::SEGMENT;
+use super::directory::{DataDirs, SEGMENT};
 use super::error::StorageError;
 use super::files;
 use super::mmap::MappedFile;
@@ -59,9 +60,17 @@ pub struct Recovered {
     pub torn: Option<(PathBuf, u64, Zxid)>,
     /// For each replayed segment that a later one continues: its number, and the end of its last record.
     pub ends: BTreeMap<u64, u64>,
+    /// Whether later segments were not read.
+    pub(crate) goes_on: bool,
 }
 
 impl Recovered {
+    /// The result without a log, for a tree that ends with `zxid`.
+    pub(crate) fn nothing(zxid: Zxid) -> Recovered {
+        let (filled, spares, applied, torn, ends, goes_on) = Default::default();
+        Recovered { filled, spares, end: SegmentLink { zxid, ..SegmentLink::default() }, applied, torn, ends, goes_on }
+    }
+
     /// A deleted file between the last filled segment and the last spare. Nothing shows whether it had transactions.
     pub fn gap_at_end(&self, dir: &Path) -> Option<PathBuf> {
         first_absent(dir, self.filled.last()?.sequence..self.spares.last()?.sequence)
@@ -101,12 +110,12 @@ pub fn prepare(
     salt: u64,
     recycled: Option<&Path>,
 ) -> Result<SpareSegment, StorageError> {
-    prepare_with(dir, SpareSegment { sequence, salt, bytes }, recycled, |path, file| {
-        write_zeros(path, file, bytes, &mut || {})
-    })
+    let fill = |path: &Path, file: &File| write_zeros(path, file, bytes, &mut || {});
+    let spare = prepare_with(dir, SpareSegment { sequence, salt, bytes }, recycled, fill)?;
+    sync_dir(dir).map(|()| spare)
 }
 
-/// `fill` gives a new file its blocks.
+/// `fill` gives a new file its blocks. The name is not durable yet.
 fn prepare_with(
     dir: &Path,
     spare: SpareSegment,
@@ -159,22 +168,24 @@ fn prepare_with(
     let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
     drop(file);
     files::rename(&unready, &ready).map_err(at("rename"))?;
-    sync_dir(dir)?;
     Ok(spare)
 }
 
 /// Prepares a segment, and calls `pause` between writes of zeros. After an error, the second value says whether the
 /// recycled file still exists.
 pub fn make(
-    dir: &Path,
+    dirs: &DataDirs,
     segment: NewSegment,
     salt: u64,
     pause: &mut dyn FnMut(),
 ) -> (Result<SpareSegment, StorageError>, bool) {
+    let dir = &dirs.log;
     let old = segment.recycled.map(|sequence| path(dir, sequence));
     let spare = SpareSegment { sequence: segment.sequence, salt, bytes: segment.bytes };
     let fill = if segment.wants_zeros { write_zeros } else { allocate };
     let made = prepare_with(dir, spare, old.as_deref(), |path, file| fill(path, file, segment.bytes, pause));
+    let flushed = if planted::is(Bug::WrongDirectoryFlushed) { &dirs.snapshots } else { dir };
+    let made = made.and_then(|spare| sync_dir(flushed).map(|()| spare));
     let is_old_there = made.is_err() && old.is_some_and(|old| old.exists());
     (made, is_old_there)
 }
@@ -235,7 +246,7 @@ pub fn trim(dir: &Path, recovered: &mut Recovered) {
         let used = recovered.ends.get(&segment.sequence).map(|end| file_bytes(*end));
         let Some(used) = used.filter(|used| *used < segment.bytes / 2) else { continue };
         let path = path(dir, segment.sequence);
-        match OpenOptions::new().write(true).open(&path).and_then(|file| file.set_len(used)) {
+        match files::open(&path, OpenOptions::new().write(true)).and_then(|file| file.set_len(used)) {
             Ok(()) => segment.bytes = used,
             Err(error) => tracing::warn!("Cannot free the unused part of {}: {error}", path.display()),
         }
@@ -325,7 +336,7 @@ fn write_zeros(path: &Path, file: &File, bytes: u64, pause: &mut dyn FnMut()) ->
 /// headers of segments without newer transactions, and ignores damage in them. Reads only the first part of unused
 /// segments.
 pub fn recover(dir: &Path, replay: &mut Replay) -> Result<Recovered, StorageError> {
-    recover_through(dir, replay, Zxid(i64::MAX))
+    recover_through(dir, replay, replay.until.unwrap_or(Zxid(i64::MAX)))
 }
 
 /// Applies the transactions in the log after those of `replay`, up to `through`. Reads no later segments. Returns how
@@ -347,18 +358,16 @@ fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) -> Result<Rec
     let segments = list(dir)?;
     let covered = covered(&segments, start)?;
     let needed = &segments[covered.len()..];
-    let mut recovered = Recovered {
-        filled: covered,
-        spares: Vec::new(),
-        end: SegmentLink { zxid: start, ..SegmentLink::default() },
-        applied: 0,
-        torn: None,
-        ends: BTreeMap::new(),
-    };
+    let mut recovered = Recovered { filled: covered, ..Recovered::nothing(start) };
+    let last_at_first = last_used(dir)?;
     let mut last_used: Option<(u64, PathBuf, SegmentLink)> = None;
     for (index, (sequence, path)) in needed.iter().enumerate() {
         let (sequence, path) = (*sequence, path.clone());
         let (link, bytes) = read_head(sequence, &path)?;
+        if link.is_some() && Some(&path) > last_at_first.as_ref() {
+            // A running server has begun it meanwhile.
+            break;
+        }
         if let (Some(link), Some((number, _, end))) = (link, &last_used)
             && link.zxid > end.zxid
             && let Some(gone) = first_absent(dir, *number..sequence)
@@ -366,17 +375,20 @@ fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) -> Result<Rec
             return Err(missing(gone, &path, link, end.zxid));
         }
         let next = first_link_of(&needed[index + 1..])?.map(|(_, link)| link);
-        let map = MappedFile::open(&path, bytes_to_read(link, bytes)).map_err(|source| StorageError::Io {
-            operation: "map",
-            path: path.clone(),
-            source,
-        })?;
-        let header = SegmentHeader::read(&map).map_err(|what| corrupt(&path, 0, what.to_owned()))?;
+        let (mapped, copied);
+        let map: &[u8] = if replay.is_locked {
+            mapped = MappedFile::open(&path, bytes_to_read(link, bytes)).map_err(StorageError::io("map", &path))?;
+            &mapped
+        } else {
+            copied = read_start(&path, bytes_to_read(link, bytes)).map_err(StorageError::io("read", &path))?;
+            &copied
+        };
+        let header = SegmentHeader::read(map).map_err(|what| corrupt(&path, 0, what.to_owned()))?;
         if header.sequence() != sequence {
             return Err(corrupt(&path, 0, format!("its header is that of segment {}", header.sequence())));
         }
         let begin = replay.last();
-        let Replayed { walk, first, applied } = replay_segment(&path, &map, (&header, next), replay)?;
+        let Replayed { walk, first, applied } = replay_segment(&path, map, (&header, next), replay)?;
         recovered.applied += applied;
         for CoveredCorruption { position, after, before } in walk.covered {
             tracing::warn!(
@@ -431,10 +443,16 @@ fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) -> Result<Rec
         let continued = last_used.replace((sequence, path, end));
         recovered.ends.extend(continued.map(|(sequence, _, link)| (sequence, link.end)));
         if end.zxid >= through {
+            recovered.goes_on = next.is_some();
             break;
         }
     }
     Ok(recovered)
+}
+
+fn read_start(path: &Path, bytes: u64) -> io::Result<Vec<u8>> {
+    let mut start = Vec::with_capacity(bytes as usize);
+    File::open(path)?.take(bytes).read_to_end(&mut start).map(|_| start)
 }
 
 /// The first of these segments that has no file.
@@ -534,7 +552,9 @@ fn apply(path: &Path, decoded: &Decoded<'_>, replay: &mut Replay) -> Result<(), 
             Ok(())
         }
         Some(_) if replay.ignores_digests => {
-            replay.differs_since.get_or_insert(zxid);
+            if replay.differs_since.is_none() {
+                (replay.differs_since, replay.agrees_until) = (Some(zxid), last);
+            }
             Ok(())
         }
         Some(expected) => {
@@ -863,7 +883,7 @@ mod tests {
             remove(dir.path(), upkeep.next_surplus().as_slice()).unwrap();
             let segment = upkeep.next_segment(&log, 0).unwrap();
             assert!(segment.recycled.is_some(), "there are some");
-            make(dir.path(), segment, 1000, &mut || {}).0.unwrap();
+            make(&DataDirs::same(dir.path()), segment, 1000, &mut || {}).0.unwrap();
             upkeep.segment_made(segment);
             let files = find_logs(dir.path()).unwrap();
             let mut survey = Survey::new();

@@ -213,15 +213,20 @@ pub struct SnapshotFile {
 
 /// The snapshots of a directory that look complete, newest first. Only loading one shows whether it is intact.
 pub fn list(dir: &Path) -> Result<Vec<SnapshotFile>, StorageError> {
+    list_by_name(dir).map(complete)
+}
+
+/// Those of the files that look complete.
+pub fn complete(files: Vec<SnapshotFile>) -> Vec<SnapshotFile> {
     let mut found = Vec::new();
-    for named in list_by_name(dir)? {
+    for named in files {
         match looks_whole(&named) {
             Ok(None) => found.push(named),
             Ok(Some(why)) => info!("Invalid snapshot {}. {why}", named.path.display()),
             Err(error) => warn!("problem reading snap file {}: {error}", named.path.display()),
         }
     }
-    Ok(found)
+    found
 }
 
 /// All files with the name of a snapshot, newest first.
@@ -278,73 +283,76 @@ fn looks_whole(named: &SnapshotFile) -> Result<Option<String>, std::io::Error> {
 
 pub struct Loaded {
     pub data_tree: DataTree,
-    /// The last transaction that is certainly in the state, from the name of the file. A replay starts after it.
-    pub zxid: Zxid,
-    /// See [`Decoded::last_recorded`]. If it is later than `zxid`, Apache took the snapshot during writes, and the log
-    /// must go at least up to it.
+    /// Its zxid is the last transaction that is certainly in the state. A replay starts after it.
+    pub file: SnapshotFile,
+    /// See [`Decoded::last_recorded`]. If it is later than the file's zxid, Apache took the snapshot during writes, and
+    /// the log must go at least up to it.
     pub last_recorded: Option<Zxid>,
     /// See [`Decoded::unknown_acls`].
     pub unknown_acls: usize,
-    pub path: PathBuf,
-    pub bytes: u64,
 }
 
-/// Loads the newest intact snapshot, and deletes unfinished ones of a killed process. `None` if the directory has no
-/// snapshot.
+/// Loads the newest intact one of `files`, which have the order of [`list_by_name`]. `None` if there are none.
 ///
-/// Skips a damaged snapshot with a warning, because the log covers the time since older ones. Errors: `NoValidSnapshot`
-/// if there are snapshots but none is intact, and `Io` if the system denies access, which says nothing about the data.
-/// Apache starts with an empty tree if all of them are incomplete and there is no log, which loses the data.
+/// Skips a corrupt snapshot, and adds the reason to `skipped`, because the log covers the time since older ones.
+/// Errors: `NoValidSnapshot` if none is intact, and `Io` if the system denies access, which says nothing about the
+/// data. Apache starts with an empty tree if all of them are incomplete and there is no log, which loses the data.
 ///
 /// With `until`, also skips snapshots that may contain later transactions.
 ///
 /// People rename an old snapshot so that it is the newest. Under that name it would hide the log, and Apache's server
-/// would load it instead of later ones. So it gets its own name again.
-pub fn load_newest(dir: &Path, until: Option<Zxid>) -> Result<Option<Loaded>, StorageError> {
-    remove_temps(dir)?;
-    let until = until.unwrap_or(Zxid(i64::MAX));
-    let named = list_by_name(dir)?;
-    let mut tried = 0;
-    for file in named.iter().filter(|file| file.zxid <= until) {
-        let checked = looks_whole(file).map_err(StorageError::io("open", &file.path));
-        let loaded = match checked {
+/// would load it instead of later ones. So it gets its own zxid in `files`, for [`give_own_name`].
+pub(crate) fn load_newest(
+    files: &mut [SnapshotFile],
+    until: Option<Zxid>,
+    watch: &mut dyn FnMut(&SnapshotFile, u64),
+    skipped: &mut Vec<StorageError>,
+) -> Result<Option<Loaded>, StorageError> {
+    let is_early = |zxid: Zxid| until.is_none_or(|until| zxid <= until);
+    let (mut at, mut tried) = (files.partition_point(|file| !is_early(file.zxid)), 0);
+    while let Some(file) = files.get(at).filter(|_| tried < CANDIDATES_MAX) {
+        let loaded = match looks_whole(file).map_err(StorageError::io("open", &file.path)) {
             Ok(Some(why)) => {
                 info!("Invalid snapshot {}. {why}", file.path.display());
+                at += 1;
                 continue;
             }
-            Ok(None) => load(file),
+            Ok(None) => load_watched(file, |bytes| watch(file, bytes)),
             Err(error) => Err(error),
         };
         match loaded {
-            Ok(loaded) if loaded.last_recorded.is_some_and(|last| last > until) => {}
-            Ok(loaded) => return Ok(Some(loaded)),
-            Err(StorageError::Renamed { state, .. }) if give_own_name(file, state)? => {
-                return load_newest(dir, Some(until));
+            Ok(loaded) if loaded.last_recorded.is_none_or(is_early) => return Ok(Some(loaded)),
+            Ok(_) => at += 1,
+            Err(StorageError::Renamed { state, .. }) if state < file.zxid && !own_name(file, state).exists() => {
+                files[at].zxid = state;
+                files[at..].sort_by_key(|file| std::cmp::Reverse(file.zxid));
             }
             Err(error) if error.is_denial() => return Err(error),
-            Err(error) => warn!("problem reading snap file {}: {error}", file.path.display()),
+            Err(error) => {
+                warn!("problem reading snap file {}: {error}", file.path.display());
+                skipped.push(error);
+                at += 1;
+            }
         }
         tried += 1;
-        if tried == CANDIDATES_MAX {
-            break;
-        }
     }
-    match named.len() {
-        0 => Ok(None),
-        found => Err(StorageError::NoValidSnapshot { directory: dir.to_owned(), found }),
-    }
+    let Some(directory) = files.first().and_then(|file| file.path.parent()) else { return Ok(None) };
+    Err(StorageError::NoValidSnapshot { directory: directory.to_owned(), found: files.len() })
 }
 
-/// Renames a snapshot after the last transaction in its state. False if there is a file with that name.
-fn give_own_name(file: &SnapshotFile, state: Zxid) -> Result<bool, StorageError> {
-    let own = file.path.with_file_name(file_name(state) + file.compression.suffix());
-    if own.exists() {
-        return Ok(false);
+/// Renames a snapshot whose name has another zxid, unless that name is taken.
+pub(crate) fn give_own_name(file: &SnapshotFile) -> Result<(), StorageError> {
+    let own = own_name(file, file.zxid);
+    if of_name(&file.path).is_none_or(|(named, _)| named == file.zxid) || own.exists() {
+        return Ok(());
     }
     files::rename(&file.path, &own).map_err(StorageError::io("rename", &file.path))?;
-    warn!("{} has the state after {state}, so it is now {}", file.path.display(), own.display());
-    sync_directory(file.path.parent().unwrap_or(Path::new("")))?;
-    Ok(true)
+    warn!("{} has the state after {}, so it is now {}", file.path.display(), file.zxid, own.display());
+    sync_directory(file.path.parent().unwrap_or(Path::new("")))
+}
+
+fn own_name(file: &SnapshotFile, state: Zxid) -> PathBuf {
+    file.path.with_file_name(file_name(state) + file.compression.suffix())
 }
 
 /// Errors: `Io`, `Corrupt`, and `Renamed` if the state is earlier than the name says.
@@ -353,24 +361,22 @@ pub fn load(file: &SnapshotFile) -> Result<Loaded, StorageError> {
 }
 
 /// Like `load`. Calls `watch` regularly with the number of bytes read, after decompression.
-pub fn load_watched(file: &SnapshotFile, watch: impl FnMut(u64)) -> Result<Loaded, StorageError> {
+fn load_watched(file: &SnapshotFile, watch: impl FnMut(u64)) -> Result<Loaded, StorageError> {
     info!("Reading snapshot {}", file.path.display());
-    let (decoded, bytes) = read(file, watch)?;
+    let decoded = read(file, watch)?;
     let Decoded { data_tree, last_recorded, unknown_acls, .. } = decoded;
     let state = data_tree.tree().zxid();
     if state != file.zxid {
         return Err(StorageError::Renamed { path: file.path.clone(), state });
     }
-    Ok(Loaded { data_tree, zxid: file.zxid, last_recorded, unknown_acls, path: file.path.clone(), bytes })
+    Ok(Loaded { data_tree, file: file.clone(), last_recorded, unknown_acls })
 }
 
-fn read(file: &SnapshotFile, mut watch: impl FnMut(u64)) -> Result<(Decoded, u64), StorageError> {
+fn read(file: &SnapshotFile, mut watch: impl FnMut(u64)) -> Result<Decoded, StorageError> {
     let from = File::open(&file.path).map_err(StorageError::io("open", &file.path))?;
     let from = readahead::Reader::new(from).map_err(StorageError::io("look at", &file.path))?;
-    let mut read = 0;
     let mut pace = ProgressThrottle::new();
     let progress = |bytes| {
-        read = bytes;
         watch(bytes);
         if pace.is_due() {
             info!(
@@ -381,17 +387,15 @@ fn read(file: &SnapshotFile, mut watch: impl FnMut(u64)) -> Result<(Decoded, u64
             );
         }
     };
-    let decoded =
-        snapshot_load::load(file.compression.reader(from), file.zxid, progress).map_err(|error| match error {
-            LoadError::Io(source) => StorageError::Io { operation: "read", path: file.path.clone(), source },
-            LoadError::Format(error) => StorageError::Corrupt {
-                path: file.path.clone(),
-                offset: error.offset,
-                what: error.what,
-                remedy: "An older snapshot and the log are used if they are there".to_owned(),
-            },
-        })?;
-    Ok((decoded, read))
+    snapshot_load::load(file.compression.reader(from), file.zxid, progress).map_err(|error| match error {
+        LoadError::Io(source) => StorageError::Io { operation: "read", path: file.path.clone(), source },
+        LoadError::Format(error) => StorageError::Corrupt {
+            path: file.path.clone(),
+            offset: error.offset,
+            what: error.what,
+            remedy: "An older snapshot and the log are used if they are there".to_owned(),
+        },
+    })
 }
 
 pub(super) fn remove_temps(dir: &Path) -> Result<(), StorageError> {
@@ -440,6 +444,10 @@ mod tests {
         assert_eq!(held, [(true, 1), (false, 0)]);
     }
 
+    fn newest(dir: &TempDir) -> Result<Option<Loaded>, StorageError> {
+        load_newest(&mut list_by_name(dir.path())?, None, &mut |_, _| {}, &mut Vec::new())
+    }
+
     #[test]
     fn compressed_snapshots_are_written_verified_and_loaded() {
         let dir = TempDir::named("snapshot-compressed");
@@ -451,12 +459,12 @@ mod tests {
             let info = write_as(dir.path(), &source, compression, |_| {}).unwrap();
             assert_eq!(dir.names(), [name]);
             assert_eq!(info.bytes, fs::metadata(&info.path).unwrap().len());
-            let loaded = load_newest(dir.path(), None).unwrap().unwrap();
-            assert_eq!((loaded.zxid, loaded.data_tree.tree().digest()), (Zxid(2000), data_tree.tree().digest()));
+            let loaded = newest(&dir).unwrap().unwrap();
+            assert_eq!((loaded.file.zxid, loaded.data_tree.tree().digest()), (Zxid(2000), data_tree.tree().digest()));
             let whole = fs::read(&info.path).unwrap();
             for cut in [9, 20, whole.len() / 2, whole.len() - 1] {
                 fs::write(&info.path, &whole[..cut]).unwrap();
-                assert!(load_newest(dir.path(), None).is_err(), "{name} cut at {cut}");
+                assert!(newest(&dir).is_err(), "{name} cut at {cut}");
             }
             fs::remove_file(&info.path).unwrap();
         }
@@ -465,7 +473,7 @@ mod tests {
     #[test]
     fn written_snapshots_are_found_and_loaded() {
         let dir = TempDir::named("snapshot-found");
-        assert!(load_newest(dir.path(), None).unwrap().is_none());
+        assert!(newest(&dir).unwrap().is_none());
         write_state(&dir, 3);
         let mut last = Progress::Written(0);
         let data_tree = state(10_000);
@@ -474,8 +482,8 @@ mod tests {
         assert_eq!(info.path, dir.path().join("snapshot.2710"));
         assert_eq!(dir.names(), ["snapshot.2710", "snapshot.3"]);
 
-        let loaded = load_newest(dir.path(), None).unwrap().unwrap();
-        assert_eq!((loaded.zxid, loaded.bytes, loaded.path), (Zxid(10_000), info.bytes, info.path));
+        let loaded = newest(&dir).unwrap().unwrap();
+        assert_eq!((loaded.file.zxid, loaded.file.bytes, loaded.file.path), (Zxid(10_000), info.bytes, info.path));
         assert_eq!(loaded.data_tree.tree().digest(), data_tree.tree().digest());
         assert_eq!(loaded.last_recorded, Some(Zxid(10_000)));
     }
@@ -493,15 +501,15 @@ mod tests {
         fs::write(&paths[2], bytes).unwrap();
         fs::write(&paths[1], b"ZKSN-\0\0\0\x01/").unwrap();
         assert_eq!(list(dir.path()).unwrap().len(), 3);
-        assert_eq!(load_newest(dir.path(), None).unwrap().unwrap().zxid, Zxid(3));
+        assert_eq!(newest(&dir).unwrap().unwrap().file.zxid, Zxid(3));
 
         fs::write(&paths[0], b"").unwrap();
-        let error = load_newest(dir.path(), None).err().unwrap();
+        let error = newest(&dir).err().unwrap();
         assert!(matches!(error, StorageError::NoValidSnapshot { found: 4, .. }), "{error}");
         for path in &paths[1..] {
             fs::remove_file(path).unwrap();
         }
-        let error = load_newest(dir.path(), None).err().unwrap();
+        let error = newest(&dir).err().unwrap();
         assert!(matches!(error, StorageError::NoValidSnapshot { found: 1, .. }), "{error}");
     }
 
@@ -512,7 +520,7 @@ mod tests {
         let old = write_state(&dir, 3).path;
         write_state(&dir, 4);
         fs::copy(old, dir.path().join("snapshot.9")).unwrap();
-        assert_eq!(load_newest(dir.path(), None).unwrap().unwrap().zxid, Zxid(4));
+        assert_eq!(newest(&dir).unwrap().unwrap().file.zxid, Zxid(4));
     }
 
     /// A member of an ensemble moves damaged data away. Data that it may not read must stay.
@@ -523,10 +531,10 @@ mod tests {
         // Permissions do not stop root, but a link to itself does.
         let link = dir.path().join("snapshot.4");
         std::os::unix::fs::symlink(&link, &link).unwrap();
-        let error = load_newest(dir.path(), None).err().unwrap();
+        let error = newest(&dir).err().unwrap();
         assert!(error.is_denial() && !error.is_corruption(), "{error}");
         write_state(&dir, 5);
-        assert_eq!(load_newest(dir.path(), None).unwrap().unwrap().zxid, Zxid(5), "older ones do not matter");
+        assert_eq!(newest(&dir).unwrap().unwrap().file.zxid, Zxid(5), "older ones do not matter");
     }
 
     #[test]
@@ -566,7 +574,8 @@ mod tests {
         for name in others.iter().chain(&["ringkeeper-snapshot-5.tmp"]) {
             fs::write(dir.path().join(name), b"0123456789\0\0\0\x01/").unwrap();
         }
-        assert!(load_newest(dir.path(), None).unwrap().is_none());
+        remove_temps(dir.path()).unwrap();
+        assert!(newest(&dir).unwrap().is_none());
         assert_eq!(dir.names(), others);
     }
 }

@@ -10,8 +10,7 @@
 //! that there was a snapshot. The last line is a checksum, so that a corrupt marker does not discredit an intact
 //! snapshot. Release 0.1 writes none, and ignores it.
 
-use std::fs::{self, OpenOptions};
-use std::io::Write as _;
+use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
@@ -22,9 +21,8 @@ use super::directory::{DataDirs, SEGMENT, SNAPSHOT_TAKEN};
 use super::error::StorageError;
 use super::files;
 use super::segments::sync_dir;
-use super::snapshot;
+use super::snapshot::{self, SnapshotFile};
 
-const TEMP: &str = "snapshotTaken.tmp";
 /// Begins the line with the CRC-32C of all lines above it, in hex.
 const CHECKSUM: &str = "crc32c ";
 
@@ -65,17 +63,20 @@ pub fn note(snapshot_dir: &Path, taken: SnapshotId) -> Result<(), StorageError> 
 /// Like [`note`], for the snapshot that a start has loaded. On a full disk, a marker stays if [`check`] accepts it.
 pub fn note_loaded(snapshot_dir: &Path, loaded: SnapshotId) -> Result<(), StorageError> {
     match note(snapshot_dir, loaded) {
-        Err(error) if error.is_full() && agrees(snapshot_dir, &noted(snapshot_dir), loaded)? => Ok(()),
+        Err(error)
+            if error.is_full() && agrees(&snapshot::list_by_name(snapshot_dir)?, &noted(snapshot_dir), loaded) =>
+        {
+            Ok(())
+        }
         noted => noted,
     }
 }
 
 /// Whether the log may be applied to the snapshot `loaded`, according to the snapshots in the marker.
-fn agrees(snapshot_dir: &Path, noted: &[SnapshotId], loaded: SnapshotId) -> Result<bool, StorageError> {
-    let Some(last) = noted.first() else { return Ok(true) };
+fn agrees(snapshots: &[SnapshotFile], noted: &[SnapshotId], loaded: SnapshotId) -> bool {
+    let Some(last) = noted.first() else { return true };
     // If it is there, but corrupt, an older one and the log lead to the same state.
-    let is_there = || snapshot::list_by_name(snapshot_dir).map(|all| all.iter().any(|file| file.zxid == last.zxid));
-    Ok(noted.contains(&loaded) || loaded.zxid != last.zxid && is_there()?)
+    noted.contains(&loaded) || loaded.zxid != last.zxid && snapshots.iter().any(|file| file.zxid == last.zxid)
 }
 
 /// Notes that this snapshot is about to be written. The process may end before [`note`], and the next start finds the
@@ -112,17 +113,11 @@ fn with_checksum(lines: &str) -> String {
 
 fn write(snapshot_dir: &Path, lines: &str) -> Result<(), StorageError> {
     let text = with_checksum(lines);
-    let (mark, temp) = (snapshot_dir.join(SNAPSHOT_TAKEN), snapshot_dir.join(TEMP));
+    let mark = snapshot_dir.join(SNAPSHOT_TAKEN);
     if fs::read_to_string(&mark).is_ok_and(|found| found == text) {
         return Ok(());
     }
-    let options = OpenOptions::new().write(true).create(true).truncate(true).to_owned();
-    let written = files::open(&temp, &options).and_then(|mut file| {
-        file.write_all(text.as_bytes())?;
-        files::sync(&file, &temp)
-    });
-    written.map_err(StorageError::io("write", &temp))?;
-    files::rename(&temp, &mark).map_err(StorageError::io("rename", &temp))?;
+    files::replace(&mark, text.as_bytes()).map_err(StorageError::io("write", &mark))?;
     sync_dir(snapshot_dir)
 }
 
@@ -132,7 +127,7 @@ pub fn forget_which(snapshot_dir: &Path) -> Result<(), StorageError> {
     if !mark.metadata().is_ok_and(|mark| mark.len() > 0) {
         return Ok(());
     }
-    files::create_empty(&mark).map_err(StorageError::io("empty", &mark))
+    files::write(&mark, std::io::empty()).map_err(StorageError::io("empty", &mark))
 }
 
 /// Removes the mark for a directory that starts again. Returns whether it existed.
@@ -153,14 +148,19 @@ fn was_there(file: &Path, mark: &Path) -> bool {
 
 /// Errors: `Unsupported` if the log continues another snapshot than `file`, whose state is `begun`. Must be called only
 /// if the log has transactions after that.
-pub fn check(dirs: &DataDirs, file: &Path, begun: SnapshotId) -> Result<(), StorageError> {
+pub(crate) fn check(
+    dirs: &DataDirs,
+    snapshots: &[SnapshotFile],
+    file: &Path,
+    begun: SnapshotId,
+) -> Result<(), StorageError> {
     let mark = dirs.snapshots.join(SNAPSHOT_TAKEN);
     let noted = noted(&dirs.snapshots);
     let Some(last) = noted.first() else { return Ok(()) };
     let name = file.file_name().unwrap_or_default().display();
     let other =
         if begun.zxid == last.zxid { "another file of this name".to_owned() } else { snapshot::file_name(last.zxid) };
-    if agrees(&dirs.snapshots, &noted, begun)? {
+    if agrees(snapshots, &noted, begun) {
         return Ok(());
     }
     let log = dirs.log.join(SEGMENT);
@@ -195,7 +195,7 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
-    use crate::recovery::{Options, Recovery, recover};
+    use crate::open::{Options, Recovery, recover};
     use crate::testing::directory_of;
 
     fn start(dir: &TempDir) -> Result<Recovery, String> {
@@ -206,7 +206,7 @@ mod tests {
     /// `later` than its mark, or not.
     fn directory(name: &str, later: bool) -> TempDir {
         let dir = directory_of(name, 1..=100, &[50, 80]);
-        let begun = start(&dir).unwrap().begun.expect("there is a snapshot");
+        let begun = start(&dir).unwrap().begun.expect("there is a snapshot").1;
         assert_eq!(begun.zxid, Zxid(80));
         note(dir.path(), begun).unwrap();
         let (now, hour) = (SystemTime::now(), Duration::from_secs(3600));
@@ -234,7 +234,7 @@ mod tests {
             assert!(!error.contains("damage"), "{error}");
         }
         remove(&dir, "ringlog.");
-        let begun = start(&dir).unwrap().begun.unwrap();
+        let begun = start(&dir).unwrap().begun.unwrap().1;
         assert_eq!((begun.zxid, &dir.names()[0]), (Zxid(50), &"snapshot.32".to_owned()), "it has its own name again");
     }
 
@@ -255,7 +255,7 @@ mod tests {
     #[test]
     fn a_snapshot_that_was_written_just_before_the_end_is_known() {
         let dir = directory("taken-next", true);
-        let last = start(&dir).unwrap().begun.unwrap();
+        let last = start(&dir).unwrap().begun.unwrap().1;
         let until = Options { until: Some(Zxid(90)), ..Options::default() };
         let data_tree = recover(&DataDirs::same(dir.path()), &until).unwrap().data_tree;
         expect(dir.path(), SnapshotId::of(data_tree.tree())).unwrap();
@@ -282,7 +282,7 @@ mod tests {
     fn a_mark_of_the_first_release_counts() {
         let dir = directory("taken-first", true);
         let mark = dir.path().join(SNAPSHOT_TAKEN);
-        let begun = start(&dir).unwrap().begun.unwrap();
+        let begun = start(&dir).unwrap().begun.unwrap().1;
         fs::write(&mark, begun.to_text()).unwrap();
         assert_eq!(noted(dir.path()), [begun]);
         fs::write(&mark, SnapshotId { digest: !begun.digest, ..begun }.to_text()).unwrap();

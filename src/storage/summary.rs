@@ -4,18 +4,22 @@
 //! are the same up to it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
+use ringkeeper_core::proto::standing::Trust;
 use ringkeeper_core::proto::txn::LoggedTxn;
-use ringkeeper_core::tree::{CONFIG, DataTree, Tree};
-use ringkeeper_core::types::Zxid;
-use ringkeeper_core::zab::history::{History, Limits};
+use ringkeeper_core::tree::{CONFIG, Tree};
+use ringkeeper_core::types::{ServerId, Zxid};
+use ringkeeper_core::zab::history::Limits;
+use ringkeeper_core::zab::quorum::QuorumVerifier;
 use serde::{Deserialize, Serialize};
 
 use super::directory::DataDirs;
 use super::error::StorageError;
+use super::fork::{self, Side};
+use super::open::{self, Options, Plan};
 use super::readers::{Item, LogFile, LogReader, find_logs};
-use super::replay::Replay;
-use super::{dropped_tail, fork, identity, interleaved_logs, replace, snapshot};
+use super::{dropped_tail, epoch, identity};
 
 /// So many of the oldest marks are kept, and as many of the newest. Between them, only each epoch's first and last.
 const MARKS_AT_EACH_END: usize = 1000;
@@ -41,6 +45,9 @@ pub struct Summary {
     pub top_level: Vec<String>,
     /// Why the files do not lead to a tree.
     pub fault: Option<String>,
+    /// Why a start does not accept the tree without `snapshot.trust.empty`.
+    #[serde(default)]
+    pub refusal: Option<String>,
     /// The marks include the ends of all epochs after this transaction.
     logged_after: i64,
     /// Times in ms since 1970, by zxid.
@@ -60,29 +67,43 @@ pub enum Loss {
 }
 
 impl Summary {
-    /// Loads the tree as a start would, but changes no file. Corruption is no error: see [`Summary::fault`].
-    pub fn read(dirs: &DataDirs) -> Result<Summary, StorageError> {
-        let mut summary = Summary { awaits_copy: replace::is_in_doubt(&dirs.snapshots), ..Summary::default() };
-        if let Some(identity) = identity::load(&dirs.snapshots)? {
-            summary.ensemble = identity.ensemble.numbers.iter().map(|number| format!("{number:016x}")).collect();
-            summary.owner = identity.owner.map(|owner| owner.0);
-            summary.is_observer = identity.members.zip(identity.owner).is_some_and(|(all, me)| all.is_observer(me));
-            summary.doubt = (!identity.trust.is_trusted()).then(|| identity.trust.word().to_owned());
-        }
-        summary.committed = identity::load_positions(&dirs.snapshots)?.own.zxid.0;
-        summary.epoch = super::epoch::noted_current(&dirs.snapshots).unwrap_or_default().0;
+    /// Loads the tree as a start would, but changes no file. Corruption is no error: see [`Summary::fault`]. `member`
+    /// is the server that would start there, with its configuration.
+    pub fn read(
+        dirs: &DataDirs,
+        trust_empty: bool,
+        member: Option<(ServerId, &QuorumVerifier)>,
+    ) -> Result<Summary, StorageError> {
+        let options =
+            Options { trust_empty, keep_history: Some(Limits::default()), ignores_digests: true, ..Options::default() };
+        let plan = open::inspect(dirs, &options)?;
+        let identity = identity::load(&dirs.snapshots)?.unwrap_or_default();
+        let me = member.map(|(me, _)| me).or(identity.owner).unwrap_or(ServerId::NOBODY);
+        let judged = plan.evidence().judge(me).identity;
+        let is_edited = member.is_some_and(|(_, members)| judged.former_members(me, members).is_some());
+        // Data without an identity may be a standalone server's.
+        let trust = if judged.trust == Trust::New { identity.trust } else { judged.trust };
+        let doubt = Some(trust.word()).filter(|_| !trust.is_trusted()).or(is_edited.then_some("other voters"));
+        let mut summary = Summary {
+            ensemble: identity.ensemble.numbers.iter().map(|number| format!("{number:016x}")).collect(),
+            owner: identity.owner.map(|owner| owner.0),
+            is_observer: member.map(|it| it.1).or(identity.members.as_deref()).is_some_and(|all| all.is_observer(me)),
+            doubt: doubt.map(str::to_owned),
+            awaits_copy: plan.evidence().awaits_copy,
+            committed: identity::load_positions(&dirs.snapshots)?.own.zxid.0,
+            epoch: epoch::noted_current(&dirs.snapshots).unwrap_or_default().0,
+            ..Summary::default()
+        };
         let logs = match find_logs(&dirs.log) {
             Err(StorageError::Unsupported { .. }) => Vec::new(),
             logs => logs?,
         };
-        match summary.read_state(dirs, &logs) {
-            Err(error) if error.is_denial() => return Err(error),
-            read => summary.fault = read.err().map(|error| error.without_remedy()),
-        }
+        summary.read_plan(&plan, &dirs.log);
+        summary.fault = fork::refuse(&logs).err().map(|error| error.without_remedy()).or(summary.fault);
         // Where Apache has run, the segments may have transactions that the tree lacks.
         let has_apache_run =
             logs.iter().any(|log| log.sequence.is_none()) || dropped_tail::snapshot_of_idle_leader(dirs)?.is_some();
-        if summary.fault.is_some() || !has_apache_run {
+        if summary.fault.is_some() || !has_apache_run && plan.sources.has_log(Side::Native) {
             logs.iter().for_each(|log| summary.read_log(log));
         }
         summary.thin_out();
@@ -143,29 +164,16 @@ impl Summary {
         if rest.contains(&self.last) { self.last } else { self.marks.range(rest).next_back().map_or(mark, |it| *it.0) }
     }
 
-    fn read_state(&mut self, dirs: &DataDirs, logs: &[LogFile]) -> Result<(), StorageError> {
-        fork::refuse(logs)?;
-        let mut loaded = Ok(DataTree::new());
-        for file in snapshot::list_by_name(&dirs.snapshots)? {
-            loaded = snapshot::load(&file).map(|loaded| loaded.data_tree);
-            if loaded.as_ref().err().is_none_or(StorageError::is_denial) {
-                break;
-            }
-        }
-        let mut replay = Replay::on(loaded?);
-        self.logged_after = replay.last().0;
-        (replay.history, replay.ignores_digests) = (Some(History::new(replay.last(), Limits::default())), true);
-        let replayed = interleaved_logs::replay(dirs, &mut replay);
-        self.read_tree(replay.data_tree.tree());
-        replay.history.iter().flat_map(|history| history.from(0)).for_each(|(_, payload)| self.mark_logged(payload));
-        replayed?;
-        match replay.differs_since {
-            None => Ok(()),
-            Some(zxid) => Err(StorageError::Unsupported {
-                path: dirs.log.clone(),
-                what: format!("the log continues with another history at {zxid}"),
-                remedy: "`ringkeeper-snapshot restore --at` gives an earlier state".to_owned(),
-            }),
+    fn read_plan(&mut self, plan: &Plan, log_dir: &Path) {
+        let state = &plan.state;
+        self.logged_after = state.snapshot.0;
+        self.read_tree(state.data_tree.tree());
+        state.history.iter().flat_map(|history| history.from(0)).for_each(|(_, payload)| self.mark_logged(payload));
+        let fault = plan.fault.as_ref().map(StorageError::without_remedy);
+        (self.refusal, self.fault) = if plan.is_whole { (fault, None) } else { (None, fault) };
+        if let Some(zxid) = state.differs_since {
+            let what = format!("the log in {} continues with another history at {zxid}", log_dir.display());
+            self.fault.get_or_insert(format!("{what}. The last state before that is {}", state.agrees_until));
         }
     }
 
@@ -237,7 +245,7 @@ mod tests {
     /// A history with so many transactions of two epochs.
     fn summary(first: i64, second: i64) -> Summary {
         let dir = directory_of("summary", (FIRST + 1..=FIRST + first).chain(SECOND + 1..=SECOND + second), &[]);
-        Summary::read(&DataDirs::same(dir.path())).unwrap()
+        Summary::read(&DataDirs::same(dir.path()), false, None).unwrap()
     }
 
     #[test]
@@ -264,7 +272,7 @@ mod tests {
         fs::remove_file(segments::path(dir.path(), 2)).unwrap();
         dir.write("ringkeeper-snapshot-1.tmp", "a running server writes this");
         let names = dir.names();
-        let summary = Summary::read(&DataDirs::same(dir.path())).unwrap();
+        let summary = Summary::read(&DataDirs::same(dir.path()), false, None).unwrap();
         assert!(summary.fault.is_some_and(|fault| fault.contains("is missing")));
         assert_eq!((summary.last, dir.names()), (120, names));
     }

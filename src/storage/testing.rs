@@ -16,7 +16,7 @@ use ringkeeper_testkit::TempDir;
 use super::convert::NativeLogWriter;
 use super::directory::DataDirs;
 use super::readers::{Item, NativeReader};
-use super::{recovery, segments, snapshot};
+use super::{open, segments, snapshot};
 
 /// A transaction that creates a znode, whose name is `/n` and the zxid.
 pub(crate) fn create(zxid: i64) -> (TxnHeader, Txn<'static>) {
@@ -80,5 +80,5 @@ pub(crate) fn continue_log(dir: &Path, txns: impl IntoIterator<Item = (Zxid, Vec
 
 /// The last transaction that a start finds.
 pub(crate) fn last_of(dirs: &DataDirs) -> i64 {
-    recovery::recover(dirs, &recovery::Options::default()).unwrap().data_tree.tree().zxid().0
+    open::recover(dirs, &open::Options::default()).unwrap().data_tree.tree().zxid().0
 }

@@ -132,9 +132,7 @@ fn unless_full<T>(kept: Result<T, StorageError>) -> Result<Option<T>, StorageErr
 /// Replaces a segment by a copy of its beginning, so that its other hard links keep their content.
 fn unshare(path: &Path, bytes: u64) -> io::Result<()> {
     let temp = path.with_file_name(format!("{CONVERTING}segment"));
-    let mut copy = files::open(&temp, OpenOptions::new().write(true).create(true).truncate(true))?;
-    io::copy(&mut File::open(path)?.take(bytes), &mut copy)?;
-    files::sync(&copy, &temp)?;
+    files::write(&temp, File::open(path)?.take(bytes))?;
     files::rename(&temp, path)
 }
 

@@ -95,7 +95,7 @@ fn a_corrupt_server_recovers_or_names_the_corruption() {
     let mut random = Random::from_environment();
     let (mut cluster, intact, mut kept) = cluster_with_history(&mut random);
     let data = cluster.servers[HURT].dir.path().join("data");
-    let paths: Vec<String> = intact.paths().into_iter().filter(|path| path.starts_with("version-2/")).collect();
+    let paths: Vec<String> = intact.paths().into_iter().filter(|path| path.contains("version-2/")).collect();
     let mut ends: BTreeMap<(Corruption, End), u64> = BTreeMap::new();
     let mut done = 0;
     while done < corruptions {
@@ -166,6 +166,7 @@ fn lasting(tree: Znodes) -> Znodes {
 /// Three servers after some load. Returns them with one stopped, the files on its disk, and the common tree.
 fn cluster_with_history(random: &mut Random) -> (Ensemble, Files, Znodes) {
     let mut cluster = Ensemble::for_faults(3, SETTINGS);
+    cluster.servers[HURT].set_log_dir("datalog");
     let mut files = Files::default();
     files.put("myid", format!("{}\n", HURT + 1).as_bytes());
     let disk = Disk::mount(&cluster.servers[HURT].dir.path().join("data"), files, random.fork(0));

@@ -25,6 +25,8 @@ const FLUSHES: u64 = 60;
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 /// Frequent snapshots. Segments have the smallest size, 1 MiB.
 const SETTINGS: &str = "snapCount=300\nautopurge.purgeInterval=1\n";
+/// The separate `dataLogDir`.
+const LOG_DIR: &str = "datalog";
 /// Large enough to fill segments soon.
 const VALUE_BYTES_MAX: u64 = 12_000;
 
@@ -47,6 +49,7 @@ impl Powered {
     /// Servers that are not switched on yet.
     fn off(count: usize, mut random: Random) -> Powered {
         let cluster = Ensemble::for_faults(count, SETTINGS);
+        cluster.servers.iter().for_each(|server| server.set_log_dir(LOG_DIR));
         let disks = (0..count).map(|_| None).collect();
         Powered { cluster, disks, turn: random.below(FLUSH_ENGINES.len() as u64), random: random.fork(0) }
     }
@@ -181,9 +184,12 @@ fn apache_directory() -> Files {
     paths.sort();
     for path in paths {
         let name = path.file_name().expect("a file has a name").to_str().expect("it is ASCII");
-        if name.starts_with("log.") || name.starts_with("snapshot.") {
-            files.put(&format!("version-2/{name}"), &fs::read(&path).expect("it can be read"));
-        }
+        let place = match name.split_once('.') {
+            Some(("log", _)) => format!("{LOG_DIR}/version-2/{name}"),
+            Some(("snapshot", _)) => format!("version-2/{name}"),
+            _ => continue,
+        };
+        files.put(&place, &fs::read(&path).expect("it can be read"));
     }
     files
 }

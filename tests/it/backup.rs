@@ -229,7 +229,7 @@ fn a_backup_continues_after_corruption_that_a_start_ignores() {
     server.start();
     server.client().call(&set("/a", Some(b"last"))).ok();
     assert!(tool(&["export", "--path", "/a", data_dir], 0).contains("last"));
-    let said = tool(&["backup", "-o", backup, data_dir], 0);
+    let said = tool(&["backup", "-o", backup, data_dir], 1);
     assert!(said.contains("is damaged at byte") && said.contains("cannot be restored"), "{said}");
     assert!(tool(&["export", "--path", "/a", backup], 0).contains("last"));
     server.client().call(&set("/a", Some(b"later"))).ok();

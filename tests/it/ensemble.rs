@@ -394,6 +394,8 @@ fn a_server_that_has_lost_its_data_does_not_vote_before_it_has_it_again() {
 fn a_follower_whose_tree_is_not_the_leaders_says_so_and_copies_it() {
     const ALARM: &str = "Digests are not matching";
     const NO_SNAPSHOT: &str = "so no snapshot is taken";
+    let newest_snapshot =
+        |dir: &std::path::Path| snapshot::list(dir).unwrap().first().map(|it| snapshot::load(it).unwrap());
     let mut ensemble = Ensemble::run(3, 0, "4lw.commands.whitelist=*\n");
     let leader = ensemble.leader();
     let wrong = (leader + 1) % 3;
@@ -403,7 +405,7 @@ fn a_follower_whose_tree_is_not_the_leaders_says_so_and_copies_it() {
     let stopped = (0..5).find_map(|_| {
         ensemble.servers[wrong].stop();
         if !ensemble.servers[wrong].printed().contains(NO_SNAPSHOT) {
-            return snapshot::load_newest(&dir, None).expect("it can be read");
+            return newest_snapshot(&dir);
         }
         // It stopped before it had learned that everything is committed.
         ensemble.servers[wrong].spawn();
@@ -419,7 +421,7 @@ fn a_follower_whose_tree_is_not_the_leaders_says_so_and_copies_it() {
     ensemble.wait_for_mode(wrong, "following", |mode| mode == "follower");
     ensemble.assert_everywhere("/n", Some(b"right"));
     assert!(ensemble.servers[wrong].printed().contains("a quorum has another tree than this server"));
-    let kept = snapshot::load_newest(&dir.join("older-history.1"), None).expect("it can be read");
+    let kept = newest_snapshot(&dir.join("older-history.1"));
     assert_eq!(kept.expect("the files are kept").data_tree.tree().digest(), data_tree.tree().digest());
     ensemble.servers[leader].client().call(&create("/after", Some(b"x"))).ok();
     ensemble.assert_everywhere("/after", Some(b"x"));

@@ -45,6 +45,43 @@ fn a_member_without_its_last_segment_waits_for_the_one_with_the_writes() {
 }
 
 #[test]
+fn the_script_that_initializes_a_wiped_disk_is_no_override() {
+    require!(Need::Program("bash"));
+    let mut ensemble = one_forgets("", |server| {
+        let mut script = isolated_command(repository().join("tools/zkServer-initialize.sh"));
+        let done = script.arg("--force").arg("--configfile").arg(server.config_path()).output().unwrap();
+        assert!(done.status.success() && server.dir.path().join("data/initialize").exists(), "{done:?}");
+    });
+    wait_for_status(&ensemble.servers[1], 1, &["new or was wiped. It waits for server 3"]);
+    ensemble.servers[2].spawn();
+    ensemble.wait_until_all_serve();
+    ensemble.assert_everywhere("/late", Some(b""));
+}
+
+#[test]
+fn a_loss_on_all_members_is_a_problem_until_it_is_acknowledged() {
+    let mut ensemble = Ensemble::run(3, 0, "");
+    wait_for_identity(&ensemble);
+    ensemble.servers[0].client().call(&create("/lost", None)).ok();
+    let knows_write = |it: &Server| identity::load_positions(&it.log_dir()).unwrap().own.zxid.counter() > 1;
+    wait_for("the positions", || ensemble.servers.iter().all(knows_write).then_some(()));
+    ensemble.servers.iter_mut().for_each(Server::kill);
+    for server in &mut ensemble.servers {
+        segments::list(&server.log_dir()).unwrap().iter().for_each(|(_, path)| fs::remove_file(path).unwrap());
+        server.spawn();
+    }
+    ensemble.wait_until_all_serve();
+    let files: Vec<_> = ensemble.servers.iter().map(|it| it.log_dir().join("lostWrites")).collect();
+    wait_for("the records", || files.iter().all(|file| file.exists()).then_some(()));
+    ensemble.servers.iter_mut().for_each(Server::kill);
+    ensemble.servers.iter_mut().for_each(Server::spawn);
+    ensemble.wait_until_all_serve();
+    wait_for_status(&ensemble.servers[0], 1, &["has lost acknowledged writes", "lostWrites`"]);
+    files.iter().for_each(|file| fs::remove_file(file).unwrap());
+    wait_for_status(&ensemble.servers[0], 0, &[]);
+}
+
+#[test]
 fn after_the_override_the_member_with_the_lost_writes_stays_out() {
     let mut ensemble = one_forgets("", wipe);
     wait_for_status(&ensemble.servers[1], 1, &["new or was wiped. It waits for server 3"]);
@@ -151,7 +188,7 @@ fn the_golden_files_are_read_and_written_unchanged() {
         for sequence in 1..=count {
             segments::prepare(&dirs.log, sequence, segments::file_bytes(0), salts + sequence, None).unwrap();
         }
-        open_segments::missing(&dirs, Some(1)).unwrap()
+        open_segments::missing(&dirs).unwrap()
     };
     assert_eq!(missing(2, 0xa0), Some(segments::path(&dirs.log, 3)));
     assert_eq!(missing(3, 0xb0), Some(segments::path(&dirs.log, 1)), "another server's log");
@@ -165,4 +202,16 @@ fn the_golden_files_are_read_and_written_unchanged() {
     }
     dir.write("identity", &fs::read_to_string(golden.join("identity")).unwrap().replace("owner=1", "owner=3"));
     assert_eq!(identity::load(dir.path()).unwrap().map(|it| (it.owner, it.trust)), Some((None, Trust::Incomplete)));
+}
+
+#[test]
+fn the_golden_lineage_and_loss_are_read_and_written_unchanged() {
+    let (golden, dir) = (repository().join("tests/golden/identity-2"), Dir::new());
+    let (found, lost) = (identity::load(&golden).unwrap().unwrap(), identity::noted_loss(&golden).unwrap());
+    assert!(found.lineage.skips(lost) && found.lineage.confirms(Zxid(0x1_0000_0035)), "{found:?}");
+    identity::save(dir.path(), &found).unwrap();
+    identity::note_loss(dir.path(), lost).unwrap();
+    for name in ["identity", "lostWrites"] {
+        assert_eq!(fs::read(dir.path().join(name)).unwrap(), fs::read(golden.join(name)).unwrap(), "{name}");
+    }
 }

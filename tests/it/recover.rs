@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 
+use ringkeeper_storage::{identity, segments};
 use ringkeeper_testkit::*;
 
 fn recover(arguments: &[impl AsRef<OsStr>]) -> String {
@@ -29,6 +30,43 @@ fn choose(ensemble: &mut Ensemble, znode: &str) {
     ensemble.servers.iter_mut().for_each(Server::spawn);
     ensemble.wait_until_all_serve();
     ensemble.assert_everywhere(znode, Some(b"x"));
+}
+
+/// Stopped servers with `/early` in a snapshot, and `/late` only in the log.
+fn with_snapshot_and_log() -> Ensemble {
+    let mut ensemble = Ensemble::run(3, 0, "");
+    ensemble.servers[0].client().call(&create("/early", Some(b"x"))).ok();
+    ensemble.assert_everywhere("/early", Some(b"x"));
+    ensemble.servers[0].stop();
+    ensemble.servers[0].spawn();
+    ensemble.wait_until_all_serve();
+    let zxid = ensemble.servers[0].client().call(&create("/late", Some(b"x"))).zxid;
+    let positions = || identity::load_positions(&ensemble.servers[0].log_dir()).unwrap();
+    wait_for("the position", || (positions().own.zxid.0 >= zxid).then_some(()));
+    ensemble.servers.iter_mut().for_each(Server::kill);
+    ensemble
+}
+
+#[test]
+fn no_program_calls_data_complete_that_a_start_doubts() {
+    let mut ensemble = with_snapshot_and_log();
+    let server = &mut ensemble.servers[0];
+    let (config, data, backups) = (server.config_path(), server.dir.path().join("data"), Dir::new());
+    let ask = |name: &str| {
+        let check = program().arg("check-config").arg(&config).output().unwrap();
+        let mut backup = isolated_command(program_path("ringkeeper-snapshot"));
+        let backup = backup.args(["backup", "-o"]).args([&backups.path().join(name), &data]).output().unwrap();
+        (String::from_utf8([check.stdout, check.stderr].concat()).unwrap(), backup.status.code(), recover(&[&config]))
+    };
+    let (check, backup, report) = ask("whole");
+    assert!(!check.contains("will not vote") && backup == Some(0) && report.contains("Loses nothing"), "{report}");
+
+    std::fs::remove_file(segments::last_used(&server.log_dir()).unwrap().unwrap()).unwrap();
+    let (check, backup, report) = ask("short");
+    assert!(check.contains("The server will not vote"), "{check}");
+    assert!(backup == Some(1) && !report.contains("Loses nothing"), "{backup:?}\n{report}");
+    server.spawn();
+    wait_for("its doubt", || server.printed().contains("does not vote until it has caught up").then_some(()));
 }
 
 #[test]

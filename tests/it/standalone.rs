@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use ringkeeper_storage::directory::DataDirs;
-use ringkeeper_storage::recovery;
+use ringkeeper_storage::open;
 use ringkeeper_testkit::*;
 
 #[test]
@@ -86,7 +86,7 @@ fn the_kept_files_have_all_writes_of_a_server_that_ran_alone() {
     let (printed, kept) = (ensemble.servers[alone].printed(), dir.join("older-history.1"));
     assert!(printed.contains("Truncating log"), "{printed}");
     assert!(printed.contains(&format!("kept in {}", kept.display())), "{printed}");
-    let kept = recovery::recover(&DataDirs::same(&kept), &recovery::Options::default()).expect("it is whole");
+    let kept = open::recover(&DataDirs::same(&kept), &open::Options::default()).expect("it is whole");
     assert!((0..WRITES).all(|number| kept.data_tree.tree().get(&format!("/alone-{number}")).is_some()));
 
     // The second directory ends with the leader's DIFF. A restore says where that begins.

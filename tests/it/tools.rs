@@ -808,8 +808,8 @@ fn compressed_snapshots_are_read_and_written_like_plain_ones() {
         assert!(ends_with(0, snapshot_tool(&["verify", text(&file)])).contains("digest compared"), "{method}");
         ends_with(0, snapshot_tool(&["compare", text(&plain), text(&file)]));
         // The server can read it too, and converting it back gives the original.
-        let loaded = ringkeeper_storage::snapshot::load_newest(dir.path(), None).unwrap().expect("there is one");
-        assert_eq!(loaded.path, file);
+        let loaded = ringkeeper_storage::snapshot::load(&ringkeeper_storage::snapshot::list(dir.path()).unwrap()[0]);
+        assert_eq!(loaded.unwrap().file.path, file);
         let back = Dir::new();
         ends_with(0, snapshot_tool(&["convert", "--compression", "none", "-o", text(back.path()), text(&file)]));
         assert!(fs::read(back.path().join("snapshot.3b")).unwrap() == fs::read(&plain).unwrap());

@@ -10,7 +10,7 @@ use ringkeeper_core::tree::{DataTree, Meta, Owner};
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::apache_history::{self, History};
 use ringkeeper_storage::directory::DataDirs;
-use ringkeeper_storage::recovery::{self, Options};
+use ringkeeper_storage::open::{self, Options};
 use ringkeeper_storage::replay::Replay;
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 
@@ -118,8 +118,8 @@ fn a_replay_from_the_first_snapshot_has_apaches_digest_at_every_transaction() {
 fn taking_over_reads_the_newest_snapshot_and_the_later_log() {
     for version in VERSIONS {
         let dir = golden(version);
-        let loaded = snapshot::load_newest(&dir, None).unwrap().unwrap();
-        assert_eq!((loaded.zxid, loaded.unknown_acls), (RESTARTED_AT, 0));
+        let loaded = snapshot::load(&snapshot::list(&dir).unwrap()[0]).unwrap();
+        assert_eq!((loaded.file.zxid, loaded.unknown_acls), (RESTARTED_AT, 0));
         assert_eq!(loaded.last_recorded, Some(RESTARTED_AT), "{version}");
         let mut replay = Replay::on(loaded.data_tree);
         let report = apache_history::replay(&dir, &mut replay).unwrap();
@@ -138,7 +138,7 @@ fn the_data_of_old_releases_is_taken_over() {
         for file in fs::read_dir(golden(version)).unwrap().map(Result::unwrap) {
             fs::copy(file.path(), dir.join(file.file_name())).unwrap();
         }
-        let recovered = recovery::recover(&DataDirs::same(&dir), &Options::default());
+        let recovered = open::recover(&DataDirs::same(&dir), &Options::default());
         fs::remove_dir_all(&dir).unwrap();
         let data_tree = recovered.unwrap_or_else(|error| panic!("{version}: {error}")).data_tree;
         let expected = fs::read_to_string(golden(version).join("dump.txt")).unwrap();
@@ -186,7 +186,7 @@ fn a_snapshot_written_again_says_the_same() {
         let _ = fs::remove_dir_all(&again);
         fs::create_dir_all(&again).unwrap();
         snapshot::write(&again, &SnapshotSource::of(&data_tree, true), |_| {}).unwrap();
-        let written = snapshot::load_newest(&again, None).unwrap().unwrap();
+        let written = snapshot::load(&snapshot::list(&again).unwrap()[0]).unwrap();
         assert_eq!(znodes(&written.data_tree), znodes(&data_tree));
     }
 }

@@ -95,6 +95,20 @@ fn the_drivers_ask_the_runtime_for_time_and_random_numbers() {
     assert_none(&found, "drivers do not ask `runtime`");
 }
 
+/// The simulator crashes only in that layer.
+#[test]
+fn storage_changes_names_only_in_its_file_layer() {
+    const FORBIDDEN: [&str; 7] =
+        ["fs::write", "fs::rename", "fs::remove", "fs::copy", "fs::hard_link", "fs::create_dir", "fs::symlink("];
+    let mut found = Vec::new();
+    let sources = sources("src/storage").into_iter().chain(sources("src/server/shard"));
+    for source in sources.filter(|source| !source.path.ends_with("/files.rs")) {
+        let lines = source.code().filter(|(_, line)| FORBIDDEN.iter().any(|word| line.contains(word)));
+        found.extend(lines.map(|(number, line)| format!("{}:{number}: {}", source.path, line.trim())));
+    }
+    assert_none(&found, "use `files`");
+}
+
 /// The first use of AWS-LC's generator collects jitter entropy, which takes more CPU time than the rest of a start.
 #[test]
 fn only_tls_takes_random_numbers_from_aws_lc() {

@@ -13,6 +13,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::log::format::BLOCK_BYTES;
+use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::{segments, snapshot};
 use ringkeeper_testkit::Random;
 
@@ -75,9 +76,9 @@ impl Health {
     }
 
     /// Damages a file in this directory. Returns a description and the change: the file, the offset and the new bytes.
-    pub fn corrupt(&mut self, dir: &Path, chance: &mut Random) -> Option<(String, PathBuf, u64, Vec<u8>)> {
-        let segments = segments::list(dir).ok()?;
-        let snapshots = snapshot::list(dir).ok()?;
+    pub fn corrupt(&mut self, dirs: &DataDirs, chance: &mut Random) -> Option<(String, PathBuf, u64, Vec<u8>)> {
+        let segments = segments::list(&dirs.log).ok()?;
+        let snapshots = snapshot::list(&dirs.snapshots).ok()?;
         for _ in 0..TRIES_MAX {
             let of_log = chance.chance(60);
             let (path, end) = if of_log && !segments.is_empty() {

@@ -7,7 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use ringkeeper::config::EnsembleConfig;
+use ringkeeper::config::{Config, VERSION_DIR};
+use ringkeeper::server::data;
 use ringkeeper_core::log::SpareSegment;
 use ringkeeper_core::log::format::SegmentLink;
 use ringkeeper_core::node::upkeep::{self, SNAPSHOTS_COVERED};
@@ -17,20 +18,19 @@ use ringkeeper_core::types::Zxid;
 use ringkeeper_core::zab::effect::Epochs;
 use ringkeeper_core::zab::history::{History, Limits};
 use ringkeeper_storage::convert::{self, ApacheLogsWriter, Step, WrittenLog};
-use ringkeeper_storage::directory::DataDirs;
+use ringkeeper_storage::directory::{ACCEPTED_EPOCH, APACHE_LOG, APACHE_LOGS, DataDirs, SEGMENT};
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::files;
+use ringkeeper_storage::open::{self, Outcome, Recovery};
 use ringkeeper_storage::readers::{FileKind, find_logs};
-use ringkeeper_storage::recovery::{self, Recovery};
 use ringkeeper_storage::replay::Replay;
-use ringkeeper_storage::{
-    apache_log, empty_dir, epoch, identity, interleaved_logs, open_segments, replace, segments, snapshot,
-    snapshot_marker, trust,
-};
+use ringkeeper_storage::snapshot_marker::SnapshotId;
+use ringkeeper_storage::{apache_log, epoch, identity, interleaved_logs, open_segments, replace, segments, snapshot};
 use ringkeeper_testkit::Random;
 
 use crate::corruption::Health;
 use crate::drive::Drive;
+use crate::members::LOG_DIR;
 use crate::options::Options;
 use crate::power::Device;
 
@@ -38,7 +38,7 @@ use crate::power::Device;
 pub type Files = BTreeMap<String, Vec<u8>>;
 
 pub struct Disk {
-    pub dir: PathBuf,
+    pub dirs: DataDirs,
     /// How much recent history a start keeps.
     history: Limits,
     /// The tasks of the server use it too.
@@ -63,16 +63,35 @@ pub struct StartResult {
     pub spares: Vec<SpareSegment>,
     /// For the upkeep.
     pub files: upkeep::RecoveredFiles,
-    /// The reason, if all data was set aside before.
+    pub differs_since: Option<Zxid>,
+    /// Why all data was set aside, or why it differs from its digests.
     pub corruption: Option<String>,
 }
 
+/// Why a start has failed.
+pub enum Refusal {
+    Error(StorageError),
+    /// An inspection before it has said something else.
+    Unpredicted(String),
+}
+
+/// Whether this is one of the refusals that the loss of some files may cause: the snapshot that the log continues is
+/// gone, or the epochs contradict the data.
+pub fn is_about_lost_files(error: &StorageError) -> bool {
+    let StorageError::Unsupported { path, what, .. } = error else { return false };
+    what.ends_with("which is gone") && snapshot::of_name(path).is_some() || path.ends_with(ACCEPTED_EPOCH)
+}
+
 impl Disk {
-    pub fn new(dir: PathBuf, index: usize, options: &Options) -> Disk {
-        fs::create_dir_all(&dir).expect("the scratch directory can be written to");
-        let drive = Rc::new(Drive::new(&dir, index, options));
+    pub fn new(data_dir: &Path, index: usize, options: &Options) -> Disk {
+        let log_dir = if options.log_dir() > 0 { &data_dir.join(LOG_DIR) } else { data_dir };
+        let dirs = DataDirs { snapshots: data_dir.join(VERSION_DIR), log: log_dir.join(VERSION_DIR) };
+        for dir in [&dirs.snapshots, &dirs.log] {
+            fs::create_dir_all(dir).expect("the scratch directory can be written to");
+        }
+        let drive = Rc::new(Drive::new(&dirs, index, options));
         Disk {
-            dir,
+            dirs,
             history: options.history_limits(),
             drive,
             full_until_us: 0,
@@ -111,7 +130,7 @@ impl Disk {
 
     /// Damages the history. Returns a description, if there was anything to damage.
     pub fn corrupt(&mut self, chance: &mut Random) -> Option<String> {
-        let (what, path, at, bytes) = self.drive.health().corrupt(&self.dir, chance)?;
+        let (what, path, at, bytes) = self.drive.health().corrupt(&self.dirs, chance)?;
         self.drive.device().written(&path, at, &bytes);
         Some(what)
     }
@@ -123,9 +142,9 @@ impl Disk {
             return None;
         }
         let last = self.read_back(None).ok()?.data_tree.tree().zxid();
-        let right = epoch::load(&self.dir, last).ok()?;
+        let right = epoch::load(&self.dirs.snapshots, last).ok()?;
         let name = chance.pick(&["acceptedEpoch", "currentEpoch"]);
-        let path = self.dir.join(name);
+        let path = self.dirs.snapshots.join(name);
         let before = fs::read(&path).ok()?;
         let what = chance.pick(&["zeroed", "cut", "flipped"]);
         let mut now = before.clone();
@@ -136,7 +155,7 @@ impl Disk {
             _ => now[at] ^= 1 << chance.below(8),
         }
         self.put_epoch(&path, &now);
-        let is_told = epoch::load(&self.dir, last)
+        let is_told = epoch::load(&self.dirs.snapshots, last)
             .map_or(true, |found| found.current == right.current && found.accepted >= right.accepted);
         if !is_told {
             self.put_epoch(&path, &before);
@@ -150,20 +169,6 @@ impl Disk {
     fn put_epoch(&self, path: &Path, bytes: &[u8]) {
         fs::write(path, bytes).expect("the scratch directory can be written to");
         self.drive.device().replaced(path, bytes);
-    }
-
-    /// Reads the epochs at a start. If the start refuses them, restores the damaged file, like an operator, and starts
-    /// again.
-    fn load_epochs(&mut self, last: Zxid) -> Result<Epochs, String> {
-        let before = self.epochs_before.take();
-        let loaded = match (epoch::load(&self.dir, last), before) {
-            (Err(StorageError::Corrupt { .. } | StorageError::Unsupported { .. }), Some((path, bytes))) => {
-                self.put_epoch(&path, &bytes);
-                epoch::load(&self.dir, last)
-            }
-            (loaded, _) => loaded,
-        };
-        loaded.map_err(|error| error.to_string())
     }
 
     /// Whether there is no space for another file. Existing files can still be written, because the log's have their
@@ -196,7 +201,9 @@ impl Disk {
     pub fn may_be_lost(&self) -> bool {
         // Also those that no longer look complete: when they did, the server removed the log before them.
         self.has_had_mishap
-            || self.health().may_be_lost(&self.with_log(snapshot::list_by_name(&self.dir).unwrap_or_default()))
+            || self
+                .health()
+                .may_be_lost(&self.with_log(snapshot::list_by_name(&self.dirs.snapshots).unwrap_or_default()))
     }
 
     /// Whether there is no space, or was none so recently that the server still tells of it.
@@ -206,12 +213,13 @@ impl Disk {
 
     /// Whether the server has joined the ensemble, and does not doubt its data.
     pub fn is_trusted(&self) -> bool {
-        let identity = identity::load(&self.dir).expect("the scratch directory can be read");
-        epoch::is_noted(&self.dir) && identity.is_none_or(|identity| identity.trust.is_trusted())
+        let identity = identity::load(&self.dirs.snapshots).expect("the scratch directory can be read");
+        epoch::is_noted(&self.dirs.snapshots) && identity.is_none_or(|identity| identity.trust.is_trusted())
     }
 
     pub fn files(&self) -> Files {
-        let entries = fs::read_dir(&self.dir).expect("the scratch directory can be read").flatten();
+        let dirs = [&self.dirs.snapshots, &self.dirs.log].into_iter();
+        let entries = dirs.flat_map(|dir| fs::read_dir(dir).expect("the scratch directory can be read").flatten());
         entries
             .filter_map(|entry| Some((entry.file_name().into_string().ok()?, fs::read(entry.path()).ok()?)))
             .collect()
@@ -219,60 +227,75 @@ impl Disk {
 
     /// Replaces the disk by one with these files.
     pub fn put_files(&mut self, contents: &Files) {
-        fs::remove_dir_all(&self.dir).expect("the scratch directory can be written to");
-        fs::create_dir(&self.dir).expect("the scratch directory can be written to");
-        *self.drive.device() = Device::new(self.dir.clone());
+        let DataDirs { snapshots, log } = &self.dirs;
+        for dir in [snapshots, log] {
+            fs::remove_dir_all(dir)
+                .and_then(|()| fs::create_dir(dir))
+                .expect("the scratch directory can be written to");
+        }
+        *self.drive.device() = Device::new(&self.dirs);
         self.epochs_before = None;
         self.health().begins_again();
         let put = |(name, bytes): (&String, &Vec<u8>)| {
-            let path = self.dir.join(name);
-            files::create_empty(&path).and_then(|()| fs::write(&path, bytes)).and_then(|()| files::settle(&path))
+            let is_log = [SEGMENT, APACHE_LOG, APACHE_LOGS].iter().any(|start| name.starts_with(start));
+            files::write(&if is_log { log } else { snapshots }.join(name), &bytes[..])
         };
-        let written = self.at_files(|| contents.iter().try_for_each(put).and_then(|()| files::sync_dir(&self.dir)));
-        written.expect("the scratch directory can be written to");
+        let flush = |()| files::sync_dir(snapshots).and_then(|()| files::sync_dir(log));
+        self.at_files(|| contents.iter().try_for_each(put).and_then(flush)).expect("there is room");
     }
 
     /// Replaces the disk by an empty one. The operator has told the server not to vote then.
     pub fn wipe(&mut self) {
         self.put_files(&Files::new());
-        self.at_files(|| empty_dir::judge(&DataDirs::same(&self.dir), Zxid::ZERO, false, true))
-            .expect("an empty directory is valid");
+        self.at_files(|| replace::doubt(&self.dirs.snapshots)).expect("there is room");
     }
 
-    /// The first steps of a process. See `server::run`.
-    pub fn recover(&mut self, guarded: Option<&EnsembleConfig>) -> Result<StartResult, String> {
-        let mut corruption = None;
-        let recovered = match self.read_back(None) {
-            Err(error) if error.is_corruption() => {
-                corruption = Some(error.to_string());
-                self.at_files(|| replace::set_aside(&DataDirs::same(&self.dir))).map_err(|error| error.to_string())?;
-                self.health().begins_again();
-                self.read_back(None)
+    /// The server's own start. If that refuses a corrupt epoch, restores the file, like an operator, and starts again.
+    pub fn start(&mut self, config: &Config) -> Result<StartResult, Refusal> {
+        match (self.start_as_planned(config), self.epochs_before.take()) {
+            (
+                Err(Refusal::Error(StorageError::Corrupt { .. } | StorageError::Unsupported { .. })),
+                Some((path, bytes)),
+            ) => {
+                self.put_epoch(&path, &bytes);
+                self.start_as_planned(config)
             }
-            recovered => recovered,
+            (started, _) => started,
+        }
+    }
+
+    /// Checks that an inspection takes no step, and predicts the start.
+    fn start_as_planned(&self, config: &Config) -> Result<StartResult, Refusal> {
+        let no_step = |step: files::Step<'_>| panic!("an inspection takes the step {step:?}");
+        let plan = files::observe(Box::new(no_step), || data::inspect(config)).map_err(Refusal::Error)?;
+        let (outcome, planned) = (plan.outcome(data::role(config)), SnapshotId::of(plan.state.data_tree.tree()));
+        let mut recovery = match self.at_files(|| data::open(config)) {
+            Err(error) if error.is_full() || matches!(&outcome, Outcome::Refuses(why) if *why == error.to_string()) => {
+                return Err(Refusal::Error(error));
+            }
+            started => started.map_err(|error| Refusal::Unpredicted(format!("{outcome:?} is planned, but {error}")))?,
         };
-        let mut recovery = recovered.map_err(|error| error.to_string())?;
-        let epochs = self.load_epochs(recovery.data_tree.tree().zxid())?;
-        if let Some(it) = guarded {
-            let judged =
-                self.at_files(|| trust::judge(&DataDirs::same(&self.dir), &recovery, it.my_id, it.view.current()));
-            judged.map_err(|error| error.to_string())?;
-        }
-        if let Some(begun) = recovery.begun.filter(|_| self.has_had_mishap) {
-            self.at_files(|| snapshot_marker::note_loaded(&self.dir, begun)).map_err(|error| error.to_string())?;
-        }
+        let (dir, found) = (&self.dirs.snapshots, SnapshotId::of(recovery.data_tree.tree()));
+        let epochs = epoch::load(dir, found.zxid).map_err(Refusal::Error)?;
+        let identity = identity::load(dir).map_err(Refusal::Error)?.unwrap_or_default();
+        let in_doubt = replace::is_in_doubt(dir);
+        let corruption = match outcome {
+            Outcome::SetsAside(why) if in_doubt && found.zxid == Zxid::ZERO => {
+                self.health().begins_again();
+                Some(why)
+            }
+            Outcome::Loads(judged)
+                if found == planned
+                    && judged.as_ref().is_none_or(|it| (&it.identity, it.epoch) == (&identity, epochs.current)) =>
+            {
+                recovery.differs_since.map(|zxid| format!("the digests differ since {zxid}"))
+            }
+            _ => return Err(Refusal::Unpredicted(format!("{outcome:?} {planned:?} is planned, but it has {found:?}"))),
+        };
         let files = recovery.take_found();
-        let Recovery { data_tree, log, history, .. } = recovery;
-        Ok(StartResult {
-            data_tree,
-            history: history.expect("it was asked for"),
-            epochs,
-            in_doubt: replace::is_in_doubt(&self.dir),
-            end: log.end,
-            spares: log.spares,
-            files,
-            corruption,
-        })
+        let Recovery { data_tree, log, history, differs_since, .. } = recovery;
+        let (history, end, spares) = (history.expect("a member keeps it"), log.end, log.spares);
+        Ok(StartResult { data_tree, history, epochs, in_doubt, end, spares, files, differs_since, corruption })
     }
 
     /// Describes any snapshot that, together with the later log, does not lead to this state. Ignores damaged ones.
@@ -280,14 +303,15 @@ impl Disk {
         if self.health().is_hurt() || self.has_had_mishap {
             return None;
         }
-        let kept = snapshot::list(&self.dir).expect("the scratch directory can be read");
+        let kept = snapshot::list(&self.dirs.snapshots).expect("the scratch directory can be read");
+        let named = snapshot::list_by_name(&self.dirs.snapshots).expect("the scratch directory can be read");
         self.with_log(kept).iter().find_map(|file| {
             let why = |error: StorageError| format!("from {} on the log cannot be read: {error}", file.zxid);
             let mut replay = match snapshot::load(file) {
                 Ok(loaded) => Replay::on(loaded.data_tree),
                 Err(error) => return Some(why(error)),
             };
-            if let Err(error) = interleaved_logs::replay(&DataDirs::same(&self.dir), &mut replay) {
+            if let Err(error) = interleaved_logs::replay(&self.dirs, &named, [true; 2], &mut replay) {
                 return Some(why(error));
             }
             let tree = replay.data_tree.tree();
@@ -300,14 +324,14 @@ impl Disk {
     /// state, and sometimes removes the native log afterwards. Returns a description, or `None` without a log.
     pub fn convert(&mut self, chance: &mut Random) -> Result<Option<String>, String> {
         let Recovery { data_tree, .. } = self.read_back(None).map_err(|error| error.to_string())?;
-        if segments::list(&self.dir).expect("the scratch directory can be read").is_empty() {
+        if segments::list(&self.dirs.log).expect("the scratch directory can be read").is_empty() {
             return Ok(None);
         }
         if chance.chance(20) {
-            self.drive.interrupted(chance.below(8), || drop(write_as_apache(&self.dir, Zxid::ZERO)));
+            self.drive.interrupted(chance.below(8), || drop(write_as_apache(&self.dirs, Zxid::ZERO)));
             return Ok(Some("its conversion is interrupted".to_owned()));
         }
-        let written = self.at_files(|| write_as_apache(&self.dir, Zxid::ZERO)).map_err(|error| error.to_string())?;
+        let written = self.at_files(|| write_as_apache(&self.dirs, Zxid::ZERO)).map_err(|error| error.to_string())?;
         let tree = data_tree.tree();
         let found = self.read_apaches().map_err(|error| error.to_string())?;
         if (found.tree().zxid(), found.tree().digest()) != (tree.zxid(), tree.digest()) {
@@ -325,11 +349,12 @@ impl Disk {
     /// Removes the segments from this number on.
     fn remove_segments(&mut self, from: u64) -> Result<(), StorageError> {
         self.at_files(|| {
-            open_segments::note(&DataDirs::same(&self.dir), &[])?;
-            for (_, path) in segments::list(&self.dir)?.into_iter().rev().filter(|(sequence, _)| *sequence >= from) {
+            open_segments::note(&self.dirs, &[])?;
+            for (_, path) in segments::list(&self.dirs.log)?.into_iter().rev().filter(|(sequence, _)| *sequence >= from)
+            {
                 files::remove(&path).map_err(StorageError::io("remove", &path))?;
             }
-            segments::sync_dir(&self.dir)
+            segments::sync_dir(&self.dirs.log)
         })?;
         // The records about segments.
         self.health().begins_again();
@@ -340,53 +365,53 @@ impl Disk {
     /// Returns a description, or `None` if the log is too short.
     pub fn take_turn(&mut self, chance: &mut Random) -> Result<Option<String>, StorageError> {
         // A crash may have interrupted the replacement of all files. This finishes it.
-        self.at_files(|| replace::finish(&DataDirs::same(&self.dir)))?;
+        self.at_files(|| replace::finish(&self.dirs))?;
         let mut links = Vec::new();
-        for (sequence, path) in segments::list(&self.dir)? {
+        for (sequence, path) in segments::list(&self.dirs.log)? {
             links.extend(segments::link_of(sequence, &path)?.map(|link| (sequence, link.zxid)));
         }
         if links.len() < 2 {
             return Ok(None);
         }
         let (sequence, begin) = links[1 + chance.below(links.len() - 1)];
-        let snapshots = self.with_log(snapshot::list(&self.dir)?);
+        let snapshots = self.with_log(snapshot::list(&self.dirs.snapshots)?);
         if !snapshots.iter().any(|snapshot| snapshot.zxid <= begin) {
             return Ok(None);
         }
         if !snapshots.iter().any(|snapshot| snapshot.zxid == begin) {
             let data_tree = self.read_back(Some(begin))?.data_tree;
-            self.at_files(|| snapshot::write(&self.dir, &SnapshotSource::of(&data_tree, true), |_| {}))?;
+            self.at_files(|| snapshot::write(&self.dirs.snapshots, &SnapshotSource::of(&data_tree, true), |_| {}))?;
         }
-        self.at_files(|| write_as_apache(&self.dir, begin))?;
+        self.at_files(|| write_as_apache(&self.dirs, begin))?;
         self.remove_segments(sequence)?;
         Ok(Some(format!("the transactions after {begin} are in a log of Apache's")))
     }
 
     /// The state with which Apache would start.
     fn read_apaches(&self) -> Result<DataTree, StorageError> {
-        let copy = self.dir.with_extension("apache");
+        let copy = self.dirs.snapshots.with_extension("apache");
         fs::create_dir(&copy).expect("the scratch directory can be written to");
-        let snapshots = snapshot::list_by_name(&self.dir)?.into_iter().map(|file| file.path);
-        for path in snapshots.chain(apache_log::list(&self.dir)?.into_iter().map(|file| file.path)) {
+        let snapshots = snapshot::list_by_name(&self.dirs.snapshots)?.into_iter().map(|file| file.path);
+        for path in snapshots.chain(apache_log::list(&self.dirs.log)?.into_iter().map(|file| file.path)) {
             let name = path.file_name().expect("a file of a directory has a name");
             fs::copy(&path, copy.join(name)).expect("the scratch directory can be written to");
         }
-        let found = recovery::recover(&DataDirs::same(&copy), &recovery::Options::default());
+        let found = open::recover(&DataDirs::same(&copy), &open::Options::default());
         fs::remove_dir_all(&copy).expect("the scratch directory can be written to");
         Ok(found?.data_tree)
     }
 
     pub fn read_back(&self, until: Option<Zxid>) -> Result<Recovery, StorageError> {
-        let options = recovery::Options { until, keep_history: Some(self.history), ..recovery::Options::default() };
-        self.at_files(|| recovery::recover(&DataDirs::same(&self.dir), &options))
+        let options = open::Options { until, keep_history: Some(self.history), ..open::Options::default() };
+        self.at_files(|| open::recover(&self.dirs, &options))
     }
 }
 
 /// Converts the transactions after `begin`, as `tools/log/convert.rs` does. Skips those that Apache's log already has.
-fn write_as_apache(dir: &Path, begin: Zxid) -> Result<Vec<WrittenLog>, StorageError> {
-    let logs = find_logs(dir)?;
-    convert::leave_first_snapshot(&logs, dir)?;
-    let mut writer = ApacheLogsWriter::new(dir);
+fn write_as_apache(dirs: &DataDirs, begin: Zxid) -> Result<Vec<WrittenLog>, StorageError> {
+    let logs = find_logs(&dirs.log)?;
+    convert::leave_first_snapshot(&logs, &dirs.snapshots)?;
+    let mut writer = ApacheLogsWriter::new(&dirs.log);
     convert::each(&logs, Zxid::ZERO, |file, step| match step {
         Step::Txn(entry) if file.kind == FileKind::NativeLog && entry.zxid > begin => {
             writer.append(entry.zxid, &entry.payload)

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use ringkeeper::runtime::simulated;
 use ringkeeper_core::log::format::BLOCK_BYTES;
+use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::files;
 use ringkeeper_testkit::Random;
 
@@ -22,6 +23,8 @@ use crate::power::Device;
 pub const SECTOR_BYTES: usize = 512;
 /// A process may end after any of the first steps of its work on files.
 const STEPS_MAX: usize = 16;
+/// Or after any of so many, because keeping a history comes before the steps that matter most.
+const LONG_STEPS_MAX: usize = 64;
 
 pub struct Drive {
     device: Rc<RefCell<Device>>,
@@ -45,7 +48,7 @@ pub struct Conditions {
 }
 
 impl Drive {
-    pub fn new(dir: &Path, index: usize, options: &Options) -> Drive {
+    pub fn new(dirs: &DataDirs, index: usize, options: &Options) -> Drive {
         let conditions = Conditions {
             chance: Random::new(options.seed ^ u64::from_le_bytes(*b"drives..") ^ (index as u64) << 56),
             flush_us: options.flush_us(),
@@ -54,7 +57,7 @@ impl Drive {
             fails_next: false,
         };
         Drive {
-            device: Rc::new(RefCell::new(Device::new(dir.to_owned()))),
+            device: Rc::new(RefCell::new(Device::new(dirs))),
             health: RefCell::default(),
             conditions: RefCell::new(conditions),
             is_corrupt: options.damages() > 0,
@@ -138,7 +141,8 @@ impl simulated::Disk for Drive {
 
     fn work(&self, is_cut: bool, work: &mut dyn FnMut()) {
         if is_cut {
-            let steps = self.conditions().chance.below(STEPS_MAX);
+            let steps_max = self.conditions().chance.pick(&[STEPS_MAX, LONG_STEPS_MAX]);
+            let steps = self.conditions().chance.below(steps_max);
             self.interrupted(steps, work);
         } else {
             self.at_files(work);

@@ -342,7 +342,7 @@ impl World {
         let Some(process) = self.process(server) else { return };
         let offered = process.drivers.upkeep.stored().after;
         let disk = &self.servers[server].disk;
-        if let Ok(Some((_, first))) = segments::first_link(&disk.dir)
+        if let Ok(Some((_, first))) = segments::first_link(&disk.dirs.log)
             && first.zxid > offered
             && !disk.health().is_hurt()
         {

@@ -153,7 +153,7 @@ impl World {
 
     /// All files were replaced by the state at `zxid`.
     fn check_old_log_is_gone(&mut self, server: usize, zxid: Zxid) {
-        let dir = &self.servers[server].disk.dir;
+        let dir = &self.servers[server].disk.dirs.log;
         let converted = apache_log::list(dir).expect("the scratch directory can be read");
         let native = segments::list(dir).expect("the scratch directory can be read");
         let links = native.iter().filter_map(|(sequence, path)| segments::link_of(*sequence, path).ok()?);
@@ -187,7 +187,7 @@ impl World {
     fn may_give_up(&mut self, server: usize) {
         let until = self.process(server).and_then(|process| process.ensemble.reads_until);
         let disk = &self.servers[server].disk;
-        let snapshots = snapshot::list(&disk.dir).unwrap_or_default();
+        let snapshots = snapshot::list(&disk.dirs.snapshots).unwrap_or_default();
         let cannot_go_back = until.is_some_and(|until| snapshots.iter().all(|snapshot| snapshot.zxid > until));
         if !disk.health().is_hurt() && !cannot_go_back {
             self.checker.violated("Recovery", format!("server {} gives its history up", server + 1));
@@ -196,7 +196,7 @@ impl World {
 
     /// A server saves the epoch of a history only after the history.
     fn keeps_order_on_disk(&mut self, server: usize, current: Epoch) {
-        let before = epoch::load(&self.servers[server].disk.dir, Zxid::ZERO).map(|epochs| epochs.current);
+        let before = epoch::load(&self.servers[server].disk.dirs.snapshots, Zxid::ZERO).map(|epochs| epochs.current);
         let Some(process) = self.servers[server].process.as_ref() else { return };
         let is_flushed = {
             let ordering = process.ordering();

@@ -2,7 +2,7 @@
 
 use std::cell::{Ref, RefMut};
 use std::fmt::Display;
-use std::path::PathBuf;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use ringkeeper_testkit::Random;
 
 use crate::checker::ServingPeriod;
 use crate::client;
-use crate::disk::{Disk, StartResult};
+use crate::disk::{Disk, Refusal, StartResult, is_about_lost_files};
 use crate::drivers::Drivers;
 use crate::elections::Elections;
 use crate::ensemble::EnsembleWork;
@@ -121,7 +121,7 @@ pub struct Server {
 }
 
 impl Server {
-    pub fn new(index: usize, options: &Options, dir: PathBuf) -> Server {
+    pub fn new(index: usize, options: &Options, dir: &Path) -> Server {
         let drift = options.drift_ppm() as i64;
         // Every other server has a fast clock.
         let drift_ppm = if index.is_multiple_of(2) { drift } else { -drift };
@@ -192,20 +192,23 @@ impl World {
         let config = self.read_config(server);
         let disk = &mut self.servers[server].disk;
         let may_be_lost = disk.may_be_lost();
-        let mut found = match disk.recover(config.ensemble.as_ref().filter(|ensemble| ensemble.data_guard)) {
+        let mut found = match disk.start(&config) {
             Ok(found) => found,
-            Err(why) if disk.is_full() => {
+            Err(Refusal::Unpredicted(what)) => return self.checker.violated("Plan", format!("server {id}: {what}")),
+            Err(Refusal::Error(why)) if disk.is_full() && why.is_full() => {
                 note!(self, "{id} does not start: {why}");
                 return self.after(1_000_000, WorldEvent::Fault(crate::faults::Fault::Start(server)));
             }
             // The operator replaces a server that refuses the rest of its files.
-            Err(why) if disk.has_had_mishap => {
+            Err(Refusal::Error(why)) if disk.has_had_mishap && is_about_lost_files(&why) => {
                 disk.has_had_mishap = false;
                 disk.put_files(&Default::default());
                 note!(self, "{id} does not start, and is wiped: {why}");
                 return self.start(server);
             }
-            Err(why) => return self.checker.violated("Recovery", format!("server {id} does not start: {why}")),
+            Err(Refusal::Error(why)) => {
+                return self.checker.violated("Recovery", format!("server {id} does not start: {why}"));
+            }
         };
         if let Some(corruption) = &found.corruption {
             note!(self, "{id} finds damage: {corruption}");
@@ -237,7 +240,7 @@ impl World {
         let clock = self.runtime.run_as(tasks, Clock::start);
         let begin = || match &config.ensemble {
             Some(ensemble) if !self.options.is_alone() => {
-                let past = (Some(found.history), None);
+                let past = (Some(found.history), found.differs_since);
                 engine::member(&config, ensemble, found.data_tree, past, clock).expect("its epochs were read before")
             }
             _ => self.servers[server].disk.at_files(|| engine::standalone(&config, found.data_tree, clock)),

@@ -18,6 +18,8 @@ use crate::world::World;
 pub const PORTS: [u16; 2] = [1, 2];
 /// `observerMasterPort` of all servers.
 pub const OBSERVER_MASTER_PORT: u16 = 3;
+/// `dataLogDir`, below `dataDir`.
+pub const LOG_DIR: &str = "log";
 /// Time between two purges of old snapshots.
 const PURGE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -65,6 +67,9 @@ pub fn write_files(dir: &Path, server: usize, options: &Options) {
         options.tick_ms(),
         options.reconfigs() > 0
     );
+    if options.log_dir() > 0 {
+        text += &format!("dataLogDir={}\n", dir.join(LOG_DIR).display());
+    }
     if options.masters() > 0 {
         text += &format!("observerMasterPort={OBSERVER_MASTER_PORT}\n");
     }
@@ -83,7 +88,7 @@ pub fn write_files(dir: &Path, server: usize, options: &Options) {
 impl World {
     /// Reads the configuration with which a server starts.
     pub fn read_config(&self, server: usize) -> Config {
-        let path = self.servers[server].disk.dir.with_file_name("zoo.cfg");
+        let path = self.servers[server].disk.dirs.snapshots.with_file_name("zoo.cfg");
         let text = fs::read_to_string(&path).expect("it was written");
         let mut found = Config::parse(text.as_bytes(), &path);
         if let Err(ConfigError::Missing { .. }) = &found {

@@ -4,7 +4,7 @@
 use std::fs;
 
 use ringkeeper_core::types::{ServerId, Zxid};
-use ringkeeper_storage::directory::{IDENTITY, SEGMENT};
+use ringkeeper_storage::directory::{DataDirs, IDENTITY, SEGMENT};
 use ringkeeper_storage::{identity, segments};
 
 use crate::disk::Files;
@@ -48,27 +48,43 @@ const WHOLE_HISTORY: u64 = 1_000_000;
 impl World {
     pub fn suffer_mishap(&mut self) {
         let Some(mishap) = self.options.mishap().checked_sub(1).map(|at| MISHAPS[at as usize]) else { return };
-        let (options, voters) = (&self.options, self.options.voters() as usize);
-        // Session ids are lost too, so the clock must not have gone back.
-        if voters < 2 || options.strangers() + options.reconfigs() + options.damages() + options.jumps() > 0 {
-            return;
-        }
-        let victim = self.chance.below(voters);
-        note!(self, "the mishap: {mishap:?}, to server {}", victim + 1);
         self.repair();
-        match mishap {
+        let voters: Vec<usize> = self.members().into_iter().filter(|(_, votes)| *votes).map(|(it, _)| it).collect();
+        let victim = voters[self.chance.below(voters.len())];
+        note!(self, "the mishap: {mishap:?}, to server {}", victim + 1);
+        let has_happened = self.obstacle(mishap, victim).and_then(|()| match mishap {
             Mishap::Adoption => self.interrupt_adoption(),
             Mishap::Diverged => self.diverge(),
-            // A member of every quorum has all writes, and the others cannot commit without it. It may go on alone.
-            Mishap::Alone if self.is_needed(victim) => {}
             _ => self.forget(victim, mishap),
+        });
+        match has_happened {
+            Ok(()) => self.counts.mishaps += 1,
+            Err(why) => {
+                note!(self, "the mishap is skipped: {why}");
+                self.counts.skipped_mishaps += 1;
+            }
         }
         self.repair();
         self.wait_for_writes();
     }
 
-    fn forget(&mut self, victim: usize, mishap: Mishap) {
-        let all: Vec<usize> = (0..self.servers.len()).collect();
+    /// An error says why the guarantee does not cover the mishap in this run.
+    fn obstacle(&self, mishap: Mishap, victim: usize) -> Result<(), &'static str> {
+        let options = &self.options;
+        match mishap {
+            _ if options.is_alone() || options.strangers() > 0 => Err("a server has no guard"),
+            _ if self.ensemble().voters().count() < 2 => Err("there is only one voter"),
+            _ if self.servers.iter().any(|it| it.disk.health().is_hurt()) => Err("corruption is a mishap already"),
+            _ if options.jumps() > 0 => Err("session ids would be lost after the clock has gone back"),
+            Mishap::Alone if options.reconfigs() > 0 => Err("zoo.cfg does not list the members"),
+            Mishap::Alone if self.is_needed(victim) => Err("a member of every quorum may go on alone"),
+            _ => Ok(()),
+        }
+    }
+
+    fn forget(&mut self, victim: usize, mishap: Mishap) -> Result<(), &'static str> {
+        let all: Vec<usize> = self.members().into_keys().collect();
+        (0..self.servers.len()).filter(|server| !all.contains(server)).for_each(|server| self.take_away(server));
         let mut lagging: Vec<usize> = Vec::new();
         for server in all.iter().copied().filter(|server| *server != victim) {
             if self.is_enough_left(&lagging.iter().copied().chain([server]).collect()) {
@@ -76,8 +92,7 @@ impl World {
             }
         }
         if lagging.len() + 1 == all.len() {
-            // By its weight, it would have the only copy.
-            return;
+            return Err("by its weight, it would have the only copy");
         }
         let old = self.servers[victim].disk.files();
         self.wait_for_writes();
@@ -90,7 +105,7 @@ impl World {
         }
         self.wait_for_writes();
         all.iter().for_each(|server| self.take_away(*server));
-        let other = lagging.first().copied().unwrap_or((victim + 1) % all.len());
+        let other = lagging.first().copied().or(all.iter().copied().find(|it| *it != victim)).expect("there are two");
         self.damage(victim, mishap, old, other);
         for server in lagging.into_iter().chain([victim]) {
             self.lost.remove(&server);
@@ -105,17 +120,39 @@ impl World {
         self.pause();
         if matches!(mishap, Mishap::Foreign | Mishap::Alone) || mishap == Mishap::Cloned && self.is_needed(victim) {
             self.correct(victim, mishap);
+        } else if self.chance.chance(60) {
+            self.interrupt_catch_up(victim);
         }
+        Ok(())
+    }
+
+    /// All servers return. While the victim catches up, it or its leader loses power, and the leader stays away.
+    fn interrupt_catch_up(&mut self, victim: usize) {
+        self.lost.clear();
+        (0..self.servers.len()).for_each(|server| self.start(server));
+        let master = |world: &World| world.servers[victim].process.as_ref()?.peer()?.master();
+        self.run_until(self.options.flush_us().max(500), |it| master(it).is_some() || it.servers[victim].serves());
+        let Some(leader) = master(self).map(|id| id.0 as usize - 1) else { return };
+        let delay_us = self.chance.below(self.travel_us()) / self.chance.pick(&[1, 4, 16]);
+        self.run_for(delay_us);
+        self.take_away(leader);
+        if self.chance.chance(50) {
+            self.kill(victim);
+            self.servers[victim].disk.lose_power(true, &mut self.chance);
+            self.start(victim);
+        }
+        self.pause();
     }
 
     fn damage(&mut self, victim: usize, mishap: Mishap, old: Files, other: usize) {
-        let (mut files, dir) = (self.servers[victim].disk.files(), self.servers[victim].disk.dir.clone());
+        let (mut files, dirs) = (self.servers[victim].disk.files(), self.servers[victim].disk.dirs.clone());
+        let DataDirs { snapshots: dir, log } = dirs;
         match mishap {
             Mishap::Wiped => files.clear(),
             Mishap::LostLog => files.retain(|name, _| !name.starts_with(SEGMENT)),
             Mishap::LostSegment => {
-                let last = segments::last_used(&dir).expect("the scratch directory can be read");
-                files.retain(|name, _| Some(dir.join(name)) != last);
+                let last = segments::last_used(&log).expect("the scratch directory can be read");
+                files.retain(|name, _| Some(log.join(name)) != last);
             }
             // A server that finds corruption never votes by itself.
             Mishap::LostFiles if !self.is_needed(victim) => files.retain(|_, _| self.chance.chance(67)),
@@ -151,46 +188,51 @@ impl World {
         self.kill(victim);
         let disk = &mut self.servers[victim].disk;
         match mishap {
-            Mishap::Alone => members::write_files(disk.dir.parent().expect("it has one"), victim, &self.options),
+            Mishap::Alone => {
+                members::write_files(disk.dirs.snapshots.parent().expect("it has one"), victim, &self.options)
+            }
             _ => disk.put_files(&Files::new()),
         }
     }
 
     /// Marks the last proposals of an isolated leader as committed. No client has seen them, so all other checks hold.
-    fn diverge(&mut self) {
+    fn diverge(&mut self) -> Result<(), &'static str> {
         // Only a TRUNC shows what the next leader lacks, and that needs its history.
         let gets_trunc = self.options.history() >= WHOLE_HISTORY && self.options.epoch() == 0;
         self.wait_for_writes();
         self.pause();
-        let Some(victim) = self.leader().filter(|leader| gets_trunc && !self.is_needed(*leader)) else { return };
+        let victim = self.leader().filter(|leader| gets_trunc && !self.is_needed(*leader));
+        let victim = victim.ok_or("the next leader would send no TRUNC")?;
         let others = (0..self.servers.len()).filter(|other| *other != victim);
         self.faults().cuts.extend(others.map(|other| (victim, other)));
         self.runtime.faults_changed();
         self.pause();
-        let Some(last) = self.servers[victim].process.as_ref().map(|process| process.durable) else { return };
+        let last =
+            self.servers[victim].process.as_ref().map(|process| process.durable).ok_or("the leader has ended")?;
         self.take_away(victim);
         let disk = &self.servers[victim].disk;
-        let mut positions = identity::load_positions(&disk.dir).expect("the scratch directory can be read");
+        let mut positions = identity::load_positions(&disk.dirs.snapshots).expect("the scratch directory can be read");
         positions.own.zxid = last;
-        disk.at_files(|| identity::save_positions(&disk.dir, &positions, true)).expect("there is room");
+        disk.at_files(|| identity::save_positions(&disk.dirs.snapshots, &positions, true)).expect("there is room");
         self.wait_for_writes();
         if !self.checker.is_committed(last) {
             self.faults().cuts.clear();
             self.runtime.faults_changed();
             self.correct(victim, Mishap::Diverged);
         }
+        Ok(())
     }
 
-    fn interrupt_adoption(&mut self) {
+    fn interrupt_adoption(&mut self) -> Result<(), &'static str> {
         let servers = 0..self.servers.len();
         for server in servers.clone() {
             self.kill(server);
             let disk = &self.servers[server].disk;
-            disk.at_files(|| identity::remove(&disk.dir)).expect("the scratch directory can be written to");
+            disk.at_files(|| identity::remove(&disk.dirs.snapshots)).expect("the scratch directory can be written to");
         }
         servers.clone().for_each(|server| self.start(server));
         let has_id = |world: &World, server: &usize| {
-            let text = fs::read_to_string(world.servers[*server].disk.dir.join(IDENTITY));
+            let text = fs::read_to_string(world.servers[*server].disk.dirs.snapshots.join(IDENTITY));
             text.is_ok_and(|text| text.contains("ensemble="))
         };
         self.run_until(self.options.flush_us().max(500), |world| servers.clone().any(|it| has_id(world, &it)));
@@ -206,6 +248,7 @@ impl World {
             }
         }
         self.pause();
+        Ok(())
     }
 
     fn is_needed(&self, server: usize) -> bool {

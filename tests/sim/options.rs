@@ -92,6 +92,7 @@ options! {
     watchers: "Clients with a persistent watch on the whole tree. No seed has any.",
     rate: "`ringkeeper.writesPerSecond.*` for all clients of a server together, or 0 for no limit, as with every seed.",
     hiccups: "Short disturbances after the other faults: see `hiccups.rs`. No seed has any.",
+    log_dir: "Whether the log has a `dataLogDir`, on another file system.",
     mishap: "A mishap to one server after all other faults: see `mishaps::MISHAPS`. 0 stands for none.",
     blow: "The last fault, during which the others must have a leader: see `final_fault::FINAL_FAULTS`. 8 stands for none.",
 }
@@ -102,6 +103,7 @@ const APACHE_EPOCH_MIN_MS: u64 = 1_000;
 /// Options that are reduced for a failing run, with their least useful value.
 pub const SHRINKABLE: &[(&str, u64)] = &[
     ("rate", 0),
+    ("log_dir", 0),
     ("watchers", 0),
     ("readers", 0),
     ("hasty", 0),
@@ -332,6 +334,7 @@ impl Options {
         }
         let mishap = Random::new(seed ^ u64::from_le_bytes(*b"mishaps.")).below(2 * mishaps::MISHAPS.len());
         options.set("mishap", mishaps::MISHAPS.len().saturating_sub(mishap) as u64).expect("it is one of the names");
+        options.set("log_dir", seed % 2).expect("it is one of the names");
         (options, r)
     }
 

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow without optimization: cargo test-sim"]
+    #[ignore = "slow without optimization; `cargo test-sim` runs it, in the suite `sim`"]
     fn unnecessary_options_of_a_failure_are_removed() {
         let _alone = run::alone();
         run::keep_panics_quiet();

@@ -1,35 +1,28 @@
 //! The effects of a power loss: unflushed data is lost. A file has its content from the last flush, or some sectors of
-//! the later one. Of the names that changed since the last flush of the directory, the first few remain changed,
-//! because file systems keep their order.
+//! the later one. Of the names that changed since the last flush of their directory, the first few remain changed,
+//! because a file system keeps their order. Two file systems have no common order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::files::Step;
 use ringkeeper_testkit::Random;
 
 use crate::drive::SECTOR_BYTES;
 
 type Inode = u64;
+type Names = BTreeMap<PathBuf, Inode>;
 
-/// A change of a name that is not durable.
-enum Change {
-    Link(String, Inode),
-    Unlink(String),
-    Move(String, String, Inode),
-}
+/// Stands for every directory.
+const DIRECTORY: Inode = 0;
+const WRITABLE: &str = "the scratch directory can be written to";
 
-/// A directory as it is on the device.
+/// The data directories as they are on the device, each on its own file system.
 pub struct Device {
-    dir: PathBuf,
-    names: BTreeMap<String, Inode>,
-    durable: BTreeMap<String, Inode>,
-    changes: Vec<Change>,
-    /// The content of each file at its last flush.
-    flushed: BTreeMap<Inode, Vec<u8>>,
-    next: Inode,
+    volumes: Vec<Volume>,
     /// Whether there is no space for another file.
     pub is_full: bool,
     /// Whether it then also needs space to overwrite an epoch.
@@ -38,24 +31,29 @@ pub struct Device {
     pub steps_left: Option<usize>,
 }
 
-impl Device {
-    pub fn new(dir: PathBuf) -> Device {
-        Device {
-            dir,
-            names: BTreeMap::new(),
-            durable: BTreeMap::new(),
-            changes: Vec::new(),
-            flushed: BTreeMap::new(),
-            next: 0,
-            is_full: false,
-            copies: false,
-            steps_left: None,
-        }
-    }
+#[derive(Default)]
+struct Volume {
+    root: PathBuf,
+    names: Names,
+    durable: Names,
+    /// The changes of names that are not durable.
+    changes: Vec<Change>,
+    /// The content of each file at its last flush.
+    flushed: BTreeMap<Inode, Vec<u8>>,
+    last: Inode,
+}
 
-    /// The name of a file in this directory. `None` for other files.
-    fn name(&self, path: &Path) -> Option<String> {
-        (path.parent() == Some(&self.dir)).then(|| path.file_name()?.to_str().map(str::to_owned))?
+/// A rename has both parts.
+struct Change {
+    removed: Option<PathBuf>,
+    added: Option<(PathBuf, Inode)>,
+}
+
+impl Device {
+    pub fn new(dirs: &DataDirs) -> Device {
+        let roots = BTreeSet::from([dirs.snapshots.clone(), dirs.log.clone()]);
+        let volumes = roots.into_iter().map(|root| Volume { root, ..Volume::default() }).collect();
+        Device { volumes, is_full: false, copies: false, steps_left: None }
     }
 
     /// Records a step, or fails it after the crash.
@@ -65,58 +63,38 @@ impl Device {
             Some(left) => *left -= 1,
             None => {}
         }
-        match step {
-            Step::Open(path) => {
-                if self.is_full && self.copies && path.to_string_lossy().ends_with("Epoch") {
-                    return Err(io::ErrorKind::StorageFull.into());
-                }
-                if let Some(name) = self.name(path)
-                    && !self.names.contains_key(&name)
-                {
-                    if self.is_full {
-                        return Err(io::ErrorKind::StorageFull.into());
-                    }
-                    self.next += 1;
-                    self.names.insert(name.clone(), self.next);
-                    self.changes.push(Change::Link(name, self.next));
-                }
+        let (Step::Open(path)
+        | Step::Rename(path, _)
+        | Step::Link(path, _)
+        | Step::CreateDir(path)
+        | Step::Remove(path)
+        | Step::Sync(path)
+        | Step::SyncDir(path)) = step;
+        let is_epoch_copied = self.copies && path.to_string_lossy().ends_with("Epoch");
+        let (is_full, Some(volume)) = (self.is_full, self.volume(path)) else { return Ok(()) };
+        let inode = volume.names.get(path).copied();
+        match (step, inode) {
+            (Step::Open(_) | Step::CreateDir(_), _) if is_full && (inode.is_none() || is_epoch_copied) => {
+                return Err(io::ErrorKind::StorageFull.into());
             }
-            Step::Rename(from, to) => {
-                let Some(from) = self.name(from) else { return Ok(()) };
-                let Some(inode) = self.names.remove(&from) else { return Ok(()) };
-                match self.name(to) {
-                    Some(to) => {
-                        self.names.insert(to.clone(), inode);
-                        self.changes.push(Change::Move(from, to, inode));
-                    }
-                    None => self.changes.push(Change::Unlink(from)),
-                }
+            (Step::Open(_), None) => {
+                volume.last += 1;
+                volume.change(None, Some((path, volume.last)));
             }
-            Step::Remove(path) => {
-                if let Some(name) = self.name(path)
-                    && self.names.remove(&name).is_some()
-                {
-                    self.changes.push(Change::Unlink(name));
-                }
-            }
-            Step::Sync(path) => {
-                if let Some(inode) = self.name(path).and_then(|name| self.names.get(&name)) {
-                    self.flushed.insert(*inode, fs::read(path)?);
-                }
-            }
-            Step::SyncDir(path) if path == self.dir => {
-                self.durable = self.names.clone();
-                self.changes.clear();
-            }
-            Step::SyncDir(_) => {}
+            (Step::CreateDir(_), None) => volume.change(None, Some((path, DIRECTORY))),
+            (Step::Rename(_, to), Some(inode)) => volume.change(Some(path), Some((to, inode))),
+            (Step::Link(_, to), Some(inode)) if !to.exists() => volume.change(None, Some((to, inode))),
+            (Step::Remove(_), Some(_)) => volume.change(Some(path), None),
+            (Step::Sync(_), Some(inode)) => drop(volume.flushed.insert(inode, fs::read(path)?)),
+            (Step::SyncDir(_), _) => volume.flush(path),
+            _ => {}
         }
         Ok(())
     }
 
     /// Records bytes that were written with direct I/O, and flushed in another way.
     pub fn written(&mut self, path: &Path, position: u64, bytes: &[u8]) {
-        let inode = self.name(path).and_then(|name| self.names.get(&name).copied());
-        if let Some(flushed) = inode.and_then(|inode| self.flushed.get_mut(&inode)) {
+        if let Some(flushed) = self.flushed(path) {
             let at = position as usize;
             flushed[at..at + bytes.len()].copy_from_slice(bytes);
         }
@@ -124,52 +102,82 @@ impl Device {
 
     /// Records that the flushed content of a file has changed.
     pub fn replaced(&mut self, path: &Path, bytes: &[u8]) {
-        let inode = self.name(path).and_then(|name| self.names.get(&name).copied());
-        if let Some(flushed) = inode.and_then(|inode| self.flushed.get_mut(&inode)) {
+        if let Some(flushed) = self.flushed(path) {
             *flushed = bytes.to_vec();
         }
     }
 
     /// Loses power and restarts. Of the unflushed data, the first part remains, or with `torn` any part.
     pub fn lose_power(&mut self, torn: bool, chance: &mut Random) {
+        self.volumes.iter_mut().for_each(|volume| volume.lose_power(torn, chance));
+    }
+
+    fn volume(&mut self, path: &Path) -> Option<&mut Volume> {
+        self.volumes.iter_mut().find(|volume| path.starts_with(&volume.root))
+    }
+
+    fn flushed(&mut self, path: &Path) -> Option<&mut Vec<u8>> {
+        let volume = self.volume(path)?;
+        volume.flushed.get_mut(volume.names.get(path)?)
+    }
+}
+
+impl Volume {
+    fn change(&mut self, removed: Option<&Path>, added: Option<(&Path, Inode)>) {
+        let added = added.map(|(path, inode)| (path.to_owned(), inode));
+        let change = Change { removed: removed.map(Path::to_owned), added };
+        change.apply(&mut self.names);
+        self.changes.push(change);
+    }
+
+    /// Makes the changes durable up to the last one in this directory.
+    fn flush(&mut self, dir: &Path) {
+        let is_inside = |path: &PathBuf| path.parent() == Some(dir);
+        let touches = |it: &Change| it.removed.iter().chain(it.added.iter().map(|(path, _)| path)).any(is_inside);
+        let count = self.changes.iter().rposition(touches).map_or(0, |last| last + 1);
+        self.changes.drain(..count).for_each(|change| change.apply(&mut self.durable));
+    }
+
+    fn lose_power(&mut self, torn: bool, chance: &mut Random) {
         let kept = chance.below(self.changes.len() + 1);
-        let mut names = std::mem::take(&mut self.durable);
-        for change in self.changes.drain(..).take(kept) {
-            match change {
-                Change::Link(name, inode) => drop(names.insert(name, inode)),
-                Change::Unlink(name) => drop(names.remove(&name)),
-                Change::Move(from, to, inode) => {
-                    names.remove(&from);
-                    names.insert(to, inode);
-                }
-            }
-        }
-        // A file whose name was removed and has returned has its content from the last flush.
-        let now = std::mem::take(&mut self.names);
+        self.changes.drain(..).take(kept).for_each(|change| change.apply(&mut self.durable));
+        let before = std::mem::replace(&mut self.names, self.durable.clone());
+        let name_of = |names: &Names, inode| names.iter().find(|(_, it)| **it == inode).map(|(name, _)| name.clone());
         let mut contents = BTreeMap::new();
-        for (name, inode) in &names {
-            let path = now.iter().find(|(_, now)| *now == inode).map(|(name, _)| self.dir.join(name));
-            let latest = path.and_then(|path| fs::read(path).ok());
-            let held = match (self.flushed.get(inode), latest) {
-                (Some(flushed), Some(latest)) if torn => mixed(flushed, &latest, chance),
-                (Some(flushed), _) => flushed.clone(),
+        for inode in self.names.values().copied().filter(|inode| *inode != DIRECTORY).collect::<BTreeSet<_>>() {
+            // A file whose name was removed and has returned has its content from the last flush.
+            let latest = name_of(&before, inode).and_then(|path| fs::read(path).ok());
+            let held = match (self.flushed.remove(&inode), latest) {
+                (Some(flushed), Some(latest)) if torn => mixed(&flushed, &latest, chance),
+                (Some(flushed), _) => flushed,
                 (None, latest) => {
                     let mut held = latest.unwrap_or_default();
                     held.truncate(chance.below(held.len() + 1));
                     if torn { mixed(&[], &held, chance) } else { held }
                 }
             };
-            contents.insert(*inode, (name.clone(), held));
+            contents.insert(inode, held);
         }
-        for name in now.keys() {
-            fs::remove_file(self.dir.join(name)).expect("it was made and not removed");
+        fs::remove_dir_all(&self.root).and_then(|()| fs::create_dir(&self.root)).expect(WRITABLE);
+        // A directory comes before its content.
+        for (path, inode) in &self.names {
+            match name_of(&self.names, *inode).filter(|first| first != path) {
+                _ if *inode == DIRECTORY => fs::create_dir(path),
+                Some(first) => fs::hard_link(first, path),
+                None => fs::write(path, &contents[inode]),
+            }
+            .expect(WRITABLE);
         }
-        self.flushed.clear();
-        for (inode, (name, held)) in contents {
-            fs::write(self.dir.join(name), &held).expect("the scratch directory can be written to");
-            self.flushed.insert(inode, held);
+        self.flushed = contents;
+    }
+}
+
+impl Change {
+    fn apply(&self, names: &mut Names) {
+        if let Some(path) = &self.removed {
+            names.remove(path);
         }
-        (self.durable, self.names) = (names.clone(), names);
+        names.extend(self.added.clone());
     }
 }
 

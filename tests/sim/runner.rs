@@ -217,7 +217,7 @@ fn summary(runs: u64, counts: &Counts) -> String {
     format!(
         "{runs} runs, {:.1} simulated hours, {} crashes, {} stops, {} damages, {} of them found, {} logs converted, \
          {} leaders, {} clients kept, {} epochs more, {} snapshots sent, {} times the log, {} configurations, {} transactions, \
-         {} replies checked, {} logins, {} writes declined",
+         {} replies checked, {} logins, {} writes declined, {} mishaps, {} more skipped",
         counts.simulated_ms as f64 / 3_600_000.0,
         counts.crashes,
         counts.stops,
@@ -233,7 +233,9 @@ fn summary(runs: u64, counts: &Counts) -> String {
         counts.committed,
         counts.replies,
         counts.logins,
-        counts.declined
+        counts.declined,
+        counts.mishaps,
+        counts.skipped_mishaps
     )
 }
 
@@ -255,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow without optimization: cargo test-sim"]
+    #[ignore = "slow without optimization; `cargo test-sim` runs it, in the suite `sim`"]
     fn runs_that_have_failed_before_succeed() {
         run::keep_panics_quiet();
         for line in REGRESSIONS.lines() {
@@ -276,7 +278,7 @@ mod tests {
 
     /// Damage must be detected or harmless, and stopping a server is not a fault.
     #[test]
-    #[ignore = "slow without optimization: cargo test-sim"]
+    #[ignore = "slow without optimization; `cargo test-sim` runs it, in the suite `sim`"]
     fn corrupt_servers_recover_and_servers_can_stop() {
         run::keep_panics_quiet();
         let _no_bug = run::without_bugs();
@@ -297,7 +299,7 @@ mod tests {
 
     /// Servers are killed, and nothing else happens.
     #[test]
-    #[ignore = "slow without optimization: cargo test-sim"]
+    #[ignore = "slow without optimization; `cargo test-sim` runs it, in the suite `sim`"]
     fn clients_stay_connected_when_leaders_die() {
         let none: String =
             SHRINKABLE.iter().filter(|(_, least)| *least == 0).map(|(name, _)| format!("{name}=0 ")).collect();
@@ -306,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow without optimization: cargo test-sim"]
+    #[ignore = "slow without optimization; `cargo test-sim` runs it, in the suite `sim`"]
     fn a_short_disturbance_closes_no_connection() {
         let none: String =
             SHRINKABLE.iter().filter(|(_, least)| *least == 0).map(|(name, _)| format!("{name}=0 ")).collect();
@@ -333,7 +335,7 @@ mod tests {
 
     /// Apache's log leads to the same state, alone or beside the native one.
     #[test]
-    #[ignore = "slow without optimization: cargo test-sim"]
+    #[ignore = "slow without optimization; `cargo test-sim` runs it, in the suite `sim`"]
     fn converted_logs_lead_to_the_same_state() {
         let counts = ten_runs("damages=0 converts=60");
         assert!(counts.converts > 10, "{counts:?}");
@@ -341,14 +343,14 @@ mod tests {
 
     /// A start needs ringkeeper's log before Apache's if the snapshot between them is damaged.
     #[test]
-    #[ignore = "slow without optimization: cargo test-sim"]
+    #[ignore = "slow without optimization; `cargo test-sim` runs it, in the suite `sim`"]
     fn no_transaction_is_lost_when_apache_takes_turns() {
         let counts = ten_runs("turns=60");
         assert!(counts.turns > 10, "{counts:?}");
     }
 
     #[test]
-    #[ignore = "slow without optimization: cargo test-sim"]
+    #[ignore = "slow without optimization; `cargo test-sim` runs it, in the suite `sim`"]
     fn persistent_watches_get_all_events_and_rate_limits_hold() {
         let counts = ten_runs("watchers=3 rate=20 seconds=10");
         assert!(counts.replayed > 10 && counts.rate_limited > 10, "{counts:?}");

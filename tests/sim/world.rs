@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ringkeeper::config::VERSION_DIR;
 use ringkeeper::runtime::simulated::{self, Simulation, Wiretap};
 use ringkeeper_core::zab::effect::Mode;
 use ringkeeper_core::zab::quorum::QuorumVerifier;
@@ -126,6 +125,9 @@ pub struct Counts {
     pub turns: u64,
     /// Starts that found the history damaged, and set it aside.
     pub set_aside: u64,
+    /// Mishaps that happened, and those that the run did not allow.
+    pub mishaps: u64,
+    pub skipped_mishaps: u64,
     /// Processes that ended on request.
     pub stops: u64,
     pub elections: u64,
@@ -162,6 +164,8 @@ impl Counts {
         self.converts += other.converts;
         self.turns += other.turns;
         self.set_aside += other.set_aside;
+        self.mishaps += other.mishaps;
+        self.skipped_mishaps += other.skipped_mishaps;
         self.stops += other.stops;
         self.elections += other.elections;
         self.false_suspicions += other.false_suspicions;
@@ -228,7 +232,7 @@ impl World {
         };
         for index in 0..options.servers() {
             let dir = scratch.join(format!("{}", index + 1));
-            let server = Server::new(index, options, dir.join(VERSION_DIR));
+            let server = Server::new(index, options, &dir);
             members::write_files(&dir, index, options);
             world.runtime.set_disk(index, Rc::clone(&server.disk.drive) as Rc<dyn simulated::Disk>);
             world.servers.push(server);

@@ -221,6 +221,12 @@ impl Server {
         self.dir.write("zoo.cfg", &(self.config_without(KEY) + &line));
     }
 
+    /// Sets `dataLogDir` for the next start: a directory with this name in `dataDir`, so that one disk has both.
+    pub fn set_log_dir(&self, name: &str) {
+        let line = format!("dataLogDir={}\n", self.dir.path().join("data").join(name).display());
+        self.dir.write("zoo.cfg", &(self.config_without("dataLogDir") + &line));
+    }
+
     /// Lets the server choose the number of its shards.
     pub fn use_default_placement(&self) {
         self.dir.write("zoo.cfg", &self.config_without("ringkeeper.clientShards"));

@@ -13,8 +13,9 @@ use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::fork;
+use ringkeeper_storage::open::Outline;
 use ringkeeper_storage::readers::{
-    self, FileKind, FileSurvey, Item, LogFile, LogReader, Severity, Start, Survey, Window, find_logs,
+    self, FileKind, FileSurvey, Item, LogFile, LogReader, Severity, Survey, Window, find_logs,
 };
 use ringkeeper_storage::segments::{sync_dir, wait_for_writes};
 use ringkeeper_tools::offline::{Verdict, say};
@@ -64,7 +65,7 @@ fn write_repaired(options: &RepairOptions, output: &Path) -> Result<Verdict, Box
 fn repair(
     path: &Path,
     options: &RepairOptions,
-    start: Option<Start>,
+    start: Option<Outline>,
     mut kept: BackedUp,
 ) -> Result<Verdict, Box<dyn Error>> {
     let mut changed = 0;
@@ -104,9 +105,9 @@ fn repair(
 
 /// The part of the log in `dir` that a start reads. Only that may be cut, because a snapshot has the rest. Errors if
 /// there is no snapshot, and the user has not named another directory.
-fn find_start(dir: &Path, snapshots: Option<&Path>) -> Result<Option<Start>, Box<dyn Error>> {
+fn find_start(dir: &Path, snapshots: Option<&Path>) -> Result<Option<Outline>, Box<dyn Error>> {
     let dirs = DataDirs { snapshots: snapshots.map_or(dir.to_owned(), readers::directory), log: dir.to_owned() };
-    let start = Start::find(&dirs)?;
+    let start = Outline::find(&dirs)?;
     if start.is_none() && snapshots.is_none() {
         return Err(format!(
             "{}: without a complete snapshot here, it is unknown which part of the log is needed. Name the directory with \
@@ -164,7 +165,7 @@ struct Correction {
 }
 
 /// The first damage in the part that `start` reads, and how to repair it.
-fn plan(path: &Path, trust_bytes: bool, start: Option<&Start>) -> Result<Option<Plan>, Box<dyn Error>> {
+fn plan(path: &Path, trust_bytes: bool, start: Option<&Outline>) -> Result<Option<Plan>, Box<dyn Error>> {
     let found = find_logs(path)?;
     let (files, survey) = match start {
         Some(start) => (start.order(found), Survey::after(start.snapshot.zxid)),

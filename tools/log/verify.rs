@@ -5,9 +5,8 @@ use std::fs;
 use std::path::Path;
 
 use ringkeeper_storage::directory::DataDirs;
-use ringkeeper_storage::readers::{
-    FileKind, FileSurvey, Finding, Severity, Start, Survey, SurveyEnd, directory, find_logs,
-};
+use ringkeeper_storage::open::{Outline, Records};
+use ringkeeper_storage::readers::{FileKind, FileSurvey, Finding, Severity, Survey, SurveyEnd, directory, find_logs};
 use ringkeeper_storage::{fork, snapshot};
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::Verdict;
@@ -22,6 +21,9 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
     let mut out = Out::stdout();
     let mut verdict = Verdict::Fine;
     for path in &options.paths {
+        let dirs = DataDirs { snapshots: directory(options.snapshots.as_ref().unwrap_or(path)), log: directory(path) };
+        // Before the log, which a running server continues.
+        let records = Some(&dirs).filter(|_| path.is_dir()).and_then(|dirs| Records::read(dirs).ok());
         let files = find_logs(path)?;
         let bytes: u64 = files.iter().map(|file| fs::metadata(&file.path).map_or(0, |metadata| metadata.len())).sum();
         let mut progress = Progress::new(bytes, false);
@@ -40,14 +42,17 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
         drop(progress);
         let mut end = survey.finish();
         if path.is_dir() {
-            let dirs =
-                DataDirs { snapshots: directory(options.snapshots.as_ref().unwrap_or(path)), log: directory(path) };
             let begins_after = end.needs_snapshot.or(files.first().map(|file| file.after)).unwrap_or_default();
             // An intact log needs no snapshots.
             let snapshots = snapshot::list_by_name(&dirs.snapshots).unwrap_or_default();
             let may_have_gap = snapshots.first().is_some_and(|newest| newest.zxid < begins_after);
             if end.is_corrupt || may_have_gap {
                 end = check_as_a_start(path, &dirs, end)?;
+            }
+            let last = end.last.max(snapshots.first().map(|newest| newest.zxid)).unwrap_or_default();
+            if let Some(what) = records.and_then(|records| records.shortfall(last)).filter(|_| !end.is_corrupt) {
+                end.findings.push(Finding { path: path.clone(), offset: 0, severity: Severity::Corruption, what });
+                end.is_corrupt = true;
             }
         }
         if let Some(fork) = fork::find_among(&files)? {
@@ -94,7 +99,7 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
 /// Checks the log again, from the newest intact snapshot on. That finds a gap after the snapshot. It drops corruption
 /// that no start reads, or that is gone, because a running server has recycled a file during the first check.
 fn check_as_a_start(path: &Path, dirs: &DataDirs, first: SurveyEnd) -> Result<SurveyEnd, Box<dyn Error>> {
-    let Some(start) = Start::find(dirs)? else {
+    let Some(start) = Outline::find(dirs)? else {
         return Ok(Survey::new().files(&find_logs(path)?)?.1);
     };
     let (_, mut end) = Survey::after(start.snapshot.zxid).files(&start.order(find_logs(path)?))?;

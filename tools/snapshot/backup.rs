@@ -14,8 +14,11 @@ use std::path::{Path, PathBuf};
 
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::convert::{self, ApacheLogsWriter, Step, WrittenLog};
+use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::fork;
+use ringkeeper_storage::files;
+use ringkeeper_storage::fork::{self, Side};
+use ringkeeper_storage::open::Sources;
 use ringkeeper_storage::readers::{LogFile, directory, find_logs};
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 use ringkeeper_tools::counted::counted;
@@ -23,7 +26,7 @@ use ringkeeper_tools::offline::{Verdict, say};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::options::BackupOptions;
-use crate::state::{PointInTime, logs_of, state, wanted};
+use crate::state::{PointInTime, inspect, logs_of, state, wanted};
 
 /// A running server may recycle a log file or delete a snapshot during the copy, which then starts again.
 const ATTEMPTS: usize = 3;
@@ -40,7 +43,7 @@ pub fn run(options: &BackupOptions) -> Result<Verdict, Box<dyn Error>> {
     flock(&lock, FlockOperation::NonBlockingLockExclusive)
         .map_err(|_| format!("{} is in use by another backup, or by a server", output.display()))?;
     let has_data = directory(source).join("version-2").exists()
-        || !snapshot::list_by_name(&directory(source))?.is_empty()
+        || Sources::find(&DataDirs::at(source, log.as_deref())).is_ok_and(|it| !it.snapshots.is_empty())
         || logs_of(source, log.as_deref()).is_ok();
     if !has_data {
         let why = "it has no snapshots and no log of a server. Name its dataDir";
@@ -56,8 +59,8 @@ pub fn run(options: &BackupOptions) -> Result<Verdict, Box<dyn Error>> {
     };
     // Read the backup like a restore, and compare.
     let found = state(output, None, PointInTime::Last)?;
-    let there = state(source, log.as_deref(), PointInTime::After(found.tree().zxid()))?;
-    if found.tree().digest() != there.tree().digest() {
+    let there = inspect(source, log.as_deref(), PointInTime::After(found.tree().zxid()))?;
+    if found.tree().digest() != there.state.data_tree.tree().digest() {
         return Err(format!(
             "{} has another state at {} than {}: start a backup in a new directory",
             output.display(),
@@ -72,30 +75,40 @@ pub fn run(options: &BackupOptions) -> Result<Verdict, Box<dyn Error>> {
     for WrittenLog { path, first, last, transactions } in &copied.logs {
         say(format_args!("{}: {}, {first} to {last}", path.display(), counted(*transactions, "transaction")));
     }
+    if let Some(why) = there.fault.as_ref().map(StorageError::without_remedy).or(there.doubt()) {
+        let (last, output) = (found.tree().zxid(), output.display());
+        eprintln!("{why}. So {output} may be incomplete: it ends with {last}. In an ensemble, back up another member");
+        return Ok(Verdict::Found);
+    }
     say(format_args!(
         "{}: checked, up to {}, {}",
         output.display(),
         found.tree().zxid(),
         counted(found.tree().node_count(), "znode")
     ));
-    Ok(Verdict::Fine)
+    Ok(if copied.has_gap { Verdict::Found } else { Verdict::Fine })
 }
 
+#[derive(Default)]
 struct Copied {
     snapshots: Vec<PathBuf>,
     logs: Vec<WrittenLog>,
+    /// Some states since the last backup cannot be restored.
+    has_gap: bool,
 }
 
 /// `passes_corruption`: if the log is damaged, continue with the next snapshot that the server can start from. Before
 /// that, the reason may be a file that the server recycled during the copy.
 fn copy(source: &Path, log: Option<&Path>, output: &Path, skips_corruption: bool) -> Result<Copied, Box<dyn Error>> {
-    let logs = match logs_of(source, log) {
+    let sources = Sources::find(&DataDirs::at(source, log))?;
+    let mut logs = match logs_of(source, log) {
         Err(StorageError::Unsupported { .. }) => Vec::new(),
         logs => logs?,
     };
     fork::refuse(&logs)?;
-    let mut copied = Copied { snapshots: Vec::new(), logs: Vec::new() };
-    let there = snapshot::list(&directory(source))?;
+    logs.retain(|_| sources.has_log(Side::Native));
+    let mut copied = Copied::default();
+    let there = snapshot::complete(sources.snapshots);
     let Some(newest) = there.first() else {
         return Err(format!(
             "there is no snapshot in {}: the server writes one soon after its start",
@@ -135,7 +148,7 @@ fn copy(source: &Path, log: Option<&Path>, output: &Path, skips_corruption: bool
         // Later transactions belong to this snapshot.
         let base = later.last().map_or(newest.zxid, |oldest| oldest.zxid);
         missed(have, base);
-        have = base;
+        (have, copied.has_gap) = (base, true);
     }
     let begin = have;
     loop {
@@ -158,7 +171,7 @@ fn copy(source: &Path, log: Option<&Path>, output: &Path, skips_corruption: bool
         eprintln!("{error}. The states between {last} and {} cannot be restored", next.zxid);
         copied.logs.extend(written);
         copied.snapshots.extend(copy_snapshot(next, output)?);
-        have = next.zxid;
+        (have, copied.has_gap) = (next.zxid, true);
     }
     if let Some(WrittenLog { first, .. }) = copied.logs.first()
         && logged.is_some()
@@ -166,6 +179,7 @@ fn copy(source: &Path, log: Option<&Path>, output: &Path, skips_corruption: bool
         && !first.follows(have)
     {
         missed(have, *first);
+        copied.has_gap = true;
     }
     File::open(output)?.sync_all()?;
     Ok(copied)
@@ -173,14 +187,13 @@ fn copy(source: &Path, log: Option<&Path>, output: &Path, skips_corruption: bool
 
 /// Copies a snapshot of the server. Returns its new path, or `None` if the backup already has it.
 fn copy_snapshot(file: &SnapshotFile, output: &Path) -> Result<Option<PathBuf>, Box<dyn Error>> {
-    let target = output.join(file.path.file_name().expect("a file of a directory has a name"));
+    let target = output.join(snapshot::file_name(file.zxid) + file.compression.suffix());
     if target.exists() {
         return Ok(None);
     }
     let unfinished = output.join(format!("{UNFINISHED}{:x}", file.zxid.0));
-    fs::copy(&file.path, &unfinished)
-        .and_then(|_| File::open(&unfinished)?.sync_all())
-        .and_then(|()| fs::rename(&unfinished, &target))
+    files::copy(&file.path, &unfinished)
+        .and_then(|()| files::rename(&unfinished, &target))
         .map_err(|error| format!("cannot copy {} to {}: {error}", file.path.display(), output.display()))?;
     Ok(Some(target))
 }

@@ -14,7 +14,7 @@ use crate::zab::effect::{Effect, LearnerLinkId, Mode, StateSummary, StoredDiff};
 use crate::zab::masters::MasterPort;
 use crate::zab::peer::Output;
 use crate::zab::quorum::QuorumView;
-use crate::zab::{election, links};
+use crate::zab::{election, guard, links};
 
 /// One action. Those for an [`Effect`] also follow its description.
 #[derive(Debug)]
@@ -114,6 +114,7 @@ pub fn each_action(mut output: Output, mut act: impl FnMut(Action)) {
                 Action::Configure(view)
             }
             Effect::GoOn(epoch) => elect(election::Event::Established { epoch: epoch.0.into() }),
+            Effect::CaughtUp(zxid) => Action::Elect(elections::Event::Guard(guard::Event::CaughtUp(zxid))),
             Effect::Resign => Action::Elect(elections::Event::Resign),
             Effect::LeaderReplied => Action::Elect(elections::Event::LeaderReplied),
             Effect::ElectionTakes(ms) => Action::Elect(elections::Event::ElectionTakes(ms)),

@@ -60,7 +60,7 @@ impl Disk {
 
     /// Loses everything but the epochs and the fact that data was lost.
     pub fn lose_history(&mut self) {
-        (self.base, self.log, self.condition) = (DataTree::new(), Vec::new(), DataCondition::InDoubt);
+        (self.base, self.log, self.condition) = (DataTree::new(), Vec::new(), DataCondition::Lost);
     }
 }
 

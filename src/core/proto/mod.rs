@@ -8,6 +8,7 @@ pub mod frame;
 pub mod gossip;
 pub mod heartbeat;
 pub mod keeper;
+pub mod lineage;
 pub mod op;
 pub mod quorum;
 pub mod standing;

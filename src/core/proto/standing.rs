@@ -2,14 +2,21 @@
 //!
 //! ```text
 //! long process  int n  n longs: ids  boolean bound  long origin  int trust  boolean verified
-//! position  position committed  long leader  long leader's process  boolean  position of the receiver
+//! boolean needs doubted  position  position committed  long leader  long leader's process
+//! boolean  position of the receiver  int n  n starts: lineage  ustring dataDir
 //!
 //! position      int epoch  long zxid
+//! start         int epoch  long zxid before it  long leader's process
 //! ```
+//!
+//! Release 0.4 ends before the lineage.
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::Arc;
 
+use super::election::Vote;
+use super::lineage::{EpochStart, Lineage, STARTS_MAX};
 use crate::jute::{Reader, Write};
 use crate::types::{Epoch, ServerId, Zxid};
 
@@ -17,7 +24,7 @@ use crate::types::{Epoch, ServerId, Zxid};
 pub const ENSEMBLE_NUMBERS_MAX: usize = 8;
 
 /// The identity of an ensemble, as one member knows it.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
 pub struct EnsembleId {
     /// Random numbers. There are several only if a leader failed before a quorum had stored the one that it drew.
     pub numbers: BTreeSet<u64>,
@@ -53,7 +60,7 @@ impl fmt::Display for EnsembleId {
 }
 
 /// How far a server's history goes. Ordered like votes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Position {
     /// Its current epoch.
     pub epoch: Epoch,
@@ -61,6 +68,14 @@ pub struct Position {
 }
 
 impl Position {
+    /// Of a server that has not looked for a leader since its start or its last role. No candidate reaches it.
+    pub const UNKNOWN: Position = Position { epoch: Epoch(u32::MAX), zxid: Zxid(i64::MAX) };
+
+    /// The part of this position that a server at `end` has.
+    pub fn within(self, end: Position) -> Position {
+        Position { epoch: self.epoch.min(end.epoch), zxid: self.zxid.min(end.zxid.max(Zxid::ZERO)) }
+    }
+
     /// Whether a server that once had `committed` must have lost data to be here now.
     pub fn has_lost(self, committed: Position) -> bool {
         self.epoch < committed.epoch || self.zxid < committed.zxid
@@ -76,8 +91,8 @@ impl Position {
     }
 }
 
-/// Whether a directory has all that its server has acknowledged. A synchronization makes it [`Trust::Intact`].
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+/// Whether a directory has all that its server has acknowledged. Catching up makes it [`Trust::Intact`].
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 #[repr(i32)]
 pub enum Trust {
     #[default]
@@ -112,7 +127,7 @@ impl Trust {
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
 pub struct Standing {
     /// A random number of the sender's process, never 0.
     pub process: u64,
@@ -121,8 +136,8 @@ pub struct Standing {
     pub trust: Trust,
     /// Whether the sender's vote is safe whatever it has lost before its start.
     pub is_verified: bool,
-    /// Whether all voters of its pending configuration are there, and only servers in doubt can complete its quorums.
-    pub needs_last_resort: bool,
+    /// Whether the sender is intact, needs the votes of servers in doubt for a quorum, and finds them safe.
+    pub needs_doubted: bool,
     /// The end of its log when it last looked for a leader.
     pub position: Position,
     /// What is committed, and durable there.
@@ -131,9 +146,27 @@ pub struct Standing {
     pub leader: Option<(ServerId, u64)>,
     /// The last `committed` that the sender has heard from the receiver.
     pub remembered: Option<Position>,
+    pub lineage: Lineage,
+    /// For messages. It has no control characters.
+    pub data_dir: Arc<str>,
 }
 
 impl Standing {
+    /// What the vote of a server without the guard says. Its own position may be lower.
+    pub fn of_vote(vote: Vote) -> Standing {
+        let position = Position { epoch: Epoch(u32::try_from(vote.peer_epoch).unwrap_or(0)), zxid: vote.zxid };
+        Standing { position, ..Standing::default() }
+    }
+
+    /// The last transaction that the sender is known to have.
+    pub fn last(&self) -> Zxid {
+        if self.position == Position::UNKNOWN {
+            self.committed.zxid
+        } else {
+            self.committed.zxid.max(self.position.zxid)
+        }
+    }
+
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_long(self.process as i64);
         out.put_int(self.ensemble.numbers.len() as i32);
@@ -142,7 +175,7 @@ impl Standing {
         out.put_long(self.ensemble.origin.0);
         out.put_int(self.trust as i32);
         out.put_bool(self.is_verified);
-        out.put_bool(self.needs_last_resort);
+        out.put_bool(self.needs_doubted);
         self.position.encode(out);
         self.committed.encode(out);
         let (leader, process) = self.leader.unwrap_or((ServerId::NOBODY, 0));
@@ -150,6 +183,12 @@ impl Standing {
         out.put_long(process as i64);
         out.put_bool(self.remembered.is_some());
         self.remembered.unwrap_or_default().encode(out);
+        out.put_int(self.lineage.starts().len() as i32);
+        for start in self.lineage.starts() {
+            Position { epoch: start.epoch, zxid: start.after }.encode(out);
+            out.put_long(start.leader as i64);
+        }
+        out.put_string(&self.data_dir);
     }
 
     /// Ignores further bytes. An unknown trust counts as [`Trust::Incomplete`].
@@ -158,17 +197,28 @@ impl Standing {
         let process = r.long().ok()? as u64;
         let count = usize::try_from(r.int().ok()?).ok().filter(|count| *count <= ENSEMBLE_NUMBERS_MAX)?;
         let numbers = (0..count).map(|_| Some(r.long().ok()? as u64)).collect::<Option<_>>()?;
-        Some(Standing {
+        let mut standing = Standing {
             process,
             ensemble: EnsembleId { numbers, is_bound: r.bool().ok()?, origin: Zxid(r.long().ok()?) },
             trust: Trust::ALL.get(r.int().ok()? as usize).copied().unwrap_or(Trust::Incomplete),
             is_verified: r.bool().ok()?,
-            needs_last_resort: r.bool().ok()?,
+            needs_doubted: r.bool().ok()?,
             position: Position::decode(r)?,
             committed: Position::decode(r)?,
             leader: Some((ServerId(r.long().ok()?), r.long().ok()? as u64)).filter(|it| it.0 != ServerId::NOBODY),
             remembered: r.bool().ok()?.then_some(Position::decode(r)?),
-        })
+            ..Standing::default()
+        };
+        if !r.rest().is_empty() {
+            let count = usize::try_from(r.int().ok()?).ok().filter(|count| *count <= STARTS_MAX)?;
+            let start = |_| {
+                let Position { epoch, zxid: after } = Position::decode(r)?;
+                Some(EpochStart { epoch, after, leader: r.long().ok()? as u64 })
+            };
+            standing.lineage = (0..count).map(start).collect::<Option<_>>()?;
+            standing.data_dir = r.required_string().ok()?.replace(char::is_control, "?").into();
+        }
+        Some(standing)
     }
 }
 
@@ -189,16 +239,21 @@ mod tests {
                 ensemble: ensemble(numbers),
                 trust: Trust::Outdated,
                 is_verified: true,
-                needs_last_resort: numbers > 0,
+                needs_doubted: numbers > 0,
                 position: at(9),
                 committed: at(8),
                 leader: Some((ServerId(3), 5)),
                 remembered: Some(at(7)),
+                lineage: [EpochStart { epoch: Epoch(2), after: Zxid(6), leader: 5 }].into_iter().collect(),
+                data_dir: "/data".into(),
             };
             let mut bytes = Vec::new();
             standing.encode(&mut bytes);
-            assert_eq!(bytes.len(), 80 + 8 * numbers);
-            assert!((0..bytes.len()).all(|len| Standing::decode(&bytes[..len]).is_none()));
+            let of_0_4 = 80 + 8 * numbers;
+            assert_eq!(bytes.len(), of_0_4 + 33);
+            assert!((0..bytes.len()).all(|len| len == of_0_4 || Standing::decode(&bytes[..len]).is_none()));
+            let short = Standing { lineage: Lineage::default(), data_dir: "".into(), ..standing.clone() };
+            assert_eq!(Standing::decode(&bytes[..of_0_4]), (numbers <= ENSEMBLE_NUMBERS_MAX).then_some(short));
             bytes.push(1);
             assert_eq!(Standing::decode(&bytes), (numbers <= ENSEMBLE_NUMBERS_MAX).then_some(standing));
         }

@@ -114,6 +114,8 @@ pub enum Effect {
     Look(StateSummary, Avoided),
     /// The leader has stepped down, and its election must wait for its disk. Until then, it answers no votes.
     Resign,
+    /// See [`guard::Event::CaughtUp`](super::guard::Event::CaughtUp).
+    CaughtUp(Zxid),
     /// The followers would need so many ms to replace this leader.
     ElectionTakes(u64),
     /// The leader has replied on the link, while the failure detector misses its heartbeats.

@@ -153,7 +153,7 @@ impl Default for Timing {
 }
 
 /// The part of one server in electing leaders.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Election {
     my_id: ServerId,
     timing: Timing,
@@ -173,7 +173,7 @@ pub struct Election {
 }
 
 /// State while an election is under way.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Looking {
     started: Instant,
     /// Until when this server votes for none of these: see [`Avoided`].

@@ -3,57 +3,40 @@
 //! Zab assumes that a server keeps what it has acknowledged. The guard checks that. It stands in front of the
 //! [election], and exchanges a [`Standing`] with each other server: with every vote, and every second.
 //!
-//! ```text
-//! 1 lags               2 was wiped            3 has all writes, and is down
-//!   -- vote, standing -->  is new beside a member: in doubt
-//!   <-- abstains --------
-//!                  ... 3 returns, 1 and 3 elect it, and 2 copies its data
-//! ```
-//!
-//! `rules` decides who may vote, and `problems` what the operator is told. This file keeps the records.
+//! `start` and `rules` decide, and `problems` tells the operator. This file keeps the records.
 //! `docs/internals/data-guard.md` has the safety argument.
 
 mod problems;
 mod rules;
+mod start;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub use self::problems::Problem;
-use self::rules::Voting;
+use self::rules::{Poll, Present, Voting, conflict, is_of_ensemble, may_have_forgotten};
+pub use self::start::{Evidence, Judgement};
 use super::election::{self, Avoided, Election, IN_DOUBT_ZXID};
-use super::quorum::QuorumVerifier;
+use super::identity::{Identity, Positions};
+use super::problem::Problem;
+use super::quorum::QuorumView;
 use crate::planted::{self, Bug};
 use crate::proto::election::{Notification, ServerState};
+use crate::proto::lineage::EpochStart;
 use crate::proto::standing::{EnsembleId, Position, Standing, Trust};
 use crate::types::{Epoch, Instant, ServerId, Zxid};
 
 /// Interval of [`Event::Tick`].
 pub const TICK_MS: u64 = 1000;
-
-/// Whose a data directory is.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Identity {
-    pub ensemble: EnsembleId,
-    /// The member that has last synchronized it.
-    pub owner: Option<ServerId>,
-    /// The configuration of that member.
-    pub members: Option<Arc<QuorumVerifier>>,
-    pub trust: Trust,
-}
-
-/// What is known to be committed and durable on each member. These are lower bounds, so they need not be durable.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Positions {
-    pub own: Position,
-    pub others: BTreeMap<ServerId, Position>,
-}
+/// For so long a server that must not lead avoids itself: over 30 years.
+const NEVER_MS: u64 = 1 << 40;
 
 /// What to write. At most one is under way, until [`Event::Saved`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Save {
+    /// The ensemble has lost the writes up to this one, which this server knew as committed.
+    Loss(Zxid),
     Identity(Identity),
     Positions(Positions),
 }
@@ -61,7 +44,7 @@ pub enum Save {
 /// What the server's role and the operator need to know.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Verdict {
-    /// The server is in doubt, and must count in no quorum before it has a leader's history.
+    /// The server must count in no quorum before it has a leader's history.
     pub abstains: bool,
     pub problems: Vec<Problem>,
 }
@@ -72,6 +55,8 @@ pub enum Event {
     Election(election::Event),
     /// Comes before the notification that it arrived with.
     Received(ServerId, Box<Standing>),
+    /// The server began to serve at this transaction, and has flushed all that its leader had proposed by then.
+    CaughtUp(Zxid),
     /// The last durable transaction that is known to be committed, and whether leaders keep lacking it.
     Tick { committed: Zxid, has_diverged: bool },
     /// The [`Save`] has ended. After a failure, the next tick repeats it.
@@ -92,12 +77,8 @@ pub enum Effect {
 struct Heard {
     /// `None` from Apache, and from a server without the guard.
     standing: Option<Standing>,
-    /// When that arrived.
-    at: Instant,
     /// Its last notification while it looked for a leader.
     vote: Option<Notification>,
-    /// Since when it serves under another leader than this server.
-    rival_since: Option<Instant>,
 }
 
 #[derive(Clone, Debug)]
@@ -105,53 +86,60 @@ pub struct Guard {
     me: ServerId,
     /// See [`Standing::process`]. Also the number that this server gives a new ensemble.
     process: u64,
+    data_dir: Arc<str>,
     identity: Identity,
     positions: Positions,
     /// What the disk has of both.
     saved: (Identity, Positions),
     saving: Option<Save>,
     has_save_failed: bool,
-    /// The last [`election::Event::Look`], and its time.
-    look: Option<(Position, Avoided, Instant)>,
+    /// What it knew as committed before it caught up, until the leader's lineage shows that as lost.
+    had: Zxid,
+    /// See [`Standing::position`].
+    position: Position,
+    /// The rest of the last [`election::Event::Look`], and its time.
+    look: (Avoided, Instant),
     /// Set while this server serves clients.
     leader: Option<ServerId>,
-    /// Whether it has got a leader's history since its start.
-    has_synchronized: bool,
+    has_caught_up: bool,
     /// Whether it has heard of an ensemble that exists already.
     has_met_member: bool,
     /// Voters that last ran without the guard. Their directories may still have an id.
     unguarded: BTreeSet<ServerId>,
     voting: Voting,
-    /// See [`Standing::needs_last_resort`].
-    needs_last_resort: bool,
+    /// See [`Standing::needs_doubted`].
+    needs_doubted: bool,
     heard: BTreeMap<ServerId, Heard>,
     /// The ids of the voters in the last election. They outlast the connections.
     candidate_ids: BTreeMap<ServerId, EnsembleId>,
-    processes: problems::Processes,
+    sightings: problems::Sightings,
     verdict: Verdict,
 }
 
 impl Guard {
-    /// `random` must differ between processes.
-    pub fn new(me: ServerId, random: u64, identity: Identity, positions: Positions) -> Guard {
+    /// `random` must differ between processes. `data_dir` is for messages, as a word for a shell.
+    pub fn new(me: ServerId, random: u64, data_dir: &str, identity: Identity, positions: Positions) -> Guard {
         Guard {
             me,
             process: random.max(1),
+            data_dir: data_dir.into(),
             saved: (identity.clone(), positions.clone()),
             identity,
             positions,
             saving: None,
             has_save_failed: false,
-            look: None,
+            had: Zxid::ZERO,
+            position: Position::UNKNOWN,
+            look: Default::default(),
             leader: None,
-            has_synchronized: false,
+            has_caught_up: false,
             has_met_member: false,
             unguarded: BTreeSet::new(),
             voting: Voting::Free,
-            needs_last_resort: false,
+            needs_doubted: false,
             heard: BTreeMap::new(),
             candidate_ids: BTreeMap::new(),
-            processes: problems::Processes::default(),
+            sightings: problems::Sightings::default(),
             verdict: Verdict::default(),
         }
     }
@@ -161,17 +149,25 @@ impl Guard {
             true => self.process,
             false => self.standing_of(leader).map_or(0, |standing| standing.process),
         };
+        let (trust, own) = (self.identity.trust, self.positions.own);
         Standing {
             process: self.process,
             ensemble: self.saved.0.ensemble.clone(),
-            trust: self.identity.trust,
-            is_verified: self.has_synchronized || self.is_in_doubt() && self.voting != Voting::Abstains,
-            needs_last_resort: self.needs_last_resort,
-            position: self.position(),
-            committed: self.positions.own,
+            trust,
+            is_verified: self.has_caught_up || self.is_in_doubt() && self.voting != Voting::Abstains,
+            needs_doubted: self.needs_doubted,
+            position: self.position,
+            committed: if trust.is_trusted() { own } else { own.within(self.position) },
             leader: self.leader.map(|leader| (leader, process_of(leader))),
             remembered: self.positions.others.get(&peer).copied(),
+            lineage: self.identity.lineage.clone(),
+            data_dir: Arc::clone(&self.data_dir),
         }
+    }
+
+    /// Whether the history of that server conflicts with this one's.
+    pub fn is_foreign(&self, peer: ServerId) -> bool {
+        self.standing_of(peer).is_some_and(|other| conflict(other, &self.standing_for(peer)))
     }
 
     /// Forgets what servers have said whose connections have ended.
@@ -181,23 +177,24 @@ impl Guard {
 
     /// Handles an event, and appends the resulting effects.
     pub fn handle(&mut self, now: Instant, event: Event, election: &Election, effects: &mut Vec<Effect>) {
-        let (view, before) = (election.view(), self.standing_for(self.me));
+        let (view, before, voting_before) = (election.view(), self.standing_for(self.me), self.voting);
         let is_tick = matches!(event, Event::Tick { .. });
         let is_new_peer = matches!(&event, Event::Received(from, _) if self.standing_of(*from).is_none());
         let begins = matches!(event, Event::Election(election::Event::Look { .. }));
         let passed = self.record(now, event, election);
-        let is_looking = begins || self.look.is_some() && election.state() == ServerState::Looking;
-        let voting_before = self.voting;
+        let is_looking = self.position != Position::UNKNOWN && (begins || election.state() == ServerState::Looking);
+        self.needs_doubted = false;
         if is_looking {
-            self.check_own_data();
-            self.voting = self.decide(view);
+            self.check_own_data(view);
+            let poll = self.poll(view);
+            let needs_doubted = !self.is_in_doubt() && poll.needs_doubted();
+            let voting = if self.is_in_doubt() || poll.former.is_some() { poll.decide() } else { Voting::Free };
+            (self.voting, self.needs_doubted) = (voting, needs_doubted);
         }
-        self.needs_last_resort =
-            is_looking && view.pending().is_some() && self.is_last_resort(view, &self.present(view));
         self.share_identity(election);
         let problems = if is_tick { self.problems(now, view, is_looking) } else { self.verdict.problems.clone() };
         self.report(problems, effects);
-        if begins || self.voting != voting_before {
+        if is_looking && (begins || self.voting != voting_before) {
             self.vote(!begins, effects);
         }
         effects.extend(passed.and_then(|event| self.screen(event)).map(Effect::Election));
@@ -213,26 +210,44 @@ impl Guard {
         match event {
             Event::Election(election::Event::Look { last_zxid, current_epoch, avoided }) => {
                 let position = Position { epoch: Epoch(current_epoch as u32), zxid: last_zxid };
-                // A server saves an epoch only after its leader's history.
-                if self.look.is_some() && position.epoch > self.position().epoch {
-                    self.synchronized(election);
+                // A leader gives an empty server its epoch only after all that it may have acknowledged.
+                let began_empty = self.identity.trust == Trust::New && self.positions.own.zxid == Zxid::ZERO;
+                if (began_empty || planted::is(Bug::DoubtEndsWithEpoch)) && position.epoch > self.position.epoch {
+                    self.end_doubt(election);
+                }
+                if last_zxid == IN_DOUBT_ZXID && self.identity.trust.is_trusted() {
+                    (self.identity.trust, self.has_caught_up) = (Trust::Incomplete, false);
                 }
                 self.candidate_ids.clear();
-                (self.look, self.leader) = (Some((position, avoided, now)), None);
+                (self.position, self.look, self.leader) = (position, (avoided, now), None);
             }
             Event::Election(event) => {
                 self.observe(&event, election);
                 return Some(event);
             }
             Event::Received(from, standing) => self.on_standing(now, from, *standing, election),
+            Event::CaughtUp(zxid) => {
+                self.end_doubt(election);
+                let own = &mut self.positions.own;
+                // Apache names a snapshot after the beginning of an epoch, which is no transaction.
+                (self.had, own.zxid) = (own.zxid, if zxid.counter() > 0 { zxid } else { zxid.min(own.zxid) });
+                if self.leader == Some(self.me) {
+                    self.identity.lineage.push(EpochStart { epoch: own.epoch, after: zxid, leader: self.process });
+                }
+            }
             Event::Tick { committed, has_diverged } => {
-                (self.positions.own.zxid, self.has_save_failed) = (committed, false);
+                self.has_save_failed = false;
                 self.positions.others.retain(|id, _| election.view().current().member(*id).is_some());
+                // Until the server has caught up, the old position is the evidence of a loss.
+                if self.identity.trust.is_trusted() {
+                    self.positions.own.zxid = committed;
+                }
                 if has_diverged && self.leader.is_none() {
                     self.identity.trust = Trust::Diverged;
                 }
             }
             Event::Saved { is_written } => match self.saving.take().filter(|_| is_written) {
+                Some(Save::Loss(_)) => self.had = Zxid::ZERO,
                 Some(Save::Identity(identity)) => self.saved.0 = identity,
                 Some(Save::Positions(positions)) => self.saved.1 = positions,
                 None => self.has_save_failed = true,
@@ -244,10 +259,11 @@ impl Guard {
     fn observe(&mut self, event: &election::Event, election: &Election) {
         match event {
             election::Event::Established { epoch } => {
-                self.synchronized(election);
                 (self.leader, self.positions.own.epoch) = (Some(election.vote().leader), Epoch(*epoch as u32));
             }
-            election::Event::Appointed { .. } | election::Event::Succeed { .. } => self.leader = None,
+            election::Event::Appointed { .. } | election::Event::Succeed { .. } => {
+                (self.leader, self.position) = (None, Position::UNKNOWN);
+            }
             election::Event::LinkUp(peer) => drop(self.heard.remove(peer)),
             election::Event::Received { from, notification } => {
                 let heard = self.heard.entry(*from).or_default();
@@ -258,7 +274,7 @@ impl Guard {
                     // Its directory may return without an identity.
                     self.positions.others.remove(from);
                     self.unguarded.extend(Some(*from).filter(|from| election.view().is_voter(*from)));
-                    self.has_met_member |= rules::is_of_ensemble(notification.vote.zxid);
+                    self.has_met_member |= is_of_ensemble(notification.vote.zxid);
                 }
             }
             _ => {}
@@ -270,50 +286,127 @@ impl Guard {
             self.candidate_ids.insert(from, standing.ensemble.clone());
         }
         if election.view().current().member(from).is_some() {
-            self.processes.note(now, from, standing.process);
+            self.sightings.note(now, from, &standing, self.leader);
             if standing.leader.is_some() && standing.ensemble.is_same(&self.identity.ensemble) {
                 self.positions.others.insert(from, standing.committed);
             }
         }
-        if standing.ensemble.numbers.is_empty() || !self.identity.ensemble.numbers.is_empty() {
+        if standing.ensemble.numbers.is_empty() || self.identity.has_id() {
             self.unguarded.remove(&from);
         }
-        let is_rival = standing.leader.zip(self.leader).is_some_and(|((theirs, _), ours)| theirs != ours);
-        let heard = self.heard.entry(from).or_default();
-        heard.rival_since = is_rival.then(|| heard.rival_since.unwrap_or(now));
-        (heard.standing, heard.at) = (Some(standing), now);
+        self.heard.entry(from).or_default().standing = Some(standing);
     }
 
-    /// This server has a leader's history, which ends any doubt.
-    fn synchronized(&mut self, election: &Election) {
+    fn end_doubt(&mut self, election: &Election) {
         // A reconfiguration may replace all voters that have the id before this server serves beside them.
-        if let Some(id) = self.candidate_ids.get(&election.vote().leader)
-            && self.identity.ensemble.numbers.is_empty()
-        {
+        if let Some(id) = self.candidate_ids.get(&election.vote().leader).filter(|_| !self.identity.has_id()) {
             self.identity.ensemble.merge(id);
         }
-        (self.has_synchronized, self.voting) = (true, Voting::Free);
+        (self.has_caught_up, self.voting) = (true, Voting::Free);
         (self.identity.trust, self.identity.owner) = (Trust::Intact, Some(self.me));
         self.identity.members = Some(Arc::clone(election.view().current()));
     }
 
-    /// Servers under the same leader have one history, so they merge their ids. A leader draws one if a quorum has
-    /// none, and no voter may still bring one.
+    /// Compares this server's data with what the others know.
+    fn check_own_data(&mut self, view: &QuorumView) {
+        let own = self.standing_for(self.me);
+        let with_data = || self.standings().filter(|(id, it)| view.is_voter(*id) && it.last() > Zxid::ZERO);
+        // An ensemble without a transaction has nothing to defend.
+        let is_unused = own.position.zxid == Zxid::ZERO && self.positions.own.zxid == Zxid::ZERO;
+        let only_others_have_data = with_data().map(|(_, it)| it.ensemble.is_same(&own.ensemble)).max() == Some(false);
+        if is_unused && own.ensemble.is_bound && only_others_have_data {
+            (self.identity, self.positions) = (Identity::unknown(Trust::New), Positions::default());
+            (self.has_caught_up, self.has_met_member) = (false, true);
+        } else if self.standings().any(|(_, other)| !conflict(&own, other) && may_have_forgotten(&own, other)) {
+            match self.identity.trust {
+                Trust::New => self.has_met_member = true,
+                _ => self.identity.trust = Trust::Outdated,
+            }
+        }
+    }
+
+    fn is_in_doubt(&self) -> bool {
+        match self.identity.trust {
+            Trust::New => self.has_met_member || self.position.zxid == IN_DOUBT_ZXID,
+            trust => !trust.is_trusted(),
+        }
+    }
+
+    /// What this server knows of the election, for the rules.
+    fn poll<'a>(&'a self, view: &'a QuorumView) -> Poll<'a> {
+        let is_member = |id: ServerId| view.is_voter(id) || view.current().is_observer(id);
+        let others = self.heard.iter().filter(|(id, _)| is_member(**id) && !self.is_foreign(**id));
+        let others = others.filter_map(|(id, heard)| {
+            let standing = heard.standing.clone().or_else(|| Some(Standing::of_vote(heard.vote.as_ref()?.vote)))?;
+            let is_intact = standing.trust.is_trusted() && standing.position.zxid >= Zxid::ZERO && !self.suspects(*id);
+            (standing.leader.is_none() && standing.position != Position::UNKNOWN).then_some((*id, standing, is_intact))
+        });
+        let all: Vec<_> = others.chain([(self.me, self.standing_for(self.me), !self.is_in_doubt())]).collect();
+        let voters = || all.iter().filter(|(id, ..)| view.is_voter(*id));
+        let is_asked = self.is_in_doubt() && voters().any(|(_, it, is_intact)| *is_intact && it.needs_doubted);
+        let has_id = voters().any(|(_, it, is_intact)| *is_intact && it.ensemble.is_bound);
+        let present = all.iter().map(|&(id, ref it, is_intact)| {
+            // Only an intact server knows who has served.
+            let is_unknown = if self.is_in_doubt() { is_asked } else { !self.positions.others.contains_key(&id) };
+            let vote = self.heard.get(&id).and_then(|heard| heard.vote.as_ref());
+            let present = Present {
+                is_intact,
+                is_stranger: it.trust == Trust::New && is_unknown,
+                may_lead: it.position.zxid >= Zxid::ZERO && (is_intact || !has_id || !it.ensemble.numbers.is_empty()),
+                has_voted: is_intact && vote.is_some_and(|it| it.vote.zxid >= Zxid::ZERO),
+                position: if it.position.zxid < Zxid::ZERO { Position::default() } else { it.position },
+            };
+            (id, present)
+        });
+        let is_checked = !self.has_caught_up && !planted::is(Bug::EditedMembersTrusted);
+        Poll {
+            me: self.me,
+            view,
+            former: self.identity.former_members(self.me, view.current()).filter(|_| is_checked),
+            present: present.collect(),
+            is_asked,
+            has_conflict: voters().any(|(_, one, _)| voters().any(|(_, other, _)| conflict(one, other))),
+            set_aside: (self.position.zxid == IN_DOUBT_ZXID).then_some(self.positions.own.zxid),
+        }
+    }
+
+    /// Whether that server will be in doubt once it has this one's standing.
+    fn suspects(&self, peer: ServerId) -> bool {
+        self.standing_of(peer).is_some_and(|other| may_have_forgotten(other, &self.standing_for(peer)))
+    }
+
+    /// Removes the votes that must not count.
+    fn screen(&self, event: election::Event) -> Option<election::Event> {
+        let election::Event::Received { from, mut notification } = event else { return Some(event) };
+        if self.is_foreign(from) || self.is_foreign(notification.vote.leader) {
+            return Some(election::Event::Refused(from));
+        }
+        if self.suspects(from) {
+            notification.vote.zxid = (notification.state == ServerState::Looking).then_some(IN_DOUBT_ZXID)?;
+        }
+        Some(election::Event::Received { from, notification })
+    }
+
+    /// Servers under the same leader have one history, so they merge their ids, and copy its lineage. A leader draws an
+    /// id if a quorum has none, and no voter may still bring one.
     fn share_identity(&mut self, election: &Election) {
         let (own, view) = (self.standing_for(self.me), election.view());
         let Some((leader, process)) = own.leader else { return };
-        self.identity.members = Some(Arc::clone(view.current()));
-        let others = self.standings().filter(|(_, other)| process != 0 && other.leader == own.leader);
-        let stored: Vec<_> = others.chain([(self.me, &own)]).map(|(id, it)| (id, it.ensemble.clone())).collect();
+        let others = self.heard.iter().filter_map(|(id, heard)| Some((*id, heard.standing.as_ref()?)));
+        let others = others.filter(|(_, other)| process != 0 && other.leader == own.leader);
+        let stored: Vec<(ServerId, &Standing)> = others.chain([(self.me, &own)]).collect();
         let is_quorum = |has: &dyn Fn(&EnsembleId) -> bool| {
-            view.contains_quorum(&stored.iter().filter(|(_, it)| has(it)).map(|(id, _)| *id).collect())
+            view.contains_quorum(&stored.iter().filter(|(_, it)| has(&it.ensemble)).map(|(id, _)| *id).collect())
         };
-        let origin = election.vote().zxid.max(Zxid::ZERO);
+        let Identity { ensemble, lineage, members, .. } = &mut self.identity;
+        *members = Some(Arc::clone(view.current()));
+        if let Some((_, leaders)) = stored.iter().find(|(id, it)| *id == leader && !it.lineage.starts().is_empty()) {
+            lineage.clone_from(&leaders.lineage);
+        }
+        stored.iter().for_each(|(_, other)| ensemble.merge(&other.ensemble));
         let may_draw = leader == self.me && !self.unguarded.iter().any(|id| view.is_voter(*id));
-        let ensemble = &mut self.identity.ensemble;
-        stored.iter().for_each(|(_, other)| ensemble.merge(other));
         if ensemble.numbers.is_empty() && may_draw && is_quorum(&|_| true) {
-            let is_bound = planted::is(Bug::IdBoundWithoutQuorum);
+            let (is_bound, origin) = (planted::is(Bug::IdBoundWithoutQuorum), election.vote().zxid.max(Zxid::ZERO));
             *ensemble = EnsembleId { numbers: BTreeSet::from([self.process]), is_bound, origin };
         }
         ensemble.is_bound |= ensemble.numbers.iter().any(|number| is_quorum(&|it| it.numbers.contains(number)));
@@ -321,10 +414,13 @@ impl Guard {
 
     /// Begins a round of the election. `repeats`: it also gets the votes again that it has ignored.
     fn vote(&self, repeats: bool, effects: &mut Vec<Effect>) {
-        let Some((position, avoided, _)) = self.look.clone() else { return };
+        let (position, mut avoided) = (self.position, self.look.0.clone());
         let (last_zxid, floor) = match self.voting {
             Voting::Free => (position.zxid, None),
-            Voting::AtLeast(floor) => (position.zxid, Some(floor)),
+            Voting::AtLeast { floor, may_lead } => {
+                avoided.extend((!may_lead).then_some((self.me, NEVER_MS)));
+                (position.zxid.max(Zxid::ZERO), Some(floor))
+            }
             Voting::Abstains => (IN_DOUBT_ZXID, None),
         };
         let look = election::Event::Look { last_zxid, current_epoch: position.epoch.0.into(), avoided };
@@ -334,35 +430,21 @@ impl Guard {
         effects.extend([election::Event::Floor(floor), look].into_iter().chain(votes).map(Effect::Election));
     }
 
-    fn report(&mut self, mut problems: Vec<Problem>, effects: &mut Vec<Effect>) {
-        problems.retain(|problem| self.leader.is_none() || !matches!(problem, Problem::Waits { .. }));
-        for problem in problems.iter().filter(|problem| !self.verdict.problems.contains(problem)) {
-            tracing::warn!("{problem} {}", problem.remedy());
-        }
-        let verdict = Verdict { abstains: self.voting == Voting::Abstains, problems };
-        if verdict != self.verdict {
-            self.verdict = verdict.clone();
-            effects.push(Effect::Report(verdict));
-        }
-    }
-
-    /// Saves the identity at once. Positions wait for a tick, unless a member has reached another epoch.
+    /// Saves a loss and the identity at once. Positions wait for a tick, unless a member has reached another epoch.
     fn save(&mut self, is_tick: bool, effects: &mut Vec<Effect>) {
         if self.saving.is_some() || self.has_save_failed {
             return;
         }
         let (identity, positions) = &self.saved;
         let epochs = |it: &Positions| it.others.values().map(|position| position.epoch).collect::<Vec<_>>();
-        if self.identity != *identity {
+        if self.leader.is_some() && self.identity.lineage.skips(self.had) {
+            self.saving = Some(Save::Loss(self.had));
+        } else if self.identity != *identity {
             self.saving = Some(Save::Identity(self.identity.clone()));
         } else if self.positions != *positions && (is_tick || epochs(&self.positions) != epochs(positions)) {
             self.saving = Some(Save::Positions(self.positions.clone()));
         }
         effects.extend(self.saving.clone().map(Effect::Save));
-    }
-
-    fn position(&self) -> Position {
-        self.look.as_ref().map(|(position, ..)| *position).unwrap_or_default()
     }
 
     fn standing_of(&self, peer: ServerId) -> Option<&Standing> {

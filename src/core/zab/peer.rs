@@ -334,7 +334,7 @@ impl Peer {
     ) -> Peer {
         let mut integrity = Integrity::default();
         integrity.reset(condition);
-        if integrity.is_in_doubt() {
+        if integrity.is_lost() {
             data_tree = DataTree::with_types(ordering.extended_types);
             history = History::new(Zxid::ZERO, settings.history);
         }
@@ -431,6 +431,7 @@ impl Peer {
             },
             Event::Durable(zxid) => {
                 self.durable = zxid.max(self.durable);
+                self.tell_if_caught_up();
                 match &mut self.role {
                     Role::Leading(leading) => leading.leader.durable(zxid),
                     Role::Following(following) => {
@@ -460,7 +461,7 @@ impl Peer {
                 }
                 self.let_clients_go("the history on disk is unusable");
                 (self.disk_at_work, self.appended, self.durable) = (false, Zxid::ZERO, Zxid::ZERO);
-                self.integrity.reset(DataCondition::InDoubt);
+                self.integrity.reset(DataCondition::Lost);
                 self.guard.forget();
                 // As on disk.
                 self.epochs.current = Epoch::default();
@@ -541,7 +542,7 @@ impl Peer {
             Role::Leading(_) => self.pump_leading(now),
             Role::Following(following) => {
                 let Following { learner, replica, observers, .. } = following.as_mut();
-                self.integrity.note_divergence(self.counts.note_mismatches(replica.take_digest_mismatches()));
+                self.integrity.note_wrong_tree(self.counts.note_mismatches(replica.take_digest_mismatches()));
                 if learner.is_established() {
                     learner.assert_invariants(replica, &self.history);
                     let batch = replica.take_batch();
@@ -891,10 +892,10 @@ impl Peer {
         // A log that contradicts the quorum's tree still matches its own digests.
         let differs = differs || self.integrity.differs();
         let mut condition = if differs { DataCondition::Differs } else { DataCondition::Good };
-        if self.integrity.is_in_doubt() {
+        if self.integrity.is_lost() {
             // As at the start, a leader sends all data.
             data_tree = DataTree::with_types(self.ordering.extended_types);
-            condition = DataCondition::InDoubt;
+            condition = DataCondition::Lost;
         }
         self.integrity.reset(condition);
         match &mut self.role {

@@ -12,10 +12,10 @@ use ringkeeper_core::request::pipeline::Pipeline;
 use ringkeeper_core::tree::Tree;
 use ringkeeper_core::types::{Instant, ServerId, SessionId, Zxid};
 use ringkeeper_core::zab::effect::LearnerLinkId;
-use ringkeeper_core::zab::guard::Problem;
 use ringkeeper_core::zab::leader::Leader;
 use ringkeeper_core::zab::peer::Peer;
 use ringkeeper_core::zab::peer::status::{Counts, Status, Times};
+use ringkeeper_core::zab::problem::Problem;
 use ringkeeper_core::zab::quorum::QuorumVerifier;
 
 use super::{Control, OrderingView, QueryError};

@@ -16,7 +16,7 @@ use ringkeeper_core::cnxn::{Counters, Latency, Namespace, QueueMetrics, Summary}
 use ringkeeper_core::types::ServerId;
 use ringkeeper_core::zab::effect::Mode;
 use ringkeeper_core::zab::peer::status::{Counts, Status, Times};
-use ringkeeper_storage::recovery::RecoveryTimes;
+use ringkeeper_storage::open::RecoveryTimes;
 use serde_json::Map;
 
 use super::ensemble::Assessment;

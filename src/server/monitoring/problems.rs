@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use ringkeeper_common::open_files::open_files;
 use ringkeeper_common::terminal::shell_word;
+use ringkeeper_storage::directory::LOST_WRITES;
+use ringkeeper_storage::identity;
 use ringkeeper_storage::purge::{self, Purger};
 
 use super::finding::{Concern, Finding, span};
@@ -64,6 +66,7 @@ impl Monitor {
         });
         let findings = [
             hang,
+            self.lost_writes(),
             self.not_serving(sample.total.role),
             digest(sample.order.has_digest_mismatch, sample.order.counts.digest_mismatches),
             crash_loop(telemetry.journal.restarts(), telemetry.start.elapsed()),
@@ -76,7 +79,7 @@ impl Monitor {
             .order
             .guard_problems
             .iter()
-            .map(|it| Finding::problem(Concern::DataGuard, it.to_string(), it.remedy()));
+            .map(|it| Finding::problem(Concern::DataGuard, it.to_string(), &it.remedy()));
         findings
             .into_iter()
             .flatten()
@@ -84,6 +87,18 @@ impl Monitor {
             .chain(guarded)
             .chain(locked(&self.client_findings).clone())
             .collect()
+    }
+
+    fn lost_writes(&self) -> Option<Finding> {
+        let (id, dir) = (self.config.ensemble.as_ref()?.my_id, self.config.snapshot_dir());
+        let zxid = identity::noted_loss(&dir)?;
+        let what = format!("The ensemble has lost acknowledged writes: server {id} had committed up to {zxid}.");
+        let file = std::path::absolute(&dir).unwrap_or(dir).join(LOST_WRITES);
+        let remedy = format!(
+            "See \"Lost writes\" in docs/troubleshooting.md. To acknowledge the loss, run `rm {}` on that server.",
+            shell_word(&file.to_string_lossy())
+        );
+        Some(Finding::problem(Concern::DataGuard, what, &remedy))
     }
 
     fn not_serving(&self, role: Option<&str>) -> Option<Finding> {

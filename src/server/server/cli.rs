@@ -18,6 +18,7 @@ use crate::monitoring::health::Probe;
 
 mod check_config;
 mod daemon;
+mod data_check;
 mod data_needs;
 mod prepare_apache;
 mod purge;

@@ -24,8 +24,7 @@ use ringkeeper_core::tree;
 use ringkeeper_core::zab::quorum::QuorumVerifier;
 use ringkeeper_security::gssapi;
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::recovery::{self, Recovery};
-use ringkeeper_storage::{empty_dir, identity, member_data, replace, segments, snapshot_marker, trust};
+use ringkeeper_storage::open::Recovery;
 use rustix::fs::{FlockOperation, flock};
 
 use self::clients::{cnxns, settings};
@@ -275,10 +274,11 @@ fn load_and_serve(
     }
     // The data is loaded on a separate thread. Its end frees the memory that the allocator has kept for this work.
     let recovery = std::thread::scope(|scope| {
-        scope.spawn(|| recover(config)).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        scope.spawn(|| super::data::open(config)).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     });
     let recovery = recovery.map_err(RunError::Storage)?;
     parts.metrics.loaded(recovery.took);
+    stale_acls::warnings(&recovery.data_tree).iter().for_each(|warning| tracing::warn!("{warning}"));
     warn_of_lost_voters(config, &recovery);
     let is_open = config.skip_acl || recovery.data_tree.tree().root().acl().is_open();
     if is_open && config.admin_server.as_ref().is_some_and(AdminServer::sends_to_others) {
@@ -335,57 +335,6 @@ struct Parts {
     monitor: Arc<Monitor>,
     /// `None` without an audit log.
     audit: Option<cnxn::audit::Settings>,
-}
-
-/// Reads the data from disk. In an ensemble, damaged data is set aside, because the server can copy it from the leader.
-/// Digest mismatch are no damage there: if a leader's tree was wrong, they differ on all other servers, and the
-/// ensemble needs their votes.
-fn recover(config: &Config) -> Result<Recovery, StorageError> {
-    let dirs = config.data_dirs();
-    segments::wait_for_writes(&dirs.log)?;
-    let keep_history = config.ensemble.as_ref().map(|ensemble| ensemble.history);
-    let options = recovery::Options {
-        trust_empty: config.snapshot.trust_empty,
-        keep_history,
-        ignores_digests: config.ensemble.is_some(),
-        reads_before_snapshot: true,
-        ..recovery::Options::default()
-    };
-    let mut recovered = match recovery::recover(&dirs, &options) {
-        Err(error) if config.ensemble.is_some() && error.is_corruption() => {
-            let aside = replace::set_aside(&dirs)?;
-            tracing::error!(
-                "{}. The data on disk is set aside in {aside}. This server copies everything from the leader, and does \
-                 not vote until then",
-                error.without_remedy()
-            );
-            return recovery::recover(&dirs, &options);
-        }
-        recovered => recovered?,
-    };
-    if let Some(since) = recovered.differs_since {
-        tracing::warn!(
-            "The data differs from the leader's digests since {since}. This server copies everything from a leader, and lets others \
-             lead first"
-        );
-    }
-    if config.ensemble.is_none() {
-        member_data::remove_obsolete_mark(&dirs)?;
-        identity::detach(&dirs.snapshots, u64::from_ne_bytes(runtime::random()), recovered.data_tree.tree().zxid())?;
-    }
-    match &config.ensemble {
-        Some(it) if it.data_guard => trust::judge(&dirs, &recovered, it.my_id, it.view.current())?,
-        Some(_) => identity::remove(&dirs.snapshots)?,
-        None => {}
-    }
-    let may_begin = config.ensemble.as_ref().is_none_or(|ensemble| ensemble.db_autocreate);
-    empty_dir::judge(&dirs, recovered.data_tree.tree().zxid(), may_begin, config.digest_enabled)?;
-    if let Some(begun) = recovered.begun {
-        snapshot_marker::note_loaded(&dirs.snapshots, begun)?;
-    }
-    segments::trim(&dirs.log, &mut recovered.log);
-    stale_acls::warnings(&recovered.data_tree).iter().for_each(|warning| tracing::warn!("{warning}"));
-    Ok(recovered)
 }
 
 /// The reason why a running server ends.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ringkeeper_core::cnxn::{Latency, Summary};
 use ringkeeper_core::request::results::CommitBatch;
 use ringkeeper_core::types::{Instant, WallMs};
-use ringkeeper_storage::recovery::RecoveryTimes;
+use ringkeeper_storage::open::RecoveryTimes;
 
 use super::locked;
 

@@ -1,11 +1,12 @@
 //! How long histories are kept. Each reason has its own limits, so routine events never evict the history of another.
 
+use std::collections::BTreeSet;
 use std::fs;
 
-use super::{KeptHistory, Note, Reason, list, now};
+use super::{KeptHistory, Note, Reason, confirmation, list, now};
 use crate::directory::{DataDirs, KEPT_NOTE};
 use crate::error::StorageError;
-use crate::segments;
+use crate::{files, segments};
 
 pub(super) const DAY_SECONDS: u64 = 24 * 3600;
 /// Older truncations than so many keep only the segments with discarded transactions. So do all if space is low.
@@ -15,12 +16,12 @@ const TAIL_BYTES_MAX: u64 = 1 << 30;
 const LOW_SPACE_TAIL_BYTES_MAX: u64 = 16 << 20;
 
 impl Note {
-    /// When the history is removed at the latest, in seconds since 1970.
+    /// When the history is removed at the latest, if its committed writes are confirmed. In seconds since 1970.
     pub fn expires(self) -> Option<u64> {
         let days = match self.reason {
             Reason::CatchUp | Reason::Truncation => 7,
-            Reason::Replacement | Reason::Corruption => 30,
-            Reason::Restore | Reason::Conflict => return None,
+            Reason::Corruption => 30,
+            Reason::Replacement | Reason::Restore | Reason::Conflict => return None,
         };
         Some(self.time.saturating_add(days * DAY_SECONDS))
     }
@@ -40,8 +41,19 @@ fn count_max(reason: Reason, is_space_low: bool) -> usize {
 pub fn expire(dirs: &DataDirs, is_space_low: bool) -> Result<(), StorageError> {
     let (mut newer, mut tail_bytes) = (Vec::new(), 0);
     let tail_bytes_max = if is_space_low { LOW_SPACE_TAIL_BYTES_MAX } else { TAIL_BYTES_MAX };
-    for kept in list(dirs)?.into_iter().rev() {
-        let Some(note) = kept.note else { continue };
+    for mut kept in list(dirs)?.into_iter().rev() {
+        let Some(mut note) = kept.note else { continue };
+        if matches!(note.reason, Reason::Replacement | Reason::Corruption) {
+            match (confirmation::is_confirmed(&kept.dirs, dirs)?, note.reason) {
+                (Some(true), Reason::Replacement) => {
+                    note.reason = Reason::CatchUp;
+                    // The next call comes to the same result, unless the lineage has moved on.
+                    let _ = kept.write_note(note);
+                }
+                (Some(false), _) => continue,
+                _ => {}
+            }
+        }
         let rank = newer.iter().filter(|reason| **reason == note.reason).count();
         newer.push(note.reason);
         let tail = note.tail_segment.filter(|_| note.reason == Reason::Truncation);
@@ -56,7 +68,7 @@ pub fn expire(dirs: &DataDirs, is_space_low: bool) -> Result<(), StorageError> {
             tracing::info!("Removing {kept}, which has reached a limit for kept histories");
             // The note goes last, so that the next call finishes an interrupted removal.
             remove_before(&kept, u64::MAX)?;
-            kept.parts().try_for_each(|dir| fs::remove_dir_all(dir).map_err(StorageError::io("remove", dir)))?;
+            kept.parts().try_for_each(|dir| files::remove_all(dir).map_err(StorageError::io("remove", dir)))?;
         } else if let Some(first) = tail.filter(|_| is_space_low || rank >= WHOLE_TRUNCATIONS_MAX) {
             remove_before(&kept, first)?;
         }
@@ -67,10 +79,10 @@ pub fn expire(dirs: &DataDirs, is_space_low: bool) -> Result<(), StorageError> {
 /// Removes all files except the note and the segments from this one on.
 fn remove_before(kept: &KeptHistory, segment: u64) -> Result<(), StorageError> {
     for dir in kept.parts() {
-        for entry in fs::read_dir(dir).map_err(StorageError::io("list the directory", dir))?.flatten() {
-            let path = entry.path();
-            if path.is_file() && entry.file_name() != KEPT_NOTE && segments::sequence_of(&path) < Some(segment) {
-                fs::remove_file(&path).map_err(StorageError::io("remove", &path))?;
+        let entries = fs::read_dir(dir).map_err(StorageError::io("list the directory", dir))?;
+        for path in entries.flatten().map(|entry| entry.path()).collect::<BTreeSet<_>>() {
+            if path.is_file() && !path.ends_with(KEPT_NOTE) && segments::sequence_of(&path) < Some(segment) {
+                files::remove(&path).map_err(StorageError::io("remove", &path))?;
             }
         }
     }

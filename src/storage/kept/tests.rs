@@ -1,13 +1,18 @@
-use ringkeeper_core::proto::txn::Txn;
+use std::fs::File;
+
+use ringkeeper_core::proto::lineage::EpochStart;
+use ringkeeper_core::proto::standing::EnsembleId;
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
+use ringkeeper_core::types::Epoch;
+use ringkeeper_core::zab::identity::Identity;
 use ringkeeper_testkit::TempDir;
 
 use super::retention::DAY_SECONDS;
 use super::*;
 use crate::compression::Compression;
 use crate::testing::{create, directory_of, last_of};
-use crate::{directory, replace};
+use crate::{directory, identity, replace};
 
 fn tree_of(zxids: impl IntoIterator<Item = i64>) -> DataTree {
     let mut data_tree = DataTree::new();
@@ -19,25 +24,57 @@ fn reasons(dirs: &DataDirs) -> Vec<Reason> {
     list(dirs).unwrap().iter().filter_map(|kept| Some(kept.note?.reason)).collect()
 }
 
+/// A member with the transactions up to 120 of epoch 0, of which it knows 100 as committed.
+fn member(name: &str) -> (TempDir, Identity) {
+    let dir = directory_of(name, 1..=120, &[50]);
+    let ensemble = EnsembleId { numbers: [7].into(), is_bound: true, origin: Zxid::ZERO };
+    let identity = Identity { ensemble, ..Identity::default() };
+    identity::save(dir.path(), &identity).unwrap();
+    identity::note_committed(dir.path(), Zxid(100)).unwrap();
+    (dir, identity)
+}
+
+/// A tree in epoch 1 in which no znode shows a transaction after 60.
+fn overwritten() -> DataTree {
+    tree_of((1..=60).chain([1 << 32 | 1]))
+}
+
 #[test]
 fn a_history_survives_its_replacement_unless_that_contains_it() {
-    let mut overwritten = tree_of(1..=120);
-    overwritten.apply(&create(121).0, &Txn::Delete { path: "/n120".into(), by_server: false });
-    for (replacement, expected) in [
-        (tree_of(1..=130), None),
-        (overwritten, Some(Reason::CatchUp)),
-        (tree_of(1..=119), Some(Reason::Truncation)),
-        (tree_of(1..=40), Some(Reason::Replacement)),
-        (tree_of(500..=510), Some(Reason::Replacement)),
-        (DataTree::new(), Some(Reason::Replacement)),
-        (tree_of(1..=3).begin_at(Zxid(0xffff_ffff)), Some(Reason::Restore)),
+    for (is_member, replacement, expected) in [
+        (true, tree_of(1..=130), None),
+        (false, tree_of(1..=130), Some(Reason::CatchUp)),
+        (true, tree_of((1..=110).chain([1 << 32 | 1])), Some(Reason::CatchUp)),
+        (true, overwritten(), Some(Reason::Replacement)),
+        (true, tree_of(1..=99), Some(Reason::Replacement)),
+        (false, tree_of(1..=40), Some(Reason::Replacement)),
+        (false, tree_of(500..=510), Some(Reason::Replacement)),
+        (false, DataTree::new(), Some(Reason::Replacement)),
+        (true, tree_of(1..=3).begin_at(Zxid(0xffff_ffff)), Some(Reason::Restore)),
     ] {
-        let dir = directory_of("kept-replaced", 1..=120, &[50]);
+        let dir = if is_member { member("kept-replaced").0 } else { directory_of("kept-replaced", 1..=120, &[50]) };
         let dirs = DataDirs::same(dir.path());
-        before_replacement(&dirs, replacement.tree()).unwrap();
+        before_replacement(&dirs, Zxid(120), replacement.tree()).unwrap();
         replace::replace(&dirs, &SnapshotSource::of(&replacement, true), Compression::None).unwrap();
         assert_eq!(reasons(&dirs), expected.as_slice(), "{replacement:?}");
         list(&dirs).unwrap().iter().for_each(|kept| assert_eq!(last_of(&kept.dirs), 120));
+    }
+}
+
+#[test]
+fn committed_writes_expire_only_once_the_lineage_confirms_them() {
+    for (after, expected) in [(99, &[Reason::Replacement, Reason::Corruption][..]), (100, &[])] {
+        let (dir, mut identity) = member("kept-confirmed");
+        let dirs = DataDirs::same(dir.path());
+        before_replacement(&dirs, Zxid(120), overwritten().tree()).unwrap();
+        replace::set_aside(&dirs).unwrap();
+        identity.lineage.push(EpochStart { epoch: Epoch(1), after: Zxid(after), leader: 5 });
+        identity::save(dir.path(), &identity).unwrap();
+        for mut kept in list(&dirs).unwrap() {
+            kept.write_note(Note { time: now() - 300 * DAY_SECONDS, ..kept.note.unwrap() }).unwrap();
+        }
+        expire(&dirs, true).unwrap();
+        assert_eq!(reasons(&dirs), expected);
     }
 }
 
@@ -60,7 +97,7 @@ fn routine_histories_are_limited_and_evict_no_others() {
     // All histories share this file.
     File::options().write(true).open(segments::path(dir.path(), 4)).unwrap().set_len(5 << 20).unwrap();
     expire(&dirs, true).unwrap();
-    for (days, left) in [(6, 7), (7, 4), (29, 4), (30, 2), (300, 2)] {
+    for (days, left) in [(6, 7), (7, 4), (29, 4), (30, 3), (300, 3)] {
         for mut kept in list(&dirs).unwrap() {
             kept.write_note(Note { time: now() - days * DAY_SECONDS, ..kept.note.unwrap() }).unwrap();
         }
@@ -78,7 +115,7 @@ fn a_history_of_two_directories_has_two_parts_and_old_kinds_never_expire() {
     for name in ["set-aside", "before-truncation.1", "before-restore.old", "older-history.9"] {
         fs::create_dir(log.path().join(name)).unwrap();
     }
-    before_replacement(&dirs, tree_of(1..=119).tree()).unwrap();
+    before_replacement(&dirs, Zxid(120), tree_of(1..=49).tree()).unwrap();
     before_conflict(&dirs).unwrap();
     expire(&dirs, true).unwrap();
     assert_eq!(reasons(&dirs), [Reason::Conflict; 2]);

@@ -77,12 +77,6 @@ pub struct LogFile {
     pub sequence: Option<u64>,
 }
 
-/// The directory with a server's files: `version-2` in the given one if that exists, otherwise `path` itself.
-pub fn directory(path: &Path) -> PathBuf {
-    let below = path.join("version-2");
-    if below.is_dir() { below } else { path.to_owned() }
-}
-
 /// The logs at `path`, oldest first: the file itself, or all in a directory or its `version-2`.
 ///
 /// Errors: `Unsupported` for another file, or for a directory without logs.
@@ -90,7 +84,7 @@ pub fn find_logs(path: &Path) -> Result<Vec<LogFile>, StorageError> {
     if !path.is_dir() {
         return Ok(vec![look_at(path)?.0]);
     }
-    let dir = directory(path);
+    let dir = crate::directory::version_dir(path);
     // Each with the place of its first transaction.
     let mut found = Vec::new();
     for file in apache_log::list(&dir)? {

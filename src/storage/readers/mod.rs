@@ -12,19 +12,18 @@ mod log;
 mod native;
 mod restore_window;
 mod snapshot;
-mod start;
 mod survey;
 #[cfg(test)]
 mod tests;
 mod window;
 
+pub use crate::directory::version_dir as directory;
 pub use apache::ApacheReader;
 pub use content::{Content, ContentError};
-pub use log::{FileKind, LogFile, LogReader, directory, find_logs, kind_of};
+pub use log::{FileKind, LogFile, LogReader, find_logs, kind_of};
 pub use native::NativeReader;
 pub use restore_window::restore_window;
 pub use snapshot::{Piece, SnapshotReader, SnapshotZnode, check_snapshot};
-pub use start::Start;
 pub use survey::{FileSurvey, Finding, RecordsAfterBreak, Severity, Survey, SurveyEnd};
 pub use window::{WINDOW_BYTES, Window};
 

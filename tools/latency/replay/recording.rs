@@ -52,7 +52,7 @@ impl Recording {
         };
         let load = |file| snapshot::load(file).map_err(|error| with_advice(error, &snapshots, file.zxid.next()));
         let (data_tree, base, last_recorded) = match base.map(load).transpose()? {
-            Some(loaded) => (loaded.data_tree, loaded.zxid, loaded.last_recorded),
+            Some(loaded) => (loaded.data_tree, loaded.file.zxid, loaded.last_recorded),
             None => (DataTree::new(), Zxid::ZERO, None),
         };
         // Apache takes snapshots during writes. The state is consistent only after the last of them.

@@ -298,12 +298,24 @@ fn false_suspicions_double_the_timeout_for_a_while() {
 }
 
 #[test]
-fn a_replaced_leader_that_returns_at_once_was_falsely_suspected() {
-    for (pause_ms, timeout_ms) in [(1200, 2 * TIMEOUT_MS), (3000, TIMEOUT_MS)] {
+fn a_replaced_leader_that_returns_within_the_longest_timeout_was_falsely_suspected() {
+    for (pause_ms, factor) in [(1200, 2), (2500, 4), (5700, 8), (6300, 1), (60_000, 1)] {
         let mut ensemble = Ensemble::new(3, None);
         ensemble.pause(&[3], pause_ms);
         ensemble.assert_replaced(3, 200);
-        assert_eq!(ensemble.servers[&1].elections.leader_timeout_ms(), Some(timeout_ms));
+        assert_eq!(ensemble.servers[&1].elections.leader_timeout_ms(), Some(factor * TIMEOUT_MS), "{pause_ms}");
+    }
+}
+
+/// Each new leader gives the sessions their full timeout, so a dead client would keep its lock.
+#[test]
+fn leaders_that_pause_in_turn_cause_one_election() {
+    let mut ensemble = Ensemble::new(3, None);
+    for _ in 0..8 {
+        let leader = ensemble.leader_of(1).unwrap();
+        ensemble.pause(&[leader], 2500);
+        ensemble.run(5000);
+        assert_eq!(ensemble.leader_of(1), Some(2));
     }
 }
 

@@ -1,13 +1,13 @@
-//! Who may vote, and whose votes count.
+//! The rules of an election: whose data counts, and who may vote. They are pure functions.
+//!
+//! An ensemble waits only if an absent server may have an acknowledged write that no present one has, or if two
+//! histories conflict.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Guard;
 use crate::planted::{self, Bug};
-use crate::proto::election::ServerState;
 use crate::proto::standing::{Position, Standing, Trust};
-use crate::types::{Epoch, ServerId, Zxid};
-use crate::zab::election::{Event, IN_DOUBT_ZXID};
+use crate::types::{ServerId, Zxid};
 use crate::zab::quorum::{QuorumVerifier, QuorumView};
 
 /// This server's part in an election.
@@ -15,176 +15,152 @@ use crate::zab::quorum::{QuorumVerifier, QuorumView};
 pub(super) enum Voting {
     Free,
     /// It elects only a server that has reached this position.
-    AtLeast(Position),
+    AtLeast {
+        floor: Position,
+        may_lead: bool,
+    },
     /// It only follows a leader that a quorum of others has elected.
     Abstains,
 }
 
-impl Guard {
-    /// Whether that server has the data of another ensemble.
-    pub fn is_foreign(&self, peer: ServerId) -> bool {
-        self.standing_of(peer).is_some_and(|other| are_foreign(other, &self.standing_for(peer)))
-    }
+/// A member that runs, has no leader, and does not conflict with this server.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Present {
+    /// Whether it has all that it has acknowledged.
+    pub is_intact: bool,
+    /// Whether it is new, and nothing shows that it has ever served.
+    pub is_stranger: bool,
+    /// Whether its data can be elected: it is not lost, and not of unknown origin.
+    pub may_lead: bool,
+    /// Whether it is intact, and has voted for a server.
+    pub has_voted: bool,
+    pub position: Position,
+}
 
-    pub(super) fn is_in_doubt(&self) -> bool {
-        match self.identity.trust {
-            Trust::New => self.has_met_member,
-            trust => !trust.is_trusted(),
-        }
-    }
+/// What one server knows of an election.
+pub(super) struct Poll<'a> {
+    pub me: ServerId,
+    pub view: &'a QuorumView,
+    /// The configuration in which this server last served, if its voters were edited since.
+    pub former: Option<&'a QuorumVerifier>,
+    /// Includes this server.
+    pub present: BTreeMap<ServerId, Present>,
+    /// An intact server needs the votes of those in doubt. It may know more: who has served, or a pending
+    /// configuration.
+    pub is_asked: bool,
+    /// Two of the present servers conflict, and this one cannot tell which is right.
+    pub has_conflict: bool,
+    /// If this server's data is set aside: the last transaction that it knows of there.
+    pub set_aside: Option<Zxid>,
+}
 
-    /// Compares this server's data with what the others know.
-    pub(super) fn check_own_data(&mut self) {
-        let own = self.standing_for(self.me);
-        if self.standings().any(|(_, other)| !are_foreign(&own, other) && may_have_forgotten(&own, other)) {
-            match own.trust {
-                Trust::New => self.has_met_member = true,
-                _ => self.identity.trust = Trust::Outdated,
-            }
-        }
-    }
-
-    pub(super) fn decide(&self, view: &QuorumView) -> Voting {
-        let former = self.former_members(view);
-        if !self.is_in_doubt() && former.is_none() {
-            return Voting::Free;
-        }
-        let present = self.present(view);
-        if former.is_some_and(|former| former.contains_quorum(&self.absent_of(former, view, &present)))
-            || self.is_in_doubt() && !self.is_last_resort(view, &present)
-        {
+impl Poll<'_> {
+    pub fn decide(&self) -> Voting {
+        let (own, floor) = (self.present[&self.me], self.floor());
+        if !self.awaited().is_empty() || !own.is_intact && !self.may_vote_in_doubt(floor) {
             return Voting::Abstains;
         }
-        Voting::AtLeast(self.best_position(view, &present))
+        assert!(self.candidates().all(|(_, it)| !it.is_intact || it.position <= floor), "no intact data is given up");
+        Voting::AtLeast { floor, may_lead: self.is_electable(own) }
     }
 
-    fn best_position(&self, view: &QuorumView, present: &BTreeMap<ServerId, Position>) -> Position {
-        let may_lead = |id: ServerId| view.current().is_voter(id) && view.current().weight(id) > 0;
-        // A server in doubt is a candidate only as a last resort.
-        let candidates = present.iter().filter(|(id, _)| may_lead(**id) && (self.is_in_doubt() || self.trusts(**id)));
-        candidates.map(|(_, position)| *position).max().unwrap_or_default()
+    /// Whether servers in doubt must vote for a quorum, and can do so safely.
+    pub fn needs_doubted(&self) -> bool {
+        self.lacks_quorum() && self.configs().all(|config| self.absent_of(config).is_empty())
     }
 
-    /// The former voters that may have writes that no candidate has. Some may be observers now.
-    pub(super) fn absent_of(
-        &self,
-        former: &QuorumVerifier,
-        view: &QuorumView,
-        present: &BTreeMap<ServerId, Position>,
-    ) -> BTreeSet<ServerId> {
-        let best = self.best_position(view, present);
-        let has_no_more = |id: ServerId| {
-            let has_looked = self.heard.get(&id).is_some_and(|heard| heard.vote.is_some());
-            let is_covered = self.standing_of(id).is_some_and(|it| it.leader.is_none() && it.position <= best);
-            view.current().is_observer(id) && has_looked && is_covered && self.trusts(id) && !self.is_foreign(id)
-        };
-        former.voters().filter(|id| !present.contains_key(id) && !has_no_more(*id)).collect()
+    /// The absent servers that may have a write that this one has acknowledged, or that its former quorums have.
+    pub fn awaited(&self) -> BTreeSet<ServerId> {
+        // If all voters run and another one votes, the highest position must be able to lead.
+        let is_settled = self.are_all_present() && self.candidates().any(|(id, it)| id != self.me && it.has_voted);
+        let own = self.configs().filter(|_| !self.present[&self.me].is_intact);
+        own.chain(self.former.filter(|_| !is_settled)).flat_map(|config| self.absent_of(config)).collect()
     }
 
-    /// Whether waiting cannot help: all voters are here, with one ensemble's data, and the trusted ones are no quorum.
-    pub(super) fn is_last_resort(&self, view: &QuorumView, present: &BTreeMap<ServerId, Position>) -> bool {
-        let trusted: BTreeSet<ServerId> = present.keys().copied().filter(|id| self.trusts(*id)).collect();
-        // A server without data does not know of a pending configuration.
-        let is_asked =
-            view.pending().is_none() && self.standings().any(|(id, it)| it.needs_last_resort && trusted.contains(&id));
-        if present.len() < view.voters().len() || view.contains_quorum(&trusted) && !is_asked {
-            return false;
+    /// The absent voters of `config`, if one of its quorums has no intact server that is present. Of the strangers,
+    /// only one is taken for a wiped voter.
+    fn absent_of(&self, config: &QuorumVerifier) -> BTreeSet<ServerId> {
+        // The writes of a server that cannot lead count only if a candidate has reached them.
+        let floor = self.floor();
+        let counted = |id: &ServerId| self.present.get(id).filter(|it| self.view.is_voter(*id) || it.position <= floor);
+        let unsure = config.voters().filter(|id| counted(id).is_none_or(|it| !it.is_intact));
+        let (strangers, others): (BTreeSet<_>, _) = unsure.partition(|id| counted(id).is_some_and(|it| it.is_stranger));
+        let is_quorum = |one: Option<&ServerId>| config.contains_quorum(&others.iter().chain(one).copied().collect());
+        let may_hide_write = is_quorum(None) || strangers.iter().map(Some).any(is_quorum);
+        config.voters().filter(|id| may_hide_write && counted(id).is_none()).collect()
+    }
+
+    fn may_vote_in_doubt(&self, floor: Position) -> bool {
+        // An absent leader may still win an intact server back, unless the next one needs the promise of each.
+        let is_needed = self.lacks_quorum() || self.are_all_present();
+        let is_unclear = self.has_conflict || self.candidates().any(|(_, it)| it.position > floor);
+        // Files that are set aside may be repaired, so they are not given up for less.
+        let reaches = |last| self.candidates().any(|(_, it)| it.is_intact && it.position.zxid >= last);
+        is_needed && !is_unclear && self.set_aside.is_none_or(reaches) && !planted::is(Bug::DoubtNeverEnds)
+    }
+
+    /// The highest position that can be elected.
+    fn floor(&self) -> Position {
+        self.candidates().filter(|(_, it)| self.is_electable(*it)).map(|(_, it)| it.position).max().unwrap_or_default()
+    }
+
+    /// Data in doubt leads only if there is no other way. An intact server cannot count on it.
+    fn is_electable(&self, it: Present) -> bool {
+        it.is_intact || it.may_lead && !self.present[&self.me].is_intact && self.lacks_quorum()
+    }
+
+    fn lacks_quorum(&self) -> bool {
+        let intact = self.present.iter().filter(|(_, it)| it.is_intact).map(|(id, _)| *id);
+        self.is_asked || !self.view.contains_quorum(&intact.collect())
+    }
+
+    fn are_all_present(&self) -> bool {
+        self.view.voters().iter().all(|id| self.present.contains_key(id))
+    }
+
+    fn candidates(&self) -> impl Iterator<Item = (ServerId, Present)> {
+        let (config, all) = (self.view.current(), self.present.iter().map(|(id, it)| (*id, *it)));
+        all.filter(|(id, _)| config.is_voter(*id) && config.weight(*id) > 0)
+    }
+
+    fn configs(&self) -> impl Iterator<Item = &QuorumVerifier> {
+        [self.view.current()].into_iter().chain(self.view.pending()).map(|config| &**config)
+    }
+}
+
+/// Whether each has committed writes that the other can never get. Such servers ignore each other.
+pub(super) fn conflict(one: &Standing, other: &Standing) -> bool {
+    let excludes = |member: &Standing, other: &Standing| {
+        let theirs = other.committed.zxid;
+        if member.ensemble.is_same(&other.ensemble) {
+            let fork = member.lineage.fork(&other.lineage, theirs);
+            return fork.is_some_and(|fork| member.committed.zxid > fork)
+                && !planted::is(Bug::CommittedWritesDiscarded);
         }
-        let own = self.standing_for(self.me);
-        let all: Vec<&Standing> = present.keys().filter_map(|id| self.standing_of(*id)).chain([&own]).collect();
-        let known = all.iter().filter(|it| it.ensemble.is_bound && it.trust.is_trusted()).map(|it| it.position).max();
-        // Such data may be from anywhere, and would replace the ensemble's.
-        let is_intruder = |it: &Standing| {
-            let is_unknown = it.trust == Trust::Misplaced || !it.trust.is_trusted() && it.ensemble.numbers.is_empty();
-            is_unknown && known.is_some_and(|known| it.position > known)
-        };
-        // Either a quorum has gone back by an epoch, or the newest data is from a copy of this ensemble.
-        let newest = present.values().map(|position| position.epoch).max().unwrap_or_default();
-        let has_gone_back = |id: &ServerId| {
-            let it = if *id == self.me { Some(&own) } else { self.standing_of(*id) };
-            it.is_some_and(|it| it.position.epoch < newest && matches!(it.trust, Trust::Outdated | Trust::Intact))
-        };
-        if view.contains_quorum(&present.keys().copied().filter(has_gone_back).collect()) {
-            return false;
+        // The writes of a standalone server, without which the ensemble has begun.
+        let is_left_out = !is_of_ensemble(theirs) && theirs > member.ensemble.origin;
+        member.ensemble.is_bound && (other.ensemble.is_bound || is_left_out) && !planted::is(Bug::ForeignVotesCounted)
+    };
+    excludes(one, other) || excludes(other, one)
+}
+
+/// Whether what `other` knows puts `server` in doubt.
+pub(super) fn may_have_forgotten(server: &Standing, other: &Standing) -> bool {
+    match server.trust {
+        _ if server.is_verified => false,
+        Trust::New if other.trust != Trust::New && !planted::is(Bug::WipedServerVotes) => {
+            other.ensemble.is_bound || !other.trust.is_trusted() || is_of_ensemble(other.last())
         }
-        !all.iter().any(|one| is_intruder(one) || all.iter().any(|other| are_foreign(one, other)))
-            && !planted::is(Bug::DoubtNeverEnds)
-    }
-
-    /// The voters that have looked for a leader, with the ends of their logs.
-    pub(super) fn present(&self, view: &QuorumView) -> BTreeMap<ServerId, Position> {
-        let others = self.heard.iter().filter(|(id, _)| !self.is_foreign(**id)).filter_map(|(id, heard)| {
-            let vote = heard.vote.as_ref()?.vote;
-            let voted = Position { epoch: Epoch(u32::try_from(vote.peer_epoch).unwrap_or(0)), zxid: vote.zxid };
-            Some((*id, heard.standing.as_ref().map_or(voted, |standing| standing.position)))
-        });
-        let all = others.chain([(self.me, self.position())]).filter(|(id, _)| view.is_voter(*id));
-        all.map(|(id, position)| (id, if position.zxid < Zxid::ZERO { Position::default() } else { position }))
-            .collect()
-    }
-
-    fn trusts(&self, id: ServerId) -> bool {
-        match self.standing_of(id) {
-            _ if id == self.me => !self.is_in_doubt(),
-            Some(other) => other.trust.is_trusted() && other.position.zxid != IN_DOUBT_ZXID && !self.suspects(id),
-            None => self.heard.get(&id).and_then(|it| it.vote.as_ref()).is_some_and(|it| it.vote.zxid != IN_DOUBT_ZXID),
-        }
-    }
-
-    /// Whether that server will be in doubt once it has this one's standing.
-    fn suspects(&self, peer: ServerId) -> bool {
-        self.standing_of(peer).is_some_and(|other| may_have_forgotten(other, &self.standing_for(peer)))
-    }
-
-    /// The configuration of the last synchronization, if its quorums have changed without a reconfiguration.
-    pub(super) fn former_members(&self, view: &QuorumView) -> Option<&QuorumVerifier> {
-        let (former, now) = (self.identity.members.as_deref()?, view.current());
-        let weights = |it: &QuorumVerifier| it.voters().map(|id| (id, it.weight(id))).collect::<Vec<_>>();
-        let is_edited = !self.has_synchronized && now.version() <= former.version() && weights(now) != weights(former);
-        (is_edited && !planted::is(Bug::EditedMembersTrusted)).then_some(former)
-    }
-
-    /// Removes the votes that must not count.
-    pub(super) fn screen(&self, event: Event) -> Option<Event> {
-        let Event::Received { from, mut notification } = event else { return Some(event) };
-        if self.is_foreign(from) || self.is_foreign(notification.vote.leader) {
-            return Some(Event::Refused(from));
-        }
-        if self.suspects(from) {
-            notification.vote.zxid = (notification.state == ServerState::Looking).then_some(IN_DOUBT_ZXID)?;
-        }
-        Some(Event::Received { from, notification })
+        // Without an id, or after a conflict, its memory may be of another history.
+        Trust::Intact if other.ensemble.numbers.is_empty() || other.trust == Trust::Diverged => false,
+        Trust::Intact if !planted::is(Bug::OldVolumeVotes) => other
+            .remembered
+            .is_some_and(|seen| server.position.has_lost(seen) || !server.ensemble.is_same(&other.ensemble)),
+        _ => false,
     }
 }
 
 /// Whether an ensemble has written this transaction. A standalone server stays in epoch 0.
 pub(super) fn is_of_ensemble(zxid: Zxid) -> bool {
     zxid > Zxid::ZERO && zxid.epoch() > 0
-}
-
-fn are_foreign(one: &Standing, other: &Standing) -> bool {
-    let excludes = |member: &Standing, other: &Standing| {
-        // The writes of a standalone server, without which the ensemble has begun.
-        let is_left_out = !is_of_ensemble(other.committed.zxid) && other.committed.zxid > member.ensemble.origin;
-        member.ensemble.is_bound && (other.ensemble.is_bound || is_left_out)
-    };
-    !one.ensemble.is_same(&other.ensemble)
-        && (excludes(one, other) || excludes(other, one))
-        && !planted::is(Bug::ForeignVotesCounted)
-}
-
-/// Whether what `other` knows puts `server` in doubt.
-fn may_have_forgotten(server: &Standing, other: &Standing) -> bool {
-    match server.trust {
-        _ if server.is_verified => false,
-        Trust::New if other.trust != Trust::New && !planted::is(Bug::WipedServerVotes) => {
-            other.ensemble.is_bound || !other.trust.is_trusted() || is_of_ensemble(other.position.zxid)
-        }
-        // Its memory may be of a copy of this ensemble.
-        Trust::Intact if matches!(other.trust, Trust::Misplaced | Trust::Diverged) => false,
-        Trust::Intact if !planted::is(Bug::OldVolumeVotes) => other
-            .remembered
-            .is_some_and(|seen| server.position.has_lost(seen) || !server.ensemble.is_same(&other.ensemble)),
-        _ => false,
-    }
 }

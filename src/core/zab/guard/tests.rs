@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::*;
 use crate::zab::election::Timing;
-use crate::zab::quorum::QuorumView;
+use crate::zab::quorum::QuorumVerifier;
 
 fn members(count: i64) -> QuorumVerifier {
     let lines: String = (1..=count).map(|id| format!("server.{id}=h{id}:1:2\n")).collect();
@@ -45,7 +45,7 @@ impl Site {
     /// Starts a server, and returns the leader that any has some seconds later.
     fn start(&mut self, id: i64, identity: Identity, own: Position) -> Option<i64> {
         let me = ServerId(id);
-        let guard = Guard::new(me, self.now.0 + 1, identity, Positions { own, others: BTreeMap::new() });
+        let guard = Guard::new(me, self.now.0 + 1, "/data", identity, Positions { own, others: BTreeMap::new() });
         let election = Election::new(me, self.view.clone(), Timing::default(), false);
         self.queue.extend(self.servers.keys().map(|other| (*other, Event::Election(election::Event::LinkUp(me)))));
         self.servers.insert(me, (guard, election));
@@ -102,6 +102,7 @@ impl Site {
         let appointed = election::Event::Appointed { leader: ServerId(leader), zxid: Zxid::ZERO };
         let events = [appointed, election::Event::Established { epoch: 1 }];
         self.queue.extend(events.map(|event| (ServerId(id), Event::Election(event))));
+        self.queue.push_back((ServerId(id), Event::CaughtUp(self.servers[&ServerId(id)].0.position.zxid)));
     }
 }
 
@@ -133,29 +134,17 @@ fn a_rolling_upgrade_adopts_the_id_of_an_earlier_one() {
 }
 
 #[test]
-fn a_directory_from_a_copy_of_the_ensemble_is_not_elected() {
-    for (trust, leader) in [(Trust::Misplaced, Some(3)), (Trust::Intact, None)] {
-        let mut site = Site::of(3);
-        site.start(2, Identity { trust, ..member_of(7) }, at(5, 9));
-        site.servers.get_mut(&ServerId(2)).unwrap().0.positions.others =
-            [1, 3].map(|id| (ServerId(id), at(5, 9))).into();
-        assert_eq!(site.start(1, member_of(7), at(2, 5)), None);
-        assert_eq!(site.start(3, member_of(7), at(2, 5)), leader);
-    }
-}
-
-#[test]
-fn new_servers_complete_a_pending_configuration_once_all_its_voters_run() {
+fn new_servers_complete_a_pending_configuration_unless_the_absent_ones_may_have_served() {
     let mut site = Site::of(2);
     let lines: String = (1..=5).map(|id| format!("server.{id}=h{id}:1:2\n")).collect();
     site.view.see(QuorumVerifier::parse(&(lines + "version=100000005")).unwrap());
     site.start(1, member_of(7), at(1, 6));
     site.start(2, member_of(7), at(1, 5));
     site.view = QuorumView::new(members(2));
-    assert_eq!([3, 4].map(|id| site.start(id, new(), at(0, 0))), [None; 2]);
-    assert!(site.problems(1).contains("It waits for server 5"), "{}", site.problems(1));
-    site.start(5, new(), at(0, 0));
-    assert_eq!([1, 2, 3, 4, 5].map(|id| site.leader_of(id)), [Some(1); 5]);
+    assert_eq!(site.start(3, new(), at(0, 0)), None);
+    assert!(site.problems(1).contains("It waits for servers 4, 5"), "{}", site.problems(1));
+    site.start(4, new(), at(0, 0));
+    assert_eq!([1, 2, 3, 4].map(|id| site.leader_of(id)), [Some(1); 4]);
 }
 
 #[test]
@@ -180,6 +169,8 @@ fn a_wiped_server_waits_and_both_say_for_whom() {
     let text = "Server 2 does not vote, because its data directory is new or was wiped. It waits for server 3, which \
                 may have newer writes.";
     assert_eq!([site.problems(1), site.problems(2)], [text; 2]);
+    let remedy = site.servers[&ServerId(1)].0.verdict.problems[0].remedy();
+    assert!(remedy.contains("no connection to server 3") && remedy.contains("`touch /data/initialize` on server 2"));
     site.start(3, member_of(7), at(1, 9));
     assert_eq!([1, 2, 3].map(|id| site.leader_of(id)), [Some(3); 3]);
 }
@@ -221,11 +212,43 @@ fn foreign_data_and_that_of_a_standalone_server_stay_out() {
 
 #[test]
 fn edited_voters_wait_until_the_absent_ones_are_no_former_quorum() {
-    let (mut site, five) = (Site::of(3), Identity { members: Some(Arc::new(members(5))), ..member_of(7) });
-    site.start(3, five.clone(), at(1, 5));
-    assert_eq!(site.start(2, five.clone(), at(1, 5)), None);
+    let (mut site, five) =
+        (Site::of(3), |id| Identity { members: Some(Arc::new(members(5))), owner: Some(ServerId(id)), ..member_of(7) });
+    site.start(3, five(3), at(1, 5));
+    assert_eq!(site.start(2, five(2), at(1, 5)), None);
     assert!(site.problems(2).contains("waits for servers 1, 4, 5,"));
-    assert_eq!(site.start(1, five, at(1, 6)), Some(1));
+    assert_eq!(site.start(1, five(1), at(1, 6)), Some(1));
+}
+
+#[test]
+fn an_ensemble_without_a_transaction_yields_to_data() {
+    let mut site = Site::of(3);
+    site.start(1, member_of(8), at(2, 5));
+    let unused = Position { epoch: Epoch(1), zxid: Zxid::ZERO };
+    assert_eq!([2, 3].map(|id| site.start(id, member_of(7), unused)), [None, Some(1)]);
+}
+
+#[test]
+fn a_holder_of_writes_that_the_lineage_skips_stays_out() {
+    let lineage = [EpochStart { epoch: Epoch(2), after: at(1, 5).zxid, leader: 9 }].into_iter().collect();
+    let went_on = Identity { lineage, ..member_of(7) };
+    for (counter, leader) in [(5, Some(2)), (6, None)] {
+        let mut site = Site::of(3);
+        site.start(2, went_on.clone(), at(2, 1));
+        assert_eq!(site.start(3, member_of(7), at(1, counter)), leader);
+        assert_eq!(site.problems(2).starts_with("Server 3 stays out"), leader.is_none());
+    }
+}
+
+#[test]
+fn data_that_is_set_aside_is_given_up_only_for_data_that_reaches_it() {
+    for (counter, leader) in [(5, Some(1)), (4, None)] {
+        let mut site = Site::of(2);
+        site.start(2, member_of(7), at(1, 5));
+        let look = election::Event::Look { last_zxid: IN_DOUBT_ZXID, current_epoch: 0, avoided: Avoided::new() };
+        site.deliver(ServerId(2), Event::Election(look));
+        assert_eq!(site.start(1, member_of(7), at(1, counter)), leader);
+    }
 }
 
 #[test]

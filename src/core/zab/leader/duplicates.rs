@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::Leader;
 use crate::types::{Instant, ServerId};
 use crate::zab::effect::Reason;
-use crate::zab::guard::Problem;
+use crate::zab::problem::Problem;
 
 /// By the ids of members.
 pub(super) type Processes = BTreeMap<ServerId, Claims>;

@@ -5,8 +5,10 @@ use crate::planted::{self, Bug};
 use crate::proto::quorum::{Packet, PacketKind};
 use crate::proto::standing::Trust;
 use crate::types::{Instant, Zxid};
-use crate::zab::guard::{self, Problem, Verdict};
+use crate::zab::effect::Effect;
+use crate::zab::guard::{self, Verdict};
 use crate::zab::learner::REJECTED_BACKOFF_TICKS;
+use crate::zab::problem::Problem;
 
 /// After so many refusals in a row, the histories have diverged. One may be of a leader that was just replaced.
 const REFUSALS_MAX: u32 = 2;
@@ -17,13 +19,15 @@ pub(super) struct CommitGuard {
     /// The last transaction that was committed and durable here when a role ended, or before the start.
     committed: Zxid,
     refusals: u32,
+    /// The transaction at which this server began to serve, and the end of its log then, until that is durable.
+    catching_up: Option<(Zxid, Zxid)>,
     pub(super) verdict: Verdict,
 }
 
 impl CommitGuard {
     /// The history is lost, so there is nothing to protect.
     pub(super) fn forget(&mut self) {
-        (self.committed, self.refusals) = (Zxid::ZERO, 0);
+        (self.committed, self.refusals, self.catching_up) = (Zxid::ZERO, 0, None);
     }
 }
 
@@ -31,8 +35,9 @@ impl Peer {
     /// From now on, this server gives up no transaction that it knows as committed.
     pub fn guard_commits(&mut self, committed: Zxid, trust: Trust) {
         let refusals = if trust == Trust::Diverged { REFUSALS_MAX } else { 0 };
-        self.guard = CommitGuard { is_enabled: true, committed, refusals, verdict: Verdict::default() };
-        if self.integrity.is_in_doubt() {
+        let committed = committed.min(self.appended);
+        self.guard = CommitGuard { is_enabled: true, committed, refusals, ..CommitGuard::default() };
+        if self.integrity.is_lost() {
             self.guard.forget();
         }
     }
@@ -52,6 +57,22 @@ impl Peer {
         let duplicates =
             self.leader().into_iter().flat_map(|leader| leader.duplicate_ids(now)).map(Problem::DuplicateId);
         known.iter().cloned().chain(duplicates.filter(|problem| !known.contains(problem))).collect()
+    }
+
+    /// Whether this server's ACKEPOCH must not count.
+    pub(super) fn abstains(&self) -> bool {
+        if self.guard.is_enabled { self.guard.verdict.abstains } else { self.integrity.is_lost() }
+    }
+
+    /// This server begins to serve an epoch at `zxid`. It has appended all that its leader has proposed so far.
+    pub(super) fn catch_up_from(&mut self, zxid: Zxid) {
+        self.guard.catching_up = self.guard.is_enabled.then_some((zxid, self.appended));
+        self.tell_if_caught_up();
+    }
+
+    pub(super) fn tell_if_caught_up(&mut self) {
+        let caught_up = self.guard.catching_up.take_if(|(_, end)| *end <= self.durable);
+        self.output.effects.extend(caught_up.map(|(zxid, _)| Effect::CaughtUp(zxid)));
     }
 
     /// Must precede the end of a role, which applies uncommitted transactions.

@@ -69,8 +69,10 @@ impl Peer {
         pipeline.begin_epoch(epoch);
         tracing::info!("The epoch was full: this server now leads epoch {epoch}");
         self.output.effects.push(Effect::GoOn(epoch));
+        let last = pipeline.committed();
         let mut waiting = full.take().map(|full| full.waiting).unwrap_or_default();
         waiting.retain(|ask| leader.awaits_answer(ask));
+        self.catch_up_from(last);
         for ask in waiting {
             self.order(now, wall, ask);
         }

@@ -40,7 +40,7 @@ impl Peer {
     /// This server has lost its leader or does not lead any more, and its clients wait for the next leader. If it
     /// stops, or if its tree is wrong, they do not.
     pub(super) fn hold_clients(&mut self, replica: &mut Replica, reads_until: Instant) {
-        if self.leaving.is_some() || self.integrity.has_diverged() || planted::is(Bug::ClientsNotHeld) {
+        if self.leaving.is_some() || self.integrity.is_tree_wrong() || planted::is(Bug::ClientsNotHeld) {
             replica.dismiss_clients();
             return self.output.effects.push(Effect::Unserve);
         }

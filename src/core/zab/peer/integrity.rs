@@ -1,8 +1,9 @@
-//! Whether this server's log and tree can be trusted.
+//! The faults of this server's log and tree, and how they are repaired. Whether the server may have forgotten an
+//! acknowledgement is a matter of the [data guard](crate::zab::guard).
 //!
 //! | fault | votes | writes snapshots | repair |
 //! | --- | --- | --- | --- |
-//! | the history is lost | no | yes | a SNAP from the leader |
+//! | the history is lost | only if the guard lets it | yes | a SNAP from the leader |
 //! | the log contradicts its digests | yes, but avoids leading | no | a SNAP from the leader, or leading |
 //! | the tree has diverged from the log | after the repair | no | reading the tree back from disk |
 
@@ -16,19 +17,19 @@ pub enum DataCondition {
     /// The tree differs from the digests at the end of the log.
     Differs,
     /// Data was lost.
-    InDoubt,
+    Lost,
 }
 
 /// The known faults of the data. [`Integrity::reset`] clears them when the data is replaced.
 #[derive(Default)]
 pub(super) struct Integrity {
-    /// The history was lost. The server does not vote or acknowledge an epoch until a leader's state is durable here.
-    in_doubt: bool,
+    /// The history was lost. The server has no vote of its own until a leader's state is durable here.
+    lost: bool,
     /// The tree differs from the digests that a leader had sent: either that leader's tree was wrong, or the log lacks
     /// transactions. This server votes, because the others may need it, and copies everything from the leader.
     differs: bool,
-    /// The tree's digest differed from the leader's. The log is not in doubt, because it has the leader's transactions.
-    diverged: bool,
+    /// The tree's digest differed from the leader's. The log is right, because it has the leader's transactions.
+    wrong_tree: bool,
     /// The leader that left out a transaction, as an Apache leader with an old log may do. This server asks it once for
     /// everything.
     gap_of: Option<ServerId>,
@@ -37,35 +38,35 @@ pub(super) struct Integrity {
 impl Integrity {
     /// The tree was loaded or replaced.
     pub(super) fn reset(&mut self, condition: DataCondition) {
-        self.in_doubt = condition == DataCondition::InDoubt;
+        self.lost = condition == DataCondition::Lost;
         self.differs = condition == DataCondition::Differs;
-        self.diverged = false;
+        self.wrong_tree = false;
     }
 
-    pub(super) fn is_in_doubt(&self) -> bool {
-        self.in_doubt
+    pub(super) fn is_lost(&self) -> bool {
+        self.lost
     }
 
     pub(super) fn differs(&self) -> bool {
         self.differs
     }
 
-    pub(super) fn has_diverged(&self) -> bool {
-        self.diverged
+    pub(super) fn is_tree_wrong(&self) -> bool {
+        self.wrong_tree
     }
 
     /// Whether the log is complete, as far as this server knows.
     pub(super) fn is_log_intact(&self) -> bool {
-        !self.in_doubt && !self.differs
+        !self.lost && !self.differs
     }
 
     pub(super) fn may_snapshot(&self) -> bool {
-        !self.diverged && !self.differs
+        !self.wrong_tree && !self.differs
     }
 
     /// Records the result of comparing the tree's digest with those in the leader's transactions.
-    pub(super) fn note_divergence(&mut self, has_diverged: bool) {
-        self.diverged |= has_diverged;
+    pub(super) fn note_wrong_tree(&mut self, is_tree_wrong: bool) {
+        self.wrong_tree |= is_tree_wrong;
     }
 
     /// Records the result of comparing the data with that of other servers, during synchronization.

@@ -119,7 +119,7 @@ impl Peer {
         self.output.effects.extend(missed.map(Box::new).map(Effect::Publish));
         self.output.answers.extend(answers);
         set_config(&mut data_tree, &self.view, wall);
-        let epoch = leading.leader.epoch();
+        let (epoch, last) = (leading.leader.epoch(), data_tree.tree().zxid());
         self.output.effects.push(Effect::Serve(Mode::Leading, data_tree.tree().clone(), epoch));
         self.times.serves(now, Mode::Leading);
         let OrderingSettings { rules, containers, digests, grace_ms, .. } = self.ordering;
@@ -138,6 +138,7 @@ impl Peer {
             tracing::warn!("{orphan}");
         }
         leading.state = LeaderState::Ordering(Box::new(pipeline));
+        self.catch_up_from(last);
         for ask in asks {
             self.order(now, wall, ask);
         }

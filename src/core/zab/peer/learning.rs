@@ -104,7 +104,7 @@ impl Peer {
         let last = replica.committed();
         let (settings, view) = (self.settings, self.view.clone());
         let last = if self.integrity.begin_sync(master.server) { None } else { Some(last) };
-        let in_doubt = self.integrity.is_in_doubt() || self.guard.verdict.abstains;
+        let in_doubt = self.abstains();
         let first_session = self.first_session(wall);
         let epochs = self.reserving(first_session);
         let learner = Learner::new(settings, observer, link, leader, view, epochs, last, in_doubt, now, &mut out);
@@ -217,6 +217,8 @@ impl Peer {
                 *observers = Some(ObserverMaster::new(self.settings, learner.epoch(), self.history.newest()));
                 self.output.effects.push(Effect::Listen(MasterPort::ObserverMaster));
             }
+            let zxid = replica.committed();
+            self.catch_up_from(zxid);
         }
         if let Some(why) = failed {
             self.succession.appoint(appointed);

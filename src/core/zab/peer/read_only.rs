@@ -28,7 +28,7 @@ impl Peer {
         }
         let is_due = |after_ms| now.since_ms(since) >= after_ms;
         let is_free = self.held_until.is_none() && self.leaving.is_none();
-        if self.ordering.read_only_after_ms.is_some_and(is_due) && !self.integrity.is_in_doubt() && is_free {
+        if self.ordering.read_only_after_ms.is_some_and(is_due) && !self.integrity.is_lost() && is_free {
             tracing::info!("Read-only server started");
             self.output.effects.push(Effect::ServeReadOnly(replica.tree().clone()));
             let rules = local::Rules { upgrading: false };

@@ -75,7 +75,7 @@ impl Peer {
                     self.output.effects.push(Effect::Unlisten);
                 }
                 reload = learner.differs_from_disk();
-                self.integrity.note_divergence(self.counts.note_mismatches(replica.take_digest_mismatches()));
+                self.integrity.note_wrong_tree(self.counts.note_mismatches(replica.take_digest_mismatches()));
                 if replica.serves() {
                     self.lacks_keeper = replica.keeper_support() != KeeperSupport::Everywhere;
                     self.output.batches.extend(replica.take_batch());
@@ -90,7 +90,7 @@ impl Peer {
                     replica.commit(&proposal.decode());
                     self.history.push(proposal.zxid, proposal.payload);
                 }
-                self.integrity.note_divergence(self.counts.note_mismatches(replica.take_digest_mismatches()));
+                self.integrity.note_wrong_tree(self.counts.note_mismatches(replica.take_digest_mismatches()));
                 replica
             }
             Role::Settling(replica) | Role::Looking(replica) | Role::Dialing(replica, _) => {
@@ -100,7 +100,7 @@ impl Peer {
             Role::Changing => unreachable!("a role ends once"),
         };
         self.role = Role::Settling(replica);
-        if self.integrity.has_diverged() {
+        if self.integrity.is_tree_wrong() {
             self.let_clients_go("the tree is wrong");
         }
         if reload && !self.disk_at_work {
@@ -123,7 +123,7 @@ impl Peer {
         if let Some(data_tree) = self.succession.take_restored() {
             return self.install(*data_tree);
         }
-        if self.integrity.has_diverged() {
+        if self.integrity.is_tree_wrong() {
             // A leader's tree must be the one that its log leads to.
             self.disk_at_work = true;
             return self.output.effects.push(Effect::Reload);
@@ -138,7 +138,7 @@ impl Peer {
                     zxid, self.appended,
                     "a server that looks for a leader has applied exactly the transactions of its log"
                 );
-                let zxid = if self.integrity.is_in_doubt() { NO_VOTE } else { zxid };
+                let zxid = if self.integrity.is_lost() { NO_VOTE } else { zxid };
                 // With this bug, all zxids of an epoch look alike.
                 let voted = if planted::is(Bug::VoteIgnoresLog) { Zxid(zxid.0 | 0xffff_ffff) } else { zxid };
                 self.counts.lookings += 1;

@@ -206,7 +206,7 @@ impl Peer {
 
     /// Whether the tree differs from a leader's digests, and has not been repaired since.
     pub fn has_digest_mismatch(&self) -> bool {
-        self.integrity.has_diverged() || self.integrity.differs()
+        self.integrity.is_tree_wrong() || self.integrity.differs()
     }
 
     pub fn counts(&self) -> Counts {

@@ -36,6 +36,11 @@ fn name(data_dir: &Path) -> io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(format!("ringkeeper-health-{:x}-{:x}", dir.dev(), dir.ino()))
 }
 
+/// Whether a server runs on this directory.
+pub fn is_served(data_dir: &Path) -> bool {
+    name(data_dir).and_then(|name| UnixStream::connect_addr(&name)).is_ok()
+}
+
 /// Answers health checks until the process ends. This process must have locked the data directory.
 pub fn serve(data_dir: &Path, monitor: Arc<Monitor>) -> io::Result<()> {
     let listener = UnixListener::bind_addr(&name(data_dir)?)?;

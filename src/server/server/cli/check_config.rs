@@ -18,7 +18,7 @@ use crate::shard::machine_defaults;
 pub(super) struct Arguments {
     #[command(flatten)]
     pub(super) file: File,
-    /// Exit with 2 if a line is ignored or misread, a running Apache has more Java options, or a member's data or
+    /// Exit with 2 if a line is ignored or misread, a running Apache has more Java options, or the data or
     /// Kerberos would prevent the start
     #[arg(long)]
     strict: bool,
@@ -39,11 +39,11 @@ pub(super) fn check(
         writeln!(console.err, "WARN {warning}")?;
     }
     // This is only a warning, because the file may be for another machine.
-    let mut refusal = None;
+    let (mut refusal, mut of_data) = (None, Vec::new());
     match check_data_dirs(&config) {
         Err(error @ StartError::MemberData { .. }) => refusal = Some(error.to_string()),
         Err(error) => writeln!(console.err, "WARN {error}")?,
-        Ok(()) => {}
+        Ok(()) => (of_data, refusal) = super::data_check::check(&config),
     }
     let site = Outline::read(&config.path).map(|outline| ServerPaths::new(config.path.clone(), outline, environment));
     let site = site.ok().filter(|site| site.variables.get("ZOOPIDFILE").is_some());
@@ -61,7 +61,7 @@ pub(super) fn check(
         // As a start does, so that the settings show its flush engine.
         runtime::choose(Runtime::Epoll);
     }
-    let hazards = config.hazards();
+    let hazards: Vec<String> = config.hazards().iter().map(ToString::to_string).chain(of_data).collect();
     for hazard in &hazards {
         writeln!(console.err, "WARN {hazard}")?;
     }

@@ -6,14 +6,15 @@ use std::error::Error;
 use std::path::{self, Path, PathBuf};
 use std::{fs, io};
 
-use ringkeeper_storage::directory::{DataDirs, noted_log_dir};
+use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::kept::{self, Note};
+use ringkeeper_storage::replace;
 use ringkeeper_storage::summary::Summary;
-use ringkeeper_storage::{readers, replace};
 use serde::{Deserialize, Serialize};
 
 use super::{Console, EXIT_FAILURE, EXIT_OK, stopped};
 use crate::config::{Config, Environment, env_files};
+use crate::monitoring::health;
 
 pub(super) const HELP: &str = "\
 Run this as the server's user. It loads each tree, so it needs as much memory as the server. It changes nothing without
@@ -54,6 +55,12 @@ struct Found {
     data_dir: Option<PathBuf>,
     /// Whether a start reads it.
     is_current: bool,
+    /// Whether its server runs.
+    #[serde(default)]
+    is_running: bool,
+    /// The number of voters in the configuration, or 0 if that is not known.
+    #[serde(default)]
+    voters: usize,
     kept: Option<Note>,
     summary: Summary,
 }
@@ -86,13 +93,13 @@ fn run(
         let kept = replace::give_up(&config.data_dirs(), config.ensemble.is_some())?;
         return Ok(format!("The data is now in {kept}. This server will start without it.\n"));
     }
-    let of_config = |name| load(name).and_then(|config| read_server(&config));
+    let of_config = |name| load(name).and_then(|config| read(&config.data_dirs(), Some(&config)));
     let mut histories = if arguments.sources.is_empty() { of_config(None)? } else { Vec::new() };
     for source in &arguments.sources {
         let text = fs::read_to_string(source).unwrap_or_default();
         let text = text.trim_start_matches('\u{feff}').trim_start();
         histories.extend(if Path::new(source).is_dir() {
-            read(&dirs_at(Path::new(source)), None)?
+            read(&DataDirs::at(Path::new(source), None), None)?
         } else if text.starts_with('{') || source.ends_with(".json") {
             let parsed = serde_json::from_str::<Summaries>(text);
             parsed.map_err(|error| format!("{source} is not a file from `recover --json`: {error}"))?.histories
@@ -103,28 +110,20 @@ fn run(
     Ok(if arguments.json { serde_json::to_string(&Summaries { histories })? + "\n" } else { report::text(&histories) })
 }
 
-fn dirs_at(path: &Path) -> DataDirs {
-    let snapshots = readers::directory(path);
-    let noted = noted_log_dir(&snapshots).filter(|_| readers::find_logs(&snapshots).is_err());
-    DataDirs { log: noted.unwrap_or_else(|| snapshots.clone()), snapshots }
-}
-
-fn read_server(config: &Config) -> Result<Vec<Found>, Box<dyn Error>> {
-    let mut all = read(&config.data_dirs(), Some(path::absolute(&config.path)?))?;
-    // The data does not name the role after `initialize`, or if Apache or an earlier release has written it.
-    let is_observer = config.ensemble.as_ref().is_some_and(|it| it.view.current().is_observer(it.my_id));
-    all.iter_mut().for_each(|found| found.summary.is_observer |= is_observer);
-    Ok(all)
-}
-
 /// The history in these directories, and those that are kept there.
-fn read(dirs: &DataDirs, config: Option<PathBuf>) -> Result<Vec<Found>, Box<dyn Error>> {
+fn read(dirs: &DataDirs, config: Option<&Config>) -> Result<Vec<Found>, Box<dyn Error>> {
+    let path = config.map(|config| path::absolute(&config.path)).transpose()?;
+    let member = config.and_then(|config| config.ensemble.as_ref()).map(|it| (it.my_id, &**it.view.current()));
+    let trust_empty = config.is_some_and(|config| config.snapshot.trust_empty);
     let (snapshots, log) = (path::absolute(&dirs.snapshots)?, path::absolute(&dirs.log)?);
     let version_dir = snapshots.ancestors().take(2).find(|dir| dir.ends_with("version-2"));
+    let data_dir = version_dir.and_then(Path::parent);
     let found = |dirs: DataDirs, kept, summary| Found {
         host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
-        config: config.clone(),
-        data_dir: version_dir.and_then(Path::parent).map(Path::to_owned),
+        config: path.clone(),
+        data_dir: data_dir.map(Path::to_owned),
+        is_running: data_dir.is_some_and(health::socket::is_served),
+        voters: member.map_or(0, |(_, members)| members.voters().count()),
         is_current: dirs.snapshots.ends_with("version-2"),
         snapshots: dirs.snapshots,
         log: dirs.log,
@@ -134,14 +133,18 @@ fn read(dirs: &DataDirs, config: Option<PathBuf>) -> Result<Vec<Found>, Box<dyn 
     let dirs = DataDirs { snapshots: snapshots.clone(), log: log.clone() };
     // A wiped volume has no directory.
     let present = match (snapshots.try_exists(), log.try_exists()) {
-        (Ok(false), Ok(false)) => return Ok(vec![found(dirs, None, Summary::default())]),
+        (Ok(false), Ok(false)) => {
+            let mut summary = Summary::default();
+            summary.is_observer = member.is_some_and(|(me, members)| members.is_observer(me));
+            return Ok(vec![found(dirs, None, summary)]);
+        }
         (Ok(false), _) => DataDirs::same(&log),
         (_, Ok(false)) if config.is_some() => DataDirs::same(&snapshots),
         _ => dirs.clone(),
     };
-    let mut all = vec![found(dirs, None, Summary::read(&present)?)];
+    let mut all = vec![found(dirs, None, Summary::read(&present, trust_empty, member)?)];
     for kept in kept::list(&present)? {
-        let summary = Summary::read(&kept.dirs)?;
+        let summary = Summary::read(&kept.dirs, true, member)?;
         all.push(found(kept.dirs, kept.note, summary));
     }
     Ok(all)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ringkeeper_core::cnxn::Settings;
 use ringkeeper_core::log::Log;
 use ringkeeper_core::node::ordering::OrderingState;
-use ringkeeper_storage::recovery::Recovery;
+use ringkeeper_storage::open::Recovery;
 
 use super::clients::cnxns;
 use super::member::MemberEnds;

@@ -2,6 +2,7 @@
 //! and writes snapshots.
 
 mod history;
+mod segment_note;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,8 +26,9 @@ use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::replace::StagedSnapshot;
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 use ringkeeper_storage::snapshot_marker::{self, SnapshotId};
-use ringkeeper_storage::{apache_guard, apache_log, identity, mtime, open_segments, purge, segments};
+use ringkeeper_storage::{apache_guard, apache_log, identity, mtime, purge, segments};
 
+use self::segment_note::SegmentNote;
 use super::pacing::{leave_disk_to_flushes, spread_zeros};
 use crate::config::Config;
 use crate::runtime::{self, Semaphore};
@@ -67,8 +69,8 @@ pub struct Upkeep {
     compression: Compression,
     /// `snapshot.trust.empty`.
     trust_empty: bool,
-    /// Whether the data guard needs the file `openSegments`.
-    notes_segments: bool,
+    /// Set if the data guard needs the file `openSegments`.
+    segment_note: Option<Rc<SegmentNote>>,
     /// The prepared snapshot for the next [`Upkeep::replace`].
     prepared: Cell<Option<StagedSnapshot>>,
     /// Whether the files that the next [`Upkeep::replace`] removes are kept already.
@@ -115,7 +117,11 @@ impl Upkeep {
             digests: config.digest_enabled,
             compression: config.snapshot.compression,
             trust_empty: config.snapshot.trust_empty,
-            notes_segments: config.ensemble.as_ref().is_some_and(|ensemble| ensemble.data_guard),
+            segment_note: config
+                .ensemble
+                .as_ref()
+                .filter(|it| it.data_guard)
+                .map(|_| SegmentNote::new(config.data_dirs())),
             prepared: Cell::default(),
             is_history_kept: Cell::new(false),
             is_expiry_due: Cell::new(false),
@@ -151,7 +157,7 @@ impl Upkeep {
     }
 
     /// Opens the prepared segments, and starts the tasks that order writes and keep the files in order. Returns `false`
-    /// if the server has failed. `borrowed`: see [`Recovery`](ringkeeper_storage::recovery::Recovery).
+    /// if the server has failed. `borrowed`: see [`Recovery`](ringkeeper_storage::open::Recovery).
     pub async fn start(self: &Rc<Self>, spares: Vec<SpareSegment>, borrowed: &[PathBuf]) -> bool {
         if let Err(error) = self.guard_against_apache().await {
             tracing::warn!("Apache could start here without the latest writes: {error}. Trying again every second");
@@ -549,8 +555,11 @@ impl Upkeep {
 
     async fn guard_against_apache(&self) -> Result<(), StorageError> {
         let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
-        let dir = self.dirs.log.clone();
-        if self.is_stopped.get() { Ok(()) } else { runtime::blocking(move || apache_guard::set(&dir)).await }
+        let (dir, to_look_at) = (self.dirs.log.clone(), self.dirs.log.clone());
+        if self.is_stopped.get() || runtime::blocking(move || apache_guard::is_set(&to_look_at)).await {
+            return Ok(());
+        }
+        runtime::at_files(move || apache_guard::set(&dir)).await
     }
 
     /// At the end of a stop: lets the data guard protect the last commits too.
@@ -570,7 +579,7 @@ impl Upkeep {
         self.is_stopped.set(true);
         let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
         let (dirs, last) = (self.dirs.clone(), self.ordering_shard.ordering().borrow().log.last_zxid());
-        if let Err(error) = runtime::blocking(move || apache_guard::remove_if_covered(&dirs, last)).await {
+        if let Err(error) = runtime::at_files(move || apache_guard::remove_if_covered(&dirs, last)).await {
             tracing::warn!("{error}. Before you start Apache here, run `ringkeeper prepare-apache`");
         }
     }
@@ -598,16 +607,11 @@ impl Upkeep {
         }
     }
 
-    /// Records the open segments, and one that is about to be opened. Writes continue if that fails.
+    /// Records the open segments, and one that is about to be opened.
     async fn note_segments(&self, next: Option<u64>) {
-        if !self.notes_segments {
-            return;
-        }
+        let Some(note) = &self.segment_note else { return };
         let open = self.ordering_shard.disk().open_segments().into_iter().map(|(sequence, _)| sequence);
-        let (dirs, sequences) = (self.dirs.clone(), open.chain(next).collect::<Vec<_>>());
-        if let Err(error) = runtime::at_files(move || open_segments::note(&dirs, &sequences)).await {
-            tracing::warn!("{error}. A start may not notice if the end of the log is deleted");
-        }
+        note.write(open.chain(next).collect()).await;
     }
 
     /// Prepares one segment. Returns false if there are enough.
@@ -618,16 +622,16 @@ impl Upkeep {
             self.rules.borrow_mut().next_segment(&ordering.log, ordering.wanted_segment_bytes())
         };
         let Some(segment) = wanted else { return Ok(false) };
-        let (dir, salt) = (self.dirs.log.clone(), salt());
+        let (dirs, salt) = (self.dirs.clone(), salt());
         // Without a spare segment, writers may soon wait for this one.
         let has_spare = self.ordering_shard.ordering().borrow().log.spares() > 0;
         let metrics = Arc::clone(self.ordering_shard.metrics());
         let make = move || {
             let made = match has_spare {
-                true => segments::make(&dir, segment, salt, &mut spread_zeros(&metrics, runtime::block_for)),
-                false => segments::make(&dir, segment, salt, &mut || {}),
+                true => segments::make(&dirs, segment, salt, &mut spread_zeros(&metrics, runtime::block_for)),
+                false => segments::make(&dirs, segment, salt, &mut || {}),
             };
-            (made, segments::free_bytes(&dir))
+            (made, segments::free_bytes(&dirs.log))
         };
         let ((made, is_old_there), free_bytes) = runtime::at_files(make).await;
         // The free space does not show a quota.

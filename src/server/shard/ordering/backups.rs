@@ -126,7 +126,7 @@ impl Backups {
             }
         }
         let (dir, next) = (self.config.snapshot_dir(), Epoch(source.tree.zxid().epoch()).next());
-        if let Err(error) = runtime::blocking(move || epoch::raise(&dir, next)).await {
+        if let Err(error) = runtime::at_files(move || epoch::raise(&dir, next)).await {
             self.ordering_shard.serve_again(None);
             return Err(error.to_string());
         }

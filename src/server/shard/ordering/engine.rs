@@ -59,8 +59,8 @@ pub fn member(
     let in_doubt = replace::is_in_doubt(&config.snapshot_dir());
     if in_doubt {
         tracing::warn!(
-            "The data in {} was corrupt or lost, or this server is new: see the file in-doubt there. It does not vote \
-             until it has copied everything from a leader. Only if no server has data, stop all of them and create an \
+            "The data in {} was corrupt or lost, or this server is new: see the file in-doubt there. It waits for \
+             the data of another server. Only if no server has data, stop all of them and create an \
              empty file {} on each",
             config.snapshot_dir().display(),
             config.snapshot_dir().with_file_name(INITIALIZE).display()
@@ -103,7 +103,7 @@ pub fn member(
     let history = history.expect("it is kept for an ensemble");
     let view = ensemble.view.clone();
     let condition = match differs_since {
-        _ if in_doubt => DataCondition::InDoubt,
+        _ if in_doubt => DataCondition::Lost,
         Some(_) => DataCondition::Differs,
         None => DataCondition::Good,
     };

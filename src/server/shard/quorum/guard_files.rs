@@ -3,11 +3,13 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringkeeper_common::terminal::shell_word;
 use ringkeeper_core::node::elections::Event;
 use ringkeeper_core::node::ordering::Engine;
 use ringkeeper_core::types::{ServerId, Zxid};
 use ringkeeper_core::zab::guard::{self, Guard, Save};
-use ringkeeper_storage::directory::DataDirs;
+use ringkeeper_core::zab::identity::Identity;
+use ringkeeper_storage::directory::{DataDirs, IDENTITY};
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::{empty_dir, identity};
 
@@ -28,10 +30,13 @@ pub fn start(
     if let Engine::Ensemble(peer) = &mut ordering_shard.ordering().borrow_mut().engine {
         peer.guard_commits(committed, identity.trust);
     }
-    let guard = Guard::new(me, u64::from_ne_bytes(runtime::random()), identity, positions);
+    let data_dir = std::path::absolute(dir).unwrap_or_else(|_| dir.clone());
+    let data_dir = data_dir.parent().unwrap_or(&data_dir).to_string_lossy();
+    let random = u64::from_ne_bytes(runtime::random());
+    let guard = Guard::new(me, random, &shell_word(&data_dir), identity.clone(), positions);
     events.send(Event::StartGuard(Box::new(guard)));
     runtime::spawn(tick(Rc::clone(ordering_shard), Rc::clone(events)));
-    runtime::spawn(save(dirs, committed, saves, Rc::clone(events)));
+    runtime::spawn(save(dirs, (identity, committed), saves, Rc::clone(events)));
     Ok(())
 }
 
@@ -44,17 +49,29 @@ async fn tick(ordering_shard: Rc<OrderingShard>, events: Rc<Outbox<Event>>) {
     }
 }
 
-async fn save(dirs: DataDirs, mut committed: Zxid, saves: Rc<Queue<Save>>, events: Rc<Outbox<Event>>) {
-    let mut is_written = true;
+async fn save(dirs: DataDirs, saved: (Identity, Zxid), saves: Rc<Queue<Save>>, events: Rc<Outbox<Event>>) {
+    let ((mut identity, mut committed), mut is_written) = (saved, true);
     loop {
         let (save, dirs, before) = (saves.next().await, dirs.clone(), committed);
-        if let Save::Positions(positions) = &save {
-            committed = positions.own.zxid;
+        match &save {
+            Save::Loss(zxid) => tracing::error!(
+                "The ensemble has lost acknowledged writes: this server had committed up to {zxid}. See \"Lost writes\" \
+                 in docs/troubleshooting.md"
+            ),
+            Save::Identity(next) => identity = next.clone(),
+            Save::Positions(positions) => committed = positions.own.zxid,
         }
+        let identity = identity.clone();
         let result = runtime::at_files(move || {
+            let dir = &dirs.snapshots;
+            // Apache's guide for a restore moves the files of a running server away.
+            if matches!(save, Save::Identity(_)) || identity.has_id() && !dir.join(IDENTITY).exists() {
+                identity::save(dir, &identity)?;
+            }
             match save {
-                Save::Identity(identity) => identity::save(&dirs.snapshots, &identity)?,
-                Save::Positions(positions) => identity::save_positions(&dirs.snapshots, &positions, false)?,
+                Save::Loss(zxid) => identity::note_loss(dir, zxid)?,
+                Save::Identity(_) => {}
+                Save::Positions(positions) => identity::save_positions(dir, &positions, false)?,
             }
             // It would override the guard after a later mishap.
             if committed > before && empty_dir::remove_initialize(&dirs)? {

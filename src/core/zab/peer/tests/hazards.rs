@@ -135,7 +135,7 @@ fn a_leader_that_was_lost() -> Cluster {
 fn data_in_doubt_is_not_mixed_with_the_leaders() {
     let mut c = a_leader_that_was_lost();
     c.kill(3);
-    c.server(3).disk.condition = DataCondition::InDoubt;
+    c.server(3).disk.condition = DataCondition::Lost;
     c.start(3);
     c.run(10);
     c.assert_whole("after the leader's history");

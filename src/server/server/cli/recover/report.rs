@@ -7,11 +7,14 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use ringkeeper_common::counted::counted;
 use ringkeeper_common::terminal::{one_line, shell_word};
+use ringkeeper_core::proto::standing::Trust;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::directory::INITIALIZE;
 use ringkeeper_storage::summary::{Loss, Summary};
 
 use super::Found;
+
+const TRUST_EMPTY: &str = "snapshot.trust.empty=true";
 
 /// A history with its number in the text.
 type Numbered<'a> = (usize, &'a Found);
@@ -36,7 +39,8 @@ pub(super) fn text(histories: &[Found]) -> String {
     for (number, chosen) in choices {
         lines.extend([String::new(), format!("To continue with [{number}]:")]);
         let others = all.iter().filter(|(other, _)| *other != number);
-        let losses: Vec<String> = others.flat_map(|other| loss(*other, &chosen.summary)).collect();
+        let mut losses: Vec<String> = others.flat_map(|other| loss(*other, &chosen.summary)).collect();
+        losses.extend(shortfall((number, chosen), &all));
         lines.extend(losses.is_empty().then(|| "  Loses nothing of the histories above.".to_owned()));
         lines.extend(losses);
         lines.extend((1..).zip(steps(chosen, histories)).map(|(number, step)| format!("  {number}. {step}")));
@@ -67,6 +71,7 @@ fn describe((number, found): Numbered<'_>) -> Vec<String> {
         None if time_ms.is_none() => "    empty".to_owned(),
         None => format!("    {}, such as {}", counted(*znodes, "znode"), top_level.join(" ")),
     });
+    lines.extend(found.summary.refusal.iter().map(|why| format!("    a start does not accept it: {why}")));
     lines.push(String::new());
     lines
 }
@@ -86,7 +91,9 @@ fn groups<'a>(all: &[Numbered<'a>]) -> Vec<Vec<Numbered<'a>>> {
 fn choices<'a>(all: &[Numbered<'a>]) -> Vec<Numbered<'a>> {
     let mut complete: Vec<_> =
         all.iter().copied().filter(|(_, it)| it.summary.fault.is_none() && !it.summary.awaits_copy).collect();
-    complete.sort_by_key(|(_, it)| (Reverse(it.summary.last), needs_restore(it), it.summary.doubt.is_some()));
+    complete.sort_by_key(|(_, it)| {
+        (Reverse(it.summary.last), needs_restore(it), it.summary.refusal.is_some(), it.summary.doubt.is_some())
+    });
     let mut choices: Vec<Numbered<'a>> = Vec::new();
     for (number, found) in complete {
         if choices.iter().all(|(_, chosen)| found.summary.loss(&chosen.summary) != Loss::Nothing) {
@@ -114,6 +121,21 @@ fn loss((number, found): Numbered<'_>, chosen: &Summary) -> Vec<String> {
     ]
 }
 
+/// The committed writes that are in none of the histories.
+fn shortfall((number, chosen): Numbered<'_>, all: &[Numbered<'_>]) -> Option<String> {
+    let chosen = &chosen.summary;
+    let lacks_own = |it: &Summary| it.committed > it.last.max(chosen.last) && !it.is_foreign(chosen);
+    match all.iter().filter(|(_, it)| lacks_own(&it.summary)).max_by_key(|(_, it)| it.summary.committed) {
+        Some((other, Found { summary: Summary { committed, .. }, .. })) => Some(format!(
+            "  Loses the writes after {}: the server of [{other}] had committed up to {}.",
+            Zxid(chosen.last),
+            Zxid(*committed)
+        )),
+        None => (chosen.doubt.as_deref() == Some(Trust::Incomplete.word()))
+            .then(|| format!("  May lose later writes, because files of [{number}] are missing.")),
+    }
+}
+
 /// Whether no voter starts with this history.
 fn needs_restore(found: &Found) -> bool {
     !found.is_current || found.summary.is_observer
@@ -131,11 +153,13 @@ fn steps(chosen: &Found, all: &[Found]) -> Vec<String> {
         // Without znodes or a fault, there is no directory.
         (needs_restore(chosen) || !is_contained) && (summary.znodes > 0 || summary.fault.is_some())
     };
-    let set_aside = all.iter().filter(|it| it.is_current && is_in_the_way(it)).map(|it| {
-        let config = it.config.as_deref().map_or_else(|| format!("ZOO_CFG  # of {}", word(&it.snapshots)), word);
-        format!("On {}, stop the server, and run: ringkeeper recover --set-aside {config}", it.host)
-    });
-    let mut steps: Vec<String> = set_aside.collect();
+    let (set_aside, others): (Vec<&Found>, Vec<&Found>) =
+        all.iter().filter(|it| it.is_current).partition(|it| is_in_the_way(it));
+    let config =
+        |it: &Found| it.config.as_deref().map_or_else(|| format!("ZOO_CFG  # of {}", word(&it.snapshots)), word);
+    let stop_and_run = |it: &Found, command: String| format!("On {}, stop the server, and run: {command}", it.host);
+    let mut steps: Vec<String> =
+        set_aside.iter().map(|it| stop_and_run(it, format!("ringkeeper recover --set-aside {}", config(it)))).collect();
     let (host, data_dir) = match &chosen.data_dir {
         Some(dir) if !chosen.summary.is_observer => (chosen.host.as_str(), dir.as_path()),
         _ => ("a voter", Path::new("DATADIR")),
@@ -153,17 +177,37 @@ fn steps(chosen: &Found, all: &[Found]) -> Vec<String> {
         steps.push("Stop each member that is not listed, and use --set-aside there too.".to_owned());
         steps.push(format!("On {host}, run: ringkeeper-snapshot restore -o {} {source}", word(data_dir)));
     }
+    let has_refusal = chosen.summary.refusal.is_some() && !needs_restore(chosen);
+    if has_refusal {
+        steps.push(stop_and_run(chosen, format!("printf '\\n{TRUST_EMPTY}\\n' >>{}", config(chosen))));
+    }
+    let confirm = |dir: &Path| format!("touch {}", word(&dir.join(INITIALIZE)));
     if needs_restore(chosen) || chosen.summary.doubt.is_some() {
-        steps.push(format!("On {host}, stop the server, and run: touch {}", word(&data_dir.join(INITIALIZE))));
+        steps.push(format!("On {host}, stop the server, and run: {}", confirm(data_dir)));
+    }
+    // Servers in doubt vote by themselves once all voters run. Otherwise, just enough of them for a quorum are
+    // confirmed, so that they cannot elect one of their own.
+    let is_peer = |it: &&&Found| !it.summary.is_observer && it.data_dir != chosen.data_dir;
+    let (intact, doubted): (Vec<&Found>, Vec<&Found>) =
+        others.iter().filter(is_peer).partition(|it| it.summary.doubt.is_none() && it.summary.epoch > 0);
+    let doubted: Vec<&Found> = doubted.into_iter().chain(set_aside.iter().filter(is_peer).copied()).collect();
+    let is_everyone = chosen.voters > 0 && 1 + intact.len() + doubted.len() >= chosen.voters;
+    let lacking = if is_everyone { 0 } else { (chosen.voters / 2).saturating_sub(intact.len()) };
+    for (it, dir) in doubted.iter().filter_map(|it| Some((it, it.data_dir.as_ref()?))).take(lacking) {
+        steps.push(format!("Only if the voters that are not listed stay down: {}", stop_and_run(it, confirm(dir))));
+    }
+    if steps.is_empty() && chosen.is_running {
+        let stopped =
+            others.iter().filter(|it| !it.is_running).filter_map(|it| Some((&it.host, it.data_dir.as_ref()?)));
+        steps.extend(stopped.map(|(host, dir)| format!("Start the server of {} on {host}.", word(dir))));
+        return if steps.is_empty() { vec!["Nothing to do: its server runs.".to_owned()] } else { steps };
     }
     steps.push(format!(
-        "Start the server of {} on {host}, and then all other members. Set up a lost one with its myid and no data.",
+        "Start the server of {} on {host}, and then the other members that are stopped. Set up a lost one with its myid \
+         and no data.",
         word(data_dir)
     ));
-    steps.push(format!(
-        "If the empty voters have db.autocreate=false and no server leads, restart just enough of them for a quorum \
-         with that server, each with the file {INITIALIZE} in its dataDir."
-    ));
+    steps.extend(has_refusal.then(|| format!("Once it has written a snapshot, remove {TRUST_EMPTY} again.")));
     steps
 }
 

@@ -5,7 +5,7 @@ use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::snapshot_marker::{self, SnapshotId};
-use ringkeeper_storage::{kept, recovery, replace, truncate};
+use ringkeeper_storage::{kept, open, replace, truncate};
 
 use super::{NEVER_CLOSED, Upkeep, newest_bytes, salt};
 use crate::runtime;
@@ -36,9 +36,9 @@ impl Upkeep {
         let _nobody_else = self.lock_files().await;
         let dirs = self.dirs.clone();
         let trust_empty = self.trust_empty;
-        let options = recovery::Options { until, ignores_digests: true, trust_empty, ..recovery::Options::default() };
+        let options = open::Options { until, ignores_digests: true, trust_empty, ..open::Options::default() };
         let read = move || {
-            let recovery = recovery::recover(&dirs, &options)?;
+            let recovery = open::recover(&dirs, &options)?;
             Ok((recovery.data_tree, recovery.differs_since.is_some()))
         };
         runtime::at_files(read).await
@@ -49,14 +49,19 @@ impl Upkeep {
         self.expire_kept(source.tree.approximate_snapshot_bytes()).await;
         let _nobody_else = self.lock_files().await;
         let taken = SnapshotId::of(&source.tree);
+        let last = self.ordering_shard.ordering().borrow().log.last_zxid();
         self.ordering_shard.restart_log(taken.zxid).await;
         self.note_segments(None).await;
+        // Otherwise a crash would make the removed segments look lost.
+        if let Some(note) = &self.segment_note {
+            note.finished().await;
+        }
         self.rules.borrow_mut().forget_files();
         let (dirs, compression) = (self.dirs.clone(), self.compression);
         let (prepared, is_kept) = (self.prepared.take(), self.is_history_kept.take());
         let replace = move || {
             if !is_kept {
-                kept::before_replacement(&dirs, &source.tree)?;
+                kept::before_replacement(&dirs, last, &source.tree)?;
             }
             let is_done = prepared.map(|prepared| prepared.replace(&source, &dirs)).transpose()?;
             if is_done != Some(true) {
@@ -122,7 +127,7 @@ impl Upkeep {
             let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
             let dirs = self.dirs.clone();
             // While space is low, each check would repeat the warning.
-            if let (Err(error), true) = (runtime::blocking(move || kept::expire(&dirs, is_low)).await, is_due) {
+            if let (Err(error), true) = (runtime::at_files(move || kept::expire(&dirs, is_low)).await, is_due) {
                 tracing::warn!("Could not remove an older history: {error}");
             }
         }

@@ -1,18 +1,21 @@
-//! Finds the part of a log that recovery reads. Corruption in the rest is harmless, because a snapshot covers it.
+//! Finds the files that a start reads, for tools that load no tree. Corruption in the rest is harmless, because a
+//! snapshot covers it.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::types::Zxid;
 
-use super::{ApacheReader, FileKind, Finding, Item, LogFile, Severity, check_snapshot, kind_of};
+use super::sources::Sources;
 use crate::directory::DataDirs;
 use crate::error::StorageError;
-use crate::snapshot::{self, SnapshotFile};
+use crate::fork::Side;
+use crate::readers::{ApacheReader, FileKind, Finding, Item, LogFile, Severity, check_snapshot, kind_of};
+use crate::snapshot::SnapshotFile;
 use crate::{apache_log, segments};
 
 /// The snapshot from which the next start begins, and the log files that it skips.
-pub struct Start {
+pub struct Outline {
     /// The newest intact snapshot.
     pub snapshot: SnapshotFile,
     /// Files that a snapshot covers: segments kept for recycling, and Apache files until they are purged.
@@ -21,14 +24,14 @@ pub struct Start {
     turns: Vec<PathBuf>,
 }
 
-impl Start {
+impl Outline {
     /// The next start on these directories, or `None` without an intact snapshot. Reads the newest one completely.
-    pub fn find(dirs: &DataDirs) -> Result<Option<Start>, StorageError> {
-        let Some(snapshot) = newest_whole(&dirs.snapshots)? else { return Ok(None) };
-        let snapshots = snapshot::list_by_name(&dirs.snapshots)?;
+    pub fn find(dirs: &DataDirs) -> Result<Option<Outline>, StorageError> {
+        let sources = Sources::find(dirs)?;
+        let Some(snapshot) = newest_whole(&sources.snapshots)? else { return Ok(None) };
         let (mut last, mut turns) = (snapshot.zxid, Vec::new());
-        for file in apache_log::later_than(&dirs.log, last)? {
-            if let Some(through) = apache_log::begins_after(&snapshots, last, file.zxid) {
+        for file in apache_log::later_than(&dirs.log, last)?.into_iter().filter(|_| sources.has_log(Side::Apache)) {
+            if let Some(through) = apache_log::begins_after(&sources.snapshots, last, file.zxid) {
                 turns.extend(segments::between(&dirs.log, last, through)?);
                 last = through;
             }
@@ -36,10 +39,11 @@ impl Start {
             turns.push(file.path);
         }
         let mut covered: BTreeSet<PathBuf> = apache_log::list(&dirs.log)?.into_iter().map(|file| file.path).collect();
-        let segments = segments::covered_by(&dirs.log, last)?;
-        covered.extend(segments.into_iter().map(|segment| segments::path(&dirs.log, segment.sequence)));
+        let count =
+            if sources.has_log(Side::Native) { segments::covered_by(&dirs.log, last)?.len() } else { usize::MAX };
+        covered.extend(segments::list(&dirs.log)?.into_iter().take(count).map(|(_, path)| path));
         covered.retain(|path| !turns.contains(path));
-        Ok(Some(Start { snapshot, covered, turns }))
+        Ok(Some(Outline { snapshot, covered, turns }))
     }
 
     pub fn reads(&self, path: &Path) -> bool {
@@ -64,10 +68,10 @@ impl Start {
     }
 }
 
-fn newest_whole(dir: &Path) -> Result<Option<SnapshotFile>, StorageError> {
-    for file in snapshot::list(dir)? {
-        match check_snapshot(&file) {
-            Ok(()) => return Ok(Some(file)),
+fn newest_whole(snapshots: &[SnapshotFile]) -> Result<Option<SnapshotFile>, StorageError> {
+    for file in snapshots {
+        match check_snapshot(file) {
+            Ok(()) => return Ok(Some(file.clone())),
             Err(error @ StorageError::Io { .. }) if !error.is_corruption() && !error.is_absence() => return Err(error),
             // The file is skipped by a start, or a running server has purged it.
             Err(_) => {}
@@ -97,18 +101,18 @@ mod tests {
 
     use super::*;
     use crate::convert::ApacheLogWriter;
+    use crate::open::{self, Options};
     use crate::readers::{LogReader, Survey, find_logs};
-    use crate::recovery::{self, Options};
     use crate::testing::{directory_of, payload};
 
     /// Whether the tools find damage in the files for the next start. The server must refuse to start in exactly those
     /// cases.
     #[track_caller]
     fn is_corrupt(dir: &TempDir) -> bool {
-        let start = Start::find(&DataDirs::same(dir.path())).unwrap().expect("there is a snapshot");
+        let start = Outline::find(&DataDirs::same(dir.path())).unwrap().expect("there is a snapshot");
         let files = start.order(find_logs(dir.path()).unwrap());
         let (_, end) = Survey::after(start.snapshot.zxid).files(&files).unwrap();
-        let recovered = recovery::recover(&DataDirs::same(dir.path()), &Options::default());
+        let recovered = open::recover(&DataDirs::same(dir.path()), &Options::default());
         assert_eq!(end.is_corrupt, recovered.is_err(), "{:?} {:?}", end.findings, recovered.err());
         end.is_corrupt
     }
@@ -127,7 +131,7 @@ mod tests {
         let segments = segments::list(dir.path()).unwrap();
         let mut harmless = 0;
         for (_, path) in &segments {
-            let start = Start::find(&DataDirs::same(dir.path())).unwrap().unwrap();
+            let start = Outline::find(&DataDirs::same(dir.path())).unwrap().unwrap();
             // In the header, the link, and a transaction.
             for at in [9, 4100, 8000] {
                 // The snapshot has the damaged transaction, and the one behind it.
@@ -179,7 +183,7 @@ mod tests {
         }
         // No segment needs the transactions up to 100, because Apache's log has them.
         fs::remove_file(dir.path().join("snapshot.c8")).unwrap();
-        let start = Start::find(&DataDirs::same(dir.path())).unwrap().unwrap();
+        let start = Outline::find(&DataDirs::same(dir.path())).unwrap().unwrap();
         assert_eq!(start.snapshot.zxid, Zxid(40));
         let (_, second) = &segments::list(dir.path()).unwrap()[1];
         assert!(!start.reads(second));

@@ -1,0 +1,100 @@
+//! The rules of a start: from what a data directory shows to the trust in it.
+
+use crate::planted::{self, Bug};
+use crate::proto::standing::{Position, Trust};
+use crate::types::{Epoch, ServerId, Zxid};
+use crate::zab::identity::{Identity, Positions};
+
+/// What a start finds in the data directories.
+#[derive(Clone, Default, Debug)]
+pub struct Evidence {
+    /// The default if there is no file.
+    pub identity: Identity,
+    pub positions: Positions,
+    /// The current epoch, and the last transaction.
+    pub position: Position,
+    /// Whether a leader has synchronized the data.
+    pub has_joined: bool,
+    /// Whether there is any snapshot or log.
+    pub has_files: bool,
+    pub has_znodes: bool,
+    /// The data is set aside, or must not begin empty.
+    pub awaits_copy: bool,
+    /// The name of a file that the server has written, and that is gone.
+    pub missing_file: Option<String>,
+    /// The name of the newest snapshot, if somebody else has put it there.
+    pub foreign_snapshot: Option<String>,
+    /// The operator accepts the data as it is.
+    pub is_confirmed: bool,
+}
+
+/// What must be durable before the server votes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Judgement {
+    pub identity: Identity,
+    pub positions: Positions,
+    /// The epoch with which it votes.
+    pub epoch: Epoch,
+    /// The finding that has put it in doubt, as a sentence without its end.
+    pub why: Option<String>,
+}
+
+impl Evidence {
+    /// Why the data lacks something that its server may have acknowledged.
+    pub fn shortfall(&self) -> Option<String> {
+        let (now, was) = (self.position, self.positions.own);
+        let shorter = now.has_lost(was).then(|| {
+            let ends = format!("The data ends at {} in epoch {}", now.zxid, now.epoch);
+            format!("{ends}, but had reached {} in epoch {}", was.zxid, was.epoch)
+        });
+        let missing = self.missing_file.as_ref().map(|file| format!("{file} is missing, or was replaced"));
+        let was_member = self.has_joined || self.identity.owner.is_some();
+        missing.or(shorter).filter(|_| was_member && !planted::is(Bug::LostFilesIgnored))
+    }
+
+    pub fn judge(&self, me: ServerId) -> Judgement {
+        let (mut identity, mut positions, mut why) = (self.identity.clone(), self.positions.clone(), None);
+        let (before, Position { mut epoch, zxid: last }) = (identity.trust, self.position);
+        // The znodes of a standalone server or of a backup are committed. Those of an interrupted DIFF may not be.
+        let is_alone = !self.has_joined && identity.owner.is_none() && positions.own.epoch == Epoch::default();
+        if is_alone && self.has_znodes && (before == Trust::Intact || last.epoch() == 0) {
+            positions.own.zxid = last;
+        }
+        if !self.has_joined && (identity == Identity::default() || before == Trust::New) {
+            identity.trust = Trust::New;
+        } else if self.awaits_copy {
+            // The guard learns that from the server's first vote.
+        } else if !self.has_files && !planted::is(Bug::LostFilesIgnored) {
+            (identity, positions) = (Identity::unknown(Trust::Incomplete), Positions::default());
+        } else if let Some(shortfall) = self.shortfall() {
+            (identity.trust, why) = (Trust::Incomplete, Some(shortfall));
+        } else if before == Trust::New && positions.own.zxid == Zxid::ZERO && epoch.0 > last.epoch() {
+            // A leader gives an empty server this epoch only after all that it may have acknowledged.
+            identity.trust = Trust::Intact;
+        } else if before == Trust::Misplaced && identity.owner == Some(me) && identity.has_id() {
+            identity.trust = Trust::Intact;
+        }
+        let other_owner = identity.owner.filter(|owner| *owner != me && !planted::is(Bug::OwnerIgnored));
+        let misplaced = match &self.foreign_snapshot {
+            Some(file) if identity.has_id() => {
+                identity = Identity { owner: identity.owner, ..Identity::unknown(identity.trust) };
+                Some(format!("This server has not written {file}"))
+            }
+            _ => other_owner.map(|owner| format!("The data is that of server {owner}")),
+        };
+        if misplaced.is_some() && identity.trust.is_trusted() {
+            (identity.trust, why) = (Trust::Misplaced, misplaced);
+        }
+        if identity.trust == Trust::Incomplete {
+            // With the epoch of data that is gone, its vote would outrank servers that have that data.
+            epoch = Epoch(last.epoch());
+        }
+        if self.is_confirmed {
+            (identity.trust, identity.members, identity.owner) = (Trust::Confirmed, None, identity.owner.and(Some(me)));
+            (positions.own, why) = (positions.own.within(Position { epoch, zxid: last }), None);
+        }
+        assert!(epoch <= self.position.epoch, "a start never raises the epoch");
+        assert!(why.is_none() || !identity.trust.is_trusted(), "a finding leads to doubt");
+        Judgement { identity, positions, epoch, why }
+    }
+}

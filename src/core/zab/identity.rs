@@ -1,0 +1,56 @@
+//! What a member records about its data directory, for the [data guard](super::guard).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::quorum::QuorumVerifier;
+use crate::proto::lineage::Lineage;
+use crate::proto::standing::{EnsembleId, Position, Trust};
+use crate::types::ServerId;
+
+/// Whose a data directory is.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Identity {
+    pub ensemble: EnsembleId,
+    pub lineage: Lineage,
+    /// The member that has last synchronized it.
+    pub owner: Option<ServerId>,
+    /// The configuration of that member.
+    pub members: Option<Arc<QuorumVerifier>>,
+    pub trust: Trust,
+}
+
+/// What is known to be committed and durable on each member. These are lower bounds, so they need not be durable.
+#[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
+pub struct Positions {
+    pub own: Position,
+    pub others: BTreeMap<ServerId, Position>,
+}
+
+impl Identity {
+    /// A directory that belongs to no ensemble.
+    pub fn unknown(trust: Trust) -> Identity {
+        Identity { trust, ..Identity::default() }
+    }
+
+    pub fn has_id(&self) -> bool {
+        !self.ensemble.numbers.is_empty()
+    }
+
+    /// The configuration in which `me` last served, if the quorums of `now` differ without a reconfiguration.
+    pub fn former_members(&self, me: ServerId, now: &QuorumVerifier) -> Option<&QuorumVerifier> {
+        let former = self.members.as_deref().filter(|_| self.owner == Some(me))?;
+        let weights = |it: &QuorumVerifier| it.voters().map(|id| (id, it.weight(id))).collect::<Vec<_>>();
+        (now.version() <= former.version() && weights(now) != weights(former)).then_some(former)
+    }
+
+    /// Whether none of the addresses is left at which the members last served.
+    pub fn has_moved(&self, now: &QuorumVerifier) -> bool {
+        let addresses = |it: &QuorumVerifier| {
+            let all = it.members().flat_map(|member| member.addresses.clone());
+            all.filter(|address| !address.host.is_wildcard()).collect::<Vec<_>>()
+        };
+        let (former, now) = (self.members.as_deref().map(addresses).unwrap_or_default(), addresses(now));
+        !former.is_empty() && !now.is_empty() && !former.iter().any(|address| now.contains(address))
+    }
+}

@@ -1,0 +1,40 @@
+//! What `check-config` says about the data.
+
+use ringkeeper_storage::identity;
+use ringkeeper_storage::open::Outcome;
+
+use crate::config::Config;
+use crate::config::running::ApacheProcess;
+use crate::monitoring::health;
+use crate::server::data;
+
+/// Returns warnings, and why the server would not start. Loads the tree, unless a server has it in memory already.
+pub(super) fn check(config: &Config) -> (Vec<String>, Option<String>) {
+    let (dirs, mut warnings) = (config.data_dirs(), Vec::new());
+    let identity = identity::load(&dirs.snapshots).ok().flatten().unwrap_or_default();
+    if let Some(ensemble) = config.ensemble.as_ref().filter(|ensemble| ensemble.data_guard) {
+        let members = ensemble.view.current();
+        warnings.extend(identity.has_moved(members).then(|| data::HAS_MOVED.to_owned()));
+        warnings.extend(identity.former_members(ensemble.my_id, members).map(|_| {
+            "The voters have changed. This server will vote only beside at least half of the former ones".to_owned()
+        }));
+    }
+    let is_served = health::socket::is_served(&config.data_dir)
+        || ApacheProcess::all().iter().any(|apache| apache.uses(&config.path));
+    if is_served || !dirs.snapshots.is_dir() || !dirs.log.is_dir() {
+        return (warnings, None);
+    }
+    match data::inspect(config).map(|plan| (plan.outcome(data::role(config)), plan.doubt())) {
+        Ok((Outcome::Refuses(why), _)) => return (warnings, Some(why)),
+        Ok((Outcome::SetsAside(why), _)) => {
+            warnings.push(format!("{why}. The server will set its data aside, and copy the leader's"));
+        }
+        Ok((Outcome::Loads(Some(judgement)), doubt)) if !judgement.identity.trust.is_trusted() => {
+            let why = judgement.why.or(doubt);
+            warnings.extend(why.map(|why| format!("{why}. The server will not vote until it has caught up")));
+        }
+        Ok((Outcome::Loads(_), _)) => {}
+        Err(error) => warnings.push(format!("The data is not checked: {error}")),
+    }
+    (warnings, None)
+}

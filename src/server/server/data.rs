@@ -1,0 +1,48 @@
+//! Opens the data directories at a start. The simulator calls this too.
+
+use ringkeeper_storage::error::StorageError;
+use ringkeeper_storage::open::{self, Options, Plan, Recovery, Role};
+use ringkeeper_storage::segments;
+
+use crate::config::Config;
+use crate::runtime;
+
+/// The caller must have locked the directories.
+pub fn open(config: &Config) -> Result<Recovery, StorageError> {
+    segments::wait_for_writes(&config.log_dir())?;
+    let keep_history = config.ensemble.as_ref().map(|ensemble| ensemble.history);
+    let options = Options { is_locked: true, keep_history, reads_before_snapshot: true, ..options(config) };
+    let plan = open::inspect(&config.data_dirs(), &options)?;
+    if let Some(since) = plan.state.differs_since.filter(|_| plan.fault.is_none()) {
+        tracing::warn!(
+            "The data differs from the leader's digests since {since}. This server copies everything from a leader, and lets others \
+             lead first"
+        );
+    }
+    if config.ensemble.as_ref().is_some_and(|it| plan.evidence().identity.has_moved(it.view.current())) {
+        tracing::warn!("{HAS_MOVED}");
+    }
+    plan.apply(role(config), config.digest_enabled)
+}
+
+/// What [`open()`] would find. Changes nothing.
+pub fn inspect(config: &Config) -> Result<Plan, StorageError> {
+    open::inspect(&config.data_dirs(), &options(config))
+}
+
+pub fn role(config: &Config) -> Role {
+    match &config.ensemble {
+        Some(it) => Role::Member { id: it.my_id, has_guard: it.data_guard, may_begin_empty: it.db_autocreate },
+        None => Role::Standalone(u64::from_ne_bytes(runtime::random())),
+    }
+}
+
+pub(super) const HAS_MOVED: &str = "The data is from servers at other addresses. If it is from a copy of this \
+    ensemble, such as one for tests, remove it: the members can take it for their own";
+
+/// A digest mismatch is no corruption in an ensemble: if a leader's tree was wrong, all other servers have one, and the
+/// ensemble needs their votes.
+fn options(config: &Config) -> Options {
+    let (trust_empty, ignores_digests) = (config.snapshot.trust_empty, config.ensemble.is_some());
+    Options { trust_empty, ignores_digests, ..Options::default() }
+}

@@ -1,0 +1,280 @@
+//! Loads a state: the newest snapshot, then the later transactions of Apache's log and of the native log.
+
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use ringkeeper_core::node::upkeep::RecoveredFiles;
+use ringkeeper_core::request::recent_changes::RecentChanges;
+use ringkeeper_core::tree::DataTree;
+use ringkeeper_core::types::Zxid;
+use ringkeeper_core::zab::history::History;
+
+use super::Options;
+use super::sources::Sources;
+use crate::directory::{DataDirs, SEGMENT};
+use crate::error::StorageError;
+use crate::fork::Side;
+use crate::interleaved_logs::{self, Replayed};
+use crate::replay::Replay;
+use crate::segments::{self, Recovered};
+use crate::snapshot::{self, Loaded, SnapshotFile};
+use crate::snapshot_marker::{self, SnapshotId};
+use crate::{apache_history, apache_log, files, missing_files, recent_changes, remedy};
+
+pub struct Recovery {
+    /// Contains all transactions on disk.
+    pub data_tree: DataTree,
+    pub log: Recovered,
+    /// The last transaction in the snapshot that recovery began with.
+    pub snapshot: Zxid,
+    /// That snapshot, if there was one.
+    pub(crate) begun: Option<(PathBuf, SnapshotId)>,
+    /// Files that the state depends on until there is a later snapshot, and that operators may delete because they know
+    /// the names, such as Apache's logs.
+    pub borrowed: Vec<PathBuf>,
+    /// The newest transactions, if they were requested.
+    pub history: Option<History>,
+    /// The newest changes, for persistent watches.
+    pub recent: RecentChanges,
+    /// From this transaction to the last, no digest in ringkeeper's log matches the tree.
+    pub differs_since: Option<Zxid>,
+    /// The transaction before that one.
+    pub agrees_until: Zxid,
+    pub took: RecoveryTimes,
+}
+
+impl Recovery {
+    /// The last transaction in the tree.
+    pub fn last(&self) -> Zxid {
+        self.data_tree.tree().zxid()
+    }
+
+    /// What the upkeep of the files has to know. Takes the segments with transactions out of the log.
+    pub fn take_found(&mut self) -> RecoveredFiles {
+        let Recovered { filled, spares, end, .. } = &mut self.log;
+        let last = spares.last().map(|spare| spare.sequence).or(filled.last().map(|segment| segment.sequence));
+        RecoveredFiles {
+            next_sequence: last.unwrap_or(0) + 1,
+            filled: std::mem::take(filled),
+            end: end.zxid,
+            last: self.data_tree.tree().zxid(),
+            snapshot: (self.snapshot > Zxid::ZERO).then_some(self.snapshot),
+            snapshot_bytes: 0,
+            replayed: self.took.txns,
+        }
+    }
+}
+
+/// Durations of the recovery.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct RecoveryTimes {
+    pub all: Duration,
+    pub snapshot: Duration,
+    pub logs: Duration,
+    /// Number of transactions from the logs.
+    pub txns: u64,
+}
+
+/// The result of [`load`].
+pub(super) struct Attempt {
+    pub state: Recovery,
+    /// Why the log must not be applied to the snapshot, or to none, without `snapshot.trust.empty`.
+    pub refusal: Option<StorageError>,
+    /// Why the state is incomplete.
+    pub failure: Option<StorageError>,
+    pub skipped: Vec<StorageError>,
+}
+
+/// Changes no file. Fails only if the system denies access.
+pub(super) fn load(
+    dirs: &DataDirs,
+    sources: &mut Sources,
+    options: &Options,
+    watch: &mut dyn FnMut(&SnapshotFile, u64),
+) -> Result<Attempt, StorageError> {
+    let (begin, mut skipped, mut borrowed) = (Instant::now(), Vec::new(), Vec::new());
+    let Options { is_locked, trust_empty, until, keep_history, ignores_digests, reads_before_snapshot } = *options;
+    let settled = if is_locked { settle_logs(&dirs.log) } else { Ok(()) };
+    let snapshot_begin = Instant::now();
+    let loaded = thread::scope(|scope| {
+        // Requests the log from the disk while the processor works on the snapshot.
+        scope.spawn(|| ask_for_log(dirs));
+        snapshot::load_newest(&mut sources.snapshots, until, watch, &mut skipped)
+    });
+    let snapshot_took = snapshot_begin.elapsed();
+    let (loaded, mut refusal) = match loaded {
+        Ok(None) if !trust_empty => (Ok(None), missing_files::check_log_alone(dirs).err()),
+        Ok(Some(loaded)) if is_without_log(&loaded, &dirs.log, sources)? => {
+            borrowed.push(loaded.file.path.clone());
+            (at_its_word(loaded, trust_empty).map(Some), None)
+        }
+        // The log may still lead from the first transaction to `until`.
+        Err(error) if until.is_some() && error.is_corruption() => (Ok(None), Some(error)),
+        loaded => (loaded, None),
+    };
+    let (loaded, mut failure) = match settled.and(loaded) {
+        Ok(loaded) => (loaded, None),
+        Err(error) => (None, Some(error)),
+    };
+    // An epoch may begin after any transaction, so no zxid would show that earlier ones are missing.
+    if refusal.is_some() && apache_log::list(&dirs.log)?.first().is_some_and(|first| first.zxid.epoch() > 1) {
+        failure = refusal.take();
+    }
+    let fuzzy = loaded.as_ref().and_then(|it| Some((it.last_recorded?, it.file.path.clone())));
+    let begun = loaded.as_ref().map(|it| (it.file.path.clone(), SnapshotId::of(it.data_tree.tree())));
+    let mut data_tree = loaded.map_or_else(DataTree::new, |loaded| loaded.data_tree);
+    let from = data_tree.tree().zxid();
+    let recent = reads_before_snapshot.then(|| match sources.has_log(Side::Native) {
+        true => recent_changes::before(&mut data_tree, &dirs.log),
+        false => RecentChanges::new(from),
+    });
+    let mut replay = Replay::new(data_tree, keep_history.map(|limits| History::new(from, limits)), until);
+    (replay.ignores_digests, replay.is_locked, replay.recent) = (ignores_digests, is_locked, recent);
+    let logs_begin = Instant::now();
+    let mut replayed = Replayed::nothing(from);
+    if failure.is_none() {
+        let sides = [Side::Apache, Side::Native].map(|side| sources.has_log(side));
+        let result = interleaved_logs::replay(dirs, &sources.snapshots, sides, &mut replay);
+        let log_goes_on = match &result {
+            Ok(replayed) => replayed.applied > replayed.apache.applied,
+            Err(StorageError::Missing { path, .. }) if apache_log::is_log(path) => false,
+            Err(error) => error.is_corruption(),
+        };
+        if let Some((path, begun)) = begun.as_ref().filter(|_| log_goes_on && !trust_empty && sources.has_marker()) {
+            refusal = snapshot_marker::check(dirs, &sources.snapshots, path, *begun).err();
+        }
+        match result {
+            Ok(result) => replayed = result,
+            Err(error) => failure = Some(remedy::advise(error, dirs)),
+        }
+    }
+    let Replayed { apache, native: log, applied } = replayed;
+    if apache.applied > 0 {
+        borrowed.extend(apache_log::later_than(&dirs.log, from)?.into_iter().map(|log| log.path));
+    }
+    if let Some(tail) = apache.torn_tail {
+        tracing::warn!("Apache's log ends with an incomplete transaction, which is ignored: {tail:?}");
+    }
+    let Replay { mut data_tree, history, recent, differs_since, agrees_until, .. } = replay;
+    let (zxid, mut recent) = (data_tree.tree().zxid(), recent.unwrap_or_else(|| RecentChanges::new(from)));
+    // The replay skips changes that a snapshot of Apache's already contains.
+    fuzzy.iter().filter(|(last, _)| *last > from).for_each(|(last, _)| recent.distrust(*last));
+    data_tree.forget_digests();
+    let fuzzy = fuzzy.filter(|(last, _)| *last > zxid && !trust_empty);
+    let failure = failure.or(fuzzy.map(|(last, path)| unreached(path, last, zxid)));
+    let took =
+        RecoveryTimes { all: begin.elapsed(), snapshot: snapshot_took, logs: logs_begin.elapsed(), txns: applied };
+    let snapshot = from;
+    let state =
+        Recovery { data_tree, log, snapshot, begun, borrowed, history, recent, differs_since, agrees_until, took };
+    match (refusal, failure) {
+        (Some(error), _) | (_, Some(error)) if error.is_denial() => Err(error),
+        (None, None) => tell(dirs, &state).map(|()| Attempt { state, refusal: None, failure: None, skipped }),
+        (refusal, failure) => Ok(Attempt { state, refusal, failure, skipped }),
+    }
+}
+
+/// Logs what was loaded.
+fn tell(dirs: &DataDirs, state: &Recovery) -> Result<(), StorageError> {
+    let (Recovery { log, snapshot: from, took, .. }, zxid) = (state, state.last());
+    if let Some((path, byte, zxid)) = &log.torn {
+        tracing::warn!(
+            "{} ends with an incomplete transaction, {zxid} at byte {byte}. The server stopped while it was written, so it was \
+             never acknowledged, and is ignored",
+            path.display()
+        );
+    }
+    if let Some(path) = log.gap_at_end(&dirs.log) {
+        tracing::warn!(
+            "{} is missing: if it was the current segment, the writes after {zxid} are lost. To get them back, stop the \
+             server before a client connects, and put the file back",
+            path.display()
+        );
+    }
+    if state.begun.is_none() && log.applied > 0 {
+        tracing::warn!(
+            "There is no snapshot in {}: all data came from ringkeeper's own log, {}*. If you removed the snapshots to start \
+             without data, stop the server and remove those files too",
+            dirs.snapshots.display(),
+            dirs.log.join(SEGMENT).display()
+        );
+    } else if *from > Zxid::ZERO && apache_log::list(&dirs.log)?.is_empty() && segments::list(&dirs.log)?.is_empty() {
+        tracing::warn!(
+            "There is no log in {}: writes after the snapshot at {from}, if there were any, are missing",
+            dirs.log.display()
+        );
+    }
+    tracing::info!(
+        "Snapshot loaded in {} ms, highest zxid is {zxid}, digest is {}; {} transactions after {from} came from the log",
+        took.all.as_millis(),
+        state.data_tree.tree().digest(),
+        took.txns,
+    );
+    Ok(())
+}
+
+/// Whether a snapshot contains later transactions than its name says, and no log has them. It was renamed, or Apache
+/// took it during writes and only this file was copied.
+fn is_without_log(loaded: &Loaded, log_dir: &Path, sources: &Sources) -> Result<bool, StorageError> {
+    let zxid = loaded.file.zxid;
+    if loaded.last_recorded.is_none_or(|last| last <= zxid) {
+        return Ok(false);
+    }
+    let has_apache = sources.has_log(Side::Apache) && apache_history::History::open(log_dir, zxid)?.next().is_some();
+    let has_native = segments::first_link(log_dir)?.is_some_and(|(_, link)| link.zxid <= zxid);
+    Ok(!has_apache && !(has_native && sources.has_log(Side::Native)))
+}
+
+/// Loads such a snapshot as the state after its last recorded transaction, if the digest confirms that. With `trust`,
+/// accepts it in any case.
+fn at_its_word(loaded: Loaded, trust: bool) -> Result<Loaded, StorageError> {
+    let Loaded { data_tree, file: named, last_recorded, .. } = loaded;
+    // Frees the memory before loading it again.
+    drop(data_tree);
+    let last = last_recorded.unwrap_or(named.zxid);
+    match snapshot::load(&SnapshotFile { zxid: last, ..named.clone() }) {
+        Ok(loaded) => {
+            tracing::warn!("{} contains the state after {last}, which is not its name", named.path.display());
+            Ok(loaded)
+        }
+        Err(error) if error.is_corruption() && trust => {
+            tracing::warn!(
+                "{} may contain parts of transactions up to {last}, because their log is missing",
+                named.path.display()
+            );
+            snapshot::load(&named)
+        }
+        Err(error) if error.is_corruption() => Err(unreached(named.path, last, named.zxid)),
+        Err(error) => Err(error),
+    }
+}
+
+fn unreached(path: PathBuf, last: Zxid, end: Zxid) -> StorageError {
+    StorageError::Corrupt {
+        path,
+        offset: 0,
+        what: format!("the snapshot contains changes up to {last}, but the log ends at {end}"),
+        remedy: "Restore the missing log files, or move this snapshot away to start from the previous one. If neither exists, \
+                 set snapshot.trust.empty=true for one start, which accepts it as it is"
+            .to_owned(),
+    }
+}
+
+/// Requests the log after the newest snapshot from the disk. Ignores errors, which the recovery reports.
+fn ask_for_log(dirs: &DataDirs) {
+    let Ok(snapshots) = snapshot::list_by_name(&dirs.snapshots) else { return };
+    let newest = snapshots.first().map_or(Zxid::ZERO, |snapshot| snapshot.zxid);
+    let _ = segments::ask_for(&dirs.log, newest);
+}
+
+/// Makes the logs and their names durable before they are read, because the server serves their transactions and
+/// continues the log after them.
+fn settle_logs(log_dir: &Path) -> Result<(), StorageError> {
+    // Apache begins a new file before it has flushed the last one.
+    let apache = apache_log::list(log_dir)?.into_iter().rev().take(2).map(|log| log.path);
+    for path in segments::last_used(log_dir)?.into_iter().chain(apache) {
+        files::settle(&path).map_err(StorageError::io("fsync", &path))?;
+    }
+    segments::sync_dir(log_dir)
+}

@@ -1,0 +1,77 @@
+//! The small files of a member, and the evidence that they give for the data guard.
+
+use std::path::PathBuf;
+
+use ringkeeper_core::proto::standing::Position;
+use ringkeeper_core::types::{Epoch, Zxid};
+use ringkeeper_core::zab::guard::Evidence;
+
+use super::load::Recovery;
+use super::sources::Sources;
+use crate::directory::{ACCEPTED_EPOCH, DataDirs};
+use crate::error::StorageError;
+use crate::fork::Side;
+use crate::{apache_log, empty_dir, epoch, identity, kept, open_segments, replace, snapshot_marker};
+
+/// What the files say before the snapshot and the log are read.
+pub struct Records(Evidence);
+
+impl Records {
+    pub fn read(dirs: &DataDirs) -> Result<Records, StorageError> {
+        let dir = &dirs.snapshots;
+        if kept::is_kept(dir) {
+            // It has copies of only some of these files.
+            return Ok(Records(Evidence::default()));
+        }
+        let identity = identity::load(dir)?.unwrap_or_default();
+        // Without its promise, a member could follow an older epoch.
+        let promise = Some(dir.join(ACCEPTED_EPOCH)).filter(|file| identity.owner.is_some() && !file.exists());
+        // A start reports a corrupt epoch when it loads both.
+        let epoch = epoch::noted_current(dir).unwrap_or_default();
+        Ok(Records(Evidence {
+            identity,
+            positions: identity::load_positions(dir)?,
+            position: Position { epoch, zxid: Zxid::ZERO },
+            has_joined: epoch > Epoch::default(),
+            awaits_copy: replace::is_in_doubt(dir),
+            missing_file: open_segments::missing(dirs)?.or(promise).map(name),
+            is_confirmed: empty_dir::is_confirmed(dirs),
+            ..Evidence::default()
+        }))
+    }
+
+    /// Why data that ends with `last` lacks something that its server may have acknowledged.
+    pub fn shortfall(self, last: Zxid) -> Option<String> {
+        self.ending_at(last).shortfall()
+    }
+
+    pub(super) fn evidence(self, dirs: &DataDirs, from: &Sources, state: &Recovery) -> Result<Evidence, StorageError> {
+        // With `until`, the log goes further than the tree.
+        let end = if state.log.goes_on { self.0.positions.own.zxid } else { state.log.end.zxid };
+        let mut evidence = self.ending_at(state.last().max(end));
+        evidence.has_files = state.begun.is_some() || state.last() > Zxid::ZERO || !state.log.spares.is_empty();
+        evidence.has_znodes = state.data_tree.tree().root().child_count() > 1;
+        evidence.awaits_copy &= !from.is_replacement();
+        if !from.has_log(Side::Native) && !from.is_replacement() && evidence.identity.owner.is_some() {
+            evidence.missing_file.get_or_insert_with(|| "ringkeeper's log".to_owned());
+        }
+        let noted = if from.has_marker() { snapshot_marker::noted(&dirs.snapshots) } else { Vec::new() };
+        if let (Some((path, begun)), Some(last)) = (&state.begun, noted.first()) {
+            let is_logged = state.log.filled.last().is_some_and(|segment| segment.last >= begun.zxid);
+            let is_unknown =
+                !noted.contains(begun) && (begun.zxid == last.zxid || begun.zxid > last.zxid && !is_logged);
+            // Apache's server writes snapshots too.
+            let has_apache_run = apache_log::list(&dirs.log)?.last().is_some_and(|log| log.zxid > last.zxid);
+            evidence.foreign_snapshot = (is_unknown && !has_apache_run).then(|| name(path.clone()));
+        }
+        Ok(evidence)
+    }
+
+    fn ending_at(self, zxid: Zxid) -> Evidence {
+        Evidence { position: Position { epoch: self.0.position.epoch.max(Epoch(zxid.epoch())), zxid }, ..self.0 }
+    }
+}
+
+fn name(path: PathBuf) -> String {
+    path.display().to_string()
+}
