@@ -11,6 +11,7 @@ mod clients;
 mod configurations;
 mod explorer;
 mod fingerprint;
+mod guard;
 mod network;
 mod properties;
 mod server;
@@ -50,6 +51,9 @@ struct Arguments {
     /// Search only this configuration
     #[arg(long, value_parser = PossibleValuesParser::new(Configuration::all().iter().map(|it| it.name)))]
     only: Vec<String>,
+    /// Search the states of the data guard after mishaps instead: in these scenarios, or in all
+    #[arg(long, value_name = "SCENARIO", num_args = 0.., conflicts_with_all = ["long", "deviations", "only", "log"])]
+    guard: Option<Vec<String>>,
     /// Plant each bug that the search must find, and search for it
     #[arg(long)]
     planted: bool,
@@ -74,7 +78,9 @@ fn main() -> ExitCode {
         let bound = |it| arguments.deviations.map_or(usual(it), Bound::any);
         configurations.iter().map(|it| Explorer::new(it, bound(it))).collect()
     };
-    let has_passed = if arguments.planted {
+    let has_passed = if let Some(names) = &arguments.guard {
+        if arguments.planted { guard::find_planted() } else { guard::verify(names) }
+    } else if arguments.planted {
         PLANTED.into_iter().filter(|(bug, property)| !find(*bug, property, explorers(), arguments.log)).count() == 0
     } else {
         verify(explorers(), arguments.log)

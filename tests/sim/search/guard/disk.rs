@@ -1,0 +1,152 @@
+//! A server's data, and what can happen to it.
+
+use std::fmt;
+use std::hash::{Hash, Hasher};
+
+use ringkeeper_core::proto::standing::{EnsembleId, Position};
+use ringkeeper_core::types::{Epoch, ServerId, Zxid};
+use ringkeeper_core::zab::guard::Evidence;
+use ringkeeper_core::zab::identity::{Identity, Positions};
+
+/// A set of servers, by their indices.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub struct Ids(pub u8);
+
+/// A transaction, with the process that has proposed it.
+pub type Txn = (Zxid, u64);
+
+#[derive(Clone, Default)]
+pub struct Disk {
+    pub log: Vec<Txn>,
+    pub current: Epoch,
+    pub accepted: Epoch,
+    pub identity: Identity,
+    pub positions: Positions,
+    pub lacks_file: bool,
+    pub has_foreign_snapshot: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Mishap {
+    Wiped,
+    /// The log loses all but its first transaction.
+    LostLog,
+    LostIdentity,
+    /// The server returns to its part of a rolling backup.
+    OldVolume,
+    /// It gets the directory of the next server.
+    Cloned,
+    Foreign,
+    /// The volume is from Apache.
+    ForeignWithoutId,
+    ForeignSnapshot,
+    /// Its configuration lacks the other members.
+    Alone,
+    /// Its configuration has other names for all hosts.
+    Renamed,
+    /// All servers are stopped, and each gets the directory of the next one.
+    Renumbered,
+    /// All servers are stopped, and return to a rolling backup.
+    Restored,
+}
+
+pub const MISHAPS: [Mishap; 12] = {
+    use Mishap::*;
+    [
+        Wiped,
+        LostLog,
+        LostIdentity,
+        OldVolume,
+        Cloned,
+        Foreign,
+        ForeignWithoutId,
+        ForeignSnapshot,
+        Alone,
+        Renamed,
+        Renumbered,
+        Restored,
+    ]
+};
+
+pub fn id_of(index: usize) -> ServerId {
+    ServerId(index as i64 + 1)
+}
+
+pub fn index_of(id: ServerId) -> usize {
+    id.0 as usize - 1
+}
+
+impl Disk {
+    /// The volume of a member of another ensemble, with a later epoch.
+    pub fn foreign(owner: Option<ServerId>) -> Disk {
+        let (epoch, mut disk) = (Epoch(50), Disk::default());
+        (disk.log, disk.current, disk.accepted) = (vec![(epoch.zxid().next(), 0)], epoch, epoch);
+        if owner.is_some() {
+            disk.identity.ensemble = EnsembleId { numbers: [999].into(), is_bound: true, origin: Zxid::ZERO };
+            (disk.identity.owner, disk.positions.own) = (owner, disk.position());
+        }
+        disk
+    }
+
+    pub fn position(&self) -> Position {
+        let zxid = self.log.last().map_or(Zxid::ZERO, |(zxid, _)| *zxid);
+        Position { epoch: self.current.max(Epoch(zxid.epoch())), zxid }
+    }
+
+    pub fn evidence(&self) -> Evidence {
+        Evidence {
+            identity: self.identity.clone(),
+            positions: self.positions.clone(),
+            position: self.position(),
+            has_joined: self.current > Epoch::default(),
+            has_files: true,
+            has_znodes: !self.log.is_empty(),
+            missing_file: self.lacks_file.then(String::new),
+            foreign_snapshot: self.has_foreign_snapshot.then(String::new),
+            ..Evidence::default()
+        }
+    }
+}
+
+impl Hash for Disk {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Identity { ensemble, lineage, owner, members, trust } = &self.identity;
+        let voters = members.as_ref().map(|it| it.voters().map(index_of).collect::<Ids>());
+        (&self.log, self.current, self.accepted, &self.positions, ensemble, lineage, owner, voters, trust).hash(state);
+    }
+}
+
+impl Ids {
+    pub fn first(count: usize) -> Ids {
+        (0..count).collect()
+    }
+
+    pub fn has(self, index: usize) -> bool {
+        self.0 & 1 << index != 0
+    }
+
+    pub fn iter(self) -> impl Iterator<Item = usize> + Clone {
+        (0..8).filter(move |index| self.has(*index))
+    }
+
+    pub fn is_quorum_of(self, voters: Ids) -> bool {
+        2 * (self.0 & voters.0).count_ones() > voters.0.count_ones()
+    }
+
+    /// Without the empty one.
+    pub fn subsets(self) -> impl Iterator<Item = Ids> {
+        (1..=self.0).filter(move |bits| bits & !self.0 == 0).map(Ids)
+    }
+}
+
+impl FromIterator<usize> for Ids {
+    fn from_iter<T: IntoIterator<Item = usize>>(indices: T) -> Ids {
+        Ids(indices.into_iter().fold(0, |bits, index| bits | 1 << index))
+    }
+}
+
+impl fmt::Debug for Ids {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.iter().map(|index| id_of(index).0)).finish()
+    }
+}

@@ -1,0 +1,111 @@
+//! The search for the data guard: visits every state that small ensembles reach by stops, starts, writes, one mishap
+//! and one edit of the voters.
+//!
+//! The guard, its rules for a start, and the election are the real ones. Zab is a model (`ensemble.rs`), which runs
+//! until nothing changes after each step. Two properties are checked:
+//!
+//! - `Durability`: each new leader has all acknowledged writes.
+//! - `Availability`: if the servers would have a leader without the guard, they have one with it, unless an absent
+//!   server may have an acknowledged write that no present one has. That is judged by what has really happened.
+
+mod disk;
+mod ensemble;
+mod steps;
+
+use std::collections::{BTreeMap, HashSet};
+use std::time::Instant;
+
+use ringkeeper_core::planted::{self, Bug};
+
+use self::disk::{Ids, MISHAPS, Mishap};
+use self::steps::{Scenario, State, Step};
+use crate::fingerprint;
+
+/// The bugs that the search must find, each with the property that it violates.
+const PLANTED: [(Bug, &str); 8] = [
+    (Bug::WipedServerVotes, "Durability"),
+    (Bug::LostFilesIgnored, "Durability"),
+    (Bug::OwnerIgnored, "Durability"),
+    (Bug::OldVolumeVotes, "Durability"),
+    (Bug::ForeignVotesCounted, "Durability"),
+    (Bug::EditedMembersTrusted, "Durability"),
+    (Bug::DoubtEndsWithEpoch, "Durability"),
+    (Bug::DoubtNeverEnds, "Availability"),
+];
+
+fn scenarios() -> Vec<Scenario> {
+    let fixed = |name, voters, stops, is_mixed| Scenario {
+        name,
+        voters: Ids::first(voters),
+        edited: None,
+        mishaps: &MISHAPS,
+        stops,
+        writes: 1,
+        is_mixed,
+    };
+    let edit = |name, voters, edited: &[usize], stops, is_mixed| Scenario {
+        edited: Some(edited.iter().copied().collect()),
+        mishaps: &[Mishap::Wiped],
+        ..fixed(name, voters, stops, is_mixed)
+    };
+    vec![
+        fixed("three", 3, 3, true),
+        fixed("four", 4, 2, false),
+        fixed("five", 5, 2, false),
+        edit("three-to-four", 3, &[0, 1, 2, 3], 2, true),
+        edit("three-to-five", 3, &[0, 1, 2, 3, 4], 2, false),
+        edit("replace-one", 3, &[0, 1, 3], 2, false),
+        edit("four-to-three", 4, &[0, 1, 2], 2, true),
+        edit("five-to-three", 5, &[0, 1, 2], 2, false),
+    ]
+}
+
+/// Returns whether there is no violation. Prints the shortest way to each kind of violation. Searches the named
+/// scenarios, or all.
+pub fn verify(names: &[String]) -> bool {
+    let (begin, mut states, mut has_passed) = (Instant::now(), 0, true);
+    for scenario in scenarios().into_iter().filter(|it| names.is_empty() || names.iter().any(|name| name == it.name)) {
+        let (count, violations) = explore(&scenario, false);
+        println!("{:16} {count:8} states", scenario.name);
+        violations.iter().for_each(|(kind, steps)| println!("FAILED {kind}: {steps:?}"));
+        (states, has_passed) = (states + count, has_passed && violations.is_empty());
+    }
+    println!("{states} states in {} s", begin.elapsed().as_secs());
+    has_passed
+}
+
+/// Returns whether each planted bug is found.
+pub fn find_planted() -> bool {
+    let is_found = |(bug, property): &(Bug, &str)| {
+        planted::plant(Some(*bug));
+        let found = scenarios().iter().find_map(|scenario| explore(scenario, true).1.pop_first());
+        match &found {
+            Some((kind, steps)) => println!("{bug:?} is found: {kind}: {steps:?}"),
+            None => println!("FAILED {bug:?} is not found"),
+        }
+        found.is_some_and(|(kind, _)| kind.starts_with(property))
+    };
+    PLANTED.iter().filter(|it| !is_found(it)).count() == 0
+}
+
+/// Searches depth first. Returns the number of states, and the shortest steps found for each property and mishap.
+fn explore(scenario: &Scenario, ends_at_first: bool) -> (usize, BTreeMap<String, Vec<Step>>) {
+    let (mut seen, mut violations) = (HashSet::new(), BTreeMap::<String, Vec<Step>>::new());
+    let mut open = vec![(State::new(scenario), Vec::new())];
+    while let Some((state, steps)) = open.pop().filter(|_| !ends_at_first || violations.is_empty()) {
+        for step in state.steps(scenario) {
+            let (mut next, steps) = (state.clone(), [&steps[..], &[step]].concat());
+            match next.take(step, scenario) {
+                Ok(()) if next.is_covered(scenario) && seen.insert(fingerprint::of(&next)) => open.push((next, steps)),
+                Ok(()) => {}
+                Err(property) => {
+                    let known = violations.entry(format!("{property} after {:?}", next.mishap)).or_default();
+                    if known.is_empty() || steps.len() < known.len() {
+                        *known = steps;
+                    }
+                }
+            }
+        }
+    }
+    (seen.len(), violations)
+}

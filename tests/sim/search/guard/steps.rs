@@ -1,0 +1,214 @@
+//! What operators and clients do to an ensemble, and the properties that must hold afterwards.
+
+use std::hash::{Hash, Hasher};
+use std::rc::Rc;
+
+use ringkeeper_core::zab::identity::Identity;
+
+use super::disk::{Disk, Ids, Mishap, id_of};
+use super::ensemble::{Ensemble, SERVERS_MAX};
+
+pub struct Scenario {
+    pub name: &'static str,
+    pub voters: Ids,
+    /// The voters in each `zoo.cfg` after [`Step::Edit`].
+    pub edited: Option<Ids>,
+    /// At most one of them happens.
+    pub mishaps: &'static [Mishap],
+    /// How often any set of servers stops.
+    pub stops: usize,
+    pub writes: usize,
+    /// Whether servers also stop and write after the first start.
+    pub is_mixed: bool,
+}
+
+/// Servers are numbered from 1, as they are printed.
+#[derive(Clone, Copy, Debug)]
+pub enum Step {
+    Stop(Ids),
+    Write {
+        leader: usize,
+    },
+    Edit,
+    Start(usize),
+    /// The leader crashes while this server catches up.
+    StartAndLoseLeader(usize),
+    /// This happens to the data or the configuration of a stopped server.
+    Suffer(usize, Mishap),
+}
+
+#[derive(Clone)]
+pub struct State {
+    ensemble: Ensemble,
+    /// Each server was stopped, copied and started in turn, with writes in between.
+    backup: Rc<[Disk]>,
+    pub mishap: Option<Mishap>,
+    victim: Option<usize>,
+    is_edited: bool,
+    /// Whether a leader has had the edited voters.
+    has_edited_led: bool,
+    has_started: bool,
+    stops: usize,
+    writes: usize,
+}
+
+impl State {
+    pub fn new(scenario: &Scenario) -> State {
+        let (mut ensemble, mut backup) = (Ensemble::default(), Vec::new());
+        let write = |ensemble: &mut Ensemble| {
+            ensemble.settle();
+            ensemble.write(ensemble.leaders().iter().next().expect("there is a leader"));
+            ensemble.settle();
+        };
+        scenario.voters.iter().for_each(|server| ensemble.start(server, server as u64 + 1, scenario.voters, "h"));
+        for server in scenario.voters.iter() {
+            write(&mut ensemble);
+            ensemble.stop([server].into_iter().collect());
+            backup.push(ensemble.disks[server].clone());
+            ensemble.settle();
+            ensemble.start(server, server as u64 + 1, scenario.voters, "h");
+        }
+        write(&mut ensemble);
+        let (mishap, victim, is_edited, has_edited_led, has_started, stops, writes) = Default::default();
+        State { ensemble, backup: backup.into(), mishap, victim, is_edited, has_edited_led, has_started, stops, writes }
+    }
+
+    pub fn steps(&self, scenario: &Scenario) -> Vec<Step> {
+        let (running, leaders, mut steps) = (self.ensemble.running(), self.ensemble.leaders(), Vec::new());
+        let may_disturb = scenario.is_mixed || !self.has_started && self.mishap.is_none();
+        if may_disturb && self.stops < scenario.stops {
+            steps.extend(running.subsets().map(Step::Stop));
+        }
+        if may_disturb && self.writes < scenario.writes {
+            steps.extend(leaders.iter().map(|leader| Step::Write { leader: leader + 1 }));
+        }
+        if scenario.edited.is_some() && !self.is_edited {
+            steps.push(Step::Edit);
+            return steps;
+        }
+        for server in self.voters(scenario).iter().filter(|server| !running.has(*server)) {
+            steps.push(Step::Start(server + 1));
+            if leaders != Ids::default() && self.victim == Some(server) && self.stops < scenario.stops {
+                steps.push(Step::StartAndLoseLeader(server + 1));
+            }
+            let is_possible = |mishap: &&Mishap| match mishap {
+                _ if self.mishap.is_some() || !may_disturb || !self.ensemble.has_served.has(server) => false,
+                Mishap::Renumbered | Mishap::Restored => running == Ids::default() && server == 0,
+                // Only the order of ids tells servers apart, so the extremes stand for many.
+                _ => server == 0 || server + 1 == self.backup.len() || self.backup.len() < SERVERS_MAX,
+            };
+            steps.extend(scenario.mishaps.iter().filter(is_possible).map(|mishap| Step::Suffer(server + 1, *mishap)));
+        }
+        steps
+    }
+
+    /// An error is the name of the violated property.
+    pub fn take(&mut self, step: Step, scenario: &Scenario) -> Result<(), &'static str> {
+        match step {
+            Step::Stop(servers) => self.ensemble.stop(servers),
+            Step::Write { leader } => self.ensemble.write(leader - 1),
+            Step::Edit => self.is_edited = true,
+            Step::Start(server) => self.start(server - 1, scenario),
+            Step::StartAndLoseLeader(server) => {
+                self.ensemble.interrupted = Some(server - 1);
+                self.start(server - 1, scenario);
+            }
+            Step::Suffer(server, mishap) => self.suffer(server - 1, mishap, scenario),
+        }
+        self.stops += usize::from(matches!(step, Step::Stop(_) | Step::StartAndLoseLeader(_)));
+        self.writes += usize::from(matches!(step, Step::Write { .. }));
+        if matches!(step, Step::Edit | Step::Suffer(..)) {
+            return Ok(());
+        }
+        self.ensemble.settle();
+        self.ensemble.interrupted = None;
+        let leaders = self.ensemble.leaders();
+        self.has_edited_led |= leaders.iter().any(|leader| Some(self.ensemble.voters_of(leader)) == scenario.edited);
+        if !self.is_covered(scenario) {
+            Ok(())
+        } else if self.ensemble.has_lost {
+            Err("Durability")
+        } else if leaders == Ids::default() && self.waits_in_vain(scenario) {
+            Err("Availability")
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether the guarantee applies. The manual names both exceptions: a quorum of empty servers founds an ensemble,
+    /// and after an edit of several voters at once, an old and a new quorum can be apart.
+    pub fn is_covered(&self, scenario: &Scenario) -> bool {
+        let is_large = scenario.edited.is_some_and(|edited| (edited.0 ^ scenario.voters.0).count_ones() > 1);
+        let old_leads = self.ensemble.leaders().iter().any(|it| self.ensemble.voters_of(it) == scenario.voters);
+        !self.ensemble.is_founded_again && !(is_large && old_leads && self.has_edited_led)
+    }
+
+    fn voters(&self, scenario: &Scenario) -> Ids {
+        scenario.edited.filter(|_| self.is_edited).unwrap_or(scenario.voters)
+    }
+
+    fn start(&mut self, server: usize, scenario: &Scenario) {
+        let mishap = self.mishap.filter(|_| self.victim == Some(server));
+        let voters = if mishap == Some(Mishap::Alone) { [server].into_iter().collect() } else { self.voters(scenario) };
+        let number = (server + 1 + SERVERS_MAX * usize::from(self.mishap.is_some())) as u64;
+        self.ensemble.start(server, number, voters, if mishap == Some(Mishap::Renamed) { "name" } else { "h" });
+        self.has_started = true;
+    }
+
+    fn suffer(&mut self, victim: usize, mishap: Mishap, scenario: &Scenario) {
+        let (Ensemble { disks, hurt, acknowledged, .. }, count) = (&mut self.ensemble, self.backup.len());
+        (self.mishap, self.victim, *hurt) = (Some(mishap), Some(victim), [victim].into_iter().collect());
+        match mishap {
+            Mishap::Wiped => disks[victim] = Disk::default(),
+            Mishap::LostLog => {
+                disks[victim].log.truncate(1);
+                disks[victim].lacks_file = true;
+            }
+            Mishap::LostIdentity => disks[victim].identity = Identity::default(),
+            Mishap::OldVolume => disks[victim] = self.backup[victim].clone(),
+            Mishap::Cloned => disks[victim] = disks[(victim + 1) % count].clone(),
+            Mishap::Foreign => disks[victim] = Disk::foreign(Some(id_of(victim))),
+            Mishap::ForeignWithoutId => disks[victim] = Disk::foreign(None),
+            Mishap::ForeignSnapshot => {
+                (disks[victim].log, disks[victim].has_foreign_snapshot) = (Disk::foreign(None).log, true);
+            }
+            Mishap::Alone => {}
+            Mishap::Renamed => *hurt = Ids::default(),
+            Mishap::Renumbered => {
+                disks[..count].rotate_left(1);
+                *hurt = scenario.voters;
+            }
+            Mishap::Restored => {
+                disks[..count].clone_from_slice(&self.backup);
+                (*hurt, *acknowledged) = (scenario.voters, Vec::new());
+            }
+        }
+    }
+
+    /// Whether the lack of a leader violates the principle.
+    fn waits_in_vain(&self, scenario: &Scenario) -> bool {
+        let Ensemble { hurt, has_served, .. } = self.ensemble;
+        let is_apart = matches!(
+            self.mishap,
+            Some(Mishap::Foreign | Mishap::ForeignWithoutId | Mishap::ForeignSnapshot | Mishap::Alone)
+        );
+        let present = self.ensemble.running().0 & if is_apart { !hurt.0 } else { !0 };
+        // A server that was removed takes no part in the elections of the others.
+        let absent = !(present & self.voters(scenario).0);
+        // A new server looks like a wiped one, but there is only one mishap.
+        let new = Ids(!has_served.0).iter().map(|server| 1 << server).chain([0]);
+        let hides_write = |voters: Ids| {
+            let is_quorum = |one: u8| Ids(absent | hurt.0 | one).is_quorum_of(voters);
+            absent & voters.0 != 0 && new.clone().any(is_quorum)
+        };
+        let may_wait = hides_write(scenario.voters) || hides_write(self.voters(scenario));
+        !may_wait && self.ensemble.would_serve_unguarded(Ids(present))
+    }
+}
+
+impl Hash for State {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let State { ensemble, mishap, victim, is_edited, has_edited_led, has_started, stops, writes, .. } = self;
+        (ensemble, mishap, victim, is_edited, has_edited_led, has_started, stops, writes).hash(state);
+    }
+}
