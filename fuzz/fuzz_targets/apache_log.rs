@@ -5,7 +5,7 @@ use std::fs;
 
 use libfuzzer_sys::fuzz_target;
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::apache_history::History;
+use ringkeeper_storage::apache::apache_history::History;
 use ringkeeper_storage::readers::{Survey, find_logs};
 
 fuzz_target!(|data: &[u8]| {

@@ -4,7 +4,7 @@
 use std::io::Read as _;
 
 use libfuzzer_sys::fuzz_target;
-use ringkeeper_storage::compression::Compression;
+use ringkeeper_storage::snapshot::compression::Compression;
 
 /// The content is read up to this size, because both formats can expand their input more than a thousandfold.
 const CONTENT_BYTES_MAX: u64 = 1 << 20;

@@ -6,7 +6,7 @@ use std::fs;
 
 use libfuzzer_sys::fuzz_target;
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::epoch;
+use ringkeeper_storage::meta::epoch;
 
 const NAMES: [&str; 3] = ["acceptedEpoch", "currentEpoch", "sessionIds"];
 const LAST: Zxid = Zxid(3 << 32 | 7);

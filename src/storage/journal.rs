@@ -79,13 +79,13 @@ pub fn append(dir: &Path, is_routine: bool, events: &[Event]) -> Result<(), Stor
 }
 
 fn append_lines(path: &Path, old: &Path, lines: &[u8]) -> io::Result<()> {
-    let open = || crate::files::open(path, OpenOptions::new().read(true).append(true).create(true));
+    let open = || crate::fs::files::open(path, OpenOptions::new().read(true).append(true).create(true));
     let mut file = open()?;
     let mut length = file.metadata()?.len();
     let mut header = [0; HEADER.len()];
     let is_known = file.read_exact_at(&mut header, 0).is_ok() && header == HEADER;
     if length > 0 && (!is_known || length + lines.len() as u64 > FILE_BYTES_MAX) {
-        crate::files::rename(path, old)?;
+        crate::fs::files::rename(path, old)?;
         (file, length) = (open()?, 0);
     }
     let mut last = [0];

@@ -30,8 +30,9 @@ pub use self::records::Records;
 pub use self::sources::Sources;
 use crate::directory::DataDirs;
 use crate::error::StorageError;
+use crate::log::segments;
+use crate::meta::epoch;
 use crate::snapshot::SnapshotFile;
-use crate::{epoch, segments};
 
 /// So often a running server's directory is read, while what it changes meanwhile looks like corruption.
 const ATTEMPTS_MAX: usize = 5;

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use ringkeeper_common::terminal::shell_word;
 
-use super::directory::{DataDirs, SEGMENT};
-use super::error::StorageError;
-use super::segments;
+use crate::directory::{DataDirs, SEGMENT};
+use crate::error::StorageError;
+use crate::log::segments;
 
 /// Gives an error about a segment the remedy for a standalone server. Returns other errors unchanged.
 pub(crate) fn advise(mut error: StorageError, dirs: &DataDirs) -> StorageError {

@@ -6,6 +6,9 @@
 //!
 //! Source: `FileSnap.java`, `FileTxnSnapLog.java`, `PurgeTxnLog.java`.
 
+pub mod compression;
+pub mod snapshot_load;
+
 use std::borrow::Borrow;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
@@ -19,14 +22,12 @@ use rustix::fs::{Advice, fadvise};
 use simd_adler32::Adler32;
 use tracing::{info, warn};
 
-use super::compression::{Compression, Writer};
-use super::direct;
-use super::directory::{SNAPSHOT, UNFINISHED_SNAPSHOT};
-use super::error::StorageError;
-use super::files;
-use super::readahead;
-use super::replay::ProgressThrottle;
-use super::snapshot_load::{self, LoadError};
+use self::compression::{Compression, Writer};
+use self::snapshot_load::LoadError;
+use crate::directory::{SNAPSHOT, UNFINISHED_SNAPSHOT};
+use crate::error::StorageError;
+use crate::fs::{direct, files, readahead};
+use crate::log::replay::ProgressThrottle;
 
 const TEMP_SUFFIX: &str = ".tmp";
 
@@ -83,7 +84,7 @@ pub fn write_as(
 }
 
 /// Like [`write_as()`], with this name. The file is complete and durable, or does not exist.
-pub(super) fn write_named(
+pub(crate) fn write_named(
     dir: &Path,
     name: &str,
     source: impl Borrow<SnapshotSource>,
@@ -398,7 +399,7 @@ fn read(file: &SnapshotFile, mut watch: impl FnMut(u64)) -> Result<Decoded, Stor
     })
 }
 
-pub(super) fn remove_temps(dir: &Path) -> Result<(), StorageError> {
+pub(crate) fn remove_temps(dir: &Path) -> Result<(), StorageError> {
     let failed = || StorageError::io("list the directory", dir);
     for entry in fs::read_dir(dir).map_err(failed())? {
         let entry = entry.map_err(failed())?;

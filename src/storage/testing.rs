@@ -13,10 +13,11 @@ use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::{SessionId, WallMs, Zxid};
 use ringkeeper_testkit::TempDir;
 
-use super::convert::NativeLogWriter;
-use super::directory::DataDirs;
-use super::readers::{Item, NativeReader};
-use super::{open, segments, snapshot};
+use crate::apache::convert::NativeLogWriter;
+use crate::directory::DataDirs;
+use crate::log::segments;
+use crate::readers::{Item, NativeReader};
+use crate::{open, snapshot};
 
 /// A transaction that creates a znode, whose name is `/n` and the zxid.
 pub(crate) fn create(zxid: i64) -> (TxnHeader, Txn<'static>) {

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ringkeeper_storage::segments;
+use ringkeeper_storage::log::segments;
 use ringkeeper_testkit::*;
 
 use super::device::Cache;

@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use ringkeeper_storage::{segments, snapshot};
+use ringkeeper_storage::log::segments;
+use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::*;
 
 use super::sick::{EXT4, SmallDisk};

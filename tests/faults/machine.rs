@@ -315,8 +315,8 @@ fn writes_wait_on_a_full_btrfs() {
     // A copied segment lacks the attribute, and is not recycled.
     let copied = data.join("copied");
     fs::write(&copied, vec![0; 1 << 20]).expect("it can be written");
-    let spare = ringkeeper_storage::segments::prepare(&data, 1, 1 << 20, 1, Some(&copied)).expect("there is room");
-    let made = ringkeeper_storage::segments::path(&data, spare.sequence);
+    let spare = ringkeeper_storage::log::segments::prepare(&data, 1, 1 << 20, 1, Some(&copied)).expect("there is room");
+    let made = ringkeeper_storage::log::segments::path(&data, spare.sequence);
     let attributes = run("lsattr", &[text(&made)]);
     assert!(attributes.split(' ').next().is_some_and(|letters| letters.contains('C')), "{attributes}");
     assert!(!copied.exists());

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::fs;
 
 use ringkeeper_core::log::format::{self, BLOCK_BYTES, SegmentHeader, record_bytes};
-use ringkeeper_storage::segments;
+use ringkeeper_storage::log::segments;
 use ringkeeper_testkit::*;
 
 const ENGINES: [&str; 3] = ["direct", "thread", "mmap"];

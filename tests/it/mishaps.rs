@@ -5,7 +5,8 @@ use std::fs;
 use ringkeeper_core::proto::standing::Trust;
 use ringkeeper_core::types::{ServerId, Zxid};
 use ringkeeper_storage::directory::DataDirs;
-use ringkeeper_storage::{identity, open_segments, segments};
+use ringkeeper_storage::log::segments;
+use ringkeeper_storage::meta::{identity, open_segments};
 use ringkeeper_testkit::*;
 
 use super::status::wait_for_status;

@@ -2,7 +2,8 @@
 
 use std::ffi::OsStr;
 
-use ringkeeper_storage::{identity, segments};
+use ringkeeper_storage::log::segments;
+use ringkeeper_storage::meta::identity;
 use ringkeeper_testkit::*;
 
 fn recover(arguments: &[impl AsRef<OsStr>]) -> String {

@@ -6,8 +6,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use ringkeeper_storage::log::segments;
 use ringkeeper_storage::readers::{ApacheReader, Item};
-use ringkeeper_storage::{segments, snapshot};
+use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::*;
 
 /// A copy of the scripts, without programs from an earlier release build beside them, and a directory to work on.
@@ -365,7 +366,7 @@ fn snapshots_are_printed_summed_up_and_compared() {
 
 /// The number of snapshots, segments and Apache logs in a directory.
 fn contents(dir: &Path) -> (usize, usize, usize) {
-    let apache_logs = ringkeeper_storage::apache_log::list(dir).unwrap().len();
+    let apache_logs = ringkeeper_storage::apache::apache_log::list(dir).unwrap().len();
     (snapshot::list(dir).unwrap().len(), segments::list(dir).unwrap().len(), apache_logs)
 }
 

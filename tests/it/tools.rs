@@ -11,7 +11,7 @@ use std::thread;
 
 use ringkeeper_core::proto::txn::{LoggedTxn, Txn, TxnHeader};
 use ringkeeper_core::types::{SessionId, WallMs, Zxid};
-use ringkeeper_storage::convert::ApacheLogWriter;
+use ringkeeper_storage::apache::convert::ApacheLogWriter;
 use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::{
     self, Client, Dir, Server, WAIT_TIMEOUT, create, create_ephemeral, delete, multi, program_path, set, wait_for,
@@ -105,7 +105,7 @@ fn offsets_in(dump: &str, file: &Path) -> Vec<(u64, String)> {
 }
 
 pub fn segments(dir: &Path) -> Vec<PathBuf> {
-    ringkeeper_storage::segments::list(dir).unwrap().into_iter().map(|(_, path)| path).collect()
+    ringkeeper_storage::log::segments::list(dir).unwrap().into_iter().map(|(_, path)| path).collect()
 }
 
 #[test]

@@ -8,10 +8,10 @@ use ringkeeper_core::proto::client::AclList;
 use ringkeeper_core::tree::snapshot_format::{Decoded, Decoder, Encoder, FormatError, Framing, SnapshotSource};
 use ringkeeper_core::tree::{DataTree, Meta, Owner};
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::apache_history::{self, History};
+use ringkeeper_storage::apache::apache_history::{self, History};
 use ringkeeper_storage::directory::DataDirs;
+use ringkeeper_storage::log::replay::Replay;
 use ringkeeper_storage::open::{self, Options};
-use ringkeeper_storage::replay::Replay;
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 
 const VERSIONS: [&str; 3] = ["3.8", "3.9", "3.10"];

@@ -22,7 +22,7 @@ impl Source {
     }
 
     /// The names in its path: `zab`, `leader`, `sync` for `src/core/zab/leader/sync.rs`. Crates that are one layer keep
-    /// their own name: `storage`, `purge` for `src/storage/purge.rs`.
+    /// their own name: `storage`, `purge` for `src/storage/history/purge.rs`.
     fn names(&self) -> Vec<&str> {
         let inside = self.layer().unwrap_or(self.path.trim_start_matches("src/"));
         let inside = inside.trim_end_matches(".rs").trim_end_matches("/mod");
@@ -130,8 +130,8 @@ fn unsafe_stands_where_it_is_allowed_and_says_why() {
         "src/server/ring.rs",
         "src/server/process/memory.rs",
         "src/server/process/prefault.rs",
-        "src/storage/mmap.rs",
-        "src/storage/mmap/sigbus.rs",
+        "src/storage/fs/mmap.rs",
+        "src/storage/fs/mmap/sigbus.rs",
         "src/server/runtime/net.rs",
         "src/server/runtime/file.rs",
         "src/security/gssapi.rs",

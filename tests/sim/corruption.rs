@@ -14,7 +14,8 @@ use std::path::{Path, PathBuf};
 
 use ringkeeper_core::log::format::BLOCK_BYTES;
 use ringkeeper_storage::directory::DataDirs;
-use ringkeeper_storage::{segments, snapshot};
+use ringkeeper_storage::log::segments;
+use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::Random;
 
 /// Number of successful flushes after a place before it may be damaged. Each record contains the durable position at

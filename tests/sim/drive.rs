@@ -12,7 +12,7 @@ use std::time::Duration;
 use ringkeeper::runtime::simulated;
 use ringkeeper_core::log::format::BLOCK_BYTES;
 use ringkeeper_storage::directory::DataDirs;
-use ringkeeper_storage::files;
+use ringkeeper_storage::fs::files;
 use ringkeeper_testkit::Random;
 
 use crate::corruption::Health;

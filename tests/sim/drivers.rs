@@ -41,7 +41,7 @@ use ringkeeper_core::zab::effect::{Epochs, Mode};
 use ringkeeper_core::zab::election;
 use ringkeeper_core::zab::leader::Leader;
 use ringkeeper_core::zab::peer::Event;
-use ringkeeper_storage::segments;
+use ringkeeper_storage::log::segments;
 
 use crate::ensemble::ObservedAction;
 use crate::faults::CrashPoint;

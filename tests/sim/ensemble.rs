@@ -8,7 +8,10 @@ use ringkeeper_core::types::{Epoch, ServerId, Zxid};
 use ringkeeper_core::zab::effect::LearnerLinkId;
 use ringkeeper_core::zab::election;
 use ringkeeper_core::zab::quorum::QuorumView;
-use ringkeeper_storage::{apache_log, epoch, segments, snapshot};
+use ringkeeper_storage::apache::apache_log;
+use ringkeeper_storage::log::segments;
+use ringkeeper_storage::meta::epoch;
+use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::Random;
 
 use crate::drivers::DiskStep;

@@ -5,7 +5,8 @@ use std::fs;
 
 use ringkeeper_core::types::{ServerId, Zxid};
 use ringkeeper_storage::directory::{DataDirs, IDENTITY, SEGMENT};
-use ringkeeper_storage::{identity, segments};
+use ringkeeper_storage::log::segments;
+use ringkeeper_storage::meta::identity;
 
 use crate::disk::Files;
 use crate::faults::Fault;

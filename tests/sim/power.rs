@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use ringkeeper_storage::directory::DataDirs;
-use ringkeeper_storage::files::Step;
+use ringkeeper_storage::fs::files::Step;
 use ringkeeper_testkit::Random;
 
 use crate::drive::SECTOR_BYTES;

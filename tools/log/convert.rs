@@ -6,10 +6,11 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
 
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::convert::{self, ApacheLogWriter, ApacheLogsWriter, NativeLogWriter, Step, WrittenLog};
+use ringkeeper_storage::apache::apache_guard;
+use ringkeeper_storage::apache::convert::{self, ApacheLogWriter, ApacheLogsWriter, NativeLogWriter, Step, WrittenLog};
 use ringkeeper_storage::error::StorageError;
+use ringkeeper_storage::history::fork;
 use ringkeeper_storage::readers::{Entry, directory, find_logs};
-use ringkeeper_storage::{apache_guard, fork};
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::progress::Progress;
 use ringkeeper_tools::offline::{Verdict, say};

@@ -22,9 +22,9 @@ use std::slice;
 use omissions::directory_of_file;
 use options::{Command, DumpOptions, Options, StatsOptions};
 use ringkeeper_common::arguments;
+use ringkeeper_storage::apache::{apache_guard, apache_log};
 use ringkeeper_storage::directory::noted_log_dir;
 use ringkeeper_storage::readers::{directory, find_logs};
-use ringkeeper_storage::{apache_guard, apache_log};
 use ringkeeper_tools::offline::{Verdict, word};
 
 /// Runs the program.

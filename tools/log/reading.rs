@@ -5,8 +5,8 @@ use std::fs;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
+use ringkeeper_storage::log::segments;
 use ringkeeper_storage::readers::{FileKind, LogFile, LogReader, find_logs};
-use ringkeeper_storage::segments;
 use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::coverage::Coverage;
 use ringkeeper_tools::offline::progress::Progress;

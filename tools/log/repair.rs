@@ -12,12 +12,12 @@ use ringkeeper_core::log::format::BLOCK_BYTES;
 use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::directory::DataDirs;
-use ringkeeper_storage::fork;
+use ringkeeper_storage::history::fork;
+use ringkeeper_storage::log::segments::{sync_dir, wait_for_writes};
 use ringkeeper_storage::open::Outline;
 use ringkeeper_storage::readers::{
     self, FileKind, FileSurvey, Item, LogFile, LogReader, Severity, Survey, Window, find_logs,
 };
-use ringkeeper_storage::segments::{sync_dir, wait_for_writes};
 use ringkeeper_tools::offline::{Verdict, say};
 use rustix::fs::{FlockOperation, flock};
 

@@ -5,9 +5,10 @@ use std::fs;
 use std::path::Path;
 
 use ringkeeper_storage::directory::DataDirs;
+use ringkeeper_storage::history::fork;
 use ringkeeper_storage::open::{Outline, Records};
 use ringkeeper_storage::readers::{FileKind, FileSurvey, Finding, Severity, Survey, SurveyEnd, directory, find_logs};
-use ringkeeper_storage::{fork, snapshot};
+use ringkeeper_storage::snapshot;
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::human_bytes;

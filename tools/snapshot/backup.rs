@@ -13,11 +13,11 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::convert::{self, ApacheLogsWriter, Step, WrittenLog};
+use ringkeeper_storage::apache::convert::{self, ApacheLogsWriter, Step, WrittenLog};
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::files;
-use ringkeeper_storage::fork::{self, Side};
+use ringkeeper_storage::fs::files;
+use ringkeeper_storage::history::fork::{self, Side};
 use ringkeeper_storage::open::Sources;
 use ringkeeper_storage::readers::{LogFile, directory, find_logs};
 use ringkeeper_storage::snapshot::{self, SnapshotFile};

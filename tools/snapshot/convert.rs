@@ -4,9 +4,10 @@ use std::error::Error;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use ringkeeper_storage::compression::{Compression, Writer};
+use ringkeeper_storage::log::segments;
 use ringkeeper_storage::readers::{Content, ContentError, Piece, SnapshotReader};
-use ringkeeper_storage::{segments, snapshot};
+use ringkeeper_storage::snapshot;
+use ringkeeper_storage::snapshot::compression::{Compression, Writer};
 use ringkeeper_tools::offline::progress::Progress;
 use ringkeeper_tools::offline::{Verdict, say};
 

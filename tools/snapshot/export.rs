@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::fs::File;
 
-use ringkeeper_storage::subtree;
+use ringkeeper_storage::offline::subtree;
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::output::Out;

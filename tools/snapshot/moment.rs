@@ -7,7 +7,7 @@ use jiff::Zoned;
 use ringkeeper_common::time;
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::convert::{self, Step};
+use ringkeeper_storage::apache::convert::{self, Step};
 use ringkeeper_storage::readers::directory;
 use ringkeeper_storage::snapshot;
 use ringkeeper_tools::offline::times;

@@ -7,11 +7,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use ringkeeper_core::tree::snapshot_format::{Encoder, Framing, SnapshotSource};
-use ringkeeper_storage::apache_guard;
-use ringkeeper_storage::apache_log;
+use ringkeeper_storage::apache::{apache_guard, apache_log};
+use ringkeeper_storage::history::replace;
+use ringkeeper_storage::log::segments;
 use ringkeeper_storage::readers::directory;
 use ringkeeper_storage::snapshot;
-use ringkeeper_storage::{replace, segments};
 use ringkeeper_tools::admin_server::{Connector, Reply};
 use ringkeeper_tools::offline::progress::Progress;
 use ringkeeper_tools::offline::{Verdict, say};

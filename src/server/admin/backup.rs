@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::types::{Instant, Zxid};
-use ringkeeper_storage::compression::Compression;
 use ringkeeper_storage::snapshot::SnapshotFile;
-use ringkeeper_storage::snapshot_load::{self, LoadError};
+use ringkeeper_storage::snapshot::compression::Compression;
+use ringkeeper_storage::snapshot::snapshot_load::{self, LoadError};
 use serde_json::{Map, json};
 
 use super::commands::finished;

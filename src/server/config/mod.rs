@@ -30,8 +30,8 @@ use ringkeeper_core::cnxn::{ClientRateLimit, FourLetter, RequestThrottle, auth};
 use ringkeeper_core::request::{containers, throttle};
 use ringkeeper_core::tree::ExtendedTypes;
 use ringkeeper_security::gssapi;
-use ringkeeper_storage::compression::Compression;
 use ringkeeper_storage::directory::DataDirs;
+use ringkeeper_storage::snapshot::compression::Compression;
 
 mod admin;
 mod client_auth;

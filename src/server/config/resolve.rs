@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringkeeper_common::dns;
-use ringkeeper_storage::compression::Compression;
+use ringkeeper_storage::snapshot::compression::Compression;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
 use super::ensemble::{self, Membership};

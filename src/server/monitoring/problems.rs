@@ -6,8 +6,8 @@ use std::time::Duration;
 use ringkeeper_common::open_files::open_files;
 use ringkeeper_common::terminal::shell_word;
 use ringkeeper_storage::directory::LOST_WRITES;
-use ringkeeper_storage::identity;
-use ringkeeper_storage::purge::{self, Purger};
+use ringkeeper_storage::history::purge::{self, Purger};
+use ringkeeper_storage::meta::identity;
 
 use super::finding::{Concern, Finding, span};
 use super::members::Disk;

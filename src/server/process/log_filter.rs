@@ -90,7 +90,7 @@ mod tests {
             ("warn,ringkeeper::zab=debug", "ringkeeper_core::zab::peer", true),
             ("warn,ringkeeper::zab=debug", "ringkeeper_core::cnxn", false),
             ("ringkeeper=debug,ringkeeper::zab=warn", "ringkeeper_core::zab::peer", false),
-            ("warn,ringkeeper::storage::purge=debug", "ringkeeper_storage::purge", true),
+            ("warn,ringkeeper::storage::purge=debug", "ringkeeper_storage::history::purge", true),
             ("warn,ringkeeper::tls=debug", "ringkeeper_security::tls::context", true),
             ("warn,ringkeeper::admin::audit_log=debug", "ringkeeper::telemetry::audit_log", true),
             ("warn,ringkeeper::admin=debug", "ringkeeper::admin::http", true),

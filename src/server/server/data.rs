@@ -1,8 +1,8 @@
 //! Opens the data directories at a start. The simulator calls this too.
 
 use ringkeeper_storage::error::StorageError;
+use ringkeeper_storage::log::segments;
 use ringkeeper_storage::open::{self, Options, Plan, Recovery, Role};
-use ringkeeper_storage::segments;
 
 use crate::config::Config;
 use crate::runtime;

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use ringkeeper_core::log::format::BLOCK_BYTES;
 use ringkeeper_core::log::group_commit::Batch;
 use ringkeeper_core::log::records::{Allocate, Blocks};
-use ringkeeper_storage::segments;
+use ringkeeper_storage::log::segments;
 
 use self::segment_file::SegmentFile;
 use crate::config::FlushEngine;

@@ -4,7 +4,9 @@ use ringkeeper_core::zab::guard::Judgement;
 
 use super::{Outcome, Plan, Recovery, Role, recover};
 use crate::error::StorageError;
-use crate::{empty_dir, epoch, identity, member_data, replace, segments, snapshot_marker};
+use crate::history::replace;
+use crate::log::segments;
+use crate::meta::{empty_dir, epoch, identity, member_data, snapshot_marker};
 
 impl Plan {
     /// Does what [`Plan::outcome`] says. `digests` is `digest.enabled`.

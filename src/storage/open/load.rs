@@ -12,15 +12,18 @@ use ringkeeper_core::zab::history::History;
 
 use super::Options;
 use super::sources::Sources;
+use crate::apache::interleaved_logs::{self, Replayed};
+use crate::apache::{apache_history, apache_log};
 use crate::directory::{DataDirs, SEGMENT};
 use crate::error::StorageError;
-use crate::fork::Side;
-use crate::interleaved_logs::{self, Replayed};
-use crate::replay::Replay;
-use crate::segments::{self, Recovered};
+use crate::fs::files;
+use crate::history::fork::Side;
+use crate::log::replay::Replay;
+use crate::log::segments::{self, Recovered};
+use crate::log::{missing_files, recent_changes};
+use crate::meta::snapshot_marker::{self, SnapshotId};
+use crate::remedy;
 use crate::snapshot::{self, Loaded, SnapshotFile};
-use crate::snapshot_marker::{self, SnapshotId};
-use crate::{apache_history, apache_log, files, missing_files, recent_changes, remedy};
 
 pub struct Recovery {
     /// Contains all transactions on disk.

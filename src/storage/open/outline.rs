@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use ringkeeper_core::types::Zxid;
 
 use super::sources::Sources;
+use crate::apache::apache_log;
 use crate::directory::DataDirs;
 use crate::error::StorageError;
-use crate::fork::Side;
+use crate::history::fork::Side;
+use crate::log::segments;
 use crate::readers::{ApacheReader, FileKind, Finding, Item, LogFile, Severity, check_snapshot, kind_of};
 use crate::snapshot::SnapshotFile;
-use crate::{apache_log, segments};
 
 /// The snapshot from which the next start begins, and the log files that it skips.
 pub struct Outline {
@@ -100,7 +101,7 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
-    use crate::convert::ApacheLogWriter;
+    use crate::apache::convert::ApacheLogWriter;
     use crate::open::{self, Options};
     use crate::readers::{LogReader, Survey, find_logs};
     use crate::testing::{directory_of, payload};

@@ -8,10 +8,12 @@ use ringkeeper_core::zab::guard::Evidence;
 
 use super::load::Recovery;
 use super::sources::Sources;
+use crate::apache::apache_log;
 use crate::directory::{ACCEPTED_EPOCH, DataDirs};
 use crate::error::StorageError;
-use crate::fork::Side;
-use crate::{apache_log, empty_dir, epoch, identity, kept, open_segments, replace, snapshot_marker};
+use crate::history::fork::Side;
+use crate::history::{kept, replace};
+use crate::meta::{empty_dir, epoch, identity, open_segments, snapshot_marker};
 
 /// What the files say before the snapshot and the log are read.
 pub struct Records(Evidence);

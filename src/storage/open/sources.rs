@@ -1,10 +1,10 @@
 //! Which files make up the history of a directory, and the repairs after which only those are left.
 
 use crate::directory::DataDirs;
-use crate::dropped_tail::{self, DroppedTail};
 use crate::error::StorageError;
-use crate::fork::{self, Fork, Logs, Side};
-use crate::replace;
+use crate::history::dropped_tail::{self, DroppedTail};
+use crate::history::fork::{self, Fork, Logs, Side};
+use crate::history::replace;
 use crate::snapshot::{self, SnapshotFile};
 
 #[derive(Debug)]

@@ -5,10 +5,12 @@ use ringkeeper_core::types::{SessionId, WallMs};
 use ringkeeper_testkit::TempDir;
 
 use super::*;
-use crate::compression::Compression;
-use crate::convert::{ApacheLogWriter, NativeLogWriter};
+use crate::apache::convert::{ApacheLogWriter, NativeLogWriter};
+use crate::fs::files;
+use crate::history::replace;
+use crate::snapshot;
+use crate::snapshot::compression::Compression;
 use crate::testing::{create, directory_of};
-use crate::{files, replace, snapshot};
 
 fn up_to(until: Option<i64>) -> Options {
     Options { until: until.map(Zxid), ..Options::default() }

@@ -8,7 +8,7 @@ use simd_adler32::Adler32;
 
 use super::window::{WINDOW_BYTES, Window};
 use super::{Break, Entry, Item, RECORD_BYTES_MAX};
-use crate::apache_log::{BreakKind, FILE_HEADER_BYTES, PAYLOAD_BYTES_MIN, RECORD_END, RECORD_HEADER_BYTES};
+use crate::apache::apache_log::{BreakKind, FILE_HEADER_BYTES, PAYLOAD_BYTES_MIN, RECORD_END, RECORD_HEADER_BYTES};
 use crate::error::StorageError;
 
 /// Reads one log file; see `apache_log` for the format.

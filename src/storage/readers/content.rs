@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use super::log::{is_gzipped_log, wrong_kind};
 use super::{FileKind, WINDOW_BYTES, kind_of};
-use crate::compression::Compression;
 use crate::error::StorageError;
+use crate::snapshot::compression::Compression;
 
 /// The content of a snapshot. Uses [`WINDOW_BYTES`] of memory, besides the requested bytes and the decompressor.
 pub struct Content {

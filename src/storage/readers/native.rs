@@ -13,8 +13,8 @@ use ringkeeper_core::types::Zxid;
 use super::window::{WINDOW_BYTES, Window};
 use super::{Break, Entry, Item, RECORD_BYTES_MAX};
 use crate::error::StorageError;
-use crate::mmap::MappedReader;
-use crate::segments;
+use crate::fs::mmap::MappedReader;
+use crate::log::segments;
 
 /// Number of attempts to read a record that is missing before a later one. A server has two flushes under way, and the
 /// later one may finish first.

@@ -5,7 +5,8 @@ use std::time::Duration;
 use ringkeeper_core::types::Zxid;
 
 use crate::directory::DataDirs;
-use crate::{segments, snapshot};
+use crate::log::segments;
+use crate::snapshot;
 
 /// The age of the oldest snapshot from which the native log continues without a missing file, or else of the newest
 /// one. `None` without a snapshot. A snapshot's file is younger than its state, so a restore may go slightly further.

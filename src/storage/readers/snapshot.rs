@@ -12,9 +12,9 @@ use simd_adler32::Adler32;
 
 use super::RECORD_BYTES_MAX;
 use super::content::{Content, ContentError};
-use crate::compression::Compression;
 use crate::error::StorageError;
 use crate::snapshot::SnapshotFile;
+use crate::snapshot::compression::Compression;
 
 const MAGIC: &[u8] = b"ZKSN";
 const FILE_HEADER_BYTES: usize = 16;

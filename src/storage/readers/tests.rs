@@ -7,8 +7,8 @@ use ringkeeper_core::types::{SessionId, WallMs};
 use ringkeeper_testkit::TempDir;
 
 use super::*;
-use crate::apache_log::FILE_HEADER_BYTES;
-use crate::convert::{self, ApacheLogsWriter, NativeLogWriter, Step};
+use crate::apache::apache_log::FILE_HEADER_BYTES;
+use crate::apache::convert::{self, ApacheLogsWriter, NativeLogWriter, Step};
 use crate::testing::{self, continue_log};
 
 /// Payloads with different lengths, from zxid 1 on.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use rustix::fs::SeekFrom;
 
 use crate::error::StorageError;
-use crate::mmap::MappedReader;
+use crate::fs::mmap::MappedReader;
 
 /// The size of a window.
 pub const WINDOW_BYTES: usize = 256 << 10;

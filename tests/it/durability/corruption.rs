@@ -11,8 +11,8 @@ use ringkeeper_core::proto::client::AclList;
 use ringkeeper_core::proto::txn::{CreateKind, LoggedTxn, Txn, TxnHeader};
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::types::{SessionId, WallMs, Zxid};
-use ringkeeper_storage::replay::Replay;
-use ringkeeper_storage::segments;
+use ringkeeper_storage::log::replay::Replay;
+use ringkeeper_storage::log::segments;
 use ringkeeper_testkit::*;
 
 /// A record in a segment.

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use ringkeeper_core::proto::client::Password;
 use ringkeeper_core::types::SessionId;
-use ringkeeper_storage::{segments, snapshot};
+use ringkeeper_storage::log::segments;
+use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::*;
 
 const WORKERS: usize = 3;

@@ -5,7 +5,7 @@
 
 use ringkeeper_core::proto::client::Stat;
 use ringkeeper_core::proto::op::CreateMode;
-use ringkeeper_storage::subtree::{FILLER, FILLERS_MAX, counter_warning};
+use ringkeeper_storage::offline::subtree::{FILLER, FILLERS_MAX, counter_warning};
 
 use super::acl;
 use crate::client::{Client, Error, Op, path};

@@ -5,7 +5,7 @@ use std::io::IsTerminal as _;
 
 use glob::{MatchOptions, Pattern};
 use ringkeeper_core::proto::client::Stat;
-use ringkeeper_storage::subtree::counter_after;
+use ringkeeper_storage::offline::subtree::counter_after;
 use ringkeeper_tools::offline::progress::Progress;
 use ringkeeper_tools::terminal::one_line;
 use serde_json::json;

@@ -9,7 +9,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::proto::op::CreateMode;
-use ringkeeper_storage::subtree;
+use ringkeeper_storage::offline::subtree;
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::terminal::one_line;
 

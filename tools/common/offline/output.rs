@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 
 use ringkeeper_core::proto::client::AclList;
-pub use ringkeeper_storage::subtree::acl_entries;
+pub use ringkeeper_storage::offline::subtree::acl_entries;
 use serde_json::Value;
 
 use crate::terminal::{one_line, printable};

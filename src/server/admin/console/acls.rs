@@ -8,7 +8,7 @@ use ringkeeper_core::jute::Write as _;
 use ringkeeper_core::proto::client::{Acl, AclList, Id, perms};
 use ringkeeper_core::proto::op::OpCode;
 use ringkeeper_core::tree::{Znode, acl};
-use ringkeeper_storage::subtree::from_letters;
+use ringkeeper_storage::offline::subtree::from_letters;
 use serde::Deserialize;
 
 use super::Refusal;

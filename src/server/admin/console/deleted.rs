@@ -12,10 +12,10 @@ use ringkeeper_core::proto::txn::{CreateKind, LoggedTxn, Txn, TxnHeader};
 use ringkeeper_core::tree::{ExtendedTypes, OwnerKind, Tree};
 use ringkeeper_core::types::{SessionId, Zxid};
 use ringkeeper_storage::error::StorageError;
+use ringkeeper_storage::log::segments;
+use ringkeeper_storage::offline::subtree::FILLER;
 use ringkeeper_storage::readers::{NativeReader, Piece, SnapshotReader};
-use ringkeeper_storage::segments;
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
-use ringkeeper_storage::subtree::FILLER;
 use serde_json::json;
 
 use super::guard::Viewer;

@@ -11,7 +11,7 @@ use ringkeeper_core::proto::txn::CreateKind;
 use ringkeeper_core::tree::path::is_within;
 use ringkeeper_core::tree::{OwnerKind, Tree, Znode, acl};
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::subtree::{self as json_lines, FILLER, FILLERS_MAX, NOT_KEPT};
+use ringkeeper_storage::offline::subtree::{self as json_lines, FILLER, FILLERS_MAX, NOT_KEPT};
 use serde_json::json;
 
 use super::guard::Viewer;

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant as Timer};
 
 use ringkeeper_storage::error::StorageError;
+use ringkeeper_storage::log::segments;
 use ringkeeper_storage::readers::NativeReader;
-use ringkeeper_storage::segments;
 use serde_json::{Value, json};
 
 use super::guard::Viewer;

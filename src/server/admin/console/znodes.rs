@@ -8,7 +8,7 @@ use glob::{MatchOptions, Pattern};
 use ringkeeper_core::proto::client::{Acl, Id, perms};
 use ringkeeper_core::tree::{ExtendedTypes, OwnerKind, Tree, Znode};
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::subtree::letters;
+use ringkeeper_storage::offline::subtree::letters;
 use serde_json::{Value, json};
 
 use super::guard::Viewer;

@@ -1,6 +1,6 @@
 //! What `check-config` says about the data.
 
-use ringkeeper_storage::identity;
+use ringkeeper_storage::meta::identity;
 use ringkeeper_storage::open::Outcome;
 
 use crate::config::Config;

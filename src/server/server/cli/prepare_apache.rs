@@ -4,7 +4,7 @@ use std::error::Error;
 use std::io;
 
 use ringkeeper_common::counted::counted;
-use ringkeeper_storage::for_apache::{self, Prepared};
+use ringkeeper_storage::offline::for_apache::{self, Prepared};
 
 use super::data_needs::DataNeeds;
 use super::{Console, EXIT_FAILURE, EXIT_OK, stopped};

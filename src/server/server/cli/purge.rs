@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::purge::{self, Purgeable, Purger};
+use ringkeeper_storage::history::purge::{self, Purgeable, Purger};
 use rustix::fs::{FlockOperation, flock};
 
 use super::{Console, EXIT_FAILURE, EXIT_OK};

@@ -7,9 +7,9 @@ use std::path::{self, Path, PathBuf};
 use std::{fs, io};
 
 use ringkeeper_storage::directory::DataDirs;
-use ringkeeper_storage::kept::{self, Note};
-use ringkeeper_storage::replace;
-use ringkeeper_storage::summary::Summary;
+use ringkeeper_storage::history::kept::{self, Note};
+use ringkeeper_storage::history::replace;
+use ringkeeper_storage::offline::summary::Summary;
 use serde::{Deserialize, Serialize};
 
 use super::{Console, EXIT_FAILURE, EXIT_OK, stopped};

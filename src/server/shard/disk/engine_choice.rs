@@ -9,7 +9,7 @@
 use std::fs::File;
 use std::path::Path;
 
-use ringkeeper_storage::direct;
+use ringkeeper_storage::fs::direct;
 use rustix::fs::FsWord;
 
 use crate::config::{FlushEngine, Runtime};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ringkeeper_core::tree::snapshot_format::CHUNK_BYTES;
-use ringkeeper_storage::segments::ZEROS_BYTES;
+use ringkeeper_storage::log::segments::ZEROS_BYTES;
 use ringkeeper_storage::snapshot;
 
 use crate::runtime;

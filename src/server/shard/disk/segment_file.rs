@@ -12,7 +12,7 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use ringkeeper_core::log::records::{Allocate, Blocks, Memory, ordinary_memory};
-use ringkeeper_storage::mmap::MappedWriter;
+use ringkeeper_storage::fs::mmap::MappedWriter;
 use rustix::fs::{FlockOperation, flock};
 use tracing::Dispatch;
 use tracing::instrument::WithSubscriber as _;
@@ -229,7 +229,7 @@ mod tests {
     use std::rc::Rc;
     use std::time::Duration;
 
-    use ringkeeper_storage::segments;
+    use ringkeeper_storage::log::segments;
     use ringkeeper_testkit::TempDir;
 
     use super::*;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use ringkeeper_core::node::disk_work::{DiskWork, Failure, Step, StepResult};
 use ringkeeper_core::zab::effect::Epochs;
 use ringkeeper_core::zab::peer::Event;
-use ringkeeper_storage::epoch;
 use ringkeeper_storage::error::StorageError;
+use ringkeeper_storage::meta::epoch;
 
 use crate::runtime;
 use crate::shard::disk::upkeep::Upkeep;

@@ -22,7 +22,7 @@ use ringkeeper_core::zab::effect::Mode;
 use ringkeeper_core::zab::peer::restore::{epoch_beyond, last_of};
 use ringkeeper_core::zab::peer::{Event, Peer};
 use ringkeeper_storage::directory::BEFORE_RESTORE;
-use ringkeeper_storage::epoch;
+use ringkeeper_storage::meta::epoch;
 
 use crate::config::Config;
 use crate::control::{BackupRequest, Control};

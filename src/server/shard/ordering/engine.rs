@@ -12,7 +12,8 @@ use ringkeeper_core::zab::peer::{DataCondition, OrderingSettings, Peer};
 use ringkeeper_core::zab::{effect, reconfig};
 use ringkeeper_storage::directory::INITIALIZE;
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::{epoch, replace};
+use ringkeeper_storage::history::replace;
+use ringkeeper_storage::meta::epoch;
 
 use crate::config::{Config, EnsembleConfig};
 use crate::shard::client;

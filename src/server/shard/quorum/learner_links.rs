@@ -21,8 +21,8 @@ use ringkeeper_core::tree::snapshot_format::{Encoder, Framing, SnapshotSource};
 use ringkeeper_core::types::Zxid;
 use ringkeeper_core::zab::effect::{LearnerLinkId, StoredDiff};
 use ringkeeper_core::zab::peer::Event;
-use ringkeeper_storage::catch_up::{CatchUp, PIECE_BYTES};
 use ringkeeper_storage::error::StorageError;
+use ringkeeper_storage::log::catch_up::{CatchUp, PIECE_BYTES};
 use self_cell::self_cell;
 use smallvec::SmallVec;
 

@@ -24,7 +24,7 @@ use std::io::{self, BufRead as _, BufReader, Read};
 
 use ringkeeper_core::proto::client::Acl;
 use ringkeeper_core::proto::op::CreateMode;
-use ringkeeper_storage::compression::Compression;
+use ringkeeper_storage::snapshot::compression::Compression;
 use ringkeeper_tools::text;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -113,7 +113,7 @@ fn infer_sequences(nodes: &mut [Node]) {
     for (parent, name) in nodes.iter().filter_map(|node| node.path.rsplit_once('/')) {
         let (children, needed) = parents.entry(parent.to_owned()).or_default();
         *children += 1;
-        *needed = ringkeeper_storage::subtree::counter_after(name).unwrap_or(0).max(*needed);
+        *needed = ringkeeper_storage::offline::subtree::counter_after(name).unwrap_or(0).max(*needed);
     }
     for node in nodes.iter_mut().filter(|node| node.sequence.is_none()) {
         node.sequence =

@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use ringkeeper_core::proto::client::{Acl, Id, Stat, perms};
-use ringkeeper_storage::subtree::NOT_KEPT;
+use ringkeeper_storage::offline::subtree::NOT_KEPT;
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::progress::Progress;
 

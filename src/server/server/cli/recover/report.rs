@@ -10,7 +10,7 @@ use ringkeeper_common::terminal::{one_line, shell_word};
 use ringkeeper_core::proto::standing::Trust;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::directory::INITIALIZE;
-use ringkeeper_storage::summary::{Loss, Summary};
+use ringkeeper_storage::offline::summary::{Loss, Summary};
 
 use super::Found;
 

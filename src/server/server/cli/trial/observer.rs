@@ -12,7 +12,7 @@ use ringkeeper_common::signals;
 use ringkeeper_common::size::human_bytes;
 use ringkeeper_core::cnxn::Summary;
 use ringkeeper_core::tree::Tree;
-use ringkeeper_storage::purge::{self, Purger};
+use ringkeeper_storage::history::purge::{self, Purger};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGTSTP};
 use tracing_subscriber::filter::LevelFilter;
 

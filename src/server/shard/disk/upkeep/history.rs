@@ -4,8 +4,9 @@ use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::snapshot_marker::{self, SnapshotId};
-use ringkeeper_storage::{kept, open, replace, truncate};
+use ringkeeper_storage::history::{kept, replace, truncate};
+use ringkeeper_storage::meta::snapshot_marker::{self, SnapshotId};
+use ringkeeper_storage::open;
 
 use super::{NEVER_CLOSED, Upkeep, newest_bytes, salt};
 use crate::runtime;

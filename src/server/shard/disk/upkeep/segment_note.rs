@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_lite::future;
 use ringkeeper_storage::directory::DataDirs;
-use ringkeeper_storage::open_segments;
+use ringkeeper_storage::meta::open_segments;
 
 use crate::runtime;
 use crate::shard::mesh::Notify;

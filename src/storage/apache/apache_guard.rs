@@ -1,0 +1,55 @@
+//! A file that keeps Apache's server from starting while only ringkeeper's log has the latest writes.
+//!
+//! Apache 3.6 and later read the zxid of a log from the part between the first two dots of its name. So they take this
+//! file for their newest log, fail on its content, and never purge it. For every release of ringkeeper, the suffix
+//! makes it no log.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use ringkeeper_core::types::Zxid;
+
+use crate::directory::{APACHE_GUARD, DataDirs};
+use crate::error::StorageError;
+use crate::fs::files;
+use crate::log::segments;
+use crate::snapshot;
+
+const TEXT: &str = "\
+This file stops Apache ZooKeeper, which cannot read the latest writes in ringlog.*.
+Stop ringkeeper, and run: ringkeeper prepare-apache ZOO_CFG
+Delete this file yourself only if that has succeeded, or in a copy without ringlog.*.
+";
+
+pub fn is_guard(path: &Path) -> bool {
+    path.ends_with(APACHE_GUARD)
+}
+
+/// Apache accepts an empty file, which a full disk may leave.
+pub fn is_set(log_dir: &Path) -> bool {
+    log_dir.join(APACHE_GUARD).metadata().is_ok_and(|file| file.len() == TEXT.len() as u64)
+}
+
+/// Creates the file durably, unless it exists.
+pub fn set(log_dir: &Path) -> Result<(), StorageError> {
+    if is_set(log_dir) {
+        return Ok(());
+    }
+    let path = log_dir.join(APACHE_GUARD);
+    files::write(&path, TEXT.as_bytes()).map_err(StorageError::io("write", &path))?;
+    segments::sync_dir(log_dir)
+}
+
+pub fn remove(log_dir: &Path) -> Result<(), StorageError> {
+    let path = log_dir.join(APACHE_GUARD);
+    match files::remove(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(StorageError::io("remove", &path)).and_then(|()| segments::sync_dir(log_dir)),
+    }
+}
+
+/// Removes the file if Apache needs nothing of ringkeeper's log, which ends with `last`.
+pub fn remove_if_covered(dirs: &DataDirs, last: Zxid) -> Result<(), StorageError> {
+    let is_covered = snapshot::list(&dirs.snapshots)?.first().is_some_and(|newest| newest.zxid >= last);
+    if is_covered || segments::last_used(&dirs.log)?.is_none() { remove(&dirs.log) } else { Ok(()) }
+}

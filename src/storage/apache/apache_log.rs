@@ -1,0 +1,146 @@
+//! The files of the transaction log of an Apache server.
+//!
+//! ```text
+//! file    "ZKLG"  int 2  long 0                             log.<zxid of the first record>
+//! record  long adler32 of the payload  int length  payload  0x42
+//! ```
+//!
+//! `LoggedTxn::decode` reads a payload. Apache extends a file with zeros before it writes records, and does not remove
+//! them, so the records end where only zeros follow.
+//!
+//! Source: `FileTxnLog.java`, `FilePadding.java`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use ringkeeper_core::types::Zxid;
+
+use crate::directory::{APACHE_LOG, APACHE_LOGS, SEGMENT};
+use crate::error::StorageError;
+use crate::fs::files;
+use crate::snapshot::SnapshotFile;
+
+/// The first bytes of a log.
+pub const MAGIC: &[u8] = b"ZKLG";
+/// Magic, version and database id.
+pub const FILE_HEADER_BYTES: usize = 16;
+/// Checksum and length.
+pub const RECORD_HEADER_BYTES: usize = 12;
+/// The byte after each payload.
+pub const RECORD_END: u8 = b'B';
+/// The length of the header, with which every transaction begins.
+pub const PAYLOAD_BYTES_MIN: usize = 32;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LogFile {
+    /// The first transaction, from the name of the file.
+    pub zxid: Zxid,
+    pub path: PathBuf,
+}
+
+pub fn is_log(path: &Path) -> bool {
+    path.file_name().and_then(|name| name.to_str()).and_then(parse_name).is_some()
+}
+
+fn parse_name(name: &str) -> Option<Zxid> {
+    i64::from_str_radix(name.strip_prefix(APACHE_LOG)?, 16).ok().map(Zxid)
+}
+
+/// The log files of a directory, oldest first.
+pub fn list(dir: &Path) -> Result<Vec<LogFile>, StorageError> {
+    let failed = || StorageError::io("list the directory", dir);
+    let mut found = Vec::new();
+    for entry in fs::read_dir(dir).map_err(failed())? {
+        let entry = entry.map_err(failed())?;
+        if let Some(zxid) = entry.file_name().to_str().and_then(parse_name) {
+            found.push(LogFile { zxid, path: entry.path() });
+        }
+    }
+    found.sort_by_key(|file| file.zxid);
+    Ok(found)
+}
+
+/// The log files that may contain transactions after this one, oldest first.
+pub fn later_than(dir: &Path, after: Zxid) -> Result<Vec<LogFile>, StorageError> {
+    let mut files = list(dir)?;
+    let next = files.partition_point(|file| file.zxid <= after);
+    // The file before that goes on until the next one begins.
+    let is_over = files.get(next).is_some_and(|file| file.zxid == after.next());
+    Ok(files.split_off(if is_over { next } else { next.saturating_sub(1) }))
+}
+
+/// The transaction after which Apache's server has begun a file, if that is later than `last`. Then ringkeeper's log
+/// has the transactions between them. `first` is the first transaction of the file. `snapshots` contains damaged ones
+/// too.
+pub fn begins_after(snapshots: &[SnapshotFile], last: Zxid, first: Zxid) -> Option<Zxid> {
+    if !first.follows(last) {
+        return Some(Zxid(first.0.saturating_sub(1))).filter(|before| *before > last);
+    }
+    // An epoch may begin after any transaction. Counter 0 does not say how far the epoch before it went.
+    let is_between = |zxid: &Zxid| *zxid > last && *zxid < first && zxid.counter() > 0;
+    snapshots.iter().map(|snapshot| snapshot.zxid).filter(is_between).max()
+}
+
+/// Why bytes are not a complete record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BreakKind {
+    /// They are the beginning of a record, and only zeros follow.
+    Torn,
+    /// The file does not begin like a log.
+    NotALog,
+    /// The length is impossible.
+    Length(i32),
+    /// The checksum does not match the bytes.
+    Checksum,
+    /// The end byte is not where the length says.
+    EndByte,
+}
+
+impl BreakKind {
+    /// The description for error messages.
+    pub fn words(self) -> String {
+        match self {
+            BreakKind::Torn => "an incomplete record begins here".to_owned(),
+            BreakKind::NotALog => "a transaction log begins with \"ZKLG\", but this file does not".to_owned(),
+            BreakKind::Length(length) => format!("the length of a record cannot be {length}"),
+            // Apache's words first.
+            BreakKind::Checksum => "CRC check failed, the bytes of a record have changed".to_owned(),
+            BreakKind::EndByte => "a record does not end with the byte that marks its end".to_owned(),
+        }
+    }
+}
+
+/// Log files with no transaction after `zxid`. A file goes on until the next one begins, so the last file that begins
+/// earlier is not among them.
+pub fn older_than(dir: &Path, zxid: Zxid) -> Result<Vec<PathBuf>, StorageError> {
+    let mut older: Vec<PathBuf> =
+        list(dir)?.into_iter().take_while(|file| file.zxid <= zxid).map(|file| file.path).collect();
+    older.pop();
+    Ok(older)
+}
+
+/// Records which of these files are Apache logs that a start needs. Only used for error messages, so it may be lost.
+pub fn note_needed(files: &[PathBuf]) {
+    let logs: Vec<&PathBuf> = files.iter().filter(|file| is_log(file)).collect();
+    let Some(dir) = logs.first().and_then(|log| log.parent()) else { return };
+    let names: String = logs.iter().filter_map(|log| Some(format!("{}\n", log.file_name()?.to_str()?))).collect();
+    if let Err(error) = files::write(&dir.join(APACHE_LOGS), names.as_bytes()) {
+        tracing::debug!("{} could not be written: {error}", dir.join(APACHE_LOGS).display());
+    }
+}
+
+/// The error if no Apache log has the transactions after `found` up to `last`. `next` says which file shows that.
+/// `beside` is a file in the same directory.
+pub(crate) fn missing(beside: &Path, found: Zxid, last: Zxid, next: &str) -> StorageError {
+    let noted = fs::read_to_string(beside.with_file_name(APACHE_LOGS)).unwrap_or_default();
+    let mut gone = noted.lines().map(|name| beside.with_file_name(name)).filter(|path| !path.exists());
+    StorageError::Missing {
+        path: gone.next().unwrap_or_else(|| beside.with_file_name("log.*")),
+        what: format!("transactions {} to {last} are in no file here, and {next}.", Zxid(found.0 + 1)),
+        remedy: format!(
+            "An Apache server has logged them. Restore its log.* files, or a snapshot of {last} or later, from a backup. Without \
+             either, only the state of {found} is left: to serve that, move all later log.* and all {}* to another directory",
+            SEGMENT
+        ),
+    }
+}

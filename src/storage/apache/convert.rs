@@ -1,0 +1,451 @@
+//! Writes logs offline, in either format, from a series of transactions.
+//!
+//! A file gets its final name once it is complete and durable; until then, the name begins with `converting-`. Existing
+//! files are never replaced.
+
+use std::ffi::OsString;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufWriter, Seek as _, SeekFrom, Write as _};
+use std::path::{Path, PathBuf};
+
+use ringkeeper_common::terminal::shell_word;
+use ringkeeper_core::log::format::{self, BLOCK_BYTES, Kind, RecordPosition, SegmentHeader, SegmentLink};
+use ringkeeper_core::proto::create2;
+use ringkeeper_core::tree::DataTree;
+use ringkeeper_core::tree::snapshot_format::SnapshotSource;
+use ringkeeper_core::types::Zxid;
+
+use crate::apache::apache_log::{MAGIC, RECORD_END};
+use crate::directory::CONVERTING;
+use crate::error::StorageError;
+use crate::fs::files;
+use crate::log::segments;
+use crate::readers::{Entry, FileKind, Item, LogFile, LogReader};
+use crate::snapshot;
+
+const BUFFER_BYTES: usize = 256 << 10;
+/// An empty checksum and length. Other programs read Apache's logs until they meet these, and fail without them.
+const APACHE_LOG_END: [u8; 12] = [0; 12];
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct WrittenLog {
+    pub path: PathBuf,
+    pub first: Zxid,
+    pub last: Zxid,
+    pub transactions: u64,
+}
+
+/// Input for the callback of [`each`].
+pub enum Step<'a> {
+    Txn(&'a Entry),
+    /// The end of a file, with its size in bytes.
+    FileEnds(u64),
+}
+
+/// Passes each transaction after `after` in these logs to `take` once, oldest first. The logs may be of either kind,
+/// and may overlap. Ignores records that were being written at a crash.
+///
+/// Errors: `Corrupt` if a transaction is missing or a durable record is damaged, and the errors of `take`. Damage
+/// before `after` is ignored. So are missing transactions before the first segment and before each Apache file: the
+/// server may have recycled their segments, because a snapshot has them.
+pub fn each(
+    logs: &[LogFile],
+    after: Zxid,
+    mut take: impl FnMut(&LogFile, Step<'_>) -> Result<(), StorageError>,
+) -> Result<(), StorageError> {
+    let (mut last, mut is_native, mut is_torn) = (Some(after).filter(|after| *after > Zxid::ZERO), false, false);
+    for file in logs {
+        let Some(mut reader) = LogReader::open(file)? else { continue };
+        let mut may_leap = file.kind == FileKind::ApacheLog && !is_torn;
+        loop {
+            let item = reader.read()?;
+            if let Some(link) = reader.previous().filter(|_| !is_native) {
+                (last, is_native) = (last.max(Some(link.zxid)), true);
+            }
+            match item {
+                Item::Txn(entry) if last.is_some_and(|last| entry.zxid <= last) => {}
+                Item::Txn(entry) => {
+                    if let Some(last) = last.filter(|last| !entry.zxid.follows(*last) && !may_leap) {
+                        let what = format!("{} follows {last} here", entry.zxid);
+                        return Err(corrupt(file, entry.position, what));
+                    }
+                    (last, may_leap, is_torn) = (Some(entry.zxid), false, false);
+                    take(file, Step::Txn(&entry))?;
+                }
+                Item::Break(broken) => match reader.read()? {
+                    // The damaged transactions are older, so they are not needed.
+                    Item::Txn(next) if next.zxid <= after => {}
+                    next => {
+                        is_torn = true;
+                        check_torn(file, broken.position, broken.what, next, &mut reader)?;
+                        break;
+                    }
+                },
+                Item::End => break,
+            }
+        }
+        take(file, Step::FileEnds(reader.bytes()))?;
+    }
+    Ok(())
+}
+
+/// A break without a later record that proves damage is the end of a log after a crash. `next` is the first item after
+/// it.
+fn check_torn(
+    file: &LogFile,
+    position: u64,
+    what: String,
+    mut next: Item,
+    reader: &mut LogReader,
+) -> Result<(), StorageError> {
+    loop {
+        match next {
+            Item::Txn(entry) if entry.durable.is_none_or(|durable| durable > position) => {
+                return Err(corrupt(file, position, what));
+            }
+            Item::Txn(_) | Item::Break(_) => {}
+            Item::End => return Ok(()),
+        }
+        next = reader.read()?;
+    }
+}
+
+fn corrupt(file: &LogFile, offset: u64, what: String) -> StorageError {
+    let dir = file.path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
+    let remedy =
+        format!("Check it with `ringkeeper-log verify {}`, and repair a copy", shell_word(&dir.to_string_lossy()));
+    StorageError::Corrupt { path: file.path.clone(), offset, what, remedy }
+}
+
+/// Writes the snapshot for a log that begins with the very first transaction: the empty `snapshot.0`, which Apache's
+/// first start also writes, and without which Apache accepts no log. Returns its path, or `None` if the log begins
+/// later or `dir` has a snapshot.
+pub fn leave_first_snapshot(logs: &[LogFile], dir: &Path) -> Result<Option<PathBuf>, StorageError> {
+    let begins_later = logs.first().is_none_or(|first| first.after != Zxid::ZERO);
+    if begins_later || !snapshot::list_by_name(dir)?.is_empty() {
+        return Ok(None);
+    }
+    let written = snapshot::write(dir, &SnapshotSource::of(&DataTree::new(), true), |_| {})?;
+    Ok(Some(written.path))
+}
+
+/// Writes an Apache log with any number of files.
+pub struct ApacheLogsWriter {
+    dir: PathBuf,
+    current: Option<ApacheLogWriter>,
+    written: Vec<WrittenLog>,
+}
+
+impl ApacheLogsWriter {
+    pub fn new(dir: &Path) -> ApacheLogsWriter {
+        ApacheLogsWriter { dir: dir.to_owned(), current: None, written: Vec::new() }
+    }
+
+    /// Adds a transaction, in Apache's bytes. Errors: `Io`, also if it begins a file that exists.
+    pub fn append(&mut self, zxid: Zxid, payload: &[u8]) -> Result<(), StorageError> {
+        let current = match &mut self.current {
+            Some(current) => current,
+            current => current.insert(ApacheLogWriter::create(&self.dir, zxid)?),
+        };
+        current.append(zxid, payload)
+    }
+
+    /// Ends the current file. The next transaction begins another.
+    pub fn file_ends(&mut self) -> Result<(), StorageError> {
+        if let Some(writer) = self.current.take() {
+            self.written.push(writer.finish()?);
+        }
+        Ok(())
+    }
+
+    /// Makes the last file durable. Returns all files.
+    pub fn finish(mut self) -> Result<Vec<WrittenLog>, StorageError> {
+        self.file_ends()?;
+        Ok(self.written)
+    }
+}
+
+/// Writes one Apache log file, `log.<zxid of the first transaction>`. Like Apache's, it ends with zeros.
+pub struct ApacheLogWriter {
+    unfinished: TempFile,
+    written: WrittenLog,
+}
+
+impl ApacheLogWriter {
+    /// Begins a file with the transaction `first`. Errors: `Io`, also if the file exists.
+    pub fn create(dir: &Path, first: Zxid) -> Result<ApacheLogWriter, StorageError> {
+        Self::create_at(&dir.join(format!("log.{:x}", first.0)), first)
+    }
+
+    /// Like `create`, with another name.
+    pub fn create_at(path: &Path, first: Zxid) -> Result<ApacheLogWriter, StorageError> {
+        let mut unfinished = TempFile::create(path)?;
+        unfinished.write(MAGIC)?;
+        unfinished.write(&2i32.to_be_bytes())?;
+        unfinished.write(&0i64.to_be_bytes())?;
+        let written = WrittenLog { path: path.to_owned(), first, last: Zxid::ZERO, transactions: 0 };
+        Ok(ApacheLogWriter { unfinished, written })
+    }
+
+    /// Adds a transaction, in Apache's bytes. It loses [what older releases would skip](create2).
+    pub fn append(&mut self, zxid: Zxid, payload: &[u8]) -> Result<(), StorageError> {
+        let payload = &*create2::replace_in_txn(payload);
+        self.unfinished.write(&i64::from(simd_adler32::adler32(&payload)).to_be_bytes())?;
+        self.unfinished.write(&(payload.len() as i32).to_be_bytes())?;
+        self.unfinished.write(payload)?;
+        self.unfinished.write(&[RECORD_END])?;
+        self.written.last = zxid;
+        self.written.transactions += 1;
+        Ok(())
+    }
+
+    /// Makes the file durable and renames it to its final name.
+    pub fn finish(mut self) -> Result<WrittenLog, StorageError> {
+        self.unfinished.write(&APACHE_LOG_END)?;
+        self.unfinished.finish()?;
+        Ok(self.written)
+    }
+}
+
+/// Writes a native log with any number of segments.
+pub struct NativeLogWriter {
+    dir: PathBuf,
+    segment_bytes: u64,
+    salt: fn() -> u64,
+    next_sequence: u64,
+    end: SegmentLink,
+    current: Option<Segment>,
+    written: Vec<WrittenLog>,
+}
+
+struct Segment {
+    unfinished: TempFile,
+    salt: u64,
+    bytes: u64,
+    end: SegmentLink,
+    written: WrittenLog,
+}
+
+impl NativeLogWriter {
+    /// Writes to `dir`. The first segment has the number `sequence`, and every one has `segment_bytes`. `salt` returns
+    /// a random number for each segment.
+    pub fn new(dir: &Path, sequence: u64, segment_bytes: u64, salt: fn() -> u64) -> NativeLogWriter {
+        NativeLogWriter {
+            dir: dir.to_owned(),
+            segment_bytes: segments::file_bytes(segment_bytes),
+            salt,
+            next_sequence: sequence,
+            end: SegmentLink::default(),
+            current: None,
+            written: Vec::new(),
+        }
+    }
+
+    /// Makes the first segment continue a log with this end.
+    pub fn after(self, end: SegmentLink) -> NativeLogWriter {
+        NativeLogWriter { end, ..self }
+    }
+
+    /// Adds a transaction, in Apache's bytes. Errors: `Unsupported` if it does not follow the previous one, because a
+    /// gap in a native log counts as damage.
+    pub fn append(&mut self, zxid: Zxid, payload: &[u8]) -> Result<(), StorageError> {
+        let last = self.current.as_ref().map(|segment| segment.written.last);
+        match last.or(self.written.last().map(|segment| segment.last)) {
+            Some(last) if !zxid.follows(last) => return Err(self.leaps(last, zxid)),
+            Some(_) => {}
+            // The previous transaction is known, except for the first one of an epoch.
+            None if zxid.counter() > 1 => self.end.zxid = Zxid(zxid.0 - 1),
+            None => {}
+        }
+        let fits = |segment: &Segment| segment.end.end + format::record_bytes(payload.len()) as u64 <= segment.bytes;
+        if !self.current.as_ref().is_some_and(fits) {
+            self.finish_segment()?;
+            self.current = Some(self.begin_segment(zxid, payload.len())?);
+        }
+        let segment = self.current.as_mut().expect("there is one now");
+        let SegmentLink { end: position, crc: previous_crc, .. } = segment.end;
+        // The whole file is durable before it gets its name.
+        let place = RecordPosition { salt: segment.salt, position, previous_crc, durable: position };
+        let mut record = Vec::with_capacity(format::record_bytes(payload.len()));
+        let crc = format::encode_record(&mut record, place, Kind::Txn, zxid, payload);
+        segment.unfinished.write(&record)?;
+        segment.end = SegmentLink { end: position + record.len() as u64, crc, zxid };
+        segment.written.last = zxid;
+        segment.written.transactions += 1;
+        Ok(())
+    }
+
+    fn leaps(&self, last: Zxid, zxid: Zxid) -> StorageError {
+        StorageError::Unsupported {
+            path: self.dir.clone(),
+            what: format!("{zxid} comes after {last}, but ringkeeper's log must not have gaps"),
+            remedy: format!(
+                "Convert with --from {zxid}, to another directory, and put a snapshot of {} or later beside it: what comes \
+                 before is in that",
+                Zxid(zxid.0 - 1)
+            ),
+        }
+    }
+
+    /// Makes the last segment durable. Returns all segments.
+    pub fn finish(mut self) -> Result<Vec<WrittenLog>, StorageError> {
+        self.finish_segment()?;
+        Ok(self.written)
+    }
+
+    fn begin_segment(&mut self, first: Zxid, payload_bytes: usize) -> Result<Segment, StorageError> {
+        let sequence = self.next_sequence;
+        self.next_sequence += 1;
+        let path = segments::path(&self.dir, sequence);
+        let mut unfinished = TempFile::create(&path)?;
+        let salt = (self.salt)();
+        let mut head = SegmentHeader::new(sequence, salt).to_block().to_vec();
+        let crc = format::encode_link(&mut head, salt, self.end);
+        unfinished.write(&head)?;
+        let bytes = self.segment_bytes.max(format::segment_bytes_for(payload_bytes));
+        let end = SegmentLink { end: head.len() as u64, crc, zxid: self.end.zxid };
+        let written = WrittenLog { path, first, last: first, transactions: 0 };
+        Ok(Segment { unfinished, salt, bytes, end, written })
+    }
+
+    fn finish_segment(&mut self) -> Result<(), StorageError> {
+        if let Some(mut segment) = self.current.take() {
+            segment.unfinished.fill(segment.bytes)?;
+            segment.unfinished.finish()?;
+            self.end = segment.end;
+            self.written.push(segment.written);
+        }
+        Ok(())
+    }
+}
+
+/// A file with a temporary name. It is deleted unless it is finished.
+struct TempFile {
+    path: PathBuf,
+    temp: PathBuf,
+    file: BufWriter<File>,
+    is_finished: bool,
+}
+
+impl TempFile {
+    fn create(path: &Path) -> Result<TempFile, StorageError> {
+        check_absent(path)?;
+        let mut name = OsString::from(CONVERTING);
+        name.push(path.file_name().unwrap_or_default());
+        let temp = path.with_file_name(name);
+        // An existing file is left from a crash.
+        let options = OpenOptions::new().write(true).create(true).truncate(true).to_owned();
+        let file = files::open(&temp, &options).map_err(StorageError::io("create", &temp))?;
+        let file = BufWriter::with_capacity(BUFFER_BYTES, file);
+        Ok(TempFile { path: path.to_owned(), temp, file, is_finished: false })
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
+        self.file.write_all(bytes).map_err(StorageError::io("write", &self.temp))
+    }
+
+    /// Extends the file to this size with zeros.
+    fn fill(&mut self, bytes: u64) -> Result<(), StorageError> {
+        const ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+        let mut at = self.file.seek(SeekFrom::End(0)).map_err(StorageError::io("write", &self.temp))?;
+        while at < bytes {
+            let now = (bytes - at).min(ZEROS.len() as u64);
+            self.write(&ZEROS[..now as usize])?;
+            at += now;
+        }
+        Ok(())
+    }
+
+    fn finish(mut self) -> Result<(), StorageError> {
+        self.file.flush().map_err(StorageError::io("write", &self.temp))?;
+        files::sync(self.file.get_ref(), &self.temp).map_err(StorageError::io("fsync", &self.temp))?;
+        check_absent(&self.path)?;
+        files::rename(&self.temp, &self.path).map_err(StorageError::io("create", &self.path))?;
+        self.is_finished = true;
+        segments::sync_dir(self.path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new(".")))
+    }
+}
+
+impl Drop for TempFile {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            // If it cannot be removed, its name still keeps both servers from taking it for a log.
+            let _ = files::remove(&self.temp);
+        }
+    }
+}
+
+fn check_absent(path: &Path) -> Result<(), StorageError> {
+    match fs::symlink_metadata(path) {
+        Ok(_) => Err(StorageError::io("create", path)(io::ErrorKind::AlreadyExists.into())),
+        Err(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringkeeper_core::proto::txn::{LoggedTxn, Txn, TxnHeader};
+    use ringkeeper_core::tree::DataTree;
+    use ringkeeper_core::types::{SessionId, WallMs};
+    use ringkeeper_testkit::TempDir;
+
+    use super::*;
+    use crate::log::replay::Replay;
+    use crate::readers::{Entry, Item, LogReader, Survey, find_logs};
+
+    fn payload(zxid: i64) -> Vec<u8> {
+        let header = TxnHeader { session: SessionId(1), cxid: 2, zxid: Zxid(zxid), time: WallMs(3) };
+        let mut payload = Vec::new();
+        LoggedTxn::encode_parts(&mut payload, &header, &Txn::CreateSession { timeout_ms: zxid as i32 }, None);
+        payload
+    }
+
+    fn read(dir: &Path) -> Vec<Entry> {
+        let mut found = Vec::new();
+        let mut survey = Survey::new();
+        for file in find_logs(dir).unwrap() {
+            let mut reader = LogReader::open(&file).unwrap().unwrap();
+            while let Item::Txn(entry) = reader.read().unwrap() {
+                found.push(entry);
+            }
+            survey.file(&file, |_| {}).unwrap();
+        }
+        let end = survey.finish();
+        assert_eq!(end.findings, []);
+        found
+    }
+
+    #[test]
+    fn logs_in_both_formats_round_trip() {
+        let (native, apache) = (TempDir::named("convert-native"), TempDir::named("convert-apache"));
+        // Two epochs, in more than one segment of 64 KiB.
+        let zxids: Vec<i64> = (1..=1000).chain((1 << 32) + 1..=(1 << 32) + 500).collect();
+        let mut to_native = NativeLogWriter::new(native.path(), 5, 0, || 42);
+        let mut to_apache = ApacheLogWriter::create(apache.path(), Zxid(1)).unwrap();
+        for zxid in &zxids {
+            to_native.append(Zxid(*zxid), &payload(*zxid)).unwrap();
+            to_apache.append(Zxid(*zxid), &payload(*zxid)).unwrap();
+        }
+        let written = to_native.finish().unwrap();
+        assert!(written.len() > 1, "{written:?}");
+        assert_eq!(to_apache.finish().unwrap().transactions, 1500);
+        for dir in [&native, &apache] {
+            let entries = read(dir.path());
+            assert_eq!(entries.iter().map(|entry| entry.zxid.0).collect::<Vec<_>>(), zxids);
+            assert!(entries.iter().all(|entry| entry.payload == payload(entry.zxid.0)));
+        }
+        assert!(ApacheLogWriter::create(apache.path(), Zxid(1)).is_err());
+        assert_eq!(apache.names(), ["log.1"]);
+        assert!(fs::read(apache.path().join("log.1")).unwrap().ends_with(&[&[RECORD_END][..], &[0; 12]].concat()));
+        let unfinished = ApacheLogWriter::create(apache.path(), Zxid(2)).unwrap();
+        // Apache looks at the first two parts of a name (`Util.getZxidFromName`).
+        assert_eq!(apache.names(), ["converting-log.2", "log.1"]);
+        drop(unfinished);
+        assert_eq!(apache.names(), ["log.1"]);
+
+        // The server's own reader accepts it too.
+        let mut replay = Replay::on(DataTree::new());
+        let recovered = segments::recover(native.path(), &mut replay).unwrap();
+        assert_eq!((recovered.applied, recovered.end.zxid.0), (1500, (1 << 32) + 500));
+    }
+}

@@ -1,0 +1,239 @@
+//! Replays interleaved logs, Apache's and ringkeeper's, onto a snapshot, in the order in which they were written.
+//!
+//! Apache's server and ringkeeper may alternate on a directory. Each begins a new file at its start:
+//!
+//! ```text
+//! ringlog.…1  5:1 … 5:100                 ringlog.…2  7:1 …
+//! snapshot          5:100
+//! log.600000001           6:1 … 6:50
+//! ```
+//!
+//! Apache's server cannot read ringkeeper's log, so it begins with the newest snapshot. Recovery from an older snapshot
+//! applies ringkeeper's log up to the snapshot with which Apache began, and then Apache's log. Later transactions in
+//! ringkeeper's log do not belong to this history, because Apache's leader had others.
+
+use std::path::Path;
+
+use ringkeeper_core::tree::DataTree;
+use ringkeeper_core::types::Zxid;
+
+use crate::apache::apache_history::{self, ReplayReport};
+use crate::apache::apache_log::{self, LogFile};
+use crate::directory::DataDirs;
+use crate::error::StorageError;
+use crate::log::missing_files;
+use crate::log::replay::Replay;
+use crate::log::segments::{self, Recovered};
+use crate::snapshot::SnapshotFile;
+
+/// Result of [`replay`].
+pub struct Replayed {
+    pub apache: ReplayReport,
+    pub native: Recovered,
+    /// Number of transactions from both logs.
+    pub applied: u64,
+}
+
+impl Replayed {
+    pub(crate) fn nothing(last: Zxid) -> Replayed {
+        let apache = ReplayReport { applied: 0, skipped: 0, last, torn_tail: None, digests: 0, diverged_at: None };
+        Replayed { apache, native: Recovered::nothing(last), applied: 0 }
+    }
+}
+
+/// Applies the transactions after those of `replay`, from Apache's log and from the native one if each is wanted.
+///
+/// Errors: those of both logs, and `Missing` if neither has the transactions up to the snapshot with which Apache's
+/// server has begun.
+pub fn replay(
+    dirs: &DataDirs,
+    snapshots: &[SnapshotFile],
+    [wants_apache, wants_native]: [bool; 2],
+    replay: &mut Replay,
+) -> Result<Replayed, StorageError> {
+    let Replayed { mut apache, mut applied, .. } = Replayed::nothing(replay.last());
+    if wants_apache {
+        apache = apache_history::replay_between(&dirs.log, replay, |replay, file| {
+            applied += if wants_native { fill(snapshots, &dirs.log, replay, file)? } else { 0 };
+            Ok(())
+        })?;
+    }
+    let found = replay.last();
+    let native = if wants_native { segments::recover(&dirs.log, replay) } else { Ok(Recovered::nothing(found)) };
+    let native = native.map_err(|error| missing_files::explain(error, dirs, found))?;
+    applied += apache.applied + native.applied;
+    Ok(Replayed { apache, native, applied })
+}
+
+/// Applies the part of ringkeeper's log that comes before a file of Apache's. Returns the number of transactions.
+fn fill(snapshots: &[SnapshotFile], log_dir: &Path, replay: &mut Replay, file: &LogFile) -> Result<u64, StorageError> {
+    let last = replay.last();
+    let mut applied = 0;
+    if let Some(through) = apache_log::begins_after(snapshots, last, file.zxid) {
+        applied += segments::apply_through(log_dir, replay, through)?;
+        let found = replay.last();
+        // Reading the file reports any other gap.
+        if file.zxid.follows(last) && found < through && !replay.leaves_out(through) {
+            let why = format!("the snapshot of {through} cannot be loaded");
+            return Err(apache_log::missing(&file.path, found, through, &why));
+        }
+    }
+    let before = Zxid(file.zxid.0.saturating_sub(1));
+    if replay.last() < before && needs_rest(log_dir, replay, file, before)? {
+        applied += segments::apply_through(log_dir, replay, before)?;
+    }
+    Ok(applied)
+}
+
+/// Whether the rest of ringkeeper's log, up to `before`, comes before a file of Apache's, as the digest of the file's
+/// first transaction shows. The snapshot with which Apache's server has begun was deleted then.
+fn needs_rest(log_dir: &Path, replay: &mut Replay, file: &LogFile, before: Zxid) -> Result<bool, StorageError> {
+    let first = apache_history::first_of(&file.path)?;
+    let Some(first) = first.as_ref().map(|first| first.logged()).filter(|first| first.digest.is_some()) else {
+        return Ok(false);
+    };
+    let leads_there = |data_tree: &mut DataTree| {
+        data_tree.apply(&first.header, &first.txn);
+        first.digest.is_some_and(|digest| data_tree.tree().charset_of_digest(digest).is_some())
+    };
+    if replay.data_tree.look_ahead(leads_there) {
+        return Ok(false);
+    }
+    let settings = (replay.ignores_digests, replay.is_locked);
+    replay.data_tree.look_ahead(|data_tree| {
+        let mut with_rest = Replay::on(std::mem::take(data_tree));
+        (with_rest.ignores_digests, with_rest.is_locked) = settings;
+        let applied = segments::apply_through(log_dir, &mut with_rest, before);
+        *data_tree = with_rest.data_tree;
+        Ok(applied? > 0 && leads_there(data_tree))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+    use std::ops::RangeInclusive;
+
+    use ringkeeper_core::proto::txn::LoggedTxn;
+    use ringkeeper_core::tree::snapshot_format::SnapshotSource;
+    use ringkeeper_testkit::TempDir;
+
+    use super::*;
+    use crate::apache::convert::ApacheLogWriter;
+    use crate::open::{self, Options};
+    use crate::snapshot;
+    use crate::testing::{continue_log, create};
+
+    const EPOCH: i64 = 1 << 32;
+
+    #[derive(Clone, Copy, PartialEq, Eq)]
+    enum In {
+        Native,
+        Apache,
+        Both,
+        /// In ringkeeper's log, and never committed.
+        Lost,
+    }
+    use In::{Apache, Both, Lost, Native};
+
+    /// A directory with these transactions, and snapshots after some of them.
+    fn directory(test: &str, turns: &[(In, RangeInclusive<i64>)], snapshots: &[i64]) -> TempDir {
+        let dir = TempDir::named(&format!("turns-{test}"));
+        let mut data_tree = DataTree::new();
+        for (log, zxids) in turns {
+            let before = data_tree.clone();
+            let begin = || ApacheLogWriter::create(dir.path(), Zxid(*zxids.start())).unwrap();
+            let mut apache = [Apache, Both].contains(log).then(begin);
+            let mut native = Vec::new();
+            for (header, txn) in zxids.clone().map(create) {
+                data_tree.apply(&header, &txn);
+                let mut payload = Vec::new();
+                LoggedTxn::encode_parts(&mut payload, &header, &txn, Some(data_tree.tree().digest()));
+                if let Some(apache) = &mut apache {
+                    apache.append(header.zxid, &payload).unwrap();
+                }
+                if *log != Apache {
+                    native.push((header.zxid, payload));
+                }
+                if snapshots.contains(&header.zxid.0) {
+                    snapshot::write(dir.path(), &SnapshotSource::of(&data_tree, true), |_| {}).unwrap();
+                }
+            }
+            if *log == Lost {
+                data_tree = before;
+            }
+            apache.map(|apache| apache.finish().unwrap());
+            continue_log(dir.path(), native);
+        }
+        dir
+    }
+
+    /// Starts from each of these snapshots, with damage to all later ones. Each start must find all transactions except
+    /// the lost ones.
+    #[track_caller]
+    fn check(test: &str, turns: &[(In, RangeInclusive<i64>)], snapshots: &[i64]) {
+        let dir = directory(test, turns, snapshots);
+        for snapshot in snapshots.iter().rev() {
+            let found = open::recover(&DataDirs::same(dir.path()), &Options::default());
+            let found = found.unwrap_or_else(|error| panic!("{test}, from {snapshot:x}: {error}"));
+            let tree = found.data_tree.tree();
+            assert_eq!(found.snapshot.0, *snapshot, "{test}");
+            for (log, zxids) in turns {
+                for zxid in zxids.clone() {
+                    let is_there = tree.get(&format!("/n{zxid}")).is_some();
+                    assert_eq!(is_there, *log != Lost, "{test}, from {snapshot:x}: {zxid:x}");
+                }
+            }
+            corrupt(&dir, *snapshot);
+        }
+    }
+
+    fn corrupt(dir: &TempDir, snapshot: i64) {
+        let path = dir.path().join(format!("snapshot.{snapshot:x}"));
+        File::options().write(true).open(path).unwrap().set_len(100).unwrap();
+    }
+
+    #[test]
+    fn each_snapshot_leads_to_the_transactions_of_both_logs() {
+        let (first, second, third) = (1..=100, EPOCH + 1..=EPOCH + 50, 2 * EPOCH + 1..=2 * EPOCH + 40);
+        check("last", &[(Native, first.clone()), (Apache, second.clone())], &[40, 80, 100]);
+        check("same", &[(Native, first.clone()), (Apache, 101..=150), (Native, 151..=190)], &[40, 80, 100]);
+        // ringkeeper was killed before its next snapshot.
+        check("again", &[(Native, first), (Apache, second), (Native, third)], &[40, 80, 100]);
+    }
+
+    /// Apache's server has copied some from a leader, or they were converted.
+    #[test]
+    fn transactions_in_both_logs_are_applied_once() {
+        let second = EPOCH + 1..=EPOCH + 50;
+        check("both", &[(Native, 1..=59), (Both, 60..=100), (Both, second)], &[40, 80]);
+    }
+
+    /// A new epoch has begun without ringkeeper's last transactions.
+    #[test]
+    fn transactions_that_were_never_committed_do_not_return() {
+        let second = EPOCH + 1..=EPOCH + 50;
+        check("lost", &[(Native, 1..=100), (Lost, 101..=103), (Apache, second)], &[40, 80, 100]);
+    }
+
+    /// With a deleted snapshot, a directory looks as if Apache's server had begun with an older one.
+    #[test]
+    fn digests_show_whether_a_deleted_snapshot_came_before_apaches_log() {
+        let second = EPOCH + 1..=EPOCH + 50;
+        check("deleted", &[(Native, 1..=100), (Apache, second.clone())], &[40, 80]);
+        check("not-deleted", &[(Native, 1..=80), (Lost, 81..=100), (Apache, second)], &[40, 80]);
+    }
+
+    /// A leader has sent Apache's server a snapshot. No log has the last transactions before it.
+    #[test]
+    fn a_start_does_not_leave_out_what_only_a_corrupt_snapshot_has() {
+        let dir = directory("gap", &[(Native, 1..=100), (Apache, EPOCH + 1..=EPOCH + 50)], &[80]);
+        fs::write(dir.path().join("snapshot.69"), b"damaged").unwrap();
+        let found = open::recover(&DataDirs::same(dir.path()), &Options::default());
+        let error = found.err().expect("transactions are missing").to_string();
+        assert!(
+            error.contains("transactions 0x65 to 0x69 are in no file here, and the snapshot of 0x69 cannot be loaded"),
+            "{error}"
+        );
+    }
+}

@@ -1,0 +1,78 @@
+//! Refreshes the modification times of files that are still needed. Clean-up jobs delete old files from data
+//! directories (`find -mtime`), which is harmless with Apache. But here, an unused segment, or the newest snapshot of a
+//! server with few writes, may be old and still needed. So their times are refreshed at least once a day. Apache's logs
+//! and older snapshots keep their times.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use crate::apache::apache_log;
+use crate::error::StorageError;
+use crate::snapshot::{self, SnapshotFile};
+
+/// The greatest age of a needed file: a day, less the time between two checks.
+const AGE_MAX: Duration = Duration::from_secs(23 * 3600);
+
+/// The newest snapshot of a directory, if it is so old that it needs a successor or a new time.
+pub fn old_snapshot(dir: &Path) -> Result<Option<SnapshotFile>, StorageError> {
+    let newest = snapshot::list(dir)?.into_iter().next();
+    Ok(newest.filter(|newest| is_old(&newest.path)))
+}
+
+/// Renews the times of all files that a start needs and that look old, except for snapshots.
+pub fn renew_all(dir: &Path) -> Result<(), StorageError> {
+    let failed = || StorageError::io("list the directory", dir);
+    for entry in fs::read_dir(dir).map_err(failed())? {
+        let path = entry.map_err(failed())?.path();
+        let is_needed = path.is_file() && snapshot::of_name(&path).is_none() && !apache_log::is_log(&path);
+        if is_needed && is_old(&path) {
+            renew(&path)?;
+        }
+    }
+    Ok(())
+}
+
+/// Sets the time of a file to now. A missing file is ignored, because the server can delete files meanwhile.
+pub fn renew(path: &Path) -> Result<(), StorageError> {
+    match File::open(path).and_then(|file| file.set_modified(SystemTime::now())) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(StorageError::io("renew the time of", path)(error))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A time in the future counts as old, because the clock went back.
+fn is_old(path: &Path) -> bool {
+    let modified = path.metadata().and_then(|metadata| metadata.modified());
+    modified.is_ok_and(|time| time.elapsed().map_or(true, |age| age > AGE_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use ringkeeper_testkit::TempDir;
+
+    use super::*;
+
+    #[test]
+    fn files_that_a_start_needs_do_not_look_old() {
+        let dir = TempDir::named("age-needed");
+        let (now, day) = (SystemTime::now(), Duration::from_secs(24 * 3600));
+        let names = ["currentEpoch", "log.1", "ringlog.0000000000000001", "snapshot.1", "snapshot.2"];
+        for name in names {
+            let file = File::create(dir.path().join(name)).unwrap();
+            // Ends like a complete snapshot.
+            fs::write(dir.path().join(name), b"0123456789\0\0\0\x01/").unwrap();
+            file.set_modified(now - 8 * day).unwrap();
+        }
+        let old = || -> Vec<&str> { names.into_iter().filter(|name| is_old(&dir.path().join(name))).collect() };
+        renew_all(dir.path()).unwrap();
+        assert_eq!(old(), ["log.1", "snapshot.1", "snapshot.2"]);
+        let newest = old_snapshot(dir.path()).unwrap().expect("it is old");
+        renew(&newest.path).unwrap();
+        assert_eq!(old(), ["log.1", "snapshot.1"]);
+        assert_eq!(old_snapshot(dir.path()).unwrap(), None);
+        renew(&dir.path().join("gone")).unwrap();
+    }
+}

@@ -1,0 +1,162 @@
+//! The end of ringkeeper's log, if an ensemble of Apache's servers may have continued without it.
+//!
+//! ```text
+//! snapshot 1:50 ── 1:51 … 1:60    native log, written before a crash
+//!             └─── 2:1 …          Apache's log, written after it without `prepare-apache`
+//! ```
+//!
+//! No zxid is in both logs, so this is no [fork], and recovery rightly follows Apache's log. The files do
+//! not show whether the dropped transactions were acknowledged, or whether a leader's snapshot has brought them back.
+//! So their segments get hard links in `older-history.N`, which keeps them from being recycled. Nothing else changes.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::{Duration, UNIX_EPOCH};
+
+use ringkeeper_core::types::Zxid;
+
+use crate::directory::{BEFORE_APACHE, DataDirs};
+use crate::error::StorageError;
+use crate::history::fork::{self, Logs, Tip};
+use crate::history::kept::{KeptHistory, Reason};
+use crate::log::segments;
+use crate::snapshot;
+
+/// Transactions of the native log that Apache's files do not have.
+#[derive(Debug)]
+pub(crate) struct DroppedTail {
+    pub first: Zxid,
+    pub last: Zxid,
+    /// The snapshot from which Apache's server has started.
+    snapshot: PathBuf,
+    segments: Vec<PathBuf>,
+}
+
+/// The zxid of the newest snapshot, if an Apache leader has sent it before the first transaction of its epoch. Apache's
+/// server has then written no log.
+pub(crate) fn snapshot_of_idle_leader(dirs: &DataDirs) -> Result<Option<Zxid>, StorageError> {
+    let newest = snapshot::list_by_name(&dirs.snapshots)?.first().map(|file| file.zxid);
+    Ok(newest.filter(|zxid| zxid.counter() == 0 && *zxid > Zxid::ZERO))
+}
+
+/// Finds such transactions, unless they are kept already. `received` is from [`snapshot_of_idle_leader`].
+pub(crate) fn find(logs: &Logs, received: Option<Zxid>, dirs: &DataDirs) -> Result<Option<DroppedTail>, StorageError> {
+    let last = logs.native_tip.zxid;
+    let apaches_last = logs.apache_tip.map(|tip| tip.zxid).max(received).unwrap_or_default();
+    if apaches_last.epoch() <= last.epoch() || is_prepared(dirs, logs.native_tip) {
+        return Ok(None);
+    }
+    // A purge removes the oldest snapshots first. Without one, Apache's log of that time is gone too.
+    let epoch_end = Zxid(last.0 | i64::from(u32::MAX));
+    let snapshots = snapshot::list_by_name(&dirs.snapshots)?;
+    let Some(snapshot) = snapshots.into_iter().find(|file| file.zxid <= epoch_end) else { return Ok(None) };
+    let known = logs.apache_until(epoch_end)?.map_or(snapshot.zxid, |logged| logged.max(snapshot.zxid));
+    if known >= last {
+        return Ok(None);
+    }
+    let mut segments = segments::between(&dirs.log, known, last)?;
+    // The spares will get the transactions of the other history.
+    let current = segments::last_used(&dirs.log)?;
+    segments.retain(|segment| Some(segment) <= current.as_ref());
+    let is_due = segments.last().is_some_and(|segment| !segments::has_other_name(segment));
+    Ok(is_due.then_some(DroppedTail { first: known.next(), last, snapshot: snapshot.path, segments }))
+}
+
+/// Returns the directory of the links. After a crash in between, the next start makes another one.
+pub(crate) fn keep(tail: &DroppedTail, dirs: &DataDirs) -> Result<KeptHistory, StorageError> {
+    let kept = KeptHistory::create(dirs, Reason::Conflict, None)?;
+    fork::add_snapshot(&kept, &tail.snapshot);
+    kept.add(&tail.segments)?;
+    Ok(kept)
+}
+
+/// Whether `prepare-apache` has converted the log up to its end. What Apache's log lacks then, a leader has truncated.
+fn is_prepared(dirs: &DataDirs, tip: Tip) -> bool {
+    let written = UNIX_EPOCH + Duration::from_millis(tip.time.0.max(0) as u64);
+    let copies = snapshot::list_by_name(&dirs.snapshots.join(BEFORE_APACHE)).unwrap_or_default();
+    copies.iter().any(|copy| fs::metadata(&copy.path).and_then(|it| it.modified()).is_ok_and(|made| made >= written))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::RangeInclusive;
+    use std::path::Path;
+
+    use ringkeeper_testkit::TempDir;
+
+    use super::*;
+    use crate::apache::convert::ApacheLogWriter;
+    use crate::offline::for_apache;
+    use crate::open::{self, Options};
+    use crate::testing::{directory_of, payload};
+
+    const SECOND: i64 = 1 << 32;
+
+    fn add_apache_log(dir: &TempDir, zxids: RangeInclusive<i64>) {
+        let mut log = ApacheLogWriter::create(dir.path(), Zxid(*zxids.start())).unwrap();
+        zxids.for_each(|zxid| log.append(Zxid(zxid), &payload(zxid)).unwrap());
+        log.finish().unwrap();
+    }
+
+    /// The last transaction of a start, and whether its tree has the last one of the native log.
+    fn start(dir: &Path) -> (i64, bool) {
+        let recovery = open::recover(&DataDirs::same(dir), &Options::default()).unwrap();
+        (recovery.data_tree.tree().zxid().0, recovery.data_tree.tree().get("/n120").is_some())
+    }
+
+    fn is_kept(dir: &TempDir, number: u32) -> bool {
+        dir.path().join(format!("older-history.{number}")).exists()
+    }
+
+    #[test]
+    fn the_transactions_that_a_new_epoch_lacks_are_kept_once_and_never_recycled() {
+        let dir = directory_of("tail-kept", 1..=120, &[20, 50]);
+        add_apache_log(&dir, SECOND + 1..=SECOND + 5);
+        let spare = segments::list(dir.path()).unwrap().len() as u64 + 1;
+        segments::prepare(dir.path(), spare, segments::file_bytes(0), 9, None).unwrap();
+        for _ in 0..2 {
+            assert_eq!(start(dir.path()), (SECOND + 5, false));
+        }
+        assert!(!is_kept(&dir, 2) && !segments::has_other_name(&segments::path(dir.path(), spare)));
+        for (sequence, path) in segments::list(dir.path()).unwrap() {
+            segments::prepare(dir.path(), sequence + 100, segments::file_bytes(0), 9, Some(&path)).unwrap();
+        }
+        assert_eq!(start(&dir.path().join("older-history.1")), (120, true));
+    }
+
+    #[test]
+    fn a_late_preparation_for_apache_fails_until_a_start_has_kept_the_transactions() {
+        let dir = directory_of("tail-prepared", 1..=120, &[50]);
+        add_apache_log(&dir, SECOND + 1..=SECOND + 5);
+        let is_prepared = || for_apache::prepare(&DataDirs::same(dir.path()), false, true, true).is_ok();
+        assert_eq!([is_prepared(), is_prepared()], [false; 2]);
+        start(dir.path());
+        assert!(is_kept(&dir, 1) && is_prepared());
+    }
+
+    #[test]
+    fn nothing_is_kept_that_apache_has() {
+        let stopped = directory_of("tail-stopped", 1..=120, &[50, 120]);
+        let caught_up = directory_of("tail-caught-up", 1..=120, &[50]);
+        add_apache_log(&caught_up, 51..=125);
+        for dir in [stopped, caught_up] {
+            add_apache_log(&dir, SECOND + 1..=SECOND + 5);
+            assert_eq!(start(dir.path()), (SECOND + 5, true));
+            assert!(!is_kept(&dir, 1));
+        }
+    }
+
+    #[test]
+    fn nothing_is_kept_that_a_leader_has_truncated_after_the_conversion() {
+        for (prepared, is_expected) in [(UNIX_EPOCH, true), (UNIX_EPOCH + Duration::from_secs(1), false)] {
+            let dir = directory_of("tail-truncated", 1..=120, &[50]);
+            let copies = dir.path().join(BEFORE_APACHE);
+            fs::create_dir(&copies).unwrap();
+            fs::File::create(copies.join("snapshot.32")).unwrap().set_modified(prepared).unwrap();
+            add_apache_log(&dir, 51..=118);
+            add_apache_log(&dir, SECOND + 1..=SECOND + 5);
+            assert_eq!(start(dir.path()), (SECOND + 5, false));
+            assert_eq!(is_kept(&dir, 1), is_expected);
+        }
+    }
+}

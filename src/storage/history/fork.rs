@@ -1,0 +1,516 @@
+//! Divergent histories in one directory: Apache's log and ringkeeper's log have different transactions from some point
+//! on.
+//!
+//! ringkeeper reads Apache's files and continues where they end. But Apache cannot read the native log. If it is
+//! started on a directory after a crash of ringkeeper, it continues from the newest snapshot, and gives zxids to new
+//! transactions that the native log also has. The next start of ringkeeper must use one history, and nothing of the
+//! other.
+//!
+//! ```text
+//! snapshot.f ── f+1 … n    native log, written before a crash
+//!          └─── f+1 … a    Apache's log, written after it
+//! ```
+//!
+//! The newer history is the one with the later epoch. Within an epoch, it is the one with the last write. The files of
+//! the other history are moved to a separate directory before the replay, where recovery ignores them.
+//!
+//! An ensemble of Apache's servers continues in a new epoch instead, which is the subject of [`crate::history::dropped_tail`].
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::hash::Hasher as _;
+use std::path::Path;
+
+use bytes::Bytes;
+use ringkeeper_core::proto::create2;
+use ringkeeper_core::proto::txn::LoggedTxn;
+use ringkeeper_core::types::{WallMs, Zxid};
+use siphasher::sip::SipHasher13;
+
+use crate::apache::apache_log;
+use crate::directory::{DataDirs, LATER_SNAPSHOTS, OLDER_HISTORY};
+use crate::error::StorageError;
+use crate::fs::files;
+use crate::history::kept::{KeptHistory, Reason};
+use crate::log::segments::{self, sync_dir};
+use crate::meta::snapshot_marker;
+use crate::readers::{ApacheReader, FileKind, Item, LogFile, LogReader, kind_of};
+use crate::snapshot::{self, SnapshotFile};
+
+/// The owner of a log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Side {
+    /// `log.*`
+    Apache,
+    /// `ringlog.*`
+    Native,
+}
+
+impl fmt::Display for Side {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Side::Apache => "Apache's log",
+            Side::Native => "ringkeeper's log",
+        })
+    }
+}
+
+/// The end of a log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Tip {
+    pub zxid: Zxid,
+    pub time: WallMs,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Fork {
+    /// The first zxid with different transactions.
+    pub first: Zxid,
+    /// The last transaction of Apache's log.
+    pub apache: Zxid,
+    /// The last transaction of the native log.
+    pub native: Zxid,
+    /// The history to use.
+    pub newer: Side,
+}
+
+impl fmt::Display for Fork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Fork { first, apache, native, .. } = self;
+        write!(
+            f,
+            "there are two histories, which differ from {first} on: Apache's log goes on to {apache}, ringkeeper's to {native}"
+        )
+    }
+}
+
+/// Looks for two histories in the result of `readers::find_logs`.
+pub fn find_among(files: &[LogFile]) -> Result<Option<Fork>, StorageError> {
+    let (native, apache) = files.iter().cloned().partition(|file| file.sequence.is_some());
+    Logs::of(apache, native)?.as_ref().map_or(Ok(None), find)
+}
+
+/// Errors: `Unsupported` if these files have two histories, so that they cannot be read as one.
+pub fn refuse(files: &[LogFile]) -> Result<(), StorageError> {
+    let Some(fork) = find_among(files)? else { return Ok(()) };
+    Err(StorageError::Unsupported {
+        path: files[0].path.parent().unwrap_or(Path::new("")).to_owned(),
+        what: fork.to_string(),
+        remedy: format!(
+            "Start ringkeeper on it: that uses the newer history, and keeps the log of the other in {OLDER_HISTORY}.N. Or copy the \
+             files of one log, log.* or ringlog.*, and the snapshots before {} to another directory, and read that",
+            fork.first
+        ),
+    })
+}
+
+/// Looks for two histories, which both have records with the same zxid. Reads one file of each log, and more only if
+/// there is a fork. Leaves unreadable files to recovery, which reports the error.
+pub(crate) fn find(logs: &Logs) -> Result<Option<Fork>, StorageError> {
+    let (Some(apache), native) = (logs.apache_tip, logs.native_tip) else { return Ok(None) };
+    // The last record of the longer log that the shorter one may also have.
+    let (shorter, longer) =
+        if apache.zxid <= native.zxid { (&logs.apache, &logs.native) } else { (&logs.native, &logs.apache) };
+    let Some((common, payload)) = Logs::last_until(longer, apache.zxid.min(native.zxid))? else { return Ok(None) };
+    // If two records are identical, including the time, so are all earlier ones.
+    match Logs::last_until(shorter, common)? {
+        Some((zxid, found)) if zxid == common && found != payload => {}
+        _ => return Ok(None),
+    }
+    let first = logs.first_difference()?.unwrap_or(common);
+    let age = |tip: &Tip| (tip.zxid.epoch(), tip.time.0, tip.zxid);
+    let newer = if age(&apache) >= age(&native) { Side::Apache } else { Side::Native };
+    Ok(Some(Fork { first, apache: apache.zxid, native: native.zxid, newer }))
+}
+
+/// Moves the files of the older history away. After a crash in between, the next start still
+/// finds the fork, or no remaining files of the older history that matter.
+pub fn resolve(fork: &Fork, dirs: &DataDirs) -> Result<KeptHistory, StorageError> {
+    let aside = KeptHistory::create(dirs, Reason::Conflict, None)?;
+    let snapshots = snapshot::list_by_name(&dirs.snapshots)?;
+    if let Some(common) = snapshots.iter().find(|file| file.zxid < fork.first) {
+        add_snapshot(&aside, &common.path);
+    }
+    move_later_snapshots(&aside.dirs.snapshots, &discarded_snapshots(fork, dirs)?, dirs)?;
+    let older: Vec<_> = match fork.newer {
+        Side::Apache => segments::list(&dirs.log)?.into_iter().map(|(_, path)| path).collect(),
+        Side::Native => apache_log::list(&dirs.log)?.into_iter().map(|file| file.path).collect(),
+    };
+    older.iter().rev().try_for_each(|path| move_to(&aside.dirs.log, path))?;
+    aside.sync()?;
+    sync_dir(&dirs.log)?;
+    snapshot_marker::forget_which(&dirs.snapshots)?;
+    Ok(aside)
+}
+
+/// The snapshots after the fork, whose owner is unknown, if the newer log can make its own again from an older one.
+/// Otherwise Apache must have started from one of them.
+pub(crate) fn discarded_snapshots(fork: &Fork, dirs: &DataDirs) -> Result<Vec<SnapshotFile>, StorageError> {
+    let (later, older): (Vec<_>, Vec<_>) =
+        snapshot::list_by_name(&dirs.snapshots)?.into_iter().partition(|file| file.zxid >= fork.first);
+    let logs = apache_log::list(&dirs.log)?;
+    let goes_on = |from: Zxid| logs.iter().any(|log| log.zxid <= from || log.zxid.follows(from));
+    let can_be_made_again = fork.newer == Side::Native || older.first().is_some_and(|older| goes_on(older.zxid));
+    Ok(if can_be_made_again { later } else { Vec::new() })
+}
+
+/// Gives an older history the snapshot with which a restore begins. The original stays, so a failure is only logged.
+pub(crate) fn add_snapshot(aside: &KeptHistory, common: &Path) {
+    if let Err(error) = aside.add(&[common]) {
+        tracing::warn!("{aside} has no snapshot: {error}");
+    }
+}
+
+/// Moves snapshots that may belong to either history into a subdirectory, so that no tool combines them with the log of
+/// the older one.
+fn move_later_snapshots(aside: &Path, later: &[SnapshotFile], dirs: &DataDirs) -> Result<(), StorageError> {
+    if later.is_empty() {
+        return Ok(());
+    }
+    let place = aside.join(LATER_SNAPSHOTS);
+    files::create_dir(&place).map_err(StorageError::io("create", &place))?;
+    later.iter().try_for_each(|file| move_to(&place, &file.path))?;
+    [&place, aside, &dirs.snapshots].into_iter().try_for_each(sync_dir)
+}
+
+fn move_to(aside: &Path, path: &Path) -> Result<(), StorageError> {
+    let target = aside.join(path.file_name().expect("a file of a directory has a name"));
+    files::rename(path, &target).map_err(StorageError::io("move away", path))
+}
+
+/// The files of both logs, oldest first.
+pub(crate) struct Logs {
+    apache: Vec<LogFile>,
+    native: Vec<LogFile>,
+    pub apache_tip: Option<Tip>,
+    pub native_tip: Tip,
+}
+
+impl Logs {
+    /// `None` unless the native log has transactions, and Apache's server has left a log, or perhaps a snapshot.
+    pub fn list(dir: &Path, has_apache_snapshot: bool) -> Result<Option<Logs>, StorageError> {
+        let mut apache = Vec::new();
+        for file in apache_log::list(dir)? {
+            let kind = kind_of(&file.path)?;
+            apache.push(LogFile { path: file.path, kind, after: Zxid(file.zxid.0.saturating_sub(1)), sequence: None });
+        }
+        if apache.is_empty() && !has_apache_snapshot {
+            return Ok(None);
+        }
+        let mut native = Vec::new();
+        for (sequence, path) in segments::list(dir)? {
+            let kind = kind_of(&path)?;
+            // An unused or unreadable segment says nothing.
+            let Some(link) = segments::link_of(sequence, &path)? else { continue };
+            native.push(LogFile { path, kind, after: link.zxid, sequence: Some(sequence) });
+        }
+        Logs::of(apache, native)
+    }
+
+    fn of(apache: Vec<LogFile>, native: Vec<LogFile>) -> Result<Option<Logs>, StorageError> {
+        let apache_tip = Logs::tip(&apache)?;
+        Ok(Logs::tip(&native)?.map(|native_tip| Logs { apache, native, apache_tip, native_tip }))
+    }
+
+    /// The last transaction of Apache's log up to `zxid`.
+    pub fn apache_until(&self, zxid: Zxid) -> Result<Option<Zxid>, StorageError> {
+        Ok(Logs::last_until(&self.apache, zxid)?.map(|(zxid, _)| zxid))
+    }
+
+    fn tip(files: &[LogFile]) -> Result<Option<Tip>, StorageError> {
+        for file in files.iter().rev() {
+            let mut last = None;
+            each(file, |zxid, payload| {
+                last = Some((zxid, payload));
+                true
+            })?;
+            if let Some((zxid, payload)) = last
+                && let Ok(logged) = LoggedTxn::decode(&payload)
+            {
+                return Ok(Some(Tip { zxid, time: logged.header.time }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The last record up to `zxid`.
+    fn last_until(files: &[LogFile], zxid: Zxid) -> Result<Option<(Zxid, Bytes)>, StorageError> {
+        for file in files.iter().rev().filter(|file| file.after < zxid) {
+            let mut last = None;
+            each(file, |at, payload| {
+                if at <= zxid {
+                    last = Some((at, payload));
+                }
+                at < zxid
+            })?;
+            if last.is_some() {
+                return Ok(last);
+            }
+        }
+        Ok(None)
+    }
+
+    /// The first zxid for which both logs have different records.
+    fn first_difference(&self) -> Result<Option<Zxid>, StorageError> {
+        let mut native = BTreeMap::new();
+        for file in &self.native {
+            each(file, |zxid, payload| native.insert(zxid, hash(&payload)).is_none())?;
+        }
+        let mut first = None;
+        for file in &self.apache {
+            each(file, |zxid, payload| {
+                if native.get(&zxid).is_some_and(|found| *found != hash(&payload)) {
+                    first = first.or(Some(zxid));
+                }
+                first.is_none()
+            })?;
+        }
+        Ok(first)
+    }
+}
+
+/// Passes the records of a file to `take` until it returns false, or until the first break.
+fn each(file: &LogFile, mut take: impl FnMut(Zxid, Bytes) -> bool) -> Result<(), StorageError> {
+    let mut reader = match file.kind {
+        FileKind::ApacheLog => LogReader::Apache(ApacheReader::open(&file.path)?),
+        FileKind::NativeLog => match LogReader::open(file) {
+            Ok(Some(reader)) => reader,
+            _ => return Ok(()),
+        },
+        _ => return Ok(()),
+    };
+    while let Item::Txn(entry) = reader.read()? {
+        // Apache's copy of a transaction may differ in this.
+        let payload = match create2::replace_in_txn(&entry.payload) {
+            Cow::Owned(replaced) => replaced.into(),
+            Cow::Borrowed(_) => entry.payload,
+        };
+        if !take(entry.zxid, payload) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn hash(payload: &[u8]) -> u64 {
+    let mut hasher = SipHasher13::new();
+    hasher.write(payload);
+    hasher.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use ringkeeper_core::proto::client::AclList;
+    use ringkeeper_core::proto::txn::{CreateKind, Txn, TxnHeader};
+    use ringkeeper_core::tree::DataTree;
+    use ringkeeper_core::tree::snapshot_format::SnapshotSource;
+    use ringkeeper_core::types::SessionId;
+    use ringkeeper_testkit::TempDir;
+
+    use super::*;
+    use crate::apache::convert::{ApacheLogWriter, NativeLogWriter};
+    use crate::open::{self, Options};
+    use crate::readers::find_logs;
+
+    /// A transaction that opens a session. Its id is the zxid.
+    fn txn(zxid: i64, time: i64) -> (TxnHeader, Txn<'static>) {
+        let session = SessionId(time * 1000 + zxid % 1000);
+        let header = TxnHeader { session, cxid: 0, zxid: Zxid(zxid), time: WallMs(time) };
+        (header, Txn::CreateSession { timeout_ms: 1000 })
+    }
+
+    fn payload(zxid: i64, time: i64) -> Vec<u8> {
+        let (header, txn) = txn(zxid, time);
+        let mut payload = Vec::new();
+        // Without digests, which would reveal a mixture.
+        LoggedTxn::encode_parts(&mut payload, &header, &txn, None);
+        payload
+    }
+
+    /// A directory with snapshots of the common history, and both logs. The times show which history a transaction
+    /// belongs to.
+    struct Directory(TempDir);
+
+    impl Directory {
+        fn new(name: &str) -> Directory {
+            Directory(TempDir::named(name))
+        }
+
+        /// Writes a snapshot of transactions 1 to `last`, all with time 1.
+        fn snapshot(self, last: i64) -> Directory {
+            let mut data_tree = DataTree::new();
+            for (header, txn) in (1..=last).map(|zxid| txn(zxid, 1)) {
+                data_tree.apply(&header, &txn);
+            }
+            snapshot::write(self.0.path(), &SnapshotSource::of(&data_tree, false), |_| {}).unwrap();
+            self
+        }
+
+        fn native(self, txns: impl IntoIterator<Item = (i64, i64)>) -> Directory {
+            let mut writer = NativeLogWriter::new(self.0.path(), 1, 0, || 7);
+            txns.into_iter().for_each(|(zxid, time)| writer.append(Zxid(zxid), &payload(zxid, time)).unwrap());
+            writer.finish().unwrap();
+            self
+        }
+
+        fn apache(self, txns: impl IntoIterator<Item = (i64, i64)>) -> Directory {
+            let mut txns = txns.into_iter().peekable();
+            let mut writer = ApacheLogWriter::create(self.0.path(), Zxid(txns.peek().unwrap().0)).unwrap();
+            txns.for_each(|(zxid, time)| writer.append(Zxid(zxid), &payload(zxid, time)).unwrap());
+            writer.finish().unwrap();
+            self
+        }
+
+        /// Recovers twice, with the same result.
+        fn recovered(&self) -> (i64, Vec<(i64, usize)>) {
+            let first = state_of(self.0.path());
+            assert_eq!(find(self.0.path()).unwrap(), None, "a fork is found once");
+            assert_eq!(state_of(self.0.path()), first);
+            first
+        }
+
+        /// What a recovery makes of the directory of the older history.
+        fn older(&self) -> (i64, Vec<(i64, usize)>) {
+            state_of(&self.0.path().join("older-history.1"))
+        }
+
+        fn has(&self, name: &str) -> bool {
+            self.0.path().join(name).exists()
+        }
+    }
+
+    /// The last zxid, and the number of transactions by time.
+    fn state_of(dir: &Path) -> (i64, Vec<(i64, usize)>) {
+        let recovery = open::recover(&DataDirs::same(dir), &Options::default()).unwrap();
+        let mut times = BTreeMap::new();
+        recovery.data_tree.sessions().keys().for_each(|session| *times.entry(session.0 / 1000).or_default() += 1);
+        (recovery.data_tree.tree().zxid().0, times.into_iter().collect())
+    }
+
+    fn find(dir: &Path) -> Result<Option<Fork>, StorageError> {
+        Logs::list(dir, false)?.as_ref().map_or(Ok(None), super::find)
+    }
+
+    fn at(zxids: std::ops::RangeInclusive<i64>, time: i64) -> impl Iterator<Item = (i64, i64)> {
+        zxids.map(move |zxid| (zxid, time))
+    }
+
+    #[test]
+    fn the_history_that_apache_continued_after_a_crash_is_used() {
+        // Apache has logged fewer, as many, or more transactions than the native log has.
+        for last in [51, 59, 60, 61, 90] {
+            let dir = Directory::new("fork-apache").snapshot(50).native(at(1..=50, 1).chain(at(51..=60, 2)));
+            let dir = dir.apache(at(51..=last, 3));
+            let found = find(dir.0.path()).unwrap().expect("they part");
+            assert_eq!(found, Fork { first: Zxid(51), apache: Zxid(last), native: Zxid(60), newer: Side::Apache });
+            assert_eq!(dir.recovered(), (last, vec![(1, 50), (3, last as usize - 50)]));
+            assert_eq!(dir.older(), (60, vec![(1, 50), (2, 10)]));
+        }
+    }
+
+    #[test]
+    fn a_converted_create2_inside_a_multi_is_a_create_and_no_other_history() {
+        let multi = |with_stat| {
+            let (acl, kind, mut payload) = (AclList::OPEN, CreateKind::Plain { ephemeral: false }, Vec::new());
+            let create = Txn::Create { path: "/a".into(), data: None, acl, kind, with_stat, parent_cversion: 1 };
+            LoggedTxn::encode_parts(&mut payload, &txn(1, 1).0, &Txn::Multi(vec![create]), None);
+            payload
+        };
+        let dir = Directory::new("fork-create2").snapshot(0);
+        let mut native = NativeLogWriter::new(dir.0.path(), 1, 0, || 7);
+        let mut apache = ApacheLogWriter::create(dir.0.path(), Zxid(1)).unwrap();
+        native.append(Zxid(1), &multi(true)).unwrap();
+        apache.append(Zxid(1), &multi(true)).unwrap();
+        native.finish().unwrap();
+        let written = fs::read(apache.finish().unwrap().path).unwrap();
+        assert!(written.windows(multi(false).len()).any(|bytes| bytes == multi(false)));
+        assert_eq!(find(dir.0.path()).unwrap(), None);
+    }
+
+    /// Apache ran beside ringkeeper, or could not read the snapshot.
+    #[test]
+    fn a_snapshot_of_the_older_history_is_not_mixed_with_apaches_log() {
+        let dir = Directory::new("fork-mixed").snapshot(40).native(at(41..=60, 2)).snapshot(60);
+        let dir = dir.apache(at(1..=40, 1).chain(at(41..=70, 3)));
+        assert_eq!(dir.recovered(), (70, vec![(1, 40), (3, 30)]));
+        assert_eq!(dir.older(), (60, vec![(1, 40), (2, 20)]));
+        assert!(dir.has("older-history.1/later-snapshots/snapshot.3c"));
+    }
+
+    #[test]
+    fn a_snapshot_of_apaches_is_not_mixed_with_the_older_history() {
+        let dir = Directory::new("fork-restarted").snapshot(40).native(at(41..=60, 2));
+        let dir = dir.apache(at(41..=70, 3)).snapshot(55);
+        assert_eq!(dir.recovered(), (70, vec![(1, 40), (3, 30)]));
+        assert_eq!(dir.older(), (60, vec![(1, 40), (2, 20)]));
+    }
+
+    #[test]
+    fn the_native_log_is_used_if_it_was_written_last() {
+        let dir = Directory::new("fork-native").snapshot(40).native(at(1..=50, 1).chain(at(51..=60, 9)));
+        // Apache also has a snapshot of its own, which must not be combined with the native log.
+        let dir = dir.apache(at(41..=50, 1).chain(at(51..=70, 3))).snapshot(55);
+        let found = find(dir.0.path()).unwrap().expect("they part");
+        assert_eq!(found, Fork { first: Zxid(51), apache: Zxid(70), native: Zxid(60), newer: Side::Native });
+        assert_eq!(dir.recovered(), (60, vec![(1, 50), (9, 10)]));
+        assert_eq!(dir.older(), (70, vec![(1, 50), (3, 20)]));
+    }
+
+    /// The tools read the files of a directory as one history.
+    #[test]
+    fn a_fork_is_not_read_as_one_history() {
+        let forked = Directory::new("fork-refused").snapshot(50).native(at(1..=50, 1).chain(at(51..=60, 2)));
+        let forked = forked.apache(at(51..=70, 3));
+        let files = find_logs(forked.0.path()).unwrap();
+        let error = refuse(&files).unwrap_err().to_string();
+        assert!(
+            error.contains("there are two histories, which differ from 0x33 on: Apache's log goes on to 0x46"),
+            "{error}"
+        );
+        let (native, apache): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| file.sequence.is_some());
+        refuse(&native).unwrap();
+        refuse(&apache).unwrap();
+        let converted = Directory::new("fork-converted").native(at(1..=60, 1)).apache(at(1..=60, 1));
+        refuse(&find_logs(converted.0.path()).unwrap()).unwrap();
+    }
+
+    #[test]
+    fn a_later_epoch_is_newer_in_spite_of_the_clocks() {
+        let epoch = 1 << 32;
+        let dir = Directory::new("fork-epoch").snapshot(50).native(at(51..=60, 9));
+        let dir = dir.apache(at(51..=55, 3).chain(at(epoch + 1..=epoch + 2, 3)));
+        assert_eq!(find(dir.0.path()).unwrap().expect("they part").newer, Side::Apache);
+        assert_eq!(dir.recovered(), (epoch + 2, vec![(1, 50), (3, 7)]));
+    }
+
+    #[test]
+    fn one_history_in_two_logs_is_not_a_fork() {
+        // The log was taken over from Apache, converted in place, or swapped and swapped back.
+        for (name, native, apache) in
+            [("after", 51..=80, 1..=50), ("same", 20..=80, 1..=70), ("before", 1..=50, 51..=80)]
+        {
+            let dir = Directory::new(&format!("fork-none-{name}")).snapshot(50);
+            let dir = dir.native(at(native, 1)).apache(at(apache, 1));
+            assert_eq!(find(dir.0.path()).unwrap(), None, "{name}");
+            assert_eq!(dir.recovered(), (80, vec![(1, 80)]), "{name}");
+            assert!(!dir.has("older-history.1"));
+        }
+    }
+
+    #[test]
+    fn the_next_start_finishes_an_interrupted_one() {
+        for kept in 0..2 {
+            let dir = Directory::new("fork-interrupted").snapshot(40).native(at(41..=50, 1).chain(at(51..=60, 9)));
+            let dir = dir.apache(at(41..=50, 1).chain(at(51..=70, 3))).snapshot(55);
+            // As if the machine had stopped after some of the moves.
+            let aside = KeptHistory::create(&DataDirs::same(dir.0.path()), Reason::Conflict, None).unwrap();
+            for name in ["snapshot.37"].iter().take(kept) {
+                move_to(&aside.dirs.log, &dir.0.path().join(name)).unwrap();
+            }
+            assert_eq!(dir.recovered(), (60, vec![(1, 50), (9, 10)]), "after {kept}");
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! Kept histories: the directories `older-history.N`, with files that the server has replaced and never reads again.
+//!
+//! The files are hard links, so keeping them is fast and takes no new space. With a separate `dataLogDir`, a history
+//! has a directory beside the snapshots and one beside the log, and the first names the second in its file `logDir`.
+//! A [`Note`] says why the history is kept, which decides [for how long](expire).
+
+mod confirmation;
+mod retention;
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use ringkeeper_core::tree::Tree;
+use ringkeeper_core::types::Zxid;
+use serde::{Deserialize, Serialize};
+
+pub use self::retention::expire;
+use crate::apache::apache_log;
+use crate::directory::{
+    BEFORE_RESTORE, BEFORE_RESTORE_OLD, BEFORE_TRUNCATION, DataDirs, IDENTITY, KEPT_NOTE, LOG_DIR, OLDER_HISTORY,
+    POSITIONS, SET_ASIDE,
+};
+use crate::error::StorageError;
+use crate::fs::files;
+use crate::log::segments::{self, sync_dir};
+use crate::meta::snapshot_marker;
+use crate::snapshot;
+
+/// A copy that is not complete yet.
+const UNFINISHED: &str = "unfinished";
+
+/// Why a history is kept.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Reason {
+    /// A leader's snapshot replaced it that has all its committed writes.
+    CatchUp,
+    /// The leader lacked the end of its log. Those writes are usually uncommitted.
+    Truncation,
+    /// A leader's snapshot replaced it, and nothing has confirmed its committed writes yet.
+    Replacement,
+    Corruption,
+    Restore,
+    /// It contradicts the history that the server continued with.
+    Conflict,
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// The file `kept.json`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Note {
+    pub reason: Reason,
+    /// When the history was replaced, in seconds since 1970.
+    pub time: u64,
+    /// Of a truncation: the first segment with discarded transactions. The new history continues the files before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tail_segment: Option<u64>,
+}
+
+#[derive(Clone, Debug)]
+pub struct KeptHistory {
+    pub dirs: DataDirs,
+    /// `None` if an earlier release has kept the history, or if the file is unreadable. It then never expires.
+    pub note: Option<Note>,
+}
+
+impl KeptHistory {
+    /// Creates the next directory, durably. On a full disk, it may get no note.
+    pub fn create(dirs: &DataDirs, reason: Reason, tail_segment: Option<u64>) -> Result<KeptHistory, StorageError> {
+        let number = names(dirs)?.last().map_or(0, |(number, _)| *number).saturating_add(1);
+        let mut kept = KeptHistory::open(dirs, &format!("{OLDER_HISTORY}.{number}"));
+        for dir in kept.parts() {
+            files::create_dir(dir).map_err(StorageError::io("create", dir))?;
+            sync_dir(dir.parent().expect("it has a name"))?;
+        }
+        // Without these copies, the history only stays for longer.
+        for name in [IDENTITY, POSITIONS] {
+            let _ = files::copy(&dirs.snapshots.join(name), &kept.dirs.snapshots.join(name));
+        }
+        match kept.write_note(Note { reason, time: now(), tail_segment }) {
+            Err(error) if !error.is_full() => Err(error),
+            _ => Ok(kept),
+        }
+    }
+
+    fn open(dirs: &DataDirs, name: &str) -> KeptHistory {
+        let is_same = dirs.snapshots.canonicalize().ok() == dirs.log.canonicalize().ok();
+        let log = dirs.log.join(name);
+        let note = fs::read(log.join(KEPT_NOTE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        let snapshots = if is_same { log.clone() } else { dirs.snapshots.join(name) };
+        KeptHistory { dirs: DataDirs { snapshots, log }, note }
+    }
+
+    fn write_note(&mut self, note: Note) -> Result<(), StorageError> {
+        let write =
+            |path: PathBuf, bytes: &[u8]| files::replace(&path, bytes).map_err(StorageError::io("write", &path));
+        let text = serde_json::to_string(&note).expect("it has only numbers and names") + "\n";
+        write(self.dirs.log.join(KEPT_NOTE), text.as_bytes())?;
+        self.note = Some(note);
+        if self.dirs.snapshots == self.dirs.log {
+            return Ok(());
+        }
+        let log = std::path::absolute(&self.dirs.log).map_err(StorageError::io("find", &self.dirs.log))?;
+        write(self.dirs.snapshots.join(LOG_DIR), log.as_os_str().as_encoded_bytes())
+    }
+
+    /// Its one or two directories. The last has the note.
+    fn parts(&self) -> impl Iterator<Item = &PathBuf> {
+        [&self.dirs.snapshots, &self.dirs.log].into_iter().skip(usize::from(self.dirs.snapshots == self.dirs.log))
+    }
+
+    /// The path that a file of the data directories has here.
+    pub(crate) fn place_of(&self, file: &Path) -> PathBuf {
+        let is_log = segments::sequence_of(file).is_some() || apache_log::is_log(file);
+        let dir = if is_log { &self.dirs.log } else { &self.dirs.snapshots };
+        dir.join(file.file_name().expect("a file of a directory has a name"))
+    }
+
+    /// Adds files durably. Copies them if the file system has no hard links.
+    pub(crate) fn add(&self, paths: &[impl AsRef<Path>]) -> Result<(), StorageError> {
+        for file in paths.iter().map(AsRef::as_ref) {
+            let place = self.place_of(file);
+            let copy = |_| {
+                let unfinished = place.with_file_name(UNFINISHED);
+                files::copy(file, &unfinished).and_then(|()| files::rename(&unfinished, &place))
+            };
+            files::link(file, &place).or_else(copy).map_err(StorageError::io("keep", file))?;
+        }
+        self.sync()
+    }
+
+    pub(crate) fn sync(&self) -> Result<(), StorageError> {
+        self.parts().try_for_each(|dir| sync_dir(dir))
+    }
+}
+
+impl fmt::Display for KeptHistory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.parts().map(|dir| dir.to_string_lossy()).collect::<Vec<_>>().join(" and "))
+    }
+}
+
+/// All kept histories, oldest first. Those with the names of earlier releases come before the others.
+pub fn list(dirs: &DataDirs) -> Result<Vec<KeptHistory>, StorageError> {
+    let open = |(_, name): (u64, String)| {
+        let kept = KeptHistory::open(dirs, &name);
+        match (kept.dirs.snapshots.exists(), kept.dirs.log.exists()) {
+            (false, _) => KeptHistory { dirs: DataDirs::same(&kept.dirs.log), ..kept },
+            (_, false) => KeptHistory { dirs: DataDirs::same(&kept.dirs.snapshots), ..kept },
+            _ => kept,
+        }
+    };
+    Ok(names(dirs)?.into_iter().map(open).collect())
+}
+
+/// The names of the kept histories, each with its number or 0.
+fn names(dirs: &DataDirs) -> Result<BTreeSet<(u64, String)>, StorageError> {
+    let mut names = BTreeSet::new();
+    for dir in [&dirs.snapshots, &dirs.log] {
+        let failed = || StorageError::io("list the directory", dir);
+        for entry in fs::read_dir(dir).map_err(failed())? {
+            let entry = entry.map_err(failed())?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let number = match name.split_once('.').unwrap_or((&name, "")) {
+                (OLDER_HISTORY, number) => number.parse().ok(),
+                (SET_ASIDE | BEFORE_TRUNCATION | BEFORE_RESTORE, _) if !entry.path().is_symlink() => Some(0),
+                _ => None,
+            };
+            names.extend(number.map(|number| (number, name)));
+        }
+    }
+    Ok(names)
+}
+
+/// Whether this is a directory of a kept history.
+pub(crate) fn is_kept(dir: &Path) -> bool {
+    dir.join(KEPT_NOTE).exists() || dir.file_name().is_some_and(|it| it.to_string_lossy().starts_with(OLDER_HISTORY))
+}
+
+/// Keeps the history that `replacement` is about to replace, unless that contains it. Its log ends with `last`.
+pub fn before_replacement(dirs: &DataDirs, last: Zxid, replacement: &Tree) -> Result<(), StorageError> {
+    // Only restored states have the last zxid of an epoch.
+    let is_restore = replacement.zxid().counter() == u32::MAX;
+    let reason = if is_restore { Some(Reason::Restore) } else { confirmation::reason(dirs, last, replacement)? };
+    let files = needed_files(dirs)?;
+    let Some(reason) = reason.filter(|_| !files.is_empty()) else { return Ok(()) };
+    let kept = KeptHistory::create(dirs, reason, None)?;
+    kept.add(&files)?;
+    match reason {
+        Reason::Replacement if replacement.zxid() < last => tracing::warn!(
+            "The leader's data may lack writes that this server had. The old files are kept in {kept}. \
+             `ringkeeper recover` compares them"
+        ),
+        _ => tracing::info!("Keeping the replaced files in {kept}"),
+    }
+    if is_restore && let Err(error) = name_as_before_restore(&kept.dirs.snapshots) {
+        tracing::warn!("{BEFORE_RESTORE} does not lead to {kept}: {error}");
+    }
+    Ok(())
+}
+
+/// Scripts that undo a restore know this name, so it is a symbolic link.
+fn name_as_before_restore(kept: &Path) -> io::Result<()> {
+    let (link, older) = (kept.with_file_name(BEFORE_RESTORE), kept.with_file_name(BEFORE_RESTORE_OLD));
+    if link.symlink_metadata().is_ok() {
+        if older.symlink_metadata().is_ok() {
+            files::remove_all(&older)?;
+        }
+        files::rename(&link, &older)?;
+    }
+    files::symlink(kept.file_name().unwrap_or_default().as_ref(), &link)
+}
+
+/// Keeps all files for good, because they contradict the quorum's tree. If two histories have used the same zxids, a
+/// TRUNC before may have discarded acknowledged writes. So the truncations since the last snapshot stay too. Returns
+/// all these places as text, the oldest first.
+pub fn before_conflict(dirs: &DataDirs) -> Result<String, StorageError> {
+    let newest_snapshot = |dirs: &DataDirs| Some(snapshot::list_by_name(&dirs.snapshots).ok()?.first()?.zxid);
+    let mut places = Vec::new();
+    for mut earlier in list(dirs)? {
+        if let Some(note @ Note { reason: Reason::Truncation | Reason::Replacement, .. }) = earlier.note
+            && newest_snapshot(&earlier.dirs) >= newest_snapshot(dirs)
+        {
+            earlier.write_note(Note { reason: Reason::Conflict, ..note })?;
+            places.push(earlier.to_string());
+        }
+    }
+    let kept = KeptHistory::create(dirs, Reason::Conflict, None)?;
+    kept.add(&files_from(dirs, None)?)?;
+    places.push(kept.to_string());
+    Ok(places.join(" and "))
+}
+
+/// The last snapshot that is known to be intact, and all later files.
+pub(crate) fn needed_files(dirs: &DataDirs) -> Result<Vec<PathBuf>, StorageError> {
+    let intact = snapshot_marker::noted(&dirs.snapshots).first().map(|noted| noted.zxid);
+    let snapshots = snapshot::list_by_name(&dirs.snapshots)?;
+    files_from(dirs, snapshots.iter().map(|file| file.zxid).find(|zxid| Some(*zxid) <= intact))
+}
+
+/// The snapshots from this one on, newest first, and then their logs. Leaves out the prepared segments, because the
+/// server may still write to them.
+fn files_from(dirs: &DataDirs, snapshot: Option<Zxid>) -> Result<Vec<PathBuf>, StorageError> {
+    let from = snapshot.unwrap_or(Zxid(-1));
+    let snapshots = snapshot::list_by_name(&dirs.snapshots)?.into_iter().filter(|file| file.zxid >= from);
+    let logs = apache_log::later_than(&dirs.log, from)?.into_iter().map(|file| file.path);
+    let (covered, last) = (segments::covered_by(&dirs.log, from)?.len(), segments::last_used(&dirs.log)?);
+    let segments = segments::list(&dirs.log)?.into_iter().skip(covered).map(|(_, path)| path);
+    let used = segments.filter(|path| Some(path) <= last.as_ref());
+    Ok(snapshots.map(|file| file.path).chain(logs).chain(used).collect())
+}
+
+fn now() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+#[cfg(test)]
+mod tests;

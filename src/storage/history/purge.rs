@@ -1,0 +1,168 @@
+//! Finds the files in a data directory that can be deleted: those that recovery from one of the newest snapshots does
+//! not need.
+//!
+//! Source: `PurgeTxnLog.java`.
+
+use std::path::{Path, PathBuf};
+
+use ringkeeper_core::planted::{self, Bug};
+use ringkeeper_core::types::Zxid;
+
+use crate::apache::apache_log;
+use crate::directory::DataDirs;
+use crate::error::StorageError;
+use crate::fs::files;
+use crate::log::segments;
+use crate::readers::check_snapshot;
+use crate::snapshot::{self, SnapshotFile};
+
+/// Files that can be deleted, in this order, so that a crash in between leaves no gap.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Purgeable {
+    pub files: Vec<PathBuf>,
+    /// The oldest intact snapshot that remains. Without one, nothing can be deleted.
+    pub oldest_kept: Option<Zxid>,
+    /// Damaged snapshots that remain, with the error. They do not count.
+    pub corrupt: Vec<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Purger {
+    /// An operator at the command line. Only intact snapshots count, which requires reading them.
+    Command {
+        /// Whether a server runs. Its native log then stays.
+        server_runs: bool,
+    },
+    /// The server, regularly. Snapshots count if they look complete, because the server has written them, and clients
+    /// need the disk. It recycles its log segments itself.
+    Server,
+}
+
+/// The files that can be deleted if the newest `keep` valid snapshots remain, at least one, with all logs after them.
+///
+pub fn superfluous(dirs: &DataDirs, keep: usize, by: Purger) -> Result<Purgeable, StorageError> {
+    let mut found = Purgeable::default();
+    let mut whole = 0;
+    let mut candidates = snapshot::list(&dirs.snapshots)?.into_iter();
+    while whole < keep.max(1) {
+        let Some(file) = candidates.next() else { break };
+        let read = if by == Purger::Server { Ok(()) } else { check_snapshot(&file) };
+        match read {
+            Ok(()) => {
+                whole += 1;
+                found.oldest_kept = Some(file.zxid);
+            }
+            Err(error) if error.is_corruption() => found.corrupt.push(error.to_string()),
+            Err(error) => return Err(error),
+        }
+    }
+    let Some(oldest) = found.oldest_kept else { return Ok(found) };
+    found.files = apache_log::older_than(&dirs.log, oldest)?;
+    if by == (Purger::Command { server_runs: false }) {
+        let covered = segments::covered_by(&dirs.log, oldest)?;
+        found.files.extend(covered.into_iter().map(|segment| segments::path(&dirs.log, segment.sequence)));
+    }
+    let is_old = |file: &SnapshotFile| file.zxid < oldest || planted::is(Bug::SnapshotsPurgedTooEarly);
+    let older = snapshot::list_by_name(&dirs.snapshots)?.into_iter().filter(is_old);
+    found.files.extend(older.map(|file| file.path));
+    Ok(found)
+}
+
+/// Deletes files durably. A missing file is ignored, because a running server also purges files.
+pub fn remove(files: &[PathBuf]) -> Result<(), StorageError> {
+    for path in files {
+        match files::remove(path) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                return Err(StorageError::io("remove", path)(error));
+            }
+            _ => {}
+        }
+    }
+    let mut dirs: Vec<&Path> = files.iter().filter_map(|path| path.parent()).collect();
+    dirs.sort_unstable();
+    dirs.dedup();
+    dirs.into_iter().try_for_each(segments::sync_dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use ringkeeper_testkit::TempDir;
+
+    use super::*;
+    use crate::open::{Options, recover};
+    use crate::testing::directory_of;
+
+    /// A directory with 300 transactions in about ten segments, each of which creates a znode, and snapshots after some
+    /// of them.
+    fn directory(name: &str, snapshots: &[i64]) -> TempDir {
+        directory_of(name, 1..=300, snapshots)
+    }
+
+    const OFFLINE: Purger = Purger::Command { server_runs: false };
+
+    fn names(found: &Purgeable) -> Vec<String> {
+        found.files.iter().map(|path| path.file_name().unwrap().to_str().unwrap().to_owned()).collect()
+    }
+
+    #[test]
+    fn recovery_has_the_same_result_from_each_remaining_snapshot() {
+        let dir = directory("purge-same", &[50, 100, 150, 200, 250]);
+        let znodes = recover(&DataDirs::same(dir.path()), &Options::default()).unwrap().data_tree.tree().node_count();
+        let segments_before = segments::list(dir.path()).unwrap().len();
+        let found = superfluous(&DataDirs::same(dir.path()), 3, OFFLINE).unwrap();
+        assert_eq!(found.oldest_kept, Some(Zxid(150)));
+        let gone = names(&found);
+        assert!(gone.ends_with(&["snapshot.64".to_owned(), "snapshot.32".to_owned()]), "{gone:?}");
+        remove(&found.files).unwrap();
+        remove(&found.files).expect("missing files are no error");
+        let left = segments::list(dir.path()).unwrap().len();
+        assert_eq!(left + gone.len() - 2, segments_before);
+        assert!((2..segments_before - 2).contains(&left), "{left} of {segments_before} are left");
+        // The newest snapshot, then those that replace it when it is damaged.
+        for newest in [250, 200, 150] {
+            let recovery = recover(&DataDirs::same(dir.path()), &Options::default()).unwrap();
+            assert_eq!((recovery.snapshot.0, recovery.data_tree.tree().zxid().0), (newest, 300));
+            assert_eq!(recovery.data_tree.tree().node_count(), znodes);
+            fs::remove_file(dir.path().join(format!("snapshot.{newest:x}"))).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_corrupt_snapshot_does_not_count_and_a_running_server_keeps_its_log() {
+        let dir = directory("purge-damaged", &[50, 100, 150, 200, 250]);
+        let corrupt = dir.path().join("snapshot.c8");
+        let mut bytes = fs::read(&corrupt).unwrap();
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+        fs::write(&corrupt, bytes).unwrap();
+        let found = superfluous(&DataDirs::same(dir.path()), 3, Purger::Command { server_runs: true }).unwrap();
+        assert_eq!((found.oldest_kept, found.corrupt.len()), (Some(Zxid(100)), 1));
+        assert_eq!(names(&found), ["snapshot.32"]);
+    }
+
+    #[test]
+    fn nothing_is_deleted_without_enough_snapshots() {
+        let dir = directory("purge-few", &[100, 200]);
+        assert_eq!(
+            names(&superfluous(&DataDirs::same(dir.path()), 3, Purger::Command { server_runs: true }).unwrap()),
+            Vec::<String>::new()
+        );
+        let dir = directory("purge-none", &[]);
+        assert_eq!(superfluous(&DataDirs::same(dir.path()), 3, OFFLINE).unwrap(), Purgeable::default());
+    }
+
+    /// An incomplete snapshot is deleted only if it is older than all that remain, because a start may still try it.
+    #[test]
+    fn a_server_counts_snapshots_that_look_complete_and_keeps_its_log() {
+        let dir = directory("purge-server", &[0x10, 0x11, 0x12, 0x13, 0x14]);
+        for name in ["snapshot.1", "snapshot.15", "log.1", "log.12", "log.13"] {
+            fs::write(dir.path().join(name), b"").unwrap();
+        }
+        let found = superfluous(&DataDirs::same(dir.path()), 3, Purger::Server).unwrap();
+        assert_eq!((found.oldest_kept, found.corrupt.len()), (Some(Zxid(0x12)), 0));
+        assert_eq!(names(&found), ["log.1", "snapshot.11", "snapshot.10", "snapshot.1"]);
+        assert_eq!(superfluous(&DataDirs::same(dir.path()), 99, Purger::Server).unwrap().oldest_kept, Some(Zxid(0x10)));
+    }
+}

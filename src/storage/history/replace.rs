@@ -1,0 +1,353 @@
+//! Atomically replaces all data on disk with one state, as after a SNAP or a restore.
+//!
+//! ```text
+//! replaced-by.<z> is written ──> everything else goes ──> it is renamed to snapshot.<z>
+//! ```
+//!
+//! `replaced-by.<z>` is a complete snapshot as soon as it has that name. A crash before that leaves the old state.
+//! Under its final name, the new snapshot would count as the newest, although the log ends before it. After a later
+//! crash, the next start finishes the replacement before it reads anything. So no discarded transaction can return from
+//! an old log or snapshot (ZOOKEEPER-1549, and H10 in `docs/internals/protocol-hazards.md`).
+//!
+//! A server that finds its own history corrupt moves it aside instead, and marks the directory with `in-doubt`. It does
+//! not vote until it has a complete state from the leader.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use ringkeeper_core::planted::{self, Bug};
+use ringkeeper_core::tree::snapshot_format::SnapshotSource;
+use ringkeeper_core::types::Zxid;
+
+use crate::apache::apache_log;
+use crate::directory::{ACCEPTED_EPOCH, CURRENT_EPOCH, DataDirs, IN_DOUBT, REPLACED_BY, SNAPSHOT};
+use crate::error::StorageError;
+use crate::fs::files;
+use crate::history::kept::{KeptHistory, Reason};
+use crate::log::segments::{self, sync_dir};
+use crate::meta::{epoch, identity, snapshot_marker};
+use crate::snapshot::compression::Compression;
+use crate::snapshot::{self, SnapshotFile};
+
+/// The unfinished file of [`prepare`]. A start deletes it, like any unfinished snapshot.
+const PREPARED: &str = "ringkeeper-snapshot-next.tmp";
+
+/// Makes `source` durable as the only state. No segment may be open for writing.
+pub fn replace(dirs: &DataDirs, source: &SnapshotSource, compression: Compression) -> Result<(), StorageError> {
+    if planted::is(Bug::ReplaceNotDurable) {
+        return Ok(());
+    }
+    let zxid = source.tree.zxid();
+    let name = format!("{REPLACED_BY}{:x}{}", zxid.0, compression.suffix());
+    snapshot::write_named(&dirs.snapshots, &name, source, compression, |_| {})?;
+    finish(dirs)
+}
+
+/// A complete and durable snapshot that does not count yet. Dropping the value deletes the file.
+#[derive(Debug)]
+pub struct StagedSnapshot {
+    path: PathBuf,
+    /// The name of the file once it counts.
+    marker: PathBuf,
+    zxid: Zxid,
+    digest: u64,
+}
+
+impl Drop for StagedSnapshot {
+    fn drop(&mut self) {
+        // After `replace`, there is no file with this name.
+        let _ = files::remove(&self.path);
+    }
+}
+
+/// Does the slow part of [`replace`] in advance, while the server still uses the old state.
+pub fn prepare(
+    snapshot_dir: &Path,
+    source: &SnapshotSource,
+    compression: Compression,
+) -> Result<StagedSnapshot, StorageError> {
+    let zxid = source.tree.zxid();
+    snapshot::write_named(snapshot_dir, PREPARED, source, compression, |_| {})?;
+    Ok(StagedSnapshot {
+        path: snapshot_dir.join(PREPARED),
+        marker: snapshot_dir.join(format!("{REPLACED_BY}{:x}{}", zxid.0, compression.suffix())),
+        zxid,
+        digest: source.tree.digest(),
+    })
+}
+
+impl StagedSnapshot {
+    /// Makes this the only state, if it is a snapshot of `source` and still exists. Returns whether it did.
+    pub fn replace(self, source: &SnapshotSource, dirs: &DataDirs) -> Result<bool, StorageError> {
+        let is_it = (self.zxid, self.digest) == (source.tree.zxid(), source.tree.digest());
+        if !is_it || !self.path.exists() {
+            return Ok(false);
+        }
+        files::rename(&self.path, &self.marker).map_err(StorageError::io("rename", &self.path))?;
+        sync_dir(&dirs.snapshots)?;
+        finish(dirs).map(|()| true)
+    }
+}
+
+/// Finishes an interrupted [`replace`]. Does nothing if there was none.
+pub fn finish(dirs: &DataDirs) -> Result<(), StorageError> {
+    let Some(SnapshotFile { zxid, path: replacement, compression, .. }) = pending(&dirs.snapshots)? else {
+        return Ok(());
+    };
+    let snapshot = dirs.snapshots.join(snapshot::file_name(zxid) + compression.suffix());
+    let rename = || files::rename(&replacement, &snapshot).map_err(StorageError::io("rename", &replacement));
+    if planted::is(Bug::MarkerRemovedFirst) {
+        rename()?;
+    }
+    let others = snapshot::list_by_name(&dirs.snapshots)?.into_iter().filter(|file| file.path != snapshot);
+    for file in others.filter(|_| !planted::is(Bug::NewerSnapshotKept)) {
+        remove(&file.path)?;
+    }
+    // Deletes from the newest to the oldest, so that a crash leaves no gap.
+    for (_, path) in segments::list(&dirs.log)?.into_iter().rev().filter(|_| !planted::is(Bug::StaleLogKept)) {
+        remove(&path)?;
+    }
+    for file in apache_log::list(&dirs.log)?.into_iter().rev().filter(|_| !planted::is(Bug::ConvertedLogKept)) {
+        remove(&file.path)?;
+    }
+    sync_dir(&dirs.log)?;
+    snapshot_marker::forget_which(&dirs.snapshots)?;
+    doubt_no_more(&dirs.snapshots)?;
+    if !planted::is(Bug::MarkerRemovedFirst) {
+        rename()?;
+    }
+    sync_dir(&dirs.snapshots)
+}
+
+pub fn is_in_doubt(snapshot_dir: &Path) -> bool {
+    snapshot_dir.join(IN_DOUBT).exists()
+}
+
+/// Marks the directory as in doubt: the server does not vote until the leader's state replaces its own.
+pub fn doubt(snapshot_dir: &Path) -> Result<(), StorageError> {
+    let doubt = snapshot_dir.join(IN_DOUBT);
+    files::write(&doubt, std::io::empty()).map_err(StorageError::io("create", &doubt))?;
+    sync_dir(snapshot_dir)
+}
+
+/// Removes the mark, if it exists.
+pub fn doubt_no_more(snapshot_dir: &Path) -> Result<(), StorageError> {
+    if is_in_doubt(snapshot_dir) {
+        remove(&snapshot_dir.join(IN_DOUBT))?;
+    }
+    sync_dir(snapshot_dir)
+}
+
+fn history_files(dirs: &DataDirs) -> Result<impl Iterator<Item = PathBuf>, StorageError> {
+    let snapshots = snapshot::list_by_name(&dirs.snapshots)?.into_iter().map(|file| file.path);
+    let segments = segments::list(&dirs.log)?.into_iter().map(|(_, path)| path);
+    let logs = apache_log::list(&dirs.log)?.into_iter().map(|file| file.path);
+    Ok(snapshots.chain(segments).chain(logs))
+}
+
+/// Moves corrupt snapshots and logs to a kept history, and marks the data as in doubt. An Apache server ignores the
+/// mark, so this also resets the current epoch. Returns the new places of the files, as text.
+pub fn set_aside(dirs: &DataDirs) -> Result<String, StorageError> {
+    doubt(&dirs.snapshots)?;
+    epoch::forget_current(&dirs.snapshots)?;
+    let kept = KeptHistory::create(dirs, Reason::Corruption, None)?;
+    move_history(dirs, &kept).map(|()| kept.to_string())
+}
+
+/// Keeps the data of a stopped server for good, so that it starts without any. A member then joins any ensemble. After
+/// a crash in between, it is in doubt.
+pub fn give_up(dirs: &DataDirs, is_member: bool) -> Result<KeptHistory, StorageError> {
+    let kept = KeptHistory::create(dirs, Reason::Conflict, None)?;
+    doubt(&dirs.snapshots)?;
+    // The next start would finish an interrupted replacement.
+    let replacement = pending(&dirs.snapshots)?.map(|file| file.path);
+    let epochs = [CURRENT_EPOCH, ACCEPTED_EPOCH].map(|name| dirs.snapshots.join(name));
+    for path in epochs.into_iter().filter(|path| path.exists()).chain(replacement) {
+        files::rename(&path, &kept.place_of(&path)).map_err(StorageError::io("rename", &path))?;
+    }
+    move_history(dirs, &kept)?;
+    if is_member { identity::discard(&dirs.snapshots) } else { identity::remove(&dirs.snapshots) }?;
+    doubt_no_more(&dirs.snapshots).map(|()| kept)
+}
+
+/// Moves all snapshots and logs to `kept`.
+fn move_history(dirs: &DataDirs, kept: &KeptHistory) -> Result<(), StorageError> {
+    // With links, a crash cannot split the history. A copy could fail on a corrupt file.
+    let (linked, others): (Vec<_>, Vec<_>) =
+        history_files(dirs)?.partition(|path| files::link(path, &kept.place_of(path)).is_ok());
+    for path in others {
+        files::rename(&path, &kept.place_of(&path)).map_err(StorageError::io("rename", &path))?;
+    }
+    kept.sync()?;
+    // The next log begins with the first transaction, so it needs no snapshot.
+    snapshot_marker::forget(&dirs.snapshots)?;
+    linked.iter().try_for_each(|path| remove(path))?;
+    sync_dir(&dirs.log)?;
+    sync_dir(&dirs.snapshots)
+}
+
+/// A snapshot that must replace everything.
+pub(crate) fn pending(dir: &Path) -> Result<Option<SnapshotFile>, StorageError> {
+    let failed = || StorageError::io("list the directory", dir);
+    for entry in fs::read_dir(dir).map_err(failed())? {
+        let path = entry.map_err(failed())?.path();
+        let rest = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.strip_prefix(REPLACED_BY));
+        if let Some((zxid, compression)) = rest.and_then(|rest| snapshot::of_name(format!("{SNAPSHOT}{rest}").as_ref()))
+        {
+            let bytes = path.metadata().map_err(StorageError::io("look at", &path))?.len();
+            return Ok(Some(SnapshotFile { zxid, path, bytes, compression }));
+        }
+    }
+    Ok(None)
+}
+
+fn remove(path: &Path) -> Result<(), StorageError> {
+    files::remove(path).map_err(StorageError::io("remove", path))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+
+    use ringkeeper_core::tree::DataTree;
+    use ringkeeper_testkit::TempDir;
+
+    use super::*;
+    use crate::history::kept;
+    use crate::open;
+
+    const KEPT: &str = "older-history.1";
+
+    /// A directory with files of both servers: Apache's log, older and newer snapshots, and segments.
+    fn directory(name: &str) -> (TempDir, SnapshotSource) {
+        let dir = TempDir::named(name);
+        for name in ["log.1", "snapshot.2", "snapshot.9.gz", "currentEpoch"] {
+            fs::write(dir.path().join(name), b"not looked at").unwrap();
+        }
+        for sequence in 1..=3 {
+            segments::prepare(dir.path(), sequence, segments::file_bytes(0), 7, None).unwrap();
+        }
+        (dir, SnapshotSource::of(&DataTree::new(), true))
+    }
+
+    #[test]
+    fn a_replacement_leaves_only_the_new_state() {
+        let (dir, source) = directory("replace-one");
+        File::create(dir.path().join(IN_DOUBT)).unwrap();
+        replace(&DataDirs::same(dir.path()), &source, Compression::None).unwrap();
+        assert_eq!(dir.names(), ["currentEpoch", "snapshot.0"]);
+        assert!(!is_in_doubt(dir.path()));
+    }
+
+    #[test]
+    fn a_start_finishes_an_interrupted_replacement() {
+        let (dir, source) = directory("replace-crash");
+        snapshot::write_named(dir.path(), "replaced-by.0", &source, Compression::None, |_| {}).unwrap();
+        fs::remove_file(dir.path().join("snapshot.2")).unwrap();
+        open::recover(&DataDirs::same(dir.path()), &open::Options::default()).unwrap();
+        assert_eq!(dir.names(), ["currentEpoch", "snapshot.0"]);
+    }
+
+    /// A snapshot of the new state beside the old files would be read as the newest, with a log that ends before it.
+    #[test]
+    fn a_crash_leaves_either_the_old_state_or_the_new_one() {
+        for steps in 0.. {
+            let (dir, source) = directory(&format!("replace-steps-{steps}"));
+            let before = dir.names();
+            let mut left = steps;
+            let crash = move |_: files::Step<'_>| {
+                left = usize::checked_sub(left, 1).ok_or(std::io::ErrorKind::Interrupted)?;
+                Ok(())
+            };
+            let work = || replace(&DataDirs::same(dir.path()), &source, Compression::Gzip);
+            let done = files::observe(Box::new(crash), work).is_ok();
+            let has = |name: &str| dir.path().join(name).exists();
+            let begun = has("replaced-by.0.gz") || has("snapshot.0.gz");
+            finish(&DataDirs::same(dir.path())).unwrap();
+            // Every start does this.
+            snapshot::remove_temps(dir.path()).unwrap();
+            let after = if begun { vec!["currentEpoch".to_owned(), "snapshot.0.gz".to_owned()] } else { before };
+            assert_eq!(dir.names(), after, "after {steps} steps");
+            if done {
+                assert!(steps > 8, "{steps} steps");
+                return;
+            }
+        }
+    }
+
+    #[test]
+    fn a_prepared_state_counts_only_after_its_own_replacement() {
+        let (dir, source) = directory("replace-prepared");
+        let before = dir.names();
+        let prepared = prepare(dir.path(), &source, Compression::None).unwrap();
+        finish(&DataDirs::same(dir.path())).unwrap();
+        assert_eq!(dir.names().len(), before.len() + 1, "it does not count yet");
+        let other = DataTree::new().begin_at(Zxid(9));
+        let other = SnapshotSource::of(&other, true);
+        assert!(!prepared.replace(&other, &DataDirs::same(dir.path())).unwrap());
+        assert_eq!(dir.names(), before);
+        let prepared = prepare(dir.path(), &source, Compression::None).unwrap();
+        assert!(prepared.replace(&source, &DataDirs::same(dir.path())).unwrap());
+        assert_eq!(dir.names(), ["currentEpoch", "snapshot.0"]);
+    }
+
+    #[test]
+    fn corrupt_files_are_set_aside_and_the_doubt_stays_until_a_new_state() {
+        let (dir, source) = directory("replace-aside");
+        fs::write(dir.path().join("currentEpoch"), "7").unwrap();
+        let aside = dir.path().join(KEPT);
+        assert_eq!(set_aside(&DataDirs::same(dir.path())).unwrap(), aside.display().to_string());
+        assert_eq!(fs::read_dir(&aside).unwrap().count(), 7, "with the note");
+        assert_eq!(dir.names(), ["acceptedEpoch", "currentEpoch", IN_DOUBT, KEPT]);
+        let epochs = epoch::load(dir.path(), Zxid::ZERO).unwrap();
+        assert_eq!((epochs.accepted.0, epochs.current.0), (7, 0), "Apache's server ignores the mark");
+        assert!(is_in_doubt(dir.path()));
+        replace(&DataDirs::same(dir.path()), &source, Compression::None).unwrap();
+        assert!(!is_in_doubt(dir.path()));
+    }
+
+    /// `/dev/shm` is another device, as the volume of a `dataLogDir` is.
+    #[test]
+    fn a_log_on_another_device_is_set_aside_there() {
+        let (dir, _) = directory("replace-aside-apart");
+        let log_dir = Path::new("/dev/shm").join(format!("ringkeeper-aside-{}", std::process::id()));
+        fs::create_dir(&log_dir).unwrap();
+        segments::prepare(&log_dir, 7, segments::file_bytes(0), 7, None).unwrap();
+        fs::write(log_dir.join("log.5"), b"kept").unwrap();
+        let places = set_aside(&DataDirs { snapshots: dir.path().to_owned(), log: log_dir.clone() });
+        let kept = fs::read(log_dir.join(KEPT).join("log.5"));
+        let count = fs::read_dir(log_dir.join(KEPT)).map(Iterator::count);
+        fs::remove_dir_all(&log_dir).unwrap();
+        assert_eq!(kept.unwrap(), b"kept");
+        assert_eq!(count.unwrap(), 3);
+        assert_eq!(fs::read_dir(dir.path().join(KEPT)).unwrap().count(), 3, "the snapshots, and logDir");
+        assert!(places.unwrap().ends_with(&format!(" and {}", log_dir.join(KEPT).display())));
+    }
+
+    /// The next start still finds damage, and moves the remaining files.
+    #[test]
+    fn a_crash_while_setting_files_aside_loses_none() {
+        for steps in 0.. {
+            let (dir, _) = directory(&format!("replace-aside-{steps}"));
+            let names = ["snapshot.2", "ringlog.0000000000000001"];
+            let whole = names.map(|name| fs::read(dir.path().join(name)).unwrap());
+            let mut left = steps;
+            let crash = move |_: files::Step<'_>| {
+                left = usize::checked_sub(left, 1).ok_or(std::io::ErrorKind::Interrupted)?;
+                Ok(())
+            };
+            let done = files::observe(Box::new(crash), || set_aside(&DataDirs::same(dir.path()))).is_ok();
+            // A start creates segments, whose numbers begin again if there are none.
+            if segments::list(dir.path()).unwrap().is_empty() {
+                segments::prepare(dir.path(), 1, segments::file_bytes(0), 8, None).unwrap();
+            }
+            set_aside(&DataDirs::same(dir.path())).unwrap();
+            let mut all = kept::list(&DataDirs::same(dir.path())).unwrap().into_iter().map(|kept| kept.dirs.log);
+            let aside = all.find(|kept| fs::read_dir(kept).unwrap().count() == 7).expect("one has all files");
+            assert!(names.map(|name| fs::read(aside.join(name)).unwrap()) == whole, "after {steps} steps");
+            if done {
+                return;
+            }
+        }
+    }
+}

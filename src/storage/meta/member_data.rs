@@ -1,0 +1,95 @@
+//! Tells the data of an ensemble member from that of a standalone server.
+//!
+//! A standalone server on a member's data acknowledges writes that the ensemble lacks. Every member, also Apache's,
+//! writes `currentEpoch` when it joins. So that file marks a member's data, and the operator removes it to serve the
+//! data alone on purpose. The next join writes it again.
+//!
+//! Standalone servers of Apache and of ringkeeper 0.2.0 leave the file in place. Their data is recognized by the
+//! journal, or by the absence of `myid`, without which no member starts.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::UNIX_EPOCH;
+
+use crate::apache::apache_log;
+use crate::directory::{CURRENT_EPOCH, DataDirs, MY_ID};
+use crate::error::StorageError;
+use crate::fs::files;
+use crate::journal;
+use crate::log::segments::sync_dir;
+
+/// The file that marks the data as a member's. `None` if a standalone server may use the data. Reads only.
+pub fn mark(dirs: &DataDirs) -> Option<PathBuf> {
+    let mark = dirs.snapshots.join(CURRENT_EPOCH);
+    let modified = fs::metadata(&mark).and_then(|file| file.modified()).ok()?;
+    let modified_ms = modified.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
+    // Apache writes no journal. The time alone is no proof, because a copy of the directory changes it.
+    let has_apache_joined_since =
+        |time_ms| modified_ms > time_ms && apache_log::list(&dirs.log).is_ok_and(|logs| !logs.is_empty());
+    let is_members = match journal::last_incident(&dirs.snapshots) {
+        Some(event) if event.server.is_some() => true,
+        Some(event) if !has_apache_joined_since(event.time) => false,
+        _ => dirs.snapshots.with_file_name(MY_ID).exists(),
+    };
+    is_members.then_some(mark)
+}
+
+/// Removes an obsolete mark, so that later starts do not depend on the journal. For a standalone server that has locked
+/// the directories, after [`mark`] has found none.
+pub fn remove_obsolete_mark(dirs: &DataDirs) -> Result<(), StorageError> {
+    let mark = dirs.snapshots.join(CURRENT_EPOCH);
+    if !mark.exists() {
+        return Ok(());
+    }
+    tracing::warn!(
+        "This data once belonged to a member of an ensemble. Serving it standalone, and removing {CURRENT_EPOCH}"
+    );
+    files::remove(&mark).map_err(StorageError::io("remove", &mark))?;
+    sync_dir(&dirs.snapshots)
+}
+
+#[cfg(test)]
+mod tests {
+    use ringkeeper_core::types::Epoch;
+    use ringkeeper_testkit::TempDir;
+
+    use super::*;
+    use crate::journal::{Event, Kind};
+    use crate::meta::epoch;
+
+    /// `starts` are the servers that the journal names, from long before the files were written.
+    fn directory(files: &[&str], starts: &[Option<i64>]) -> (TempDir, DataDirs) {
+        let dir = TempDir::new();
+        let dirs = DataDirs::same(&dir.path().join("version-2"));
+        dir.write("version-2/acceptedEpoch", "1");
+        for (server, time) in starts.iter().zip((1..1000).rev()) {
+            let start = Event { server: *server, ..Event::new(time, Kind::Start) };
+            journal::append(&dirs.snapshots, false, &[start]).unwrap();
+        }
+        files.iter().for_each(|file| drop(dir.write(file, "1")));
+        (dir, dirs)
+    }
+
+    #[test]
+    fn the_last_server_that_ran_decides() {
+        let is_members = |files: &[&str], starts: &[Option<i64>]| mark(&directory(files, starts).1).is_some();
+        let (epoch, apache) = ("version-2/currentEpoch", "version-2/log.1");
+        assert!(is_members(&[epoch, MY_ID], &[None, Some(1)]));
+        assert!(is_members(&[epoch], &[Some(1)]), "myid is lost too");
+        assert!(is_members(&[epoch, MY_ID, apache], &[]), "a member of Apache");
+        assert!(is_members(&[epoch, MY_ID, apache], &[None]), "Apache joined after a standalone run");
+        assert!(!is_members(&[MY_ID], &[Some(1)]), "the operator has removed the mark");
+        assert!(!is_members(&[epoch, MY_ID], &[Some(1), None]), "0.2.0 ran standalone");
+        assert!(!is_members(&[epoch, apache], &[]), "Apache ran standalone on a copy of version-2");
+    }
+
+    #[test]
+    fn neither_a_lost_journal_nor_a_restore_brings_the_mark_back() {
+        let (_dir, dirs) = directory(&["version-2/currentEpoch", MY_ID], &[Some(1), None]);
+        remove_obsolete_mark(&dirs).unwrap();
+        fs::remove_file(dirs.snapshots.join("journal")).unwrap();
+        epoch::raise(&dirs.snapshots, Epoch(2)).unwrap();
+        assert_eq!(mark(&dirs), None);
+        assert_eq!(fs::read(dirs.snapshots.join("acceptedEpoch")).unwrap(), b"2");
+    }
+}

@@ -1,0 +1,280 @@
+//! A summary of a history that is small enough to carry to another host, and the comparison of two summaries.
+//!
+//! A *mark* is the zxid and the time of a transaction, from the log or from a znode. Two histories with a common mark
+//! are the same up to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use ringkeeper_core::proto::standing::Trust;
+use ringkeeper_core::proto::txn::LoggedTxn;
+use ringkeeper_core::tree::{CONFIG, Tree};
+use ringkeeper_core::types::{ServerId, Zxid};
+use ringkeeper_core::zab::history::Limits;
+use ringkeeper_core::zab::quorum::QuorumVerifier;
+use serde::{Deserialize, Serialize};
+
+use crate::directory::DataDirs;
+use crate::error::StorageError;
+use crate::history::dropped_tail;
+use crate::history::fork::{self, Side};
+use crate::meta::{epoch, identity};
+use crate::open::{self, Options, Plan};
+use crate::readers::{Item, LogFile, LogReader, find_logs};
+
+/// So many of the oldest marks are kept, and as many of the newest. Between them, only each epoch's first and last.
+const MARKS_AT_EACH_END: usize = 1000;
+/// Further top-level znodes are not named.
+const NAMES_MAX: usize = 8;
+
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+pub struct Summary {
+    /// The numbers of the ensemble's id, in hex.
+    pub ensemble: BTreeSet<String>,
+    pub owner: Option<i64>,
+    pub is_observer: bool,
+    /// Why the server does not vote with this data.
+    pub doubt: Option<String>,
+    /// Whether the server ignores this data, and waits for a leader's.
+    pub awaits_copy: bool,
+    /// The last transaction, and the last one that the server knew as committed.
+    pub last: i64,
+    pub committed: i64,
+    /// The file `currentEpoch`, or 0. It outranks the last transaction in an election.
+    pub epoch: u32,
+    pub znodes: usize,
+    pub top_level: Vec<String>,
+    /// Why the files do not lead to a tree.
+    pub fault: Option<String>,
+    /// Why a start does not accept the tree without `snapshot.trust.empty`.
+    #[serde(default)]
+    pub refusal: Option<String>,
+    /// The marks include the ends of all epochs after this transaction.
+    logged_after: i64,
+    /// Times in ms since 1970, by zxid.
+    marks: BTreeMap<i64, i64>,
+}
+
+/// What is lost of one history if another one replaces it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Loss {
+    Nothing,
+    /// The other history is later, but its log does not reach back to this last common transaction.
+    Unknown(Zxid),
+    /// The transactions after this one.
+    After(Zxid),
+    /// The histories have nothing in common.
+    Everything,
+}
+
+impl Summary {
+    /// Loads the tree as a start would, but changes no file. Corruption is no error: see [`Summary::fault`]. `member`
+    /// is the server that would start there, with its configuration.
+    pub fn read(
+        dirs: &DataDirs,
+        trust_empty: bool,
+        member: Option<(ServerId, &QuorumVerifier)>,
+    ) -> Result<Summary, StorageError> {
+        let options =
+            Options { trust_empty, keep_history: Some(Limits::default()), ignores_digests: true, ..Options::default() };
+        let plan = open::inspect(dirs, &options)?;
+        let identity = identity::load(&dirs.snapshots)?.unwrap_or_default();
+        let me = member.map(|(me, _)| me).or(identity.owner).unwrap_or(ServerId::NOBODY);
+        let judged = plan.evidence().judge(me).identity;
+        let is_edited = member.is_some_and(|(_, members)| judged.former_members(me, members).is_some());
+        // Data without an identity may be a standalone server's.
+        let trust = if judged.trust == Trust::New { identity.trust } else { judged.trust };
+        let doubt = Some(trust.word()).filter(|_| !trust.is_trusted()).or(is_edited.then_some("other voters"));
+        let mut summary = Summary {
+            ensemble: identity.ensemble.numbers.iter().map(|number| format!("{number:016x}")).collect(),
+            owner: identity.owner.map(|owner| owner.0),
+            is_observer: member.map(|it| it.1).or(identity.members.as_deref()).is_some_and(|all| all.is_observer(me)),
+            doubt: doubt.map(str::to_owned),
+            awaits_copy: plan.evidence().awaits_copy,
+            committed: identity::load_positions(&dirs.snapshots)?.own.zxid.0,
+            epoch: epoch::noted_current(&dirs.snapshots).unwrap_or_default().0,
+            ..Summary::default()
+        };
+        let logs = match find_logs(&dirs.log) {
+            Err(StorageError::Unsupported { .. }) => Vec::new(),
+            logs => logs?,
+        };
+        summary.read_plan(&plan, &dirs.log);
+        summary.fault = fork::refuse(&logs).err().map(|error| error.without_remedy()).or(summary.fault);
+        // Where Apache has run, the segments may have transactions that the tree lacks.
+        let has_apache_run =
+            logs.iter().any(|log| log.sequence.is_none()) || dropped_tail::snapshot_of_idle_leader(dirs)?.is_some();
+        if summary.fault.is_some() || !has_apache_run && plan.sources.has_log(Side::Native) {
+            logs.iter().for_each(|log| summary.read_log(log));
+        }
+        summary.thin_out();
+        summary.last = summary.marks.last_key_value().map_or(0, |(zxid, _)| *zxid).max(summary.last);
+        Ok(summary)
+    }
+
+    /// The time of the last transaction whose time is known, in ms since 1970. `None` for an empty history.
+    pub fn time_ms(&self) -> Option<i64> {
+        self.marks.last_key_value().map(|(_, time)| *time)
+    }
+
+    pub fn is_related(&self, other: &Summary) -> bool {
+        !self.ensemble.is_disjoint(&other.ensemble) || self.last_common(other).is_some()
+    }
+
+    /// Whether the servers of both would ignore each other.
+    pub fn is_foreign(&self, other: &Summary) -> bool {
+        !self.ensemble.is_empty() && !other.ensemble.is_empty() && self.ensemble.is_disjoint(&other.ensemble)
+    }
+
+    /// What this history has that `chosen` lacks.
+    pub fn loss(&self, chosen: &Summary) -> Loss {
+        if self.marks.is_empty() && self.fault.is_none() {
+            return Loss::Nothing;
+        } else if !self.is_related(chosen) {
+            return Loss::Everything;
+        }
+        let mut common = self.last_common(chosen).unwrap_or(0);
+        let differs = |(zxid, time)| chosen.marks.get(zxid).is_some_and(|other| other != time);
+        let has_forked = self.is_foreign(chosen) || self.marks.iter().any(differs);
+        if !has_forked && Zxid(common).epoch() > 0 {
+            // An epoch has one leader and no gaps.
+            common = self.end_of_epoch(common).min(chosen.end_of_epoch(common));
+        }
+        let is_same = self.last == chosen.last && self.marks.range(common..).nth(1).is_none();
+        let is_out_of_sight = chosen.logged_after > common || Zxid(chosen.last).epoch() == 0;
+        match () {
+            () if common >= self.last || is_same && !has_forked => Loss::Nothing,
+            () if !has_forked && chosen.last > self.last && is_out_of_sight => Loss::Unknown(Zxid(common)),
+            () => Loss::After(Zxid(common)),
+        }
+    }
+
+    /// A lower bound of the number of transactions after this one.
+    pub fn count_after(&self, after: Zxid) -> u64 {
+        let ends: BTreeSet<i64> = self.marks.range(after.0..).map(|(zxid, _)| self.end_of_epoch(*zxid)).collect();
+        ends.into_iter().map(|end| (end - after.0).min(Zxid(end).counter().into()) as u64).sum()
+    }
+
+    fn last_common(&self, other: &Summary) -> Option<i64> {
+        self.marks.iter().rfind(|(zxid, time)| other.marks.get(zxid) == Some(time)).map(|(zxid, _)| *zxid)
+    }
+
+    /// The last known transaction in the epoch of this mark. The last zxid of an epoch is that of a restore.
+    fn end_of_epoch(&self, mark: i64) -> i64 {
+        let rest = mark..mark | i64::from(u32::MAX);
+        if rest.contains(&self.last) { self.last } else { self.marks.range(rest).next_back().map_or(mark, |it| *it.0) }
+    }
+
+    fn read_plan(&mut self, plan: &Plan, log_dir: &Path) {
+        let state = &plan.state;
+        self.logged_after = state.snapshot.0;
+        self.read_tree(state.data_tree.tree());
+        state.history.iter().flat_map(|history| history.from(0)).for_each(|(_, payload)| self.mark_logged(payload));
+        let fault = plan.fault.as_ref().map(StorageError::without_remedy);
+        (self.refusal, self.fault) = if plan.is_whole { (fault, None) } else { (None, fault) };
+        if let Some(zxid) = state.differs_since {
+            let what = format!("the log in {} continues with another history at {zxid}", log_dir.display());
+            self.fault.get_or_insert(format!("{what}. The last state before that is {}", state.agrees_until));
+        }
+    }
+
+    fn read_tree(&mut self, tree: &Tree) {
+        (self.last, self.znodes) = (tree.zxid().0, tree.node_count());
+        let names = tree.root().children().map(|child| format!("/{}", String::from_utf8_lossy(child.name())));
+        self.top_level = names.take(NAMES_MAX).collect();
+        self.top_level.sort();
+        let mut walk = tree.walk();
+        while let Some((path, znode)) = walk.next() {
+            // Each server writes that znode by itself.
+            if path != CONFIG.as_bytes() {
+                let meta = znode.meta();
+                self.mark(meta.czxid, meta.ctime.0);
+                self.mark(meta.mzxid, meta.mtime.0);
+            }
+        }
+    }
+
+    /// Takes the marks of all readable records.
+    fn read_log(&mut self, log: &LogFile) {
+        let Ok(Some(mut reader)) = LogReader::open(log) else { return };
+        loop {
+            match reader.read() {
+                Ok(Item::Txn(entry)) if entry.zxid.0 <= self.last || self.fault.is_some() => {
+                    self.logged_after = self.logged_after.min(log.after.0);
+                    self.mark_logged(&entry.payload);
+                }
+                Ok(Item::Break(_)) if self.fault.is_some() => {}
+                _ => return,
+            }
+        }
+    }
+
+    fn mark_logged(&mut self, payload: &[u8]) {
+        if let Ok(LoggedTxn { header, .. }) = LoggedTxn::decode(payload) {
+            self.mark(header.zxid, header.time.0);
+        }
+    }
+
+    fn mark(&mut self, zxid: Zxid, time_ms: i64) {
+        let is_new = zxid > Zxid::ZERO && self.marks.insert(zxid.0, time_ms).is_none();
+        if is_new && self.marks.len().is_multiple_of(16 * MARKS_AT_EACH_END) {
+            self.thin_out();
+        }
+    }
+
+    fn thin_out(&mut self) {
+        let zxids: Vec<i64> = self.marks.keys().copied().collect();
+        for at in MARKS_AT_EACH_END..zxids.len().saturating_sub(MARKS_AT_EACH_END) {
+            if Zxid(zxids[at - 1]).epoch() == Zxid(zxids[at + 1]).epoch() {
+                self.marks.remove(&zxids[at]);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::log::segments;
+    use crate::testing::directory_of;
+
+    const FIRST: i64 = 1 << 32;
+    const SECOND: i64 = 2 << 32;
+
+    /// A history with so many transactions of two epochs.
+    fn summary(first: i64, second: i64) -> Summary {
+        let dir = directory_of("summary", (FIRST + 1..=FIRST + first).chain(SECOND + 1..=SECOND + second), &[]);
+        Summary::read(&DataDirs::same(dir.path()), false, None).unwrap()
+    }
+
+    #[test]
+    fn a_choice_loses_what_only_the_other_history_has() {
+        let (behind, ahead, forked) = (summary(1100, 0), summary(2300, 0), summary(1150, 5));
+        assert_eq!(ahead.marks.len(), 2 * MARKS_AT_EACH_END);
+        assert_eq!([behind.loss(&ahead), behind.loss(&forked), summary(0, 0).loss(&ahead)], [Loss::Nothing; 3]);
+        let fork = Zxid(FIRST + 1150);
+        assert_eq!([ahead.loss(&forked), forked.loss(&ahead)], [Loss::After(fork); 2]);
+        assert_eq!([ahead.count_after(fork), forked.count_after(fork)], [1150, 5]);
+        assert_eq!(ahead.loss(&Summary { logged_after: SECOND + 2, ..forked }), Loss::Unknown(fork));
+
+        // The same zxids, at other times.
+        let mut other = behind;
+        other.marks.range_mut(FIRST + 8..).for_each(|(_, time)| *time += 1);
+        assert_eq!(other.loss(&ahead), Loss::After(Zxid(FIRST + 7)));
+        other.marks.values_mut().for_each(|time| *time += 1);
+        assert_eq!(other.loss(&ahead), Loss::Everything);
+    }
+
+    #[test]
+    fn a_corrupt_history_shows_its_later_writes_and_stays_unchanged() {
+        let dir = directory_of("summary-corrupt", 1..=120, &[10]);
+        fs::remove_file(segments::path(dir.path(), 2)).unwrap();
+        dir.write("ringkeeper-snapshot-1.tmp", "a running server writes this");
+        let names = dir.names();
+        let summary = Summary::read(&DataDirs::same(dir.path()), false, None).unwrap();
+        assert!(summary.fault.is_some_and(|fault| fault.contains("is missing")));
+        assert_eq!((summary.last, dir.names()), (120, names));
+    }
+}
