@@ -274,6 +274,11 @@ impl Election {
         (self.state != ServerState::Looking).then(|| Notification::new(self.state, self.current, self.config.clone()))
     }
 
+    /// The configuration in force, as messages carry it.
+    pub fn config(&self) -> &str {
+        &self.config
+    }
+
     /// The configurations whose quorums count.
     pub fn view(&self) -> &QuorumView {
         &self.view
@@ -360,8 +365,9 @@ impl Election {
         let own = match self.peer_type() {
             PeerType::Observer => Candidate { peer_epoch: NOTHING, zxid: Zxid(NOTHING), leader: ServerId::NOBODY },
             PeerType::Participant => {
-                let leader = if avoided.contains_key(&self.my_id) { ServerId::NOBODY } else { self.my_candidate() };
-                Candidate { peer_epoch: current_epoch, zxid: last_zxid, leader }
+                let own = Candidate { peer_epoch: current_epoch, zxid: last_zxid, leader: self.my_candidate() };
+                let may_lead = !avoided.contains_key(&self.my_id) && own.reaches(self.floor);
+                if may_lead { own } else { Candidate { leader: ServerId::NOBODY, ..own } }
             }
         };
         if self.current.round == NO_ROUND && self.state == ServerState::Looking {
@@ -429,11 +435,12 @@ impl Election {
     fn reconsider(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let my_candidate = self.my_candidate();
         let Some(looking) = &mut self.looking else { return };
-        if looking.own.zxid != Zxid(NOTHING) && !looking.avoided.contains_key(&self.my_id) {
+        let may_lead = !looking.avoided.contains_key(&self.my_id) && looking.own.reaches(self.floor);
+        if looking.own.zxid != Zxid(NOTHING) && may_lead {
             looking.own.leader = my_candidate;
         }
         let heard = looking.received.values().map(|ballot| Candidate::of(&ballot.vote));
-        let known = heard.filter(|candidate| may_win(&self.view, looking, candidate.leader));
+        let known = heard.filter(|it| may_win(&self.view, looking, it.leader) && it.reaches(self.floor));
         looking.proposal = known.chain([looking.own, looking.proposal]).max().expect("its own is one of them");
         looking.decision = None;
         self.announce(now, effects);
@@ -478,7 +485,8 @@ impl Election {
             let (candidate, own) = (Candidate::of(&vote), looking.own);
             let may_vote = own.zxid != IN_DOUBT_ZXID && own.zxid != Zxid(NOTHING);
             let is_electable = vote.zxid != IN_DOUBT_ZXID && may_win(&self.view, looking, candidate.leader);
-            if own.leader == ServerId::NOBODY && may_vote && is_electable && candidate > looking.proposal {
+            let is_better = candidate > looking.proposal && candidate.reaches(self.floor);
+            if own.leader == ServerId::NOBODY && may_vote && is_electable && is_better {
                 // The others ignore a vote without a candidate, so this server joins their round.
                 looking.proposal = candidate;
                 looking.decision = None;
@@ -497,7 +505,9 @@ impl Election {
                 let proposal = looking.proposal.in_round(self.round.max(vote.round));
                 return effects.push(self.answer(from, proposal));
             }
-            tracing::warn!("Ignoring notification for non-cluster member sid {} from sid {from}", vote.leader);
+            if vote.leader != ServerId::NOBODY {
+                tracing::warn!("Ignoring notification for non-cluster member sid {} from sid {from}", vote.leader);
+            }
             return;
         }
         let ballot = Ballot { vote, state, versioned: version > 0 };
@@ -542,7 +552,8 @@ impl Election {
             return self.count(now, effects);
         }
         let candidate = Candidate::of(&ballot.vote);
-        let electable = may_win(&self.view, looking, candidate.leader);
+        // The others count this server's vote, and do not know its floor.
+        let electable = may_win(&self.view, looking, candidate.leader) && candidate.reaches(self.floor);
         let news = if ballot.vote.round > self.round {
             self.round = ballot.vote.round;
             looking.received.clear();

@@ -18,9 +18,9 @@ use std::sync::Arc;
 use self::rules::{Poll, Present, Voting, conflict, is_of_ensemble, may_have_forgotten};
 pub use self::start::{Evidence, Judgement};
 use super::election::{self, Avoided, Election, IN_DOUBT_ZXID};
-use super::identity::{Identity, Positions};
+use super::identity::{Identity, Positions, have_other_quorums};
 use super::problem::Problem;
-use super::quorum::QuorumView;
+use super::quorum::{QuorumVerifier, QuorumView};
 use crate::planted::{self, Bug};
 use crate::proto::election::{Notification, ServerState};
 use crate::proto::lineage::EpochStart;
@@ -79,6 +79,8 @@ struct Heard {
     standing: Option<Standing>,
     /// Its last notification while it looked for a leader.
     vote: Option<Notification>,
+    /// Its configuration, unless that had the same text as this server's.
+    config: Option<Arc<QuorumVerifier>>,
 }
 
 #[derive(Clone, Debug)]
@@ -185,11 +187,15 @@ impl Guard {
         let is_looking = self.position != Position::UNKNOWN && (begins || election.state() == ServerState::Looking);
         self.needs_doubted = false;
         if is_looking {
+            let was_in_doubt = self.is_in_doubt();
             self.check_own_data(view);
             let poll = self.poll(view);
             let needs_doubted = !self.is_in_doubt() && poll.needs_doubted();
             let voting = if self.is_in_doubt() || poll.former.is_some() { poll.decide() } else { Voting::Free };
-            (self.voting, self.needs_doubted) = (voting, needs_doubted);
+            // A floor stays valid while this server looks, because it acknowledges nothing meanwhile.
+            let keeps_floor = was_in_doubt && !begins && matches!(self.voting, Voting::AtLeast { .. });
+            let is_kept = keeps_floor && poll.former.is_none() && !poll.awaited().is_empty();
+            (self.voting, self.needs_doubted) = (if is_kept { self.voting } else { voting }, needs_doubted);
         }
         self.share_identity(election);
         let problems = if is_tick { self.problems(now, view, is_looking) } else { self.verdict.problems.clone() };
@@ -270,6 +276,8 @@ impl Guard {
                 if notification.state == ServerState::Looking {
                     heard.vote = Some(notification.clone());
                 }
+                let config = notification.config.as_deref().filter(|text| *text != election.config());
+                heard.config = config.and_then(|text| QuorumVerifier::parse(text).ok()).map(Arc::new);
                 if heard.standing.is_none() {
                     // Its directory may return without an identity.
                     self.positions.others.remove(from);
@@ -303,8 +311,22 @@ impl Guard {
             self.identity.ensemble.merge(id);
         }
         (self.has_caught_up, self.voting) = (true, Voting::Free);
+        self.identity.members = Some(self.acknowledging_members(election));
         (self.identity.trust, self.identity.owner) = (Trust::Intact, Some(self.me));
-        self.identity.members = Some(Arc::clone(election.view().current()));
+    }
+
+    /// The configuration whose quorums may acknowledge writes. During an edit of the voters, that is the leader's, or
+    /// the former one while a voter still has another list.
+    fn acknowledging_members(&self, election: &Election) -> Arc<QuorumVerifier> {
+        let own = election.view().current();
+        let other = |id| {
+            let config = self.heard.get(&id)?.config.as_ref();
+            config.filter(|it| it.version() == own.version() && have_other_quorums(it, own))
+        };
+        let is_edited = self.identity.owner == Some(self.me) && own.voters().any(|id| other(id).is_some());
+        Arc::clone(
+            other(election.vote().leader).or(self.identity.members.as_ref().filter(|_| is_edited)).unwrap_or(own),
+        )
     }
 
     /// Compares this server's data with what the others know.
@@ -358,7 +380,7 @@ impl Guard {
             };
             (id, present)
         });
-        let is_checked = !self.has_caught_up && !planted::is(Bug::EditedMembersTrusted);
+        let is_checked = !planted::is(Bug::EditedMembersTrusted);
         Poll {
             me: self.me,
             view,
@@ -392,14 +414,14 @@ impl Guard {
     fn share_identity(&mut self, election: &Election) {
         let (own, view) = (self.standing_for(self.me), election.view());
         let Some((leader, process)) = own.leader else { return };
+        self.identity.members = Some(self.acknowledging_members(election));
         let others = self.heard.iter().filter_map(|(id, heard)| Some((*id, heard.standing.as_ref()?)));
         let others = others.filter(|(_, other)| process != 0 && other.leader == own.leader);
         let stored: Vec<(ServerId, &Standing)> = others.chain([(self.me, &own)]).collect();
         let is_quorum = |has: &dyn Fn(&EnsembleId) -> bool| {
             view.contains_quorum(&stored.iter().filter(|(_, it)| has(&it.ensemble)).map(|(id, _)| *id).collect())
         };
-        let Identity { ensemble, lineage, members, .. } = &mut self.identity;
-        *members = Some(Arc::clone(view.current()));
+        let Identity { ensemble, lineage, .. } = &mut self.identity;
         if let Some((_, leaders)) = stored.iter().find(|(id, it)| *id == leader && !it.lineage.starts().is_empty()) {
             lineage.clone_from(&leaders.lineage);
         }
@@ -415,6 +437,10 @@ impl Guard {
     /// Begins a round of the election. `repeats`: it also gets the votes again that it has ignored.
     fn vote(&self, repeats: bool, effects: &mut Vec<Effect>) {
         let (position, mut avoided) = (self.position, self.look.0.clone());
+        if self.needs_doubted && !self.standings().any(|(_, other)| other.trust.is_trusted()) {
+            // Nobody else can lead. Its last election may have failed only because a voter began another round.
+            avoided.remove(&self.me);
+        }
         let (last_zxid, floor) = match self.voting {
             Voting::Free => (position.zxid, None),
             Voting::AtLeast { floor, may_lead } => {

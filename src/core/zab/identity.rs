@@ -27,6 +27,10 @@ pub struct Positions {
     pub others: BTreeMap<ServerId, Position>,
 }
 
+pub(super) fn have_other_quorums(one: &QuorumVerifier, other: &QuorumVerifier) -> bool {
+    one.voters().map(|id| (id, one.weight(id))).ne(other.voters().map(|id| (id, other.weight(id))))
+}
+
 impl Identity {
     /// A directory that belongs to no ensemble.
     pub fn unknown(trust: Trust) -> Identity {
@@ -40,8 +44,7 @@ impl Identity {
     /// The configuration in which `me` last served, if the quorums of `now` differ without a reconfiguration.
     pub fn former_members(&self, me: ServerId, now: &QuorumVerifier) -> Option<&QuorumVerifier> {
         let former = self.members.as_deref().filter(|_| self.owner == Some(me))?;
-        let weights = |it: &QuorumVerifier| it.voters().map(|id| (id, it.weight(id))).collect::<Vec<_>>();
-        (now.version() <= former.version() && weights(now) != weights(former)).then_some(former)
+        (now.version() <= former.version() && have_other_quorums(now, former)).then_some(former)
     }
 
     /// Whether none of the addresses is left at which the members last served.

@@ -71,8 +71,11 @@ impl Poll<'_> {
 
     /// The absent servers that may have a write that this one has acknowledged, or that its former quorums have.
     pub fn awaited(&self) -> BTreeSet<ServerId> {
-        // If all voters run and another one votes, the highest position must be able to lead.
-        let is_settled = self.are_all_present() && self.candidates().any(|(id, it)| id != self.me && it.has_voted);
+        // If all voters run, the highest position must be able to lead: if another one votes, or if this server has
+        // only followed the former members.
+        let has_voter = self.candidates().any(|(id, it)| id != self.me && it.has_voted);
+        let is_settled =
+            self.are_all_present() && (has_voter || self.former.is_some_and(|it| it.member(self.me).is_none()));
         let own = self.configs().filter(|_| !self.present[&self.me].is_intact);
         own.chain(self.former.filter(|_| !is_settled)).flat_map(|config| self.absent_of(config)).collect()
     }

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use super::*;
+use crate::proto::election::Vote;
 use crate::zab::election::Timing;
-use crate::zab::quorum::QuorumVerifier;
 
 fn members(count: i64) -> QuorumVerifier {
     let lines: String = (1..=count).map(|id| format!("server.{id}=h{id}:1:2\n")).collect();
@@ -116,6 +116,72 @@ fn two_new_servers_of_three_found_an_ensemble_with_one_id() {
     let [one, two] = [1, 2].map(|id| &site.servers[&ServerId(id)].0.saved.0);
     assert_eq!((one.ensemble.numbers.len(), one.ensemble.is_bound, one.trust), (1, true, Trust::Intact));
     assert_eq!(one.ensemble, two.ensemble);
+}
+
+/// The others would count that vote, although this server would not follow it.
+#[test]
+fn no_vote_names_a_candidate_below_the_floor() {
+    let mut election = Election::new(ServerId(3), QuorumView::new(members(3)), Timing::default(), false);
+    let look = election::Event::Look { last_zxid: Zxid::ZERO, current_epoch: 0, avoided: Avoided::new() };
+    let vote_for = |id, counter| {
+        let vote = Vote { leader: ServerId(id), zxid: at(1, counter).zxid, round: 1, peer_epoch: 1 };
+        let notification = Notification::new(ServerState::Looking, vote, String::new());
+        election::Event::Received { from: ServerId(id), notification }
+    };
+    let mut effects = Vec::new();
+    for event in [election::Event::Floor(Some(at(1, 6))), look, vote_for(2, 5), vote_for(1, 6)] {
+        election.handle(Instant(0), event, &mut effects);
+    }
+    let named = effects.iter().filter_map(|effect| match effect {
+        election::Effect::Send { notification, .. } => Some(notification.vote.leader),
+        _ => None,
+    });
+    assert_eq!(named.collect::<BTreeSet<_>>(), [ServerId::NOBODY, ServerId(1)].into());
+}
+
+/// Each change would begin another round, and depose a leader that was just elected.
+#[test]
+fn a_server_in_doubt_keeps_its_floor_when_a_connection_is_replaced() {
+    let mut site = Site::of(3);
+    site.start(1, member_of(7), at(1, 5));
+    site.start(2, new(), at(0, 0));
+    let standings = [1, 2].map(|id| Box::new(site.servers[&ServerId(id)].0.standing_for(ServerId(3))));
+    site.servers.clear();
+    site.start(3, new(), at(0, 0));
+    site.queue.extend((1..).zip(standings).map(|(id, it)| (ServerId(3), Event::Received(ServerId(id), it))));
+    site.queue.push_back((ServerId(3), Event::Election(election::Event::LinkUp(ServerId(1)))));
+    site.wait(1);
+    assert!(matches!(site.servers[&ServerId(3)].0.voting, Voting::AtLeast { floor, .. } if floor == at(1, 5)));
+}
+
+/// A proposal that it has once acknowledged may follow after NEWLEADER.
+#[test]
+fn doubt_outlasts_the_epoch_of_an_interrupted_catch_up() {
+    let trust_with = |bug| {
+        planted::plant(bug);
+        let mut site = Site::of(3);
+        site.start(1, Identity { trust: Trust::Incomplete, ..member_of(7) }, at(1, 5));
+        let look = election::Event::Look { last_zxid: at(2, 1).zxid, current_epoch: 2, avoided: Avoided::new() };
+        site.queue.push_back((ServerId(1), Event::Election(look)));
+        site.wait(1);
+        site.servers[&ServerId(1)].0.saved.0.trust
+    };
+    assert_eq!([Some(Bug::DoubtEndsWithEpoch), None].map(trust_with), [Trust::Intact, Trust::Incomplete]);
+}
+
+#[test]
+fn the_only_intact_server_does_not_avoid_itself() {
+    let mut site = Site::of(3);
+    site.start(1, member_of(7), at(1, 5));
+    site.start(2, new(), at(0, 0));
+    assert_eq!(site.start(3, new(), at(0, 0)), Some(1));
+    for (id, own) in [(1, at(1, 5)), (2, at(0, 0)), (3, at(0, 0))] {
+        let avoided = Avoided::from_iter((id == 1).then_some((ServerId(1), 60_000)));
+        let look = election::Event::Look { last_zxid: own.zxid, current_epoch: own.epoch.0.into(), avoided };
+        site.queue.push_back((ServerId(id), Event::Election(look)));
+    }
+    site.wait(3);
+    assert_eq!(site.leader_of(1), Some(1));
 }
 
 #[test]

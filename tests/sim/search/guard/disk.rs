@@ -31,6 +31,8 @@ pub enum Mishap {
     Wiped,
     /// The log loses all but its first transaction.
     LostLog,
+    /// It loses its last one.
+    LostTail,
     LostIdentity,
     /// The server returns to its part of a rolling backup.
     OldVolume,
@@ -50,11 +52,12 @@ pub enum Mishap {
     Restored,
 }
 
-pub const MISHAPS: [Mishap; 12] = {
+pub const MISHAPS: [Mishap; 13] = {
     use Mishap::*;
     [
         Wiped,
         LostLog,
+        LostTail,
         LostIdentity,
         OldVolume,
         Cloned,

@@ -5,7 +5,7 @@ use std::hash::{Hash, Hasher};
 
 use ringkeeper_core::proto::election::Notification;
 use ringkeeper_core::proto::standing::Standing;
-use ringkeeper_core::types::{Instant, Zxid};
+use ringkeeper_core::types::{Instant, ServerId, Zxid};
 use ringkeeper_core::zab::election::{self, Avoided, Election, Timing};
 use ringkeeper_core::zab::guard::{Effect, Event, Guard, Save};
 use ringkeeper_core::zab::quorum::{QuorumVerifier, QuorumView};
@@ -47,6 +47,8 @@ struct Process {
     election: Election,
     role: Role,
     abstains: bool,
+    /// The server that its last notification has named.
+    candidate: ServerId,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -75,8 +77,9 @@ impl Ensemble {
         (disk.current, disk.lacks_file, disk.has_foreign_snapshot) = (disk.current.min(judged.epoch), false, false);
         let guard = Guard::new(id_of(me), number, "", disk.identity.clone(), disk.positions.clone());
         let election = Election::new(id_of(me), view, Timing::default(), false);
-        let role = Role::Looking;
-        self.processes[me] = Some(Process { voters, number, guard: Some(guard), election, role, abstains: false });
+        let (role, candidate) = (Role::Looking, id_of(me));
+        self.processes[me] =
+            Some(Process { voters, number, guard: Some(guard), election, role, abstains: false, candidate });
         self.look(me);
         for other in self.linked_with(me).iter() {
             self.tell(other, election::Event::LinkUp(id_of(me)));
@@ -143,6 +146,12 @@ impl Ensemble {
 
     pub fn leaders(&self) -> Ids {
         self.running().iter().filter(|server| self.role(*server) == Role::Serving(*server)).collect()
+    }
+
+    /// The servers that the running ones vote for.
+    pub fn candidates(&self) -> Ids {
+        let is_named = |id| self.processes.iter().flatten().any(|process| process.candidate == id);
+        (0..SERVERS_MAX).filter(|server| is_named(id_of(*server))).collect()
     }
 
     pub fn voters_of(&self, server: usize) -> Ids {
@@ -271,7 +280,10 @@ impl Ensemble {
         }
         for result in results {
             match result {
-                election::Effect::Send { to, notification } => send(index_of(to), Some(notification)),
+                election::Effect::Send { to, notification } => {
+                    process.candidate = notification.vote.leader;
+                    send(index_of(to), Some(notification));
+                }
                 election::Effect::Elected(elected) => process.role = Role::Elected(index_of(elected.vote.leader)),
                 election::Effect::Adopt(_) | election::Effect::VoterLooks(..) => {}
             }

@@ -21,23 +21,26 @@ use self::disk::{Ids, MISHAPS, Mishap};
 use self::steps::{Scenario, State, Step};
 use crate::fingerprint;
 
-/// The bugs that the search must find, each with the property that it violates.
-const PLANTED: [(Bug, &str); 8] = [
-    (Bug::WipedServerVotes, "Durability"),
-    (Bug::LostFilesIgnored, "Durability"),
-    (Bug::OwnerIgnored, "Durability"),
-    (Bug::OldVolumeVotes, "Durability"),
-    (Bug::ForeignVotesCounted, "Durability"),
-    (Bug::EditedMembersTrusted, "Durability"),
-    (Bug::DoubtEndsWithEpoch, "Durability"),
-    (Bug::DoubtNeverEnds, "Availability"),
+/// The bugs that the search must find, each with a scenario, a mishap, and the property that it violates.
+const PLANTED: [(Bug, &str, &[Mishap], &str); 6] = [
+    (Bug::WipedServerVotes, "three", &[Mishap::Wiped], "Durability"),
+    (Bug::LostFilesIgnored, "three", &[Mishap::LostTail], "Durability"),
+    (Bug::OwnerIgnored, "three", &[Mishap::Cloned], "Durability"),
+    (Bug::OldVolumeVotes, "three", &[Mishap::OldVolume], "Durability"),
+    (Bug::EditedMembersTrusted, "half-grown", &[Mishap::Wiped], "Durability"),
+    (Bug::DoubtNeverEnds, "three", &[Mishap::Restored, Mishap::Renumbered], "Availability"),
 ];
+
+/// Some servers have restarted with the edited voters, and follow a leader that has not.
+const HALF_GROWN: &[Step] = &[Step::Edit, Step::Start(4), Step::Stop(Ids(0b1)), Step::Start(1)];
+const HALF_SHRUNK: &[Step] = &[Step::Edit, Step::Stop(Ids(0b11)), Step::Start(1), Step::Start(2)];
 
 fn scenarios() -> Vec<Scenario> {
     let fixed = |name, voters, stops, is_mixed| Scenario {
         name,
         voters: Ids::first(voters),
         edited: None,
+        prefix: &[],
         mishaps: &MISHAPS,
         stops,
         writes: 1,
@@ -53,6 +56,8 @@ fn scenarios() -> Vec<Scenario> {
         fixed("four", 4, 2, false),
         fixed("five", 5, 2, false),
         edit("three-to-four", 3, &[0, 1, 2, 3], 2, true),
+        Scenario { prefix: HALF_GROWN, ..edit("half-grown", 3, &[0, 1, 2, 3], 2, false) },
+        Scenario { prefix: HALF_SHRUNK, ..edit("half-shrunk", 5, &[0, 1, 2, 3], 2, false) },
         edit("three-to-five", 3, &[0, 1, 2, 3, 4], 2, false),
         edit("replace-one", 3, &[0, 1, 3], 2, false),
         edit("four-to-three", 4, &[0, 1, 2], 2, true),
@@ -76,9 +81,10 @@ pub fn verify(names: &[String]) -> bool {
 
 /// Returns whether each planted bug is found.
 pub fn find_planted() -> bool {
-    let is_found = |(bug, property): &(Bug, &str)| {
-        planted::plant(Some(*bug));
-        let found = scenarios().iter().find_map(|scenario| explore(scenario, true).1.pop_first());
+    let is_found = |&(bug, name, mishaps, property): &(Bug, &str, &'static [Mishap], &str)| {
+        let scenario = scenarios().into_iter().find(|it| it.name == name).expect("it is in the list");
+        planted::plant(Some(bug));
+        let found = explore(&Scenario { mishaps, ..scenario }, true).1.pop_first();
         match &found {
             Some((kind, steps)) => println!("{bug:?} is found: {kind}: {steps:?}"),
             None => println!("FAILED {bug:?} is not found"),

@@ -13,6 +13,8 @@ pub struct Scenario {
     pub voters: Ids,
     /// The voters in each `zoo.cfg` after [`Step::Edit`].
     pub edited: Option<Ids>,
+    /// The search begins after these. They do not count towards the limits.
+    pub prefix: &'static [Step],
     /// At most one of them happens.
     pub mishaps: &'static [Mishap],
     /// How often any set of servers stops.
@@ -70,7 +72,11 @@ impl State {
         }
         write(&mut ensemble);
         let (mishap, victim, is_edited, has_edited_led, has_started, stops, writes) = Default::default();
-        State { ensemble, backup: backup.into(), mishap, victim, is_edited, has_edited_led, has_started, stops, writes }
+        let backup = backup.into();
+        let mut state =
+            State { ensemble, backup, mishap, victim, is_edited, has_edited_led, has_started, stops, writes };
+        scenario.prefix.iter().for_each(|step| state.take(*step, scenario).expect("the prefix is harmless"));
+        State { has_started, stops, writes, ..state }
     }
 
     pub fn steps(&self, scenario: &Scenario) -> Vec<Step> {
@@ -140,7 +146,7 @@ impl State {
     pub fn is_covered(&self, scenario: &Scenario) -> bool {
         let is_large = scenario.edited.is_some_and(|edited| (edited.0 ^ scenario.voters.0).count_ones() > 1);
         let old_leads = self.ensemble.leaders().iter().any(|it| self.ensemble.voters_of(it) == scenario.voters);
-        !self.ensemble.is_founded_again && !(is_large && old_leads && self.has_edited_led)
+        !(self.ensemble.is_founded_again || is_large && old_leads && self.has_edited_led)
     }
 
     fn voters(&self, scenario: &Scenario) -> Ids {
@@ -160,8 +166,9 @@ impl State {
         (self.mishap, self.victim, *hurt) = (Some(mishap), Some(victim), [victim].into_iter().collect());
         match mishap {
             Mishap::Wiped => disks[victim] = Disk::default(),
-            Mishap::LostLog => {
-                disks[victim].log.truncate(1);
+            Mishap::LostLog | Mishap::LostTail => {
+                let log = &mut disks[victim].log;
+                log.truncate(if mishap == Mishap::LostLog { 1 } else { log.len() - 1 });
                 disks[victim].lacks_file = true;
             }
             Mishap::LostIdentity => disks[victim].identity = Identity::default(),
@@ -202,7 +209,9 @@ impl State {
             absent & voters.0 != 0 && new.clone().any(is_quorum)
         };
         let may_wait = hides_write(scenario.voters) || hides_write(self.voters(scenario));
-        !may_wait && self.ensemble.would_serve_unguarded(Ids(present))
+        // As with Apache, an election stalls while a server votes for a stopped one that the others have removed.
+        let is_stalled = self.ensemble.candidates().0 & !self.voters(scenario).0 & !self.ensemble.running().0 != 0;
+        !may_wait && !is_stalled && self.ensemble.would_serve_unguarded(Ids(present))
     }
 }
 
