@@ -158,10 +158,12 @@ impl Plan {
 
     /// Why the state lacks something that its server may have acknowledged.
     pub fn shortfall(&self) -> Option<String> {
-        match self.evidence.awaits_copy {
-            true => Some("The server has lost its data, and waits for a copy from the leader".to_owned()),
-            false => self.evidence.shortfall(),
+        if self.evidence.awaits_copy {
+            return Some("The server has lost its data, and waits for a copy from the leader".to_owned());
         }
+        // A standalone server has no record of its segments.
+        let gap = self.state.log.gap_at_end(&self.dirs.log).filter(|_| !self.evidence.has_joined);
+        self.evidence.shortfall().or(gap.map(|path| format!("{} is missing", path.display())))
     }
 
     /// Why the member that owns the data would not vote with it, whatever the others have.

@@ -66,8 +66,27 @@ fn no_program_calls_data_complete_that_a_start_doubts() {
     let (check, backup, report) = ask("short");
     assert!(check.contains("The server will not vote"), "{check}");
     assert!(backup == Some(1) && !report.contains("Loses nothing"), "{backup:?}\n{report}");
+    let (first_steps, _) = report.split_once("Continue only if no server leads").expect(&report);
+    assert!(!first_steps.contains("initialize"), "the others may have the writes:\n{report}");
     server.spawn();
     wait_for("its doubt", || server.printed().contains("does not vote until it has caught up").then_some(()));
+}
+
+#[test]
+fn the_tools_name_a_missing_segment_of_a_standalone_server() {
+    let mut server = Server::run("");
+    server.client().call(&create("/early", None)).ok();
+    server.kill();
+    server.start();
+    server.client().call(&create("/late", None)).ok();
+    let last = segments::last_used(&server.log_dir()).unwrap().unwrap();
+    wait_for("a spare", || (segments::list(&server.log_dir()).unwrap().last()?.1 != last).then_some(()));
+    server.kill();
+    std::fs::remove_file(&last).unwrap();
+    let check = program().args(["check-config", "--strict"]).arg(server.config_path()).output().unwrap();
+    assert!(String::from_utf8([check.stdout, check.stderr].concat()).unwrap().contains("writes may be lost"));
+    let report = recover(&[server.config_path()]);
+    assert!(report.contains("May lose later writes") && !report.contains("initialize"), "{report}");
 }
 
 #[test]

@@ -43,6 +43,7 @@ pub fn run(options: &BackupOptions) -> Result<Verdict, Box<dyn Error>> {
     flock(&lock, FlockOperation::NonBlockingLockExclusive)
         .map_err(|_| format!("{} is in use by another backup, or by a server", output.display()))?;
     let has_data = directory(source).join("version-2").exists()
+        || !snapshot::list_by_name(&directory(source))?.is_empty()
         || Sources::find(&DataDirs::at(source, log.as_deref())).is_ok_and(|it| !it.snapshots.is_empty())
         || logs_of(source, log.as_deref()).is_ok();
     if !has_data {

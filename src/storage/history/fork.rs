@@ -14,7 +14,8 @@
 //! The newer history is the one with the later epoch. Within an epoch, it is the one with the last write. The files of
 //! the other history are moved to a separate directory before the replay, where recovery ignores them.
 //!
-//! An ensemble of Apache's servers continues in a new epoch instead, which is the subject of [`crate::history::dropped_tail`].
+//! An ensemble of Apache's servers continues in a new epoch instead, which is the subject of
+//! [`crate::history::dropped_tail`].
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

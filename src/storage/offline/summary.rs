@@ -84,6 +84,7 @@ impl Summary {
         let is_edited = member.is_some_and(|(_, members)| judged.former_members(me, members).is_some());
         // Data without an identity may be a standalone server's.
         let trust = if judged.trust == Trust::New { identity.trust } else { judged.trust };
+        let trust = if trust.is_trusted() && plan.shortfall().is_some() { Trust::Incomplete } else { trust };
         let doubt = Some(trust.word()).filter(|_| !trust.is_trusted()).or(is_edited.then_some("other voters"));
         let mut summary = Summary {
             ensemble: identity.ensemble.numbers.iter().map(|number| format!("{number:016x}")).collect(),

@@ -226,7 +226,7 @@ fn is_without_log(loaded: &Loaded, log_dir: &Path, sources: &Sources) -> Result<
     }
     let has_apache = sources.has_log(Side::Apache) && apache_history::History::open(log_dir, zxid)?.next().is_some();
     let has_native = segments::first_link(log_dir)?.is_some_and(|(_, link)| link.zxid <= zxid);
-    Ok(!has_apache && !(has_native && sources.has_log(Side::Native)))
+    Ok(!(has_apache || has_native && sources.has_log(Side::Native)))
 }
 
 /// Loads such a snapshot as the state after its last recorded transaction, if the digest confirms that. With `trust`,

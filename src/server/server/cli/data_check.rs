@@ -2,6 +2,7 @@
 
 use ringkeeper_storage::meta::identity;
 use ringkeeper_storage::open::Outcome;
+use ringkeeper_storage::snapshot;
 
 use crate::config::Config;
 use crate::config::running::ApacheProcess;
@@ -21,7 +22,12 @@ pub(super) fn check(config: &Config) -> (Vec<String>, Option<String>) {
     }
     let is_served = health::socket::is_served(&config.data_dir)
         || ApacheProcess::all().iter().any(|apache| apache.uses(&config.path));
-    if is_served || !dirs.snapshots.is_dir() || !dirs.log.is_dir() {
+    if is_served || !dirs.snapshots.is_dir() {
+        return (warnings, None);
+    } else if !dirs.log.is_dir() {
+        let has_snapshot = snapshot::list_by_name(&dirs.snapshots).is_ok_and(|files| !files.is_empty());
+        let missing = format!("{} is missing. Writes after the newest snapshot may be lost", dirs.log.display());
+        warnings.extend(has_snapshot.then_some(missing));
         return (warnings, None);
     }
     match data::inspect(config).map(|plan| (plan.outcome(data::role(config)), plan.doubt())) {
@@ -33,6 +39,7 @@ pub(super) fn check(config: &Config) -> (Vec<String>, Option<String>) {
             let why = judgement.why.or(doubt);
             warnings.extend(why.map(|why| format!("{why}. The server will not vote until it has caught up")));
         }
+        Ok((Outcome::Loads(None), Some(why))) => warnings.push(format!("{why}. Acknowledged writes may be lost")),
         Ok((Outcome::Loads(_), _)) => {}
         Err(error) => warnings.push(format!("The data is not checked: {error}")),
     }

@@ -182,33 +182,37 @@ fn steps(chosen: &Found, all: &[Found]) -> Vec<String> {
         steps.push(stop_and_run(chosen, format!("printf '\\n{TRUST_EMPTY}\\n' >>{}", config(chosen))));
     }
     let confirm = |dir: &Path| format!("touch {}", word(&dir.join(INITIALIZE)));
-    if needs_restore(chosen) || chosen.summary.doubt.is_some() {
-        steps.push(format!("On {host}, stop the server, and run: {}", confirm(data_dir)));
-    }
-    // Servers in doubt vote by themselves once all voters run. Otherwise, just enough of them for a quorum are
-    // confirmed, so that they cannot elect one of their own.
     let is_peer = |it: &&&Found| !it.summary.is_observer && it.data_dir != chosen.data_dir;
     let (intact, doubted): (Vec<&Found>, Vec<&Found>) =
         others.iter().filter(is_peer).partition(|it| it.summary.doubt.is_none() && it.summary.epoch > 0);
     let doubted: Vec<&Found> = doubted.into_iter().chain(set_aside.iter().filter(is_peer).copied()).collect();
     let is_everyone = chosen.voters > 0 && 1 + intact.len() + doubted.len() >= chosen.voters;
-    let lacking = if is_everyone { 0 } else { (chosen.voters / 2).saturating_sub(intact.len()) };
-    for (it, dir) in doubted.iter().filter_map(|it| Some((it, it.data_dir.as_ref()?))).take(lacking) {
-        steps.push(format!("Only if the voters that are not listed stay down: {}", stop_and_run(it, confirm(dir))));
+    let is_doubted = chosen.summary.doubt.is_some() && (chosen.summary.owner.is_some() || chosen.summary.epoch > 0);
+    if needs_restore(chosen) || is_doubted && is_everyone {
+        steps.push(format!("On {host}, stop the server, and run: {}", confirm(data_dir)));
     }
+    let others_too = "the other members that are stopped. Set up a lost one with its myid and no data.";
     if steps.is_empty() && chosen.is_running {
         let stopped =
             others.iter().filter(|it| !it.is_running).filter_map(|it| Some((&it.host, it.data_dir.as_ref()?)));
         steps.extend(stopped.map(|(host, dir)| format!("Start the server of {} on {host}.", word(dir))));
-        return if steps.is_empty() { vec!["Nothing to do: its server runs.".to_owned()] } else { steps };
+        steps.extend((chosen.voters > 1 && !is_everyone).then(|| format!("Start {others_too}")));
+    } else {
+        steps.push(format!("Start the server of {} on {host}, and then {others_too}", word(data_dir)));
     }
-    steps.push(format!(
-        "Start the server of {} on {host}, and then the other members that are stopped. Set up a lost one with its myid \
-         and no data.",
-        word(data_dir)
-    ));
+    // Servers in doubt vote by themselves once all voters run. Otherwise, just enough of them for a quorum are
+    // confirmed, so that they cannot elect one of their own.
+    let lacking = (chosen.voters / 2).saturating_sub(intact.len());
+    let own = Some(chosen).filter(|_| is_doubted && !needs_restore(chosen));
+    let waiting: Vec<&Found> = own.into_iter().chain(doubted.into_iter().take(lacking)).collect();
+    if !is_everyone && !waiting.is_empty() {
+        let condition = "Continue only if no server leads, and the voters that are not listed are lost for good.";
+        steps.push(format!("{condition} Otherwise compare them too: they may have later writes."));
+        steps.extend(waiting.iter().filter_map(|it| Some(stop_and_run(it, confirm(it.data_dir.as_ref()?)))));
+        steps.push("Start those servers again.".to_owned());
+    }
     steps.extend(has_refusal.then(|| format!("Once it has written a snapshot, remove {TRUST_EMPTY} again.")));
-    steps
+    if steps.is_empty() { vec!["Nothing to do: its server runs.".to_owned()] } else { steps }
 }
 
 fn word(path: &Path) -> String {
