@@ -186,7 +186,7 @@ def broken_connection(root: str, version: str) -> None:
                 # A write that is still sent on the broken link has an unknown outcome, and closes its connection.
                 wait("ringkeeper to notice", lambda: ours.output().count("Shutdown Follower") > number)
                 client.set("/counted", str(number).encode())
-                assert client.get("/counted")[1].version == number + 1
+                assert_kept(client.get("/counted")[1].version == number + 1, "a write was lost or doubled")
                 ensemble.wait_until_all_serve()
             assert not states, f"the client was {states}"
             assert ensemble.leader().kind == version
@@ -283,7 +283,7 @@ def observed(root, kinds, of=MasterServer):
             assert observer.metric("observer_master_id") != leader.number
             wait("the client to be connected", lambda: client.connected)
             wait("the session to be used", lambda: client.retry(client.exists, "/kept"))
-            assert client.client_id[0] == session, "the session was lost"
+            assert_kept(client.client_id[0] == session, "the session was lost")
             write_through(observer, "after")
             assert_same_trees(ensemble)
         finally:
@@ -335,7 +335,7 @@ class Load(threading.Thread):
         self.join(TIMEOUT_S)
         assert len(self.acknowledged) > 100, f"hardly anything was written: {self.error}"
         wait("the client to be connected", lambda: self.client.connected)
-        assert self.client.client_id[0] == self.session, "the session was lost"
+        assert_kept(self.client.client_id[0] == self.session, "the session was lost")
         there = set(self.client.retry(self.client.get_children, "/load"))
         lost = [number for number in self.acknowledged if f"n{number}" not in there]
         assert_kept(not lost, f"{len(lost)} of {len(self.acknowledged)} acknowledged writes are lost: {lost[:5]}")
