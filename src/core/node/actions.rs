@@ -20,7 +20,7 @@ use crate::zab::{election, guard, links};
 #[derive(Debug)]
 pub enum Action {
     /// Make all client shards serve this version of the tree, or stop serving.
-    Serve(Option<Serving>),
+    Serve(Option<Box<Serving>>),
     /// Make all client shards keep their connections and delay writes until there is a leader: see [`Effect::Hold`].
     Hold(Instant),
     /// See [`Effect::DropTree`].
@@ -132,11 +132,11 @@ pub fn each_action(mut output: Output, mut act: impl FnMut(Action)) {
                 Action::Hold(reads_until)
             }
             Effect::Serve(mode, tree, epoch) => {
-                act(Action::Serve(Some(Serving { mode, tree, epoch })));
+                act(Action::Serve(Some(Box::new(Serving { mode, tree, epoch }))));
                 act(elect(election::Event::Established { epoch: epoch.0.into() }));
                 Action::Announce(mode, epoch)
             }
-            Effect::ServeReadOnly(tree) => Action::Serve(Some(Serving::alone(Mode::ReadOnly, tree))),
+            Effect::ServeReadOnly(tree) => Action::Serve(Some(Box::new(Serving::alone(Mode::ReadOnly, tree)))),
             Effect::Unserve => {
                 // Clients get the results of committed writes before the server stops serving. If it serves clients
                 // again in the same turn, they get the writes after the new state.

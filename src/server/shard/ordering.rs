@@ -350,7 +350,7 @@ impl OrderingShard {
         each_action(output, |action| {
             self.test_hook.tell(DriverEvent::Action(&action));
             match action {
-                Action::Serve(serving) => self.serve(serving),
+                Action::Serve(serving) => self.serve(serving.map(|it| *it)),
                 Action::Hold(reads_until) => self.hold(reads_until),
                 Action::DropTree => self.tell_all(|| ToClients::DropTree),
                 Action::Publish(batch) => self.publish(*batch),

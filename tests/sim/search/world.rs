@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use ringkeeper_core::node::actions::{Action, Serving};
+use ringkeeper_core::node::actions::Action;
 use ringkeeper_core::node::elections::{self, Report};
 use ringkeeper_core::proto::election::Vote;
 use ringkeeper_core::request::messages::OrderingReply;
@@ -507,7 +507,7 @@ impl<'a> World<'a> {
         let process = self.servers[index(id)].running();
         for action in actions {
             match action {
-                Action::Serve(Some(Serving { mode, tree, epoch })) => process.cnxns.serve(mode.name(), tree, epoch),
+                Action::Serve(Some(it)) => process.cnxns.serve(it.mode.name(), it.tree, it.epoch),
                 Action::Serve(None) => process.cnxns.unserve(),
                 Action::DropTree => process.cnxns.drop_tree(),
                 Action::Hold(reads_until) => process.cnxns.hold(reads_until),
