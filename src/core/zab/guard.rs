@@ -111,6 +111,8 @@ pub struct Guard {
     voting: Voting,
     /// See [`Standing::needs_doubted`].
     needs_doubted: bool,
+    /// It is intact, and must judge the votes of those in doubt, who may not know of its pending configuration.
+    judges_doubted: bool,
     heard: BTreeMap<ServerId, Heard>,
     /// The ids of the voters in the last election. They outlast the connections.
     candidate_ids: BTreeMap<ServerId, EnsembleId>,
@@ -139,6 +141,7 @@ impl Guard {
             unguarded: BTreeSet::new(),
             voting: Voting::Free,
             needs_doubted: false,
+            judges_doubted: false,
             heard: BTreeMap::new(),
             candidate_ids: BTreeMap::new(),
             sightings: problems::Sightings::default(),
@@ -197,6 +200,7 @@ impl Guard {
             let is_kept = keeps_floor && poll.former.is_none() && !poll.awaited().is_empty();
             (self.voting, self.needs_doubted) = (if is_kept { self.voting } else { voting }, needs_doubted);
         }
+        self.judges_doubted = is_looking && view.pending().is_some() && self.identity.trust.is_trusted();
         self.share_identity(election);
         let problems = if is_tick { self.problems(now, view, is_looking) } else { self.verdict.problems.clone() };
         self.report(problems, effects);
@@ -403,7 +407,8 @@ impl Guard {
         if self.is_foreign(from) || self.is_foreign(notification.vote.leader) {
             return Some(election::Event::Refused(from));
         }
-        if self.suspects(from) {
+        let is_doubted = self.standing_of(from).is_some_and(|it| !it.trust.is_trusted());
+        if self.suspects(from) || is_doubted && self.judges_doubted && !self.needs_doubted {
             notification.vote.zxid = (notification.state == ServerState::Looking).then_some(IN_DOUBT_ZXID)?;
         }
         Some(election::Event::Received { from, notification })

@@ -95,7 +95,7 @@ impl Poll<'_> {
 
     fn may_vote_in_doubt(&self, floor: Position) -> bool {
         // An absent leader may still win an intact server back, unless the next one needs the promise of each.
-        let is_needed = self.lacks_quorum() || self.are_all_present();
+        let is_needed = self.lacks_quorum() || self.view.is_voter(self.me) && self.are_all_present();
         let is_unclear = self.has_conflict || self.candidates().any(|(_, it)| it.position > floor);
         // Files that are set aside may be repaired, so they are not given up for less.
         let reaches = |last| self.candidates().any(|(_, it)| it.is_intact && it.position.zxid >= last);

@@ -252,6 +252,8 @@ fn the_operator_can_confirm_a_wiped_server() {
 fn a_majority_in_doubt_elects_the_newest_once_all_are_there() {
     let mut site = Site::of(5);
     assert_eq!(site.start(1, member_of(7), at(1, 5)), None);
+    let (guard, _) = site.servers.get_mut(&ServerId(1)).unwrap();
+    guard.positions.others.extend((2..=5).map(|id| (ServerId(id), at(1, 5))));
     (2..5).for_each(|id| assert_eq!(site.start(id, new(), at(0, 0)), None));
     site.start(5, new(), at(0, 0));
     assert_eq!([1, 2, 3, 4, 5].map(|id| site.leader_of(id)), [Some(1); 5]);
