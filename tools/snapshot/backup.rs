@@ -149,7 +149,8 @@ fn copy(source: &Path, log: Option<&Path>, output: &Path, skips_corruption: bool
         // Later transactions belong to this snapshot.
         let base = later.last().map_or(newest.zxid, |oldest| oldest.zxid);
         missed(have, base);
-        (have, copied.has_gap) = (base, true);
+        // A restore removes the log on purpose.
+        (have, copied.has_gap) = (base, begin.counter() != u32::MAX);
     }
     let begin = have;
     loop {
