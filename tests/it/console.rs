@@ -366,9 +366,9 @@ fn the_leader_tells_how_far_the_others_are() {
         let ensemble = told(&admin(leader), "ensemble");
         let members = ensemble["members"].as_array().expect("a list").clone();
         let followers = members.iter().filter(|member| member["role"] == "follower" && member["behind"] == 0).count();
-        (followers == 2).then_some(members)
+        let observers = members.iter().filter(|member| member["role"] == "observer").count();
+        ((followers, observers) == (2, 1)).then_some(members)
     });
-    assert_eq!(members.iter().filter(|member| member["role"] == "observer").count(), 1, "{members:?}");
     assert_eq!(members[leader]["role"], "leader");
     let is_well = |overview: &serde_json::Value| overview["problems"] == serde_json::json!([]);
     let overview = wait_for("the status of all", || Some(told(&admin(leader), "overview")).filter(is_well));

@@ -116,7 +116,7 @@ fn stop_waits_until_the_process_has_exited() {
     let server = Server::new("");
     let script = "trap 'exec sleep 0.5' TERM; echo; read line";
     let mut command = Command::new("sh");
-    command.args(["-c", script, "org.apache.zookeeper.server.quorum.QuorumPeerMain"]);
+    command.args(["-c", script, "org.apache.zookeeper.server.quorum.QuorumPeerMain"]).arg(server.config_path());
     let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("sh can be run");
     process.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("the trap is set");
     let data_dir = server.dir.path().join("data");

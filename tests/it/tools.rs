@@ -873,7 +873,7 @@ fn a_state_of_any_time_that_the_log_has_can_be_had() {
     assert_eq!((beyond.code, beyond.err.contains("the log ends at")), (Some(2), true), "{}", beyond.err);
     fs::remove_file(&segments(&log)[0]).unwrap();
     let missing = run(snapshot_tool(&["at", "200", text(&log)]));
-    assert_eq!((missing.code, missing.err.contains("the transactions 0x1 to 0x")), (Some(2), true), "{}", missing.err);
+    assert_eq!((missing.code, missing.err.contains("01 is missing: ")), (Some(2), true), "{}", missing.err);
     let earlier = run(snapshot_tool(&["at", "2", text(&log)]));
-    assert_eq!((earlier.code, earlier.err.contains("the transactions 0x1 to 0x")), (Some(2), true), "{}", earlier.err);
+    assert_eq!((earlier.code, earlier.err.contains("01 is missing: ")), (Some(2), true), "{}", earlier.err);
 }

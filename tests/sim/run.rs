@@ -53,7 +53,8 @@ impl Scratch {
         let memory = PathBuf::from("/dev/shm");
         let parent = if memory.is_dir() { memory } else { std::env::temp_dir() };
         let run = RUNS.fetch_add(1, Ordering::Relaxed);
-        let path = parent.join(format!("ringkeeper-sim-{}-{run}", std::process::id()));
+        // Servers send their directory to each other, so its length must not differ between runs.
+        let path = parent.join(format!("ringkeeper-sim-{:08}-{run:09}", std::process::id()));
         fs::create_dir_all(&path).expect("the scratch directory can be written to");
         Scratch(path)
     }

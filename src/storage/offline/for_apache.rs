@@ -255,6 +255,9 @@ mod tests {
     fn a_member_in_doubt_is_refused_and_another_keeps_its_id() {
         let dir = directory_of("for-apache-doubt", 1..=20, &[10]);
         let error = || prepare(&DataDirs::same(dir.path()), false, true, true).err().map(|error| error.to_string());
+        dir.write("currentEpoch", "1");
+        dir.write("acceptedEpoch", "1");
+        apache_guard::set(dir.path()).unwrap();
         identity::discard(dir.path()).unwrap();
         assert!(error().is_some_and(|error| error.contains("in doubt (incomplete)")));
         let mut member = ringkeeper_core::zab::identity::Identity::default();
