@@ -259,7 +259,8 @@ mod tests {
         dir.write("acceptedEpoch", "1");
         apache_guard::set(dir.path()).unwrap();
         identity::discard(dir.path()).unwrap();
-        assert!(error().is_some_and(|error| error.contains("in doubt (incomplete)")));
+        crate::meta::open_segments::note(&DataDirs::same(dir.path()), &[]).unwrap();
+        assert!(error().is_some_and(|error| error.contains("in doubt (incomplete)")), "{:?}", error());
         let mut member = ringkeeper_core::zab::identity::Identity::default();
         (member.ensemble.numbers, member.ensemble.is_bound) = ([7].into(), true);
         identity::save(dir.path(), &member).unwrap();
