@@ -15,7 +15,7 @@
 //! the other history are moved to a separate directory before the replay, where recovery ignores them.
 //!
 //! An ensemble of Apache's servers continues in a new epoch instead, which is the subject of
-//! [`crate::history::dropped_tail`].
+//! `dropped_tail.rs`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -60,7 +60,7 @@ pub fn note(snapshot_dir: &Path, taken: SnapshotId) -> Result<(), StorageError> 
     write(snapshot_dir, &taken.to_text())
 }
 
-/// Like [`note`], for the snapshot that a start has loaded. On a full disk, a marker stays if [`check`] accepts it.
+/// Like [`note`], for the snapshot that a start has loaded. On a full disk, a marker stays if `check` accepts it.
 pub fn note_loaded(snapshot_dir: &Path, loaded: SnapshotId) -> Result<(), StorageError> {
     match note(snapshot_dir, loaded) {
         Err(error)
