@@ -1,4 +1,4 @@
-//! Reads the files of logs one after the other, for `dump` and `stats`, and reports what is missing.
+//! Reads log files in order, for `dump` and `stats`, and reports what is missing.
 
 use std::error::Error;
 use std::fs;

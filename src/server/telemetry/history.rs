@@ -42,7 +42,7 @@ pub const COLUMNS: [&str; 14] = [
 const PEAKS: [bool; COLUMNS.len()] =
     [false, false, true, false, true, false, true, false, true, false, true, false, false, false];
 
-/// The figures of a second or a minute. A latency without a sample is NaN, and `null` in JSON.
+/// The metrics of a second or a minute. A latency without a sample is NaN, and `null` in JSON.
 pub type Row = [f32; COLUMNS.len()];
 
 /// The row for a time in which the server was down.
