@@ -80,8 +80,13 @@ struct CachedCrl {
 }
 
 impl CachedCrl {
-    /// Downloads the list, unless it is unchanged.
-    async fn download(&mut self, address: &str) -> Result<(), String> {
+    /// Downloads the list, unless it is unchanged. `now` is in seconds since 1970.
+    async fn download(&mut self, address: &str, now: i64) -> Result<(), String> {
+        // A web server may call a new file unchanged, if its modification time is fixed or has gone back. An expired
+        // list would then refuse all certificates until a restart.
+        if self.list.as_ref().is_some_and(|lists| lists.iter().any(|list| list.ended(now).is_some())) {
+            self.conditions.clear();
+        }
         let Some(Fetched { body, conditions }) = fetch(address, None, &self.conditions).await? else { return Ok(()) };
         // A list that cannot be read may revoke any certificate.
         (self.list, self.conditions) = (None, HeaderMap::new());
@@ -175,7 +180,7 @@ impl RevocationChecker {
             addresses.clear();
         }
         for address in addresses {
-            match self.list(&address).await.and_then(|list| any_has(&list)) {
+            match self.list(&address, now).await.and_then(|list| any_has(&list)) {
                 Ok(is_revoked) => return Ok(is_revoked),
                 Err(why) => reasons.push(format!("{address}: {why}")),
             }
@@ -220,7 +225,7 @@ impl RevocationChecker {
         named.list.clone()
     }
 
-    async fn list(&self, address: &str) -> Result<Rc<[Crl]>, String> {
+    async fn list(&self, address: &str, now: i64) -> Result<Rc<[Crl]>, String> {
         let named = {
             let mut lists = self.lists.borrow_mut();
             if lists.len() >= CRLS_MAX && !lists.contains_key(address) {
@@ -230,7 +235,7 @@ impl RevocationChecker {
         };
         let mut named = named.lock().await;
         if named.asked.as_ref().is_none_or(|(at, _)| at.elapsed() >= CACHE_TTL) {
-            let result = named.download(address).await;
+            let result = named.download(address, now).await;
             named.asked = Some((Instant::now(), result));
         }
         match (&named.list, &named.asked) {
@@ -262,23 +267,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unchanged_list_is_not_downloaded_again() {
+    fn an_unchanged_list_is_not_downloaded_again_until_it_expires() {
         let list = std::fs::read(ringkeeper_testkit::repository().join("fuzz/corpus/certificates/list")).unwrap();
         let both = "if-none-match: \"a\"|if-modified-since: Monday";
-        // The expected conditions, the response, and whether there is a list afterwards.
+        let (valid, expired) = (0, i64::MAX);
+        // The time, the expected conditions, the response, and whether there is a list afterwards.
         let steps = [
-            ("", "200 OK\r\nETag: \"a\"\r\nLast-Modified: Monday\r\nDate: Friday", list.clone(), true),
-            (both, "304 Not Modified", Vec::new(), true),
-            (both, "200 OK\r\nETag: \"b\"", b"corrupt".to_vec(), false),
-            ("", "304 Not Modified", Vec::new(), false),
-            ("", "200 OK\r\nLast-Modified: Friday\r\nDate: Friday", list.clone(), true),
-            ("", "200 OK", list, true),
+            (valid, "", "200 OK\r\nETag: \"a\"\r\nLast-Modified: Monday\r\nDate: Friday", list.clone(), true),
+            (valid, both, "304 Not Modified", Vec::new(), true),
+            (valid, both, "200 OK\r\nETag: \"b\"", b"corrupt".to_vec(), false),
+            (valid, "", "304 Not Modified", Vec::new(), false),
+            (valid, "", "200 OK\r\nLast-Modified: Friday\r\nDate: Friday", list.clone(), true),
+            (valid, "", "200 OK\r\nETag: \"c\"", list.clone(), true),
+            (expired, "", "200 OK", list, true),
         ];
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = format!("http://{}/ca.crl", listener.local_addr().unwrap());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let mut cached = CachedCrl::default();
-        for (expected, head, body, has_list) in steps {
+        for (now, expected, head, body, has_list) in steps {
             let listener = listener.try_clone().unwrap();
             let server = thread::spawn(move || {
                 let mut stream = listener.accept().unwrap().0;
@@ -287,7 +294,7 @@ mod tests {
                 stream.write_all(&[format!("HTTP/1.1 {head}\r\n\r\n").as_bytes(), &body].concat()).unwrap();
                 conditions.join("|")
             });
-            let result = runtime.block_on(cached.download(&address));
+            let result = runtime.block_on(cached.download(&address, now));
             assert_eq!(server.join().unwrap(), expected, "{head}");
             assert_eq!((result.is_ok(), cached.list.is_some()), (has_list, has_list), "{head}: {result:?}");
         }
