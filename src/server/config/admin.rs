@@ -26,6 +26,8 @@ pub struct AdminServer {
     pub idle_timeout: Duration,
     /// The configuration sets one of these keys, so the AdminServer does not only run by default.
     pub asked_for: bool,
+    /// `admin.enableServer` is not set. Apache 3.10 then has no AdminServer.
+    pub enabled_by_default: bool,
     /// `None`: the port serves plain HTTP only.
     pub tls: Option<AdminTls>,
     /// `admin.snapshot.enabled`, and the time from one snapshot to the next.
@@ -122,6 +124,7 @@ pub(super) fn read(settings: &mut Settings, in_ensemble: bool) -> Result<Option<
         command_url: settings.text("admin.commandURL").to_string(),
         idle_timeout: millis(settings, "admin.idleTimeout"),
         asked_for: keys.into_iter().any(|key| settings.get(key).is_some()),
+        enabled_by_default: settings.get("admin.enableServer").is_none(),
         tls,
         // Apache takes the same number for microseconds here, and scripts that take a snapshot each minute rely on it.
         snapshot: settings.is_on("admin.snapshot.enabled").then(|| Duration::from_micros(interval)),

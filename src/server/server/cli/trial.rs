@@ -116,7 +116,7 @@ fn run(
     report.add_config(&moved);
     let moved = moved.ok().map(|loaded| loaded.config);
     let servers = Servers::survey(path, environment, &members, moved.as_ref());
-    report.add_servers(&servers);
+    report.add_servers(&servers, moved.as_ref());
     servers.check_versions()?;
 
     scratch.write_id(id)?;

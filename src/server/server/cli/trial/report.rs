@@ -66,8 +66,16 @@ impl Report {
         }
     }
 
-    pub(super) fn add_servers(&mut self, servers: &Servers) {
+    pub(super) fn add_servers(&mut self, servers: &Servers, moved: Option<&Config>) {
         self.versions = servers.versions.iter().cloned().collect();
+        let admin = moved.and_then(|config| config.admin_server.as_ref());
+        if let Some(admin) = admin.filter(|admin| admin.enabled_by_default && servers.may_have_defaults_of_3_10()) {
+            self.notes.push(format!(
+                "ringkeeper would open the AdminServer on port {}, which Apache 3.10 disables by default. Set \
+                 admin.enableServer, and see \"From 3.10\" in docs/moving.md.",
+                admin.addr.port
+            ));
+        }
         self.notes.extend(servers.warnings().into_iter().map(|warning| format!("The Java option {warning}")));
         for (at, (_, option)) in servers.lost.iter().enumerate() {
             let mut holders = servers.lost.iter().enumerate().filter(|(_, (_, other))| other == option).peekable();
@@ -186,5 +194,27 @@ impl Observed {
             let _ = write!(text, "\n\nA similar load, for a test ensemble:\n  {command}");
         }
         text + "\n"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_admin_server_that_apache_does_not_open_is_noted() {
+        let is_noted = |versions: &[&str], line: &str| {
+            let (path, text) = (Path::new("zoo.cfg"), format!("dataDir=/d\nclientPort=1\n{line}"));
+            let (mut report, mut servers) = (Report::new(path), Servers::default());
+            servers.versions.extend(versions.iter().map(ToString::to_string));
+            report.add_servers(&servers, Some(&Config::parse(text.as_bytes(), path).unwrap().config));
+            report.to_text().contains("would open the AdminServer")
+        };
+        assert!(is_noted(&["3.9.7", "3.10.0"], ""));
+        assert!(is_noted(&["3.10.0"], "admin.serverPort=9090"));
+        assert!(is_noted(&[], ""));
+        assert!(!is_noted(&["3.9.7"], ""));
+        assert!(!is_noted(&["3.10.0"], "admin.enableServer=true"));
+        assert!(!is_noted(&["3.10.0"], "admin.enableServer=false"));
     }
 }

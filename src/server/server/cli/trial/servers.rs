@@ -101,14 +101,15 @@ impl Servers {
 
     /// Errors: a member is too old for ringkeeper to join it.
     pub(super) fn check_versions(&self) -> Result<(), String> {
-        let is_old = |version: &&String| {
-            let mut numbers = version.split('.').map(str::parse::<u32>);
-            matches!((numbers.next(), numbers.next()), (Some(Ok(major)), Some(Ok(minor))) if (major, minor) < VERSION_MIN)
-        };
-        match self.versions.iter().find(is_old) {
+        match self.versions.iter().find(|version| is_before(version, VERSION_MIN)) {
             Some(old) => Err(format!("a member runs Apache {old}. The trial and a rolling upgrade need 3.8 or later")),
             None => Ok(()),
         }
+    }
+
+    /// Also true if no member reports its version, as when all client ports use TLS.
+    pub(super) fn may_have_defaults_of_3_10(&self) -> bool {
+        self.versions.is_empty() || self.versions.iter().any(|version| !is_before(version, (3, 10)))
     }
 
     /// The memory of an Apache member on this machine.
@@ -129,6 +130,12 @@ impl Servers {
         };
         members.members().filter(|member| member.votes()).filter(is_absent).map(|member| member.id).collect()
     }
+}
+
+/// False for a malformed version.
+fn is_before(version: &str, release: (u32, u32)) -> bool {
+    let mut numbers = version.split('.').map(str::parse::<u32>);
+    matches!((numbers.next(), numbers.next()), (Some(Ok(major)), Some(Ok(minor))) if (major, minor) < release)
 }
 
 /// Whether two files describe one ensemble. A member's own file may name it by a wildcard address.
@@ -177,8 +184,33 @@ fn properties(host: &str, admin: &AdminServer) -> Option<SystemProperties> {
     let all: BTreeMap<String, Value> = serde_json::from_slice(response.body()).ok()?;
     let mut properties: SystemProperties =
         all.into_iter().filter_map(|(name, value)| Some((name, value.as_str()?.to_owned()))).collect();
-    // The server sets it by itself, for TLS.
-    properties.remove("zookeeper.authProvider.x509");
+    remove_derived(&mut properties);
     let command = properties.get("sun.java.command")?;
     APACHE_CLASSES.iter().any(|class| command.starts_with(class)).then_some(properties)
+}
+
+/// Removes the properties that Apache sets by itself, for TLS. An operator could not get rid of them.
+fn remove_derived(properties: &mut SystemProperties) {
+    properties.remove("zookeeper.authProvider.x509");
+    // Source: `X509Util.createTrustManager` of 3.8.
+    let is_on = |key| properties.get(&format!("zookeeper.ssl.{key}")).is_some_and(|it| it.eq_ignore_ascii_case("true"));
+    if ["crl", "ocsp", "quorum.crl", "quorum.ocsp"].into_iter().any(is_on) {
+        properties.remove("com.sun.net.ssl.checkRevocation");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_property_that_apache_sets_for_crls_is_not_a_java_option() {
+        let name = "com.sun.net.ssl.checkRevocation";
+        for (crl, remains) in [("true", false), ("false", true)] {
+            let pairs = [(name, "true"), ("zookeeper.ssl.quorum.crl", crl)];
+            let mut properties = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+            remove_derived(&mut properties);
+            assert_eq!(properties.contains_key(name), remains);
+        }
+    }
 }
