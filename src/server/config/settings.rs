@@ -185,8 +185,14 @@ impl Settings {
     /// Apache turns an unknown key into a system property, which a later release may read.
     fn warn_of_unknown(&mut self, name: &str, place: KeyLocation) {
         let miss = keys::nearest(name);
-        if keys::is_about_security(name) || miss.is_some_and(|miss| keys::is_about_security(miss.name)) {
-            let meant = miss.map_or_else(String::new, |miss| format!("; did you mean `{}`?", miss.name));
+        let is_about_security =
+            keys::is_about_security(name) || miss.is_some_and(|miss| keys::is_about_security(miss.name));
+        // Such as `zookeeper.sasl.client`, which has no effect without the prefix either.
+        let is_harmless =
+            miss.is_some_and(|miss| !miss.loses_intent() && name.strip_prefix("zookeeper.") == Some(miss.name));
+        if is_about_security && !is_harmless {
+            let meant = miss.filter(keys::NearMiss::loses_intent);
+            let meant = meant.map_or_else(String::new, |miss| format!("; did you mean `{}`?", miss.name));
             let what = format!("{name}: {}{meant}", keys::NOT_ENFORCED);
             return self.warnings.push(Warning { misleads: true, is_unenforced: true, ..Warning::new(place, what) });
         }

@@ -206,7 +206,8 @@ fn unknown_keys_about_security_are_not_enforced() {
         Config::parse(text.as_bytes(), Path::new("zoo.cfg")).unwrap().warnings
     };
     let unknown = "ssl.server.crl ssl.quorum.new sasl.mechanisms kerberos.new quorum.auth.new admin.requireTls \
-        metricsProvider.httpsPort metricsProvider.ssl.need.client.auth enforceACLs strict_acl skipacl sslquorum";
+        metricsProvider.httpsPort metricsProvider.ssl.need.client.auth enforceACLs strict_acl skipacl sslquorum \
+        zookeeper.ssl.clientAuth";
     for key in unknown.split(' ') {
         let last = warnings(key).pop().unwrap();
         assert!(
@@ -214,10 +215,20 @@ fn unknown_keys_about_security_are_not_enforced() {
             "{last}"
         );
     }
-    let harmless = "accessLog oracleHome admin.threads client.secure sasl.client.username ssl.client.keyStore.location";
+    assert!(!warnings("metricsProvider.httpsPort").pop().unwrap().what.contains("did you mean"));
+    let harmless = "accessLog oracleHome admin.threads client.secure sasl.client.username ssl.client.keyStore.location \
+        jaasLoginRenew quorum.auth.learner.loginContext quorum.auth.server.loginContext zookeeper.sasl.client";
     for key in harmless.split(' ') {
         assert!(!warnings(key).iter().any(|warning| warning.is_unenforced || warning.misleads), "{key}");
     }
+}
+
+#[test]
+fn a_negative_limit_on_a_multi_read_disables_it() {
+    let text = b"multiRead.maxOps=-1\nmultiRead.maxResponseBytes=-1\ndataDir=/d\nclientPort=1";
+    let Loaded { config, warnings, .. } = Config::parse(text, Path::new("zoo.cfg")).unwrap();
+    assert_eq!((config.multi_read_ops_max, config.multi_read_reply_bytes_max), (None, None));
+    assert!(!warnings.iter().any(|warning| warning.misleads), "{warnings:?}");
 }
 
 const MEMBERS: &str = "server.1=h:1:2\nserver.2=h:3:4\nserver.3=h:5:6";

@@ -78,6 +78,7 @@ const STORES_FOLLOWED: &str = "the server reloads key stores and trust stores wh
 const STORE_KIND: &str = "the server recognizes the type of a store from its content";
 const NO_PROTECTION: &str = "it protects nothing, also in Apache 3.10.0; see ssl.clientAuth and enforce.auth.schemes";
 const CLIENTS: &str = "only clients use it";
+const LOGIN_CONTEXT: &str = "the key ends in saslLoginContext";
 const TICKETS: &str = "MIT's library renews the tickets";
 const SHARDS: &str = "each thread serves its own connections; see ringkeeper.cores";
 const COMMIT: &str = "ringkeeper has no commit processor";
@@ -245,8 +246,8 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
         .does("refuses requests that waited longer"),
     honoured("largeRequestThreshold", property(-1, MAX_INT, "bytes; -1: off"), "-1")
         .does("size above which requests are large"),
-    honoured("multiRead.maxOps", property(0, MAX_INT, "reads; 0: no limit"), "0").does("limit on a multiRead"),
-    honoured("multiRead.maxResponseBytes", property(0, MAX_INT, "bytes; 0: no limit"), "0")
+    honoured("multiRead.maxOps", any_property("reads; 0 or less: no limit"), "0").does("limit on a multiRead"),
+    honoured("multiRead.maxResponseBytes", any_property("bytes; 0 or less: no limit"), "0")
         .does("limit on its reply"),
     honoured("largeRequestMaxBytes", property(1, MAX_INT, "bytes"), "104857600")
         .does("limit on outstanding large requests"),
@@ -445,6 +446,10 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
     no_effect("kerberos.canonicalizeHostNames", Text, "", "principals have the host names of the server.N lines"),
     no_effect("kerberos.minReLoginTimeMs", Text, "", TICKETS),
     no_effect("kerberos.shutdownTimeoutMs", Text, "", TICKETS),
+    // Apache 3.10.0 ignores these three, but many guides have them. As unknown keys, they would fail a trial.
+    no_effect("jaasLoginRenew", Text, "", TICKETS),
+    no_effect("quorum.auth.learner.loginContext", Text, "QuorumLearner", LOGIN_CONTEXT),
+    no_effect("quorum.auth.server.loginContext", Text, "QuorumServer", LOGIN_CONTEXT),
     honoured("security.auth_to_local", Text, "DEFAULT").does("maps principals to identities").takes("rules"),
     no_effect("letAnySaslUserDoX", Text, "", "it would give each user with a login the rights of one of them"),
 
