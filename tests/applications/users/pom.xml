@@ -94,6 +94,11 @@
           <groupId>io.netty</groupId><artifactId>netty-transport-native-epoll</artifactId>
           <version>4.1.138.Final</version>
         </dependency>
+        <!-- Optional since 3.10. Without it, the clients of ClientSSLTest that use OpenSSL never connect. -->
+        <dependency>
+          <groupId>io.netty</groupId><artifactId>netty-tcnative-boringssl-static</artifactId>
+          <version>2.0.84.Final</version>
+        </dependency>
         <dependency>
           <groupId>ch.qos.logback</groupId><artifactId>logback-classic</artifactId><version>1.5.37</version>
         </dependency>
