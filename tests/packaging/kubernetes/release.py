@@ -12,6 +12,8 @@ REPO = Path(__file__).resolve().parents[3]
 CHART = str(REPO / "packaging/chart")
 # The namespace of kubectl's context. test.sh runs scenarios at the same time, in different namespaces.
 NAMESPACE = os.environ.get("NAMESPACE", "default")
+# A server that is starting or stopping may accept a connection and never reply.
+PROBE_SECONDS = 10
 
 
 def run(*command: str) -> str:
@@ -81,7 +83,7 @@ class Release:
     def mode(self, pod: str) -> str:
         """Works with both kinds of servers."""
         script = "exec 3<>/dev/tcp/localhost/2181; printf srvr >&3; cat <&3"
-        answer = kubectl("exec", pod, "--", "bash", "-c", script)
+        answer = kubectl("exec", pod, "--", "timeout", str(PROBE_SECONDS), "bash", "-c", script)
         return next((line.split()[1] for line in answer.splitlines() if line.startswith("Mode: ")), "")
 
     def leader(self) -> str:
