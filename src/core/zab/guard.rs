@@ -111,12 +111,10 @@ pub struct Guard {
     voting: Voting,
     /// See [`Standing::needs_doubted`].
     needs_doubted: bool,
-    /// It is intact, and must judge the votes of those in doubt, who may not know of its pending configuration.
-    judges_doubted: bool,
     heard: BTreeMap<ServerId, Heard>,
     /// The ids of the voters in the last election. They outlast the connections.
     candidate_ids: BTreeMap<ServerId, EnsembleId>,
-    sightings: problems::Sightings,
+    sightings: BTreeMap<ServerId, problems::Sighting>,
     verdict: Verdict,
 }
 
@@ -141,19 +139,15 @@ impl Guard {
             unguarded: BTreeSet::new(),
             voting: Voting::Free,
             needs_doubted: false,
-            judges_doubted: false,
             heard: BTreeMap::new(),
             candidate_ids: BTreeMap::new(),
-            sightings: problems::Sightings::default(),
+            sightings: BTreeMap::new(),
             verdict: Verdict::default(),
         }
     }
 
     pub fn standing_for(&self, peer: ServerId) -> Standing {
-        let process_of = |leader| match leader == self.me {
-            true => self.process,
-            false => self.standing_of(leader).map_or(0, |standing| standing.process),
-        };
+        let process = |id| if id == self.me { self.process } else { self.standing_of(id).map_or(0, |it| it.process) };
         let (trust, own) = (self.identity.trust, self.positions.own);
         Standing {
             process: self.process,
@@ -163,7 +157,7 @@ impl Guard {
             needs_doubted: self.needs_doubted,
             position: self.position,
             committed: if trust.is_trusted() { own } else { own.within(self.position) },
-            leader: self.leader.map(|leader| (leader, process_of(leader))),
+            leader: self.leader.map(|leader| (leader, process(leader))),
             remembered: self.positions.others.get(&peer).copied(),
             lineage: self.identity.lineage.clone(),
             data_dir: Arc::clone(&self.data_dir),
@@ -200,15 +194,18 @@ impl Guard {
             let is_kept = keeps_floor && poll.former.is_none() && !poll.awaited().is_empty();
             (self.voting, self.needs_doubted) = (if is_kept { self.voting } else { voting }, needs_doubted);
         }
-        self.judges_doubted = is_looking && view.pending().is_some() && self.identity.trust.is_trusted();
         self.share_identity(election);
         let problems = if is_tick { self.problems(now, view, is_looking) } else { self.verdict.problems.clone() };
-        self.report(problems, effects);
-        if is_looking && (begins || self.voting != voting_before) {
-            self.vote(!begins, effects);
+        effects.extend(self.new_verdict(problems).map(Effect::Report));
+        let round = (is_looking && (begins || self.voting != voting_before)).then(|| self.new_round(!begins));
+        // An intact server judges the votes of those in doubt, who may not know of its pending configuration.
+        let judges_doubted = is_looking && view.pending().is_some() && self.identity.trust.is_trusted();
+        let events = round.into_iter().flatten().chain(passed);
+        effects.extend(events.filter_map(|event| self.screen(event, judges_doubted)).map(Effect::Election));
+        if self.saving.is_none() && !self.has_save_failed {
+            self.saving = self.next_save(is_tick);
+            effects.extend(self.saving.clone().map(Effect::Save));
         }
-        effects.extend(passed.and_then(|event| self.screen(event)).map(Effect::Election));
-        self.save(is_tick, effects);
         // A vote carries the standing too.
         if is_tick || is_new_peer || !begins && self.standing_for(self.me) != before {
             effects.push(Effect::Announce);
@@ -298,7 +295,7 @@ impl Guard {
             self.candidate_ids.insert(from, standing.ensemble.clone());
         }
         if election.view().current().member(from).is_some() {
-            self.sightings.note(now, from, &standing, self.leader);
+            self.sightings.entry(from).or_default().note(now, &standing, self.leader);
             if standing.leader.is_some() && standing.ensemble.is_same(&self.identity.ensemble) {
                 self.positions.others.insert(from, standing.committed);
             }
@@ -323,14 +320,11 @@ impl Guard {
     /// the former one while a voter still has another list.
     fn acknowledging_members(&self, election: &Election) -> Arc<QuorumVerifier> {
         let own = election.view().current();
-        let other = |id| {
-            let config = self.heard.get(&id)?.config.as_ref();
-            config.filter(|it| it.version() == own.version() && have_other_quorums(it, own))
-        };
+        let differs = |it: &&Arc<QuorumVerifier>| it.version() == own.version() && have_other_quorums(it, own);
+        let other = |id| self.heard.get(&id)?.config.as_ref().filter(differs);
         let is_edited = self.identity.owner == Some(self.me) && own.voters().any(|id| other(id).is_some());
-        Arc::clone(
-            other(election.vote().leader).or(self.identity.members.as_ref().filter(|_| is_edited)).unwrap_or(own),
-        )
+        let former = self.identity.members.as_ref().filter(|_| is_edited);
+        Arc::clone(other(election.vote().leader).or(former).unwrap_or(own))
     }
 
     /// Compares this server's data with what the others know.
@@ -402,13 +396,13 @@ impl Guard {
     }
 
     /// Removes the votes that must not count.
-    fn screen(&self, event: election::Event) -> Option<election::Event> {
+    fn screen(&self, event: election::Event, judges_doubted: bool) -> Option<election::Event> {
         let election::Event::Received { from, mut notification } = event else { return Some(event) };
         if self.is_foreign(from) || self.is_foreign(notification.vote.leader) {
             return Some(election::Event::Refused(from));
         }
         let is_doubted = self.standing_of(from).is_some_and(|it| !it.trust.is_trusted());
-        if self.suspects(from) || is_doubted && self.judges_doubted && !self.needs_doubted {
+        if self.suspects(from) || is_doubted && judges_doubted && !self.needs_doubted {
             notification.vote.zxid = (notification.state == ServerState::Looking).then_some(IN_DOUBT_ZXID)?;
         }
         Some(election::Event::Received { from, notification })
@@ -439,8 +433,8 @@ impl Guard {
         ensemble.is_bound |= ensemble.numbers.iter().any(|number| is_quorum(&|it| it.numbers.contains(number)));
     }
 
-    /// Begins a round of the election. `repeats`: it also gets the votes again that it has ignored.
-    fn vote(&self, repeats: bool, effects: &mut Vec<Effect>) {
+    /// The events that begin a round of the election. `repeats`: it also gets the votes again that it has ignored.
+    fn new_round(&self, repeats: bool) -> Vec<election::Event> {
         let (position, mut avoided) = (self.position, self.look.0.clone());
         if self.needs_doubted && !self.standings().any(|(_, other)| other.trust.is_trusted()) {
             // Nobody else can lead. Its last election may have failed only because a voter began another round.
@@ -455,27 +449,19 @@ impl Guard {
             Voting::Abstains => (IN_DOUBT_ZXID, None),
         };
         let look = election::Event::Look { last_zxid, current_epoch: position.epoch.0.into(), avoided };
-        let votes = self.heard.iter().filter(|_| repeats).filter_map(|(from, heard)| {
-            self.screen(election::Event::Received { from: *from, notification: heard.vote.clone()? })
-        });
-        effects.extend([election::Event::Floor(floor), look].into_iter().chain(votes).map(Effect::Election));
+        let votes = self.heard.iter().filter(|_| repeats).filter_map(|(from, it)| Some((*from, it.vote.clone()?)));
+        let votes = votes.map(|(from, notification)| election::Event::Received { from, notification });
+        [election::Event::Floor(floor), look].into_iter().chain(votes).collect()
     }
 
-    /// Saves a loss and the identity at once. Positions wait for a tick, unless a member has reached another epoch.
-    fn save(&mut self, is_tick: bool, effects: &mut Vec<Effect>) {
-        if self.saving.is_some() || self.has_save_failed {
-            return;
-        }
+    /// A loss and the identity are due at once. Positions wait for a tick, unless a member has reached another epoch.
+    fn next_save(&self, is_tick: bool) -> Option<Save> {
         let (identity, positions) = &self.saved;
         let epochs = |it: &Positions| it.others.values().map(|position| position.epoch).collect::<Vec<_>>();
-        if self.leader.is_some() && self.identity.lineage.skips(self.had) {
-            self.saving = Some(Save::Loss(self.had));
-        } else if self.identity != *identity {
-            self.saving = Some(Save::Identity(self.identity.clone()));
-        } else if self.positions != *positions && (is_tick || epochs(&self.positions) != epochs(positions)) {
-            self.saving = Some(Save::Positions(self.positions.clone()));
-        }
-        effects.extend(self.saving.clone().map(Effect::Save));
+        let are_due = self.positions != *positions && (is_tick || epochs(&self.positions) != epochs(positions));
+        let loss = (self.leader.is_some() && self.identity.lineage.skips(self.had)).then_some(Save::Loss(self.had));
+        loss.or_else(|| (self.identity != *identity).then(|| Save::Identity(self.identity.clone())))
+            .or_else(|| are_due.then(|| Save::Positions(self.positions.clone())))
     }
 
     fn standing_of(&self, peer: ServerId) -> Option<&Standing> {

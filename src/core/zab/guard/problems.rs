@@ -1,9 +1,9 @@
 //! What the guard tells the operator, in the log and in `status`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::rules::Voting;
-use super::{Effect, Guard, IN_DOUBT_ZXID, TICK_MS, Verdict};
+use super::{Guard, IN_DOUBT_ZXID, TICK_MS, Verdict};
 use crate::proto::standing::{Standing, Trust};
 use crate::types::{Instant, ServerId};
 use crate::zab::problem::{Problem, Wait};
@@ -12,12 +12,9 @@ use crate::zab::quorum::QuorumView;
 /// Two leaders for a shorter time are an ordinary failover.
 const SECOND_LEADER_MS_MIN: u64 = 3 * TICK_MS;
 
-/// What the standings of each member have shown over time.
+/// What the standings of a member have shown over time.
 #[derive(Clone, Default, Debug)]
-pub(super) struct Sightings(BTreeMap<ServerId, Sighting>);
-
-#[derive(Clone, Default, Debug)]
-struct Sighting {
+pub(super) struct Sighting {
     at: Instant,
     /// Its last two processes, and when the earlier one last came back.
     processes: [u64; 2],
@@ -26,9 +23,9 @@ struct Sighting {
     rival: Option<(ServerId, Instant)>,
 }
 
-impl Sightings {
-    pub(super) fn note(&mut self, now: Instant, server: ServerId, standing: &Standing, leader: Option<ServerId>) {
-        let Sighting { at, processes: [last, earlier], returned, rival } = self.0.entry(server).or_default();
+impl Sighting {
+    pub(super) fn note(&mut self, now: Instant, standing: &Standing, leader: Option<ServerId>) {
+        let Sighting { at, processes: [last, earlier], returned, rival } = self;
         *returned = if standing.process == *earlier { Some(now) } else { *returned };
         if standing.process != *last {
             (*last, *earlier, *rival) = (standing.process, *last, None);
@@ -37,37 +34,33 @@ impl Sightings {
         (*at, *rival) = (now, other.map(|other| (other, rival.map_or(now, |(_, since)| since))));
     }
 
-    fn problems(&self, now: Instant, leader: Option<ServerId>) -> Vec<Problem> {
-        let is_recent = |at: Instant| now.since_ms(at) < Problem::DUPLICATE_ID_MS;
-        let duplicates = self.0.iter().filter(|(_, it)| it.returned.is_some_and(is_recent));
-        let second_leader = self.0.values().find_map(|it| {
-            let (own, (other, since)) = (leader?, it.rival?);
-            let lasts = it.at.since_ms(since) >= SECOND_LEADER_MS_MIN && now.since_ms(it.at) < SECOND_LEADER_MS_MIN;
-            (lasts && own != other).then_some(Problem::SecondLeader(other, own))
-        });
-        duplicates.map(|(id, _)| Problem::DuplicateId(*id)).chain(second_leader).collect()
+    fn second_leader(&self, now: Instant, own: ServerId) -> Option<Problem> {
+        let (other, since) = self.rival?;
+        let lasts = self.at.since_ms(since) >= SECOND_LEADER_MS_MIN && now.since_ms(self.at) < SECOND_LEADER_MS_MIN;
+        (lasts && own != other).then_some(Problem::SecondLeader(other, own))
     }
 }
 
 impl Guard {
-    pub(super) fn report(&mut self, mut problems: Vec<Problem>, effects: &mut Vec<Effect>) {
+    pub(super) fn new_verdict(&mut self, mut problems: Vec<Problem>) -> Option<Verdict> {
         problems.retain(|problem| self.leader.is_none() || !matches!(problem, Problem::Waits(_)));
         for problem in problems.iter().filter(|problem| !self.verdict.problems.contains(problem)) {
             tracing::warn!("{problem} {}", problem.remedy());
         }
         let verdict = Verdict { abstains: self.voting == Voting::Abstains, problems };
-        if verdict != self.verdict {
-            self.verdict = verdict.clone();
-            effects.push(Effect::Report(verdict));
-        }
+        (std::mem::replace(&mut self.verdict, verdict) != self.verdict).then(|| self.verdict.clone())
     }
 
     pub(super) fn problems(&self, now: Instant, view: &QuorumView, is_looking: bool) -> Vec<Problem> {
-        let (mut problems, own) = (self.sightings.problems(now, self.leader), self.standing_for(self.me));
+        let is_recent = |at: Instant| now.since_ms(at) < Problem::DUPLICATE_ID_MS;
+        let duplicates = self.sightings.iter().filter(|(_, it)| it.returned.is_some_and(is_recent));
+        let mut problems: Vec<Problem> = duplicates.map(|(id, _)| Problem::DuplicateId(*id)).collect();
+        problems.extend(self.sightings.values().find_map(|it| it.second_leader(now, self.leader?)));
         if self.leader.is_some_and(|leader| leader != self.me) {
             // The leader reports the rest.
             return problems;
         }
+        let own = self.standing_for(self.me);
         let members = self.standings().filter(|(id, _)| view.current().member(*id).is_some() || view.is_voter(*id));
         let rank = |it: &Standing| (it.leader.is_some(), it.position);
         for (id, it) in members.chain([(self.me, &own)]) {

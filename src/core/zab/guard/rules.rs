@@ -13,12 +13,10 @@ use crate::zab::quorum::{QuorumVerifier, QuorumView};
 /// This server's part in an election.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Voting {
+    /// It votes as in Zab.
     Free,
     /// It elects only a server that has reached this position.
-    AtLeast {
-        floor: Position,
-        may_lead: bool,
-    },
+    AtLeast { floor: Position, may_lead: bool },
     /// It only follows a leader that a quorum of others has elected.
     Abstains,
 }
