@@ -37,44 +37,44 @@ impl DataDirs {
 pub const SEGMENT: &str = "ringlog.";
 pub const APACHE_LOG: &str = "log.";
 pub const SNAPSHOT: &str = "snapshot.";
-pub const UNFINISHED_SNAPSHOT: &str = "ringkeeper-snapshot-";
-pub const REPLACED_BY: &str = "replaced-by.";
-pub const CONVERTING: &str = "converting-";
+pub(crate) const UNFINISHED_SNAPSHOT: &str = "ringkeeper-snapshot-";
+pub(crate) const REPLACED_BY: &str = "replaced-by.";
+pub(crate) const CONVERTING: &str = "converting-";
 
 // Beside the snapshots.
 pub const ACCEPTED_EPOCH: &str = "acceptedEpoch";
-pub const CURRENT_EPOCH: &str = "currentEpoch";
-pub const SESSION_IDS: &str = "sessionIds";
+pub(crate) const CURRENT_EPOCH: &str = "currentEpoch";
+pub(crate) const SESSION_IDS: &str = "sessionIds";
 pub const LOG_DIR: &str = "logDir";
 pub const LOG_MOUNT: &str = "logMount";
-pub const SNAPSHOT_TAKEN: &str = "snapshotTaken";
+pub(crate) const SNAPSHOT_TAKEN: &str = "snapshotTaken";
 pub const CHARTS: &str = "charts";
 pub const IDENTITY: &str = "identity";
-pub const POSITIONS: &str = "positions";
-pub const OPEN_SEGMENTS: &str = "openSegments";
+pub(crate) const POSITIONS: &str = "positions";
+pub(crate) const OPEN_SEGMENTS: &str = "openSegments";
 pub const LOST_WRITES: &str = "lostWrites";
-pub const IN_DOUBT: &str = "in-doubt";
+pub(crate) const IN_DOUBT: &str = "in-doubt";
 
 // Beside the log.
-pub const APACHE_GUARD: &str = "log.7fffffffffffffff.needs-prepare-apache";
+pub(crate) const APACHE_GUARD: &str = "log.7fffffffffffffff.needs-prepare-apache";
 pub const APACHE_LOGS: &str = "apacheLogs";
 
 // Beside the directories.
 pub const INITIALIZE: &str = "initialize";
-pub const MY_ID: &str = "myid";
+pub(crate) const MY_ID: &str = "myid";
 
 // Directories that the server never reads.
-pub const OLDER_HISTORY: &str = "older-history";
+pub(crate) const OLDER_HISTORY: &str = "older-history";
 /// Inside [`OLDER_HISTORY`].
-pub const KEPT_NOTE: &str = "kept.json";
-pub const LATER_SNAPSHOTS: &str = "later-snapshots";
-pub const BEFORE_APACHE: &str = "before-apache";
+pub(crate) const KEPT_NOTE: &str = "kept.json";
+pub(crate) const LATER_SNAPSHOTS: &str = "later-snapshots";
+pub(crate) const BEFORE_APACHE: &str = "before-apache";
 
 // Kept histories of earlier releases.
-pub const SET_ASIDE: &str = "set-aside";
-pub const BEFORE_TRUNCATION: &str = "before-truncation";
+pub(crate) const SET_ASIDE: &str = "set-aside";
+pub(crate) const BEFORE_TRUNCATION: &str = "before-truncation";
 pub const BEFORE_RESTORE: &str = "before-restore";
-pub const BEFORE_RESTORE_OLD: &str = "before-restore.old";
+pub(crate) const BEFORE_RESTORE_OLD: &str = "before-restore.old";
 
 /// The directory with a server's files: `version-2` in the given one if that exists, otherwise `path` itself.
 pub fn version_dir(path: &Path) -> PathBuf {
@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn the_manual_has_each_name() {
         let manual = include_str!("../../docs/internals/format.md");
-        let constants = include_str!("directory.rs").lines().filter(|line| line.starts_with("pub const "));
+        let constants = include_str!("directory.rs").lines().filter(|line| line.starts_with("pub"));
         let names: Vec<&str> = constants.filter_map(|line| line.split('"').nth(1)).collect();
         assert!(names.len() > 15, "{names:?}");
         let missing: Vec<&&str> = names.iter().filter(|name| !manual.contains(&format!("`{name}"))).collect();

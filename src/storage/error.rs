@@ -52,9 +52,15 @@ impl StorageError {
     pub fn io(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
         move |source| StorageError::Io { operation, path: path.to_owned(), source }
     }
-}
 
-impl StorageError {
+    pub(crate) fn corrupt(path: &Path, offset: u64, what: impl Into<String>, remedy: &str) -> StorageError {
+        StorageError::Corrupt { path: path.to_owned(), offset, what: what.into(), remedy: remedy.to_owned() }
+    }
+
+    pub(crate) fn unsupported(path: &Path, what: impl Into<String>, remedy: &str) -> StorageError {
+        StorageError::Unsupported { path: path.to_owned(), what: what.into(), remedy: remedy.to_owned() }
+    }
+
     /// Whether the disk was full.
     pub fn is_full(&self) -> bool {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
@@ -87,7 +93,7 @@ impl StorageError {
     }
 
     /// Whether the system denied access to a file that may be intact.
-    pub fn is_denial(&self) -> bool {
+    pub(crate) fn is_denial(&self) -> bool {
         const DENIALS: [Errno; 6] = [Errno::ACCESS, Errno::PERM, Errno::LOOP, Errno::MFILE, Errno::NFILE, Errno::NOMEM];
         let StorageError::Io { source, .. } = self else { return false };
         Errno::from_io_error(source).is_some_and(|errno| DENIALS.contains(&errno))
@@ -97,6 +103,14 @@ impl StorageError {
     /// segments.
     pub fn is_absence(&self) -> bool {
         matches!(self, StorageError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
+    }
+}
+
+/// `None` for a file that does not exist.
+pub(crate) fn if_there<T>(result: Result<T, StorageError>) -> Result<Option<T>, StorageError> {
+    match result {
+        Err(error) if error.is_absence() => Ok(None),
+        result => result.map(Some),
     }
 }
 

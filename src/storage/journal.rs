@@ -57,7 +57,7 @@ pub fn exists(dir: &Path) -> bool {
 }
 
 /// The incident that was appended last, whatever its time.
-pub fn last_incident(dir: &Path) -> Option<Event> {
+pub(crate) fn last_incident(dir: &Path) -> Option<Event> {
     files(dir, false).iter().find_map(|path| {
         let bytes = fs::read(path).ok()?;
         bytes.rsplit(|byte| *byte == b'\n').find_map(|line| serde_json::from_slice(line).ok())
@@ -85,7 +85,7 @@ fn append_lines(path: &Path, old: &Path, lines: &[u8]) -> io::Result<()> {
     let mut header = [0; HEADER.len()];
     let is_known = file.read_exact_at(&mut header, 0).is_ok() && header == HEADER;
     if length > 0 && (!is_known || length + lines.len() as u64 > FILE_BYTES_MAX) {
-        crate::fs::files::rename(path, old)?;
+        crate::fs::files::rename(path, old).map_err(io::Error::other)?;
         (file, length) = (open()?, 0);
     }
     let mut last = [0];

@@ -99,7 +99,7 @@ pub(crate) fn write_named(
     let temp_path = dir.join(format!("{UNFINISHED_SNAPSHOT}{:x}{TEMP_SUFFIX}", zxid.0));
     let options = File::options().write(true).create_new(true).to_owned();
     let file = files::open(&temp_path, &options).map_err(StorageError::io("create", &temp_path))?;
-    let temp = Temp { path: temp_path };
+    let temp = files::Temp { path: temp_path };
     let mut writer = Writer::new(compression, file);
     let mut encoder = Encoder::new(source.borrow(), Framing::File);
     let mut chunk = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 4);
@@ -122,8 +122,8 @@ pub(crate) fn write_named(
     verify(&file, &temp.path, &written, |verified| progress(Progress::Verified(verified)))?;
     let bytes = file.metadata().map_err(StorageError::io("look at", &temp.path))?.len();
 
-    files::rename(&temp.path, &path).map_err(StorageError::io("rename to its final name", &temp.path))?;
-    sync_directory(dir)?;
+    files::rename(&temp.path, &path)?;
+    files::sync_dir(dir)?;
     let elapsed = start.elapsed();
     info!("Snapshot taken in {} ms", elapsed.as_millis());
     Ok(SnapshotInfo { zxid, path, bytes, elapsed })
@@ -174,22 +174,6 @@ fn verify(
         });
     }
     Ok(())
-}
-
-/// A temporary file that is deleted on drop, unless it was renamed.
-struct Temp {
-    path: PathBuf,
-}
-
-impl Drop for Temp {
-    fn drop(&mut self) {
-        // A renamed file is not there. If removing fails, the next start does it.
-        let _ = files::remove(&self.path);
-    }
-}
-
-fn sync_directory(dir: &Path) -> Result<(), StorageError> {
-    files::sync_dir(dir).map_err(StorageError::io("flush the directory", dir))
 }
 
 pub fn file_name(zxid: Zxid) -> String {
@@ -347,9 +331,9 @@ pub(crate) fn give_own_name(file: &SnapshotFile) -> Result<(), StorageError> {
     if of_name(&file.path).is_none_or(|(named, _)| named == file.zxid) || own.exists() {
         return Ok(());
     }
-    files::rename(&file.path, &own).map_err(StorageError::io("rename", &file.path))?;
+    files::rename(&file.path, &own)?;
     warn!("{} has the state after {}, so it is now {}", file.path.display(), file.zxid, own.display());
-    sync_directory(file.path.parent().unwrap_or(Path::new("")))
+    files::sync_dir(file.path.parent().unwrap_or(Path::new("")))
 }
 
 fn own_name(file: &SnapshotFile, state: Zxid) -> PathBuf {
@@ -400,13 +384,11 @@ fn read(file: &SnapshotFile, mut watch: impl FnMut(u64)) -> Result<Decoded, Stor
 }
 
 pub(crate) fn remove_temps(dir: &Path) -> Result<(), StorageError> {
-    let failed = || StorageError::io("list the directory", dir);
-    for entry in fs::read_dir(dir).map_err(failed())? {
-        let entry = entry.map_err(failed())?;
-        let is_ours = |name: &str| name.starts_with(UNFINISHED_SNAPSHOT) && name.ends_with(TEMP_SUFFIX);
-        if entry.file_name().to_str().is_some_and(is_ours) {
-            info!("Removing the unfinished snapshot {}", entry.path().display());
-            files::remove(&entry.path()).map_err(StorageError::io("remove", &entry.path()))?;
+    let is_ours = |name: &str| name.starts_with(UNFINISHED_SNAPSHOT) && name.ends_with(TEMP_SUFFIX);
+    for path in files::list(dir)? {
+        if path.file_name().and_then(|name| name.to_str()).is_some_and(is_ours) {
+            info!("Removing the unfinished snapshot {}", path.display());
+            files::remove(&path)?;
         }
     }
     Ok(())

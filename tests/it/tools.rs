@@ -11,7 +11,7 @@ use std::thread;
 
 use ringkeeper_core::proto::txn::{LoggedTxn, Txn, TxnHeader};
 use ringkeeper_core::types::{SessionId, WallMs, Zxid};
-use ringkeeper_storage::apache::convert::ApacheLogWriter;
+use ringkeeper_storage::apache::convert::ApacheLogsWriter;
 use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::{
     self, Client, Dir, Server, WAIT_TIMEOUT, create, create_ephemeral, delete, multi, program_path, set, wait_for,
@@ -472,7 +472,7 @@ fn two_histories_are_not_read_as_one() {
     server.client().call(&create("/ours", None)).ok();
     server.kill();
     ends_with(0, log_tool(&["verify", text(&log)]));
-    let mut apache = ApacheLogWriter::create(&log, snapshot.next()).unwrap();
+    let mut apache = ApacheLogsWriter::new(&log);
     for zxid in snapshot.0 + 1..snapshot.0 + 20 {
         // Later than all others.
         let header = TxnHeader { session: SessionId(7), cxid: 1, zxid: Zxid(zxid), time: WallMs(1 << 42) };

@@ -122,9 +122,9 @@ fn taking_over_reads_the_newest_snapshot_and_the_later_log() {
         assert_eq!((loaded.file.zxid, loaded.unknown_acls), (RESTARTED_AT, 0));
         assert_eq!(loaded.last_recorded, Some(RESTARTED_AT), "{version}");
         let mut replay = Replay::on(loaded.data_tree);
-        let report = apache_history::replay(&dir, &mut replay).unwrap();
-        assert_eq!((report.last, report.applied), (replay.last(), (report.last.0 - 0x3b) as u64));
-        assert_eq!((report.diverged_at, report.torn_tail, report.skipped), (None, None, 0));
+        let report = apache_history::replay(&dir, &mut replay, |_, _| Ok(())).unwrap();
+        assert_eq!(report.applied, (replay.last().0 - 0x3b) as u64);
+        assert_eq!((report.diverged_at, report.is_torn, report.skipped), (None, false, 0));
         assert_eq!(dump(&replay.data_tree), fs::read_to_string(dir.join("dump.txt")).unwrap(), "{version}");
     }
 }
@@ -180,7 +180,7 @@ fn a_snapshot_written_again_says_the_same() {
         assert_eq!(bytes[ours..ours + 20], apache[theirs..theirs + 20], "{version}");
 
         let mut replay = Replay::on(data_tree);
-        apache_history::replay(&dir, &mut replay).unwrap();
+        apache_history::replay(&dir, &mut replay, |_, _| Ok(())).unwrap();
         let data_tree = replay.data_tree;
         let again = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("apache-{version}-again"));
         let _ = fs::remove_dir_all(&again);
@@ -219,9 +219,9 @@ fn replay_with(version: &str, name: &str, bytes: &[u8], test: &str) -> Result<(D
     }
     fs::write(dir.join(name), bytes).unwrap();
     let mut replay = Replay::on(load(&golden(version), Zxid(0)));
-    let report = apache_history::replay(&dir, &mut replay);
+    let report = apache_history::replay(&dir, &mut replay, |_, _| Ok(()));
     fs::remove_dir_all(&dir).unwrap();
-    report.map(|report| (replay.data_tree, report.torn_tail.is_some())).map_err(|error| error.to_string())
+    report.map(|report| (replay.data_tree, report.is_torn)).map_err(|error| error.to_string())
 }
 
 #[test]

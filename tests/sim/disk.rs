@@ -356,9 +356,9 @@ impl Disk {
             open_segments::note(&self.dirs, &[])?;
             for (_, path) in segments::list(&self.dirs.log)?.into_iter().rev().filter(|(sequence, _)| *sequence >= from)
             {
-                files::remove(&path).map_err(StorageError::io("remove", &path))?;
+                files::remove(&path)?;
             }
-            segments::sync_dir(&self.dirs.log)
+            files::sync_dir(&self.dirs.log)
         })?;
         // The records about segments.
         self.health().begins_again();

@@ -3,19 +3,19 @@
 use std::error::Error;
 use std::fs;
 use std::hash::{BuildHasher as _, RandomState};
-use std::path::Path;
 
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::apache::apache_guard;
-use ringkeeper_storage::apache::convert::{self, ApacheLogWriter, ApacheLogsWriter, NativeLogWriter, Step, WrittenLog};
+use ringkeeper_storage::apache::convert::{self, ApacheLogsWriter, NativeLogWriter, Step, WrittenLog};
 use ringkeeper_storage::error::StorageError;
+use ringkeeper_storage::fs::files;
 use ringkeeper_storage::history::fork;
 use ringkeeper_storage::readers::{Entry, directory, find_logs};
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::progress::Progress;
 use ringkeeper_tools::offline::{Verdict, say};
 
-use crate::omissions::{Omissions, directory_of_file};
+use crate::omissions::Omissions;
 use crate::options::{ConvertOptions, FilterOptions, Format};
 
 pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
@@ -24,17 +24,21 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
     let is_file =
         options.to == Format::Apache && files.len() == 1 && !options.output.is_dir() && options.path.is_file();
     let dir = match is_file {
-        true => directory_of_file(&options.output),
+        true => files::parent(&options.output),
         false => &options.output,
     };
     fs::create_dir_all(dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
     let mut writer = match options.to {
-        Format::Apache if is_file => Writer::File { path: &options.output, current: None },
-        Format::Apache => Writer::Apache(ApacheLogsWriter::new(dir)),
+        Format::Apache => {
+            let mut writer = ApacheLogsWriter::new(dir);
+            writer.next_path = is_file.then(|| options.output.clone());
+            Writer::Apache(writer)
+        }
         Format::Native => Writer::Native(NativeLogWriter::new(dir, options.sequence, options.segment_bytes, salt)),
     };
     // Written first, so that the log never exists without it.
-    if matches!(writer, Writer::Apache(_))
+    if options.to == Format::Apache
+        && !is_file
         && options.from.is_none()
         && let Some(path) = convert::leave_first_snapshot(&files, dir)?
     {
@@ -80,33 +84,24 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
     Ok(verdict)
 }
 
-enum Writer<'a> {
-    /// Writes one Apache file with the requested name.
-    File {
-        path: &'a Path,
-        current: Option<ApacheLogWriter>,
-    },
+enum Writer {
     /// Writes one Apache file for each input file.
     Apache(ApacheLogsWriter),
     Native(NativeLogWriter),
 }
 
-impl Writer<'_> {
+impl Writer {
     fn append(&mut self, entry: &Entry) -> Result<(), StorageError> {
         match self {
             Writer::Native(writer) => writer.append(entry.zxid, &entry.payload),
             Writer::Apache(writer) => writer.append(entry.zxid, &entry.payload),
-            Writer::File { current: Some(writer), .. } => writer.append(entry.zxid, &entry.payload),
-            Writer::File { path, current } => {
-                current.insert(ApacheLogWriter::create_at(path, entry.zxid)?).append(entry.zxid, &entry.payload)
-            }
         }
     }
 
     fn file_ends(&mut self) -> Result<(), StorageError> {
         match self {
             Writer::Apache(writer) => writer.file_ends(),
-            Writer::File { .. } | Writer::Native(_) => Ok(()),
+            Writer::Native(_) => Ok(()),
         }
     }
 
@@ -114,7 +109,6 @@ impl Writer<'_> {
         match self {
             Writer::Native(writer) => writer.finish(),
             Writer::Apache(writer) => writer.finish(),
-            Writer::File { current, .. } => current.map(ApacheLogWriter::finish).into_iter().collect(),
         }
     }
 }

@@ -7,10 +7,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ringkeeper_core::types::Zxid;
+use ringkeeper_storage::fs::files;
 use ringkeeper_storage::readers::{LogFile, LogReader, find_logs};
 use ringkeeper_tools::offline::Verdict;
 
-use crate::omissions::{Omissions, directory_of_file};
+use crate::omissions::Omissions;
 use crate::options::FilterOptions;
 use crate::printer::Printer;
 
@@ -23,7 +24,7 @@ const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 /// Continues after a gap in the files. It is an error if the server overtakes the reader.
 pub fn run(path: &Path, filter: &FilterOptions, printer: &mut Printer<'_>) -> Result<Verdict, Box<dyn Error>> {
     // If `path` is a file, continues with later files of its directory.
-    let dir = if path.is_dir() { path } else { directory_of_file(path) };
+    let dir = if path.is_dir() { path } else { files::parent(path) };
     let mut files: VecDeque<LogFile> = find_logs(path)?.into();
     let omissions = Omissions::new(path, filter);
     let mut follower = Follower { printer, omissions, current: None, last: Zxid::ZERO, gaps: 0 };

@@ -19,11 +19,11 @@ use std::error::Error;
 use std::process::ExitCode;
 use std::slice;
 
-use omissions::directory_of_file;
 use options::{Command, DumpOptions, Options, StatsOptions};
 use ringkeeper_common::arguments;
 use ringkeeper_storage::apache::{apache_guard, apache_log};
 use ringkeeper_storage::directory::noted_log_dir;
+use ringkeeper_storage::fs::files;
 use ringkeeper_storage::readers::{directory, find_logs};
 use ringkeeper_tools::offline::{Verdict, word};
 
@@ -42,7 +42,7 @@ fn skip_apache_guard(command: &mut Command) -> Result<(), String> {
         Command::Repair(_) | Command::Convert(_) => return Ok(()),
     };
     let Some(guard) = paths.iter().find(|path| apache_guard::is_guard(path)) else { return Ok(()) };
-    let dir = word(directory_of_file(guard));
+    let dir = word(files::parent(guard));
     let advice =
         format!("ringkeeper's own log is in ringlog.*, not in log.*. `ringkeeper-log {name} {dir}` reads both");
     paths.retain(|path| !apache_guard::is_guard(path));

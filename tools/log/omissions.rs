@@ -5,17 +5,13 @@
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::types::Zxid;
+use ringkeeper_storage::fs::files;
 use ringkeeper_storage::readers::directory;
 use ringkeeper_storage::snapshot;
 use ringkeeper_tools::offline::coverage::{Coverage, Gap, Point};
 use ringkeeper_tools::offline::{Verdict, word};
 
 use crate::options::FilterOptions;
-
-/// The directory that contains a file.
-pub fn directory_of_file(file: &Path) -> &Path {
-    file.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."))
-}
 
 /// What was read of one log: a directory, or some files of it.
 pub struct Omissions<'a> {
@@ -40,7 +36,7 @@ impl Omissions<'_> {
     /// `path` is the directory, or one of the files.
     pub fn new<'a>(path: &Path, filter: &'a FilterOptions) -> Omissions<'a> {
         let is_whole_dir = path.is_dir();
-        let dir = if is_whole_dir { directory(path) } else { directory_of_file(path).to_owned() };
+        let dir = if is_whole_dir { directory(path) } else { files::parent(path).to_owned() };
         let snapshots = snapshot::list_by_name(&dir).unwrap_or_default();
         let coverage = Coverage::new(snapshots.iter().map(|file| file.zxid));
         Omissions { filter, dir, is_whole_dir, coverage, rest: None }

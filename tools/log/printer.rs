@@ -37,7 +37,7 @@ impl Printer<'_> {
     pub fn file(&mut self, log: OpenLog<'_>) -> Result<ControlFlow<()>, Box<dyn Error>> {
         let OpenLog { file, mut reader, coverage, progress } = log;
         if let (true, LogReader::Apache(reader)) = (self.options.apache, &reader) {
-            let (dbid, version) = (reader.dbid(), reader.version());
+            let (dbid, version) = (reader.dbid, reader.version);
             self.out
                 .line(&format!("ZooKeeper Transactional Log File with dbid {dbid} txnlog format version {version}"))?;
         } else if self.options.apache {
@@ -59,6 +59,7 @@ impl Printer<'_> {
                     // As in Apache's tool, a wrong checksum does not end the dump, and the record appears twice.
                     if self.options.apache
                         && broken.is_checksum
+                        && let LogReader::Apache(reader) = &mut reader
                         && let Some(entry) = reader.take_broken()?
                     {
                         self.verdict = Verdict::Found;

@@ -12,8 +12,9 @@ use ringkeeper_core::log::format::BLOCK_BYTES;
 use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::directory::DataDirs;
+use ringkeeper_storage::fs::files::{self, sync_dir};
 use ringkeeper_storage::history::fork;
-use ringkeeper_storage::log::segments::{sync_dir, wait_for_writes};
+use ringkeeper_storage::log::segments::wait_for_writes;
 use ringkeeper_storage::open::Outline;
 use ringkeeper_storage::readers::{
     self, FileKind, FileSurvey, Item, LogFile, LogReader, Severity, Survey, Window, find_logs,
@@ -127,7 +128,7 @@ fn has_logs(path: &Path) -> bool {
 fn directory(path: &Path) -> PathBuf {
     match path.is_dir() {
         true => readers::directory(path),
-        false => path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new(".")).to_owned(),
+        false => files::parent(path).to_owned(),
     }
 }
 
@@ -254,7 +255,7 @@ fn count_before(file: &LogFile, offset: u64) -> Result<(u64, Option<Zxid>), Box<
 /// The corrections for records with only a wrong checksum, as long as each contains the expected transaction.
 fn corrections(file: &LogFile) -> Result<Vec<Correction>, Box<dyn Error>> {
     let (mut found, mut last) = (Vec::new(), None);
-    let Some(mut reader) = LogReader::open(file)? else { return Ok(found) };
+    let Some(LogReader::Apache(mut reader)) = LogReader::open(file)? else { return Ok(found) };
     loop {
         match reader.read()? {
             Item::Txn(entry) => last = Some(entry.zxid),

@@ -194,9 +194,8 @@ fn copy_snapshot(file: &SnapshotFile, output: &Path) -> Result<Option<PathBuf>, 
         return Ok(None);
     }
     let unfinished = output.join(format!("{UNFINISHED}{:x}", file.zxid.0));
-    files::copy(&file.path, &unfinished)
-        .and_then(|()| files::rename(&unfinished, &target))
-        .map_err(|error| format!("cannot copy {} to {}: {error}", file.path.display(), output.display()))?;
+    files::copy(&file.path, &unfinished)?;
+    files::rename(&unfinished, &target)?;
     Ok(Some(target))
 }
 

@@ -2,10 +2,11 @@
 
 use std::error::Error;
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::io::{BufReader, Read as _, Seek as _};
+use std::path::Path;
 
-use ringkeeper_storage::log::segments;
-use ringkeeper_storage::readers::{Content, ContentError, Piece, SnapshotReader};
+use ringkeeper_storage::fs::files::{self, Temp};
+use ringkeeper_storage::readers::{Piece, SnapshotReader};
 use ringkeeper_storage::snapshot;
 use ringkeeper_storage::snapshot::compression::{Compression, Writer};
 use ringkeeper_tools::offline::progress::Progress;
@@ -45,14 +46,14 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
         return Err(format!("{} exists already, and is not replaced", target.display()).into());
     }
     // Neither server takes this name for a snapshot.
-    let temp = Temp(options.output.join(format!("converting-{:x}.tmp", zxid.0)));
-    write(file, &temp.0, compression, content_bytes, &mut progress)?;
-    let mut written = SnapshotReader::open(&temp.0)?;
+    let temp = Temp { path: options.output.join(format!("converting-{:x}.tmp", zxid.0)) };
+    write((file, reader.compression()), (&temp.path, compression), content_bytes, &mut progress)?;
+    let mut written = SnapshotReader::open(&temp.path)?;
     while written.read()? != Piece::End {}
     // A link instead of a rename, because that never replaces a file.
-    fs::hard_link(&temp.0, &target).map_err(|error| format!("cannot make {}: {error}", target.display()))?;
+    fs::hard_link(&temp.path, &target).map_err(|error| format!("cannot make {}: {error}", target.display()))?;
     drop(temp);
-    segments::sync_dir(&options.output)?;
+    files::sync_dir(&options.output)?;
     say(format_args!("{}: {} bytes", target.display(), written.bytes()));
     Ok(Verdict::Fine)
 }
@@ -68,34 +69,24 @@ fn content_bytes(seals: &[u64], form: Release) -> u64 {
 }
 
 fn write(
-    from: &Path,
-    to: &Path,
-    compression: Compression,
+    (from, old_compression): (&Path, Compression),
+    (to, compression): (&Path, Compression),
     mut left: u64,
     progress: &mut Progress,
 ) -> Result<(), Box<dyn Error>> {
     let failed = |error: std::io::Error| format!("cannot write {}: {error}", to.display());
     let file = File::options().read(true).write(true).create_new(true).open(to).map_err(failed)?;
-    let mut content = Content::open(from)?;
+    let unreadable = |error: std::io::Error| format!("cannot read {}: {error}", from.display());
+    let source = File::open(from).map_err(unreadable)?;
+    let mut content = old_compression.reader(BufReader::new(&source));
     let mut writer = Writer::new(compression, file);
     while left > 0 {
-        let chunk = content.take(left.min(CHUNK_BYTES)).map_err(|error| match error {
-            ContentError::Io(error) => error.to_string(),
-            _ => format!("{} has changed while it was read", from.display()),
-        })?;
+        let mut chunk = vec![0; left.min(CHUNK_BYTES) as usize];
+        content.read_exact(&mut chunk).map_err(unreadable)?;
         writer.write_all(&chunk).map_err(failed)?;
         left -= chunk.len() as u64;
-        progress.at(content.file_position());
+        progress.at((&source).stream_position().map_err(unreadable)?);
     }
     writer.finish().and_then(|file| file.sync_all()).map_err(failed)?;
     Ok(())
-}
-
-/// A file that is deleted on drop.
-struct Temp(PathBuf);
-
-impl Drop for Temp {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0);
-    }
 }

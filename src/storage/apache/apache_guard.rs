@@ -4,7 +4,6 @@
 //! file for their newest log, fail on its content, and never purge it. For every release of ringkeeper, the suffix
 //! makes it no log.
 
-use std::io::ErrorKind;
 use std::path::Path;
 
 use ringkeeper_core::types::Zxid;
@@ -35,17 +34,12 @@ pub fn set(log_dir: &Path) -> Result<(), StorageError> {
     if is_set(log_dir) {
         return Ok(());
     }
-    let path = log_dir.join(APACHE_GUARD);
-    files::write(&path, TEXT.as_bytes()).map_err(StorageError::io("write", &path))?;
-    segments::sync_dir(log_dir)
+    files::write(&log_dir.join(APACHE_GUARD), TEXT.as_bytes())?;
+    files::sync_dir(log_dir)
 }
 
 pub fn remove(log_dir: &Path) -> Result<(), StorageError> {
-    let path = log_dir.join(APACHE_GUARD);
-    match files::remove(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed.map_err(StorageError::io("remove", &path)).and_then(|()| segments::sync_dir(log_dir)),
-    }
+    files::discard(&log_dir.join(APACHE_GUARD)).map(drop)
 }
 
 /// Removes the file if Apache needs nothing of ringkeeper's log, which ends with `last`.

@@ -20,8 +20,6 @@ use crate::error::StorageError;
 use crate::log::replay::Replay;
 use crate::readers::{ApacheReader, Break, Entry, Item, Window};
 
-const REMEDY: &str = "A standalone server needs a backup of the directory, or a repair";
-
 /// A logged transaction.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Record {
@@ -33,11 +31,6 @@ impl Record {
     pub fn logged(&self) -> LoggedTxn<'_> {
         LoggedTxn::decode(&self.payload).expect("it was decoded when it was read")
     }
-
-    /// Its original bytes, for logging or sending it again.
-    pub fn payload(&self) -> &Bytes {
-        &self.payload
-    }
 }
 
 /// The next step through a log.
@@ -45,14 +38,6 @@ enum Step {
     /// A file begins.
     File(LogFile),
     Txn(Record),
-}
-
-/// The beginning of a record at the end of the log, which was being written when the server stopped.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TornTail {
-    pub path: PathBuf,
-    /// Offset of the record in the file.
-    pub offset: u64,
 }
 
 /// The transactions of a log directory after a given one, oldest first and without gaps.
@@ -66,22 +51,16 @@ pub struct History {
     files: VecDeque<LogFile>,
     current: Option<(LogFile, ApacheReader)>,
     last: Zxid,
-    skipped: u64,
     /// The first break since the last transaction, and its file.
     broken: Option<(PathBuf, Break)>,
-    torn_tail: Option<TornTail>,
+    report: ReplayReport,
 }
 
 impl History {
     /// The transactions in `dir` after `after`.
     pub fn open(dir: &Path, after: Zxid) -> Result<History, StorageError> {
         let files = apache_log::later_than(dir, after)?.into();
-        Ok(History { files, current: None, last: after, skipped: 0, broken: None, torn_tail: None })
-    }
-
-    /// The incomplete record at the end. Known after the last transaction.
-    pub fn torn_tail(&self) -> Option<&TornTail> {
-        self.torn_tail.as_ref()
+        Ok(History { files, current: None, last: after, broken: None, report: ReplayReport::default() })
     }
 
     /// Continues after this transaction, because the ones up to it are in another log.
@@ -103,7 +82,7 @@ impl History {
                 // Transactions lost before this one would be older still, and are not needed.
                 Item::Txn(entry) if entry.zxid <= self.last => {
                     self.broken = None;
-                    self.skipped += 1;
+                    self.report.skipped += 1;
                 }
                 Item::Txn(entry) => {
                     let file = file.clone();
@@ -120,9 +99,7 @@ impl History {
         let mut window = Window::open(path)?;
         // A new file may be empty, or contain only zeros.
         if !window.at(0, MAGIC.len())?.starts_with(MAGIC) && window.data_end()? >= MAGIC.len() as u64 {
-            let what = BreakKind::NotALog.words();
-            let found = Break { position: 0, what, is_torn: false, is_checksum: false };
-            self.broken.get_or_insert((path.to_owned(), found));
+            self.broken.get_or_insert((path.to_owned(), BreakKind::NotALog.at(0)));
         }
         let is_long = window.bytes() >= FILE_HEADER_BYTES as u64;
         is_long.then(|| ApacheReader::open(path)).transpose()
@@ -151,7 +128,6 @@ impl History {
             let what = format!("{zxid} follows {last} here, so the transactions between them are missing");
             return Err(corrupt(&file.path, position, what));
         }
-        self.broken = None;
         self.last = zxid;
         Ok(Record { payload })
     }
@@ -162,7 +138,7 @@ impl History {
             Some((path, Break { position: offset, is_torn: true, .. })) => {
                 // The first four words are Apache's.
                 warn!("Last transaction was partial. Ignoring it, at byte {offset} of {}", path.display());
-                self.torn_tail = Some(TornTail { path, offset });
+                self.report.is_torn = true;
                 Ok(())
             }
             Some((path, broken)) => {
@@ -198,42 +174,30 @@ pub(crate) fn first_of(path: &Path) -> Result<Option<Record>, StorageError> {
 }
 
 fn corrupt(path: &Path, offset: u64, what: String) -> StorageError {
-    StorageError::Corrupt { path: path.to_owned(), offset, what, remedy: REMEDY.to_owned() }
+    StorageError::corrupt(path, offset, what, "A standalone server needs a backup of the directory, or a repair")
 }
 
 /// Result of [`replay`].
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ReplayReport {
     pub applied: u64,
     /// Number of skipped records: older than the start, or than an earlier record.
     pub skipped: u64,
-    /// The last transaction, or the start of the replay if there was none.
-    pub last: Zxid,
-    /// The incomplete record at the end.
-    pub torn_tail: Option<TornTail>,
-    /// Number of transactions with a digest of the tree.
-    pub digests: u64,
+    /// Whether the log ends with the beginning of a record, which was being written when the server stopped.
+    pub is_torn: bool,
     /// From this transaction to the last, no digest matches the tree, so the state differs from the Apache server's.
     /// Mismatches before a match are normal if the snapshot was taken during writes.
     pub diverged_at: Option<Zxid>,
 }
 
-/// Applies the transactions in `dir` after the zxid at which `replay` begins, that of a snapshot.
-///
-/// After an error, the tree contains the transactions before the damage.
-pub fn replay(dir: &Path, replay: &mut Replay) -> Result<ReplayReport, StorageError> {
-    replay_between(dir, replay, |_, _| Ok(()))
-}
-
-/// Like [`replay`]. Before each file, calls `fill` to apply earlier transactions from another log.
-pub(crate) fn replay_between(
+/// Applies the transactions in `dir` after those of `replay`. Before each file, calls `fill` to apply earlier
+/// transactions from another log. After an error, the tree contains the transactions before the damage.
+pub fn replay(
     dir: &Path,
     replay: &mut Replay,
     mut fill: impl FnMut(&mut Replay, &LogFile) -> Result<(), StorageError>,
 ) -> Result<ReplayReport, StorageError> {
-    let after = replay.last();
-    let mut history = History::open(dir, after)?;
-    let (mut applied, mut digests, mut last, mut diverged_at) = (0, 0, after, None);
+    let mut history = History::open(dir, replay.last())?;
     while let Some(step) = history.step()? {
         let record = match step {
             Step::Txn(record) => record,
@@ -244,28 +208,22 @@ pub(crate) fn replay_between(
                 continue;
             }
         };
-        let logged = record.logged();
-        let LoggedTxn { header, digest, .. } = &logged;
-        if replay.leaves_out(header.zxid) {
+        let (logged, report) = (record.logged(), &mut history.report);
+        if replay.leaves_out(logged.header.zxid) {
             break;
         }
-        replay.apply(&logged, record.payload());
-        applied += 1;
-        last = header.zxid;
-        if let Some(digest) = *digest {
-            digests += 1;
-            diverged_at = match replay.data_tree.accept_digest(digest) {
-                true => None,
-                false => diverged_at.or(Some(header.zxid)),
-            };
+        replay.apply(&logged, &record.payload);
+        report.applied += 1;
+        if let Some(digest) = logged.digest {
+            let differs = !replay.data_tree.accept_digest(digest);
+            report.diverged_at = report.diverged_at.or(Some(logged.header.zxid)).filter(|_| differs);
         }
     }
-    if let Some(zxid) = diverged_at {
+    if let Some(zxid) = history.report.diverged_at {
         // Apache's words.
         warn!("Digests are not matching. Value is Zxid. Value:{}", zxid.0);
     }
-    let History { skipped, torn_tail, .. } = history;
-    Ok(ReplayReport { applied, skipped, last, torn_tail, digests, diverged_at })
+    Ok(history.report)
 }
 
 #[cfg(test)]
@@ -340,7 +298,7 @@ mod tests {
                 Err(error) => panic!("{error}"),
             }
         }
-        if history.torn_tail().is_some() {
+        if history.report.is_torn {
             zxids.push("+".to_owned());
         }
         zxids.join(" ")
@@ -366,7 +324,7 @@ mod tests {
         for (after, skipped) in [(2, 2), (3, 0), (5, 2), (6, 3)] {
             let mut history = History::open(dir.path(), Zxid(after)).unwrap();
             assert_eq!(history.by_ref().count() as i64, 6 - after);
-            assert_eq!(history.skipped, skipped, "after {after}");
+            assert_eq!(history.report.skipped, skipped, "after {after}");
         }
     }
 

@@ -18,18 +18,19 @@ use ringkeeper_core::types::Zxid;
 use crate::directory::{APACHE_LOG, APACHE_LOGS, SEGMENT};
 use crate::error::StorageError;
 use crate::fs::files;
+use crate::readers::Break;
 use crate::snapshot::SnapshotFile;
 
 /// The first bytes of a log.
-pub const MAGIC: &[u8] = b"ZKLG";
+pub(crate) const MAGIC: &[u8] = b"ZKLG";
 /// Magic, version and database id.
-pub const FILE_HEADER_BYTES: usize = 16;
+pub(crate) const FILE_HEADER_BYTES: usize = 16;
 /// Checksum and length.
-pub const RECORD_HEADER_BYTES: usize = 12;
+pub(crate) const RECORD_HEADER_BYTES: usize = 12;
 /// The byte after each payload.
-pub const RECORD_END: u8 = b'B';
+pub(crate) const RECORD_END: u8 = b'B';
 /// The length of the header, with which every transaction begins.
-pub const PAYLOAD_BYTES_MIN: usize = 32;
+pub(crate) const PAYLOAD_BYTES_MIN: usize = 32;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogFile {
@@ -39,29 +40,23 @@ pub struct LogFile {
 }
 
 pub fn is_log(path: &Path) -> bool {
-    path.file_name().and_then(|name| name.to_str()).and_then(parse_name).is_some()
+    zxid_of(path).is_some()
 }
 
-fn parse_name(name: &str) -> Option<Zxid> {
-    i64::from_str_radix(name.strip_prefix(APACHE_LOG)?, 16).ok().map(Zxid)
+fn zxid_of(path: &Path) -> Option<Zxid> {
+    i64::from_str_radix(path.file_name()?.to_str()?.strip_prefix(APACHE_LOG)?, 16).ok().map(Zxid)
 }
 
 /// The log files of a directory, oldest first.
 pub fn list(dir: &Path) -> Result<Vec<LogFile>, StorageError> {
-    let failed = || StorageError::io("list the directory", dir);
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir).map_err(failed())? {
-        let entry = entry.map_err(failed())?;
-        if let Some(zxid) = entry.file_name().to_str().and_then(parse_name) {
-            found.push(LogFile { zxid, path: entry.path() });
-        }
-    }
+    let log = |path: PathBuf| Some(LogFile { zxid: zxid_of(&path)?, path });
+    let mut found: Vec<LogFile> = files::list(dir)?.into_iter().filter_map(log).collect();
     found.sort_by_key(|file| file.zxid);
     Ok(found)
 }
 
 /// The log files that may contain transactions after this one, oldest first.
-pub fn later_than(dir: &Path, after: Zxid) -> Result<Vec<LogFile>, StorageError> {
+pub(crate) fn later_than(dir: &Path, after: Zxid) -> Result<Vec<LogFile>, StorageError> {
     let mut files = list(dir)?;
     let next = files.partition_point(|file| file.zxid <= after);
     // The file before that goes on until the next one begins.
@@ -72,7 +67,7 @@ pub fn later_than(dir: &Path, after: Zxid) -> Result<Vec<LogFile>, StorageError>
 /// The transaction after which Apache's server has begun a file, if that is later than `last`. Then ringkeeper's log
 /// has the transactions between them. `first` is the first transaction of the file. `snapshots` contains damaged ones
 /// too.
-pub fn begins_after(snapshots: &[SnapshotFile], last: Zxid, first: Zxid) -> Option<Zxid> {
+pub(crate) fn begins_after(snapshots: &[SnapshotFile], last: Zxid, first: Zxid) -> Option<Zxid> {
     if !first.follows(last) {
         return Some(Zxid(first.0.saturating_sub(1))).filter(|before| *before > last);
     }
@@ -83,7 +78,7 @@ pub fn begins_after(snapshots: &[SnapshotFile], last: Zxid, first: Zxid) -> Opti
 
 /// Why bytes are not a complete record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum BreakKind {
+pub(crate) enum BreakKind {
     /// They are the beginning of a record, and only zeros follow.
     Torn,
     /// The file does not begin like a log.
@@ -97,22 +92,22 @@ pub enum BreakKind {
 }
 
 impl BreakKind {
-    /// The description for error messages.
-    pub fn words(self) -> String {
-        match self {
+    pub(crate) fn at(self, position: u64) -> Break {
+        let what = match self {
             BreakKind::Torn => "an incomplete record begins here".to_owned(),
             BreakKind::NotALog => "a transaction log begins with \"ZKLG\", but this file does not".to_owned(),
             BreakKind::Length(length) => format!("the length of a record cannot be {length}"),
             // Apache's words first.
             BreakKind::Checksum => "CRC check failed, the bytes of a record have changed".to_owned(),
             BreakKind::EndByte => "a record does not end with the byte that marks its end".to_owned(),
-        }
+        };
+        Break { position, what, is_torn: self == BreakKind::Torn, is_checksum: self == BreakKind::Checksum }
     }
 }
 
 /// Log files with no transaction after `zxid`. A file goes on until the next one begins, so the last file that begins
 /// earlier is not among them.
-pub fn older_than(dir: &Path, zxid: Zxid) -> Result<Vec<PathBuf>, StorageError> {
+pub(crate) fn older_than(dir: &Path, zxid: Zxid) -> Result<Vec<PathBuf>, StorageError> {
     let mut older: Vec<PathBuf> =
         list(dir)?.into_iter().take_while(|file| file.zxid <= zxid).map(|file| file.path).collect();
     older.pop();
@@ -125,7 +120,7 @@ pub fn note_needed(files: &[PathBuf]) {
     let Some(dir) = logs.first().and_then(|log| log.parent()) else { return };
     let names: String = logs.iter().filter_map(|log| Some(format!("{}\n", log.file_name()?.to_str()?))).collect();
     if let Err(error) = files::write(&dir.join(APACHE_LOGS), names.as_bytes()) {
-        tracing::debug!("{} could not be written: {error}", dir.join(APACHE_LOGS).display());
+        tracing::debug!("{error}");
     }
 }
 
@@ -139,8 +134,7 @@ pub(crate) fn missing(beside: &Path, found: Zxid, last: Zxid, next: &str) -> Sto
         what: format!("transactions {} to {last} are in no file here, and {next}.", Zxid(found.0 + 1)),
         remedy: format!(
             "An Apache server has logged them. Restore its log.* files, or a snapshot of {last} or later, from a backup. Without \
-             either, only the state of {found} is left: to serve that, move all later log.* and all {}* to another directory",
-            SEGMENT
+             either, only the state of {found} is left: to serve that, move all later log.* and all {SEGMENT}* to another directory"
         ),
     }
 }

@@ -3,29 +3,29 @@
 //! A file gets its final name once it is complete and durable; until then, the name begins with `converting-`. Existing
 //! files are never replaced.
 
-use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufWriter, Seek as _, SeekFrom, Write as _};
+use std::io::{self, BufWriter, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use ringkeeper_common::terminal::shell_word;
-use ringkeeper_core::log::format::{self, BLOCK_BYTES, Kind, RecordPosition, SegmentHeader, SegmentLink};
+use ringkeeper_core::log::SpareSegment;
+use ringkeeper_core::log::format::{self, Kind, RecordPosition, SegmentHeader, SegmentLink};
 use ringkeeper_core::proto::create2;
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Zxid;
 
 use crate::apache::apache_log::{MAGIC, RECORD_END};
-use crate::directory::CONVERTING;
+use crate::directory::{APACHE_LOG, CONVERTING};
 use crate::error::StorageError;
-use crate::fs::files;
+use crate::fs::files::{self, Temp};
 use crate::log::segments;
 use crate::readers::{Entry, FileKind, Item, LogFile, LogReader};
 use crate::snapshot;
 
 const BUFFER_BYTES: usize = 256 << 10;
 /// An empty checksum and length. Other programs read Apache's logs until they meet these, and fail without them.
-const APACHE_LOG_END: [u8; 12] = [0; 12];
+const APACHE_END_BYTES: u64 = 12;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WrittenLog {
@@ -75,9 +75,11 @@ pub fn each(
                 Item::Break(broken) => match reader.read()? {
                     // The damaged transactions are older, so they are not needed.
                     Item::Txn(next) if next.zxid <= after => {}
-                    next => {
+                    next if proves_corruption(broken.position, next.clone(), &mut reader)? => {
+                        return Err(corrupt(file, broken.position, broken.what));
+                    }
+                    _ => {
                         is_torn = true;
-                        check_torn(file, broken.position, broken.what, next, &mut reader)?;
                         break;
                     }
                 },
@@ -91,30 +93,20 @@ pub fn each(
 
 /// A break without a later record that proves damage is the end of a log after a crash. `next` is the first item after
 /// it.
-fn check_torn(
-    file: &LogFile,
-    position: u64,
-    what: String,
-    mut next: Item,
-    reader: &mut LogReader,
-) -> Result<(), StorageError> {
+fn proves_corruption(position: u64, mut next: Item, reader: &mut LogReader) -> Result<bool, StorageError> {
     loop {
         match next {
-            Item::Txn(entry) if entry.durable.is_none_or(|durable| durable > position) => {
-                return Err(corrupt(file, position, what));
-            }
-            Item::Txn(_) | Item::Break(_) => {}
-            Item::End => return Ok(()),
+            Item::Txn(entry) if entry.durable.is_none_or(|durable| durable > position) => return Ok(true),
+            Item::Txn(_) | Item::Break(_) => next = reader.read()?,
+            Item::End => return Ok(false),
         }
-        next = reader.read()?;
     }
 }
 
 fn corrupt(file: &LogFile, offset: u64, what: String) -> StorageError {
-    let dir = file.path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
-    let remedy =
-        format!("Check it with `ringkeeper-log verify {}`, and repair a copy", shell_word(&dir.to_string_lossy()));
-    StorageError::Corrupt { path: file.path.clone(), offset, what, remedy }
+    let dir = files::parent(&file.path).to_string_lossy();
+    let remedy = format!("Check it with `ringkeeper-log verify {}`, and repair a copy", shell_word(&dir));
+    StorageError::corrupt(&file.path, offset, what, &remedy)
 }
 
 /// Writes the snapshot for a log that begins with the very first transaction: the empty `snapshot.0`, which Apache's
@@ -129,32 +121,37 @@ pub fn leave_first_snapshot(logs: &[LogFile], dir: &Path) -> Result<Option<PathB
     Ok(Some(written.path))
 }
 
-/// Writes an Apache log with any number of files.
+/// Writes an Apache log with any number of files, `log.<zxid of the first transaction>`.
 pub struct ApacheLogsWriter {
     dir: PathBuf,
-    current: Option<ApacheLogWriter>,
+    /// Another path for the next file.
+    pub next_path: Option<PathBuf>,
+    current: Option<UnfinishedLog>,
     written: Vec<WrittenLog>,
 }
 
 impl ApacheLogsWriter {
     pub fn new(dir: &Path) -> ApacheLogsWriter {
-        ApacheLogsWriter { dir: dir.to_owned(), current: None, written: Vec::new() }
+        ApacheLogsWriter { dir: dir.to_owned(), next_path: None, current: None, written: Vec::new() }
     }
 
-    /// Adds a transaction, in Apache's bytes. Errors: `Io`, also if it begins a file that exists.
+    /// Adds a transaction, in Apache's bytes. It loses [what older releases would skip](create2). Errors: `Io`, also if
+    /// it begins a file that exists.
     pub fn append(&mut self, zxid: Zxid, payload: &[u8]) -> Result<(), StorageError> {
-        let current = match &mut self.current {
-            Some(current) => current,
-            current => current.insert(ApacheLogWriter::create(&self.dir, zxid)?),
-        };
-        current.append(zxid, payload)
+        if self.current.is_none() {
+            let path = self.next_path.take().unwrap_or_else(|| self.dir.join(format!("{APACHE_LOG}{:x}", zxid.0)));
+            let header = [MAGIC, &2i32.to_be_bytes(), &0i64.to_be_bytes()].concat();
+            self.current = Some(UnfinishedLog::create(path, zxid, &header)?);
+        }
+        let payload = &*create2::replace_in_txn(payload);
+        let (checksum, length) = (i64::from(simd_adler32::adler32(&payload)), payload.len() as i32);
+        let record = [&checksum.to_be_bytes()[..], &length.to_be_bytes(), payload, &[RECORD_END]].concat();
+        self.current.as_mut().expect("there is one now").append(zxid, &record)
     }
 
     /// Ends the current file. The next transaction begins another.
     pub fn file_ends(&mut self) -> Result<(), StorageError> {
-        if let Some(writer) = self.current.take() {
-            self.written.push(writer.finish()?);
-        }
+        self.written.extend(self.current.take().map(|file| file.finish(APACHE_END_BYTES)).transpose()?);
         Ok(())
     }
 
@@ -165,80 +162,23 @@ impl ApacheLogsWriter {
     }
 }
 
-/// Writes one Apache log file, `log.<zxid of the first transaction>`. Like Apache's, it ends with zeros.
-pub struct ApacheLogWriter {
-    unfinished: TempFile,
-    written: WrittenLog,
-}
-
-impl ApacheLogWriter {
-    /// Begins a file with the transaction `first`. Errors: `Io`, also if the file exists.
-    pub fn create(dir: &Path, first: Zxid) -> Result<ApacheLogWriter, StorageError> {
-        Self::create_at(&dir.join(format!("log.{:x}", first.0)), first)
-    }
-
-    /// Like `create`, with another name.
-    pub fn create_at(path: &Path, first: Zxid) -> Result<ApacheLogWriter, StorageError> {
-        let mut unfinished = TempFile::create(path)?;
-        unfinished.write(MAGIC)?;
-        unfinished.write(&2i32.to_be_bytes())?;
-        unfinished.write(&0i64.to_be_bytes())?;
-        let written = WrittenLog { path: path.to_owned(), first, last: Zxid::ZERO, transactions: 0 };
-        Ok(ApacheLogWriter { unfinished, written })
-    }
-
-    /// Adds a transaction, in Apache's bytes. It loses [what older releases would skip](create2).
-    pub fn append(&mut self, zxid: Zxid, payload: &[u8]) -> Result<(), StorageError> {
-        let payload = &*create2::replace_in_txn(payload);
-        self.unfinished.write(&i64::from(simd_adler32::adler32(&payload)).to_be_bytes())?;
-        self.unfinished.write(&(payload.len() as i32).to_be_bytes())?;
-        self.unfinished.write(payload)?;
-        self.unfinished.write(&[RECORD_END])?;
-        self.written.last = zxid;
-        self.written.transactions += 1;
-        Ok(())
-    }
-
-    /// Makes the file durable and renames it to its final name.
-    pub fn finish(mut self) -> Result<WrittenLog, StorageError> {
-        self.unfinished.write(&APACHE_LOG_END)?;
-        self.unfinished.finish()?;
-        Ok(self.written)
-    }
-}
-
 /// Writes a native log with any number of segments.
 pub struct NativeLogWriter {
     dir: PathBuf,
     segment_bytes: u64,
     salt: fn() -> u64,
-    next_sequence: u64,
+    first_sequence: u64,
     end: SegmentLink,
-    current: Option<Segment>,
+    current: Option<(UnfinishedLog, SpareSegment)>,
     written: Vec<WrittenLog>,
-}
-
-struct Segment {
-    unfinished: TempFile,
-    salt: u64,
-    bytes: u64,
-    end: SegmentLink,
-    written: WrittenLog,
 }
 
 impl NativeLogWriter {
     /// Writes to `dir`. The first segment has the number `sequence`, and every one has `segment_bytes`. `salt` returns
     /// a random number for each segment.
     pub fn new(dir: &Path, sequence: u64, segment_bytes: u64, salt: fn() -> u64) -> NativeLogWriter {
-        NativeLogWriter {
-            dir: dir.to_owned(),
-            segment_bytes: segments::file_bytes(segment_bytes),
-            salt,
-            next_sequence: sequence,
-            end: SegmentLink::default(),
-            current: None,
-            written: Vec::new(),
-        }
+        let (dir, segment_bytes, end) = (dir.to_owned(), segments::file_bytes(segment_bytes), SegmentLink::default());
+        NativeLogWriter { dir, segment_bytes, salt, first_sequence: sequence, end, current: None, written: Vec::new() }
     }
 
     /// Makes the first segment continue a log with this end.
@@ -249,30 +189,26 @@ impl NativeLogWriter {
     /// Adds a transaction, in Apache's bytes. Errors: `Unsupported` if it does not follow the previous one, because a
     /// gap in a native log counts as damage.
     pub fn append(&mut self, zxid: Zxid, payload: &[u8]) -> Result<(), StorageError> {
-        let last = self.current.as_ref().map(|segment| segment.written.last);
-        match last.or(self.written.last().map(|segment| segment.last)) {
-            Some(last) if !zxid.follows(last) => return Err(self.leaps(last, zxid)),
+        match self.current {
+            Some(_) if !zxid.follows(self.end.zxid) => return Err(self.leaps(self.end.zxid, zxid)),
             Some(_) => {}
             // The previous transaction is known, except for the first one of an epoch.
             None if zxid.counter() > 1 => self.end.zxid = Zxid(zxid.0 - 1),
             None => {}
         }
-        let fits = |segment: &Segment| segment.end.end + format::record_bytes(payload.len()) as u64 <= segment.bytes;
-        if !self.current.as_ref().is_some_and(fits) {
+        let bytes = format::record_bytes(payload.len());
+        if self.current.as_ref().is_none_or(|(_, segment)| self.end.end + bytes as u64 > segment.bytes) {
             self.finish_segment()?;
-            self.current = Some(self.begin_segment(zxid, payload.len())?);
+            self.begin_segment(zxid, payload.len())?;
         }
-        let segment = self.current.as_mut().expect("there is one now");
-        let SegmentLink { end: position, crc: previous_crc, .. } = segment.end;
+        let (file, segment) = self.current.as_mut().expect("there is one now");
+        let SegmentLink { end: position, crc: previous_crc, .. } = self.end;
         // The whole file is durable before it gets its name.
         let place = RecordPosition { salt: segment.salt, position, previous_crc, durable: position };
-        let mut record = Vec::with_capacity(format::record_bytes(payload.len()));
+        let mut record = Vec::with_capacity(bytes);
         let crc = format::encode_record(&mut record, place, Kind::Txn, zxid, payload);
-        segment.unfinished.write(&record)?;
-        segment.end = SegmentLink { end: position + record.len() as u64, crc, zxid };
-        segment.written.last = zxid;
-        segment.written.transactions += 1;
-        Ok(())
+        self.end = SegmentLink { end: position + record.len() as u64, crc, zxid };
+        file.append(zxid, &record)
     }
 
     fn leaps(&self, last: Zxid, zxid: Zxid) -> StorageError {
@@ -293,85 +229,58 @@ impl NativeLogWriter {
         Ok(self.written)
     }
 
-    fn begin_segment(&mut self, first: Zxid, payload_bytes: usize) -> Result<Segment, StorageError> {
-        let sequence = self.next_sequence;
-        self.next_sequence += 1;
-        let path = segments::path(&self.dir, sequence);
-        let mut unfinished = TempFile::create(&path)?;
-        let salt = (self.salt)();
+    fn begin_segment(&mut self, first: Zxid, payload_bytes: usize) -> Result<(), StorageError> {
+        let (sequence, salt) = (self.first_sequence + self.written.len() as u64, (self.salt)());
         let mut head = SegmentHeader::new(sequence, salt).to_block().to_vec();
         let crc = format::encode_link(&mut head, salt, self.end);
-        unfinished.write(&head)?;
+        let file = UnfinishedLog::create(segments::path(&self.dir, sequence), first, &head)?;
         let bytes = self.segment_bytes.max(format::segment_bytes_for(payload_bytes));
-        let end = SegmentLink { end: head.len() as u64, crc, zxid: self.end.zxid };
-        let written = WrittenLog { path, first, last: first, transactions: 0 };
-        Ok(Segment { unfinished, salt, bytes, end, written })
+        self.end = SegmentLink { end: head.len() as u64, crc, zxid: self.end.zxid };
+        self.current = Some((file, SpareSegment { sequence, salt, bytes }));
+        Ok(())
     }
 
     fn finish_segment(&mut self) -> Result<(), StorageError> {
-        if let Some(mut segment) = self.current.take() {
-            segment.unfinished.fill(segment.bytes)?;
-            segment.unfinished.finish()?;
-            self.end = segment.end;
-            self.written.push(segment.written);
+        if let Some((file, segment)) = self.current.take() {
+            self.written.push(file.finish(segment.bytes - self.end.end)?);
         }
         Ok(())
     }
 }
 
-/// A file with a temporary name. It is deleted unless it is finished.
-struct TempFile {
-    path: PathBuf,
-    temp: PathBuf,
+/// A log file of either format, with a temporary name.
+struct UnfinishedLog {
     file: BufWriter<File>,
-    is_finished: bool,
+    temp: Temp,
+    written: WrittenLog,
 }
 
-impl TempFile {
-    fn create(path: &Path) -> Result<TempFile, StorageError> {
-        check_absent(path)?;
-        let mut name = OsString::from(CONVERTING);
-        name.push(path.file_name().unwrap_or_default());
-        let temp = path.with_file_name(name);
+impl UnfinishedLog {
+    fn create(path: PathBuf, first: Zxid, header: &[u8]) -> Result<UnfinishedLog, StorageError> {
+        check_absent(&path)?;
+        let temp = path.with_file_name(format!("{CONVERTING}{}", path.file_name().unwrap_or_default().display()));
         // An existing file is left from a crash.
-        let options = OpenOptions::new().write(true).create(true).truncate(true).to_owned();
-        let file = files::open(&temp, &options).map_err(StorageError::io("create", &temp))?;
-        let file = BufWriter::with_capacity(BUFFER_BYTES, file);
-        Ok(TempFile { path: path.to_owned(), temp, file, is_finished: false })
+        let file = files::open(&temp, OpenOptions::new().write(true).create(true).truncate(true));
+        let mut file = BufWriter::with_capacity(BUFFER_BYTES, file.map_err(StorageError::io("create", &temp))?);
+        file.write_all(header).map_err(StorageError::io("write", &temp))?;
+        let written = WrittenLog { path, first, last: first, transactions: 0 };
+        Ok(UnfinishedLog { file, temp: Temp { path: temp }, written })
     }
 
-    fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
-        self.file.write_all(bytes).map_err(StorageError::io("write", &self.temp))
+    fn append(&mut self, zxid: Zxid, record: &[u8]) -> Result<(), StorageError> {
+        self.written.last = zxid;
+        self.written.transactions += 1;
+        self.file.write_all(record).map_err(StorageError::io("write", &self.temp.path))
     }
 
-    /// Extends the file to this size with zeros.
-    fn fill(&mut self, bytes: u64) -> Result<(), StorageError> {
-        const ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
-        let mut at = self.file.seek(SeekFrom::End(0)).map_err(StorageError::io("write", &self.temp))?;
-        while at < bytes {
-            let now = (bytes - at).min(ZEROS.len() as u64);
-            self.write(&ZEROS[..now as usize])?;
-            at += now;
-        }
-        Ok(())
-    }
-
-    fn finish(mut self) -> Result<(), StorageError> {
-        self.file.flush().map_err(StorageError::io("write", &self.temp))?;
-        files::sync(self.file.get_ref(), &self.temp).map_err(StorageError::io("fsync", &self.temp))?;
-        check_absent(&self.path)?;
-        files::rename(&self.temp, &self.path).map_err(StorageError::io("create", &self.path))?;
-        self.is_finished = true;
-        segments::sync_dir(self.path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new(".")))
-    }
-}
-
-impl Drop for TempFile {
-    fn drop(&mut self) {
-        if !self.is_finished {
-            // If it cannot be removed, its name still keeps both servers from taking it for a log.
-            let _ = files::remove(&self.temp);
-        }
+    /// Appends so many zeros, makes the file durable, and gives it its final name.
+    fn finish(mut self, zeros: u64) -> Result<WrittenLog, StorageError> {
+        let (temp, path) = (&self.temp.path, &self.written.path);
+        let filled = io::copy(&mut io::repeat(0).take(zeros), &mut self.file).and_then(|_| self.file.flush());
+        filled.and_then(|()| files::sync(self.file.get_ref(), temp)).map_err(StorageError::io("write", temp))?;
+        check_absent(path)?;
+        self.temp.rename(path)?;
+        files::sync_dir(files::parent(path)).map(|()| self.written)
     }
 }
 
@@ -421,23 +330,24 @@ mod tests {
         // Two epochs, in more than one segment of 64 KiB.
         let zxids: Vec<i64> = (1..=1000).chain((1 << 32) + 1..=(1 << 32) + 500).collect();
         let mut to_native = NativeLogWriter::new(native.path(), 5, 0, || 42);
-        let mut to_apache = ApacheLogWriter::create(apache.path(), Zxid(1)).unwrap();
+        let mut to_apache = ApacheLogsWriter::new(apache.path());
         for zxid in &zxids {
             to_native.append(Zxid(*zxid), &payload(*zxid)).unwrap();
             to_apache.append(Zxid(*zxid), &payload(*zxid)).unwrap();
         }
         let written = to_native.finish().unwrap();
         assert!(written.len() > 1, "{written:?}");
-        assert_eq!(to_apache.finish().unwrap().transactions, 1500);
+        assert_eq!(to_apache.finish().unwrap()[0].transactions, 1500);
         for dir in [&native, &apache] {
             let entries = read(dir.path());
             assert_eq!(entries.iter().map(|entry| entry.zxid.0).collect::<Vec<_>>(), zxids);
             assert!(entries.iter().all(|entry| entry.payload == payload(entry.zxid.0)));
         }
-        assert!(ApacheLogWriter::create(apache.path(), Zxid(1)).is_err());
+        assert!(ApacheLogsWriter::new(apache.path()).append(Zxid(1), &payload(1)).is_err());
         assert_eq!(apache.names(), ["log.1"]);
         assert!(fs::read(apache.path().join("log.1")).unwrap().ends_with(&[&[RECORD_END][..], &[0; 12]].concat()));
-        let unfinished = ApacheLogWriter::create(apache.path(), Zxid(2)).unwrap();
+        let mut unfinished = ApacheLogsWriter::new(apache.path());
+        unfinished.append(Zxid(2), &payload(2)).unwrap();
         // Apache looks at the first two parts of a name (`Util.getZxidFromName`).
         assert_eq!(apache.names(), ["converting-log.2", "log.1"]);
         drop(unfinished);

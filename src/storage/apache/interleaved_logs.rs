@@ -36,8 +36,7 @@ pub struct Replayed {
 
 impl Replayed {
     pub(crate) fn nothing(last: Zxid) -> Replayed {
-        let apache = ReplayReport { applied: 0, skipped: 0, last, torn_tail: None, digests: 0, diverged_at: None };
-        Replayed { apache, native: Recovered::nothing(last), applied: 0 }
+        Replayed { apache: ReplayReport::default(), native: Recovered::nothing(last), applied: 0 }
     }
 }
 
@@ -53,7 +52,7 @@ pub fn replay(
 ) -> Result<Replayed, StorageError> {
     let Replayed { mut apache, mut applied, .. } = Replayed::nothing(replay.last());
     if wants_apache {
-        apache = apache_history::replay_between(&dirs.log, replay, |replay, file| {
+        apache = apache_history::replay(&dirs.log, replay, |replay, file| {
             applied += if wants_native { fill(snapshots, &dirs.log, replay, file)? } else { 0 };
             Ok(())
         })?;
@@ -119,7 +118,7 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
-    use crate::apache::convert::ApacheLogWriter;
+    use crate::apache::convert::ApacheLogsWriter;
     use crate::open::{self, Options};
     use crate::snapshot;
     use crate::testing::{continue_log, create};
@@ -142,7 +141,7 @@ mod tests {
         let mut data_tree = DataTree::new();
         for (log, zxids) in turns {
             let before = data_tree.clone();
-            let begin = || ApacheLogWriter::create(dir.path(), Zxid(*zxids.start())).unwrap();
+            let begin = || ApacheLogsWriter::new(dir.path());
             let mut apache = [Apache, Both].contains(log).then(begin);
             let mut native = Vec::new();
             for (header, txn) in zxids.clone().map(create) {

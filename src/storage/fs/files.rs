@@ -4,11 +4,14 @@
 //! and make all fail from some step on. So the simulator can crash between any two steps, and knows what a
 //! power loss may undo. Flushes of the log are not here, because they use io_uring (`shard::disk`).
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read};
-use std::path::Path;
+use std::io::{self, Read, Write as _};
+use std::path::{Path, PathBuf};
 
 use ringkeeper_core::planted::{self, Bug};
+
+use crate::error::{StorageError, if_there};
 
 /// A change to a file. Each variant says whether it is durable at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,145 +32,186 @@ pub enum Step<'a> {
     SyncDir(&'a Path),
 }
 
+/// A file that is removed on drop, unless it was renamed. If that fails, its name keeps both servers from reading it.
+#[derive(Debug)]
+pub struct Temp {
+    pub path: PathBuf,
+}
+
+impl Temp {
+    pub(crate) fn rename(mut self, to: &Path) -> Result<(), StorageError> {
+        rename(&self.path, to).map(|()| self.path.clear())
+    }
+}
+
+impl Drop for Temp {
+    fn drop(&mut self) {
+        if self.path != Path::new("") {
+            let _ = remove(&self.path);
+        }
+    }
+}
+
+/// The entries of a directory, sorted by name.
+pub(crate) fn list(dir: &Path) -> Result<BTreeSet<PathBuf>, StorageError> {
+    let paths = fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    paths.map_err(StorageError::io("list the directory", dir))
+}
+
+/// `None` if the file does not exist. Replaces invalid text, which the caller then fails to parse.
+pub(crate) fn read_text(path: &Path) -> Result<Option<String>, StorageError> {
+    let bytes = if_there(fs::read(path).map_err(StorageError::io("read", path)))?;
+    Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
+}
+
+/// The directory that contains a file.
+pub fn parent(file: &Path) -> &Path {
+    file.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."))
+}
+
 /// Opens a file for writing.
-pub fn open(path: &Path, options: &OpenOptions) -> io::Result<File> {
-    observer::tell(Step::Open(path))?;
+pub(crate) fn open(path: &Path, options: &OpenOptions) -> io::Result<File> {
+    tell(Step::Open(path))?;
     options.open(path)
 }
 
 /// Creates a file with durable content. Its name is not durable.
-pub fn write(path: &Path, mut content: impl Read) -> io::Result<()> {
-    let mut file = open(path, OpenOptions::new().write(true).create(true).truncate(true))?;
-    io::copy(&mut content, &mut file)?;
-    sync(&file, path)
+pub fn write(path: &Path, mut content: impl Read) -> Result<(), StorageError> {
+    let file = open(path, OpenOptions::new().write(true).create(true).truncate(true));
+    let written = file.and_then(|mut file| io::copy(&mut content, &mut file).and_then(|_| sync(&file, path)));
+    written.map_err(StorageError::io("write", path))
 }
 
 /// Like [`write()`], atomically.
-pub(crate) fn replace(path: &Path, content: impl Read) -> io::Result<()> {
+pub(crate) fn replace(path: &Path, content: impl Read) -> Result<(), StorageError> {
     let temp = path.with_extension("tmp");
     write(&temp, content)?;
     rename(&temp, path)
 }
 
+/// Writes to the beginning of a file in place. That is atomic for up to a sector.
+pub(crate) fn overwrite(path: &Path, bytes: &[u8], creates: bool, is_durable: bool) -> Result<(), StorageError> {
+    let written = open(path, OpenOptions::new().write(true).create(creates)).and_then(|mut file| {
+        file.write_all(bytes)?;
+        if is_durable { sync_data(&file, path) } else { Ok(()) }
+    });
+    written.map_err(StorageError::io("write", path))
+}
+
 /// Unlike `fs::copy`, this sets no permissions, which SMB shares refuse.
-pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    write(to, File::open(from)?)
+pub fn copy(from: &Path, to: &Path) -> Result<(), StorageError> {
+    write(to, File::open(from).map_err(StorageError::io("open", from))?)
 }
 
 /// Makes the content of a file durable. `path` is its name.
-pub fn sync(file: &File, path: &Path) -> io::Result<()> {
+pub(crate) fn sync(file: &File, path: &Path) -> io::Result<()> {
     if planted::is(Bug::FileNotFlushed) {
         return Ok(());
     }
     file.sync_all()?;
-    observer::tell(Step::Sync(path))
+    tell(Step::Sync(path))
 }
 
 /// Like [`sync`], without the times of the file: so a file that was overwritten in place takes one write to the device.
-pub fn sync_data(file: &File, path: &Path) -> io::Result<()> {
+pub(crate) fn sync_data(file: &File, path: &Path) -> io::Result<()> {
     if planted::is(Bug::FileNotFlushed) {
         return Ok(());
     }
     file.sync_data()?;
-    observer::tell(Step::Sync(path))
+    tell(Step::Sync(path))
 }
 
 /// Flushes a file that another process may have written without a flush, and removes it from the page cache, so that
 /// the next read comes from the device. After a failed flush, the page cache may show data that is not on the disk.
-pub fn settle(path: &Path) -> io::Result<()> {
+pub(crate) fn settle(path: &Path) -> io::Result<()> {
     let file = File::open(path)?;
     sync(&file, path)?;
     let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
     Ok(())
 }
 
-pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    observer::tell(Step::Rename(from, to))?;
-    fs::rename(from, to)
+pub fn rename(from: &Path, to: &Path) -> Result<(), StorageError> {
+    tell(Step::Rename(from, to)).and_then(|()| fs::rename(from, to)).map_err(StorageError::io("rename", from))
 }
 
-pub fn remove(path: &Path) -> io::Result<()> {
-    observer::tell(Step::Remove(path))?;
-    fs::remove_file(path)
+/// Moves a file to another directory. Returns its new path.
+pub(crate) fn move_into(dir: &Path, path: &Path) -> Result<PathBuf, StorageError> {
+    let moved = dir.join(path.file_name().unwrap_or_default());
+    rename(path, &moved).map(|()| moved)
+}
+
+pub fn remove(path: &Path) -> Result<(), StorageError> {
+    tell(Step::Remove(path)).and_then(|()| fs::remove_file(path)).map_err(StorageError::io("remove", path))
+}
+
+/// Removes a file durably. Returns whether it existed.
+pub(crate) fn discard(path: &Path) -> Result<bool, StorageError> {
+    if !path.try_exists().map_err(StorageError::io("look at", path))? {
+        return Ok(false);
+    }
+    remove(path).and_then(|()| sync_dir(parent(path))).map(|()| true)
 }
 
 pub(crate) fn link(from: &Path, to: &Path) -> io::Result<()> {
-    observer::tell(Step::Link(from, to))?;
+    tell(Step::Link(from, to))?;
     fs::hard_link(from, to)
 }
 
 /// The simulator makes none, so it has no step.
-pub(crate) fn symlink(target: &Path, link: &Path) -> io::Result<()> {
-    std::os::unix::fs::symlink(target, link)
+pub(crate) fn symlink(target: &Path, link: &Path) -> Result<(), StorageError> {
+    std::os::unix::fs::symlink(target, link).map_err(StorageError::io("create", link))
 }
 
 /// Creates a directory, unless it exists.
-pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
+pub(crate) fn create_dir(dir: &Path) -> Result<(), StorageError> {
     if dir.is_dir() {
         return Ok(());
     }
-    observer::tell(Step::CreateDir(dir))?;
-    fs::create_dir(dir)
+    tell(Step::CreateDir(dir)).and_then(|()| fs::create_dir(dir)).map_err(StorageError::io("create", dir))
 }
 
 /// Removes a file, a symbolic link, or a directory with its content.
-pub(crate) fn remove_all(path: &Path) -> io::Result<()> {
-    if !path.symlink_metadata()?.is_dir() {
+pub(crate) fn remove_all(path: &Path) -> Result<(), StorageError> {
+    if !path.symlink_metadata().map_err(StorageError::io("remove", path))?.is_dir() {
         return remove(path);
     }
-    let mut inside = fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    inside.sort();
-    inside.iter().try_for_each(|path| remove_all(path))?;
-    observer::tell(Step::Remove(path))?;
-    fs::remove_dir(path)
+    list(path)?.iter().try_for_each(|path| remove_all(path))?;
+    tell(Step::Remove(path)).and_then(|()| fs::remove_dir(path)).map_err(StorageError::io("remove", path))
 }
 
 /// Makes the names in a directory durable.
-pub fn sync_dir(dir: &Path) -> io::Result<()> {
+pub fn sync_dir(dir: &Path) -> Result<(), StorageError> {
     if planted::is(Bug::DirectoryNotFlushed) {
         return Ok(());
     }
-    File::open(dir)?.sync_all()?;
-    observer::tell(Step::SyncDir(dir))
+    let synced = File::open(dir).and_then(|file| file.sync_all());
+    synced.and_then(|()| tell(Step::SyncDir(dir))).map_err(StorageError::io("fsync", dir))
 }
 
 #[cfg(any(test, feature = "sim"))]
-mod observer {
-    use std::cell::RefCell;
-    use std::io;
+type Observer = Box<dyn FnMut(Step<'_>) -> io::Result<()>>;
 
-    use super::Step;
+#[cfg(any(test, feature = "sim"))]
+thread_local! {
+    static OBSERVER: std::cell::RefCell<Option<Observer>> = const { std::cell::RefCell::new(None) };
+}
 
-    type Observer = Box<dyn FnMut(Step<'_>) -> io::Result<()>>;
+/// Calls `observer` for each step of this thread during `work`. If it returns an error, the step fails with that.
+#[cfg(any(test, feature = "sim"))]
+pub fn observe<T>(observer: Observer, work: impl FnOnce() -> T) -> T {
+    OBSERVER.set(Some(observer));
+    let done = work();
+    OBSERVER.set(None);
+    done
+}
 
-    thread_local! {
-        static OBSERVER: RefCell<Option<Observer>> = const { RefCell::new(None) };
-    }
-
-    /// Calls `observer` for each step of this thread during `work`. If it returns an error, the step fails with that.
-    pub fn observe<T>(observer: Observer, work: impl FnOnce() -> T) -> T {
-        OBSERVER.set(Some(observer));
-        let done = work();
-        OBSERVER.set(None);
-        done
-    }
-
-    pub(super) fn tell(step: Step<'_>) -> io::Result<()> {
-        OBSERVER.with_borrow_mut(|observer| observer.as_mut().map_or(Ok(()), |observer| observer(step)))
-    }
+#[cfg(any(test, feature = "sim"))]
+fn tell(step: Step<'_>) -> io::Result<()> {
+    OBSERVER.with_borrow_mut(|observer| observer.as_mut().map_or(Ok(()), |observer| observer(step)))
 }
 
 #[cfg(not(any(test, feature = "sim")))]
-mod observer {
-    use std::io;
-
-    use super::Step;
-
-    #[inline(always)]
-    pub(super) fn tell(_: Step<'_>) -> io::Result<()> {
-        Ok(())
-    }
+#[inline(always)]
+fn tell(_: Step<'_>) -> io::Result<()> {
+    Ok(())
 }
-
-#[cfg(any(test, feature = "sim"))]
-pub use observer::observe;

@@ -3,12 +3,13 @@
 //! server with few writes, may be old and still needed. So their times are refreshed at least once a day. Apache's logs
 //! and older snapshots keep their times.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use crate::apache::apache_log;
-use crate::error::StorageError;
+use crate::error::{StorageError, if_there};
+use crate::fs::files;
 use crate::snapshot::{self, SnapshotFile};
 
 /// The greatest age of a needed file: a day, less the time between two checks.
@@ -22,25 +23,14 @@ pub fn old_snapshot(dir: &Path) -> Result<Option<SnapshotFile>, StorageError> {
 
 /// Renews the times of all files that a start needs and that look old, except for snapshots.
 pub fn renew_all(dir: &Path) -> Result<(), StorageError> {
-    let failed = || StorageError::io("list the directory", dir);
-    for entry in fs::read_dir(dir).map_err(failed())? {
-        let path = entry.map_err(failed())?.path();
-        let is_needed = path.is_file() && snapshot::of_name(&path).is_none() && !apache_log::is_log(&path);
-        if is_needed && is_old(&path) {
-            renew(&path)?;
-        }
-    }
-    Ok(())
+    let is_needed = |path: &Path| path.is_file() && snapshot::of_name(path).is_none() && !apache_log::is_log(path);
+    files::list(dir)?.iter().filter(|path| is_needed(path) && is_old(path)).try_for_each(|path| renew(path))
 }
 
 /// Sets the time of a file to now. A missing file is ignored, because the server can delete files meanwhile.
 pub fn renew(path: &Path) -> Result<(), StorageError> {
-    match File::open(path).and_then(|file| file.set_modified(SystemTime::now())) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(StorageError::io("renew the time of", path)(error))
-        }
-        _ => Ok(()),
-    }
+    let renewed = File::open(path).and_then(|file| file.set_modified(SystemTime::now()));
+    if_there(renewed.map_err(StorageError::io("renew the time of", path))).map(drop)
 }
 
 /// A time in the future counts as old, because the clock went back.
@@ -51,6 +41,8 @@ fn is_old(path: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use ringkeeper_testkit::TempDir;
 
     use super::*;

@@ -20,6 +20,7 @@ use crate::error::StorageError;
 use crate::history::fork::{self, Logs, Tip};
 use crate::history::kept::{KeptHistory, Reason};
 use crate::log::segments;
+use crate::readers::last_until;
 use crate::snapshot;
 
 /// Transactions of the native log that Apache's files do not have.
@@ -50,7 +51,7 @@ pub(crate) fn find(logs: &Logs, received: Option<Zxid>, dirs: &DataDirs) -> Resu
     let epoch_end = Zxid(last.0 | i64::from(u32::MAX));
     let snapshots = snapshot::list_by_name(&dirs.snapshots)?;
     let Some(snapshot) = snapshots.into_iter().find(|file| file.zxid <= epoch_end) else { return Ok(None) };
-    let known = logs.apache_until(epoch_end)?.map_or(snapshot.zxid, |logged| logged.max(snapshot.zxid));
+    let known = last_until(&logs.apache, epoch_end)?.map_or(snapshot.zxid, |logged| logged.zxid.max(snapshot.zxid));
     if known >= last {
         return Ok(None);
     }
@@ -85,7 +86,7 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
-    use crate::apache::convert::ApacheLogWriter;
+    use crate::apache::convert::ApacheLogsWriter;
     use crate::offline::for_apache;
     use crate::open::{self, Options};
     use crate::testing::{directory_of, payload};
@@ -93,7 +94,7 @@ mod tests {
     const SECOND: i64 = 1 << 32;
 
     fn add_apache_log(dir: &TempDir, zxids: RangeInclusive<i64>) {
-        let mut log = ApacheLogWriter::create(dir.path(), Zxid(*zxids.start())).unwrap();
+        let mut log = ApacheLogsWriter::new(dir.path());
         zxids.for_each(|zxid| log.append(Zxid(zxid), &payload(zxid)).unwrap());
         log.finish().unwrap();
     }

@@ -17,13 +17,10 @@
 //! An ensemble of Apache's servers continues in a new epoch instead, which is the subject of
 //! `dropped_tail.rs`.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::hash::Hasher as _;
 use std::path::Path;
 
-use bytes::Bytes;
 use ringkeeper_core::proto::create2;
 use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::types::{WallMs, Zxid};
@@ -34,9 +31,9 @@ use crate::directory::{DataDirs, LATER_SNAPSHOTS, OLDER_HISTORY};
 use crate::error::StorageError;
 use crate::fs::files;
 use crate::history::kept::{KeptHistory, Reason};
-use crate::log::segments::{self, sync_dir};
+use crate::log::segments;
 use crate::meta::snapshot_marker;
-use crate::readers::{ApacheReader, FileKind, Item, LogFile, LogReader, kind_of};
+use crate::readers::{Entry, LogFile, last_until, list_logs};
 use crate::snapshot::{self, SnapshotFile};
 
 /// The owner of a log.
@@ -88,8 +85,7 @@ impl fmt::Display for Fork {
 
 /// Looks for two histories in the result of `readers::find_logs`.
 pub fn find_among(files: &[LogFile]) -> Result<Option<Fork>, StorageError> {
-    let (native, apache) = files.iter().cloned().partition(|file| file.sequence.is_some());
-    Logs::of(apache, native)?.as_ref().map_or(Ok(None), find)
+    Logs::of(files)?.as_ref().map_or(Ok(None), find)
 }
 
 /// Errors: `Unsupported` if these files have two histories, so that they cannot be read as one.
@@ -113,13 +109,12 @@ pub(crate) fn find(logs: &Logs) -> Result<Option<Fork>, StorageError> {
     // The last record of the longer log that the shorter one may also have.
     let (shorter, longer) =
         if apache.zxid <= native.zxid { (&logs.apache, &logs.native) } else { (&logs.native, &logs.apache) };
-    let Some((common, payload)) = Logs::last_until(longer, apache.zxid.min(native.zxid))? else { return Ok(None) };
+    let Some(common) = last_until(longer, apache.zxid.min(native.zxid))? else { return Ok(None) };
     // If two records are identical, including the time, so are all earlier ones.
-    match Logs::last_until(shorter, common)? {
-        Some((zxid, found)) if zxid == common && found != payload => {}
-        _ => return Ok(None),
+    if last_until(shorter, common.zxid)?.is_none_or(|it| it.zxid != common.zxid || hash(&it) == hash(&common)) {
+        return Ok(None);
     }
-    let first = logs.first_difference()?.unwrap_or(common);
+    let first = logs.first_difference()?.unwrap_or(common.zxid);
     let age = |tip: &Tip| (tip.zxid.epoch(), tip.time.0, tip.zxid);
     let newer = if age(&apache) >= age(&native) { Side::Apache } else { Side::Native };
     Ok(Some(Fork { first, apache: apache.zxid, native: native.zxid, newer }))
@@ -127,7 +122,7 @@ pub(crate) fn find(logs: &Logs) -> Result<Option<Fork>, StorageError> {
 
 /// Moves the files of the older history away. After a crash in between, the next start still
 /// finds the fork, or no remaining files of the older history that matter.
-pub fn resolve(fork: &Fork, dirs: &DataDirs) -> Result<KeptHistory, StorageError> {
+pub(crate) fn resolve(fork: &Fork, dirs: &DataDirs) -> Result<KeptHistory, StorageError> {
     let aside = KeptHistory::create(dirs, Reason::Conflict, None)?;
     let snapshots = snapshot::list_by_name(&dirs.snapshots)?;
     if let Some(common) = snapshots.iter().find(|file| file.zxid < fork.first) {
@@ -138,9 +133,9 @@ pub fn resolve(fork: &Fork, dirs: &DataDirs) -> Result<KeptHistory, StorageError
         Side::Apache => segments::list(&dirs.log)?.into_iter().map(|(_, path)| path).collect(),
         Side::Native => apache_log::list(&dirs.log)?.into_iter().map(|file| file.path).collect(),
     };
-    older.iter().rev().try_for_each(|path| move_to(&aside.dirs.log, path))?;
+    older.iter().rev().try_for_each(|path| files::move_into(&aside.dirs.log, path).map(drop))?;
     aside.sync()?;
-    sync_dir(&dirs.log)?;
+    files::sync_dir(&dirs.log)?;
     snapshot_marker::forget_which(&dirs.snapshots)?;
     Ok(aside)
 }
@@ -170,19 +165,14 @@ fn move_later_snapshots(aside: &Path, later: &[SnapshotFile], dirs: &DataDirs) -
         return Ok(());
     }
     let place = aside.join(LATER_SNAPSHOTS);
-    files::create_dir(&place).map_err(StorageError::io("create", &place))?;
-    later.iter().try_for_each(|file| move_to(&place, &file.path))?;
-    [&place, aside, &dirs.snapshots].into_iter().try_for_each(sync_dir)
-}
-
-fn move_to(aside: &Path, path: &Path) -> Result<(), StorageError> {
-    let target = aside.join(path.file_name().expect("a file of a directory has a name"));
-    files::rename(path, &target).map_err(StorageError::io("move away", path))
+    files::create_dir(&place)?;
+    later.iter().try_for_each(|file| files::move_into(&place, &file.path).map(drop))?;
+    [&place, aside, &dirs.snapshots].into_iter().try_for_each(files::sync_dir)
 }
 
 /// The files of both logs, oldest first.
 pub(crate) struct Logs {
-    apache: Vec<LogFile>,
+    pub apache: Vec<LogFile>,
     native: Vec<LogFile>,
     pub apache_tip: Option<Tip>,
     pub native_tip: Tip,
@@ -191,42 +181,18 @@ pub(crate) struct Logs {
 impl Logs {
     /// `None` unless the native log has transactions, and Apache's server has left a log, or perhaps a snapshot.
     pub fn list(dir: &Path, has_apache_snapshot: bool) -> Result<Option<Logs>, StorageError> {
-        let mut apache = Vec::new();
-        for file in apache_log::list(dir)? {
-            let kind = kind_of(&file.path)?;
-            apache.push(LogFile { path: file.path, kind, after: Zxid(file.zxid.0.saturating_sub(1)), sequence: None });
-        }
-        if apache.is_empty() && !has_apache_snapshot {
-            return Ok(None);
-        }
-        let mut native = Vec::new();
-        for (sequence, path) in segments::list(dir)? {
-            let kind = kind_of(&path)?;
-            // An unused or unreadable segment says nothing.
-            let Some(link) = segments::link_of(sequence, &path)? else { continue };
-            native.push(LogFile { path, kind, after: link.zxid, sequence: Some(sequence) });
-        }
-        Logs::of(apache, native)
+        if apache_log::list(dir)?.is_empty() && !has_apache_snapshot { Ok(None) } else { Logs::of(&list_logs(dir)?) }
     }
 
-    fn of(apache: Vec<LogFile>, native: Vec<LogFile>) -> Result<Option<Logs>, StorageError> {
+    fn of(files: &[LogFile]) -> Result<Option<Logs>, StorageError> {
+        let (native, apache): (Vec<_>, Vec<_>) = files.iter().cloned().partition(|file| file.sequence.is_some());
         let apache_tip = Logs::tip(&apache)?;
         Ok(Logs::tip(&native)?.map(|native_tip| Logs { apache, native, apache_tip, native_tip }))
     }
 
-    /// The last transaction of Apache's log up to `zxid`.
-    pub fn apache_until(&self, zxid: Zxid) -> Result<Option<Zxid>, StorageError> {
-        Ok(Logs::last_until(&self.apache, zxid)?.map(|(zxid, _)| zxid))
-    }
-
     fn tip(files: &[LogFile]) -> Result<Option<Tip>, StorageError> {
         for file in files.iter().rev() {
-            let mut last = None;
-            each(file, |zxid, payload| {
-                last = Some((zxid, payload));
-                true
-            })?;
-            if let Some((zxid, payload)) = last
+            if let Some(Entry { zxid, payload, .. }) = file.entries().last().transpose()?
                 && let Ok(logged) = LoggedTxn::decode(&payload)
             {
                 return Ok(Some(Tip { zxid, time: logged.header.time }));
@@ -235,69 +201,23 @@ impl Logs {
         Ok(None)
     }
 
-    /// The last record up to `zxid`.
-    fn last_until(files: &[LogFile], zxid: Zxid) -> Result<Option<(Zxid, Bytes)>, StorageError> {
-        for file in files.iter().rev().filter(|file| file.after < zxid) {
-            let mut last = None;
-            each(file, |at, payload| {
-                if at <= zxid {
-                    last = Some((at, payload));
-                }
-                at < zxid
-            })?;
-            if last.is_some() {
-                return Ok(last);
+    /// The first zxid for which both logs have different records.
+    fn first_difference(&self) -> Result<Option<Zxid>, StorageError> {
+        let native = self.native.iter().flat_map(LogFile::entries).map(|entry| entry.map(|it| (it.zxid, hash(&it))));
+        let native = native.collect::<Result<BTreeMap<_, _>, _>>()?;
+        for entry in self.apache.iter().flat_map(LogFile::entries) {
+            let entry = entry?;
+            if native.get(&entry.zxid).is_some_and(|found| *found != hash(&entry)) {
+                return Ok(Some(entry.zxid));
             }
         }
         Ok(None)
     }
-
-    /// The first zxid for which both logs have different records.
-    fn first_difference(&self) -> Result<Option<Zxid>, StorageError> {
-        let mut native = BTreeMap::new();
-        for file in &self.native {
-            each(file, |zxid, payload| native.insert(zxid, hash(&payload)).is_none())?;
-        }
-        let mut first = None;
-        for file in &self.apache {
-            each(file, |zxid, payload| {
-                if native.get(&zxid).is_some_and(|found| *found != hash(&payload)) {
-                    first = first.or(Some(zxid));
-                }
-                first.is_none()
-            })?;
-        }
-        Ok(first)
-    }
 }
 
-/// Passes the records of a file to `take` until it returns false, or until the first break.
-fn each(file: &LogFile, mut take: impl FnMut(Zxid, Bytes) -> bool) -> Result<(), StorageError> {
-    let mut reader = match file.kind {
-        FileKind::ApacheLog => LogReader::Apache(ApacheReader::open(&file.path)?),
-        FileKind::NativeLog => match LogReader::open(file) {
-            Ok(Some(reader)) => reader,
-            _ => return Ok(()),
-        },
-        _ => return Ok(()),
-    };
-    while let Item::Txn(entry) = reader.read()? {
-        // Apache's copy of a transaction may differ in this.
-        let payload = match create2::replace_in_txn(&entry.payload) {
-            Cow::Owned(replaced) => replaced.into(),
-            Cow::Borrowed(_) => entry.payload,
-        };
-        if !take(entry.zxid, payload) {
-            break;
-        }
-    }
-    Ok(())
-}
-
-fn hash(payload: &[u8]) -> u64 {
-    let mut hasher = SipHasher13::new();
-    hasher.write(payload);
-    hasher.finish()
+fn hash(entry: &Entry) -> u64 {
+    // Apache's copy of a transaction may differ in this.
+    SipHasher13::new().hash(&create2::replace_in_txn(&entry.payload))
 }
 
 #[cfg(test)]
@@ -312,7 +232,7 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
-    use crate::apache::convert::{ApacheLogWriter, NativeLogWriter};
+    use crate::apache::convert::{ApacheLogsWriter, NativeLogWriter};
     use crate::open::{self, Options};
     use crate::readers::find_logs;
 
@@ -358,9 +278,8 @@ mod tests {
         }
 
         fn apache(self, txns: impl IntoIterator<Item = (i64, i64)>) -> Directory {
-            let mut txns = txns.into_iter().peekable();
-            let mut writer = ApacheLogWriter::create(self.0.path(), Zxid(txns.peek().unwrap().0)).unwrap();
-            txns.for_each(|(zxid, time)| writer.append(Zxid(zxid), &payload(zxid, time)).unwrap());
+            let mut writer = ApacheLogsWriter::new(self.0.path());
+            txns.into_iter().for_each(|(zxid, time)| writer.append(Zxid(zxid), &payload(zxid, time)).unwrap());
             writer.finish().unwrap();
             self
         }
@@ -422,11 +341,11 @@ mod tests {
         };
         let dir = Directory::new("fork-create2").snapshot(0);
         let mut native = NativeLogWriter::new(dir.0.path(), 1, 0, || 7);
-        let mut apache = ApacheLogWriter::create(dir.0.path(), Zxid(1)).unwrap();
+        let mut apache = ApacheLogsWriter::new(dir.0.path());
         native.append(Zxid(1), &multi(true)).unwrap();
         apache.append(Zxid(1), &multi(true)).unwrap();
         native.finish().unwrap();
-        let written = fs::read(apache.finish().unwrap().path).unwrap();
+        let written = fs::read(apache.finish().unwrap().remove(0).path).unwrap();
         assert!(written.windows(multi(false).len()).any(|bytes| bytes == multi(false)));
         assert_eq!(find(dir.0.path()).unwrap(), None);
     }
@@ -509,7 +428,7 @@ mod tests {
             // As if the machine had stopped after some of the moves.
             let aside = KeptHistory::create(&DataDirs::same(dir.0.path()), Reason::Conflict, None).unwrap();
             for name in ["snapshot.37"].iter().take(kept) {
-                move_to(&aside.dirs.log, &dir.0.path().join(name)).unwrap();
+                files::move_into(&aside.dirs.log, &dir.0.path().join(name)).unwrap();
             }
             assert_eq!(dir.recovered(), (60, vec![(1, 50), (9, 10)]), "after {kept}");
         }

@@ -10,7 +10,6 @@ mod retention;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -24,9 +23,9 @@ use crate::directory::{
     BEFORE_RESTORE, BEFORE_RESTORE_OLD, BEFORE_TRUNCATION, DataDirs, IDENTITY, KEPT_NOTE, LOG_DIR, OLDER_HISTORY,
     POSITIONS, SET_ASIDE,
 };
-use crate::error::StorageError;
+use crate::error::{StorageError, if_there};
 use crate::fs::files;
-use crate::log::segments::{self, sync_dir};
+use crate::log::segments;
 use crate::meta::snapshot_marker;
 use crate::snapshot;
 
@@ -79,8 +78,8 @@ impl KeptHistory {
         let number = names(dirs)?.last().map_or(0, |(number, _)| *number).saturating_add(1);
         let mut kept = KeptHistory::open(dirs, &format!("{OLDER_HISTORY}.{number}"));
         for dir in kept.parts() {
-            files::create_dir(dir).map_err(StorageError::io("create", dir))?;
-            sync_dir(dir.parent().expect("it has a name"))?;
+            files::create_dir(dir)?;
+            files::sync_dir(dir.parent().expect("it has a name"))?;
         }
         // Without these copies, the history only stays for longer.
         for name in [IDENTITY, POSITIONS] {
@@ -101,16 +100,14 @@ impl KeptHistory {
     }
 
     fn write_note(&mut self, note: Note) -> Result<(), StorageError> {
-        let write =
-            |path: PathBuf, bytes: &[u8]| files::replace(&path, bytes).map_err(StorageError::io("write", &path));
         let text = serde_json::to_string(&note).expect("it has only numbers and names") + "\n";
-        write(self.dirs.log.join(KEPT_NOTE), text.as_bytes())?;
+        files::replace(&self.dirs.log.join(KEPT_NOTE), text.as_bytes())?;
         self.note = Some(note);
         if self.dirs.snapshots == self.dirs.log {
             return Ok(());
         }
         let log = std::path::absolute(&self.dirs.log).map_err(StorageError::io("find", &self.dirs.log))?;
-        write(self.dirs.snapshots.join(LOG_DIR), log.as_os_str().as_encoded_bytes())
+        files::replace(&self.dirs.snapshots.join(LOG_DIR), log.as_os_str().as_encoded_bytes())
     }
 
     /// Its one or two directories. The last has the note.
@@ -133,13 +130,13 @@ impl KeptHistory {
                 let unfinished = place.with_file_name(UNFINISHED);
                 files::copy(file, &unfinished).and_then(|()| files::rename(&unfinished, &place))
             };
-            files::link(file, &place).or_else(copy).map_err(StorageError::io("keep", file))?;
+            files::link(file, &place).or_else(copy)?;
         }
         self.sync()
     }
 
     pub(crate) fn sync(&self) -> Result<(), StorageError> {
-        self.parts().try_for_each(|dir| sync_dir(dir))
+        self.parts().try_for_each(|dir| files::sync_dir(dir))
     }
 }
 
@@ -164,21 +161,15 @@ pub fn list(dirs: &DataDirs) -> Result<Vec<KeptHistory>, StorageError> {
 
 /// The names of the kept histories, each with its number or 0.
 fn names(dirs: &DataDirs) -> Result<BTreeSet<(u64, String)>, StorageError> {
-    let mut names = BTreeSet::new();
-    for dir in [&dirs.snapshots, &dirs.log] {
-        let failed = || StorageError::io("list the directory", dir);
-        for entry in fs::read_dir(dir).map_err(failed())? {
-            let entry = entry.map_err(failed())?;
-            let name = entry.file_name().to_string_lossy().into_owned();
-            let number = match name.split_once('.').unwrap_or((&name, "")) {
-                (OLDER_HISTORY, number) => number.parse().ok(),
-                (SET_ASIDE | BEFORE_TRUNCATION | BEFORE_RESTORE, _) if !entry.path().is_symlink() => Some(0),
-                _ => None,
-            };
-            names.extend(number.map(|number| (number, name)));
+    let numbered = |path: &PathBuf| {
+        let name = path.file_name()?.to_str()?;
+        match name.split_once('.').unwrap_or((name, "")) {
+            (OLDER_HISTORY, number) => Some((number.parse().ok()?, name.to_owned())),
+            (SET_ASIDE | BEFORE_TRUNCATION | BEFORE_RESTORE, _) if !path.is_symlink() => Some((0, name.to_owned())),
+            _ => None,
         }
-    }
-    Ok(names)
+    };
+    Ok(files::list(&dirs.snapshots)?.union(&files::list(&dirs.log)?).filter_map(numbered).collect())
 }
 
 /// Whether this is a directory of a kept history.
@@ -209,12 +200,10 @@ pub fn before_replacement(dirs: &DataDirs, last: Zxid, replacement: &Tree) -> Re
 }
 
 /// Scripts that undo a restore know this name, so it is a symbolic link.
-fn name_as_before_restore(kept: &Path) -> io::Result<()> {
+fn name_as_before_restore(kept: &Path) -> Result<(), StorageError> {
     let (link, older) = (kept.with_file_name(BEFORE_RESTORE), kept.with_file_name(BEFORE_RESTORE_OLD));
     if link.symlink_metadata().is_ok() {
-        if older.symlink_metadata().is_ok() {
-            files::remove_all(&older)?;
-        }
+        if_there(files::remove_all(&older))?;
         files::rename(&link, &older)?;
     }
     files::symlink(kept.file_name().unwrap_or_default().as_ref(), &link)

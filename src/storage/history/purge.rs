@@ -3,6 +3,7 @@
 //!
 //! Source: `PurgeTxnLog.java`.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::planted::{self, Bug};
@@ -10,7 +11,7 @@ use ringkeeper_core::types::Zxid;
 
 use crate::apache::apache_log;
 use crate::directory::DataDirs;
-use crate::error::StorageError;
+use crate::error::{StorageError, if_there};
 use crate::fs::files;
 use crate::log::segments;
 use crate::readers::check_snapshot;
@@ -39,7 +40,6 @@ pub enum Purger {
 }
 
 /// The files that can be deleted if the newest `keep` valid snapshots remain, at least one, with all logs after them.
-///
 pub fn superfluous(dirs: &DataDirs, keep: usize, by: Purger) -> Result<Purgeable, StorageError> {
     let mut found = Purgeable::default();
     let mut whole = 0;
@@ -70,18 +70,9 @@ pub fn superfluous(dirs: &DataDirs, keep: usize, by: Purger) -> Result<Purgeable
 
 /// Deletes files durably. A missing file is ignored, because a running server also purges files.
 pub fn remove(files: &[PathBuf]) -> Result<(), StorageError> {
-    for path in files {
-        match files::remove(path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(StorageError::io("remove", path)(error));
-            }
-            _ => {}
-        }
-    }
-    let mut dirs: Vec<&Path> = files.iter().filter_map(|path| path.parent()).collect();
-    dirs.sort_unstable();
-    dirs.dedup();
-    dirs.into_iter().try_for_each(segments::sync_dir)
+    files.iter().try_for_each(|path| if_there(files::remove(path)).map(drop))?;
+    let dirs: BTreeSet<&Path> = files.iter().map(|path| files::parent(path)).collect();
+    dirs.into_iter().try_for_each(files::sync_dir)
 }
 
 #[cfg(test)]

@@ -12,20 +12,20 @@
 //! A server that finds its own history corrupt moves it aside instead, and marks the directory with `in-doubt`. It does
 //! not vote until it has a complete state from the leader.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::planted::{self, Bug};
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
-use ringkeeper_core::types::Zxid;
+use ringkeeper_core::types::Epoch;
 
 use crate::apache::apache_log;
 use crate::directory::{ACCEPTED_EPOCH, CURRENT_EPOCH, DataDirs, IN_DOUBT, REPLACED_BY, SNAPSHOT};
 use crate::error::StorageError;
-use crate::fs::files;
+use crate::fs::files::{self, Temp};
 use crate::history::kept::{KeptHistory, Reason};
-use crate::log::segments::{self, sync_dir};
-use crate::meta::{epoch, identity, snapshot_marker};
+use crate::log::segments;
+use crate::meta::snapshot_marker::{self, SnapshotId};
+use crate::meta::{epoch, identity};
 use crate::snapshot::compression::Compression;
 use crate::snapshot::{self, SnapshotFile};
 
@@ -37,54 +37,37 @@ pub fn replace(dirs: &DataDirs, source: &SnapshotSource, compression: Compressio
     if planted::is(Bug::ReplaceNotDurable) {
         return Ok(());
     }
-    let zxid = source.tree.zxid();
-    let name = format!("{REPLACED_BY}{:x}{}", zxid.0, compression.suffix());
-    snapshot::write_named(&dirs.snapshots, &name, source, compression, |_| {})?;
+    snapshot::write_named(&dirs.snapshots, &marker_name(source, compression), source, compression, |_| {})?;
     finish(dirs)
 }
 
 /// A complete and durable snapshot that does not count yet. Dropping the value deletes the file.
 #[derive(Debug)]
 pub struct StagedSnapshot {
-    path: PathBuf,
+    file: Temp,
     /// The name of the file once it counts.
     marker: PathBuf,
-    zxid: Zxid,
-    digest: u64,
-}
-
-impl Drop for StagedSnapshot {
-    fn drop(&mut self) {
-        // After `replace`, there is no file with this name.
-        let _ = files::remove(&self.path);
-    }
+    id: SnapshotId,
 }
 
 /// Does the slow part of [`replace`] in advance, while the server still uses the old state.
-pub fn prepare(
-    snapshot_dir: &Path,
-    source: &SnapshotSource,
-    compression: Compression,
-) -> Result<StagedSnapshot, StorageError> {
-    let zxid = source.tree.zxid();
-    snapshot::write_named(snapshot_dir, PREPARED, source, compression, |_| {})?;
-    Ok(StagedSnapshot {
-        path: snapshot_dir.join(PREPARED),
-        marker: snapshot_dir.join(format!("{REPLACED_BY}{:x}{}", zxid.0, compression.suffix())),
-        zxid,
-        digest: source.tree.digest(),
-    })
+pub fn prepare(dir: &Path, source: &SnapshotSource, compression: Compression) -> Result<StagedSnapshot, StorageError> {
+    let file = Temp { path: snapshot::write_named(dir, PREPARED, source, compression, |_| {})?.path };
+    Ok(StagedSnapshot { file, marker: dir.join(marker_name(source, compression)), id: SnapshotId::of(&source.tree) })
+}
+
+fn marker_name(source: &SnapshotSource, compression: Compression) -> String {
+    format!("{REPLACED_BY}{:x}{}", source.tree.zxid().0, compression.suffix())
 }
 
 impl StagedSnapshot {
     /// Makes this the only state, if it is a snapshot of `source` and still exists. Returns whether it did.
     pub fn replace(self, source: &SnapshotSource, dirs: &DataDirs) -> Result<bool, StorageError> {
-        let is_it = (self.zxid, self.digest) == (source.tree.zxid(), source.tree.digest());
-        if !is_it || !self.path.exists() {
+        if self.id != SnapshotId::of(&source.tree) || !self.file.path.exists() {
             return Ok(false);
         }
-        files::rename(&self.path, &self.marker).map_err(StorageError::io("rename", &self.path))?;
-        sync_dir(&dirs.snapshots)?;
+        files::rename(&self.file.path, &self.marker)?;
+        files::sync_dir(&dirs.snapshots)?;
         finish(dirs).map(|()| true)
     }
 }
@@ -95,28 +78,28 @@ pub fn finish(dirs: &DataDirs) -> Result<(), StorageError> {
         return Ok(());
     };
     let snapshot = dirs.snapshots.join(snapshot::file_name(zxid) + compression.suffix());
-    let rename = || files::rename(&replacement, &snapshot).map_err(StorageError::io("rename", &replacement));
+    let rename = || files::rename(&replacement, &snapshot);
     if planted::is(Bug::MarkerRemovedFirst) {
         rename()?;
     }
     let others = snapshot::list_by_name(&dirs.snapshots)?.into_iter().filter(|file| file.path != snapshot);
     for file in others.filter(|_| !planted::is(Bug::NewerSnapshotKept)) {
-        remove(&file.path)?;
+        files::remove(&file.path)?;
     }
     // Deletes from the newest to the oldest, so that a crash leaves no gap.
     for (_, path) in segments::list(&dirs.log)?.into_iter().rev().filter(|_| !planted::is(Bug::StaleLogKept)) {
-        remove(&path)?;
+        files::remove(&path)?;
     }
     for file in apache_log::list(&dirs.log)?.into_iter().rev().filter(|_| !planted::is(Bug::ConvertedLogKept)) {
-        remove(&file.path)?;
+        files::remove(&file.path)?;
     }
-    sync_dir(&dirs.log)?;
+    files::sync_dir(&dirs.log)?;
     snapshot_marker::forget_which(&dirs.snapshots)?;
     doubt_no_more(&dirs.snapshots)?;
     if !planted::is(Bug::MarkerRemovedFirst) {
         rename()?;
     }
-    sync_dir(&dirs.snapshots)
+    files::sync_dir(&dirs.snapshots)
 }
 
 pub fn is_in_doubt(snapshot_dir: &Path) -> bool {
@@ -125,17 +108,16 @@ pub fn is_in_doubt(snapshot_dir: &Path) -> bool {
 
 /// Marks the directory as in doubt: the server does not vote until the leader's state replaces its own.
 pub fn doubt(snapshot_dir: &Path) -> Result<(), StorageError> {
-    let doubt = snapshot_dir.join(IN_DOUBT);
-    files::write(&doubt, std::io::empty()).map_err(StorageError::io("create", &doubt))?;
-    sync_dir(snapshot_dir)
+    files::write(&snapshot_dir.join(IN_DOUBT), std::io::empty())?;
+    files::sync_dir(snapshot_dir)
 }
 
 /// Removes the mark, if it exists.
 pub fn doubt_no_more(snapshot_dir: &Path) -> Result<(), StorageError> {
     if is_in_doubt(snapshot_dir) {
-        remove(&snapshot_dir.join(IN_DOUBT))?;
+        files::remove(&snapshot_dir.join(IN_DOUBT))?;
     }
-    sync_dir(snapshot_dir)
+    files::sync_dir(snapshot_dir)
 }
 
 fn history_files(dirs: &DataDirs) -> Result<impl Iterator<Item = PathBuf>, StorageError> {
@@ -149,7 +131,7 @@ fn history_files(dirs: &DataDirs) -> Result<impl Iterator<Item = PathBuf>, Stora
 /// mark, so this also resets the current epoch. Returns the new places of the files, as text.
 pub fn set_aside(dirs: &DataDirs) -> Result<String, StorageError> {
     doubt(&dirs.snapshots)?;
-    epoch::forget_current(&dirs.snapshots)?;
+    epoch::lower_current(&dirs.snapshots, Epoch::default())?;
     let kept = KeptHistory::create(dirs, Reason::Corruption, None)?;
     move_history(dirs, &kept).map(|()| kept.to_string())
 }
@@ -163,7 +145,7 @@ pub fn give_up(dirs: &DataDirs, is_member: bool) -> Result<KeptHistory, StorageE
     let replacement = pending(&dirs.snapshots)?.map(|file| file.path);
     let epochs = [CURRENT_EPOCH, ACCEPTED_EPOCH].map(|name| dirs.snapshots.join(name));
     for path in epochs.into_iter().filter(|path| path.exists()).chain(replacement) {
-        files::rename(&path, &kept.place_of(&path)).map_err(StorageError::io("rename", &path))?;
+        files::rename(&path, &kept.place_of(&path))?;
     }
     move_history(dirs, &kept)?;
     if is_member { identity::discard(&dirs.snapshots) } else { identity::remove(&dirs.snapshots) }?;
@@ -176,21 +158,19 @@ fn move_history(dirs: &DataDirs, kept: &KeptHistory) -> Result<(), StorageError>
     let (linked, others): (Vec<_>, Vec<_>) =
         history_files(dirs)?.partition(|path| files::link(path, &kept.place_of(path)).is_ok());
     for path in others {
-        files::rename(&path, &kept.place_of(&path)).map_err(StorageError::io("rename", &path))?;
+        files::rename(&path, &kept.place_of(&path))?;
     }
     kept.sync()?;
     // The next log begins with the first transaction, so it needs no snapshot.
     snapshot_marker::forget(&dirs.snapshots)?;
-    linked.iter().try_for_each(|path| remove(path))?;
-    sync_dir(&dirs.log)?;
-    sync_dir(&dirs.snapshots)
+    linked.iter().try_for_each(|path| files::remove(path))?;
+    files::sync_dir(&dirs.log)?;
+    files::sync_dir(&dirs.snapshots)
 }
 
 /// A snapshot that must replace everything.
 pub(crate) fn pending(dir: &Path) -> Result<Option<SnapshotFile>, StorageError> {
-    let failed = || StorageError::io("list the directory", dir);
-    for entry in fs::read_dir(dir).map_err(failed())? {
-        let path = entry.map_err(failed())?.path();
+    for path in files::list(dir)? {
         let rest = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.strip_prefix(REPLACED_BY));
         if let Some((zxid, compression)) = rest.and_then(|rest| snapshot::of_name(format!("{SNAPSHOT}{rest}").as_ref()))
         {
@@ -201,15 +181,12 @@ pub(crate) fn pending(dir: &Path) -> Result<Option<SnapshotFile>, StorageError> 
     Ok(None)
 }
 
-fn remove(path: &Path) -> Result<(), StorageError> {
-    files::remove(path).map_err(StorageError::io("remove", path))
-}
-
 #[cfg(test)]
 mod tests {
-    use std::fs::File;
+    use std::fs::{self, File};
 
     use ringkeeper_core::tree::DataTree;
+    use ringkeeper_core::types::Zxid;
     use ringkeeper_testkit::TempDir;
 
     use super::*;

@@ -61,8 +61,8 @@ pub fn cut(dirs: &DataDirs, zxid: Zxid, salt: fn() -> u64) -> Result<Option<Cut>
     }
     let path = segments::path(&dirs.log, first.sequence);
     if segments::has_other_name(&path) {
-        unshare(&path, first.bytes).map_err(StorageError::io("copy", &path))?;
-        segments::sync_dir(&dirs.log)?;
+        unshare(&path, first.bytes)?;
+        files::sync_dir(&dirs.log)?;
     }
     shorten(&path, cut.end.end, first.bytes).map_err(StorageError::io("truncate", &path))?;
     if let Some(kept) = kept {
@@ -133,9 +133,9 @@ fn unless_full<T>(kept: Result<T, StorageError>) -> Result<Option<T>, StorageErr
 }
 
 /// Replaces a segment by a copy of its beginning, so that its other hard links keep their content.
-fn unshare(path: &Path, bytes: u64) -> io::Result<()> {
+fn unshare(path: &Path, bytes: u64) -> Result<(), StorageError> {
     let temp = path.with_file_name(format!("{CONVERTING}segment"));
-    files::write(&temp, File::open(path)?.take(bytes))?;
+    files::write(&temp, File::open(path).map_err(StorageError::io("open", path))?.take(bytes))?;
     files::rename(&temp, path)
 }
 

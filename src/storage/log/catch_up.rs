@@ -15,6 +15,7 @@ use ringkeeper_core::proto::quorum;
 use ringkeeper_core::types::Zxid;
 
 use crate::error::StorageError;
+use crate::fs::files;
 use crate::log::segments;
 use crate::readers::{Entry, NativeReader};
 
@@ -22,7 +23,6 @@ use crate::readers::{Entry, NativeReader};
 pub const PIECE_BYTES: usize = 256 << 10;
 
 pub struct CatchUp {
-    dir: PathBuf,
     reader: NativeReader,
     path: PathBuf,
     sequence: u64,
@@ -54,7 +54,7 @@ impl CatchUp {
         if before.counter() > 0 && (last..=after).contains(&before) {
             last = before;
         }
-        let mut found = CatchUp { dir: dir.to_owned(), reader, path, sequence, next, last, through };
+        let mut found = CatchUp { reader, path, sequence, next, last, through };
         while found.last < after {
             let entry = found.read()?;
             if entry.zxid > after {
@@ -125,7 +125,7 @@ impl CatchUp {
         let is_next = |(sequence, path): &(u64, PathBuf)| {
             *sequence > self.sequence && segments::link_of(*sequence, path).is_ok_and(|link| link.is_some())
         };
-        let Some((sequence, path)) = segments::list(&self.dir)?.into_iter().find(is_next) else {
+        let Some((sequence, path)) = segments::list(files::parent(&self.path))?.into_iter().find(is_next) else {
             return Err(self.corrupt(format!("nothing after {} can be read", self.last)));
         };
         let mut reader = NativeReader::open(&path)?;

@@ -14,8 +14,7 @@ use std::path::Path;
 
 use ringkeeper_core::types::Zxid;
 
-use crate::apache::apache_history;
-use crate::apache::apache_log as apache;
+use crate::apache::{apache_history, apache_log};
 use crate::directory::{DataDirs, SEGMENT};
 use crate::error::StorageError;
 use crate::log::segments;
@@ -24,7 +23,7 @@ use crate::snapshot;
 
 /// Errors: `Missing` if the snapshots of a log were deleted. Must be called only if there are none.
 pub fn check_log_alone(dirs: &DataDirs) -> Result<(), StorageError> {
-    if let Some(first) = apache::list(&dirs.log)?.first() {
+    if let Some(first) = apache_log::list(&dirs.log)?.first() {
         if is_of_3_4(&first.path)? {
             tracing::info!(
                 "There is no snapshot in {}, as with ZooKeeper 3.4: all data comes from the logs",
@@ -73,7 +72,7 @@ pub fn explain(error: StorageError, dirs: &DataDirs, found: Zxid) -> StorageErro
         Some(before) if link.end > 0 => segments::missing(before, &segment, link, found),
         _ => {
             let name = segment.file_name().unwrap_or_default().display();
-            apache::missing(&segment, found, link.zxid, &format!("{name} begins after that"))
+            apache_log::missing(&segment, found, link.zxid, &format!("{name} begins after that"))
         }
     }
 }
@@ -84,9 +83,8 @@ fn without_snapshots(dirs: &DataDirs, remedy: &str) -> StorageError {
         // Apache's words.
         what: "No snapshot found, but there are log entries. Something is broken!".to_owned(),
         remedy: format!(
-            "The logs may be the only copy of the data: log.* and {}* in {}. To start with no data, move them to another \
+            "The logs may be the only copy of the data: log.* and {SEGMENT}* in {}. To start with no data, move them to another \
              directory. Otherwise the snapshots are needed: {remedy}",
-            SEGMENT,
             dirs.log.display()
         ),
     }

@@ -3,7 +3,7 @@
 //! All functions here block. They run before the shards start, or on a helper thread.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -26,8 +26,9 @@ use rustix::fs::{FallocateFlags, FlockOperation, IFlags, flock};
 use rustix::io::Errno;
 
 use crate::directory::{DataDirs, SEGMENT};
-use crate::error::StorageError;
+use crate::error::{StorageError, if_there};
 use crate::fs::direct::{self, Aligned};
+pub use crate::fs::files::sync_dir;
 use crate::fs::mmap::MappedFile;
 use crate::fs::{files, readahead};
 use crate::log::replay::Replay;
@@ -48,7 +49,7 @@ const WRITE_WARNING_DELAY: Duration = Duration::from_secs(1);
 const REMEDY: &str = "Check the log with ringkeeper-log verify";
 
 /// Result of [`recover`].
-#[derive(Debug)]
+#[derive(Default, Debug)]
 pub struct Recovered {
     pub filled: Vec<SealedSegment>,
     /// Prepared segments that were never used, in order. They follow the last filled one.
@@ -66,12 +67,11 @@ pub struct Recovered {
 impl Recovered {
     /// The result without a log, for a tree that ends with `zxid`.
     pub(crate) fn nothing(zxid: Zxid) -> Recovered {
-        let (filled, spares, applied, torn, ends, goes_on) = Default::default();
-        Recovered { filled, spares, end: SegmentLink { zxid, ..SegmentLink::default() }, applied, torn, ends, goes_on }
+        Recovered { end: SegmentLink { zxid, ..SegmentLink::default() }, ..Recovered::default() }
     }
 
     /// A deleted file between the last filled segment and the last spare. Nothing shows whether it had transactions.
-    pub fn gap_at_end(&self, dir: &Path) -> Option<PathBuf> {
+    pub(crate) fn gap_at_end(&self, dir: &Path) -> Option<PathBuf> {
         first_absent(dir, self.filled.last()?.sequence..self.spares.last()?.sequence)
     }
 }
@@ -88,14 +88,7 @@ pub(crate) fn sequence_of(path: &Path) -> Option<u64> {
 }
 
 pub fn list(dir: &Path) -> Result<Vec<(u64, PathBuf)>, StorageError> {
-    let io = |source| StorageError::Io { operation: "list", path: dir.to_owned(), source };
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir).map_err(io)? {
-        let path = entry.map_err(io)?.path();
-        found.extend(sequence_of(&path).map(|sequence| (sequence, path)));
-    }
-    found.sort_unstable();
-    Ok(found)
+    Ok(files::list(dir)?.into_iter().filter_map(|path| Some((sequence_of(&path)?, path))).collect())
 }
 
 /// Prepares a segment: all its blocks are written, and its header and its name are durable.
@@ -111,7 +104,7 @@ pub fn prepare(
 ) -> Result<SpareSegment, StorageError> {
     let fill = |path: &Path, file: &File| write_zeros(path, file, bytes, &mut || {});
     let spare = prepare_with(dir, SpareSegment { sequence, salt, bytes }, recycled, fill)?;
-    sync_dir(dir).map(|()| spare)
+    files::sync_dir(dir).map(|()| spare)
 }
 
 /// `fill` gives a new file its blocks. The name is not durable yet.
@@ -124,15 +117,12 @@ fn prepare_with(
     let SpareSegment { sequence, salt, bytes } = spare;
     let ready = path(dir, sequence);
     let unready = ready.with_extension(format!("{sequence:016x}.tmp"));
-    let at = |operation: &'static str| {
-        let path = ready.clone();
-        move |source: io::Error| StorageError::Io { operation, path, source }
-    };
+    let at = |operation| StorageError::io(operation, &ready);
     let recycled = match recycled {
         // An operator has deleted it.
         Some(old) if !old.exists() => None,
         Some(old) if is_copied_on_write(old) || has_other_name(old) => {
-            files::remove(old).map_err(at("recycle"))?;
+            files::remove(old)?;
             None
         }
         recycled => recycled,
@@ -141,7 +131,7 @@ fn prepare_with(
     let file = match recycled {
         Some(old) => {
             let file = files::open(old, OpenOptions::new().write(true)).map_err(at("recycle"))?;
-            files::rename(old, &unready).map_err(at("recycle"))?;
+            files::rename(old, &unready)?;
             file
         }
         None => {
@@ -166,7 +156,7 @@ fn prepare_with(
     // Removes the pages from the cache, because flushes bypass it.
     let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
     drop(file);
-    files::rename(&unready, &ready).map_err(at("rename"))?;
+    files::rename(&unready, &ready)?;
     Ok(spare)
 }
 
@@ -184,7 +174,7 @@ pub fn make(
     let fill = if segment.wants_zeros { write_zeros } else { allocate };
     let made = prepare_with(dir, spare, old.as_deref(), |path, file| fill(path, file, segment.bytes, pause));
     let flushed = if planted::is(Bug::WrongDirectoryFlushed) { &dirs.snapshots } else { dir };
-    let made = made.and_then(|spare| sync_dir(flushed).map(|()| spare));
+    let made = made.and_then(|spare| files::sync_dir(flushed).map(|()| spare));
     let is_old_there = made.is_err() && old.is_some_and(|old| old.exists());
     (made, is_old_there)
 }
@@ -227,20 +217,13 @@ pub fn deleted(dir: &Path, segments: &BTreeMap<u64, Option<Arc<File>>>) -> Vec<u
 }
 
 pub fn remove(dir: &Path, sequences: &[u64]) -> Result<(), StorageError> {
-    for sequence in sequences {
-        let path = path(dir, *sequence);
-        match files::remove(&path) {
-            // It is already deleted.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            removed => removed.map_err(StorageError::io("remove", &path))?,
-        }
-    }
-    sync_dir(dir)
+    sequences.iter().try_for_each(|sequence| if_there(files::remove(&path(dir, *sequence))).map(drop))?;
+    files::sync_dir(dir)
 }
 
 /// Truncates the recovered segments that are mostly unused, after their last record. Each start begins a segment, so a
 /// crash loop would otherwise leave a whole one each time. A segment that cannot be truncated stays as it is.
-pub fn trim(dir: &Path, recovered: &mut Recovered) {
+pub(crate) fn trim(dir: &Path, recovered: &mut Recovered) {
     for segment in &mut recovered.filled {
         let used = recovered.ends.get(&segment.sequence).map(|end| file_bytes(*end));
         let Some(used) = used.filter(|used| *used < segment.bytes / 2) else { continue };
@@ -273,10 +256,6 @@ pub fn wait_for_writes(dir: &Path) -> Result<(), StorageError> {
         }
     }
     Ok(())
-}
-
-pub fn sync_dir(dir: &Path) -> Result<(), StorageError> {
-    files::sync_dir(dir).map_err(StorageError::io("fsync", dir))
 }
 
 /// Errors: `StorageFull` if there is no room for a new file of this size. Without this check, each attempt on a full
@@ -340,7 +319,7 @@ pub fn recover(dir: &Path, replay: &mut Replay) -> Result<Recovered, StorageErro
 
 /// Applies the transactions in the log after those of `replay`, up to `through`. Reads no later segments. Returns how
 /// many there were: none if the log begins later.
-pub fn apply_through(dir: &Path, replay: &mut Replay, through: Zxid) -> Result<u64, StorageError> {
+pub(crate) fn apply_through(dir: &Path, replay: &mut Replay, through: Zxid) -> Result<u64, StorageError> {
     let start = replay.last();
     if first_link(dir)?.is_none_or(|(_, link)| link.zxid > start) {
         return Ok(0);
@@ -578,7 +557,7 @@ fn first_link_of(segments: &[(u64, PathBuf)]) -> Result<Option<(PathBuf, Segment
 }
 
 /// The link of the first used segment after this one.
-pub fn link_after(dir: &Path, sequence: u64) -> Result<Option<SegmentLink>, StorageError> {
+pub(crate) fn link_after(dir: &Path, sequence: u64) -> Result<Option<SegmentLink>, StorageError> {
     // The usual case needs no list.
     if let Some(link) = link_of(sequence + 1, &path(dir, sequence + 1))? {
         return Ok(Some(link));
@@ -588,12 +567,12 @@ pub fn link_after(dir: &Path, sequence: u64) -> Result<Option<SegmentLink>, Stor
 }
 
 /// The path of the previous segment.
-pub fn before(segment: &Path) -> Option<PathBuf> {
+pub(crate) fn before(segment: &Path) -> Option<PathBuf> {
     Some(path(segment.parent()?, sequence_of(segment)?.checked_sub(1)?))
 }
 
 /// The segments with the transactions after `after`, up to `through`. None if the log begins later.
-pub fn between(dir: &Path, after: Zxid, through: Zxid) -> Result<Vec<PathBuf>, StorageError> {
+pub(crate) fn between(dir: &Path, after: Zxid, through: Zxid) -> Result<Vec<PathBuf>, StorageError> {
     if first_link(dir)?.is_none_or(|(_, link)| link.zxid > after) {
         return Ok(Vec::new());
     }
@@ -608,7 +587,7 @@ pub fn between(dir: &Path, after: Zxid, through: Zxid) -> Result<Vec<PathBuf>, S
 
 /// The first segments of a log, up to the last one without transactions after `start`. A start from a snapshot of
 /// `start` does not read them.
-pub fn covered_by(dir: &Path, start: Zxid) -> Result<Vec<SealedSegment>, StorageError> {
+pub(crate) fn covered_by(dir: &Path, start: Zxid) -> Result<Vec<SealedSegment>, StorageError> {
     covered(&list(dir)?, start)
 }
 
@@ -642,7 +621,7 @@ fn bytes_to_read(link: Option<SegmentLink>, bytes: u64) -> u64 {
 
 /// Requests the parts of the log from the disk that [`recover`] will read after `start`, at most `AHEAD_BYTES_MAX`.
 /// Recovery reports any errors.
-pub fn ask_for(dir: &Path, start: Zxid) -> Result<(), StorageError> {
+pub(crate) fn ask_for(dir: &Path, start: Zxid) -> Result<(), StorageError> {
     let segments = list(dir)?;
     let needed = covered(&segments, start)?.len();
     let mut left = AHEAD_BYTES_MAX;
@@ -658,12 +637,8 @@ pub fn ask_for(dir: &Path, start: Zxid) -> Result<(), StorageError> {
 
 /// The file of the last used segment, if there is one.
 pub fn last_used(dir: &Path) -> Result<Option<PathBuf>, StorageError> {
-    for (sequence, path) in list(dir)?.into_iter().rev() {
-        if link_of(sequence, &path)?.is_some() {
-            return Ok(Some(path));
-        }
-    }
-    Ok(None)
+    let newest_first: Vec<_> = list(dir)?.into_iter().rev().collect();
+    Ok(first_link_of(&newest_first)?.map(|(path, _)| path))
 }
 
 /// The link of a segment, if it exists and is readable.
@@ -673,11 +648,8 @@ pub fn link_of(sequence: u64, path: &Path) -> Result<Option<SegmentLink>, Storag
 
 /// The link of a segment, if it exists and is readable, and the size of the file.
 fn read_head(sequence: u64, path: &Path) -> Result<(Option<SegmentLink>, u64), StorageError> {
-    let file = match File::open(path) {
-        // A running server has recycled the file since it was listed. The tools may read its log.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((None, 0)),
-        opened => opened.map_err(StorageError::io("open", path))?,
-    };
+    // A running server may have recycled the file since it was listed. The tools may read its log.
+    let Some(file) = if_there(File::open(path).map_err(StorageError::io("open", path)))? else { return Ok((None, 0)) };
     let bytes = file.metadata().map_err(StorageError::io("look at", path))?.len();
     let mut head = [0; format::HEAD_BYTES];
     // Reading the segment reports any errors.
@@ -686,7 +658,7 @@ fn read_head(sequence: u64, path: &Path) -> Result<(Option<SegmentLink>, u64), S
 }
 
 fn corrupt(path: &Path, offset: u64, what: String) -> StorageError {
-    StorageError::Corrupt { path: path.to_owned(), offset, what, remedy: REMEDY.to_owned() }
+    StorageError::corrupt(path, offset, what, REMEDY)
 }
 
 /// The error if the segment `next` begins after `link`, and the segment `missing` would have led there from `found`.
@@ -703,6 +675,8 @@ pub fn file_bytes(configured: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use ringkeeper_core::log::Log;
     use ringkeeper_core::log::format::FIRST_RECORD;
     use ringkeeper_core::log::group_commit::Batch;

@@ -20,7 +20,6 @@ use crate::directory::{DataDirs, INITIALIZE};
 use crate::error::StorageError;
 use crate::fs::files;
 use crate::history::replace;
-use crate::log::segments::sync_dir;
 use crate::meta::epoch;
 use crate::meta::snapshot_marker::{self, SnapshotId};
 use crate::snapshot;
@@ -40,7 +39,7 @@ pub(crate) fn is_confirmed(dirs: &DataDirs) -> bool {
 ///
 /// `found` is the last recovered transaction. `may_begin` says whether an empty directory is always valid
 /// (`db.autocreate`). `digests` is `digest.enabled`: without that, Apache 3.9 cannot read a snapshot that has one.
-pub fn judge(dirs: &DataDirs, found: Zxid, may_begin: bool, digests: bool) -> Result<(), StorageError> {
+pub(crate) fn judge(dirs: &DataDirs, found: Zxid, may_begin: bool, digests: bool) -> Result<(), StorageError> {
     let initialize = initialize_files(dirs);
     let has_snapshot = !snapshot::list_by_name(&dirs.snapshots)?.is_empty();
     let is_empty = found == Zxid::ZERO && !has_snapshot;
@@ -69,12 +68,7 @@ pub fn judge(dirs: &DataDirs, found: Zxid, may_begin: bool, digests: bool) -> Re
 
 /// Removes the files `initialize`. Returns whether there was one.
 pub fn remove_initialize(dirs: &DataDirs) -> Result<bool, StorageError> {
-    let initialize = initialize_files(dirs);
-    for file in &initialize {
-        files::remove(file).map_err(StorageError::io("remove", file))?;
-        sync_dir(file.parent().expect("it has a name"))?;
-    }
-    Ok(!initialize.is_empty())
+    initialize_files(dirs).iter().try_fold(false, |any, file| Ok(files::discard(file)? || any))
 }
 
 /// The files `initialize` that exist.

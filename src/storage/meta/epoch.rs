@@ -10,9 +10,7 @@
 //!
 //! Source: `QuorumPeer.writeLongToFile`, `QuorumPeer.loadDataBase`.
 
-use std::fs::{self, OpenOptions};
-use std::io::{ErrorKind, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use ringkeeper_core::planted::{self, Bug};
 use ringkeeper_core::types::{Epoch, Zxid};
@@ -21,7 +19,6 @@ use ringkeeper_core::zab::effect::Epochs;
 use crate::directory::{ACCEPTED_EPOCH, CURRENT_EPOCH, SESSION_IDS};
 use crate::error::StorageError;
 use crate::fs::files;
-use crate::log::segments::sync_dir;
 
 /// Reads the three files. `last` is the last transaction on disk. Neither epoch is less than its epoch.
 ///
@@ -36,10 +33,8 @@ pub fn load(dir: &Path, last: Zxid) -> Result<Epochs, StorageError> {
     let noted = read(&dir.join(CURRENT_EPOCH))?;
     let current = noted.unwrap_or(implied);
     if current < implied && planted::is(Bug::EpochBehindRefused) {
-        return Err(corrupt(
-            dir.join(CURRENT_EPOCH),
-            format!("the current epoch, {current}, is older than the last zxid, {last}"),
-        ));
+        let what = format!("the current epoch, {current}, is older than the last zxid, {last}");
+        return Err(corrupt(&dir.join(CURRENT_EPOCH), what));
     }
     let current = current.max(implied);
     let accepted = read(&dir.join(ACCEPTED_EPOCH))?.unwrap_or(implied.max(current));
@@ -55,13 +50,13 @@ pub fn load(dir: &Path, last: Zxid) -> Result<Epochs, StorageError> {
     }
     if accepted < current {
         let what = format!("the accepted epoch, {accepted} is less than the current epoch, {current}");
-        return Err(corrupt(dir.join(ACCEPTED_EPOCH), what));
+        return Err(corrupt(&dir.join(ACCEPTED_EPOCH), what));
     }
     Ok(Epochs { accepted, current, session_ids: load_session_ids(dir) })
 }
 
 /// The current epoch as its file has it, or 0.
-pub fn noted_current(dir: &Path) -> Result<Epoch, StorageError> {
+pub(crate) fn noted_current(dir: &Path) -> Result<Epoch, StorageError> {
     Ok(read(&dir.join(CURRENT_EPOCH))?.unwrap_or_default())
 }
 
@@ -73,21 +68,14 @@ pub fn is_noted(dir: &Path) -> bool {
 /// The end of the used session ids. If the file cannot be read, the server still starts, and ids begin with the clock.
 pub fn load_session_ids(dir: &Path) -> u64 {
     let path = dir.join(SESSION_IDS);
-    let number = read_text(&path).map(|text| text.map(|text| text.trim().parse()).transpose());
-    match number {
-        Ok(Ok(used)) => used.unwrap_or(0),
-        Ok(Err(error)) => {
-            tracing::warn!(
-                "{} does not contain a number ({error}): new session ids depend on the clock alone",
-                path.display()
-            );
-            0
-        }
-        Err(error) => {
-            tracing::warn!("{error}: new session ids depend on the clock alone");
-            0
-        }
-    }
+    let number = files::read_text(&path).map(|text| text.map(|text| text.trim().parse()).transpose());
+    let why = match number {
+        Ok(Ok(used)) => return used.unwrap_or(0),
+        Ok(Err(error)) => format!("{} does not contain a number ({error})", path.display()),
+        Err(error) => error.to_string(),
+    };
+    tracing::warn!("{why}: new session ids depend on the clock alone");
+    0
 }
 
 /// Makes the three files durable. `saved` are the numbers that this process has saved last; those need no flush if the
@@ -109,15 +97,10 @@ pub fn raise(dir: &Path, epoch: Epoch) -> Result<(), StorageError> {
     save(dir, Epochs { accepted: accepted.max(epoch), current: current.max(epoch), session_ids }, None)
 }
 
-/// Sets the current epoch to 0, if there is a file with it, because the data of that epoch is gone. An Apache server on
+/// Lowers the current epoch, if there is a file with it, because the data of later epochs is gone. An Apache server on
 /// this directory would otherwise win elections against servers with data. Keeps the accepted epoch, which is a promise
 /// to other servers.
-pub fn forget_current(dir: &Path) -> Result<(), StorageError> {
-    lower_current(dir, Epoch::default())
-}
-
-/// The same, if the data up to this epoch is left.
-pub fn lower_current(dir: &Path, epoch: Epoch) -> Result<(), StorageError> {
+pub(crate) fn lower_current(dir: &Path, epoch: Epoch) -> Result<(), StorageError> {
     let (accepted, current) = (dir.join(ACCEPTED_EPOCH), dir.join(CURRENT_EPOCH));
     if !current.exists() {
         return Ok(());
@@ -138,72 +121,51 @@ pub fn save_session_ids(dir: &Path, used: u64) {
 /// On a full disk, overwrites a number of any length. If that fails too, the old number stays: reads must continue, and
 /// ids are reused only if the clock also goes back.
 fn keep_session_ids(dir: &Path, used: u64, saved: Option<u64>) {
-    let over = || overwrite(&dir.join(SESSION_IDS), &used.to_string());
+    let over = || files::overwrite(&dir.join(SESSION_IDS), used.to_string().as_bytes(), false, true);
     if let Err(error) = write(dir, SESSION_IDS, used, saved).or_else(|_| over()) {
         tracing::warn!("{error}: if the clock is set back, new sessions may get the ids of closed ones");
     }
 }
 
 fn read(path: &Path) -> Result<Option<Epoch>, StorageError> {
-    let Some(text) = read_text(path)? else { return Ok(None) };
+    let Some(text) = files::read_text(path)? else { return Ok(None) };
     match text.trim().parse::<u32>() {
         Ok(epoch) if Epoch(epoch) >= Epoch::MAX => {
-            Err(corrupt(path.to_owned(), format!("{text:?} is not a valid epoch: it is too large")))
+            Err(corrupt(path, format!("{text:?} is not a valid epoch: it is too large")))
         }
         Ok(epoch) => Ok(Some(Epoch(epoch))),
-        Err(error) => Err(corrupt(path.to_owned(), format!("{text:?} is not a valid epoch: {error}"))),
-    }
-}
-
-fn read_text(path: &Path) -> Result<Option<String>, StorageError> {
-    match fs::read(path) {
-        // Invalid text is replaced, and leads to an error when the caller reads the number.
-        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(StorageError::Io { operation: "read", path: path.to_owned(), source }),
+        Err(error) => Err(corrupt(path, format!("{text:?} is not a valid epoch: {error}"))),
     }
 }
 
 /// Makes a file with this number durable. `saved` is the number that this process has made durable there.
 fn write(dir: &Path, name: &str, number: u64, saved: Option<u64>) -> Result<(), StorageError> {
     let (path, digits) = (dir.join(name), number.to_string());
-    match read_text(&path).ok().flatten() {
+    match files::read_text(&path).ok().flatten() {
         Some(text) if text == digits && saved == Some(number) => Ok(()),
         Some(text) if text.len() == digits.len() => {
-            overwrite(&path, &digits)?;
+            files::overwrite(&path, digits.as_bytes(), false, true)?;
             // An earlier process may have ended before the name was durable.
-            if saved.is_none() { sync_dir(dir) } else { Ok(()) }
+            if saved.is_none() { files::sync_dir(dir) } else { Ok(()) }
         }
         _ => {
-            files::replace(&path, digits.as_bytes()).map_err(StorageError::io("write", &path))?;
-            sync_dir(dir)
+            files::replace(&path, digits.as_bytes())?;
+            files::sync_dir(dir)
         }
     }
 }
 
-fn overwrite(path: &Path, digits: &str) -> Result<(), StorageError> {
-    let written = files::open(path, OpenOptions::new().write(true)).and_then(|mut file| {
-        file.write_all(digits.as_bytes())?;
-        files::sync_data(&file, path)
-    });
-    written.map_err(StorageError::io("write", path))
-}
-
-fn corrupt(path: PathBuf, what: String) -> StorageError {
-    StorageError::Corrupt {
-        path,
-        offset: 0,
-        what,
-        remedy:
-            "Copy the data directories first. Then restore them as a whole from a backup. Or, if the other servers have a \
-             leader with all data, rename version-2: the server then copies the leader's data \
-             before it votes"
-                .to_owned(),
-    }
+fn corrupt(path: &Path, what: String) -> StorageError {
+    let remedy = "Copy the data directories first. Then restore them as a whole from a backup. Or, if the other servers \
+                  have a leader with all data, rename version-2: the server then copies the leader's data before it votes";
+    StorageError::corrupt(path, 0, what, remedy)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::io::ErrorKind;
+
     use ringkeeper_testkit::TempDir;
 
     use super::*;
@@ -245,7 +207,7 @@ mod tests {
         assert_eq!(flushes(epochs(98, 98), Some(epochs(98, 97))), 1);
         assert_eq!(flushes(epochs(98, 98), Some(epochs(98, 98))), 0);
         assert_eq!(flushes(epochs(98, 98), None), 6, "an earlier process may have written them without a flush");
-        forget_current(dir.path()).unwrap();
+        lower_current(dir.path(), Epoch(0)).unwrap();
         assert_eq!(flushes(epochs(98, 98), Some(epochs(98, 98))), 2, "the file has another number");
     }
 
@@ -296,11 +258,11 @@ mod tests {
     #[test]
     fn a_server_without_its_data_keeps_only_the_accepted_epoch() {
         let dir = TempDir::named("epoch-forgotten");
-        forget_current(dir.path()).unwrap();
+        lower_current(dir.path(), Epoch(0)).unwrap();
         assert_eq!(dir.names(), [""; 0]);
         fs::write(dir.path().join(CURRENT_EPOCH), "4").unwrap();
         for accepted in [4, 6] {
-            forget_current(dir.path()).unwrap();
+            lower_current(dir.path(), Epoch(0)).unwrap();
             let epochs = Epochs { accepted: Epoch(accepted), current: Epoch(0), session_ids: 0 };
             assert_eq!(load(dir.path(), Zxid::ZERO).unwrap(), epochs);
             save(dir.path(), Epochs { accepted: Epoch(6), current: Epoch(5), session_ids: 0 }, None).unwrap();

@@ -14,7 +14,6 @@ use ringkeeper_core::zab::quorum::QuorumVerifier;
 use crate::directory::{DataDirs, IDENTITY, LOST_WRITES, OPEN_SEGMENTS, POSITIONS};
 use crate::error::StorageError;
 use crate::fs::{checked_text, files};
-use crate::log::segments::sync_dir;
 use crate::meta::open_segments;
 
 /// `None` if there is no file. A corrupt one gives [`Trust::Incomplete`], and nothing else.
@@ -106,11 +105,7 @@ pub(crate) fn unbind(dirs: &DataDirs) -> Result<(), StorageError> {
 
 /// Removes the guard's files, for a server that would not keep them current.
 pub fn remove(dir: &Path) -> Result<(), StorageError> {
-    for path in [IDENTITY, POSITIONS, OPEN_SEGMENTS].map(|name| dir.join(name)).iter().filter(|path| path.exists()) {
-        files::remove(path).map_err(StorageError::io("remove", path))?;
-        sync_dir(dir)?;
-    }
-    Ok(())
+    [IDENTITY, POSITIONS, OPEN_SEGMENTS].iter().try_for_each(|name| files::discard(&dir.join(name)).map(drop))
 }
 
 fn incomplete() -> Identity {

@@ -16,7 +16,6 @@ use crate::directory::{CURRENT_EPOCH, DataDirs, MY_ID};
 use crate::error::StorageError;
 use crate::fs::files;
 use crate::journal;
-use crate::log::segments::sync_dir;
 
 /// The file that marks the data as a member's. `None` if a standalone server may use the data. Reads only.
 pub fn mark(dirs: &DataDirs) -> Option<PathBuf> {
@@ -36,16 +35,13 @@ pub fn mark(dirs: &DataDirs) -> Option<PathBuf> {
 
 /// Removes an obsolete mark, so that later starts do not depend on the journal. For a standalone server that has locked
 /// the directories, after [`mark`] has found none.
-pub fn remove_obsolete_mark(dirs: &DataDirs) -> Result<(), StorageError> {
-    let mark = dirs.snapshots.join(CURRENT_EPOCH);
-    if !mark.exists() {
-        return Ok(());
+pub(crate) fn remove_obsolete_mark(dirs: &DataDirs) -> Result<(), StorageError> {
+    if files::discard(&dirs.snapshots.join(CURRENT_EPOCH))? {
+        tracing::warn!(
+            "This data once belonged to a member of an ensemble. Serving it standalone, and removing {CURRENT_EPOCH}"
+        );
     }
-    tracing::warn!(
-        "This data once belonged to a member of an ensemble. Serving it standalone, and removing {CURRENT_EPOCH}"
-    );
-    files::remove(&mark).map_err(StorageError::io("remove", &mark))?;
-    sync_dir(&dirs.snapshots)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -20,7 +20,6 @@ use ringkeeper_core::types::Zxid;
 use crate::directory::{DataDirs, SEGMENT, SNAPSHOT_TAKEN};
 use crate::error::StorageError;
 use crate::fs::files;
-use crate::log::segments::sync_dir;
 use crate::snapshot::{self, SnapshotFile};
 
 /// Begins the line with the CRC-32C of all lines above it, in hex.
@@ -61,7 +60,7 @@ pub fn note(snapshot_dir: &Path, taken: SnapshotId) -> Result<(), StorageError> 
 }
 
 /// Like [`note`], for the snapshot that a start has loaded. On a full disk, a marker stays if `check` accepts it.
-pub fn note_loaded(snapshot_dir: &Path, loaded: SnapshotId) -> Result<(), StorageError> {
+pub(crate) fn note_loaded(snapshot_dir: &Path, loaded: SnapshotId) -> Result<(), StorageError> {
     match note(snapshot_dir, loaded) {
         Err(error)
             if error.is_full() && agrees(&snapshot::list_by_name(snapshot_dir)?, &noted(snapshot_dir), loaded) =>
@@ -91,8 +90,7 @@ pub fn expect(snapshot_dir: &Path, next: SnapshotId) -> Result<(), StorageError>
 /// The snapshots in the mark. A damaged mark has none.
 pub(crate) fn noted(snapshot_dir: &Path) -> Vec<SnapshotId> {
     let mark = snapshot_dir.join(SNAPSHOT_TAKEN);
-    let text = fs::read(&mark).unwrap_or_default();
-    let lines = String::from_utf8_lossy(&text);
+    let lines = files::read_text(&mark).ok().flatten().unwrap_or_default();
     let is_intact = match lines.rsplit_once(CHECKSUM) {
         Some((above, _)) => lines == with_checksum(above),
         None => lines.lines().next().is_none_or(|first| SnapshotId::parse(first).is_some()),
@@ -117,27 +115,22 @@ fn write(snapshot_dir: &Path, lines: &str) -> Result<(), StorageError> {
     if fs::read_to_string(&mark).is_ok_and(|found| found == text) {
         return Ok(());
     }
-    files::replace(&mark, text.as_bytes()).map_err(StorageError::io("write", &mark))?;
-    sync_dir(snapshot_dir)
+    files::replace(&mark, text.as_bytes())?;
+    files::sync_dir(snapshot_dir)
 }
 
 /// Forgets which snapshot the log continues, because both are replaced.
-pub fn forget_which(snapshot_dir: &Path) -> Result<(), StorageError> {
+pub(crate) fn forget_which(snapshot_dir: &Path) -> Result<(), StorageError> {
     let mark = snapshot_dir.join(SNAPSHOT_TAKEN);
     if !mark.metadata().is_ok_and(|mark| mark.len() > 0) {
         return Ok(());
     }
-    files::write(&mark, std::io::empty()).map_err(StorageError::io("empty", &mark))
+    files::write(&mark, std::io::empty())
 }
 
 /// Removes the mark for a directory that starts again. Returns whether it existed.
-pub fn forget(snapshot_dir: &Path) -> Result<bool, StorageError> {
-    let mark = snapshot_dir.join(SNAPSHOT_TAKEN);
-    if !mark.exists() {
-        return Ok(false);
-    }
-    files::remove(&mark).map_err(StorageError::io("remove", &mark))?;
-    sync_dir(snapshot_dir).map(|()| true)
+pub(crate) fn forget(snapshot_dir: &Path) -> Result<bool, StorageError> {
+    files::discard(&snapshot_dir.join(SNAPSHOT_TAKEN))
 }
 
 /// Whether nobody has written, copied or moved this file since the mark was made.
@@ -156,13 +149,10 @@ pub(crate) fn check(
 ) -> Result<(), StorageError> {
     let mark = dirs.snapshots.join(SNAPSHOT_TAKEN);
     let noted = noted(&dirs.snapshots);
-    let Some(last) = noted.first() else { return Ok(()) };
+    let Some(last) = noted.first().filter(|_| !agrees(snapshots, &noted, begun)) else { return Ok(()) };
     let name = file.file_name().unwrap_or_default().display();
     let other =
         if begun.zxid == last.zxid { "another file of this name".to_owned() } else { snapshot::file_name(last.zxid) };
-    if agrees(snapshots, &noted, begun) {
-        return Ok(());
-    }
     let log = dirs.log.join(SEGMENT);
     if begun.zxid < last.zxid && was_there(file, &mark) {
         tracing::warn!(
@@ -176,11 +166,10 @@ pub(crate) fn check(
         path: file.to_owned(),
         what: format!("the log, {}*, continues {other}, which is gone", log.display()),
         remedy: format!(
-            "The log may have the only copy of later writes. To return to the state in {name}, move {}* to another directory, \
+            "The log may have the only copy of later writes. To return to the state in {name}, move {SEGMENT}* to another directory, \
              in an ensemble on all servers. To keep the later writes, put \
              {other} back. If it is lost, and {name} is an older snapshot of this server, set snapshot.trust.empty=true for one \
-             start, which applies the log to it",
-            SEGMENT
+             start, which applies the log to it"
         ),
     })
 }

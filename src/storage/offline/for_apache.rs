@@ -5,26 +5,22 @@
 //! reads must reach the same state, before any log changes. No step removes a file that ringkeeper's recovery needs,
 //! so an interrupted run can be repeated.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::jute::Charset;
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
-use ringkeeper_core::types::Zxid;
 
 use crate::apache::convert::{self, ApacheLogsWriter, Step, WrittenLog};
 use crate::apache::{apache_guard, apache_log};
 use crate::directory::{BEFORE_APACHE, CONVERTING, DataDirs};
 use crate::error::StorageError;
-use crate::fs::files;
-use crate::log::segments::sync_dir;
+use crate::fs::files::{self, Temp};
 use crate::meta::snapshot_marker::SnapshotId;
 use crate::meta::{epoch, identity};
 use crate::open::{self, Options, Outline};
-use crate::readers::{Entry, FileKind, LogFile, LogReader, find_logs};
-use crate::snapshot;
-use crate::snapshot::SnapshotFile;
+use crate::readers::{FileKind, LogFile, find_logs, last_until};
+use crate::snapshot::{self, SnapshotFile};
 
 /// The result of [`prepare`].
 pub struct Prepared {
@@ -102,12 +98,12 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
 
 fn too_late(dirs: &DataDirs, what: &str) -> StorageError {
     let remedy = "Do not start Apache. See \"Apache has started too early\" in docs/troubleshooting.md";
-    StorageError::Unsupported { path: dirs.log.clone(), what: what.to_owned(), remedy: remedy.to_owned() }
+    StorageError::unsupported(&dirs.log, what, remedy)
 }
 
 fn incomplete(dirs: &DataDirs, what: &str) -> StorageError {
     let remedy = "Start ringkeeper, wait until `ringkeeper status` prints a mode, stop it, and try again";
-    StorageError::Unsupported { path: dirs.snapshots.clone(), what: what.to_owned(), remedy: remedy.to_owned() }
+    StorageError::unsupported(&dirs.snapshots, what, remedy)
 }
 
 /// Atomically replaces a snapshot by the same state with a digest in Apache's charset, or without one. With digests
@@ -130,7 +126,8 @@ fn rewrite_digest(file: &SnapshotFile, dir: &Path, digests: bool, charset: Chars
 fn convert_log(log_dir: &Path, start: &Outline, is_first: bool, to: &Path) -> Result<Vec<WrittenLog>, StorageError> {
     let (logs, after) = (find_logs(log_dir)?, start.snapshot.zxid);
     let mut writer = ApacheLogsWriter::new(to);
-    if is_first && let Some(entry) = find_native(&logs, after)? {
+    let native: Vec<LogFile> = logs.iter().filter(|file| file.sequence.is_some()).cloned().collect();
+    if is_first && let Some(entry) = last_until(&native, after)?.filter(|entry| entry.zxid == after) {
         writer.append(entry.zxid, &entry.payload)?;
     }
     convert::each(&start.order(logs), after, |file, step| match step {
@@ -141,36 +138,16 @@ fn convert_log(log_dir: &Path, start: &Outline, is_first: bool, to: &Path) -> Re
     writer.finish()
 }
 
-/// The record of a transaction, if ringkeeper's log still has it.
-fn find_native(logs: &[LogFile], zxid: Zxid) -> Result<Option<Entry>, StorageError> {
-    for file in logs.iter().rev().filter(|file| file.kind == FileKind::NativeLog && file.after < zxid) {
-        let Some(mut reader) = LogReader::open(file)? else { continue };
-        let mut is_used = false;
-        while let Some(entry) = reader.next_written()? {
-            if entry.zxid == zxid {
-                return Ok(Some(entry));
-            }
-            is_used = true;
-        }
-        if is_used {
-            break;
-        }
-    }
-    Ok(None)
-}
-
 /// Makes a durable copy in `dir`, and then removes the copies of earlier runs.
 fn copy_snapshot(path: &Path, dir: &Path) -> Result<PathBuf, StorageError> {
-    files::create_dir(dir).map_err(StorageError::io("create", dir))?;
-    let (temp, copy) = (dir.join(format!("{CONVERTING}snapshot")), dir.join(path.file_name().unwrap_or_default()));
-    if let Err(error) = files::copy(path, &temp) {
-        let _ = files::remove(&temp);
-        return Err(StorageError::io("write", &temp)(error));
-    }
-    files::rename(&temp, &copy).map_err(StorageError::io("rename", &temp))?;
-    [dir, dir.parent().unwrap_or(dir)].into_iter().try_for_each(sync_dir)?;
+    files::create_dir(dir)?;
+    let temp = Temp { path: dir.join(format!("{CONVERTING}snapshot")) };
+    let copy = dir.join(path.file_name().unwrap_or_default());
+    files::copy(path, &temp.path)?;
+    temp.rename(&copy)?;
+    [dir, dir.parent().unwrap_or(dir)].into_iter().try_for_each(files::sync_dir)?;
     for older in snapshot::list_by_name(dir)?.into_iter().filter(|file| file.path != copy) {
-        files::remove(&older.path).map_err(StorageError::io("remove", &older.path))?;
+        files::remove(&older.path)?;
     }
     Ok(copy)
 }
@@ -178,9 +155,8 @@ fn copy_snapshot(path: &Path, dir: &Path) -> Result<PathBuf, StorageError> {
 /// Moves files durably into `dir`, in their order. Returns their new paths.
 fn move_all<'a>(paths: impl Iterator<Item = &'a PathBuf>, dir: &Path) -> Result<Vec<PathBuf>, StorageError> {
     let move_one = |path: &PathBuf| {
-        let moved = dir.join(path.file_name().unwrap_or_default());
-        files::rename(path, &moved).map_err(StorageError::io("move", path))?;
-        [dir, path.parent().unwrap_or(dir)].into_iter().try_for_each(sync_dir)?;
+        let moved = files::move_into(dir, path)?;
+        [dir, path.parent().unwrap_or(dir)].into_iter().try_for_each(files::sync_dir)?;
         Ok(moved)
     };
     paths.map(move_one).collect()
@@ -194,29 +170,31 @@ impl Staging {
         let dir = log_dir.join(BEFORE_APACHE).join(format!("{CONVERTING}log"));
         // An interrupted run leaves it behind.
         let _ = files::remove_all(&dir);
-        let created = files::create_dir(&log_dir.join(BEFORE_APACHE)).and_then(|()| files::create_dir(&dir));
-        created.map_err(StorageError::io("create", &dir))?;
+        files::create_dir(&log_dir.join(BEFORE_APACHE))?;
+        files::create_dir(&dir)?;
         Ok(Staging(dir))
     }
 
     fn link(&self, path: &Path) -> Result<(), StorageError> {
         let link = self.0.join(path.file_name().unwrap_or_default());
-        std::path::absolute(path)
-            .and_then(|path| files::symlink(&path, &link))
-            .map_err(StorageError::io("create", &link))
+        files::symlink(&std::path::absolute(path).map_err(StorageError::io("find", path))?, &link)
     }
 }
 
 impl Drop for Staging {
     fn drop(&mut self) {
         let _ = files::remove_all(&self.0);
-        let is_empty = |dir: &&Path| fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_none());
+        let is_empty = |dir: &&Path| files::list(dir).is_ok_and(|entries| entries.is_empty());
         let _ = self.0.parent().filter(is_empty).map(files::remove_all);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use ringkeeper_core::types::Zxid;
+
+    use std::fs;
+
     use super::*;
     use crate::history::replace;
     use crate::log::segments;

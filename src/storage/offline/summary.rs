@@ -20,7 +20,7 @@ use crate::history::dropped_tail;
 use crate::history::fork::{self, Side};
 use crate::meta::{epoch, identity};
 use crate::open::{self, Options, Plan};
-use crate::readers::{Item, LogFile, LogReader, find_logs};
+use crate::readers::{Item, LogFile, LogReader, list_logs};
 
 /// So many of the oldest marks are kept, and as many of the newest. Between them, only each epoch's first and last.
 const MARKS_AT_EACH_END: usize = 1000;
@@ -96,10 +96,7 @@ impl Summary {
             epoch: epoch::noted_current(&dirs.snapshots).unwrap_or_default().0,
             ..Summary::default()
         };
-        let logs = match find_logs(&dirs.log) {
-            Err(StorageError::Unsupported { .. }) => Vec::new(),
-            logs => logs?,
-        };
+        let logs = list_logs(&dirs.log)?;
         summary.read_plan(&plan, &dirs.log);
         summary.fault = fork::refuse(&logs).err().map(|error| error.without_remedy()).or(summary.fault);
         // Where Apache has run, the segments may have transactions that the tree lacks.

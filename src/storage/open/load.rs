@@ -156,9 +156,6 @@ pub(super) fn load(
     if apache.applied > 0 {
         borrowed.extend(apache_log::later_than(&dirs.log, from)?.into_iter().map(|log| log.path));
     }
-    if let Some(tail) = apache.torn_tail {
-        tracing::warn!("Apache's log ends with an incomplete transaction, which is ignored: {tail:?}");
-    }
     let Replay { mut data_tree, history, recent, differs_since, agrees_until, .. } = replay;
     let (zxid, mut recent) = (data_tree.tree().zxid(), recent.unwrap_or_else(|| RecentChanges::new(from)));
     // The replay skips changes that a snapshot of Apache's already contains.
@@ -279,5 +276,5 @@ fn settle_logs(log_dir: &Path) -> Result<(), StorageError> {
     for path in segments::last_used(log_dir)?.into_iter().chain(apache) {
         files::settle(&path).map_err(StorageError::io("fsync", &path))?;
     }
-    segments::sync_dir(log_dir)
+    files::sync_dir(log_dir)
 }

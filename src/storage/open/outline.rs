@@ -4,15 +4,13 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use ringkeeper_core::types::Zxid;
-
 use super::sources::Sources;
 use crate::apache::apache_log;
 use crate::directory::DataDirs;
 use crate::error::StorageError;
 use crate::history::fork::Side;
 use crate::log::segments;
-use crate::readers::{ApacheReader, FileKind, Finding, Item, LogFile, Severity, check_snapshot, kind_of};
+use crate::readers::{Finding, LogFile, Severity, check_snapshot};
 use crate::snapshot::SnapshotFile;
 
 /// The snapshot from which the next start begins, and the log files that it skips.
@@ -36,7 +34,7 @@ impl Outline {
                 turns.extend(segments::between(&dirs.log, last, through)?);
                 last = through;
             }
-            last = last.max(end_of(&file.path)?);
+            last = LogFile::of_apache(&file)?.entries().try_fold(last, |last, it| it.map(|it| last.max(it.zxid)))?;
             turns.push(file.path);
         }
         let mut covered: BTreeSet<PathBuf> = apache_log::list(&dirs.log)?.into_iter().map(|file| file.path).collect();
@@ -81,29 +79,18 @@ fn newest_whole(snapshots: &[SnapshotFile]) -> Result<Option<SnapshotFile>, Stor
     Ok(None)
 }
 
-/// The last transaction in a file of Apache's log, as far as it is intact.
-fn end_of(path: &Path) -> Result<Zxid, StorageError> {
-    let mut last = Zxid::ZERO;
-    if kind_of(path)? == FileKind::ApacheLog {
-        let mut reader = ApacheReader::open(path)?;
-        while let Item::Txn(entry) = reader.read()? {
-            last = last.max(entry.zxid);
-        }
-    }
-    Ok(last)
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs::{self, File};
     use std::os::unix::fs::FileExt as _;
 
+    use ringkeeper_core::types::Zxid;
     use ringkeeper_testkit::TempDir;
 
     use super::*;
-    use crate::apache::convert::ApacheLogWriter;
+    use crate::apache::convert::ApacheLogsWriter;
     use crate::open::{self, Options};
-    use crate::readers::{LogReader, Survey, find_logs};
+    use crate::readers::{Item, LogReader, Survey, find_logs};
     use crate::testing::{directory_of, payload};
 
     /// Whether the tools find damage in the files for the next start. The server must refuse to start in exactly those
@@ -165,12 +152,12 @@ mod tests {
             }
         }
         for zxids in [1..=50, 51..=100] {
-            let mut writer = ApacheLogWriter::create(dir.path(), Zxid(*zxids.start())).unwrap();
+            let mut writer = ApacheLogsWriter::new(dir.path());
             for zxid in zxids {
                 let (zxid, payload) = &written[zxid as usize - 1];
                 writer.append(*zxid, payload).unwrap();
             }
-            let path = writer.finish().unwrap().path;
+            let path = writer.finish().unwrap().remove(0).path;
             ends.push((fs::metadata(&path).unwrap().len(), path));
         }
         assert!(!is_corrupt(&dir));
@@ -196,7 +183,7 @@ mod tests {
     #[test]
     fn segments_before_apaches_log_count_if_the_snapshot_between_them_is_corrupt() {
         let dir = directory_of("start-turns", 1..=300, &[100, 250, 300]);
-        let mut writer = ApacheLogWriter::create(dir.path(), Zxid((1 << 32) + 1)).unwrap();
+        let mut writer = ApacheLogsWriter::new(dir.path());
         for zxid in (1 << 32) + 1..=(1 << 32) + 50 {
             writer.append(Zxid(zxid), &payload(zxid)).unwrap();
         }

@@ -5,7 +5,7 @@ use ringkeeper_core::types::{SessionId, WallMs};
 use ringkeeper_testkit::TempDir;
 
 use super::*;
-use crate::apache::convert::{ApacheLogWriter, NativeLogWriter};
+use crate::apache::convert::{ApacheLogsWriter, NativeLogWriter};
 use crate::fs::files;
 use crate::history::replace;
 use crate::snapshot;
@@ -67,7 +67,7 @@ fn a_log_of_zookeeper_3_4_needs_no_snapshot() {
         [(1, None, true), (1 << 32 | 1, None, true), (2, None, false), (1, Some(7), false)]
     {
         let dir = TempDir::named("recovery-3.4");
-        let mut log = ApacheLogWriter::create(dir.path(), Zxid(first)).unwrap();
+        let mut log = ApacheLogsWriter::new(dir.path());
         for zxid in first..first + 5 {
             let (header, txn) = create(zxid);
             let mut payload = Vec::new();

@@ -2,20 +2,23 @@
 
 use std::path::Path;
 
+use ringkeeper_core::jute::Reader;
 use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::types::Zxid;
 use simd_adler32::Adler32;
 
 use super::window::{WINDOW_BYTES, Window};
-use super::{Break, Entry, Item, RECORD_BYTES_MAX};
+use super::{Entry, Item, RECORD_BYTES_MAX};
 use crate::apache::apache_log::{BreakKind, FILE_HEADER_BYTES, PAYLOAD_BYTES_MIN, RECORD_END, RECORD_HEADER_BYTES};
 use crate::error::StorageError;
 
 /// Reads one log file; see `apache_log` for the format.
 pub struct ApacheReader {
-    window: Window,
-    dbid: i64,
-    version: i32,
+    pub(super) window: Window,
+    /// The database id in the header. Always 0.
+    pub dbid: i64,
+    /// The version in the header. Always 2.
+    pub version: i32,
     /// The end of the last record.
     at: u64,
     /// A break was reported at `at`. Next, search for later records.
@@ -34,35 +37,17 @@ impl ApacheReader {
         let mut window = Window::open(path)?;
         let head = window.at(0, FILE_HEADER_BYTES)?;
         let Some(header) = head.first_chunk::<FILE_HEADER_BYTES>() else {
-            return Err(StorageError::Corrupt {
-                path: path.to_owned(),
-                offset: head.len() as u64,
-                what: "the file ends inside its header of 16 bytes".to_owned(),
-                remedy: "It contains no transaction".to_owned(),
-            });
+            let what = "the file ends inside its header of 16 bytes";
+            return Err(StorageError::corrupt(path, head.len() as u64, what, "It contains no transaction"));
         };
         let version = i32::from_be_bytes(header[4..8].try_into().expect("4 bytes"));
         let dbid = i64::from_be_bytes(header[8..].try_into().expect("8 bytes"));
         Ok(ApacheReader { window, dbid, version, at: FILE_HEADER_BYTES as u64, is_broken: false })
     }
 
-    /// The database id in the header. Always 0.
-    pub fn dbid(&self) -> i64 {
-        self.dbid
-    }
-
-    /// The version in the header. Always 2.
-    pub fn version(&self) -> i32 {
-        self.version
-    }
-
     /// The end of the last record.
     pub fn end(&self) -> u64 {
         self.at
-    }
-
-    pub fn window(&mut self) -> &mut Window {
-        &mut self.window
     }
 
     /// The next record or break.
@@ -102,10 +87,7 @@ impl ApacheReader {
 
     /// The record at the break that was just read, if only its checksum is wrong. The next read continues after it.
     pub fn take_broken(&mut self) -> Result<Option<Entry>, StorageError> {
-        let Some(head) = self.window.at(self.at, RECORD_HEADER_BYTES)?.first_chunk::<RECORD_HEADER_BYTES>() else {
-            return Ok(None);
-        };
-        let len = u64::from(u32::from_be_bytes(head[8..].try_into().expect("4 bytes")));
+        let len = self.header_at(self.at)?.map_or(0, |(_, length)| length as u64);
         let start = self.at + RECORD_HEADER_BYTES as u64;
         if !(PAYLOAD_BYTES_MIN as u64..=RECORD_BYTES_MAX).contains(&len) || start + len >= self.window.bytes() {
             return Ok(None);
@@ -124,23 +106,14 @@ impl ApacheReader {
         let is_cut_header = data_end <= position + RECORD_HEADER_BYTES as u64;
         let kind = if is_cut_header { BreakKind::Torn } else { kind };
         let kind = if kind == BreakKind::Torn { self.torn_or_length(data_end)? } else { kind };
-        Ok(Item::Break(Break {
-            position,
-            what: kind.words(),
-            is_torn: kind == BreakKind::Torn,
-            is_checksum: kind == BreakKind::Checksum,
-        }))
+        Ok(Item::Break(kind.at(position)))
     }
 
     /// Tells an incomplete record at the end of the data from one with a wrong length, which is complete up to that
     /// end.
     fn torn_or_length(&mut self, data_end: u64) -> Result<BreakKind, StorageError> {
         let start = self.at + RECORD_HEADER_BYTES as u64;
-        let Some(head) = self.window.at(self.at, RECORD_HEADER_BYTES)?.first_chunk::<RECORD_HEADER_BYTES>() else {
-            return Ok(BreakKind::Torn);
-        };
-        let checksum = i64::from_be_bytes(head[..8].try_into().expect("8 bytes"));
-        let length = i32::from_be_bytes(head[8..].try_into().expect("4 bytes"));
+        let Some((checksum, length)) = self.header_at(self.at)? else { return Ok(BreakKind::Torn) };
         let Some(len) = data_end.checked_sub(start + 1).filter(|len| *len <= RECORD_BYTES_MAX) else {
             return Ok(BreakKind::Torn);
         };
@@ -151,11 +124,7 @@ impl ApacheReader {
 
     fn frame_at(&mut self, position: u64) -> Result<Result<Frame, BreakKind>, StorageError> {
         let start = position + RECORD_HEADER_BYTES as u64;
-        let Some(head) = self.window.at(position, RECORD_HEADER_BYTES)?.first_chunk::<RECORD_HEADER_BYTES>() else {
-            return Ok(Err(BreakKind::Torn));
-        };
-        let checksum = i64::from_be_bytes(head[..8].try_into().expect("8 bytes"));
-        let length = i32::from_be_bytes(head[8..].try_into().expect("4 bytes"));
+        let Some((checksum, length)) = self.header_at(position)? else { return Ok(Err(BreakKind::Torn)) };
         let len = match u64::try_from(length) {
             Ok(len) if (PAYLOAD_BYTES_MIN as u64..=RECORD_BYTES_MAX).contains(&len) => len,
             _ => return Ok(Err(BreakKind::Length(length))),
@@ -164,13 +133,15 @@ impl ApacheReader {
             Some(RECORD_END) if self.adler(start, len)? == Some(checksum) => Ok(Frame { start, len }),
             Some(RECORD_END) => Err(BreakKind::Checksum),
             // The end byte is missing, because it was not written yet or was cut off.
-            Some(0) | None => Err(self.end_missing(start + len)?),
-            Some(_) => Err(BreakKind::EndByte),
+            Some(0) | None if self.window.data_end()? <= start + len => Err(BreakKind::Torn),
+            _ => Err(BreakKind::EndByte),
         })
     }
 
-    fn end_missing(&mut self, end: u64) -> Result<BreakKind, StorageError> {
-        Ok(if self.window.data_end()? <= end { BreakKind::Torn } else { BreakKind::EndByte })
+    /// The checksum and the length of a record.
+    fn header_at(&mut self, position: u64) -> Result<Option<(i64, i32)>, StorageError> {
+        let mut header = Reader::new(self.window.at(position, RECORD_HEADER_BYTES)?);
+        Ok(header.long().ok().zip(header.int().ok()))
     }
 
     fn adler(&mut self, start: u64, len: u64) -> Result<Option<i64>, StorageError> {

@@ -11,12 +11,12 @@ use ringkeeper_core::types::Zxid;
 use super::{ApacheReader, Entry, Item, NativeReader, Window};
 use crate::apache::apache_guard;
 use crate::apache::apache_log::{self, FILE_HEADER_BYTES};
-use crate::error::StorageError;
+use crate::error::{StorageError, if_there};
 use crate::log::segments;
 use crate::snapshot::compression::Compression;
 
 /// The type of a file, from its first bytes.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub enum FileKind {
     /// A segment of this server's log. Begins with "RINGKLOG".
     NativeLog,
@@ -30,6 +30,7 @@ pub enum FileKind {
     Snappy,
     /// An empty file, only zeros, or the beginning of a log's header, as after a crash or on a full disk directly after
     /// its creation.
+    #[default]
     Empty,
     /// Another file, with its first bytes, at most 8.
     Unknown(Vec<u8>),
@@ -53,7 +54,7 @@ impl FileKind {
 }
 
 /// Reads the first bytes of a file, and more if they are zeros.
-pub fn kind_of(path: &Path) -> Result<FileKind, StorageError> {
+pub(crate) fn kind_of(path: &Path) -> Result<FileKind, StorageError> {
     let mut window = Window::open(path)?;
     let head = window.at(0, 8)?.to_vec();
     Ok(match &head[..] {
@@ -78,6 +79,26 @@ pub struct LogFile {
     pub sequence: Option<u64>,
 }
 
+impl LogFile {
+    pub(crate) fn of_apache(file: &apache_log::LogFile) -> Result<LogFile, StorageError> {
+        let (kind, after) = (kind_of(&file.path)?, Zxid(file.zxid.0.saturating_sub(1)));
+        Ok(LogFile { path: file.path.clone(), kind, after, sequence: None })
+    }
+
+    /// Its transactions up to the first break or error. None if its header is corrupt, which a recovery reports.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = Result<Entry, StorageError>> + use<> {
+        let (mut reader, error) = LogReader::open(self).map_or_else(|error| (None, Some(error)), |it| (it, None));
+        let next = move || reader.as_mut()?.next_written().inspect_err(|_| reader = None).transpose();
+        error.filter(StorageError::is_denial).map(Err).into_iter().chain(std::iter::from_fn(next))
+    }
+}
+
+/// The last transaction of these files up to `zxid`.
+pub(crate) fn last_until(files: &[LogFile], zxid: Zxid) -> Result<Option<Entry>, StorageError> {
+    let last = |file: &LogFile| file.entries().take_while(|it| !it.as_ref().is_ok_and(|it| it.zxid > zxid)).last();
+    files.iter().rev().filter(|file| file.after < zxid).find_map(last).transpose()
+}
+
 /// The logs at `path`, oldest first: the file itself, or all in a directory or its `version-2`.
 ///
 /// Errors: `Unsupported` for another file, or for a directory without logs.
@@ -86,41 +107,28 @@ pub fn find_logs(path: &Path) -> Result<Vec<LogFile>, StorageError> {
         return Ok(vec![look_at(path)?.0]);
     }
     let dir = crate::directory::version_dir(path);
+    let what = "there is no transaction log in it: neither ringlog.* nor log.*";
+    let remedy = "Name a log file, a directory version-2, or the directory above it";
+    Some(list_logs(&dir)?).filter(|logs| !logs.is_empty()).ok_or_else(|| StorageError::unsupported(&dir, what, remedy))
+}
+
+/// The logs of both kinds in a directory, oldest first.
+pub(crate) fn list_logs(dir: &Path) -> Result<Vec<LogFile>, StorageError> {
     // Each with the place of its first transaction.
     let mut found = Vec::new();
-    for file in apache_log::list(&dir)? {
-        let Some(kind) = if_there(kind_of(&file.path))? else { continue };
-        let after = Zxid(file.zxid.0.saturating_sub(1));
-        found.push((after, LogFile { path: file.path, kind, after, sequence: None }));
+    for file in apache_log::list(dir)? {
+        found.extend(if_there(LogFile::of_apache(&file))?.map(|file| (file.after, file)));
     }
     let (mut after, mut before) = (Zxid::ZERO, Zxid::ZERO);
-    for (sequence, path) in segments::list(&dir)? {
+    for (sequence, path) in segments::list(dir)? {
         let Some(kind) = if_there(kind_of(&path))? else { continue };
         // An unreadable file is sorted by its number. Reading it reports the error.
-        let (file, begin) = match look_at(&path) {
-            Ok(found) => found,
-            Err(_) => (LogFile { path, kind, after, sequence: Some(sequence) }, before),
-        };
+        let (file, begin) = look_at(&path).unwrap_or((LogFile { path, kind, after, sequence: Some(sequence) }, before));
         (after, before) = (after.max(file.after), before.max(begin));
         found.push((before, LogFile { after, ..file }));
     }
-    if found.is_empty() {
-        return Err(StorageError::Unsupported {
-            path: dir,
-            what: "there is no transaction log in it: neither ringlog.* nor log.*".to_owned(),
-            remedy: "Name a log file, a directory version-2, or the directory above it".to_owned(),
-        });
-    }
     found.sort_by_key(|(before, file)| (*before, file.sequence));
     Ok(found.into_iter().map(|(_, file)| file).collect())
-}
-
-/// `None` for a file that was deleted after it was listed.
-fn if_there<T>(read: Result<T, StorageError>) -> Result<Option<T>, StorageError> {
-    match read {
-        Err(error) if error.is_absence() => Ok(None),
-        read => read.map(Some),
-    }
 }
 
 /// Returns also the zxid before the first transaction. It is later than `after` if Apache's server has logged others
@@ -160,11 +168,7 @@ pub(super) fn wrong_kind(path: &Path, kind: &FileKind, wanted: &str, otherwise: 
             let unpacked = unpacked.unwrap_or_else(|| path.with_added_extension("unpacked"));
             let unpacked = shell_word(&unpacked.to_string_lossy()).into_owned();
             let remedy = format!("Unpack it, and name the result: `gunzip <{file} >{unpacked}`");
-            return StorageError::Unsupported {
-                path: path.to_owned(),
-                what: "this log is compressed".to_owned(),
-                remedy,
-            };
+            return StorageError::unsupported(path, "this log is compressed", &remedy);
         }
         FileKind::NativeLog | FileKind::ApacheLog => (kind.words(), format!("`ringkeeper-log dump {file}` reads it")),
         FileKind::Snapshot | FileKind::Gzip | FileKind::Snappy => {
@@ -195,12 +199,10 @@ impl LogReader {
             FileKind::NativeLog => if_there(NativeReader::open(&file.path).map(LogReader::Native)),
             FileKind::ApacheLog => if_there(ApacheReader::open(&file.path).map(LogReader::Apache)),
             FileKind::Empty => Ok(None),
-            _ => Err(StorageError::Corrupt {
-                path: file.path.clone(),
-                offset: 0,
-                what: format!("its name is that of a log, but it is {}", file.kind.words()),
-                remedy: "Restore the file from a copy".to_owned(),
-            }),
+            _ => {
+                let what = format!("its name is that of a log, but it is {}", file.kind.words());
+                Err(StorageError::corrupt(&file.path, 0, what, "Restore the file from a copy"))
+            }
         }
     }
 
@@ -236,27 +238,10 @@ impl LogReader {
         }
     }
 
-    /// For a segment at a break: the end of the last good record.
-    pub fn link_at_break(&self) -> Option<SegmentLink> {
+    pub fn bytes(&self) -> u64 {
         match self {
-            // The search for later records does not change the end.
-            LogReader::Native(reader) => Some(reader.end()),
-            LogReader::Apache(_) => None,
-        }
-    }
-
-    pub fn bytes(&mut self) -> u64 {
-        match self {
-            LogReader::Native(reader) => reader.window().bytes(),
-            LogReader::Apache(reader) => reader.window().bytes(),
-        }
-    }
-
-    /// See [`ApacheReader::take_broken`]. `None` for a segment.
-    pub fn take_broken(&mut self) -> Result<Option<Entry>, StorageError> {
-        match self {
-            LogReader::Native(_) => Ok(None),
-            LogReader::Apache(reader) => reader.take_broken(),
+            LogReader::Native(reader) => reader.window.bytes(),
+            LogReader::Apache(reader) => reader.window.bytes(),
         }
     }
 }

@@ -7,7 +7,6 @@
 //! record in the file, and read the record into memory only if it matches.
 
 mod apache;
-mod content;
 mod log;
 mod native;
 mod restore_window;
@@ -19,20 +18,20 @@ mod window;
 
 pub use crate::directory::version_dir as directory;
 pub use apache::ApacheReader;
-pub use content::{Content, ContentError};
-pub use log::{FileKind, LogFile, LogReader, find_logs, kind_of};
+pub use log::{FileKind, LogFile, LogReader, find_logs};
+pub(crate) use log::{last_until, list_logs};
 pub use native::NativeReader;
 pub use restore_window::restore_window;
 pub use snapshot::{Piece, SnapshotReader, SnapshotZnode, check_snapshot};
 pub use survey::{FileSurvey, Finding, RecordsAfterBreak, Severity, Survey, SurveyEnd};
-pub use window::{WINDOW_BYTES, Window};
+pub use window::Window;
 
 use bytes::Bytes;
 
 use ringkeeper_core::types::Zxid;
 
 /// Greatest length of a record, far beyond any useful `jute.maxbuffer`.
-pub const RECORD_BYTES_MAX: u64 = 256 << 20;
+pub(crate) const RECORD_BYTES_MAX: u64 = 256 << 20;
 
 /// The next item in a log.
 #[derive(Clone, PartialEq, Eq, Debug)]

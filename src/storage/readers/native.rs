@@ -25,7 +25,7 @@ const MAPPED_RECORD_BYTES_MAX: usize = 4 << 20;
 
 /// Reads one segment, by the rules of `format::walk_with_context`.
 pub struct NativeReader {
-    window: Window,
+    pub(super) window: Window,
     /// Of a full segment. Saves the copy into the window for each record that continues the one before.
     map: Option<MappedReader>,
     header: SegmentHeader,
@@ -37,8 +37,8 @@ pub struct NativeReader {
     next: Option<SegmentLink>,
     /// Whether the next segment continues from `end`, and later records here do not count.
     is_over: bool,
-    /// After a break: where to continue the search for a record.
-    search: Option<u64>,
+    /// Whether a search has found no further record.
+    is_done: bool,
     /// The record that the search found. Returned next.
     found: Option<(u64, RecordHeader)>,
 }
@@ -48,19 +48,15 @@ impl NativeReader {
     /// records end there.
     pub fn open(path: &Path) -> Result<NativeReader, StorageError> {
         let mut window = Window::open(path)?;
-        let header = SegmentHeader::read(window.at(0, BLOCK_BYTES)?).map_err(|what| StorageError::Corrupt {
-            path: path.to_owned(),
-            offset: 0,
-            what: what.to_owned(),
-            remedy: "Without its header, no record of a segment can be checked: restore the file from a copy"
-                .to_owned(),
-        })?;
+        let remedy = "Without its header, no record of a segment can be checked: restore the file from a copy";
+        let header = SegmentHeader::read(window.at(0, BLOCK_BYTES)?);
+        let header = header.map_err(|what| StorageError::corrupt(path, 0, what, remedy))?;
         let end = SegmentLink { end: FIRST_RECORD, crc: 0, zxid: Zxid::ZERO };
         // Without the next segment, all records count.
         let next = path.parent().and_then(|dir| segments::link_after(dir, header.sequence()).ok().flatten());
         // Writes to a mapped file would be slower.
         let map = next.and_then(|_| window.map());
-        Ok(NativeReader { window, map, header, previous: None, end, next, is_over: false, search: None, found: None })
+        Ok(NativeReader { window, map, header, previous: None, end, next, is_over: false, is_done: false, found: None })
     }
 
     pub fn header(&self) -> &SegmentHeader {
@@ -77,10 +73,6 @@ impl NativeReader {
         self.end
     }
 
-    pub fn window(&mut self) -> &mut Window {
-        &mut self.window
-    }
-
     pub fn leave_page_cache(&mut self) {
         // Mapped pages would stay.
         self.map = None;
@@ -92,14 +84,8 @@ impl NativeReader {
         if let Some((position, header)) = self.found.take() {
             return self.take(position, header).map(Item::Txn);
         }
-        if let Some(from) = self.search {
-            return Ok(match self.search(from)? {
-                Some((position, header)) => {
-                    self.search = None;
-                    Item::Txn(self.take(position, header)?)
-                }
-                None => Item::End,
-            });
+        if self.is_done {
+            return Ok(Item::End);
         }
         match self.next_in_chain()? {
             Some(entry) => Ok(Item::Txn(entry)),
@@ -161,7 +147,7 @@ impl NativeReader {
         }
         let position = self.end.end;
         if self.is_over {
-            self.search = Some(self.window.bytes());
+            self.is_done = true;
             let what = "a record after the end that the next segment names".to_owned();
             return Ok(Item::Break(Break { position, what, is_torn: true, is_checksum: false }));
         }
@@ -180,28 +166,17 @@ impl NativeReader {
                 thread::sleep(FLUSH_PAUSE);
             }
             if self.is_used_again()? {
-                self.search = Some(self.window.bytes());
+                self.is_done = true;
                 return Ok(Item::End);
             }
         }
-        self.search = Some(self.window.bytes());
-        match found {
-            Some(found) => {
-                self.found = Some(found);
-                self.search = None;
-                let what = "no record here continues the previous one".to_owned();
-                Ok(Item::Break(Break { position, what, is_torn: false, is_checksum: false }))
-            }
-            None => Ok(match torn {
-                Some((position, zxid)) => Item::Break(Break {
-                    position,
-                    what: format!("an incomplete record of {zxid} begins here"),
-                    is_torn: true,
-                    is_checksum: false,
-                }),
-                None => Item::End,
-            }),
-        }
+        (self.is_done, self.found) = (found.is_none(), found);
+        let (position, what) = match (&self.found, torn) {
+            (Some(_), _) => (position, "no record here continues the previous one".to_owned()),
+            (None, Some((position, zxid))) => (position, format!("an incomplete record of {zxid} begins here")),
+            (None, None) => return Ok(Item::End),
+        };
+        Ok(Item::Break(Break { position, what, is_torn: self.is_done, is_checksum: false }))
     }
 
     /// Whether the server has recycled the file since it was opened. Its transactions are in a snapshot then.
@@ -217,10 +192,10 @@ impl NativeReader {
         for position in format::places_behind(self.end) {
             let Some(header) = self.header_at(position)? else { continue };
             let is_next = match self.previous {
-                None => header.is(Kind::Link),
-                Some(_) => header.is(Kind::Txn) && header.zxid() > self.end.zxid,
+                None => header.is(Kind::Link) && header.previous_crc() == self.end.crc,
+                Some(_) => continues(&header, self.end),
             };
-            if is_next && header.previous_crc() == self.end.crc && self.is_whole(position, &header)? {
+            if is_next && self.is_whole(position, &header)? {
                 self.is_over = self.next == Some(self.end) && !self.has_proof()?;
                 return Ok((!self.is_over).then_some((position, header)));
             }

@@ -1,6 +1,8 @@
 //! Reads a snapshot piece by piece. `snapshot_format` describes the layout.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{BufReader, Cursor, ErrorKind, Read, Seek as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -11,7 +13,8 @@ use ringkeeper_core::types::{SessionId, Zxid};
 use simd_adler32::Adler32;
 
 use super::RECORD_BYTES_MAX;
-use super::content::{Content, ContentError};
+use super::log::{FileKind, is_gzipped_log, kind_of, wrong_kind};
+use super::window::WINDOW_BYTES;
 use crate::error::StorageError;
 use crate::snapshot::SnapshotFile;
 use crate::snapshot::compression::Compression;
@@ -81,7 +84,13 @@ pub fn check_snapshot(file: &SnapshotFile) -> Result<(), StorageError> {
 
 /// Keeps the table of ACLs and the current znode in memory.
 pub struct SnapshotReader {
-    content: Content,
+    file_path: PathBuf,
+    /// Shares its offset with the file behind `content`.
+    file: File,
+    compression: Compression,
+    content: Box<dyn Read>,
+    /// Number of bytes that were taken from the content.
+    offset: u64,
     sum: Adler32,
     stage: Stage,
     acls: BTreeMap<i64, AclList>,
@@ -101,8 +110,19 @@ enum Stage {
 impl SnapshotReader {
     /// Opens a snapshot, compressed or not. Errors: `Unsupported` for other files.
     pub fn open(path: &Path) -> Result<SnapshotReader, StorageError> {
+        let compression = match kind_of(path)? {
+            FileKind::Snapshot => Compression::None,
+            FileKind::Gzip if !is_gzipped_log(path) => Compression::Gzip,
+            FileKind::Snappy => Compression::Snappy,
+            kind => return Err(wrong_kind(path, &kind, "a snapshot", "Name a file snapshot.*")),
+        };
+        let file = File::open(path).map_err(StorageError::io("open", path))?;
         let mut reader = SnapshotReader {
-            content: Content::open(path)?,
+            file_path: path.to_owned(),
+            file: file.try_clone().map_err(StorageError::io("open", path))?,
+            compression,
+            content: compression.reader(BufReader::with_capacity(WINDOW_BYTES, file)),
+            offset: 0,
             sum: Adler32::new(),
             stage: Stage::Znodes,
             acls: BTreeMap::new(),
@@ -125,16 +145,16 @@ impl SnapshotReader {
     }
 
     pub fn bytes(&self) -> u64 {
-        self.content.file_bytes()
+        self.file.metadata().map_or(0, |file| file.len())
     }
 
     /// Offset in the file.
     pub fn position(&self) -> u64 {
-        self.content.file_position()
+        if self.compression == Compression::None { self.offset } else { (&self.file).stream_position().unwrap_or(0) }
     }
 
     pub fn compression(&self) -> Compression {
-        self.content.compression()
+        self.compression
     }
 
     /// The end of each part that was read, including its seal, as an offset in the content. The parts are: sessions,
@@ -175,7 +195,7 @@ impl SnapshotReader {
     }
 
     fn read_znode(&mut self) -> Result<Piece, StorageError> {
-        let position = self.content.position();
+        let position = self.offset;
         let path = self.string("the path of a znode")?;
         if path == "/" {
             self.check_seal()?;
@@ -209,10 +229,10 @@ impl SnapshotReader {
     }
 
     fn read_section(&mut self, number: u8) -> Result<Piece, StorageError> {
-        let left = match self.content.left_of(SECTION_BYTES_MIN + SEAL_BYTES) {
-            Ok(left) => left,
-            Err(error) => return Err(self.failed(error, "after the znodes")),
-        };
+        // The length of the rest tells the sections apart, so its beginning is read and put back.
+        let ahead = self.read_up_to(SECTION_BYTES_MIN + SEAL_BYTES, "after the znodes")?;
+        let (left, rest) = (ahead.len() as u64, std::mem::replace(&mut self.content, Box::new(std::io::empty())));
+        self.content = Box::new(Cursor::new(ahead).chain(rest));
         if left == 0 {
             self.stage = Stage::End;
             return Ok(Piece::End);
@@ -235,11 +255,11 @@ impl SnapshotReader {
             self.stage = Stage::Sections(2);
             return Ok(Piece::LastZxid(zxid));
         }
-        Err(self.corrupt(self.content.position(), "more data follows the last seal".to_owned()))
+        Err(self.corrupt(self.offset, "more data follows the last seal".to_owned()))
     }
 
     fn check_seal(&mut self) -> Result<(), StorageError> {
-        let position = self.content.position();
+        let position = self.offset;
         let found = i64::from(self.sum.finish());
         let recorded = self.long("a seal")?;
         if recorded != found {
@@ -248,7 +268,7 @@ impl SnapshotReader {
         }
         match self.string("a seal")? {
             end if end == "/" => {
-                self.seals.push(self.content.position());
+                self.seals.push(self.offset);
                 Ok(())
             }
             end => Err(self.corrupt(position, format!("a seal ends with \"/\", this one with {end:?}"))),
@@ -264,7 +284,7 @@ impl SnapshotReader {
     }
 
     fn count(&mut self, what: &str) -> Result<i32, StorageError> {
-        let position = self.content.position();
+        let position = self.offset;
         match self.int(what)? {
             count @ 0.. => Ok(count),
             count => Err(self.corrupt(position, format!("{what} cannot be {count}"))),
@@ -272,7 +292,7 @@ impl SnapshotReader {
     }
 
     fn string(&mut self, what: &str) -> Result<String, StorageError> {
-        let position = self.content.position();
+        let position = self.offset;
         match self.buffer(what)? {
             Some(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
             None => Err(self.corrupt(position, format!("{what} is null"))),
@@ -280,7 +300,7 @@ impl SnapshotReader {
     }
 
     fn buffer(&mut self, what: &str) -> Result<Option<Bytes>, StorageError> {
-        let position = self.content.position();
+        let position = self.offset;
         match self.int(what)? {
             -1 => Ok(None),
             len @ 0.. if len as u64 <= RECORD_BYTES_MAX => self.take(len as u64, what).map(Some),
@@ -289,29 +309,29 @@ impl SnapshotReader {
     }
 
     fn take(&mut self, len: u64, what: &str) -> Result<Bytes, StorageError> {
-        match self.content.take(len) {
-            Ok(bytes) => {
-                self.sum.write(&bytes);
-                Ok(bytes)
-            }
-            Err(error) => Err(self.failed(error, what)),
+        let bytes = self.read_up_to(len, what)?;
+        self.offset += bytes.len() as u64;
+        if (bytes.len() as u64) < len {
+            return Err(self.corrupt(self.offset, format!("the file ends inside {what}")));
         }
+        self.sum.write(&bytes);
+        Ok(bytes.into())
     }
 
-    fn failed(&self, error: ContentError, what: &str) -> StorageError {
-        match error {
-            ContentError::Ends(position) => self.corrupt(position, format!("the file ends inside {what}")),
-            ContentError::Compression(error) => {
-                let what = format!("cannot decompress {what}: {error}");
-                self.corrupt(self.content.position(), what)
+    /// Reserves memory only for bytes that exist.
+    fn read_up_to(&mut self, len: u64, what: &str) -> Result<Vec<u8>, StorageError> {
+        const UNDECODABLE: [ErrorKind; 3] = [ErrorKind::InvalidData, ErrorKind::InvalidInput, ErrorKind::UnexpectedEof];
+        let mut bytes = Vec::new();
+        match (&mut self.content).take(len).read_to_end(&mut bytes) {
+            Err(error) if self.compression != Compression::None && UNDECODABLE.contains(&error.kind()) => {
+                Err(self.corrupt(self.offset, format!("cannot decompress {what}: {error}")))
             }
-            ContentError::Io(error) => error,
+            read => read.map(|_| bytes).map_err(StorageError::io("read", &self.file_path)),
         }
     }
 
     fn corrupt(&self, offset: u64, what: String) -> StorageError {
-        let path: PathBuf = self.content.path().to_owned();
-        let remedy = "An older snapshot and the log are used at start-up if they are there".to_owned();
-        StorageError::Corrupt { path, offset, what, remedy }
+        let remedy = "An older snapshot and the log are used at start-up if they are there";
+        StorageError::corrupt(&self.file_path, offset, what, remedy)
     }
 }

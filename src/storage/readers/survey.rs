@@ -34,7 +34,7 @@ pub struct Finding {
 }
 
 /// Content of one file.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct FileSurvey {
     pub path: PathBuf,
     pub kind: FileKind,
@@ -90,11 +90,7 @@ enum GapKind {
 pub struct Survey {
     /// A start has everything up to this transaction from a snapshot. `None` if that is unknown.
     start: Option<Zxid>,
-    needs_snapshot: Option<Zxid>,
-    findings: Vec<Finding>,
-    findings_left_out: u64,
-    is_corrupt: bool,
-    last: Option<Zxid>,
+    result: SurveyEnd,
     /// A break at the end of an Apache file. The next file may explain it.
     open: Option<(PathBuf, Break)>,
     /// The end of the previous segment.
@@ -109,7 +105,8 @@ impl Survey {
     /// For the part of a log that a start from a snapshot of this transaction reads. Findings before it count only if
     /// they prevent the start.
     pub fn after(start: Zxid) -> Survey {
-        Survey { start: Some(start), last: Some(start), ..Survey::default() }
+        let result = SurveyEnd { last: Some(start), ..SurveyEnd::default() };
+        Survey { start: Some(start), result, ..Survey::default() }
     }
 
     /// Checks all files of a log. Errors: see [`Survey::file`].
@@ -122,18 +119,7 @@ impl Survey {
     ///
     /// Errors only if the file cannot be read at all. Damage in it becomes a finding.
     pub fn file(&mut self, file: &LogFile, mut progress: impl FnMut(u64)) -> Result<FileSurvey, StorageError> {
-        let mut survey = FileSurvey {
-            path: file.path.clone(),
-            kind: file.kind.clone(),
-            bytes: 0,
-            transactions: 0,
-            first: None,
-            last: None,
-            end: 0,
-            broken: None,
-            beyond: None,
-            is_corrupt: false,
-        };
+        let mut survey = FileSurvey { path: file.path.clone(), kind: file.kind.clone(), ..FileSurvey::default() };
         let mut reader = match LogReader::open(file) {
             Ok(Some(reader)) => reader,
             Ok(None) => {
@@ -191,14 +177,12 @@ impl Survey {
                 }
                 Item::Break(at) => {
                     survey.end = survey.end.min(at.position);
-                    if survey.broken.is_none() {
-                        survey.broken = Some(at.clone());
-                    }
-                    if file.kind == FileKind::ApacheLog {
-                        self.open.get_or_insert((file.path.clone(), at));
+                    survey.broken.get_or_insert_with(|| at.clone());
+                    if let LogReader::Native(native) = reader {
+                        // The search for later records does not change the end.
+                        breaks.push(SegmentBreak { at, link: native.previous().and(Some(native.end())), before: None });
                     } else {
-                        let link = reader.previous().and(reader.link_at_break());
-                        breaks.push(SegmentBreak { at, link, before: None });
+                        self.open.get_or_insert((file.path.clone(), at));
                     }
                 }
                 Item::End => break,
@@ -247,13 +231,7 @@ impl Survey {
             };
             self.add(&path, broken.position, severity, format!("{}{why}", broken.what));
         }
-        SurveyEnd {
-            findings: self.findings,
-            findings_left_out: self.findings_left_out,
-            is_corrupt: self.is_corrupt,
-            last: self.last,
-            needs_snapshot: self.needs_snapshot,
-        }
+        self.result
     }
 
     /// Checks the place of a transaction. Returns whether it is later than all before it.
@@ -264,8 +242,8 @@ impl Survey {
             self.add(&file.path, entry.position, Severity::Corruption, what);
         }
         // A break before the first transaction may hide another one.
-        let Some(last) = self.last.or(self.open.as_ref().map(|_| file.after)) else {
-            self.last = Some(zxid);
+        let Some(last) = self.result.last.or(self.open.as_ref().map(|_| file.after)) else {
+            self.result.last = Some(zxid);
             return true;
         };
         // A start reads Apache's files on their own, and ends with them if more than the last record is incomplete.
@@ -275,7 +253,7 @@ impl Survey {
             self.open.take_if(|(_, broken)| explains(broken));
             return false;
         }
-        self.last = Some(zxid);
+        self.result.last = Some(zxid);
         if let Some((path, broken)) = self.open.take() {
             let (severity, then) = match (zxid == last.next(), explains(&broken)) {
                 (false, _) => LOST,
@@ -306,7 +284,7 @@ impl Survey {
             Some((path, end)) if *end != link => {
                 let what = format!(
                     "{} continues from byte {} with {}, but this file ends at byte {} with {}",
-                    name(&file.path),
+                    file.path.file_name().unwrap_or_default().display(),
                     link.end,
                     link.zxid,
                     end.end,
@@ -317,7 +295,7 @@ impl Survey {
             }
             // Apache's log remains until it is purged, while segments that snapshots cover are recycled.
             None => {
-                if let Some(last) = self.last.filter(|last| link.zxid > *last) {
+                if let Some(last) = self.result.last.filter(|last| link.zxid > *last) {
                     match self.open.take_if(|_| self.start.is_some()) {
                         Some((path, broken)) => {
                             let (severity, then) = LOST;
@@ -326,7 +304,7 @@ impl Survey {
                         }
                         None => self.begins_later(file, link.zxid, last),
                     }
-                    self.last = Some(link.zxid);
+                    self.result.last = Some(link.zxid);
                 }
             }
             Some(_) => {}
@@ -335,7 +313,7 @@ impl Survey {
 
     /// A snapshot may have all transactions between two files.
     fn begins_later(&mut self, file: &LogFile, after: Zxid, last: Zxid) {
-        self.needs_snapshot = Some(after);
+        self.result.needs_snapshot = Some(after);
         let (severity, before) = match self.start {
             None => (Severity::Note, "Apache's log before it ends"),
             Some(_) => (Severity::Corruption, "the part of the log before it ends"),
@@ -364,17 +342,17 @@ impl Survey {
     }
 
     fn add(&mut self, path: &Path, offset: u64, severity: Severity, what: String) {
-        self.is_corrupt |= severity == Severity::Corruption;
-        if self.findings.len() < FINDINGS_MAX {
-            self.findings.push(Finding { path: path.to_owned(), offset, severity, what });
+        self.result.is_corrupt |= severity == Severity::Corruption;
+        if self.result.findings.len() < FINDINGS_MAX {
+            self.result.findings.push(Finding { path: path.to_owned(), offset, severity, what });
         } else {
-            self.findings_left_out += 1;
+            self.result.findings_left_out += 1;
         }
     }
 }
 
 /// Result of a [`Survey`].
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct SurveyEnd {
     pub findings: Vec<Finding>,
     /// Number of further findings.
@@ -401,8 +379,4 @@ impl FileSurvey {
         beyond.transactions += 1;
         beyond.last = entry.zxid;
     }
-}
-
-fn name(path: &Path) -> String {
-    path.file_name().unwrap_or(path.as_os_str()).to_string_lossy().into_owned()
 }

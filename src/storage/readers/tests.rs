@@ -6,6 +6,8 @@ use ringkeeper_core::proto::txn::{LoggedTxn, Txn, TxnHeader};
 use ringkeeper_core::types::{SessionId, WallMs};
 use ringkeeper_testkit::TempDir;
 
+use super::log::kind_of;
+use super::window::WINDOW_BYTES;
 use super::*;
 use crate::apache::apache_log::FILE_HEADER_BYTES;
 use crate::apache::convert::{self, ApacheLogsWriter, NativeLogWriter, Step};

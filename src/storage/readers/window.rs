@@ -12,7 +12,7 @@ use crate::error::StorageError;
 use crate::fs::mmap::MappedReader;
 
 /// The size of a window.
-pub const WINDOW_BYTES: usize = 256 << 10;
+pub(crate) const WINDOW_BYTES: usize = 256 << 10;
 
 /// Random access to a file, with one window of it in memory.
 pub struct Window {
@@ -31,31 +31,24 @@ impl Window {
         let file = File::open(path).map_err(StorageError::io("open", path))?;
         let metadata = file.metadata().map_err(StorageError::io("look at", path))?;
         if !metadata.is_file() {
-            return Err(StorageError::Unsupported {
-                path: path.to_owned(),
-                what: if metadata.is_dir() { "it is a directory" } else { "it is not a regular file" }.to_owned(),
-                remedy: "Name a file".to_owned(),
-            });
+            let what = if metadata.is_dir() { "it is a directory" } else { "it is not a regular file" };
+            return Err(StorageError::unsupported(path, what, "Name a file"));
         }
         Ok(Window { path: path.to_owned(), file, bytes: metadata.len(), start: 0, buffer: Vec::new(), data_end: None })
     }
 
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
     /// A mapping of the same file, if its file system supports that.
-    pub fn map(&self) -> Option<MappedReader> {
+    pub(crate) fn map(&self) -> Option<MappedReader> {
         MappedReader::new(&self.file).ok()
     }
 
     /// The size when the file was opened or last refreshed.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Reads the size again and drops the window, for a file that is being written.
-    pub fn refresh(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn refresh(&mut self) -> Result<(), StorageError> {
         let metadata = self.file.metadata().map_err(StorageError::io("look at", &self.path))?;
         self.bytes = metadata.len();
         self.buffer.clear();
@@ -64,7 +57,7 @@ impl Window {
     }
 
     /// `len` bytes from `position`, or fewer at the end of the file. `len` is at most `WINDOW_BYTES`.
-    pub fn at(&mut self, position: u64, len: usize) -> Result<&[u8], StorageError> {
+    pub(crate) fn at(&mut self, position: u64, len: usize) -> Result<&[u8], StorageError> {
         assert!(len <= WINDOW_BYTES, "a request fits into the window");
         let end = position.saturating_add(len as u64).min(self.bytes);
         if position >= end {
@@ -80,7 +73,7 @@ impl Window {
     }
 
     /// One byte, without moving the window. `None` after the end of the file.
-    pub fn byte(&self, position: u64) -> Result<Option<u8>, StorageError> {
+    pub(crate) fn byte(&self, position: u64) -> Result<Option<u8>, StorageError> {
         let in_window = position.checked_sub(self.start).and_then(|at| self.buffer.get(at as usize));
         if let Some(byte) = in_window {
             return Ok(Some(*byte));
@@ -91,7 +84,7 @@ impl Window {
     }
 
     /// Passes `len` bytes from `position` to `take`, a window at a time. False if the file ends before.
-    pub fn each(&mut self, position: u64, len: u64, mut take: impl FnMut(&[u8])) -> Result<bool, StorageError> {
+    pub(crate) fn each(&mut self, position: u64, len: u64, mut take: impl FnMut(&[u8])) -> Result<bool, StorageError> {
         let mut done = 0;
         while done < len {
             let now = (len - done).min(WINDOW_BYTES as u64) as usize;
@@ -107,14 +100,14 @@ impl Window {
 
     /// A copy of `len` bytes from `position`. Check them with [`Window::each`] first, because this reserves memory for
     /// all of them.
-    pub fn copy(&mut self, position: u64, len: u64) -> Result<Bytes, StorageError> {
+    pub(crate) fn copy(&mut self, position: u64, len: u64) -> Result<Bytes, StorageError> {
         let mut copy = Vec::with_capacity(len as usize);
         self.each(position, len, |bytes| copy.extend_from_slice(bytes))?;
         Ok(copy.into())
     }
 
     /// The first position from `position` on that is not in a hole of the file, if the file system reports holes.
-    pub fn next_data(&self, position: u64) -> u64 {
+    pub(crate) fn next_data(&self, position: u64) -> u64 {
         match rustix::fs::seek(&self.file, SeekFrom::Data(position)) {
             Ok(data) => data,
             Err(rustix::io::Errno::NXIO) => self.bytes,
@@ -133,7 +126,7 @@ impl Window {
     }
 
     /// Asks the kernel to drop its cached pages of the file, which is written with direct I/O. Only a hint.
-    pub fn leave_page_cache(&self) {
+    pub(crate) fn leave_page_cache(&self) {
         let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
     }
 

@@ -9,8 +9,7 @@ use crate::directory::DataDirs;
 use crate::error::StorageError;
 use crate::meta::identity;
 use crate::readers::{Piece, SnapshotReader};
-use crate::snapshot;
-use crate::snapshot::SnapshotFile;
+use crate::snapshot::{self, SnapshotFile};
 
 /// Only so many znodes are searched for evidence, so that a large tree does not delay the catch-up.
 const ZNODES_MAX: usize = 10_000;

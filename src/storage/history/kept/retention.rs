@@ -1,8 +1,5 @@
 //! How long histories are kept. Each reason has its own limits, so routine events never evict the history of another.
 
-use std::collections::BTreeSet;
-use std::fs;
-
 use super::{KeptHistory, Note, Reason, confirmation, list, now};
 use crate::directory::{DataDirs, KEPT_NOTE};
 use crate::error::StorageError;
@@ -69,7 +66,7 @@ pub fn expire(dirs: &DataDirs, is_space_low: bool) -> Result<(), StorageError> {
             tracing::info!("Removing {kept}, which has reached a limit for kept histories");
             // The note goes last, so that the next call finishes an interrupted removal.
             remove_before(&kept, u64::MAX)?;
-            kept.parts().try_for_each(|dir| files::remove_all(dir).map_err(StorageError::io("remove", dir)))?;
+            kept.parts().try_for_each(|dir| files::remove_all(dir))?;
         } else if let Some(first) = tail.filter(|_| is_space_low || rank >= WHOLE_TRUNCATIONS_MAX) {
             remove_before(&kept, first)?;
         }
@@ -80,10 +77,9 @@ pub fn expire(dirs: &DataDirs, is_space_low: bool) -> Result<(), StorageError> {
 /// Removes all files except the note and the segments from this one on.
 fn remove_before(kept: &KeptHistory, segment: u64) -> Result<(), StorageError> {
     for dir in kept.parts() {
-        let entries = fs::read_dir(dir).map_err(StorageError::io("list the directory", dir))?;
-        for path in entries.flatten().map(|entry| entry.path()).collect::<BTreeSet<_>>() {
+        for path in files::list(dir)? {
             if path.is_file() && !path.ends_with(KEPT_NOTE) && segments::sequence_of(&path) < Some(segment) {
-                files::remove(&path).map_err(StorageError::io("remove", &path))?;
+                files::remove(&path)?;
             }
         }
     }
