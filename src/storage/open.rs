@@ -12,11 +12,13 @@ mod apply;
 mod load;
 mod outline;
 mod records;
+mod skim;
 mod sources;
 #[cfg(test)]
 mod tests;
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::SystemTime;
 
 use ringkeeper_core::proto::standing::Trust;
@@ -26,12 +28,12 @@ use ringkeeper_core::zab::history::Limits;
 
 pub use self::load::{Recovery, RecoveryTimes};
 pub use self::outline::Outline;
-pub use self::records::Records;
+use self::records::Records;
 pub use self::sources::Sources;
-use crate::directory::DataDirs;
+use crate::directory::{DataDirs, OPEN_SEGMENTS};
 use crate::error::StorageError;
 use crate::log::segments;
-use crate::meta::epoch;
+use crate::meta::{epoch, snapshot_marker};
 use crate::snapshot::SnapshotFile;
 
 /// So often a running server's directory is read, while what it changes meanwhile looks like corruption.
@@ -104,15 +106,28 @@ pub fn inspect_watched(
     options: &Options,
     watch: &mut dyn FnMut(&SnapshotFile, u64),
 ) -> Result<Plan, StorageError> {
+    inspect_with(dirs, options, &mut |sources| load::load(dirs, sources, options, watch))
+}
+
+/// Like [`inspect`], for the tools that read only the log. The tree of the plan is empty, so nothing checks the digests
+/// or the content of the snapshot. `None` unless ringkeeper has used `dirs.snapshots` as its `dataDir`.
+pub fn inspect_without_tree(dirs: &DataDirs) -> Result<Option<Plan>, StorageError> {
+    let is_data_dir = snapshot_marker::is_noted(&dirs.snapshots) || dirs.snapshots.join(OPEN_SEGMENTS).exists();
+    is_data_dir.then(|| inspect_with(dirs, &Options::default(), &mut |sources| skim::skim(dirs, sources))).transpose()
+}
+
+type Loader<'a> = dyn FnMut(&mut Sources) -> Result<load::Attempt, StorageError> + 'a;
+
+fn inspect_with(dirs: &DataDirs, options: &Options, load: &mut Loader<'_>) -> Result<Plan, StorageError> {
     for _ in 1..if options.is_locked { 1 } else { ATTEMPTS_MAX } {
         let before = last_change(dirs);
-        match inspect_once(dirs, options, watch) {
+        match inspect_once(dirs, options, load) {
             Ok(plan) if plan.is_whole && plan.shortfall().is_none() => return Ok(plan),
             plan if last_change(dirs) == before => return plan,
             _ => {}
         }
     }
-    inspect_once(dirs, options, watch)
+    inspect_once(dirs, options, load)
 }
 
 /// Inspects locked directories, and repairs what a crash has left. It judges nothing.
@@ -120,15 +135,11 @@ pub fn recover(dirs: &DataDirs, options: &Options) -> Result<Recovery, StorageEr
     inspect(dirs, &Options { is_locked: true, ..*options })?.repair()
 }
 
-fn inspect_once(
-    dirs: &DataDirs,
-    options: &Options,
-    watch: &mut dyn FnMut(&SnapshotFile, u64),
-) -> Result<Plan, StorageError> {
+fn inspect_once(dirs: &DataDirs, options: &Options, load: &mut Loader<'_>) -> Result<Plan, StorageError> {
     // These come first, so that they are never ahead of a running server's log.
     let records = Records::read(dirs)?;
     let mut sources = Sources::find(dirs)?;
-    let load::Attempt { state, refusal, failure, skipped } = load::load(dirs, &mut sources, options, watch)?;
+    let load::Attempt { state, refusal, failure, skipped } = load(&mut sources)?;
     let evidence = records.evidence(dirs, &sources, &state)?;
     let is_whole = failure.is_none();
     // An earlier state may come from the log alone, so the log's fault says more.
@@ -161,9 +172,24 @@ impl Plan {
         if self.evidence.awaits_copy {
             return Some("The server has lost its data, and waits for a copy from the leader".to_owned());
         }
-        // A standalone server has no record of its segments.
-        let gap = self.state.log.gap_at_end(&self.dirs.log).filter(|_| !self.evidence.has_joined);
-        self.evidence.shortfall().or(gap.map(|path| format!("{} is missing", path.display())))
+        self.evidence.shortfall().or(self.gap().map(|path| format!("{} is missing", path.display())))
+    }
+
+    /// Whether the [shortfall](Plan::shortfall) is in the log, and not only in the small files.
+    pub fn lacks_end_of_log(&self) -> bool {
+        let Evidence { position, positions, missing_file, .. } = &self.evidence;
+        let lacks_segment = missing_file.as_ref().is_some_and(|file| segments::sequence_of(file.as_ref()).is_some());
+        self.is_whole && (position.zxid < positions.own.zxid || lacks_segment || self.gap().is_some())
+    }
+
+    /// A standalone server has no record of its segments.
+    fn gap(&self) -> Option<PathBuf> {
+        self.state.log.gap_at_end(&self.dirs.log).filter(|_| !self.evidence.has_joined)
+    }
+
+    /// The fault or the [doubt](Plan::doubt). With one, no tool may call the data complete.
+    pub fn objection(&self) -> Option<String> {
+        self.fault.as_ref().map(StorageError::without_remedy).or_else(|| self.doubt())
     }
 
     /// Why the member that owns the data would not vote with it, whatever the others have.

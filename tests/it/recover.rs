@@ -1,9 +1,11 @@
 //! `ringkeeper recover`, and the steps that it prints.
 
 use std::ffi::OsStr;
+use std::path::PathBuf;
 
 use ringkeeper_storage::log::segments;
 use ringkeeper_storage::meta::identity;
+use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::*;
 
 fn recover(arguments: &[impl AsRef<OsStr>]) -> String {
@@ -70,6 +72,27 @@ fn no_program_calls_data_complete_that_a_start_doubts() {
     assert!(!first_steps.contains("initialize"), "the others may have the writes:\n{report}");
     server.spawn();
     wait_for("its doubt", || server.printed().contains("does not vote until it has caught up").then_some(()));
+}
+
+#[test]
+fn the_log_tool_reports_what_a_start_doubts() {
+    let ensemble = with_snapshot_and_log();
+    let (dir, aside) = (ensemble.servers[0].log_dir(), Dir::new());
+    let codes = || {
+        let run = |verb| isolated_command(program_path("ringkeeper-log")).arg(verb).arg(&dir).output().unwrap();
+        ["dump", "verify"].map(|verb| run(verb).status.code().unwrap())
+    };
+    let without = |files: Vec<PathBuf>| {
+        let place = |file: &PathBuf| aside.path().join(file.file_name().unwrap());
+        files.iter().for_each(|file| std::fs::rename(file, place(file)).unwrap());
+        let codes = codes();
+        files.iter().for_each(|file| std::fs::rename(place(file), file).unwrap());
+        codes
+    };
+    assert_eq!(codes(), [0, 0]);
+    assert_eq!(without(vec![segments::last_used(&dir).unwrap().unwrap()]), [1, 1]);
+    assert_eq!(without(vec![dir.join("acceptedEpoch")]), [1, 0], "the log itself is intact");
+    assert_eq!(without(snapshot::list(&dir).unwrap().into_iter().map(|file| file.path).collect())[0], 1);
 }
 
 #[test]

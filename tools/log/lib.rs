@@ -81,6 +81,7 @@ fn find_data_log_dir(command: &mut Command) {
 
 fn run(options: &mut Options) -> Result<Verdict, Box<dyn Error>> {
     skip_apache_guard(&mut options.command)?;
+    let named = if let Command::Dump(options) = &options.command { options.paths.clone() } else { Vec::new() };
     find_data_log_dir(&mut options.command);
     if let Command::Dump(DumpOptions { filter, .. }) | Command::Stats(StatsOptions { filter, .. }) =
         &mut options.command
@@ -88,7 +89,7 @@ fn run(options: &mut Options) -> Result<Verdict, Box<dyn Error>> {
         filter.parse_times()?;
     }
     match &options.command {
-        Command::Dump(options) => dump::run(options),
+        Command::Dump(options) => dump::run(options, &named),
         Command::Verify(options) => verify::run(options),
         Command::Stats(options) => stats::run(options),
         Command::Repair(options) => repair::run(options),

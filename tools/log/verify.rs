@@ -6,7 +6,7 @@ use std::path::Path;
 
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::history::fork;
-use ringkeeper_storage::open::{Outline, Records};
+use ringkeeper_storage::open::{self, Outline};
 use ringkeeper_storage::readers::{FileKind, FileSurvey, Finding, Severity, Survey, SurveyEnd, directory, find_logs};
 use ringkeeper_storage::snapshot;
 use ringkeeper_tools::counted::counted;
@@ -23,8 +23,6 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
     let mut verdict = Verdict::Fine;
     for path in &options.paths {
         let dirs = DataDirs { snapshots: directory(options.snapshots.as_ref().unwrap_or(path)), log: directory(path) };
-        // Before the log, which a running server continues.
-        let records = Some(&dirs).filter(|_| path.is_dir()).and_then(|dirs| Records::read(dirs).ok());
         let files = find_logs(path)?;
         let bytes: u64 = files.iter().map(|file| fs::metadata(&file.path).map_or(0, |metadata| metadata.len())).sum();
         let mut progress = Progress::new(bytes, false);
@@ -50,10 +48,16 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
             if end.is_corrupt || may_have_gap {
                 end = check_as_a_start(path, &dirs, end)?;
             }
-            let last = end.last.max(snapshots.first().map(|newest| newest.zxid)).unwrap_or_default();
-            if let Some(what) = records.and_then(|records| records.shortfall(last)).filter(|_| !end.is_corrupt) {
-                end.findings.push(Finding { path: path.clone(), offset: 0, severity: Severity::Corruption, what });
-                end.is_corrupt = true;
+            if !end.is_corrupt
+                && let Ok(Some(plan)) = open::inspect_without_tree(&dirs)
+                && let Some(why) = plan.objection()
+            {
+                let (severity, what) = match plan.shortfall().filter(|_| plan.lacks_end_of_log()) {
+                    Some(shortfall) => (Severity::Corruption, shortfall),
+                    None => (Severity::Note, format!("the log is intact, but a server does not trust the data: {why}")),
+                };
+                end.findings.push(Finding { path: path.clone(), offset: 0, severity, what });
+                end.is_corrupt = severity == Severity::Corruption;
             }
         }
         if let Some(fork) = fork::find_among(&files)? {

@@ -76,7 +76,7 @@ pub fn run(options: &BackupOptions) -> Result<Verdict, Box<dyn Error>> {
     for WrittenLog { path, first, last, transactions } in &copied.logs {
         say(format_args!("{}: {}, {first} to {last}", path.display(), counted(*transactions, "transaction")));
     }
-    if let Some(why) = there.fault.as_ref().map(StorageError::without_remedy).or(there.doubt()) {
+    if let Some(why) = there.objection() {
         let (last, output) = (found.tree().zxid(), output.display());
         eprintln!("{why}. So {output} may be incomplete: it ends with {last}. In an ensemble, back up another member");
         return Ok(Verdict::Found);

@@ -331,7 +331,7 @@ pub(crate) fn apply_through(dir: &Path, replay: &mut Replay, through: Zxid) -> R
     recovered.map(|recovered| recovered.applied)
 }
 
-fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) -> Result<Recovered, StorageError> {
+pub(crate) fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) -> Result<Recovered, StorageError> {
     let start = replay.last();
     let segments = list(dir)?;
     let covered = covered(&segments, start)?;

@@ -25,6 +25,7 @@ use crate::meta::snapshot_marker::{self, SnapshotId};
 use crate::remedy;
 use crate::snapshot::{self, Loaded, SnapshotFile};
 
+#[derive(Default)]
 pub struct Recovery {
     /// Contains all transactions on disk.
     pub data_tree: DataTree,

@@ -16,10 +16,10 @@ use crate::history::{kept, replace};
 use crate::meta::{empty_dir, epoch, identity, open_segments, snapshot_marker};
 
 /// What the files say before the snapshot and the log are read.
-pub struct Records(Evidence);
+pub(super) struct Records(Evidence);
 
 impl Records {
-    pub fn read(dirs: &DataDirs) -> Result<Records, StorageError> {
+    pub(super) fn read(dirs: &DataDirs) -> Result<Records, StorageError> {
         let dir = &dirs.snapshots;
         if kept::is_kept(dir) {
             // It has copies of only some of these files.
@@ -42,15 +42,11 @@ impl Records {
         }))
     }
 
-    /// Why data that ends with `last` lacks something that its server may have acknowledged.
-    pub fn shortfall(self, last: Zxid) -> Option<String> {
-        self.ending_at(last).shortfall()
-    }
-
     pub(super) fn evidence(self, dirs: &DataDirs, from: &Sources, state: &Recovery) -> Result<Evidence, StorageError> {
         // With `until`, the log goes further than the tree.
         let end = if state.log.goes_on { self.0.positions.own.zxid } else { state.log.end.zxid };
-        let mut evidence = self.ending_at(state.last().max(end));
+        let (Records(mut evidence), zxid) = (self, state.last().max(end));
+        evidence.position = Position { epoch: evidence.position.epoch.max(Epoch(zxid.epoch())), zxid };
         evidence.has_files = state.begun.is_some() || state.last() > Zxid::ZERO || !state.log.spares.is_empty();
         evidence.has_znodes = state.data_tree.tree().root().child_count() > 1;
         evidence.awaits_copy &= !from.is_replacement();
@@ -67,10 +63,6 @@ impl Records {
             evidence.foreign_snapshot = (is_unknown && !has_apache_run).then(|| name(path.clone()));
         }
         Ok(evidence)
-    }
-
-    fn ending_at(self, zxid: Zxid) -> Evidence {
-        Evidence { position: Position { epoch: self.0.position.epoch.max(Epoch(zxid.epoch())), zxid }, ..self.0 }
     }
 }
 
