@@ -7,6 +7,7 @@ use ringkeeper_storage::log::segments;
 use ringkeeper_storage::meta::identity;
 use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::*;
+use serde_json::{Value, json};
 
 fn recover(arguments: &[impl AsRef<OsStr>]) -> String {
     let done = program().arg("recover").args(arguments).output().expect("it can be run");
@@ -148,6 +149,25 @@ fn an_observers_history_goes_to_a_voter_also_if_its_data_names_no_role() {
     std::fs::remove_file(ensemble.servers[3].log_dir().join("identity")).expect("it is there");
     let text = compare(&ensemble);
     assert!(text.contains("On a voter, run: ringkeeper-snapshot restore -o DATADIR COPY"), "{text}");
+}
+
+#[test]
+fn a_member_that_has_missed_a_restore_is_not_the_newest() {
+    let dir = Dir::new();
+    let golden = std::fs::read(repository().join("tests/golden/kept-1/summary.json")).unwrap();
+    let file = |ensemble: &str, last: i64, time_ms: i64| {
+        let mut found = serde_json::from_slice::<Value>(&golden).unwrap()["histories"][0].take();
+        let summary = &mut found["summary"];
+        summary["ensemble"] = json!([ensemble]);
+        (summary["last"], summary["committed"]) = (json!(last), json!(last));
+        summary["marks"] = json!({ (1i64 << 32 | 1).to_string(): 1000, last.to_string(): time_ms });
+        dir.write(&format!("{ensemble}.json"), &json!({ "histories": [found] }).to_string())
+    };
+    let missed = file("old", 5 << 32 | 1, 2000);
+    let text = recover(&[&missed, &file("restored", 2 << 32 | 1, 3000)]);
+    assert!(text.contains("The newest is [2].\n\nTo continue with [2]"), "{text}");
+    let text = recover(&[&missed, &file("unused", 1 << 32 | 1, 1000)]);
+    assert!(text.contains("To continue with [2]"), "{text}");
 }
 
 #[test]

@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use ringkeeper_core::proto::lineage::{EpochStart, Lineage};
 use ringkeeper_core::proto::standing::Trust;
 use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::tree::{CONFIG, Tree};
-use ringkeeper_core::types::{ServerId, Zxid};
+use ringkeeper_core::types::{Epoch, ServerId, Zxid};
 use ringkeeper_core::zab::history::Limits;
 use ringkeeper_core::zab::quorum::QuorumVerifier;
 use serde::{Deserialize, Serialize};
@@ -53,6 +54,9 @@ pub struct Summary {
     logged_after: i64,
     /// Times in ms since 1970, by zxid.
     marks: BTreeMap<i64, i64>,
+    /// The fields of each [`EpochStart`].
+    #[serde(default)]
+    lineage: Vec<(u32, i64, u64)>,
 }
 
 /// What is lost of one history if another one replaces it.
@@ -94,6 +98,7 @@ impl Summary {
             awaits_copy: plan.evidence().awaits_copy,
             committed: identity::load_positions(&dirs.snapshots)?.own.zxid.0,
             epoch: epoch::noted_current(&dirs.snapshots).unwrap_or_default().0,
+            lineage: identity.lineage.starts().iter().map(|it| (it.epoch.0, it.after.0, it.leader)).collect(),
             ..Summary::default()
         };
         let logs = list_logs(&dirs.log)?;
@@ -103,7 +108,9 @@ impl Summary {
         let has_apache_run =
             logs.iter().any(|log| log.sequence.is_none()) || dropped_tail::snapshot_of_idle_leader(dirs)?.is_some();
         if summary.fault.is_some() || !has_apache_run && plan.sources.has_log(Side::Native) {
-            logs.iter().for_each(|log| summary.read_log(log));
+            let reads_all = summary.fault.is_some();
+            let wanted = (0..logs.len()).filter(|at| reads_all || !is_inside_epoch(&logs, *at));
+            wanted.for_each(|at| summary.read_log(&logs[at]));
         }
         summary.thin_out();
         summary.last = summary.marks.last_key_value().map_or(0, |(zxid, _)| *zxid).max(summary.last);
@@ -142,15 +149,30 @@ impl Summary {
         let is_out_of_sight = chosen.logged_after > common || Zxid(chosen.last).epoch() == 0;
         match () {
             () if common >= self.last || is_same && !has_forked => Loss::Nothing,
-            () if !has_forked && chosen.last > self.last && is_out_of_sight => Loss::Unknown(Zxid(common)),
+            () if !has_forked && chosen.last > self.last && is_out_of_sight => {
+                chosen.lineage().fork(&self.lineage(), Zxid(self.last)).map_or(Loss::Unknown(Zxid(common)), Loss::After)
+            }
             () => Loss::After(Zxid(common)),
         }
+    }
+
+    /// Whether `other` has committed writes that this history lacks, and has written last. After a restore from a
+    /// backup, its zxids may still be lower.
+    pub fn is_overtaken_by(&self, other: &Summary) -> bool {
+        let lacks = matches!(other.loss(self), Loss::After(zxid) | Loss::Unknown(zxid) if other.committed > zxid.0);
+        // The restore of a running ensemble leaves no mark with its time.
+        lacks && other.time_ms() > self.time_ms() && Zxid(self.last).counter() != u32::MAX
     }
 
     /// A lower bound of the number of transactions after this one.
     pub fn count_after(&self, after: Zxid) -> u64 {
         let ends: BTreeSet<i64> = self.marks.range(after.0..).map(|(zxid, _)| self.end_of_epoch(*zxid)).collect();
         ends.into_iter().map(|end| (end - after.0).min(Zxid(end).counter().into()) as u64).sum()
+    }
+
+    fn lineage(&self) -> Lineage {
+        let start = |&(epoch, after, leader)| EpochStart { epoch: Epoch(epoch), after: Zxid(after), leader };
+        self.lineage.iter().map(start).collect()
     }
 
     fn last_common(&self, other: &Summary) -> Option<i64> {
@@ -230,6 +252,15 @@ impl Summary {
     }
 }
 
+/// Whether so much of one epoch precedes and follows this file that none of its marks would be kept.
+fn is_inside_epoch(logs: &[LogFile], at: usize) -> bool {
+    let is_far = |from: Zxid, to: Zxid| from.epoch() == to.epoch() && to.0 - from.0 >= MARKS_AT_EACH_END as i64;
+    let [file, next, later @ ..] = &logs[at..] else { return false };
+    file.after.epoch() == next.after.epoch()
+        && logs[..at].iter().any(|earlier| is_far(earlier.after, file.after))
+        && later.iter().any(|later| is_far(next.after, later.after))
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -255,7 +286,9 @@ mod tests {
         let fork = Zxid(FIRST + 1150);
         assert_eq!([ahead.loss(&forked), forked.loss(&ahead)], [Loss::After(fork); 2]);
         assert_eq!([ahead.count_after(fork), forked.count_after(fork)], [1150, 5]);
-        assert_eq!(ahead.loss(&Summary { logged_after: SECOND + 2, ..forked }), Loss::Unknown(fork));
+        let purged = Summary { logged_after: SECOND + 2, ..forked };
+        assert_eq!(ahead.loss(&purged), Loss::Unknown(fork));
+        assert_eq!(ahead.loss(&Summary { lineage: vec![(2, fork.0, 7)], ..purged }), Loss::After(fork));
 
         // The same zxids, at other times.
         let mut other = behind;
@@ -263,6 +296,20 @@ mod tests {
         assert_eq!(other.loss(&ahead), Loss::After(Zxid(FIRST + 7)));
         other.marks.values_mut().for_each(|time| *time += 1);
         assert_eq!(other.loss(&ahead), Loss::Everything);
+    }
+
+    #[test]
+    fn the_middle_of_a_long_epoch_is_not_needed() {
+        let dir = directory_of("summary-long", (FIRST + 1..=FIRST + 3000).chain(SECOND + 1..=SECOND + 40), &[]);
+        let logs = list_logs(dir.path()).unwrap();
+        let marks = |wanted: &dyn Fn(&usize) -> bool| {
+            let mut summary = Summary { last: i64::MAX, ..Summary::default() };
+            (0..logs.len()).filter(wanted).for_each(|at| summary.read_log(&logs[at]));
+            summary.thin_out();
+            summary.marks
+        };
+        assert!((0..logs.len()).filter(|at| is_inside_epoch(&logs, *at)).count() > logs.len() / 4);
+        assert_eq!(marks(&|at| !is_inside_epoch(&logs, *at)), marks(&|_| true));
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub(super) fn text(histories: &[Found]) -> String {
     let mut lines: Vec<String> = all.iter().flat_map(|numbered| describe(*numbered)).collect();
     let with_data: Vec<_> = all.iter().copied().filter(|(_, it)| it.summary.time_ms().is_some()).collect();
     for group in groups(&with_data).iter().filter(|_| with_data.len() > 1) {
-        let newest = group.iter().min_by_key(|(_, it)| (Reverse(it.summary.last), !it.is_current));
+        let newest = group.iter().min_by_key(|(_, it)| (age(it, group), !it.is_current));
         let (newest, _) = newest.expect("no group is empty");
         let numbers: Vec<String> = group.iter().map(|(number, _)| format!("[{number}]")).collect();
         lines.push(match group.len() {
@@ -87,16 +87,26 @@ fn groups<'a>(all: &[Numbered<'a>]) -> Vec<Vec<Numbered<'a>>> {
     groups
 }
 
-/// The complete histories that no other one contains, the newest first.
+/// Sorts the newest history first.
+fn age(found: &Found, all: &[Numbered<'_>]) -> (bool, Reverse<i64>) {
+    let overtakes = |other: &Found| other.is_current && found.summary.is_overtaken_by(&other.summary);
+    (all.iter().any(|(_, other)| overtakes(other)), Reverse(found.summary.last))
+}
+
+/// The complete histories that no other one contains, the newest first. An ensemble that was restored from a backup of
+/// another one is a choice too.
 fn choices<'a>(all: &[Numbered<'a>]) -> Vec<Numbered<'a>> {
     let mut complete: Vec<_> =
         all.iter().copied().filter(|(_, it)| it.summary.fault.is_none() && !it.summary.awaits_copy).collect();
     complete.sort_by_key(|(_, it)| {
-        (Reverse(it.summary.last), needs_restore(it), it.summary.refusal.is_some(), it.summary.doubt.is_some())
+        (age(it, all), needs_restore(it), it.summary.refusal.is_some(), it.summary.doubt.is_some())
     });
     let mut choices: Vec<Numbered<'a>> = Vec::new();
     for (number, found) in complete {
-        if choices.iter().all(|(_, chosen)| found.summary.loss(&chosen.summary) != Loss::Nothing) {
+        let differs = |chosen: &Summary| {
+            found.summary.loss(chosen) != Loss::Nothing || found.is_current && found.summary.is_foreign(chosen)
+        };
+        if choices.iter().all(|(_, chosen)| differs(&chosen.summary)) {
             choices.push((number, found));
         }
     }
