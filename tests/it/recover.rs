@@ -97,6 +97,17 @@ fn the_log_tool_reports_what_a_start_doubts() {
 }
 
 #[test]
+fn a_dump_mentions_a_later_snapshot_and_a_compressed_log() {
+    let dir = Dir::new();
+    std::fs::copy(repository().join("tests/golden/apache-3.9/log.1"), dir.path().join("log.1")).unwrap();
+    dir.write("snapshot.fff", "");
+    dir.write("log.3c.gz", "");
+    let done = isolated_command(program_path("ringkeeper-log")).arg("dump").arg(dir.path()).output().unwrap();
+    let said = String::from_utf8(done.stderr).unwrap();
+    assert!(said.contains("before the snapshot of 0xfff") && said.contains("log.3c.gz is skipped"), "{said}");
+}
+
+#[test]
 fn the_tools_name_a_missing_segment_of_a_standalone_server() {
     let mut server = Server::run("");
     server.client().call(&create("/early", None)).ok();

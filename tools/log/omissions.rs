@@ -2,9 +2,11 @@
 //!
 //! A log that begins late or ends early gets a remark. A gap also sets the exit code.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::types::Zxid;
+use ringkeeper_storage::apache::apache_log;
 use ringkeeper_storage::fs::files;
 use ringkeeper_storage::readers::directory;
 use ringkeeper_storage::snapshot;
@@ -18,6 +20,8 @@ pub struct Omissions<'a> {
     filter: &'a FilterOptions,
     dir: PathBuf,
     is_whole_dir: bool,
+    /// The last transaction that a snapshot in the directory proves.
+    reached: Zxid,
     pub coverage: Coverage,
     /// Set if the file after the last transaction that was read has vanished, or begins after the wanted range.
     pub rest: Option<Rest>,
@@ -39,14 +43,27 @@ impl Omissions<'_> {
         let dir = if is_whole_dir { directory(path) } else { files::parent(path).to_owned() };
         let snapshots = snapshot::list_by_name(&dir).unwrap_or_default();
         let coverage = Coverage::new(snapshots.iter().map(|file| file.zxid));
-        Omissions { filter, dir, is_whole_dir, coverage, rest: None }
+        let reached = snapshots.iter().map(|file| file.zxid).find(|zxid| zxid.counter() > 0).unwrap_or_default();
+        Omissions { filter, dir, is_whole_dir, reached, coverage, rest: None }
     }
 
     /// Says all that is missing.
     pub fn report(&self) -> Verdict {
+        self.report_compressed();
         self.report_beginning();
         let verdict = self.report_gaps();
         if self.report_end() { Verdict::Found } else { verdict }
+    }
+
+    /// Log rotation may have compressed Apache's files.
+    fn report_compressed(&self) {
+        let paths = fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|entry| entry.path());
+        for path in paths.filter(|path| self.is_whole_dir && path.extension().is_some_and(|it| it == "gz")) {
+            let unpacked = path.with_extension("");
+            if apache_log::is_log(&unpacked) && !unpacked.exists() {
+                self.say(format_args!("{} is skipped, because it is compressed", word(&path)));
+            }
+        }
     }
 
     pub fn report_gaps(&self) -> Verdict {
@@ -96,6 +113,10 @@ impl Omissions<'_> {
             }
             None if self.filter.to.max(self.filter.from) > Some(last.zxid) && self.wants_after(last) => {
                 self.say(format_args!("the log ends with {last}"));
+                return false;
+            }
+            None if self.is_whole_dir && self.reached > last.zxid && self.wants_after(last) => {
+                self.say(format_args!("the log ends with {last}, before the snapshot of {}", self.reached));
                 return false;
             }
             _ => return false,

@@ -5,8 +5,9 @@ use std::fs;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
+use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::log::segments;
-use ringkeeper_storage::readers::{FileKind, LogFile, LogReader, find_logs};
+use ringkeeper_storage::readers::{FileKind, Item, LogFile, LogReader, find_logs};
 use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::coverage::Coverage;
 use ringkeeper_tools::offline::progress::Progress;
@@ -44,8 +45,8 @@ pub fn each_file(
             if filter.ends_before(file) {
                 let is_next = last.is_none_or(|last| file.after >= last.zxid) && !was_unused;
                 omissions.rest = omissions.rest.or(Some(Rest::Skipped(file.after)).filter(|_| is_next));
-            } else if !filter.begins_after(file, files.get(i + 1)) && (!was_unused || is_unused(file)) {
-                let reader = LogReader::open(file)?;
+            } else if !filter.begins_after(file, files.get(i + 1)) {
+                let reader = if was_unused { open_unused(file)? } else { LogReader::open(file)? };
                 // A removed file of Apache's stays readable. A recycled segment is overwritten.
                 let may_be_lost = if reader.is_some() { file.sequence.is_some() } else { file.kind != FileKind::Empty };
                 if let Some(reader) = reader {
@@ -67,6 +68,17 @@ pub fn each_file(
         verdict = verdict.max(omissions.report());
     }
     Ok(verdict)
+}
+
+/// Opens a segment that had no link, which may be corrupt. Yields nothing that a running server has written since.
+fn open_unused(file: &LogFile) -> Result<Option<LogReader>, StorageError> {
+    let Some(mut reader) = LogReader::open(file)? else { return Ok(None) };
+    match reader.read()? {
+        // A reader stays at its end.
+        Item::End => Ok(Some(reader)),
+        _ if is_unused(file) => LogReader::open(file),
+        _ => Ok(None),
+    }
 }
 
 /// Whether this is an existing segment without a link.
