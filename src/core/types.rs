@@ -62,7 +62,7 @@ impl Epoch {
 /// The id of a server in an ensemble: the number in `server.N` and in the file `myid`, usually 1 to 255.
 ///
 /// A `long` on the wire, and compared as such. Apache's messages call it `sid`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct ServerId(pub i64);
 
 impl ServerId {

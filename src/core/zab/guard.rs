@@ -83,7 +83,7 @@ struct Heard {
     config: Option<Arc<QuorumVerifier>>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct Guard {
     me: ServerId,
     /// See [`Standing::process`]. Also the number that this server gives a new ensemble.
@@ -121,29 +121,8 @@ pub struct Guard {
 impl Guard {
     /// `random` must differ between processes. `data_dir` is for messages, as a word for a shell.
     pub fn new(me: ServerId, random: u64, data_dir: &str, identity: Identity, positions: Positions) -> Guard {
-        Guard {
-            me,
-            process: random.max(1),
-            data_dir: data_dir.into(),
-            saved: (identity.clone(), positions.clone()),
-            identity,
-            positions,
-            saving: None,
-            has_save_failed: false,
-            had: Zxid::ZERO,
-            position: Position::UNKNOWN,
-            look: Default::default(),
-            leader: None,
-            has_caught_up: false,
-            has_met_member: false,
-            unguarded: BTreeSet::new(),
-            voting: Voting::Free,
-            needs_doubted: false,
-            heard: BTreeMap::new(),
-            candidate_ids: BTreeMap::new(),
-            sightings: BTreeMap::new(),
-            verdict: Verdict::default(),
-        }
+        let (process, data_dir, saved) = (random.max(1), data_dir.into(), (identity.clone(), positions.clone()));
+        Guard { me, process, data_dir, identity, positions, saved, position: Position::UNKNOWN, ..Guard::default() }
     }
 
     pub fn standing_for(&self, peer: ServerId) -> Standing {

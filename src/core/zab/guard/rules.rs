@@ -11,9 +11,10 @@ use crate::types::{ServerId, Zxid};
 use crate::zab::quorum::{QuorumVerifier, QuorumView};
 
 /// This server's part in an election.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) enum Voting {
     /// It votes as in Zab.
+    #[default]
     Free,
     /// It elects only a server that has reached this position.
     AtLeast { floor: Position, may_lead: bool },
