@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use ringkeeper_common::properties::{self, SyntaxError};
 use ringkeeper_core::types::ServerId;
 use ringkeeper_core::zab::quorum::{QuorumVerifier, QuorumView};
-use ringkeeper_storage::log::segments::sync_dir;
+use ringkeeper_storage::fs::files::sync_dir;
 
 use super::{Config, PortKind};
 

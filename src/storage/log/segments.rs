@@ -28,7 +28,6 @@ use rustix::io::Errno;
 use crate::directory::{DataDirs, SEGMENT};
 use crate::error::{StorageError, if_there};
 use crate::fs::direct::{self, Aligned};
-pub use crate::fs::files::sync_dir;
 use crate::fs::mmap::MappedFile;
 use crate::fs::{files, readahead};
 use crate::log::replay::Replay;
