@@ -31,6 +31,7 @@ fn reads_and_writes_are_shown_by_path_session_and_address() {
     for path in ["/app", "/app/written", "/app/read"] {
         writer.call(&create(path, Some(b"x"))).ok();
     }
+    reader.call(&sync("/app")).ok();
     let [writes, reads] = [&writer.session, &reader.session].map(|session| session.to_string());
     let shown = wait_for("both clients to be shown", || {
         for _ in 0..20 {
