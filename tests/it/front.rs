@@ -93,6 +93,29 @@ fn use_the_verbs() {
     check("status", 1, &[]);
 }
 
+#[test]
+fn restart_keeps_the_server_if_the_new_one_would_refuse_its_data() {
+    let (server, ports) = (Server::new(""), [Port::free(), Port::free()]);
+    let (background, dir) = (Background(&server), server.dir.path().display());
+    server.dir.write("java.env", &format!("ZOOPIDFILE={dir}/data/zookeeper_server.pid"));
+    assert_eq!(run(&server, "start").0, Some(0));
+    server.client().call(&create("/kept", None)).ok();
+    let first = background.pid();
+    server.dir.write("data/myid", "1");
+    let [quorum, election] = ports.each_ref().map(|port| port.number);
+    let member = format!("standaloneEnabled=false\ninitLimit=5\nsyncLimit=5\nserver.1=127.0.0.1:{quorum}:{election}");
+    for (file, lines) in
+        [("copy/version-2/snapshot.5", format!("dataDir={dir}/copy")), ("data/version-2/currentEpoch", member)]
+    {
+        let file = server.dir.write(file, "corrupt");
+        server.configure(&lines);
+        let (code, said) = run(&server, "restart");
+        let names_data = said.contains(&*file.parent().expect("a directory").to_string_lossy());
+        assert!(code == Some(1) && said.contains("NOT RESTARTED") && names_data, "{said}");
+        assert_eq!(background.pid(), first);
+    }
+}
+
 /// Settings that only the Kerberos library finds fault with.
 fn keytab_without_keys(server: &Server) -> String {
     let jaas = "Server { com.sun.security.auth.module.Krb5LoginModule required keyTab=\"/dev/null\"; };";

@@ -7,9 +7,12 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
+use ringkeeper_core::types::Zxid;
 use ringkeeper_security::gssapi;
+use ringkeeper_storage::meta::epoch;
 use rustix::process::Pid;
 
+use super::data_check;
 use crate::config::{ClientAddr, Config, allowed_cores, check_data_dirs, placement};
 use crate::server::run::{RunError, choose_runtime, credentials, other_server};
 
@@ -25,7 +28,19 @@ pub(super) fn check(config: &Config, console_log: &Path, running: Pid) -> Result
     for file in config.audit_file.as_deref().into_iter().chain([console_log]) {
         check_writable(file).map_err(|cause| format!("cannot write {}: {cause}", file.display()))?;
     }
-    Ok(())
+    check_data(config, &open)
+}
+
+/// Loads the data, unless the running server, whose files are `open`, may change it meanwhile.
+fn check_data(config: &Config, open: &BTreeSet<PathBuf>) -> Result<(), Box<dyn Error>> {
+    if config.ensemble.is_some() {
+        epoch::load(&config.snapshot_dir(), Zxid::ZERO)?;
+    }
+    let mut dirs = [config.snapshot_dir(), config.log_dir()].into_iter().flat_map(fs::canonicalize);
+    if open.is_empty() || dirs.any(|dir| open.iter().any(|file| file.starts_with(&dir))) {
+        return Ok(());
+    }
+    data_check::check(config).1.map_or(Ok(()), |refusal| Err(refusal.into()))
 }
 
 /// Has MIT's library read `krb5.conf` and the keytabs. It asks no key server. The process must have only one thread.
