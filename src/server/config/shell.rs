@@ -23,7 +23,7 @@ use ringkeeper_common::properties;
 use super::error::{KeyLocation, Warning};
 use super::jvm_options::{LOG_DIR_OPTION, OPTION_VARIABLES, is_read_by_java, never_sets_key};
 use super::variable_names::is_ours;
-use syntax::{Construct, DEPTH_MAX, Part, Statement, Word, is_name, literal};
+use syntax::{Construct, DEPTH_MAX, Part, Statement, Word, is_name, is_name_char, literal};
 
 mod expansion;
 mod mentions;
@@ -40,7 +40,7 @@ pub(super) const HARMLESS_OPTIONS: &str = "\0\0\0\0\0\0\0\0";
 const STATEMENTS_MAX: u32 = 100_000;
 const DECLARATIONS: [&str; 5] = ["export", "readonly", "declare", "typeset", "local"];
 /// Builtins and reserved words that can set any variable, or change the meaning of later lines.
-const UNPREDICTABLE: &str = "! alias builtin command compgen coproc enable eval exec fc getopts jobs let mapfile \
+const UNPREDICTABLE: &str = "! alias builtin command compgen coproc enable eval exec fc getopts jobs mapfile \
     printf read readarray select set shopt time trap unset wait";
 
 #[derive(Clone, Debug, Default)]
@@ -268,6 +268,10 @@ impl Evaluator {
             ("unset", ["-v", names @ ..] | names) if assignments.is_empty() && names.iter().all(|it| is_name(it)) => {
                 names.iter().try_for_each(|name| self.assign(name, None)).map(|()| Some(true))
             }
+            ("let", _) => self.forget_named(&command[1..]),
+            ("read", ["-r", names @ ..] | names) if !names.is_empty() && names.iter().all(|it| is_name(it)) => {
+                self.forget_named(&command[1..])
+            }
             _ if is_declaration && assignments.is_empty() => self.declaration(name, &arguments[1..]),
             _ if UNPREDICTABLE.split(' ').chain(DECLARATIONS).chain([".", "source"]).any(|it| it == name) => {
                 Err(self.unreadable(&format!("this use of `{name}`")))
@@ -278,6 +282,17 @@ impl Evaluator {
             }
             _ => Ok(self.skip()),
         }
+    }
+
+    /// Skips a command that sets only variables that these words name. They become unknown.
+    fn forget_named(&mut self, words: &[Word]) -> Result<Success, Unreadable> {
+        self.conditionally(|shell| {
+            words.iter().try_for_each(|word| {
+                let text = shell.expand(word)?.text;
+                let names = text.split(|c| !is_name_char(c)).filter(|name| is_name(name));
+                names.filter(|name| !matches!(*name, "_" | "RANDOM")).try_for_each(|name| shell.assign(name, None))
+            })
+        })
     }
 
     fn include(&mut self, file: &str) -> Result<Success, Unreadable> {
@@ -382,10 +397,16 @@ impl Evaluator {
             let words = value.text.split_ascii_whitespace().filter(|word| !is_harmless_option(word));
             Some(words.collect::<Vec<_>>().join(" ")).filter(|words| !words.contains(GAP))
         };
-        let new = new.filter(|_| OPTION_VARIABLES.contains(&name) && !is_read_by_java(name) && !self.is_in_loop);
+        // A site may collect options in a variable of its own, such as GC_OPTS.
+        let is_option = |word: &str| ["-X", "-D", HARMLESS_OPTIONS].iter().any(|start| word.starts_with(start));
+        let has_options = OPTION_VARIABLES.contains(&name)
+            || new.iter().chain(&self.value(name)).any(|value| value.text.split_ascii_whitespace().any(is_option));
+        let new = new.filter(|_| has_options && !is_read_by_java(name) && !self.is_in_loop);
         let new = relevant(new?)?;
         let common = relevant(self.value(name).unwrap_or_default()).filter(|old| *old == new)?;
-        self.warn(CONDITIONAL_OPTIONS);
+        if name != "CLIENT_JVMFLAGS" {
+            self.warn(CONDITIONAL_OPTIONS);
+        }
         let rest = if common.is_empty() { common } else { format!(" {common} {HARMLESS_OPTIONS}") };
         Some(ShellValue { text: format!("{HARMLESS_OPTIONS}{rest}"), ..self.unknown() })
     }
