@@ -318,6 +318,8 @@ mod tests {
             "eval `flags`",
             "export $(cat flags)",
             "read JVMFLAGS <flags",
+            "check && A=' -Dzookeeper.a=1'; JVMFLAGS=-Xmx1g$A",
+            "A='1g -Dzookeeper.a=1'; check && A=2g; check && A=3g; JVMFLAGS=-Xmx$A",
             "read $(name) <flags",
             "N=1; let N*=2; JVMFLAGS=-Djute.maxbuffer=$N",
             "N=1; ((N++)); JVMFLAGS=-Djute.maxbuffer=$N",

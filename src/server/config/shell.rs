@@ -378,7 +378,8 @@ impl Evaluator {
         }
         let (value, is_exported) = match value {
             _ if !self.is_certain() => {
-                (self.common_options(name, value).or_else(|| Some(self.unknown())), Err(self.place()))
+                let unknown = self.either(value.iter().chain(&self.value(name)));
+                (self.common_options(name, value).or(Some(unknown)), Err(self.place()))
             }
             None => (None, Ok(false)),
             Some(_) if self.exports_all => (value, Ok(true)),
@@ -389,6 +390,15 @@ impl Evaluator {
         *self.variable(name) =
             ShellVariable { value, last_known, place: self.place(), is_exported, is_read_only: false };
         Ok(())
+    }
+
+    /// An unknown one of these values. If it may begin a further option, no option that contains it is harmless.
+    fn either<'a>(&self, mut values: impl Iterator<Item = &'a ShellValue>) -> ShellValue {
+        let mut unknown = self.unknown();
+        if values.any(|value| [" -", "\t-", "\n-", HARMLESS_OPTIONS].iter().any(|it| value.text.contains(it))) {
+            unknown.text += HARMLESS_OPTIONS;
+        }
+        unknown
     }
 
     /// The value after an assignment that may not run, if it changes only Java options that set no key.
