@@ -23,7 +23,7 @@ use ringkeeper_common::properties;
 use super::error::{KeyLocation, Warning};
 use super::jvm_options::{LOG_DIR_OPTION, OPTION_VARIABLES, is_read_by_java, never_sets_key};
 use super::variable_names::is_ours;
-use syntax::{Construct, DEPTH_MAX, Part, Statement, Word, is_name, is_name_char, literal};
+use syntax::{Construct, DEPTH_MAX, Part, Statement, Word, is_name, literal};
 
 mod expansion;
 mod mentions;
@@ -40,7 +40,7 @@ pub(super) const HARMLESS_OPTIONS: &str = "\0\0\0\0\0\0\0\0";
 const STATEMENTS_MAX: u32 = 100_000;
 const DECLARATIONS: [&str; 5] = ["export", "readonly", "declare", "typeset", "local"];
 /// Builtins and reserved words that can set any variable, or change the meaning of later lines.
-const UNPREDICTABLE: &str = "! alias builtin command compgen coproc enable eval exec fc getopts jobs mapfile \
+const UNPREDICTABLE: &str = "! alias builtin command compgen coproc enable eval exec fc getopts jobs let mapfile \
     printf read readarray select set shopt time trap unset wait";
 
 #[derive(Clone, Debug, Default)]
@@ -268,10 +268,6 @@ impl Evaluator {
             ("unset", ["-v", names @ ..] | names) if assignments.is_empty() && names.iter().all(|it| is_name(it)) => {
                 names.iter().try_for_each(|name| self.assign(name, None)).map(|()| Some(true))
             }
-            ("let", _) => self.forget_named(&command[1..]),
-            ("read", ["-r", names @ ..] | names) if !names.is_empty() && names.iter().all(|it| is_name(it)) => {
-                self.forget_named(&command[1..])
-            }
             _ if is_declaration && assignments.is_empty() => self.declaration(name, &arguments[1..]),
             _ if UNPREDICTABLE.split(' ').chain(DECLARATIONS).chain([".", "source"]).any(|it| it == name) => {
                 Err(self.unreadable(&format!("this use of `{name}`")))
@@ -282,17 +278,6 @@ impl Evaluator {
             }
             _ => Ok(self.skip()),
         }
-    }
-
-    /// Skips a command that sets only variables that these words name. They become unknown.
-    fn forget_named(&mut self, words: &[Word]) -> Result<Success, Unreadable> {
-        self.conditionally(|shell| {
-            words.iter().try_for_each(|word| {
-                let text = shell.expand(word)?.text;
-                let names = text.split(|c| !is_name_char(c)).filter(|name| is_name(name));
-                names.filter(|name| !matches!(*name, "_" | "RANDOM")).try_for_each(|name| shell.assign(name, None))
-            })
-        })
     }
 
     fn include(&mut self, file: &str) -> Result<Success, Unreadable> {

@@ -172,12 +172,8 @@ impl ShellParser<'_> {
     }
 
     fn compound(&mut self) -> Parsed<Option<Construct>> {
-        if CLOSERS.iter().any(|closer| self.keyword(closer)) {
+        if self.operator("((") || CLOSERS.iter().any(|closer| self.keyword(closer)) {
             return Err(UNSUPPORTED);
-        }
-        if self.operator("((") {
-            let (_, source) = self.with_source(|parser| Ok(vec![parser.arithmetic(true)?]))?;
-            return Ok(Some(Construct::Simple(["let".to_owned(), source].map(|it| vec![Part::Quoted(it)]).into())));
         }
         if self.operator("(") {
             return self.list_until(")").map(|_| Some(Construct::Subshell));
@@ -322,7 +318,7 @@ impl ShellParser<'_> {
     /// Reads what follows a `$`.
     fn expansion(&mut self, is_quoted: bool) -> Parsed<Part> {
         if self.eat("((") {
-            return self.arithmetic(false);
+            return self.arithmetic();
         } else if self.eat("(") {
             return self.list_until(")").map(|_| Part::Opaque);
         } else if self.eat("{") {
@@ -363,14 +359,13 @@ impl ShellParser<'_> {
         Ok(Part::Variable { name, modifier: Some(Modifier { has_colon, operator, word }), is_quoted })
     }
 
-    fn arithmetic(&mut self, may_assign: bool) -> Parsed<Part> {
+    fn arithmetic(&mut self) -> Parsed<Part> {
         let mut open = 0_u32;
         while open > 0 || !self.eat("))") {
             match self.take()? {
                 '$' => drop(self.nested(|parser| parser.expansion(true))?),
                 '(' => open += 1,
                 ')' if open > 0 => open -= 1,
-                '=' | '!' | '&' | '|' | '+' | '-' if may_assign => {}
                 c @ ('+' | '-') if self.peek() != Some(c) => {}
                 c if is_name_char(c) || " */%<>?:".contains(c) => {}
                 _ => return Err(UNSUPPORTED),
