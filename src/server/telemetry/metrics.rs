@@ -36,6 +36,7 @@ pub struct LogMetrics {
     bytes: AtomicU64,
     commits: AtomicU64,
     slow: AtomicU64,
+    last_flush_us: AtomicU64,
     is_log_lagging: AtomicBool,
     /// For each slow flush: its end, its duration, and the number of flushes before it.
     last_slow: Mutex<VecDeque<(std::time::Instant, Duration, u64)>>,
@@ -151,6 +152,7 @@ impl Default for LogMetrics {
             bytes: AtomicU64::default(),
             commits: AtomicU64::default(),
             slow: AtomicU64::default(),
+            last_flush_us: AtomicU64::default(),
             is_log_lagging: AtomicBool::default(),
             last_slow: Mutex::default(),
             snapshot_errors: AtomicU64::default(),
@@ -215,6 +217,7 @@ impl LogMetrics {
         }
         self.records.fetch_add(records.into(), Relaxed);
         self.bytes.fetch_add(bytes, Relaxed);
+        self.last_flush_us.store(us(took), Relaxed);
         locked(&self.flush_us).add(us(took));
         locked(&self.txns_per_flush).add(records.into());
     }
@@ -245,6 +248,11 @@ impl LogMetrics {
     /// Bytes that flushes wrote since the start or `srst`.
     pub fn flushed_bytes(&self) -> u64 {
         self.bytes.load(Relaxed)
+    }
+
+    /// The latency of the last flush.
+    pub fn last_flush(&self) -> Duration {
+        Duration::from_micros(self.last_flush_us.load(Relaxed))
     }
 
     /// Whether the log was far behind the commits of the ensemble at its last flush.

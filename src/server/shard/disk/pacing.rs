@@ -9,47 +9,46 @@ use ringkeeper_storage::snapshot;
 use crate::runtime;
 use crate::telemetry::metrics::LogMetrics;
 
-/// Pause after each chunk of 256 KiB of a snapshot while the log is busy. It limits writing, and the later check, to 64
-/// MiB/s.
-const CHUNK_PAUSE: Duration = Duration::from_millis(4);
-/// While the log is busy, writing pauses again until the log has grown by a chunk, at most this many times in all. So a
-/// snapshot can always use 16 MiB/s, and more only if the log grows as fast. Flushes would wait longer for a faster
-/// snapshot, and a slower one would leave more transactions to replay.
-const CHUNK_PAUSES_MAX: usize = 4;
-/// While the log lags behind the ensemble, a snapshot pauses up to this many times more, because the leader drops a
-/// server that lags for too long. It keeps 1 MiB/s.
-const LAG_PAUSES_MAX: usize = 64;
-/// The log counts as busy for this long after a flush, because on a slow disk the next flush may be running.
-const LOG_QUIET: Duration = Duration::from_secs(1);
+/// A snapshot that is this many times as fast as the log writes one chunk in the time of a flush.
+const LEAD: f64 = 4.0;
+/// The longest time for a chunk of 256 KiB, unless the log lags. So a snapshot can use 16 MiB/s.
+const CHUNK_TIME_MAX: Duration = Duration::from_millis(16);
+/// A log whose next flush is later than this is idle. It is also the longest wait for a log that lags behind the
+/// ensemble, whose leader would drop this server. The snapshot keeps 1 MiB/s then.
+const LOG_TIMEOUT: Duration = Duration::from_millis(256);
 
 /// Pause between two writes of zeros, and how often it is repeated at most. So zeros can always use about 32 MiB/s.
 const ZEROS_PAUSE: Duration = Duration::from_millis(1);
 const ZEROS_PAUSES_MAX: usize = 8;
 
-/// Returns a function to call after each chunk of a snapshot. It pauses while the log is busy, so that writers keep
-/// most of the disk.
+/// The time for the next chunk of a snapshot that has done `done_bytes`, while the log has grown by `backlog_bytes`.
+///
+/// It follows the latency of flushes, so the disk's queue holds the same number of chunks whatever its speed is. That
+/// number follows the backlog, which costs memory for old versions now, and time for a replay after a crash.
+fn chunk_time(flush: Duration, done_bytes: u64, backlog_bytes: u64) -> Duration {
+    let lead = done_bytes as f64 / backlog_bytes.max(1) as f64;
+    Duration::from_secs_f64((flush.as_secs_f64() * lead / LEAD).min(CHUNK_TIME_MAX.as_secs_f64()))
+}
+
+/// Returns a function to call after each chunk of a snapshot is written or verified. It pauses while the log is busy.
 pub(super) fn leave_disk_to_flushes(metrics: &LogMetrics, pause: impl Fn(Duration)) -> impl FnMut(snapshot::Progress) {
-    let mut flushed = metrics.flushed_bytes();
-    let mut busy_until = runtime::now();
-    move |progress| {
+    let (mut flushed, mut done_bytes, mut backlog_bytes) = (metrics.flushed_bytes(), 0, 0);
+    let (mut chunk_begin, mut busy_until) = (runtime::now(), runtime::now());
+    move |_| {
+        let (now, flush) = (runtime::now(), metrics.last_flush());
         let before = std::mem::replace(&mut flushed, metrics.flushed_bytes());
         if flushed != before {
-            busy_until = runtime::now() + LOG_QUIET;
+            busy_until = now + flush + LOG_TIMEOUT;
         }
-        if runtime::now() >= busy_until && !metrics.is_log_lagging() {
-            return;
+        if now < busy_until {
+            done_bytes += CHUNK_BYTES as u64;
+            // `srst` resets the counter.
+            backlog_bytes += flushed.saturating_sub(before);
+            pause(chunk_time(flush, done_bytes, backlog_bytes).saturating_sub(now - chunk_begin));
         }
-        let pauses_max = match progress {
-            snapshot::Progress::Written(_) => CHUNK_PAUSES_MAX,
-            snapshot::Progress::Verified(_) => 1,
-        };
-        for _ in 0..pauses_max {
-            pause(CHUNK_PAUSE);
-            if metrics.flushed_bytes().wrapping_sub(flushed) >= CHUNK_BYTES as u64 {
-                break;
-            }
-        }
-        (0..LAG_PAUSES_MAX).take_while(|_| metrics.is_log_lagging()).for_each(|_| pause(CHUNK_PAUSE));
+        let lag_pauses = 0..LOG_TIMEOUT.as_millis() / CHUNK_TIME_MAX.as_millis();
+        lag_pauses.take_while(|_| metrics.is_log_lagging()).for_each(|_| pause(CHUNK_TIME_MAX));
+        chunk_begin = runtime::now();
     }
 }
 
@@ -109,7 +108,22 @@ mod tests {
             after_chunk(snapshot::Progress::Written(0));
             pauses.get()
         };
-        assert_eq!([0, 10, usize::MAX].map(pauses_with), [1, 10, 1 + LAG_PAUSES_MAX]);
+        assert_eq!([0, 10, usize::MAX].map(pauses_with), [1, 10, 17]);
+    }
+
+    #[test]
+    fn a_snapshot_is_faster_with_a_backlog_and_slower_with_slow_flushes() {
+        let time_us = |flush_us, backlog| chunk_time(Duration::from_micros(flush_us), 1600, backlog).as_micros();
+        assert_eq!([100, 400, 1600].map(|backlog| time_us(1000, backlog)), [4000, 1000, 250]);
+        assert_eq!([100, 2000, 1_000_000].map(|flush_us| time_us(flush_us, 400)), [100, 2000, 16_000]);
+        assert_eq!(time_us(1000, 0), 16_000);
+    }
+
+    #[test]
+    fn a_snapshot_does_not_wait_for_an_idle_log() {
+        let metrics = LogMetrics::default();
+        metrics.flushed(1, 1, Duration::from_secs(1));
+        leave_disk_to_flushes(&metrics, |time| panic!("a pause of {time:?}"))(snapshot::Progress::Written(0));
     }
 
     #[test]
