@@ -179,9 +179,22 @@ fn a_new_log_is_small_and_grows_with_the_load() {
     let kind = rustix::fs::statfs(server.log_dir()).expect("it is there").f_type;
     let written = write_bytes(&server) - before;
     assert!(written < 26_000_000 || ![libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC].contains(&kind), "{written}");
+
+    // They get their zeros after the burst, between further writes. Allocated blocks count as a hole.
+    let is_written = |sequence| {
+        let file = fs::File::open(segments::path(&server.log_dir(), sequence)).expect("it is there");
+        let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
+        rustix::fs::seek(&file, rustix::fs::SeekFrom::Hole(0)).ok() == file.metadata().ok().map(|it| it.len())
+    };
+    // The server waits as long, which must not count towards the timeout.
+    std::thread::sleep(std::time::Duration::from_secs(10));
+    let version = wait_for("zeros", || {
+        let version = client.call(&set("/a", None)).stat().version;
+        (is_written(4) || ![libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC].contains(&kind)).then_some(version)
+    });
     server.kill();
     server.start();
-    assert_eq!(server.client().call(&exists("/a", false)).stat().version, 13);
+    assert_eq!(server.client().call(&exists("/a", false)).stat().version, version);
 }
 
 #[test]

@@ -43,9 +43,9 @@ pub fn descriptor(file: &DmaFile) -> BorrowedFd<'_> {
     unsafe { BorrowedFd::borrow_raw(file.as_raw_fd()) }
 }
 
-/// The length of the file's beginning that a write can overwrite without a change of metadata. It ends at the first
-/// hole, unwritten extent or shared extent, and is 0 if the file system does not report them. Blocks.
-pub fn overwritable_bytes(file: &File) -> u64 {
+/// How far a write can overwrite the file from `start` on without a change of metadata: up to the first hole, unwritten
+/// extent or shared extent. It is `start` if the file system does not report them. Blocks.
+pub fn overwritable_until(file: &File, start: u64) -> u64 {
     /// `struct fiemap` with one `struct fiemap_extent`, from `linux/fiemap.h`.
     #[derive(Default)]
     #[repr(C)]
@@ -67,7 +67,7 @@ pub fn overwritable_bytes(file: &File) -> u64 {
     /// `FIEMAP_EXTENT_LAST` and `FIEMAP_EXTENT_MERGED`.
     const HARMLESS_FLAGS: u32 = 0x1 | 0x1000;
 
-    let mut end = 0;
+    let mut end = start;
     loop {
         let mut map = Fiemap { start: end, length: u64::MAX - end, extent_count: 1, ..Fiemap::default() };
         // SAFETY: the kernel writes the header and at most `extent_count` extents, for which `map` has room.

@@ -4,6 +4,7 @@
 //! shard continues.
 
 pub(super) mod engine_choice;
+mod open_segment;
 mod pacing;
 pub mod segment_file;
 pub mod upkeep;
@@ -13,6 +14,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -22,6 +24,7 @@ use ringkeeper_core::log::group_commit::Batch;
 use ringkeeper_core::log::records::{Allocate, Blocks};
 use ringkeeper_storage::log::segments;
 
+use self::open_segment::OpenSegment;
 use self::segment_file::SegmentFile;
 use crate::config::FlushEngine;
 use crate::runtime;
@@ -35,19 +38,19 @@ pub struct Disk {
     engine: Cell<Option<FlushEngine>>,
     force_sync: bool,
     flushes_max: usize,
-    files: RefCell<BTreeMap<u64, Rc<SegmentFile>>>,
+    files: RefCell<BTreeMap<u64, Rc<OpenSegment>>>,
     /// Without `force_sync`: the segments that [`Disk::settle`] will make durable. They are opened in advance, because
     /// a flush must not fail if too many files are open.
     unsettled: RefCell<BTreeMap<u64, File>>,
-    /// For each open segment a second handle, which shows whether its file was deleted.
-    watched: RefCell<BTreeMap<u64, Arc<File>>>,
+    /// Of all batches so far.
+    record_bytes: Cell<u64>,
     /// The partly filled last block of the previous flush. The next flush writes it again.
     tail: RefCell<Tail>,
 }
 
 /// A flush whose blocks are complete.
 pub struct Flush {
-    file: Rc<SegmentFile>,
+    file: Rc<OpenSegment>,
     blocks: Blocks,
     position: u64,
     /// The segment of the flush before, if it was another one.
@@ -72,7 +75,7 @@ impl Disk {
             flushes_max,
             files: RefCell::default(),
             unsettled: RefCell::default(),
-            watched: RefCell::default(),
+            record_bytes: Cell::new(0),
             tail: RefCell::default(),
         }
     }
@@ -85,44 +88,57 @@ impl Disk {
             None => engine_choice::choose_engine(&path, self.configured_engine).await,
         };
         self.engine.set(Some(engine));
-        let file = SegmentFile::open(&path, engine, self.force_sync, self.flushes_max).await?;
-        let watched = path.clone();
-        let watched = runtime::blocking(move || File::open(watched)).await?;
+        // One more write at a time has zeros.
+        let file = SegmentFile::open(&path, engine, self.force_sync, self.flushes_max + 1).await?;
+        let (watched, syncs) = (path.clone(), self.force_sync && file.is_real());
+        let look = move || {
+            let file = File::open(&watched)?;
+            let unwritten = if syncs { unwritten(&watched, &file)? } else { 0..0 };
+            io::Result::Ok((file, unwritten))
+        };
+        let (watched, unwritten) = runtime::blocking(look).await?;
         if !self.force_sync {
             let opened = runtime::blocking(move || File::open(path)).await;
             self.unsettled.borrow_mut().insert(sequence, opened?);
         }
-        self.watched.borrow_mut().insert(sequence, Arc::new(watched));
         let allocate = file.allocator();
-        self.files.borrow_mut().insert(sequence, Rc::new(file));
+        self.files.borrow_mut().insert(sequence, Rc::new(OpenSegment::new(file, watched, unwritten)));
         Ok(allocate)
     }
 
     /// The open segments, with a handle of each.
     pub fn open_segments(&self) -> Vec<(u64, Arc<File>)> {
-        self.watched.borrow().iter().map(|(sequence, file)| (*sequence, Arc::clone(file))).collect()
+        self.files.borrow().iter().map(|(sequence, open)| (*sequence, Arc::clone(&open.watched))).collect()
+    }
+
+    /// How much the log has grown since the start.
+    pub fn record_bytes(&self) -> u64 {
+        self.record_bytes.get()
+    }
+
+    /// The first segment with blocks that are only allocated.
+    fn unwritten_segment(&self) -> Option<Rc<OpenSegment>> {
+        self.files.borrow().values().find(|open| open.needs_zeros()).cloned()
     }
 
     /// Closes an open segment that will not be written.
     pub async fn close(&self, sequence: u64) {
-        self.watched.borrow_mut().remove(&sequence);
         self.unsettled.borrow_mut().remove(&sequence);
         let file = self.files.borrow_mut().remove(&sequence);
-        if let Some(file) = file.and_then(Rc::into_inner) {
-            file.close().await;
+        if let Some(open) = file.and_then(Rc::into_inner) {
+            open.file.close().await;
         }
     }
 
     /// Closes the segments before `sequence`, which are full and flushed.
     pub async fn close_before(&self, sequence: u64) {
-        self.watched.borrow_mut().retain(|open, _| *open >= sequence);
-        let old: Vec<Rc<SegmentFile>> = {
+        let old: Vec<Rc<OpenSegment>> = {
             let mut files = self.files.borrow_mut();
             let rest = files.split_off(&sequence);
             std::mem::replace(&mut *files, rest).into_values().collect()
         };
-        for file in old.into_iter().filter_map(Rc::into_inner) {
-            file.close().await;
+        for open in old.into_iter().filter_map(Rc::into_inner) {
+            open.file.close().await;
         }
     }
 
@@ -143,6 +159,7 @@ impl Disk {
         if head > 0 {
             assert_eq!((tail.segment, tail.bytes.len()), (batch.segment, head), "flushes go on where they ended");
         }
+        self.record_bytes.set(self.record_bytes.get() + batch.bytes.len() as u64);
         let blocks = batch.bytes.take_blocks(&mut tail.bytes);
         let before = std::mem::replace(&mut tail.segment, batch.segment);
         let full = (before != batch.segment).then_some(before);
@@ -158,7 +175,7 @@ impl Disk {
         if let Some(full) = full.filter(|_| !self.force_sync) {
             self.settle(full).await?;
         }
-        let written = file.write_durably(blocks, position, self.force_sync).await?;
+        let written = file.flush(blocks, position, self.force_sync).await?;
         if written != size {
             return Err(io::Error::new(io::ErrorKind::WriteZero, format!("{written} of {size} bytes were written")));
         }
@@ -172,6 +189,15 @@ impl Disk {
         let Some(file) = self.unsettled.borrow_mut().remove(&segment) else { return Ok(()) };
         runtime::blocking(move || file.sync_data()).await
     }
+}
+
+/// The part of a segment that is only allocated, on the file systems where new segments can be. Blocks.
+fn unwritten(path: &Path, file: &File) -> io::Result<Range<u64>> {
+    Ok(match runtime::file::overwritable_until(file, 0) {
+        // The header is always written, so 0 means unknown.
+        from if from > 0 && engine_choice::default_engine(path) == FlushEngine::Direct => from..file.metadata()?.len(),
+        _ => 0..0,
+    })
 }
 
 #[cfg(test)]

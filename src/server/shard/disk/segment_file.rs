@@ -4,12 +4,13 @@
 //! `docs/internals/decisions/0003-flush-engine.md` compares them, and `benches/engines` measures them.
 
 use std::any::Any;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
+use std::sync::Arc;
 
 use ringkeeper_core::log::records::{Allocate, Blocks, Memory, ordinary_memory};
 use ringkeeper_storage::fs::mmap::MappedWriter;
@@ -36,6 +37,8 @@ pub enum SegmentFile {
 pub struct ExplicitSync {
     /// Where that part begins.
     from: u64,
+    /// Where it ends.
+    until: Cell<u64>,
     /// It lacks `O_DSYNC`, with which each flush would sync twice.
     file: DmaFile,
 }
@@ -126,8 +129,10 @@ impl SegmentFile {
             FlushEngine::Direct => {
                 let file = open_direct(path, if force_sync { libc::O_DSYNC } else { 0 }).await?;
                 let owned = path.to_owned();
-                let explicit = match runtime::blocking(move || untrusted_from(&owned)).await?.filter(|_| force_sync) {
-                    Some(from) => Some(Box::new(ExplicitSync { from, file: open_direct(path, 0).await? })),
+                let from = runtime::blocking(move || untrusted_from(&File::open(owned)?, 0)).await?;
+                let until = Cell::new(u64::MAX);
+                let explicit = match from.filter(|_| force_sync) {
+                    Some(from) => Some(Box::new(ExplicitSync { from, until, file: open_direct(path, 0).await? })),
                     None => None,
                 };
                 Ok(SegmentFile::Direct(file, explicit))
@@ -158,7 +163,7 @@ impl SegmentFile {
     pub async fn write_durably(&self, blocks: Blocks, at: u64, force_sync: bool) -> io::Result<usize> {
         match self {
             SegmentFile::Direct(file, explicit) => {
-                let explicit = explicit.as_ref().filter(|explicit| at + blocks.bytes as u64 > explicit.from);
+                let explicit = explicit.as_ref().filter(|it| at + blocks.bytes as u64 > it.from && at < it.until.get());
                 let (file, syncs) = explicit.map_or((file, false), |explicit| (&explicit.file, true));
                 file::write_at(file, unpack(blocks, DmaBuffer::trim_to_size), at, syncs).await
             }
@@ -167,6 +172,20 @@ impl SegmentFile {
             #[cfg(any(test, feature = "sim"))]
             SegmentFile::Simulated(file) => file.write_durably(unpack(blocks, Vec::<u8>::truncate), at).await,
         }
+    }
+
+    /// Ends explicit syncs from `at` on, if the extents of `file` allow that now. It must be this segment.
+    pub async fn check_extents(&self, file: &Arc<File>, at: u64) -> io::Result<()> {
+        let (SegmentFile::Direct(_, Some(explicit)), file) = (self, Arc::clone(file)) else { return Ok(()) };
+        if runtime::blocking(move || untrusted_from(&file, at)).await?.is_none() {
+            explicit.until.set(at);
+        }
+        Ok(())
+    }
+
+    /// Whether its writes go to a file system, and not to the simulator.
+    pub fn is_real(&self) -> bool {
+        matches!(self, SegmentFile::Direct(..) | SegmentFile::Thread(_) | SegmentFile::Mmap(_))
     }
 
     /// Closes the file without blocking the shard.
@@ -199,12 +218,11 @@ async fn open_direct(path: &Path, flags: i32) -> io::Result<DmaFile> {
 
 /// From where on `O_DSYNC` alone may not make a direct write durable. The kernel must then also sync the extent map,
 /// which Linux 6.15 to 6.16.3 omit. Those kernels get no trust at all, because a reflink can make an extent shared
-/// after this check.
-fn untrusted_from(path: &Path) -> io::Result<Option<u64>> {
+/// after this check. It begins at `start`.
+fn untrusted_from(file: &File, start: u64) -> io::Result<Option<u64>> {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let omits_sync = ["6.15.", "6.16."].iter().any(|series| release.starts_with(series));
-    let file = File::open(path)?;
-    let from = if omits_sync { 0 } else { file::overwritable_bytes(&file) };
+    let from = if omits_sync { start } else { file::overwritable_until(file, start) };
     Ok((from < file.metadata()?.len()).then_some(from))
 }
 
@@ -301,7 +319,7 @@ mod tests {
         }
         let check = |expected| {
             segment.sync_all().unwrap();
-            let found = file::overwritable_bytes(&segment);
+            let found = file::overwritable_until(&segment, 0);
             assert!(found == expected || found == 0 && default_engine(dir.path()) != FlushEngine::Direct, "{found}");
         };
         check(WRITTEN);

@@ -2,6 +2,7 @@
 //! and writes snapshots.
 
 mod history;
+mod late_zeros;
 mod segment_note;
 
 use std::cell::{Cell, RefCell};
@@ -32,6 +33,7 @@ use ringkeeper_storage::meta::snapshot_marker::{self, SnapshotId};
 use ringkeeper_storage::snapshot::compression::Compression;
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 
+use self::late_zeros::QuietChecks;
 use self::segment_note::SegmentNote;
 use super::pacing::{leave_disk_to_flushes, spread_zeros};
 use crate::config::Config;
@@ -309,8 +311,10 @@ impl Upkeep {
         }
     }
 
-    /// Replaces log files that somebody has deleted, and frees space if others have used it up. Never returns.
+    /// Replaces log files that somebody has deleted, frees space if others have used it up, and writes the zeros that a
+    /// burst has left out. Never returns.
     async fn watch_disk(self: Rc<Self>) {
+        let mut quiet = QuietChecks::default();
         loop {
             runtime::sleep(DISK_CHECK_INTERVAL).await;
             self.expire_kept(self.stored().snapshot_bytes).await;
@@ -318,6 +322,9 @@ impl Upkeep {
             let _ = self.guard_against_apache().await;
             self.look_for_deleted().await;
             self.make_room_if_low().await;
+            if quiet.is_burst_over(self.ordering_shard.disk().record_bytes()) {
+                self.write_late_zeros().await;
+            }
         }
     }
 
