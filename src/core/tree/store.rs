@@ -113,6 +113,10 @@ const LINE_BYTES: usize = 64;
 const BODY_LINES_MAX: usize = 20;
 /// The cache lines of a body that usually contain everything but the data.
 const HEAD_LINES: usize = 2;
+/// The same for a body whose label is its whole path.
+const PARENT_LINES: usize = 4;
+/// In a tree up to this size, parents are usually in the processor's cache.
+const CACHED_CELLS_MAX: usize = 1 << 16;
 /// The cache lines of the index that a search usually passes if the path is not there.
 const MISSING_LINES: usize = 4;
 
@@ -396,6 +400,12 @@ impl Prefetch<'_> {
         }
         for cell in ids.iter().filter_map(|id| view.known(*id)) {
             prefetch(cell.body.load(Relaxed), HEAD_LINES);
+        }
+        // A lookup also compares the parent's label.
+        if view.cells.len() * GROUP_CELLS > CACHED_CELLS_MAX {
+            let parents = ids.iter().filter_map(|id| view.known(view.known(*id)?.parent.load(Relaxed)));
+            parents.clone().for_each(|parent| prefetch(parent, 1));
+            parents.for_each(|parent| prefetch(parent.body.load(Relaxed), PARENT_LINES));
         }
     }
 }

@@ -36,7 +36,7 @@ use crate::log::replay::Replay;
 pub const ZEROS_BYTES: usize = 256 << 10;
 /// Transactions per batch between decoding and applying.
 const BATCH_TXNS: usize = 256;
-/// Most bytes of the log to request from the disk while the snapshot is being read.
+/// Most bytes of the log to request from the disk before they are needed.
 const AHEAD_BYTES_MAX: u64 = 256 << 20;
 /// Most batches that wait to be applied.
 const BATCHES_AHEAD: usize = 8;
@@ -351,7 +351,7 @@ pub(crate) fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) ->
         {
             return Err(missing(gone, &path, link, end.zxid));
         }
-        let next = first_link_of(&needed[index + 1..])?.map(|(_, link)| link);
+        let (next_path, next) = first_link_of(&needed[index + 1..])?.unzip();
         let (mapped, copied);
         let map: &[u8] = if replay.is_locked {
             mapped = MappedFile::open(&path, bytes_to_read(link, bytes)).map_err(StorageError::io("map", &path))?;
@@ -365,7 +365,13 @@ pub(crate) fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) ->
             return Err(corrupt(&path, 0, format!("its header is that of segment {}", header.sequence())));
         }
         let begin = replay.last();
-        let Replayed { walk, first, applied } = replay_segment(&path, map, (&header, next), replay)?;
+        let Replayed { walk, first, applied } = thread::scope(|scope| {
+            // Flushes bypass the page cache, so the replay would wait for the disk at each segment.
+            if let Some(next) = next_path.filter(|_| next.is_some_and(|link| link.zxid < through)) {
+                scope.spawn(|| File::open(next).map(|file| readahead::ask(&file, 0, AHEAD_BYTES_MAX)));
+            }
+            replay_segment(&path, map, (&header, next), replay)
+        })?;
         recovered.applied += applied;
         for CoveredCorruption { position, after, before } in walk.covered {
             tracing::warn!(
