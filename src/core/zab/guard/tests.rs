@@ -319,6 +319,21 @@ fn data_that_is_set_aside_is_given_up_only_for_data_that_reaches_it() {
     }
 }
 
+/// A server in doubt begins a round when it may vote, which can depose the leader that the others have just elected.
+#[test]
+fn the_only_possible_leader_does_not_avoid_itself_beside_a_server_in_doubt() {
+    for (counter, is_avoided) in [(4, false), (5, true)] {
+        let mut site = Site::of(3);
+        site.start(3, member_of(7), at(1, counter));
+        site.start(2, new(), at(0, 0));
+        site.start(1, member_of(7), at(1, 5));
+        let guard = &mut site.servers.get_mut(&ServerId(1)).unwrap().0;
+        guard.look.0.insert(ServerId(1), 2500);
+        let avoids = |it: &election::Event| matches!(it, election::Event::Look { avoided, .. } if !avoided.is_empty());
+        assert_eq!(guard.new_round(false).iter().any(avoids), is_avoided);
+    }
+}
+
 #[test]
 fn a_second_leader_is_named_if_it_lasts() {
     let mut site = Site::of(5);
