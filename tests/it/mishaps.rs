@@ -45,6 +45,35 @@ fn a_member_without_its_last_segment_waits_for_the_one_with_the_writes() {
     ensemble.assert_everywhere("/late", Some(b""));
 }
 
+/// Two intact servers of four need its vote, and its log is the longest.
+#[test]
+fn a_member_with_the_log_of_another_ensemble_does_not_lead() {
+    let with_writes = |voters, count| {
+        let mut ensemble = Ensemble::run(voters, 0, "");
+        wait_for_identity(&ensemble);
+        let mut client = ensemble.servers[0].client();
+        for number in 0..count {
+            client.call(&create(&format!("/{number}-of-{count}"), Some(b""))).ok();
+        }
+        ensemble.servers.iter_mut().for_each(Server::kill);
+        ensemble
+    };
+    let (other, mut ensemble) = (with_writes(2, 20), with_writes(4, 1));
+    let dir = ensemble.servers[1].log_dir();
+    segments::list(&dir).unwrap().iter().for_each(|(_, path)| fs::remove_file(path).unwrap());
+    for (sequence, path) in segments::list(&other.servers[0].log_dir()).unwrap() {
+        fs::copy(path, segments::path(&dir, sequence)).unwrap();
+    }
+    ensemble.servers[..3].iter_mut().for_each(Server::spawn);
+    let has_decided =
+        |it: &mut Ensemble| it.mode(1).is_some() || it.servers[1].printed().contains("waits for server 4");
+    ensemble.wait_for("a decision", |it| has_decided(it).then_some(()));
+    assert_ne!(ensemble.mode(1).as_deref(), Some("leader"));
+    ensemble.servers[3].spawn();
+    ensemble.wait_until_all_serve();
+    ensemble.assert_everywhere("/0-of-1", Some(b""));
+}
+
 #[test]
 fn the_script_that_initializes_a_wiped_disk_is_no_override() {
     require!(Need::Program("bash"));
@@ -189,7 +218,7 @@ fn the_golden_files_are_read_and_written_unchanged() {
         for sequence in 1..=count {
             segments::prepare(&dirs.log, sequence, segments::file_bytes(0), salts + sequence, None).unwrap();
         }
-        open_segments::missing(&dirs).unwrap()
+        open_segments::compare(&dirs).unwrap().0
     };
     assert_eq!(missing(2, 0xa0), Some(segments::path(&dirs.log, 3)));
     assert_eq!(missing(3, 0xb0), Some(segments::path(&dirs.log, 1)), "another server's log");

@@ -74,6 +74,9 @@ impl Wait {
                  {server}, and restart that.",
                 servers(absent)
             ));
+            if matches!(self.trust, Trust::Incomplete | Trust::Misplaced) {
+                steps.push("Its data may then lead, so first remove any files of another ensemble.".to_owned());
+            }
         }
         steps.push("See \"The ensemble waits for a member\" in docs/troubleshooting.md.".to_owned());
         steps.join(" ")

@@ -26,11 +26,11 @@ pub fn note(dirs: &DataDirs, sequences: &[u64]) -> Result<(), StorageError> {
 }
 
 /// A missing file that may have had transactions after those of the last used segment. Another server's segment of the
-/// same number does not count.
-pub fn missing(dirs: &DataDirs) -> Result<Option<PathBuf>, StorageError> {
+/// same number does not count. Also returns the last used segment, if the log has none of the noted ones.
+pub fn compare(dirs: &DataDirs) -> Result<(Option<PathBuf>, Option<PathBuf>), StorageError> {
     let note = dirs.snapshots.join(OPEN_SEGMENTS);
     let Some(body) = checked_text::read(&note)? else {
-        return Ok(dirs.snapshots.join(IDENTITY).exists().then_some(note));
+        return Ok((dirs.snapshots.join(IDENTITY).exists().then_some(note), None));
     };
     let hex = |digits| u64::from_str_radix(digits, 16).ok();
     let values =
@@ -41,7 +41,8 @@ pub fn missing(dirs: &DataDirs) -> Result<Option<PathBuf>, StorageError> {
     let last_used = segments::last_used(&dirs.log)?.as_deref().and_then(segments::sequence_of);
     let path = |sequence| segments::path(&dirs.log, sequence);
     let is_missing = |sequence: &u64| !is_own || Some(*sequence) > last_used && !path(*sequence).exists();
-    Ok(noted.iter().map(|(sequence, _)| *sequence).find(is_missing).map(path))
+    let missing = noted.iter().map(|(sequence, _)| *sequence).find(is_missing);
+    Ok((missing.map(path), missing.and(last_used).filter(|_| !is_own).map(path)))
 }
 
 /// The random number in a segment's header.

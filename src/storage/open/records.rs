@@ -30,13 +30,15 @@ impl Records {
         let promise = Some(dir.join(ACCEPTED_EPOCH)).filter(|file| identity.owner.is_some() && !file.exists());
         // A start reports a corrupt epoch when it loads both.
         let epoch = epoch::noted_current(dir).unwrap_or_default();
+        let (missing, unknown) = open_segments::compare(dirs)?;
         Ok(Records(Evidence {
             identity,
             positions: identity::load_positions(dir)?,
             position: Position { epoch, zxid: Zxid::ZERO },
             has_joined: epoch > Epoch::default(),
             awaits_copy: replace::is_in_doubt(dir),
-            missing_file: open_segments::missing(dirs)?.or(promise).map(name),
+            missing_file: missing.or(promise).map(name),
+            foreign_file: unknown.map(name),
             is_confirmed: empty_dir::is_confirmed(dirs),
             ..Evidence::default()
         }))
@@ -47,6 +49,8 @@ impl Records {
         let end = if state.log.goes_on { self.0.positions.own.zxid } else { state.log.end.zxid };
         let (Records(mut evidence), zxid) = (self, state.last().max(end));
         evidence.position = Position { epoch: evidence.position.epoch.max(Epoch(zxid.epoch())), zxid };
+        // A shorter log may be the beginning of the server's own, and cannot outrank the writes that it lacks.
+        evidence.foreign_file.take_if(|_| zxid < evidence.positions.own.zxid);
         evidence.has_files = state.begun.is_some() || state.last() > Zxid::ZERO || !state.log.spares.is_empty();
         evidence.has_znodes = state.data_tree.tree().root().child_count() > 1;
         evidence.awaits_copy &= !from.is_replacement();
@@ -60,7 +64,8 @@ impl Records {
                 !noted.contains(begun) && (begun.zxid == last.zxid || begun.zxid > last.zxid && !is_logged);
             // Apache's server writes snapshots too.
             let has_apache_run = apache_log::list(&dirs.log)?.last().is_some_and(|log| log.zxid > last.zxid);
-            evidence.foreign_snapshot = (is_unknown && !has_apache_run).then(|| name(path.clone()));
+            evidence.foreign_file =
+                (is_unknown && !has_apache_run).then(|| name(path.clone())).or(evidence.foreign_file);
         }
         Ok(evidence)
     }

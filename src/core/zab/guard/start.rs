@@ -22,8 +22,8 @@ pub struct Evidence {
     pub awaits_copy: bool,
     /// The name of a file that the server has written, and that is gone.
     pub missing_file: Option<String>,
-    /// The name of the newest snapshot, if somebody else has put it there.
-    pub foreign_snapshot: Option<String>,
+    /// The name of the newest snapshot or segment, if somebody else may have put it there.
+    pub foreign_file: Option<String>,
     /// The operator accepts the data as it is.
     pub is_confirmed: bool,
 }
@@ -75,7 +75,7 @@ impl Evidence {
             identity.trust = Trust::Intact;
         }
         let other_owner = identity.owner.filter(|owner| *owner != me && !planted::is(Bug::OwnerIgnored));
-        let misplaced = match &self.foreign_snapshot {
+        let misplaced = match &self.foreign_file {
             Some(file) if identity.has_id() => {
                 identity = Identity { owner: identity.owner, ..Identity::unknown(identity.trust) };
                 Some(format!("This server has not written {file}"))

@@ -105,7 +105,7 @@ impl Disk {
             has_files: true,
             has_znodes: !self.log.is_empty(),
             missing_file: self.lacks_file.then(String::new),
-            foreign_snapshot: self.has_foreign_snapshot.then(String::new),
+            foreign_file: self.has_foreign_snapshot.then(String::new),
             ..Evidence::default()
         }
     }
