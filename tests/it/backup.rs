@@ -48,6 +48,20 @@ fn login(dir: &Dir) -> String {
     dir.write("login", "super:admin\n").display().to_string()
 }
 
+/// Apache's `dataDir` does not name its `dataLogDir`.
+#[test]
+fn a_backup_without_any_log_is_not_called_checked() {
+    let mut server = Server::run("");
+    server.client().call(&create("/a", None)).ok();
+    server.stop();
+    let [source, backup] = ["apache", "backup"].map(|name| path_in(&server.dir, name));
+    let newest = ringkeeper_storage::snapshot::list(&server.log_dir()).unwrap().remove(0).path;
+    fs::create_dir(&source).unwrap();
+    fs::copy(&newest, std::path::Path::new(&source).join(newest.file_name().unwrap())).unwrap();
+    let said = tool(&["backup", "-o", &backup, &source], 1);
+    assert!(said.contains("Name the dataLogDir with --log") && !said.contains("checked"), "{said}");
+}
+
 /// The snapshot in `before-restore` lacks the last writes, because clients write until the end. The log beside it has
 /// them.
 #[test]

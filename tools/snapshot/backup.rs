@@ -18,7 +18,7 @@ use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::fs::files;
 use ringkeeper_storage::history::fork::{self, Side};
-use ringkeeper_storage::open::Sources;
+use ringkeeper_storage::open::{Sources, inspect_without_tree};
 use ringkeeper_storage::readers::{LogFile, directory, find_logs};
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 use ringkeeper_tools::counted::counted;
@@ -79,6 +79,12 @@ pub fn run(options: &BackupOptions) -> Result<Verdict, Box<dyn Error>> {
     if let Some(why) = there.objection() {
         let (last, output) = (found.tree().zxid(), output.display());
         eprintln!("{why}. So {output} may be incomplete: it ends with {last}. In an ensemble, back up another member");
+        return Ok(Verdict::Found);
+    }
+    // Only ringkeeper notes its dataLogDir.
+    if log.is_none() && logs_of(source, None).is_err() && inspect_without_tree(&DataDirs::at(source, None))?.is_none() {
+        let (source, last) = (source.display(), found.tree().zxid());
+        eprintln!("{source} has no log, so the backup lacks any write after {last}. Name the dataLogDir with --log");
         return Ok(Verdict::Found);
     }
     say(format_args!(
