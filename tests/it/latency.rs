@@ -135,6 +135,8 @@ fn the_tree_of_parts_is_kept_and_reused() {
     let whole = before + 5 + 2 * 3 + 101 * 2 + 10_050;
     assert_eq!(znodes(&address), whole);
     assert!(latency(&format!("{load} --reuse {kept} --rate 3000"), 0).contains("(1,200 operations"));
+    let sets = load.replace("parts", "set");
+    assert!(latency(&format!("{sets} --reuse {kept}"), 0).contains("(1,200 operations"));
     assert_eq!(znodes(&address), whole);
     assert!(latency(&format!("{load} --reuse /ringkeeper-latency"), 2).contains("is no complete tree"));
 }

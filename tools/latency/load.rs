@@ -44,7 +44,7 @@ pub fn run(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
     if matches!(options.op, Op::Session | Op::Resume) {
         return sessions::run(options);
     }
-    if options.op == Op::Parts {
+    if options.op == Op::Parts || options.reuse.is_some() {
         return parts::run(options);
     }
     if options.op.is_recipe() {

@@ -113,8 +113,8 @@ pub struct LoadOptions {
     /// watch 1, for discovery 100, for poll 5, for create, session, resume and lock none].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     pub keys: Option<u32>,
-    /// With --op parts: use the tree that --keep has left, and keep it. PATH is the one in the line `kept`.
-    #[arg(long, value_name = "PATH", conflicts_with_all = ["keys", "prefix"], value_parser = shared::prefix)]
+    /// With --op parts or set: use the tree that --op parts --keep has left, and keep it. PATH is in the line `kept`.
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["keys", "prefix", "sweep", "during", "acl", "threads", "spread"], value_parser = shared::prefix)]
     pub reuse: Option<String>,
     /// The number of threads that send requests. One is enough for most servers.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
@@ -364,8 +364,8 @@ impl LoadOptions {
         if self.acl && !is_plain {
             return Err(format!("--acl cannot have --op {op}: only set, create, get, mixed and multi"));
         }
-        if self.reuse.is_some() && self.op != Op::Parts {
-            return Err("--reuse needs --op parts".to_owned());
+        if self.reuse.is_some() && !matches!(self.op, Op::Parts | Op::Set) {
+            return Err("--reuse needs --op parts or --op set".to_owned());
         }
         if self.threads > 1 && (!self.op.is_pipelined() || self.op == Op::Parts) {
             return Err(format!("--op {op} has one thread: leave out --threads"));

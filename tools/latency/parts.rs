@@ -7,6 +7,7 @@
 //!
 //! A table has 100 replicas, and a replica 100 keys. A multi sets a random key, creates two znodes below random
 //! replicas, and deletes the two oldest that its connection has created. After a run, the tree has only its keys again.
+//! With `--op set`, each request is only the set.
 
 use std::collections::VecDeque;
 use std::error::Error;
@@ -20,7 +21,7 @@ use crate::clock::now_ns;
 use crate::dial::Server;
 use crate::interrupt;
 use crate::live::Live;
-use crate::options::LoadOptions;
+use crate::options::{LoadOptions, Op};
 use crate::pipeline::{BULK_OUTSTANDING, Lost, Pipeline, Request};
 use crate::progress::Progress;
 use crate::recorder::{Recorder, Window};
@@ -166,7 +167,7 @@ impl Parts<'_> {
                             && now < end_ns
                             && pipeline.has_room(connection, self.options.outstanding as usize)
                         {
-                            pipeline.send(connection, self.multi(writer), now);
+                            pipeline.send(connection, self.request(writer), now);
                             left -= 1;
                         }
                     }
@@ -178,7 +179,7 @@ impl Parts<'_> {
                             break;
                         }
                         let due_ns = schedule.next_due_ns();
-                        pipeline.send(turn, self.multi(&mut writers[turn]), due_ns);
+                        pipeline.send(turn, self.request(&mut writers[turn]), due_ns);
                         pipeline.recorder.sent(due_ns, now);
                         backlog.held_back += u64::from(due_ns <= held_until_ns);
                         schedule.advance();
@@ -211,9 +212,13 @@ impl Parts<'_> {
         Ok(())
     }
 
-    fn multi(&self, writer: &mut Writer) -> Rc<Request> {
+    fn request(&self, writer: &mut Writer) -> Rc<Request> {
         let key = writer.random.below(self.options.keys().into()) as u32;
-        let mut parts = vec![Request::Set(key_path(key), self.data(key)), self.create(writer), self.create(writer)];
+        let set = Request::Set(key_path(key), self.data(key));
+        if self.options.op == Op::Set {
+            return Rc::new(set);
+        }
+        let mut parts = vec![set, self.create(writer), self.create(writer)];
         parts.extend(writer.own.drain(..2).map(Request::Delete));
         Rc::new(Request::Multi(parts))
     }
