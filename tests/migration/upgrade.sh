@@ -8,7 +8,7 @@
 set -euo pipefail
 
 # The commit of the last release.
-released=420e6fc5
+released=0997a88c
 
 . "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 mkdir -p "$PEERS_DIR/tmp"
