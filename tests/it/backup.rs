@@ -59,7 +59,7 @@ fn a_backup_without_any_log_is_not_called_checked() {
     fs::create_dir(&source).unwrap();
     fs::copy(&newest, std::path::Path::new(&source).join(newest.file_name().unwrap())).unwrap();
     let said = tool(&["backup", "-o", &backup, &source], 1);
-    assert!(said.contains("Name the dataLogDir with --log") && !said.contains("checked"), "{said}");
+    assert!(said.contains("Name the dataLogDir with --log") && !said.contains(": checked"), "{said}");
 }
 
 /// The snapshot in `before-restore` lacks the last writes, because clients write until the end. The log beside it has
