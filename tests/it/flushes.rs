@@ -91,6 +91,11 @@ fn a_flush_writes_its_records_in_whole_blocks_and_at_most_one_block_more() {
             const WRITES: usize = 40;
             let data = vec![7; size];
             let (kernel, told, flushes, records) = counted(&server, || {
+                // This test has just read the log, and its readahead may have cached it in large pieces.
+                if is_cached {
+                    let log = fs::File::open(segments::path(&server.log_dir(), 1)).expect("it is there");
+                    rustix::fs::fadvise(log, 0, None, rustix::fs::Advice::DontNeed).expect("it is a file");
+                }
                 for _ in 0..WRITES {
                     client.call(&set("/a", Some(&data))).ok();
                 }
