@@ -1,4 +1,5 @@
 //! The sizes that the scan varies. Each builds a server with that size, and leaves everything else small.
+//! In a pair, a second size is large too, which shows costs that are a product of both.
 
 use ringkeeper_core::proto::client::{Acl, AclList, Id, perms};
 use ringkeeper_core::random::SplitMix64;
@@ -57,6 +58,9 @@ const fn shown(dimension: Dimension) -> Dimension {
 }
 
 const OUTSTANDING: &str = "outstanding requests";
+/// The second sizes of pairs.
+const PAIRED_DEPTH: usize = 30;
+const PAIRED_VERSIONS: usize = 300;
 const DAY_MS: i64 = 86_400_000;
 
 pub const DIMENSIONS: &[Dimension] = &[
@@ -86,14 +90,18 @@ pub const DIMENSIONS: &[Dimension] = &[
         size_max: 1000,
         ..dimension("rate limits", 100, |it| quotas(it, "count=-1,bytes=-1,writesPerSecond=100000000"), &[])
     },
-    dimension(OUTSTANDING, 1000, |_| (), &[op::WRITES_AND_READS]),
+    dimension(OUTSTANDING, 1000, |_| (), &[op::WRITES_AND_READS, op::MANY_MULTIS]),
     dimension("pinned versions", 300, pinned_versions, &[op::SNAPSHOT]),
     shown(dimension("journal entries", 300, journal_entries, &[])),
+    dimension("outstanding requests x depth", 200, deep_and_pinned, &[op::WRITES_AND_READS, op::MANY_MULTIS]),
+    dimension("parts of a multi x depth", 50, deep_and_pinned, &[op::LONG_MULTI, op::FAILED_MULTI]),
+    dimension("pinned versions x depth", 100, |it| pair(it, (depth, PAIRED_DEPTH), pinned_creates), &[]),
+    dimension("children x pinned versions", 300, |it| pair(it, (pinned_creates, PAIRED_VERSIONS), children), &[]),
 ];
 
 impl Dimension {
     pub fn build(&self, size: usize) -> Fixture {
-        let mut server = Server::new(if self.name == OUTSTANDING { size } else { 1000 });
+        let mut server = Server::new(if self.name.starts_with(OUTSTANDING) { size } else { 1000 });
         let client = server.connect(1, LONG_TIMEOUT_MS)[0];
         // With any recursive watch, each change looks at the watches of its ancestors.
         server.call(client, [create("/parent", None), create("/other", None), add_watch("/unchanged", op::RECURSIVE)]);
@@ -114,6 +122,28 @@ impl Dimension {
         it.znode = format!("{}/znode", it.parent);
         it.server.call(client, [create_as(1, &it.znode, Some(&it.value), &it.acl, PERSISTENT)]);
         it
+    }
+}
+
+/// Builds one dimension with a fixed size, and then the one that varies.
+fn pair(it: &mut Fixture, (fixed, size): (fn(&mut Fixture), usize), varied: fn(&mut Fixture)) {
+    let size = std::mem::replace(&mut it.size, size);
+    fixed(it);
+    it.size = size;
+    varied(it);
+}
+
+/// A deep parent, during a snapshot.
+fn deep_and_pinned(it: &mut Fixture) {
+    pair(it, (depth, PAIRED_DEPTH), |it| it.pinned.push(it.server.cnxns.tree().clone()));
+}
+
+/// Each version has other counts in all ancestors of the parent.
+fn pinned_creates(it: &mut Fixture) {
+    it.server.call(it.client, [create(&format!("{}/queue", it.parent), None)]);
+    for _ in 0..it.size {
+        it.server.call(it.client, [create_sequential(&format!("{}/queue/", it.parent))]);
+        it.pinned.push(it.server.cnxns.tree().clone());
     }
 }
 

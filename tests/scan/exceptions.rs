@@ -24,6 +24,7 @@ const EXCEPTIONS: &[Exception] = &[
             "multiRead",
             "setData",
             "multi",
+            "creates between reads",
             "delete",
             "closeSession",
             "expiry",
@@ -57,7 +58,7 @@ const EXCEPTIONS: &[Exception] = &[
     },
     Exception {
         dimensions: &["ACL entries"],
-        operations: &["create", "setACL"],
+        operations: &["create", "setACL", "multi that creates, deletes"],
         limit: Limit::Turn,
         reason: "a request's ACL is validated at once, as in Apache",
     },

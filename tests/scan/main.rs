@@ -179,7 +179,7 @@ fn report(mut pairs: Vec<Pair>, options: &Options) -> bool {
     pairs.sort_by(|a, b| b.growth().total_cmp(&a.growth()));
     println!("Instructions for a unit of work at N and 10 N, and of the longest turn:\n");
     println!(
-        "{:<21} {:<30} {:>6} {:>9} {:>9} {:>6} {:>11}",
+        "{:<28} {:<30} {:>6} {:>9} {:>9} {:>6} {:>11}",
         "dimension", "operation", "N", "at N", "at 10 N", "growth", "turn"
     );
     let (mut failed, mut within) = (0, 0);
@@ -191,7 +191,7 @@ fn report(mut pairs: Vec<Pair>, options: &Options) -> bool {
             continue;
         }
         let Pair { dimension, operation, costs: [small, large] } = pair;
-        print!("{:<21} {:<30} {:>6}", dimension.name, operation.name, sizes(dimension, options.long)[0]);
+        print!("{:<28} {:<30} {:>6}", dimension.name, operation.name, sizes(dimension, options.long)[0]);
         print!(" {:>9.0} {:>9.0} {:>6.2} {:>11}", small.per_unit, large.per_unit, pair.growth(), pair.longest_turn());
         for (limit, reason) in exceeded {
             print!("  {limit:?}: {}", reason.unwrap_or("FAILED"));

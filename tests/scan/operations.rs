@@ -45,6 +45,8 @@ pub const COMMON: &[Operation] = &[
     operation("setData", |it| repeat(it, set(&it.znode, Some(&it.value)))),
     operation("setACL", |it| repeat(it, set_acl(&it.znode, &it.acl))),
     operation("multi", |it| repeat(it, multi(&[check(&it.znode, -1), set(&it.znode, Some(&it.value))]))),
+    operation("multi that creates, deletes", replace_in_multis),
+    operation("creates between reads", creates_between_reads),
     operation("create", |it| create_and_delete(it, true)),
     operation("delete", |it| create_and_delete(it, false)),
     operation("connect", connect),
@@ -71,6 +73,7 @@ pub const REPLAY_ALL: Operation = operation("replay of all", replay_all);
 pub const PAUSED_WATCHER: Operation = operation("paused watcher", paused_watcher);
 pub const CLOSE_ALL: Operation =
     operation("end of the session", |it| it.server.measure(it.size, |server| server.call(it.client, [CLOSE_SESSION])));
+pub const MANY_MULTIS: Operation = operation("multis in one flush", many_multis);
 pub const WRITES_AND_READS: Operation = operation("writes with reads behind them", writes_and_reads);
 
 pub fn create_ttl(path: &str, ttl_ms: i64) -> Request {
@@ -134,6 +137,23 @@ fn create_and_delete(it: &mut Fixture, counts_creates: bool) {
         }
     }
     close(&mut it.server, &[client]);
+}
+
+/// Each multi deletes the znode that the one before it has created.
+fn replace_in_multis(it: &mut Fixture) {
+    let paths: Vec<String> = (0..=COUNT).map(|number| format!("{}-{number}", it.znode)).collect();
+    let new = |path| create_as(1, path, Some(&it.value), &it.acl, PERSISTENT);
+    let multis = paths.windows(2).map(|pair| multi(&[new(&pair[1]), delete(&pair[0], -1)])).collect();
+    it.server.call(it.client, [create(&paths[0], None)]);
+    call(it, multis);
+    it.server.call(it.client, [delete(&paths[COUNT], -1)]);
+}
+
+/// Each read pins a version.
+fn creates_between_reads(it: &mut Fixture) {
+    let paths: Vec<String> = (0..COUNT).map(|number| format!("{}-{number}", it.znode)).collect();
+    call(it, paths.iter().flat_map(|path| [create(path, None), get(path, false)]).collect());
+    it.server.call(it.client, paths.iter().map(|path| delete(path, -1)));
 }
 
 fn close(server: &mut Server, clients: &[CnxnId]) {
@@ -230,9 +250,9 @@ fn catch_up(it: &mut Fixture) {
 
 /// Creates znodes, and then checks for a `version`.
 fn long_multi(it: &mut Fixture, version: i32) {
-    let creates = (0..it.size).map(|_| create_sequential("/other/part-"));
+    let creates = (0..it.size).map(|_| create_sequential(&format!("{}/part-", it.znode)));
     call(it, vec![multi(&creates.chain([check(&it.znode, version)]).collect::<Vec<_>>())]);
-    assert_eq!(it.server.cnxns.tree().get("/other").map(|parent| parent.child_count()), Some(it.size));
+    assert_eq!(it.server.cnxns.tree().get(&it.znode).map(|parent| parent.child_count()), Some(it.size));
 }
 
 fn disconnect_all(it: &mut Fixture) {
@@ -276,7 +296,16 @@ fn paused_watcher(it: &mut Fixture) {
 /// Each write pins the version before it, for the read that waits there.
 fn writes_and_reads(it: &mut Fixture) {
     let clients = it.server.connect(20, LONG_TIMEOUT_MS);
-    let pair = [create_sequential("/other/queue-"), get("/other", false)];
+    let pair = [create_sequential(&format!("{}/queue-", it.znode)), get(&it.znode, false)];
     let requests: Vec<Request> = pair.into_iter().cycle().take(it.size / clients.len()).collect();
     it.server.measure(0, |server| server.call_all(&clients, &requests));
+}
+
+fn many_multis(it: &mut Fixture) {
+    let (clients, path) = (it.server.connect(20, LONG_TIMEOUT_MS), format!("{}/gone", it.znode));
+    let parts = [create(&path, None), create_sequential(&format!("{}/part-", it.znode)), delete(&path, -1)];
+    let (each, before) = (it.size / clients.len(), it.server.cnxns.tree().node_count());
+    // Those of the second round free what the first has replaced.
+    it.server.measure(0, |server| (0..2).for_each(|_| server.call_all(&clients, &vec![multi(&parts); each])));
+    assert_eq!(it.server.cnxns.tree().node_count() - before, 2 * each * clients.len());
 }
