@@ -6,6 +6,7 @@ import pathlib
 import shutil
 import subprocess
 import sys
+import time
 from datetime import datetime, timezone
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
@@ -52,6 +53,11 @@ def serving_ensemble(place, program, participants, observers=0, settings=()):
         ensemble.wait_until_all_serve()
         yield ensemble
     shutil.rmtree(root)
+
+
+def cpu_seconds(servers: list[Server]) -> float:
+    # These are the clocks that clock_getcpuclockid returns.
+    return sum(time.clock_gettime(~server.process.pid << 3 | 2) for server in servers)
 
 
 def flushes(server):

@@ -2,15 +2,17 @@
 
 import contextlib
 import json
+import signal
 import socket
 import statistics
 import subprocess
 import tempfile
-from collections.abc import Iterable
+import time
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from harness import BINARIES, Ensemble, Server, Untuned, free_port, run, wait
+from harness import BINARIES, Ensemble, Server, Untuned, fail, free_port, run, wait
 
 PIPELINED = ("--connections", 32, "--outstanding", 16)
 LONE = ("--size", 100, "--connections", 1, "--outstanding", 1, "--keys", 100)
@@ -18,6 +20,11 @@ LONE = ("--size", 100, "--connections", 1, "--outstanding", 1, "--keys", 100)
 SESSIONS = ("--size", 200, "--connections", 1000, "--unbatched")
 # The process at each client address.
 Target = dict[str, int]
+# What `--json` writes.
+Report = dict[str, Any]
+# A load in the background gets this time to begin, and ends by itself after the second one.
+BEGIN_S, BACKGROUND_S_MAX = 1, 3600
+INTERRUPTED = 130
 
 
 class Result(NamedTuple):
@@ -28,13 +35,42 @@ class Result(NamedTuple):
     cpu_us: float
 
 
-def generate(target: Target, seconds: float, *options: object) -> Result:
+def command_for(target: Target, file: str, *options: object) -> list[str]:
+    return [str(BINARIES / "ringkeeper-latency"), "--servers", ",".join(target), "--json", file,
+            "--server-pid", ",".join(map(str, target.values())), *map(str, options)]
+
+
+def report(target: Target, *options: object) -> Report:
     with tempfile.NamedTemporaryFile() as file:
-        run(BINARIES / "ringkeeper-latency", "--servers", ",".join(target), "--warmup", 0.2, "--duration", seconds,
-            "--server-pid", ",".join(map(str, target.values())), "--json", file.name, *options)
-        report = json.loads(Path(file.name).read_text())
-    p50_us, p99_us = (max(latency[name] for latency in report["latency_us"].values()) for name in ("p50", "p99"))
-    return Result(report["operations_per_second"], p50_us / 1000, p99_us / 1000, report["server_cpu_us_per_op"])
+        run(*command_for(target, file.name, *options))
+        return json.loads(Path(file.name).read_text())
+
+
+@contextlib.contextmanager
+def meanwhile(target: Target, *options: object) -> Iterator[Report]:
+    """Runs a load during a `with` statement. The report is empty until its end."""
+    with tempfile.NamedTemporaryFile() as file:
+        command = command_for(target, file.name, "--warmup", 0, "--duration", BACKGROUND_S_MAX, *options)
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as load:
+            measured: Report = {}
+            try:
+                time.sleep(BEGIN_S)
+                yield measured
+            finally:
+                load.send_signal(signal.SIGINT)
+                said = load.communicate()[0]
+        measured.update(json.loads(Path(file.name).read_text() or "{}"))
+        if load.returncode != INTERRUPTED or not measured or any(measured["faults"].values()):
+            fail(f"the load ended with {load.returncode}: {said}")
+
+
+def generate(target: Target, seconds: float, *options: object, warmup: float = 0.2) -> Result:
+    return result_of(report(target, "--warmup", warmup, "--duration", seconds, *options))
+
+
+def result_of(found: Report) -> Result:
+    p50_us, p99_us = (max(latency[name] for latency in found["latency_us"].values()) for name in ("p50", "p99"))
+    return Result(found["operations_per_second"], p50_us / 1000, p99_us / 1000, found["server_cpu_us_per_op"])
 
 
 def median(rounds: Iterable[Result]) -> Result:
