@@ -24,7 +24,6 @@ const EXCEPTIONS: &[Exception] = &[
             "multiRead",
             "setData",
             "multi",
-            "creates between reads",
             "delete",
             "closeSession",
             "expiry",
@@ -58,9 +57,15 @@ const EXCEPTIONS: &[Exception] = &[
     },
     Exception {
         dimensions: &["ACL entries"],
-        operations: &["create", "setACL", "multi that creates, deletes"],
+        operations: &["create", "setACL"],
         limit: Limit::Turn,
         reason: "a request's ACL is validated at once, as in Apache",
+    },
+    Exception {
+        dimensions: &["outstanding requests", "outstanding requests x depth"],
+        operations: &["multis in one flush"],
+        limit: Limit::Turn,
+        reason: "a commit looks for the recursive watches of all its changes at once, and here no batch is ever full",
     },
     Exception {
         dimensions: &["distinct ACLs"],
