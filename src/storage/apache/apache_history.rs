@@ -191,7 +191,7 @@ pub struct ReplayReport {
 }
 
 /// Applies the transactions in `dir` after those of `replay`. Before each file, calls `fill` to apply earlier
-/// transactions from another log. After an error, the tree contains the transactions before the damage.
+/// transactions from another log. After an error, the tree contains the transactions before the fault.
 pub fn replay(
     dir: &Path,
     replay: &mut Replay,
