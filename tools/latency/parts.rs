@@ -50,7 +50,13 @@ pub fn keys_of(root: &str, options: &LoadOptions) -> Result<u32, Box<dyn Error>>
 
 pub fn run(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
     let (target, servers) = (&options.target, Server::resolve_all(&options.target)?);
-    let load = |root| Parts { options, servers: &servers, root, payloads: Payloads::new(options.size as usize) };
+    let load = |root| Parts {
+        options,
+        servers: &servers,
+        root,
+        payloads: Payloads::new(options.size as usize),
+        paths: Paths::new(options.keys()),
+    };
     if let Some(root) = &options.reuse {
         return Ok(Outcome { kept: Some(root.clone()), ..load(root.clone()).measure(now_ns())? });
     }
@@ -66,11 +72,19 @@ struct Parts<'a> {
     servers: &'a [Server],
     root: String,
     payloads: Payloads,
+    paths: Paths,
+}
+
+/// The pieces of all paths. To format each path would take as long as the server needs for its write.
+struct Paths {
+    tables: Vec<String>,
+    replicas: Vec<String>,
+    keys: Vec<String>,
 }
 
 /// The znodes of one connection.
 struct Writer {
-    /// Differs between connections, and between runs on the same tree.
+    /// The beginning of their names. It differs between connections, and between runs on the same tree.
     name: String,
     random: SplitMix64,
     created: u64,
@@ -85,7 +99,7 @@ impl Parts<'_> {
         pipeline.recorder = Recorder::idle(Arc::clone(&live));
         let _progress = Progress::of_bulk("making the keys", live, self.replicas().into());
         for replica in (0..self.replicas()).take_while(|_| !interrupt::is_requested()) {
-            let parent = parts_of(replica);
+            let parent = self.paths.below(replica, "");
             // The levels that this replica does not share with the one before it.
             let new_levels = if replica == 0 {
                 usize::MAX
@@ -98,7 +112,7 @@ impl Parts<'_> {
             let ancestors = ends[ends.len().saturating_sub(new_levels)..].iter();
             let ancestors = ancestors.map(|end| Request::Create(parent[..*end].to_owned(), Some(Vec::new())));
             let own = replica * KEYS_PER_REPLICA..keys.min((replica + 1) * KEYS_PER_REPLICA);
-            let leaves = own.map(|key| Request::Create(key_path(key), self.data(key)));
+            let leaves = own.map(|key| Request::Create(self.paths.of_key(key), self.data(key)));
             for multi in Request::multis(ancestors.chain(leaves), self.root.len()) {
                 pipeline.send_to_all(multi, BULK_OUTSTANDING, None)?;
             }
@@ -117,7 +131,7 @@ impl Parts<'_> {
         let mut pipeline = Pipeline::open(self.servers, &options.target, &roots)?;
         let run = UNIX_EPOCH.elapsed()?.as_micros() as u64;
         let writer = |connection| Writer {
-            name: format!("{run:x}_{connection}"),
+            name: format!("/{run:x}_{connection}_"),
             random: SplitMix64(connection),
             created: 0,
             own: VecDeque::new(),
@@ -170,6 +184,7 @@ impl Parts<'_> {
                             pipeline.send(connection, self.request(writer), now);
                             left -= 1;
                         }
+                        pipeline.flush(connection, now)?;
                     }
                 }
                 Some(schedule) => {
@@ -214,19 +229,18 @@ impl Parts<'_> {
 
     fn request(&self, writer: &mut Writer) -> Rc<Request> {
         let key = writer.random.below(self.options.keys().into()) as u32;
-        let set = Request::Set(key_path(key), self.data(key));
+        let set = Request::Set(self.paths.of_key(key), self.data(key));
         if self.options.op == Op::Set {
             return Rc::new(set);
         }
-        let mut parts = vec![set, self.create(writer), self.create(writer)];
-        parts.extend(writer.own.drain(..2).map(Request::Delete));
-        Rc::new(Request::Multi(parts))
+        let parts = [set, self.create(writer), self.create(writer)];
+        Rc::new(Request::Multi(parts.into_iter().chain(writer.own.drain(..2).map(Request::Delete)).collect()))
     }
 
     fn create(&self, writer: &mut Writer) -> Request {
         let replica = writer.random.below(self.replicas().into()) as u32;
         writer.created += 1;
-        let path = format!("{}/{}_{}", parts_of(replica), writer.name, writer.created);
+        let path = self.paths.below(replica, &[writer.name.as_str(), &writer.created.to_string()].concat());
         writer.own.push_back(path.clone());
         Request::Create(path, self.data(writer.created as u32))
     }
@@ -240,14 +254,27 @@ impl Parts<'_> {
     }
 }
 
-/// The parent of the keys of a replica. Replicas are numbered over all tables.
-fn parts_of(replica: u32) -> String {
-    let (table, replica) = (replica / REPLICAS_PER_TABLE, replica % REPLICAS_PER_TABLE);
-    let id = SplitMix64(table.into()).next_u64();
-    let uuid = format!("{:08x}-{:04x}-{:04x}-8000-{table:012x}", id >> 32, id >> 16 & 0xffff, id & 0xffff);
-    format!("/cluster-main/tables/{uuid}/shard-01/replicas/replica-{replica}/parts")
-}
+impl Paths {
+    fn new(keys: u32) -> Paths {
+        let table = |table: u32| {
+            let id = SplitMix64(table.into()).next_u64();
+            let uuid = format!("{:08x}-{:04x}-{:04x}-8000-{table:012x}", id >> 32, id >> 16 & 0xffff, id & 0xffff);
+            format!("/cluster-main/tables/{uuid}/shard-01/replicas")
+        };
+        Paths {
+            tables: (0..keys.div_ceil(KEYS_PER_REPLICA * REPLICAS_PER_TABLE)).map(table).collect(),
+            replicas: (0..REPLICAS_PER_TABLE).map(|replica| format!("/replica-{replica}/parts")).collect(),
+            keys: (0..KEYS_PER_REPLICA).map(|key| format!("/202701_{key}_{key}_0")).collect(),
+        }
+    }
 
-fn key_path(key: u32) -> String {
-    format!("{0}/202701_{1}_{1}_0", parts_of(key / KEYS_PER_REPLICA), key % KEYS_PER_REPLICA)
+    /// The parent of the keys of a replica, followed by `rest`. Replicas are numbered over all tables.
+    fn below(&self, replica: u32, rest: &str) -> String {
+        let (table, replica) = (replica / REPLICAS_PER_TABLE, replica % REPLICAS_PER_TABLE);
+        [self.tables[table as usize].as_str(), &self.replicas[replica as usize], rest].concat()
+    }
+
+    fn of_key(&self, key: u32) -> String {
+        self.below(key / KEYS_PER_REPLICA, &self.keys[(key % KEYS_PER_REPLICA) as usize])
+    }
 }

@@ -140,6 +140,13 @@ impl Pipeline {
         peer.pending.push_back((request, due_ns));
     }
 
+    /// Sends the queued requests of one connection, so that the server has work while the caller makes further ones.
+    pub fn flush(&mut self, connection: usize, now_ns: u64) -> Result<(), Lost> {
+        let peer = &mut self.peers[connection];
+        self.wire.sent_bytes += peer.flush(now_ns).map_err(|why| peer.lost(&why))?;
+        Ok(())
+    }
+
     /// Sends a request on each connection, once all have fewer than `outstanding` unanswered ones. Without a due time,
     /// it is due then. Returns whether it had to wait.
     pub fn send_to_all(&mut self, request: Request, outstanding: usize, due_ns: Option<u64>) -> Result<bool, Lost> {
@@ -169,9 +176,7 @@ impl Pipeline {
     /// Sends what is queued, and handles replies. Returns when there were any, at `until_ns`, or after a short time.
     pub fn wait(&mut self, until_ns: u64) -> Result<(), Lost> {
         let now = now_ns();
-        for peer in &mut self.peers {
-            self.wire.sent_bytes += peer.flush(now).map_err(|why| peer.lost(&why))?;
-        }
+        (0..self.peers.len()).try_for_each(|connection| self.flush(connection, now))?;
         if (now + 1..now + SLEEP_NS).contains(&until_ns) {
             self.ticker.once(until_ns.max(now + Ticker::NS_MIN))?;
         }
