@@ -190,9 +190,14 @@ impl<'a> Znode<'a> {
         self.body.children() as usize
     }
 
-    /// Number of znodes below this one, at any depth.
+    /// Number of znodes below this one, at any depth. If it has changed since this version, this searches a log.
     pub fn descendant_count(self) -> usize {
         self.tree.view.descendants(self.id, self.body) as usize
+    }
+
+    /// Like [`Znode::descendant_count`] in this version or a later one, without a search.
+    pub fn approximate_descendant_count(self) -> usize {
+        self.body.counts().descendants as usize
     }
 
     /// `None` for the root.

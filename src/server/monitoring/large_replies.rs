@@ -138,8 +138,11 @@ fn long_lists(tree: &Tree) -> Vec<Reply> {
                 client: None,
             }));
         }
-        if znode.descendant_count() >= count + CHILDREN_MIN {
-            let large = znode.unsorted_children().take(left).filter(|child| child.descendant_count() >= CHILDREN_MIN);
+        if znode.approximate_descendant_count() >= count + CHILDREN_MIN {
+            let large = znode
+                .unsorted_children()
+                .take(left)
+                .filter(|child| child.approximate_descendant_count() >= CHILDREN_MIN);
             parents.extend(large.map(|child| (format!("{path}/{}", String::from_utf8_lossy(child.name())), child)));
             left = left.saturating_sub(count);
         }
