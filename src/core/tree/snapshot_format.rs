@@ -120,6 +120,7 @@ impl<'a> Encoder<'a> {
     pub fn next_chunk(&mut self, out: &mut Vec<u8>) -> bool {
         out.clear();
         self.summed = 0;
+        let _guard = self.source.tree.read_guard();
         while out.len() < CHUNK_BYTES {
             match self.stage {
                 EncoderStage::Tables => {

@@ -107,7 +107,7 @@ type Cells = Vec<Arc<[Cell; GROUP_CELLS]>>;
 const GROUP_CELLS: usize = if cfg!(any(test, feature = "sim")) { 1 << 9 } else { 1 << 14 };
 
 /// Lookups whose memory is on its way at the same time.
-const FETCHED_AT_ONCE: usize = 32;
+pub(super) const FETCHED_AT_ONCE: usize = 32;
 const LINE_BYTES: usize = 64;
 /// Most cache lines of a body that are fetched. For a longer one, the processor soon fetches ahead by itself.
 const BODY_LINES_MAX: usize = 20;
@@ -138,6 +138,12 @@ fn prefetch<T>(at: *const T, lines: usize) {
         // Other processors get no hint.
         let _ = address;
     }
+}
+
+/// The cache lines to fetch for a whole body.
+#[inline]
+fn lines_of(body: Body<'_>) -> usize {
+    (body.size() / LINE_BYTES + 2).min(BODY_LINES_MAX)
 }
 
 /// A pinned version.
@@ -354,6 +360,19 @@ impl View {
             *skipped += 1;
             id = cell.next.load(Acquire);
         }
+    }
+
+    /// Fetches the whole bodies that this version shows of a znode and its next siblings, [`FETCHED_AT_ONCE`] in all.
+    /// Under random writes, each of them is on another page.
+    pub(super) fn fetch_siblings(&self, first: Id) {
+        let guard = self.guard();
+        let ids = std::iter::successors(Some(first), |id| Some(self.known(*id)?.next.load(Acquire)));
+        let ids = ids.take_while(|id| *id != NONE).take(FETCHED_AT_ONCE);
+        let newest = ids.clone().filter_map(|id| load(&self.known(id)?.body));
+        newest.clone().for_each(|body| prefetch(body.head(), HEAD_LINES));
+        let later = newest.filter(|body| body.version() > self.pin.version);
+        later.for_each(|body| prefetch(body.older().load(Relaxed), HEAD_LINES));
+        ids.filter_map(|id| self.shown_body(id, &guard)).for_each(|body| prefetch(body.head(), lines_of(body)));
     }
 
     /// Fetches the body of the next sibling, and the cell behind that. Most of the time of a list is the wait for them.
@@ -907,7 +926,7 @@ impl Store {
         self.undo.note(id, Some(last), self.newest_pinned);
         self.deleted = self.deleted + u32::from(body.body().is_deleted()) - u32::from(last.is_deleted());
         let (is_unseen, head) = (self.is_unseen(last), last.head());
-        let lines = (last.size() / LINE_BYTES + 2).min(BODY_LINES_MAX) as u8;
+        let lines = lines_of(last) as u8;
         let older = if is_unseen { last.older().load(Relaxed) } else { head };
         cell.body.store(body.date(view.pin.version, older), Release);
         // SAFETY: the cell has another body now. Below, this one waits for those who may still read it.

@@ -1,6 +1,7 @@
 //! Iterates over all znodes of a tree in the order of snapshots.
 
 use super::index::Id;
+use super::store::FETCHED_AT_ONCE;
 use super::{Tree, Znode};
 
 /// Walks a tree depth first, each znode after its parent, and builds the paths.
@@ -12,8 +13,16 @@ pub struct Walk<'a> {
     top: Option<Id>,
     /// Path of the last znode.
     path: Vec<u8>,
-    /// The last znode and its ancestors, each with the last of its children and the length of its path.
-    open: Vec<(Id, Option<Id>, usize)>,
+    /// The last znode and its ancestors, if they have children.
+    open: Vec<Level>,
+}
+
+struct Level {
+    parent: Id,
+    path_len: usize,
+    /// The last of the `visited` children.
+    last: Option<Id>,
+    visited: usize,
 }
 
 impl Tree {
@@ -35,10 +44,13 @@ impl<'a> Walk<'a> {
         let znode = match self.top.take() {
             Some(top) => self.tree.znode(top),
             None => loop {
-                let (parent, last, parent_len) = self.open.last_mut()?;
+                let Level { parent, path_len, last, visited } = self.open.last_mut()?;
                 if let Some(child) = self.tree.child_after(*parent, *last) {
-                    *last = Some(child.id);
-                    self.path.truncate(*parent_len);
+                    if visited.is_multiple_of(FETCHED_AT_ONCE) {
+                        self.tree.view.fetch_siblings(child.id);
+                    }
+                    (*last, *visited) = (Some(child.id), *visited + 1);
+                    self.path.truncate(*path_len);
                     self.path.push(b'/');
                     self.path.extend_from_slice(child.name());
                     break child;
@@ -47,7 +59,7 @@ impl<'a> Walk<'a> {
             },
         };
         if znode.child_count() > 0 {
-            self.open.push((znode.id, None, self.path.len()));
+            self.open.push(Level { parent: znode.id, path_len: self.path.len(), last: None, visited: 0 });
         }
         Some((&self.path, znode))
     }

@@ -10,7 +10,7 @@ use crate::runtime;
 use crate::telemetry::metrics::LogMetrics;
 
 /// A snapshot that is this many times as fast as the log writes one chunk in the time of a flush.
-const LEAD: f64 = 4.0;
+const LEAD: f64 = 8.0;
 /// The longest time for a chunk of 256 KiB, unless the log lags. So a snapshot can use 16 MiB/s.
 const CHUNK_TIME_MAX: Duration = Duration::from_millis(16);
 /// A log whose next flush is later than this is idle. It is also the longest wait for a log that lags behind the
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_faster_with_a_backlog_and_slower_with_slow_flushes() {
-        let time_us = |flush_us, backlog| chunk_time(Duration::from_micros(flush_us), 1600, backlog).as_micros();
+        let time_us = |flush_us, backlog| chunk_time(Duration::from_micros(flush_us), 3200, backlog).as_micros();
         assert_eq!([100, 400, 1600].map(|backlog| time_us(1000, backlog)), [4000, 1000, 250]);
         assert_eq!([100, 2000, 1_000_000].map(|flush_us| time_us(flush_us, 400)), [100, 2000, 16_000]);
         assert_eq!(time_us(1000, 0), 16_000);
