@@ -242,7 +242,7 @@ mod tests {
     use super::*;
     use crate::proto::client::AclList;
     use crate::proto::txn::{CreateKind, Txn, TxnHeader};
-    use crate::tree::{Changes, DataTree, LookupHint, Tree};
+    use crate::tree::{Changes, DataTree, Tree};
     use crate::types::{Instant, SessionId, WallMs};
 
     struct Shard {
@@ -268,7 +268,7 @@ mod tests {
         fn apply(&mut self, txn: &Txn<'_>) {
             let (zxid, mut changes) = (self.data_tree.tree().zxid().next(), Changes::default());
             let header = TxnHeader { session: SessionId(1), cxid: 0, zxid, time: WallMs(1) };
-            self.data_tree.apply_found(&header, txn, LookupHint::Unknown, &mut changes);
+            self.data_tree.apply_found(&header, txn, &[], &mut changes);
             self.recent.lock().add(Instant(0), zxid, &changes);
         }
 

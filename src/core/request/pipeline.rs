@@ -715,8 +715,7 @@ impl Pipeline {
                 let (txn, outcome) = self.head.apply_multi(&header, parts, changes, |head, (at, part), txns| {
                     // The first group was fetched together with other requests.
                     if at > 0 && at.is_multiple_of(EXPECTED_AT_ONCE) {
-                        head.tree()
-                            .fetch_hinted(hints.chunks(EXPECTED_AT_ONCE).nth(at / EXPECTED_AT_ONCE).unwrap_or(&[]));
+                        head.tree().fetch_hinted(hints.iter().skip(at).take(EXPECTED_AT_ONCE).copied());
                     }
                     let hint = hints.get(at).copied().unwrap_or_default();
                     prepare::prepare_part(head, (part, hint), ids, &rules, &mut exceeded, &mut bytes, txns)
@@ -857,7 +856,7 @@ impl Pipeline {
             let before_ms = self.head.sessions().get(&header.session).copied();
             self.session_undo.push_back((header.zxid, header.session, before_ms));
         }
-        let outcome = self.head.apply_found(&header, txn, found, &mut self.results.changes);
+        let outcome = self.head.apply_found(&header, txn, &[found.into()], &mut self.results.changes);
         self.accept(header, txn, &outcome, asker, session);
     }
 

@@ -31,7 +31,7 @@ pub use self::timeline::AWAY_MAX_TIMEOUTS;
 use self::timeline::Timeline;
 use crate::planted::{self, Bug};
 use crate::proto::txn::LoggedTxn;
-use crate::tree::{Change, Changes, DataTree, LookupHint};
+use crate::tree::{Change, Changes, DataTree, PartHint};
 use crate::types::{Instant, Zxid};
 
 /// So many changes are kept however old they are, within the memory limit.
@@ -128,9 +128,14 @@ impl RecentChanges {
     }
 
     /// Applies the next transaction of a log to the tree, and adds its changes.
-    pub fn apply(&mut self, data_tree: &mut DataTree, LoggedTxn { header, txn, .. }: &LoggedTxn<'_>) {
+    pub fn apply(
+        &mut self,
+        data_tree: &mut DataTree,
+        LoggedTxn { header, txn, .. }: &LoggedTxn<'_>,
+        hints: &[PartHint],
+    ) {
         let part = self.open_part();
-        data_tree.apply_found(header, txn, LookupHint::Unknown, part);
+        data_tree.apply_found(header, txn, hints, part);
         if part.len() > UNDIVIDED_MAX {
             let changes = std::mem::take(part);
             self.add_divided(&changes);
@@ -306,7 +311,7 @@ impl Backlog {
 
     /// See [`RecentChanges::apply`].
     pub fn apply(&mut self, data_tree: &mut DataTree, logged: &LoggedTxn<'_>) {
-        self.later.apply(data_tree, logged);
+        self.later.apply(data_tree, logged, &[]);
     }
 
     /// The log was cut, and the state is now that after `last`.

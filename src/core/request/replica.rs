@@ -43,7 +43,7 @@ use crate::proto::op::{OpCode, WriteOp};
 use crate::proto::quorum::{ForwardedRequest, OP_CREATE_SESSION, Revalidation};
 use crate::proto::txn::{LoggedTxn, Txn, TxnHeader};
 use crate::session;
-use crate::tree::{DataTree, LookupHint, Outcome, Tree};
+use crate::tree::{DataTree, Outcome, Tree};
 use crate::types::{BySession, CnxnId, Instant, SessionId, WallMs, Zxid};
 
 /// A message to the leader for this server's clients.
@@ -423,7 +423,7 @@ impl Replica {
         if let ClientsState::Nobody(backlog) = &mut self.audience {
             backlog.apply(&mut self.data_tree, logged);
         } else {
-            let outcome = self.data_tree.apply_found(header, txn, LookupHint::Unknown, &mut self.results.changes);
+            let outcome = self.data_tree.apply_found(header, txn, &[], &mut self.results.changes);
             self.results.push(header.zxid, Some(header.time), asker, &outcome, session);
         }
         if self.serves() {

@@ -1,8 +1,9 @@
 //! What the steps of a write tell each other about its path, so that it is hashed once and looked up once.
 
 use super::index::{Id, PathHash, PathHasher};
-use super::store::Prefetch;
-use super::{Tree, Znode, path};
+use super::store::{FETCHED_AT_ONCE, Prefetch};
+use super::{PartialDigest, PartialDigester, Tree, Znode, path};
+use crate::proto::txn::Txn;
 
 /// The hashes hold for any tree. An id holds only for the newest version, until its next change.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -18,6 +19,65 @@ pub enum LookupHint {
     Znode(Id, PathHash),
     /// There is none, and this is the parent. The hash is that of the path itself.
     Parent(Id, PathHash),
+}
+
+/// What is known about a part of a transaction before it is applied.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct PartHint {
+    pub(super) lookup: LookupHint,
+    pub(super) partial: Option<PartialDigest>,
+}
+
+/// The work on logged transactions that needs no tree, so that another thread can do it.
+#[derive(Default)]
+pub struct TxnHints {
+    hasher: PathHasher,
+    digester: PartialDigester,
+    parts: Vec<PartHint>,
+    /// The end of each transaction in `parts`.
+    ends: Vec<usize>,
+}
+
+impl PartHint {
+    /// Only hashes the path.
+    #[inline]
+    pub(super) fn hashed(hasher: PathHasher, part: &Txn<'_>) -> PartHint {
+        let is_new = matches!(part, Txn::Create { .. });
+        part.path().map_or(LookupHint::Unknown, |path| LookupHint::of(hasher, path, is_new)).into()
+    }
+}
+
+impl From<LookupHint> for PartHint {
+    #[inline]
+    fn from(lookup: LookupHint) -> PartHint {
+        PartHint { lookup, partial: None }
+    }
+}
+
+impl TxnHints {
+    pub fn push(&mut self, txn: &Txn<'_>) {
+        self.parts.extend(txn.applied_parts().iter().map(|part| {
+            let partial = match part {
+                Txn::Create { path, data, .. } | Txn::SetData { path, data, .. } if path.is_ascii() => {
+                    self.digester.of(path, data.as_deref())
+                }
+                _ => None,
+            };
+            PartHint { partial, ..PartHint::hashed(self.hasher, part) }
+        }));
+        self.ends.push(self.parts.len());
+    }
+
+    /// The hints for the transaction with this index, which is the next one for `tree`. Fetches the znodes of its
+    /// parts, in whole groups.
+    pub fn fetch(&self, index: usize, tree: &Tree) -> &[PartHint] {
+        let (start, end) = (index.checked_sub(1).map_or(0, |before| self.ends[before]), self.ends[index]);
+        let [from, to] = [start, end].map(|at| at.next_multiple_of(FETCHED_AT_ONCE).min(self.parts.len()));
+        if from < to {
+            tree.fetch_hinted(self.parts[from..to].iter().map(|part| part.lookup));
+        }
+        &self.parts[start..end]
+    }
 }
 
 impl LookupHint {

@@ -39,7 +39,7 @@ use std::sync::Arc;
 pub use changes::{Change, ChangeKind, Changes, ChangesIter};
 pub use charset_digests::CharsetDigests;
 pub use children::{LongList, child_order};
-pub use hint::LookupHint;
+pub use hint::{LookupHint, PartHint, TxnHints};
 pub use index::{Id as ZnodeId, PathHash, PathHasher};
 pub use load::{LoadError, Loader};
 pub use newest::{NewZnode, PreparedBody};
@@ -113,9 +113,9 @@ impl Tree {
     }
 
     /// Like [`Tree::fetch`], for what these writes will look up.
-    pub fn fetch_hinted(&self, hints: &[LookupHint]) {
+    pub fn fetch_hinted(&self, hints: impl Iterator<Item = LookupHint>) {
         let mut prefetch = self.prefetch();
-        hints.iter().for_each(|hint| hint.prefetch(&mut prefetch));
+        hints.for_each(|hint| hint.prefetch(&mut prefetch));
         prefetch.finish();
     }
 
@@ -257,12 +257,6 @@ pub struct NewData<'a> {
     pub data: Option<&'a [u8]>,
     /// Of this path and data, if it is known.
     pub partial: Option<PartialDigest>,
-}
-
-impl<'a> NewData<'a> {
-    fn new(path: &'a str, data: Option<&'a [u8]>) -> NewData<'a> {
-        NewData { path, data, partial: None }
-    }
 }
 
 /// The writer's state: the newest version of the tree, and its indexes. A clone copies all znodes.
@@ -489,20 +483,25 @@ impl DataTree {
     /// Applies the next transaction. Never fails: like `DataTree.processTxn`, it skips changes that are impossible
     /// because a replay finds a newer state.
     pub fn apply<'a>(&mut self, header: &TxnHeader, txn: &Txn<'a>) -> Outcome<'a> {
+        self.apply_hinted(header, txn, &[])
+    }
+
+    /// Like [`DataTree::apply`]. `hints` is empty, or has one for each of the [parts](Txn::applied_parts).
+    pub fn apply_hinted<'a>(&mut self, header: &TxnHeader, txn: &Txn<'a>, hints: &[PartHint]) -> Outcome<'a> {
         let mut unwanted = std::mem::take(&mut self.unwanted);
-        let outcome = self.apply_found(header, txn, LookupHint::Unknown, &mut unwanted);
+        let outcome = self.apply_found(header, txn, hints, &mut unwanted);
         unwanted.clear(SCRATCH_CHANGES_MAX);
         self.unwanted = unwanted;
         outcome
     }
 
-    /// Like [`DataTree::apply`], and adds to `changes`. `found` must be from this version of the tree.
+    /// Like [`DataTree::apply_hinted`], and adds to `changes`.
     #[inline]
     pub fn apply_found<'a>(
         &mut self,
         header: &TxnHeader,
         txn: &Txn<'a>,
-        found: LookupHint,
+        hints: &[PartHint],
         changes: &mut Changes,
     ) -> Outcome<'a> {
         self.newest.begin();
@@ -516,8 +515,8 @@ impl DataTree {
                 Outcome::Done
             }
             Txn::Multi(parts) if Txn::is_failed_multi(parts) => Outcome::Multi(failed_parts(parts)),
-            Txn::Multi(parts) => Outcome::Multi(self.apply_parts(header, parts, changes)),
-            txn => self.apply_part(header, txn, found, changes),
+            Txn::Multi(parts) => Outcome::Multi(self.apply_parts(header, parts, hints, changes)),
+            txn => self.apply_part(header, txn, hints.first().copied().unwrap_or_default(), changes),
         };
         self.passed(header.zxid);
         outcome
@@ -576,16 +575,25 @@ impl DataTree {
         }
     }
 
-    fn apply_parts<'a>(&mut self, header: &TxnHeader, parts: &[Txn<'a>], changes: &mut Changes) -> Vec<Outcome<'a>> {
+    fn apply_parts<'a>(
+        &mut self,
+        header: &TxnHeader,
+        parts: &[Txn<'a>],
+        mut known: &[PartHint],
+        changes: &mut Changes,
+    ) -> Vec<Outcome<'a>> {
         let (mut outcomes, hasher) = (Vec::with_capacity(parts.len()), PathHasher::default());
+        let mut hashed = [PartHint::default(); EXPECTED_AT_ONCE];
         for group in parts.chunks(EXPECTED_AT_ONCE) {
-            let mut hints = [LookupHint::Unknown; EXPECTED_AT_ONCE];
-            for (hint, part) in hints.iter_mut().zip(group) {
-                let (path, is_new) = (part.path(), matches!(part, Txn::Create { .. }));
-                *hint = path.map_or(LookupHint::Unknown, |path| LookupHint::of(hasher, path, is_new));
-            }
-            self.tree().fetch_hinted(&hints[..group.len()]);
-            outcomes.extend(group.iter().zip(hints).map(|(part, hint)| self.apply_part(header, part, hint, changes)));
+            let hints = match known.split_off(..group.len()) {
+                Some(hints) => hints,
+                None => {
+                    hashed.iter_mut().zip(group).for_each(|(hint, part)| *hint = PartHint::hashed(hasher, part));
+                    self.tree().fetch_hinted(hashed[..group.len()].iter().map(|hint| hint.lookup));
+                    &hashed
+                }
+            };
+            outcomes.extend(group.iter().zip(hints).map(|(part, hint)| self.apply_part(header, part, *hint, changes)));
         }
         outcomes
     }
@@ -594,7 +602,7 @@ impl DataTree {
         &mut self,
         header: &TxnHeader,
         txn: &Txn<'a>,
-        found: LookupHint,
+        PartHint { lookup: found, partial }: PartHint,
         changes: &mut Changes,
     ) -> Outcome<'a> {
         let result = match txn {
@@ -606,16 +614,16 @@ impl DataTree {
                     CreateKind::Ttl(ttl_ms) => Owner::ttl(*ttl_ms),
                 };
                 let guarded = matches!(kind, CreateKind::Plain { .. }) && !with_stat;
-                let new = NewData::new(path, data.as_deref());
+                let new = NewData { path, data: data.as_deref(), partial };
                 self.create(header, new, acl, owner, *parent_cversion, guarded, found, changes)
                     .map(|stat| Outcome::Created { path: path.clone(), stat, with_stat: *with_stat })
             }
             Txn::Delete { path, .. } => self.delete(header.zxid, path, found, changes).map(|()| Outcome::Deleted),
             Txn::SetData { path, data, version } => self
-                .set_data(header, NewData::new(path, data.as_deref()), None, *version, found, changes)
+                .set_data(header, NewData { path, data: data.as_deref(), partial }, None, *version, found, changes)
                 .map(Outcome::Stat),
             Txn::Reconfig { path, data, version } => self
-                .set_data(header, NewData::new(path, data.as_deref()), None, *version, found, changes)
+                .set_data(header, NewData { path, data: data.as_deref(), partial }, None, *version, found, changes)
                 .map(|stat| Outcome::Reconfigured { data: data.clone(), stat }),
             Txn::SetAcl { path, acl, version } => {
                 let acl = self.acls.intern(acl);
@@ -887,7 +895,7 @@ impl DataTree {
             match next(self, part, &mut txns) {
                 Ok(mut found) => {
                     for txn in &txns[applied..] {
-                        outcomes.push(self.apply_part(header, txn, std::mem::take(&mut found), changes));
+                        outcomes.push(self.apply_part(header, txn, std::mem::take(&mut found).into(), changes));
                     }
                 }
                 Err(code) => {

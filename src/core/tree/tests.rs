@@ -556,3 +556,28 @@ fn a_tree_deeper_than_the_stack_is_walked_and_dropped() {
     let small_stack = std::thread::Builder::new().stack_size(64 << 10);
     small_stack.spawn(walk_and_drop).unwrap().join().unwrap();
 }
+
+proptest! {
+    #[test]
+    fn hints_do_not_change_a_replay(multis in prop::collection::vec(prop::collection::vec(a_write(), 1..60), 1..6)) {
+        let header = |at: usize| TxnHeader { session: SESSION, cxid: 0, zxid: Zxid(at as i64 + 1), time: WallMs(1) };
+        let (mut scratch, mut txns) = (DataTree::new(), Vec::new());
+        for (at, mut steps) in multis.into_iter().enumerate() {
+            steps.push(Step::Create(format!("/\u{e4}{at}"), None, false));
+            let valid = |step| txn(scratch.tree(), step).inspect(|part| drop(scratch.apply(&header(at), part)));
+            let parts: Vec<Txn<'_>> = steps.iter().filter_map(valid).collect();
+            txns.push(Txn::Multi([&parts[..], &[Txn::Error { err: -1 }]].concat()));
+            txns.extend(if at % 2 == 0 { vec![Txn::Multi(parts)] } else { parts });
+        }
+        let (mut hints, mut with, mut without) = (TxnHints::default(), DataTree::new(), DataTree::new());
+        txns.iter().for_each(|txn| hints.push(txn));
+        for (at, txn) in txns.iter().enumerate() {
+            let hints = hints.fetch(at, with.tree());
+            assert_eq!(hints.len(), txn.applied_parts().len());
+            assert_eq!(with.apply_hinted(&header(at), txn, hints), without.apply(&header(at), txn));
+        }
+        assert_eq!(state(&with), state(&without));
+        let in_ascii = |it: &DataTree| it.tree().charsets.convert(it.tree().digest, Charset::Ascii);
+        assert_eq!(in_ascii(&with), in_ascii(&without));
+    }
+}

@@ -212,7 +212,7 @@ pub fn replay(
         if replay.leaves_out(logged.header.zxid) {
             break;
         }
-        replay.apply(&logged, &record.payload);
+        replay.apply(&logged, &record.payload, &[]);
         report.applied += 1;
         if let Some(digest) = logged.digest {
             let differs = !replay.data_tree.accept_digest(digest);

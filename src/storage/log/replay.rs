@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::request::recent_changes::RecentChanges;
-use ringkeeper_core::tree::DataTree;
+use ringkeeper_core::tree::{DataTree, PartHint};
 use ringkeeper_core::types::Zxid;
 use ringkeeper_core::zab::history::History;
 
@@ -88,10 +88,10 @@ impl Replay {
     }
 
     /// Applies the next transaction. `payload` contains its original bytes.
-    pub fn apply(&mut self, logged: &LoggedTxn<'_>, payload: &[u8]) {
+    pub fn apply(&mut self, logged: &LoggedTxn<'_>, payload: &[u8], hints: &[PartHint]) {
         match &mut self.recent {
-            Some(recent) => recent.apply(&mut self.data_tree, logged),
-            None => drop(self.data_tree.apply(&logged.header, &logged.txn)),
+            Some(recent) => recent.apply(&mut self.data_tree, logged, hints),
+            None => drop(self.data_tree.apply_hinted(&logged.header, &logged.txn, hints)),
         }
         if let Some(history) = &mut self.history {
             history.push(logged.header.zxid, Bytes::copy_from_slice(payload));

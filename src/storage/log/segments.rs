@@ -10,8 +10,8 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, SyncSender};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{mem, thread};
 
 use ringkeeper_core::log::format::{
     self, BLOCK_BYTES, CoveredCorruption, End, SegmentHeader, SegmentLink, Walk, WalkContext,
@@ -20,7 +20,7 @@ use ringkeeper_core::log::{SealedSegment, SpareSegment};
 use ringkeeper_core::node::upkeep::NewSegment;
 use ringkeeper_core::planted::{self, Bug};
 use ringkeeper_core::proto::txn::LoggedTxn;
-use ringkeeper_core::tree::EXPECTED_AT_ONCE;
+use ringkeeper_core::tree::{PartHint, TxnHints};
 use ringkeeper_core::types::Zxid;
 use rustix::fs::{FallocateFlags, FlockOperation, IFlags, flock};
 use rustix::io::Errno;
@@ -38,8 +38,8 @@ pub const ZEROS_BYTES: usize = 256 << 10;
 const BATCH_TXNS: usize = 256;
 /// Most bytes of the log to request from the disk before they are needed.
 const AHEAD_BYTES_MAX: u64 = 256 << 20;
-/// Most batches that wait to be applied.
-const BATCHES_AHEAD: usize = 8;
+/// Most batches that wait to be applied. They bridge a time slice in which the decoder has no core.
+const BATCHES_AHEAD: usize = 64;
 /// Interval of attempts to lock a segment.
 const WRITE_PAUSE: Duration = Duration::from_millis(5);
 /// How long [`wait_for_writes`] waits before it logs the reason.
@@ -338,6 +338,7 @@ pub(crate) fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) ->
     let mut recovered = Recovered { filled: covered, ..Recovered::nothing(start) };
     let last_at_first = last_used(dir)?;
     let mut last_used: Option<(u64, PathBuf, SegmentLink)> = None;
+    let mut ahead: Option<(PathBuf, io::Result<MappedFile>)> = None;
     for (index, (sequence, path)) in needed.iter().enumerate() {
         let (sequence, path) = (*sequence, path.clone());
         let (link, bytes) = read_head(sequence, &path)?;
@@ -354,7 +355,9 @@ pub(crate) fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) ->
         let (next_path, next) = first_link_of(&needed[index + 1..])?.unzip();
         let (mapped, copied);
         let map: &[u8] = if replay.is_locked {
-            mapped = MappedFile::open(&path, bytes_to_read(link, bytes)).map_err(StorageError::io("map", &path))?;
+            let opened = ahead.take_if(|(of, _)| *of == path).map(|(_, opened)| opened);
+            let opened = opened.unwrap_or_else(|| MappedFile::open(&path, bytes_to_read(link, bytes)));
+            mapped = opened.map_err(StorageError::io("map", &path))?;
             &mapped
         } else {
             copied = read_start(&path, bytes_to_read(link, bytes)).map_err(StorageError::io("read", &path))?;
@@ -364,11 +367,14 @@ pub(crate) fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) ->
         if header.sequence() != sequence {
             return Err(corrupt(&path, 0, format!("its header is that of segment {}", header.sequence())));
         }
-        let begin = replay.last();
+        let (begin, is_locked) = (replay.last(), replay.is_locked);
         let Replayed { walk, first, applied } = thread::scope(|scope| {
             // Flushes bypass the page cache, so the replay would wait for the disk at each segment.
-            if let Some(next) = next_path.filter(|_| next.is_some_and(|link| link.zxid < through)) {
-                scope.spawn(|| File::open(next).map(|file| readahead::ask(&file, 0, AHEAD_BYTES_MAX)));
+            if let Some(next) = next_path.as_ref().filter(|_| next.is_some_and(|link| link.zxid < through)) {
+                scope.spawn(|| {
+                    File::open(next.as_path()).iter().for_each(|file| readahead::ask(file, 0, AHEAD_BYTES_MAX));
+                    ahead = is_locked.then(|| (next.clone(), MappedFile::open(next, u64::MAX)));
+                });
             }
             replay_segment(&path, map, (&header, next), replay)
         })?;
@@ -453,7 +459,7 @@ struct Replayed {
 }
 
 /// Applies the transactions of a segment that are newer than the tree. `next` is the link of the next segment. One
-/// thread checks and decodes them, and the calling thread applies them.
+/// thread checks, decodes and hashes them, and the calling thread applies them.
 fn replay_segment(
     path: &Path,
     segment: &[u8],
@@ -466,14 +472,11 @@ fn replay_segment(
         let (give, take) = mpsc::sync_channel(BATCHES_AHEAD);
         let reader = scope.spawn(move || decode(path, segment, (header, next), start, &give));
         // The iterator is dropped after an error, so that the other thread ends too.
-        for batch in take {
-            for next in batch.chunks(EXPECTED_AT_ONCE) {
-                replay.data_tree.tree().fetch(next.iter().filter_map(|decoded| LoggedTxn::target(decoded.payload)));
-                for decoded in next {
-                    if !replay.leaves_out(decoded.logged.header.zxid) {
-                        apply(path, decoded, replay)?;
-                        applied += 1;
-                    }
+        for (batch, hints) in take {
+            for (index, decoded) in batch.iter().enumerate() {
+                if !replay.leaves_out(decoded.logged.header.zxid) {
+                    apply(path, decoded, hints.fetch(index, replay.data_tree.tree()), replay)?;
+                    applied += 1;
                 }
             }
         }
@@ -496,10 +499,10 @@ fn decode<'a>(
     segment: &'a [u8],
     (header, next): (&SegmentHeader, Option<SegmentLink>),
     start: Zxid,
-    give: &SyncSender<Vec<Decoded<'a>>>,
+    give: &SyncSender<(Vec<Decoded<'a>>, TxnHints)>,
 ) -> Result<(Walk, Option<Zxid>), StorageError> {
     let mut first = None;
-    let mut batch = Vec::with_capacity(BATCH_TXNS);
+    let (mut batch, mut hints) = (Vec::with_capacity(BATCH_TXNS), TxnHints::default());
     let walk = format::walk_with_context(segment, header, WalkContext { next, known: start }, |record| {
         first.get_or_insert(record.zxid);
         if record.zxid <= start {
@@ -508,25 +511,26 @@ fn decode<'a>(
         let payload = record.payload;
         let logged = LoggedTxn::decode(payload)
             .map_err(|error| corrupt(path, record.position, format!("{} cannot be read: {error}", record.zxid)))?;
+        hints.push(&logged.txn);
         batch.push(Decoded { position: record.position, logged, payload });
         if batch.len() == BATCH_TXNS {
             // If applying has failed, the receiver is gone, and reports that error.
-            let _ = give.send(std::mem::replace(&mut batch, Vec::with_capacity(BATCH_TXNS)));
+            let _ = give.send((mem::replace(&mut batch, Vec::with_capacity(BATCH_TXNS)), mem::take(&mut hints)));
         }
         Ok(())
     })?;
-    let _ = give.send(batch);
+    let _ = give.send((batch, hints));
     Ok((walk, first))
 }
 
-fn apply(path: &Path, decoded: &Decoded<'_>, replay: &mut Replay) -> Result<(), StorageError> {
+fn apply(path: &Path, decoded: &Decoded<'_>, hints: &[PartHint], replay: &mut Replay) -> Result<(), StorageError> {
     let Decoded { position, logged, payload } = decoded;
     let (zxid, last) = (logged.header.zxid, replay.last());
     if !zxid.follows(last) {
         let what = format!("{zxid} comes after {last}: the transactions between them are missing");
         return Err(corrupt(path, *position, what));
     }
-    replay.apply(logged, payload);
+    replay.apply(logged, payload, hints);
     let digest = replay.data_tree.tree().digest();
     match logged.digest {
         None => Ok(()),

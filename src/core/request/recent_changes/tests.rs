@@ -216,7 +216,7 @@ fn logged_changes_are_old_after_enough_time_of_their_epoch() {
     let next_epoch = 1 << 32 | 1;
     // The server may have been down before 5.
     for (zxid, time_ms) in [(1, 0), (2, 1000), (3, 2000), (4, 2500), (5, 900_000), (next_epoch, 990_000)] {
-        recent.apply(&mut data_tree, &logged(zxid, time_ms));
+        recent.apply(&mut data_tree, &logged(zxid, time_ms), &[]);
     }
     recent.begin_term(Instant(1), Zxid(next_epoch));
     assert_eq!(replayed(&mut recent, 1, 0), (vec![3, 4, 5, next_epoch], true));
