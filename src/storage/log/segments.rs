@@ -34,12 +34,12 @@ use crate::log::replay::Replay;
 
 /// Number of zeros per write.
 pub const ZEROS_BYTES: usize = 256 << 10;
-/// Transactions per batch between decoding and applying.
-const BATCH_TXNS: usize = 256;
+/// A batch between decoding and applying ends after so many bytes of the log.
+const BATCH_BYTES: u64 = 256 << 10;
 /// Most bytes of the log to request from the disk before they are needed.
 const AHEAD_BYTES_MAX: u64 = 256 << 20;
 /// Most batches that wait to be applied. They bridge a time slice in which the decoder has no core.
-const BATCHES_AHEAD: usize = 64;
+const BATCHES_AHEAD: usize = 16;
 /// Interval of attempts to lock a segment.
 const WRITE_PAUSE: Duration = Duration::from_millis(5);
 /// How long [`wait_for_writes`] waits before it logs the reason.
@@ -501,8 +501,7 @@ fn decode<'a>(
     start: Zxid,
     give: &SyncSender<(Vec<Decoded<'a>>, TxnHints)>,
 ) -> Result<(Walk, Option<Zxid>), StorageError> {
-    let mut first = None;
-    let (mut batch, mut hints) = (Vec::with_capacity(BATCH_TXNS), TxnHints::default());
+    let (mut first, mut batch, mut hints) = (None, Vec::new(), TxnHints::default());
     let walk = format::walk_with_context(segment, header, WalkContext { next, known: start }, |record| {
         first.get_or_insert(record.zxid);
         if record.zxid <= start {
@@ -513,9 +512,10 @@ fn decode<'a>(
             .map_err(|error| corrupt(path, record.position, format!("{} cannot be read: {error}", record.zxid)))?;
         hints.push(&logged.txn);
         batch.push(Decoded { position: record.position, logged, payload });
-        if batch.len() == BATCH_TXNS {
+        if record.position + payload.len() as u64 - batch[0].position >= BATCH_BYTES {
+            let empty = Vec::with_capacity(batch.len());
             // If applying has failed, the receiver is gone, and reports that error.
-            let _ = give.send((mem::replace(&mut batch, Vec::with_capacity(BATCH_TXNS)), mem::take(&mut hints)));
+            let _ = give.send((mem::replace(&mut batch, empty), mem::take(&mut hints)));
         }
         Ok(())
     })?;

@@ -131,7 +131,7 @@ mod tests {
         for (txn, zxid) in txns.into_iter().zip(1..) {
             let header = TxnHeader { session: SessionId(1), cxid: 1, zxid: Zxid(zxid), time: WallMs(zxid) };
             let logged = LoggedTxn { header, txn, digest: None };
-            actual.apply(&mut tree, &logged);
+            actual.apply(&mut tree, &logged, &[]);
             if zxid > lost {
                 before.add(&logged);
             }
