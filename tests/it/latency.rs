@@ -137,6 +137,9 @@ fn the_tree_of_parts_is_kept_and_reused() {
     assert!(latency(&format!("{load} --reuse {kept} --rate 3000"), 0).contains("(1,200 operations"));
     let sets = load.replace("parts", "set");
     assert!(latency(&format!("{sets} --reuse {kept}"), 0).contains("(1,200 operations"));
+    let peak_bytes = server.peak_bytes();
+    latency(&format!("--servers {address} --op parts --connections 1 --count 3 --size 300000 --reuse {kept}"), 0);
+    assert!(server.peak_bytes() < peak_bytes + (100 << 20), "a connection keeps few large znodes");
     assert_eq!(znodes(&address), whole);
     assert!(latency(&format!("{load} --reuse /ringkeeper-latency"), 2).contains("is no complete tree"));
 }

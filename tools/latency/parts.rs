@@ -33,8 +33,9 @@ use crate::worker::{Backlog, Recovery};
 
 const REPLICAS_PER_TABLE: u32 = 100;
 const KEYS_PER_REPLICA: u32 = 100;
-/// The znodes that each connection keeps.
-const OWN_ZNODES: usize = 1000;
+/// The znodes that each connection keeps. They are fewer if their data would exceed the second limit.
+const OWN_ZNODES_MAX: usize = 1000;
+const OWN_BYTES_MAX: usize = 256 << 10;
 /// Most unanswered multis of an open loop. Later ones are sent late, and their latencies count from their due times.
 const BACKLOG_MAX: usize = 100_000;
 const MARKER: &str = "/keys-";
@@ -137,7 +138,8 @@ impl Parts<'_> {
             own: VecDeque::new(),
         };
         let mut writers: Vec<Writer> = (0..options.connections.into()).map(writer).collect();
-        self.for_each_writer(&mut pipeline, &mut writers, |it| (0..OWN_ZNODES).map(|_| self.create(it)).collect())?;
+        let own = OWN_ZNODES_MAX.min(OWN_BYTES_MAX / (options.size as usize).max(1));
+        self.for_each_writer(&mut pipeline, &mut writers, |it| (0..own).map(|_| self.create(it)).collect())?;
 
         let (live, start_ns) = (Arc::<Live>::default(), now_ns());
         let from_ns = start_ns + options.warmup_ns();
