@@ -372,7 +372,10 @@ impl Shell {
             self.out.line("Not connected");
             self.out.put("notConnected", true);
             if command.is_some() || name == "close" {
-                self.out.tolerate(Failure::malformed("Not connected"))?;
+                // A login may fail before the first command or during it. Both must name the cause.
+                let is_refused = self.state() == State::AuthFailed && !self.out.is_json();
+                let refusal = is_refused.then(|| Error::Keeper { code: code::AUTH_FAILED, path: None }.into());
+                self.out.tolerate(Failure::malformed("Not connected")).map_err(|other| refusal.unwrap_or(other))?;
             }
             return Ok(Next::More);
         }
