@@ -81,9 +81,9 @@ fn connections_at_most(count: usize) -> usize {
 }
 
 /// An address of the server for connection number `connection`, because the number of client ports for each address is
-/// limited.
+/// limited. With more than half of them in use, the kernel searches long for a free one.
 fn address_of(server: &Server, connection: usize) -> String {
-    const CONNECTIONS_AN_ADDRESS: usize = 20_000;
+    const CONNECTIONS_AN_ADDRESS: usize = 10_000;
     format!("127.0.0.{}:{}", 1 + connection / CONNECTIONS_AN_ADDRESS, server.port())
 }
 
@@ -302,13 +302,15 @@ fn a_hundred_thousand_watches_fire_at_once() {
 /// the paths.
 fn many_watched_paths(count: usize) -> (u64, u64) {
     const A_CONNECTION: usize = 10_000;
-    let server = Server::run("4lw.commands.whitelist=wchs\n");
+    let server = Server::run("4lw.commands.whitelist=wchs\nmaxSessionTimeout=600000\n");
     let path = |i: usize| format!("/app/service/instance-{i:08}");
-    let mut writer = server.client();
+    // A client sends no ping while the others have their turns.
+    let connect = || Client::connect_for(&server.address(), 600_000);
+    let mut writer = connect();
     for parent in ["/app", "/app/service"] {
         writer.call(&create(parent, None)).ok();
     }
-    let mut clients: Vec<Client> = (0..count.div_ceil(A_CONNECTION)).map(|_| server.client()).collect();
+    let mut clients: Vec<Client> = (0..count.div_ceil(A_CONNECTION)).map(|_| connect()).collect();
     // Memory for the connections themselves does not count, mostly buffers.
     for client in &mut clients {
         work_off(client, (0..A_CONNECTION).map(|i| exists(&path(i), false)), |reply| assert_eq!(reply.err, -101));
