@@ -76,7 +76,7 @@ struct Parts<'a> {
     paths: Paths,
 }
 
-/// The pieces of all paths. To format each path would take as long as the server needs for its write.
+/// The pieces of all paths, formatted once, so that the generator keeps up with the server.
 struct Paths {
     tables: Vec<String>,
     replicas: Vec<String>,
