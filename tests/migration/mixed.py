@@ -263,10 +263,12 @@ class MasterServer(Mastered, Server):
 def observed(root, kinds, of=MasterServer):
     """An observer learns from one of two followers. When that follower is killed, the observer must use the other."""
     port = free_port()
-    with Ensemble(root, kinds, lambda root, number: of(root, number, port), observers=1) as ensemble:
+    with Ensemble(root, [*kinds[:3], None], lambda root, number: of(root, number, port), observers=1) as ensemble:
         *members, observer = ensemble.servers
+        # The followers first: an observer of ours turns to the leader if none serves it within a second.
         ensemble.wait_until_all_serve()
-        leader = ensemble.leader()
+        observer.start(kinds[3], ensemble.lines)
+        leader = ensemble.wait_until_all_serve()
         first = wait("a master", lambda: observer.metric("observer_master_id"))
         assert first != leader.number, "it learns from the leader"
         master = members[first - 1]
