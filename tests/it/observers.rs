@@ -19,14 +19,21 @@ pub fn master(ensemble: &Ensemble, observer: usize) -> usize {
     usize::try_from(id).expect("an id") - 1
 }
 
+/// For three voters. An observer turns to the leader if no follower serves it within a second.
+pub fn start_observers_last(ensemble: &mut Ensemble) {
+    ensemble.servers[..3].iter_mut().for_each(Server::spawn);
+    ensemble.wait_for("the voters to serve", |it| (0..3).all(|index| it.mode(index).is_some()).then_some(()));
+    ensemble.servers[3..].iter_mut().for_each(Server::spawn);
+    ensemble.wait_until_all_serve();
+}
+
 #[test]
 fn observers_learn_from_followers_and_no_session_is_lost_when_theirs_dies() {
     let port = Port::free();
     // Sessions end only with a lost server, because this machine may be slow.
     let settings = format!("observerMasterPort={}\nmaxSessionTimeout=60000\n4lw.commands.whitelist=*\n", port.number);
     let mut ensemble = Ensemble::at(host, 3, 2, &settings);
-    ensemble.servers.iter_mut().for_each(Server::spawn);
-    ensemble.wait_until_all_serve();
+    start_observers_last(&mut ensemble);
     let leader = ensemble.leader();
     let followers: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
     for observer in [3, 4] {

@@ -17,7 +17,7 @@ use rustls::ClientConnection;
 use rustls::pki_types::ServerName;
 
 use super::kerberos::Realm;
-use super::observers::{host, master, metric};
+use super::observers::{host, master, metric, start_observers_last};
 use super::revocation::Authority;
 use super::tls::{client, client_that, golden};
 
@@ -440,8 +440,7 @@ fn observers_learn_from_followers_by_tls() {
     let port = Port::free();
     let lines = format!("observerMasterPort={}\nsslQuorum=true\n4lw.commands.whitelist=*\n", port.number);
     let mut ensemble = Ensemble::at(host, 3, 1, &format!("{lines}{ANY_NAME}{}", stores("server.p12")));
-    ensemble.servers.iter_mut().for_each(Server::spawn);
-    ensemble.wait_until_all_serve();
+    start_observers_last(&mut ensemble);
     let master = master(&ensemble, 3);
     assert_ne!(master, ensemble.leader(), "an observer learns from a follower");
     assert_all_take_part(&ensemble, "by");
