@@ -15,13 +15,15 @@ const START_INSTRUMENTATION: usize = DUMP_STATS + 4;
 
 /// glibc copies large blocks with one `rep` instruction, which callgrind would count once for each byte.
 const TUNABLES: &str = "glibc.cpu.x86_rep_movsb_threshold=0x7fffffff:glibc.cpu.x86_rep_stosb_threshold=0x7fffffff";
+/// Stops jemalloc from trimming the cache of a thread. That depends on the clock, and can fall into any operation.
+const ALLOCATOR_OPTIONS: &str = "tcache_gc_incr_bytes:1099511627776";
 
 /// Runs `program` under callgrind, which writes all counts to `profile`.
 pub fn command(program: &Path, profile: &Path) -> Command {
     let mut command = Command::new("valgrind");
     command.args(["--tool=callgrind", "--quiet", "--instr-atstart=no", "--collect-atstart=no"]);
     command.args(["--combine-dumps=yes"]).arg(format!("--callgrind-out-file={}", profile.display()));
-    command.arg(program).env("GLIBC_TUNABLES", TUNABLES);
+    command.arg(program).env("GLIBC_TUNABLES", TUNABLES).env("_RJEM_MALLOC_CONF", ALLOCATOR_OPTIONS);
     command
 }
 
