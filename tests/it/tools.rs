@@ -522,12 +522,25 @@ fn a_busy_log_is_whole() {
             })
         })
         .collect();
+    let dump = || run(log_tool(&["dump", "--type", "delete", text(&server.log_dir())]));
     for _ in 0..30 {
         ends_with(0, log_tool(&["verify", text(&server.log_dir())]));
-        ends_with(0, log_tool(&["dump", "--type", "delete", text(&server.log_dir())]));
+        let Said { code, err, .. } = dump();
+        // The server may overtake a slow dump. What that has missed must then be gone from the log.
+        if code != Some(0) && !err.contains("recycled") {
+            assert!(code == Some(1) && err.contains("the transactions between"), "{code:?}: {err}");
+            let later = dump().err;
+            assert!(zxid_after("begins with ", &later) > zxid_after("between ", &err), "{err}{later}");
+        }
     }
     is_over.store(true, Ordering::Relaxed);
     writers.into_iter().for_each(|writer| writer.join().unwrap());
+}
+
+/// The zxid that follows the first occurrence of `words` in a message.
+fn zxid_after(words: &str, message: &str) -> Option<i64> {
+    let digits = message.split_once(&format!("{words}0x"))?.1.split(' ').next()?;
+    i64::from_str_radix(digits, 16).ok()
 }
 
 /// Ends the process when it is dropped.
