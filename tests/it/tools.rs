@@ -526,11 +526,11 @@ fn a_busy_log_is_whole() {
     for _ in 0..30 {
         ends_with(0, log_tool(&["verify", text(&server.log_dir())]));
         let Said { code, err, .. } = dump();
+        assert!(matches!(code, Some(0 | 1)), "{code:?}: {err}");
         // The server may overtake a slow dump. What that has missed must then be gone from the log.
-        if code != Some(0) && !err.contains("recycled") {
-            assert!(code == Some(1) && err.contains("the transactions between"), "{code:?}: {err}");
-            let later = dump().err;
-            assert!(zxid_after("begins with ", &later) > zxid_after("between ", &err), "{err}{later}");
+        if code == Some(1) && !err.contains("recycled") {
+            let (gap, later) = (zxid_after("between ", &err), dump().err);
+            assert!(gap.is_some() && zxid_after("begins with ", &later) > gap, "{err}{later}");
         }
     }
     is_over.store(true, Ordering::Relaxed);
