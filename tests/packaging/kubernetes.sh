@@ -21,6 +21,12 @@ if [ -e /sys/fs/cgroup/cgroup.type ]; then
     echo "SKIPPED: the node needs the root of cgroup v2. Start this container with --cgroupns=host"
     exit $skip_code
 fi
+for path in "$repo" "$PEERS_DIR" "${TMPDIR:-/tmp}"; do
+    if [[ $(realpath "$path") == /var/* ]]; then
+        echo "SKIPPED: the node has a /var of its own, which would hide $path"
+        exit $skip_code
+    fi
+done
 
 [ -n "${RINGKEEPER_TEST_PACKAGES:-}" ] ||
     ALLOW_TEST_HOOKS=yes CHECK_IMAGE_SIZE=no "$repo/packaging/build" "$RINGKEEPER_TEST_PROGRAMS" image >/dev/null
