@@ -19,6 +19,7 @@ LIBRARIES = Path("/usr/aarch64-linux-gnu")
 HOST, GUEST = "10.64.0.1", "10.64.0.2"
 # Emulation is slow, and a slow leader must stay the leader.
 START_TIMEOUT_S = 300
+ELECTIONS_MAX = 5
 SETTINGS = ("ringkeeper.leaderTimeoutMs=0", "initLimit=120", "syncLimit=60")
 INIT = f"""#!/bin/busybox sh
 /bin/busybox --install -s /bin
@@ -101,15 +102,25 @@ def write_and_compare(ensemble, name):
     client.close()
 
 
+def make_leader(ensemble, arm):
+    """It has the highest number, but the others elect another server if it takes too long to open its quorum port."""
+    for _ in range(ELECTIONS_MAX):
+        leader = ensemble.wait_until_all_serve()
+        if leader is arm:
+            return
+        print(f"{leader} leads, and restarts", flush=True)
+        leader.restart()
+    raise AssertionError(f"the arm64 server has won none of {ELECTIONS_MAX} elections")
+
+
 def lead_and_follow(ensemble):
     first, second, arm = ensemble.servers
-    # Of two servers without data, the one with the higher number wins.
     arm.start(PROGRAM, ensemble.lines)
     first.start("ringkeeper", ensemble.lines)
-    wait("the arm64 server to lead", lambda: arm.mode() == "leader", START_TIMEOUT_S)
+    wait("the arm64 server to serve", arm.mode, START_TIMEOUT_S)
     assert ("Serving without io_uring" not in arm.output()) == arm.has_io_uring, arm.output()
     second.start("ringkeeper", ensemble.lines)
-    assert ensemble.wait_until_all_serve() is arm
+    make_leader(ensemble, arm)
     write_and_compare(ensemble, "leading")
 
     arm.stop()
