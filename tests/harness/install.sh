@@ -19,6 +19,7 @@
 #   browser      Chromium, for the console
 #   prometheus   Prometheus and promtool, from Debian's package
 #   packages     tools that build and run our packages, and a Debian with systemd and zookeeperd to install them in
+#   testing      a bare Debian testing, with only the packages that the README names
 #   helm         Helm, from conda-forge, and a YAML parser for Python
 #   kubernetes   the programs of a Kubernetes node, from conda-forge, and an image with Apache's server
 #   faults       tools for networks, file systems and clocks
@@ -59,7 +60,7 @@ cargo_auditable_version=0.7.7
 syft_version=1.44.0
 glibc_version=2.28
 
-all_parts=(java java-3.10 old-java kazoo c node clickhouse patroni users-{zookeeper,zookeeper-3.10,curator,kafka,bookkeeper,go} porcupine kerberos certificates browser prometheus packages helm kubernetes faults kernels openssl valgrind fio rust-src rust-minimum arm64)
+all_parts=(java java-3.10 old-java kazoo c node clickhouse patroni users-{zookeeper,zookeeper-3.10,curator,kafka,bookkeeper,go} porcupine kerberos certificates browser prometheus packages testing helm kubernetes faults kernels openssl valgrind fio rust-src rust-minimum arm64)
 # Only on demand: no suite needs them.
 more_parts=(release lint drivers)
 
@@ -86,6 +87,7 @@ debian_packages() {
     browser) printf '%s\n' chromium chromium-driver ;;
     packages) printf '%s\n' debhelper libdeflate-tools mmdebstrap rpm skopeo umoci runc systemd-container ;;
     arm64) printf '%s\n' cpio gcc-aarch64-linux-gnu iproute2 libc6-dev-arm64-cross qemu-system-arm qemu-user-static xz-utils ;;
+    testing) printf '%s\n' debian-archive-keyring iproute2 mmdebstrap ;;
     helm) printf '%s\n' python3 python3-yaml ;;
     kubernetes) printf '%s\n' debhelper iproute2 libdeflate-tools mmdebstrap umoci openssl python3-yaml ;;
     faults) printf '%s\n' iproute2 e2fsprogs btrfs-progs xfsprogs libfaketime strace ;;
@@ -419,6 +421,21 @@ install_debian() {
     printf '%s\n' "$want" >"$root/.complete"
 }
 
+# It is renewed each week, because its purpose is to be current.
+install_debian_testing() {
+    local root=$peers_dir/testing packages want
+    packages=$(grep -oP '`apt install \K[^`]+' "$harness/../../README.md")
+    want="$packages, $(date +%G-%V)"
+    is_current "$root" "$want" && return
+    say "Debian testing with $packages: $root"
+    rm -rf "$root"
+    # The host's settings for downloads, such as a proxy.
+    mmdebstrap --quiet --variant=minbase --include="$packages" --aptopt="$(apt-config dump Acquire)" \
+        --customize-hook='echo 127.0.0.1 localhost >"$1/etc/hosts"' --customize-hook='useradd --root "$1" user' \
+        testing "$root" http://deb.debian.org/debian 9>&-
+    printf '%s\n' "$want" >"$root/.complete"
+}
+
 # Debian's essential packages for both architectures, in which packaging/release installs ours.
 install_clean_roots() {
     local architecture root suite
@@ -640,6 +657,7 @@ fi
 if has_part patroni; then install_patroni; fi
 if has_part prometheus; then install_prometheus; fi
 if has_part packages; then install_debian; fi
+if has_part testing; then install_debian_testing; fi
 if has_part certificates; then install_current_jdk; fi
 if has_part helm; then install_helm; fi
 if has_part kubernetes; then install_kubernetes; fi
