@@ -1,5 +1,5 @@
-# Runs the checks of .ci/run and the due suites on each change, all suites once a week, and packaging/release on each tag
-# of a version. Publishing is left to the owner.
+# Runs the checks of .ci/run and the due suites on each change, and packaging/release on each tag of a version. Once a
+# week, it runs all suites, and builds with the newest stable Rust. Publishing is left to the owner.
 name: ci
 
 on:
@@ -37,18 +37,27 @@ jobs:
       options: --privileged --init --volume /tmp --cgroupns=host
     steps:
       - &checkout
-        uses: actions/checkout@v4
+        uses: actions/checkout@v7
         with:
           # .ci/lint and the suite `upgrade` read the history.
           fetch-depth: 0
       - &prepare
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && apt-get -qq update
       - &micromamba
-        uses: mamba-org/setup-micromamba@v2
+        uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: rustup component add clippy rustfmt && apt-get -qq install -y iproute2
       - run: .ci/run ${{ matrix.steps }}
+
+  newest-rust:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    steps:
+      - *checkout
+      - run: rustup toolchain install stable --profile minimal --no-self-update
+      - run: cargo +stable build --locked --workspace --all-targets
 
   build:
     runs-on: ubuntu-24.04
@@ -66,7 +75,7 @@ jobs:
           others=$(tests/run --list next "$GROUP" | awk '$2 != "usual" { printf ", \"%s\"", $1 }')
           echo "suites=[\"usual\"$others]" >>"$GITHUB_OUTPUT"
       - run: tests/harness/build.sh programs
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: programs
           path: target/tested/bin
@@ -86,7 +95,7 @@ jobs:
       - *checkout
       - *prepare
       - *micromamba
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: programs
           path: target/programs
@@ -105,7 +114,7 @@ jobs:
       - *prepare
       - *micromamba
       - run: packaging/release --pgo
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ringkeeper-${{ github.ref_name }}
           path: target/dist
