@@ -78,7 +78,7 @@ def work(
                 else:
                     attempt = Attempt(*pool.map(Side.run, sides, [varied] * 2, shapes))
                 attempts.append(attempt)
-                if any(isinstance(it, str) for it in attempt) or (not spoiled(attempt) and worse(schedule, attempt)):
+                if not attempt.has_counts or (not spoiled(schedule, attempt) and worse(schedule, attempt)):
                     keep_evidence(evidence / str(schedule) / str(len(attempts)), attempt, sides)
             results.append(report.Result(schedule, outcome, attempts))
             print(report.summary(results[-1]) + "\n", end="", flush=True)
@@ -121,7 +121,7 @@ def main() -> int:
         return 1
     if len(by_outcome[Outcome.OK]) == len(results):
         shutil.rmtree(evidence)
-    return SKIP_CODE if len(by_outcome[Outcome.SPOILED]) == len(results) else 0
+    return SKIP_CODE if by_outcome[Outcome.SPOILED] or not results else 0
 
 
 if __name__ == "__main__":

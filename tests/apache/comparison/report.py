@@ -34,7 +34,7 @@ class Result(NamedTuple):
     @property
     def shown(self) -> Attempt | None:
         """The attempt for the table: the last one that agrees with the outcome."""
-        usable = [it for it in self.attempts if not spoiled(it) and it.has_counts]
+        usable = [it for it in self.attempts if not spoiled(self.schedule, it) and it.has_counts]
         agreeing = [it for it in usable if bool(worse(self.schedule, it)) == (self.outcome is Outcome.WORSE)]
         return (agreeing or usable or [None])[-1]
 
@@ -42,7 +42,7 @@ class Result(NamedTuple):
 def summary(result: Result) -> str:
     lines = [f"{result.outcome.value:8} {result.schedule}"]
     for attempt in result.attempts:
-        if reason := spoiled(attempt):
+        if reason := spoiled(result.schedule, attempt):
             lines.append(f"spoiled: {reason}")
             continue
         if attempt.has_counts:

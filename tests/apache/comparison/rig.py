@@ -4,6 +4,7 @@ import functools
 import itertools
 import os
 import shutil
+import signal
 import subprocess
 from pathlib import Path
 
@@ -23,6 +24,14 @@ KEYS = itertools.count(1)
 class RigMember(Member):
     """A server whose flushes are slow while the file `slow_file` exists."""
 
+    crashed_earlier = False
+
+    @property
+    def has_crashed(self) -> bool:
+        """Whether ringkeeper has ever ended by itself, even if a fault has started it again since."""
+        has_ended = self.process is not None and self.process.poll() is not None
+        return self.crashed_earlier or (has_ended and self.kind != APACHE)
+
     @property
     def slow_file(self) -> Path:
         return self.directory / "slow"
@@ -37,6 +46,10 @@ class RigMember(Member):
         library = os.environ["SLOW_FLUSH_LIBRARY"]
         # Linux shares the CPU between sessions first, so a starting JVM then delays the other servers less.
         super().spawn(["setsid", "env", f"LD_PRELOAD={library}", f"SLOW_FLUSH_FILE={self.slow_file}", *command])
+
+    def stop(self, how: signal.Signals = signal.SIGKILL) -> None:
+        self.crashed_earlier = self.has_crashed
+        super().stop(how)
 
     def step_down(self) -> None:
         """Resets the followers' links until this leader notices. After a restart, its JVM would be slow."""

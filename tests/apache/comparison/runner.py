@@ -45,6 +45,8 @@ class Side:
                 result = self._observe(scene, run)
         except (AssertionError, EOFError, OSError, KazooException, KazooTimeoutError) as error:
             result = repr(error) if scene and scene.began else Unprepared(repr(error))
+        if crashed := [str(member) for member in log_ends if member.has_crashed]:
+            result = f"crashed: {', '.join(crashed)}"
         logs = logs_since(log_ends)
         self.logs = {f"rank{rank}-id{member.number}": logs[member] for rank, member in enumerate(members)}
         if isinstance(result, str) or not rig.is_reusable:

@@ -37,7 +37,7 @@ class Worse(unittest.TestCase):
 
     def test_two_holders_are_allowed_only_beside_apache(self) -> None:
         overlap = Counts(overlaps={SHORT: 1})
-        self.check("blackout:5:three", overlap, overlap, "overlaps")
+        self.check("blackout:5:three", overlap, overlap, "failure")
         self.check("blackout:5:apache-leads", overlap, overlap)
         self.check("blackout:5:apache-leads", Counts(), overlap, "overlaps")
 
@@ -81,6 +81,16 @@ class Decide(unittest.TestCase):
 
     def test_a_lost_write_counts_also_in_a_starved_attempt(self) -> None:
         self.check(Outcome.WORSE, Attempt("no leader", Counts(stall_s=1, bad_writes=["lost"])))
+
+    def test_a_stall_excuses_only_an_overlap_that_is_no_longer(self) -> None:
+        self.check(Outcome.WORSE, without_apache(Counts(stall_s=0.26, overlaps={SHORT: 5})))
+        self.check(Outcome.WORSE, without_apache(Counts(stall_s=1, overlaps={SHORT: 0.5, LONG: 1.01})))
+        self.check(Outcome.OK, without_apache(Counts(stall_s=1, overlaps={SHORT: 1})), self.GOOD)
+
+    def test_apaches_side_excuses_no_overlap_and_no_crash(self) -> None:
+        for apache in ("no leader", Counts(stall_s=9)):
+            for ours in (Counts(overlaps={SHORT: 1}), "server 1 ended"):
+                self.check(Outcome.WORSE, Attempt(apache, ours))
 
     def test_without_apache_only_writes_and_locks_count(self) -> None:
         self.check(Outcome.OK, without_apache(Counts(expired=[LONG], outage_s=9)))

@@ -46,7 +46,7 @@ class Outcome(enum.Enum):
 
 
 class Unprepared(str):
-    """The reason of a side that failed before its fault began."""
+    """The reason of a side that failed before its fault began, although none of its servers crashed."""
 
 
 def without_apache(ours: Counts | str) -> Attempt:
@@ -54,9 +54,20 @@ def without_apache(ours: Counts | str) -> Attempt:
     return Attempt(Counts() if isinstance(ours, str) else ours, ours)
 
 
-def spoiled(attempt: Attempt) -> str | None:
+def violation(schedule: Schedule, ours: Counts | str) -> str | None:
+    """Harm that needs no comparison with Apache, and that a busy machine does not explain."""
+    if isinstance(ours, str):
+        return None if isinstance(ours, Unprepared) else ours
+    # A stalled holder learns of its lost connection later, but only by the length of the stall.
+    overlap_s = max(ours.overlaps.values(), default=0)
+    if overlap_s > ours.stall_s and not SHAPES[schedule.shape].is_mixed:
+        return f"two holders of a lock for {overlap_s:.2f} s"
+    return "; ".join(ours.bad_writes) or None
+
+
+def spoiled(schedule: Schedule, attempt: Attempt) -> str | None:
     """Why this attempt says nothing about ringkeeper."""
-    if isinstance(attempt.ours, Counts) and attempt.ours.bad_writes:
+    if violation(schedule, attempt.ours):
         return None
     if isinstance(attempt.apache, str):
         return f"Apache: {attempt.apache}"
@@ -84,10 +95,8 @@ def compare(schedule: Schedule, apache: Counts, ours: Counts) -> dict[str, tuple
 
 def worse(schedule: Schedule, attempt: Attempt) -> dict[str, str]:
     """The counts in which ringkeeper was worse, each with a description. The attempt must not be spoiled."""
-    if isinstance(attempt.ours, str):
-        return {"failure": attempt.ours}
-    if attempt.ours.bad_writes:
-        return {"failure": "; ".join(attempt.ours.bad_writes)}
+    if reason := violation(schedule, attempt.ours):
+        return {"failure": reason}
     return {
         name: f"{round(own, 2):g} against {round(other, 2):g}"
         for name, (own, other, tolerance) in compare(schedule, *attempt).items()
@@ -104,7 +113,7 @@ def beyond_apaches_worst(schedule: Schedule, attempts: list[Attempt], name: str)
 
 def decide(schedule: Schedule, attempts: list[Attempt]) -> Outcome | None:
     """`None` asks for another attempt."""
-    usable = [attempt for attempt in attempts if not spoiled(attempt)]
+    usable = [attempt for attempt in attempts if not spoiled(schedule, attempt)]
     times = collections.Counter(name for attempt in usable for name in worse(schedule, attempt))
     needed, attempts_max = VOTES_WITH_LOSS if schedule.kind == "packet-loss" else VOTES
     lost = [name for name, count in times.items() if count >= needed]
