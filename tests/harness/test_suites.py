@@ -71,6 +71,12 @@ class Runner(unittest.TestCase):
         self.assertEqual(self.shell("tests/run --list all | grep flaky | cut -d ' ' -f 1"), "racy\n")
         self.assertEqual(self.results("--no-skips skips", code=1), {"skips": "FAILED"})
 
+    def test_a_suite_with_a_skipped_test_records_no_pass(self):
+        self.add("partly", "echo a_test >$RINGKEEPER_TEST_SKIP_LOG")
+        self.assertEqual(self.results("partly"), {"partly": "skipped"})
+        self.assertEqual(self.listed("due"), ["partly"])
+        self.assertEqual(self.results("--no-skips partly", code=1), {"partly": "FAILED"})
+
     def test_a_pass_lasts_until_its_paths_change(self):
         self.add("good")
         self.shell("tests/run good; tests/run good; [ $(wc -l <tests/passes) = 2 ]; touch unrelated")
