@@ -31,12 +31,15 @@ pub enum Plant {
     Timeout,
     /// A reply has an extra byte.
     Trailing,
+    /// Like `timeout`, but only in the first run of the first script.
+    Once,
 }
 
 impl Plant {
     /// Adds the error wherever it is possible.
-    pub fn apply(self, trace: &mut Trace) {
+    pub fn apply(self, trace: &mut Trace, is_first_run: bool) {
         match self {
+            Plant::Once if is_first_run => Plant::Timeout.apply(trace, is_first_run),
             Plant::NoEvent => trace.entries.retain(|entry| !is_deletion(&entry.what)),
             Plant::StaysOpen => trace.entries.retain(|entry| entry.what != What::Closed),
             Plant::LateEvent => late_events(&mut trace.entries),

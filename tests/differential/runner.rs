@@ -36,7 +36,7 @@ use crate::script::Step;
 /// Most differences that are reported. Further ones most likely have the same cause.
 const REPORTS_MAX: usize = 8;
 
-/// How often a difference in a script with exact zxids must repeat.
+/// How often a difference in the distances of zxids must repeat.
 const RETRIES: usize = 3;
 
 /// How often the left server runs a script again, to find out whether it may also answer like the right one.
@@ -98,6 +98,13 @@ struct Case {
     name: String,
     steps: Vec<Step>,
     zxids: Zxids,
+}
+
+/// What one server answered in one run of a script.
+struct Answers {
+    trace: run::Trace,
+    /// The znode below which the script ran.
+    root: String,
 }
 
 /// The servers and the results so far.
@@ -219,54 +226,60 @@ impl Runner {
     }
 
     fn check(&self, case: &Case) -> io::Result<()> {
-        let (left, mut right) = self.both(&case.steps, case.zxids)?;
-        if difference(&left, &right).is_some() {
-            // A session of an earlier script may have expired in between, which uses a zxid. That does not repeat.
-            for _ in 0..if case.zxids == Zxids::Distance { RETRIES } else { 0 } {
-                let (left, right) = self.both(&case.steps, case.zxids)?;
-                if difference(&left, &right).is_none() {
-                    return Ok(());
-                }
+        let (mut left, mut right) = self.run_both(&case.steps)?;
+        let agree = |left: &Answers, right: &Answers, zxids| {
+            let (left, right) = comparable(&case.steps, left, right, zxids);
+            difference(&left, &right).is_none()
+        };
+        // A session of an earlier script may have expired in between, which uses a zxid. That does not repeat, and it
+        // changes only the distances of zxids.
+        for _ in 0..RETRIES {
+            if agree(&left, &right, case.zxids) || !agree(&left, &right, Zxids::Own) {
+                break;
             }
-            // Some answers of an Apache server depend on chance, such as whether the last reply on a closing connection
-            // arrives. It is enough if it sometimes answers like the right one.
-            for _ in 0..LEFT_AGAIN {
-                let (mut again, _) = self.one(self.options.left, &case.steps, case.zxids)?;
-                leave_out_restored(&case.steps, &mut again, &mut right);
-                if difference(&again, &right).is_none() {
-                    self.chances.fetch_add(1, Ordering::Relaxed);
-                    println!("answered by chance: {}", case.name);
-                    return Ok(());
-                }
+            println!("repeated, because only the distances of zxids differ: {}", case.name);
+            (left, right) = self.run_both(&case.steps)?;
+        }
+        if agree(&left, &right, case.zxids) {
+            return Ok(());
+        }
+        // Some answers of an Apache server depend on chance, such as whether the last reply on a closing connection
+        // arrives. It is enough if it sometimes answers like the right one.
+        for _ in 0..LEFT_AGAIN {
+            if agree(&self.run_one(self.options.left, &case.steps)?, &right, case.zxids) {
+                self.chances.fetch_add(1, Ordering::Relaxed);
+                println!("answered by chance: {}", case.name);
+                return Ok(());
             }
-            let _turn = self.report.lock().expect("no thread panics while it holds the lock");
-            if self.differences.fetch_add(1, Ordering::Relaxed) < REPORTS_MAX {
-                self.report(case, &left, &right);
-            }
+        }
+        let _turn = self.report.lock().expect("no thread panics while it holds the lock");
+        if self.differences.fetch_add(1, Ordering::Relaxed) < REPORTS_MAX {
+            let (left, right) = comparable(&case.steps, &left, &right, case.zxids);
+            self.report(case, &left, &right);
         }
         Ok(())
     }
 
-    /// The answers of both servers to a script.
+    /// The answers of both servers to a script, as lines that must be equal.
     fn both(&self, steps: &[Step], zxids: Zxids) -> io::Result<(Vec<Line>, Vec<Line>)> {
-        let (mut left, requests) = self.one(self.options.left, steps, zxids)?;
-        let (mut right, _) = self.one(self.options.right, steps, zxids)?;
-        leave_out_restored(steps, &mut left, &mut right);
-        self.requests.fetch_add(requests, Ordering::Relaxed);
+        let (left, right) = self.run_both(steps)?;
+        Ok(comparable(steps, &left, &right, zxids))
+    }
+
+    fn run_both(&self, steps: &[Step]) -> io::Result<(Answers, Answers)> {
+        let left = self.run_one(self.options.left, steps)?;
+        let mut right = self.run_one(self.options.right, steps)?;
+        let is_first = self.requests.fetch_add(left.trace.requests, Ordering::Relaxed) == 0;
+        if let Some(plant) = self.options.plant {
+            plant.apply(&mut right.trace, is_first);
+        }
         Ok((left, right))
     }
 
-    /// The answers of one server to a script, and the number of requests.
-    fn one(&self, server: SocketAddr, steps: &[Step], zxids: Zxids) -> io::Result<(Vec<Line>, usize)> {
+    fn run_one(&self, server: SocketAddr, steps: &[Step]) -> io::Result<Answers> {
         let number = self.first_root + self.runs.fetch_add(1, Ordering::Relaxed);
         let root = format!("/d{:08}", number % 100_000_000);
-        let mut trace = run::run(server, steps, &root)?;
-        if server == self.options.right
-            && let Some(plant) = self.options.plant
-        {
-            plant.apply(&mut trace);
-        }
-        Ok((rename::lines(&trace, &root, zxids), trace.requests))
+        Ok(Answers { trace: run::run(server, steps, &root)?, root })
     }
 
     fn report(&self, case: &Case, left: &[Line], right: &[Line]) {
@@ -291,6 +304,12 @@ impl Runner {
             }
         }
     }
+}
+
+fn comparable(steps: &[Step], left: &Answers, right: &Answers, zxids: Zxids) -> (Vec<Line>, Vec<Line>) {
+    let [mut left, mut right] = [left, right].map(|answers| rename::lines(&answers.trace, &answers.root, zxids));
+    leave_out_restored(steps, &mut left, &mut right);
+    (left, right)
 }
 
 /// Leaves out three kinds of events that only one server sends when a client sets its watches again:
