@@ -18,6 +18,8 @@ import uuid
 from proxy import Proxy, chunks
 
 WAIT_SECONDS_MAX = 20
+# For a command that changes all imported znodes. Its time depends on the disk and on the load of the machine.
+WORK_SECONDS_MAX = 300
 # The number of znodes that an import creates at once. Each of them causes an event.
 BURST = 2000
 # A proxy passes on so many bytes of answers, then waits for longer than the shell works without a progress bar.
@@ -42,12 +44,12 @@ class Terminal:
         self.seen = ""
         os.write(self._terminal, text.encode())
 
-    def wait_for(self, text):
+    def wait_for(self, text, seconds=WAIT_SECONDS_MAX):
         """Waits until the output contains the text. Escape sequences do not count."""
-        deadline = time.monotonic() + WAIT_SECONDS_MAX
+        deadline = time.monotonic() + seconds
         while text not in ESCAPE.sub("", self.seen):
             if not select.select([self._terminal], [], [], max(0, deadline - time.monotonic()))[0]:
-                sys.exit(f"FAIL terminal: no {text!r} within {WAIT_SECONDS_MAX} s, but {self.seen!r}")
+                sys.exit(f"FAIL terminal: no {text!r} within {seconds} s, but {self.seen!r}")
             try:
                 data = os.read(self._terminal, 65536)
             except OSError:
@@ -180,7 +182,7 @@ def main():
             shell.wait_for("0] ")
             shell.type(f"{command}\r")
             shell.wait_for(" znodes, ")
-            shell.wait_for("1] ")
+            shell.wait_for("1] ", WORK_SECONDS_MAX)
             check(shell.quit() == 0, f"the shell does not end well after {command}")
 
         # A terminal that cannot move the cursor. Of several servers, the prompt names only one.

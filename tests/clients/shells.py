@@ -15,6 +15,9 @@ Each script runs in one shell, and then in the other. The word `shells` stands f
 different in each run. Standard output, standard error and the exit code of each step must be identical. So must the
 watch events of each session, in the same order.
 
+Apache's shell prints events from a separate thread. That thread also completes `sync`, so a script uses this command to
+wait for all earlier events.
+
 Zxids, times and session ids differ between runs, so they are masked. Two documented differences are masked too: the
 version, and ringkeeper's additional commands in the usage text (docs/tools.md).
 
@@ -34,7 +37,6 @@ import time
 import uuid
 
 WAIT_SECONDS_MAX = 20
-ATTEMPTS_MAX = 3
 
 # These two commands follow each command. They mark the end of its output: the first one on standard output, the second
 # one on standard error.
@@ -46,6 +48,9 @@ USAGE = "ZooKeeper -server host:port"
 # Apache's shell prints two lines for an event. Another thread may print a line between them.
 HEADING = "\nWATCHER::\n"
 EVENT = re.compile(r"\n(WatchedEvent [^\n]*)\n")
+# Apache's shell exits without waiting for the thread that prints events. So the last event may be missing or cut off.
+AT_QUIT = re.compile(rb"\nWATCHER::\n?(\nWatchedEvent state:Closed [^\n]*\n?)?\Z")
+CUT_EVENT = re.compile(r"\n(WATCHER::|WatchedEvent [^\n]*)\Z")
 
 
 class Failure(Exception):
@@ -88,7 +93,8 @@ class Session:
         self.events = []
         self.headings = 0
         self._awaited = 0
-        self._until(lambda: "SyncConnected" in self._out.decode())
+        # Two threads print the last line of the greeting and the first event, in any order.
+        self._until(lambda: b"JLine support is disabled\n" in self._out and EVENT.search(self._out.decode()))
         self.greeting = self._take()
 
     def _until(self, condition):
@@ -123,6 +129,7 @@ class Session:
         if text == "quit":
             self._process.stdin.close()
             self._until(lambda: False)
+            self._out = AT_QUIT.sub(b"", self._out)
             return *self._take(), self._process.wait(WAIT_SECONDS_MAX)
         self._process.stdin.write(MARKS)
         self._process.stdin.flush()
@@ -135,8 +142,8 @@ class Session:
     def event(self):
         self._awaited += 1
         self._until(lambda: len(self.events) + len(EVENT.findall(self._out.decode())) > self._awaited)
-        out, err = self._take()
-        return out, err, None
+        # The output may end within the next event, so the next command takes it.
+        return "", "", None
 
     def close(self):
         self._process.kill()
@@ -157,7 +164,7 @@ class Shell:
     def once(self, chroot, words):
         done = subprocess.run(self._at(chroot) + words, stdin=subprocess.DEVNULL, capture_output=True,
                               timeout=WAIT_SECONDS_MAX, check=False, env=environment())
-        out = done.stdout.decode()
+        out = CUT_EVENT.sub("", done.stdout.decode())
         # Events are ignored here: Java's shell does not always print the first one before the command ends.
         return mask(without_events(out)), mask(done.stderr.decode()), done.returncode
 
@@ -246,12 +253,7 @@ def main():
 
     failed = 0
     for path in options.scripts:
-        # Apache's shell prints events from a separate thread. So an event may split an answer, or be missing at the
-        # end. Such a difference disappears when the script runs again, but a real one does not.
-        for attempt in range(ATTEMPTS_MAX):
-            differences = play(shells, path, options.show)
-            if not differences:
-                break
+        differences = play(shells, path, options.show)
         failed += len(differences)
         for difference in differences:
             print(difference)
