@@ -14,6 +14,8 @@ from typing import NamedTuple
 REPO = Path(__file__).resolve().parents[2]
 PASSES = REPO / "tests/passes"
 TIERS = ("usual", "safety", "other")
+# A change of these makes every suite due. A narrower choice for each suite would miss dependencies.
+COMMON_PATHS = ("src", "tools", "build.rs", "Cargo.toml", "Cargo.lock", ".cargo", "tests/harness", "tests/testkit")
 # The limit of one suite, and of the group `next`.
 MINUTES_MAX = 25
 # The builds that `cargo test` and the usual suites do not leave behind.
@@ -39,7 +41,7 @@ class Suite:
     tier: str
     minutes: float
     command: str
-    paths: Sequence[str]
+    paths: Sequence[str] = ()
     needs: Sequence[str] = ()
     builds: Sequence[str] = ("programs",)
     parallel: bool = False
@@ -48,7 +50,8 @@ class Suite:
 
     @functools.cached_property
     def digest(self) -> str:
-        files = git("ls-files", "--stage", "--", *self.paths) + git("status", "--porcelain", "--", *self.paths)
+        paths = (*COMMON_PATHS, *self.paths)
+        files = git("ls-files", "--stage", "--", *paths) + git("status", "--porcelain", "--", *paths)
         return hashlib.sha256((self.command + files).encode()).hexdigest()[:12]
 
     @property

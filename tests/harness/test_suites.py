@@ -87,6 +87,12 @@ class Runner(unittest.TestCase):
         self.commit()
         self.assertEqual(self.listed("due"), ["good"])
 
+    def test_any_source_makes_each_suite_due(self):
+        self.add("good")
+        self.shell("tests/run good; mkdir src; touch src/any.rs")
+        self.commit()
+        self.assertEqual(self.listed("due"), ["good"])
+
     def test_no_record_unless_the_commit_was_tested(self):
         self.add("good")
         self.add("edits", "touch new")
