@@ -7,6 +7,7 @@ Figures that depend on time or on the program are compared by type only: see FRE
 
 import http.client
 import json
+import pathlib
 import re
 import sys
 
@@ -119,10 +120,22 @@ def populate(clients):
     return [watcher, other]
 
 
+def check_relabelling(text):
+    """The manual's rule for Apache 3.10 must rename all of Apache's counters, and nothing else."""
+    page = (pathlib.Path(__file__).parents[2] / "docs/monitoring.md").read_text()
+    rule = re.sub(r"\\\n *", "", re.search(r'regex: "([^"]+)"', page)[1])
+    counters = set(re.findall(r"(?m)^# TYPE (\w+) counter$", text))
+    wanted = {name for name in counters if not re.match("ringkeeper_|.*_total$", name)}
+    renamed = {name for name in counters | set(re.findall(r"(?m)^\w+", text)) if re.fullmatch(rule, name)}
+    if not wanted or renamed != wanted:
+        fail(f"the rule in monitoring.md is wrong for {sorted(renamed ^ wanted)}")
+
+
 def metrics(address):
     status, kind, text = ask(address, "/metrics")
     if (status, kind) != (200, "text/plain; version=0.0.4; charset=utf-8"):
         fail(f"/metrics: {status} {kind}")
+    check_relabelling(text)
     samples = {}
     for line in text.splitlines():
         if line.startswith("#"):
