@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Runs the concurrent tests of all unsafe code under ThreadSanitizer and AddressSanitizer. Then checks that ThreadSanitizer
+# Runs the concurrent tests of unsafe code under ThreadSanitizer and AddressSanitizer. Then checks that ThreadSanitizer
 # reports a planted use after free. AddressSanitizer would need the exact interleaving to find that one.
-# The hooks for jemalloc (prefault.rs) are left out, because the sanitizers replace the allocator.
+# The hooks for jemalloc (prefault.rs) are left out, because the sanitizers replace the allocator. The Kerberos
+# binding (gssapi.rs) is not covered either.
 #
 # Sanitizers are unstable options of the compiler, and need an instrumented standard library, so they need its source.
 set -euo pipefail
