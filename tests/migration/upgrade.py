@@ -2,8 +2,10 @@
 
 import logging
 import os
+import re
 import shutil
 import signal
+import subprocess
 import sys
 import tempfile
 import threading
@@ -13,7 +15,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionLoss
 from lost import assert_kept
 from partitions import ensemble
-from servers import leader_of, wait
+from servers import Server, leader_of, wait
 
 WRITERS = 6
 # Writes of one client that are in flight together.
@@ -57,6 +59,32 @@ class Writer(threading.Thread):
         assert_kept(client.exists(f"{self.path}-alive") is not None, f"the session of {self.path} has expired")
 
 
+class Backup:
+    """The backup of one member, which the tool of that member's current release continues."""
+
+    def __init__(self, root, member):
+        self.root, self.directory, self.member = root, root / "backup", member
+        # For the last zxid of each run: the znodes that were acknowledged before it, by parent.
+        self.states = {}
+
+    def take(self, writers):
+        acknowledged = {writer.path: set(writer.acknowledged) for writer in writers}
+        # The session's start and end are writes, so the member has then flushed all earlier ones.
+        connect(self.member.address()).stop()
+        command = [f"{self.member.kind}-snapshot", "backup", "-o", self.directory, self.member.data]
+        self.states[re.search(r"checked, up to (\w+)", subprocess.check_output(command, text=True))[1]] = acknowledged
+
+    def check(self, program):
+        for zxid, acknowledged in self.states.items():
+            server = Server(self.root / zxid)
+            subprocess.check_call([f"{program}-snapshot", "restore", "--at", zxid, "-o", server.data, self.directory])
+            with server.start(program):
+                client = server.client()
+                for path, names in acknowledged.items():
+                    assert_kept(names <= set(client.get_children(path)), f"the backup lacks writes at {zxid}")
+                client.stop()
+
+
 def main():
     logging.getLogger("kazoo").setLevel(logging.CRITICAL)
     released, new = os.path.abspath(sys.argv[1]), os.environ["RINGKEEPER"]
@@ -76,12 +104,16 @@ def main():
             member.restart()
             return leader_of(members)
 
+        backup = Backup(root, members[0])
+        wait_for_writes()
+        backup.take(writers)
         for program in (new, released):
             for member in members:
                 member.kind = program
                 # Each mixture of releases also gets a failover.
                 leader = restart(restart(member, signal.SIGTERM), signal.SIGKILL)
                 print(f"server {member.number} is {'new' if program is new else 'released'}, {leader.number} leads")
+                backup.take(writers)
         for writer in writers:
             writer.done.set()
             writer.join()
@@ -93,6 +125,7 @@ def main():
             client.stop()
         count = sum(len(writer.acknowledged) for writer in writers)
         print(f"{count} acknowledged writes are on all servers, once and in order")
+    backup.check(new)
     shutil.rmtree(root)
 
 

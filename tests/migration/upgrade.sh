@@ -1,14 +1,16 @@
 #!/usr/bin/env bash
 # Upgrades three servers from an earlier release by a rolling restart under load, and goes back. After each step, the
-# leader is killed. No write and no session may be lost. Needs root.
+# leader is killed. No write and no session may be lost. One backup continues through all steps, and each of its states
+# must restore. Needs root.
 #
 #   upgrade.sh [PROGRAM]
 #
-# PROGRAM is the `ringkeeper` of that release. Without it, the script builds the last release from the git history, once.
+# PROGRAM is the `ringkeeper` of that release, with its `ringkeeper-snapshot` beside it. Without it, the script builds
+# the last release from the git history, once.
 set -euo pipefail
 
 # The commit of the last release.
-released=0997a88c
+released=6ad1e699
 
 . "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 mkdir -p "$PEERS_DIR/tmp"
@@ -20,9 +22,9 @@ build_release() (
     cd "$source"
     # The load is light, so the time of the build matters more than the speed of the server.
     export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_OPT_LEVEL=0
-    cargo build --quiet --locked --bin ringkeeper --target-dir target
+    cargo build --quiet --locked --bin ringkeeper --bin ringkeeper-snapshot --target-dir target
     mkdir -p "${program%/*}"
-    mv target/debug/ringkeeper "$program"
+    mv target/debug/ringkeeper{-snapshot,} "${program%/*}"
 )
 
 program=${1:-$(realpath "$PEERS_DIR")/ringkeeper-$released/ringkeeper}
