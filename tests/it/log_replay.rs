@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use ringkeeper_core::proto::client::AclList;
+use ringkeeper_core::proto::client::{Acl, AclList, Id, perms};
 use ringkeeper_core::proto::op::OpCode;
 use ringkeeper_testkit::*;
 use serde_json::Value;
@@ -121,4 +121,81 @@ fn a_foreign_write_in_a_copy_is_a_fault() {
     });
     let said = replay.join().unwrap();
     assert!(said.contains("GetData of /early") && said.contains("other data"), "{said}");
+}
+
+/// Everybody may do everything except reading.
+fn unreadable() -> AclList {
+    AclList::new(vec![Acl { perms: perms::ALL & !perms::READ, id: Id::new("world", "anyone") }])
+}
+
+/// Replays a source, and returns the target with the root of the kept copy.
+fn replayed(source: &Server, options: &str) -> (Server, String) {
+    let target = Server::run("");
+    latency(&format!("replay {} --servers {} --keep {options}", source.log_dir().display(), target.address()), 0);
+    let (runs, _) = target.client().call(&children("/ringkeeper-latency", false)).children();
+    (target, format!("/ringkeeper-latency/{}/copy-1", runs[0]))
+}
+
+fn has_logged(server: &Server, text: &str) -> bool {
+    segments(&server.log_dir()).iter().any(|file| String::from_utf8_lossy(&fs::read(file).unwrap()).contains(text))
+}
+
+#[test]
+fn no_protected_value_reaches_the_target() {
+    let secret = Some(&b"secret"[..]);
+    let protected = |path| create_as(OpCode::Create as i32, path, secret, &unreadable(), PERSISTENT);
+    let mut source = Server::run("");
+    source.client().call(&multi(&[protected("/old"), create("/old-open", secret)])).ok();
+    source.stop();
+    fs::remove_file(source.log_dir().join("snapshot.0")).unwrap();
+    source.start();
+    let writes = [
+        set("/old", secret),
+        create("/old/child", secret),
+        set_acl("/old-open", &unreadable()),
+        create("/later", secret),
+        set_acl("/later", &unreadable()),
+        multi(&[protected("/gone"), set("/gone", secret), delete("/gone", -1)]),
+        protected("/opened"),
+        set("/opened", None),
+        set_acl("/opened", &AclList::OPEN),
+        create_as(OpCode::Create as i32, "/older", Some(b"public"), &AclList::read_only(), PERSISTENT),
+    ];
+    let mut client = source.client();
+    writes.iter().for_each(|write| assert_eq!(client.call(write).err, 0));
+
+    let (target, root) = replayed(&source, "--speed max");
+    assert!(has_logged(&target, "public") && !has_logged(&target, "secret"));
+    let value = |path| target.client().call(&get(&format!("{root}{path}"), false)).data().0.unwrap();
+    assert_eq!(["/old", "/old-open", "/later"].map(|path| value(path).len()), [6; 3]);
+    assert_ne!(value("/old"), value("/later"), "the filler does not show that two values are equal");
+}
+
+#[test]
+fn an_acl_on_the_root_protects_values_also_if_the_replay_ends_before_it() {
+    let source = Server::run("");
+    let mut client = source.client();
+    client.call(&multi(&[set("/", Some(b"secret")), create("/early", Some(b"secret"))])).ok();
+    std::thread::sleep(Duration::from_secs(3));
+    client.call(&set_acl("/", &unreadable())).ok();
+    let (target, _) = replayed(&source, "--duration 2");
+    assert!(has_logged(&target, "/early") && !has_logged(&target, "secret"));
+}
+
+#[test]
+fn a_purge_during_the_replay_is_a_fault_of_the_source() {
+    let (mut source, target) = (Server::run(""), Server::run(""));
+    let (mut client, before) = (source.client(), znodes(&target.address()));
+    client.call(&create("/early", None)).ok();
+    std::thread::sleep(Duration::from_secs(3));
+    client.call(&create("/late", None)).ok();
+    source.kill();
+    let replay = format!("replay {} --servers {}", source.log_dir().display(), target.address());
+    let replay = std::thread::spawn(move || latency(&replay, 2));
+    wait_for("the first write", || (znodes(&target.address()) == before + 4).then_some(()));
+    fs::remove_dir_all(source.log_dir()).unwrap();
+    let said = replay.join().unwrap();
+    assert!(said.contains("replay of 2 writes") && said.contains("the source has changed"), "{said}");
+    assert!(!said.contains("replies were wrong"), "{said}");
+    assert_eq!(znodes(&target.address()), before);
 }

@@ -64,7 +64,7 @@ use ringkeeper_tools::say::say;
 
 /// Exit code after a measurement with wrong replies or lost connections.
 const EXIT_FAULTS: u8 = 1;
-/// Exit code if nothing was measured.
+/// Exit code if nothing was measured, or if a file cannot be read or written.
 const EXIT_ERROR: u8 = 2;
 /// Exit code if the results miss a threshold.
 const EXIT_THRESHOLD: u8 = 3;
@@ -112,7 +112,9 @@ fn replay(options: &mut ReplayOptions) -> Result<ExitCode, Box<dyn Error>> {
     options.reporting.check()?;
     let date = begin(&mut options.target)?;
     let (run, outcome) = replay::run(options)?;
-    finish(Results::Run(Box::new(run)), Some(&outcome), (&options.target, &options.reporting), &date)
+    let source_error = run.replay.as_ref().and_then(|replay| replay.source_error.clone());
+    let code = finish(Results::Run(Box::new(run)), Some(&outcome), (&options.target, &options.reporting), &date)?;
+    source_error.map_or(Ok(code), |error| Err(format!("the final state was not compared: {error}").into()))
 }
 
 /// Prepares a benchmark. Returns its date.

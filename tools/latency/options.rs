@@ -47,9 +47,10 @@ Examples:
 pub enum Command {
     /// Send the writes in a data directory of Apache or ringkeeper to any server
     ///
-    /// The program builds the tree of the oldest snapshot that has a log, below --prefix. Then it sends the logged
-    /// writes in their order, checks each reply, compares the final paths and data, and deletes the znodes. It does not
-    /// change the directory. Reads, watches, ACLs, versions and sessions are not reproduced.
+    /// The program builds the tree of the oldest snapshot whose log is complete, below --prefix. Then it sends the
+    /// logged writes in their order, checks each reply, compares the final paths and data, and deletes the znodes. It
+    /// does not change the directory. Reads, watches, ACLs, versions and sessions are not reproduced. Values that ACLs
+    /// protect become filler of the same length; paths stay as they are.
     #[command(after_help = "Example:\n  ringkeeper-latency replay /backup --servers test1:2181 --speed 5 --copies 4")]
     Replay(Box<ReplayOptions>),
     /// Measure this machine without a server: durable writes, and round trips over loopback
@@ -146,7 +147,7 @@ pub struct ReplayOptions {
     /// The directory with logs, if it is another one.
     #[arg(long, value_name = "DIR")]
     pub log: Option<PathBuf>,
-    /// Begin with this snapshot of the directory [default: the oldest one that has a log].
+    /// Begin with this snapshot of the directory [default: the oldest one whose log is complete].
     #[arg(long, value_name = "FILE")]
     pub snapshot: Option<PathBuf>,
     /// A multiple of the recorded pace, or max for full speed. With a pace, latency counts from the time when a write

@@ -9,6 +9,7 @@
 //! together. Each phase has its own sessions, because loading a tree may take longer than their timeout.
 
 mod recording;
+mod redaction;
 mod writes;
 
 use std::error::Error;
@@ -20,6 +21,7 @@ use ringkeeper_core::tree::{DataTree, Tree, Znode};
 use ringkeeper_core::types::Zxid;
 
 use self::recording::Recording;
+use self::redaction::Redaction;
 use self::writes::{Writes, is_internal};
 use crate::clock::{MS_NS, SECOND_NS, now_ns};
 use crate::dial::{Control, Server};
@@ -38,7 +40,7 @@ use crate::worker::{Backlog, Recovery};
 /// Most unanswered requests of a paced replay. Later ones are sent late. Latencies count from the due times.
 const BACKLOG_MAX: usize = 100_000;
 const NOT_REPRODUCED: &str =
-    "reads, watches, ACLs, versions, sessions and their concurrency; all znodes are persistent";
+    "reads, watches, ACLs, protected values, versions, sessions and their concurrency; all znodes are persistent";
 
 /// Errors mean that nothing was measured.
 pub fn run(options: &ReplayOptions) -> Result<(Run, Outcome), Box<dyn Error>> {
@@ -46,12 +48,13 @@ pub fn run(options: &ReplayOptions) -> Result<(Run, Outcome), Box<dyn Error>> {
     // Reading the directory may take long, so check first whether there is a server.
     Control::open(&servers, target.session_timeout)?.close()?;
     let (recording, base) = Recording::open(options)?;
+    let redaction = redaction_for(&recording, base.tree())?;
     let Recording { first, last, transactions, .. } = &recording;
     let seconds = (last.time_ms - first.time_ms) / 1000;
     eprintln!("Replaying {} transactions of {seconds} s, from {first} to {last}", thousands(*transactions as f64));
     let top = SubtreeRoot::make(&servers, target, 0)?;
     let roots = (1..=options.copies).map(|copy| format!("{}/copy-{copy}", top.root)).collect();
-    let mut replayed = Replay { options, servers: &servers, roots, recording }.run(base);
+    let mut replayed = Replay { options, servers: &servers, roots, recording, redaction }.run(base);
     top.end(&servers, target, replayed.as_mut().ok().map(|(outcome, _)| outcome));
     let (outcome, replay) = replayed?;
     let run = Run {
@@ -66,11 +69,23 @@ pub fn run(options: &ReplayOptions) -> Result<(Run, Outcome), Box<dyn Error>> {
     Ok((run, outcome))
 }
 
+/// Reads all ACLs before the first value is sent, also those beyond `--duration`.
+fn redaction_for(recording: &Recording, base: &Tree) -> Result<Redaction, Box<dyn Error>> {
+    let mut redaction = Redaction::default();
+    redaction.add_tree(base);
+    recording.each(|logged| {
+        redaction.add_transaction(&logged.txn);
+        if interrupt::is_requested() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    if interrupt::is_requested() { Err(interrupt::TOO_EARLY.into()) } else { Ok(redaction) }
+}
+
 struct Replay<'a> {
     options: &'a ReplayOptions,
     servers: &'a [Server],
     roots: Vec<String>,
     recording: Recording,
+    redaction: Redaction,
 }
 
 /// The timed phase.
@@ -90,13 +105,13 @@ struct Sender<'a> {
 impl Replay<'_> {
     fn run(&self, base: DataTree) -> Result<(Outcome, Replayed), Box<dyn Error>> {
         let prepare_start_ns = now_ns();
-        let create = |path, znode: Znode<'_>| Request::Create(path, znode.data().map(<[u8]>::to_vec));
+        let create = |path, value, _: Znode<'_>| Request::Create(path, value);
         let (znodes, faults) =
             self.for_each_znode("making the tree", base.tree(), create, || !interrupt::is_requested())?;
         if !faults.is_empty() {
             return Err(format!("making the tree: {}", faults.in_words()).into());
         }
-        let mut writes = Writes::after(base.tree(), self.roots.last().map_or(0, String::len));
+        let mut writes = Writes::after(base.tree(), &self.redaction, self.roots.last().map_or(0, String::len));
         drop(base);
         let prepare_ns = now_ns() - prepare_start_ns;
 
@@ -118,7 +133,11 @@ impl Replay<'_> {
             return Err(why.into());
         }
 
-        let compared = faults.is_empty().then(|| self.compare(last, &mut faults)).flatten();
+        let (compared, source_error) = match faults.is_empty().then(|| self.recording.state_after(last)) {
+            Some(Ok(expected)) => (self.compare(expected.tree(), &mut faults), None),
+            Some(Err(error)) => (None, Some(error.to_string())),
+            None => (None, None),
+        };
         let speed = if let Speed::Times(factor) = self.options.speed { Some(factor) } else { None };
         let replayed = Replayed {
             directory: self.options.directory.display().to_string(),
@@ -130,6 +149,7 @@ impl Replay<'_> {
             left_out,
             znodes,
             compared,
+            source_error,
             not_reproduced: NOT_REPRODUCED.to_owned(),
         };
         let (backlog, recovery) = (speed.map(|_| backlog), Recovery::default());
@@ -152,16 +172,15 @@ impl Replay<'_> {
         Ok((Sender { options, pipeline, start_ns, last, recorded_ms: 0, writes: 0, left_out: 0, backlog }, progress))
     }
 
-    /// Compares each copy with the state after this transaction. If each expected znode exists and has as many children
-    /// as expected, there is no other. Returns the number of znodes, if all were compared.
-    fn compare(&self, last: Zxid, faults: &mut Faults) -> Option<u64> {
-        let verify = |path: String, znode: Znode<'_>| {
+    /// Compares each copy with the source's tree. If each expected znode exists and has as many children as expected,
+    /// there is no other. Returns the number of znodes, if all were compared.
+    fn compare(&self, expected: &Tree, faults: &mut Faults) -> Option<u64> {
+        let verify = |path: String, value: Option<Vec<u8>>, znode: Znode<'_>| {
             let is_replayed = |child: &Znode<'_>| !path.is_empty() || child.name() != b"zookeeper";
             let children = znode.unsorted_children().filter(is_replayed).count();
-            Request::Verify(path, znode.data().unwrap_or_default().to_vec(), children)
+            Request::Verify(path, value.unwrap_or_default(), children)
         };
-        let expected = self.recording.state_after(last);
-        match expected.and_then(|expected| self.for_each_znode("comparing", expected.tree(), verify, || true)) {
+        match self.for_each_znode("comparing", expected, verify, || true) {
             Ok((znodes, found)) => {
                 faults.add(found);
                 Some(znodes)
@@ -174,12 +193,13 @@ impl Replay<'_> {
         }
     }
 
-    /// Sends a request for each znode to all copies, parents first. Returns the number of znodes.
+    /// Sends a request for each znode to all copies, parents first. `request` gets its path and its redacted value.
+    /// Returns the number of znodes.
     fn for_each_znode(
         &self,
         label: &str,
         tree: &Tree,
-        request: impl Fn(String, Znode<'_>) -> Request,
+        request: impl Fn(String, Option<Vec<u8>>, Znode<'_>) -> Request,
         goes_on: impl Fn() -> bool,
     ) -> Result<(u64, Faults), Box<dyn Error>> {
         let (live, mut pipeline) = (Arc::default(), Pipeline::open(self.servers, &self.options.target, &self.roots)?);
@@ -191,7 +211,8 @@ impl Replay<'_> {
         while let Some((path, znode)) = walk.next().filter(|_| goes_on()) {
             let path = String::from_utf8_lossy(path);
             if !is_internal(&path) {
-                pipeline.send_to_all(request(path.into_owned(), znode), BULK_OUTSTANDING, None)?;
+                let value = self.redaction.value(&path, znode.data(), znode.meta().mzxid);
+                pipeline.send_to_all(request(path.into_owned(), value, znode), BULK_OUTSTANDING, None)?;
                 znodes += 1;
             }
         }

@@ -143,11 +143,12 @@ fn replay_lines(replay: &Replayed) -> [String; 4] {
     let Replayed { first, last, recorded_seconds, not_reproduced, .. } = replay;
     let [znodes, left_out] = [replay.znodes, replay.left_out].map(|count| thousands(count as f64));
     let compared = replay.compared.map(|znodes| format!("paths and data of {} znodes", thousands(znodes as f64)));
+    let cause = if replay.source_error.is_some() { "the source has changed" } else { "of the faults" };
     [
         format!("  recording     {first} to {last}, {recorded_seconds:.1} s, on a tree of {znodes} znodes"),
         format!("  left out      {left_out} transactions that have failed, or change only sessions or /zookeeper"),
         format!("  not replayed  {not_reproduced}"),
-        format!("  compared      {}", compared.as_deref().unwrap_or("nothing, because of the faults")),
+        format!("  compared      {}", compared.unwrap_or_else(|| format!("nothing, because {cause}"))),
     ]
 }
 

@@ -184,6 +184,9 @@ pub struct Replayed {
     pub znodes: u64,
     /// Number of znodes at the end, if their paths and data were compared.
     pub compared: Option<u64>,
+    /// Why the source could not give the final state for that comparison.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source_error: Option<String>,
     pub not_reproduced: String,
 }
 

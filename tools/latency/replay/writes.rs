@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use ringkeeper_core::proto::txn::{CreateKind, LoggedTxn, Txn};
+use ringkeeper_core::proto::txn::{CreateKind, LoggedTxn, Txn, TxnHeader};
 use ringkeeper_core::tree::Tree;
 use ringkeeper_core::types::SessionId;
 
+use super::redaction::Redaction;
 use crate::pipeline::Request;
 
 /// Whether this is `/zookeeper` or below it. The server changes these znodes without transactions.
@@ -16,17 +17,18 @@ pub fn is_internal(path: &str) -> bool {
     path.strip_prefix("/zookeeper").is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-pub struct Writes {
+pub struct Writes<'a> {
+    redaction: &'a Redaction,
     root_bytes: usize,
     /// The existing ephemerals. The end of a session does not list them in every log.
     ephemerals: HashMap<SessionId, BTreeSet<String>>,
     owners: HashMap<String, SessionId>,
 }
 
-impl Writes {
+impl<'a> Writes<'a> {
     /// For the transactions after this state. `root_bytes` is the length of the longest root.
-    pub fn after(tree: &Tree, root_bytes: usize) -> Writes {
-        let mut writes = Writes { root_bytes, ephemerals: HashMap::new(), owners: HashMap::new() };
+    pub fn after(tree: &Tree, redaction: &'a Redaction, root_bytes: usize) -> Writes<'a> {
+        let mut writes = Writes { redaction, root_bytes, ephemerals: HashMap::new(), owners: HashMap::new() };
         let mut walk = tree.walk();
         while let Some((path, znode)) = walk.next() {
             let (path, owner) = (String::from_utf8_lossy(path), znode.meta().owner.0);
@@ -41,9 +43,8 @@ impl Writes {
     /// Usually one request. None for a transaction that has failed or changes no znode. Errors: a path that would lead
     /// out of the root.
     pub fn of(&mut self, logged: &LoggedTxn<'_>) -> Result<Vec<Request>, String> {
-        let session = logged.header.session;
         if let Txn::CloseSession { .. } = logged.txn {
-            let paths = self.ephemerals.remove(&session).unwrap_or_default();
+            let paths = self.ephemerals.remove(&logged.header.session).unwrap_or_default();
             for path in &paths {
                 self.owners.remove(path);
             }
@@ -55,26 +56,26 @@ impl Writes {
             if !path.starts_with('/') || path.split('/').any(|name| name == "..") {
                 return Err(format!("the transaction {} has the invalid path {path:?}", logged.header.zxid));
             }
-            parts.extend(self.request(part, if path == "/" { "" } else { path }, session));
+            parts.extend(self.request(part, if path == "/" { "" } else { path }, &logged.header));
         }
         let is_multi = matches!(logged.txn, Txn::Multi(_) | Txn::Check { .. });
         Ok(if is_multi { Request::multis(parts, self.root_bytes) } else { parts })
     }
 
-    fn request(&mut self, txn: &Txn<'_>, path: &str, session: SessionId) -> Option<Request> {
+    fn request(&mut self, txn: &Txn<'_>, path: &str, header: &TxnHeader) -> Option<Request> {
         let owned = path.to_owned();
         Some(match txn {
             Txn::Create { data, kind, .. } => {
                 if *kind == (CreateKind::Plain { ephemeral: true }) {
-                    self.add_ephemeral(path, session);
+                    self.add_ephemeral(path, header.session);
                 }
-                Request::Create(owned, data.as_deref().map(<[u8]>::to_vec))
+                Request::Create(owned, self.redaction.value(path, data.as_deref(), header.zxid))
             }
             Txn::Delete { .. } => {
                 self.remove_ephemeral(path);
                 Request::Delete(owned)
             }
-            Txn::SetData { data, .. } => Request::Set(owned, data.as_deref().map(<[u8]>::to_vec)),
+            Txn::SetData { data, .. } => Request::Set(owned, self.redaction.value(path, data.as_deref(), header.zxid)),
             Txn::SetAcl { .. } => Request::SetAcl(owned),
             // ClickHouse Keeper's check that a znode does not exist is logged like this. Other servers lack it.
             Txn::Check { version: ..=0, .. } => Request::Check(String::new()),
@@ -101,13 +102,12 @@ impl Writes {
 #[cfg(test)]
 mod tests {
     use ringkeeper_core::proto::client::AclList;
-    use ringkeeper_core::proto::txn::TxnHeader;
     use ringkeeper_core::tree::DataTree;
     use ringkeeper_core::types::{WallMs, Zxid};
 
     use super::*;
 
-    fn requests(writes: &mut Writes, session: i64, txn: Txn<'_>) -> Result<Vec<Request>, String> {
+    fn requests(writes: &mut Writes<'_>, session: i64, txn: Txn<'_>) -> Result<Vec<Request>, String> {
         let header = TxnHeader { session: SessionId(session), cxid: 0, zxid: Zxid(1), time: WallMs(1) };
         writes.of(&LoggedTxn { header, txn, digest: None })
     }
@@ -119,7 +119,8 @@ mod tests {
 
     #[test]
     fn the_end_of_a_session_deletes_the_ephemerals_that_it_still_owns() {
-        let writes = &mut Writes::after(DataTree::new().tree(), 10);
+        let redaction = Redaction::default();
+        let writes = &mut Writes::after(DataTree::new().tree(), &redaction, 10);
         let taken_over = Txn::Multi(vec![Txn::Delete { path: "/b".into(), by_server: false }, ephemeral("/b")]);
         for (session, txn) in [(1, ephemeral("/a")), (1, ephemeral("/b")), (2, taken_over)] {
             assert_eq!(requests(writes, session, txn).unwrap().len(), 1);
@@ -133,7 +134,8 @@ mod tests {
 
     #[test]
     fn no_request_leads_out_of_the_root() {
-        let writes = &mut Writes::after(DataTree::new().tree(), 10);
+        let redaction = Redaction::default();
+        let writes = &mut Writes::after(DataTree::new().tree(), &redaction, 10);
         for path in ["-sibling", "/../sibling"] {
             assert!(requests(writes, 1, ephemeral(path)).is_err(), "{path}");
         }
