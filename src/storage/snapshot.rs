@@ -201,17 +201,24 @@ pub fn list(dir: &Path) -> Result<Vec<SnapshotFile>, StorageError> {
     list_by_name(dir).map(complete)
 }
 
+/// The first of [`list`]. Reads no older snapshot.
+pub fn newest(dir: &Path) -> Result<Option<SnapshotFile>, StorageError> {
+    Ok(list_by_name(dir)?.into_iter().find(looks_complete))
+}
+
 /// Those of the files that look complete.
 pub fn complete(files: Vec<SnapshotFile>) -> Vec<SnapshotFile> {
-    let mut found = Vec::new();
-    for named in files {
-        match looks_whole(&named) {
-            Ok(None) => found.push(named),
-            Ok(Some(why)) => info!("Invalid snapshot {}. {why}", named.path.display()),
-            Err(error) => warn!("problem reading snap file {}: {error}", named.path.display()),
-        }
+    files.into_iter().filter(looks_complete).collect()
+}
+
+/// Reads one end of the file. Logs why it does not look complete.
+pub fn looks_complete(file: &SnapshotFile) -> bool {
+    match looks_whole(file) {
+        Ok(None) => return true,
+        Ok(Some(why)) => info!("Invalid snapshot {}. {why}", file.path.display()),
+        Err(error) => warn!("problem reading snap file {}: {error}", file.path.display()),
     }
-    found
+    false
 }
 
 /// All files with the name of a snapshot, newest first.

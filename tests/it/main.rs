@@ -39,6 +39,7 @@ mod read_pacing;
 mod reconfig;
 mod recover;
 mod replay;
+mod retention;
 mod revocation;
 mod runtimes;
 mod sasl;

@@ -44,6 +44,6 @@ pub fn remove(log_dir: &Path) -> Result<(), StorageError> {
 
 /// Removes the file if Apache needs nothing of ringkeeper's log, which ends with `last`.
 pub fn remove_if_covered(dirs: &DataDirs, last: Zxid) -> Result<(), StorageError> {
-    let is_covered = snapshot::list(&dirs.snapshots)?.first().is_some_and(|newest| newest.zxid >= last);
+    let is_covered = snapshot::newest(&dirs.snapshots)?.is_some_and(|newest| newest.zxid >= last);
     if is_covered || segments::last_used(&dirs.log)?.is_none() { remove(&dirs.log) } else { Ok(()) }
 }

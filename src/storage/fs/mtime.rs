@@ -17,8 +17,7 @@ const AGE_MAX: Duration = Duration::from_secs(23 * 3600);
 
 /// The newest snapshot of a directory, if it is so old that it needs a successor or a new time.
 pub fn old_snapshot(dir: &Path) -> Result<Option<SnapshotFile>, StorageError> {
-    let newest = snapshot::list(dir)?.into_iter().next();
-    Ok(newest.filter(|newest| is_old(&newest.path)))
+    Ok(snapshot::newest(dir)?.filter(|newest| is_old(&newest.path)))
 }
 
 /// Renews the times of all files that a start needs and that look old, except for snapshots.

@@ -43,7 +43,7 @@ pub enum Purger {
 pub fn superfluous(dirs: &DataDirs, keep: usize, by: Purger) -> Result<Purgeable, StorageError> {
     let mut found = Purgeable::default();
     let mut whole = 0;
-    let mut candidates = snapshot::list(&dirs.snapshots)?.into_iter();
+    let mut candidates = snapshot::list_by_name(&dirs.snapshots)?.into_iter().filter(snapshot::looks_complete);
     while whole < keep.max(1) {
         let Some(file) = candidates.next() else { break };
         let read = if by == Purger::Server { Ok(()) } else { check_snapshot(&file) };

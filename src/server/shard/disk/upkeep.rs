@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use ringkeeper_core::log::SpareSegment;
 use ringkeeper_core::node::ordering::Engine;
-use ringkeeper_core::node::upkeep::{self, RecoveredFiles, SEGMENT_RETRY_MS, Settings};
+use ringkeeper_core::node::upkeep::{self, RecoveredFiles, SEGMENT_RETRY_MS, SNAPSHOTS_COVERED, Settings};
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_core::zab::effect::LearnerLinkId;
@@ -448,8 +448,8 @@ impl Upkeep {
 
     async fn snapshot_at(&self, zxid: Zxid) -> Option<SnapshotFile> {
         let dir = self.dirs.snapshots.clone();
-        let found = runtime::blocking(move || snapshot::list(&dir)).await.ok()?;
-        found.into_iter().find(|file| file.zxid == zxid)
+        let is_wanted = move |file: &SnapshotFile| file.zxid == zxid && snapshot::looks_complete(file);
+        runtime::blocking(move || snapshot::list_by_name(&dir).ok()?.into_iter().find(is_wanted)).await
     }
 
     async fn snapshot(&self, source: SnapshotSource) -> Result<(), StorageError> {
@@ -479,8 +479,8 @@ impl Upkeep {
     /// Releases segments that no covered snapshot needs.
     async fn release_covered(&self) {
         let dir = self.dirs.snapshots.clone();
-        let kept = match runtime::blocking(move || snapshot::list(&dir)).await {
-            Ok(kept) => kept.iter().map(|snapshot| snapshot.zxid).collect::<Vec<_>>(),
+        let kept = match runtime::blocking(move || snapshot_zxids(&dir)).await {
+            Ok(kept) => kept,
             // Each attempt to prepare a segment would repeat the warning.
             Err(_) if self.ordering_shard.ordering().borrow().out_of_segments => return,
             Err(error) => return tracing::warn!("Could not remove unused log segments: {error}"),
@@ -599,8 +599,7 @@ impl Upkeep {
     async fn find_snapshots(&self) {
         let dir = self.dirs.snapshots.clone();
         // Whoever needs the directory next reports an error.
-        if let Ok(found) = runtime::blocking(move || snapshot::list(&dir)).await {
-            let found: Vec<Zxid> = found.iter().map(|snapshot| snapshot.zxid).collect();
+        if let Ok(found) = runtime::blocking(move || snapshot_zxids(&dir)).await {
             self.rules.borrow_mut().found_snapshots(&found);
         }
     }
@@ -664,7 +663,15 @@ impl Upkeep {
 
 /// Size of the newest snapshot that looks complete; 0 without one.
 fn newest_bytes(snapshot_dir: &Path) -> u64 {
-    snapshot::list(snapshot_dir).ok().and_then(|found| found.first().map(|newest| newest.bytes)).unwrap_or(0)
+    snapshot::newest(snapshot_dir).ok().flatten().map_or(0, |newest| newest.bytes)
+}
+
+/// The snapshots on disk, newest first. Those that a start falls back to must look complete. The older ones are not
+/// read, because there may be thousands.
+fn snapshot_zxids(snapshot_dir: &Path) -> Result<Vec<Zxid>, StorageError> {
+    let mut files = snapshot::list_by_name(snapshot_dir)?.into_iter();
+    let newest: Vec<_> = files.by_ref().filter(snapshot::looks_complete).take(SNAPSHOTS_COVERED).collect();
+    Ok(newest.into_iter().chain(files).map(|file| file.zxid).collect())
 }
 
 /// Removes files that the newest `keep` snapshots make unnecessary. Segments of the native log are reused separately.
