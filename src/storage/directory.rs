@@ -47,6 +47,8 @@ pub(crate) const CURRENT_EPOCH: &str = "currentEpoch";
 pub(crate) const SESSION_IDS: &str = "sessionIds";
 pub const LOG_DIR: &str = "logDir";
 pub const LOG_MOUNT: &str = "logMount";
+pub(crate) const RECOVERY_BASE: &str = "recoveryBase";
+/// The name of [`RECOVERY_BASE`] up to release 0.5. Scripts that look for `snapshot*` took it for a snapshot.
 pub(crate) const SNAPSHOT_TAKEN: &str = "snapshotTaken";
 pub const CHARTS: &str = "charts";
 pub const IDENTITY: &str = "identity";

@@ -125,7 +125,7 @@ fn a_clean_up_by_age_takes_nothing_that_is_needed() {
     let mut server = Server::run("");
     server.client().call(&create("/a", None)).ok();
     let last = server.client().call(&exists("/a", false)).stat().czxid;
-    wait_for("the first snapshot", || names(&server.log_dir()).contains(&"snapshotTaken".to_owned()).then_some(()));
+    wait_for("the first snapshot", || names(&server.log_dir()).contains(&"recoveryBase".to_owned()).then_some(()));
     // First with transactions that are in no snapshot, then without.
     for is_all_in_snapshot in [false, true] {
         if is_all_in_snapshot {
@@ -158,7 +158,7 @@ fn a_clean_up_by_age_takes_nothing_that_is_needed() {
 fn a_log_without_snapshots_prevents_the_start_with_advice() {
     let mut server = Server::run("");
     server.client().call(&create("/old", None)).ok();
-    wait_for("the first snapshot", || names(&server.log_dir()).contains(&"snapshotTaken".to_owned()).then_some(()));
+    wait_for("the first snapshot", || names(&server.log_dir()).contains(&"recoveryBase".to_owned()).then_some(()));
     server.kill();
     remove_all(&server.log_dir(), "snapshot.");
     let (code, said) = server.start_in_vain();

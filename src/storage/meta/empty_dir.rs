@@ -110,7 +110,7 @@ mod tests {
             entries.collect::<Vec<_>>()
         };
         let mut all = [names(dir.path()), names(&version)].concat();
-        all.retain(|name| !["version-2", "in-doubt", "snapshotTaken"].contains(&&**name));
+        all.retain(|name| !["version-2", "in-doubt", "recoveryBase"].contains(&&**name));
         (all, is_in_doubt)
     }
 

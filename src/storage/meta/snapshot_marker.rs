@@ -4,7 +4,7 @@
 //! in their place. Here `ringlog.*` remains. Applied to that snapshot, it would undo the restore, or mix the data of
 //! two ensembles.
 //!
-//! So the file `snapshotTaken` names the newest snapshot that this server has written or started from, and the digest
+//! So the file `recoveryBase` names the newest snapshot that this server has written or started from, and the digest
 //! of its tree. While another one is written, a second line names that. If such a snapshot is gone, or another file has
 //! its name, recovery refuses to apply the log to a snapshot that somebody has put there since. An empty file says only
 //! that there was a snapshot. The last line is a checksum, so that a corrupt marker does not discredit an intact
@@ -12,12 +12,12 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ringkeeper_core::tree::Tree;
 use ringkeeper_core::types::Zxid;
 
-use crate::directory::{DataDirs, SEGMENT, SNAPSHOT_TAKEN};
+use crate::directory::{DataDirs, RECOVERY_BASE, SEGMENT, SNAPSHOT_TAKEN};
 use crate::error::StorageError;
 use crate::fs::files;
 use crate::snapshot::{self, SnapshotFile};
@@ -49,9 +49,25 @@ impl SnapshotId {
     }
 }
 
+/// The marker's file. One with the old name comes first, because an earlier release has then run here last.
+fn path(snapshot_dir: &Path) -> PathBuf {
+    let old = snapshot_dir.join(SNAPSHOT_TAKEN);
+    if old.exists() { old } else { snapshot_dir.join(RECOVERY_BASE) }
+}
+
+/// Gives the marker its present name, durably, and returns that.
+fn migrate(snapshot_dir: &Path) -> Result<PathBuf, StorageError> {
+    let (found, mark) = (path(snapshot_dir), snapshot_dir.join(RECOVERY_BASE));
+    if found != mark {
+        files::rename(&found, &mark)?;
+        files::sync_dir(snapshot_dir)?;
+    }
+    Ok(mark)
+}
+
 /// Whether this directory has had a snapshot.
 pub fn is_noted(snapshot_dir: &Path) -> bool {
-    snapshot_dir.join(SNAPSHOT_TAKEN).exists()
+    path(snapshot_dir).exists()
 }
 
 /// Notes that the log continues this snapshot. Call it once the snapshot is durable.
@@ -89,7 +105,7 @@ pub fn expect(snapshot_dir: &Path, next: SnapshotId) -> Result<(), StorageError>
 
 /// The snapshots in the mark. A damaged mark has none.
 pub(crate) fn noted(snapshot_dir: &Path) -> Vec<SnapshotId> {
-    let mark = snapshot_dir.join(SNAPSHOT_TAKEN);
+    let mark = path(snapshot_dir);
     let lines = files::read_text(&mark).ok().flatten().unwrap_or_default();
     let is_intact = match lines.rsplit_once(CHECKSUM) {
         Some((above, _)) => lines == with_checksum(above),
@@ -111,7 +127,7 @@ fn with_checksum(lines: &str) -> String {
 
 fn write(snapshot_dir: &Path, lines: &str) -> Result<(), StorageError> {
     let text = with_checksum(lines);
-    let mark = snapshot_dir.join(SNAPSHOT_TAKEN);
+    let mark = migrate(snapshot_dir)?;
     if fs::read_to_string(&mark).is_ok_and(|found| found == text) {
         return Ok(());
     }
@@ -121,7 +137,7 @@ fn write(snapshot_dir: &Path, lines: &str) -> Result<(), StorageError> {
 
 /// Forgets which snapshot the log continues, because both are replaced.
 pub(crate) fn forget_which(snapshot_dir: &Path) -> Result<(), StorageError> {
-    let mark = snapshot_dir.join(SNAPSHOT_TAKEN);
+    let mark = path(snapshot_dir);
     if !mark.metadata().is_ok_and(|mark| mark.len() > 0) {
         return Ok(());
     }
@@ -130,7 +146,7 @@ pub(crate) fn forget_which(snapshot_dir: &Path) -> Result<(), StorageError> {
 
 /// Removes the mark for a directory that starts again. Returns whether it existed.
 pub(crate) fn forget(snapshot_dir: &Path) -> Result<bool, StorageError> {
-    files::discard(&snapshot_dir.join(SNAPSHOT_TAKEN))
+    files::discard(&migrate(snapshot_dir)?)
 }
 
 /// Whether nobody has written, copied or moved this file since the mark was made.
@@ -147,7 +163,7 @@ pub(crate) fn check(
     file: &Path,
     begun: SnapshotId,
 ) -> Result<(), StorageError> {
-    let mark = dirs.snapshots.join(SNAPSHOT_TAKEN);
+    let mark = path(&dirs.snapshots);
     let noted = noted(&dirs.snapshots);
     let Some(last) = noted.first().filter(|_| !agrees(snapshots, &noted, begun)) else { return Ok(()) };
     let name = file.file_name().unwrap_or_default().display();
@@ -199,7 +215,7 @@ mod tests {
         assert_eq!(begun.zxid, Zxid(80));
         note(dir.path(), begun).unwrap();
         let (now, hour) = (SystemTime::now(), Duration::from_secs(3600));
-        let mark = File::open(dir.path().join(SNAPSHOT_TAKEN)).unwrap();
+        let mark = File::open(dir.path().join(RECOVERY_BASE)).unwrap();
         mark.set_modified(if later { now - hour } else { now + hour }).unwrap();
         dir
     }
@@ -224,7 +240,7 @@ mod tests {
         }
         remove(&dir, "ringlog.");
         let begun = start(&dir).unwrap().begun.unwrap().1;
-        assert_eq!((begun.zxid, &dir.names()[0]), (Zxid(50), &"snapshot.32".to_owned()), "it has its own name again");
+        assert_eq!((begun.zxid, &dir.names()[1]), (Zxid(50), &"snapshot.32".to_owned()), "it has its own name again");
     }
 
     /// Without digests in the log, nothing else shows that the data is from two ensembles.
@@ -257,7 +273,7 @@ mod tests {
     #[test]
     fn a_corrupt_mark_blames_no_intact_snapshot() {
         let dir = directory("taken-mark", true);
-        let mark = dir.path().join(SNAPSHOT_TAKEN);
+        let mark = dir.path().join(RECOVERY_BASE);
         let intact = fs::read(&mark).unwrap();
         for bit in 0..8 * intact.len() {
             let mut corrupt = intact.clone();
@@ -267,10 +283,24 @@ mod tests {
         }
     }
 
+    /// An upgrade, a downgrade, and another upgrade.
+    #[test]
+    fn a_mark_with_the_old_name_counts_and_is_renamed() {
+        let dir = TempDir::named("taken-renamed");
+        for id in [1, 2].map(|zxid| SnapshotId { zxid: Zxid(zxid), digest: 7 }) {
+            fs::write(dir.path().join(SNAPSHOT_TAKEN), with_checksum(&id.to_text())).unwrap();
+            assert_eq!(noted(dir.path()), [id]);
+            note(dir.path(), id).unwrap();
+            assert_eq!((noted(dir.path()), dir.names()), (vec![id], vec![RECOVERY_BASE.to_owned()]));
+        }
+        fs::write(dir.path().join(SNAPSHOT_TAKEN), "").unwrap();
+        assert!(forget(dir.path()).unwrap() && !is_noted(dir.path()));
+    }
+
     #[test]
     fn a_mark_of_the_first_release_counts() {
         let dir = directory("taken-first", true);
-        let mark = dir.path().join(SNAPSHOT_TAKEN);
+        let mark = dir.path().join(RECOVERY_BASE);
         let begun = start(&dir).unwrap().begun.unwrap().1;
         fs::write(&mark, begun.to_text()).unwrap();
         assert_eq!(noted(dir.path()), [begun]);
@@ -288,7 +318,7 @@ mod tests {
         remove(&dir, "snapshot.50");
         assert_eq!(start(&dir).unwrap().data_tree.tree().zxid(), Zxid(100));
         // After `cp`, the same files say less, so the operator must decide.
-        let mark = File::open(dir.path().join(SNAPSHOT_TAKEN)).unwrap();
+        let mark = File::open(dir.path().join(RECOVERY_BASE)).unwrap();
         mark.set_modified(SystemTime::UNIX_EPOCH).unwrap();
         assert!(start(&dir).is_err());
         let trusting = Options { trust_empty: true, ..Options::default() };
