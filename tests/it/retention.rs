@@ -1,6 +1,8 @@
 //! Which old files a server keeps, reads and removes.
 
 use std::fs;
+use std::io::Read as _;
+use std::process::Stdio;
 
 use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::*;
@@ -26,4 +28,20 @@ fn a_server_reads_no_old_snapshot() {
     server.client().call(&set("/", None)).ok();
     server.stop();
     assert!(!server.printed().contains("Invalid snapshot"), "{}", server.printed());
+}
+
+#[test]
+fn a_server_starts_during_a_purge() {
+    let mut server = with_snapshots();
+    // The purge names each old file, and so waits for its full pipe. Leading zeros make many long names.
+    for (zxid, digits) in (0..5).flat_map(|zxid| (100..240).map(move |digits| (zxid, digits))) {
+        fs::write(server.log_dir().join(format!("snapshot.{zxid:0digits$}")), "").unwrap();
+    }
+    let mut command = isolated_command(program_path("ringkeeper"));
+    command.arg("purge").arg(server.log_dir().parent().unwrap()).args(["-n", "3"]);
+    let mut purge = command.stdout(Stdio::piped()).spawn().unwrap();
+    purge.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    server.start();
+    server.client().call(&set("/", None)).ok();
+    assert!(purge.wait_with_output().unwrap().status.success());
 }

@@ -409,19 +409,19 @@ fn clean_up_keeps_all_files_that_a_start_needs() {
     }
     assert_eq!(contents(&server.log_dir()), before);
 
-    // While a server runs, its segments stay.
+    // The segments stay, whether a server runs or not.
     server.start();
     let cleaned = scripts.ends_with(0, "zkCleanup.sh", "-n 4");
-    assert!(cleaned.err.contains("A server runs on this directory"), "{}", cleaned.err);
     assert_eq!(cleaned.out.lines().filter(|line| line.starts_with("Removing file: ")).count(), 5, "{}", cleaned.out);
     let beside = contents(&server.log_dir());
     assert!(beside.0 == 4 && beside.1 >= before.1 && beside.2 == 1, "{beside:?}");
     server.client().call(&set("/cleanup0", None)).ok();
     server.stop();
 
+    let stopped = contents(&server.log_dir());
     scripts.ends_with(0, "zkCleanup.sh", "-n 3");
     let after = contents(&server.log_dir());
-    assert!(after.0 == 3 && after.1 < beside.1, "{after:?} of {beside:?}");
+    assert!(after.0 == 3 && after.1 == stopped.1, "{after:?} of {stopped:?}");
     assert_eq!(scripts.ends_with(0, "zkCleanup.sh", "-n 3").out, "", "there is nothing left to remove");
     // Start from each remaining snapshot, newest first.
     for _ in 0..3 {

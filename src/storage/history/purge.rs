@@ -1,5 +1,5 @@
 //! Finds the files in a data directory that can be deleted: those that recovery from one of the newest snapshots does
-//! not need.
+//! not need. The server recycles the segments of its log itself.
 //!
 //! Source: `PurgeTxnLog.java`.
 
@@ -7,13 +7,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::planted::{self, Bug};
-use ringkeeper_core::types::Zxid;
 
 use crate::apache::apache_log;
 use crate::directory::DataDirs;
 use crate::error::{StorageError, if_there};
 use crate::fs::files;
-use crate::log::segments;
 use crate::readers::check_snapshot;
 use crate::snapshot::{self, SnapshotFile};
 
@@ -21,8 +19,6 @@ use crate::snapshot::{self, SnapshotFile};
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Purgeable {
     pub files: Vec<PathBuf>,
-    /// The oldest intact snapshot that remains. Without one, nothing can be deleted.
-    pub oldest_kept: Option<Zxid>,
     /// Damaged snapshots that remain, with the error. They do not count.
     pub corrupt: Vec<String>,
 }
@@ -30,41 +26,30 @@ pub struct Purgeable {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purger {
     /// An operator at the command line. Only intact snapshots count, which requires reading them.
-    Command {
-        /// Whether a server runs. Its native log then stays.
-        server_runs: bool,
-    },
+    Command,
     /// The server, regularly. Snapshots count if they look complete, because the server has written them, and clients
-    /// need the disk. It recycles its log segments itself.
+    /// need the disk.
     Server,
 }
 
 /// The files that can be deleted if the newest `keep` valid snapshots remain, at least one, with all logs after them.
 pub fn superfluous(dirs: &DataDirs, keep: usize, by: Purger) -> Result<Purgeable, StorageError> {
-    let mut found = Purgeable::default();
-    let mut whole = 0;
-    let mut candidates = snapshot::list_by_name(&dirs.snapshots)?.into_iter().filter(snapshot::looks_complete);
-    while whole < keep.max(1) {
+    let (snapshots, mut found, mut staying) =
+        (snapshot::list_by_name(&dirs.snapshots)?, Purgeable::default(), Vec::new());
+    let mut candidates = snapshots.iter().filter(|file| snapshot::looks_complete(file));
+    while staying.len() < keep.max(1) {
         let Some(file) = candidates.next() else { break };
-        let read = if by == Purger::Server { Ok(()) } else { check_snapshot(&file) };
+        let read = if by == Purger::Server { Ok(()) } else { check_snapshot(file) };
         match read {
-            Ok(()) => {
-                whole += 1;
-                found.oldest_kept = Some(file.zxid);
-            }
+            Ok(()) => staying.push(file.zxid),
             Err(error) if error.is_corruption() => found.corrupt.push(error.to_string()),
             Err(error) => return Err(error),
         }
     }
-    let Some(oldest) = found.oldest_kept else { return Ok(found) };
+    let Some(&oldest) = staying.last() else { return Ok(found) };
     found.files = apache_log::older_than(&dirs.log, oldest)?;
-    if by == (Purger::Command { server_runs: false }) {
-        let covered = segments::covered_by(&dirs.log, oldest)?;
-        found.files.extend(covered.into_iter().map(|segment| segments::path(&dirs.log, segment.sequence)));
-    }
     let is_old = |file: &SnapshotFile| file.zxid < oldest || planted::is(Bug::SnapshotsPurgedTooEarly);
-    let older = snapshot::list_by_name(&dirs.snapshots)?.into_iter().filter(is_old);
-    found.files.extend(older.map(|file| file.path));
+    found.files.extend(snapshots.into_iter().filter(is_old).map(|file| file.path));
     Ok(found)
 }
 
@@ -91,8 +76,6 @@ mod tests {
         directory_of(name, 1..=300, snapshots)
     }
 
-    const OFFLINE: Purger = Purger::Command { server_runs: false };
-
     fn names(found: &Purgeable) -> Vec<String> {
         found.files.iter().map(|path| path.file_name().unwrap().to_str().unwrap().to_owned()).collect()
     }
@@ -101,16 +84,10 @@ mod tests {
     fn recovery_has_the_same_result_from_each_remaining_snapshot() {
         let dir = directory("purge-same", &[50, 100, 150, 200, 250]);
         let znodes = recover(&DataDirs::same(dir.path()), &Options::default()).unwrap().data_tree.tree().node_count();
-        let segments_before = segments::list(dir.path()).unwrap().len();
-        let found = superfluous(&DataDirs::same(dir.path()), 3, OFFLINE).unwrap();
-        assert_eq!(found.oldest_kept, Some(Zxid(150)));
-        let gone = names(&found);
-        assert!(gone.ends_with(&["snapshot.64".to_owned(), "snapshot.32".to_owned()]), "{gone:?}");
+        let found = superfluous(&DataDirs::same(dir.path()), 3, Purger::Command).unwrap();
+        assert_eq!(names(&found), ["snapshot.64", "snapshot.32"]);
         remove(&found.files).unwrap();
         remove(&found.files).expect("missing files are no error");
-        let left = segments::list(dir.path()).unwrap().len();
-        assert_eq!(left + gone.len() - 2, segments_before);
-        assert!((2..segments_before - 2).contains(&left), "{left} of {segments_before} are left");
         // The newest snapshot, then those that replace it when it is damaged.
         for newest in [250, 200, 150] {
             let recovery = recover(&DataDirs::same(dir.path()), &Options::default()).unwrap();
@@ -121,27 +98,24 @@ mod tests {
     }
 
     #[test]
-    fn a_corrupt_snapshot_does_not_count_and_a_running_server_keeps_its_log() {
+    fn a_corrupt_snapshot_does_not_count() {
         let dir = directory("purge-damaged", &[50, 100, 150, 200, 250]);
         let corrupt = dir.path().join("snapshot.c8");
         let mut bytes = fs::read(&corrupt).unwrap();
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
         fs::write(&corrupt, bytes).unwrap();
-        let found = superfluous(&DataDirs::same(dir.path()), 3, Purger::Command { server_runs: true }).unwrap();
-        assert_eq!((found.oldest_kept, found.corrupt.len()), (Some(Zxid(100)), 1));
+        let found = superfluous(&DataDirs::same(dir.path()), 3, Purger::Command).unwrap();
+        assert_eq!(found.corrupt.len(), 1);
         assert_eq!(names(&found), ["snapshot.32"]);
     }
 
     #[test]
     fn nothing_is_deleted_without_enough_snapshots() {
         let dir = directory("purge-few", &[100, 200]);
-        assert_eq!(
-            names(&superfluous(&DataDirs::same(dir.path()), 3, Purger::Command { server_runs: true }).unwrap()),
-            Vec::<String>::new()
-        );
+        assert_eq!(names(&superfluous(&DataDirs::same(dir.path()), 3, Purger::Command).unwrap()), Vec::<String>::new());
         let dir = directory("purge-none", &[]);
-        assert_eq!(superfluous(&DataDirs::same(dir.path()), 3, OFFLINE).unwrap(), Purgeable::default());
+        assert_eq!(superfluous(&DataDirs::same(dir.path()), 3, Purger::Command).unwrap(), Purgeable::default());
     }
 
     /// An incomplete snapshot is deleted only if it is older than all that remain, because a start may still try it.
@@ -152,8 +126,8 @@ mod tests {
             fs::write(dir.path().join(name), b"").unwrap();
         }
         let found = superfluous(&DataDirs::same(dir.path()), 3, Purger::Server).unwrap();
-        assert_eq!((found.oldest_kept, found.corrupt.len()), (Some(Zxid(0x12)), 0));
+        assert_eq!(found.corrupt.len(), 0);
         assert_eq!(names(&found), ["log.1", "snapshot.11", "snapshot.10", "snapshot.1"]);
-        assert_eq!(superfluous(&DataDirs::same(dir.path()), 99, Purger::Server).unwrap().oldest_kept, Some(Zxid(0x10)));
+        assert_eq!(names(&superfluous(&DataDirs::same(dir.path()), 99, Purger::Server).unwrap()), ["snapshot.1"]);
     }
 }

@@ -1,6 +1,5 @@
 //! `purge`: Apache's PurgeTxnLog, with its arguments, texts and exit codes, for its files and for this server's.
 
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
@@ -10,7 +9,6 @@ use jiff::tz::TimeZone;
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::history::purge::{self, Purgeable, Purger};
-use rustix::fs::{FlockOperation, flock};
 
 use super::{Console, EXIT_FAILURE, EXIT_OK};
 
@@ -28,7 +26,7 @@ pub(super) struct Arguments {
     count: Option<String>,
 }
 
-/// Executes the command. If a server runs on the directory, its own log segments stay.
+/// Executes the command. It takes no lock, so a server may run or start meanwhile.
 pub(super) fn purge(arguments: &Arguments, console: &mut Console<'_>) -> io::Result<u8> {
     let (log_dir, data_dir, keep) = match check(arguments) {
         Ok(checked) => checked,
@@ -101,26 +99,15 @@ fn purge_once(dirs: &DataDirs, keep: usize, console: &mut Console<'_>) -> Result
         // Apache creates the directories, and finds nothing in them.
         return Ok(writeln!(console.err, "There is no version-2 below the directory: nothing to purge")?);
     }
-    let locks = (lock(&dirs.snapshots)?, (dirs.log != dirs.snapshots).then(|| lock(&dirs.log)).transpose()?);
-    let server_runs = locks.0.is_none() || locks.1.as_ref().is_some_and(Option::is_none);
-    let Purgeable { files, corrupt, .. } = purge::superfluous(dirs, keep, Purger::Command { server_runs })?;
+    let Purgeable { files, corrupt } = purge::superfluous(dirs, keep, Purger::Command)?;
     for error in corrupt {
         writeln!(console.err, "A snapshot that stays does not count: {error}")?;
     }
     for path in &files {
         writeln!(console.out, "Removing file: {}\t{}", modified(path), path.display())?;
     }
-    if server_runs {
-        writeln!(console.err, "A server runs on this directory: its own log segments are left to it")?;
-    }
     purge::remove(&files)?;
     Ok(())
-}
-
-/// Takes the lock that a server holds on its directories. `None` if a server has it.
-fn lock(dir: &Path) -> Result<Option<File>, StorageError> {
-    let file = File::open(dir).map_err(StorageError::io("open", dir))?;
-    Ok(flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok().then_some(file))
 }
 
 /// The time of the last change of a file, as Java writes it.
