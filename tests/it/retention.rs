@@ -4,17 +4,27 @@ use std::fs;
 use std::io::Read as _;
 use std::process::Stdio;
 
+use ringkeeper_storage::directory::DataDirs;
+use ringkeeper_storage::history::kept;
 use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::*;
+
+use crate::tools::{ends_with, snapshot_tool, text};
+
+/// Writes values of this size until the server has taken so many more snapshots.
+fn take_snapshots(server: &Server, count: usize, value_bytes: usize) {
+    let snapshots = || snapshot::list(&server.log_dir()).unwrap().len();
+    let (mut client, wanted) = (server.client(), snapshots() + count);
+    wait_for("snapshots", || {
+        client.call(&set("/", Some(&vec![7; value_bytes]))).ok();
+        (snapshots() >= wanted).then_some(())
+    });
+}
 
 /// A stopped server with at least five snapshots.
 fn with_snapshots() -> Server {
     let mut server = Server::run("snapCount=10\n");
-    let mut client = server.client();
-    wait_for("snapshots", || {
-        client.call(&set("/", None)).ok();
-        (snapshot::list(&server.log_dir()).unwrap().len() >= 5).then_some(())
-    });
+    take_snapshots(&server, 5, 0);
     server.stop();
     server
 }
@@ -44,4 +54,36 @@ fn a_server_starts_during_a_purge() {
     server.start();
     server.client().call(&set("/", None)).ok();
     assert!(purge.wait_with_output().unwrap().status.success());
+}
+
+#[test]
+fn the_past_outlives_a_rolling_restart_with_snapshots_and_gives_way_to_the_budget() {
+    let settings = "snapCount=10\nringkeeper.committedLogBytes=0\nsnapshotSizeFactor=-1\n\
+                    ringkeeper.logRetentionBytes=16000000\n";
+    let mut ensemble = Ensemble::run(3, 0, settings);
+    let leader = ensemble.leader();
+    let mut client = ensemble.servers[leader].client();
+    client.call(&create("/lost", Some(b"precious"))).ok();
+    let created = client.call(&exists("/lost", false)).stat().czxid;
+    client.call(&delete("/lost", -1)).ok();
+    ensemble.servers.iter().for_each(|server| take_snapshots(server, 4, 0));
+    for away in ensemble.others(leader).into_iter().chain([leader]) {
+        ensemble.servers[away].stop();
+        let others = ensemble.others(away);
+        ensemble.wait_for_leader_among(&others);
+        // More than the leader keeps in memory.
+        ensemble.servers[others[0]].client().exchange(&vec![set("/", None); 1000]).unwrap().ok();
+        ensemble.servers[away].spawn();
+        ensemble.wait_until_all_serve();
+        let dirs = DataDirs::same(&ensemble.servers[away].log_dir());
+        let past = wait_for("the older history", || {
+            kept::predecessors(&dirs).unwrap().into_iter().find(|past| past.through.0 > created)
+        });
+        ends_with(0, snapshot_tool(&["export", "--at", &created.to_string(), "--path", "/lost", text(&past.dirs.log)]));
+    }
+    let server = &ensemble.servers[leader];
+    take_snapshots(server, 5, 700_000);
+    wait_for("its removal", || {
+        kept::predecessors(&DataDirs::same(&server.log_dir())).unwrap().is_empty().then_some(())
+    });
 }

@@ -20,6 +20,7 @@ use ringkeeper_core::tree::{DataTree, Tree};
 use ringkeeper_core::types::{Epoch, SessionId, WallMs, Zxid};
 use ringkeeper_core::zab::effect::Mode;
 use ringkeeper_core::zab::peer::Peer;
+use ringkeeper_storage::history::kept;
 use ringkeeper_testkit::Random;
 
 use crate::checker::ServingPeriod;
@@ -326,13 +327,20 @@ impl World {
             Some(held) => Some(format!("its log ended at {held}")),
             None => {
                 let other = self.checker.differs(tree.zxid(), tree.digest());
-                other.or_else(|| disk.parts_from(tree.zxid(), tree.digest()))
+                other.or_else(|| disk.parts_from(tree.zxid(), tree.digest())).or_else(|| self.false_past(disk))
             }
         };
         if let Some(what) = what {
             let what = format!("server {} starts at {}, and {what}", server + 1, tree.zxid());
             self.checker.violated("Recovery", what);
         }
+    }
+
+    /// Describes an uncommitted state that the tools would restore from the history before a catch-up.
+    fn false_past(&self, disk: &Disk) -> Option<String> {
+        let predecessors = kept::predecessors(&disk.dirs).expect("the scratch directory can be read");
+        let wrong = predecessors.iter().find(|it| !self.checker.is_committed(it.through))?;
+        Some(format!("a kept history counts up to {}, which is not committed", wrong.through))
     }
 
     /// Looks at a process, if it still runs.

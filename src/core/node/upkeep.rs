@@ -218,6 +218,13 @@ impl Upkeep {
         self.stored.snapshot_bytes + SPARES_READY as u64 * self.next_bytes
     }
 
+    /// The part of [`Settings::retention_bytes`] that the log leaves for the histories before a catch-up. They are
+    /// older than the log, so they give way first, and before space is low.
+    pub fn unused_retention_bytes(&self) -> u64 {
+        let has_room = self.free_bytes / 2 >= self.free_bytes_min();
+        if has_room { self.settings.retention_bytes.saturating_sub(self.log_bytes) } else { 0 }
+    }
+
     /// Whether space is low, and [`Upkeep::release`] or [`Upkeep::make_room`] may free some.
     pub fn can_make_room(&self) -> bool {
         let is_covered = |oldest: &SealedSegment| Some(oldest.last) <= self.newest_snapshot;

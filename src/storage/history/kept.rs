@@ -2,7 +2,8 @@
 //!
 //! The files are hard links, so keeping them is fast and takes no new space. With a separate `dataLogDir`, a history
 //! has a directory beside the snapshots and one beside the log, and the first names the second in its file `logDir`.
-//! A [`Note`] says why the history is kept, which decides [for how long](expire).
+//! A [`Note`] says why the history is kept, which decides [for how long](expire). Tools find the states before a
+//! catch-up in the [`predecessors`].
 
 mod confirmation;
 mod retention;
@@ -17,7 +18,9 @@ use ringkeeper_core::tree::Tree;
 use ringkeeper_core::types::Zxid;
 use serde::{Deserialize, Serialize};
 
-pub use self::retention::expire;
+pub use self::confirmation::{Predecessor, predecessors};
+pub(crate) use self::retention::surplus;
+pub use self::retention::{Allowance, expire};
 use crate::apache::apache_log;
 use crate::directory::{
     BEFORE_RESTORE, BEFORE_RESTORE_OLD, BEFORE_TRUNCATION, DataDirs, IDENTITY, KEPT_NOTE, LOG_DIR, OLDER_HISTORY,
@@ -63,6 +66,12 @@ pub struct Note {
     /// Of a truncation: the first segment with discarded transactions. The new history continues the files before it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tail_segment: Option<u64>,
+    /// If a snapshot replaced the history: the last zxid of its log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last: Option<i64>,
+    /// If a snapshot replaced it: the zxid of its newest intact snapshot. Its last state needs no older files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub base: Option<i64>,
 }
 
 #[derive(Clone, Debug)]
@@ -75,6 +84,10 @@ pub struct KeptHistory {
 impl KeptHistory {
     /// Creates the next directory, durably. On a full disk, it may get no note.
     pub fn create(dirs: &DataDirs, reason: Reason, tail_segment: Option<u64>) -> Result<KeptHistory, StorageError> {
+        KeptHistory::with_note(dirs, Note { reason, time: now(), tail_segment, last: None, base: None })
+    }
+
+    fn with_note(dirs: &DataDirs, note: Note) -> Result<KeptHistory, StorageError> {
         let number = names(dirs)?.last().map_or(0, |(number, _)| *number).saturating_add(1);
         let mut kept = KeptHistory::open(dirs, &format!("{OLDER_HISTORY}.{number}"));
         for dir in kept.parts() {
@@ -85,7 +98,7 @@ impl KeptHistory {
         for name in [IDENTITY, POSITIONS] {
             let _ = files::copy(&dirs.snapshots.join(name), &kept.dirs.snapshots.join(name));
         }
-        match kept.write_note(Note { reason, time: now(), tail_segment }) {
+        match kept.write_note(note) {
             Err(error) if !error.is_full() => Err(error),
             _ => Ok(kept),
         }
@@ -122,15 +135,18 @@ impl KeptHistory {
         dir.join(file.file_name().expect("a file of a directory has a name"))
     }
 
+    /// Adds hard links, which are not durable yet. Returns the files for which that failed.
+    fn link<P: AsRef<Path>>(&self, paths: impl IntoIterator<Item = P>) -> Vec<P> {
+        paths.into_iter().filter(|file| files::link(file.as_ref(), &self.place_of(file.as_ref())).is_err()).collect()
+    }
+
     /// Adds files durably. Copies them if the file system has no hard links.
     pub(crate) fn add(&self, paths: &[impl AsRef<Path>]) -> Result<(), StorageError> {
-        for file in paths.iter().map(AsRef::as_ref) {
+        for file in self.link(paths.iter().map(AsRef::as_ref)) {
             let place = self.place_of(file);
-            let copy = |_| {
-                let unfinished = place.with_file_name(UNFINISHED);
-                files::copy(file, &unfinished).and_then(|()| files::rename(&unfinished, &place))
-            };
-            files::link(file, &place).or_else(copy)?;
+            let unfinished = place.with_file_name(UNFINISHED);
+            files::copy(file, &unfinished)?;
+            files::rename(&unfinished, &place)?;
         }
         self.sync()
     }
@@ -177,15 +193,32 @@ pub(crate) fn is_kept(dir: &Path) -> bool {
     dir.join(KEPT_NOTE).exists() || dir.file_name().is_some_and(|it| it.to_string_lossy().starts_with(OLDER_HISTORY))
 }
 
-/// Keeps the history that `replacement` is about to replace, unless that contains it. Its log ends with `last`.
+/// Keeps the history that `replacement` is about to replace. Its log ends with `last`.
 pub fn before_replacement(dirs: &DataDirs, last: Zxid, replacement: &Tree) -> Result<(), StorageError> {
-    // Only restored states have the last zxid of an epoch.
-    let is_restore = replacement.zxid().counter() == u32::MAX;
-    let reason = if is_restore { Some(Reason::Restore) } else { confirmation::reason(dirs, last, replacement)? };
-    let files = needed_files(dirs)?;
-    let Some(reason) = reason.filter(|_| !files.is_empty()) else { return Ok(()) };
-    let kept = KeptHistory::create(dirs, reason, None)?;
-    kept.add(&files)?;
+    let (base, is_restore) = (base(dirs)?, is_restored(replacement.zxid()));
+    // Scripts that undo a restore expect one snapshot.
+    let all = files_from(dirs, base.filter(|_| is_restore))?;
+    if all.is_empty() || last == Zxid::ZERO && !is_restore {
+        return Ok(());
+    }
+    let reason = if is_restore { Reason::Restore } else { confirmation::reason(dirs, last, replacement)? };
+    let note = Note { reason, time: now(), tail_segment: None, last: Some(last.0), base: base.map(|zxid| zxid.0) };
+    let keep = |kept: KeptHistory| {
+        // Copies delay the server. They are needless if the data guard has found no committed write missing.
+        let is_proven = reason == Reason::CatchUp && dirs.snapshots.join(IDENTITY).exists();
+        let needed = if is_proven { Vec::new() } else { files_from(dirs, base)? };
+        let mut unlinked = kept.link(all);
+        unlinked.retain(|file| needed.contains(file));
+        kept.add(&unlinked).map(|()| kept)
+    };
+    let kept = match KeptHistory::with_note(dirs, note).and_then(keep) {
+        // A purge may remove the directory meanwhile.
+        Err(error) if reason == Reason::CatchUp && (error.is_full() || error.is_absence()) => {
+            tracing::warn!("The history before the catch-up is not kept: {error}");
+            return Ok(());
+        }
+        kept => kept?,
+    };
     match reason {
         Reason::Replacement if replacement.zxid() < last => tracing::warn!(
             "The leader's data may lack writes that this server had. The old files are kept in {kept}. \
@@ -197,6 +230,11 @@ pub fn before_replacement(dirs: &DataDirs, last: Zxid, replacement: &Tree) -> Re
         tracing::warn!("{BEFORE_RESTORE} does not lead to {kept}: {error}");
     }
     Ok(())
+}
+
+/// Only restored states have the last zxid of an epoch.
+fn is_restored(zxid: Zxid) -> bool {
+    zxid.counter() == u32::MAX
 }
 
 /// Scripts that undo a restore know this name, so it is a symbolic link.
@@ -229,11 +267,15 @@ pub fn before_conflict(dirs: &DataDirs) -> Result<String, StorageError> {
     Ok(places.join(" and "))
 }
 
-/// The last snapshot that is known to be intact, and all later files.
+/// The files that the last state needs.
 pub(crate) fn needed_files(dirs: &DataDirs) -> Result<Vec<PathBuf>, StorageError> {
+    files_from(dirs, base(dirs)?)
+}
+
+/// The last snapshot that is known to be intact.
+fn base(dirs: &DataDirs) -> Result<Option<Zxid>, StorageError> {
     let intact = snapshot_marker::noted(&dirs.snapshots).first().map(|noted| noted.zxid);
-    let snapshots = snapshot::list_by_name(&dirs.snapshots)?;
-    files_from(dirs, snapshots.iter().map(|file| file.zxid).find(|zxid| Some(*zxid) <= intact))
+    Ok(snapshot::list_by_name(&dirs.snapshots)?.iter().map(|file| file.zxid).find(|zxid| Some(*zxid) <= intact))
 }
 
 /// The snapshots from this one on, newest first, and then their logs. Leaves out the prepared segments, because the

@@ -12,10 +12,11 @@ use crate::apache::apache_log;
 use crate::directory::DataDirs;
 use crate::error::{StorageError, if_there};
 use crate::fs::files;
+use crate::history::kept::{self, Allowance};
 use crate::readers::check_snapshot;
 use crate::snapshot::{self, SnapshotFile};
 
-/// Files that can be deleted, in this order, so that a crash in between leaves no gap.
+/// Files and directories that can be deleted, in this order, so that a crash in between leaves no gap.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Purgeable {
     pub files: Vec<PathBuf>,
@@ -33,6 +34,7 @@ pub enum Purger {
 }
 
 /// The files that can be deleted if the newest `keep` valid snapshots remain, at least one, with all logs after them.
+/// The snapshots before a catch-up count too.
 pub fn superfluous(dirs: &DataDirs, keep: usize, by: Purger) -> Result<Purgeable, StorageError> {
     let (snapshots, mut found, mut staying) =
         (snapshot::list_by_name(&dirs.snapshots)?, Purgeable::default(), Vec::new());
@@ -50,14 +52,15 @@ pub fn superfluous(dirs: &DataDirs, keep: usize, by: Purger) -> Result<Purgeable
     found.files = apache_log::older_than(&dirs.log, oldest)?;
     let is_old = |file: &SnapshotFile| file.zxid < oldest || planted::is(Bug::SnapshotsPurgedTooEarly);
     found.files.extend(snapshots.into_iter().filter(is_old).map(|file| file.path));
+    found.files.extend(kept::surplus(dirs, Allowance { snapshots: keep.saturating_sub(staying.len()), bytes: 0 })?);
     Ok(found)
 }
 
 /// Deletes files durably. A missing file is ignored, because a running server also purges files.
 pub fn remove(files: &[PathBuf]) -> Result<(), StorageError> {
-    files.iter().try_for_each(|path| if_there(files::remove(path)).map(drop))?;
+    files.iter().try_for_each(|path| if_there(files::remove_all(path)).map(drop))?;
     let dirs: BTreeSet<&Path> = files.iter().map(|path| files::parent(path)).collect();
-    dirs.into_iter().try_for_each(files::sync_dir)
+    dirs.into_iter().try_for_each(|dir| if_there(files::sync_dir(dir)).map(drop))
 }
 
 #[cfg(test)]

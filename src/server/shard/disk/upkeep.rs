@@ -81,7 +81,7 @@ pub struct Upkeep {
     prepared: Cell<Option<StagedSnapshot>>,
     /// Whether the files that the next [`Upkeep::replace`] removes are kept already.
     is_history_kept: Cell<bool>,
-    /// Whether kept histories may exceed their limits of count or age.
+    /// Whether kept histories may exceed their limits.
     is_expiry_due: Cell<bool>,
     /// Set once the log gets no more transactions.
     is_stopped: Cell<bool>,
@@ -92,10 +92,12 @@ pub struct Upkeep {
     /// Wakes [`Upkeep::remove_surplus`].
     released: Notify,
     removal_pause: Duration,
+    /// Locked to write, remove or replace snapshots. The three locks are taken in this order.
+    snapshot_files: Semaphore,
+    /// Locked to create or expire kept histories. That may be slow, so new segments do not wait for it.
+    kept_files: Semaphore,
     /// Locked to create, remove or replace segments.
     segment_files: Semaphore,
-    /// Locked to write, remove or replace snapshots. If both are needed, lock this one first.
-    snapshot_files: Semaphore,
 }
 
 impl Upkeep {
@@ -137,8 +139,9 @@ impl Upkeep {
             has_warned_of_space: Cell::new(false),
             deleted: RefCell::default(),
             released: Notify::default(),
-            segment_files: Semaphore::new(1),
             snapshot_files: Semaphore::new(1),
+            kept_files: Semaphore::new(1),
+            segment_files: Semaphore::new(1),
         }
     }
 
@@ -317,7 +320,7 @@ impl Upkeep {
         let mut quiet = QuietChecks::default();
         loop {
             runtime::sleep(DISK_CHECK_INTERVAL).await;
-            self.expire_kept(self.stored().snapshot_bytes).await;
+            self.check_kept(self.stored().snapshot_bytes).await;
             // A clean-up job may have removed the file.
             let _ = self.guard_against_apache().await;
             self.look_for_deleted().await;
@@ -473,6 +476,7 @@ impl Upkeep {
         self.rules.borrow_mut().snapshot_written(written.zxid, written.bytes, salt());
         self.tell_stored();
         self.release_covered().await;
+        self.is_expiry_due.set(true);
         Ok(())
     }
 

@@ -4,7 +4,7 @@
 use ringkeeper_core::tree::{CONFIG, Tree};
 use ringkeeper_core::types::Zxid;
 
-use super::Reason;
+use super::{Note, Reason, is_restored, list};
 use crate::directory::DataDirs;
 use crate::error::StorageError;
 use crate::meta::identity;
@@ -14,13 +14,57 @@ use crate::snapshot::{self, SnapshotFile};
 /// Only so many znodes are searched for evidence, so that a large tree does not delay the catch-up.
 const ZNODES_MAX: usize = 10_000;
 
-/// Why the history in `dirs`, which ends with `last`, must be kept. `None` if `tree` contains all of it.
-pub(super) fn reason(dirs: &DataDirs, last: Zxid, tree: &Tree) -> Result<Option<Reason>, StorageError> {
+/// A kept history that the present one continues, usually after a gap.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Predecessor {
+    pub dirs: DataDirs,
+    /// Its last transaction that is known to be committed. Its log and snapshots may have later ones.
+    pub through: Zxid,
+}
+
+/// The histories before this server's catch-ups, oldest first. The evidence is the data guard's, so there are none
+/// without it.
+pub fn predecessors(dirs: &DataDirs) -> Result<Vec<Predecessor>, StorageError> {
+    let mut found = Vec::new();
+    for kept in list(dirs)? {
+        let Some(Note { reason, last: Some(last), .. }) = kept.note else { continue };
+        if present_reason(reason, &kept.dirs, dirs)? == Reason::CatchUp
+            && let Some(through) = committed_through(&kept.dirs, Zxid(last), dirs)?
+        {
+            found.push(Predecessor { dirs: kept.dirs, through });
+        }
+    }
+    Ok(found)
+}
+
+/// How far the history in `kept`, which ends with `last`, is a committed part of that in `current`.
+fn committed_through(kept: &DataDirs, last: Zxid, current: &DataDirs) -> Result<Option<Zxid>, StorageError> {
+    let (Some(old), Some(now)) = (identity::load(&kept.snapshots)?, identity::load(&current.snapshots)?) else {
+        return Ok(None);
+    };
+    let known_then = identity::load_positions(&kept.snapshots)?.own.zxid;
+    let known_now = identity::load_positions(&current.snapshots)?.own.zxid;
+    // A commit proves those before it in its epoch. It says nothing about the end of an earlier epoch.
+    let commits = now.lineage.starts().iter().map(|start| start.after).chain([known_now]);
+    let proven = commits.filter(|zxid| zxid.epoch() == last.epoch() && !is_restored(*zxid)).map(|zxid| zxid.min(last));
+    let through = proven.chain((known_then <= last).then_some(known_then)).max();
+    let is_own = old.trust.is_trusted() && old.ensemble.is_same(&now.ensemble);
+    Ok(through.filter(|zxid| is_own && *zxid > Zxid::ZERO && now.lineage.fork(&old.lineage, *zxid).is_none()))
+}
+
+/// A replacement counts as a catch-up once it is confirmed.
+pub(super) fn present_reason(noted: Reason, kept: &DataDirs, current: &DataDirs) -> Result<Reason, StorageError> {
+    let is_catch_up = noted == Reason::Replacement && is_confirmed(kept, current)? == Some(true);
+    Ok(if is_catch_up { Reason::CatchUp } else { noted })
+}
+
+/// Why the history in `dirs`, which ends with `last`, is kept when `tree` replaces it.
+pub(super) fn reason(dirs: &DataDirs, last: Zxid, tree: &Tree) -> Result<Reason, StorageError> {
     let is_member = identity::load(&dirs.snapshots)?.is_some_and(|identity| identity.ensemble.is_bound);
     // An epoch has one leader and no gaps.
     let reaches = |zxid: Zxid, wanted: Zxid| zxid.epoch() == wanted.epoch() && zxid >= wanted;
-    if last == Zxid::ZERO || is_member && reaches(tree.zxid(), last) {
-        return Ok(None);
+    if is_member && reaches(tree.zxid(), last) {
+        return Ok(Reason::CatchUp);
     }
     let newest = snapshot::list_by_name(&dirs.snapshots)?.into_iter().next();
     let committed = identity::load_positions(&dirs.snapshots)?.own.zxid.min(last);
@@ -30,7 +74,7 @@ pub(super) fn reason(dirs: &DataDirs, last: Zxid, tree: &Tree) -> Result<Option<
     let mut zxids = zxids.take(ZNODES_MAX).flatten().chain([tree.zxid()]);
     let is_confirmed = (committed == Zxid::ZERO || zxids.any(|zxid| reaches(zxid, committed)))
         && newest.is_none_or(|file| file.zxid <= tree.zxid() && (is_member || is_related(&file, tree)));
-    Ok(Some(if is_confirmed { Reason::CatchUp } else { Reason::Replacement }))
+    Ok(if is_confirmed { Reason::CatchUp } else { Reason::Replacement })
 }
 
 /// Whether the history in `current` has what the one in `kept` knew as committed. `None` if that is not recorded.

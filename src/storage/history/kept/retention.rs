@@ -1,10 +1,16 @@
 //! How long histories are kept. Each reason has its own limits, so routine events never evict the history of another.
 
-use super::{KeptHistory, Note, Reason, confirmation, list, now};
-use crate::directory::{DataDirs, KEPT_NOTE};
-use crate::error::StorageError;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use ringkeeper_core::types::Zxid;
+
+use super::{KeptHistory, Note, Reason, confirmation, files_from, list, now};
+use crate::directory::DataDirs;
+use crate::error::{StorageError, if_there};
 use crate::fs::files;
 use crate::log::segments;
+use crate::snapshot;
 
 pub(super) const DAY_SECONDS: u64 = 24 * 3600;
 /// Older truncations than so many keep only the segments with discarded transactions. So do all if space is low.
@@ -12,6 +18,16 @@ const WHOLE_TRUNCATIONS_MAX: usize = 3;
 /// The oldest truncations are removed while all those segments take more than this. The newest always stays.
 const TAIL_BYTES_MAX: u64 = 1 << 30;
 const LOW_SPACE_TAIL_BYTES_MAX: u64 = 16 << 20;
+
+/// What the present history leaves for the states before it. A kept snapshot stays, with its log, if either part
+/// allows that.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Allowance {
+    /// So many of the newest snapshots stay.
+    pub snapshots: usize,
+    /// The newest snapshots stay as long as they and their logs fit into this.
+    pub bytes: u64,
+}
 
 impl Note {
     /// When the history is removed at the latest, if its committed writes are confirmed. In seconds since 1970.
@@ -26,62 +42,92 @@ impl Note {
 }
 
 /// With more histories of this reason, the oldest are removed.
-fn count_max(reason: Reason, is_space_low: bool) -> usize {
+fn count_max(reason: Reason) -> usize {
     match reason {
-        Reason::CatchUp if is_space_low => 0,
-        Reason::CatchUp | Reason::Restore => 2,
-        Reason::Truncation => 100,
+        Reason::Restore => 2,
+        Reason::CatchUp | Reason::Truncation => 100,
         Reason::Replacement | Reason::Corruption | Reason::Conflict => usize::MAX,
     }
 }
 
-/// Removes the kept histories, or their parts, that exceed a limit.
-pub fn expire(dirs: &DataDirs, is_space_low: bool) -> Result<(), StorageError> {
+/// Removes the kept histories, or their parts, that exceed a limit. Returns whether there were any.
+pub fn expire(dirs: &DataDirs, allowance: Allowance, is_space_low: bool) -> Result<bool, StorageError> {
+    let mut expired = surplus(dirs, if is_space_low { Allowance::default() } else { allowance })?;
     let (mut newer, mut tail_bytes) = (Vec::new(), 0);
     let tail_bytes_max = if is_space_low { LOW_SPACE_TAIL_BYTES_MAX } else { TAIL_BYTES_MAX };
     for mut kept in list(dirs)?.into_iter().rev() {
-        let Some(mut note) = kept.note else { continue };
-        if matches!(note.reason, Reason::Replacement | Reason::Corruption) {
-            match (confirmation::is_confirmed(&kept.dirs, dirs)?, note.reason) {
-                (Some(true), Reason::Replacement) => {
-                    note.reason = Reason::CatchUp;
-                    // The next call comes to the same result, unless the lineage has moved on.
-                    let _ = kept.write_note(note);
-                }
-                (Some(false), _) => continue,
-                _ => {}
-            }
+        let Some(noted) = kept.note else { continue };
+        let note = Note { reason: confirmation::present_reason(noted.reason, &kept.dirs, dirs)?, ..noted };
+        if note != noted {
+            // The next call comes to the same result, unless the lineage has moved on.
+            let _ = kept.write_note(note);
+        }
+        if note.reason == Reason::Corruption && confirmation::is_confirmed(&kept.dirs, dirs)? == Some(false) {
+            continue;
         }
         let rank = newer.iter().filter(|reason| **reason == note.reason).count();
         newer.push(note.reason);
-        let tail = note.tail_segment.filter(|_| note.reason == Reason::Truncation);
-        if let Some(first) = tail {
-            let segments = segments::list(&kept.dirs.log)?.into_iter().filter(|(sequence, _)| *sequence >= first);
-            tail_bytes += segments.filter_map(|(_, path)| path.metadata().ok()).map(|file| file.len()).sum::<u64>();
-        }
-        if rank >= count_max(note.reason, is_space_low)
+        let first = note.tail_segment.filter(|_| note.reason == Reason::Truncation);
+        let is_tail = |file: &PathBuf| first.is_some() && segments::sequence_of(file) >= first;
+        let (tail, earlier): (Vec<_>, Vec<_>) = kept.files(None)?.into_iter().partition(is_tail);
+        tail_bytes += bytes(&tail);
+        if rank >= count_max(note.reason)
             || note.expires().is_some_and(|time| time <= now())
-            || tail.is_some() && rank > 0 && tail_bytes > tail_bytes_max
+            || first.is_some() && rank > 0 && tail_bytes > tail_bytes_max
         {
-            tracing::info!("Removing {kept}, which has reached a limit for kept histories");
-            // The note goes last, so that the next call finishes an interrupted removal.
-            remove_before(&kept, u64::MAX)?;
-            kept.parts().try_for_each(|dir| files::remove_all(dir))?;
-        } else if let Some(first) = tail.filter(|_| is_space_low || rank >= WHOLE_TRUNCATIONS_MAX) {
-            remove_before(&kept, first)?;
+            expired.extend(kept.all_paths()?);
+        } else if first.is_some() && (is_space_low || rank >= WHOLE_TRUNCATIONS_MAX) {
+            expired.extend(earlier);
         }
     }
-    Ok(())
+    for path in &expired {
+        if path.is_dir() {
+            tracing::info!("Removing {}, which has reached a limit for kept histories", path.display());
+        }
+        if_there(files::remove_all(path))?;
+    }
+    Ok(!expired.is_empty())
 }
 
-/// Removes all files except the note and the segments from this one on.
-fn remove_before(kept: &KeptHistory, segment: u64) -> Result<(), StorageError> {
-    for dir in kept.parts() {
-        for path in files::list(dir)? {
-            if path.is_file() && !path.ends_with(KEPT_NOTE) && segments::sequence_of(&path) < Some(segment) {
-                files::remove(&path)?;
+/// The files and directories beyond the allowance, in the order of their removal. Only a catch-up loses its last state.
+pub(crate) fn surplus(dirs: &DataDirs, mut left: Allowance) -> Result<Vec<PathBuf>, StorageError> {
+    let mut surplus = Vec::new();
+    for kept in list(dirs)?.into_iter().rev() {
+        let Some(note) = kept.note else { continue };
+        let base = match (confirmation::present_reason(note.reason, &kept.dirs, dirs)?, note.base) {
+            (Reason::CatchUp, _) => None,
+            (_, Some(base)) => Some(Zxid(base)),
+            (_, None) => continue,
+        };
+        let all = kept.files(None)?;
+        let snapshots: Vec<Zxid> = all.iter().filter_map(|file| Some(snapshot::of_name(file)?.0)).collect();
+        let fits = |zxid: &Zxid| kept.files(Some(*zxid)).is_ok_and(|files| bytes(&files) <= left.bytes);
+        let allowed = snapshots.partition_point(fits).max(left.snapshots);
+        left.snapshots = left.snapshots.saturating_sub(snapshots.len());
+        left.bytes = left.bytes.saturating_sub(bytes(&all));
+        match snapshots.into_iter().take(allowed).chain(base).min() {
+            None => surplus.extend(kept.all_paths()?),
+            oldest => {
+                let staying = BTreeSet::from_iter(kept.files(oldest)?);
+                surplus.extend(all.into_iter().filter(|file| !staying.contains(file)));
             }
         }
     }
-    Ok(())
+    Ok(surplus)
+}
+
+impl KeptHistory {
+    /// See [`files_from`]. There are none if a purge has removed the directory meanwhile.
+    fn files(&self, snapshot: Option<Zxid>) -> Result<Vec<PathBuf>, StorageError> {
+        Ok(if_there(files_from(&self.dirs, snapshot))?.unwrap_or_default())
+    }
+
+    /// The directory with the note comes last, so that the next call finishes an interrupted removal.
+    fn all_paths(&self) -> Result<impl Iterator<Item = PathBuf>, StorageError> {
+        Ok(self.files(None)?.into_iter().chain(self.parts().cloned()))
+    }
+}
+
+fn bytes(files: &[PathBuf]) -> u64 {
+    files.iter().flat_map(|file| file.metadata()).map(|file| file.len()).sum()
 }

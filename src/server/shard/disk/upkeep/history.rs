@@ -6,7 +6,7 @@ use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::history::{kept, replace, truncate};
 use ringkeeper_storage::meta::snapshot_marker::{self, SnapshotId};
-use ringkeeper_storage::open;
+use ringkeeper_storage::{open, snapshot};
 
 use super::{NEVER_CLOSED, Upkeep, newest_bytes, salt};
 use crate::runtime;
@@ -21,7 +21,7 @@ impl Upkeep {
                 return Ok(false);
             }
         }
-        let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        let _nobody_else = self.lock_log().await;
         self.note_filled().await;
         let dirs = self.dirs.clone();
         let Some(cut) = runtime::at_files(move || truncate::cut(&dirs, zxid, salt)).await? else { return Ok(false) };
@@ -47,7 +47,7 @@ impl Upkeep {
 
     /// Keeps the old history, makes `source` durable as the only state, and starts the log again after it.
     pub async fn replace(&self, source: SnapshotSource) -> Result<(), StorageError> {
-        self.expire_kept(source.tree.approximate_snapshot_bytes()).await;
+        self.check_kept(source.tree.approximate_snapshot_bytes()).await;
         let _nobody_else = self.lock_files().await;
         let taken = SnapshotId::of(&source.tree);
         let last = self.ordering_shard.ordering().borrow().log.last_zxid();
@@ -121,23 +121,37 @@ impl Upkeep {
 
     /// Applies the limits for kept histories, if that is due or space is low. Space is also low without room for two
     /// snapshots of this size.
-    pub(super) async fn expire_kept(&self, snapshot_bytes: u64) {
+    pub(super) async fn check_kept(&self, snapshot_bytes: u64) {
         let is_low = self.free_for_snapshots().await / 2 < snapshot_bytes || self.rules.borrow().is_space_low();
-        let is_due = self.is_expiry_due.take();
-        if is_due || is_low {
-            let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
-            let dirs = self.dirs.clone();
-            // While space is low, each check would repeat the warning.
-            if let (Err(error), true) = (runtime::at_files(move || kept::expire(&dirs, is_low)).await, is_due) {
-                tracing::warn!("Could not remove an older history: {error}");
-            }
+        if is_low || self.is_expiry_due.get() {
+            self.expire_kept(is_low).await;
         }
     }
 
+    /// Returns whether it has removed files.
+    pub(super) async fn expire_kept(&self, is_space_low: bool) -> bool {
+        let _nobody_else = self.kept_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        let is_due = self.is_expiry_due.take();
+        let (dirs, retained) = (self.dirs.clone(), self.snapshots_kept);
+        let bytes = self.rules.borrow().unused_retention_bytes();
+        let expire = move || {
+            let snapshots = retained.saturating_sub(snapshot::list_by_name(&dirs.snapshots)?.len());
+            kept::expire(&dirs, kept::Allowance { snapshots, bytes }, is_space_low)
+        };
+        let expired = runtime::at_files(expire).await;
+        // While space is low, each check would repeat the warning.
+        if let (Err(error), true) = (&expired, is_due) {
+            tracing::warn!("Could not remove an older history: {error}");
+        }
+        expired.unwrap_or(false)
+    }
+
     async fn lock_files(&self) -> impl Sized {
-        (
-            self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED),
-            self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED),
-        )
+        (self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED), self.lock_log().await)
+    }
+
+    async fn lock_log(&self) -> impl Sized {
+        let kept = self.kept_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        (kept, self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED))
     }
 }
