@@ -9,7 +9,7 @@ use ringkeeper_storage::history::kept;
 use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::*;
 
-use crate::tools::{ends_with, snapshot_tool, text};
+use crate::tools::{ends_with, segments, snapshot_tool, text};
 
 /// Writes values of this size until the server has taken so many more snapshots.
 fn take_snapshots(server: &Server, count: usize, value_bytes: usize) {
@@ -86,4 +86,21 @@ fn the_past_outlives_a_rolling_restart_with_snapshots_and_gives_way_to_the_budge
     wait_for("its removal", || {
         kept::predecessors(&DataDirs::same(&server.log_dir())).unwrap().is_empty().then_some(())
     });
+}
+
+/// As under a quota, the disk seems to have room.
+#[test]
+fn a_refused_snapshot_makes_room_and_is_tried_again_at_once() {
+    let mut server = Server::run("snapCount=10\nautopurge.snapRetainCount=100\n");
+    take_snapshots(&server, 5, 400_000);
+    server.stop();
+    server.start();
+    let (mut client, oldest) = (server.client(), segments(&server.log_dir()).remove(0));
+    // A snapshot begins with this file.
+    std::os::unix::fs::symlink("/dev/full", server.log_dir().join("recoveryBase.tmp")).unwrap();
+    wait_for("a second attempt", || {
+        client.call(&set("/", None)).ok();
+        (server.printed().matches("The snapshot at").count() > 1).then_some(())
+    });
+    assert!(!oldest.exists());
 }

@@ -199,7 +199,7 @@ impl Upkeep {
         self.stored
     }
 
-    /// Sets the free space on the disk of the log: 0 after the disk has refused a segment, `u64::MAX` if it is unknown.
+    /// Sets the free space on the disk of the log: 0 after the disk has refused a file, `u64::MAX` if it is unknown.
     pub fn set_free_bytes(&mut self, free_bytes: u64) {
         self.free_bytes = free_bytes;
     }

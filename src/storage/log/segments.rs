@@ -262,15 +262,20 @@ pub fn wait_for_writes(dir: &Path) -> Result<(), StorageError> {
 fn check_room(path: &Path, bytes: u64) -> io::Result<()> {
     // A crash may have left the beginning of the file.
     let present = path.metadata().map_or(0, |file| 512 * file.blocks());
-    let free = free_bytes(path.parent().unwrap_or(path));
+    let free = space(files::parent(path), rustix::process::geteuid().is_root());
     if free.saturating_add(present) < bytes { Err(Errno::NOSPC.into()) } else { Ok(()) }
 }
 
-/// The space that this process can use on the disk of a directory; `u64::MAX` if it is unknown.
+/// The space that the server plans with on the disk of a directory; `u64::MAX` if it is unknown. Blocks that are
+/// reserved for root do not count, because the root of a rootless container cannot use them.
 pub fn free_bytes(dir: &Path) -> u64 {
+    space(dir, false)
+}
+
+fn space(dir: &Path, with_reserved: bool) -> u64 {
     // Some file systems do not know their size.
     let Some(system) = rustix::fs::statvfs(dir).ok().filter(|system| system.f_blocks > 0) else { return u64::MAX };
-    let free = if rustix::process::geteuid().is_root() { system.f_bfree } else { system.f_bavail };
+    let free = if with_reserved { system.f_bfree } else { system.f_bavail };
     free.saturating_mul(system.f_frsize)
 }
 

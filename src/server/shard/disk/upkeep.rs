@@ -216,7 +216,10 @@ impl Upkeep {
                                  full; reads continue. Trying again four times a second"
                             );
                         }
-                        self.make_room().await;
+                        // Kept histories are older than the log, so they go first.
+                        if !(error.is_full() && self.expire_kept(true).await) {
+                            self.make_room(error.is_full()).await;
+                        }
                         runtime::sleep(Duration::from_millis(SEGMENT_RETRY_MS)).await;
                     }
                 }
@@ -240,20 +243,35 @@ impl Upkeep {
                 self.purge_now().await;
             }
             if let Err(error) = self.snapshot(source).await {
-                // Before the report, because space that is freed in reply to it must count.
-                let free_bytes = self.free_for_snapshots().await;
                 self.ordering_shard.metrics().snapshot_failed();
-                let retry = Duration::from_millis(self.rules.borrow_mut().snapshot_failed());
-                tracing::error!(
-                    "The snapshot at {last} failed: {error}. The log is kept; the next attempt is in {retry:?}"
-                );
-                match error.is_full() {
-                    true => self.wait_for_space(retry, free_bytes, tree_bytes).await,
-                    false => runtime::sleep(retry).await,
+                if error.is_full() && self.make_room_for_snapshot().await {
+                    tracing::warn!("The snapshot at {last} failed: {error}. Trying again, with old files removed");
+                } else {
+                    self.pause_after(&error, last, tree_bytes).await;
                 }
                 self.rules.borrow_mut().retry_snapshot();
                 self.ordering_shard.safe_some.notify();
             }
+        }
+    }
+
+    /// Frees space after the disk has refused a snapshot. Returns whether it has removed files.
+    async fn make_room_for_snapshot(&self) -> bool {
+        let is_beside_log = !self.rules.borrow().has_own_disk;
+        self.expire_kept(true).await
+            || self.purge_interval.is_some() && self.purge_now().await
+            || is_beside_log && self.make_room(true).await
+    }
+
+    /// Reports that the snapshot at `last` has failed, and waits until another attempt is due.
+    async fn pause_after(&self, error: &StorageError, last: Zxid, tree_bytes: u64) {
+        // Before the report, because space that is freed in reply to it must count.
+        let free_bytes = self.free_for_snapshots().await;
+        let retry = Duration::from_millis(self.rules.borrow_mut().snapshot_failed());
+        tracing::error!("The snapshot at {last} failed: {error}. The log is kept; the next attempt is in {retry:?}");
+        match error.is_full() {
+            true => self.wait_for_space(retry, free_bytes, tree_bytes).await,
+            false => runtime::sleep(retry).await,
         }
     }
 
@@ -387,12 +405,12 @@ impl Upkeep {
         }
     }
 
-    async fn purge_now(&self) {
+    /// Returns whether it has removed files.
+    async fn purge_now(&self) -> bool {
         let _nobody_else = self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED);
         let (dirs, keep) = (self.dirs.clone(), self.snapshots_kept);
-        if let Err(error) = runtime::at_files(move || purge_once(&dirs, keep)).await {
-            tracing::warn!("Could not purge old snapshots: {error}");
-        }
+        let purged = runtime::at_files(move || purge_once(&dirs, keep)).await;
+        purged.inspect_err(|error| tracing::warn!("Could not purge old snapshots: {error}")).unwrap_or(false)
     }
 
     /// The part of the history that learners can get from files.
@@ -482,16 +500,26 @@ impl Upkeep {
 
     /// Releases segments that no covered snapshot needs.
     async fn release_covered(&self) {
-        let dir = self.dirs.snapshots.clone();
-        let kept = match runtime::blocking(move || snapshot_zxids(&dir)).await {
-            Ok(kept) => kept,
-            // Each attempt to prepare a segment would repeat the warning.
-            Err(_) if self.ordering_shard.ordering().borrow().out_of_segments => return,
-            Err(error) => return tracing::warn!("Could not remove unused log segments: {error}"),
-        };
+        let snapshots = self.list_snapshots().await;
         let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        self.release(&snapshots).await;
+    }
+
+    /// See [`snapshot_zxids`]. There are none after an error, so no segment is released.
+    async fn list_snapshots(&self) -> Vec<Zxid> {
+        let dir = self.dirs.snapshots.clone();
+        let found = runtime::blocking(move || snapshot_zxids(&dir)).await;
+        // Each attempt to prepare a segment would repeat the warning.
+        if let (Err(error), false) = (&found, self.ordering_shard.ordering().borrow().out_of_segments) {
+            tracing::warn!("Could not remove unused log segments: {error}");
+        }
+        found.unwrap_or_default()
+    }
+
+    /// The caller must have locked the segments.
+    async fn release(&self, snapshots: &[Zxid]) {
         self.note_filled().await;
-        let oldest_with_log = self.rules.borrow_mut().release(&self.ordering_shard.ordering().borrow().log, &kept);
+        let oldest_with_log = self.rules.borrow_mut().release(&self.ordering_shard.ordering().borrow().log, snapshots);
         if let Some(zxid) = oldest_with_log {
             self.ordering_shard.test_hook.tell(DriverEvent::OlderLogReleased(zxid));
         }
@@ -524,20 +552,27 @@ impl Upkeep {
     /// While space is low, removes old segments, or lets a snapshot make them unnecessary.
     async fn make_room_if_low(&self) {
         if self.rules.borrow().can_make_room() {
-            self.make_room().await;
+            self.make_room(false).await;
         }
         if self.rules.borrow().is_space_low() {
             self.ordering_shard.safe_some.notify();
         }
     }
 
-    /// Frees space by removing old segments.
-    async fn make_room(&self) {
-        self.release_covered().await;
+    /// Frees space by removing old segments. Returns whether there were any. `is_full`: the disk has refused a file.
+    async fn make_room(&self, is_full: bool) -> bool {
+        let snapshots = self.list_snapshots().await;
         let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        // The free space does not show a quota.
+        if is_full {
+            self.rules.borrow_mut().set_free_bytes(0);
+        }
+        self.release(&snapshots).await;
         let bytes_min = self.ordering_shard.ordering().borrow().wanted_segment_bytes();
         let gone = self.rules.borrow_mut().make_room(bytes_min);
+        let is_any = !gone.is_empty();
         self.remove_segments(gone).await;
+        is_any
     }
 
     async fn remove_segments(&self, sequences: Vec<u64>) {
@@ -648,9 +683,7 @@ impl Upkeep {
             (made, segments::free_bytes(&dirs.log))
         };
         let ((made, is_old_there), free_bytes) = runtime::at_files(make).await;
-        // The free space does not show a quota.
-        let is_full = made.as_ref().is_err_and(StorageError::is_full);
-        self.rules.borrow_mut().set_free_bytes(if is_full { 0 } else { free_bytes });
+        self.rules.borrow_mut().set_free_bytes(free_bytes);
         if made.is_err() {
             self.rules.borrow_mut().segment_failed(segment, is_old_there);
         }
@@ -679,7 +712,8 @@ fn snapshot_zxids(snapshot_dir: &Path) -> Result<Vec<Zxid>, StorageError> {
 }
 
 /// Removes files that the newest `keep` snapshots make unnecessary. Segments of the native log are reused separately.
-fn purge_once(dirs: &DataDirs, keep: usize) -> Result<(), StorageError> {
+/// Returns whether there were any.
+fn purge_once(dirs: &DataDirs, keep: usize) -> Result<bool, StorageError> {
     tracing::info!("Purge task started.");
     let found = purge::superfluous(dirs, keep, purge::Purger::Server)?;
     for path in &found.files {
@@ -687,7 +721,7 @@ fn purge_once(dirs: &DataDirs, keep: usize) -> Result<(), StorageError> {
     }
     purge::remove(&found.files)?;
     tracing::info!("Purge task completed.");
-    Ok(())
+    Ok(!found.files.is_empty())
 }
 
 /// A random number for the checksums of a file.
