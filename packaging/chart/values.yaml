@@ -310,6 +310,7 @@ backup:
   schedule: "7 * * * *"
   # Each day has a directory of its own.
   keepDays: 7
+  # For each day: a snapshot per backup, and all transactions. On a full volume, the oldest days are removed early.
   size: 8Gi
   storageClass: ""
   existingClaim: ""

@@ -7,6 +7,7 @@
 mod announce;
 mod audit;
 mod backup;
+mod chart_backup;
 mod configs;
 mod console;
 mod console_changes;

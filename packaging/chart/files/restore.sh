@@ -3,7 +3,12 @@
 set -euo pipefail
 shopt -s nullglob
 
-days=(/backup/????-??-??)
+# A backup that was killed may have left a day without a snapshot.
+days=()
+for day in /backup/????-??-??; do
+    snapshots=("$day"/snapshot.*)
+    [ ${#snapshots[@]} = 0 ] || days+=("$day")
+done
 if [ ${#days[@]} = 0 ]; then
     echo "there is no backup yet" >&2
     exit 1

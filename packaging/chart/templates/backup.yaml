@@ -37,7 +37,8 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
-      backoffLimit: 2
+      # A second attempt would succeed after a gap, and so hide it.
+      backoffLimit: 0
       template:
         metadata:
           labels: {{- include "ringkeeper.labels" (dict "context" . "component" "backup") | nindent 12 }}

@@ -198,6 +198,10 @@ class Pods(Case):
         self.assertEqual(job, same)
         self.assertNotEqual(job["metadata"]["name"], other["metadata"]["name"])
 
+    def test_no_retry_hides_a_failed_backup(self) -> None:
+        jobs = [one["spec"]["jobTemplate"]["spec"] for one in render(BACKUP) if one["kind"] == "CronJob"]
+        self.assertEqual([job["backoffLimit"] for job in jobs], [0, 0])
+
     def test_a_pod_on_shared_cpus_gets_few_shards(self) -> None:
         self.assertIn("SHARED_CPUS", variables(render({})))
         self.assertNotIn("SHARED_CPUS", variables(render({"resources.limits.cpu": 2})))
