@@ -57,6 +57,8 @@ fn quiet_server(engine: &str) -> (Server, Client) {
     let settings =
         format!("ringkeeper.flushEngine={engine}\n4lw.commands.whitelist=*\nringkeeper.segmentBytes=16777216\n");
     let server = Server::run(&settings);
+    // An earlier write would put off the zeros of the first segment.
+    wait_for("the first segment", || (segments_ready(&server) >= 1).then_some(()));
     let mut client = server.client();
     client.call(&create("/a", None)).ok();
     wait_for("segments to be ready", || (segments_ready(&server) >= 3).then_some(()));
@@ -174,28 +176,37 @@ fn a_new_log_is_small_and_grows_with_the_load() {
     };
     assert_eq!(sizes_mib(&server, 3), [4, 4, 4]);
 
-    // Each of the first segments takes four of these. Segments for such large flushes are only allocated.
-    let (before, data) = (write_bytes(&server), vec![7; 1_000_000]);
+    // Each of the first segments takes four of these.
+    let data = vec![7; 1_000_000];
     for write in 0..13 {
         client.call(&set("/a", Some(&data))).ok();
         sizes_mib(&server, 3 + write / 4);
     }
     assert_eq!(sizes_mib(&server, 6), [4, 4, 4, 8, 16, 32]);
-    let kind = rustix::fs::statfs(server.log_dir()).expect("it is there").f_type;
-    let written = write_bytes(&server) - before;
-    assert!(written < 26_000_000 || ![libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC].contains(&kind), "{written}");
+}
 
-    // They get their zeros after the burst, between further writes. Allocated blocks count as a hole.
+#[test]
+fn a_segment_that_a_write_waits_for_gets_its_zeros_later() {
+    // The write does not fit into a segment of the usual size.
+    let mut server = Server::run("jute.maxbuffer=20000000\n");
+    let mut client = server.client();
+    client.call(&create("/a", None)).ok();
+    wait_for("segments to be ready", || (segments_ready(&server) >= 3).then_some(()));
+    client.call(&set("/a", Some(&vec![7; 8_000_000]))).ok();
+    let kind = rustix::fs::statfs(server.log_dir()).expect("it is there").f_type;
+    let can_allocate = [libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC].contains(&kind);
+    // Allocated blocks count as a hole.
     let is_written = |sequence| {
         let file = fs::File::open(segments::path(&server.log_dir(), sequence)).expect("it is there");
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         rustix::fs::seek(&file, rustix::fs::SeekFrom::Hole(0)).ok() == file.metadata().ok().map(|it| it.len())
     };
-    // The server waits as long, which must not count towards the timeout.
+    assert!(!can_allocate || !is_written(4));
+    // The zeros come between further writes. The server waits as long, which must not count towards the timeout.
     std::thread::sleep(std::time::Duration::from_secs(10));
     let version = wait_for("zeros", || {
         let version = client.call(&set("/a", None)).stat().version;
-        (is_written(4) || ![libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC].contains(&kind)).then_some(version)
+        (is_written(4) || !can_allocate).then_some(version)
     });
     server.kill();
     server.start();

@@ -184,11 +184,6 @@ impl GroupCommit {
         Some(batch)
     }
 
-    /// Number of running flushes.
-    pub fn running(&self) -> usize {
-        self.flushing.len()
-    }
-
     /// Whether there is no waiting batch, so that the next record begins a new one.
     pub fn nothing_waits(&self) -> bool {
         self.waiting.is_empty()

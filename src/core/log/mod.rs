@@ -23,9 +23,6 @@ use self::overlap::Overlap;
 use self::records::Allocate;
 use crate::types::Zxid;
 
-/// In a saturated log, at least this fraction of the flushes joins a running one.
-const SATURATED_FRACTION: u64 = 4;
-
 /// A prepared segment: its file is allocated, and its header is durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SpareSegment {
@@ -49,10 +46,6 @@ pub struct Log {
     filled: Vec<SealedSegment>,
     /// Whether a flush makes its batch durable.
     force_sync: bool,
-    /// Of the last filled segment; 0 before the first.
-    mean_flush_bytes: u64,
-    /// See [`Log::was_saturated`].
-    was_saturated: bool,
 }
 
 /// A segment with transactions that accepts no more.
@@ -77,10 +70,6 @@ struct Segment {
     zxid: Zxid,
     /// The segment is durable up to this position.
     durable: u64,
-    /// Number of flushes that began while it was the current one.
-    flushes: u64,
-    /// How many of them joined a running one.
-    parallel_flushes: u64,
 }
 
 impl Log {
@@ -98,8 +87,6 @@ impl Log {
             end,
             filled: Vec::new(),
             force_sync: true,
-            mean_flush_bytes: 0,
-            was_saturated: false,
         }
     }
 
@@ -253,12 +240,12 @@ impl Log {
     /// Returns the next batch if its flush can begin now.
     pub fn start_flush(&mut self) -> Option<Batch> {
         let batch = self.group.start_flush()?;
-        if let Some(segment) = &mut self.current {
-            segment.flushes += 1;
-            segment.parallel_flushes += u64::from(self.group.running() > 1);
-            if batch.ends_block() && self.group.nothing_waits() && segment.spare.sequence == batch.segment {
-                segment.position = segment.position.next_multiple_of(BLOCK_BYTES as u64);
-            }
+        if let Some(segment) = &mut self.current
+            && batch.ends_block()
+            && self.group.nothing_waits()
+            && segment.spare.sequence == batch.segment
+        {
+            segment.position = segment.position.next_multiple_of(BLOCK_BYTES as u64);
         }
         Some(batch)
     }
@@ -291,16 +278,6 @@ impl Log {
         self.batch_limit.bytes()
     }
 
-    /// The mean size of a flush while the last full segment was filled; 0 before the first.
-    pub fn mean_flush_bytes(&self) -> u64 {
-        self.mean_flush_bytes
-    }
-
-    /// Whether batches were full, and often flushed in parallel, while the last full segment was filled.
-    pub fn was_saturated(&self) -> bool {
-        self.was_saturated
-    }
-
     /// Removes and returns the segments that were filled since the last call.
     pub fn take_filled(&mut self) -> Vec<SealedSegment> {
         std::mem::take(&mut self.filled)
@@ -322,25 +299,14 @@ impl Log {
             let SpareSegment { sequence, bytes, .. } = segment.spare;
             self.filled.push(SealedSegment { sequence, before: self.end.zxid, last: segment.zxid, bytes });
             self.end = SegmentLink { end: segment.end, crc: segment.crc, zxid: segment.zxid };
-            self.mean_flush_bytes = segment.end / segment.flushes.max(1);
-            self.was_saturated = self.mean_flush_bytes >= self.batch_bytes_full() as u64
-                && segment.parallel_flushes * SATURATED_FRACTION >= segment.flushes;
         }
         let spare = self.spares.pop_front().expect("the caller has asked whether it fits");
         let mut link = Vec::new();
         let crc = format::encode_link(&mut link, spare.salt, self.end);
         self.group.add(spare.sequence, FIRST_RECORD, link.len(), None).copy_from_slice(&link);
         let position = FIRST_RECORD + link.len() as u64;
-        self.current = Some(Segment {
-            spare,
-            position,
-            end: position,
-            crc,
-            zxid: self.end.zxid,
-            durable: FIRST_RECORD,
-            flushes: 0,
-            parallel_flushes: 0,
-        });
+        self.current =
+            Some(Segment { spare, position, end: position, crc, zxid: self.end.zxid, durable: FIRST_RECORD });
     }
 }
 

@@ -298,6 +298,11 @@ impl OrderingState {
         !self.unlogged.is_empty()
     }
 
+    /// Whether proposals or requests wait for room in the log.
+    pub fn waits_for_room(&self) -> bool {
+        self.is_stalled() || !self.held.asks.is_empty()
+    }
+
     /// Transactions that wait for a segment of the log.
     pub fn unlogged(&self) -> impl Iterator<Item = (Zxid, &[u8])> {
         let all = self.unlogged.iter().flat_map(|(some, logged)| (*logged..).map_while(|index| some.get(index)));

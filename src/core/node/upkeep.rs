@@ -52,10 +52,9 @@ const LOW_SPACE_SEGMENT_BYTES_MIN: u64 = 4 << 20;
 /// After a start, the log has no segment. Its first one may take half of the free space instead, down to this size, so
 /// that sessions can end and deletes can make room.
 const FIRST_SEGMENT_BYTES_MIN: u64 = 64 << 10;
-/// With flushes of this mean size, new segments are not filled with zeros. Each flush then also commits the file
-/// system's journal, which costs a disk about as much time as writing so many zeros. Neither does a saturated log get
-/// zeros: they would take half of the disk's bandwidth, and parallel flushes share the commits of the journal.
-const LARGE_FLUSH_BYTES: u64 = 256 << 10;
+/// A new segment gets no more zeros once the log has used this fraction of its last one. The rest is the time to make
+/// the new one durable, and to open it.
+const ZEROS_DEADLINE_FRACTION: u64 = 8;
 
 /// The configuration of this module.
 #[derive(Clone, Copy, Debug)]
@@ -111,8 +110,6 @@ pub struct NewSegment {
     pub bytes: u64,
     /// The old segment whose file is reused.
     pub recycled: Option<u64>,
-    /// Whether a new file is worth filling with zeros, or should only be allocated.
-    pub wants_zeros: bool,
 }
 
 #[derive(Debug)]
@@ -245,8 +242,7 @@ impl Upkeep {
         };
         let affordable = 1 << (self.free_bytes / FREE_FRACTION).max(least).ilog2();
         let bytes = if recycled.is_some() { usual } else { self.next_bytes.min(affordable).max(bytes_min) };
-        let wants_zeros = log.mean_flush_bytes() < LARGE_FLUSH_BYTES && !log.was_saturated();
-        Some(NewSegment { sequence: self.next_sequence, bytes, recycled, wants_zeros })
+        Some(NewSegment { sequence: self.next_sequence, bytes, recycled })
     }
 
     pub fn segment_made(&mut self, segment: NewSegment) {
@@ -548,6 +544,13 @@ impl Settings {
         let upper_half = |limit: u64| limit / 2 + chance % (limit / 2 + 1);
         (upper_half(self.snap_count), self.snap_bytes.map(upper_half))
     }
+}
+
+/// Whether the segment that is being prepared may get more zeros. They make its flushes faster, but no writer may wait
+/// for them. `is_awaited`: one waits for room already.
+pub fn has_time_for_zeros(log: &Log, is_awaited: bool) -> bool {
+    let used_bytes = log.last_segment_bytes() - log.room();
+    !is_awaited && used_bytes <= log.last_segment_bytes() / ZEROS_DEADLINE_FRACTION
 }
 
 /// Whether a snapshot is due after this many transactions with `written` bytes of log. `count` is the threshold, and
@@ -874,39 +877,18 @@ mod tests {
     }
 
     #[test]
-    fn segments_for_large_flushes_get_no_zeros() {
-        let mut log = Log::new(crate::log::format::SegmentLink::default(), 1);
-        let mut upkeep = growing(1 << 20, Vec::new(), 4096);
-        upkeep.next_bytes = 1 << 20;
-        let mut zeros = |payload_bytes, count| -> Vec<bool> {
-            prepared(&mut upkeep, &mut log, payload_bytes, count).iter().map(|segment| segment.wants_zeros).collect()
-        };
-        assert_eq!(zeros(300_000, 5), [true, true, true, false, false], "once a segment was filled by them");
-        assert_eq!(zeros(50_000, 2), [true, true]);
-    }
-
-    #[test]
-    fn segments_of_a_saturated_log_get_no_zeros() {
-        let wants_zeros = |payload_bytes: usize, parallel: usize| {
-            let mut log = Log::new(crate::log::format::SegmentLink::default(), 4);
-            let mut upkeep = growing(1 << 20, Vec::new(), 4096);
-            (1..=2).for_each(|sequence| log.add_spare(SpareSegment { sequence, salt: 1, bytes: 1 << 20 }));
-            while log.spares() > 0 {
-                let mut batches = Vec::new();
-                for _ in 0..parallel {
-                    log.append(log.last_zxid().next(), &vec![0; payload_bytes]);
-                    batches.extend(log.start_flush());
-                }
-                while let Some(batch) = batches.pop().or_else(|| log.start_flush()) {
-                    log.flush_took(&batch, std::time::Duration::from_micros(100));
-                    log.flushed(batch);
-                }
+    fn zeros_end_early_in_the_last_segment_or_when_a_writer_waits() {
+        for payload_bytes in [1000, 300_000] {
+            let mut log = Log::new(crate::log::format::SegmentLink::default(), 1);
+            assert_eq!([false, true].map(|is_awaited| has_time_for_zeros(&log, is_awaited)), [true, false]);
+            (1..=2).for_each(|sequence| log.add_spare(SpareSegment { sequence, salt: 1, bytes: 4 << 20 }));
+            while has_time_for_zeros(&log, false) {
+                log.append(log.last_zxid().next(), &vec![0; payload_bytes]);
+                let batch = log.start_flush().unwrap();
+                log.flushed(batch);
             }
-            upkeep.next_segment(&log, 0).unwrap().wants_zeros
-        };
-        assert!(!wants_zeros(100_000, 2));
-        assert!(wants_zeros(100_000, 1), "a lone writer would wait for the journal");
-        assert!(wants_zeros(10_000, 2), "the batches are not full");
+            assert_eq!((log.current_sequence(), log.room() >> 20), (Some(2), 3), "writes of {payload_bytes}");
+        }
     }
 
     /// Each start begins a segment, and a server that is killed writes no snapshot.

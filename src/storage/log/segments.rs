@@ -101,17 +101,16 @@ pub fn prepare(
     salt: u64,
     recycled: Option<&Path>,
 ) -> Result<SpareSegment, StorageError> {
-    let fill = |path: &Path, file: &File| write_zeros(path, file, bytes, &mut || {});
-    let spare = prepare_with(dir, SpareSegment { sequence, salt, bytes }, recycled, fill)?;
+    let spare = prepare_with(dir, SpareSegment { sequence, salt, bytes }, recycled, &mut || true)?;
     files::sync_dir(dir).map(|()| spare)
 }
 
-/// `fill` gives a new file its blocks. The name is not durable yet.
+/// The name is not durable yet. `has_time` as for [`fill`].
 fn prepare_with(
     dir: &Path,
     spare: SpareSegment,
     recycled: Option<&Path>,
-    fill: impl FnOnce(&Path, &File) -> io::Result<()>,
+    has_time: &mut dyn FnMut() -> bool,
 ) -> Result<SpareSegment, StorageError> {
     let SpareSegment { sequence, salt, bytes } = spare;
     let ready = path(dir, sequence);
@@ -140,13 +139,7 @@ fn prepare_with(
         }
     };
     let header = SegmentHeader::new(sequence, salt).to_block();
-    let filled = match recycled {
-        Some(_) => Ok(()),
-        None => {
-            write_in_place(&file);
-            fill(&unready, &file)
-        }
-    };
+    let filled = if recycled.is_some() { Ok(()) } else { fill(&unready, &file, bytes, has_time) };
     let made = filled.and_then(|()| file.write_all_at(&header, 0)).and_then(|()| files::sync(&file, &unready));
     if let Err(source) = made {
         drop(files::remove(&unready));
@@ -159,19 +152,18 @@ fn prepare_with(
     Ok(spare)
 }
 
-/// Prepares a segment, and calls `pause` between writes of zeros. After an error, the second value says whether the
-/// recycled file still exists.
+/// Prepares a segment. A new file gets zeros while `has_time` says so, which may also pause. After an error, the second
+/// value says whether the recycled file still exists.
 pub fn make(
     dirs: &DataDirs,
     segment: NewSegment,
     salt: u64,
-    pause: &mut dyn FnMut(),
+    has_time: &mut dyn FnMut() -> bool,
 ) -> (Result<SpareSegment, StorageError>, bool) {
     let dir = &dirs.log;
     let old = segment.recycled.map(|sequence| path(dir, sequence));
     let spare = SpareSegment { sequence: segment.sequence, salt, bytes: segment.bytes };
-    let fill = if segment.wants_zeros { write_zeros } else { allocate };
-    let made = prepare_with(dir, spare, old.as_deref(), |path, file| fill(path, file, segment.bytes, pause));
+    let made = prepare_with(dir, spare, old.as_deref(), has_time);
     let flushed = if planted::is(Bug::WrongDirectoryFlushed) { &dirs.snapshots } else { dir };
     let made = made.and_then(|spare| files::sync_dir(flushed).map(|()| spare));
     let is_old_there = made.is_err() && old.is_some_and(|old| old.exists());
@@ -279,35 +271,27 @@ fn space(dir: &Path, with_reserved: bool) -> u64 {
     free.saturating_mul(system.f_frsize)
 }
 
-/// Allocates blocks that read as zeros, without writing them. Only ext4 and xfs promise that a write to them succeeds
-/// on a full disk, so other file systems get zeros.
-fn allocate(path: &Path, file: &File, bytes: u64, pause: &mut dyn FnMut()) -> io::Result<()> {
+/// Allocates blocks that read as zeros, without writing them. Returns whether a write to them will succeed on a full
+/// disk, which only ext4 and xfs promise.
+fn allocate(file: &File, bytes: u64) -> bool {
     let kinds = [libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC];
-    if rustix::fs::fstatfs(file).is_ok_and(|stat| kinds.contains(&stat.f_type)) {
-        // A crash may have left a longer file.
-        file.set_len(bytes)?;
-        if rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes).is_ok() {
-            return Ok(());
-        }
-    }
-    write_zeros(path, file, bytes, pause)
+    rustix::fs::fstatfs(file).is_ok_and(|stat| kinds.contains(&stat.f_type))
+        && rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes).is_ok()
 }
 
+/// Gives a new file its blocks. Asks `has_time` before each write of zeros, and stops early if the rest is allocated.
+///
 /// Writes directly to the device in small pieces, so that a flush of the log waits for at most one of them. An fsync of
 /// a whole cached segment would delay flushes by tens of milliseconds.
-fn write_zeros(path: &Path, file: &File, bytes: u64, pause: &mut dyn FnMut()) -> io::Result<()> {
+fn fill(path: &Path, file: &File, bytes: u64, has_time: &mut dyn FnMut() -> bool) -> io::Result<()> {
+    write_in_place(file);
+    // A crash may have left a longer file.
     file.set_len(bytes)?;
+    let is_allocated = allocate(file, bytes);
     let direct = direct::open(path, OpenOptions::new().write(true));
-    let file = direct.as_ref().unwrap_or(file);
-    let zeros = Aligned::new(ZEROS_BYTES);
-    let mut at = 0;
-    while at < bytes {
-        let now = (bytes - at).min(ZEROS_BYTES as u64);
-        file.write_all_at(&zeros.bytes()[..now as usize], at)?;
-        at += now;
-        if at < bytes {
-            pause();
-        }
+    let (file, zeros) = (direct.as_ref().unwrap_or(file), Aligned::new(ZEROS_BYTES));
+    for at in (0..bytes).step_by(ZEROS_BYTES).take_while(|_| has_time() || !is_allocated) {
+        file.write_all_at(&zeros.bytes()[..ZEROS_BYTES.min((bytes - at) as usize)], at)?;
     }
     Ok(())
 }
@@ -870,7 +854,7 @@ mod tests {
             remove(dir.path(), upkeep.next_surplus().as_slice()).unwrap();
             let segment = upkeep.next_segment(&log, 0).unwrap();
             assert!(segment.recycled.is_some(), "there are some");
-            make(&DataDirs::same(dir.path()), segment, 1000, &mut || {}).0.unwrap();
+            make(&DataDirs::same(dir.path()), segment, 1000, &mut || true).0.unwrap();
             upkeep.segment_made(segment);
             let files = find_logs(dir.path()).unwrap();
             let mut survey = Survey::new();
@@ -913,6 +897,20 @@ mod tests {
         assert_eq!(gap(), None);
         remove(dir.path(), &[current]).unwrap();
         assert_eq!(gap(), Some(path(dir.path(), current)));
+    }
+
+    /// `/dev/shm` promises nothing about allocated blocks.
+    #[test]
+    fn a_segment_has_all_its_blocks_when_its_zeros_end_early() {
+        let (dir, bytes) = (TempDir::named("segments-zeros"), 8 * ZEROS_BYTES as u64);
+        for dir in [dir.path(), Path::new("/dev/shm")] {
+            let temp = files::Temp { path: dir.join(format!("ringkeeper-zeros-{}", std::process::id())) };
+            let (file, mut calls) = (File::create(&temp.path).unwrap(), 1..);
+            fill(&temp.path, &file, bytes, &mut || calls.next() < Some(3)).unwrap();
+            assert!(512 * file.metadata().unwrap().blocks() >= bytes || calls.start == 9);
+            assert_eq!(calls.start - 1, if allocate(&file, bytes) { 3 } else { 8 }, "{dir:?}");
+            assert!(fs::read(&temp.path).unwrap() == vec![0; bytes as usize]);
+        }
     }
 
     #[test]

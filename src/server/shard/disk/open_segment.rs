@@ -1,7 +1,8 @@
 //! A segment that the log may write to, and the zeros that it gets late.
 //!
-//! During a burst, new segments are only allocated. A flush into such blocks also commits the file system's journal,
-//! which slows small flushes. So after the burst, a segment is filled with zeros, from its end towards the records:
+//! A burst may leave no time for all zeros of a new segment, so its end is only allocated. A flush into such blocks
+//! also commits the file system's journal, which slows small flushes. So after the burst, a segment is filled with
+//! zeros, from its end towards the records:
 //!
 //! ```text
 //! | records | unwritten                  | zeros in flight | zeros |

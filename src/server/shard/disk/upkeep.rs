@@ -12,8 +12,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures_lite::future;
 use ringkeeper_core::log::SpareSegment;
 use ringkeeper_core::node::ordering::Engine;
 use ringkeeper_core::node::upkeep::{self, RecoveredFiles, SEGMENT_RETRY_MS, SNAPSHOTS_COVERED, Settings};
@@ -63,6 +66,9 @@ const REMOVAL_PAUSE_PER_MIB: Duration = Duration::from_millis(12);
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(10);
 const DURABLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// Interval of checks whether a new segment has time for more zeros.
+const ZEROS_CHECK_INTERVAL: Duration = Duration::from_millis(2);
+
 const NEVER_CLOSED: &str = "it is never closed";
 
 pub struct Upkeep {
@@ -92,6 +98,8 @@ pub struct Upkeep {
     /// Wakes [`Upkeep::remove_surplus`].
     released: Notify,
     removal_pause: Duration,
+    /// Cleared to make the helper thread finish the segment that it prepares.
+    has_time_for_zeros: Arc<AtomicBool>,
     /// Locked to write, remove or replace snapshots. The three locks are taken in this order.
     snapshot_files: Semaphore,
     /// Locked to create or expire kept histories. That may be slow, so new segments do not wait for it.
@@ -139,6 +147,7 @@ impl Upkeep {
             has_warned_of_space: Cell::new(false),
             deleted: RefCell::default(),
             released: Notify::default(),
+            has_time_for_zeros: Arc::default(),
             snapshot_files: Semaphore::new(1),
             kept_files: Semaphore::new(1),
             segment_files: Semaphore::new(1),
@@ -672,17 +681,14 @@ impl Upkeep {
         };
         let Some(segment) = wanted else { return Ok(false) };
         let (dirs, salt) = (self.dirs.clone(), salt());
-        // Without a spare segment, writers may soon wait for this one.
-        let has_spare = self.ordering_shard.ordering().borrow().log.spares() > 0;
-        let metrics = Arc::clone(self.ordering_shard.metrics());
+        let (metrics, has_time) = (Arc::clone(self.ordering_shard.metrics()), Arc::clone(&self.has_time_for_zeros));
+        has_time.store(true, Relaxed);
         let make = move || {
-            let made = match has_spare {
-                true => segments::make(&dirs, segment, salt, &mut spread_zeros(&metrics, runtime::block_for)),
-                false => segments::make(&dirs, segment, salt, &mut || {}),
-            };
+            let mut pause = spread_zeros(&metrics, runtime::block_for);
+            let made = segments::make(&dirs, segment, salt, &mut || has_time.load(Relaxed).then(&mut pause).is_some());
             (made, segments::free_bytes(&dirs.log))
         };
-        let ((made, is_old_there), free_bytes) = runtime::at_files(make).await;
+        let ((made, is_old_there), free_bytes) = future::or(self.end_zeros_in_time(), runtime::at_files(make)).await;
         self.rules.borrow_mut().set_free_bytes(free_bytes);
         if made.is_err() {
             self.rules.borrow_mut().segment_failed(segment, is_old_there);
@@ -695,6 +701,19 @@ impl Upkeep {
             self.rules.borrow_mut().give_back(spare);
             StorageError::Io { operation: "open", path: segments::path(&self.dirs.log, segment.sequence), source }
         })
+    }
+
+    /// Ends the zeros of the segment that is being prepared before a writer would wait for them. Never returns.
+    async fn end_zeros_in_time<T>(&self) -> T {
+        let has_time = || {
+            let ordering = self.ordering_shard.ordering().borrow();
+            upkeep::has_time_for_zeros(&ordering.log, ordering.waits_for_room())
+        };
+        while has_time() {
+            runtime::sleep(ZEROS_CHECK_INTERVAL).await;
+        }
+        self.has_time_for_zeros.store(false, Relaxed);
+        future::pending().await
     }
 }
 
@@ -801,6 +820,25 @@ mod tests {
             assert!(upkeep.next_snapshot().is_some());
         };
         runtime::run(shard);
+    }
+
+    #[test]
+    fn a_segment_gets_zeros_only_while_the_log_has_room_and_the_rest_later() {
+        let dir = TempDir::named("upkeep-zeros");
+        runtime::run(async {
+            let upkeep = upkeep(dir.path());
+            let (ordering, disk) = (upkeep.ordering_shard.ordering(), upkeep.ordering_shard.disk());
+            upkeep.prepare_one().await.unwrap();
+            assert!(disk.unwritten_segment().is_none());
+            ordering.borrow_mut().log.append(Zxid(1), &vec![0; 1 << 20]);
+            upkeep.prepare_one().await.unwrap();
+            let kind = rustix::fs::statfs(dir.path()).unwrap().f_type;
+            let can_allocate = [libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC].contains(&kind);
+            assert_eq!(disk.unwritten_segment().is_some(), can_allocate);
+            while disk.unwritten_segment().is_some() {
+                upkeep.write_late_zeros().await;
+            }
+        });
     }
 
     /// Reading the state back removes unfinished snapshots, as after a crash.

@@ -1,5 +1,7 @@
 //! Work on the whole history: reads it back, cuts it, replaces it, and keeps what was replaced.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Zxid;
@@ -152,6 +154,8 @@ impl Upkeep {
 
     async fn lock_log(&self) -> impl Sized {
         let kept = self.kept_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        // A quorum may wait for this server.
+        self.has_time_for_zeros.store(false, Relaxed);
         (kept, self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED))
     }
 }
