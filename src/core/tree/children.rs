@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn a_long_list_has_the_same_order_in_steps() {
-        let count = if cfg!(miri) { 100 } else { 20_000 };
+        let count = 20_000;
         let tree = |numbers: &mut dyn Iterator<Item = u32>| {
             let mut loader = Loader::default();
             let meta = Meta::created(Zxid(1), WallMs(1), Owner::NONE);

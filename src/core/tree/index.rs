@@ -288,13 +288,12 @@ mod tests {
 
     #[test]
     fn entries_are_found_while_pieces_are_divided() {
-        let count = if cfg!(miri) { 100 } else { 200_000 };
-        check(|id| hash(7, &id.to_be_bytes()), count);
+        check(|id| hash(7, &id.to_be_bytes()), 200_000);
     }
 
     #[test]
     fn an_index_of_known_cells_finds_the_same() {
-        for count in [0, 1, if cfg!(miri) { 100 } else { 100_000 }] {
+        for count in [0, 1, 100_000] {
             let mut cells = Unindexed::default();
             (1..=count).for_each(|id: Id| cells.push(hash(7, &(id / 2).to_be_bytes()), id));
             let mut same = BTreeSet::new();
@@ -310,7 +309,7 @@ mod tests {
 
     #[test]
     fn equal_hashes_and_hashes_that_begin_alike_do_no_harm() {
-        check(|_| 5, if cfg!(miri) { 40 } else { 400 });
-        check(|id| id, if cfg!(miri) { 100 } else { 60_000 });
+        check(|_| 5, 400);
+        check(|id| id, 60_000);
     }
 }

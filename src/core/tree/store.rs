@@ -125,12 +125,12 @@ const MISSING_LINES: usize = 4;
 fn prefetch<T>(at: *const T, lines: usize) {
     for line in 0..lines {
         let address = at.cast::<i8>().wrapping_add(LINE_BYTES * line);
-        #[cfg(all(target_arch = "x86_64", not(miri)))]
+        #[cfg(target_arch = "x86_64")]
         // SAFETY: a hint, which any address may have.
         unsafe {
             std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(address);
         }
-        #[cfg(all(target_arch = "aarch64", not(miri)))]
+        #[cfg(target_arch = "aarch64")]
         // SAFETY: a hint too. Its intrinsic is not stable.
         unsafe {
             std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(readonly, nostack, preserves_flags));

@@ -253,14 +253,14 @@ fn write(steps: Vec<Step>, given_up: mpsc::SyncSender<(Tree, Model)>) -> (DataTr
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: if cfg!(miri) { 4 } else { 400 },
+        cases: 400,
         failure_persistence: None,
         ..ProptestConfig::default()
     })]
 
     #[test]
     fn versions_are_like_copies_of_a_naive_tree(
-        steps in prop::collection::vec(a_step(), if cfg!(miri) { 40..60 } else { 1..300 })
+        steps in prop::collection::vec(a_step(), 1..300)
     ) {
         run(steps);
     }
@@ -303,7 +303,7 @@ fn a_write_copies_no_ancestor_above_the_parent() {
 /// A writer changes the tree without a pause, while readers look at whole versions.
 #[test]
 fn readers_on_other_threads_see_whole_versions() {
-    let rounds = if cfg!(miri) { 30 } else { 20_000 };
+    let rounds = 20_000;
     let (mut data_tree, _) = new_tree();
     let newest = Mutex::new(data_tree.tree().clone());
     let is_done = AtomicBool::new(false);
@@ -376,7 +376,7 @@ fn the_memory_of_deleted_znodes_is_used_again() {
 
 #[test]
 fn many_transactions_free_the_ephemerals_of_a_session() {
-    const EPHEMERALS: isize = if cfg!(miri) { 10 } else { 10_000 };
+    const EPHEMERALS: isize = 10_000;
     let (mut data_tree, _) = new_tree();
     let apply = |data_tree: &mut DataTree, step: Step| {
         let txn = txn(data_tree.tree(), &step).unwrap();
@@ -443,7 +443,7 @@ fn memory_becomes_free_without_transactions() {
 fn check_memory_beside_an_old_version(newer: usize, data_len: impl Fn(usize) -> usize) {
     const ZNODES: usize = 10;
     const DATA_BYTES_MAX: usize = 1000;
-    let rounds = if cfg!(miri) { 20 } else { 2000 };
+    let rounds = 2000;
     // For each version, a body of each znode that has changed in it. And those of some grace periods.
     let bytes_max = ((ZNODES + 2) * (newer + 2) + 200) * (DATA_BYTES_MAX + 100);
 
@@ -482,7 +482,7 @@ fn check_memory_beside_an_old_version(newer: usize, data_len: impl Fn(usize) -> 
         std::thread::yield_now();
         more += 1;
     }
-    assert!((cells as usize) < rounds.max(200), "{cells} cells for {ZNODES} znodes and one that comes and goes");
+    assert!((cells as usize) < rounds, "{cells} cells for {ZNODES} znodes and one that comes and goes");
     check(&old, &model);
 }
 
@@ -497,7 +497,7 @@ fn an_old_version_keeps_no_later_ones_in_memory() {
 /// Otherwise each batch with such a change would copy the data of the parent.
 #[test]
 fn a_change_below_a_znode_does_not_copy_its_data() {
-    const BYTES: usize = if cfg!(miri) { 300 } else { 100_000 };
+    const BYTES: usize = 100_000;
     let (mut data_tree, _) = new_tree();
     let mut apply = |step: Step| {
         let txn = txn(data_tree.tree(), &step).unwrap();
@@ -537,7 +537,7 @@ fn a_new_znode_takes_few_bytes_beside_its_name_and_data() {
 /// A client can make such a tree (CVE-2026-115448).
 #[test]
 fn a_tree_deeper_than_the_stack_is_walked_and_dropped() {
-    const DEPTH: usize = if cfg!(miri) { 100 } else { 5000 };
+    const DEPTH: usize = 5000;
     let mut loader = Loader::default();
     for depth in 0..=DEPTH {
         let created = Meta::created(Zxid(1), WallMs(1), Owner::NONE);

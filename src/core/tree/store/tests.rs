@@ -17,7 +17,7 @@ use crate::types::{SessionId, WallMs};
 
 const READERS: u64 = 3;
 /// The stress test ends when the readers have checked this many versions.
-const VERSIONS: usize = if cfg!(miri) { 6 } else { 1500 };
+const VERSIONS: usize = 1500;
 /// Number of children of `/queue`. Few, so that the index is small and often rebuilt.
 const QUEUE_LEN: u64 = 12;
 
@@ -61,7 +61,7 @@ fn a_stale_index_entry_does_not_lead_to_a_body_that_waits_to_be_freed() {
 /// As beside a snapshot, while a read waits behind each write of one znode.
 #[test]
 fn a_body_is_freed_without_a_search_behind_each_pinned_version() {
-    const WRITES: usize = if cfg!(miri) { 100 } else { 5000 };
+    const WRITES: usize = 5000;
     let mut data_tree = DataTree::new();
     apply(&mut data_tree, &create("/hot", 0));
     let (snapshot, mut waiting) = (data_tree.tree().clone(), VecDeque::new());
