@@ -474,8 +474,9 @@ pub(super) struct Store {
     next_pin: usize,
     /// Number of versions that were ended since the last transaction.
     ended: usize,
-    /// Versions that nobody uses any more, with what they have shown.
-    unused: VecDeque<(u64, Queue)>,
+    /// Versions that nobody uses any more, with what they have shown. The last one is freed first. Otherwise large new
+    /// garbage would pile up behind the many small bodies that a snapshot leaves.
+    unused: Vec<(u64, Queue)>,
     /// Empty parts for these queues.
     spare: Vec<Part>,
     /// Number of things that were replaced since the last transaction.
@@ -539,7 +540,7 @@ impl Store {
             newest_behind_log: 0,
             next_pin: 0,
             ended: 0,
-            unused: VecDeque::new(),
+            unused: Vec::new(),
             spare: Vec::new(),
             replaced: 0,
             deferred: 0,
@@ -567,8 +568,7 @@ impl Store {
             self.look_at_pins();
         }
         let is_large = |(_, shown): &(u64, Queue)| shown.is_large();
-        let is_much =
-            self.replaced == 0 || self.unused.len() > UNUSED_USUAL || self.unused.front().is_some_and(is_large);
+        let is_much = self.replaced == 0 || self.unused.len() > UNUSED_USUAL || self.unused.iter().any(is_large);
         for _ in 0..std::mem::take(&mut self.replaced) + if is_much { FREED_AT_ONCE } else { 0 } {
             if !self.free_one(view) {
                 break;
@@ -625,7 +625,7 @@ impl Store {
     fn look_at_pins(&mut self) {
         // Most are given up in their order, and then their bodies need not be taken out of their cells.
         while let Some(ended) = self.pins.pop_front_if(|ended| ended.pin.is_unique()) {
-            self.unused.push_back((ended.version, ended.shown));
+            self.unused.push((ended.version, ended.shown));
             self.next_pin = self.next_pin.saturating_sub(1);
         }
         for _ in 0..(1 + PINS_FOR_EACH * std::mem::take(&mut self.ended)).min(self.pins.len()) {
@@ -634,7 +634,7 @@ impl Store {
             }
             if self.pins[self.next_pin].pin.is_unique() {
                 let ended = self.pins.remove(self.next_pin).expect("looked at just now");
-                self.unused.push_back((ended.version, ended.shown));
+                self.unused.push((ended.version, ended.shown));
             } else {
                 self.next_pin += 1;
             }
@@ -646,10 +646,10 @@ impl Store {
     /// one.
     #[inline(always)]
     fn free_one(&mut self, view: &View) -> bool {
-        let Some((version, shown)) = self.unused.front_mut() else { return false };
+        let Some((version, shown)) = self.unused.last_mut() else { return false };
         let version = *version;
         let Some(what) = shown.pop(&mut self.spare) else {
-            self.unused.pop_front();
+            self.unused.pop();
             return true;
         };
         match what {

@@ -12,6 +12,7 @@ use crate::proto::ErrorCode;
 use crate::proto::client::{Acl, AclList, Id};
 use crate::proto::txn::{CreateKind, Txn, TxnHeader};
 use crate::random::SplitMix64;
+use crate::tree::body::BODY_BYTES;
 use crate::tree::{Changes, DataTree, Tree, digest, packed};
 use crate::types::{SessionId, WallMs};
 
@@ -76,6 +77,25 @@ fn a_body_is_freed_without_a_search_behind_each_pinned_version() {
     assert_eq!(snapshot.get("/hot").unwrap().version(), 0);
     let passed = PASSED_BODIES.get() - before;
     assert!((WRITES..10 * WRITES).contains(&passed), "searches have passed {passed} bodies");
+}
+
+/// Many small znodes are deleted during a snapshot. Afterwards, a client overwrites a large one again and again.
+#[test]
+fn large_garbage_does_not_wait_behind_small_garbage() {
+    const BYTES: usize = 100_000;
+    let mut data_tree = DataTree::new();
+    apply(&mut data_tree, &create("/large", BYTES));
+    (0..10_000).for_each(|number| apply(&mut data_tree, &create(&format!("/{number}"), 0)));
+    let snapshot = data_tree.tree().clone();
+    (0..10_000).for_each(|number| apply(&mut data_tree, &delete(&format!("/{number}"))));
+    drop(snapshot);
+    let before = BODY_BYTES.get();
+    for version in 1..=200 {
+        let _committed = data_tree.tree().clone();
+        apply(&mut data_tree, &Txn::SetData { path: "/large".into(), data: Some(vec![1; BYTES].into()), version });
+    }
+    let kept = (BODY_BYTES.get() - before) / BYTES as isize;
+    assert!(kept < 5, "{kept} overwritten values are in memory");
 }
 
 fn store_with_root() -> (Store, View) {
