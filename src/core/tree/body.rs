@@ -46,6 +46,8 @@ static OPEN: AclList = AclList::OPEN;
 
 /// Data that several bodies of a znode have, so that a change of the metadata does not copy it.
 pub(super) type SharedData = triomphe::ThinArc<(), u8>;
+/// Longer data becomes [`SharedData`] when a child is created or deleted, and when a change is undone.
+pub(super) const COPIED_BYTES_MAX: usize = 256;
 
 /// How many znodes are below a znode.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -324,6 +326,13 @@ impl OwnedBody {
     #[inline(always)]
     pub(super) fn new(content: &Content<'_>) -> OwnedBody {
         OwnedBody::with(content, if content.counts == Counts::default() { 0 } else { PARENT })
+    }
+
+    /// Like [`OwnedBody::new`], but later copies of this body do not copy long data.
+    pub(super) fn sharing_long_data(content: &Content<'_>) -> OwnedBody {
+        let is_long = content.data.len() > COPIED_BYTES_MAX && content.shared.is_none();
+        let moved = is_long.then(|| SharedData::from_header_and_slice((), content.data));
+        OwnedBody::new(&Content { shared: moved.as_ref().or(content.shared), ..*content })
     }
 
     /// For a znode that is deleted. `hash` is that of its path.

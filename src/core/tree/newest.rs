@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::body::{Content, Counts, OwnedBody, SharedData};
+use super::body::{COPIED_BYTES_MAX, Content, Counts, OwnedBody};
 use super::index::{Id, PathHash, Unindexed};
 use super::node::{self, ChildrenMeta, Digester, PartialDigest};
 use super::packed::{self, Packed};
@@ -32,8 +32,6 @@ pub(super) struct Totals {
     rates: Option<Arc<RateLimits>>,
 }
 
-/// A create or a delete changes the parent. Longer data than this is not copied then: see [`SharedData`].
-const COPIED_BYTES_MAX: usize = 256;
 /// A znode with so many children gets its whole path as its label, so that a lookup compares no ancestor above it. With
 /// fewer, the memory for the path would be too much for each child.
 const WHOLE_PATH_CHILDREN_MIN: u32 = if cfg!(test) { 3 } else { 8 };
@@ -277,9 +275,7 @@ impl Newest {
     pub(super) fn make_parent(&mut self, path: &str, id: Id, counts: Counts) {
         let old = self.tree.view.newest_body(id).content();
         let label = if counts.children >= WHOLE_PATH_CHILDREN_MIN && id != ROOT { path.as_bytes() } else { old.label };
-        let is_long = old.data.len() > COPIED_BYTES_MAX && old.shared.is_none();
-        let moved = is_long.then(|| SharedData::from_header_and_slice((), old.data));
-        let new = OwnedBody::new(&Content { label, counts, shared: moved.as_ref().or(old.shared), ..old });
+        let new = OwnedBody::sharing_long_data(&Content { label, counts, ..old });
         self.store.replace(&mut self.tree.view, id, new);
     }
 

@@ -98,6 +98,19 @@ fn large_garbage_does_not_wait_behind_small_garbage() {
     assert!(kept < 5, "{kept} overwritten values are in memory");
 }
 
+#[test]
+fn only_the_first_failed_multi_copies_the_data_that_it_would_delete() {
+    let mut data_tree = DataTree::new();
+    apply(&mut data_tree, &create("/large", 100_000));
+    let versions = [(); 2].map(|()| {
+        apply_multi(&mut data_tree, &[Some(delete("/large")), None]);
+        data_tree.tree().clone()
+    });
+    let [first, second] = versions.each_ref().map(|tree| tree.get("/large").unwrap().data().unwrap());
+    assert_eq!(first.as_ptr(), second.as_ptr());
+    assert_eq!(second, [7; 100_000]);
+}
+
 fn store_with_root() -> (Store, View) {
     let (mut store, mut view) = Store::new();
     store.add(&mut view, None, 0, OwnedBody::new(&OwnedBody::deleted(b"", 0).body().content()));
@@ -203,7 +216,12 @@ fn change_mixed(data_tree: &mut DataTree, random: &mut SplitMix64) {
         return apply(data_tree, &random_txn(random));
     }
     let parts = [(); 3].map(|()| random.chance(80).then(|| random_txn(random)));
-    data_tree.apply_multi(&next_header(data_tree), &parts, &mut Changes::default(), |_, part, txns| {
+    apply_multi(data_tree, &parts);
+}
+
+/// A part that is `None` fails.
+fn apply_multi(data_tree: &mut DataTree, parts: &[Option<Txn<'static>>]) {
+    data_tree.apply_multi(&next_header(data_tree), parts, &mut Changes::default(), |_, part, txns| {
         txns.push(part.clone().ok_or(ErrorCode::BadVersion)?);
         Ok(crate::tree::LookupHint::Unknown)
     });

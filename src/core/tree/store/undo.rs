@@ -141,7 +141,8 @@ impl Earlier {
     fn new(view: &View, id: Id, body: Option<Body<'_>>) -> Earlier {
         let body = body.map(Body::content).map(|content| {
             let counts = Counts { descendants: view.newest_body(id).counts().descendants, ..content.counts };
-            OwnedBody::new(&Content { counts, ..content })
+            // A client may repeat its failed multi, and each copy would stay for a grace period.
+            OwnedBody::sharing_long_data(&Content { counts, ..content })
         });
         Earlier { id, body }
     }
