@@ -385,9 +385,10 @@ impl Leader {
         &self.ack_times
     }
 
-    /// The last zxid that each server has acknowledged.
-    pub fn acked(&self) -> &BTreeMap<ServerId, Zxid> {
-        &self.acked
+    /// The last zxid that each server has acknowledged. Omits followers that have become observers, which send no ACKs.
+    pub fn acked(&self) -> BTreeMap<ServerId, Zxid> {
+        let acked = self.acked.iter().map(|(sid, zxid)| (*sid, *zxid));
+        acked.filter(|(sid, _)| !self.view.current().is_observer(*sid)).collect()
     }
 
     /// Resets the sizes of proposals and the times of acknowledgements.

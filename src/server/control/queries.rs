@@ -141,7 +141,7 @@ impl Control {
 impl OrderingReport {
     fn of(&OrderingView { now, head, pipeline, peer, .. }: &OrderingView<'_>, telemetry: &Telemetry) -> OrderingReport {
         let leader = peer.and_then(Peer::leader);
-        let acked = leader.map_or_else(BTreeMap::new, |leader| leader.acked().clone());
+        let acked = leader.map_or_else(BTreeMap::new, Leader::acked);
         let throttle = peer.map(Peer::connect_throttle).or(pipeline.map(Pipeline::connect_throttle));
         OrderingReport {
             local_sessions: peer.map_or(0, Peer::local_sessions),

@@ -319,6 +319,8 @@ fn observers_become_participants_and_participants_observers() {
     c.run(3);
     assert_eq!(c.modes()[0], (1, Some(Mode::Observing)));
     assert_eq!(c.leader(), 3, "the leader stays");
+    let acked = c.servers[&3].node.as_ref().unwrap().peer().leader().unwrap().acked();
+    assert!(acked.into_keys().eq([2, 3, 4].map(ServerId)), "`status` would take the observer's last ACK for a lag");
     // This time the leader's own role changes.
     let elections = c.elections;
     assert_done(c.reconfigure(3, session, 3, &format!("server.3={}", line(3, O)), ""));
