@@ -70,8 +70,9 @@ pub enum Report {
     Elected(Elected),
     /// The server learned a newer configuration, which is now in force and must be saved.
     Adopt(QuorumVerifier),
-    /// That participant is looking for a leader, and this server has found one. With the epoch of its data, if known.
-    VoterLooks(ServerId, Option<Epoch>),
+    /// That participant is looking for a leader, and this server has found one. With the epoch of its data, if known,
+    /// and [`Links::lost`].
+    VoterLooks(ServerId, Option<Epoch>, BTreeSet<ServerId>),
     /// The leader has missed some heartbeats.
     LeaderSilent,
     /// A quorum suspects this leader.
@@ -88,7 +89,7 @@ impl Report {
         Some(match self {
             Report::Elected(elected) => peer::Event::Elected(elected.vote.leader, elected.supporters),
             Report::Adopt(config) => peer::Event::Adopted(config),
-            Report::VoterLooks(voter, epoch) => peer::Event::VoterLooks(voter, epoch),
+            Report::VoterLooks(voter, epoch, lost) => peer::Event::VoterLooks(voter, epoch, lost),
             Report::LeaderSilent => peer::Event::LeaderSilent,
             Report::LeaderSuspected(leader) => peer::Event::LeaderSuspected(leader),
             Report::LeaseGranted(token) => peer::Event::LeaseGranted(token),
@@ -341,7 +342,7 @@ impl Elections {
                 inputs.push_back(Input::Links(links::Event::View(self.election.view().clone())));
                 Report::Adopt(verifier)
             }
-            election::Effect::VoterLooks(voter, epoch) => Report::VoterLooks(voter, epoch),
+            election::Effect::VoterLooks(voter, epoch) => Report::VoterLooks(voter, epoch, self.links.lost().collect()),
         };
         actions.push(Action::Report(report));
     }

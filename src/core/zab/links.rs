@@ -257,6 +257,11 @@ impl Links {
         self.peers.iter().filter(|(_, peer)| peer.link.is_some()).map(|(id, _)| *id)
     }
 
+    /// Servers whose last connection has broken, and that have no new one.
+    pub fn lost(&self) -> impl Iterator<Item = ServerId> {
+        self.peers.iter().filter(|(_, peer)| peer.is_lost).map(|(id, _)| *id)
+    }
+
     /// Handles an event and appends the resulting effects.
     pub fn handle(&mut self, now: Instant, event: Event, effects: &mut Vec<Effect>) {
         match event {

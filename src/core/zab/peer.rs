@@ -70,9 +70,10 @@ pub enum Event {
     /// The election has ended, with this leader and the servers known to agree.
     Elected(ServerId, BTreeSet<ServerId>),
     /// This server has a leader or leads, and this participant looks for one. See [`election::Effect::VoterLooks`].
+    /// The set has the servers whose election connections have broken.
     ///
     /// [`election::Effect::VoterLooks`]: super::election::Effect::VoterLooks
-    VoterLooks(ServerId, Option<Epoch>),
+    VoterLooks(ServerId, Option<Epoch>, BTreeSet<ServerId>),
     /// The [failure detector](super::detector) reports that a quorum suspects this leader.
     LeaderSuspected(ServerId),
     /// The leader does not reply to heartbeats. If it replies on the link, [`Effect::LeaderReplied`] says so.
@@ -397,7 +398,7 @@ impl Peer {
             Event::Request(OrderingRequest::Lease(request)) => self.request_lease(request),
             Event::Request(ask) => self.on_ask(now, wall, ask),
             Event::Elected(leader, supporters) => self.on_elected(now, wall, leader, supporters),
-            Event::VoterLooks(voter, epoch) => self.on_voter_looks(voter, epoch),
+            Event::VoterLooks(voter, epoch, lost) => self.on_voter_looks(voter, epoch, &lost),
             Event::LeaderSuspected(leader) => self.on_leader_suspected(leader),
             Event::Verdict(verdict) => self.guard.verdict = verdict,
             Event::LeaderSilent => self.probe_leader(),

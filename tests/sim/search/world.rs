@@ -490,7 +490,7 @@ impl<'a> World<'a> {
                 }
                 election::Effect::Elected(elected) => Report::Elected(elected),
                 election::Effect::Adopt(members) => Report::Adopt(members),
-                election::Effect::VoterLooks(voter, epoch) => Report::VoterLooks(voter, epoch),
+                election::Effect::VoterLooks(voter, epoch) => Report::VoterLooks(voter, epoch, Default::default()),
             };
             self.handle(id, report.into_event())?;
         }

@@ -187,6 +187,20 @@ impl Ensemble {
 }
 
 #[test]
+fn a_leader_hears_of_broken_connections_when_a_voter_looks() {
+    let mut ensemble = Ensemble::new(3, None);
+    let (now, mut actions) = (ensemble.now, Vec::new());
+    let leader = &mut ensemble.server(3).elections;
+    let (link, _) = leader.links().owners().find(|(_, peer)| *peer == ServerId(1)).unwrap();
+    leader.handle(now, Event::Port(links::Event::Closed { link, why: "reset".to_owned() }), &mut actions);
+    let mut notification = leader.election().result().unwrap();
+    (notification.state, notification.vote.leader) = (ServerState::Looking, ServerId(2));
+    leader.drive(now, Input::Election(election::Event::Received { from: ServerId(2), notification }), &mut actions);
+    let expected = Report::VoterLooks(ServerId(2), Some(Epoch(1)), [ServerId(1)].into());
+    assert!(actions.iter().any(|it| matches!(it, Action::Report(report) if *report == expected)), "{actions:?}");
+}
+
+#[test]
 fn a_leader_that_is_silent_in_either_direction_is_replaced() {
     for leader in [3, 5] {
         for (is_deaf, is_mute) in [(true, true), (true, false), (false, true)] {

@@ -1,5 +1,7 @@
 //! The leader's part of a peer: runs its [`Leader`], orders writes, and answers clients.
 
+use std::collections::BTreeSet;
+
 use super::{LeaderState, Leading, OrderingSettings, Peer, Role};
 use crate::request::lease;
 use crate::request::messages::Unlogged;
@@ -13,8 +15,9 @@ use crate::zab::leader::{self, Leader, SyncSources};
 use crate::zab::quorum::QuorumView;
 
 impl Peer {
-    /// A leader that loses its voters before they have acknowledged its history steps down at once.
-    pub(super) fn on_voter_looks(&mut self, voter: ServerId, epoch: Option<Epoch>) {
+    /// A leader that loses its voters before they have acknowledged its history steps down at once. It has lost
+    /// those that look again, and those of `lost` that are not connected as learners either.
+    pub(super) fn on_voter_looks(&mut self, voter: ServerId, epoch: Option<Epoch>, lost: &BTreeSet<ServerId>) {
         if self.view.is_voter(voter) {
             self.others.insert(voter);
         }
@@ -26,9 +29,10 @@ impl Peer {
         if self.view.current().is_voter(voter) || !self.settings.observing.masters {
             leading.supporters.remove(&voter);
         }
+        let remaining = leading.supporters.iter().filter(|id| !lost.contains(id) || leading.leader.has_learner(**id));
         if !leading.leader.is_established()
             && !leading.leader.has_learner(voter)
-            && !self.view.contains_quorum(&leading.supporters)
+            && !self.view.contains_quorum(&remaining.copied().collect())
         {
             self.counts.disloyal_voters += 1;
             self.end_role(&format!("server {voter} looks for another leader"));

@@ -594,7 +594,7 @@ impl Cluster {
                 voters.iter().partition(|voter| !self.votes_are_late || [id, elected].contains(&voter.0));
             self.event(id, Event::Elected(ServerId(elected), if id == elected { voters.clone() } else { heard }));
             let late = late.into_iter().filter(|_| id != elected);
-            late.for_each(|voter| self.event(id, Event::VoterLooks(voter, None)));
+            late.for_each(|voter| self.event(id, Event::VoterLooks(voter, None, BTreeSet::new())));
         }
     }
 
@@ -605,7 +605,7 @@ impl Cluster {
         let others: Vec<i64> =
             self.servers.iter().filter(|(_, server)| server.looking.is_none()).map(|(id, _)| *id).collect();
         for (voter, epoch) in voters {
-            others.iter().for_each(|id| self.event(*id, Event::VoterLooks(voter, Some(epoch))));
+            others.iter().for_each(|id| self.event(*id, Event::VoterLooks(voter, Some(epoch), BTreeSet::new())));
         }
     }
 

@@ -45,6 +45,20 @@ fn a_silent_leader_is_kept_if_no_other_can_lead() {
     assert_eq!(c.leader(), 3);
 }
 
+/// Server 3 cannot join a leader without a quorum, so both would wait for `initLimit`.
+#[test]
+fn a_winner_whose_voter_has_died_steps_down_when_another_one_looks() {
+    let mut c = Cluster::new(THREE);
+    c.start(2);
+    c.server(2).looking = None;
+    c.event(2, Event::Elected(ServerId(2), [1, 2].map(ServerId).into()));
+    for (lost, steps_down) in [(BTreeSet::new(), false), ([ServerId(1)].into(), true)] {
+        c.event(2, Event::VoterLooks(ServerId(3), None, lost));
+        c.deliver_all();
+        assert_eq!(c.server(2).looking.is_some(), steps_down);
+    }
+}
+
 /// The others need it, because only its log has the newest transaction. They try again, after growing pauses.
 #[test]
 fn a_server_with_the_newest_data_leads_once_it_is_reached() {
