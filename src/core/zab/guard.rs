@@ -415,8 +415,9 @@ impl Guard {
     /// The events that begin a round of the election. `repeats`: it also gets the votes again that it has ignored.
     fn new_round(&self, repeats: bool) -> Vec<election::Event> {
         let (position, mut avoided) = (self.position, self.look.0.clone());
-        let may_replace = |it: &Standing| it.trust.is_trusted() && it.position >= position;
-        let has_doubted = self.identity.trust.is_trusted() && self.standings().any(|(_, it)| !it.trust.is_trusted());
+        let is_trusted = self.identity.trust.is_trusted();
+        let may_replace = |it: &Standing| (it.trust.is_trusted() || !is_trusted) && it.position >= position;
+        let has_doubted = self.standings().any(|(_, it)| !it.trust.is_trusted());
         if (has_doubted || self.needs_doubted) && !self.standings().any(|(_, it)| may_replace(it)) {
             // Nobody else can lead. Its last election may have failed only because a voter began another round.
             avoided.remove(&self.me);

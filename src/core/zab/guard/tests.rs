@@ -322,11 +322,17 @@ fn data_that_is_set_aside_is_given_up_only_for_data_that_reaches_it() {
 /// A server in doubt begins a round when it may vote, which can depose the leader that the others have just elected.
 #[test]
 fn the_only_possible_leader_does_not_avoid_itself_beside_a_server_in_doubt() {
-    for (counter, is_avoided) in [(4, false), (5, true)] {
+    let restored = Identity { trust: Trust::Misplaced, ..member_of(7) };
+    for (own, third, is_avoided) in [
+        ((member_of(7), at(1, 5)), (member_of(7), at(1, 4)), false),
+        ((member_of(7), at(1, 5)), (member_of(7), at(1, 5)), true),
+        ((restored, at(1, 5)), (new(), at(0, 0)), false),
+        ((new(), at(0, 0)), (new(), at(0, 0)), true),
+    ] {
         let mut site = Site::of(3);
-        site.start(3, member_of(7), at(1, counter));
+        site.start(3, third.0, third.1);
         site.start(2, new(), at(0, 0));
-        site.start(1, member_of(7), at(1, 5));
+        site.start(1, own.0, own.1);
         let guard = &mut site.servers.get_mut(&ServerId(1)).unwrap().0;
         guard.look.0.insert(ServerId(1), 2500);
         let avoids = |it: &election::Event| matches!(it, election::Event::Look { avoided, .. } if !avoided.is_empty());
