@@ -24,11 +24,6 @@ const LONG_SESSIONS: &str = "minSessionTimeout=300000\nmaxSessionTimeout=300000\
 fn log_at_the_leader_alone(ensemble: &mut Ensemble, path: &str) -> (usize, Vec<usize>) {
     let leader = ensemble.leader();
     let rest = ensemble.others(leader);
-    // Until then, a crashed member counts as wiped, and the others would wait for this leader.
-    for server in &ensemble.servers {
-        let identity = || std::fs::read_to_string(server.dir.path().join("data/version-2/identity")).ok();
-        wait_for("a new member to record that it has joined", || identity().filter(|it| it.contains("trust=intact")));
-    }
     let mut client = ensemble.servers[leader].client();
     rest.iter().for_each(|index| ensemble.servers[*index].kill());
     client.send(&create(path, Some(b"x")));

@@ -15,15 +15,26 @@ fn wipe(server: &Server) {
     fs::remove_dir_all(server.log_dir()).expect("it has data");
 }
 
+fn is_bound(server: &Server) -> bool {
+    identity::load(&server.log_dir()).unwrap().is_some_and(|it| it.ensemble.is_bound)
+}
+
 fn wait_for_identity(ensemble: &Ensemble) {
-    let is_bound = |server: &Server| identity::load(&server.log_dir()).unwrap().is_some_and(|it| it.ensemble.is_bound);
     wait_for("the identity", || ensemble.servers.iter().all(is_bound).then_some(()));
+}
+
+/// Waits until `server` has recorded that the member `id` serves.
+fn wait_until_seen(server: &Server, id: i64) {
+    wait_for("its position", || identity::load_positions(&server.log_dir()).unwrap().others.remove(&ServerId(id)));
 }
 
 /// Only servers 2 and 3 get `/late`. Then 2 has the mishap, and 3 is down.
 fn one_forgets(settings: &str, mishap: impl Fn(&Server)) -> Ensemble {
     let mut ensemble = Ensemble::run(3, 0, settings);
     ensemble.servers[0].client().call(&create("/early", Some(b""))).ok();
+    if !settings.contains("dataGuard=false") {
+        wait_until_seen(&ensemble.servers[0], 2);
+    }
     ensemble.servers[0].stop();
     ensemble.wait_for_leader_among(&[1, 2]);
     ensemble.wait_for_mode(2, "serving", |_| true);
@@ -43,6 +54,19 @@ fn a_member_without_its_last_segment_waits_for_the_one_with_the_writes() {
     ensemble.servers[2].spawn();
     ensemble.wait_until_all_serve();
     ensemble.assert_everywhere("/late", Some(b""));
+}
+
+#[test]
+fn a_member_that_starts_for_the_first_time_replaces_a_dead_leader() {
+    let mut ensemble = Ensemble::new(3, 0, "");
+    ensemble.servers[..2].iter_mut().for_each(Server::spawn);
+    let leader = ensemble.wait_for_leader_among(&[0, 1]);
+    let survivor = 1 - leader;
+    ensemble.servers[leader].client().call(&create("/a", Some(b""))).ok();
+    wait_for("the identity", || is_bound(&ensemble.servers[survivor]).then_some(()));
+    ensemble.servers[leader].kill();
+    ensemble.servers[2].spawn();
+    assert_eq!(ensemble.wait_for_leader_among(&[survivor, 2]), survivor);
 }
 
 /// Two intact servers of four need its vote, and its log is the longest.

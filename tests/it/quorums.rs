@@ -127,8 +127,6 @@ fn groups_and_weights_decide_and_not_the_number_of_servers() {
     // A majority of the servers, without server 1, which has all the weight of the first group.
     ensemble.servers[0].kill();
     assert_no_quorum(&mut ensemble, &[2, 3, 4]);
-    // An empty server would wait for server 1.
-    ensemble.servers[4].dir.write("data/initialize", "");
     ensemble.servers[4].spawn();
     wait_until_these_serve(&mut ensemble, &[2, 3, 4, 5]);
     ensemble.assert_everywhere("/n", Some(b"1"));

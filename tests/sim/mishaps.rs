@@ -97,6 +97,8 @@ impl World {
         }
         let old = self.servers[victim].disk.files();
         self.wait_for_writes();
+        // The guarantee needs a lagging member that has seen the victim serving.
+        self.run_until(50_000, |world| all.iter().all(|server| world.servers[*server].serves()));
         self.pause();
         lagging.iter().for_each(|server| self.take_away(*server));
         if self.chance.chance(50) {

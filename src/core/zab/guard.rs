@@ -38,7 +38,11 @@ pub enum Save {
     /// The ensemble has lost the writes up to this one, which this server knew as committed.
     Loss(Zxid),
     Identity(Identity),
-    Positions(Positions),
+    /// A new member must be durable there. Otherwise it could pass for a stranger after a power loss.
+    Positions {
+        positions: Positions,
+        is_durable: bool,
+    },
 }
 
 /// What the server's role and the operator need to know.
@@ -137,7 +141,7 @@ impl Guard {
             position: self.position,
             committed: if trust.is_trusted() { own } else { own.within(self.position) },
             leader: self.leader.map(|leader| (leader, process(leader))),
-            remembered: self.positions.others.get(&peer).copied(),
+            remembered: self.positions.others.get(&peer).copied().filter(|it| *it != Position::default()),
             lineage: self.identity.lineage.clone(),
             data_dir: Arc::clone(&self.data_dir),
         }
@@ -174,6 +178,7 @@ impl Guard {
             (self.voting, self.needs_doubted) = (if is_kept { self.voting } else { voting }, needs_doubted);
         }
         self.share_identity(election);
+        self.note_positions(view);
         let problems = if is_tick { self.problems(now, view, is_looking) } else { self.verdict.problems.clone() };
         effects.extend(self.new_verdict(problems).map(Effect::Report));
         let round = (is_looking && (begins || self.voting != voting_before)).then(|| self.new_round(!begins));
@@ -235,7 +240,7 @@ impl Guard {
             Event::Saved { is_written } => match self.saving.take().filter(|_| is_written) {
                 Some(Save::Loss(_)) => self.had = Zxid::ZERO,
                 Some(Save::Identity(identity)) => self.saved.0 = identity,
-                Some(Save::Positions(positions)) => self.saved.1 = positions,
+                Some(Save::Positions { positions, .. }) => self.saved.1 = positions,
                 None => self.has_save_failed = true,
             },
         }
@@ -259,8 +264,9 @@ impl Guard {
                 let config = notification.config.as_deref().filter(|text| *text != election.config());
                 heard.config = config.and_then(|text| QuorumVerifier::parse(text).ok()).map(Arc::new);
                 if heard.standing.is_none() {
-                    // Its directory may return without an identity.
-                    self.positions.others.remove(from);
+                    // It may serve unseen, and its directory may return without an identity.
+                    let member = election.view().current().member(*from);
+                    self.positions.others.extend(member.map(|it| (it.id, Position::default())));
                     self.unguarded.extend(Some(*from).filter(|from| election.view().is_voter(*from)));
                     self.has_met_member |= is_of_ensemble(notification.vote.zxid);
                 }
@@ -275,14 +281,19 @@ impl Guard {
         }
         if election.view().current().member(from).is_some() {
             self.sightings.entry(from).or_default().note(now, &standing, self.leader);
-            if standing.leader.is_some() && standing.ensemble.is_same(&self.identity.ensemble) {
-                self.positions.others.insert(from, standing.committed);
-            }
         }
         if standing.ensemble.numbers.is_empty() || self.identity.has_id() {
             self.unguarded.remove(&from);
         }
         self.heard.entry(from).or_default().standing = Some(standing);
+    }
+
+    /// Records the members that serve this ensemble.
+    fn note_positions(&mut self, view: &QuorumView) {
+        let serves = |it: &&Standing| it.leader.is_some() && it.ensemble.is_same(&self.identity.ensemble);
+        for (id, heard) in self.heard.iter().filter(|(id, _)| view.current().member(**id).is_some()) {
+            self.positions.others.extend(heard.standing.as_ref().filter(serves).map(|it| (*id, it.committed)));
+        }
     }
 
     fn end_doubt(&mut self, election: &Election) {
@@ -345,12 +356,12 @@ impl Guard {
         let is_asked = self.is_in_doubt() && voters().any(|(_, it, is_intact)| *is_intact && it.needs_doubted);
         let has_id = voters().any(|(_, it, is_intact)| *is_intact && it.ensemble.is_bound);
         let present = all.iter().map(|&(id, ref it, is_intact)| {
-            // Only an intact server knows who has served.
-            let is_unknown = if self.is_in_doubt() { is_asked } else { !self.positions.others.contains_key(&id) };
             let vote = self.heard.get(&id).and_then(|heard| heard.vote.as_ref());
             let present = Present {
                 is_intact,
-                is_stranger: it.trust == Trust::New && is_unknown,
+                is_stranger: it.trust == Trust::New
+                    && it.position.zxid >= Zxid::ZERO
+                    && self.is_unseen(id, view, is_asked),
                 may_lead: it.position.zxid >= Zxid::ZERO && (is_intact || !has_id || !it.ensemble.numbers.is_empty()),
                 has_voted: is_intact && vote.is_some_and(|it| it.vote.zxid >= Zxid::ZERO),
                 position: if it.position.zxid < Zxid::ZERO { Position::default() } else { it.position },
@@ -367,6 +378,17 @@ impl Guard {
             has_conflict: voters().any(|(_, one, _)| voters().any(|(_, other, _)| conflict(one, other))),
             set_aside: (self.position.zxid == IN_DOUBT_ZXID).then_some(self.positions.own.zxid),
         }
+    }
+
+    /// Whether no present member has seen that server serving, as far as this one can tell.
+    fn is_unseen(&self, id: ServerId, view: &QuorumView, is_asked: bool) -> bool {
+        if self.is_in_doubt() {
+            // An intact server has checked its own records before it asks. Another member may know more.
+            return is_asked && (id != self.me || self.standings().all(|(_, it)| it.remembered.is_none()));
+        }
+        let has_records = self.identity.ensemble.is_bound && self.positions.own.epoch > Epoch::default();
+        // Records from other addresses may be another ensemble's.
+        has_records && !self.identity.has_moved(view.current()) && !self.positions.others.contains_key(&id)
     }
 
     /// Whether that server will be in doubt once it has this one's standing.
@@ -391,7 +413,8 @@ impl Guard {
     /// id if a quorum has none, and no voter may still bring one.
     fn share_identity(&mut self, election: &Election) {
         let (own, view) = (self.standing_for(self.me), election.view());
-        let Some((leader, process)) = own.leader else { return };
+        // The others record a server that announces their id. If a crash then left it new, it would count as wiped.
+        let Some((leader, process)) = own.leader.filter(|_| own.trust != Trust::New) else { return };
         self.identity.members = Some(self.acknowledging_members(election));
         let others = self.heard.iter().filter_map(|(id, heard)| Some((*id, heard.standing.as_ref()?)));
         let others = others.filter(|(_, other)| process != 0 && other.leader == own.leader);
@@ -436,14 +459,16 @@ impl Guard {
         [election::Event::Floor(floor), look].into_iter().chain(votes).collect()
     }
 
-    /// A loss and the identity are due at once. Positions wait for a tick, unless a member has reached another epoch.
+    /// A loss and the identity are due at once. Positions wait for a tick, unless a member is new there, or has reached
+    /// another epoch.
     fn next_save(&self, is_tick: bool) -> Option<Save> {
         let (identity, positions) = &self.saved;
-        let epochs = |it: &Positions| it.others.values().map(|position| position.epoch).collect::<Vec<_>>();
+        let epochs = |it: &Positions| it.others.iter().map(|(id, at)| (*id, at.epoch)).collect::<Vec<_>>();
         let are_due = self.positions != *positions && (is_tick || epochs(&self.positions) != epochs(positions));
+        let is_durable = self.positions.others.keys().any(|id| !positions.others.contains_key(id));
         let loss = (self.leader.is_some() && self.identity.lineage.skips(self.had)).then_some(Save::Loss(self.had));
         loss.or_else(|| (self.identity != *identity).then(|| Save::Identity(self.identity.clone())))
-            .or_else(|| are_due.then(|| Save::Positions(self.positions.clone())))
+            .or_else(|| are_due.then(|| Save::Positions { positions: self.positions.clone(), is_durable }))
     }
 
     fn standing_of(&self, peer: ServerId) -> Option<&Standing> {

@@ -20,10 +20,12 @@ pub struct Identity {
     pub trust: Trust,
 }
 
-/// What is known to be committed and durable on each member. These are lower bounds, so they need not be durable.
+/// What is known to be committed and durable on each member. These are lower bounds, so they may be stale.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
 pub struct Positions {
+    /// Its epoch is 0 if the file was unreadable, until this server serves again.
     pub own: Position,
+    /// The members that this server has seen serving. One that last ran without the guard has the default position.
     pub others: BTreeMap<ServerId, Position>,
 }
 

@@ -27,7 +27,7 @@ pub(super) enum Voting {
 pub(super) struct Present {
     /// Whether it has all that it has acknowledged.
     pub is_intact: bool,
-    /// Whether it is new, and nothing shows that it has ever served.
+    /// Whether it is new, and no present member has seen it serving. It then counts as having acknowledged nothing.
     pub is_stranger: bool,
     /// Whether its data can be elected: it is not lost, and not of unknown origin.
     pub may_lead: bool,
@@ -79,16 +79,13 @@ impl Poll<'_> {
         own.chain(self.former.filter(|_| !is_settled)).flat_map(|config| self.absent_of(config)).collect()
     }
 
-    /// The absent voters of `config`, if one of its quorums has no intact server that is present. Of the strangers,
-    /// only one is taken for a wiped voter.
+    /// The absent voters of `config`, if one of its quorums has no present server that is intact or a stranger.
     fn absent_of(&self, config: &QuorumVerifier) -> BTreeSet<ServerId> {
         // The writes of a server that cannot lead count only if a candidate has reached them.
         let floor = self.floor();
         let counted = |id: &ServerId| self.present.get(id).filter(|it| self.view.is_voter(*id) || it.position <= floor);
-        let unsure = config.voters().filter(|id| counted(id).is_none_or(|it| !it.is_intact));
-        let (strangers, others): (BTreeSet<_>, _) = unsure.partition(|id| counted(id).is_some_and(|it| it.is_stranger));
-        let is_quorum = |one: Option<&ServerId>| config.contains_quorum(&others.iter().chain(one).copied().collect());
-        let may_hide_write = is_quorum(None) || strangers.iter().map(Some).any(is_quorum);
+        let unsure = config.voters().filter(|id| counted(id).is_none_or(|it| !it.is_intact && !it.is_stranger));
+        let may_hide_write = config.contains_quorum(&unsure.collect());
         config.voters().filter(|id| may_hide_write && counted(id).is_none()).collect()
     }
 

@@ -24,6 +24,10 @@ fn at(epoch: u32, counter: i64) -> Position {
     Position { epoch: Epoch(epoch), zxid: Zxid(Epoch(epoch).zxid().0 + counter) }
 }
 
+fn having_seen(own: Position, others: impl IntoIterator<Item = i64>) -> Positions {
+    Positions { own, others: others.into_iter().map(|id| (ServerId(id), at(1, 1))).collect() }
+}
+
 struct Site {
     /// Of the servers that start next.
     view: QuorumView,
@@ -42,10 +46,17 @@ impl Site {
         }
     }
 
-    /// Starts a server, and returns the leader that any has some seconds later.
+    /// Starts a server, and returns the leader that any has some seconds later. With an id, it has seen all other
+    /// voters serving.
     fn start(&mut self, id: i64, identity: Identity, own: Position) -> Option<i64> {
+        let seen = self.view.current().voters().map(|it| it.0).filter(|it| *it != id && identity.has_id());
+        let positions = having_seen(own, seen);
+        self.start_with(id, identity, positions, own)
+    }
+
+    fn start_with(&mut self, id: i64, identity: Identity, positions: Positions, own: Position) -> Option<i64> {
         let me = ServerId(id);
-        let guard = Guard::new(me, self.now.0 + 1, "/data", identity, Positions { own, others: BTreeMap::new() });
+        let guard = Guard::new(me, self.now.0 + 1, "/data", identity, positions);
         let election = Election::new(me, self.view.clone(), Timing::default(), false);
         self.queue.extend(self.servers.keys().map(|other| (*other, Event::Election(election::Event::LinkUp(me)))));
         self.servers.insert(me, (guard, election));
@@ -200,17 +211,15 @@ fn a_rolling_upgrade_adopts_the_id_of_an_earlier_one() {
 }
 
 #[test]
-fn new_servers_complete_a_pending_configuration_unless_the_absent_ones_may_have_served() {
+fn a_new_server_completes_a_pending_configuration() {
     let mut site = Site::of(2);
     let lines: String = (1..=5).map(|id| format!("server.{id}=h{id}:1:2\n")).collect();
     site.view.see(QuorumVerifier::parse(&(lines + "version=100000005")).unwrap());
     site.start(1, member_of(7), at(1, 6));
     site.start(2, member_of(7), at(1, 5));
     site.view = QuorumView::new(members(2));
-    assert_eq!(site.start(3, new(), at(0, 0)), None);
-    assert!(site.problems(1).contains("It waits for servers 4, 5"), "{}", site.problems(1));
-    site.start(4, new(), at(0, 0));
-    assert_eq!([1, 2, 3, 4].map(|id| site.leader_of(id)), [Some(1); 4]);
+    site.start(3, new(), at(0, 0));
+    assert_eq!([1, 2, 3].map(|id| site.leader_of(id)), [Some(1); 3]);
 }
 
 #[test]
@@ -242,6 +251,57 @@ fn a_wiped_server_waits_and_both_say_for_whom() {
 }
 
 #[test]
+fn a_new_server_votes_only_if_reliable_records_lack_it() {
+    let (own, empty) = (at(1, 5), at(0, 0));
+    let mut unbound = member_of(7);
+    unbound.ensemble.is_bound = false;
+    let elsewhere = Some(Arc::new(QuorumVerifier::parse("server.1=other:1:2").unwrap()));
+    let without_autocreate = Position { zxid: IN_DOUBT_ZXID, ..empty };
+    for (identity, positions, third, leader) in [
+        (member_of(7), having_seen(own, [2]), empty, Some(1)),
+        (member_of(7), having_seen(own, [2, 3]), empty, None),
+        (member_of(7), Positions::default(), empty, None),
+        (Identity { members: elsewhere, ..member_of(7) }, having_seen(own, [2]), empty, None),
+        (unbound, having_seen(own, [2]), empty, None),
+        (member_of(7), having_seen(own, [2]), without_autocreate, None),
+    ] {
+        let mut site = Site::of(3);
+        site.start_with(1, identity, positions, own);
+        assert_eq!(site.start_with(3, new(), Positions::default(), third), leader);
+    }
+}
+
+#[test]
+fn a_new_server_waits_if_any_present_member_has_seen_it_serving() {
+    for (seen, leader) in [(4, Some(2)), (3, None)] {
+        let mut site = Site::of(5);
+        site.start_with(1, member_of(7), having_seen(at(1, 5), [2, seen]), at(1, 5));
+        site.start_with(2, member_of(7), having_seen(at(1, 5), [1]), at(1, 5));
+        assert_eq!(site.start(3, new(), at(0, 0)), leader);
+    }
+}
+
+#[test]
+fn a_member_that_ran_without_the_guard_is_no_stranger() {
+    let mut site = Site::of(3);
+    site.start(1, member_of(7), at(1, 5));
+    let vote = Vote { leader: ServerId(2), zxid: at(1, 5).zxid, round: 0, peer_epoch: 1 };
+    let notification = Notification::new(ServerState::Following, vote, String::new());
+    site.deliver(ServerId(1), Event::Election(election::Event::Received { from: ServerId(3), notification }));
+    assert_eq!(site.servers[&ServerId(1)].0.standing_for(ServerId(3)).remembered, None);
+    assert_eq!(site.start(3, new(), at(0, 0)), None);
+}
+
+#[test]
+fn only_the_first_position_of_a_member_is_flushed() {
+    for (member, is_durable) in [(2, false), (3, true)] {
+        let mut guard = Guard::new(ServerId(1), 1, "/data", member_of(7), having_seen(at(1, 5), [2]));
+        guard.positions.others.insert(ServerId(member), at(2, 1));
+        assert_eq!(guard.next_save(false), Some(Save::Positions { positions: guard.positions.clone(), is_durable }));
+    }
+}
+
+#[test]
 fn the_operator_can_confirm_a_wiped_server() {
     let mut site = Site::of(3);
     site.start(1, member_of(7), at(1, 5));
@@ -252,8 +312,6 @@ fn the_operator_can_confirm_a_wiped_server() {
 fn a_majority_in_doubt_elects_the_newest_once_all_are_there() {
     let mut site = Site::of(5);
     assert_eq!(site.start(1, member_of(7), at(1, 5)), None);
-    let (guard, _) = site.servers.get_mut(&ServerId(1)).unwrap();
-    guard.positions.others.extend((2..=5).map(|id| (ServerId(id), at(1, 5))));
     (2..5).for_each(|id| assert_eq!(site.start(id, new(), at(0, 0)), None));
     site.start(5, new(), at(0, 0));
     assert_eq!([1, 2, 3, 4, 5].map(|id| site.leader_of(id)), [Some(1); 5]);

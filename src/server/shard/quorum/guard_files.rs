@@ -59,7 +59,7 @@ async fn save(dirs: DataDirs, saved: (Identity, Zxid), saves: Rc<Queue<Save>>, e
                  in docs/troubleshooting.md"
             ),
             Save::Identity(next) => identity = next.clone(),
-            Save::Positions(positions) => committed = positions.own.zxid,
+            Save::Positions { positions, .. } => committed = positions.own.zxid,
         }
         let identity = identity.clone();
         let result = runtime::at_files(move || {
@@ -71,7 +71,7 @@ async fn save(dirs: DataDirs, saved: (Identity, Zxid), saves: Rc<Queue<Save>>, e
             match save {
                 Save::Loss(zxid) => identity::note_loss(dir, zxid)?,
                 Save::Identity(_) => {}
-                Save::Positions(positions) => identity::save_positions(dir, &positions, false)?,
+                Save::Positions { positions, is_durable } => identity::save_positions(dir, &positions, is_durable)?,
             }
             // It would override the guard after a later mishap.
             if committed > before && empty_dir::remove_initialize(&dirs)? {

@@ -273,7 +273,7 @@ impl Ensemble {
                 Effect::Election(event) => process.election.handle(self.now, event, &mut results),
                 Effect::Announce => linked.iter().for_each(|to| send(to, None)),
                 Effect::Save(Save::Identity(identity)) => self.disks[me].identity = identity,
-                Effect::Save(Save::Positions(positions)) => self.disks[me].positions = positions,
+                Effect::Save(Save::Positions { positions, .. }) => self.disks[me].positions = positions,
                 Effect::Save(Save::Loss(_)) => self.has_lost |= !self.acknowledged.is_empty(),
                 Effect::Report(verdict) => process.abstains = verdict.abstains,
             }
