@@ -7,6 +7,7 @@ use ringkeeper_core::proto::standing::{EnsembleId, Position};
 use ringkeeper_core::types::{Epoch, ServerId, Zxid};
 use ringkeeper_core::zab::guard::Evidence;
 use ringkeeper_core::zab::identity::{Identity, Positions};
+use ringkeeper_core::zab::quorum::QuorumVerifier;
 
 /// A set of servers, by their indices.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -23,7 +24,7 @@ pub struct Disk {
     pub identity: Identity,
     pub positions: Positions,
     pub lacks_file: bool,
-    pub has_foreign_snapshot: bool,
+    pub has_foreign_file: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -42,6 +43,10 @@ pub enum Mishap {
     /// The volume is from Apache.
     ForeignWithoutId,
     ForeignSnapshot,
+    /// Its `dataLogDir` is that of another ensemble in the same epoch, whose log is longer.
+    LongForeignLog,
+    /// That log is shorter, so the start cannot tell it from a part of the server's own.
+    ShortForeignLog,
     /// Its configuration lacks the other members.
     Alone,
     /// Its configuration has other names for all hosts.
@@ -52,7 +57,7 @@ pub enum Mishap {
     Restored,
 }
 
-pub const MISHAPS: [Mishap; 13] = {
+pub const MISHAPS: [Mishap; 15] = {
     use Mishap::*;
     [
         Wiped,
@@ -64,6 +69,8 @@ pub const MISHAPS: [Mishap; 13] = {
         Foreign,
         ForeignWithoutId,
         ForeignSnapshot,
+        LongForeignLog,
+        ShortForeignLog,
         Alone,
         Renamed,
         Renumbered,
@@ -79,6 +86,12 @@ pub fn index_of(id: ServerId) -> usize {
     id.0 as usize - 1
 }
 
+/// `host` begins the names of the hosts.
+pub fn members(voters: Ids, host: &str) -> QuorumVerifier {
+    let lines: String = voters.iter().map(id_of).map(|id| format!("server.{id}={host}{id}:1:2\n")).collect();
+    QuorumVerifier::parse(&lines).expect("these are members")
+}
+
 impl Disk {
     /// The volume of a member of another ensemble, with a later epoch.
     pub fn foreign(owner: Option<ServerId>) -> Disk {
@@ -89,6 +102,15 @@ impl Disk {
             (disk.identity.owner, disk.positions.own) = (owner, disk.position());
         }
         disk
+    }
+
+    /// Replaces the log by one with the same zxids but other transactions, which is longer by `more`.
+    pub fn mount_foreign_log(&mut self, more: isize) {
+        let later = std::iter::successors(Some(self.position().zxid.next()), |zxid| Some(zxid.next()));
+        let zxids = self.log.iter().map(|(zxid, _)| *zxid).chain(later);
+        self.log = zxids.take(self.log.len().saturating_add_signed(more)).map(|zxid| (zxid, 0)).collect();
+        // What a start concludes from `openSegments`.
+        (self.lacks_file, self.has_foreign_file) = (true, self.position().zxid >= self.positions.own.zxid);
     }
 
     pub fn position(&self) -> Position {
@@ -105,7 +127,7 @@ impl Disk {
             has_files: true,
             has_znodes: !self.log.is_empty(),
             missing_file: self.lacks_file.then(String::new),
-            foreign_file: self.has_foreign_snapshot.then(String::new),
+            foreign_file: self.has_foreign_file.then(String::new),
             ..Evidence::default()
         }
     }

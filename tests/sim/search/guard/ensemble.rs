@@ -8,9 +8,9 @@ use ringkeeper_core::proto::standing::Standing;
 use ringkeeper_core::types::{Instant, ServerId, Zxid};
 use ringkeeper_core::zab::election::{self, Avoided, Election, Timing};
 use ringkeeper_core::zab::guard::{Effect, Event, Guard, Save};
-use ringkeeper_core::zab::quorum::{QuorumVerifier, QuorumView};
+use ringkeeper_core::zab::quorum::QuorumView;
 
-use super::disk::{Disk, Ids, Txn, id_of, index_of};
+use super::disk::{Disk, Ids, Txn, id_of, index_of, members};
 
 pub const SERVERS_MAX: usize = 5;
 /// How often a role that makes no progress ends, as after `initLimit`, before the ensemble counts as waiting.
@@ -28,12 +28,16 @@ pub struct Ensemble {
     /// The servers that have had a mishap, and have not served since.
     pub hurt: Ids,
     pub has_served: Ids,
+    /// For each server, those that have served beside it, and had it in their configuration.
+    pub seen_by: [Ids; SERVERS_MAX],
     /// Whether a leader has lacked an acknowledged write.
     pub has_lost: bool,
-    /// Whether a leader was elected while no server with data ran.
+    /// Whether a leader was elected while each running server was empty, or had never served.
     pub is_founded_again: bool,
     /// The leader crashes before this learner has logged the last proposal.
     pub interrupted: Option<usize>,
+    /// This learner and its leader crash when it has begun to serve, before its guard hears that it has caught up.
+    pub doomed: Option<usize>,
     now: Instant,
     network: VecDeque<Message>,
 }
@@ -69,12 +73,11 @@ struct Message {
 impl Ensemble {
     /// The process's `number` must change when it gets other data. `host` begins the names of the hosts.
     pub fn start(&mut self, me: usize, number: u64, voters: Ids, host: &str) {
-        let lines: String = voters.iter().map(id_of).map(|id| format!("server.{id}={host}{id}:1:2\n")).collect();
-        let view = QuorumView::new(QuorumVerifier::parse(&lines).expect("these are members"));
+        let view = QuorumView::new(members(voters, host));
         let disk = &mut self.disks[me];
         let judged = disk.evidence().judge(id_of(me));
         (disk.identity, disk.positions) = (judged.identity, judged.positions);
-        (disk.current, disk.lacks_file, disk.has_foreign_snapshot) = (disk.current.min(judged.epoch), false, false);
+        (disk.current, disk.lacks_file, disk.has_foreign_file) = (disk.current.min(judged.epoch), false, false);
         let guard = Guard::new(id_of(me), number, "", disk.identity.clone(), disk.positions.clone());
         let election = Election::new(id_of(me), view, Timing::default(), false);
         let (role, candidate) = (Role::Looking, id_of(me));
@@ -124,6 +127,10 @@ impl Ensemble {
                 self.handle(server, Event::Tick { committed, has_diverged: false });
             }
             self.deliver();
+        }
+        for server in self.serving().iter() {
+            let beside = self.with_role(self.role(server)).iter().filter(|it| *it != server);
+            self.seen_by[server].0 |= beside.filter(|it| self.voters_of(*it).has(server)).collect::<Ids>().0;
         }
     }
 
@@ -194,8 +201,8 @@ impl Ensemble {
             let epoch = learners.iter().map(|it| self.disks[it].accepted).max().unwrap_or_default().next();
             (self.disks[leader].accepted, self.disks[leader].current) = (epoch, epoch);
             self.has_lost |= !self.acknowledged.iter().all(|txn| self.disks[leader].log.contains(txn));
-            let are_empty = self.running().iter().all(|it| self.disks[it].log.is_empty());
-            self.is_founded_again |= are_empty && !self.acknowledged.is_empty();
+            let are_new = self.running().iter().all(|it| self.disks[it].log.is_empty() || !self.has_served.has(it));
+            self.is_founded_again |= are_new && !self.acknowledged.is_empty();
             self.serve(leader, leader);
         } else if !self.leaders().has(leader) {
             return;
@@ -209,6 +216,11 @@ impl Ensemble {
             (disk.log, disk.current, disk.accepted) = (log[..log.len() - lacking].to_vec(), epoch, epoch);
             if self.interrupted.take_if(|it| *it == learner).is_some() {
                 return self.stop([leader].into_iter().collect());
+            }
+            if self.doomed.take_if(|it| *it == learner).is_some() {
+                self.tell(learner, election::Event::Established { epoch: epoch.0.into() });
+                self.deliver();
+                return self.stop([learner, leader].into_iter().collect());
             }
             self.serve(learner, leader);
         }
@@ -315,7 +327,7 @@ impl Ensemble {
 /// Leaves out times, and the rounds of elections.
 impl Hash for Ensemble {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.disks, &self.acknowledged, self.hurt, self.has_served).hash(state);
+        (&self.disks, &self.acknowledged, self.hurt, self.has_served, self.seen_by).hash(state);
         for (me, process) in self.processes.iter().enumerate() {
             let standing = |it: &Process| it.guard.as_ref().map(|guard| guard.standing_for(id_of(me)));
             process.as_ref().map(|it| (it.voters, it.role, it.abstains, standing(it))).hash(state);

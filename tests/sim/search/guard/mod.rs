@@ -34,11 +34,14 @@ const PLANTED: [(Bug, &str, &[Mishap], &str); 6] = [
 /// Some servers have restarted with the edited voters, and follow a leader that has not.
 const HALF_GROWN: &[Step] = &[Step::Edit, Step::Start(4), Step::Stop(Ids(0b1)), Step::Start(1)];
 const HALF_SHRUNK: &[Step] = &[Step::Edit, Step::Stop(Ids(0b11)), Step::Start(1), Step::Start(2)];
+/// Server 1 has stopped before the first start of server 5.
+const HALF_SEEN: &[Step] = &[Step::Start(4), Step::Stop(Ids(0b1)), Step::Start(5)];
 
 fn scenarios() -> Vec<Scenario> {
     let fixed = |name, voters, stops, is_mixed| Scenario {
         name,
         voters: Ids::first(voters),
+        late: Ids::default(),
         edited: None,
         prefix: &[],
         mishaps: &MISHAPS,
@@ -55,6 +58,14 @@ fn scenarios() -> Vec<Scenario> {
         fixed("three", 3, 3, true),
         fixed("four", 4, 2, false),
         fixed("five", 5, 2, false),
+        Scenario { late: Ids(0b100), ..fixed("late-third", 3, 2, true) },
+        Scenario { late: Ids(0b1000), ..fixed("late-fourth", 4, 2, false) },
+        Scenario {
+            late: Ids(0b11000),
+            prefix: HALF_SEEN,
+            mishaps: &[Mishap::Wiped],
+            ..fixed("late-fifth", 5, 2, false)
+        },
         edit("three-to-four", 3, &[0, 1, 2, 3], 2, true),
         Scenario { prefix: HALF_GROWN, ..edit("half-grown", 3, &[0, 1, 2, 3], 2, false) },
         Scenario { prefix: HALF_SHRUNK, ..edit("half-shrunk", 5, &[0, 1, 2, 3], 2, false) },

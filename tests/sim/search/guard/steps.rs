@@ -5,12 +5,14 @@ use std::rc::Rc;
 
 use ringkeeper_core::zab::identity::Identity;
 
-use super::disk::{Disk, Ids, Mishap, id_of};
+use super::disk::{Disk, Ids, Mishap, id_of, members};
 use super::ensemble::{Ensemble, SERVERS_MAX};
 
 pub struct Scenario {
     pub name: &'static str,
     pub voters: Ids,
+    /// The voters that have never started when the search begins.
+    pub late: Ids,
     /// The voters in each `zoo.cfg` after [`Step::Edit`].
     pub edited: Option<Ids>,
     /// The search begins after these. They do not count towards the limits.
@@ -35,6 +37,8 @@ pub enum Step {
     Start(usize),
     /// The leader crashes while this server catches up.
     StartAndLoseLeader(usize),
+    /// This server and the leader crash as soon as it serves for the first time.
+    StartAndCrash(usize),
     /// This happens to the data or the configuration of a stopped server.
     Suffer(usize, Mishap),
 }
@@ -46,6 +50,10 @@ pub struct State {
     backup: Rc<[Disk]>,
     pub mishap: Option<Mishap>,
     victim: Option<usize>,
+    /// The servers that had seen the victim serving before its mishap.
+    victim_seen_by: Ids,
+    /// Whether a late server runs with the history but without the id, after [`Step::StartAndCrash`].
+    lacks_id: bool,
     is_edited: bool,
     /// Whether a leader has had the edited voters.
     has_edited_led: bool,
@@ -56,25 +64,38 @@ pub struct State {
 
 impl State {
     pub fn new(scenario: &Scenario) -> State {
-        let (mut ensemble, mut backup) = (Ensemble::default(), Vec::new());
+        let (mut ensemble, mut backup) = (Ensemble::default(), vec![Disk::default(); scenario.voters.iter().count()]);
+        let founders = Ids(scenario.voters.0 & !scenario.late.0);
         let write = |ensemble: &mut Ensemble| {
             ensemble.settle();
             ensemble.write(ensemble.leaders().iter().next().expect("there is a leader"));
             ensemble.settle();
         };
-        scenario.voters.iter().for_each(|server| ensemble.start(server, server as u64 + 1, scenario.voters, "h"));
-        for server in scenario.voters.iter() {
+        founders.iter().for_each(|server| ensemble.start(server, server as u64 + 1, scenario.voters, "h"));
+        for server in founders.iter() {
             write(&mut ensemble);
             ensemble.stop([server].into_iter().collect());
-            backup.push(ensemble.disks[server].clone());
+            backup[server] = ensemble.disks[server].clone();
             ensemble.settle();
             ensemble.start(server, server as u64 + 1, scenario.voters, "h");
         }
         write(&mut ensemble);
-        let (mishap, victim, is_edited, has_edited_led, has_started, stops, writes) = Default::default();
+        let (mishap, victim, victim_seen_by, is_edited, has_edited_led, has_started, stops, writes) =
+            Default::default();
         let backup = backup.into();
-        let mut state =
-            State { ensemble, backup, mishap, victim, is_edited, has_edited_led, has_started, stops, writes };
+        let mut state = State {
+            ensemble,
+            backup,
+            mishap,
+            victim,
+            victim_seen_by,
+            lacks_id: false,
+            is_edited,
+            has_edited_led,
+            has_started,
+            stops,
+            writes,
+        };
         scenario.prefix.iter().for_each(|step| state.take(*step, scenario).expect("the prefix is harmless"));
         State { has_started, stops, writes, ..state }
     }
@@ -97,9 +118,17 @@ impl State {
             if leaders != Ids::default() && self.victim == Some(server) && self.stops < scenario.stops {
                 steps.push(Step::StartAndLoseLeader(server + 1));
             }
+            let is_first_start = scenario.late.has(server) && !self.ensemble.has_served.has(server);
+            if leaders != Ids::default() && is_first_start && self.stops < scenario.stops {
+                steps.push(Step::StartAndCrash(server + 1));
+            }
             let is_possible = |mishap: &&Mishap| match mishap {
                 _ if self.mishap.is_some() || !may_disturb || !self.ensemble.has_served.has(server) => false,
+                // A late server has no backup.
+                Mishap::Restored if scenario.late != Ids::default() => false,
                 Mishap::Renumbered | Mishap::Restored => running == Ids::default() && server == 0,
+                // An empty directory would be a wipe.
+                Mishap::Cloned if !self.ensemble.has_served.has((server + 1) % self.backup.len()) => false,
                 // Only the order of ids tells servers apart, so the extremes stand for many.
                 _ => server == 0 || server + 1 == self.backup.len() || self.backup.len() < SERVERS_MAX,
             };
@@ -119,15 +148,22 @@ impl State {
                 self.ensemble.interrupted = Some(server - 1);
                 self.start(server - 1, scenario);
             }
+            Step::StartAndCrash(server) => {
+                self.ensemble.doomed = Some(server - 1);
+                self.start(server - 1, scenario);
+            }
             Step::Suffer(server, mishap) => self.suffer(server - 1, mishap, scenario),
         }
-        self.stops += usize::from(matches!(step, Step::Stop(_) | Step::StartAndLoseLeader(_)));
+        self.stops += usize::from(matches!(step, Step::Stop(_) | Step::StartAndLoseLeader(_) | Step::StartAndCrash(_)));
         self.writes += usize::from(matches!(step, Step::Write { .. }));
         if matches!(step, Step::Edit | Step::Suffer(..)) {
             return Ok(());
         }
+        let mut late =
+            Ids(scenario.late.0 & self.ensemble.running().0).iter().map(|it| &self.ensemble.disks[it].identity);
+        self.lacks_id = late.any(|it| it.trust.is_trusted() && !it.has_id());
         self.ensemble.settle();
-        self.ensemble.interrupted = None;
+        (self.ensemble.interrupted, self.ensemble.doomed) = (None, None);
         let leaders = self.ensemble.leaders();
         self.has_edited_led |= leaders.iter().any(|leader| Some(self.ensemble.voters_of(leader)) == scenario.edited);
         if !self.is_covered(scenario) {
@@ -141,12 +177,20 @@ impl State {
         }
     }
 
-    /// Whether the guarantee applies. The manual names both exceptions: a quorum of empty servers founds an ensemble,
-    /// and after an edit of several voters at once, an old and a new quorum can be apart.
+    /// Whether the guarantee applies. The manual names the exceptions:
+    ///
+    /// - A quorum of empty servers founds an ensemble.
+    /// - After an edit of several voters at once, an old and a new quorum can be apart.
+    /// - A volume is wiped, old or from Apache, and no running server has seen its owner serving.
+    /// - A member that has not saved its id yet follows another ensemble's volume.
     pub fn is_covered(&self, scenario: &Scenario) -> bool {
         let is_large = scenario.edited.is_some_and(|edited| (edited.0 ^ scenario.voters.0).count_ones() > 1);
         let old_leads = self.ensemble.leaders().iter().any(|it| self.ensemble.voters_of(it) == scenario.voters);
-        !(self.ensemble.is_founded_again || is_large && old_leads && self.has_edited_led)
+        let leaves_no_trace = matches!(self.mishap, Some(Mishap::Wiped | Mishap::OldVolume | Mishap::ForeignWithoutId));
+        let is_unnoticed = leaves_no_trace && self.victim_seen_by.0 & self.ensemble.running().0 == 0;
+        let is_misled = self.mishap == Some(Mishap::Foreign) && self.lacks_id;
+        let is_split = is_large && old_leads && self.has_edited_led;
+        !(self.ensemble.is_founded_again || is_split || (is_unnoticed || is_misled) && self.ensemble.has_lost)
     }
 
     fn voters(&self, scenario: &Scenario) -> Ids {
@@ -162,6 +206,7 @@ impl State {
     }
 
     fn suffer(&mut self, victim: usize, mishap: Mishap, scenario: &Scenario) {
+        self.victim_seen_by = self.ensemble.seen_by[victim];
         let (Ensemble { disks, hurt, acknowledged, .. }, count) = (&mut self.ensemble, self.backup.len());
         (self.mishap, self.victim, *hurt) = (Some(mishap), Some(victim), [victim].into_iter().collect());
         match mishap {
@@ -174,11 +219,16 @@ impl State {
             Mishap::LostIdentity => disks[victim].identity = Identity::default(),
             Mishap::OldVolume => disks[victim] = self.backup[victim].clone(),
             Mishap::Cloned => disks[victim] = disks[(victim + 1) % count].clone(),
-            Mishap::Foreign => disks[victim] = Disk::foreign(Some(id_of(victim))),
+            Mishap::Foreign => {
+                disks[victim] = Disk::foreign(Some(id_of(victim)));
+                disks[victim].identity.members = Some(members(scenario.voters, "other").into());
+            }
             Mishap::ForeignWithoutId => disks[victim] = Disk::foreign(None),
             Mishap::ForeignSnapshot => {
-                (disks[victim].log, disks[victim].has_foreign_snapshot) = (Disk::foreign(None).log, true);
+                (disks[victim].log, disks[victim].has_foreign_file) = (Disk::foreign(None).log, true);
             }
+            Mishap::LongForeignLog => disks[victim].mount_foreign_log(2),
+            Mishap::ShortForeignLog => disks[victim].mount_foreign_log(-1),
             Mishap::Alone => {}
             Mishap::Renamed => *hurt = Ids::default(),
             Mishap::Renumbered => {
@@ -194,24 +244,29 @@ impl State {
 
     /// Whether the lack of a leader violates the principle.
     fn waits_in_vain(&self, scenario: &Scenario) -> bool {
-        let Ensemble { hurt, has_served, .. } = self.ensemble;
+        let hurt = self.ensemble.hurt;
         let is_apart = matches!(
             self.mishap,
-            Some(Mishap::Foreign | Mishap::ForeignWithoutId | Mishap::ForeignSnapshot | Mishap::Alone)
+            Some(
+                Mishap::Foreign
+                    | Mishap::ForeignWithoutId
+                    | Mishap::ForeignSnapshot
+                    | Mishap::LongForeignLog
+                    | Mishap::Alone
+            )
         );
         let present = self.ensemble.running().0 & if is_apart { !hurt.0 } else { !0 };
         // A server that was removed takes no part in the elections of the others.
         let absent = !(present & self.voters(scenario).0);
-        // A new server looks like a wiped one, but there is only one mishap.
-        let new = Ids(!has_served.0).iter().map(|server| 1 << server).chain([0]);
-        let hides_write = |voters: Ids| {
-            let is_quorum = |one: u8| Ids(absent | hurt.0 | one).is_quorum_of(voters);
-            absent & voters.0 != 0 && new.clone().any(is_quorum)
-        };
+        let hides_write = |voters: Ids| absent & voters.0 != 0 && Ids(absent | hurt.0).is_quorum_of(voters);
         let may_wait = hides_write(scenario.voters) || hides_write(self.voters(scenario));
         // As with Apache, an election stalls while a server votes for a stopped one that the others have removed.
         let is_stalled = self.ensemble.candidates().0 & !self.voters(scenario).0 & !self.ensemble.running().0 != 0;
-        !may_wait && !is_stalled && self.ensemble.would_serve_unguarded(Ids(present))
+        // A server at its first start cannot tell whether the victim or another server has the right data.
+        let has_newcomer = present & scenario.late.0 & !self.ensemble.has_served.0 != 0;
+        let looks_foreign = is_apart || matches!(self.mishap, Some(Mishap::LostIdentity | Mishap::Renamed));
+        let is_unclear = has_newcomer && looks_foreign && self.victim.is_some_and(|it| self.ensemble.running().has(it));
+        !may_wait && !is_stalled && !is_unclear && self.ensemble.would_serve_unguarded(Ids(present))
     }
 }
 
@@ -219,5 +274,6 @@ impl Hash for State {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let State { ensemble, mishap, victim, is_edited, has_edited_led, has_started, stops, writes, .. } = self;
         (ensemble, mishap, victim, is_edited, has_edited_led, has_started, stops, writes).hash(state);
+        self.victim_seen_by.hash(state);
     }
 }
