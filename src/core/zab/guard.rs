@@ -448,6 +448,10 @@ impl Guard {
         let (last_zxid, floor) = match self.voting {
             Voting::Free => (position.zxid, None),
             Voting::AtLeast { floor, may_lead } => {
+                if position < floor && self.standings().filter(|(_, it)| it.position >= floor).count() == 1 {
+                    // This server has only one candidate.
+                    avoided.clear();
+                }
                 avoided.extend((!may_lead).then_some((self.me, NEVER_MS)));
                 (position.zxid.max(Zxid::ZERO), Some(floor))
             }

@@ -181,13 +181,13 @@ fn doubt_outlasts_the_epoch_of_an_interrupted_catch_up() {
 }
 
 #[test]
-fn the_only_intact_server_does_not_avoid_itself() {
+fn nobody_avoids_the_only_intact_server() {
     let mut site = Site::of(3);
     site.start(1, member_of(7), at(1, 5));
     site.start(2, new(), at(0, 0));
     assert_eq!(site.start(3, new(), at(0, 0)), Some(1));
     for (id, own) in [(1, at(1, 5)), (2, at(0, 0)), (3, at(0, 0))] {
-        let avoided = Avoided::from_iter((id == 1).then_some((ServerId(1), 60_000)));
+        let avoided = Avoided::from([(ServerId(1), 60_000)]);
         let look = election::Event::Look { last_zxid: own.zxid, current_epoch: own.epoch.0.into(), avoided };
         site.queue.push_back((ServerId(id), Event::Election(look)));
     }
