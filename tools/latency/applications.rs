@@ -8,36 +8,27 @@ mod recipes;
 
 use std::collections::VecDeque;
 use std::error::Error;
-use std::io;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{self, Context, Waker};
-use std::time::Duration;
+use std::task::{Context, Poll, Waker};
 
-use mio::{Events, Interest, Poll, Token};
+use ringkeeper_core::proto::client::ReplyHeader;
+use ringkeeper_core::proto::frame;
+use ringkeeper_core::proto::op::OpCode;
 
 use self::client::{Client, Failure, Request};
 use self::recipes::{Recipe, WRITER};
-use crate::clock::{MS_NS, SECOND_NS, Ticker, now_ns};
-use crate::dial::{Server, Session, open_sessions};
-use crate::faults::Faults;
-use crate::live::Live;
+use crate::clock::now_ns;
+use crate::connection::Disconnect;
+use crate::dial::{Server, open_sessions};
+use crate::event_loop::{Completed, EventLoop, Workload};
+use crate::faults::{Faults, Lost};
 use crate::options::LoadOptions;
-use crate::pipe::Pipe;
-use crate::progress::Progress;
-use crate::recorder::{Recorder, Window, Wire};
+use crate::phase::{Phase, Room};
+use crate::recorder::Recorder;
 use crate::request::Kind;
 use crate::results::Outcome;
-use crate::schedule::Schedule;
-use crate::worker::{Backlog, Recovery};
-
-/// If all running tasks wait for this long, the load fails.
-const STALL_NS_MAX: u64 = 30 * SECOND_NS;
-/// The longest sleep.
-const SLEEP_NS: u64 = 20 * MS_NS;
-/// Idle sessions send so many pings in their timeout.
-const PINGS_PER_TIMEOUT: u64 = 4;
 
 /// Runs the load below `base`, which is empty. It is empty again after a load without faults or `--keep`.
 pub fn run(options: &LoadOptions, servers: &[Server], base: &str) -> Result<Outcome, Box<dyn Error>> {
@@ -46,43 +37,52 @@ pub fn run(options: &LoadOptions, servers: &[Server], base: &str) -> Result<Outc
     let (all, writer) = (0..sessions.len(), WRITER..WRITER + 1);
     let recipe = Recipe::new(options, base);
     let clients: Vec<Client> = all.clone().map(|_| Client::default()).collect();
-    let mut driver = Driver::new(servers, sessions, &clients)?;
-    driver
-        .run_on(writer.clone(), |_, client| recipe.prepare(client))
-        .and_then(|()| driver.run_on(all.clone(), |session, client| recipe.join(session, client)))
+    let io = &mut EventLoop::new(servers, sessions)?;
+    let width = if options.op.has_watchers() { clients.len() } else { 1 };
+    let groups = clients.len() / width;
+    let mut tasks = Tasks {
+        tasks: all.clone().map(|_| None).collect(),
+        clients: &clients,
+        width,
+        groups: vec![(0, 0); groups],
+        free: VecDeque::new(),
+        busy: 0,
+        failure: None,
+    };
+    tasks
+        .run_on(io, writer.clone(), |session| recipe.prepare(&clients[session]))
+        .and_then(|()| tasks.run_on(io, all.clone(), |session| recipe.join(session, &clients[session])))
         .map_err(|failure| format!("making the keys: {failure}"))?;
+    let prepare_ns = now_ns() - prepare_start_ns;
 
-    let start_ns = now_ns();
-    let from_ns = start_ns + options.warmup_ns();
-    let until_ns = options.duration_ns().map_or(u64::MAX, |duration_ns| from_ns + duration_ns);
-    let live = Arc::<Live>::default();
-    let window = Window { from_ns, until_ns, by_due_time: options.rate.is_some() };
-    let mut recorder = Recorder::new(window, Arc::clone(&live), &options.target.server_pid);
-    let progress = Progress::of_measurement("", live, options);
-    let measured = driver.load(&recipe, options, start_ns, &mut recorder);
-    recorder.finish(driver.wire);
-    drop(progress);
+    tasks.free = (0..groups).collect();
+    let mut begun = 0;
+    let (phase, ended) = Phase::measure(options, io, &mut tasks, Room::Slots(groups), |tasks, io, due_ns| {
+        let Some(group) = tasks.free.pop_front() else { return false };
+        let sessions = group * width..(group + 1) * width;
+        tasks.start(io, sessions, due_ns, |session| recipe.operate(begun, session, &clients[session]));
+        begun += 1;
+        true
+    });
+    let measured = tasks.result(ended);
+    let is_measured = measured.is_ok();
 
     let clean_up_start_ns = now_ns();
-    let backlog = options.rate.and(measured.as_ref().ok().copied());
-    let ended = measured.and_then(|_| {
+    let ended = measured.and_then(|()| {
         // The watchers first, so that the deletions trigger no events.
-        driver.close(WRITER + 1..all.end)?;
+        tasks.run_on(io, WRITER + 1..all.end, |session| close(&clients[session]))?;
         if !options.target.keep {
-            driver.run_on(writer.clone(), |_, client| recipe.clean_up(client))?;
+            tasks.run_on(io, writer.clone(), |session| recipe.clean_up(&clients[session]))?;
         }
-        driver.close(writer)
+        tasks.run_on(io, writer, |session| close(&clients[session]))
     });
-    Ok(Outcome {
-        summary: Recorder::summarize(vec![recorder]),
-        backlog,
-        faults: ended.err().map(faults_of).unwrap_or_default(),
-        recovery: Recovery::default(),
-        during: None,
-        kept: None,
-        prepare_ns: start_ns - prepare_start_ns,
-        clean_up_ns: now_ns() - clean_up_start_ns,
-    })
+    let faults = ended.err().map(faults_of).unwrap_or_default();
+    let outcome = Outcome::new(vec![phase], faults, prepare_ns, now_ns() - clean_up_start_ns);
+    Ok(Outcome { backlog: outcome.backlog.filter(|_| is_measured), ..outcome })
+}
+
+async fn close(client: &Client) -> Result<(), Failure> {
+    client.call(Request::Close).await.map(drop)
 }
 
 fn faults_of(failure: Failure) -> Faults {
@@ -102,215 +102,106 @@ fn faults_of(failure: Failure) -> Faults {
 }
 
 type Task<'a> = Pin<Box<dyn Future<Output = Result<(), Failure>> + 'a>>;
+/// The loop keeps the opcode of each request.
+type Io = EventLoop<i32>;
 
-/// A session with its connection and its task.
-struct Peer<'a> {
-    client: &'a Client,
-    pipe: Pipe,
-    server: &'a str,
-    task: Option<Task<'a>>,
-    /// Whether it has sent a request since the last pings.
-    is_active: bool,
-    /// Whether the server may close the connection.
-    is_closing: bool,
+/// Polls the task of a session whenever that session has input.
+struct Tasks<'a> {
+    /// By session.
+    tasks: Vec<Option<Task<'a>>>,
+    clients: &'a [Client],
+    /// Number of sessions in a group, which has one operation at a time.
+    width: usize,
+    /// For each group: when its operation was due, and how many of its tasks run.
+    groups: Vec<(u64, usize)>,
+    /// Groups whose tasks have ended, the longest waiting first.
+    free: VecDeque<usize>,
+    /// Number of groups with running tasks.
+    busy: usize,
+    /// The first failure of a task.
+    failure: Option<Failure>,
 }
 
-/// Does the I/O of all sessions, and polls their tasks.
-struct Driver<'a> {
-    poll: Poll,
-    events: Events,
-    ticker: Ticker,
-    peers: Vec<Peer<'a>>,
-    /// The sessions whose tasks have ended.
-    ended: Vec<usize>,
-    /// When a task last began or sent a request.
-    progress_ns: u64,
-    pinged_ns: u64,
-    ping_interval_ns: u64,
-    wire: Wire,
-}
-
-impl<'a> Driver<'a> {
-    fn new(servers: &'a [Server], sessions: Vec<Session>, clients: &'a [Client]) -> io::Result<Driver<'a>> {
-        let poll = Poll::new()?;
-        let timeout_ms = sessions.iter().map(|session| session.timeout_ms).min().unwrap_or_default();
-        let mut peers = Vec::with_capacity(sessions.len());
-        for (i, (session, client)) in sessions.into_iter().zip(clients).enumerate() {
-            let server = &servers[session.server].name;
-            let mut pipe = Pipe::new(session.into_stream()?);
-            poll.registry().register(pipe.stream.tcp_mut(), Token(i), Interest::READABLE | Interest::WRITABLE)?;
-            peers.push(Peer { client, pipe, server, task: None, is_active: false, is_closing: false });
-        }
-        Ok(Driver {
-            ticker: Ticker::new(&poll)?,
-            poll,
-            events: Events::with_capacity(1024),
-            peers,
-            ended: Vec::new(),
-            progress_ns: now_ns(),
-            pinged_ns: now_ns(),
-            ping_interval_ns: timeout_ms * MS_NS / PINGS_PER_TIMEOUT,
-            wire: Wire::default(),
-        })
-    }
-
-    /// Begins operations until the end of the recorder's window, and waits for their ends.
-    fn load(
-        &mut self,
-        recipe: &'a Recipe,
-        options: &LoadOptions,
-        start_ns: u64,
-        recorder: &mut Recorder,
-    ) -> Result<Backlog, Failure> {
-        // A group of sessions has one operation at a time: when it was due, and how many of its tasks run.
-        let width = if options.op.has_watchers() { self.peers.len() } else { 1 };
-        let mut groups = vec![(0, 0); self.peers.len() / width];
-        let mut free: VecDeque<usize> = (0..groups.len()).collect();
-        let mut schedule = options.rate.map(|rate| Schedule::new(start_ns, rate, 0, 1));
-        let mut backlog = Backlog { limit: groups.len(), ..Backlog::default() };
-        let (mut begun, count) = (0, options.count.unwrap_or(u64::MAX));
-        let mut end_ns;
-        loop {
-            let now = now_ns();
-            end_ns = recorder.tick(now, self.wire);
-            for session in self.ended.drain(..) {
-                let (due_ns, running) = &mut groups[session / width];
-                *running -= 1;
-                if *running == 0 {
-                    recorder.complete(Kind::Recipe, *due_ns, now);
-                    recorder.batch(1, now);
-                    free.push_back(session / width);
-                }
-            }
-            while let Some(&group) = free.front().filter(|_| begun < count && now < end_ns) {
-                let due_ns = schedule.as_ref().map_or(now, Schedule::next_due_ns);
-                if due_ns > now {
-                    self.ticker.once(due_ns.max(now + Ticker::NS_MIN)).map_err(lost)?;
-                    break;
-                }
-                free.pop_front();
-                groups[group] = (due_ns, width);
-                // The writer last, so that the watchers wait when its request leaves.
-                for session in (group * width..(group + 1) * width).rev() {
-                    self.start(session, Box::pin(recipe.operate(begun, session, self.peers[session].client)))?;
-                }
-                begun += 1;
-                if let Some(schedule) = &mut schedule {
-                    recorder.sent(due_ns, now);
-                    backlog.held_back += u64::from(now - due_ns > SLEEP_NS);
-                    schedule.advance();
-                }
-            }
-            backlog.peak = backlog.peak.max(groups.len() - free.len());
-            if free.len() == groups.len() {
-                if begun == count || now >= end_ns {
-                    break;
-                }
-                self.progress_ns = now;
-            }
-            self.turn()?;
-        }
-        backlog.never_sent = schedule.map_or(0, |schedule| schedule.left_before(end_ns)).min(count - begun);
-        Ok(backlog)
-    }
-
+impl<'a> Tasks<'a> {
     /// Runs a task on each of these sessions, and waits for their ends.
-    fn run_on<T: Future<Output = Result<(), Failure>> + 'a>(
-        &mut self,
-        sessions: Range<usize>,
-        task: impl Fn(usize, &'a Client) -> T,
-    ) -> Result<(), Failure> {
+    fn run_on<T>(&mut self, io: &mut Io, sessions: Range<usize>, task: impl Fn(usize) -> T) -> Result<(), Failure>
+    where
+        T: Future<Output = Result<(), Failure>> + 'a,
+    {
+        self.start(io, sessions, io.now_ns, task);
+        let ended = io.drain(self, &mut Recorder::idle(Arc::default()));
+        self.result(ended)
+    }
+
+    /// The first failure of a task or of a connection.
+    fn result(&mut self, ended: Result<(), Lost>) -> Result<(), Failure> {
+        self.failure.take().map_or(ended.map_err(|Lost(why)| Failure::Lost(why)), Err)
+    }
+
+    fn start<T>(&mut self, io: &mut Io, sessions: Range<usize>, due_ns: u64, task: impl Fn(usize) -> T)
+    where
+        T: Future<Output = Result<(), Failure>> + 'a,
+    {
         for session in sessions.clone() {
-            self.start(session, Box::pin(task(session, self.peers[session].client)))?;
+            self.tasks[session] = Some(Box::pin(task(session)));
+            let (_, running) = self.groups[session / self.width];
+            self.groups[session / self.width] = (due_ns, running + 1);
+            self.busy += usize::from(running == 0);
         }
-        while self.ended.len() < sessions.len() {
-            self.turn()?;
+        // The writer last, so that the watchers wait when its request leaves.
+        for session in sessions.rev() {
+            self.advance(io, session);
+            io.flush(session);
         }
-        self.ended.clear();
-        Ok(())
     }
 
-    fn close(&mut self, sessions: Range<usize>) -> Result<(), Failure> {
-        self.peers[sessions.clone()].iter_mut().for_each(|peer| peer.is_closing = true);
-        self.run_on(sessions, |_, client| async move { client.call(Request::Close).await.map(drop) })
-    }
-
-    fn start(&mut self, session: usize, task: Task<'a>) -> Result<(), Failure> {
-        self.peers[session].task = Some(task);
-        self.progress_ns = now_ns();
-        self.advance(session)
-    }
-
-    /// Waits for input or a timeout, and continues the tasks that have input.
-    fn turn(&mut self) -> Result<(), Failure> {
-        match self.poll.poll(&mut self.events, Some(Duration::from_nanos(SLEEP_NS))) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
-            other => other.map_err(lost)?,
+    /// Polls the task of a session, and queues its requests.
+    fn advance(&mut self, io: &mut Io, session: usize) -> Completed {
+        let polled = self.tasks[session].as_mut()?.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        let mut unsent = self.clients[session].unsent.borrow_mut();
+        for request in frame::Request::all(&unsent) {
+            io.send(session, request.op, |out, xid| frame::Request { xid, ..request }.put(out));
         }
-        for token in self.events.iter().map(|event| event.token()).collect::<Vec<_>>() {
-            match token {
-                Ticker::TOKEN => self.ticker.acknowledge().map_err(lost)?,
-                Token(session) => self.serve(session)?,
-            }
+        unsent.clear();
+        let Poll::Ready(result) = polled else { return None };
+        self.tasks[session] = None;
+        if let Err(failure) = result {
+            self.failure.get_or_insert(failure);
+            return None;
         }
-        let now = now_ns();
-        if now - self.progress_ns > STALL_NS_MAX {
-            return Err(Failure::Lost(format!("no reply or event for {} s", STALL_NS_MAX / SECOND_NS)));
+        let (due_ns, running) = &mut self.groups[session / self.width];
+        *running -= 1;
+        if *running > 0 {
+            return None;
         }
-        if now - self.pinged_ns >= self.ping_interval_ns {
-            self.pinged_ns = now;
-            for session in 0..self.peers.len() {
-                let peer = &mut self.peers[session];
-                if !std::mem::take(&mut peer.is_active) && !peer.is_closing {
-                    peer.client.ping();
-                    self.flush(session)?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn serve(&mut self, session: usize) -> Result<(), Failure> {
-        let (peer, mut frames) = (&mut self.peers[session], Vec::new());
-        if peer.is_closing && peer.task.is_none() {
-            return Ok(());
-        }
-        let server = peer.server;
-        let (bytes, is_end) = peer.pipe.receive(&mut frames).map_err(|error| lost(format!("{server}: {error}")))?;
-        self.wire.received_bytes += bytes;
-        frames.into_iter().try_for_each(|frame| peer.client.received(frame))?;
-        self.advance(session)?;
-        let peer = &self.peers[session];
-        if is_end && !(peer.is_closing && peer.task.is_none()) {
-            return Err(lost(format!("{server}: closed by the server")));
-        }
-        Ok(())
-    }
-
-    /// Polls the task of a session, and sends its requests.
-    fn advance(&mut self, session: usize) -> Result<(), Failure> {
-        let peer = &mut self.peers[session];
-        if let Some(running) = &mut peer.task
-            && let task::Poll::Ready(result) = running.as_mut().poll(&mut Context::from_waker(Waker::noop()))
-        {
-            result?;
-            peer.task = None;
-            self.ended.push(session);
-        }
-        if !peer.client.unsent.borrow().is_empty() {
-            (peer.is_active, self.progress_ns) = (true, now_ns());
-        }
-        self.flush(session)
-    }
-
-    fn flush(&mut self, session: usize) -> Result<(), Failure> {
-        let Peer { client, pipe, server, .. } = &mut self.peers[session];
-        pipe.unsent.append(&mut client.unsent.borrow_mut());
-        self.wire.sent_bytes += pipe.flush().map_err(|error| lost(format!("{server}: {error}")))?;
-        Ok(())
+        self.busy -= 1;
+        self.free.push_back(session / self.width);
+        Some((Kind::Recipe, *due_ns))
     }
 }
 
-fn lost(why: impl ToString) -> Failure {
-    Failure::Lost(why.to_string())
+impl Workload<i32> for Tasks<'_> {
+    fn on_reply(&mut self, io: &mut Io, i: usize, op: i32, header: ReplyHeader, body: &[u8]) -> Completed {
+        if op == OpCode::CloseSession as i32 {
+            io.hang_up(i);
+        }
+        self.clients[i].on_reply(header.err, body);
+        self.advance(io, i)
+    }
+
+    fn on_event(&mut self, io: &mut Io, i: usize, kind: i32, path: &str) -> Result<Completed, Disconnect> {
+        if let Err(failure) = self.clients[i].on_event(kind, path) {
+            self.failure.get_or_insert(failure);
+        }
+        Ok(self.advance(io, i))
+    }
+
+    /// After a failure, the other tasks may never end.
+    fn running(&self, _: &Io) -> usize {
+        if self.failure.is_some() { 0 } else { self.busy }
+    }
+
+    fn has_work(&self) -> bool {
+        self.failure.is_none()
+    }
 }

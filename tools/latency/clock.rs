@@ -44,12 +44,16 @@ fn to_timespec(ns: u64) -> Timespec {
     Timespec { tv_sec: (ns / SECOND_NS) as i64, tv_nsec: (ns % SECOND_NS) as i64 }
 }
 
-/// A periodic timer as a file descriptor. It ticks again only after an acknowledgement.
+/// A timer that wakes a poll. It is never read, because the poll reports each expiry once.
 ///
 /// The poll's own timeout has a resolution of 1 ms, which is too coarse for a schedule.
-pub struct Ticker(OwnedFd);
+pub struct Timer {
+    fd: OwnedFd,
+    /// When it expires, or has last expired.
+    expiry_ns: u64,
+}
 
-impl Ticker {
+impl Timer {
     /// The timer's token in the poll. Connections use their index.
     pub const TOKEN: Token = Token(usize::MAX);
     /// Shortest time between two wake-ups of an open loop. A wake-up costs several microseconds, and the delay is
@@ -57,37 +61,23 @@ impl Ticker {
     pub const NS_MIN: u64 = 100_000;
 
     /// A stopped timer, registered with the poll.
-    pub fn new(poll: &Poll) -> io::Result<Ticker> {
-        let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
-        poll.registry().register(&mut SourceFd(&timer.as_raw_fd()), Ticker::TOKEN, Interest::READABLE)?;
-        Ok(Ticker(timer))
+    pub fn new(poll: &Poll) -> io::Result<Timer> {
+        let fd = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
+        poll.registry().register(&mut SourceFd(&fd.as_raw_fd()), Timer::TOKEN, Interest::READABLE)?;
+        Ok(Timer { fd, expiry_ns: 0 })
     }
 
-    /// Ticks once, at `at_ns` on the clock of [`now_ns`].
-    pub fn once(&self, at_ns: u64) -> io::Result<()> {
-        self.start(at_ns, 0)
-    }
-
-    /// Ticks at `first_ns` on the clock of [`now_ns`], and then every `every_ns`. 0 means never again.
-    pub fn start(&self, first_ns: u64, every_ns: u64) -> io::Result<()> {
-        let spec = Itimerspec { it_interval: to_timespec(every_ns), it_value: to_timespec(first_ns) };
-        timerfd_settime(&self.0, TimerfdTimerFlags::ABSTIME, &spec)?;
-        Ok(())
-    }
-
-    /// Must be called after each tick.
-    pub fn acknowledge(&self) -> io::Result<()> {
-        let mut ticks = [0; 8];
-        match rustix::io::read(&self.0, &mut ticks) {
-            // The timer was restarted or stopped since.
-            Err(rustix::io::Errno::AGAIN) => Ok(()),
-            other => Ok(other.map(drop)?),
-        }
-    }
-
-    pub fn stop(&self) -> io::Result<()> {
-        let spec = Itimerspec { it_interval: to_timespec(0), it_value: to_timespec(0) };
-        timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &spec)?;
+    /// Wakes the poll by `at_ns` on the clock of [`now_ns`], but at most once in [`Timer::NS_MIN`].
+    pub fn wake_at(&mut self, at_ns: u64, now_ns: u64) -> io::Result<()> {
+        self.expiry_ns = if self.expiry_ns <= now_ns {
+            at_ns.max(self.expiry_ns + Timer::NS_MIN)
+        } else if self.expiry_ns > at_ns + Timer::NS_MIN {
+            at_ns
+        } else {
+            return Ok(());
+        };
+        let spec = Itimerspec { it_interval: to_timespec(0), it_value: to_timespec(self.expiry_ns) };
+        timerfd_settime(&self.fd, TimerfdTimerFlags::ABSTIME, &spec)?;
         Ok(())
     }
 }

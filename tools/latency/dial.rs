@@ -19,6 +19,7 @@ use ringkeeper_tools::secured::socket::Socket;
 use crate::handshake::{Next, SessionHandshake, is_refusal};
 use crate::interrupt;
 use crate::options::Target;
+use crate::request::put_request;
 
 /// Most simultaneous handshakes. The listen backlog of a Java server is 50, and TCP retries further connections only
 /// after a second.
@@ -368,11 +369,7 @@ impl Control {
     fn call(&mut self, op: OpCode, body: impl FnOnce(&mut Vec<u8>)) -> io::Result<i32> {
         self.xid += 1;
         let mut request = Vec::new();
-        let start = frame::begin(&mut request);
-        request.put_int(self.xid);
-        request.put_int(op as i32);
-        body(&mut request);
-        frame::end(&mut request, start);
+        put_request(&mut request, self.xid, op, body);
         self.session.stream.write_all(&request)?;
         let reply = receive_frame(&mut self.session.stream)?;
         let header =

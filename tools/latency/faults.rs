@@ -1,6 +1,8 @@
 //! Counts the faults of a run, and keeps the first messages.
 
 use std::collections::BTreeMap;
+use std::error::Error;
+use std::io;
 
 use crate::request::Kind;
 
@@ -20,6 +22,22 @@ pub struct Faults {
     pub unanswered: u64,
     /// The first messages.
     pub messages: Vec<String>,
+}
+
+/// A lost connection that ends a load, with the reason.
+#[derive(Debug)]
+pub struct Lost(pub String);
+
+impl From<io::Error> for Lost {
+    fn from(error: io::Error) -> Lost {
+        Lost(error.to_string())
+    }
+}
+
+impl From<Lost> for Box<dyn Error> {
+    fn from(Lost(why): Lost) -> Box<dyn Error> {
+        format!("connection lost: {why}").into()
+    }
 }
 
 impl Faults {
@@ -50,6 +68,14 @@ impl Faults {
             self.say(format!("connection lost: {}", message()));
         }
         self.lost += 1;
+    }
+
+    /// Records the end of a load, and the number of answers that it has not got.
+    pub fn ended(&mut self, ended: Result<(), Lost>, unanswered: usize) {
+        if let Err(Lost(why)) = ended {
+            self.lost(|| why);
+            self.unanswered += unanswered as u64;
+        }
     }
 
     /// Adds another message for the report, once.

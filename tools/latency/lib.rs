@@ -1,10 +1,10 @@
 //! `ringkeeper-latency`: a load generator that benchmarks the throughput and latency of any server with ZooKeeper's
 //! client protocol.
 //!
-//! One thread drives all connections, to leave the other cores to the server. Requests are templates that are patched
-//! in place (`request`), replies are checked where they were read (`connection`), and one wake-up of a connection
-//! costs one read and one write (`worker`). `load` runs everything from beginning to end. `replay` sends recorded
-//! writes instead, through `pipeline`.
+//! One thread drives all connections, to leave the other cores to the server. `event_loop` does the I/O, and `phase`
+//! decides when operations begin. Five workloads make the requests and check the replies: `worker` (single requests
+//! from templates), `pipeline` (requests on any path), `fanout`, `sessions` and `applications`. `load` runs everything
+//! from beginning to end. `replay` sends recorded writes instead, through `pipeline`.
 
 mod applications;
 #[cfg(test)]
@@ -13,19 +13,21 @@ mod clock;
 mod compare;
 mod connection;
 mod dial;
+mod event_loop;
 #[cfg(test)]
 mod fake_server;
 mod fanout;
 mod faults;
 mod handshake;
 mod interrupt;
+mod lane;
 mod link;
 mod live;
 mod load;
 mod numbers;
 mod options;
 mod parts;
-mod pipe;
+mod phase;
 mod pipeline;
 mod plot;
 mod probe;

@@ -67,18 +67,8 @@ pub enum Dialled {
 impl Link {
     /// For an open session.
     pub fn new(servers: Arc<[Server]>, session: &Session) -> Link {
-        Link {
-            state: State::Up,
-            servers,
-            server: session.server,
-            session: session.id,
-            password: session.password,
-            timeout_ms: session.timeout_ms,
-            dial_ns: DIAL_NS,
-            dials: 0,
-            lost_ns: None,
-            handshake: SessionHandshake::default(),
-        }
+        let link = Link::without_session(servers, session.server, session.timeout_ms);
+        Link { state: State::Up, session: session.id, password: session.password, ..link }
     }
 
     /// For a session that is not open yet.
@@ -97,14 +87,11 @@ impl Link {
         }
     }
 
-    /// Waits long for each answer, for tests that keep a server busy with handshakes.
-    pub fn patient(self) -> Link {
-        Link { dial_ns: DIAL_NS_MAX, ..self }
-    }
-
-    /// Dials the server again, with the session if there is one.
+    /// Dials the server again, with the session if there is one. From now on, it waits long for each answer, because
+    /// the caller keeps the server busy with handshakes.
     pub fn dial_again(&mut self, now_ns: u64) {
         (self.state, self.dials, self.lost_ns) = (State::Waiting(now_ns), 0, None);
+        self.dial_ns = DIAL_NS_MAX;
     }
 
     /// Drops the session, so that the next dial opens a new one.
@@ -119,7 +106,7 @@ impl Link {
 
     /// Whether requests can be sent.
     pub fn is_up(&self) -> bool {
-        self.state == State::Up
+        matches!(self.state, State::Up)
     }
 
     /// Whether the connection was given up for good.
@@ -221,6 +208,7 @@ impl Link {
         self.servers[self.server].answers_at(stream.tcp().peer_addr()?);
         self.session = answer.session;
         self.password = answer.password;
+        self.timeout_ms = answer.timeout_ms as u64;
         self.state = State::Up;
         Ok(Dialled::Resumed)
     }

@@ -9,35 +9,32 @@
 use std::error::Error;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
-use std::{io, thread};
+use std::thread;
 
 use ringkeeper_core::proto::ErrorCode;
 
 use crate::applications;
 use crate::clock::now_ns;
-use crate::connection::{Lane, Mix};
 use crate::dial::{Server, open_sessions};
-use crate::fanout::{self, FanoutResult};
-use crate::faults::Faults;
+use crate::fanout;
+use crate::faults::{Faults, Lost};
 use crate::interrupt;
+use crate::lane::{Lane, Mix};
 use crate::live::Live;
 use crate::options::{LoadOptions, Op};
 use crate::parts;
+use crate::phase::{Phase, START_DELAY_NS};
 use crate::progress::Progress;
-use crate::recorder::{Recorder, Summary, Window};
+use crate::recorder::Recorder;
 use crate::request::{Kind, parent_path};
 use crate::results::Outcome;
-use crate::schedule::Schedule;
 use crate::sessions;
-use crate::side_command::{CommandRun, Runner};
+use crate::side_command::Runner;
 use crate::subtree::SubtreeRoot;
-use crate::worker::{Backlog, Pacing, Recovery, Worker};
+use crate::worker::{Recovery, Worker};
 
 /// Unanswered requests per connection while the subtree is created and removed.
 const BULK_OUTSTANDING: usize = 32;
-/// The phase ends with its work.
-const NO_END: u64 = u64::MAX;
 
 /// Runs the load. Errors mean that nothing was measured.
 pub fn run(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
@@ -138,10 +135,7 @@ impl Trial {
 
     /// Runs one measurement. `label` begins the progress line.
     fn measure(&mut self, options: &LoadOptions, label: &str) -> Result<Outcome, Box<dyn Error>> {
-        let Measurement { summary, backlog, during } = self.load.measure(options, label)?;
-        let (faults, recovery) = (self.load.take_faults(), self.load.take_recovery());
-        let prepare_ns = self.prepare_ns;
-        Ok(Outcome { summary, backlog, faults, recovery, during, kept: None, prepare_ns, clean_up_ns: 0 })
+        Ok(Outcome { prepare_ns: self.prepare_ns, ..self.load.measure(options, label)? })
     }
 
     /// Runs the measurement of a fan-out, which has its own sessions.
@@ -149,14 +143,12 @@ impl Trial {
         // The other sessions would expire meanwhile.
         self.load.close()?;
         let sessions = open_sessions(&self.servers, options.connections as usize, options.target.session_timeout);
-        let fan_out = |sessions| fanout::run(options, &self.servers, sessions, &self.top.root, options.keys());
+        let fan_out = |sessions| fanout::run(options, &self.servers, sessions, &self.top.root);
         let fanned_out = sessions.map_err(Box::from).and_then(fan_out);
         let present = std::mem::take(&mut self.load.present);
         self.load = Load::open(around, &self.servers, &self.top.root, self.load.shares)?;
         self.load.present = present;
-        let FanoutResult { summary, backlog, faults } = fanned_out.inspect_err(|_| self.discard(around))?;
-        let (recovery, during, prepare_ns) = (Recovery::default(), None, self.prepare_ns);
-        Ok(Outcome { summary, backlog, faults, recovery, during, kept: None, prepare_ns, clean_up_ns: 0 })
+        Ok(Outcome { prepare_ns: self.prepare_ns, ..fanned_out.inspect_err(|_| self.discard(around))? })
     }
 
     /// Removes the subtree and closes the sessions. Adds faults to the last outcome.
@@ -244,20 +236,12 @@ impl Shares {
             | Op::Poll
             | Op::Cache
             | Op::Parts => {
-                unreachable!("they have loops of their own")
+                unreachable!("they have workloads of their own")
             }
             Op::Create => Lane::growing(connection, Kind::Create, present.end, operations),
             Op::Delete => Lane::growing(connection, Kind::Delete, present.start, operations.min(present.len() as u64)),
         }
     }
-}
-
-/// Result of a measurement.
-struct Measurement {
-    summary: Summary,
-    /// Set for an open loop.
-    backlog: Option<Backlog>,
-    during: Option<CommandRun>,
 }
 
 /// The workers, one per thread. Connection `i` of the run is connection `i / threads` of worker `i % threads`.
@@ -269,24 +253,15 @@ struct Load {
 }
 
 impl Load {
-    fn open(
-        options: &LoadOptions,
-        servers: &Arc<[Server]>,
-        root: &str,
-        shares: Shares,
-    ) -> Result<Load, Box<dyn Error>> {
+    fn open(options: &LoadOptions, servers: &[Server], root: &str, shares: Shares) -> Result<Load, Box<dyn Error>> {
         let threads = options.threads.min(options.connections) as usize;
         let sessions = open_sessions(servers, options.connections as usize, options.target.session_timeout)?;
         let mut by_worker: Vec<Vec<_>> = (0..threads).map(|_| Vec::new()).collect();
         for (i, session) in sessions.into_iter().enumerate() {
             by_worker[i % threads].push(session);
         }
-        let mut workers = Vec::new();
-        for sessions in by_worker {
-            let mut worker = Worker::new(servers, sessions, root, options.size as usize, options.multi)?;
-            (worker.is_unbatched, worker.has_acl) = (options.unbatched, options.acl);
-            workers.push(worker);
-        }
+        let worker = |sessions| Worker::new(options, servers, sessions, root);
+        let workers = by_worker.into_iter().map(worker).collect::<Result<_, _>>()?;
         Ok(Load { workers, shares, present: vec![0..0; options.connections as usize] })
     }
 
@@ -306,50 +281,30 @@ impl Load {
         if faults.is_empty() { Ok(()) } else { Err(format!("making the keys: {}", faults.in_words()).into()) }
     }
 
-    fn measure(&mut self, options: &LoadOptions, label: &str) -> Result<Measurement, Box<dyn Error>> {
+    fn measure(&mut self, options: &LoadOptions, label: &str) -> Result<Outcome, Box<dyn Error>> {
         let shares = self.shares;
         let present = self.present.clone();
         self.assign(|connection| shares.lane(connection, options, &present[connection as usize]));
-        // All threads begin at the same time, slightly later.
-        let start_ns = now_ns() + 1_000_000;
+        let start_ns = now_ns() + START_DELAY_NS;
         let from_ns = start_ns + options.warmup_ns();
-        let until_ns = options.duration_ns().map_or(NO_END, |duration_ns| from_ns + duration_ns);
-        let window = Window { from_ns, until_ns, by_due_time: options.rate.is_some() };
         let threads = self.workers.len();
         let live = Arc::<Live>::default();
         let _progress = Progress::of_measurement(label, Arc::clone(&live), options);
         let at_ns = options.during_at_ns();
         let command = options.during.as_deref().map(|command| Runner::start(command, from_ns, at_ns));
-        let results = self.each_worker(|thread, worker| {
-            let server_pids = if thread == 0 { &options.target.server_pid[..] } else { &[] };
-            let mut recorder = Recorder::new(window, Arc::clone(&live), server_pids);
-            let pacing = match options.rate {
-                Some(rate) => Pacing::Open(Schedule::new(start_ns, rate, thread, threads)),
-                None => Pacing::Closed { outstanding: options.outstanding as usize },
-            };
-            thread::sleep(Duration::from_nanos(start_ns.saturating_sub(now_ns())));
-            let backlog = worker.run(pacing, &mut recorder)?;
-            Ok((recorder, backlog))
+        let phases = self.each_worker(|thread, worker| {
+            worker.run(Phase::of_thread(options, start_ns, &live, thread, threads), options.outstanding as usize)
         })?;
         let during = command.map(Runner::finish);
-        let mut recorders = Vec::new();
-        let mut total = Backlog::default();
-        for (recorder, backlog) in results {
-            recorders.push(recorder);
-            total.peak += backlog.peak;
-            total.limit += backlog.limit;
-            total.held_back += backlog.held_back;
-            total.never_sent += backlog.never_sent;
-        }
         self.note_what_is_present(options.op);
-        Ok(Measurement { summary: Recorder::summarize(recorders), backlog: options.rate.map(|_| total), during })
+        Ok(Outcome { during, recovery: self.take_recovery(), ..Outcome::new(phases, self.take_faults(), 0, 0) })
     }
 
     /// Records the children that creates have added and deletes have left.
     fn note_what_is_present(&mut self, op: Op) {
         let threads = self.workers.len();
         for (i, present) in self.present.iter_mut().enumerate() {
-            let next = self.workers[i % threads].connections[i / threads].next_sequence();
+            let next = self.workers[i % threads].lanes.cursors[i / threads].next_sequence;
             match op {
                 Op::Create => present.end = next,
                 Op::Delete => present.start = next,
@@ -366,7 +321,7 @@ impl Load {
             let threads = self.workers.len();
             for i in 0..self.shares.connections as usize {
                 let worker = &mut self.workers[i % threads];
-                if worker.connections[i / threads].link.is_over() {
+                if worker.io.connections[i / threads].link.is_over() {
                     continue;
                 }
                 let lane = left.pop().map_or(Lane::idle(), |(parent, present)| {
@@ -386,7 +341,7 @@ impl Load {
     }
 
     fn is_connected(&self) -> bool {
-        self.workers.iter().flat_map(|worker| &worker.connections).any(|connection| !connection.link.is_over())
+        self.workers.iter().flat_map(|worker| &worker.io.connections).any(|connection| !connection.link.is_over())
     }
 
     fn close(&mut self) -> Result<(), Box<dyn Error>> {
@@ -401,10 +356,9 @@ impl Load {
 
     fn run_bulk(&mut self, label: &str, recorder: fn(Arc<Live>) -> Recorder) -> Result<(), Box<dyn Error>> {
         let live = Arc::<Live>::default();
-        let operations = self.workers.iter().flat_map(|worker| &worker.connections).map(|c| c.lane().operations).sum();
+        let operations = self.workers.iter().flat_map(|worker| &worker.lanes.cursors).map(|c| c.lane.operations).sum();
         let _progress = Progress::of_bulk(label, Arc::clone(&live), operations);
-        let pacing = || Pacing::Closed { outstanding: BULK_OUTSTANDING };
-        self.each_worker(|_, worker| worker.run(pacing(), &mut recorder(Arc::clone(&live)))).map(drop)
+        self.each_worker(|_, worker| worker.run(Phase::new(recorder(Arc::clone(&live))), BULK_OUTSTANDING)).map(drop)
     }
 
     /// Assigns work to all remaining connections.
@@ -412,7 +366,7 @@ impl Load {
         let threads = self.workers.len();
         for connection in 0..self.shares.connections {
             let i = connection as usize;
-            if !self.workers[i % threads].connections[i / threads].link.is_over() {
+            if !self.workers[i % threads].io.connections[i / threads].link.is_over() {
                 self.workers[i % threads].assign(i / threads, lane(connection));
             }
         }
@@ -421,7 +375,7 @@ impl Load {
     /// Runs each worker on its own thread, or on this one if it is the only one.
     fn each_worker<T: Send>(
         &mut self,
-        work: impl Fn(usize, &mut Worker) -> io::Result<T> + Sync,
+        work: impl Fn(usize, &mut Worker) -> Result<T, Lost> + Sync,
     ) -> Result<Vec<T>, Box<dyn Error>> {
         if let [worker] = &mut self.workers[..] {
             return Ok(vec![work(0, worker)?]);
@@ -443,7 +397,7 @@ impl Load {
     fn take_recovery(&mut self) -> Recovery {
         let mut recovery = Recovery::default();
         for worker in &mut self.workers {
-            recovery.add(&std::mem::take(&mut worker.recovery));
+            recovery.add(&std::mem::take(&mut worker.lanes.recovery));
         }
         recovery
     }
@@ -451,7 +405,7 @@ impl Load {
     fn take_faults(&mut self) -> Faults {
         let mut faults = Faults::default();
         for worker in &mut self.workers {
-            faults.add(std::mem::take(&mut worker.faults));
+            faults.add(std::mem::take(&mut worker.io.faults));
         }
         faults
     }

@@ -11,7 +11,6 @@
 
 use std::collections::VecDeque;
 use std::error::Error;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
@@ -20,24 +19,19 @@ use ringkeeper_core::random::SplitMix64;
 use crate::clock::now_ns;
 use crate::dial::Server;
 use crate::interrupt;
-use crate::live::Live;
 use crate::options::{LoadOptions, Op};
 use crate::pipeline::{BULK_OUTSTANDING, Lost, Pipeline, Request};
 use crate::progress::Progress;
-use crate::recorder::{Recorder, Window};
+use crate::recorder::Recorder;
 use crate::request::{Key, Payloads};
 use crate::results::Outcome;
-use crate::schedule::Schedule;
 use crate::subtree::SubtreeRoot;
-use crate::worker::{Backlog, Recovery};
 
 const REPLICAS_PER_TABLE: u32 = 100;
 const KEYS_PER_REPLICA: u32 = 100;
 /// The znodes that each connection keeps. They are fewer if their data would exceed the second limit.
 const OWN_ZNODES_MAX: usize = 1000;
 const OWN_BYTES_MAX: usize = 256 << 10;
-/// Most unanswered multis of an open loop. Later ones are sent late, and their latencies count from their due times.
-const BACKLOG_MAX: usize = 100_000;
 const MARKER: &str = "/keys-";
 
 /// The number of keys in a tree that an earlier run has kept.
@@ -141,76 +135,14 @@ impl Parts<'_> {
         let own = OWN_ZNODES_MAX.min(OWN_BYTES_MAX / (options.size as usize).max(1));
         self.for_each_writer(&mut pipeline, &mut writers, |it| (0..own).map(|_| self.create(it)).collect())?;
 
-        let (live, start_ns) = (Arc::<Live>::default(), now_ns());
-        let from_ns = start_ns + options.warmup_ns();
-        let until_ns = options.duration_ns().map_or(u64::MAX, |duration_ns| from_ns + duration_ns);
-        let window = Window { from_ns, until_ns, by_due_time: options.rate.is_some() };
-        pipeline.recorder = Recorder::new(window, Arc::clone(&live), &options.target.server_pid);
-        pipeline.outstanding_peak = 0;
-        let progress = Progress::of_measurement("", live, options);
-        let mut backlog = Backlog { limit: BACKLOG_MAX, ..Backlog::default() };
-        let schedule = options.rate.map(|rate| Schedule::new(start_ns, rate, 0, 1));
-        let sent = self.send(&mut pipeline, &mut writers, schedule, &mut backlog);
-        let summary = Recorder::summarize(vec![pipeline.finish(sent)]);
-        let backlog = options.rate.map(|_| Backlog { peak: pipeline.outstanding_peak, ..backlog });
-        drop(progress);
+        let prepare_ns = now_ns() - prepare_start_ns;
+        let phase = pipeline.measure(options, |connection| self.request(&mut writers[connection]));
 
         let clean_up_start_ns = now_ns();
-        if pipeline.faults.lost == 0 {
+        if pipeline.is_connected() {
             self.for_each_writer(&mut pipeline, &mut writers, |it| it.own.drain(..).map(Request::Delete).collect())?;
         }
-        let (faults, recovery) = (pipeline.close()?, Recovery::default());
-        let (prepare_ns, clean_up_ns) = (start_ns - prepare_start_ns, now_ns() - clean_up_start_ns);
-        Ok(Outcome { summary, backlog, faults, recovery, during: None, kept: None, prepare_ns, clean_up_ns })
-    }
-
-    /// Sends multis until the end of the recorder's window, or until `--count`.
-    fn send(
-        &self,
-        pipeline: &mut Pipeline,
-        writers: &mut [Writer],
-        mut schedule: Option<Schedule>,
-        backlog: &mut Backlog,
-    ) -> Result<(), Lost> {
-        let (mut left, mut turn, mut held_until_ns) = (self.options.count.unwrap_or(u64::MAX), 0, 0);
-        loop {
-            let now = now_ns();
-            let end_ns = pipeline.tick(now);
-            match &mut schedule {
-                None => {
-                    for (connection, writer) in writers.iter_mut().enumerate() {
-                        while left > 0
-                            && now < end_ns
-                            && pipeline.has_room(connection, self.options.outstanding as usize)
-                        {
-                            pipeline.send(connection, self.request(writer), now);
-                            left -= 1;
-                        }
-                        pipeline.flush(connection, now)?;
-                    }
-                }
-                Some(schedule) => {
-                    while left > 0 && schedule.next_due_ns() < end_ns.min(now + 1) {
-                        if !pipeline.has_room(turn, BACKLOG_MAX.div_ceil(writers.len())) {
-                            held_until_ns = now;
-                            break;
-                        }
-                        let due_ns = schedule.next_due_ns();
-                        pipeline.send(turn, self.request(&mut writers[turn]), due_ns);
-                        pipeline.recorder.sent(due_ns, now);
-                        backlog.held_back += u64::from(due_ns <= held_until_ns);
-                        schedule.advance();
-                        (left, turn) = (left - 1, (turn + 1) % writers.len());
-                    }
-                }
-            }
-            if left == 0 || now >= end_ns {
-                backlog.never_sent = schedule.map_or(0, |schedule| schedule.left_before(end_ns).min(left));
-                return Ok(());
-            }
-            let due_ns = schedule.as_ref().map(Schedule::next_due_ns).filter(|_| held_until_ns != now);
-            pipeline.wait(due_ns.unwrap_or(u64::MAX).min(end_ns))?;
-        }
+        Ok(Outcome::new(vec![phase], pipeline.close()?, prepare_ns, now_ns() - clean_up_start_ns))
     }
 
     /// Sends the writes of each writer on its connection, and waits for their replies.
@@ -222,21 +154,20 @@ impl Parts<'_> {
     ) -> Result<(), Lost> {
         for (connection, writer) in writers.iter_mut().enumerate() {
             for multi in Request::multis(writes(writer), self.root.len()) {
-                pipeline.send(connection, Rc::new(multi), now_ns());
-                pipeline.drain()?;
+                pipeline.call(connection, multi)?;
             }
         }
         Ok(())
     }
 
-    fn request(&self, writer: &mut Writer) -> Rc<Request> {
+    fn request(&self, writer: &mut Writer) -> Request {
         let key = writer.random.below(self.options.keys().into()) as u32;
         let set = Request::Set(self.paths.of_key(key), self.data(key));
         if self.options.op == Op::Set {
-            return Rc::new(set);
+            return set;
         }
         let parts = [set, self.create(writer), self.create(writer)];
-        Rc::new(Request::Multi(parts.into_iter().chain(writer.own.drain(..2).map(Request::Delete)).collect()))
+        Request::Multi(parts.into_iter().chain(writer.own.drain(..2).map(Request::Delete)).collect())
     }
 
     fn create(&self, writer: &mut Writer) -> Request {

@@ -34,8 +34,9 @@ use crate::pipeline::{BULK_OUTSTANDING, Lost, Pipeline, Request};
 use crate::progress::Progress;
 use crate::recorder::{Recorder, Window};
 use crate::results::{Outcome, Replayed, Run};
+use crate::schedule::Backlog;
 use crate::subtree::SubtreeRoot;
-use crate::worker::{Backlog, Recovery};
+use crate::worker::Recovery;
 
 /// Most unanswered requests of a paced replay. Later ones are sent late. Latencies count from the due times.
 const BACKLOG_MAX: usize = 100_000;

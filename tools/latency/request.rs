@@ -128,6 +128,15 @@ pub fn child_path(root: &str, parent: u32, sequence: u32) -> String {
     format!("{}/n{sequence:0SEQUENCE_DIGITS$}", parent_path(root, parent))
 }
 
+/// Appends the frame of a request that has no template.
+pub fn put_request(out: &mut Vec<u8>, xid: i32, op: OpCode, body: impl FnOnce(&mut Vec<u8>)) {
+    let start = frame::begin(out);
+    out.put_int(xid);
+    out.put_int(op as i32);
+    body(out);
+    frame::end(out, start);
+}
+
 /// The payloads of all znodes, which have the same size.
 pub struct Payloads {
     /// Random, so that they cannot be compressed on the way.

@@ -13,12 +13,14 @@ use serde_json::ser::{Formatter, PrettyFormatter, Serializer};
 
 use crate::faults::Faults;
 use crate::options::{LoadOptions, Spread, Target};
-use crate::recorder::Summary;
+use crate::phase::Phase;
+use crate::recorder::{Recorder, Summary};
 use crate::request::Kind;
+use crate::schedule::Backlog;
 use crate::side_command::CommandRun;
 use crate::thresholds::Thresholds;
 use crate::timeline::Timeline;
-use crate::worker::{Backlog, Recovery};
+use crate::worker::Recovery;
 
 /// Resolution of a percentile curve: points for each halving of the remaining share.
 const CURVE_POINTS_PER_HALVING: u32 = 5;
@@ -51,6 +53,22 @@ pub struct Outcome {
     pub kept: Option<String>,
     pub prepare_ns: u64,
     pub clean_up_ns: u64,
+}
+
+impl Outcome {
+    /// Adds up the phases of all threads.
+    pub fn new(phases: Vec<Phase>, faults: Faults, prepare_ns: u64, clean_up_ns: u64) -> Outcome {
+        let open_loops = phases.iter().filter(|phase| phase.schedule.is_some());
+        let backlog = open_loops.map(|phase| phase.backlog).reduce(|sum, one| Backlog {
+            peak: sum.peak + one.peak,
+            limit: sum.limit + one.limit,
+            held_back: sum.held_back + one.held_back,
+            never_sent: sum.never_sent + one.never_sent,
+        });
+        let summary = Recorder::summarize(phases.into_iter().map(|phase| phase.recorder).collect());
+        let recovery = Recovery::default();
+        Outcome { summary, backlog, faults, recovery, during: None, kept: None, prepare_ns, clean_up_ns }
+    }
 }
 
 /// The content of a results file.

@@ -7,6 +7,18 @@ pub struct Schedule {
     next: u64,
 }
 
+/// How well an open loop kept its schedule.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Backlog {
+    /// Greatest number of unanswered requests.
+    pub peak: usize,
+    pub limit: usize,
+    /// Requests that were sent late because of the limit.
+    pub held_back: u64,
+    /// Requests that were due and never sent, because the phase ended.
+    pub never_sent: u64,
+}
+
 impl Schedule {
     /// The share of thread number `thread` of `threads` in `rate` operations per second from `start_ns` on.
     pub fn new(start_ns: u64, rate: f64, thread: usize, threads: usize) -> Schedule {
@@ -31,11 +43,6 @@ impl Schedule {
         due.saturating_sub(self.next)
     }
 
-    /// Time between two requests, rounded up, so that a timer with this interval is never early.
-    pub fn interval_ns(&self) -> u64 {
-        self.interval_ns.ceil() as u64
-    }
-
     fn due_ns(&self, index: u64) -> u64 {
         self.start_ns + (index as f64 * self.interval_ns) as u64
     }
@@ -57,18 +64,6 @@ mod tests {
         }
         due.sort();
         assert_eq!(due, [1_000, 2_000, 3_000, 4_000, 5_000, 6_000]);
-    }
-
-    /// An early tick would send nothing, and the request would wait for the next one.
-    #[test]
-    fn a_timer_with_the_interval_is_never_early() {
-        for rate in [1_000.0, 1_500.0, 3_000.0, 6_000.0, 7_001.0] {
-            let mut schedule = Schedule::new(0, rate, 0, 1);
-            for tick in 0..100_000 {
-                assert!(tick * schedule.interval_ns() >= schedule.next_due_ns(), "tick {tick} at {rate} /s");
-                schedule.advance();
-            }
-        }
     }
 
     #[test]

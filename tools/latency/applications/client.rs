@@ -1,17 +1,18 @@
 //! A session with asynchronous calls, so that a recipe reads like the code of an application.
 //!
-//! It does no I/O and wakes no task. The driver polls the task of a session whenever that session has received frames.
+//! It does no I/O and wakes no task. The task of a session is polled whenever that session has input.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fmt;
 use std::future::poll_fn;
 use std::task::Poll;
 
 use ringkeeper_core::jute::{DecodeError, Reader, Write as _};
-use ringkeeper_core::proto::client::{AclList, EventType, ReplyHeader, XID_NOTIFICATION, XID_PING};
-use ringkeeper_core::proto::frame;
+use ringkeeper_core::proto::client::{AclList, EventType};
 use ringkeeper_core::proto::op::{CreateMode, MultiHeader, OpCode};
+
+use crate::request::put_request;
 
 /// Most events that wait for their task. More are a fault, because a recipe expects one at a time.
 const EVENTS_MAX: usize = 16;
@@ -50,16 +51,14 @@ pub enum Watch {
     Yes,
 }
 
-/// A reply without an error code.
+/// The body of a reply without an error code.
 pub struct Reply(Vec<u8>);
 
 #[derive(Default)]
 pub struct Client {
-    /// Requests for the driver to send.
+    /// The frames of new requests. They get their xids when they are sent.
     pub unsent: RefCell<Vec<u8>>,
-    sent_xid: Cell<i32>,
-    replied_xid: Cell<i32>,
-    /// Error codes and frames.
+    /// Error codes and bodies.
     replies: RefCell<VecDeque<(i32, Vec<u8>)>>,
     /// Types and paths.
     events: RefCell<VecDeque<(i32, String)>>,
@@ -88,47 +87,25 @@ impl Client {
         }
     }
 
-    pub fn ping(&self) {
-        self.put_frame(XID_PING, OpCode::Ping, |_| {});
+    pub fn on_reply(&self, err: i32, body: &[u8]) {
+        self.replies.borrow_mut().push_back((err, body.to_vec()));
     }
 
-    /// Takes a frame from the server.
-    pub fn received(&self, frame: Vec<u8>) -> Result<(), Failure> {
-        let mut reader = Reader::new(&frame);
-        let ReplyHeader { xid, err, .. } = ReplyHeader::decode(&mut reader)?;
-        match xid {
-            XID_PING => {}
-            XID_NOTIFICATION => {
-                let (kind, _state, path) = (reader.int()?, reader.int()?, reader.required_string()?);
-                if self.events.borrow().len() == EVENTS_MAX {
-                    return Err(Failure::Wrong(format!("event {kind} of {path} without a watch")));
-                }
-                self.events.borrow_mut().push_back((kind, path.into_owned()));
-            }
-            _ if self.replied_xid == self.sent_xid || xid != advance(&self.replied_xid) => {
-                return Err(Failure::Wrong(format!("an unexpected reply with xid {xid}")));
-            }
-            _ => self.replies.borrow_mut().push_back((err, frame)),
+    pub fn on_event(&self, kind: i32, path: &str) -> Result<(), Failure> {
+        if self.events.borrow().len() == EVENTS_MAX {
+            return Err(Failure::Wrong(format!("event {kind} of {path} without a watch")));
         }
+        self.events.borrow_mut().push_back((kind, path.to_owned()));
         Ok(())
     }
 
     fn send(&self, request: Request<'_>) {
-        self.put_frame(advance(&self.sent_xid), request.op(), |out| request.encode(out));
-    }
-
-    fn put_frame(&self, xid: i32, op: OpCode, body: impl FnOnce(&mut Vec<u8>)) {
-        let out = &mut *self.unsent.borrow_mut();
-        let start = frame::begin(out);
-        out.put_int(xid);
-        out.put_int(op as i32);
-        body(out);
-        frame::end(out, start);
+        put_request(&mut self.unsent.borrow_mut(), 0, request.op(), |out| request.encode(out));
     }
 
     async fn reply(&self, request: Request<'_>) -> Result<Reply, Failure> {
-        let (err, frame) = next(&self.replies).await;
-        let reply = Reply(frame);
+        let (err, body) = next(&self.replies).await;
+        let reply = Reply(body);
         if err != 0 {
             return Err(Failure::Refused(err, request.to_string()));
         }
@@ -214,7 +191,7 @@ impl Reply {
     }
 
     fn body(&self) -> Reader<'_> {
-        Reader::new(&self.0[ReplyHeader::LEN..])
+        Reader::new(&self.0)
     }
 }
 
@@ -238,12 +215,6 @@ impl From<DecodeError> for Failure {
     fn from(error: DecodeError) -> Failure {
         Failure::Wrong(error.to_string())
     }
-}
-
-/// Moves to the next xid, and returns it.
-fn advance(xid: &Cell<i32>) -> i32 {
-    xid.set(xid.get().wrapping_add(1).max(1));
-    xid.get()
 }
 
 async fn next<T>(queue: &RefCell<VecDeque<T>>) -> T {

@@ -240,62 +240,63 @@ mod tests {
 
     use clap::Parser as _;
     use ringkeeper_core::jute::Write as _;
-    use ringkeeper_core::proto::client::{ReplyHeader, encode_event};
-    use ringkeeper_core::types::Zxid;
 
     use super::*;
     use crate::options::Options;
+
+    #[derive(Clone)]
+    enum Input {
+        Reply(Vec<u8>),
+        Event(EventType, &'static str),
+    }
 
     fn recipe(op: &str) -> Recipe {
         Recipe::new(&Options::parse_from(["", "--op", op, "--keys", "1", "--size", "3"]).load, "/b")
     }
 
-    /// Runs the first operation on a watching session that has received these frames. Returns its failure.
-    fn failure(recipe: &Recipe, frames: &[Vec<u8>]) -> Option<String> {
+    /// Runs the first operation on a watching session that has received these inputs. Returns its failure.
+    fn failure(recipe: &Recipe, inputs: &[Input]) -> Option<String> {
         let client = Client::default();
         let mut task = pin!(recipe.operate(0, WRITER + 1, &client));
         let mut poll = || task.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-        for frame in frames {
+        for input in inputs {
             assert!(poll().is_pending());
-            client.received(frame.clone()).expect("it is expected");
+            match input {
+                Input::Reply(body) => client.on_reply(0, body),
+                Input::Event(kind, path) => client.on_event(*kind as i32, path).expect("it is expected"),
+            }
         }
         let Poll::Ready(result) = poll() else { panic!("it waits for more") };
         result.err().map(|failure| failure.to_string())
     }
 
-    fn reply(xid: i32, body: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
-        let mut frame = ReplyHeader { xid, zxid: Zxid(1), err: 0 }.to_bytes().to_vec();
-        body(&mut frame);
-        frame
+    fn reply(fill: impl FnOnce(&mut Vec<u8>)) -> Input {
+        let mut body = Vec::new();
+        fill(&mut body);
+        Input::Reply(body)
     }
 
-    fn list(xid: i32, names: &[&str]) -> Vec<u8> {
-        reply(xid, |out| out.put_vector(names, |out, name| out.put_string(name)))
-    }
-
-    fn event(kind: EventType, path: &str) -> Vec<u8> {
-        let mut frame = Vec::new();
-        encode_event(&mut frame, Zxid(1), kind, path);
-        frame
+    fn list(names: &[&str]) -> Input {
+        reply(|out| out.put_vector(names, |out, name| out.put_string(name)))
     }
 
     #[test]
     fn stale_lists_and_data_are_faults() {
-        let changed = || event(EventType::NodeChildrenChanged, "/b");
-        let discovery = |names| failure(&recipe("discovery"), &[changed(), list(1, names)]);
+        let changed = || Input::Event(EventType::NodeChildrenChanged, "/b");
+        let discovery = |names| failure(&recipe("discovery"), &[changed(), list(names)]);
         assert_eq!(discovery(&["old", "node-1.example:8983"]), None);
         assert_eq!(discovery(&["old"]).unwrap(), "a list without /b/node-1.example:8983");
         assert_eq!(discovery(&["node-1.example:8983"]).unwrap(), "1 children of /b instead of 2");
-        let stale = reply(2, |out| out.put_string("old"));
-        assert_eq!(failure(&recipe("poll"), &[list(1, &["a"]), stale]).unwrap(), "other data in /b/a");
+        let stale = reply(|out| out.put_string("old"));
+        assert_eq!(failure(&recipe("poll"), &[list(&["a"]), stale]).unwrap(), "other data in /b/a");
         assert!(failure(&recipe("cache"), &[changed()]).unwrap().starts_with("event 4 of /b instead of NodeCreated"));
     }
 
     #[test]
     fn a_lock_must_be_granted_in_order() {
         let lock = recipe("lock");
-        let acquire = |name: &str| vec![reply(1, |out| out.put_string(&format!("/b/{name}"))), list(2, &[name])];
-        assert_eq!(failure(&lock, &[acquire("b-0000000007"), vec![reply(3, |_| {})]].concat()), None);
+        let acquire = |name: &str| vec![reply(|out| out.put_string(&format!("/b/{name}"))), list(&[name])];
+        assert_eq!(failure(&lock, &[acquire("b-0000000007"), vec![reply(|_| {})]].concat()), None);
         assert_eq!(failure(&lock, &acquire("a-0000000006")).unwrap(), "/b/a-0000000006 got the lock out of order");
     }
 }
