@@ -194,6 +194,12 @@ pub enum Bug {
     RenegotiatedTimeoutLost,
     /// Pings behind requests that wait because of backpressure get no reply.
     PingsWaitUnderBackpressure,
+    /// A client that waits for the server counts as silent, unless it has too many unanswered requests.
+    WaitCountsAsSilence,
+    /// A standalone server answers a reconnect only after its next flush.
+    HandshakeWaitsForFlush,
+    /// A write that waits for a rate limit keeps its session alive.
+    RateLimitExcusesSilence,
     /// A server that becomes the leader forgets which sessions its own clients have.
     OwnersLostOnPromotion,
     /// A leader's snapshot has the timeout that a session was opened with, not the longer one that was logged later.
@@ -224,7 +230,7 @@ pub enum Bug {
 
 impl Bug {
     /// The bugs that the simulator searches for.
-    pub const ALL: [Bug; 90] = [
+    pub const ALL: [Bug; 93] = [
         Bug::AckBeforeFlush,
         Bug::EpochBeforeHistory,
         Bug::NewLeaderAckBeforeFlush,
@@ -304,6 +310,9 @@ impl Bug {
         Bug::ReadWithoutPause,
         Bug::LookUpsNotShared,
         Bug::LeaseIgnored,
+        Bug::WaitCountsAsSilence,
+        Bug::HandshakeWaitsForFlush,
+        Bug::RateLimitExcusesSilence,
         Bug::BackfillSkipped,
         Bug::WipedServerVotes,
         Bug::LostFilesIgnored,

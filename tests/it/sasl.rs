@@ -247,7 +247,7 @@ fn a_failed_login_may_continue_if_configured() {
 fn a_server_without_a_login_ends_a_client_that_goes_on_asking() {
     let server = Server::run("");
     let mut client = server.client();
-    for _ in 0..ringkeeper_core::cnxn::sasl::EXTRA_TOKENS_MAX {
+    for _ in 0..ringkeeper_core::cnxn::logins::EXTRA_TOKENS_MAX {
         assert_eq!(token(&mut client, Some(b"")), Some((0, None)));
     }
     client.call(&create("/served", None)).ok();

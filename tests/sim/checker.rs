@@ -22,6 +22,8 @@
 //! | `RateLimit` | a server applies no more writes than its limit allows (`rate_limit.rs`) |
 //! | `SessionLife` | no session ends before its timeout; ephemerals end exactly with their session |
 //! | `Lease` | a client is disconnected before its session expires (`leases.rs`) |
+//! | `KeptAlive` | a client that the server keeps waiting keeps its session and its connection (`waits.rs`) |
+//! | `Released` | a dead client's session ends within a bound (`waits.rs`) |
 //! | `Holding` | clients stay connected while there is no leader, but not for long |
 //! | `Undisturbed` | a short disturbance closes no connection (`hiccups.rs`) |
 //! | `Protocol` | servers of one kind accept all messages of each other |
@@ -109,6 +111,8 @@ pub struct Checker {
     /// Sessions whose xids have begun again on a connection that has had no reply yet. Its handshake may have ended
     /// before its fence was committed.
     before_first_reply: BTreeSet<SessionId>,
+    /// A standalone server logs no fence. These are its last transactions when a session's xids began again.
+    unlogged_fences: BTreeSet<(SessionId, Zxid)>,
     /// The server at which each session used an xid, or `None` for several.
     asked: BTreeMap<RequestId, Option<usize>>,
     /// When a fault was last active.
@@ -176,6 +180,7 @@ impl Checker {
             self.violated("Durability", format!("server {server} starts at {zxid}, and {last} was committed"));
         }
         self.known.retain(|known, _| *known <= zxid);
+        self.unlogged_fences = self.unlogged_fences.iter().map(|(session, at)| (*session, zxid.min(*at))).collect();
         self.elected(server, now_us);
     }
 
@@ -300,6 +305,9 @@ impl Checker {
         if cxid <= 0 || matches!(logged.txn, Txn::Error { .. }) {
             return;
         }
+        if self.unlogged_fences.extract_if((session, Zxid::ZERO)..(session, zxid), |_| true).count() > 0 {
+            self.done.remove(&session);
+        }
         if self.declined.contains(&(session, cxid)) {
             self.violated("Linearizability", format!("request {cxid} of session {session} was declined, and is done"));
         }
@@ -325,6 +333,11 @@ impl Checker {
         self.declined.retain(|(declined, _)| *declined != session);
     }
 
+    /// A standalone server has answered a reconnect, so it has logged all writes of the session's earlier connections.
+    pub fn fences_without_transaction(&mut self, session: SessionId) {
+        self.unlogged_fences.extend(self.known.last_key_value().map(|(last, _)| (session, *last)));
+    }
+
     /// The client of this session has got the reply to a request, so earlier connections have no further write. A read
     /// may be answered before the fence is committed: `read_at` is the state that it shows.
     pub fn has_replied(&mut self, session: SessionId, read_at: Option<Zxid>) {
@@ -348,7 +361,8 @@ impl Checker {
 
     /// A client's request was refused because the disk was full.
     pub fn declined(&mut self, session: SessionId, cxid: i32) {
-        if self.done.get(&session).is_some_and(|(last, _)| *last == cxid) {
+        let is_of_this_connection = self.unlogged_fences.iter().all(|(fenced, _)| *fenced != session);
+        if is_of_this_connection && self.done.get(&session).is_some_and(|(last, _)| *last == cxid) {
             self.violated("Linearizability", format!("request {cxid} of session {session} is declined, and was done"));
         }
         self.declined.insert((session, cxid));

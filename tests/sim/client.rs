@@ -534,6 +534,9 @@ impl World {
             // Some clients begin their xids again on each connection, such as kazoo.
             client.next_xid = 1;
             self.checker.begins_xids_again(session);
+            if self.options.is_alone() {
+                self.checker.fences_without_transaction(session);
+            }
         }
         client.state = State::Connected;
         client.reads = client.habits.chance(self.options.readers() as usize);

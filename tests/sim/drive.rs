@@ -43,6 +43,8 @@ pub struct Conditions {
     stalls: usize,
     /// Everything is slow until this time.
     pub slow_until_us: u64,
+    /// No flush ends before this time.
+    pub hangs_until_us: u64,
     /// Whether the next flush fails.
     pub fails_next: bool,
 }
@@ -54,6 +56,7 @@ impl Drive {
             flush_us: options.flush_us(),
             stalls: options.stalls() as usize,
             slow_until_us: 0,
+            hangs_until_us: 0,
             fails_next: false,
         };
         Drive {
@@ -115,7 +118,7 @@ impl Drive {
 
 impl simulated::Disk for Drive {
     fn time(&self, now_us: u64, is_flush: bool) -> Duration {
-        let Conditions { chance, flush_us, stalls, slow_until_us, .. } = &mut *self.conditions();
+        let Conditions { chance, flush_us, stalls, slow_until_us, hangs_until_us, .. } = &mut *self.conditions();
         let (usual, is_slow) = (*flush_us, *slow_until_us > now_us);
         let mut took;
         if is_flush {
@@ -126,6 +129,7 @@ impl simulated::Disk for Drive {
             if is_slow {
                 took += 50_000 + chance.below(1_500_000);
             }
+            took += hangs_until_us.saturating_sub(now_us);
         } else {
             took = 2 * usual + chance.below(4 * usual + 1);
             if *stalls > 0 && chance.chance(50) {

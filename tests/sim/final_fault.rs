@@ -7,7 +7,6 @@ use ringkeeper_core::node::links::{DIAL_MS_MAX, MASTER_DIAL_MS_MAX};
 use ringkeeper_core::types::{ServerId, Zxid};
 
 use crate::faults::{CrashPoint, Fault};
-use crate::host::SYNC_LIMIT;
 use crate::members::{OBSERVER_MASTER_PORT, PORTS};
 use crate::world::{World, note};
 
@@ -72,7 +71,7 @@ impl World {
         let Some(next) = others.last().copied().filter(|_| self.is_enough_left(&without(&[leader]))) else { return };
         let before = self.checker.last_epoch();
         let usual_ms = 1000 + self.travel_us() / 1000;
-        let silence_ms = (SYNC_LIMIT + 1) * self.options.tick_ms();
+        let silence_ms = (self.options.sync_limit() + 1) * self.options.tick_ms();
         let detected_ms = self.detection_ms(&others).map_or(silence_ms, |ms| ms.min(silence_ms));
         let limit_ms = match blow {
             FinalFault::Killed => usual_ms,

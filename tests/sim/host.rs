@@ -31,13 +31,11 @@ use crate::elections::Elections;
 use crate::ensemble::EnsembleWork;
 use crate::links::Links;
 use crate::options::Options;
-use crate::rate_limit;
 use crate::world::{World, WorldEvent, note};
+use crate::{rate_limit, waits};
 
 /// Time between two looks at a process.
 const POLL_INTERVAL_US: u64 = 100_000;
-/// `syncLimit`, in ticks.
-pub const SYNC_LIMIT: u64 = 5;
 
 /// The state that a process loses when it is killed.
 pub struct Process {
@@ -401,7 +399,7 @@ fn shard_settings(config: &Config, options: &Options) -> Settings {
         super_users: Vec::new(),
         keeps_failed: false,
     };
-    Settings {
+    let mut settings = Settings {
         client_rates: rate_limit::limits(options),
         timeout_min_ms: 2 * tick_ms,
         timeout_max_ms: 20 * tick_ms,
@@ -409,5 +407,9 @@ fn shard_settings(config: &Config, options: &Options) -> Settings {
         forwards: !options.is_alone(),
         auth: auth::Settings { sasl: Some(Arc::new(login)), ..auth::Settings::default() },
         ..Settings::default()
+    };
+    if options.waits() > 0 {
+        waits::limit(&mut settings, options);
     }
+    settings
 }

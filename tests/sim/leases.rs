@@ -51,7 +51,7 @@ impl World {
                 let is_leased =
                     |it: CnxnInfo| it.session == session && self.has_leases(host.index, it.timeout_ms.unwrap_or(0));
                 let mut shards = host.process.iter().flat_map(|process| &process.drivers.client_shards);
-                shards.any(|shard| shard.cnxns().borrow().infos().any(is_leased))
+                shards.any(|shard| shard.cnxns().borrow().infos_from(0, usize::MAX).0.any(is_leased))
             };
             if let Some(host) = self.servers.iter().filter(runs).find(is_connected) {
                 let what = format!("session {session} has expired, and is connected to server {}", host.index + 1);

@@ -9,7 +9,6 @@ use ringkeeper::config::{Config, ConfigError};
 use ringkeeper_core::types::ServerId;
 use ringkeeper_core::zab::quorum::{QuorumVerifier, QuorumView};
 
-use crate::host::SYNC_LIMIT;
 use crate::options::Options;
 use crate::sockets::CLIENT_PORT;
 use crate::world::World;
@@ -61,10 +60,11 @@ pub fn first(options: &Options) -> QuorumVerifier {
 /// Writes the files with which a server starts for the first time.
 pub fn write_files(dir: &Path, server: usize, options: &Options) {
     let mut text = format!(
-        "dataDir={}\ntickTime={}\ninitLimit=10\nsyncLimit={SYNC_LIMIT}\nquorumCnxnTimeoutMs=5000\n\
+        "dataDir={}\ntickTime={}\ninitLimit=10\nsyncLimit={}\nquorumCnxnTimeoutMs=5000\n\
          standaloneEnabled=false\nreconfigEnabled={}\n",
         dir.display(),
         options.tick_ms(),
+        options.sync_limit(),
         options.reconfigs() > 0
     );
     if options.log_dir() > 0 {

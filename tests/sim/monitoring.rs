@@ -11,7 +11,7 @@ use ringkeeper_core::types::{ServerId, Zxid};
 use ringkeeper_core::zab::effect::Mode;
 
 use crate::faults::CrashPoint;
-use crate::host::{Process, SYNC_LIMIT, Server};
+use crate::host::{Process, Server};
 use crate::options::Options;
 use crate::world::{World, note};
 
@@ -55,7 +55,7 @@ impl World {
     /// A server without a leader must let its clients go in time.
     pub fn check_held(&mut self, server: usize) {
         // After a suspicion, they stay as long as they would have without the failure detector.
-        let suspected_ms = self.options.detector() * SYNC_LIMIT * self.options.tick_ms();
+        let suspected_ms = self.options.detector() * self.options.sync_limit() * self.options.tick_ms();
         let (now_us, hold_us) = (self.now_us, hold_ms(&self.options).max(suspected_ms) * 1000);
         let held_us = self.process(server).and_then(|process| process.held_us);
         // A process that was suspended until just now lets them go at its next tick.

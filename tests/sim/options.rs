@@ -6,7 +6,7 @@ use std::fmt;
 use ringkeeper_core::zab::history::Limits;
 use ringkeeper_testkit::Random;
 
-use crate::{final_fault, mishaps};
+use crate::{final_fault, mishaps, waits};
 
 /// For each kind of fault, an option contains the number of times that it happens.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,6 +35,7 @@ options! {
     clients: "Clients.",
     seconds: "Simulated seconds with faults.",
     tick_ms: "`tickTime`.",
+    sync_limit: "`syncLimit`.",
     shards: "Client shards of each server; the first is on the ordering shard's core.",
     broadcast: "Whether the broadcast shard is apart from the ordering shard.",
     flushes: "`ringkeeper.flushesInFlight`.",
@@ -92,6 +93,7 @@ options! {
     watchers: "Clients with a persistent watch on the whole tree. No seed has any.",
     rate: "`ringkeeper.writesPerSecond.*` for all clients of a server together, or 0 for no limit, as with every seed.",
     hiccups: "Short disturbances after the other faults: see `hiccups.rs`. No seed has any.",
+    waits: "Times that flushes hang under lock holders, instead of all other faults: see `waits.rs`. No seed has any.",
     log_dir: "Whether the log has a `dataLogDir`, on another file system.",
     mishap: "A mishap to one server after all other faults: see `mishaps::MISHAPS`. 0 stands for none.",
     blow: "The last fault, during which the others must have a leader: see `final_fault::FINAL_FAULTS`. 8 stands for none.",
@@ -179,6 +181,7 @@ impl Options {
         set("clients", 1 + r.below(6) as u64);
         set("seconds", 10 + r.below(40) as u64);
         set("tick_ms", r.pick(&[200, 500, 1000]));
+        set("sync_limit", 5);
         set("shards", r.weighted(&[(2, 1), (1, 2), (1, 3)]));
         set("flushes", r.pick(&[1, 2, 4]));
         set("snap_count", r.pick(&[20, 60, 200, 100_000]));
@@ -427,6 +430,11 @@ impl Options {
             *self = Options::of(value);
             return Ok(());
         }
+        if name == "waits" && value > 0 && self.waits() == 0 {
+            let shape = ["alone", "observers", "masters", "broadcast", "detector", "logins"];
+            let faults = SHRINKABLE.iter().filter(|(name, least)| *least == 0 && !shape.contains(name));
+            faults.chain(&waits::OPTIONS).try_for_each(|(name, value)| self.set(name, *value))?;
+        }
         let at = NAMES.iter().position(|known| *known == name);
         self.values[at.ok_or_else(|| format!("{name} is no option: {}", NAMES.join(", ")))?] = value;
         Ok(())
@@ -467,7 +475,12 @@ impl Options {
 impl fmt::Display for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "seed={}", self.seed)?;
-        let usual = Options::of(self.seed);
+        let mut usual = Options::of(self.seed);
+        if self.waits() > 0 {
+            // It changes other options, so it comes first.
+            usual.set("waits", self.waits()).expect("it is one of the names");
+            write!(f, " waits={}", self.waits())?;
+        }
         for (at, name) in NAMES.iter().enumerate().filter(|(at, _)| self.values[*at] != usual.values[*at]) {
             write!(f, " {name}={}", self.values[at])?;
         }

@@ -42,6 +42,7 @@ mod run;
 mod scenarios;
 mod sockets;
 mod strict;
+mod waits;
 mod world;
 
 use std::process::ExitCode;
@@ -241,6 +242,8 @@ fn summary(runs: u64, counts: &Counts) -> String {
 
 #[cfg(test)]
 mod tests {
+    use ringkeeper_core::cnxn::Wait;
+
     use super::*;
     use crate::options::SHRINKABLE;
 
@@ -316,6 +319,19 @@ mod tests {
         for members in ["voters=3", "voters=5 observers=1"] {
             let counts = ten_runs(&format!("{none} {healthy} {members} clients=6 hiccups=5"));
             assert!(counts.false_suspicions > 0, "{counts:?}");
+        }
+    }
+
+    #[test]
+    #[ignore = "slow without optimization; `cargo test-sim` runs it, in the suite `sim`"]
+    fn waiting_clients_keep_their_locks_and_dead_ones_lose_them() {
+        let standalone = ten_runs("waits=2 alone=1 voters=1 observers=0 masters=0 shards=3").waits;
+        let ensemble = ten_runs("waits=2 alone=0 voters=3 observers=1 shards=3").waits;
+        for (wait, (alone, in_ensemble)) in standalone.into_iter().zip(ensemble).enumerate() {
+            // Only ensembles wait for a leader, and a wait for the tree is a rare race.
+            let is_rare = [Wait::Leader as usize, Wait::Tree as usize].contains(&wait);
+            let seen = if is_rare { alone + in_ensemble } else { alone.min(in_ensemble) };
+            assert!(seen > 0, "wait {wait} is not reached: {standalone:?}, {ensemble:?}");
         }
     }
 

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringkeeper::runtime::simulated::{self, Simulation, Wiretap};
+use ringkeeper_core::cnxn::Wait;
 use ringkeeper_core::zab::effect::Mode;
 use ringkeeper_core::zab::quorum::QuorumVerifier;
 use ringkeeper_testkit::Random;
@@ -17,7 +18,7 @@ use crate::checker::Checker;
 use crate::client::Client;
 use crate::elections::Tap;
 use crate::faults::{CrashPoint, CrashTrigger, Fault};
-use crate::host::{SYNC_LIMIT, Server};
+use crate::host::Server;
 use crate::members;
 use crate::options::Options;
 use crate::sockets::{ConnId, Sockets};
@@ -150,6 +151,8 @@ pub struct Counts {
     pub replayed: u64,
     /// Times that a write was seen waiting for a rate limit.
     pub rate_limited: u64,
+    /// How often each `Wait` was seen, with the option `waits`. `Commit` is the last one.
+    pub waits: [u64; Wait::Commit as usize + 1],
     pub committed: u64,
     /// Configurations that came into force.
     pub reconfigs: u64,
@@ -178,6 +181,7 @@ impl Counts {
         self.declined += other.declined;
         self.replayed += other.replayed;
         self.rate_limited += other.rate_limited;
+        self.waits.iter_mut().zip(other.waits).for_each(|(mine, theirs)| *mine += theirs);
         self.committed += other.committed;
         self.reconfigs += other.reconfigs;
         self.simulated_ms += other.simulated_ms;
@@ -273,6 +277,7 @@ impl World {
             };
             if served_since.is_some_and(|(since, committed)| self.now_us > since + 500_000 && all_show(committed)) {
                 self.ride_out_hiccups();
+                self.keep_clients_waiting();
                 self.strike_last_blow();
                 self.suffer_mishap();
                 self.settle();
@@ -324,6 +329,7 @@ impl World {
             self.watch_elections(server);
             self.hear_links(server);
             self.hear_drivers(server);
+            self.watch_waits(server);
         } else if let Some(client) = self.clients.iter().position(|client| client.sockets.tasks == tasks) {
             self.hear_client(client);
         }
@@ -343,7 +349,7 @@ impl World {
         let travel_us = self.travel_us();
         // After the leader has lost power, a follower still serves for this time. It may be the only one left of its
         // epoch.
-        let unnoticed_us = 2 * SYNC_LIMIT * self.options.tick_ms() * 1000;
+        let unnoticed_us = 2 * self.options.sync_limit() * self.options.tick_ms() * 1000;
         self.run_for(3_000_000 + travel_us + unnoticed_us);
         // An abandoned session may expire at any time, and that transaction must reach all servers.
         for _ in 0..SETTLING_MAX {

@@ -46,6 +46,8 @@ pub enum CloseReason {
     FourLetter,
     /// No bytes arrived within the session timeout.
     Silent,
+    /// Its writes wait for a rate limit, and the server cannot tell whether the client is alive.
+    RateLimited,
     /// No leader has confirmed in time that the session is alive.
     LeaseExpired,
     /// No handshake arrived in time.
@@ -71,8 +73,8 @@ pub enum CloseReason {
 impl CloseReason {
     /// Whether the client has reached a limit of the server, which an operator should know.
     pub fn is_limit(self) -> bool {
-        use CloseReason::{LargeRequest, NotReading, Stale, TooManyIdentities, TooManyWatches};
-        matches!(self, LargeRequest | NotReading | Stale | TooManyIdentities | TooManyWatches)
+        use CloseReason::{LargeRequest, NotReading, RateLimited, Stale, TooManyIdentities, TooManyWatches};
+        matches!(self, LargeRequest | NotReading | RateLimited | Stale | TooManyIdentities | TooManyWatches)
     }
 }
 
@@ -112,6 +114,7 @@ impl fmt::Display for CloseReason {
             CloseReason::AuthRequired => write!(f, "the client has not authenticated as enforce.auth.schemes demands"),
             CloseReason::FourLetter => write!(f, "the four-letter word was answered"),
             CloseReason::Silent => write!(f, "no message for the whole session timeout"),
+            CloseReason::RateLimited => write!(f, "no ping was seen behind its writes, which wait for a rate limit"),
             CloseReason::LeaseExpired => write!(f, "no leader has renewed its lease, so the session may expire"),
             CloseReason::NoSession => write!(f, "no connect request in time"),
             CloseReason::NoAnswer => write!(f, "the connect request could not be answered in time"),

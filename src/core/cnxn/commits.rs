@@ -2,7 +2,7 @@
 //! commit order.
 
 use super::close_reason::CloseReason;
-use super::state::{Pending, Phase};
+use super::state::Pending;
 use super::{Cnxns, Counters, large_replies};
 use crate::planted::{self, Bug};
 use crate::proto::keeper::Dialect;
@@ -43,22 +43,22 @@ impl Cnxns {
     /// Answers reads from this version from now on, unless a newer one is known.
     pub fn catch_up(&mut self, tree: Tree) {
         if tree.zxid() > self.tree.zxid() {
-            self.tree = tree;
-            self.backpressure.resume_behind(&mut self.ready);
+            self.set_tree(tree);
         }
     }
 
     /// Whether the shard needs every commit. Otherwise it needs only those with a reply to it or with the end of a
     /// session, provided that it catches up before it handles input.
     pub fn needs_all_commits(&self) -> bool {
-        !self.watches.is_empty() || self.backpressure.awaits_tree() || self.audit.is_some()
+        !self.watches.is_empty() || !self.flow.for_tree.is_empty() || self.recorder.audit.is_some()
     }
 
     /// The next answers on this connection include this transaction. A client of another shard may have seen it, and
     /// the client of this connection may know that.
     pub fn must_see(&mut self, id: CnxnId, shown: Zxid) {
-        let is_behind = shown > self.tree.zxid() && self.role.is_some() && !planted::is(Bug::ReadBehindOthers);
-        if let Some(cnxn) = self.get_mut(id).filter(|_| is_behind) {
+        let is_behind =
+            shown > self.tree.zxid() && self.admission.role.is_some() && !planted::is(Bug::ReadBehindOthers);
+        if let Some(cnxn) = self.slots.get_mut(id).filter(|_| is_behind) {
             cnxn.must_see = shown;
         }
     }
@@ -68,11 +68,11 @@ impl Cnxns {
         self.now = now;
         let results = &batch.results;
         self.journal_commits(now, results);
-        if self.is_empty() && self.audit.is_none() {
+        if self.is_empty() && self.recorder.audit.is_none() {
             return self.catch_up(batch.tree.clone());
         }
-        self.counters.queues.batch(results.len(), &self.waiting);
-        let mut replied = std::mem::take(&mut self.replied);
+        self.counters.queues.batch(results.len(), &self.flow.queued);
+        let mut replied = std::mem::take(&mut self.recorder.replied);
         self.hand_out(now, results, &mut replied);
         self.catch_up(batch.tree.clone());
         self.counters.namespaces.confirm(|path| self.tree.get(path).is_some());
@@ -85,8 +85,8 @@ impl Cnxns {
             released += self.counters.queues.drained(behind, self.waiting_at(slot));
         }
         self.counters.queues.batch_done(cnxns, released);
-        self.replied = replied;
-        self.let_throttled_go();
+        self.recorder.replied = replied;
+        self.flow.wake_throttled(&mut self.slots, &self.settings, &mut self.ready);
     }
 
     /// Number of unanswered requests of a connection.
@@ -99,7 +99,7 @@ impl Cnxns {
         match answer {
             OrderingReply::Attached { cnxn, session } => self.attached(now, *cnxn, *session),
             OrderingReply::Synced(cnxn) => {
-                let Some(found) = self.get_mut(*cnxn) else { return };
+                let Some(found) = self.slots.get_mut(*cnxn) else { return };
                 if let Some(rest) = found.overtaken_syncs.checked_sub(1) {
                     found.overtaken_syncs = rest;
                     return;
@@ -127,9 +127,9 @@ impl Cnxns {
             OrderingReply::Lease(grant) => self.lease_granted(now, *grant),
             OrderingReply::FirstTimeout(cnxn, timeout_ms) => {
                 let timeout_ms = u32::try_from(*timeout_ms).ok();
-                self.get_mut(*cnxn).into_iter().for_each(|cnxn| cnxn.lease.first_timeout_ms = timeout_ms);
+                self.slots.get_mut(*cnxn).into_iter().for_each(|cnxn| cnxn.lease.first_timeout_ms = timeout_ms);
             }
-            OrderingReply::Revalidated { cnxn, session, valid: true } => self.revalidated(*cnxn, *session),
+            OrderingReply::Revalidated { cnxn, valid: true, .. } => self.revalidated(*cnxn),
             OrderingReply::Revalidated { .. } => {}
         }
     }
@@ -138,13 +138,13 @@ impl Cnxns {
     fn hand_out(&mut self, now: Instant, results: &Results, replied: &mut ReplyCounts) {
         let (mut watched, mut audited) = (results.changes.iter().peekable(), results.changes.iter().peekable());
         for commit in results.iter() {
-            if let Some(audit) = &mut self.audit {
+            if let Some(audit) = &mut self.recorder.audit {
                 audit.committed(&commit, commit.changes(&mut audited));
             }
             self.commit(now, &commit, commit.changes(&mut watched), replied);
         }
         replied.count(&mut self.counters);
-        self.journal_replies(results);
+        self.recorder.journal.replied(results, &self.tree);
     }
 
     /// Sends the events of a commit, then its reply.
@@ -156,7 +156,7 @@ impl Cnxns {
         replied: &mut ReplyCounts,
     ) {
         let mut own = commit.to.filter(|(cnxn, _)| cnxn.shard == self.settings.shard);
-        if own.is_some_and(|(cnxn, _)| self.get(cnxn).is_none()) {
+        if own.is_some_and(|(cnxn, _)| self.slots.get(cnxn).is_none()) {
             self.counters.stale_replies += 1;
             own = None;
         }
@@ -185,7 +185,7 @@ impl Cnxns {
             self.reply(now, cnxn, xid, commit, replied);
         }
         if let SessionChange::Closed(session, _) = *commit.session
-            && let Some(slot) = self.by_session.remove(&session)
+            && let Some(slot) = self.slots.by_session.remove(&session)
             && let Some(cnxn) = self.slots.at_mut(slot)
         {
             cnxn.close(CloseReason::SessionClosed);
@@ -198,23 +198,17 @@ impl Cnxns {
             replied.slots.push(id.slot);
             self.ready.push(id.slot);
         }
-        if let SessionChange::Opened { session, password, .. } = *commit.session {
-            let Some(cnxn) = self.get_mut(id) else { return };
-            let Phase::Shaking { timeout_ms, read_only } = cnxn.phase else { return };
-            self.establish(now, id, session, password, timeout_ms, read_only);
-            self.journal_established(now, id, true);
+        let cnxn = &mut self.slots[id.slot];
+        if let SessionChange::Opened { session, .. } = *commit.session {
             self.counters.ops.add_session();
-            if let Some(cnxn) = self.get_mut(id) {
-                cnxn.counts.opened(commit.zxid, now);
-            }
-            return;
+            cnxn.counts.opened(commit.zxid, now);
+            return self.establish(now, id, session);
         }
-        let cnxn = self.slots.at_mut(id.slot).expect("looked up by the caller");
         if cnxn.close.is_some() {
             // A connection that is being closed gets no further replies.
             return;
         }
-        let front = self.waiting.remove(cnxn);
+        let front = self.flow.queued.remove(cnxn);
         let Some(Pending::Write { xid: expected, op, since, form, charge, .. }) = front else {
             panic!("the next reply of {id:?} belongs to {front:?}, not to a write");
         };
@@ -233,17 +227,14 @@ impl Cnxns {
         }
         let bytes = cnxn.out.len() - before;
         if op == OpCode::GetEphemerals {
-            self.large_replies.record(now, cnxn.peer, op, large_replies::first_ephemeral(commit.reply), bytes);
+            self.recorder.large_replies.record(now, cnxn.peer, op, large_replies::first_ephemeral(commit.reply), bytes);
         }
-        cnxn.counts.answered(op, xid, commit.zxid, since, now);
-        self.journal.answered(cnxn, op, commit.zxid, since, now);
+        self.recorder.answered(cnxn, op, xid, commit.zxid, since, now);
         self.counters.ops.add(op, 1);
-        cnxn.counts.sent += 1;
         if op.is_write() {
             replied.add(now.since_ms(since), bytes, &mut self.counters);
         } else {
-            self.counters.replied(bytes);
-            self.counters.answered(now.since_ms(since), false);
+            self.counters.read(now.since_ms(since), bytes);
         }
     }
 }

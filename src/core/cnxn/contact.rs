@@ -9,9 +9,10 @@ const CUT_OFF_MS: u64 = 1200;
 /// No client is released earlier than this, because a silent leader may still be replaced.
 const RELEASE_MS_MIN: u64 = 2000;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) enum Contact {
     /// The role or the link is new, and has brought no grant yet.
+    #[default]
     Joined,
     /// The last grant arrived at this time.
     Confirmed(Instant),

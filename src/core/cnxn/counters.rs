@@ -283,9 +283,11 @@ pub struct Counters {
 }
 
 impl Counters {
-    pub(super) fn answered(&mut self, ms: u64, is_write: bool) {
+    /// Counts the reply to a read.
+    pub(super) fn read(&mut self, ms: u64, frame_bytes: usize) {
+        self.replied(frame_bytes);
         self.latency.add(ms);
-        if is_write { self.writes.add(ms) } else { self.reads.add(ms) }
+        self.reads.add(ms);
     }
 
     /// Counts reads that were received and answered at once. Their frames have so many bytes together.
@@ -296,7 +298,7 @@ impl Counters {
         self.reads.add_many(0, count);
     }
 
-    /// Counts replies to writes that are alike: see [`Counters::replied`] and [`Counters::answered`].
+    /// Counts replies to writes that are alike.
     pub(super) fn wrote(&mut self, ms: u64, frame_bytes: usize, count: u64) {
         let bytes = frame_bytes as u64 - 4;
         self.sent += count;
@@ -331,99 +333,23 @@ impl Counters {
 
     /// Adds the counters of another shard.
     pub fn merge(&mut self, other: &Counters) {
-        // With all fields named here, the compiler reports a new one that is not added.
-        let Counters {
-            received,
-            received_bytes,
-            sent,
-            reply_bytes,
-            last_reply_bytes,
-            event_bytes,
-            latency,
-            reads,
-            writes,
-            created_watches,
-            deleted_watches,
-            changed_watches,
-            children_watches,
-            connects,
-            renewals,
-            sessionless_expired,
-            auth_failed,
-            ensemble_auth_success,
-            ensemble_auth_skip,
-            ensemble_auth_fail,
-            handshakes_failed,
-            plain_local,
-            plain_remote,
-            throttle_waits,
-            throttled,
-            large_rejected,
-            closed_unserved,
-            kept,
-            let_go,
-            replay_gaps,
-            stale_dropped,
-            stale,
-            stale_replies,
-            slowed,
-            throttle_ms,
-            dead_watchers,
-            dead_watchers_cleared,
-            dropped,
-            queues,
-            namespaces,
-            ops,
-        } = self;
-        *last_reply_bytes = other.last_reply_bytes.or(*last_reply_bytes);
-        for (mine, theirs) in [
-            (received, other.received),
-            (received_bytes, other.received_bytes),
-            (sent, other.sent),
-            (connects, other.connects),
-            (renewals, other.renewals),
-            (sessionless_expired, other.sessionless_expired),
-            (auth_failed, other.auth_failed),
-            (ensemble_auth_success, other.ensemble_auth_success),
-            (ensemble_auth_skip, other.ensemble_auth_skip),
-            (ensemble_auth_fail, other.ensemble_auth_fail),
-            (handshakes_failed, other.handshakes_failed),
-            (plain_local, other.plain_local),
-            (plain_remote, other.plain_remote),
-            (throttle_waits, other.throttle_waits),
-            (throttled, other.throttled),
-            (large_rejected, other.large_rejected),
-            (closed_unserved, other.closed_unserved),
-            (kept, other.kept),
-            (let_go, other.let_go),
-            (replay_gaps, other.replay_gaps),
-            (stale_dropped, other.stale_dropped),
-            (stale, other.stale),
-            (stale_replies, other.stale_replies),
-            (slowed, other.slowed),
-            (dead_watchers, other.dead_watchers),
-            (dead_watchers_cleared, other.dead_watchers_cleared),
-            (dropped, other.dropped),
-            (event_bytes, other.event_bytes),
-        ] {
-            *mine += theirs;
+        macro_rules! merge_fields {
+            ($($number:ident),*; $($summary:ident),*) => {
+                // With all fields named here, the compiler reports a new one that is not added.
+                let Counters { $($number,)* $($summary,)* last_reply_bytes } = self;
+                $(*$number += other.$number;)*
+                $($summary.merge(&other.$summary);)*
+                *last_reply_bytes = other.last_reply_bytes.or(*last_reply_bytes);
+            };
         }
-        for (mine, theirs) in [
-            (reply_bytes, &other.reply_bytes),
-            (latency, &other.latency),
-            (created_watches, &other.created_watches),
-            (deleted_watches, &other.deleted_watches),
-            (changed_watches, &other.changed_watches),
-            (children_watches, &other.children_watches),
-        ] {
-            mine.merge(theirs);
+        merge_fields! {
+            received, received_bytes, sent, connects, renewals, sessionless_expired, auth_failed,
+            ensemble_auth_success, ensemble_auth_skip, ensemble_auth_fail, handshakes_failed, plain_local,
+            plain_remote, throttle_waits, throttled, large_rejected, closed_unserved, kept, let_go, replay_gaps,
+            stale_dropped, stale, stale_replies, slowed, dead_watchers, dead_watchers_cleared, dropped, event_bytes;
+            reply_bytes, latency, created_watches, deleted_watches, changed_watches, children_watches, reads, writes,
+            throttle_ms, queues, namespaces, ops
         }
-        reads.merge(&other.reads);
-        writes.merge(&other.writes);
-        throttle_ms.merge(&other.throttle_ms);
-        queues.merge(&other.queues);
-        namespaces.merge(&other.namespaces);
-        ops.merge(&other.ops);
     }
 }
 

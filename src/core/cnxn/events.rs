@@ -97,7 +97,7 @@ impl Cnxns {
     pub(super) fn deliver_some(&mut self) {
         for _ in 0..EVENTS_PER_STEP_MAX {
             let Some(id) = self.deferred_sends.pop_front() else { return };
-            let Some(cnxn) = self.get_mut(id) else { continue };
+            let Some(cnxn) = self.slots.get_mut(id) else { continue };
             (cnxn.awaits_turn, cnxn.deferred_events) = (false, 0);
             if !cnxn.out.is_empty() {
                 self.ready.push(id.slot);

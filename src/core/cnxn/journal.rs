@@ -11,12 +11,13 @@ use std::sync::Arc;
 
 use self::deletes::Deletes;
 pub use self::deletes::{Deletion, ZnodeRecord};
+use super::slots::Slots;
 use super::state::Cnxn;
 use super::{CloseReason, Cnxns};
 use crate::proto::client::Id;
 use crate::proto::op::OpCode;
 use crate::request::results::{EndedBy, JOURNAL_SHARD, Results, SessionChange};
-use crate::tree::{Change, ChangeKind};
+use crate::tree::{Change, ChangeKind, Tree};
 use crate::types::{CnxnId, Instant, SessionId, WallMs, Zxid};
 
 /// A request that takes this long is slow.
@@ -175,41 +176,78 @@ impl EventCollector {
             self.slowest = Some((now, cnxn.session().unwrap_or_default(), ClientInfo::of(cnxn), request));
         }
     }
+
+    /// A connection has got a new session, or an existing one.
+    pub(super) fn established(&mut self, now: Instant, cnxn: &Cnxn, is_new: bool) {
+        let (slot, timeout_ms) = (cnxn.id.slot as usize, cnxn.timeout_ms());
+        self.reported.resize(self.reported.len().max(slot + 1), Reported::default());
+        self.reported[slot] = Reported { identities: cnxn.ids.len(), unread_ms: 0 };
+        let kind = if is_new { ClientEventKind::Opened { timeout_ms } } else { ClientEventKind::Moved { timeout_ms } };
+        self.push_of(now, cnxn, kind);
+    }
+
+    /// A connection is about to be removed.
+    pub(super) fn disconnected(&mut self, now: Instant, cnxn: &Cnxn, slots: &Slots) {
+        let Some(session) = cnxn.session() else { return };
+        let (id, now) = (cnxn.id, now.max(cnxn.heard));
+        self.flush_deletes(id);
+        if !cnxn.pending.is_empty() && self.deletes.len() < EVENTS_PER_TICK_MAX {
+            let (client, due) = (ClientInfo::of(cnxn), now.after_ms(DEPARTED_MS));
+            self.deletes.insert(id, PendingDeletes { session, client, due, deletes: Deletes::default() });
+        }
+        if let Some(&Reported { unread_ms: ms @ SLOW_MS.., .. }) = self.reported.get(id.slot as usize) {
+            self.push_of(now, cnxn, ClientEventKind::Unread { ms });
+        }
+        // Otherwise, the session has ended or moved, which has its own event.
+        if slots.by_session.get(&session) == Some(&id.slot) {
+            self.push_of(now, cnxn, ClientEventKind::Disconnected(cnxn.close));
+        }
+    }
+
+    /// To be called after the results are handed out. Completes the slowest request, if it is one of them.
+    #[inline]
+    pub(super) fn replied(&mut self, results: &Results, tree: &Tree) {
+        if let Some((.., request)) = &mut self.slowest
+            && request.accepted.is_none()
+            && request.op.is_write()
+            && let Some(accepted) = results.time_of(request.zxid)
+        {
+            request.accepted = Some(accepted);
+            let change = results.changes.iter().find(|change| change.zxid == request.zxid);
+            request.znode = change.map(|change| ZnodeRecord::of(tree, &change));
+        }
+    }
+
+    pub(super) fn tick(&mut self, now: Instant, slots: &Slots) {
+        let due: Vec<CnxnId> = self.deletes.iter().filter(|(_, it)| it.due <= now).map(|(id, _)| *id).collect();
+        due.into_iter().for_each(|id| self.flush_deletes(id));
+        for cnxn in slots.iter().filter(|cnxn| cnxn.session().is_some()) {
+            let Some(reported) = self.reported.get_mut(cnxn.id.slot as usize) else { continue };
+            let unread_ms = if cnxn.in_flight > 0 { now.since_ms(cnxn.output_read_at) } else { 0 };
+            let before = std::mem::replace(reported, Reported { identities: cnxn.ids.len(), unread_ms });
+            if cnxn.ids.len() > before.identities {
+                self.push_of(now, cnxn, ClientEventKind::Authenticated);
+            }
+            if unread_ms / UNREAD_INTERVAL_MS > before.unread_ms / UNREAD_INTERVAL_MS {
+                self.push_of(now, cnxn, ClientEventKind::Unread { ms: unread_ms });
+            } else if unread_ms < before.unread_ms && before.unread_ms >= SLOW_MS {
+                self.push_of(now, cnxn, ClientEventKind::Unread { ms: before.unread_ms });
+            }
+        }
+        if let Some((at, session, client, request)) = self.slowest.take() {
+            let kind = ClientEventKind::Slow { request, count: std::mem::take(&mut self.slow_count) };
+            self.events.push(ClientEvent { at, session, client: Some(client), kind });
+        }
+        self.weight = 0;
+        let (events, dropped) = (std::mem::take(&mut self.events), std::mem::take(&mut self.dropped));
+        self.ready = (!events.is_empty()).then_some(ClientEvents { now, events, dropped });
+    }
 }
 
 impl Cnxns {
     /// The events up to the last tick. Call this after each tick, or never.
     pub fn take_events(&mut self) -> Option<ClientEvents> {
-        self.journal.ready.take()
-    }
-
-    /// A connection has got a new session, or an existing one.
-    pub(super) fn journal_established(&mut self, now: Instant, id: CnxnId, is_new: bool) {
-        let Some(cnxn) = self.slots.get(id) else { return };
-        let (journal, timeout_ms) = (&mut self.journal, cnxn.timeout_ms());
-        journal.reported.resize(self.slots.end(), Reported::default());
-        journal.reported[id.slot as usize] = Reported { identities: cnxn.ids.len(), unread_ms: 0 };
-        let kind = if is_new { ClientEventKind::Opened { timeout_ms } } else { ClientEventKind::Moved { timeout_ms } };
-        journal.push_of(now, cnxn, kind);
-    }
-
-    /// A connection is about to be removed.
-    pub(super) fn journal_disconnected(&mut self, id: CnxnId) {
-        let Some(cnxn) = self.slots.get(id) else { return };
-        let Some(session) = cnxn.session() else { return };
-        let (journal, now) = (&mut self.journal, self.now.max(cnxn.heard));
-        journal.flush_deletes(id);
-        if !cnxn.pending.is_empty() && journal.deletes.len() < EVENTS_PER_TICK_MAX {
-            let (client, due) = (ClientInfo::of(cnxn), now.after_ms(DEPARTED_MS));
-            journal.deletes.insert(id, PendingDeletes { session, client, due, deletes: Deletes::default() });
-        }
-        if let Some(&Reported { unread_ms: ms @ SLOW_MS.., .. }) = journal.reported.get(id.slot as usize) {
-            journal.push_of(now, cnxn, ClientEventKind::Unread { ms });
-        }
-        // Otherwise, the session has ended or moved, which has its own event.
-        if self.by_session.get(&session) == Some(&id.slot) {
-            journal.push_of(now, cnxn, ClientEventKind::Disconnected(cnxn.close));
-        }
+        self.recorder.journal.ready.take()
     }
 
     /// To be called before the results are handed out, while the shard still has the tree before them.
@@ -230,7 +268,7 @@ impl Cnxns {
                 self.journal_end(now, (session, by), (run.last, own.is_some()), &mut of_run);
             } else if let Some(id) = own
                 && let Some(first) = of_run.find(|change| change.kind == ChangeKind::Deleted)
-                && let Some(deletes) = pending_deletes(&mut self.journal.deletes, now, id, self.slots.get(id))
+                && let Some(deletes) = pending_deletes(&mut self.recorder.journal.deletes, now, id, self.slots.get(id))
             {
                 deletes.add_run(now, &self.tree, first, &mut changes, run.last);
             }
@@ -246,7 +284,7 @@ impl Cnxns {
         (zxid, is_requested_here): (Zxid, bool),
         changes: impl Iterator<Item = Change<'a>>,
     ) {
-        let cnxn = self.by_session.get(&session).and_then(|slot| self.slots.at(*slot));
+        let cnxn = self.slots.of_session(session);
         let is_own = cnxn.is_some() || is_requested_here;
         let mut changes = changes.filter(|change| change.kind == ChangeKind::Deleted).peekable();
         if !is_own
@@ -254,7 +292,7 @@ impl Cnxns {
         {
             return;
         }
-        let journal = &mut self.journal;
+        let journal = &mut self.recorder.journal;
         cnxn.into_iter().for_each(|cnxn| journal.flush_deletes(cnxn.id));
         let room = EPHEMERALS_MAX.min(EVENTS_PER_TICK_MAX.saturating_sub(journal.weight + 1));
         let ephemerals: Vec<_> =
@@ -263,46 +301,6 @@ impl Cnxns {
         journal.weight += ephemerals.len();
         let kind = ClientEventKind::Ended { by, zxid, ephemerals, count };
         journal.push(now, session, cnxn.map(ClientInfo::of), kind);
-    }
-
-    /// To be called after the results are handed out. Completes the slowest request, if it is one of them.
-    #[inline]
-    pub(super) fn journal_replies(&mut self, results: &Results) {
-        if let Some((.., request)) = &mut self.journal.slowest
-            && request.accepted.is_none()
-            && request.op.is_write()
-            && let Some(accepted) = results.time_of(request.zxid)
-        {
-            request.accepted = Some(accepted);
-            let change = results.changes.iter().find(|change| change.zxid == request.zxid);
-            request.znode = change.map(|change| ZnodeRecord::of(&self.tree, &change));
-        }
-    }
-
-    pub(super) fn journal_tick(&mut self, now: Instant) {
-        let journal = &mut self.journal;
-        let due: Vec<CnxnId> = journal.deletes.iter().filter(|(_, it)| it.due <= now).map(|(id, _)| *id).collect();
-        due.into_iter().for_each(|id| journal.flush_deletes(id));
-        for cnxn in self.slots.iter().filter(|cnxn| cnxn.session().is_some()) {
-            let Some(reported) = journal.reported.get_mut(cnxn.id.slot as usize) else { continue };
-            let unread_ms = if cnxn.in_flight > 0 { now.since_ms(cnxn.output_read_at) } else { 0 };
-            let before = std::mem::replace(reported, Reported { identities: cnxn.ids.len(), unread_ms });
-            if cnxn.ids.len() > before.identities {
-                journal.push_of(now, cnxn, ClientEventKind::Authenticated);
-            }
-            if unread_ms / UNREAD_INTERVAL_MS > before.unread_ms / UNREAD_INTERVAL_MS {
-                journal.push_of(now, cnxn, ClientEventKind::Unread { ms: unread_ms });
-            } else if unread_ms < before.unread_ms && before.unread_ms >= SLOW_MS {
-                journal.push_of(now, cnxn, ClientEventKind::Unread { ms: before.unread_ms });
-            }
-        }
-        if let Some((at, session, client, request)) = journal.slowest.take() {
-            let kind = ClientEventKind::Slow { request, count: std::mem::take(&mut journal.slow_count) };
-            journal.events.push(ClientEvent { at, session, client: Some(client), kind });
-        }
-        journal.weight = 0;
-        let (events, dropped) = (std::mem::take(&mut journal.events), std::mem::take(&mut journal.dropped));
-        journal.ready = (!events.is_empty()).then_some(ClientEvents { now, events, dropped });
     }
 }
 

@@ -77,6 +77,12 @@ impl LargeReplies {
 impl Cnxns {
     /// The largest replies of the last seconds.
     pub fn large_replies(&self) -> Vec<LargeReply> {
-        self.large_replies.0.iter().filter(|reply| self.now.since_ms(reply.at) < RECORDED_MS).cloned().collect()
+        self.recorder
+            .large_replies
+            .0
+            .iter()
+            .filter(|reply| self.now.since_ms(reply.at) < RECORDED_MS)
+            .cloned()
+            .collect()
     }
 }

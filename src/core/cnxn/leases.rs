@@ -6,11 +6,13 @@ use std::collections::VecDeque;
 use super::Cnxns;
 use super::close_reason::CloseReason;
 use super::contact::Contact;
-use super::state::{Cnxn, Lease, Reconnect};
+use super::slots::Slots;
+use super::state::{Cnxn, Lease, Phase};
 use crate::planted::{self, Bug};
 use crate::request::lease::{Grantor, LeaseGrant, LeaseRequest, TIMEOUT_MS_MIN};
 use crate::request::messages::OrderingRequest;
-use crate::types::{CnxnId, Instant};
+use crate::tree::watch::Slot;
+use crate::types::{CnxnId, Instant, SessionId};
 
 /// A touch waits at most this fraction of its session's timeout for the next request, so that one request covers many.
 const RENEWAL_FRACTION: u64 = 16;
@@ -24,17 +26,85 @@ pub(super) struct Leases {
     requests: VecDeque<(Instant, Vec<(CnxnId, Instant)>)>,
     requested_at: Instant,
     /// The time of the last granted request.
-    pub(super) granted_at: Instant,
+    granted_at: Instant,
     grantor: Grantor,
+    pub(super) contact: Contact,
 }
 
 impl Leases {
+    /// Begins the lease of a valid reconnect before its fence is committed. This leader does not expire the session
+    /// within a timeout after the handshake, nor a successor within a timeout after the last granted request. So the
+    /// lease begins at the earlier of the two. Returns false unless half of it is left.
+    pub(super) fn begin_early(&self, now: Instant, cnxn: &mut Cnxn) -> bool {
+        let confirmed = cnxn.lease.confirmed.min(self.granted_at);
+        let is_recent = self.contact.is_confirmed() && now.since_ms(confirmed) < cnxn.timeout_ms() / 2;
+        if is_recent {
+            cnxn.lease.confirmed = confirmed;
+        }
+        is_recent
+    }
+
+    /// The server has a new role or a new link. Returns the unconfirmed touches, which may have been lost.
+    pub(super) fn restart(&mut self, slots: &mut Slots) -> Vec<(SessionId, Instant)> {
+        *self = Leases { granted_at: self.granted_at, grantor: self.grantor, ..Leases::default() };
+        let mut touches = Vec::new();
+        for cnxn in slots.iter_mut() {
+            if let Phase::Handshake(handshake) = &mut cnxn.phase {
+                handshake.is_valid = false;
+            } else if cnxn.lease.confirmed < cnxn.alive() {
+                cnxn.lease.requested = cnxn.lease.confirmed;
+                touches.extend(cnxn.session().map(|session| (session, cnxn.alive())));
+            }
+        }
+        touches
+    }
+
+    /// Records a request, if one is due. Returns whether it was.
+    fn request(&mut self, now: Instant, slots: &mut Slots) -> bool {
+        let is_open = |cnxn: &Cnxn| cnxn.session().is_some() && !cnxn.abort;
+        // The grant ends a slow handshake. Without any request, a server would not notice that it is cut off.
+        let needs_request = |cnxn: &Cnxn| is_open(cnxn) && self.is_due(now, cnxn) || cnxn.has_slow_handshake(now);
+        if self.requests.len() >= REQUESTS_MAX || !slots.iter().any(needs_request) {
+            return false;
+        }
+        let mut touches = Vec::new();
+        for cnxn in slots.iter_mut().filter(|cnxn| is_open(cnxn) && cnxn.alive() > cnxn.lease.requested) {
+            cnxn.lease.requested = cnxn.alive();
+            touches.push((cnxn.id, cnxn.alive()));
+        }
+        self.requests.push_back((now, touches));
+        self.requested_at = now;
+        true
+    }
+
+    /// Confirms the touches of this request, and of earlier ones.
+    fn confirm(&mut self, request: LeaseRequest, slots: &mut Slots) {
+        while let Some((at, touches)) = self.requests.pop_front_if(|(at, _)| *at <= request.at) {
+            self.granted_at = at;
+            for (id, touched) in touches {
+                if let Some(Cnxn { lease, .. }) = slots.get_mut(id).filter(|cnxn| !cnxn.lease.is_last) {
+                    assert!(touched <= lease.requested, "a grant confirms only what was requested: {lease:?}");
+                    assert!(touched <= at, "a grant confirms only touches before its request");
+                    lease.confirmed = touched;
+                }
+            }
+        }
+    }
+
+    fn reason_to_close(&self, now: Instant, cnxn: &Cnxn, is_held: bool) -> Option<CloseReason> {
+        if cnxn.session().is_none() || cnxn.abort || planted::is(Bug::LeaseIgnored) {
+            return None;
+        }
+        let must_move = self.contact.releases(now, cnxn) || self.exceeds_legacy_limit(now, cnxn, is_held);
+        self.expiry(now, cnxn).or(must_move.then_some(CloseReason::LeaseExpired))
+    }
+
     /// The safety rule: a connection is closed before its session can expire. Returns the reason if that is now.
     fn expiry(&self, now: Instant, cnxn: &Cnxn) -> Option<CloseReason> {
         let Lease { confirmed, is_last, .. } = cnxn.lease;
         let reason = || match is_last {
             true => CloseReason::SessionMoved,
-            false if cnxn.heard > confirmed => CloseReason::LeaseExpired,
+            false if cnxn.alive() > confirmed => CloseReason::LeaseExpired,
             false => CloseReason::Silent,
         };
         (now.since_ms(confirmed) >= self.grantor.lease_ms(cnxn.timeout_ms())).then(reason)
@@ -58,7 +128,7 @@ impl Leases {
     fn is_due(&self, now: Instant, cnxn: &Cnxn) -> bool {
         let has_waited = |timeout_ms: u64| now.since_ms(self.requested_at) >= timeout_ms / RENEWAL_FRACTION;
         let is_urgent = now.since_ms(cnxn.lease.confirmed) >= cnxn.timeout_ms() / 2;
-        cnxn.heard > cnxn.lease.requested && (is_urgent || has_waited(cnxn.timeout_ms()))
+        cnxn.alive() > cnxn.lease.requested && (is_urgent || has_waited(cnxn.timeout_ms()))
             || cnxn.lease.first_timeout_ms.is_some_and(|ms| has_waited(ms.into()))
     }
 }
@@ -66,97 +136,45 @@ impl Leases {
 impl Cnxns {
     /// Closes the connection if its lease has expired. Must be called before its requests are answered, because the
     /// process may have been suspended since the last tick.
-    pub(super) fn check_lease(&mut self, now: Instant, id: CnxnId) {
-        let leased = self.get(id).filter(|_| self.needs_leases());
-        if let Some(reason) = leased.and_then(|cnxn| self.reason_to_close(now, cnxn)) {
+    #[inline]
+    pub(super) fn check_lease(&mut self, now: Instant, slot: Slot) {
+        if self.needs_leases()
+            && let Some(cnxn) = self.slots.at_mut(slot)
+            && let Some(reason) = self.leases.reason_to_close(now, cnxn, self.admission.is_held())
+        {
             self.counters.let_go += u64::from(reason == CloseReason::LeaseExpired);
-            self.get_mut(id).expect("looked up just now").abort(reason);
-            self.ready.push(id.slot);
+            cnxn.abort(reason);
+            self.ready.push(slot);
         }
     }
 
     /// Closes the connections whose lease has expired, and requests a renewal if one is due. The touches up to `now`
     /// must have been sent.
     pub(super) fn renew_leases(&mut self, now: Instant) {
-        if !self.needs_leases() {
-            return;
-        }
-        self.contact.tick(now, self.leases.requests.front().map(|(at, _)| *at), self.woke);
+        self.leases.contact.tick(now, self.leases.requests.front().map(|(at, _)| *at), self.liveness.woke);
         self.check_leases(now);
-        self.end_slow_handshakes(now);
-        let is_open = |cnxn: &Cnxn| cnxn.session().is_some() && !cnxn.abort;
-        let is_due = |cnxn: &Cnxn| is_open(cnxn) && self.leases.is_due(now, cnxn);
-        // The grant ends a slow handshake. Without any request, a server would not notice that it is cut off.
-        let needs_request =
-            |cnxn: &Cnxn| is_due(cnxn) || cnxn.has_slow_handshake(now) && self.leases.requested_at < cnxn.heard;
-        if self.held.is_some() || self.leases.requests.len() >= REQUESTS_MAX || !self.slots.iter().any(needs_request) {
-            return;
+        if !self.admission.is_held() && self.leases.request(now, &mut self.slots) {
+            self.asks.push(OrderingRequest::Lease(LeaseRequest { shard: self.settings.shard, at: now }));
         }
-        let mut touches = Vec::new();
-        for cnxn in self.slots.iter_mut().filter(|cnxn| is_open(cnxn) && cnxn.heard > cnxn.lease.requested) {
-            cnxn.lease.requested = cnxn.heard;
-            touches.push((cnxn.id, cnxn.heard));
-        }
-        self.leases.requests.push_back((now, touches));
-        self.leases.requested_at = now;
-        self.asks.push(OrderingRequest::Lease(LeaseRequest { shard: self.settings.shard, at: now }));
     }
 
     pub(super) fn lease_granted(&mut self, now: Instant, grant: LeaseGrant) {
-        let LeaseGrant { request, grantor, is_lagging } = grant;
         // A late grant revives nothing: the leader may have expired the session before it got the touch.
         self.check_leases(now);
-        self.leases.grantor = grantor;
-        if self.held.is_none() {
-            self.contact = if is_lagging { Contact::Lagging(now) } else { Contact::Confirmed(now) };
+        self.leases.grantor = grant.grantor;
+        if !self.admission.is_held() {
+            self.leases.contact = if grant.is_lagging { Contact::Lagging(now) } else { Contact::Confirmed(now) };
         }
-        while let Some((at, touches)) = self.leases.requests.pop_front_if(|(at, _)| *at <= request.at) {
-            self.leases.granted_at = at;
-            for (id, heard) in touches {
-                if let Some(Cnxn { lease, .. }) = self.get_mut(id).filter(|cnxn| !cnxn.lease.is_last) {
-                    assert!(heard <= lease.requested, "a grant confirms only what was requested: {lease:?}");
-                    assert!(heard <= at, "a grant confirms only touches before its request");
-                    lease.confirmed = heard;
-                }
-            }
-        }
+        self.leases.confirm(grant.request, &mut self.slots);
         self.end_slow_handshakes(now);
     }
 
-    /// The server has a new role or a new link. Unconfirmed touches may have been lost, so they are sent again.
-    pub(super) fn restart_leases(&mut self) {
-        self.leases.requests.clear();
-        self.leases.requested_at = Instant(0);
-        for cnxn in self.slots.iter_mut().filter(|it| matches!(it.reconnect, Reconnect::Valid(_))) {
-            cnxn.reconnect = Reconnect::Asked;
-        }
-        let mut touches = Vec::new();
-        for cnxn in self.slots.iter_mut().filter(|cnxn| cnxn.lease.confirmed < cnxn.heard) {
-            cnxn.lease.requested = cnxn.lease.confirmed;
-            touches.extend(cnxn.session().map(|session| (session, cnxn.heard)));
-        }
-        if self.needs_leases() && !touches.is_empty() {
-            self.asks.push(OrderingRequest::Touch(touches));
-        }
-    }
-
     fn check_leases(&mut self, now: Instant) {
-        let expired = self.slots.iter().filter(|cnxn| self.reason_to_close(now, cnxn).is_some());
-        let expired: Vec<CnxnId> = expired.map(|cnxn| cnxn.id).collect();
-        expired.into_iter().for_each(|id| self.check_lease(now, id));
-    }
-
-    fn reason_to_close(&self, now: Instant, cnxn: &Cnxn) -> Option<CloseReason> {
-        if cnxn.session().is_none() || cnxn.abort || planted::is(Bug::LeaseIgnored) {
-            return None;
-        }
-        let must_move =
-            self.contact.releases(now, cnxn) || self.leases.exceeds_legacy_limit(now, cnxn, self.held.is_some());
-        self.leases.expiry(now, cnxn).or(must_move.then_some(CloseReason::LeaseExpired))
+        (0..self.slots.end() as Slot).for_each(|slot| self.check_lease(now, slot));
     }
 
     /// A standalone or read-only server expires its sessions itself.
     pub(super) fn needs_leases(&self) -> bool {
-        self.settings.forwards && !self.read_only
+        self.settings.forwards && !self.admission.read_only
     }
 }

@@ -70,7 +70,7 @@ impl Cnxns {
     /// that. If both are empty, `out` is left with a small buffer.
     pub fn take_output(&mut self, id: CnxnId, out: &mut Vec<u8>) -> Option<CloseReason> {
         let now = self.now;
-        let cnxn = self.get_mut(id)?;
+        let cnxn = self.slots.get_mut(id)?;
         if let Some(mut oldest) = cnxn.spilled.pop_front() {
             cnxn.spilled_bytes -= oldest.len();
             // The client reads, and its pings wait until it has caught up.
@@ -106,17 +106,16 @@ impl Cnxns {
 
     /// The client has read some of the output, but not all.
     pub fn progressed(&mut self, id: CnxnId) {
-        let now = self.now;
-        if let Some(cnxn) = self.get_mut(id) {
-            cnxn.output_read_at = now;
+        if let Some(cnxn) = self.slots.get_mut(id) {
+            cnxn.output_read_at = self.now;
             // Its pings may be behind requests that are not read until then.
-            cnxn.heard = now;
+            cnxn.heard = self.now;
         }
     }
 
     /// The reason if a connection must be closed without waiting for its output.
     pub fn aborted(&self, id: CnxnId) -> Option<CloseReason> {
-        self.get(id).filter(|cnxn| cnxn.abort).and_then(|cnxn| cnxn.close)
+        self.slots.get(id).filter(|cnxn| cnxn.abort).and_then(|cnxn| cnxn.close)
     }
 
     /// Checks the total unsent output, and closes connections with too much of it. Frees unused buffers.
@@ -137,7 +136,7 @@ impl Cnxns {
                 self.ready.push(cnxn.id.slot);
             }
         }
-        self.tight = total > OUTPUT_BUDGET_BYTES_MIN / 2;
+        self.flow.output_is_tight = total > OUTPUT_BUDGET_BYTES_MIN / 2;
         // Connections that are being closed do not delay this either, unless they wait for a reply.
         let is_left = |cnxn: &&mut Cnxn| cnxn.close.is_some() && !cnxn.is_listing();
         for cnxn in self.slots.iter_mut().filter(is_stuck).filter(is_left) {
@@ -163,8 +162,7 @@ impl Cnxns {
     /// Continues the first long reply of a connection.
     pub(super) fn list_some(&mut self, id: CnxnId, work: &mut usize) {
         let now = self.now;
-        let cnxn = self.slots.at_mut(id.slot);
-        let Some(cnxn) = cnxn.filter(|cnxn| cnxn.id == id && !cnxn.abort) else { return };
+        let Some(cnxn) = self.slots.get_mut(id).filter(|cnxn| !cnxn.abort) else { return };
         let Some(listing) = cnxn.listings.front_mut() else { return };
         if !matches!(listing.content, Content::List(_)) {
             listing.is_parked = listing.at >= BYTES_PER_STEP;
@@ -192,7 +190,7 @@ impl Cnxns {
         }
         let Some(Listing { op, header, since, bytes, content, subject, .. }) = complete else { return };
         if let Some(path) = subject {
-            self.large_replies.record(now, cnxn.peer, op, &path, bytes);
+            self.recorder.large_replies.record(now, cnxn.peer, op, &path, bytes);
         }
         match content {
             Content::List(_) => {}
@@ -202,12 +200,9 @@ impl Cnxns {
             }
             Content::Replay(replay) => cnxn.report_gap(&replay, &mut self.counters),
         }
-        cnxn.counts.answered(op, header.xid, header.zxid, since, now);
-        self.journal.answered(cnxn, op, header.zxid, since, now);
-        cnxn.counts.sent += 1;
-        self.counters.replied(bytes);
+        self.recorder.answered(cnxn, op, header.xid, header.zxid, since, now);
         self.counters.ops.add(op, 1);
-        self.counters.answered(now.since_ms(since), false);
+        self.counters.read(now.since_ms(since), bytes);
         self.ready.push(id.slot);
     }
 }

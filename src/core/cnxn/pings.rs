@@ -5,82 +5,87 @@
 
 use bytes::{Buf as _, BytesMut};
 
-use super::state::{Cnxn, Pending};
-use super::{Cnxns, Progress};
-use crate::planted::{self, Bug};
+use super::state::{Cnxn, Pending, Phase};
+use super::wait::Wait;
+use super::{Cnxns, Counters, Progress};
 use crate::proto::client::XID_PING;
 use crate::proto::frame::{self, Request};
 use crate::proto::op::OpCode;
-use crate::types::{CnxnId, Instant};
+use crate::tree::watch::Slot;
+use crate::types::{Instant, Zxid};
 
 /// With so many bytes behind the first waiting request, the server stops reading. Later pings wait in the socket.
 pub(super) const AHEAD_BYTES_MAX: usize = 256 << 10;
+/// The same under a rate limit. It exceeds the usual buffers of two sockets, where the requests of a dead client would
+/// pass for signs of life.
+pub(super) const LIMITED_AHEAD_BYTES_MAX: usize = 16 << 20;
+/// If the connections of a shard have read so much ahead, the lower limit applies to all.
+const SHARD_AHEAD_BYTES_MAX: usize = 64 << 20;
 /// Under backpressure, the server looks for pings once a request has waited so long. Before, that would only cost time.
 pub(super) const STALLED_MS: u64 = 200;
 
 impl Cnxn {
     /// Whether its oldest request has waited for long.
-    fn is_stalled(&self, now: Instant) -> bool {
+    pub(super) fn is_stalled(&self, now: Instant) -> bool {
         self.waits_since().is_some_and(|since| now.since_ms(since) >= STALLED_MS)
     }
 
     /// Since when its oldest request has waited for the leader or the throttle.
     pub(super) fn waits_since(&self) -> Option<Instant> {
-        match self.pending.front() {
-            Some(Pending::Write { since, .. } | Pending::Sync { since, .. }) => Some(*since),
-            _ => self.throttled,
+        match (self.phase, self.pending.front()) {
+            (Phase::Handshake(_), _) => Some(self.heard),
+            (_, Some(Pending::Write { since, .. } | Pending::Sync { since, .. })) => Some(*since),
+            _ => self.throttled_since,
         }
     }
 
-    /// Removes the first request if it is a ping that has its reply. Returns whether it was one.
+    /// Removes the pings at the start of the buffer that have their reply.
     #[inline(always)]
-    pub(super) fn skip_answered_ping(&mut self, bytes: &mut BytesMut) -> bool {
-        if self.looked_ahead == 0 {
-            return false;
+    pub(super) fn skip_answered_pings(&mut self, bytes: &mut BytesMut) {
+        while self.looked_ahead > 0
+            && let Some((Some(OpCode::Ping), length)) = first(bytes)
+        {
+            self.looked_ahead -= length;
+            bytes.advance(length);
         }
-        let Some((Some(OpCode::Ping), length)) = first(bytes) else { return false };
-        self.looked_ahead -= length;
-        bytes.advance(length);
-        true
     }
 
-    /// So many bytes have left the buffer. Requests that waited there are no sign of life any more.
+    /// A frame of so many bytes has left the buffer. One that waited there is no sign of life any more.
     pub(super) fn consumed(&mut self, now: Instant, bytes: usize) {
         if bytes > self.looked_ahead {
             self.heard = now;
         }
         self.looked_ahead = self.looked_ahead.saturating_sub(bytes);
+        self.counts.received += 1;
+    }
+
+    pub(super) fn answer_ping(&mut self, now: Instant, xid: i32, zxid: Zxid, counters: &mut Counters) {
+        self.put_header(XID_PING, zxid, 0, counters);
+        counters.ops.add(OpCode::Ping, 1);
+        self.counts.answered(OpCode::Ping, xid, zxid, now, now);
     }
 }
 
 impl Cnxns {
-    /// The requests in the buffer must wait because of backpressure.
-    pub(super) fn pause(&mut self, now: Instant, id: CnxnId, bytes: &[u8]) -> Progress {
-        let is_stalled =
-            self.get(id).is_some_and(|cnxn| cnxn.is_stalled(now)) && !planted::is(Bug::PingsWaitUnderBackpressure);
-        if is_stalled { self.look_ahead(now, id, bytes) } else { Progress::Paused }
-    }
-
     /// Answers the new pings in the buffer. Returns whether to read on.
-    pub(super) fn look_ahead(&mut self, now: Instant, id: CnxnId, bytes: &[u8]) -> Progress {
-        let cnxn = self.get_mut(id).expect("looked up by the caller");
-        let mut pings = 0;
+    pub(super) fn look_ahead(&mut self, now: Instant, slot: Slot, bytes: &[u8]) -> Progress {
+        let cnxn = &mut self.slots[slot];
         while let Some((op, length)) = first(&bytes[cnxn.looked_ahead..]) {
             cnxn.heard = now;
-            pings += u64::from(op == Some(OpCode::Ping));
             cnxn.looked_ahead += length;
+            if op == Some(OpCode::Ping) {
+                cnxn.counts.received += 1;
+                self.counters.received += 1;
+                cnxn.answer_ping(now, XID_PING, self.tree.zxid(), &mut self.counters);
+                self.ready.push(slot);
+            }
         }
-        cnxn.counts.received += pings;
-        self.counters.received += pings;
-        (0..pings).for_each(|_| self.answer_ping(now, id, XID_PING));
-        let first_bytes = first(bytes).map_or(0, |(_, length)| length);
-        if bytes.len() - first_bytes < AHEAD_BYTES_MAX { Progress::Need(bytes.len() + 1) } else { Progress::Paused }
-    }
-
-    /// Wakes the stalled connections that are not being read, so that they look for pings.
-    pub(super) fn wake_stalled(&mut self, now: Instant) {
-        let is_due = |cnxn: &&Cnxn| (cnxn.is_held_up || cnxn.in_throttle) && cnxn.is_stalled(now);
-        self.ready.extend(self.slots.iter().filter(is_due).map(|cnxn| cnxn.id.slot));
+        let reads_far = cnxn.wait == Some(Wait::RateLimit) && self.flow.ahead_bytes < SHARD_AHEAD_BYTES_MAX;
+        let bytes_max = if reads_far { LIMITED_AHEAD_BYTES_MAX } else { AHEAD_BYTES_MAX };
+        let ahead_bytes = bytes.len() - first(bytes).map_or(0, |(_, length)| length);
+        // A full buffer must drain by half. Otherwise old requests would keep arriving from the socket.
+        cnxn.input_is_full = ahead_bytes >= if cnxn.input_is_full { bytes_max / 2 } else { bytes_max };
+        if cnxn.input_is_full { Progress::Paused } else { Progress::Need(bytes.len() + 1) }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The fast path for getData requests that a client sends in a row.
 //!
-//! The first one takes the general path of `requests.rs`. The others are in the same state of connection and tree, so
+//! The first one takes the general path of `reads.rs`. The others are in the same state of connection and tree, so
 //! they skip its checks, and their znodes are prefetched together. A request that sets a watch, fails or is large ends
 //! the series, and takes the general path too.
 
@@ -30,11 +30,11 @@ impl Cnxns {
         frames: &[u8],
         count_max: usize,
     ) -> (usize, usize) {
-        let Cnxns { slots, settings, counters, reads, tree, tight, .. } = self;
-        let cnxn = slots.at_mut(id.slot).expect("looked up by the caller");
-        let Phase::Established { session, .. } = cnxn.phase else { return (0, 0) };
+        let Cnxns { slots, settings, counters, tree, flow, .. } = self;
+        let cnxn = &mut slots[id.slot];
+        let Phase::Established(session) = cnxn.phase else { return (0, 0) };
         let waits = !cnxn.pending.is_empty() && !planted::is(Bug::BatchedReadOvertakesWrite);
-        if *tight || cnxn.close.is_some() || waits || !cnxn.listings.is_empty() {
+        if flow.output_is_tight || cnxn.close.is_some() || waits || !cnxn.listings.is_empty() {
             return (0, 0);
         }
         let length_max = settings.frame_bytes_max.min(settings.large_request_bytes);
@@ -62,11 +62,10 @@ impl Cnxns {
             counters.queues.read_at_once();
             counters.replied(bytes);
             counters.namespaces.read(OpCode::GetData, request.body, bytes, |path| tree.get(path).is_some());
-            reads.note(ReadSample { session, path: path.as_bytes(), bytes: bytes as u32 });
+            self.recorder.reads.note(ReadSample { session, path: path.as_bytes(), bytes: bytes as u32 });
             (count, taken) = (count + 1, taken + request.frame_bytes());
         }
         if count > 0 {
-            cnxn.counts.received += count as u64;
             cnxn.counts.sent += count as u64;
             counters.ops.add(OpCode::GetData, count as u64);
             counters.received_reads(count as u64, taken as u64);

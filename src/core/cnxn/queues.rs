@@ -1,9 +1,4 @@
-//! Requests that are queued in their connections, and fair scheduling between the connections.
-//!
-//! All writes that arrive during a flush share the next one. A client that writes as fast as it can would fill this
-//! batch alone, and the writes of others would wait behind it. So once the batch is full (`log/batch_limit.rs`), the
-//! server reads only connections with few unanswered requests. The others resume in turn when the next batch begins.
-//! Meanwhile, their requests stay in the socket (backpressure).
+//! Requests that are queued in their connections.
 //!
 //! The metrics are those of Apache's commit processor. Source: `CommitProcessor.run`.
 
@@ -11,10 +6,6 @@ use super::Cnxns;
 use super::counters::{Latency, Summary};
 use super::state::{Cnxn, Pending};
 use crate::types::{CnxnId, Instant};
-
-/// While a batch is full, a connection with this many unanswered requests is not read. So many clients that each send
-/// some requests at once still share a flush.
-pub(super) const SHARE_REQUESTS: usize = 64;
 
 /// A write behind a waiting read pins the version of the tree before it, and a read passes one body of its znode for
 /// each later version. With so many such writes in a shard, connections whose last request is a waiting read are not
@@ -35,22 +26,7 @@ impl Cnxns {
     #[inline]
     pub fn request_counts(&self, id: CnxnId) -> RequestCounts {
         let of = |cnxn: &Cnxn| RequestCounts { received: cnxn.counts.received, unanswered: cnxn.pending.len() };
-        self.get(id).map(of).unwrap_or_default()
-    }
-
-    /// Tells whether the next batch of writes is full.
-    pub fn batch_is_full(&mut self, is_full: bool) {
-        self.backpressure.set_batch_full(is_full);
-    }
-
-    /// Whether connections wait for the next batch.
-    pub fn awaits_batch(&self) -> bool {
-        self.backpressure.awaits_batch()
-    }
-
-    /// A new batch begins: the connections that wait for it may be read again.
-    pub fn begin_batch(&mut self) {
-        self.backpressure.begin_batch(&mut self.slots, &mut self.ready);
+        self.slots.get(id).map(of).unwrap_or_default()
     }
 }
 

@@ -1,21 +1,24 @@
-//! Writes that wait, because their client or their subtree has reached its rate limit (`tree/rate_limit.rs`).
+//! What a write costs in the rate limits that apply to it (`tree/rate_limit.rs`).
 //!
-//! Such a write stays in the buffer of its connection until its turn, and so does everything behind it except pings
+//! A write stays in the buffer of its connection until its turn, and so does everything behind it except pings
 //! (`pings.rs`). Reads of other connections, and writes that no limit concerns, do not wait.
+//!
+//! A write is charged when it proceeds, and refunded if it is refused. Until the refund, it delays others. So a write
+//! that the ACLs of the shard's tree forbid is not charged in advance, but only if it is applied after all.
 
 use std::fmt;
 use std::sync::Arc;
 
-use super::charges::Charge;
-use super::slots::Slots;
-use super::state::{Cnxn, Phase};
-use super::{Cnxns, pings};
-use crate::proto::client::Id;
+use super::{Settings, namespaces};
+use crate::planted::{self, Bug};
+use crate::proto::client::{Id, perms};
 use crate::proto::frame::Request;
-use crate::tree::acl;
-use crate::tree::rate_limit::{RateLimit, RateLimits};
-use crate::tree::watch::Slot;
-use crate::types::{CnxnId, Instant};
+use crate::proto::keeper::Dialect;
+use crate::proto::op::{OpCode, WriteOp};
+use crate::request::reply::Reply;
+use crate::tree::rate_limit::{Permit, RateLimit};
+use crate::tree::{CONFIG, Tree, acl, path};
+use crate::types::Instant;
 
 /// A limit for clients: `ringkeeper.writesPerSecond.*`.
 #[derive(Clone, Debug)]
@@ -27,7 +30,7 @@ pub struct ClientRateLimit {
 
 impl ClientRateLimit {
     /// Whether the limit is for a client with these identities.
-    pub(super) fn is_for(&self, ids: &[Id]) -> bool {
+    fn is_for(&self, ids: &[Id]) -> bool {
         let Id { scheme, id: name } = &self.who;
         let is_anyone = *scheme == "world" && *name == "anyone";
         is_anyone
@@ -51,87 +54,128 @@ impl fmt::Display for ClientRateLimit {
     }
 }
 
-/// What becomes of the next request.
-pub(super) enum RateDecision {
-    /// With its charge, if a limit applies.
-    Now(Option<Box<Charge>>),
-    Later,
+/// The charge of one request.
+#[derive(Debug)]
+pub(super) struct Charge {
+    /// A permit of each limit, with the number of writes that count there.
+    permits: Vec<(Permit, u32)>,
+    /// Whether the client seems to lack a permission for it.
+    is_forbidden: bool,
 }
 
-/// The writes that wait for their turn. Each connection keeps the charge of its own.
-#[derive(Default)]
-pub(super) struct SlowedWrites {
-    /// Number of connections with such a write.
-    count: usize,
-    /// The limits of subtrees when these writes were last looked at.
-    limits: Option<Arc<RateLimits>>,
-}
-
-impl SlowedWrites {
-    fn put(&mut self, cnxn: &mut Cnxn, charge: Option<Box<Charge>>) {
-        self.count += usize::from(charge.is_some());
-        cnxn.slowed = charge;
+impl Charge {
+    /// Whether the request may proceed. If it is not charged in advance, it must be the only one of its connection:
+    /// otherwise a client could exceed the limit by changing an ACL before and after many writes.
+    pub(super) fn is_granted(&self, now: Instant, is_alone: bool) -> bool {
+        (is_alone || !self.is_forbidden) && self.permits.iter().all(|(permit, _)| permit.is_granted(now))
     }
 
-    /// Takes the charge of the connection's waiting write, if it has one.
-    pub(super) fn take(&mut self, cnxn: &mut Cnxn) -> Option<Box<Charge>> {
-        self.count -= usize::from(cnxn.slowed.is_some());
-        cnxn.slowed.take()
+    /// The request goes to the ordering shard.
+    pub(super) fn spend(&mut self) {
+        self.permits.iter_mut().for_each(|(permit, _)| permit.spend());
     }
 
-    fn resume(&mut self, now: Instant, limits: Option<&Arc<RateLimits>>, slots: &mut Slots, ready: &mut Vec<Slot>) {
-        if self.count == 0 {
-            return;
+    /// The request has this result.
+    pub(super) fn settle(self, now: Instant, op: OpCode, reply: Reply<'_>) {
+        let is_applied = if op == OpCode::Multi { reply.failure_of_multi().is_none() } else { reply.header().err == 0 };
+        let is_applied = is_applied || planted::is(Bug::ForbiddenWritesCharged);
+        for (permit, writes) in self.permits {
+            permit.settle(now, if is_applied { writes } else { 0 });
         }
-        let is_same = self.limits.as_ref().map(Arc::as_ptr) == limits.map(Arc::as_ptr);
-        self.limits = limits.cloned();
-        for cnxn in slots.iter_mut() {
-            let Some(charge) = &cnxn.slowed else { continue };
-            if !is_same {
-                // Its limit may be gone. It is queued again in those that apply now.
-                self.take(cnxn);
-            } else if !charge.is_granted(now, cnxn.pending.is_empty()) {
-                continue;
+    }
+
+    /// Queues the first request of a client with these identities in all limits that apply to it, if there are any.
+    pub(super) fn enqueue(
+        frames: &[u8],
+        ids: &[Id],
+        dialect: Dialect,
+        tree: &Tree,
+        settings: &Settings,
+    ) -> Option<Box<Charge>> {
+        use OpCode::{CheckMissing, CheckStat, CloseSession, GetEphemerals};
+        let Request { op, body, .. } = Request::all(frames).next()?;
+        let op = OpCode::from_wire(op)?;
+        if !op.is_write() || matches!(op, CheckMissing | CheckStat | CloseSession | GetEphemerals) {
+            return None;
+        }
+        let of_client = || settings.client_rates.iter().filter(|limit| limit.is_for(ids));
+        let path = || std::str::from_utf8(namespaces::path(op, body)?).ok();
+        let of_subtree = || tree.rates()?.above(path()?);
+        if op != OpCode::Multi && of_client().next().is_none() && of_subtree().is_none() {
+            return None;
+        }
+        let mut counted = WriteUsage { tree, settings, ids, all: 0, below: Vec::new(), is_forbidden: false };
+        counted.add(&WriteOp::decode_as(dialect, op, body));
+        let WriteUsage { all, below, is_forbidden, .. } = counted;
+        let is_forbidden = is_forbidden && !planted::is(Bug::ForbiddenWritesCharged);
+        let limits = of_client().map(|limit| (&limit.rate, all)).chain(below).filter(|(_, writes)| *writes > 0);
+        let permits: Vec<(Permit, u32)> =
+            limits.map(|(rate, writes)| (rate.enqueue(if is_forbidden { 0 } else { writes }), writes)).collect();
+        (!permits.is_empty()).then(|| Box::new(Charge { permits, is_forbidden }))
+    }
+}
+
+/// The writes of a request.
+struct WriteUsage<'a> {
+    tree: &'a Tree,
+    settings: &'a Settings,
+    ids: &'a [Id],
+    all: u32,
+    /// Writes below each subtree with a limit.
+    below: Vec<(&'a Arc<RateLimit>, u32)>,
+    is_forbidden: bool,
+}
+
+impl WriteUsage<'_> {
+    fn add(&mut self, op: &WriteOp<'_>) {
+        match op {
+            WriteOp::Multi(parts) => parts.iter().for_each(|part| self.add(part)),
+            WriteOp::Create { path, .. } => self.add_write(path, parent(path), perms::CREATE),
+            WriteOp::Delete { path, .. } => self.add_write(path, parent(path), perms::DELETE),
+            WriteOp::SetData { path, .. } => self.add_write(path, path, perms::WRITE),
+            WriteOp::SetAcl { path, .. } => self.add_write(path, path, perms::ADMIN),
+            WriteOp::TryDelete { path, .. } | WriteOp::DeleteTree { path, .. } => {
+                // Without a parent, these succeed for everybody, and change nothing.
+                if self.tree.get(parent(path)).is_some() {
+                    self.add_write(path, parent(path), perms::DELETE);
+                }
             }
-            ready.push(cnxn.id.slot);
+            WriteOp::Reconfig(_) => self.add_write(CONFIG, CONFIG, perms::WRITE),
+            WriteOp::Check { .. }
+            | WriteOp::CheckMissing { .. }
+            | WriteOp::CheckStat { .. }
+            | WriteOp::Configure(_)
+            | WriteOp::KeeperFeatures(_)
+            | WriteOp::GetEphemerals { .. }
+            | WriteOp::CloseSession
+            | WriteOp::Refused(_) => {}
         }
+    }
+
+    /// Counts a write of `path` that needs the permission `perm` on the znode `guard`.
+    fn add_write(&mut self, path: &str, guard: &str, perm: i32) {
+        self.all += 1;
+        self.is_forbidden = self.is_forbidden || !self.is_permitted(guard, perm);
+        let Some(rate) = self.tree.rates().and_then(|rates| rates.above(path)) else { return };
+        match self.below.iter_mut().find(|(known, _)| Arc::ptr_eq(known, rate)) {
+            Some((_, writes)) => *writes += 1,
+            None => self.below.push((rate, 1)),
+        }
+    }
+
+    /// An earlier write may create a missing znode. So the permission to create it counts instead.
+    fn is_permitted(&self, guard: &str, perm: i32) -> bool {
+        let WriteUsage { tree, settings, .. } = self;
+        let found = tree.get(guard).map(|znode| (znode, perm)).or_else(|| {
+            // A binary search, because a path can have very many names.
+            let ancestors: Vec<&str> = guard.match_indices('/').map(|(at, _)| &guard[..at.max(1)]).collect();
+            let existing = &ancestors[..ancestors.partition_point(|ancestor| tree.get(ancestor).is_some())];
+            Some((tree.get(existing.last()?)?, perms::CREATE))
+        });
+        found.is_some_and(|(znode, perm)| settings.rules.check_acl(znode, perm, self.ids).is_ok())
     }
 }
 
-impl Cnxns {
-    /// Whether there are any limits.
-    pub(super) fn limits_rates(&self) -> bool {
-        self.tree.rates().is_some() || !self.settings.client_rates.is_empty()
-    }
-
-    /// Number of connections with a write that waits for its turn.
-    pub fn slowed(&self) -> usize {
-        self.slowed.count
-    }
-
-    /// Lets the first request in the buffer go on, or makes it wait for its turn.
-    pub(super) fn next_in_turn(&mut self, now: Instant, id: CnxnId, bytes: &[u8]) -> RateDecision {
-        let cnxn = self.slots.get_mut(id).expect("looked up by the caller");
-        let (Phase::Established { .. }, Some((Some(op), length))) = (cnxn.phase, pings::first(bytes)) else {
-            return RateDecision::Now(None);
-        };
-        let (queued, is_alone) = (self.slowed.take(cnxn), cnxn.pending.is_empty());
-        let was_waiting = queued.is_some();
-        let cnxn = self.get(id).expect("looked up above");
-        let charge = queued.or_else(|| self.enqueue(&cnxn.ids, cnxn.dialect, op, &bytes[Request::HEAD_BYTES..length]));
-        if charge.as_ref().is_none_or(|charge| charge.is_granted(now, is_alone)) {
-            return RateDecision::Now(charge);
-        }
-        if self.slowed.count == 0 && !was_waiting {
-            self.slowed.limits = self.tree.rates().cloned();
-        }
-        self.counters.slowed += u64::from(!was_waiting);
-        self.slowed.put(self.slots.get_mut(id).expect("looked up above"), charge);
-        RateDecision::Later
-    }
-
-    /// Lets writes go on whose turn has come.
-    pub(super) fn let_slowed_go(&mut self, now: Instant) {
-        self.slowed.resume(now, self.tree.rates(), &mut self.slots, &mut self.ready);
-    }
+fn parent(path: &str) -> &str {
+    path::split(path).map_or(path, |(parent, _)| parent)
 }

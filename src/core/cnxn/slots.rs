@@ -3,9 +3,11 @@
 //! Watches and queues name a connection by its slot alone. A [`CnxnId`] also has the generation, so it never finds a
 //! later connection in the same slot.
 
+use std::ops::{Index, IndexMut};
+
 use super::state::Cnxn;
 use crate::tree::watch::Slot;
-use crate::types::CnxnId;
+use crate::types::{BySession, CnxnId, SessionId};
 
 #[derive(Default)]
 pub(super) struct Slots {
@@ -14,6 +16,8 @@ pub(super) struct Slots {
     generations: Vec<u32>,
     /// Empty slots that no watch names any more.
     free: Vec<Slot>,
+    /// The newest connection of each session.
+    pub(super) by_session: BySession<Slot>,
 }
 
 impl Slots {
@@ -31,7 +35,11 @@ impl Slots {
 
     /// Drops a connection. Its slot is not used again before [`Slots::release`].
     pub(super) fn remove(&mut self, slot: Slot) {
-        self.cnxns[slot as usize] = None;
+        if let Some(session) = self.cnxns[slot as usize].take().and_then(|cnxn| cnxn.session())
+            && self.by_session.get(&session) == Some(&slot)
+        {
+            self.by_session.remove(&session);
+        }
         self.generations[slot as usize] += 1;
     }
 
@@ -72,11 +80,31 @@ impl Slots {
         self.at_mut(id.slot).filter(|cnxn| cnxn.id == id)
     }
 
+    pub(super) fn of_session(&self, session: SessionId) -> Option<&Cnxn> {
+        self.at(*self.by_session.get(&session)?)
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = &Cnxn> {
         self.cnxns.iter().flatten()
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Cnxn> {
         self.cnxns.iter_mut().flatten()
+    }
+}
+
+impl Index<Slot> for Slots {
+    type Output = Cnxn;
+
+    #[inline]
+    fn index(&self, slot: Slot) -> &Cnxn {
+        self.at(slot).expect("looked up by the caller")
+    }
+}
+
+impl IndexMut<Slot> for Slots {
+    #[inline]
+    fn index_mut(&mut self, slot: Slot) -> &mut Cnxn {
+        self.at_mut(slot).expect("looked up by the caller")
     }
 }

@@ -6,23 +6,29 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::charges::Charge;
 use super::close_reason::CloseReason;
-use super::counters::Summary;
+use super::counters::{Counters, Summary};
 use super::listing::Listing;
-use super::sasl::Exchange;
+use super::rate_limits::Charge;
+use super::wait::Wait;
+use crate::auth::digest_md5::Challenge;
 use crate::proto::client::Id;
 use crate::proto::keeper::Dialect;
 use crate::proto::op::OpCode;
 use crate::proto::{ErrorCode, frame};
 use crate::request::keeper::KeeperReplyFormat;
 use crate::request::read::ReadLimit;
+use crate::request::reply;
 use crate::types::{self, CnxnId, Instant, SessionId, Zxid};
 
 pub(super) struct Cnxn {
     pub(super) id: CnxnId,
     pub(super) peer: SocketAddr,
     pub(super) phase: Phase,
+    /// Why it waited when its input was last looked at.
+    pub(super) wait: Option<Wait>,
+    /// The negotiated session timeout, or 0 before the handshake.
+    pub(super) timeout_ms: i32,
     /// The client's identities. Permissions depend on those at the arrival of a request.
     pub(super) ids: Arc<Vec<Id>>,
     /// The requests and answers that the client expects.
@@ -35,10 +41,6 @@ pub(super) struct Cnxn {
     pub(super) awaited_bytes: usize,
     /// How many writes in a row came when the client waited for nothing else.
     pub(super) single_writes: u8,
-    /// Whether the server reads the connection only after further replies.
-    pub(super) is_held_up: bool,
-    /// Whether it waits for the next batch of writes.
-    pub(super) awaits_batch: bool,
     /// Requests that depend on the state wait for this transaction.
     pub(super) must_see: Zxid,
     /// Number of syncs that were answered because a later write was committed. Their own answers are still to come.
@@ -65,17 +67,18 @@ pub(super) struct Cnxn {
     /// Number of events that wait for this turn.
     pub(super) deferred_events: u8,
     /// Since when the throttle has delayed the first request in the buffer.
-    pub(super) throttled: Option<Instant>,
-    /// Whether the connection is in the queue of the throttle.
-    pub(super) in_throttle: bool,
-    /// Set while the first request in the buffer waits because of a rate limit.
-    pub(super) slowed: Option<Box<Charge>>,
+    pub(super) throttled_since: Option<Instant>,
+    /// Set if a rate limit applies to the first request in the buffer.
+    pub(super) charge: Option<Box<Charge>>,
     /// Bytes at the start of the buffer whose pings are answered: see `pings.rs`.
     pub(super) looked_ahead: usize,
+    /// Whether the last look-ahead has stopped at its limit.
+    pub(super) input_is_full: bool,
     /// When bytes last arrived.
     pub(super) heard: Instant,
+    /// The last tick at which the server kept the client waiting: see `liveness.rs`.
+    pub(super) excused: Instant,
     pub(super) lease: Lease,
-    pub(super) reconnect: Reconnect,
     /// When the connection was accepted.
     pub(super) accepted: Instant,
     pub(super) counts: CnxnStats,
@@ -128,25 +131,36 @@ impl CnxnStats {
 pub(super) enum Phase {
     /// No bytes have arrived yet.
     New,
-    /// Waiting for the answer to a four-letter word.
-    Asked,
-    /// The handshake waits for the session. The server reads no further requests.
-    Shaking { timeout_ms: i32, read_only: Option<bool> },
-    /// Open, with a session.
-    Established { session: SessionId, timeout_ms: i32 },
+    /// It has sent a four-letter word.
+    Command,
+    Handshake(Handshake),
+    /// The handshake is answered, but writes of earlier connections may not be committed: see `handshakes.rs`.
+    Fencing(SessionId),
+    Established(SessionId),
 }
 
-/// The progress of a reconnect in an ensemble: see `reconnects.rs`.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) enum Reconnect {
-    #[default]
-    None,
-    /// The handshake is on its way to the leader.
-    Asked,
-    /// The present leader has said that the session exists.
-    Valid(SessionId),
-    /// The handshake is answered, and requests wait for the fence.
-    Fencing,
+/// A handshake without a reply.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Handshake {
+    /// The session of a reconnect with the right password.
+    pub(super) resumes: Option<SessionId>,
+    /// Whether the present leader has said that this session exists.
+    pub(super) is_valid: bool,
+    /// The flag for the reply, if the client knows it.
+    pub(super) read_only: Option<bool>,
+}
+
+/// The state of a SASL login.
+#[derive(Debug)]
+pub(super) enum Exchange {
+    /// Waiting for the client's response.
+    Challenged(Challenge),
+    /// Waiting for the Kerberos library's answer to this request.
+    Judged { xid: i32 },
+    /// Waiting for the client's next token.
+    Accepted,
+    /// The login is over. Counts useless requests since then.
+    Over { in_vain: u8 },
 }
 
 /// An unanswered request.
@@ -233,12 +247,9 @@ pub struct CnxnInfo {
     pub accepted: Instant,
     /// When bytes last arrived.
     pub heard: Instant,
-    /// Whether the connection waits for the answer to a four-letter word.
-    pub asked: bool,
     /// Whether the connection uses TLS.
     pub secured: bool,
-    /// Whether a write waits because of a limit of rate.
-    pub slowed: bool,
+    pub wait: Option<Wait>,
 }
 
 impl Cnxn {
@@ -248,14 +259,14 @@ impl Cnxn {
             id,
             peer,
             phase: Phase::New,
+            wait: None,
+            timeout_ms: 0,
             ids,
             dialect: Dialect::default(),
             sasl: None,
             pending: VecDeque::new(),
             awaited_bytes: 0,
             single_writes: 0,
-            is_held_up: false,
-            awaits_batch: false,
             must_see: Zxid::ZERO,
             overtaken_syncs: 0,
             out: Vec::new(),
@@ -269,13 +280,13 @@ impl Cnxn {
             output_read_at: now,
             awaits_turn: false,
             deferred_events: 0,
-            throttled: None,
-            in_throttle: false,
-            slowed: None,
+            throttled_since: None,
+            charge: None,
             looked_ahead: 0,
+            input_is_full: false,
             heard: now,
+            excused: Instant(0),
             lease: Lease::default(),
-            reconnect: Reconnect::None,
             accepted: now,
             counts: CnxnStats::default(),
             secured: false,
@@ -285,19 +296,23 @@ impl Cnxn {
 
     pub(super) fn session(&self) -> Option<SessionId> {
         match self.phase {
-            Phase::Established { session, .. } => Some(session),
+            Phase::Fencing(session) | Phase::Established(session) => Some(session),
             _ => None,
         }
     }
 
-    /// The session and the time of its last sign of life, if that was not before `since`.
-    pub(super) fn heard_since(&self, since: Instant) -> Option<(SessionId, Instant)> {
-        self.session().filter(|_| self.heard >= since).map(|session| (session, self.heard))
+    /// The time from which the session's timeout counts.
+    pub(super) fn alive(&self) -> Instant {
+        self.heard.max(self.excused)
     }
 
-    /// The session timeout, or 0 without a session.
     pub(super) fn timeout_ms(&self) -> u64 {
-        if let Phase::Established { timeout_ms, .. } = self.phase { timeout_ms.max(0) as u64 } else { 0 }
+        self.timeout_ms.max(0) as u64
+    }
+
+    /// Whether the first request in the buffer must wait for a rate limit.
+    pub(super) fn exceeds_rate(&self, now: Instant) -> bool {
+        self.charge.as_ref().is_some_and(|charge| !charge.is_granted(now, self.pending.is_empty()))
     }
 
     #[inline]
@@ -325,6 +340,11 @@ impl Cnxn {
         !self.listings.is_empty() && !self.abort
     }
 
+    /// Whether its output waits for the client to read.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.in_flight > 0 || self.listings.front().is_some_and(|listing| listing.is_parked)
+    }
+
     /// Number of bytes that the client has not read.
     pub(super) fn unsent(&self) -> usize {
         self.queued() + self.in_flight
@@ -341,26 +361,29 @@ impl Cnxn {
         frame::end(&mut self.out, start);
     }
 
+    /// Appends a reply without a body.
+    pub(super) fn put_header(&mut self, xid: i32, zxid: Zxid, err: i32, counters: &mut Counters) {
+        reply::encode_header(&mut self.out, xid, zxid, err);
+        self.counts.sent += 1;
+        counters.sent += 1;
+    }
+
     pub(super) fn info(&self) -> CnxnInfo {
         CnxnInfo {
             peer: self.peer,
             queued: self.pending.len(),
             counts: self.counts,
             session: self.session().unwrap_or_default(),
-            timeout_ms: match self.phase {
-                Phase::Established { timeout_ms, .. } => Some(timeout_ms),
-                _ => None,
-            },
+            timeout_ms: self.session().map(|_| self.timeout_ms),
             accepted: self.accepted,
             heard: self.heard,
-            asked: self.phase == Phase::Asked,
             secured: self.secured,
-            slowed: self.slowed.is_some(),
+            wait: self.wait,
         }
     }
 }
 
-/// The lease of one connection. Invariant: `confirmed <= requested <= heard`.
+/// The lease of one connection. Invariant: `confirmed <= requested <= alive`.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Lease {
     /// The last touch that a grant covers. At first the handshake, whose commit proves as much as a grant.

@@ -1,14 +1,17 @@
 //! Tests of a shard with the pipeline, without sockets, disk or clock.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::BytesMut;
 
 use super::events::{EVENTS_AT_ONCE_MAX, EVENTS_DEFERRED_MAX, EVENTS_PER_STEP_MAX};
+use super::flow::SHARE_REQUESTS;
 use super::listing::LISTED_PER_STEP;
 use super::output::{OUTPUT_BUDGET_BYTES_MIN, OUTPUT_KEPT_BYTES, OUTPUT_MAX_BYTES, OUTPUT_STUCK_MS, PENDING_KEPT};
-use super::queues::{PINNING_WRITES_MAX, SHARE_REQUESTS};
-use super::requests::{FRAMES_PER_TURN_MAX, LISTED_AT_ONCE_MAX};
+use super::queues::{PINNING_WRITES_MAX, QueuedTotals};
+use super::reads::LISTED_AT_ONCE_MAX;
+use super::requests::FRAMES_PER_TURN_MAX;
 use super::writes::SINGLE_WRITES_MIN;
 use super::*;
 use crate::jute::{Reader as JuteReader, Write};
@@ -22,12 +25,13 @@ use crate::request::pipeline::Pipeline;
 use crate::request::prepare::Rules;
 use crate::request::recent_changes::AWAY_MAX_TIMEOUTS;
 use crate::request::results::{Requester, SessionChange};
-use crate::session::Sessions;
+use crate::session::{self, Sessions};
 use crate::tree::rate_limit::RateLimit;
 use crate::tree::{DataTree, Outcome};
 use crate::types::{WallMs, Zxid};
 
 mod leases;
+mod liveness;
 mod long_reads;
 mod pipelined_gets;
 mod reconnects;
@@ -105,7 +109,7 @@ impl World {
             let id = CnxnId { shard: 0, slot, generation: 0 };
             while self.cnxns.received(self.now, id, &mut socket.input) == Progress::Again {}
             if socket.closed.is_none() {
-                socket.closed = self.cnxns.get(id).and_then(|cnxn| cnxn.close);
+                socket.closed = self.cnxns.slots.get(id).and_then(|cnxn| cnxn.close);
             }
         }
         for ask in self.cnxns.take_asks() {
@@ -135,7 +139,9 @@ impl World {
     /// The bytes that the client reads now.
     fn taken(&mut self, id: CnxnId) -> Vec<u8> {
         let socket = self.sockets.get_mut(&id.slot).unwrap();
-        while self.cnxns.take_output(id, &mut socket.output).is_none() && self.cnxns.get(id).unwrap().unsent() > 0 {}
+        while self.cnxns.take_output(id, &mut socket.output).is_none() && self.cnxns.slots.get(id).unwrap().unsent() > 0
+        {
+        }
         std::mem::take(&mut socket.output)
     }
 
@@ -280,7 +286,7 @@ fn writes_behind_reads_pin_a_limited_number_of_versions() {
     world.look();
     assert_eq!(world.cnxns.outstanding(), 2 * (1 + PINNING_WRITES_MAX) + PAIRS);
     (0..3).for_each(|_| world.settle());
-    assert_eq!((world.replies(mixed).len(), world.cnxns.waiting), (2 * PAIRS, QueuedTotals::default()));
+    assert_eq!((world.replies(mixed).len(), world.cnxns.flow.queued), (2 * PAIRS, QueuedTotals::default()));
 }
 
 #[test]
@@ -367,9 +373,12 @@ fn large_requests_share_a_budget_until_they_are_answered() {
     (1..=10).for_each(|xid| set(&mut world, c, xid, 900));
     world.look();
     assert_eq!(world.sockets[&b.slot].closed, Some(CloseReason::LargeRequest));
-    assert_eq!(world.cnxns.waiting.large_bytes() / 1000, 3);
+    assert_eq!(world.cnxns.flow.queued.large_bytes() / 1000, 3);
     world.commit();
-    assert_eq!((world.replies(a), world.replies(c).len(), world.cnxns.waiting.large_bytes()), (vec![(1, 0)], 10, 0));
+    assert_eq!(
+        (world.replies(a), world.replies(c).len(), world.cnxns.flow.queued.large_bytes()),
+        (vec![(1, 0)], 10, 0)
+    );
     set(&mut world, a, 2, 3000);
     world.settle();
     assert_eq!(world.replies(a), [(2, 0)]);
@@ -537,7 +546,7 @@ fn many_watchers_get_an_event_in_batches_and_before_the_change() {
     }
     assert!(woken.into_iter().eq(clients[2..CROWD - 3].iter().map(|id| id.slot)));
     assert!(steps >= CROWD / EVENTS_PER_STEP_MAX, "{steps}");
-    assert!(world.cnxns.get(newcomer).unwrap().out.is_empty());
+    assert!(world.cnxns.slots.get(newcomer).unwrap().out.is_empty());
     for id in &clients[2..CROWD - 3] {
         assert_eq!(world.replies(*id), [EVENT], "{id:?}");
     }
@@ -595,9 +604,9 @@ fn an_idle_connection_keeps_only_small_buffers() {
         sending.clear();
         world.cnxns.take_output(client, &mut sending);
     }
-    assert!(world.cnxns.get(client).unwrap().out.capacity() > 500_000, "a busy connection reuses one");
+    assert!(world.cnxns.slots.get(client).unwrap().out.capacity() > 500_000, "a busy connection reuses one");
     world.pass(100);
-    let cnxn = world.cnxns.get(client).unwrap();
+    let cnxn = world.cnxns.slots.get(client).unwrap();
     assert!(sending.capacity() <= OUTPUT_KEPT_BYTES && cnxn.out.capacity() <= OUTPUT_KEPT_BYTES);
     assert!(cnxn.pending.capacity() <= PENDING_KEPT);
     assert!(2 * OUTPUT_KEPT_BYTES + PENDING_KEPT * size_of::<state::Pending>() + size_of::<Cnxn>() < 50_000);
@@ -633,7 +642,7 @@ fn many_children_are_listed_in_steps_before_later_messages() {
     assert_eq!(world.replies(other), [(1_000_000, 0), (1_000_001, 0)]);
     sent.clear();
     assert_eq!(world.cnxns.take_output(lister, &mut sent), None);
-    assert!(sent.is_empty() && world.cnxns.get(lister).unwrap().is_listing());
+    assert!(sent.is_empty() && world.cnxns.slots.get(lister).unwrap().is_listing());
     let mut steps = 0;
     while world.cnxns.has_more() {
         world.cnxns.do_some();
@@ -825,7 +834,7 @@ fn reads_after_a_write_are_limited_by_the_size_of_their_replies() {
     let mut replies = Vec::new();
     for _ in 0..100 {
         world.settle();
-        assert!(world.cnxns.get(a).unwrap().unsent() < OUTPUT_PAUSE_BYTES + 2 * DATA_BYTES);
+        assert!(world.cnxns.slots.get(a).unwrap().unsent() < OUTPUT_PAUSE_BYTES + 2 * DATA_BYTES);
         replies.extend(world.replies(a));
     }
     assert_eq!(replies, (2..103).map(|xid| (xid, 0)).collect::<Vec<_>>());
@@ -839,7 +848,7 @@ fn reads_after_a_write_are_limited_by_the_size_of_their_replies() {
     world.look();
     set(&mut world, b, 2, DATA_BYTES);
     world.settle();
-    assert!(world.cnxns.get(a).unwrap().unsent() < OUTPUT_MAX_BYTES + 2 * DATA_BYTES);
+    assert!(world.cnxns.slots.get(a).unwrap().unsent() < OUTPUT_MAX_BYTES + 2 * DATA_BYTES);
     assert_eq!(world.cnxns.aborted(a), Some(CloseReason::NotReading));
 }
 
@@ -942,7 +951,7 @@ fn a_large_reply_and_an_event_reach_the_client() {
     set(&mut world, 1, OUTPUT_MAX_BYTES);
     get(&mut world, reader, 1, true);
     world.look();
-    assert!(world.cnxns.get(reader).unwrap().unsent() > OUTPUT_MAX_BYTES);
+    assert!(world.cnxns.slots.get(reader).unwrap().unsent() > OUTPUT_MAX_BYTES);
     set(&mut world, 2, 1);
     assert_eq!(world.cnxns.aborted(reader), None);
 }
@@ -1146,7 +1155,7 @@ fn a_slowed_client_is_read_only_up_to_a_limit_and_closed_if_it_is_silent() {
         world.cnxns.received(world.now, id, input)
     };
     assert!(matches!(received(&mut world, greedy), Progress::Need(_)));
-    while world.sockets[&greedy.slot].input.len() < 2 * pings::AHEAD_BYTES_MAX {
+    while world.sockets[&greedy.slot].input.len() < pings::LIMITED_AHEAD_BYTES_MAX + 10_000 {
         world.request(greedy, 11, OpCode::SetData, |body| {
             body.put_string("/a");
             body.put_buffer(Some(&[0; 10_000]));
@@ -1162,7 +1171,7 @@ fn a_slowed_client_is_read_only_up_to_a_limit_and_closed_if_it_is_silent() {
         world.settle();
     }
     assert_eq!(world.cnxns.aborted(greedy), None);
-    assert_eq!(world.cnxns.aborted(dead), Some(CloseReason::Silent), "its writes say nothing about it");
+    assert_eq!(world.cnxns.aborted(dead), Some(CloseReason::RateLimited), "its writes say nothing about it");
 }
 
 /// Sends a multi that sets the data of `/a` so often, if it has this version.

@@ -13,7 +13,7 @@ use crate::proto::client::Id;
 use crate::proto::frame::Request;
 use crate::proto::op::OpCode;
 use crate::proto::quorum::{ForwardedRequest, OP_CREATE_SESSION, Revalidation};
-use crate::session::{self, SessionError};
+use crate::session::SessionError;
 use crate::tree::Outcome;
 use crate::types::{CnxnId, Instant, SessionId, Zxid};
 
@@ -245,7 +245,7 @@ impl OrderingReply {
 
     /// Reports a new session that needed no transaction. `zxid` is the one for the client.
     pub fn opened(cnxn: CnxnId, session: SessionId, timeout_ms: i32, zxid: Zxid) -> OrderingReply {
-        let session = SessionChange::Opened { session, password: session::password(session), timeout_ms };
+        let session = SessionChange::Opened { session, timeout_ms };
         OrderingReply::replied(zxid, Requester { to: Some((cnxn, 0)), before: None }, &Outcome::Done, session)
     }
 

@@ -372,7 +372,7 @@ impl Pipeline {
                 let session = session.unwrap_or_else(|| self.sessions.allocate());
                 self.sessions.insert(session, timeout_ms, Some(cnxn), now);
                 let header = self.next_header(session, 0, wall);
-                let opened = SessionChange::Opened { session, password: session::password(session), timeout_ms };
+                let opened = SessionChange::Opened { session, timeout_ms };
                 let asker = Requester { to: Some((cnxn, 0)), before: None };
                 self.propose(header, &Txn::CreateSession { timeout_ms }, LookupHint::Unknown, asker, opened);
             }
@@ -397,8 +397,6 @@ impl Pipeline {
                 if attached.is_ok() && self.shares {
                     self.log_longer_timeout(session, timeout_ms, wall);
                     self.fence(session, fence::xid(self.sessions.server(), 0), wall);
-                    let revalidated = OrderingReply::Revalidated { cnxn, session, valid: true };
-                    self.answers.extend(self.is_committed(session).then_some(revalidated));
                 } else if self.shares {
                     // A later leader may have this session, so this one first makes sure that it still leads.
                     let expired = OrderingReply::Attached { cnxn, session: None };
@@ -611,10 +609,15 @@ impl Pipeline {
     ///   When it wakes, it expires all sessions, but no quorum commits that.
     fn answer_once_committed(&mut self, answer: OrderingReply) {
         if self.outstanding() == 0 {
-            self.answers.push(answer);
-        } else {
-            self.held.push_back((self.head.tree().zxid(), answer));
+            return self.answers.push(answer);
         }
+        // The client shard may end the handshake earlier, and let the client's requests wait instead.
+        if let OrderingReply::Attached { cnxn, session: Some(session) } = answer
+            && self.is_committed(session)
+        {
+            self.answers.push(OrderingReply::Revalidated { cnxn, session, valid: true });
+        }
+        self.held.push_back((self.head.tree().zxid(), answer));
     }
 
     /// Orders writes. A leader keeps those of its own clients until their commit, if each is one transaction on znodes.
@@ -686,7 +689,7 @@ impl Pipeline {
             Admission::Upgraded(timeout_ms) => {
                 self.sessions.insert(session, timeout_ms, Some(cnxn), now);
                 let header = self.next_header(session, 0, wall);
-                let opened = SessionChange::Opened { session, password: session::password(session), timeout_ms };
+                let opened = SessionChange::Opened { session, timeout_ms };
                 self.propose(
                     header,
                     &Txn::CreateSession { timeout_ms },
@@ -1027,7 +1030,9 @@ mod tests {
         pipeline.refuse(session, 1, WallMs(0), Requester::default(), ErrorCode::NoNode);
         let now = Instant(1000);
         attach(&mut pipeline, now, 1, session);
-        assert!(matches!(pipeline.take_answers()[..], [OrderingReply::Close(before)] if before == cnxn(0)));
+        assert!(
+            matches!(pipeline.take_answers()[..], [OrderingReply::Close(before), OrderingReply::Revalidated { .. }] if before == cnxn(0))
+        );
         let learner = CnxnId::of_learner(2);
         let revalidation = Revalidation { session, timeout_ms: TIMEOUT_MS, sends_fence: false };
         pipeline.handle(now, WallMs(0), OrderingRequest::Revalidate { cnxn: learner, revalidation });

@@ -287,10 +287,7 @@ impl Replica {
     /// Handles a request of a client shard.
     pub fn handle(&mut self, now: Instant, ask: OrderingRequest) {
         match ask {
-            OrderingRequest::Writes(writes) => {
-                writes.iter().for_each(|request| self.write(&writes, request));
-                self.touch(writes.writer.session);
-            }
+            OrderingRequest::Writes(writes) => writes.iter().for_each(|request| self.write(&writes, request)),
             OrderingRequest::OpenSession { cnxn, timeout_ms, .. } if self.local.is_some() => {
                 let session = self.local.as_mut().expect("looked at just now").open(now, cnxn, timeout_ms);
                 self.answers.push(OrderingReply::opened(cnxn, session, timeout_ms, self.committed()));
@@ -308,7 +305,10 @@ impl Replica {
                 let attached = OrderingReply::attached(cnxn, session, local.attach(now, cnxn, session, timeout_ms));
                 // The client expects its earlier writes in its first read.
                 match self.waiting.get_mut(&session).and_then(VecDeque::back_mut) {
-                    Some(last) => last.then.extend(attached),
+                    Some(last) => {
+                        last.then.extend(attached);
+                        self.answers.push(OrderingReply::Revalidated { cnxn, session, valid: true });
+                    }
                     None => self.answers.extend(attached),
                 }
             }
@@ -412,11 +412,9 @@ impl Replica {
         let asked = |(cnxn, capture)| Requester::new(cnxn, header.cxid, capture, self.data_tree.tree());
         let asker = answered.map_or_else(Requester::default, asked);
         let session = match txn {
-            Txn::CreateSession { timeout_ms } => SessionChange::Opened {
-                session: header.session,
-                password: session::password(header.session),
-                timeout_ms: *timeout_ms,
-            },
+            Txn::CreateSession { timeout_ms } => {
+                SessionChange::Opened { session: header.session, timeout_ms: *timeout_ms }
+            }
             Txn::CloseSession { .. } => SessionChange::Closed(header.session, EndedBy::of_xid(header.cxid)),
             _ => SessionChange::None,
         };
@@ -790,10 +788,21 @@ mod tests {
         replica.handle(Instant(1), OrderingRequest::Writes(write(first, session, 1, OpCode::SetData)));
         let password = session::password(session).to_vec();
         replica.handle(Instant(1), OrderingRequest::Attach { cnxn: second, session, timeout_ms: 30_000, password });
-        assert_eq!(replica.take_answers().len(), 0);
+        assert!(matches!(replica.take_answers()[..], [OrderingReply::Revalidated { valid: true, .. }]));
         let header = TxnHeader { session, cxid: 1, zxid: Zxid(1), time: WallMs(1) };
         replica.commit(&LoggedTxn { header, txn: Txn::Error { err: -4 }, digest: None });
         assert!(matches!(replica.take_answers()[..], [OrderingReply::Close(_), OrderingReply::Attached { .. }]));
+    }
+
+    /// Its handshake may be answered already, so no timeout would end its wait.
+    #[test]
+    fn a_promotion_closes_the_waiting_reconnect_of_a_local_session() {
+        let (mut replica, session, [first, second]) = with_a_local_session();
+        replica.handle(Instant(1), OrderingRequest::Writes(write(first, session, 1, OpCode::SetData)));
+        let password = session::password(session).to_vec();
+        replica.handle(Instant(1), OrderingRequest::Attach { cnxn: second, session, timeout_ms: 30_000, password });
+        replica.lose_leader();
+        assert!(matches!(replica.lead().answers[..], [.., OrderingReply::Undecided(closed)] if closed == second));
     }
 
     /// The answer to `closeSession` would come before that to the request before it.

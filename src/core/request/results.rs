@@ -7,7 +7,6 @@ use std::iter::Peekable;
 
 use super::reply::{self, Reply};
 use crate::proto::ErrorCode;
-use crate::proto::client::Password;
 use crate::tree::{Change, Changes, Outcome, Tree};
 use crate::types::{CnxnId, SessionId, WallMs, Zxid};
 
@@ -76,8 +75,6 @@ pub enum SessionChange {
     /// The session belongs to the connection that waits for the result.
     Opened {
         session: SessionId,
-        /// The client needs it to reconnect.
-        password: Password,
         timeout_ms: i32,
     },
     /// Connections with this session must be closed.

@@ -163,7 +163,7 @@ impl Control {
         self.query_clients(|shard| {
             let telemetry = Arc::clone(&self.telemetry);
             move |cnxns| {
-                cnxns.reset_counters();
+                *cnxns.counters_mut() = Default::default();
                 telemetry.publish(shard, cnxns);
                 Some(())
             }

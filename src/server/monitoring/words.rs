@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringkeeper_core::cnxn::FourLetter::{self, *};
-use ringkeeper_core::cnxn::{CnxnInfo, Cnxns, PendingCommand};
+use ringkeeper_core::cnxn::{CnxnInfo, Cnxns, PendingCommand, Wait};
 use ringkeeper_core::types::{Instant, SessionId, WallMs, Zxid};
 use ringkeeper_core::zab::effect::Mode;
 use ringkeeper_core::zab::quorum::{Host, HostPort, PeerAddress, QuorumVerifier};
@@ -224,7 +224,7 @@ pub(crate) fn remote(info: &CnxnInfo) -> HostPort {
 /// A connection without the closing parenthesis. The number in brackets is the interest of Java's selector: 0 while a
 /// word is answered, and else 1, which means reading.
 fn connection_in_brief(info: &CnxnInfo) -> String {
-    let ops = if info.asked { 0 } else { 1 };
+    let ops = if info.wait == Some(Wait::Command) { 0 } else { 1 };
     let (queued, received, sent) = (info.queued, info.counts.received, info.counts.sent);
     format!("/{}[{ops}](queued={queued},recved={received},sent={sent}", remote(info))
 }

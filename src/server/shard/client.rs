@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use ringkeeper_core::auth::{AuthError, gssapi};
-use ringkeeper_core::cnxn::sasl::Ticket;
+use ringkeeper_core::cnxn::logins::Ticket;
 use ringkeeper_core::cnxn::{CloseReason, Cnxns, OUTPUT_PAUSE_BYTES, PendingCommand, Progress};
 use ringkeeper_core::node::actions::Serving;
 use ringkeeper_core::planted::{self, Bug};
@@ -200,8 +200,7 @@ impl ClientShard {
                     cnxns.serve_read_only(Mode::ReadOnly.name(), tree.clone());
                 }
                 ToClients::Serving(Some(Serving { mode, tree, epoch })) => {
-                    cnxns.serve(mode.name(), tree.clone(), *epoch);
-                    cnxns.set_precomputes(matches!(mode, Mode::Standalone | Mode::Leading));
+                    cnxns.serve(mode.name(), tree.clone(), *epoch)
                 }
                 ToClients::Serving(None) => cnxns.unserve(),
                 ToClients::Hold(reads_until) => cnxns.hold(*reads_until),
@@ -409,7 +408,9 @@ impl ClientShard {
         match secured {
             Ok(stream) => self.attend(stream, peer, held),
             Err(failure) => {
-                self.cnxns.borrow_mut().handshake_failed();
+                let mut cnxns = self.cnxns.borrow_mut();
+                cnxns.counters_mut().handshakes_failed += 1;
+                cnxns.counters_mut().auth_failed += 1;
                 match failure {
                     Failure::Probe => tracing::debug!("{peer} closed its connection without sending anything"),
                     Failure::Reason(why) => tracing::warn!("Unsuccessful handshake with {peer}: {why}"),
@@ -430,8 +431,9 @@ impl ClientShard {
             let id = cnxns.accept(self.clock.now(), peer);
             match &mut stream {
                 Stream::Secured(secured) => cnxns.secured(id, secured.client.take()),
-                Stream::Plain(_) if self.security.is_some() => cnxns.unsecured(peer),
-                Stream::Plain(_) => {}
+                Stream::Plain(_) if self.security.is_none() => {}
+                Stream::Plain(_) if peer.ip().is_loopback() => cnxns.counters_mut().plain_local += 1,
+                Stream::Plain(_) => cnxns.counters_mut().plain_remote += 1,
             }
             id
         };
@@ -468,7 +470,7 @@ impl ClientShard {
                 Ok(reason) if reason.is_limit() => tracing::warn!("Closed the connection of {peer}: {reason}"),
                 Ok(reason) => tracing::info!("Closed the connection of {peer}: {reason}"),
                 Err(error) => {
-                    shard.cnxns.borrow_mut().lost();
+                    shard.cnxns.borrow_mut().counters_mut().dropped += 1;
                     tracing::debug!("Lost the connection of {peer}: {error}");
                 }
             }
@@ -693,6 +695,10 @@ impl ClientBuffers {
                 if self.input.is_empty() {
                     (self.input, self.is_in_inbox) = (inbox.take(got), true);
                 } else {
+                    // A buffer that unanswered writes share does not double by itself, so each read would copy it.
+                    if self.input.capacity() - self.input.len() < got {
+                        self.input.reserve(got.max(self.input.len()));
+                    }
                     self.input.extend_from_slice(&room[..got]);
                 }
                 Ok(Poll::Ready(()))

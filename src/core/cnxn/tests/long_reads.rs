@@ -30,7 +30,7 @@ fn set(world: &mut World, id: CnxnId, path: &str, byte: u8, bytes: usize) {
 
 fn clickhouse(world: &mut World) -> CnxnId {
     let id = world.client();
-    world.cnxns.get_mut(id).unwrap().dialect = Dialect::Keeper;
+    world.cnxns.slots.get_mut(id).unwrap().dialect = Dialect::Keeper;
     id
 }
 
@@ -78,7 +78,7 @@ fn a_streamed_reply_shows_one_version_and_comes_before_the_events_of_its_watches
     multi_read(&mut world, reader, 2, &[(ListDetailed, "/big")], false);
     multi_read(&mut world, reader, 3, &parts, true);
     world.settle();
-    assert_eq!(world.cnxns.get(reader).unwrap().listings.len(), 2);
+    assert_eq!(world.cnxns.slots.get(reader).unwrap().listings.len(), 2);
     set(&mut world, writer, "/big/c", 0, 1);
     let frames = world.frames(reader, 4);
     let xids: Vec<i32> = frames.iter().map(|it| ReplyHeader::decode(&mut JuteReader::new(it)).unwrap().xid).collect();
@@ -98,7 +98,7 @@ fn clients_that_do_not_read_long_replies_take_little_memory_and_are_closed() {
         world.cnxns.do_some();
     }
     for id in readers {
-        assert!((1..BYTES_PER_STEP + 2 * DATA_BYTES).contains(&world.cnxns.get(id).unwrap().unsent()));
+        assert!((1..BYTES_PER_STEP + 2 * DATA_BYTES).contains(&world.cnxns.slots.get(id).unwrap().unsent()));
     }
     let [whole, slow, silent, _] = readers;
     assert!(world.frames(whole, 1)[0].len() > 100 * DATA_BYTES);

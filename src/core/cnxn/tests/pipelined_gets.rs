@@ -37,8 +37,8 @@ fn replies_and_counts(first: usize, is_pipelined: bool) -> (Vec<u8>, String) {
         }
     }
     world.look();
-    let Cnxns { counters, watches, reads, .. } = &world.cnxns;
-    let counts = &world.cnxns.get(id).unwrap().counts;
+    let Cnxns { counters, watches, recorder: Recorder { reads, .. }, .. } = &world.cnxns;
+    let counts = &world.cnxns.slots.get(id).unwrap().counts;
     let counted = format!("{counters:?} {counts:?} {} {}", watches.count(), reads.count());
     (world.taken(id), counted)
 }

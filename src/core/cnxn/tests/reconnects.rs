@@ -3,13 +3,14 @@
 use super::leases::member;
 use super::*;
 use crate::request::lease::Grantor;
+use crate::request::local::{self, LocalSessions};
 use crate::types::SessionId;
 
 const HANDSHAKE_REPLY_BYTES: usize = 4 + 37;
 
 impl World {
     /// Sends the handshake of a reconnect, which the shard has not read yet.
-    fn reconnect(&mut self, session: SessionId) -> CnxnId {
+    pub(super) fn reconnect(&mut self, session: SessionId) -> CnxnId {
         let id = self.cnxns.accept(self.now, "127.0.0.1:1".parse().unwrap());
         self.sockets.insert(id.slot, Socket::default());
         let (password, mut payload) = (session::password(session).to_vec(), Vec::new());
@@ -23,7 +24,7 @@ impl World {
 fn with_a_slow_disk() -> (World, CnxnId) {
     let (mut world, old) = member();
     world.pipeline.share_proposals();
-    let new = world.reconnect(world.cnxns.get(old).unwrap().session().unwrap());
+    let new = world.reconnect(world.cnxns.slots.get(old).unwrap().session().unwrap());
     world.look();
     (world, new)
 }
@@ -44,6 +45,32 @@ fn a_lease_ends_a_slow_handshake_and_requests_wait_for_the_fence() {
     world.look();
     world.look();
     assert_eq!(world.replies(client), [(1, 0)]);
+}
+
+#[test]
+fn a_standalone_server_ends_a_slow_handshake_and_reads_wait_for_earlier_writes() {
+    for is_local in [false, true] {
+        let mut world = World::new(Settings::default());
+        if is_local {
+            let sessions = Sessions::new(2_000, 0, SessionId(7));
+            world.pipeline.keep_local_sessions(LocalSessions::new(sessions, local::Rules { upgrading: false }));
+        }
+        let old = world.client();
+        world.create(old, 1, "/a");
+        let client = world.reconnect(world.cnxns.slots[old.slot].session().unwrap());
+        world.look();
+        world.pass(pings::STALLED_MS);
+        assert_eq!(world.taken(client).len(), HANDSHAKE_REPLY_BYTES);
+        world.request(client, 1, OpCode::Sasl, |body| body.put_string(""));
+        world.request(client, 2, OpCode::Exists, |body| {
+            body.put_string("/a");
+            body.put_bool(false);
+        });
+        world.look();
+        assert_eq!(world.replies(client), [(1, 0)], "only the login is answered");
+        (0..3).for_each(|_| world.settle());
+        assert_eq!(world.replies(client), [(2, 0)]);
+    }
 }
 
 #[test]
@@ -85,7 +112,7 @@ fn an_idle_connection_of_a_moved_session_stays_until_its_lease_ends() {
 fn a_connection_of_a_moved_session_is_closed_if_it_waits_or_is_replaced() {
     for waits in [true, false] {
         let (mut world, client) = member();
-        let session = world.cnxns.get(client).unwrap().session();
+        let session = world.cnxns.slots.get(client).unwrap().session();
         if waits {
             world.create(client, 1, "/a");
             world.look();
@@ -96,7 +123,7 @@ fn a_connection_of_a_moved_session_is_closed_if_it_waits_or_is_replaced() {
             world.cnxns.received(world.now, cnxn, &mut world.sockets.get_mut(&cnxn.slot).unwrap().input);
             world.cnxns.answer(world.now, &OrderingReply::Attached { cnxn, session });
         }
-        assert_eq!(world.cnxns.get(client).unwrap().close, Some(CloseReason::SessionMoved));
+        assert_eq!(world.cnxns.slots.get(client).unwrap().close, Some(CloseReason::SessionMoved));
     }
 }
 
@@ -106,7 +133,7 @@ fn a_server_without_grants_refuses_handshakes_until_the_next_one() {
     let is_refused = |world: &mut World| {
         let id = world.reconnect(SessionId::NONE);
         world.look();
-        world.cnxns.get(id).unwrap().close == Some(CloseReason::NotServing)
+        world.cnxns.slots.get(id).unwrap().close == Some(CloseReason::NotServing)
     };
     let request = world.run(1_200, None)[0];
     assert!(!is_refused(&mut world));
@@ -124,7 +151,7 @@ fn a_server_without_a_leader_lets_handshakes_wait_only_at_first() {
         world.run(waited_ms, None);
         let id = world.reconnect(SessionId::NONE);
         world.look();
-        assert_eq!(world.cnxns.get(id).unwrap().close, closed);
+        assert_eq!(world.cnxns.slots.get(id).unwrap().close, closed);
     }
 }
 
@@ -136,9 +163,9 @@ fn a_recent_grant_ends_a_slow_handshake_and_the_lease_counts_from_its_request() 
     world.run(100, Some(Grantor::Quorum));
     world.ping(old);
     let granted = world.run(4_000, Some(Grantor::Quorum))[0].at;
-    let client = world.reconnect(world.cnxns.get(old).unwrap().session().unwrap());
+    let client = world.reconnect(world.cnxns.slots.get(old).unwrap().session().unwrap());
     world.look();
     world.run(200, None);
     assert_eq!(world.taken(client).len(), HANDSHAKE_REPLY_BYTES);
-    assert_eq!(world.cnxns.get(client).unwrap().lease.confirmed, granted);
+    assert_eq!(world.cnxns.slots.get(client).unwrap().lease.confirmed, granted);
 }

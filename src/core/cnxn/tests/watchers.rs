@@ -75,7 +75,7 @@ fn a_long_replay_takes_steps_waits_for_its_client_and_precedes_later_events() {
     while world.cnxns.has_more() {
         world.cnxns.do_some();
     }
-    assert!((1..OUTPUT_PAUSE_BYTES / 2).contains(&world.cnxns.get(watcher).unwrap().unsent()));
+    assert!((1..OUTPUT_PAUSE_BYTES / 2).contains(&world.cnxns.slots.get(watcher).unwrap().unsent()));
     let paths: Vec<String> = world.frames(watcher, MISSED + 2).iter().map(|frame| event(frame).1).collect();
     assert!(paths.iter().eq(std::iter::repeat_n("/a", MISSED).chain(["", "/later"])));
     assert_eq!(world.cnxns.counters().replay_gaps, 0);
@@ -97,7 +97,7 @@ fn a_paused_watcher_misses_nothing_while_the_memory_for_output_lasts() {
         [first, second].map(|id| world.cnxns.aborted(id))
     };
     assert_eq!(write(&mut world, rounds), [None; 2]);
-    assert!(world.cnxns.get(second).unwrap().out.len() < 2 * OUTPUT_PAUSE_BYTES, "no buffer grows without limit");
+    assert!(world.cnxns.slots.get(second).unwrap().out.len() < 2 * OUTPUT_PAUSE_BYTES, "no buffer grows without limit");
     assert_eq!(write(&mut world, rounds / 2), [Some(CloseReason::NotReading), None]);
     assert_eq!(world.replies(second), vec![EVENT; (rounds + rounds / 2) * EVENTS_EACH]);
 }

@@ -291,6 +291,8 @@ impl Replica {
     pub fn lead(&mut self) -> PromotedState {
         let held = self.holds_clients();
         let missed = self.serve();
+        // The reconnect of a local session would wait for a result that this replica no longer gets.
+        self.close(&self.waiting.values().flatten().flat_map(|it| &it.then).map(OrderingReply::to).collect());
         // No earlier request can get a transaction any more.
         for queue in self.waiting.values_mut() {
             queue.retain(|waiting| !waiting.is_fence);

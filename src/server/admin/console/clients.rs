@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ringkeeper_core::cnxn::Summary;
+use ringkeeper_core::cnxn::Wait;
 use ringkeeper_core::types::{Instant, SessionId};
 use serde_json::{Value, json};
 
@@ -187,7 +188,7 @@ fn connection(named: &ListedConnection, now: Instant) -> Connection {
         since_ms: now.since_ms(info.accepted),
         silent_ms: now.since_ms(info.heard),
         queued: info.queued,
-        slowed: info.slowed,
+        slowed: info.wait == Some(Wait::RateLimit),
         received: info.counts.received,
         sent: info.counts.sent,
         latency: info.counts.latency,

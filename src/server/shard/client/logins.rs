@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringkeeper_core::auth::gssapi::{Acceptor, Step};
-use ringkeeper_core::cnxn::sasl::Ticket;
+use ringkeeper_core::cnxn::logins::Ticket;
 use ringkeeper_core::types::CnxnId;
 use ringkeeper_security::gssapi::{Context, Credential};
 

@@ -98,14 +98,14 @@ impl Clients {
 
 /// The kind of the event, and whether it is an incident.
 pub fn kind(noted: &ClientEvent) -> (Kind, bool) {
-    use CloseReason::{AuthFailed, BadLength, LargeRequest, NotReading, Stale, TooManyIdentities, TooManyWatches};
+    use CloseReason::{AuthFailed, BadLength};
     match &noted.kind {
         ClientEventKind::Opened { .. } => (Kind::SessionOpened, false),
         ClientEventKind::Moved { .. } => (Kind::SessionMoved, false),
         ClientEventKind::Authenticated => (Kind::Authenticated, false),
-        ClientEventKind::Disconnected(Some(
-            BadLength(_) | LargeRequest | NotReading | Stale | TooManyIdentities | TooManyWatches,
-        )) => (Kind::Limit, true),
+        ClientEventKind::Disconnected(Some(reason)) if reason.is_limit() || matches!(reason, BadLength(_)) => {
+            (Kind::Limit, true)
+        }
         ClientEventKind::Disconnected(reason) => (Kind::Disconnected, matches!(reason, Some(AuthFailed))),
         ClientEventKind::Ended { by: EndedBy::Client, .. } => (Kind::SessionClosed, false),
         ClientEventKind::Ended { count, .. } => (Kind::SessionExpired, *count > 0),

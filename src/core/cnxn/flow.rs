@@ -1,0 +1,187 @@
+//! Flow control: finds the reason why a connection must [wait](Wait), and wakes it when that may have ended.
+//!
+//! All writes that arrive during a flush share the next one. A client that writes as fast as it can would fill this
+//! batch alone, and the writes of others would wait behind it. So once the batch is full (`log/batch_limit.rs`), the
+//! server reads only connections with few unanswered requests. The others resume in turn when the next batch begins.
+//! Meanwhile, their requests stay in the socket (backpressure).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::output::OUTPUT_PAUSE_BYTES;
+use super::queues::QueuedTotals;
+use super::slots::Slots;
+use super::state::{Cnxn, Phase};
+use super::wait::Wait;
+use super::{Cnxns, Counters, Settings, pings};
+use crate::proto::frame;
+use crate::proto::op::OpCode;
+use crate::tree::Tree;
+use crate::tree::watch::Slot;
+use crate::types::Instant;
+
+/// While a batch is full, a connection with this many unanswered requests is not read. So many clients that each send
+/// some requests at once still share a flush.
+pub(super) const SHARE_REQUESTS: usize = 64;
+/// Most requests of one connection that wait for replies, including those that `globalOutstandingLimit` does not count.
+const PENDING_MAX: usize = 10_000;
+
+#[derive(Default)]
+pub(super) struct FlowControl {
+    pub(super) queued: QueuedTotals,
+    /// Whether the next batch of writes is full.
+    batch_is_full: bool,
+    /// Whether there is too much unsent output.
+    pub(super) output_is_tight: bool,
+    /// The input that all connections had read ahead at the last tick.
+    pub(super) ahead_bytes: usize,
+    for_batch: WaitQueue,
+    /// Also for a leader, which brings a tree.
+    pub(super) for_tree: WaitQueue,
+    for_throttle: WaitQueue,
+    /// When a tick last checked the throttle.
+    throttle_checked: Instant,
+}
+
+/// Connections that wait for the same event, in order. An entry is obsolete if its slot no longer has that wait.
+#[derive(Default)]
+pub(super) struct WaitQueue(VecDeque<(Slot, Wait)>);
+
+impl Cnxns {
+    /// Why a connection waits, if it does. `bytes` is its unhandled input.
+    #[inline(always)]
+    pub(super) fn wait_of(&self, now: Instant, cnxn: &Cnxn, bytes: &[u8]) -> Option<Wait> {
+        let Cnxns { flow, admission, settings, .. } = self;
+        let next_op = || pings::first(bytes).map(|(op, _)| op);
+        // Pings and logins have no place in the order of replies.
+        let is_ordered = || next_op().is_some_and(|op| !matches!(op, Some(OpCode::Ping | OpCode::Auth | OpCode::Sasl)));
+        let is_read = || next_op().is_some_and(|op| !op.is_some_and(OpCode::is_write));
+        let is_behind = || cnxn.must_see > self.tree.zxid();
+        Some(match cnxn.phase {
+            Phase::New if admission.is_held() && frame::is_whole(bytes) && self.welcomes() => Wait::Leader,
+            // Handshakes and four-letter words show the last zxid.
+            Phase::New if !admission.is_held() && is_behind() => Wait::Tree,
+            Phase::New => return None,
+            Phase::Command => Wait::Command,
+            Phase::Handshake(_) => Wait::Handshake,
+            _ if !cnxn.listings.is_empty() => Wait::LongReply,
+            _ if cnxn.queued() > OUTPUT_PAUSE_BYTES || flow.output_is_tight && cnxn.unsent() > 0 => Wait::Output,
+            Phase::Fencing(_) if is_ordered() => Wait::Fence,
+            _ if cnxn.exceeds_rate(now) => Wait::RateLimit,
+            _ if !cnxn.pending.is_empty() && flow.has_too_many(cnxn, settings) => Wait::Outstanding,
+            _ if flow.batch_is_full && cnxn.pending.len() >= SHARE_REQUESTS => Wait::Batch,
+            _ if admission.holds_reads(now) && is_read() && is_ordered() => Wait::Leader,
+            _ if is_behind() && is_read() => Wait::Tree,
+            _ if flow.throttle_room(settings) == 0 && is_ordered() => Wait::Throttle,
+            _ if !cnxn.pending.is_empty() => Wait::Commit,
+            _ => return None,
+        })
+    }
+
+    /// Answers reads from this version, and wakes the connections that wait for one.
+    pub(super) fn set_tree(&mut self, tree: Tree) {
+        if self.tree.rates().map(Arc::as_ptr) != tree.rates().map(Arc::as_ptr) {
+            // A rate limit may be gone. Each write is queued again in those that apply now.
+            self.slots.iter_mut().for_each(|cnxn| cnxn.charge = None);
+        }
+        self.tree = tree;
+        self.ready.extend(self.flow.for_tree.wake(&mut self.slots));
+    }
+
+    /// Tells whether the next batch of writes is full.
+    pub fn batch_is_full(&mut self, is_full: bool) {
+        self.flow.batch_is_full = is_full;
+    }
+
+    /// Whether connections wait for the next batch.
+    pub fn awaits_batch(&self) -> bool {
+        !self.flow.for_batch.is_empty()
+    }
+
+    /// A new batch begins: the connections that wait for it may be read again.
+    pub fn begin_batch(&mut self) {
+        self.flow.batch_is_full = false;
+        self.ready.extend(self.flow.for_batch.wake(&mut self.slots));
+    }
+}
+
+impl FlowControl {
+    /// Records why a connection waits, and queues it for the event that wakes it.
+    #[inline(always)]
+    pub(super) fn set_wait(&mut self, now: Instant, cnxn: &mut Cnxn, wait: Option<Wait>, counters: &mut Counters) {
+        let before = std::mem::replace(&mut cnxn.wait, wait);
+        let Some(wait) = wait.filter(|_| wait != before) else { return };
+        match wait {
+            // Its own output wakes it.
+            Wait::Command | Wait::Handshake | Wait::LongReply | Wait::Output | Wait::Outstanding | Wait::Commit => {}
+            // `Cnxns::attached` does.
+            Wait::Fence => {}
+            // A tick does.
+            Wait::RateLimit => counters.slowed += 1,
+            Wait::Batch => self.for_batch.0.push_back((cnxn.id.slot, wait)),
+            Wait::Leader | Wait::Tree => self.for_tree.0.push_back((cnxn.id.slot, wait)),
+            Wait::Throttle => {
+                counters.throttle_waits += 1;
+                cnxn.throttled_since.get_or_insert(now);
+                self.for_throttle.0.push_back((cnxn.id.slot, wait));
+            }
+        }
+    }
+
+    /// Wakes the connections whose turn has come, and those that must begin to look for pings.
+    pub(super) fn tick(&mut self, now: Instant, slots: &mut Slots, settings: &Settings, ready: &mut Vec<Slot>) {
+        self.ahead_bytes = 0;
+        for (cnxn, wait) in slots.iter().filter_map(|cnxn| Some((cnxn, cnxn.wait?))) {
+            self.ahead_bytes += cnxn.looked_ahead;
+            let is_due = match wait {
+                Wait::RateLimit => !cnxn.exceeds_rate(now),
+                Wait::Outstanding | Wait::Batch | Wait::Leader | Wait::Tree | Wait::Throttle => cnxn.is_stalled(now),
+                Wait::Command | Wait::Handshake | Wait::LongReply | Wait::Output | Wait::Fence | Wait::Commit => false,
+            };
+            ready.extend(is_due.then_some(cnxn.id.slot));
+        }
+        if now.since_ms(self.throttle_checked) >= settings.throttle.stall_ms {
+            self.throttle_checked = now;
+            self.wake_throttled(slots, settings, ready);
+        }
+    }
+
+    /// Wakes as many connections as the throttle has room for.
+    pub(super) fn wake_throttled(&mut self, slots: &mut Slots, settings: &Settings, ready: &mut Vec<Slot>) {
+        let room = self.throttle_room(settings);
+        ready.extend(self.for_throttle.wake(slots).take(room));
+    }
+
+    /// After so many more requests, a connection may have to wait.
+    pub(super) fn room_for(&self, cnxn: &Cnxn, settings: &Settings) -> usize {
+        let pending_max = if self.batch_is_full { SHARE_REQUESTS } else { PENDING_MAX };
+        let shard_room = settings.outstanding_max.saturating_add(1).saturating_sub(self.queued.outstanding());
+        pending_max.saturating_sub(cnxn.pending.len()).min(shard_room).min(self.throttle_room(settings))
+    }
+
+    fn throttle_room(&self, settings: &Settings) -> usize {
+        match settings.throttle.requests_max {
+            0 => usize::MAX,
+            requests_max => requests_max.saturating_sub(self.queued.outstanding()),
+        }
+    }
+
+    /// Whether the connection or the shard has too many unanswered requests.
+    fn has_too_many(&self, cnxn: &Cnxn, settings: &Settings) -> bool {
+        // A write answers all reads that wait for it at once.
+        let awaits_much = cnxn.awaited_bytes > OUTPUT_PAUSE_BYTES || cnxn.pending.len() >= PENDING_MAX;
+        awaits_much || self.queued.outstanding() > settings.outstanding_max || self.queued.pins_too_many(cnxn)
+    }
+}
+
+impl WaitQueue {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Ends the wait of each connection that it yields.
+    fn wake(&mut self, slots: &mut Slots) -> impl Iterator<Item = Slot> {
+        let entries = std::iter::from_fn(|| self.0.pop_front());
+        entries.filter_map(|(slot, wait)| slots.at_mut(slot)?.wait.take_if(|it| *it == wait).map(|_| slot))
+    }
+}

@@ -1,0 +1,164 @@
+//! Answers reads from a version of the tree.
+
+use std::sync::Arc;
+
+use super::close_reason::CloseReason;
+use super::listing::{Content, ListReply, Listing};
+use super::read_samples::ReadSample;
+use super::state::Pending;
+use super::{Cnxns, large_replies, namespaces};
+use crate::proto::ErrorCode;
+use crate::proto::client::{Id, ReplyHeader};
+use crate::proto::keeper::Dialect;
+use crate::proto::op::{OpCode, ReadOp};
+use crate::request::long_read::LongRead;
+use crate::request::recent_changes::REPLAY_WORK_AT_ONCE;
+use crate::request::{read, reply};
+use crate::tree::Tree;
+use crate::tree::watch::Slot;
+use crate::types::{Instant, Zxid};
+
+/// Length and header of a reply, without a body.
+const ERROR_REPLY_BYTES: usize = 4 + 16;
+/// Lists with more children than this are built in steps.
+pub(super) const LISTED_AT_ONCE_MAX: usize = 8192;
+
+impl Cnxns {
+    /// Answers the reads at the start of a connection's queue, from `tree` or from the newest version. With `tree`,
+    /// later requests are committed, so their syncs need no answer of the leader.
+    pub(super) fn answer_reads(&mut self, now: Instant, slot: Slot, tree: Option<&Tree>) {
+        while let Some(cnxn) = self.slots.at_mut(slot)
+            && cnxn.close.is_none()
+            && cnxn.pending.front().is_some_and(|pending| pending.is_ready(tree.is_some()))
+            && let Some(pending) = self.flow.queued.remove(cnxn)
+        {
+            let (xid, op, body, ids, since) = match pending {
+                Pending::Read { xid, op, body, ids, since, .. } => (xid, op, body, ids, since),
+                Pending::Sync { xid, body, synced, since, .. } => {
+                    cnxn.overtaken_syncs += u32::from(!synced);
+                    (xid, OpCode::Sync, body, Arc::clone(&cnxn.ids), since)
+                }
+                Pending::Refused { xid, code } => {
+                    cnxn.put_header(xid, tree.unwrap_or(&self.tree).zxid(), code.code(), &mut self.counters);
+                    self.ready.push(slot);
+                    continue;
+                }
+                Pending::Unknown { xid, op } => {
+                    cnxn.put_header(xid, Zxid(-1), ErrorCode::Unimplemented.code(), &mut self.counters);
+                    self.ready.push(slot);
+                    return cnxn.close(CloseReason::UnknownOperation(op));
+                }
+                Pending::Write { .. } => unreachable!("it is not ready"),
+            };
+            self.answer_read(now, since, slot, xid, op, &body, &ids, tree);
+        }
+    }
+
+    #[allow(clippy::too_many_arguments)] // The parts of a request, which both callers have separately.
+    pub(super) fn answer_read(
+        &mut self,
+        now: Instant,
+        since: Instant,
+        slot: Slot,
+        xid: i32,
+        op: OpCode,
+        body: &[u8],
+        ids: &[Id],
+        tree: Option<&Tree>,
+    ) {
+        let Cnxns { tree: newest, watches, slots, settings, ready, counters, recent, lists, .. } = self;
+        let Some(cnxn) = slots.at_mut(slot) else { return };
+        if cnxn.is_overfull() {
+            // The requested data has grown since: see `awaited_bytes`.
+            ready.push(slot);
+            return cnxn.abort(CloseReason::NotReading);
+        }
+        let tree = tree.unwrap_or(newest);
+        let before = cnxn.out.len();
+        match ReadOp::decode_as(cnxn.dialect, op, body) {
+            Ok(asked) => {
+                let rules = &settings.rules;
+                let request_bytes_max = (cnxn.dialect == Dialect::Keeper)
+                    .then_some(Dialect::Keeper.frame_bytes_max(settings.frame_bytes_max));
+                let mut reader =
+                    read::Reader { tree, watches, lists, recent, slot, ids, rules, request_bytes_max, exceeded: None };
+                let header = ReplyHeader { xid, zxid: tree.zxid(), err: 0 };
+                let in_steps = if let ReadOp::SetWatches(restored) = &asked
+                    && restored.is_persistent()
+                    && settings.watch_replay
+                {
+                    let mut replay = reader.replay(now, xid, restored, cnxn.timeout_ms());
+                    if replay.step(recent, &mut { REPLAY_WORK_AT_ONCE }, &mut cnxn.out) {
+                        cnxn.report_gap(&replay, counters);
+                        None
+                    } else {
+                        Some(Content::Replay(Box::new(replay)))
+                    }
+                } else if cnxn.listings.is_empty()
+                    && let Some(list) = reader.long_list(&asked, LISTED_AT_ONCE_MAX)
+                {
+                    Some(Content::List(Some(Box::new(ListReply::new(header, list, ids, rules)))))
+                } else if reader.answer(xid, &asked, &mut cnxn.out) {
+                    cnxn.report_limit(reader.exceeded);
+                    None
+                } else {
+                    Some(Content::Read(Box::new(LongRead::new(&reader, xid, cnxn.dialect, op, body))))
+                };
+                if let Some(content) = in_steps {
+                    if cnxn.listings.is_empty() {
+                        self.listings.push_back(cnxn.id);
+                    }
+                    let subject =
+                        large_replies::subject(op, body).filter(|_| cnxn.dialect != Dialect::Keeper).map(Box::from);
+                    let at = cnxn.out.len();
+                    cnxn.listings.push_back(Listing { subject, ..Listing::new(at, op, header, since, content) });
+                    return self.mind_watches();
+                }
+            }
+            Err(_) => {
+                reply::encode_header(&mut cnxn.out, xid, tree.zxid(), ErrorCode::MarshallingError.code());
+            }
+        }
+        self.recorder.answered(cnxn, op, xid, tree.zxid(), since, now);
+        let bytes = cnxn.out.len() - before;
+        cnxn.out_largest = cnxn.out_largest.max(bytes);
+        if bytes >= large_replies::LARGE_REPLY_BYTES
+            && cnxn.dialect != Dialect::Keeper
+            && let Some(path) = large_replies::subject(op, body)
+        {
+            self.recorder.large_replies.record(now, cnxn.peer, op, path, bytes);
+        }
+        // A reply without a body is an error, for example about a missing znode.
+        if bytes > ERROR_REPLY_BYTES {
+            counters.namespaces.read(op, body, bytes, |path| tree.get(path).is_some());
+        }
+        if let Some(path) = namespaces::path(op, body) {
+            self.recorder.reads.note(ReadSample {
+                session: cnxn.session().unwrap_or_default(),
+                path,
+                bytes: bytes as u32,
+            });
+        }
+        counters.ops.add(op, 1);
+        counters.read(now.since_ms(since), bytes);
+        ready.push(slot);
+        self.mind_watches();
+    }
+
+    /// If there are too many watches, closes the connection with the most.
+    fn mind_watches(&mut self) {
+        if self.watches.count() > self.settings.watches_max {
+            self.end_greatest_watcher();
+        }
+    }
+
+    /// Closes the connection with the most watches, so that the others can continue.
+    fn end_greatest_watcher(&mut self) {
+        let Some(slot) = self.watches.greatest() else { return };
+        self.watches.remove_all(slot);
+        if let Some(cnxn) = self.slots.at_mut(slot) {
+            cnxn.abort(CloseReason::TooManyWatches);
+            self.ready.push(slot);
+        }
+    }
+}
