@@ -775,7 +775,7 @@ fn a_corrupt_snapshot_is_found_at_every_length_and_byte() {
 
     fs::write(&file, &whole[..500]).unwrap();
     let said = ends_with(1, snapshot_tool(&["verify", text(&file)]));
-    assert!(said.contains("DAMAGE: ") && said.contains("at byte 500: the file ends inside"), "{said}");
+    assert!(said.contains("DAMAGE: ") && said.contains("at byte 500: the bytes end inside"), "{said}");
     for (command, lines) in [("dump", 3..20), ("summary", 0..1)] {
         let said = run(snapshot_tool(&[command, text(&file)]));
         assert_eq!(

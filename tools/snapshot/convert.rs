@@ -38,7 +38,7 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
         Some(Method::Snappy) => Compression::Snappy,
         None => reader.compression(),
     };
-    let content_bytes = content_bytes(reader.seals(), options.form);
+    let content_bytes = content_bytes(&reader.sections.seals, options.form);
     fs::create_dir_all(&options.output)
         .map_err(|error| format!("cannot create {}: {error}", options.output.display()))?;
     let target = options.output.join(snapshot::file_name(zxid) + compression.suffix());

@@ -46,7 +46,6 @@ pub fn run(options: &DumpOptions) -> Result<Verdict, Box<dyn Error>> {
                     break;
                 }
             }
-            Ok(Piece::Digest(..) | Piece::LastZxid(_)) => {}
             Ok(Piece::End) => break,
             Err(error) => {
                 out.flush()?;
@@ -160,7 +159,6 @@ fn apache(file: &Path, options: &DumpOptions, out: &mut Out) -> Result<(), Box<d
                     break;
                 }
             }
-            Piece::Digest(..) | Piece::LastZxid(_) => {}
             Piece::End => break,
         }
     }

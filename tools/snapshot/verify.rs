@@ -92,9 +92,9 @@ fn read(options: &FileOptions, found: &mut Found) -> Result<(), StorageError> {
                 found.unknown_acls += u64::from(znode.acl.is_none());
                 znode.add_to(&mut found.digest, &mut found.charsets);
             }
-            Piece::Digest(zxid, version, digest) => found.recorded = Some((zxid, version, digest)),
-            Piece::LastZxid(zxid) => found.last = Some(zxid),
-            Piece::End => return Ok(()),
+            Piece::End => break,
         }
     }
+    (found.recorded, found.last) = (reader.sections.recorded, reader.sections.last);
+    Ok(())
 }

@@ -40,7 +40,7 @@ const OPEN_ACL_ID: i64 = -1;
 const END: &str = "/";
 const STREAM_SIGNATURE: &str = "BenWasHere";
 /// The size of a znode's stat.
-pub const STAT_BYTES: usize = 60;
+const STAT_BYTES: usize = 60;
 const SEAL_BYTES: usize = 8 + 4 + END.len();
 
 /// The place where the snapshot is stored: see the top of this file.
@@ -218,7 +218,7 @@ fn put_znode(out: &mut Vec<u8>, path: &[u8], znode: Znode<'_>, acl_ids: &BTreeMa
 
 /// Decodes a znode's stat.
 #[inline]
-pub fn decode_stat(stat: &[u8; STAT_BYTES]) -> Meta {
+fn decode_stat(stat: &[u8; STAT_BYTES]) -> Meta {
     let long = |at: usize| i64::from_be_bytes(*stat[at..].first_chunk().expect("within the record"));
     let int = |at: usize| i32::from_be_bytes(*stat[at..].first_chunk().expect("within the record"));
     Meta {
@@ -265,6 +265,7 @@ pub struct Decoded {
     pub unknown_acls: usize,
 }
 
+/// Decodes a snapshot into a tree, or [record by record](Decoder::read_znode).
 ///
 /// Call `feed`, put the bytes that it did not consume in front of the next ones, and pass the rest at the end to
 /// `finish`. The decoder needs little memory beyond its input and the tree.
@@ -272,6 +273,7 @@ pub struct Decoder {
     form: Framing,
     zxid: Zxid,
     stage: DecoderStage,
+    sessions: Vec<(SessionId, i32)>,
     loader: Loader,
     parser: ZnodeParser,
     unknown_acls: usize,
@@ -322,6 +324,7 @@ impl Decoder {
                 Framing::File => DecoderStage::FileHeader,
                 Framing::Stream => DecoderStage::SessionCount,
             },
+            sessions: Vec::new(),
             loader: Loader::default(),
             parser: ZnodeParser::default(),
             unknown_acls: 0,
@@ -407,6 +410,26 @@ impl Decoder {
         Ok(taken)
     }
 
+    /// The sessions that were read so far, with their timeouts in ms.
+    pub fn sessions(&self) -> &[(SessionId, i32)] {
+        &self.sessions
+    }
+
+    /// Like [`Decoder::feed`], but stops after one znode, and returns it instead of adding it to the tree.
+    pub fn read_znode<'a>(&mut self, bytes: &'a [u8]) -> Result<(usize, Option<ZnodeRecord<'a>>), FormatError> {
+        if !self.is_at_znodes() {
+            return Ok((self.feed_tables(bytes)?, None));
+        }
+        let mut fields = Fields::new(bytes);
+        match self.parser.record(&mut fields) {
+            Ok(record) if record.path != END => {
+                self.consume(&bytes[..fields.at]);
+                Ok((fields.at, Some(record)))
+            }
+            _ => Ok((self.take_znodes(bytes)?.consumed, None)),
+        }
+    }
+
     /// Adds znodes to the tree. `records` are their bytes, and must follow those of the last call.
     pub fn link(&mut self, records: &[u8], znodes: Znodes) -> Result<(), FormatError> {
         if znodes.unknown_acls > 0 {
@@ -426,14 +449,10 @@ impl Decoder {
     /// not match the bytes before it, or a digest that does not match the tree.
     pub fn finish(mut self, rest: &[u8]) -> Result<Decoded, FormatError> {
         let end = self.offset + rest.len() as u64;
-        let sections = match self.stage {
-            DecoderStage::StreamEnded => Sections::default(),
-            DecoderStage::Seals => self.read_sections(&mut Fields::new(rest)).map_err(|stop| match stop {
-                Stop::Short => FormatError { offset: end, what: "the bytes end inside the seals".to_owned() },
-                Stop::Bad(what) => FormatError { offset: self.offset, what },
-            })?,
-            stage => return Err(FormatError { offset: end, what: format!("the bytes end inside {}", stage.name()) }),
-        };
+        let sections = self.finish_without_tree(rest)?;
+        for (session, timeout_ms) in self.sessions {
+            self.loader.session(session, timeout_ms);
+        }
         let zxid = sections.renamed.unwrap_or(self.zxid);
         let mut data_tree =
             self.loader.finish(zxid).map_err(|error| FormatError { offset: end, what: error.to_string() })?;
@@ -444,6 +463,20 @@ impl Decoder {
         }
         let Sections { last_recorded, any_digest: digest, .. } = sections;
         Ok(Decoded { data_tree, last_recorded, digest, unknown_acls: self.unknown_acls })
+    }
+
+    /// Like [`Decoder::finish`], but leaves the digest to the caller.
+    pub fn finish_without_tree(&mut self, rest: &[u8]) -> Result<Sections, FormatError> {
+        let what = format!("the bytes end inside {}", self.stage.name());
+        let short = FormatError { offset: self.offset + rest.len() as u64, what };
+        match self.stage {
+            DecoderStage::StreamEnded => Ok(Sections::default()),
+            DecoderStage::Seals => self.read_sections(&mut Fields::new(rest)).map_err(|stop| match stop {
+                Stop::Short => short,
+                Stop::Bad(what) => FormatError { offset: self.offset, what },
+            }),
+            _ => Err(short),
+        }
     }
 
     fn step(&mut self, fields: &mut Fields<'_>) -> Result<(), Stop> {
@@ -463,8 +496,7 @@ impl Decoder {
             DecoderStage::SessionCount => DecoderStage::Sessions { left: fields.count()? },
             DecoderStage::Sessions { left: 0 } => DecoderStage::AclCount,
             DecoderStage::Sessions { left } => {
-                let (session, timeout_ms) = (SessionId(fields.long()?), fields.int()?);
-                self.loader.session(session, timeout_ms);
+                self.sessions.push((SessionId(fields.long()?), fields.int()?));
                 DecoderStage::Sessions { left: left - 1 }
             }
             DecoderStage::AclCount => DecoderStage::Acls { left: fields.count()? },
@@ -488,7 +520,7 @@ impl Decoder {
 
     fn read_sections(&mut self, fields: &mut Fields<'_>) -> Result<Sections, Stop> {
         let (mut sections, mut recorded) = (Sections::default(), None);
-        self.check_seal(fields)?;
+        sections.seals.push(self.check_seal(fields)?);
         // Without digests, Apache 3.9 writes the last section without the previous one.
         if !matches!(fields.left(), 0 | LAST_SECTION_BYTES) {
             let offset = self.offset;
@@ -498,13 +530,14 @@ impl Decoder {
                 // An old digest in hex, which is no longer used.
                 false => fields.buffer().map(|_| 0)?,
             };
-            self.check_seal(fields)?;
+            sections.seals.push(self.check_seal(fields)?);
+            sections.recorded = Some((zxid, version, digest as u64));
             recorded = Some((zxid, (version == DIGEST_VERSION).then_some((offset, digest as u64))));
         }
         if fields.left() > 0 {
             let zxid = Zxid(fields.long()?);
-            self.check_seal(fields)?;
-            sections.last_recorded = Some(zxid);
+            sections.seals.push(self.check_seal(fields)?);
+            (sections.last, sections.last_recorded) = (Some(zxid), Some(zxid));
             sections.renamed = Some(zxid).filter(|zxid| *zxid < self.zxid);
         }
         let state = sections.renamed.unwrap_or(self.zxid);
@@ -520,8 +553,8 @@ impl Decoder {
         }
     }
 
-    /// Consumes the bytes since the last seal, and then the seal.
-    fn check_seal(&mut self, fields: &mut Fields<'_>) -> Result<(), Stop> {
+    /// Consumes the bytes since the last seal, and then the seal. Returns its end.
+    fn check_seal(&mut self, fields: &mut Fields<'_>) -> Result<u64, Stop> {
         self.consume(fields.read_since_last_asked());
         let (recorded, end) = (fields.long()?, fields.string()?);
         let found = i64::from(self.checksum.finish());
@@ -535,7 +568,7 @@ impl Decoder {
             return Err(Stop::Bad(format!("a seal ends with {END:?}, this one with {end:?}")));
         }
         self.consume(fields.read_since_last_asked());
-        Ok(())
+        Ok(self.offset)
     }
 
     fn consume(&mut self, bytes: &[u8]) {
@@ -602,28 +635,44 @@ impl ZnodeParser {
     }
 
     fn parse_one(&self, fields: &mut Fields<'_>, unknown_acls: &mut usize) -> Result<NewZnode, Stop> {
+        let ZnodeRecord { path, data, acl, meta } = self.record(fields)?;
+        *unknown_acls += usize::from(acl.is_none());
+        Ok(Loader::make(&path, data, acl.unwrap_or_else(|| self.nobody.clone()), meta))
+    }
+
+    #[inline]
+    fn record<'a>(&self, fields: &mut Fields<'a>) -> Result<ZnodeRecord<'a>, Stop> {
         let path = fields.string()?;
         let (data, acl_id, meta) = (fields.buffer()?, fields.long()?, decode_stat(fields.take()?));
-        let acl = match (acl_id, self.acls.get(&acl_id)) {
-            (OPEN_ACL_ID, _) => AclList::OPEN,
-            (_, Some(list)) => list.clone(),
-            (_, None) => {
-                *unknown_acls += 1;
-                self.nobody.clone()
-            }
-        };
-        Ok(Loader::make(&path, data, acl, meta))
+        let acl = if acl_id == OPEN_ACL_ID { Some(AclList::OPEN) } else { self.acls.get(&acl_id).cloned() };
+        Ok(ZnodeRecord { path, data, acl, meta })
     }
+}
+
+/// A znode as the snapshot has it.
+pub struct ZnodeRecord<'a> {
+    /// Empty for the root.
+    pub path: Cow<'a, str>,
+    pub data: Option<&'a [u8]>,
+    /// `None` if it is [unknown](Decoded::unknown_acls).
+    pub acl: Option<AclList>,
+    pub meta: Meta,
 }
 
 /// Data from the sections between the seals.
 #[derive(Default)]
-struct Sections {
+pub struct Sections {
+    /// The offset after each seal.
+    pub seals: Vec<u64>,
+    /// The first section: a transaction, the version of the algorithm, and the digest after that transaction.
+    pub recorded: Option<(Zxid, i32, u64)>,
+    /// The second section.
+    pub last: Option<Zxid>,
     last_recorded: Option<Zxid>,
     /// The last transaction in the state, if it is earlier than the name of the file says.
     renamed: Option<Zxid>,
     /// The digest of exactly this state, with its offset in the file.
-    digest: Option<(u64, u64)>,
+    pub digest: Option<(u64, u64)>,
     /// The digest of the state after `last_recorded`.
     any_digest: Option<u64>,
 }
