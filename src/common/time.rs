@@ -234,6 +234,19 @@ impl fmt::Display for TimeError {
 
 impl std::error::Error for TimeError {}
 
+/// Formats a time in the local zone with a format of [`jiff::fmt::strtime`].
+pub fn format_local(ms: i64, format: &str) -> String {
+    match Timestamp::from_millisecond(ms) {
+        Ok(time) => time.to_zoned(TimeZone::system()).strftime(format).to_string(),
+        Err(_) => format!("{ms}ms"),
+    }
+}
+
+/// Returns the local time with its offset, such as `2026-11-21 23:53:54.123 +01:00`.
+pub fn zoned(ms: i64) -> String {
+    format_local(ms, "%Y-%m-%d %H:%M:%S%.3f %:z")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

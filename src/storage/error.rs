@@ -39,6 +39,8 @@ pub enum StorageError {
     Unsupported { path: PathBuf, what: String, remedy: String },
     /// A snapshot has the state after this transaction, and the name of a later one.
     Renamed { path: PathBuf, state: Zxid },
+    /// The files cannot rebuild a past state, for this reason.
+    NoState(String),
     /// There are snapshots, but none can be loaded.
     NoValidSnapshot {
         directory: PathBuf,
@@ -72,7 +74,7 @@ impl StorageError {
         match self {
             StorageError::Corrupt { .. } | StorageError::Missing { .. } | StorageError::NoValidSnapshot { .. } => true,
             StorageError::Io { source, .. } => Errno::from_io_error(source) == Some(Errno::IO),
-            StorageError::Unsupported { .. } | StorageError::Renamed { .. } => false,
+            StorageError::Unsupported { .. } | StorageError::Renamed { .. } | StorageError::NoState(_) => false,
         }
     }
 
@@ -132,6 +134,7 @@ impl fmt::Display for StorageError {
             StorageError::Renamed { path, state } => {
                 write!(f, "{} has the state after {state}, which is not that of its name", path.display())
             }
+            StorageError::NoState(why) => f.write_str(why),
             // Apache's words come first, because scripts look for them.
             StorageError::NoValidSnapshot { directory, found } => write!(
                 f,

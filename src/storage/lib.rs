@@ -13,6 +13,7 @@ pub mod open;
 pub mod readers;
 mod remedy;
 pub mod snapshot;
+pub mod timeline;
 
 #[cfg(test)]
 pub(crate) mod testing;

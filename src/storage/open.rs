@@ -9,19 +9,18 @@
 //! them. Apache's files remain until they are purged.
 
 mod apply;
-mod load;
+pub(crate) mod load;
 mod outline;
 mod records;
-mod skim;
 mod sources;
 #[cfg(test)]
 mod tests;
+mod verdict;
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::SystemTime;
 
-use ringkeeper_core::proto::standing::Trust;
 use ringkeeper_core::types::{ServerId, Zxid};
 use ringkeeper_core::zab::guard::{Evidence, Judgement};
 use ringkeeper_core::zab::history::Limits;
@@ -30,6 +29,7 @@ pub use self::load::{Recovery, RecoveryTimes};
 pub use self::outline::Outline;
 use self::records::Records;
 pub use self::sources::Sources;
+pub use self::verdict::{Flaw, Verdict};
 use crate::directory::{DataDirs, OPEN_SEGMENTS};
 use crate::error::StorageError;
 use crate::log::segments;
@@ -54,6 +54,8 @@ pub struct Options {
     pub ignores_digests: bool,
     /// Let [`Recovery::recent`] begin before the snapshot, as far as the log allows.
     pub reads_before_snapshot: bool,
+    /// Leave the tree empty. That needs the memory of one segment, and checks no digest of the log.
+    pub skips_tree: bool,
 }
 
 /// The server that starts.
@@ -72,10 +74,9 @@ pub enum Role {
 pub struct Plan {
     /// As far as it loads.
     pub state: Recovery,
+    pub verdict: Verdict,
     /// Why a start does not accept that state.
-    pub fault: Option<StorageError>,
-    /// Whether the state has all transactions of the files. With a fault, `snapshot.trust.empty` accepts it then.
-    pub is_whole: bool,
+    fault: Option<StorageError>,
     /// Why later snapshots were skipped.
     pub skipped: Vec<StorageError>,
     pub sources: Sources,
@@ -95,39 +96,35 @@ pub enum Outcome {
     Loads(Option<Box<Judgement>>),
 }
 
-/// Loads what a start would load, and changes nothing. Corrupt and missing files are no errors: see [`Plan::fault`].
+/// Loads what a start would load, and changes nothing. Corrupt and missing files are no errors: see [`Verdict`].
 pub fn inspect(dirs: &DataDirs, options: &Options) -> Result<Plan, StorageError> {
     inspect_watched(dirs, options, &mut |_, _| {})
 }
 
-/// Like [`inspect`]. Calls `watch` regularly with the snapshot that it reads, and the bytes that it has read of it.
-pub fn inspect_watched(
-    dirs: &DataDirs,
-    options: &Options,
-    watch: &mut dyn FnMut(&SnapshotFile, u64),
-) -> Result<Plan, StorageError> {
-    inspect_with(dirs, options, &mut |sources| load::load(dirs, sources, options, watch))
-}
+/// Is called regularly with the snapshot that is being read, and the bytes that were read of it.
+pub type Watch<'a> = dyn FnMut(&SnapshotFile, u64) + 'a;
 
-/// Like [`inspect`], for the tools that read only the log. The tree of the plan is empty, so nothing checks the digests
-/// or the content of the snapshot. `None` unless ringkeeper has used `dirs.snapshots` as its `dataDir`.
-pub fn inspect_without_tree(dirs: &DataDirs) -> Result<Option<Plan>, StorageError> {
-    let is_data_dir = snapshot_marker::is_noted(&dirs.snapshots) || dirs.snapshots.join(OPEN_SEGMENTS).exists();
-    is_data_dir.then(|| inspect_with(dirs, &Options::default(), &mut |sources| skim::skim(dirs, sources))).transpose()
-}
-
-type Loader<'a> = dyn FnMut(&mut Sources) -> Result<load::Attempt, StorageError> + 'a;
-
-fn inspect_with(dirs: &DataDirs, options: &Options, load: &mut Loader<'_>) -> Result<Plan, StorageError> {
+/// Like [`inspect`], with progress.
+pub fn inspect_watched(dirs: &DataDirs, options: &Options, watch: &mut Watch<'_>) -> Result<Plan, StorageError> {
     for _ in 1..if options.is_locked { 1 } else { ATTEMPTS_MAX } {
         let before = last_change(dirs);
-        match inspect_once(dirs, options, load) {
-            Ok(plan) if plan.is_whole && plan.shortfall().is_none() => return Ok(plan),
+        match inspect_once(dirs, options, watch) {
+            Ok(plan) if plan.verdict.at_least(Flaw::Doubted).is_none() => return Ok(plan),
             plan if last_change(dirs) == before => return plan,
             _ => {}
         }
     }
-    inspect_once(dirs, options, load)
+    inspect_once(dirs, options, watch)
+}
+
+/// Like [`inspect`], with [`Options::skips_tree`].
+pub fn inspect_without_tree(dirs: &DataDirs) -> Result<Plan, StorageError> {
+    inspect(dirs, &Options { skips_tree: true, ..Options::default() })
+}
+
+/// Whether ringkeeper has used this directory as its `dataDir`.
+pub fn is_data_dir(dir: &Path) -> bool {
+    snapshot_marker::is_noted(dir) || dir.join(OPEN_SEGMENTS).exists()
 }
 
 /// Inspects locked directories, and repairs what a crash has left. It judges nothing.
@@ -135,16 +132,17 @@ pub fn recover(dirs: &DataDirs, options: &Options) -> Result<Recovery, StorageEr
     inspect(dirs, &Options { is_locked: true, ..*options })?.repair()
 }
 
-fn inspect_once(dirs: &DataDirs, options: &Options, load: &mut Loader<'_>) -> Result<Plan, StorageError> {
+fn inspect_once(dirs: &DataDirs, options: &Options, watch: &mut Watch<'_>) -> Result<Plan, StorageError> {
     // These come first, so that they are never ahead of a running server's log.
     let records = Records::read(dirs)?;
+    let marked = snapshot_marker::noted(&dirs.snapshots).first().map(|noted| noted.zxid);
     let mut sources = Sources::find(dirs)?;
-    let load::Attempt { state, refusal, failure, skipped } = load(&mut sources)?;
-    let evidence = records.evidence(dirs, &sources, &state)?;
-    let is_whole = failure.is_none();
-    // An earlier state may come from the log alone, so the log's fault says more.
-    let fault = if options.until.is_some() { failure.or(refusal) } else { refusal.or(failure) };
-    Ok(Plan { state, fault, is_whole, skipped, sources, evidence, dirs: dirs.clone(), options: *options })
+    let attempt = load::load(dirs, &mut sources, options, watch)?;
+    let evidence = records.evidence(dirs, &sources, &attempt.state)?;
+    let verdict = Verdict::of(dirs, &sources, &attempt, &evidence, marked.filter(|_| sources.has_marker()))?;
+    let load::Attempt { state, refusal, failure, skipped } = attempt;
+    let fault = refusal.or(failure);
+    Ok(Plan { state, verdict, fault, skipped, sources, evidence, dirs: dirs.clone(), options: *options })
 }
 
 /// The time of the last write to the log, or to a directory.
@@ -165,39 +163,6 @@ impl Plan {
                 Ok(_) => Outcome::Loads(has_guard.then(|| Box::new(self.evidence.judge(id)))),
             },
         }
-    }
-
-    /// Why the state lacks something that its server may have acknowledged.
-    pub fn shortfall(&self) -> Option<String> {
-        if self.evidence.awaits_copy {
-            return Some("The server has lost its data, and waits for a copy from the leader".to_owned());
-        }
-        self.evidence.shortfall().or(self.gap().map(|path| format!("{} is missing", path.display())))
-    }
-
-    /// Whether the [shortfall](Plan::shortfall) is in the log, and not only in the small files.
-    pub fn lacks_end_of_log(&self) -> bool {
-        let Evidence { position, positions, missing_file, .. } = &self.evidence;
-        let lacks_segment = missing_file.as_ref().is_some_and(|file| segments::sequence_of(file.as_ref()).is_some());
-        self.is_whole && (position.zxid < positions.own.zxid || lacks_segment || self.gap().is_some())
-    }
-
-    /// A standalone server has no record of its segments.
-    fn gap(&self) -> Option<PathBuf> {
-        self.state.log.gap_at_end(&self.dirs.log).filter(|_| !self.evidence.has_joined)
-    }
-
-    /// The fault or the [doubt](Plan::doubt). With one, no tool may call the data complete.
-    pub fn objection(&self) -> Option<String> {
-        self.fault.as_ref().map(StorageError::without_remedy).or_else(|| self.doubt())
-    }
-
-    /// Why the member that owns the data would not vote with it, whatever the others have.
-    pub fn doubt(&self) -> Option<String> {
-        let evidence = Evidence { is_confirmed: false, ..self.evidence.clone() };
-        let Judgement { identity, why, .. } = evidence.judge(evidence.identity.owner.unwrap_or(ServerId::NOBODY));
-        let is_doubted = evidence.has_joined && !identity.trust.is_trusted() && identity.trust != Trust::New;
-        self.shortfall().or(why).or(is_doubted.then(|| format!("The data is in doubt ({})", identity.trust.word())))
     }
 
     pub fn evidence(&self) -> &Evidence {

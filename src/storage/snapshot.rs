@@ -280,6 +280,10 @@ pub struct Loaded {
     /// See [`Decoded::last_recorded`]. If it is later than the file's zxid, Apache took the snapshot during writes, and
     /// the log must go at least up to it.
     pub last_recorded: Option<Zxid>,
+    /// The digest of the znodes in the file.
+    pub digest: u64,
+    /// Whether the file records a digest, and so the end of the writes during it.
+    pub has_digest: bool,
     /// See [`Decoded::unknown_acls`].
     pub unknown_acls: usize,
 }
@@ -297,7 +301,7 @@ pub struct Loaded {
 pub(crate) fn load_newest(
     files: &mut [SnapshotFile],
     until: Option<Zxid>,
-    watch: &mut dyn FnMut(&SnapshotFile, u64),
+    load: &mut dyn FnMut(&SnapshotFile) -> Result<Loaded, StorageError>,
     skipped: &mut Vec<StorageError>,
 ) -> Result<Option<Loaded>, StorageError> {
     let is_early = |zxid: Zxid| until.is_none_or(|until| zxid <= until);
@@ -309,7 +313,7 @@ pub(crate) fn load_newest(
                 at += 1;
                 continue;
             }
-            Ok(None) => load_watched(file, |bytes| watch(file, bytes)),
+            Ok(None) => load(file),
             Err(error) => Err(error),
         };
         match loaded {
@@ -353,15 +357,22 @@ pub fn load(file: &SnapshotFile) -> Result<Loaded, StorageError> {
 }
 
 /// Like `load`. Calls `watch` regularly with the number of bytes read, after decompression.
-fn load_watched(file: &SnapshotFile, watch: impl FnMut(u64)) -> Result<Loaded, StorageError> {
+pub(crate) fn load_watched(file: &SnapshotFile, watch: impl FnMut(u64)) -> Result<Loaded, StorageError> {
     info!("Reading snapshot {}", file.path.display());
     let decoded = read(file, watch)?;
-    let Decoded { data_tree, last_recorded, unknown_acls, .. } = decoded;
+    let Decoded { data_tree, last_recorded, unknown_acls, digest } = decoded;
     let state = data_tree.tree().zxid();
     if state != file.zxid {
         return Err(StorageError::Renamed { path: file.path.clone(), state });
     }
-    Ok(Loaded { data_tree, file: file.clone(), last_recorded, unknown_acls })
+    Ok(Loaded {
+        digest: data_tree.tree().digest(),
+        has_digest: digest.is_some(),
+        data_tree,
+        file: file.clone(),
+        last_recorded,
+        unknown_acls,
+    })
 }
 
 fn read(file: &SnapshotFile, mut watch: impl FnMut(u64)) -> Result<Decoded, StorageError> {
@@ -435,7 +446,7 @@ mod tests {
     }
 
     fn newest(dir: &TempDir) -> Result<Option<Loaded>, StorageError> {
-        load_newest(&mut list_by_name(dir.path())?, None, &mut |_, _| {}, &mut Vec::new())
+        load_newest(&mut list_by_name(dir.path())?, None, &mut load, &mut Vec::new())
     }
 
     #[test]

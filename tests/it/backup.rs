@@ -143,6 +143,8 @@ fn each_state_since_the_first_backup_comes_back_in_a_running_server() {
     for (zxid, round) in zxids.iter().zip(1..) {
         tool(&["restore", "--at", &format!("{zxid:#x}"), "--server", &url, "--login-file", &login, backup], 0);
         assert_eq!(data(&server, "/a"), Some(format!("{round}.100").into_bytes()));
+        // The server keeps the log of only two restores.
+        copy(0);
     }
     // The server has continued from there, and so does the backup.
     server.client().call(&create("/after", None)).ok();
@@ -199,22 +201,23 @@ fn all_tools_understand_a_time_alike_and_a_restore_refuses_the_future() {
     assert!(program("ringkeeper-log", &["stats", "--until", "10", data_dir], 2).contains("--until '10' has no unit"));
 }
 
-/// A restore replaces the log, and the transactions since the last backup with it.
+/// A restore replaces the log, so the transactions since the last backup are only in `before-restore`.
 #[test]
-fn a_backup_names_transactions_that_a_restore_has_removed() {
+fn a_backup_has_the_transactions_that_a_restore_has_removed() {
     let server = Server::run(&format!("{ADMIN}admin.rateLimiterIntervalInMS=0\n"));
     let dir = Dir::new();
     let (backup, data_dir) = (&path_in(&dir, "backup"), &path_in(&server.dir, "data"));
     server.client().call(&create("/a", Some(b"saved"))).ok();
     tool(&["backup", "-o", backup, data_dir], 0);
-    server.client().call(&set("/a", Some(b"not saved"))).ok();
+    let late = format!("{:#x}", server.client().call(&set("/a", Some(b"not saved"))).zxid);
     let now = Timestamp::now().to_string();
     std::thread::sleep(Duration::from_millis(5));
     let url = format!("http://{}", admin_of(&server));
     tool(&["restore", "--server", &url, "--login-file", &login(&dir), backup], 0);
     server.client().call(&create("/b", None)).ok();
     let said = tool(&["backup", "-o", backup, data_dir], 0);
-    assert!(said.contains("The server does not have the transactions between"), "{said}");
+    assert!(said.contains("is a restored state"), "{said}");
+    assert!(tool(&["export", "--at", &late, backup], 0).contains("not saved"));
     let new = dir.path().join("new").display().to_string();
     let said = tool(&["restore", "--at", &now, "-o", &new, backup], 2);
     assert!(said.contains("are missing, so the state at that time is unknown"), "{said}");

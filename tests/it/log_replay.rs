@@ -84,7 +84,7 @@ fn a_corrupt_or_incomplete_log_is_refused_before_any_write() {
     fs::remove_file(&files[2]).unwrap();
     assert!(refusal().contains("the log is corrupt or incomplete"));
     files[..2].iter().for_each(|file| fs::remove_file(file).unwrap());
-    assert!(refusal().contains("the log is incomplete: it begins after"));
+    assert!(refusal().contains("incomplete: The log begins after"));
     files[3..].iter().for_each(|file| fs::remove_file(file).unwrap());
     assert!(refusal().contains("a dataLogDir with --log"));
     assert_eq!(znodes(&target.address()), before);

@@ -9,6 +9,8 @@ use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::*;
 use serde_json::{Value, json};
 
+use crate::tools::{run, snapshot_tool, text};
+
 fn recover(arguments: &[impl AsRef<OsStr>]) -> String {
     let done = program().arg("recover").args(arguments).output().expect("it can be run");
     assert!(done.status.success(), "{done:?}");
@@ -125,6 +127,51 @@ fn the_tools_name_a_missing_segment_of_a_standalone_server() {
 }
 
 #[test]
+fn no_program_calls_the_data_of_a_standalone_server_complete_without_its_log() {
+    let mut server = Server::new("");
+    let [data, log, other, new] = ["data", "log", "other", "new"].map(|name| server.dir.path().join(name));
+    server.configure(&format!("dataLogDir={}\n", log.display()));
+    server.start();
+    server.client().call(&create("/late", None)).ok();
+    let files = wait_for("a spare", || segments::list(&log.join("version-2")).ok().filter(|files| files.len() > 1));
+    server.kill();
+    let config = server.config_path();
+    let ask = || {
+        let code = |words: &[&str]| run(snapshot_tool(&[words, &[text(&data)]].concat())).code.unwrap();
+        let codes =
+            [code(&["backup", "-o", text(Dir::new().path())]), code(&["export"]), code(&["restore", "-o", text(&new)])];
+        (codes, std::fs::remove_dir_all(&new).is_ok(), recover(&[&config]).contains("Loses nothing"))
+    };
+    assert_eq!(ask(), ([0, 0, 0], true, true));
+    let moved = std::fs::read_to_string(&config).unwrap().replace(text(&log), text(&other));
+    assert!(recover(&[server.dir.write("moved.cfg", &moved)]).contains("a start does not accept it"));
+    std::fs::remove_file(&files[0].1).unwrap();
+    assert_eq!(ask(), ([1, 1, 2], false, false));
+    segments::list(&log.join("version-2")).unwrap().iter().for_each(|(_, path)| std::fs::remove_file(path).unwrap());
+    assert_eq!(ask(), ([1, 1, 2], false, false));
+}
+
+#[test]
+fn no_start_is_advised_with_a_corrupt_epoch() {
+    let server = &with_snapshot_and_log().servers[0];
+    std::fs::write(server.log_dir().join("currentEpoch"), "x").unwrap();
+    let report = recover(&[server.config_path()]);
+    assert!(report.contains("is not a valid epoch") && !report.contains("Start the server"), "{report}");
+}
+
+#[test]
+fn a_truncation_that_is_trimmed_to_its_tail_is_no_fault() {
+    let (dir, golden) = (Dir::new(), repository().join("tests/golden/kept-1/version-2"));
+    assert!(isolated_command("cp").arg("-r").arg(golden).arg(dir.path()).status().unwrap().success());
+    let kept = dir.path().join("version-2/older-history.1");
+    let tail = segments::last_used(&kept).unwrap().unwrap();
+    let files = std::fs::read_dir(kept).unwrap().map(|entry| entry.unwrap().path());
+    files.filter(|file| *file != tail && !file.ends_with("kept.json")).for_each(|it| std::fs::remove_file(it).unwrap());
+    let report = recover(&[dir.path()]);
+    assert!(report.contains("1 transaction of [2], perhaps uncommitted") && !report.contains("broken"), "{report}");
+}
+
+#[test]
 fn the_steps_choose_a_foreign_volume_and_then_the_kept_history() {
     let [mut other, mut ensemble] = ["/theirs", "/ours"].map(|znode| {
         let ensemble = Ensemble::run(3, 0, "");
@@ -139,7 +186,9 @@ fn the_steps_choose_a_foreign_volume_and_then_the_kept_history() {
     assert!(compare(&ensemble).contains("    empty\n"));
     std::fs::rename(other.servers[2].log_dir(), ensemble.servers[2].log_dir()).expect("it can be moved");
     let text = compare(&ensemble);
-    for expected in ["[1] [2] belong together", "[3] has nothing in common", "Loses all of [3]", "Loses all of [1]"] {
+    for expected in
+        ["[1] [2] have a common origin", "[3] has nothing in common", "Loses all of [3]", "Loses all of [1]"]
+    {
         assert!(text.contains(expected), "{text}");
     }
     choose(&mut ensemble, "/theirs");
@@ -185,7 +234,9 @@ fn a_member_that_has_missed_a_restore_is_not_the_newest() {
 fn a_released_kept_history_and_its_summary_stay_readable() {
     for source in ["version-2", "summary.json"] {
         let text = recover(&[repository().join("tests/golden/kept-1").join(source)]);
-        for expected in ["kept after a truncation", "[1] [2] belong together", "Loses at least 1 transaction of [2]"] {
+        for expected in
+            ["kept after a truncation", "[1] [2] have a common origin", "Loses at least 1 transaction of [2]"]
+        {
             assert!(text.contains(expected), "{text}");
         }
     }

@@ -885,8 +885,9 @@ fn a_state_of_any_time_that_the_log_has_can_be_had() {
     let beyond = run(snapshot_tool(&["at", "0xffff", text(&log)]));
     assert_eq!((beyond.code, beyond.err.contains("the log ends at")), (Some(2), true), "{}", beyond.err);
     fs::remove_file(&segments(&log)[0]).unwrap();
+    let oldest = format!("The oldest state is {}", newest.zxid);
     let missing = run(snapshot_tool(&["at", "200", text(&log)]));
-    assert_eq!((missing.code, missing.err.contains("01 is missing: ")), (Some(2), true), "{}", missing.err);
+    assert_eq!((missing.code, missing.err.contains(&oldest)), (Some(2), true), "{}", missing.err);
     let earlier = run(snapshot_tool(&["at", "2", text(&log)]));
-    assert_eq!((earlier.code, earlier.err.contains("01 is missing: ")), (Some(2), true), "{}", earlier.err);
+    assert_eq!((earlier.code, earlier.err.contains(&oldest)), (Some(2), true), "{}", earlier.err);
 }

@@ -10,7 +10,7 @@ use ringkeeper_core::tree::{DataTree, Meta, Owner};
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::apache::apache_history::{self, History};
 use ringkeeper_storage::directory::DataDirs;
-use ringkeeper_storage::log::replay::Replay;
+use ringkeeper_storage::log::replay::{Continuity, Replay};
 use ringkeeper_storage::open::{self, Options};
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 
@@ -124,7 +124,7 @@ fn taking_over_reads_the_newest_snapshot_and_the_later_log() {
         let mut replay = Replay::on(loaded.data_tree);
         let report = apache_history::replay(&dir, &mut replay, |_, _| Ok(())).unwrap();
         assert_eq!(report.applied, (replay.last().0 - 0x3b) as u64);
-        assert_eq!((report.diverged_at, report.is_torn, report.skipped), (None, false, 0));
+        assert_eq!((replay.continuity, report.is_torn, report.skipped), (Continuity::Proven, false, 0));
         assert_eq!(dump(&replay.data_tree), fs::read_to_string(dir.join("dump.txt")).unwrap(), "{version}");
     }
 }

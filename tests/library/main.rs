@@ -8,3 +8,4 @@ mod kerberos_names;
 mod links;
 mod script;
 mod tidy;
+mod timeline;

@@ -7,10 +7,11 @@ use std::hash::{BuildHasher as _, RandomState};
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::apache::apache_guard;
 use ringkeeper_storage::apache::convert::{self, ApacheLogsWriter, NativeLogWriter, Step, WrittenLog};
+use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::fs::files;
 use ringkeeper_storage::history::fork;
-use ringkeeper_storage::readers::{Entry, directory, find_logs};
+use ringkeeper_storage::readers::{Entry, find_logs};
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::progress::Progress;
 use ringkeeper_tools::offline::{Verdict, say};
@@ -19,7 +20,8 @@ use crate::omissions::Omissions;
 use crate::options::{ConvertOptions, FilterOptions, Format};
 
 pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
-    let files = find_logs(&options.path)?;
+    let log = DataDirs::at(&options.path, None).log;
+    let files = find_logs(&log)?;
     fork::refuse(&files)?;
     let is_file =
         options.to == Format::Apache && files.len() == 1 && !options.output.is_dir() && options.path.is_file();
@@ -77,7 +79,7 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
     if written.is_empty() {
         return Err("there are no transactions to write".into());
     }
-    let is_in_place = directory(&options.path).canonicalize().ok() == dir.canonicalize().ok();
+    let is_in_place = log.canonicalize().ok() == dir.canonicalize().ok();
     if options.to == Format::Apache && is_in_place && options.until.is_none() {
         apache_guard::remove(dir)?;
     }

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ringkeeper_core::types::Zxid;
+use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::fs::files;
 use ringkeeper_storage::readers::{LogFile, LogReader, find_logs};
 use ringkeeper_tools::offline::Verdict;
@@ -23,10 +24,10 @@ const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 /// Prints all existing transactions, then new ones, until the process is interrupted or the reader closes the output.
 /// Continues after a gap in the files. It is an error if the server overtakes the reader.
 pub fn run(path: &Path, filter: &FilterOptions, printer: &mut Printer<'_>) -> Result<Verdict, Box<dyn Error>> {
+    let (omissions, path) = (Omissions::new(path, filter), &*DataDirs::at(path, None).log);
     // If `path` is a file, continues with later files of its directory.
     let dir = if path.is_dir() { path } else { files::parent(path) };
     let mut files: VecDeque<LogFile> = find_logs(path)?.into();
-    let omissions = Omissions::new(path, filter);
     let mut follower = Follower { printer, omissions, current: None, last: Zxid::ZERO, gaps: 0 };
     let mut searched: Option<Instant> = None;
     while !follower.printer.out.is_closed() {

@@ -2,6 +2,7 @@
 
 mod apache;
 mod convert;
+mod coverage;
 mod dump;
 mod filter;
 mod follow;
@@ -17,14 +18,11 @@ mod verify;
 
 use std::error::Error;
 use std::process::ExitCode;
-use std::slice;
 
 use options::{Command, DumpOptions, Options, StatsOptions};
 use ringkeeper_common::arguments;
 use ringkeeper_storage::apache::{apache_guard, apache_log};
-use ringkeeper_storage::directory::noted_log_dir;
 use ringkeeper_storage::fs::files;
-use ringkeeper_storage::readers::{directory, find_logs};
 use ringkeeper_tools::offline::{Verdict, word};
 
 /// Runs the program.
@@ -55,41 +53,15 @@ fn skip_apache_guard(command: &mut Command) -> Result<(), String> {
     Ok(())
 }
 
-/// Replaces a `dataDir` without a log by the `dataLogDir` that the server has noted there. Not for `repair`: in a copy
-/// of a `dataDir`, the note leads to the log of the original server.
-fn find_data_log_dir(command: &mut Command) {
-    let (paths, mut snapshots) = match command {
-        Command::Dump(options) => (&mut options.paths[..], None),
-        Command::Stats(options) => (&mut options.paths[..], None),
-        Command::Verify(options) => (&mut options.paths[..], Some(&mut options.snapshots)),
-        Command::Repair(_) => return,
-        Command::Convert(options) => (slice::from_mut(&mut options.path), None),
-    };
-    let is_only = paths.len() == 1;
-    for path in paths.iter_mut().filter(|path| path.is_dir()) {
-        if find_logs(path).is_err()
-            && let Some(noted) = noted_log_dir(&directory(path))
-        {
-            eprintln!("The log of {} is in {}", path.display(), noted.display());
-            let data_dir = std::mem::replace(path, noted);
-            if let Some(snapshots) = snapshots.as_deref_mut().filter(|_| is_only) {
-                snapshots.get_or_insert(data_dir);
-            }
-        }
-    }
-}
-
 fn run(options: &mut Options) -> Result<Verdict, Box<dyn Error>> {
     skip_apache_guard(&mut options.command)?;
-    let named = if let Command::Dump(options) = &options.command { options.paths.clone() } else { Vec::new() };
-    find_data_log_dir(&mut options.command);
     if let Command::Dump(DumpOptions { filter, .. }) | Command::Stats(StatsOptions { filter, .. }) =
         &mut options.command
     {
         filter.parse_times()?;
     }
     match &options.command {
-        Command::Dump(options) => dump::run(options, &named),
+        Command::Dump(options) => dump::run(options),
         Command::Verify(options) => verify::run(options),
         Command::Stats(options) => stats::run(options),
         Command::Repair(options) => repair::run(options),

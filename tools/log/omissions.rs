@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::apache::apache_log;
+use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::fs::files;
-use ringkeeper_storage::readers::directory;
 use ringkeeper_storage::snapshot;
-use ringkeeper_tools::offline::coverage::{Coverage, Gap, Point};
+use ringkeeper_tools::offline::times::Point;
 use ringkeeper_tools::offline::{Verdict, word};
 
+use crate::coverage::{Coverage, Gap};
 use crate::options::FilterOptions;
 
 /// What was read of one log: a directory, or some files of it.
@@ -40,8 +41,8 @@ impl Omissions<'_> {
     /// `path` is the directory, or one of the files.
     pub fn new<'a>(path: &Path, filter: &'a FilterOptions) -> Omissions<'a> {
         let is_whole_dir = path.is_dir();
-        let dir = if is_whole_dir { directory(path) } else { files::parent(path).to_owned() };
-        let snapshots = snapshot::list_by_name(&dir).unwrap_or_default();
+        let dirs = if is_whole_dir { DataDirs::at(path, None) } else { DataDirs::same(files::parent(path)) };
+        let (snapshots, dir) = (snapshot::list_by_name(&dirs.snapshots).unwrap_or_default(), dirs.log);
         let coverage = Coverage::new(snapshots.iter().map(|file| file.zxid));
         let reached = snapshots.iter().map(|file| file.zxid).find(|zxid| zxid.counter() > 0).unwrap_or_default();
         Omissions { filter, dir, is_whole_dir, reached, coverage, rest: None }
@@ -69,6 +70,10 @@ impl Omissions<'_> {
     pub fn report_gaps(&self) -> Verdict {
         let gaps = self.gaps();
         gaps.iter().for_each(|gap| self.say(gap));
+        let is_wanted = |point: &&Point| gaps.is_empty() && self.wants_before(**point);
+        if let Some(point) = self.coverage.unproven.iter().find(is_wanted) {
+            self.say(format_args!("this log cannot show whether transactions are missing before the epoch of {point}"));
+        }
         if gaps.is_empty() { Verdict::Fine } else { Verdict::Found }
     }
 
@@ -117,7 +122,8 @@ impl Omissions<'_> {
             }
             None if self.is_whole_dir && self.reached > last.zxid && self.wants_after(last) => {
                 self.say(format_args!("the log ends with {last}, before the snapshot of {}", self.reached));
-                return false;
+                // A restored state is no transaction.
+                return self.reached.counter() != u32::MAX;
             }
             _ => return false,
         }

@@ -8,9 +8,9 @@ use std::path::Path;
 use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_storage::readers::{Break, Entry, Item, LogReader};
 use ringkeeper_tools::offline::Verdict;
-use ringkeeper_tools::offline::coverage::Coverage;
 use ringkeeper_tools::offline::output::{DATA_BYTES, Out};
 
+use crate::coverage::Coverage;
 use crate::logged::Logged;
 use crate::options::DumpOptions;
 use crate::reading::OpenLog;
@@ -35,7 +35,7 @@ impl Printer<'_> {
 
     /// Breaks when the reader of the output has closed it.
     pub fn file(&mut self, log: OpenLog<'_>) -> Result<ControlFlow<()>, Box<dyn Error>> {
-        let OpenLog { file, mut reader, coverage, progress } = log;
+        let OpenLog { file, mut reader, through, coverage, progress } = log;
         if let (true, LogReader::Apache(reader)) = (self.options.apache, &reader) {
             let (dbid, version) = (reader.dbid, reader.version);
             self.out
@@ -46,6 +46,7 @@ impl Printer<'_> {
         let mut transactions = 0u64;
         loop {
             match reader.read()? {
+                Item::Txn(entry) if entry.zxid > through => break,
                 Item::Txn(entry) => {
                     coverage.add(&entry);
                     self.entry(&file.path, &entry)?;

@@ -3,15 +3,18 @@
 use std::error::Error;
 use std::fs;
 use std::ops::ControlFlow;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use ringkeeper_core::types::Zxid;
+use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::log::segments;
 use ringkeeper_storage::readers::{FileKind, Item, LogFile, LogReader, find_logs};
+use ringkeeper_storage::timeline::{END, Timeline};
 use ringkeeper_tools::offline::Verdict;
-use ringkeeper_tools::offline::coverage::Coverage;
 use ringkeeper_tools::offline::progress::Progress;
 
+use crate::coverage::Coverage;
 use crate::omissions::{Omissions, Rest};
 use crate::options::FilterOptions;
 
@@ -19,6 +22,8 @@ use crate::options::FilterOptions;
 pub struct OpenLog<'a> {
     pub file: &'a LogFile,
     pub reader: LogReader,
+    /// Later transactions of the file do not count.
+    pub through: Zxid,
     pub coverage: &'a mut Coverage,
     pub progress: &'a mut Progress,
 }
@@ -33,7 +38,8 @@ pub fn each_file(
 ) -> Result<Verdict, Box<dyn Error>> {
     let mut verdict = Verdict::Fine;
     for paths in paths.chunk_by(|one, next| !one.is_dir() && !next.is_dir() && one.parent() == next.parent()) {
-        let files = paths.iter().map(|path| find_logs(path)).collect::<Result<Vec<_>, _>>()?.concat();
+        let files = paths.iter().map(|path| logs_at(path)).collect::<Result<Vec<_>, _>>()?.concat();
+        let (files, ends): (Vec<_>, Vec<_>) = files.into_iter().unzip();
         let mut omissions = Omissions::new(&paths[0], filter);
         let size = |file: &LogFile| fs::metadata(&file.path).map_or(0, |metadata| metadata.len());
         let mut progress = Progress::new(files.iter().map(size).sum(), hides_progress);
@@ -52,7 +58,7 @@ pub fn each_file(
                 if let Some(reader) = reader {
                     omissions.coverage.begin_file(file);
                     let (coverage, progress) = (&mut omissions.coverage, &mut progress);
-                    if read(OpenLog { file, reader, coverage, progress })?.is_break() {
+                    if read(OpenLog { file, reader, through: ends[i], coverage, progress })?.is_break() {
                         return Ok(verdict.max(omissions.report_gaps()));
                     }
                 }
@@ -68,6 +74,16 @@ pub fn each_file(
         verdict = verdict.max(omissions.report());
     }
     Ok(verdict)
+}
+
+/// The logs at a path, after those of the histories that it continues. Each has the last zxid that counts.
+fn logs_at(path: &Path) -> Result<Vec<(LogFile, Zxid)>, StorageError> {
+    let dirs = DataDirs::at(path, None);
+    // A single file, or a directory with two histories, has no timeline.
+    let timeline = Timeline::open(&dirs).ok();
+    let older = timeline.iter().flat_map(Timeline::logs).filter(|(_, through)| *through < END);
+    let present = find_logs(&dirs.log)?.into_iter().map(|file| (file, END));
+    Ok(older.map(|(file, through)| (file.clone(), through)).chain(present).collect())
 }
 
 /// Opens a segment that had no link, which may be corrupt. Yields nothing that a running server has written since.

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::history::fork;
-use ringkeeper_storage::open::{self, Outline};
+use ringkeeper_storage::open::{self, Flaw, Outline};
 use ringkeeper_storage::readers::{FileKind, FileSurvey, Finding, Severity, Survey, SurveyEnd, directory, find_logs};
 use ringkeeper_storage::snapshot;
 use ringkeeper_tools::counted::counted;
@@ -22,7 +22,9 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
     let mut out = Out::stdout();
     let mut verdict = Verdict::Fine;
     for path in &options.paths {
-        let dirs = DataDirs { snapshots: directory(options.snapshots.as_ref().unwrap_or(path)), log: directory(path) };
+        let mut dirs = DataDirs::at(path, None);
+        let path = if dirs.log == dirs.snapshots { path } else { &dirs.log };
+        dirs.snapshots = options.snapshots.as_deref().map_or(dirs.snapshots, directory);
         let files = find_logs(path)?;
         let bytes: u64 = files.iter().map(|file| fs::metadata(&file.path).map_or(0, |metadata| metadata.len())).sum();
         let mut progress = Progress::new(bytes, false);
@@ -48,17 +50,6 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
             if end.is_corrupt || may_have_gap {
                 end = check_as_a_start(path, &dirs, end)?;
             }
-            if !end.is_corrupt
-                && let Ok(Some(plan)) = open::inspect_without_tree(&dirs)
-                && let Some(why) = plan.objection()
-            {
-                let (severity, what) = match plan.shortfall().filter(|_| plan.lacks_end_of_log()) {
-                    Some(shortfall) => (Severity::Corruption, shortfall),
-                    None => (Severity::Note, format!("the log is intact, but a server does not trust the data: {why}")),
-                };
-                end.findings.push(Finding { path: path.clone(), offset: 0, severity, what });
-                end.is_corrupt = severity == Severity::Corruption;
-            }
         }
         if let Some(fork) = fork::find_among(&files)? {
             let parts = files.iter().rfind(|file| file.sequence.is_none() && file.after < fork.first);
@@ -66,6 +57,18 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
             let what = format!("{fork}; a server that starts here uses the newer one");
             end.findings.push(Finding { path, offset: 0, severity: Severity::Corruption, what });
             end.is_corrupt = true;
+        }
+        if !end.is_corrupt
+            && open::is_data_dir(&dirs.snapshots)
+            && let Ok(plan) = open::inspect_without_tree(&dirs)
+            && let Some(why) = plan.verdict.at_least(Flaw::Blocked)
+        {
+            let (severity, what) = match plan.verdict.get(Flaw::Truncated) == Some(why) {
+                true => (Severity::Corruption, why.to_owned()),
+                false => (Severity::Note, format!("the log is intact, but a server does not trust the data: {why}")),
+            };
+            end.findings.push(Finding { path: path.clone(), offset: 0, severity, what });
+            end.is_corrupt = severity == Severity::Corruption;
         }
         for finding in &end.findings {
             if options.json {

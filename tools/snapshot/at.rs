@@ -14,12 +14,12 @@ use crate::moment::Purpose;
 use crate::options::AtOptions;
 
 pub fn run(options: &AtOptions) -> Result<Verdict, Box<dyn Error>> {
-    let data_tree = options.at.state(&options.directory, options.log.as_deref(), Purpose::Inspect)?;
+    let (data_tree, verdict) = options.at.state(&options.directory, options.log.as_deref(), Purpose::Inspect)?;
     if let Some(output) = &options.output {
         fs::create_dir_all(output).map_err(|error| format!("cannot create {}: {error}", output.display()))?;
         let written = snapshot::write(output, &SnapshotSource::of(&data_tree, true), |_| {})?;
         say(format_args!("{}: {} bytes", written.path.display(), written.bytes));
-        return Ok(Verdict::Fine);
+        return Ok(verdict);
     }
     let mut out = Out::stdout();
     for (session, timeout_ms) in data_tree.sessions() {
@@ -38,7 +38,7 @@ pub fn run(options: &AtOptions) -> Result<Verdict, Box<dyn Error>> {
         line.put(&mut out, options.data, options.json)?;
     }
     out.flush()?;
-    Ok(Verdict::Fine)
+    Ok(verdict)
 }
 
 /// All znodes, each before its children, and siblings by name, so that two outputs can be compared. The path of the

@@ -1,9 +1,9 @@
-//! `backup`: copies a server's data, so that every state since the first copy can be restored.
+//! `backup`: copies the states that a server's files can rebuild, and that the backup lacks.
 //!
 //! ```text
-//! BACKUP/snapshot.<zxid>    the newest snapshot at the time of each backup, as the server wrote it
-//! BACKUP/log.<zxid>         the transactions since the previous backup, in Apache's format. The first log begins with
-//!                           the last transaction of the snapshot
+//! BACKUP/snapshot.<zxid>    the first state of each range, and the last state if the server has taken a snapshot
+//! BACKUP/log.<zxid>         the transactions, in Apache's format
+//! BACKUP/copying/           the files of this run, until they are checked
 //! ```
 //!
 //! Both servers can start on such a directory. `at`, `restore` and `export` can read it.
@@ -11,217 +11,221 @@
 use std::error::Error;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
 
+use ringkeeper_core::tree::DataTree;
+use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::apache::convert::{self, ApacheLogsWriter, Step, WrittenLog};
+use ringkeeper_storage::apache::convert::{ApacheLogsWriter, WrittenLog};
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::fs::files;
-use ringkeeper_storage::history::fork::{self, Side};
-use ringkeeper_storage::open::{Sources, inspect_without_tree};
-use ringkeeper_storage::readers::{LogFile, directory, find_logs};
-use ringkeeper_storage::snapshot::{self, SnapshotFile};
+use ringkeeper_storage::open::{Flaw, Plan};
+use ringkeeper_storage::readers::{Survey, find_logs, window_begin};
+use ringkeeper_storage::snapshot;
+use ringkeeper_storage::snapshot::compression::Compression;
+use ringkeeper_storage::timeline::{END, PointInTime, Range, Step, Timeline};
 use ringkeeper_tools::counted::counted;
-use ringkeeper_tools::offline::{Verdict, say};
+use ringkeeper_tools::offline::{Verdict, progress, say};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::options::BackupOptions;
-use crate::state::{PointInTime, inspect, logs_of, state, wanted};
 
-/// A running server may recycle a log file or delete a snapshot during the copy, which then starts again.
-const ATTEMPTS: usize = 3;
-/// Prefix of an unfinished copy of a snapshot.
-const UNFINISHED: &str = "copying-";
+/// In this time, a server that has just started or replaced its data prepares its segments.
+const SETTLE_PAUSE: Duration = Duration::from_secs(2);
+const NEW_DIRECTORY: &str = "Nothing was changed. After a restore, or for other data, back up to a new directory";
 
 pub fn run(options: &BackupOptions) -> Result<Verdict, Box<dyn Error>> {
-    let BackupOptions { directory: source, log, output } = options;
+    let (dirs, output) = (DataDirs::at(&options.directory, options.log.as_deref()), &options.output);
     if output.join("version-2").exists() {
         return Err(format!("{} has the data of a server: choose another directory", output.display()).into());
     }
-    fs::create_dir_all(output).map_err(|error| format!("cannot create {}: {error}", output.display()))?;
-    let lock = File::open(output).map_err(|error| format!("cannot open {}: {error}", output.display()))?;
-    flock(&lock, FlockOperation::NonBlockingLockExclusive)
-        .map_err(|_| format!("{} is in use by another backup, or by a server", output.display()))?;
-    let has_data = directory(source).join("version-2").exists()
-        || !snapshot::list_by_name(&directory(source))?.is_empty()
-        || Sources::find(&DataDirs::at(source, log.as_deref())).is_ok_and(|it| !it.snapshots.is_empty())
-        || logs_of(source, log.as_deref()).is_ok();
-    if !has_data {
-        let why = "it has no snapshots and no log of a server. Name its dataDir";
-        return Err(format!("{} is no data directory: {why}", source.display()).into());
+    let mut source = Timeline::open(&dirs)?;
+    let mut staging = Staging::create(output)?;
+    let (end, known) = last_common_state(&source, output)?.unzip();
+    let mut plan = source.plan(&mut progress::of_snapshot())?;
+    if plan.verdict.get(Flaw::Suspect).or(plan.verdict.get(Flaw::Truncated)).is_some() {
+        drop(plan);
+        thread::sleep(SETTLE_PAUSE);
+        source = Timeline::open(&dirs)?;
+        plan = source.plan(&mut progress::of_snapshot())?;
     }
-    let mut attempt = 1;
-    let copied = loop {
-        match copy(source, log.as_deref(), output, attempt == ATTEMPTS) {
-            Err(error) if attempt < ATTEMPTS => eprintln!("{error}; trying again"),
-            copied => break copied?,
-        }
-        attempt += 1;
+    let ranges = staging.copy(&source, &plan, end, known)?;
+    let Some(last) = ranges.last().map(|range| range.last) else {
+        let other = format!("the server's data ends at {}, and does not continue the backup", plan.state.last());
+        return Err(format!("{}. {NEW_DIRECTORY}", plan.verdict.at_least(Flaw::Suspect).unwrap_or(&other)).into());
     };
-    // Read the backup like a restore, and compare.
-    let found = state(output, None, PointInTime::Last)?;
-    let there = inspect(source, log.as_deref(), PointInTime::After(found.tree().zxid()))?;
-    if found.tree().digest() != there.state.data_tree.tree().digest() {
-        return Err(format!(
-            "{} has another state at {} than {}: start a backup in a new directory",
-            output.display(),
-            found.tree().zxid(),
-            source.display()
-        )
-        .into());
-    }
-    for path in &copied.snapshots {
-        say(format_args!("{}: new", path.display()));
-    }
-    for WrittenLog { path, first, last, transactions } in &copied.logs {
-        say(format_args!("{}: {}, {first} to {last}", path.display(), counted(*transactions, "transaction")));
-    }
-    if let Some(why) = there.objection() {
-        let (last, output) = (found.tree().zxid(), output.display());
+    staging.commit()?;
+    let wanted = end.or(window_begin(&dirs).map(|(zxid, _)| zxid)).unwrap_or_default();
+    let verdict = report_gaps(&ranges, end, wanted);
+    if let Some(why) = plan.verdict.at_least(Flaw::Suspect) {
+        let output = output.display();
         eprintln!("{why}. So {output} may be incomplete: it ends with {last}. In an ensemble, back up another member");
         return Ok(Verdict::Found);
     }
-    // Only ringkeeper notes its dataLogDir.
-    if log.is_none() && logs_of(source, None).is_err() && inspect_without_tree(&DataDirs::at(source, None))?.is_none() {
-        let (source, last) = (source.display(), found.tree().zxid());
-        eprintln!("{source} has no log, so the backup lacks any write after {last}. Name the dataLogDir with --log");
-        return Ok(Verdict::Found);
-    }
-    say(format_args!(
-        "{}: checked, up to {}, {}",
-        output.display(),
-        found.tree().zxid(),
-        counted(found.tree().node_count(), "znode")
-    ));
-    Ok(if copied.has_gap { Verdict::Found } else { Verdict::Fine })
+    plan.verdict.get(Flaw::Unproven).inspect(|why| eprintln!("{why}"));
+    let znodes = counted(plan.state.data_tree.tree().node_count(), "znode");
+    say(format_args!("{}: checked, up to {last}, {znodes}", output.display()));
+    Ok(verdict)
 }
 
-#[derive(Default)]
-struct Copied {
-    snapshots: Vec<PathBuf>,
-    logs: Vec<WrittenLog>,
-    /// Some states since the last backup cannot be restored.
-    has_gap: bool,
-}
-
-/// `passes_corruption`: if the log is damaged, continue with the next snapshot that the server can start from. Before
-/// that, the reason may be a file that the server recycled during the copy.
-fn copy(source: &Path, log: Option<&Path>, output: &Path, skips_corruption: bool) -> Result<Copied, Box<dyn Error>> {
-    let sources = Sources::find(&DataDirs::at(source, log))?;
-    let mut logs = match logs_of(source, log) {
-        Err(StorageError::Unsupported { .. }) => Vec::new(),
-        logs => logs?,
-    };
-    fork::refuse(&logs)?;
-    logs.retain(|_| sources.has_log(Side::Native));
-    let mut copied = Copied::default();
-    let there = snapshot::complete(sources.snapshots);
-    let Some(newest) = there.first() else {
-        return Err(format!(
-            "there is no snapshot in {}: the server writes one soon after its start",
-            source.display()
-        )
-        .into());
-    };
-    // A restored state is in no log, so the transactions after it need its snapshot.
-    let has = snapshot::list(output)?.first().map_or(newest.zxid, |last| last.zxid);
-    let restored = there[1..].iter().filter(|file| file.zxid > has && file.zxid.counter() == u32::MAX);
-    for file in restored.chain([newest]) {
-        copied.snapshots.extend(copy_snapshot(file, output)?);
-    }
-    let oldest = oldest(output)?;
-    let logged = last_logged(output)?;
-    let mut have = match logged {
-        Some(last) => last.max(oldest),
-        // The last transaction of the snapshot tells since when its state holds. A restore as of a time needs that.
-        None => Zxid((oldest.0 - 1).max(0)),
-    };
-    let missed = |from: Zxid, to: Zxid| {
-        eprintln!(
-            "The server does not have the transactions between {from} and {to} any more. The states between them cannot \
-             be restored. Make backups more often, and before each restore"
-        );
-    };
-    // A segment names the transaction before its first one. Without that, a gap before a new epoch would not show.
-    let first = wanted(&logs, have, Zxid(i64::MAX)).first().cloned();
-    if let Some(begin) = first.filter(|file| file.sequence.is_some()).map(|file| file.after)
-        && logged.is_some()
-        && begin > have
-    {
-        let later: Vec<&SnapshotFile> = there.iter().filter(|file| file.zxid >= begin).collect();
-        for file in &later {
-            copied.snapshots.extend(copy_snapshot(file, output)?);
-        }
-        // Later transactions belong to this snapshot.
-        let base = later.last().map_or(newest.zxid, |oldest| oldest.zxid);
-        missed(have, base);
-        // A restore removes the log on purpose.
-        (have, copied.has_gap) = (base, begin.counter() != u32::MAX);
-    }
-    let begin = have;
-    loop {
-        let mut writer = ApacheLogsWriter::new(output);
-        let read = convert::each(&wanted(&logs, have, Zxid(i64::MAX)), have, |_, step| match step {
-            Step::Txn(entry) => writer.append(entry.zxid, &entry.payload),
-            Step::FileEnds(_) => Ok(()),
-        });
-        let error = match read {
-            Err(error) if skips_corruption && error.is_corruption() => error,
-            read => {
-                read?;
-                copied.logs.extend(writer.finish()?);
-                break;
-            }
-        };
-        let written = writer.finish()?;
-        let last = written.last().map_or(have, |written| written.last);
-        let Some(next) = there.iter().rfind(|file| file.zxid > last) else { return Err(error.into()) };
-        eprintln!("{error}. The states between {last} and {} cannot be restored", next.zxid);
-        copied.logs.extend(written);
-        copied.snapshots.extend(copy_snapshot(next, output)?);
-        (have, copied.has_gap) = (next.zxid, true);
-    }
-    if let Some(WrittenLog { first, .. }) = copied.logs.first()
-        && logged.is_some()
-        && have == begin
-        && !first.follows(have)
-    {
-        missed(have, *first);
-        copied.has_gap = true;
-    }
-    File::open(output)?.sync_all()?;
-    Ok(copied)
-}
-
-/// Copies a snapshot of the server. Returns its new path, or `None` if the backup already has it.
-fn copy_snapshot(file: &SnapshotFile, output: &Path) -> Result<Option<PathBuf>, Box<dyn Error>> {
-    let target = output.join(snapshot::file_name(file.zxid) + file.compression.suffix());
-    if target.exists() {
+/// The end of the backup, and the state from which the server's log continues there. `None` for a first backup.
+fn last_common_state(source: &Timeline, output: &Path) -> Result<Option<(Zxid, DataTree)>, Box<dyn Error>> {
+    if snapshot::list_by_name(output)?.is_empty() && find_logs(output).is_err() {
         return Ok(None);
     }
-    let unfinished = output.join(format!("{UNFINISHED}{:x}", file.zxid.0));
-    files::copy(&file.path, &unfinished)?;
-    files::rename(&unfinished, &target)?;
-    Ok(Some(target))
+    let own = Timeline::open(&DataDirs::same(output))?.state(PointInTime::Last, &mut progress::of_snapshot());
+    let own = own.map_err(|error| format!("{}: {error}. Back up to a new directory", output.display()))?.data_tree;
+    let end = own.tree().zxid();
+    // If the server cannot rebuild that state, the digest of its next transaction decides.
+    let theirs = source.state_until(end, &mut progress::of_snapshot()).ok();
+    match theirs.filter(|past| past.verdict.at_least(Flaw::Unproven).is_none()).map(|past| past.data_tree) {
+        Some(theirs) if theirs.tree().zxid() < end && end.counter() > 0 => Ok(Some((end, theirs))),
+        Some(theirs) if (theirs.tree().digest(), theirs.sessions()) != (own.tree().digest(), own.sessions()) => {
+            Err(format!("{} has another state at {end} than the server. {NEW_DIRECTORY}", output.display()).into())
+        }
+        _ => Ok(Some((end, own))),
+    }
 }
 
-/// The first state in the backup.
-fn oldest(output: &Path) -> Result<Zxid, StorageError> {
-    Ok(snapshot::list(output)?.last().map_or(Zxid::ZERO, |oldest| oldest.zxid))
+/// Names the states that the backup lacks. Only those after `wanted` are a failure. `end` is its previous end.
+fn report_gaps(ranges: &[Range], end: Option<Zxid>, wanted: Zxid) -> Verdict {
+    let fork = end.filter(|end| ranges[0].first > *end).map(|end| {
+        (end, format!("The server's log does not contain {end}, as after a restore or a truncation"), &ranges[0])
+    });
+    let gaps = ranges
+        .windows(2)
+        .map(|pair| (pair[0].last, pair[0].gap.clone().unwrap_or("The log has a gap".to_owned()), &pair[1]));
+    let mut verdict = Verdict::Fine;
+    for (last, why, Range { first, .. }) in fork.into_iter().chain(gaps) {
+        if first.counter() == u32::MAX && ranges[0].first <= last {
+            eprintln!("{first} is a restored state. The files cannot show whether {last} was the last one before it");
+            continue;
+        }
+        eprintln!("{why}. The states between {last} and {first} are missing, and cannot be restored");
+        if *first > wanted {
+            verdict = Verdict::Found;
+        }
+    }
+    verdict
 }
 
-/// The last transaction in the backup's logs.
-fn last_logged(output: &Path) -> Result<Option<Zxid>, Box<dyn Error>> {
-    let logs: Vec<LogFile> = match find_logs(output) {
-        Err(StorageError::Unsupported { .. }) => return Ok(None),
-        logs => logs?,
-    };
-    let mut last = None;
-    convert::each(&logs[logs.len() - 1..], Zxid::ZERO, |_, step| {
-        if let Step::Txn(entry) = step {
-            last = Some(entry.zxid);
+/// The new files of a backup. Dropping the value removes those that were not committed.
+struct Staging {
+    dir: PathBuf,
+    logs: Vec<WrittenLog>,
+    /// Whether this run has created the backup's directory.
+    is_new: bool,
+    _lock: File,
+}
+
+impl Staging {
+    fn create(output: &Path) -> Result<Staging, Box<dyn Error>> {
+        let (dir, is_new) = (output.join("copying"), !output.exists());
+        let failed = |error| format!("cannot write to {}: {error}", output.display());
+        let lock = fs::create_dir_all(output).and_then(|()| File::open(output)).map_err(failed)?;
+        flock(&lock, FlockOperation::NonBlockingLockExclusive)
+            .map_err(|_| format!("{} is in use by another backup, or by a server", output.display()))?;
+        // A run that was killed leaves it behind.
+        let _ = fs::remove_dir_all(&dir);
+        fs::create_dir(&dir).map_err(failed)?;
+        Ok(Staging { dir, logs: Vec::new(), is_new, _lock: lock })
+    }
+
+    /// Writes the states after the backup's `end`, up to that of the plan. Returns their ranges: none if the server has
+    /// nothing that continues the backup.
+    fn copy(
+        &mut self,
+        source: &Timeline,
+        Plan { state, verdict, .. }: &Plan,
+        end: Option<Zxid>,
+        known: Option<DataTree>,
+    ) -> Result<Vec<Range>, StorageError> {
+        let (last, digest) = (state.last(), state.data_tree.tree().digest());
+        let is_sound = verdict.at_least(Flaw::Refused).is_none();
+        if is_sound && end > Some(last) {
+            return Ok(Vec::new());
+        }
+        let save = |data_tree: &DataTree| self.save(source, SnapshotSource::of(data_tree, state.has_digests));
+        let (mut writer, mut is_first) = (ApacheLogsWriter::new(&self.dir), end.is_none());
+        let wanted = (end.unwrap_or_default(), if is_sound { last } else { END });
+        let mut ranges = source.walk(known, wanted, &mut |step| match step {
+            Step::Txn(zxid, payload) => writer.append(zxid, payload),
+            Step::State(data_tree) if Some(data_tree.tree().zxid()) == end => Ok(()),
+            Step::State(data_tree) => {
+                writer.file_ends()?;
+                // This transaction tells since when the state holds. After a gap, it would seem to continue the log.
+                if let Some(entry) = source.entry(data_tree.tree().zxid()).filter(|_| is_first) {
+                    writer.append(entry.zxid, &entry.payload)?;
+                }
+                is_first = false;
+                save(data_tree)
+            }
+        })?;
+        let mut logs = writer.finish()?;
+        let is_reached = ranges.last().is_some_and(|range| range.digest == digest && range.gap.is_none());
+        if is_sound && !is_reached {
+            // Without logged digests, a gap or a fork shows only now, and may be anywhere in the range.
+            if let Some(range) = ranges.last_mut().filter(|range| range.last == last) {
+                if range.first == last {
+                    return Ok(Vec::new());
+                }
+                logs.retain(|log| log.last < last);
+                (range.last, range.gap) = (range.first, Some("The log leads to another state".to_owned()));
+            }
+            ranges.push(Range { first: last, last, ..Range::default() });
+        }
+        let saved = [snapshot::list(&self.dir)?, snapshot::list(files::parent(&self.dir))?].concat();
+        if is_sound && (!is_reached || saved.iter().all(|file| file.zxid < state.snapshot)) {
+            save(&state.data_tree)?;
+        }
+        self.logs = logs;
+        Ok(ranges)
+    }
+
+    /// Writes a snapshot as the server would. The time of its file tells since when the state holds.
+    fn save(&self, source: &Timeline, state: SnapshotSource) -> Result<(), StorageError> {
+        let compression = source.snapshots().last().map_or(Compression::None, |newest| newest.compression);
+        let written = snapshot::write_as(&self.dir, state, compression, |_| {})?;
+        let original = source.snapshots().find(|file| file.zxid == written.zxid);
+        if let Some(time) = original.and_then(|file| file.path.metadata().ok()?.modified().ok()) {
+            // A later time only makes a restore refuse more.
+            let _ = File::open(&written.path).and_then(|file| file.set_modified(time));
         }
         Ok(())
-    })?;
-    Ok(last)
+    }
+
+    /// Reads the logs back, and moves all files into the backup. The oldest goes first, so a crash leaves a valid one.
+    fn commit(&self) -> Result<(), Box<dyn Error>> {
+        let snapshots = snapshot::list_by_name(&self.dir)?.into_iter();
+        let mut new: Vec<_> = snapshots.map(|file| (file.zxid, file.path, "new".to_owned())).collect();
+        for WrittenLog { path, first, last, transactions } in &self.logs {
+            if Survey::new().files(&find_logs(path)?)?.0[0].transactions != *transactions {
+                return Err(format!("{} differs from what was written: check the disk", path.display()).into());
+            }
+            new.insert(
+                0,
+                (*last, path.clone(), format!("{}, {first} to {last}", counted(*transactions, "transaction"))),
+            );
+        }
+        new.sort_by_key(|(zxid, ..)| *zxid);
+        for (_, path, what) in new {
+            let target = self.dir.with_file_name(path.file_name().unwrap_or_default());
+            files::rename(&path, &target)?;
+            files::sync_dir(files::parent(&target))?;
+            say(format_args!("{}: {what}", target.display()));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.dir);
+        if self.is_new {
+            // This fails unless it is empty.
+            let _ = fs::remove_dir(files::parent(&self.dir));
+        }
+    }
 }

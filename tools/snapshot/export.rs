@@ -14,8 +14,14 @@ use crate::moment::Purpose;
 use crate::options::ExportOptions;
 
 pub fn run(options: &ExportOptions) -> Result<Verdict, Box<dyn Error>> {
-    let data_tree = options.at.state(&options.directory, options.log.as_deref(), Purpose::Restore)?;
+    let (data_tree, verdict) = options.at.state(&options.directory, options.log.as_deref(), Purpose::Restore)?;
     let root = options.path.as_str();
+    // These belong to the server.
+    let is_internal = |path: &str| path == "/zookeeper" || path.starts_with("/zookeeper/");
+    let top = if root.is_empty() { "/" } else { root };
+    if is_internal(top) || data_tree.tree().get(top).is_none_or(|znode| is_ephemeral(znode.meta().owner)) {
+        return Err(format!("there is no znode {root} at {}, or it is an ephemeral", data_tree.tree().zxid()).into());
+    }
     let mut out = match &options.output {
         Some(path) => Out::to(Box::new(File::create(path).map_err(|error| format!("{}: {error}", path.display()))?)),
         None => Out::stdout(),
@@ -25,8 +31,7 @@ pub fn run(options: &ExportOptions) -> Result<Verdict, Box<dyn Error>> {
         let Some(below) = path.strip_prefix(root).filter(|below| below.is_empty() || below.starts_with('/')) else {
             continue;
         };
-        // Skips znodes that belong to the server or to sessions.
-        if path == "/zookeeper" || path.starts_with("/zookeeper/") {
+        if is_internal(&path) {
             continue;
         }
         if is_ephemeral(znode.meta().owner) {
@@ -34,18 +39,15 @@ pub fn run(options: &ExportOptions) -> Result<Verdict, Box<dyn Error>> {
             continue;
         }
         if znodes == 0 {
-            out.text(&subtree::head(if root.is_empty() { "/" } else { root }))?;
+            out.text(&subtree::head(top))?;
         } else {
             out.text(subtree::BETWEEN)?;
         }
         out.text(&subtree::line(below, znode, znode.acl()))?;
         if out.is_closed() {
-            return Ok(Verdict::Fine);
+            return Ok(verdict);
         }
         znodes += 1;
-    }
-    if znodes == 0 {
-        return Err(format!("there is no znode {root} at {}, or it is an ephemeral", data_tree.tree().zxid()).into());
     }
     out.text(subtree::END)?;
     out.flush()?;
@@ -53,5 +55,5 @@ pub fn run(options: &ExportOptions) -> Result<Verdict, Box<dyn Error>> {
     let left_out =
         if ephemerals > 0 { format!(", without {}", counted(ephemerals, "ephemeral")) } else { String::new() };
     eprintln!("{} as of {}{left_out}", counted(znodes, "znode"), data_tree.tree().zxid());
-    Ok(Verdict::Fine)
+    Ok(verdict)
 }

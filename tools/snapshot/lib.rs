@@ -10,7 +10,6 @@ mod export;
 mod moment;
 mod options;
 mod restore;
-pub mod state;
 mod summary;
 mod verify;
 

@@ -7,12 +7,10 @@ use jiff::Zoned;
 use ringkeeper_common::time;
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::apache::convert::{self, Step};
-use ringkeeper_storage::readers::directory;
-use ringkeeper_storage::snapshot;
-use ringkeeper_tools::offline::times;
-
-use crate::state::{PointInTime, logs_of, state, wanted};
+use ringkeeper_storage::directory::DataDirs;
+use ringkeeper_storage::open::Flaw;
+use ringkeeper_storage::timeline::{Past, PointInTime, Timeline};
+use ringkeeper_tools::offline::{Verdict, progress, times};
 
 /// A restore takes a time of day from yesterday only if it is more recent than this. Otherwise the same time today is
 /// nearer, and a typo or another time zone would undo almost a day of writes.
@@ -58,19 +56,40 @@ impl Moment {
         Ok(Moment { text: text.to_owned(), now, zxid, time })
     }
 
-    /// Rebuilds the state from snapshots and logs. Says on standard error how it has understood a time.
-    pub fn state(&self, dir: &Path, log: Option<&Path>, purpose: Purpose) -> Result<DataTree, Box<dyn Error>> {
-        state(dir, log, self.resolve(dir, log, purpose)?)
+    /// Rebuilds the state from snapshots and logs. Says on standard error how it has understood a time, and what may be
+    /// missing. The verdict says whether the state lacks wanted writes.
+    pub fn state(
+        &self,
+        dir: &Path,
+        log: Option<&Path>,
+        purpose: Purpose,
+    ) -> Result<(DataTree, Verdict), Box<dyn Error>> {
+        let timeline = Timeline::open(&DataDirs::at(dir, log))?;
+        let at = self.resolve(&timeline, purpose)?;
+        let Past { data_tree, verdict } = timeline.state(at, &mut progress::of_snapshot())?;
+        let last = data_tree.tree().zxid();
+        if matches!(at, PointInTime::At(_))
+            && let Some(ms) = timeline.time_of(last)
+        {
+            eprintln!("The last transaction until then is {last}, of {}", times::zoned(ms));
+        }
+        if let Some(why) = verdict.at_least(Flaw::Incomplete) {
+            eprintln!("{why}. The result may lack acknowledged writes");
+            return Ok((data_tree, Verdict::Found));
+        }
+        verdict.at_least(Flaw::Unproven).inspect(|why| eprintln!("{why}"));
+        Ok((data_tree, Verdict::Fine))
     }
 
-    fn resolve(&self, dir: &Path, log: Option<&Path>, purpose: Purpose) -> Result<PointInTime, Box<dyn Error>> {
+    fn resolve(&self, timeline: &Timeline, purpose: Purpose) -> Result<PointInTime, Box<dyn Error>> {
         let Moment { text, now, .. } = self;
         if let (Some(zxid), None, false) = (self.zxid, self.time, text.starts_with("0x")) {
             eprintln!("'{text}' is the transaction {zxid}");
         }
         let Some(time) = self.time else { return Ok(self.zxid.map_or(PointInTime::Last, PointInTime::After)) };
         let (shown, age_ms) = (times::zoned(time.ms), now.timestamp().as_millisecond() - time.ms);
-        if let Some(zxid) = self.zxid.filter(|zxid| has_transaction(dir, log, *zxid)) {
+        let exists = |zxid: &Zxid| timeline.snapshots().any(|it| it.zxid == *zxid) || timeline.entry(*zxid).is_some();
+        if let Some(zxid) = self.zxid.filter(exists) {
             eprintln!("'{text}' is the transaction {zxid}. For the time {shown}, write @{text}");
             return Ok(PointInTime::After(zxid));
         }
@@ -89,15 +108,4 @@ impl Moment {
         eprintln!("'{text}' is {shown}");
         Ok(PointInTime::At(time.ms))
     }
-}
-
-/// Whether a snapshot or a log has this transaction. Errors are reported later, when the state is rebuilt.
-fn has_transaction(dir: &Path, log: Option<&Path>, zxid: Zxid) -> bool {
-    let mut is_found = snapshot::list(&directory(dir)).is_ok_and(|files| files.iter().any(|file| file.zxid == zxid));
-    let logs = wanted(&logs_of(dir, log).unwrap_or_default(), Zxid(zxid.0 - 1), zxid);
-    let _ = convert::each(&logs, Zxid(zxid.0 - 1), |_, step| {
-        is_found |= matches!(step, Step::Txn(entry) if entry.zxid == zxid);
-        Ok(())
-    });
-    is_found
 }

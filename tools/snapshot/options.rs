@@ -14,7 +14,7 @@ use crate::moment::Moment;
 /// Reads, checks and compares snapshots of ringkeeper and of Apache ZooKeeper. Backs up and restores data.
 ///
 /// Snapshots may be compressed (.gz, .snappy) and of any size. `compare` needs about 150 bytes of memory for each
-/// znode of A. `backup` holds two whole trees in memory; `at`, `restore` and `export` hold one.
+/// znode of A. `backup` holds two whole trees in memory; `at`, `restore` and `export` usually hold one.
 ///
 /// Exit codes: 0 all is well; 1 something was found (corruption, differences); 2 the command could not run.
 #[derive(Parser, Debug)]

@@ -25,9 +25,12 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// See the options.
 pub fn run(options: &RestoreOptions) -> Result<Verdict, Box<dyn Error>> {
-    let data_tree = options.at.state(&options.directory, options.log.as_deref(), Purpose::Restore)?;
+    let (data_tree, verdict) = options.at.state(&options.directory, options.log.as_deref(), Purpose::Restore)?;
     let source = SnapshotSource::of(&data_tree, true);
     let as_of = data_tree.tree().zxid();
+    if verdict == Verdict::Found {
+        return Err(format!("nothing was restored. To accept that loss, use --at {as_of}").into());
+    }
     if let Some(output) = &options.output {
         check_empty(output)?;
         let dir = output.join("version-2");

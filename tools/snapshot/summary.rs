@@ -24,8 +24,10 @@ struct Row {
 pub fn run(options: &SummaryOptions) -> Result<Verdict, Box<dyn Error>> {
     let top = if options.path.is_empty() { "/" } else { &*options.path };
     let mut sums = Sums { top, depth: options.depth, rows: Vec::new(), open: Vec::new() };
+    let mut verdict = Verdict::Fine;
     if let Some(at) = &options.at {
-        let data_tree = at.state(&options.file, options.log.as_deref(), Purpose::Inspect)?;
+        let (data_tree, found) = at.state(&options.file, options.log.as_deref(), Purpose::Inspect)?;
+        verdict = found;
         for (path, znode) in walk_by_name(data_tree.tree()) {
             sums.add(if path.is_empty() { "/".to_owned() } else { path }, znode.data_len() as u64);
         }
@@ -67,7 +69,7 @@ pub fn run(options: &SummaryOptions) -> Result<Verdict, Box<dyn Error>> {
     if rows.is_empty() {
         return Err(format!("{}: there is no znode {top} with children", options.file.display()).into());
     }
-    Ok(Verdict::Fine)
+    Ok(verdict)
 }
 
 /// Adds up znodes, of which each comes before its children.

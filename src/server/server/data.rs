@@ -2,9 +2,9 @@
 
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::log::segments;
-use ringkeeper_storage::open::{self, Options, Plan, Recovery, Role};
+use ringkeeper_storage::open::{self, Flaw, Options, Plan, Recovery, Role};
 
-use crate::config::Config;
+use crate::config::{Config, check_data_dirs};
 use crate::runtime;
 
 /// The caller must have locked the directories.
@@ -13,7 +13,7 @@ pub fn open(config: &Config) -> Result<Recovery, StorageError> {
     let keep_history = config.ensemble.as_ref().map(|ensemble| ensemble.history);
     let options = Options { is_locked: true, keep_history, reads_before_snapshot: true, ..options(config) };
     let plan = open::inspect(&config.data_dirs(), &options)?;
-    if let Some(since) = plan.state.differs_since.filter(|_| plan.fault.is_none()) {
+    if let Some(since) = plan.state.differs_since.filter(|_| plan.verdict.get(Flaw::Broken).is_none()) {
         tracing::warn!(
             "The data differs from the leader's digests since {since}. This server copies everything from a leader, and lets others \
              lead first"
@@ -27,7 +27,13 @@ pub fn open(config: &Config) -> Result<Recovery, StorageError> {
 
 /// What [`open()`] would find. Changes nothing.
 pub fn inspect(config: &Config) -> Result<Plan, StorageError> {
-    open::inspect(&config.data_dirs(), &options(config))
+    open::inspect(&config.data_dirs(), &options(config)).map(|plan| with_config(plan, config))
+}
+
+/// Adds to the verdict whether a start accepts the directories that this configuration names.
+pub(super) fn with_config(mut plan: Plan, config: &Config) -> Plan {
+    plan.verdict.add(Flaw::Blocked, check_data_dirs(config).err().map(|error| error.to_string()));
+    plan
 }
 
 pub fn role(config: &Config) -> Role {

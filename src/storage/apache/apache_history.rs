@@ -17,7 +17,7 @@ use tracing::{info, warn};
 
 use crate::apache::apache_log::{self, BreakKind, FILE_HEADER_BYTES, LogFile, MAGIC};
 use crate::error::StorageError;
-use crate::log::replay::Replay;
+use crate::log::replay::{Continuity, Replay};
 use crate::readers::{ApacheReader, Break, Entry, Item, Window};
 
 /// A logged transaction.
@@ -185,17 +185,14 @@ pub struct ReplayReport {
     pub skipped: u64,
     /// Whether the log ends with the beginning of a record, which was being written when the server stopped.
     pub is_torn: bool,
-    /// From this transaction to the last, no digest matches the tree, so the state differs from the Apache server's.
-    /// Mismatches before a match are normal if the snapshot was taken during writes.
-    pub diverged_at: Option<Zxid>,
 }
 
 /// Applies the transactions in `dir` after those of `replay`. Before each file, calls `fill` to apply earlier
 /// transactions from another log. After an error, the tree contains the transactions before the fault.
 pub fn replay(
     dir: &Path,
-    replay: &mut Replay,
-    mut fill: impl FnMut(&mut Replay, &LogFile) -> Result<(), StorageError>,
+    replay: &mut Replay<'_>,
+    mut fill: impl FnMut(&mut Replay<'_>, &LogFile) -> Result<(), StorageError>,
 ) -> Result<ReplayReport, StorageError> {
     let mut history = History::open(dir, replay.last())?;
     while let Some(step) = history.step()? {
@@ -204,24 +201,25 @@ pub fn replay(
             Step::File(file) if replay.leaves_out(file.zxid) => break,
             Step::File(file) => {
                 fill(replay, &file)?;
+                replay.files.push(file.path);
                 history.go_on_after(replay.last());
                 continue;
             }
         };
-        let (logged, report) = (record.logged(), &mut history.report);
+        let (logged, last) = (record.logged(), replay.last());
         if replay.leaves_out(logged.header.zxid) {
             break;
         }
-        replay.apply(&logged, &record.payload, &[]);
-        report.applied += 1;
-        if let Some(digest) = logged.digest {
-            let differs = !replay.data_tree.accept_digest(digest);
-            report.diverged_at = report.diverged_at.or(Some(logged.header.zxid)).filter(|_| differs);
+        if logged.header.zxid.epoch() > last.epoch().max(1) && replay.continuity == Continuity::Proven {
+            replay.continuity = Continuity::NewEpoch(last);
         }
+        replay.apply(&logged, &record.payload, &[])?;
+        history.report.applied += 1;
     }
-    if let Some(zxid) = history.report.diverged_at {
+    // Mismatches before a match are normal if the snapshot was taken during writes.
+    if let Continuity::Mismatch { since, .. } = replay.continuity {
         // Apache's words.
-        warn!("Digests are not matching. Value is Zxid. Value:{}", zxid.0);
+        warn!("Digests are not matching. Value is Zxid. Value:{}", since.0);
     }
     Ok(history.report)
 }

@@ -48,7 +48,7 @@ pub fn replay(
     dirs: &DataDirs,
     snapshots: &[SnapshotFile],
     [wants_apache, wants_native]: [bool; 2],
-    replay: &mut Replay,
+    replay: &mut Replay<'_>,
 ) -> Result<Replayed, StorageError> {
     let Replayed { mut apache, mut applied, .. } = Replayed::nothing(replay.last());
     if wants_apache {
@@ -65,7 +65,12 @@ pub fn replay(
 }
 
 /// Applies the part of ringkeeper's log that comes before a file of Apache's. Returns the number of transactions.
-fn fill(snapshots: &[SnapshotFile], log_dir: &Path, replay: &mut Replay, file: &LogFile) -> Result<u64, StorageError> {
+fn fill(
+    snapshots: &[SnapshotFile],
+    log_dir: &Path,
+    replay: &mut Replay<'_>,
+    file: &LogFile,
+) -> Result<u64, StorageError> {
     let last = replay.last();
     let mut applied = 0;
     if let Some(through) = apache_log::begins_after(snapshots, last, file.zxid) {
@@ -78,7 +83,7 @@ fn fill(snapshots: &[SnapshotFile], log_dir: &Path, replay: &mut Replay, file: &
         }
     }
     let before = Zxid(file.zxid.0.saturating_sub(1));
-    if replay.last() < before && needs_rest(log_dir, replay, file, before)? {
+    if replay.last() < before && replay.skimmed.is_none() && needs_rest(log_dir, replay, file, before)? {
         applied += segments::apply_through(log_dir, replay, before)?;
     }
     Ok(applied)
@@ -86,7 +91,11 @@ fn fill(snapshots: &[SnapshotFile], log_dir: &Path, replay: &mut Replay, file: &
 
 /// Whether the rest of ringkeeper's log, up to `before`, comes before a file of Apache's, as the digest of the file's
 /// first transaction shows. The snapshot with which Apache's server has begun was deleted then.
-fn needs_rest(log_dir: &Path, replay: &mut Replay, file: &LogFile, before: Zxid) -> Result<bool, StorageError> {
+fn needs_rest(log_dir: &Path, replay: &mut Replay<'_>, file: &LogFile, before: Zxid) -> Result<bool, StorageError> {
+    // Looking ahead visits every znode.
+    if segments::first_link(log_dir)?.is_none() {
+        return Ok(false);
+    }
     let first = apache_history::first_of(&file.path)?;
     let Some(first) = first.as_ref().map(|first| first.logged()).filter(|first| first.digest.is_some()) else {
         return Ok(false);

@@ -41,7 +41,7 @@ pub fn superfluous(dirs: &DataDirs, keep: usize, by: Purger) -> Result<Purgeable
     let mut candidates = snapshots.iter().filter(|file| snapshot::looks_complete(file));
     while staying.len() < keep.max(1) {
         let Some(file) = candidates.next() else { break };
-        let read = if by == Purger::Server { Ok(()) } else { check_snapshot(file) };
+        let read = if by == Purger::Server { Ok(()) } else { check_snapshot(file).map(drop) };
         match read {
             Ok(()) => staying.push(file.zxid),
             Err(error) if error.is_corruption() => found.corrupt.push(error.to_string()),

@@ -1,5 +1,6 @@
 //! Log replay: applies the transactions of a log to a tree, and keeps the newest for other servers.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -9,8 +10,26 @@ use ringkeeper_core::tree::{DataTree, PartHint};
 use ringkeeper_core::types::Zxid;
 use ringkeeper_core::zab::history::History;
 
+use crate::error::StorageError;
+
+/// Sees the replay after each transaction, with its original bytes. An error ends the replay.
+pub type Observer<'a> = dyn FnMut(&Replay<'_>, &LoggedTxn<'_>, &[u8]) -> Result<(), StorageError> + 'a;
+
+/// Whether a replayed tree is the one that the server had. A matching digest proves it.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Continuity {
+    #[default]
+    Proven,
+    /// Apache may have taken this snapshot during writes, and has not recorded the last of them.
+    Fuzzy(Zxid),
+    /// Apache's log continues in another epoch after this transaction. It has no links that would show a gap.
+    NewEpoch(Zxid),
+    /// From the transaction `since` on, no digest matches. `before` is the transaction before it.
+    Mismatch { since: Zxid, before: Zxid },
+}
+
 /// The state of a replay.
-pub struct Replay {
+pub struct Replay<'a> {
     /// The tree with all transactions so far.
     pub data_tree: DataTree,
     /// The newest transactions, if they are needed.
@@ -19,12 +38,19 @@ pub struct Replay {
     pub recent: Option<RecentChanges>,
     /// The last transaction to apply. `None` means all.
     pub until: Option<Zxid>,
-    /// Whether to go on although a logged digest differs from that of the tree.
+    /// Whether to go on although a digest in ringkeeper's log differs from that of the tree.
     pub ignores_digests: bool,
     /// From this transaction to the last, no digest in ringkeeper's log matches the tree.
     pub differs_since: Option<Zxid>,
-    /// The transaction before that one.
-    pub agrees_until: Zxid,
+    /// By both logs.
+    pub continuity: Continuity,
+    /// Whether any transaction had a digest.
+    pub has_digests: bool,
+    /// The last transaction, in a replay that builds no tree.
+    pub skimmed: Option<Zxid>,
+    /// The log files that were begun, in order.
+    pub files: Vec<PathBuf>,
+    pub observer: Option<&'a mut Observer<'a>>,
     /// Whether no other process changes the log.
     pub is_locked: bool,
     applied: u64,
@@ -56,14 +82,14 @@ impl ProgressThrottle {
     }
 }
 
-impl Replay {
+impl Replay<'_> {
     /// A replay of all transactions after `data_tree`, without a history.
-    pub fn on(data_tree: DataTree) -> Replay {
+    pub fn on(data_tree: DataTree) -> Self {
         Replay::new(data_tree, None, None)
     }
 
     /// A replay of the transactions after `data_tree`, up to `until`.
-    pub fn new(data_tree: DataTree, history: Option<History>, until: Option<Zxid>) -> Replay {
+    pub fn new(data_tree: DataTree, history: Option<History>, until: Option<Zxid>) -> Self {
         Replay {
             data_tree,
             history,
@@ -71,7 +97,11 @@ impl Replay {
             until,
             ignores_digests: false,
             differs_since: None,
-            agrees_until: Zxid::ZERO,
+            continuity: Continuity::Proven,
+            has_digests: false,
+            skimmed: None,
+            files: Vec::new(),
+            observer: None,
             is_locked: true,
             applied: 0,
             pace: ProgressThrottle::new(),
@@ -79,7 +109,7 @@ impl Replay {
     }
 
     pub fn last(&self) -> Zxid {
-        self.data_tree.tree().zxid()
+        self.skimmed.unwrap_or(self.data_tree.tree().zxid())
     }
 
     /// Whether to skip this transaction.
@@ -87,12 +117,16 @@ impl Replay {
         self.until.is_some_and(|until| zxid > until)
     }
 
-    /// Applies the next transaction. `payload` contains its original bytes.
-    pub fn apply(&mut self, logged: &LoggedTxn<'_>, payload: &[u8], hints: &[PartHint]) {
-        match &mut self.recent {
-            Some(recent) => recent.apply(&mut self.data_tree, logged, hints),
-            None => drop(self.data_tree.apply_hinted(&logged.header, &logged.txn, hints)),
+    /// Applies the next transaction, and checks its digest. `payload` contains its original bytes. Errors: those of the
+    /// observer.
+    pub fn apply(&mut self, logged: &LoggedTxn<'_>, payload: &[u8], hints: &[PartHint]) -> Result<(), StorageError> {
+        let (before, zxid) = (self.last(), logged.header.zxid);
+        match (&mut self.skimmed, &mut self.recent) {
+            (Some(last), _) => *last = zxid,
+            (None, Some(recent)) => recent.apply(&mut self.data_tree, logged, hints),
+            (None, None) => drop(self.data_tree.apply_hinted(&logged.header, &logged.txn, hints)),
         }
+        self.check_digest(logged, before);
         if let Some(history) = &mut self.history {
             history.push(logged.header.zxid, Bytes::copy_from_slice(payload));
         }
@@ -100,6 +134,27 @@ impl Replay {
         if self.applied.is_multiple_of(TXNS_PER_CLOCK_CHECK) && self.pace.is_due() {
             tracing::info!("Replaying the log: {} transactions so far, up to {}", self.applied, logged.header.zxid);
         }
+        if let Some(observer) = self.observer.take() {
+            observer(self, logged, payload)?;
+            self.observer = Some(observer);
+        }
+        Ok(())
+    }
+
+    /// Compares the tree with the digest of its last transaction, which has followed `before`.
+    pub(crate) fn check_digest(&mut self, logged: &LoggedTxn<'_>, before: Zxid) {
+        let Some(digest) = logged.digest else { return };
+        self.has_digests = true;
+        if self.skimmed.is_some() || self.data_tree.accept_digest(digest) {
+            self.continuity = Continuity::Proven;
+        } else if !self.differs() {
+            self.continuity = Continuity::Mismatch { since: logged.header.zxid, before };
+        }
+    }
+
+    /// Whether the last digest did not match.
+    pub(crate) fn differs(&self) -> bool {
+        matches!(self.continuity, Continuity::Mismatch { .. })
     }
 }
 

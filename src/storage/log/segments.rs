@@ -59,8 +59,6 @@ pub struct Recovered {
     pub torn: Option<(PathBuf, u64, Zxid)>,
     /// For each replayed segment that a later one continues: its number, and the end of its last record.
     pub ends: BTreeMap<u64, u64>,
-    /// Whether later segments were not read.
-    pub(crate) goes_on: bool,
 }
 
 impl Recovered {
@@ -301,13 +299,13 @@ fn fill(path: &Path, file: &File, bytes: u64, has_time: &mut dyn FnMut() -> bool
 /// Errors: damage in a durable part, a missing segment, or a log that begins after the end of the tree. Reads only the
 /// headers of segments without newer transactions, and ignores damage in them. Reads only the first part of unused
 /// segments.
-pub fn recover(dir: &Path, replay: &mut Replay) -> Result<Recovered, StorageError> {
+pub fn recover(dir: &Path, replay: &mut Replay<'_>) -> Result<Recovered, StorageError> {
     recover_through(dir, replay, replay.until.unwrap_or(Zxid(i64::MAX)))
 }
 
 /// Applies the transactions in the log after those of `replay`, up to `through`. Reads no later segments. Returns how
 /// many there were: none if the log begins later.
-pub(crate) fn apply_through(dir: &Path, replay: &mut Replay, through: Zxid) -> Result<u64, StorageError> {
+pub(crate) fn apply_through(dir: &Path, replay: &mut Replay<'_>, through: Zxid) -> Result<u64, StorageError> {
     let start = replay.last();
     if first_link(dir)?.is_none_or(|(_, link)| link.zxid > start) {
         return Ok(0);
@@ -319,7 +317,7 @@ pub(crate) fn apply_through(dir: &Path, replay: &mut Replay, through: Zxid) -> R
     recovered.map(|recovered| recovered.applied)
 }
 
-pub(crate) fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) -> Result<Recovered, StorageError> {
+fn recover_through(dir: &Path, replay: &mut Replay<'_>, through: Zxid) -> Result<Recovered, StorageError> {
     let start = replay.last();
     let segments = list(dir)?;
     let covered = covered(&segments, start)?;
@@ -341,6 +339,11 @@ pub(crate) fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) ->
         {
             return Err(missing(gone, &path, link, end.zxid));
         }
+        if let Some(link) = link.filter(|link| last_used.is_none() && link.zxid > start) {
+            let what = format!("the log begins after {}, but the snapshot ends at {start}", link.zxid);
+            return Err(corrupt(&path, 0, what));
+        }
+        replay.files.push(path.clone());
         let (next_path, next) = first_link_of(&needed[index + 1..])?.unzip();
         let (mapped, copied);
         let map: &[u8] = if replay.is_locked {
@@ -389,19 +392,12 @@ pub(crate) fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) ->
             recovered.spares.push(SpareSegment { sequence, salt: header.salt(), bytes });
             continue;
         };
-        match &last_used {
-            Some((number, path, link)) if *link != previous => {
-                let what = format!(
-                    "segment {number:x} ends at byte {} with {}, but segment {sequence:x} continues from byte {} with {}",
-                    link.end, link.zxid, previous.end, previous.zxid
-                );
-                return Err(corrupt(path, link.end, what));
-            }
-            None if previous.zxid > start => {
-                let what = format!("the log begins after {}, but the snapshot ends at {start}", previous.zxid);
-                return Err(corrupt(&path, 0, what));
-            }
-            _ => {}
+        if let Some((number, path, link)) = last_used.as_ref().filter(|(_, _, link)| *link != previous) {
+            let what = format!(
+                "segment {number:x} ends at byte {} with {}, but segment {sequence:x} continues from byte {} with {}",
+                link.end, link.zxid, previous.end, previous.zxid
+            );
+            return Err(corrupt(path, link.end, what));
         }
         // Prepared segments that were too small for a record, and were skipped. They must be empty, or else the links
         // would not match.
@@ -421,7 +417,6 @@ pub(crate) fn recover_through(dir: &Path, replay: &mut Replay, through: Zxid) ->
         let continued = last_used.replace((sequence, path, end));
         recovered.ends.extend(continued.map(|(sequence, _, link)| (sequence, link.end)));
         if end.zxid >= through {
-            recovered.goes_on = next.is_some();
             break;
         }
     }
@@ -453,7 +448,7 @@ fn replay_segment(
     path: &Path,
     segment: &[u8],
     (header, next): (&SegmentHeader, Option<SegmentLink>),
-    replay: &mut Replay,
+    replay: &mut Replay<'_>,
 ) -> Result<Replayed, StorageError> {
     let start = replay.last();
     let mut applied = 0;
@@ -512,32 +507,22 @@ fn decode<'a>(
     Ok((walk, first))
 }
 
-fn apply(path: &Path, decoded: &Decoded<'_>, hints: &[PartHint], replay: &mut Replay) -> Result<(), StorageError> {
+fn apply(path: &Path, decoded: &Decoded<'_>, hints: &[PartHint], replay: &mut Replay<'_>) -> Result<(), StorageError> {
     let Decoded { position, logged, payload } = decoded;
     let (zxid, last) = (logged.header.zxid, replay.last());
     if !zxid.follows(last) {
         let what = format!("{zxid} comes after {last}: the transactions between them are missing");
         return Err(corrupt(path, *position, what));
     }
-    replay.apply(logged, payload, hints);
-    let digest = replay.data_tree.tree().digest();
-    match logged.digest {
-        None => Ok(()),
-        Some(expected) if replay.data_tree.accept_digest(expected) => {
-            replay.differs_since = None;
-            Ok(())
-        }
-        Some(_) if replay.ignores_digests => {
-            if replay.differs_since.is_none() {
-                (replay.differs_since, replay.agrees_until) = (Some(zxid), last);
-            }
-            Ok(())
-        }
-        Some(expected) => {
-            let what = format!("{zxid} leads to digest {digest:x}, but {expected:x} was logged");
-            Err(corrupt(path, *position, what))
-        }
+    replay.apply(logged, payload, hints)?;
+    let Some(expected) = logged.digest else { return Ok(()) };
+    if replay.differs() && !replay.ignores_digests {
+        let what =
+            format!("{zxid} leads to digest {:x}, but {expected:x} was logged", replay.data_tree.tree().digest());
+        return Err(corrupt(path, *position, what));
     }
+    replay.differs_since = replay.differs().then(|| replay.differs_since.unwrap_or(zxid));
+    Ok(())
 }
 
 /// The first used segment, with its link.

@@ -18,7 +18,7 @@ use crate::error::StorageError;
 use crate::fs::files::{self, Temp};
 use crate::meta::snapshot_marker::SnapshotId;
 use crate::meta::{epoch, identity};
-use crate::open::{self, Options, Outline};
+use crate::open::{self, Flaw, Options, Outline};
 use crate::readers::{FileKind, LogFile, find_logs, last_until};
 use crate::snapshot::{self, SnapshotFile};
 
@@ -47,7 +47,8 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
     if plan.sources.has_two_histories() {
         return Err(too_late(dirs, "Apache has already run here without ringkeeper's latest writes"));
     }
-    let doubt = plan.doubt().filter(|_| is_member || plan.evidence().awaits_copy);
+    let doubt = [Flaw::Truncated, Flaw::Incomplete, Flaw::Doubted].into_iter().find_map(|flaw| plan.verdict.get(flaw));
+    let doubt = doubt.filter(|_| is_member || plan.evidence().awaits_copy).map(str::to_owned);
     let recovery = plan.repair()?;
     let differs =
         recovery.differs_since.map(|since| format!("the data differs from the leader's digests since {since}"));

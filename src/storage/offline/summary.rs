@@ -4,7 +4,6 @@
 //! are the same up to it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 use ringkeeper_core::proto::lineage::{EpochStart, Lineage};
 use ringkeeper_core::proto::standing::Trust;
@@ -18,10 +17,10 @@ use serde::{Deserialize, Serialize};
 use crate::directory::DataDirs;
 use crate::error::StorageError;
 use crate::history::dropped_tail;
-use crate::history::fork::{self, Side};
+use crate::history::fork::Side;
 use crate::meta::{epoch, identity};
-use crate::open::{self, Options, Plan};
-use crate::readers::{Item, LogFile, LogReader, list_logs};
+use crate::open::{self, Flaw, Options, Plan};
+use crate::readers::{LogFile, list_logs};
 
 /// So many of the oldest marks are kept, and as many of the newest. Between them, only each epoch's first and last.
 const MARKS_AT_EACH_END: usize = 1000;
@@ -50,6 +49,15 @@ pub struct Summary {
     /// Why a start does not accept the tree without `snapshot.trust.empty`.
     #[serde(default)]
     pub refusal: Option<String>,
+    /// Why a start exits before it uses the tree.
+    #[serde(default)]
+    pub obstacle: Option<String>,
+    /// Why later writes may be missing.
+    #[serde(default)]
+    pub shortfall: Option<String>,
+    /// Set if only the transactions after this one are kept, which a truncation has discarded.
+    #[serde(default)]
+    pub tail_after: Option<i64>,
     /// The marks include the ends of all epochs after this transaction.
     logged_after: i64,
     /// Times in ms since 1970, by zxid.
@@ -72,23 +80,28 @@ pub enum Loss {
 }
 
 impl Summary {
-    /// Loads the tree as a start would, but changes no file. Corruption is no error: see [`Summary::fault`]. `member`
-    /// is the server that would start there, with its configuration.
-    pub fn read(
+    /// Loads the tree as a start would, for [`Summary::of`].
+    pub fn inspect(dirs: &DataDirs, trust_empty: bool) -> Result<Plan, StorageError> {
+        let keep_history = Some(Limits::default());
+        open::inspect(dirs, &Options { trust_empty, keep_history, ignores_digests: true, ..Options::default() })
+    }
+
+    /// Corruption is no error: see [`Summary::fault`]. `member` is the server that would start in `dirs`, with its
+    /// configuration.
+    pub fn of(
+        plan: &Plan,
         dirs: &DataDirs,
-        trust_empty: bool,
         member: Option<(ServerId, &QuorumVerifier)>,
     ) -> Result<Summary, StorageError> {
-        let options =
-            Options { trust_empty, keep_history: Some(Limits::default()), ignores_digests: true, ..Options::default() };
-        let plan = open::inspect(dirs, &options)?;
+        let why = |flaw| plan.verdict.get(flaw).map(str::to_owned);
+        let (lost, fault) = (why(Flaw::Truncated).or(why(Flaw::Incomplete)), plan.verdict.at_least(Flaw::Forked));
         let identity = identity::load(&dirs.snapshots)?.unwrap_or_default();
         let me = member.map(|(me, _)| me).or(identity.owner).unwrap_or(ServerId::NOBODY);
         let judged = plan.evidence().judge(me).identity;
         let is_edited = member.is_some_and(|(_, members)| judged.former_members(me, members).is_some());
         // Data without an identity may be a standalone server's.
         let trust = if judged.trust == Trust::New { identity.trust } else { judged.trust };
-        let trust = if trust.is_trusted() && plan.shortfall().is_some() { Trust::Incomplete } else { trust };
+        let trust = if trust.is_trusted() && lost.is_some() { Trust::Incomplete } else { trust };
         let doubt = Some(trust.word()).filter(|_| !trust.is_trusted()).or(is_edited.then_some("other voters"));
         let mut summary = Summary {
             ensemble: identity.ensemble.numbers.iter().map(|number| format!("{number:016x}")).collect(),
@@ -99,11 +112,17 @@ impl Summary {
             committed: identity::load_positions(&dirs.snapshots)?.own.zxid.0,
             epoch: epoch::noted_current(&dirs.snapshots).unwrap_or_default().0,
             lineage: identity.lineage.starts().iter().map(|it| (it.epoch.0, it.after.0, it.leader)).collect(),
+            fault: fault.map(str::to_owned),
+            refusal: why(Flaw::Refused).filter(|_| fault.is_none()),
+            obstacle: why(Flaw::Blocked),
+            shortfall: lost.or(why(Flaw::Suspect)).or(why(Flaw::Unproven)),
+            logged_after: plan.state.snapshot.0,
             ..Summary::default()
         };
         let logs = list_logs(&dirs.log)?;
-        summary.read_plan(&plan, &dirs.log);
-        summary.fault = fork::refuse(&logs).err().map(|error| error.without_remedy()).or(summary.fault);
+        summary.read_tree(plan.state.data_tree.tree());
+        let newest = plan.state.history.iter().flat_map(|history| history.from(0));
+        newest.for_each(|(_, payload)| summary.mark_logged(payload));
         // Where Apache has run, the segments may have transactions that the tree lacks.
         let has_apache_run =
             logs.iter().any(|log| log.sequence.is_none()) || dropped_tail::snapshot_of_idle_leader(dirs)?.is_some();
@@ -115,6 +134,16 @@ impl Summary {
         summary.thin_out();
         summary.last = summary.marks.last_key_value().map_or(0, |(zxid, _)| *zxid).max(summary.last);
         Ok(summary)
+    }
+
+    /// Notes that the server has removed all files of this history that `present` continues.
+    pub fn mark_as_tail_of(&mut self, present: &Summary) {
+        self.tail_after = self.marks.first_key_value().map(|(first, _)| first - 1);
+        self.fault = Some("only the discarded transactions are kept".to_owned());
+        // Release 0.5 removes the identity too.
+        if self.ensemble.is_empty() {
+            self.ensemble.clone_from(&present.ensemble);
+        }
     }
 
     /// The time of the last transaction whose time is known, in ms since 1970. `None` for an empty history.
@@ -135,6 +164,8 @@ impl Summary {
     pub fn loss(&self, chosen: &Summary) -> Loss {
         if self.marks.is_empty() && self.fault.is_none() {
             return Loss::Nothing;
+        } else if let Some(after) = self.tail_after.filter(|_| self.last_common(chosen).is_none()) {
+            return Loss::After(Zxid(after));
         } else if !self.is_related(chosen) {
             return Loss::Everything;
         }
@@ -185,19 +216,6 @@ impl Summary {
         if rest.contains(&self.last) { self.last } else { self.marks.range(rest).next_back().map_or(mark, |it| *it.0) }
     }
 
-    fn read_plan(&mut self, plan: &Plan, log_dir: &Path) {
-        let state = &plan.state;
-        self.logged_after = state.snapshot.0;
-        self.read_tree(state.data_tree.tree());
-        state.history.iter().flat_map(|history| history.from(0)).for_each(|(_, payload)| self.mark_logged(payload));
-        let fault = plan.fault.as_ref().map(StorageError::without_remedy);
-        (self.refusal, self.fault) = if plan.is_whole { (fault, None) } else { (None, fault) };
-        if let Some(zxid) = state.differs_since {
-            let what = format!("the log in {} continues with another history at {zxid}", log_dir.display());
-            self.fault.get_or_insert(format!("{what}. The last state before that is {}", state.agrees_until));
-        }
-    }
-
     fn read_tree(&mut self, tree: &Tree) {
         (self.last, self.znodes) = (tree.zxid().0, tree.node_count());
         let names = tree.root().children().map(|child| format!("/{}", String::from_utf8_lossy(child.name())));
@@ -216,16 +234,13 @@ impl Summary {
 
     /// Takes the marks of all readable records.
     fn read_log(&mut self, log: &LogFile) {
-        let Ok(Some(mut reader)) = LogReader::open(log) else { return };
-        loop {
-            match reader.read() {
-                Ok(Item::Txn(entry)) if entry.zxid.0 <= self.last || self.fault.is_some() => {
-                    self.logged_after = self.logged_after.min(log.after.0);
-                    self.mark_logged(&entry.payload);
-                }
-                Ok(Item::Break(_)) if self.fault.is_some() => {}
-                _ => return,
-            }
+        let entries: &mut dyn Iterator<Item = _> = match (self.fault.is_some(), self.last) {
+            (true, _) => &mut log.all_entries(),
+            (false, last) => &mut log.entries().flatten().take_while(move |entry| entry.zxid.0 <= last),
+        };
+        for entry in entries {
+            self.logged_after = self.logged_after.min(log.after.0);
+            self.mark(entry.zxid, entry.time_ms());
         }
     }
 
@@ -275,7 +290,7 @@ mod tests {
     /// A history with so many transactions of two epochs.
     fn summary(first: i64, second: i64) -> Summary {
         let dir = directory_of("summary", (FIRST + 1..=FIRST + first).chain(SECOND + 1..=SECOND + second), &[]);
-        Summary::read(&DataDirs::same(dir.path()), false, None).unwrap()
+        read(&DataDirs::same(dir.path()))
     }
 
     #[test]
@@ -318,8 +333,12 @@ mod tests {
         fs::remove_file(segments::path(dir.path(), 2)).unwrap();
         dir.write("ringkeeper-snapshot-1.tmp", "a running server writes this");
         let names = dir.names();
-        let summary = Summary::read(&DataDirs::same(dir.path()), false, None).unwrap();
+        let summary = read(&DataDirs::same(dir.path()));
         assert!(summary.fault.is_some_and(|fault| fault.contains("is missing")));
         assert_eq!((summary.last, dir.names()), (120, names));
+    }
+
+    fn read(dirs: &DataDirs) -> Summary {
+        Summary::of(&Summary::inspect(dirs, false).unwrap(), dirs, None).unwrap()
     }
 }

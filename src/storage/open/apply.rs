@@ -60,7 +60,7 @@ impl Plan {
         Ok(state)
     }
 
-    /// Leaves only the files of [`Plan::sources`]. Errors: also [`Plan::fault`].
+    /// Leaves only the files of [`Plan::sources`]. Errors: also why a start does not accept the state.
     pub fn repair(self) -> Result<Recovery, StorageError> {
         assert!(self.options.is_locked, "only the owner of the directories changes them");
         self.sources.repair(&self.dirs)?;

@@ -5,6 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ringkeeper_core::node::upkeep::RecoveredFiles;
+use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::request::recent_changes::RecentChanges;
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::types::Zxid;
@@ -12,16 +13,17 @@ use ringkeeper_core::zab::history::History;
 
 use super::Options;
 use super::sources::Sources;
-use crate::apache::interleaved_logs::{self, Replayed};
+use crate::apache::interleaved_logs::Replayed;
 use crate::apache::{apache_history, apache_log};
 use crate::directory::{DataDirs, SEGMENT};
-use crate::error::StorageError;
+use crate::error::{StorageError, if_there};
 use crate::fs::files;
 use crate::history::fork::Side;
-use crate::log::replay::Replay;
+use crate::log::replay::{Continuity, Replay};
 use crate::log::segments::{self, Recovered};
 use crate::log::{missing_files, recent_changes};
 use crate::meta::snapshot_marker::{self, SnapshotId};
+use crate::readers::{LogFile, check_snapshot, last_until, list_logs};
 use crate::remedy;
 use crate::snapshot::{self, Loaded, SnapshotFile};
 
@@ -43,8 +45,11 @@ pub struct Recovery {
     pub recent: RecentChanges,
     /// From this transaction to the last, no digest in ringkeeper's log matches the tree.
     pub differs_since: Option<Zxid>,
-    /// The transaction before that one.
-    pub agrees_until: Zxid,
+    /// Whether the snapshot or a later transaction has a digest.
+    pub has_digests: bool,
+    pub(crate) continuity: Continuity,
+    /// The log files that were read, in order.
+    pub(crate) files: Vec<PathBuf>,
     pub took: RecoveryTimes,
 }
 
@@ -98,13 +103,18 @@ pub(super) fn load(
     watch: &mut dyn FnMut(&SnapshotFile, u64),
 ) -> Result<Attempt, StorageError> {
     let (begin, mut skipped, mut borrowed) = (Instant::now(), Vec::new(), Vec::new());
-    let Options { is_locked, trust_empty, until, keep_history, ignores_digests, reads_before_snapshot } = *options;
+    let Options { is_locked, trust_empty, until, keep_history, ignores_digests, reads_before_snapshot, skips_tree } =
+        *options;
     let settled = if is_locked { settle_logs(&dirs.log) } else { Ok(()) };
     let snapshot_begin = Instant::now();
     let loaded = thread::scope(|scope| {
         // Requests the log from the disk while the processor works on the snapshot.
         scope.spawn(|| ask_for_log(dirs));
-        snapshot::load_newest(&mut sources.snapshots, until, watch, &mut skipped)
+        let mut read = |file: &SnapshotFile| match skips_tree {
+            true => without_tree(file),
+            false => snapshot::load_watched(file, |bytes| watch(file, bytes)),
+        };
+        snapshot::load_newest(&mut sources.snapshots, until, &mut read, &mut skipped)
     });
     let snapshot_took = snapshot_begin.elapsed();
     let (loaded, mut refusal) = match loaded {
@@ -113,8 +123,6 @@ pub(super) fn load(
             borrowed.push(loaded.file.path.clone());
             (at_its_word(loaded, trust_empty).map(Some), None)
         }
-        // The log may still lead from the first transaction to `until`.
-        Err(error) if until.is_some() && error.is_corruption() => (Ok(None), Some(error)),
         loaded => (loaded, None),
     };
     let (loaded, mut failure) = match settled.and(loaded) {
@@ -126,7 +134,8 @@ pub(super) fn load(
         failure = refusal.take();
     }
     let fuzzy = loaded.as_ref().and_then(|it| Some((it.last_recorded?, it.file.path.clone())));
-    let begun = loaded.as_ref().map(|it| (it.file.path.clone(), SnapshotId::of(it.data_tree.tree())));
+    let has_digest = loaded.as_ref().is_some_and(|it| it.has_digest);
+    let begun = loaded.as_ref().map(|it| (it.file.path.clone(), SnapshotId { zxid: it.file.zxid, digest: it.digest }));
     let mut data_tree = loaded.map_or_else(DataTree::new, |loaded| loaded.data_tree);
     let from = data_tree.tree().zxid();
     let recent = reads_before_snapshot.then(|| match sources.has_log(Side::Native) {
@@ -135,11 +144,11 @@ pub(super) fn load(
     });
     let mut replay = Replay::new(data_tree, keep_history.map(|limits| History::new(from, limits)), until);
     (replay.ignores_digests, replay.is_locked, replay.recent) = (ignores_digests, is_locked, recent);
+    replay.skimmed = skips_tree.then_some(from);
     let logs_begin = Instant::now();
     let mut replayed = Replayed::nothing(from);
     if failure.is_none() {
-        let sides = [Side::Apache, Side::Native].map(|side| sources.has_log(side));
-        let result = interleaved_logs::replay(dirs, &sources.snapshots, sides, &mut replay);
+        let result = sources.replay(dirs, &mut replay);
         let log_goes_on = match &result {
             Ok(replayed) => replayed.applied > replayed.apache.applied,
             Err(StorageError::Missing { path, .. }) if apache_log::is_log(path) => false,
@@ -157,7 +166,14 @@ pub(super) fn load(
     if apache.applied > 0 {
         borrowed.extend(apache_log::later_than(&dirs.log, from)?.into_iter().map(|log| log.path));
     }
-    let Replay { mut data_tree, history, recent, differs_since, agrees_until, .. } = replay;
+    if !is_locked && !skips_tree && replay.last() == from && !sources.is_replacement() {
+        check_against_log(&mut replay, &list_logs(&dirs.log)?)?;
+    }
+    let has_digests = has_digest || replay.has_digests;
+    let Replay { mut data_tree, history, recent, differs_since, continuity, skimmed, files, .. } = replay;
+    if let Some(last) = skimmed {
+        data_tree = data_tree.begin_at(last);
+    }
     let (zxid, mut recent) = (data_tree.tree().zxid(), recent.unwrap_or_else(|| RecentChanges::new(from)));
     // The replay skips changes that a snapshot of Apache's already contains.
     fuzzy.iter().filter(|(last, _)| *last > from).for_each(|(last, _)| recent.distrust(*last));
@@ -167,13 +183,41 @@ pub(super) fn load(
     let took =
         RecoveryTimes { all: begin.elapsed(), snapshot: snapshot_took, logs: logs_begin.elapsed(), txns: applied };
     let snapshot = from;
-    let state =
-        Recovery { data_tree, log, snapshot, begun, borrowed, history, recent, differs_since, agrees_until, took };
+    let state = Recovery {
+        data_tree,
+        log,
+        snapshot,
+        begun,
+        borrowed,
+        history,
+        recent,
+        differs_since,
+        has_digests,
+        continuity,
+        files,
+        took,
+    };
     match (refusal, failure) {
         (Some(error), _) | (_, Some(error)) if error.is_denial() => Err(error),
         (None, None) => tell(dirs, &state).map(|()| Attempt { state, refusal: None, failure: None, skipped }),
         (refusal, failure) => Ok(Attempt { state, refusal, failure, skipped }),
     }
+}
+
+/// Checks a snapshot, and returns an empty tree with its zxid.
+fn without_tree(file: &SnapshotFile) -> Result<Loaded, StorageError> {
+    let (digest, data_tree) = (check_snapshot(file)?, DataTree::new().begin_at(file.zxid));
+    Ok(Loaded { data_tree, file: file.clone(), last_recorded: None, digest, has_digest: false, unknown_acls: 0 })
+}
+
+/// Compares a snapshot with the logged digest of its last transaction, because it may be from another history.
+pub(crate) fn check_against_log(replay: &mut Replay<'_>, logs: &[LogFile]) -> Result<(), StorageError> {
+    if let Some(entry) = last_until(logs, replay.last())?.filter(|entry| entry.zxid == replay.last())
+        && let Ok(logged) = LoggedTxn::decode(&entry.payload)
+    {
+        replay.check_digest(&logged, Zxid(entry.zxid.0 - 1));
+    }
+    Ok(())
 }
 
 /// Logs what was loaded.
@@ -217,7 +261,7 @@ fn tell(dirs: &DataDirs, state: &Recovery) -> Result<(), StorageError> {
 
 /// Whether a snapshot contains later transactions than its name says, and no log has them. It was renamed, or Apache
 /// took it during writes and only this file was copied.
-fn is_without_log(loaded: &Loaded, log_dir: &Path, sources: &Sources) -> Result<bool, StorageError> {
+pub(crate) fn is_without_log(loaded: &Loaded, log_dir: &Path, sources: &Sources) -> Result<bool, StorageError> {
     let zxid = loaded.file.zxid;
     if loaded.last_recorded.is_none_or(|last| last <= zxid) {
         return Ok(false);
@@ -229,7 +273,7 @@ fn is_without_log(loaded: &Loaded, log_dir: &Path, sources: &Sources) -> Result<
 
 /// Loads such a snapshot as the state after its last recorded transaction, if the digest confirms that. With `trust`,
 /// accepts it in any case.
-fn at_its_word(loaded: Loaded, trust: bool) -> Result<Loaded, StorageError> {
+pub(crate) fn at_its_word(loaded: Loaded, trust: bool) -> Result<Loaded, StorageError> {
     let Loaded { data_tree, file: named, last_recorded, .. } = loaded;
     // Frees the memory before loading it again.
     drop(data_tree);
@@ -275,7 +319,8 @@ fn settle_logs(log_dir: &Path) -> Result<(), StorageError> {
     // Apache begins a new file before it has flushed the last one.
     let apache = apache_log::list(log_dir)?.into_iter().rev().take(2).map(|log| log.path);
     for path in segments::last_used(log_dir)?.into_iter().chain(apache) {
-        files::settle(&path).map_err(StorageError::io("fsync", &path))?;
+        // A purge may have removed the older one.
+        if_there(files::settle(&path).map_err(StorageError::io("fsync", &path)))?;
     }
     files::sync_dir(log_dir)
 }

@@ -1,16 +1,15 @@
-//! Finds the files that a start reads, for tools that load no tree. Corruption in the rest is harmless, because a
-//! snapshot covers it.
+//! The files that a start reads. Corruption in the rest is harmless, because a snapshot covers it.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use super::sources::Sources;
+use super::{Plan, inspect_without_tree};
 use crate::apache::apache_log;
 use crate::directory::DataDirs;
 use crate::error::StorageError;
 use crate::history::fork::Side;
 use crate::log::segments;
-use crate::readers::{Finding, LogFile, Severity, check_snapshot};
+use crate::readers::{Finding, LogFile, Severity};
 use crate::snapshot::SnapshotFile;
 
 /// The snapshot from which the next start begins, and the log files that it skips.
@@ -19,25 +18,20 @@ pub struct Outline {
     pub snapshot: SnapshotFile,
     /// Files that a snapshot covers: segments kept for recycling, and Apache files until they are purged.
     covered: BTreeSet<PathBuf>,
-    /// Apache's files, and the segments before them, in the order in which the start reads them. Later segments follow.
+    /// The files that the start has read before its end or its first fault, in order. The rest follows them.
     turns: Vec<PathBuf>,
 }
 
 impl Outline {
     /// The next start on these directories, or `None` without an intact snapshot. Reads the newest one completely.
     pub fn find(dirs: &DataDirs) -> Result<Option<Outline>, StorageError> {
-        let sources = Sources::find(dirs)?;
-        let Some(snapshot) = newest_whole(&sources.snapshots)? else { return Ok(None) };
-        let (mut last, mut turns) = (snapshot.zxid, Vec::new());
-        for file in apache_log::later_than(&dirs.log, last)?.into_iter().filter(|_| sources.has_log(Side::Apache)) {
-            if let Some(through) = apache_log::begins_after(&sources.snapshots, last, file.zxid) {
-                turns.extend(segments::between(&dirs.log, last, through)?);
-                last = through;
-            }
-            last = LogFile::of_apache(&file)?.entries().try_fold(last, |last, it| it.map(|it| last.max(it.zxid)))?;
-            turns.push(file.path);
-        }
-        let mut covered: BTreeSet<PathBuf> = apache_log::list(&dirs.log)?.into_iter().map(|file| file.path).collect();
+        let Plan { state, sources, .. } = inspect_without_tree(dirs)?;
+        let is_base = |file: &&SnapshotFile| state.begun.as_ref().is_some_and(|(path, _)| *path == file.path);
+        let Some(snapshot) = sources.snapshots.iter().find(is_base).cloned() else { return Ok(None) };
+        let (last, turns) = (state.last(), state.files);
+        let apache = apache_log::list(&dirs.log)?.into_iter();
+        let apache = apache.filter(|file| file.zxid <= last || !sources.has_log(Side::Apache));
+        let mut covered: BTreeSet<PathBuf> = apache.map(|file| file.path).collect();
         let count =
             if sources.has_log(Side::Native) { segments::covered_by(&dirs.log, last)?.len() } else { usize::MAX };
         covered.extend(segments::list(&dirs.log)?.into_iter().take(count).map(|(_, path)| path));
@@ -65,18 +59,6 @@ impl Outline {
         }
         finding
     }
-}
-
-fn newest_whole(snapshots: &[SnapshotFile]) -> Result<Option<SnapshotFile>, StorageError> {
-    for file in snapshots {
-        match check_snapshot(file) {
-            Ok(()) => return Ok(Some(file.clone())),
-            Err(error @ StorageError::Io { .. }) if !error.is_corruption() && !error.is_absence() => return Err(error),
-            // The file is skipped by a start, or a running server has purged it.
-            Err(_) => {}
-        }
-    }
-    Ok(None)
 }
 
 #[cfg(test)]

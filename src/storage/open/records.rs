@@ -45,9 +45,7 @@ impl Records {
     }
 
     pub(super) fn evidence(self, dirs: &DataDirs, from: &Sources, state: &Recovery) -> Result<Evidence, StorageError> {
-        // With `until`, the log goes further than the tree.
-        let end = if state.log.goes_on { self.0.positions.own.zxid } else { state.log.end.zxid };
-        let (Records(mut evidence), zxid) = (self, state.last().max(end));
+        let (Records(mut evidence), zxid) = (self, state.last().max(state.log.end.zxid));
         evidence.position = Position { epoch: evidence.position.epoch.max(Epoch(zxid.epoch())), zxid };
         // A shorter log may be the beginning of the server's own, and cannot outrank the writes that it lacks.
         evidence.foreign_file.take_if(|_| zxid < evidence.positions.own.zxid);

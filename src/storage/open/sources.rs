@@ -1,10 +1,12 @@
 //! Which files make up the history of a directory, and the repairs after which only those are left.
 
+use crate::apache::interleaved_logs::{self, Replayed};
 use crate::directory::DataDirs;
 use crate::error::StorageError;
 use crate::history::dropped_tail::{self, DroppedTail};
 use crate::history::fork::{self, Fork, Logs, Side};
 use crate::history::replace;
+use crate::log::replay::Replay;
 use crate::snapshot::{self, SnapshotFile};
 
 #[derive(Debug)]
@@ -54,12 +56,22 @@ impl Sources {
         }
     }
 
+    /// Applies the transactions of the history that follow those of `replay`.
+    pub(crate) fn replay(&self, dirs: &DataDirs, replay: &mut Replay<'_>) -> Result<Replayed, StorageError> {
+        let sides = [Side::Apache, Side::Native].map(|side| self.has_log(side));
+        interleaved_logs::replay(dirs, &self.snapshots, sides, replay)
+    }
+
+    pub(super) fn fork(&self) -> Option<&Fork> {
+        if let Some(Repair::Fork(fork)) = &self.repair { Some(fork) } else { None }
+    }
+
     /// Whether Apache's server has run without ringkeeper's latest writes.
     pub(crate) fn has_two_histories(&self) -> bool {
         matches!(self.repair, Some(Repair::Fork(_) | Repair::DroppedTail(_)))
     }
 
-    pub(super) fn is_replacement(&self) -> bool {
+    pub(crate) fn is_replacement(&self) -> bool {
         matches!(self.repair, Some(Repair::Replacement))
     }
 

@@ -91,6 +91,13 @@ impl LogFile {
         let next = move || reader.as_mut()?.next_written().inspect_err(|_| reader = None).transpose();
         error.filter(StorageError::is_denial).map(Err).into_iter().chain(std::iter::from_fn(next))
     }
+
+    /// All its readable transactions, also those after a break.
+    pub(crate) fn all_entries(&self) -> impl Iterator<Item = Entry> + use<> {
+        let mut reader = LogReader::open(self).ok().flatten();
+        let items = std::iter::from_fn(move || reader.as_mut()?.read().ok().filter(|item| *item != Item::End));
+        items.filter_map(|item| if let Item::Txn(entry) = item { Some(entry) } else { None })
+    }
 }
 
 /// The last transaction of these files up to `zxid`.

@@ -21,13 +21,15 @@ pub use apache::ApacheReader;
 pub use log::{FileKind, LogFile, LogReader, find_logs};
 pub(crate) use log::{last_until, list_logs};
 pub use native::NativeReader;
-pub use restore_window::restore_window;
+pub use restore_window::{restore_window, window_begin};
 pub use snapshot::{Piece, SnapshotReader, SnapshotZnode, check_snapshot};
 pub use survey::{FileSurvey, Finding, RecordsAfterBreak, Severity, Survey, SurveyEnd};
 pub use window::Window;
 
 use bytes::Bytes;
 
+use ringkeeper_core::jute::Reader;
+use ringkeeper_core::proto::txn::TxnHeader;
 use ringkeeper_core::types::Zxid;
 
 /// Greatest length of a record, far beyond any useful `jute.maxbuffer`.
@@ -53,6 +55,13 @@ pub struct Entry {
     pub payload: Bytes,
     /// Native logs: how far the file was durable when the record was written.
     pub durable: Option<u64>,
+}
+
+impl Entry {
+    /// The time of the transaction, in ms since 1970.
+    pub fn time_ms(&self) -> i64 {
+        TxnHeader::decode(&mut Reader::new(&self.payload)).map_or(0, |header| header.time.0)
+    }
 }
 
 /// Bytes that are not a complete record.

@@ -1,20 +1,27 @@
 //! How far back a point-in-time restore can go.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use ringkeeper_core::types::Zxid;
 
 use crate::directory::DataDirs;
+use crate::fs::files;
 use crate::log::segments;
 use crate::snapshot;
 
-/// The age of the oldest snapshot from which the native log continues without a missing file, or else of the newest
-/// one. `None` without a snapshot. A snapshot's file is younger than its state, so a restore may go slightly further.
+/// The age of [`window_begin`]. A snapshot's file is younger than its state, so a restore may go slightly further.
 pub fn restore_window(dirs: &DataDirs) -> Option<Duration> {
-    let snapshots = snapshot::list_by_name(&dirs.snapshots).ok()?;
-    let begin = log_begin(dirs);
-    let oldest = snapshots.iter().rfind(|file| begin.is_some_and(|begin| begin <= file.zxid)).or(snapshots.first())?;
-    Some(oldest.path.metadata().and_then(|file| file.modified()).ok()?.elapsed().unwrap_or_default())
+    Some(window_begin(dirs)?.1.metadata().and_then(|file| file.modified()).ok()?.elapsed().unwrap_or_default())
+}
+
+/// The oldest snapshot from which the native log continues without a missing file, or else the newest one. It reads no
+/// snapshot and no transaction, because the server calls it each second.
+pub fn window_begin(dirs: &DataDirs) -> Option<(Zxid, PathBuf)> {
+    let named = |path: PathBuf| Some((snapshot::of_name(&path)?.0, path));
+    let mut snapshots: BTreeMap<_, _> = files::list(&dirs.snapshots).ok()?.into_iter().filter_map(named).collect();
+    log_begin(dirs).and_then(|begin| snapshots.split_off(&begin).pop_first()).or_else(|| snapshots.pop_last())
 }
 
 /// The transaction after which the segments have consecutive numbers.

@@ -1,6 +1,5 @@
 //! Shared parts of the offline tools: output, progress, times and exit codes.
 
-pub mod coverage;
 pub mod output;
 pub mod progress;
 pub mod times;

@@ -4,6 +4,7 @@ use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use ringkeeper_storage::snapshot::SnapshotFile;
 
 /// How long an operation must take before a bar appears.
 const SILENT: Duration = Duration::from_secs(1);
@@ -60,6 +61,14 @@ impl Progress {
     /// The current file is finished. It had this size.
     pub fn file_done(&mut self, bytes: u64) {
         self.before += bytes;
+    }
+}
+
+/// Shows how far a snapshot is loaded.
+pub fn of_snapshot() -> impl FnMut(&SnapshotFile, u64) {
+    let mut bar = None;
+    move |file, bytes| {
+        bar.get_or_insert_with(|| Progress::new(file.bytes, false).named("Reading the snapshot")).at(bytes)
     }
 }
 

@@ -1,7 +1,24 @@
 //! Formats times.
 
+use std::fmt;
+
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
+pub use ringkeeper_common::time::{format_local as local, zoned};
+use ringkeeper_core::types::Zxid;
+
+/// A transaction with its time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Point {
+    pub zxid: Zxid,
+    /// In ms since 1970.
+    pub time_ms: i64,
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({})", self.zxid, zoned(self.time_ms))
+    }
+}
 
 /// Returns `2026-11-21T22:53:54.123Z`, or the number if it is outside the calendar.
 pub fn rfc3339(ms: i64) -> String {
@@ -9,19 +26,6 @@ pub fn rfc3339(ms: i64) -> String {
         Ok(time) => format!("{time:.3}"),
         Err(_) => format!("{ms}ms"),
     }
-}
-
-/// Formats a time in the local zone with a format of [`jiff::fmt::strtime`].
-pub fn local(ms: i64, format: &str) -> String {
-    match Timestamp::from_millisecond(ms) {
-        Ok(time) => time.to_zoned(TimeZone::system()).strftime(format).to_string(),
-        Err(_) => format!("{ms}ms"),
-    }
-}
-
-/// Returns the local time with its offset, such as `2026-11-21 23:53:54.123 +01:00`.
-pub fn zoned(ms: i64) -> String {
-    local(ms, "%Y-%m-%d %H:%M:%S%.3f %:z")
 }
 
 #[cfg(test)]

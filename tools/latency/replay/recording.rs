@@ -1,30 +1,26 @@
-//! The part of a data directory that is replayed: a snapshot, and the log after it. Changes no file.
+//! The part of a data directory that is replayed: a state, and the complete log after it. Changes no file.
 
+use std::collections::HashSet;
 use std::error::Error;
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::path::Path;
 
-use ringkeeper_core::proto::txn::LoggedTxn;
-use ringkeeper_core::tree::DataTree;
+use ringkeeper_core::proto::txn::{LoggedTxn, Txn};
+use ringkeeper_core::tree::{DataTree, Tree};
 use ringkeeper_core::types::Zxid;
-use ringkeeper_snapshot::state::{PointInTime, logs_of, state, wanted};
-use ringkeeper_storage::apache::convert::{self, Step};
+use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::history::fork;
-use ringkeeper_storage::readers::{Entry, LogFile, Severity, Survey, directory};
-use ringkeeper_storage::snapshot::{self, SnapshotFile};
-use ringkeeper_tools::offline::coverage::{Coverage, Point};
-use ringkeeper_tools::offline::progress::Progress;
-use ringkeeper_tools::offline::word;
+use ringkeeper_storage::open::Flaw;
+use ringkeeper_storage::timeline::{PointInTime, Range, Timeline};
+use ringkeeper_tools::offline::progress;
+use ringkeeper_tools::offline::times::Point;
 
 use crate::interrupt;
 use crate::options::ReplayOptions;
 
 pub struct Recording {
-    dir: PathBuf,
-    log_dir: Option<PathBuf>,
-    files: Vec<LogFile>,
+    dirs: DataDirs,
+    timeline: Timeline,
     /// The transaction before the first one.
     pub begin: Zxid,
     pub first: Point,
@@ -32,177 +28,89 @@ pub struct Recording {
     pub transactions: u64,
 }
 
-/// An error, and the first transaction whose snapshot avoids it.
-type Defect = (Box<dyn Error>, Zxid);
-
 impl Recording {
     /// Checks the whole log, so that no replay stops in the middle. Returns also the state at the beginning.
     pub fn open(options: &ReplayOptions) -> Result<(Recording, DataTree), Box<dyn Error>> {
-        let (dir, log_dir) = (options.directory.clone(), options.log.clone());
-        fs::read_dir(&dir).map_err(|error| format!("cannot read the data directory {}: {error}", dir.display()))?;
-        let no_log =
-            |error: StorageError| format!("{}. Name the dataDir, and a dataLogDir with --log", error.without_remedy());
-        let (logs, snapshots) = (logs_of(&dir, log_dir.as_deref()).map_err(no_log)?, snapshot::list(&directory(&dir))?);
-        fork::refuse(&logs)?;
-        let base = match &options.snapshot {
-            Some(name) => Some(named(&snapshots, name)?),
-            // ZooKeeper 3.4 begins without one.
-            None if snapshots.is_empty() && matches!(logs[0].after.0, 0 | 0x1_0000_0000) => None,
-            None => Some(oldest_with_log(&snapshots, &logs[0])?),
-        };
-        let load = |file| snapshot::load(file).map_err(|error| with_advice(error, &snapshots, file.zxid.next()));
-        let (data_tree, base, last_recorded) = match base.map(load).transpose()? {
-            Some(loaded) => (loaded.data_tree, loaded.file.zxid, loaded.last_recorded),
-            None => (DataTree::new(), Zxid::ZERO, None),
-        };
-        // Apache takes snapshots during writes. The state is consistent only after the last of them.
-        let begin = base.max(last_recorded.unwrap_or(base)).max(last_change(&data_tree));
-        let files = wanted(&logs, base, Zxid(i64::MAX));
-        let checked = check(&files, (base, begin), &snapshots);
-        let (first, last, transactions) = checked.map_err(|(error, good)| with_advice(error, &snapshots, good))?;
-        let recording = Recording { dir, log_dir, files, begin, first, last, transactions };
-        let data_tree = Some(data_tree).filter(|_| begin == base);
-        let data_tree = data_tree.map_or_else(|| recording.state_after(begin), Ok)?;
-        Ok((recording, data_tree))
+        let dirs = DataDirs::at(&options.directory, options.log.as_deref());
+        let timeline = Timeline::open(&dirs)?;
+        let range = complete_range(&timeline, options.snapshot.as_deref())?;
+        let mut data_tree = state_after(&timeline, range.first)?;
+        let (begin, skipped) = end_of_fuzzy_snapshot(&timeline, &range, data_tree.tree())?;
+        if begin > range.first {
+            drop(data_tree);
+            data_tree = state_after(&timeline, begin)?;
+        }
+        let mut first = None;
+        timeline.transactions(begin, range.last, &mut |logged| {
+            first = Some(Point { zxid: logged.header.zxid, time_ms: logged.header.time.0 });
+            ControlFlow::Break(())
+        })?;
+        let first = first.ok_or(format!("the log has no transactions after the snapshot, which ends with {begin}"))?;
+        let last = Point { zxid: range.last, time_ms: timeline.time_of(range.last).unwrap_or(first.time_ms) };
+        Ok((Recording { dirs, timeline, begin, first, last, transactions: range.transactions - skipped }, data_tree))
     }
 
+    /// Lists the files again, because a running server may have replaced some.
     pub fn state_after(&self, zxid: Zxid) -> Result<DataTree, Box<dyn Error>> {
-        state(&self.dir, self.log_dir.as_deref(), PointInTime::After(zxid))
+        Timeline::open(&self.dirs).and_then(|timeline| state_after(&timeline, zxid)).map_err(source_changed)
     }
 
     /// Passes the transactions to `take`, until it breaks.
     pub fn each(&self, mut take: impl FnMut(&LoggedTxn<'_>) -> ControlFlow<()>) -> Result<(), Box<dyn Error>> {
-        let (mut last, mut is_over) = (self.begin, false);
-        let read = each_entry(&self.files, self.begin, |_, entry| {
-            let Some(logged) = LoggedTxn::decode(&entry.payload).ok().filter(|_| entry.zxid.follows(last)) else {
-                return ControlFlow::Break(());
-            };
-            last = entry.zxid;
-            is_over = take(&logged).is_break() || last == self.last.zxid;
-            if is_over { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        });
-        let advice = "If its server runs, replay a backup";
-        match read {
-            Ok(()) if is_over => Ok(()),
-            Ok(()) => Err(format!("the log has lost the transactions after {last} during the replay. {advice}").into()),
-            Err(error) => {
-                Err(format!("the log has changed during the replay: {}. {advice}", error.without_remedy()).into())
+        self.timeline.transactions(self.begin, self.last.zxid, &mut take).map_err(source_changed)
+    }
+}
+
+/// The range that leads to the newest state. In an earlier one, a value may be public that an ACL protects by now.
+fn complete_range(timeline: &Timeline, snapshot: Option<&Path>) -> Result<Range, Box<dyn Error>> {
+    if timeline.logs().next().is_none() {
+        return Err("the source has no log. Name the dataDir, and a dataLogDir with --log".into());
+    }
+    let from = snapshot.map(|name| zxid_of_snapshot(timeline, name)).transpose()?;
+    let goes_on = &mut |_| if interrupt::is_requested() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
+    let mut ranges = timeline.ranges(from.unwrap_or_default(), goes_on)?;
+    let (range, verdict) = (ranges.pop(), timeline.verdict()?);
+    if let Some(why) = range.as_ref().and_then(|range| range.gap.as_deref()).or(verdict.at_least(Flaw::Incomplete)) {
+        return Err(format!("the log is corrupt or incomplete: {why}").into());
+    }
+    let range = range.ok_or("the source has no intact snapshot that its log continues")?;
+    match ranges.pop().and_then(|earlier| earlier.gap) {
+        Some(gap) if from.is_some() => return Err(format!("{gap}. To begin after that, omit --snapshot").into()),
+        Some(gap) => eprintln!("{gap}. So the replay begins after {}", range.first),
+        None => {}
+    }
+    Ok(range)
+}
+
+fn zxid_of_snapshot(timeline: &Timeline, name: &Path) -> Result<Zxid, String> {
+    let found = timeline.snapshots().find(|file| file.path.file_name() == name.file_name());
+    found.map(|file| file.zxid).ok_or_else(|| format!("the data directory has no snapshot {}", name.display()))
+}
+
+/// Apache writes a snapshot while znodes are deleted, and before 3.6 does not record its end. So `tree`, the first
+/// state of the range, may lack znodes that later transactions use. Returns the last of those, and its number.
+fn end_of_fuzzy_snapshot(timeline: &Timeline, range: &Range, tree: &Tree) -> Result<(Zxid, u64), StorageError> {
+    let (mut end, mut count, mut created) = ((range.first, 0), 0, HashSet::new());
+    timeline.transactions(range.first, range.exact_from.unwrap_or(range.last), &mut |logged| {
+        count += 1;
+        for part in logged.txn.applied_parts() {
+            let Some(path) = part.path() else { continue };
+            if matches!(part, Txn::Create { .. }) {
+                created.insert(path.to_owned());
+            } else if !created.contains(path) && tree.get(path).is_none() {
+                end = (logged.header.zxid, count);
             }
         }
-    }
+        ControlFlow::Continue(())
+    })?;
+    Ok(end)
 }
 
-fn named<'a>(snapshots: &'a [SnapshotFile], name: &Path) -> Result<&'a SnapshotFile, String> {
-    let found = snapshots.iter().find(|file| file.path.file_name() == name.file_name());
-    found.ok_or_else(|| format!("the data directory has no complete snapshot {}", name.display()))
+fn state_after(timeline: &Timeline, zxid: Zxid) -> Result<DataTree, StorageError> {
+    Ok(timeline.state(PointInTime::After(zxid), &mut progress::of_snapshot())?.data_tree)
 }
 
-/// `snapshots` are the newest first.
-fn oldest_with_log<'a>(snapshots: &'a [SnapshotFile], first: &LogFile) -> Result<&'a SnapshotFile, String> {
-    // A file of Apache's that begins an epoch continues the last snapshot before it.
-    let begins_epoch = first.sequence.is_none() && first.after.counter() == 0;
-    let before = snapshots.iter().find(|file| begins_epoch && file.zxid <= first.after);
-    before.or(snapshots.iter().rfind(|file| file.zxid >= first.after)).ok_or_else(|| match snapshots.first() {
-        Some(newest) => {
-            format!(
-                "the log is incomplete: it begins after {}, but the newest snapshot ends with {}",
-                first.after, newest.zxid
-            )
-        }
-        None => {
-            "there is no snapshot in the data directory: name the dataDir, and the dataLogDir with --log".to_owned()
-        }
-    })
-}
-
-/// The last transaction that shows in the tree. Apache records it in a snapshot only since 3.6, and only with digests.
-fn last_change(data_tree: &DataTree) -> Zxid {
-    let (mut walk, mut last) = (data_tree.tree().walk(), Zxid::ZERO);
-    while let Some((path, znode)) = walk.next() {
-        // A new configuration is not a transaction if an ensemble has no dynamic one.
-        if !path.starts_with(b"/zookeeper/") {
-            last = last.max(znode.meta().mzxid).max(znode.meta().pzxid);
-        }
-    }
-    last
-}
-
-/// The first and the last transaction after `begin`, and their number. The files continue the snapshot of `base`.
-fn check(
-    files: &[LogFile],
-    (base, begin): (Zxid, Zxid),
-    snapshots: &[SnapshotFile],
-) -> Result<(Point, Point, u64), Defect> {
-    let (never, size) = (Zxid(i64::MAX), |file: &LogFile| fs::metadata(&file.path).map_or(0, |file| file.len()));
-    let mut progress = Progress::new(files.iter().map(size).sum(), false).named("Checking the log");
-    let mut survey = Survey::after(base);
-    for file in files.iter().take_while(|_| !interrupt::is_requested()) {
-        let found = survey.file(file, |position| progress.at(position)).map_err(|error| (error.into(), never))?;
-        progress.file_done(found.bytes);
-    }
-    drop(progress);
-    for finding in survey.finish().findings.iter().filter(|_| !interrupt::is_requested()) {
-        let what = format!("{} at byte {}: {}", finding.path.display(), finding.offset, finding.what);
-        if finding.severity == Severity::Corruption {
-            let corrupt = files.iter().find(|file| file.path == finding.path).map_or(never, |file| file.after);
-            let good = files.iter().map(|file| file.after).find(|after| *after > corrupt).unwrap_or(never);
-            return Err((format!("the log is corrupt or incomplete: {what}").into(), good));
-        }
-        eprintln!("{what}");
-    }
-    let (mut coverage, mut current) = (Coverage::new(snapshots.iter().map(|file| file.zxid)), PathBuf::new());
-    let mut transactions = 0;
-    let read = each_entry(files, begin, |file, entry| {
-        if current != file.path {
-            current.clone_from(&file.path);
-            coverage.begin_file(file);
-        }
-        coverage.add(entry);
-        transactions += 1;
-        if interrupt::is_requested() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    });
-    read.map_err(|error| (error.into(), never))?;
-    let incomplete = |what: String, good| Err((format!("the log is incomplete: {what}").into(), good));
-    // Apache names a snapshot at the beginning of an epoch after that epoch.
-    let newest = snapshots.iter().map(|file| file.zxid).find(|zxid| zxid.counter() > 0).unwrap_or_default().max(begin);
-    match (coverage.first().zip(coverage.last()), coverage.gaps().last()) {
-        _ if interrupt::is_requested() => Err((interrupt::TOO_EARLY.into(), never)),
-        (_, Some(gap)) => incomplete(gap.to_string(), Zxid(gap.after.zxid.0 - 1)),
-        (Some((first, _)), _) if !first.zxid.follows(begin) => {
-            incomplete(format!("it begins with {first}, but the snapshot ends with {begin}"), Zxid(first.zxid.0 - 1))
-        }
-        (Some((_, last)), _) if last.zxid < newest => {
-            incomplete(format!("it ends with {last}, but a snapshot has {newest}"), never)
-        }
-        (Some((first, last)), _) => Ok((first, last, transactions)),
-        (None, _) => {
-            Err((format!("the log has no transactions after the snapshot, which ends with {begin}").into(), never))
-        }
-    }
-}
-
-/// Like [`convert::each`], until `take` breaks.
-fn each_entry(
-    files: &[LogFile],
-    after: Zxid,
-    mut take: impl FnMut(&LogFile, &Entry) -> ControlFlow<()>,
-) -> Result<(), StorageError> {
-    let mut is_over = false;
-    let read = convert::each(files, after, |file, step| match step {
-        Step::Txn(entry) if take(file, entry).is_break() => {
-            is_over = true;
-            Err(StorageError::io("read", &file.path)(io::ErrorKind::Interrupted.into()))
-        }
-        _ => Ok(()),
-    });
-    if is_over { Ok(()) } else { read }
-}
-
-/// Adds the oldest snapshot of `good` or later, from which a replay can begin instead.
-fn with_advice(error: impl Into<Box<dyn Error>>, snapshots: &[SnapshotFile], good: Zxid) -> Box<dyn Error> {
-    let error = error.into();
-    match snapshots.iter().rfind(|file| file.zxid >= good) {
-        Some(later) => format!("{error}. To begin later, add `--snapshot {}`", word(&later.path)).into(),
-        None => error,
-    }
+fn source_changed(error: StorageError) -> Box<dyn Error> {
+    let why = error.without_remedy();
+    format!("the source has changed during the replay: {why}. If its server runs, replay a backup").into()
 }

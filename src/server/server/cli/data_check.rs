@@ -1,7 +1,7 @@
 //! What `check-config` says about the data.
 
 use ringkeeper_storage::meta::identity;
-use ringkeeper_storage::open::Outcome;
+use ringkeeper_storage::open::{Flaw, Outcome, Plan};
 use ringkeeper_storage::snapshot;
 
 use crate::config::Config;
@@ -30,7 +30,8 @@ pub(super) fn check(config: &Config) -> (Vec<String>, Option<String>) {
         warnings.extend(has_snapshot.then_some(missing));
         return (warnings, None);
     }
-    match data::inspect(config).map(|plan| (plan.outcome(data::role(config)), plan.doubt())) {
+    let doubt = |plan: &Plan| plan.verdict.at_least(Flaw::Doubted).map(str::to_owned);
+    match data::inspect(config).map(|plan| (plan.outcome(data::role(config)), doubt(&plan))) {
         Ok((Outcome::Refuses(why), _)) => return (warnings, Some(why)),
         Ok((Outcome::SetsAside(why), _)) => {
             warnings.push(format!("{why}. The server will set its data aside, and copy the leader's"));

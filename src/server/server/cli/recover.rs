@@ -10,11 +10,13 @@ use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::history::kept::{self, Note};
 use ringkeeper_storage::history::replace;
 use ringkeeper_storage::offline::summary::Summary;
+use ringkeeper_storage::snapshot;
 use serde::{Deserialize, Serialize};
 
 use super::{Console, EXIT_FAILURE, EXIT_OK, stopped};
 use crate::config::{Config, Environment, env_files};
 use crate::monitoring::health;
+use crate::server::data;
 
 pub(super) const HELP: &str = "\
 Run this as the server's user. It loads each tree, so it needs as much memory as the server. It changes nothing without
@@ -142,9 +144,15 @@ fn read(dirs: &DataDirs, config: Option<&Config>) -> Result<Vec<Found>, Box<dyn 
         (_, Ok(false)) if config.is_some() => DataDirs::same(&snapshots),
         _ => dirs.clone(),
     };
-    let mut all = vec![found(dirs, None, Summary::read(&present, trust_empty, member)?)];
+    let plan = Summary::inspect(&present, trust_empty)?;
+    let summary = Summary::of(&config.into_iter().fold(plan, data::with_config), &present, member)?;
+    let mut all = vec![found(dirs, None, summary)];
     for kept in kept::list(&present)? {
-        let summary = Summary::read(&kept.dirs, true, member)?;
+        let mut summary = Summary::of(&Summary::inspect(&kept.dirs, true)?, &kept.dirs, member)?;
+        let is_truncation = kept.note.is_some_and(|note| note.tail_segment.is_some());
+        if is_truncation && snapshot::list_by_name(&kept.dirs.snapshots)?.is_empty() {
+            summary.mark_as_tail_of(&all[0].summary);
+        }
         all.push(found(kept.dirs, kept.note, summary));
     }
     Ok(all)

@@ -29,7 +29,7 @@ pub(super) fn text(histories: &[Found]) -> String {
         let numbers: Vec<String> = group.iter().map(|(number, _)| format!("[{number}]")).collect();
         lines.push(match group.len() {
             1 => format!("[{newest}] has nothing in common with the others."),
-            _ => format!("{} belong together. The newest is [{newest}].", numbers.join(" ")),
+            _ => format!("{} have a common origin. The newest is [{newest}].", numbers.join(" ")),
         });
     }
     let choices = choices(&with_data);
@@ -67,11 +67,14 @@ fn describe((number, found): Numbered<'_>) -> Vec<String> {
     let time_ms = found.summary.time_ms();
     lines.extend(time_ms.map(|ms| format!("    ends at {}, last written at {}", Zxid(*last), time(ms))));
     lines.push(match fault {
+        Some(fault) if found.summary.tail_after.is_some() => format!("    {fault}"),
         Some(fault) => format!("    no complete tree: {fault}"),
         None if time_ms.is_none() => "    empty".to_owned(),
         None => format!("    {}, such as {}", counted(*znodes, "znode"), top_level.join(" ")),
     });
-    lines.extend(found.summary.refusal.iter().map(|why| format!("    a start does not accept it: {why}")));
+    lines.extend(found.summary.shortfall.iter().filter(|_| found.is_current).map(|why| format!("    {why}")));
+    let refusals = found.summary.refusal.iter().chain(&found.summary.obstacle);
+    lines.extend(refusals.map(|why| format!("    a start does not accept it: {why}")));
     lines.push(String::new());
     lines
 }
@@ -141,8 +144,11 @@ fn shortfall((number, chosen): Numbered<'_>, all: &[Numbered<'_>]) -> Option<Str
             Zxid(chosen.last),
             Zxid(*committed)
         )),
-        None => (chosen.doubt.as_deref() == Some(Trust::Incomplete.word()))
-            .then(|| format!("  May lose later writes, because files of [{number}] are missing.")),
+        None if chosen.doubt.as_deref() == Some(Trust::Incomplete.word()) => {
+            Some(format!("  May lose later writes, because files of [{number}] are missing."))
+        }
+        None => (chosen.shortfall.is_some() || chosen.obstacle.is_some())
+            .then(|| format!("  The files cannot show whether [{number}] had later writes.")),
     }
 }
 
@@ -152,6 +158,9 @@ fn needs_restore(found: &Found) -> bool {
 }
 
 fn steps(chosen: &Found, all: &[Found]) -> Vec<String> {
+    if let Some(why) = chosen.summary.obstacle.as_ref().filter(|_| !chosen.is_running && !needs_restore(chosen)) {
+        return vec![format!("On {}, correct this, and run the command again: {why}", chosen.host)];
+    }
     let is_in_the_way = |Found { summary, .. }: &Found| {
         let chosen_epoch = chosen.summary.epoch.max(Zxid(chosen.summary.last).epoch());
         let would_win = summary.epoch > chosen_epoch && summary.last < chosen.summary.last;
@@ -183,6 +192,9 @@ fn steps(chosen: &Found, all: &[Found]) -> Vec<String> {
             source = "COPY".to_owned();
         } else if chosen.log != chosen.snapshots {
             source = format!("--log {} {source}", word(&chosen.log));
+        }
+        if chosen.summary.shortfall.is_some() {
+            source = format!("--at {} {source}", Zxid(chosen.summary.last));
         }
         steps.push("Stop each member that is not listed, and use --set-aside there too.".to_owned());
         steps.push(format!("On {host}, run: ringkeeper-snapshot restore -o {} {source}", word(data_dir)));

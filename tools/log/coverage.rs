@@ -4,20 +4,10 @@
 
 use std::fmt;
 
-use ringkeeper_core::jute::Reader;
-use ringkeeper_core::proto::txn::TxnHeader;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::readers::{Entry, LogFile};
-
-use super::times::zoned;
-
-/// A transaction with its time.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Point {
-    pub zxid: Zxid,
-    /// In ms since 1970.
-    pub time_ms: i64,
-}
+use ringkeeper_storage::timeline::shows_gap;
+use ringkeeper_tools::offline::times::Point;
 
 /// Transactions are missing between these two.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,12 +18,14 @@ pub struct Gap {
 
 #[derive(Default)]
 pub struct Coverage {
-    /// One for each file, and one more for each gap within a file.
+    /// One for each file, and one more for each gap or epoch within a file.
     spans: Vec<Span>,
     /// Set at the beginning of a file: the transaction that a segment names as the one before it, or else zero.
     link: Option<Zxid>,
     /// The first transaction of an epoch follows any other. Only a link or a snapshot shows a gap before it.
     snapshots: Vec<Zxid>,
+    /// Those that may follow a gap unnoticed: after a restore, or in Apache's log, which has no links.
+    pub unproven: Vec<Point>,
 }
 
 /// Transactions without a gap.
@@ -56,10 +48,16 @@ impl Coverage {
     }
 
     pub fn add(&mut self, entry: &Entry) {
-        let time_ms = TxnHeader::decode(&mut Reader::new(&entry.payload)).map_or(0, |header| header.time.0);
-        let point = Point { zxid: entry.zxid, time_ms };
+        let point = Point { zxid: entry.zxid, time_ms: entry.time_ms() };
+        if let Some(last) = self.spans.last().map(|span| span.last.zxid).filter(|it| it.epoch() < entry.zxid.epoch()) {
+            // A leader's snapshot, or a lost file, may have had more transactions.
+            let is_received = |zxid: &Zxid| last < *zxid && *zxid < entry.zxid;
+            let may_hide = self.link.is_some() || self.snapshots.is_empty() || self.snapshots.iter().any(is_received);
+            let is_restored = self.link.is_some_and(|link| link.counter() == u32::MAX);
+            self.unproven.extend((may_hide && entry.durable.is_none() || is_restored).then_some(point));
+        }
         match (self.link.take(), self.spans.last_mut()) {
-            (None, Some(span)) if point.zxid.follows(span.last.zxid) => span.last = point,
+            (None, Some(span)) if point.zxid == span.last.zxid.next() => span.last = point,
             (link, _) => self.spans.push(Span { link: link.unwrap_or_default(), first: point, last: point }),
         }
     }
@@ -94,16 +92,9 @@ impl Coverage {
     }
 
     fn continues(&self, last: Point, span: &Span) -> bool {
-        // No transaction has these counters. They mark the beginning of an epoch, and a restored state.
-        let is_between =
-            |zxid: &Zxid| last.zxid < *zxid && *zxid < span.first.zxid && !matches!(zxid.counter(), 0 | u32::MAX);
+        // A restored state is no transaction.
+        let is_between = |zxid: &Zxid| shows_gap(*zxid, last.zxid, span.first.zxid) && zxid.counter() != u32::MAX;
         span.first.zxid.follows(last.zxid) && !self.snapshots.iter().chain([&span.link]).any(is_between)
-    }
-}
-
-impl fmt::Display for Point {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({})", self.zxid, zoned(self.time_ms))
     }
 }
 

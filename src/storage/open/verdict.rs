@@ -1,0 +1,158 @@
+//! The verdict on a data directory. No tool judges the files itself: it only chooses the flaws that it tolerates.
+
+use std::collections::BTreeMap;
+
+use ringkeeper_core::proto::standing::Trust;
+use ringkeeper_core::types::{ServerId, Zxid};
+use ringkeeper_core::zab::guard::{Evidence, Judgement};
+
+use super::load::{Attempt, Recovery};
+use super::sources::Sources;
+use crate::apache::{apache_guard, apache_log};
+use crate::directory::DataDirs;
+use crate::error::StorageError;
+use crate::log::replay::Continuity;
+use crate::log::segments;
+use crate::meta::{epoch, snapshot_marker};
+use crate::snapshot;
+
+/// What can be wrong with a state. The worse one is greater.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Flaw {
+    /// The files cannot show whether something is missing. Healthy ones can look like this.
+    Unproven,
+    /// The files cannot show it either, but a server that has run for a moment leaves more of them.
+    Suspect,
+    /// A start exits for a reason other than the snapshots and the log.
+    Blocked,
+    /// A member would not vote with the data, whatever the others have.
+    Doubted,
+    /// The state has all transactions of the files, but a start needs `snapshot.trust.empty`.
+    Refused,
+    /// The state is not the last one that its server had.
+    Incomplete,
+    /// The same, because the end of the log is missing.
+    Truncated,
+    /// The files mix two histories.
+    Forked,
+    /// A corrupt or missing file ends the replay.
+    Broken,
+}
+
+/// The flaws of a state, each with a sentence without its end. Without any, the state is complete.
+#[derive(Clone, Default, Debug)]
+pub struct Verdict(BTreeMap<Flaw, String>);
+
+impl Verdict {
+    /// The worst flaw, if it is at least this bad.
+    pub fn at_least(&self, flaw: Flaw) -> Option<&str> {
+        self.0.range(flaw..).next_back().map(|(_, why)| why.as_str())
+    }
+
+    pub fn get(&self, flaw: Flaw) -> Option<&str> {
+        self.0.get(&flaw).map(String::as_str)
+    }
+
+    /// Adds a flaw if there is a reason. The first reason stays.
+    pub fn add(&mut self, flaw: Flaw, why: Option<String>) {
+        if let Some(why) = why {
+            self.0.entry(flaw).or_insert(why);
+        }
+    }
+
+    /// `marked` is the snapshot in the marker.
+    pub(super) fn of(
+        dirs: &DataDirs,
+        sources: &Sources,
+        Attempt { state, refusal, failure, .. }: &Attempt,
+        evidence: &Evidence,
+        marked: Option<Zxid>,
+    ) -> Result<Verdict, StorageError> {
+        let (mut verdict, last) = (Verdict::default(), state.last());
+        verdict.add(Flaw::Broken, failure.as_ref().map(StorageError::without_remedy));
+        verdict.add(Flaw::Refused, refusal.as_ref().map(StorageError::without_remedy));
+        verdict.add(Flaw::Forked, sources.fork().map(|fork| format!("In {}, {fork}", dirs.log.display())));
+        verdict.add_continuity(state.continuity);
+        verdict.add_evidence(evidence);
+        // A standalone server reads no epochs.
+        if evidence.has_joined || epoch::noted_current(&dirs.snapshots).is_err() {
+            verdict.add(Flaw::Blocked, epoch::load(&dirs.snapshots, last).err().map(|error| error.to_string()));
+        }
+        if failure.is_none() && !sources.is_replacement() {
+            // Apache names a snapshot at the beginning of an epoch after that epoch.
+            let newest = sources.snapshots.iter().map(|file| file.zxid).find(|zxid| zxid.counter() > 0).max(marked);
+            let ends = |newest| format!("The data ends at {last}, but there was a snapshot of {newest}");
+            verdict.add(Flaw::Incomplete, newest.filter(|newest| *newest > last).map(ends));
+            // The data guard records the open segments of a member.
+            if evidence.identity.owner.is_none() {
+                verdict.0.extend(end_of_log(dirs, state, evidence, marked)?);
+            }
+        }
+        Ok(verdict)
+    }
+
+    pub(crate) fn add_continuity(&mut self, continuity: Continuity) {
+        let unproven = |what| (Flaw::Unproven, format!("Without digests, the files cannot show whether {what}"));
+        let (flaw, why) = match continuity {
+            Continuity::Proven => return,
+            Continuity::Fuzzy(zxid) => unproven(format!("the snapshot of {zxid} contains later deletes")),
+            Continuity::NewEpoch(last) => unproven(format!("{last} was the last transaction of its epoch")),
+            Continuity::Mismatch { since, before } => {
+                let cause = "transactions are missing, or the log continues with another history";
+                let before = format!("The last state before that is {before}");
+                (Flaw::Forked, format!("The tree differs from the digests in the log since {since}: {cause}. {before}"))
+            }
+        };
+        self.add(flaw, Some(why));
+    }
+
+    fn add_evidence(&mut self, evidence: &Evidence) {
+        let Evidence { position, positions, missing_file, foreign_file, .. } = evidence;
+        let awaits = "The server has lost its data, and waits for a copy from the leader";
+        self.add(Flaw::Incomplete, evidence.awaits_copy.then(|| awaits.to_owned()));
+        let is_snapshot = |file: &&String| snapshot::of_name(file.as_ref()).is_some_and(|(zxid, _)| zxid.counter() > 0);
+        let foreign = foreign_file.as_ref().filter(is_snapshot);
+        self.add(Flaw::Incomplete, foreign.map(|file| format!("This server has not written {file}")));
+        let lacks_segment = missing_file.as_ref().is_some_and(|file| segments::sequence_of(file.as_ref()).is_some());
+        let is_short = position.zxid < positions.own.zxid || lacks_segment;
+        self.add(if is_short { Flaw::Truncated } else { Flaw::Doubted }, evidence.shortfall());
+
+        let unconfirmed = Evidence { is_confirmed: false, ..evidence.clone() };
+        let Judgement { identity, why, .. } = unconfirmed.judge(evidence.identity.owner.unwrap_or(ServerId::NOBODY));
+        let is_doubted = evidence.has_joined && !identity.trust.is_trusted() && identity.trust != Trust::New;
+        let doubt = is_doubted.then(|| format!("The data is in doubt ({})", identity.trust.word()));
+        self.add(Flaw::Doubted, why.or(doubt));
+    }
+}
+
+/// Judges the end of a log by the numbers of its segments. A server keeps spare ones after the one that it writes.
+fn end_of_log(
+    dirs: &DataDirs,
+    state: &Recovery,
+    evidence: &Evidence,
+    marked: Option<Zxid>,
+) -> Result<Option<(Flaw, String)>, StorageError> {
+    let (log, dir) = (&state.log, dirs.log.display());
+    let unknown = format!("so the files cannot show whether writes have followed {}", state.last());
+    let is_apaches = !apache_log::list(&dirs.log)?.is_empty() && !apache_guard::is_set(&dirs.log);
+    let is_ours = snapshot_marker::is_noted(&dirs.snapshots);
+    if let Some(path) = log.gap_at_end(&dirs.log) {
+        return Ok(Some((Flaw::Truncated, format!("{} is missing", path.display()))));
+    }
+    Ok(match (log.filled.last(), log.spares.first()) {
+        _ if is_apaches || state.begun.is_none() => None,
+        (None, None) if marked.is_some() => Some((Flaw::Truncated, format!("The log in {dir} is missing, {unknown}"))),
+        (None, None) => Some((Flaw::Suspect, format!("{dir} has no log, {unknown}. Name the dataLogDir with --log"))),
+        (Some(_), None) if is_ours => Some((Flaw::Suspect, format!("{dir} has no spare segment, {unknown}"))),
+        (None, Some(spare)) if spare.sequence > 1 => {
+            // A restore and a leader's snapshot remove the used segments too.
+            let may_be_replaced = state.last().counter() == u32::MAX || evidence.has_joined;
+            let why = format!("{} is missing, {unknown}", segments::path(&dirs.log, spare.sequence - 1).display());
+            Some((if may_be_replaced { Flaw::Unproven } else { Flaw::Truncated }, why))
+        }
+        _ if is_ours && log.end.zxid < state.snapshot && state.took.txns == 0 => {
+            Some((Flaw::Unproven, format!("The log in {dir} ends before the snapshot, {unknown}")))
+        }
+        _ => None,
+    })
+}
