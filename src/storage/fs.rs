@@ -4,5 +4,4 @@ pub(crate) mod checked_text;
 pub mod direct;
 pub mod files;
 pub mod mmap;
-pub mod mtime;
 pub(crate) mod readahead;

@@ -3,6 +3,7 @@
 pub(crate) mod dropped_tail;
 pub mod fork;
 pub mod kept;
+pub mod mtime;
 pub mod purge;
 pub mod replace;
 pub mod truncate;

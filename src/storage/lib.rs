@@ -10,6 +10,7 @@ pub mod log;
 pub mod meta;
 pub mod offline;
 pub mod open;
+mod progress;
 pub mod readers;
 mod remedy;
 pub mod snapshot;

@@ -1,7 +1,6 @@
-//! The write-ahead log: its segments, and their replay.
+//! The write-ahead log: its segments, Apache's files, and their replay.
 
-pub mod catch_up;
-pub(crate) mod missing_files;
-pub(crate) mod recent_changes;
+pub mod apache_guard;
+pub mod apache_log;
 pub mod replay;
 pub mod segments;

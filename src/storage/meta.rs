@@ -1,6 +1,5 @@
 //! The small files that say whose data this is, and what belongs to it.
 
-pub mod empty_dir;
 pub mod epoch;
 pub mod identity;
 pub mod member_data;

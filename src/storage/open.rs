@@ -9,8 +9,12 @@
 //! them. Apache's files remain until they are purged.
 
 mod apply;
+pub mod empty_dir;
+pub mod interleaved_logs;
 pub(crate) mod load;
+pub(crate) mod missing_files;
 mod outline;
+pub(crate) mod recent_changes;
 mod records;
 mod sources;
 #[cfg(test)]

@@ -27,7 +27,7 @@ use self::snapshot_load::LoadError;
 use crate::directory::{SNAPSHOT, UNFINISHED_SNAPSHOT};
 use crate::error::StorageError;
 use crate::fs::{direct, files, readahead};
-use crate::log::replay::ProgressThrottle;
+use crate::progress::ProgressThrottle;
 
 const TEMP_SUFFIX: &str = ".tmp";
 

@@ -366,7 +366,7 @@ fn snapshots_are_printed_summed_up_and_compared() {
 
 /// The number of snapshots, segments and Apache logs in a directory.
 fn contents(dir: &Path) -> (usize, usize, usize) {
-    let apache_logs = ringkeeper_storage::apache::apache_log::list(dir).unwrap().len();
+    let apache_logs = ringkeeper_storage::log::apache_log::list(dir).unwrap().len();
     (snapshot::list(dir).unwrap().len(), segments::list(dir).unwrap().len(), apache_logs)
 }
 

@@ -185,10 +185,27 @@ const ORDER: &[&[&str]] = &[
     &["server", "ring", "barrier"],
 ];
 
-fn rank(module: &str) -> Option<usize> {
+/// The same for storage.
+const STORAGE_ORDER: &[&[&str]] = &[
+    &["directory", "error", "progress", "testing"],
+    &["fs"],
+    &["journal"],
+    &["snapshot"],
+    &["log"],
+    &["readers"],
+    &["apache"],
+    &["meta"],
+    &["history"],
+    &["remedy"],
+    &["open"],
+    &["timeline"],
+    &["offline"],
+];
+
+fn rank(order: &[&[&str]], module: &str) -> Option<usize> {
     let top = module.split("::").next().unwrap_or_default();
-    let exactly = ORDER.iter().position(|row| row.contains(&module));
-    exactly.or_else(|| ORDER.iter().position(|row| row.contains(&top)))
+    let exactly = order.iter().position(|row| row.contains(&module));
+    exactly.or_else(|| order.iter().position(|row| row.contains(&top)))
 }
 
 /// The modules after `crate::` in a line, with at most two names each. A list in `crate::{…}` gives an entry that no
@@ -215,18 +232,22 @@ fn used(line: &str) -> Vec<String> {
 fn modules_use_only_earlier_modules() {
     let mut found = Vec::new();
     for source in &sources("src") {
-        let module = source.module();
-        if source.layer().is_none() || matches!(module.as_str(), "lib" | "main") {
+        let (order, module) = match source.names()[..] {
+            ["storage", module, ..] => (STORAGE_ORDER, module.to_owned()),
+            _ if source.layer().is_some() => (ORDER, source.module()),
+            _ => continue,
+        };
+        if matches!(module.as_str(), "lib" | "main") {
             continue;
         }
-        let Some(own) = rank(&module) else {
+        let Some(own) = rank(order, &module) else {
             found.push(format!("{}: {module} has no place in the order", source.path));
             continue;
         };
         for (number, line) in source.code() {
             for used in used(line) {
                 // A list such as `crate::tree::{acl, path}` counts as `tree`.
-                match rank(&used) {
+                match rank(order, &used) {
                     Some(rank) if rank <= own => {}
                     Some(_) => found.push(format!("{}:{number}: {module} uses {used}", source.path)),
                     None => found.push(format!("{}:{number}: {used} has no place in the order", source.path)),

@@ -5,12 +5,12 @@ use std::fs;
 use std::hash::{BuildHasher as _, RandomState};
 
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::apache::apache_guard;
 use ringkeeper_storage::apache::convert::{self, ApacheLogsWriter, NativeLogWriter, Step, WrittenLog};
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::fs::files;
 use ringkeeper_storage::history::fork;
+use ringkeeper_storage::log::apache_guard;
 use ringkeeper_storage::readers::{Entry, find_logs};
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::progress::Progress;

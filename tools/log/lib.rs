@@ -21,8 +21,8 @@ use std::process::ExitCode;
 
 use options::{Command, DumpOptions, Options, StatsOptions};
 use ringkeeper_common::arguments;
-use ringkeeper_storage::apache::{apache_guard, apache_log};
 use ringkeeper_storage::fs::files;
+use ringkeeper_storage::log::{apache_guard, apache_log};
 use ringkeeper_tools::offline::{Verdict, word};
 
 /// Runs the program.

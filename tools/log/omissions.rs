@@ -6,9 +6,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::apache::apache_log;
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::fs::files;
+use ringkeeper_storage::log::apache_log;
 use ringkeeper_storage::snapshot;
 use ringkeeper_tools::offline::times::Point;
 use ringkeeper_tools::offline::{Verdict, word};

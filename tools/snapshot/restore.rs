@@ -7,9 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use ringkeeper_core::tree::snapshot_format::{Encoder, Framing, SnapshotSource};
-use ringkeeper_storage::apache::{apache_guard, apache_log};
 use ringkeeper_storage::history::replace;
-use ringkeeper_storage::log::segments;
+use ringkeeper_storage::log::{apache_guard, apache_log, segments};
 use ringkeeper_storage::readers::directory;
 use ringkeeper_storage::snapshot;
 use ringkeeper_tools::admin_server::{Connector, Reply};

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf, absolute};
 use std::{fs, io};
 
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::apache::apache_guard;
 use ringkeeper_storage::directory::{APACHE_LOG, LOG_DIR, LOG_MOUNT, SEGMENT, SNAPSHOT, noted, noted_log_dir};
+use ringkeeper_storage::log::apache_guard;
 use ringkeeper_storage::meta::member_data;
 use ringkeeper_storage::readers::{FileKind, Item, LogReader, find_logs};
 use ringkeeper_storage::snapshot;

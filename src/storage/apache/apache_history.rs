@@ -15,10 +15,10 @@ use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::types::Zxid;
 use tracing::{info, warn};
 
-use crate::apache::apache_log::{self, BreakKind, FILE_HEADER_BYTES, LogFile, MAGIC};
 use crate::error::StorageError;
+use crate::log::apache_log::{self, FILE_HEADER_BYTES, LogFile, MAGIC};
 use crate::log::replay::{Continuity, Replay};
-use crate::readers::{ApacheReader, Break, Entry, Item, Window};
+use crate::readers::{ApacheReader, Break, BreakKind, Entry, Item, Window};
 
 /// A logged transaction.
 #[derive(Clone, PartialEq, Debug)]
@@ -233,7 +233,7 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
-    use crate::apache::apache_log::RECORD_END;
+    use crate::log::apache_log::RECORD_END;
 
     const EPOCH_2: i64 = 2 << 32;
 

@@ -15,10 +15,10 @@ use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Zxid;
 
-use crate::apache::apache_log::{MAGIC, RECORD_END};
 use crate::directory::{APACHE_LOG, CONVERTING};
 use crate::error::StorageError;
 use crate::fs::files::{self, Temp};
+use crate::log::apache_log::{MAGIC, RECORD_END};
 use crate::log::segments;
 use crate::readers::{Entry, FileKind, Item, LogFile, LogReader};
 use crate::snapshot;

@@ -26,12 +26,11 @@ use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::types::{WallMs, Zxid};
 use siphasher::sip::SipHasher13;
 
-use crate::apache::apache_log;
 use crate::directory::{DataDirs, LATER_SNAPSHOTS, OLDER_HISTORY};
 use crate::error::StorageError;
 use crate::fs::files;
 use crate::history::kept::{KeptHistory, Reason};
-use crate::log::segments;
+use crate::log::{apache_log, segments};
 use crate::meta::snapshot_marker;
 use crate::readers::{Entry, LogFile, last_until, list_logs};
 use crate::snapshot::{self, SnapshotFile};

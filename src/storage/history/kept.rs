@@ -21,13 +21,13 @@ use serde::{Deserialize, Serialize};
 pub use self::confirmation::{Predecessor, predecessors};
 pub(crate) use self::retention::surplus;
 pub use self::retention::{Allowance, expire};
-use crate::apache::apache_log;
 use crate::directory::{
     BEFORE_RESTORE, BEFORE_RESTORE_OLD, BEFORE_TRUNCATION, DataDirs, IDENTITY, KEPT_NOTE, LOG_DIR, OLDER_HISTORY,
     POSITIONS, SET_ASIDE,
 };
 use crate::error::{StorageError, if_there};
 use crate::fs::files;
+use crate::log::apache_log;
 use crate::log::segments;
 use crate::meta::snapshot_marker;
 use crate::snapshot;

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 
 use ringkeeper_core::planted::{self, Bug};
 
-use crate::apache::apache_log;
 use crate::directory::DataDirs;
 use crate::error::{StorageError, if_there};
 use crate::fs::files;
 use crate::history::kept::{self, Allowance};
+use crate::log::apache_log;
 use crate::readers::check_snapshot;
 use crate::snapshot::{self, SnapshotFile};
 

@@ -18,12 +18,11 @@ use ringkeeper_core::planted::{self, Bug};
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Epoch;
 
-use crate::apache::apache_log;
 use crate::directory::{ACCEPTED_EPOCH, CURRENT_EPOCH, DataDirs, IN_DOUBT, REPLACED_BY, SNAPSHOT};
 use crate::error::StorageError;
 use crate::fs::files::{self, Temp};
 use crate::history::kept::{KeptHistory, Reason};
-use crate::log::segments;
+use crate::log::{apache_log, segments};
 use crate::meta::snapshot_marker::{self, SnapshotId};
 use crate::meta::{epoch, identity};
 use crate::snapshot::compression::Compression;

@@ -1,7 +1,6 @@
 //! Log replay: applies the transactions of a log to a tree, and keeps the newest for other servers.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ringkeeper_core::proto::txn::LoggedTxn;
@@ -11,6 +10,7 @@ use ringkeeper_core::types::Zxid;
 use ringkeeper_core::zab::history::History;
 
 use crate::error::StorageError;
+use crate::progress::ProgressThrottle;
 
 /// Sees the replay after each transaction, with its original bytes. An error ends the replay.
 pub type Observer<'a> = dyn FnMut(&Replay<'_>, &LoggedTxn<'_>, &[u8]) -> Result<(), StorageError> + 'a;
@@ -57,30 +57,8 @@ pub struct Replay<'a> {
     pace: ProgressThrottle,
 }
 
-/// Limits how often a slow operation reports its progress.
-pub(crate) struct ProgressThrottle {
-    last: Instant,
-}
-
-/// Time between two reports.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Transactions between two looks at the clock.
 const TXNS_PER_CLOCK_CHECK: u64 = 1024;
-
-impl ProgressThrottle {
-    pub(crate) fn new() -> ProgressThrottle {
-        ProgressThrottle { last: Instant::now() }
-    }
-
-    /// Whether a report is due.
-    pub(crate) fn is_due(&mut self) -> bool {
-        let is_due = self.last.elapsed() >= PROGRESS_INTERVAL;
-        if is_due {
-            self.last = Instant::now();
-        }
-        is_due
-    }
-}
 
 impl Replay<'_> {
     /// A replay of all transactions after `data_tree`, without a history.
@@ -155,18 +133,5 @@ impl Replay<'_> {
     /// Whether the last digest did not match.
     pub(crate) fn differs(&self) -> bool {
         matches!(self.continuity, Continuity::Mismatch { .. })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_slow_replay_reports_its_progress() {
-        let mut pace = ProgressThrottle::new();
-        assert!(!pace.is_due());
-        pace.last -= PROGRESS_INTERVAL;
-        assert!(pace.is_due() && !pace.is_due());
     }
 }

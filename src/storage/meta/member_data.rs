@@ -11,11 +11,11 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
 
-use crate::apache::apache_log;
 use crate::directory::{CURRENT_EPOCH, DataDirs, MY_ID};
 use crate::error::StorageError;
 use crate::fs::files;
 use crate::journal;
+use crate::log::apache_log;
 
 /// The file that marks the data as a member's. `None` if a standalone server may use the data. Reads only.
 pub fn mark(dirs: &DataDirs) -> Option<PathBuf> {

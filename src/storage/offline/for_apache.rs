@@ -12,10 +12,10 @@ use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 
 use crate::apache::convert::{self, ApacheLogsWriter, Step, WrittenLog};
-use crate::apache::{apache_guard, apache_log};
 use crate::directory::{BEFORE_APACHE, CONVERTING, DataDirs};
 use crate::error::StorageError;
 use crate::fs::files::{self, Temp};
+use crate::log::{apache_guard, apache_log};
 use crate::meta::snapshot_marker::SnapshotId;
 use crate::meta::{epoch, identity};
 use crate::open::{self, Flaw, Options, Outline};

@@ -6,7 +6,8 @@ use super::{Outcome, Plan, Recovery, Role, recover};
 use crate::error::StorageError;
 use crate::history::replace;
 use crate::log::segments;
-use crate::meta::{empty_dir, epoch, identity, member_data, snapshot_marker};
+use crate::meta::{epoch, identity, member_data, snapshot_marker};
+use crate::open::empty_dir;
 
 impl Plan {
     /// Does what [`Plan::outcome`] says. `digests` is `digest.enabled`.

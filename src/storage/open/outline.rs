@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::{Plan, inspect_without_tree};
-use crate::apache::apache_log;
 use crate::directory::DataDirs;
 use crate::error::StorageError;
 use crate::history::fork::Side;
-use crate::log::segments;
+use crate::log::{apache_log, segments};
 use crate::readers::{Finding, LogFile, Severity};
 use crate::snapshot::SnapshotFile;
 

@@ -8,12 +8,13 @@ use ringkeeper_core::zab::guard::Evidence;
 
 use super::load::Recovery;
 use super::sources::Sources;
-use crate::apache::apache_log;
 use crate::directory::{ACCEPTED_EPOCH, DataDirs};
 use crate::error::StorageError;
 use crate::history::fork::Side;
 use crate::history::{kept, replace};
-use crate::meta::{empty_dir, epoch, identity, open_segments, snapshot_marker};
+use crate::log::apache_log;
+use crate::meta::{epoch, identity, open_segments, snapshot_marker};
+use crate::open::empty_dir;
 
 /// What the files say before the snapshot and the log are read.
 pub(super) struct Records(Evidence);

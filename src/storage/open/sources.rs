@@ -1,12 +1,12 @@
 //! Which files make up the history of a directory, and the repairs after which only those are left.
 
-use crate::apache::interleaved_logs::{self, Replayed};
 use crate::directory::DataDirs;
 use crate::error::StorageError;
 use crate::history::dropped_tail::{self, DroppedTail};
 use crate::history::fork::{self, Fork, Logs, Side};
 use crate::history::replace;
 use crate::log::replay::Replay;
+use crate::open::interleaved_logs::{self, Replayed};
 use crate::snapshot::{self, SnapshotFile};
 
 #[derive(Debug)]

@@ -8,11 +8,10 @@ use ringkeeper_core::zab::guard::{Evidence, Judgement};
 
 use super::load::{Attempt, Recovery};
 use super::sources::Sources;
-use crate::apache::{apache_guard, apache_log};
 use crate::directory::DataDirs;
 use crate::error::StorageError;
 use crate::log::replay::Continuity;
-use crate::log::segments;
+use crate::log::{apache_guard, apache_log, segments};
 use crate::meta::{epoch, snapshot_marker};
 use crate::snapshot;
 

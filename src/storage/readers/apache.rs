@@ -8,9 +8,9 @@ use ringkeeper_core::types::Zxid;
 use simd_adler32::Adler32;
 
 use super::window::{WINDOW_BYTES, Window};
-use super::{Entry, Item, RECORD_BYTES_MAX};
-use crate::apache::apache_log::{BreakKind, FILE_HEADER_BYTES, PAYLOAD_BYTES_MIN, RECORD_END, RECORD_HEADER_BYTES};
+use super::{Break, Entry, Item, RECORD_BYTES_MAX};
 use crate::error::StorageError;
+use crate::log::apache_log::{FILE_HEADER_BYTES, PAYLOAD_BYTES_MIN, RECORD_END, RECORD_HEADER_BYTES};
 
 /// Reads one log file; see `apache_log` for the format.
 pub struct ApacheReader {
@@ -29,6 +29,35 @@ pub struct ApacheReader {
 struct Frame {
     start: u64,
     len: u64,
+}
+
+/// Why bytes are not a complete record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum BreakKind {
+    /// They are the beginning of a record, and only zeros follow.
+    Torn,
+    /// The file does not begin like a log.
+    NotALog,
+    /// The length is impossible.
+    Length(i32),
+    /// The checksum does not match the bytes.
+    Checksum,
+    /// The end byte is not where the length says.
+    EndByte,
+}
+
+impl BreakKind {
+    pub(crate) fn at(self, position: u64) -> Break {
+        let what = match self {
+            BreakKind::Torn => "an incomplete record begins here".to_owned(),
+            BreakKind::NotALog => "a transaction log begins with \"ZKLG\", but this file does not".to_owned(),
+            BreakKind::Length(length) => format!("the length of a record cannot be {length}"),
+            // Apache's words first.
+            BreakKind::Checksum => "CRC check failed, the bytes of a record have changed".to_owned(),
+            BreakKind::EndByte => "a record does not end with the byte that marks its end".to_owned(),
+        };
+        Break { position, what, is_torn: self == BreakKind::Torn, is_checksum: self == BreakKind::Checksum }
+    }
 }
 
 impl ApacheReader {

@@ -9,10 +9,9 @@ use ringkeeper_core::log::format::{self, SegmentLink};
 use ringkeeper_core::types::Zxid;
 
 use super::{ApacheReader, Entry, Item, NativeReader, Window};
-use crate::apache::apache_guard;
-use crate::apache::apache_log::{self, FILE_HEADER_BYTES};
 use crate::error::{StorageError, if_there};
-use crate::log::segments;
+use crate::log::apache_log::{self, FILE_HEADER_BYTES};
+use crate::log::{apache_guard, segments};
 use crate::snapshot::compression::Compression;
 
 /// The type of a file, from its first bytes.

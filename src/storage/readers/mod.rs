@@ -7,6 +7,7 @@
 //! record in the file, and read the record into memory only if it matches.
 
 mod apache;
+pub mod catch_up;
 mod log;
 mod native;
 mod restore_window;
@@ -18,6 +19,7 @@ mod window;
 
 pub use crate::directory::version_dir as directory;
 pub use apache::ApacheReader;
+pub(crate) use apache::BreakKind;
 pub use log::{FileKind, LogFile, LogReader, find_logs};
 pub(crate) use log::{last_until, list_logs};
 pub use native::NativeReader;

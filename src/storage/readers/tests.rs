@@ -9,8 +9,8 @@ use ringkeeper_testkit::TempDir;
 use super::log::kind_of;
 use super::window::WINDOW_BYTES;
 use super::*;
-use crate::apache::apache_log::FILE_HEADER_BYTES;
 use crate::apache::convert::{self, ApacheLogsWriter, NativeLogWriter, Step};
+use crate::log::apache_log::FILE_HEADER_BYTES;
 use crate::testing::{self, continue_log};
 
 /// Payloads with different lengths, from zxid 1 on.

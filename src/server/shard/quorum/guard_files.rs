@@ -11,7 +11,8 @@ use ringkeeper_core::zab::guard::{self, Guard, Save};
 use ringkeeper_core::zab::identity::Identity;
 use ringkeeper_storage::directory::{DataDirs, IDENTITY};
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::meta::{empty_dir, identity};
+use ringkeeper_storage::meta::identity;
+use ringkeeper_storage::open::empty_dir;
 
 use crate::runtime;
 use crate::shard::mesh::{Outbox, Queue};

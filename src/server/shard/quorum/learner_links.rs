@@ -22,7 +22,7 @@ use ringkeeper_core::types::Zxid;
 use ringkeeper_core::zab::effect::{LearnerLinkId, StoredDiff};
 use ringkeeper_core::zab::peer::Event;
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::log::catch_up::{CatchUp, PIECE_BYTES};
+use ringkeeper_storage::readers::catch_up::{CatchUp, PIECE_BYTES};
 use self_cell::self_cell;
 use smallvec::SmallVec;
 

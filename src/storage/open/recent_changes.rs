@@ -8,8 +8,8 @@ use ringkeeper_core::request::recent_changes::{BeforeSnapshot, RecentChanges};
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::types::Zxid;
 
-use crate::log::catch_up::CatchUp;
 use crate::log::segments;
+use crate::readers::catch_up::CatchUp;
 
 /// The most segments that a start reads for this.
 const SEGMENTS_MAX: usize = 2;

@@ -18,12 +18,12 @@ use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::types::Zxid;
 
 use crate::apache::apache_history::{self, ReplayReport};
-use crate::apache::apache_log::{self, LogFile};
 use crate::directory::DataDirs;
 use crate::error::StorageError;
-use crate::log::missing_files;
+use crate::log::apache_log::{self, LogFile};
 use crate::log::replay::Replay;
 use crate::log::segments::{self, Recovered};
+use crate::open::missing_files;
 use crate::snapshot::SnapshotFile;
 
 /// Result of [`replay`].

@@ -14,10 +14,10 @@ use std::path::Path;
 
 use ringkeeper_core::types::Zxid;
 
-use crate::apache::{apache_history, apache_log};
+use crate::apache::apache_history;
 use crate::directory::{DataDirs, SEGMENT};
 use crate::error::StorageError;
-use crate::log::segments;
+use crate::log::{apache_log, segments};
 use crate::meta::snapshot_marker;
 use crate::snapshot;
 

@@ -18,7 +18,6 @@ use ringkeeper_core::types::Zxid;
 use crate::directory::{APACHE_LOG, APACHE_LOGS, SEGMENT};
 use crate::error::StorageError;
 use crate::fs::files;
-use crate::readers::Break;
 use crate::snapshot::SnapshotFile;
 
 /// The first bytes of a log.
@@ -74,35 +73,6 @@ pub(crate) fn begins_after(snapshots: &[SnapshotFile], last: Zxid, first: Zxid) 
     // An epoch may begin after any transaction. Counter 0 does not say how far the epoch before it went.
     let is_between = |zxid: &Zxid| *zxid > last && *zxid < first && zxid.counter() > 0;
     snapshots.iter().map(|snapshot| snapshot.zxid).filter(is_between).max()
-}
-
-/// Why bytes are not a complete record.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum BreakKind {
-    /// They are the beginning of a record, and only zeros follow.
-    Torn,
-    /// The file does not begin like a log.
-    NotALog,
-    /// The length is impossible.
-    Length(i32),
-    /// The checksum does not match the bytes.
-    Checksum,
-    /// The end byte is not where the length says.
-    EndByte,
-}
-
-impl BreakKind {
-    pub(crate) fn at(self, position: u64) -> Break {
-        let what = match self {
-            BreakKind::Torn => "an incomplete record begins here".to_owned(),
-            BreakKind::NotALog => "a transaction log begins with \"ZKLG\", but this file does not".to_owned(),
-            BreakKind::Length(length) => format!("the length of a record cannot be {length}"),
-            // Apache's words first.
-            BreakKind::Checksum => "CRC check failed, the bytes of a record have changed".to_owned(),
-            BreakKind::EndByte => "a record does not end with the byte that marks its end".to_owned(),
-        };
-        Break { position, what, is_torn: self == BreakKind::Torn, is_checksum: self == BreakKind::Checksum }
-    }
 }
 
 /// Log files with no transaction after `zxid`. A file goes on until the next one begins, so the last file that begins

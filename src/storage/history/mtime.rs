@@ -7,9 +7,9 @@ use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use crate::apache::apache_log;
 use crate::error::{StorageError, if_there};
 use crate::fs::files;
+use crate::log::apache_log;
 use crate::snapshot::{self, SnapshotFile};
 
 /// The greatest age of a needed file: a day, less the time between two checks.
