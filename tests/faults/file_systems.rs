@@ -37,10 +37,11 @@ struct Case {
     sharing: Sharing,
     servers: usize,
     value_bytes_max: u64,
+    settings: &'static str,
 }
 
 const fn case(file_system: FileSystem, sharing: Sharing) -> Case {
-    Case { file_system, sharing, servers: 1, value_bytes_max: 12_000 }
+    Case { file_system, sharing, servers: 1, value_bytes_max: 12_000, settings: "" }
 }
 
 const fn overlay(file_system: FileSystem) -> FileSystem {
@@ -103,7 +104,8 @@ impl Powered {
 /// Cuts the power of all servers at once: with the default engine, and with each named one.
 fn check(case: Case, cache: Cache, engines: &[&str]) {
     let mut random = Random::from_environment();
-    let mut powered = Powered { cluster: Ensemble::for_faults(case.servers, SETTINGS), volumes: Vec::new() };
+    let cluster = Ensemble::for_faults(case.servers, &format!("{SETTINGS}{}", case.settings));
+    let mut powered = Powered { cluster, volumes: Vec::new() };
     powered.switch_on(case, cache, None);
     let load = Load::start_with(&powered.cluster, CLIENTS, case.value_bytes_max, &mut random);
     for (round, next_engine) in engines.iter().copied().map(Some).chain([None]).enumerate() {
@@ -162,12 +164,13 @@ fn loop_device_with_overlayfs() {
     check(case(overlay(BTRFS), Sharing::BtrfsSnapshot), Cache::None, &["mmap"]);
 }
 
-/// Segments for large flushes are only allocated, so each flush changes the file's extents.
+/// A write that is larger than a segment waits for a new one. That is only allocated, so its flushes change extents.
 #[test]
 #[ignore = "needs root, FUSE and loop devices; part of the suite `file-systems`"]
 fn loop_device_with_unwritten_extents() {
+    let settings = "ringkeeper.segmentBytes=262144\n";
     for file_system in [EXT4, XFS] {
-        check_on_loop_devices(Case { value_bytes_max: 400_000, ..case(file_system, Sharing::None) });
+        check_on_loop_devices(Case { value_bytes_max: 400_000, settings, ..case(file_system, Sharing::None) });
     }
 }
 
