@@ -305,9 +305,7 @@ impl Checker {
         if cxid <= 0 || matches!(logged.txn, Txn::Error { .. }) {
             return;
         }
-        if self.unlogged_fences.extract_if((session, Zxid::ZERO)..(session, zxid), |_| true).count() > 0 {
-            self.done.remove(&session);
-        }
+        self.pass_unlogged_fences(session, zxid);
         if self.declined.contains(&(session, cxid)) {
             self.violated("Linearizability", format!("request {cxid} of session {session} was declined, and is done"));
         }
@@ -338,9 +336,17 @@ impl Checker {
         self.unlogged_fences.extend(self.known.last_key_value().map(|(last, _)| (session, *last)));
     }
 
+    /// If the session has such a fence before this zxid, its further writes must be those of the new connection.
+    fn pass_unlogged_fences(&mut self, session: SessionId, zxid: Zxid) {
+        if self.unlogged_fences.extract_if((session, Zxid::ZERO)..(session, zxid), |_| true).count() > 0 {
+            self.done.remove(&session);
+        }
+    }
+
     /// The client of this session has got the reply to a request, so earlier connections have no further write. A read
     /// may be answered before the fence is committed: `read_at` is the state that it shows.
     pub fn has_replied(&mut self, session: SessionId, read_at: Option<Zxid>) {
+        self.pass_unlogged_fences(session, Zxid(i64::MAX));
         let is_shown = self.done.get(&session).is_some_and(|(_, zxid)| Some(*zxid) <= read_at);
         if self.before_first_reply.remove(&session) && is_shown {
             self.done.remove(&session);
@@ -361,8 +367,7 @@ impl Checker {
 
     /// A client's request was refused because the disk was full.
     pub fn declined(&mut self, session: SessionId, cxid: i32) {
-        let is_of_this_connection = self.unlogged_fences.iter().all(|(fenced, _)| *fenced != session);
-        if is_of_this_connection && self.done.get(&session).is_some_and(|(last, _)| *last == cxid) {
+        if self.done.get(&session).is_some_and(|(last, _)| *last == cxid) {
             self.violated("Linearizability", format!("request {cxid} of session {session} is declined, and was done"));
         }
         self.declined.insert((session, cxid));
