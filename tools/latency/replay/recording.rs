@@ -74,10 +74,12 @@ fn complete_range(timeline: &Timeline, snapshot: Option<&Path>) -> Result<Range,
         return Err(format!("the log is corrupt or incomplete: {why}").into());
     }
     let range = range.ok_or("the source has no intact snapshot that its log continues")?;
-    match ranges.pop().and_then(|earlier| earlier.gap) {
-        Some(gap) if from.is_some() => return Err(format!("{gap}. To begin after that, omit --snapshot").into()),
-        Some(gap) => eprintln!("{gap}. So the replay begins after {}", range.first),
-        None => {}
+    if let Some(from) = from.filter(|from| timeline.snapshots().any(|it| *from < it.zxid && it.zxid <= range.first)) {
+        let why = format!("the snapshot of {from} is corrupt, or the log after it is incomplete");
+        return Err(format!("{why}. To begin after {}, omit --snapshot", range.first).into());
+    }
+    if let Some(gap) = ranges.pop().and_then(|earlier| earlier.gap) {
+        eprintln!("{gap}. So the replay begins after {}", range.first);
     }
     Ok(range)
 }
