@@ -9,6 +9,7 @@ use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::{SessionId, WallMs, Zxid};
 use ringkeeper_storage::apache::convert::{ApacheLogsWriter, NativeLogWriter};
 use ringkeeper_storage::directory::DataDirs;
+use ringkeeper_storage::log::segments;
 use ringkeeper_storage::open::{self, Flaw, Options};
 use ringkeeper_storage::snapshot;
 use ringkeeper_storage::timeline::{PointInTime, Timeline};
@@ -131,4 +132,14 @@ fn without_digests_only_a_snapshot_shows_the_lost_end_of_an_epoch() {
 fn a_state_during_a_fuzzy_snapshot_comes_from_the_one_before() {
     let story = Story::new("timeline-fuzzy", false).write(1..=6).snapshot(3).write(7..=8).in_apaches_format();
     assert_eq!([4, 7].map(|zxid| story.state(after(zxid))), [Some((4, true)), Some((7, true))]);
+}
+
+/// It begins with the first transaction too, so its digests match.
+#[test]
+fn the_first_segment_of_another_server_gives_no_state() {
+    let own = Story::new("timeline-own", true).write(1..=600).in_native_format();
+    let other = Story::new("timeline-other", true).write(1..=9).in_native_format();
+    assert_eq!(own.state(after(5)), Some((5, true)));
+    std::fs::copy(segments::path(other.dir.path(), 1), segments::path(own.dir.path(), 1)).unwrap();
+    assert_eq!((own.state(after(5)), own.ranges()), (None, vec![(0, 0)]));
 }

@@ -74,7 +74,8 @@ impl Coverage {
     pub fn has_origin(&self) -> bool {
         let origin = Point { zxid: Zxid::ZERO, time_ms: 0 };
         let first = self.spans.iter().min_by_key(|span| span.first.zxid);
-        first.is_some_and(|span| span.first.zxid.epoch() <= 1 && self.continues(origin, span))
+        first
+            .is_some_and(|span| span.link == Zxid::ZERO && span.first.zxid.epoch() <= 1 && self.continues(origin, span))
     }
 
     /// The oldest first.

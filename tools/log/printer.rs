@@ -35,7 +35,7 @@ impl Printer<'_> {
 
     /// Breaks when the reader of the output has closed it.
     pub fn file(&mut self, log: OpenLog<'_>) -> Result<ControlFlow<()>, Box<dyn Error>> {
-        let OpenLog { file, mut reader, through, coverage, progress } = log;
+        let OpenLog { file, reader, through, coverage, progress } = log;
         if let (true, LogReader::Apache(reader)) = (self.options.apache, &reader) {
             let (dbid, version) = (reader.dbid, reader.version);
             self.out
@@ -60,7 +60,7 @@ impl Printer<'_> {
                     // As in Apache's tool, a wrong checksum does not end the dump, and the record appears twice.
                     if self.options.apache
                         && broken.is_checksum
-                        && let LogReader::Apache(reader) = &mut reader
+                        && let LogReader::Apache(reader) = &mut *reader
                         && let Some(entry) = reader.take_broken()?
                     {
                         self.verdict = Verdict::Found;
@@ -70,7 +70,7 @@ impl Printer<'_> {
                         continue;
                     }
                     self.out.flush()?;
-                    self.broken(&file.path, &broken, &mut reader, coverage)?;
+                    self.broken(&file.path, &broken, reader, coverage)?;
                     break;
                 }
                 Item::End => break,

@@ -21,7 +21,7 @@ use crate::options::FilterOptions;
 /// A file that is being read. Each of its transactions must be added to `coverage`.
 pub struct OpenLog<'a> {
     pub file: &'a LogFile,
-    pub reader: LogReader,
+    pub reader: &'a mut LogReader,
     /// Later transactions of the file do not count.
     pub through: Zxid,
     pub coverage: &'a mut Coverage,
@@ -55,11 +55,18 @@ pub fn each_file(
                 let reader = if was_unused { open_unused(file)? } else { LogReader::open(file)? };
                 // A removed file of Apache's stays readable. A recycled segment is overwritten.
                 let may_be_lost = if reader.is_some() { file.sequence.is_some() } else { file.kind != FileKind::Empty };
-                if let Some(reader) = reader {
+                if let Some(mut reader) = reader {
                     omissions.coverage.begin_file(file);
                     let (coverage, progress) = (&mut omissions.coverage, &mut progress);
-                    if read(OpenLog { file, reader, through: ends[i], coverage, progress })?.is_break() {
+                    if read(OpenLog { file, reader: &mut reader, through: ends[i], coverage, progress })?.is_break() {
                         return Ok(verdict.max(omissions.report_gaps()));
+                    }
+                    if ends[i] == END
+                        && matches!(&reader, LogReader::Native(it) if it.ends_elsewhere())
+                        && file.path.exists()
+                    {
+                        omissions.say(format_args!("the next segment does not continue {}", file.path.display()));
+                        verdict = Verdict::Found;
                     }
                 }
                 if may_be_lost && !was_unused && !file.path.exists() {

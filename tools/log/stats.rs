@@ -27,7 +27,7 @@ pub fn run(options: &StatsOptions) -> Result<Verdict, Box<dyn Error>> {
     let mut stats = Stats::new();
     let mut verdict = Verdict::Fine;
     let omissions = reading::each_file(&options.paths, &options.filter, false, |log| {
-        let OpenLog { file, mut reader, through, coverage, progress } = log;
+        let OpenLog { file, reader, through, coverage, progress } = log;
         let mut report = |position: u64, what: String, found: Verdict| {
             let path = word(&file.path);
             eprintln!("{path} at byte {position}: {what}. `ringkeeper-log verify {path}` says more");

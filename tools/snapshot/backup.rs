@@ -66,7 +66,8 @@ pub fn run(options: &BackupOptions) -> Result<Verdict, Box<dyn Error>> {
     }
     plan.verdict.get(Flaw::Unproven).inspect(|why| eprintln!("{why}"));
     let znodes = counted(plan.state.data_tree.tree().node_count(), "znode");
-    say(format_args!("{}: checked, up to {last}, {znodes}", output.display()));
+    let result = if verdict == Verdict::Fine { "checked" } else { "copied with a gap" };
+    say(format_args!("{}: {result}, up to {last}, {znodes}", output.display()));
     Ok(verdict)
 }
 

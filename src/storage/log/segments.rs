@@ -359,6 +359,17 @@ fn recover_through(dir: &Path, replay: &mut Replay<'_>, through: Zxid) -> Result
         if header.sequence() != sequence {
             return Err(corrupt(&path, 0, format!("its header is that of segment {}", header.sequence())));
         }
+        // An observer may stop inside the segment, or use its transactions at once. So check the links first.
+        if let Some(link) = link.filter(|_| replay.observer.is_some()) {
+            let is_foreign = match (&last_used, next.filter(|_| next_path == Some(self::path(dir, sequence + 1)))) {
+                (Some((_, _, end)), _) => link != *end,
+                (None, Some(next)) => ends_elsewhere(map, &header, next),
+                (None, None) => false,
+            };
+            if is_foreign {
+                return Err(corrupt(&path, 0, "it does not fit the segments beside it".to_owned()));
+            }
+        }
         let (begin, is_locked) = (replay.last(), replay.is_locked);
         let Replayed { walk, first, applied } = thread::scope(|scope| {
             // Flushes bypass the page cache, so the replay would wait for the disk at each segment.
@@ -421,6 +432,13 @@ fn recover_through(dir: &Path, replay: &mut Replay<'_>, through: Zxid) -> Result
         }
     }
     Ok(recovered)
+}
+
+/// Whether an intact segment has another end than the link of the next one names.
+fn ends_elsewhere(segment: &[u8], header: &SegmentHeader, next: SegmentLink) -> bool {
+    let context = WalkContext { next: Some(next), known: Zxid::ZERO };
+    let walk = format::walk_with_context(segment, header, context, |_| Ok::<(), ()>(()));
+    matches!(walk, Ok(Walk { end: End::Clean(end), .. }) if end != next)
 }
 
 fn read_start(path: &Path, bytes: u64) -> io::Result<Vec<u8>> {

@@ -131,6 +131,11 @@ impl Summary {
             let wanted = (0..logs.len()).filter(|at| reads_all || !is_inside_epoch(&logs, *at));
             wanted.for_each(|at| summary.read_log(&logs[at]));
         }
+        // The last mark before a missing segment is not the end of an epoch.
+        let is_hole =
+            |pair: &&[LogFile]| pair[0].sequence.zip(pair[1].sequence).is_some_and(|(one, next)| one + 1 < next);
+        let after_hole = logs.windows(2).rfind(is_hole).map_or(Zxid::ZERO, |pair| pair[1].after);
+        summary.logged_after = summary.logged_after.max(after_hole.min(plan.state.snapshot).0);
         summary.thin_out();
         summary.last = summary.marks.last_key_value().map_or(0, |(zxid, _)| *zxid).max(summary.last);
         Ok(summary)

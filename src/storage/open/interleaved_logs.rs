@@ -78,7 +78,7 @@ fn fill(
         let found = replay.last();
         // Reading the file reports any other gap.
         if file.zxid.follows(last) && found < through && !replay.leaves_out(through) {
-            let why = format!("the snapshot of {through} cannot be loaded");
+            let why = format!("the snapshot of {through} shows that they existed");
             return Err(apache_log::missing(&file.path, found, through, &why));
         }
     }
@@ -240,7 +240,9 @@ mod tests {
         let found = open::recover(&DataDirs::same(dir.path()), &Options::default());
         let error = found.err().expect("transactions are missing").to_string();
         assert!(
-            error.contains("transactions 0x65 to 0x69 are in no file here, and the snapshot of 0x69 cannot be loaded"),
+            error.contains(
+                "transactions 0x65 to 0x69 are in no file here, and the snapshot of 0x69 shows that they existed"
+            ),
             "{error}"
         );
     }

@@ -35,6 +35,8 @@ pub struct NativeReader {
     end: SegmentLink,
     /// The link of the next segment, if it was there when this one was opened.
     next: Option<SegmentLink>,
+    /// Whether a file had the next number then.
+    has_successor: bool,
     /// Whether the next segment continues from `end`, and later records here do not count.
     is_over: bool,
     /// Whether a search has found no further record.
@@ -54,9 +56,21 @@ impl NativeReader {
         let end = SegmentLink { end: FIRST_RECORD, crc: 0, zxid: Zxid::ZERO };
         // Without the next segment, all records count.
         let next = path.parent().and_then(|dir| segments::link_after(dir, header.sequence()).ok().flatten());
+        let has_successor = path.parent().is_some_and(|dir| segments::path(dir, header.sequence() + 1).exists());
         // Writes to a mapped file would be slower.
         let map = next.and_then(|_| window.map());
-        Ok(NativeReader { window, map, header, previous: None, end, next, is_over: false, is_done: false, found: None })
+        Ok(NativeReader {
+            window,
+            map,
+            header,
+            previous: None,
+            end,
+            next,
+            has_successor,
+            is_over: false,
+            is_done: false,
+            found: None,
+        })
     }
 
     pub fn header(&self) -> &SegmentHeader {
@@ -71,6 +85,11 @@ impl NativeReader {
     /// The end of the last record.
     pub fn end(&self) -> SegmentLink {
         self.end
+    }
+
+    /// After the last record: whether the segment with the next number names another end.
+    pub fn ends_elsewhere(&self) -> bool {
+        self.previous.is_some() && self.has_successor && self.next.is_some_and(|next| next != self.end)
     }
 
     pub fn leave_page_cache(&mut self) {
