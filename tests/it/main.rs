@@ -18,6 +18,7 @@ mod failover;
 mod flushes;
 mod front;
 mod health;
+mod history_model;
 mod http;
 mod https;
 mod journal;

@@ -45,7 +45,7 @@ fn try_transfer(admin: &str, request: &str, headers: &str, body: Option<&[u8]>) 
     Some((status, head, answer.split_off(end + 4)))
 }
 
-fn snapshot(admin: &str) -> Vec<u8> {
+pub fn snapshot(admin: &str) -> Vec<u8> {
     let (status, head, body) = transfer(admin, "GET /commands/snapshot", LOGIN, None);
     assert_eq!(status, 200, "{head}");
     body

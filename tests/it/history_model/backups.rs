@@ -1,0 +1,78 @@
+//! A backup directory, and what each run of `backup` promises for it.
+
+use super::oracle::Oracle;
+use super::source::Source;
+use super::tool::{Answer, contents, text};
+use super::truth::Truth;
+
+pub struct Backup {
+    pub source: Source,
+    /// Whether the servers' history may no longer continue this one. The next run may then refuse.
+    has_diverged: bool,
+}
+
+impl Backup {
+    pub fn new(oracle: &mut Oracle) -> Backup {
+        Backup { source: Source { dir: oracle.new_path("backup"), ..Source::default() }, has_diverged: false }
+    }
+
+    /// Notes that the servers give up transactions that the backup may have.
+    pub fn diverge(&mut self) {
+        self.has_diverged = true;
+        self.source.is_forked = true;
+    }
+
+    /// Backs up a server, and examines the result. After a refusal, the next run gets a new directory.
+    pub fn update(&mut self, oracle: &mut Oracle, truth: &Truth, server: &Source) {
+        let (is_first, news) = (self.source.span.is_empty(), self.source.span.end..server.span.end);
+        let may_refuse = server.is_damaged || self.has_diverged;
+        let has_gap = !is_first && !server.promises(news.start - 1..news.end);
+        let answer = self.run(oracle, server);
+        if !answer.is_success() {
+            oracle.check_refusal("backup", &answer, !(may_refuse || has_gap && answer.code == Some(1)));
+            if server.is_damaged || answer.code != Some(1) {
+                // Earlier promises still hold.
+                if let Some(moment) = self.source.promised.last() {
+                    oracle.check_state(truth, &self.source, *moment);
+                }
+                if answer.code == Some(1) {
+                    // What it has copied is incomplete, but not wrong.
+                    let copy = Source { span: server.span.clone(), ..self.source.damaged() };
+                    oracle.check_a_zxid(truth, &copy);
+                }
+                *self = Backup::new(oracle);
+                return;
+            }
+        }
+        // Exit code 0 promises every moment since the previous run, except those that a restore has removed.
+        let is_complete = answer.is_success() && !is_first;
+        let begin = if is_complete { truth.last_restore().unwrap_or(0) } else { server.window().start };
+        let added = begin.max(news.start)..news.end;
+        self.source.promised.extend(added.clone());
+        self.source.span = if is_first { server.span.clone() } else { self.source.span.start..news.end };
+        self.has_diverged = false;
+
+        let faults = oracle.faults.len();
+        // A wrong continuation shows only until the next snapshot.
+        for moment in added.step_by(2).take(2) {
+            oracle.check_state(truth, &self.source, moment);
+        }
+        oracle.examine(truth, &self.source);
+        if oracle.faults.len() > faults {
+            oracle.fault("backup has accepted a copy with these faults", &answer);
+            // The life continues with what is left.
+            self.source.promised.retain(|moment| *moment == server.last());
+        }
+    }
+
+    /// Only runs the command, and checks that a refusal changes nothing.
+    pub fn run(&self, oracle: &mut Oracle, server: &Source) -> Answer {
+        let before = contents(&self.source.dir);
+        let answer = server.ask("ringkeeper-snapshot", &["backup", "-o", text(&self.source.dir)]);
+        println!("    backup of {}: exit code {:?}", text(&server.dir), answer.code);
+        if answer.code == Some(2) && contents(&self.source.dir) != before {
+            oracle.fault("a refused backup changes its directory", &answer);
+        }
+        answer
+    }
+}

@@ -1,0 +1,136 @@
+//! One life: a random order of events, with backups and questions between them.
+
+mod events;
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use ringkeeper_testkit::*;
+
+use self::events::Event;
+use super::backups::Backup;
+use super::cluster::{Cluster, Product, Setup};
+use super::oracle::Oracle;
+use super::source::Source;
+use super::truth::{Truth, now_ms};
+use super::workload::Session;
+
+/// File times come from a coarse clock, which is at most this much behind.
+const FILE_CLOCK_LAG_MS: i64 = 100;
+
+struct Life {
+    random: Random,
+    cluster: Cluster,
+    truth: Truth,
+    members: Vec<Member>,
+    backup: Backup,
+    /// Directories that were taken away from the servers.
+    abandoned: Vec<PathBuf>,
+    oracle: Oracle,
+}
+
+struct Member {
+    source: Source,
+    /// The catch-ups by snapshot since its start that `source` accounts for.
+    snapshots_received: usize,
+}
+
+/// Panics at the end if a tool has broken a rule.
+pub fn live(product: Product, seed: u64) {
+    let (setup, mut random, begin) = (Setup::of(product, seed), Random::new(seed), Instant::now());
+    println!("seed {seed}: {setup:?}");
+    let mut events = Event::possible(&setup);
+    events.extend(vec![random.pick(&events); setup.repetitions]);
+    let mut life = Life::begin(setup, random.fork(0));
+    while !events.is_empty() {
+        let (event, member) = (events.swap_remove(random.below(events.len())), random.below(setup.members));
+        println!("  {:.1?}, after {}: {event:?}, server {}", begin.elapsed(), life.truth.zxid(), member + 1);
+        // The number of choices within an event depends on timing.
+        life.random = random.fork(0);
+        life.play(event, member);
+        if random.chance(70) {
+            life.write();
+        }
+        life.examine(member);
+        if random.chance(50) {
+            life.back_up(random.below(setup.members));
+        }
+    }
+    assert!(life.oracle.faults.is_empty(), "seed {seed}: {:#?}", life.oracle.faults);
+}
+
+impl Life {
+    fn begin(setup: Setup, mut random: Random) -> Life {
+        let (cluster, mut oracle) = (Cluster::new(setup), Oracle::new(random.fork(0)));
+        let member = |index| Member { source: cluster.empty_source(index), snapshots_received: 0 };
+        let (members, backup) = ((0..setup.members).map(member).collect(), Backup::new(&mut oracle));
+        let mut life =
+            Life { random, cluster, truth: Truth::default(), members, backup, abandoned: Vec::new(), oracle };
+        life.start(&life.cluster.all());
+        life.write();
+        life
+    }
+
+    fn spawn(&mut self, members: &[usize]) {
+        for member in members {
+            self.cluster.server(*member).spawn();
+            self.members[*member].snapshots_received = 0;
+        }
+    }
+
+    fn start(&mut self, members: &[usize]) {
+        self.spawn(members);
+        self.settle();
+    }
+
+    fn write(&mut self) {
+        self.in_session(|session, _| session.write());
+    }
+
+    fn in_session(&mut self, work: impl FnOnce(&mut Session<'_>, &mut Cluster)) {
+        let client = self.cluster.connect(self.truth.zxid());
+        let mut session = Session::begin(client, &mut self.truth, self.random.fork(0));
+        work(&mut session, &mut self.cluster);
+        session.close();
+        self.settle();
+    }
+
+    /// Waits until the running members have all transactions on disk. Each must then keep the new moments, unless a
+    /// snapshot has replaced them.
+    fn settle(&mut self) {
+        let (zxid, end) = (self.truth.zxid(), self.truth.moments.len());
+        self.cluster.wait_for_leader(zxid);
+        for index in self.cluster.running() {
+            let Member { source, snapshots_received } = &mut self.members[index];
+            if self.cluster.setup.members > 1 && source.span.end < end {
+                wait_for("the last transaction on disk", || self.cluster.has_on_disk(index, zxid).then_some(()));
+            }
+            let received = self.cluster.snapshots_received(index);
+            if received == *snapshots_received {
+                source.promised.extend(source.span.end..end);
+            } else {
+                println!("    server {} has received a snapshot of {zxid}", index + 1);
+                self.cluster.wait_for_saved_commit(index, zxid);
+            }
+            (source.span.end, *snapshots_received) = (end, received);
+        }
+    }
+
+    fn examine(&mut self, member: usize) {
+        let mut source = self.members[member].source.clone();
+        if let Some(seconds) = self.cluster.restore_window_seconds(member) {
+            let begin_ms = now_ms() - seconds * 1000 + FILE_CLOCK_LAG_MS;
+            source.promised.extend(source.span.clone().filter(|at| self.truth.moments[*at].before_ms > begin_ms));
+        }
+        if let Some(oldest) = source.promised.first() {
+            self.oracle.check_state(&self.truth, &source, *oldest);
+        }
+        self.oracle.examine(&self.truth, &source);
+        let configs: Vec<PathBuf> = self.cluster.ensemble.servers.iter().map(Server::config_path).collect();
+        self.oracle.check_recover(&self.truth, &configs);
+    }
+
+    fn back_up(&mut self, member: usize) {
+        self.backup.update(&mut self.oracle, &self.truth, &self.members[member].source);
+    }
+}
