@@ -199,3 +199,42 @@ fn a_purge_during_the_replay_is_a_fault_of_the_source() {
     assert!(!said.contains("replies were wrong"), "{said}");
     assert_eq!(znodes(&target.address()), before);
 }
+
+#[test]
+fn a_replay_begins_after_the_last_gap() {
+    let (mut source, target) = (recorded(), Server::run(""));
+    source.start();
+    source.stop();
+    source.start();
+    source.client().call(&create("/late", None)).ok();
+    source.kill();
+    fs::remove_file(&segments(&source.log_dir())[2]).unwrap();
+    let replay = format!("replay {} --servers {} --speed max", source.log_dir().display(), target.address());
+    let said = latency(&replay, 0);
+    assert!(said.contains("So the replay begins after 0x") && said.contains("replay of 1 writes"), "{said}");
+    assert!(latency(&format!("{replay} --snapshot snapshot.4"), 2).contains("omit --snapshot"));
+}
+
+/// Without digests, nothing in a snapshot of Apache's shows that a znode was deleted while it was written. The snapshot
+/// of a twin without that znode looks the same, and a backup has Apache's format.
+#[test]
+fn a_delete_during_a_fuzzy_snapshot_is_no_fault_of_the_target() {
+    let [mut source, twin] = [create("/job", None), delete("/absent", -1)].map(|write| {
+        let mut server = Server::run("digest.enabled=false\n");
+        server.client().call(&write);
+        server.stop();
+        fs::remove_file(server.log_dir().join("snapshot.0")).unwrap();
+        server
+    });
+    source.start();
+    source.client().exchange(&[set("/job", None), delete("/job", -1), create("/late", None)]).unwrap().ok();
+    let (backup, target) = (Dir::new(), Server::run(""));
+    let mut command = isolated_command(program_path("ringkeeper-snapshot"));
+    assert!(command.args(["backup", "-o"]).arg(backup.path()).arg(source.log_dir()).output().unwrap().status.success());
+    for file in ringkeeper_storage::snapshot::list(backup.path()).unwrap() {
+        fs::remove_file(file.path).unwrap();
+    }
+    fs::copy(twin.log_dir().join("snapshot.2"), backup.path().join("snapshot.2")).unwrap();
+    let said = latency(&format!("replay {} --servers {} --speed max", backup.path().display(), target.address()), 0);
+    assert!(said.contains("replay of 1 writes"), "{said}");
+}
