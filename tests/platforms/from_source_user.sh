@@ -41,7 +41,8 @@ install_from_git() {
     local id pids=()
     # Outside the checkout, whose .cargo/config.toml must not help.
     cd
-    as_documented docs/installing.md 'cargo install .*--git'
+    # On two slow cores, LTO of five programs would exceed the time limit of a suite.
+    CARGO_PROFILE_RELEASE_LTO=off as_documented docs/installing.md 'cargo install .*--git'
     check_installed_programs
 
     for id in 1 2 3; do
