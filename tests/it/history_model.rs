@@ -63,6 +63,13 @@ fn many_lives_of_apache() {
     live_many(Product::Apache, 4);
 }
 
+/// After an offline restore, the servers use some of the backup's zxids again, but not its last one.
+#[test]
+#[ignore = "part of the suite `history`"]
+fn an_ensemble_that_uses_zxids_again() {
+    live(Product::Ringkeeper, 27);
+}
+
 /// Runs consecutive seeds, also after one has failed.
 fn live_many(product: Product, default_lives: u64) {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));

@@ -76,18 +76,42 @@ fn last_common_state(source: &Timeline, output: &Path) -> Result<Option<(Zxid, D
     if snapshot::list_by_name(output)?.is_empty() && find_logs(output).is_err() {
         return Ok(None);
     }
-    let own = Timeline::open(&DataDirs::same(output))?.state(PointInTime::Last, &mut progress::of_snapshot());
+    let backup = Timeline::open(&DataDirs::same(output))?;
+    let own = backup.state(PointInTime::Last, &mut progress::of_snapshot());
     let own = own.map_err(|error| format!("{}: {error}. Back up to a new directory", output.display()))?.data_tree;
     let end = own.tree().zxid();
     // If the server cannot rebuild that state, the digest of its next transaction decides.
-    let theirs = source.state_until(end, &mut progress::of_snapshot()).ok();
-    match theirs.filter(|past| past.verdict.at_least(Flaw::Unproven).is_none()).map(|past| past.data_tree) {
-        Some(theirs) if theirs.tree().zxid() < end && end.counter() > 0 => Ok(Some((end, theirs))),
-        Some(theirs) if (theirs.tree().digest(), theirs.sessions()) != (own.tree().digest(), own.sessions()) => {
-            Err(format!("{} has another state at {end} than the server. {NEW_DIRECTORY}", output.display()).into())
-        }
-        _ => Ok(Some((end, own))),
+    let Some(theirs) = proven_state(source, end) else { return Ok(Some((end, own))) };
+    let conflict = |at| format!("{} has another state at {at} than the server. {NEW_DIRECTORY}", output.display());
+    if theirs.tree().zxid() < end && end.counter() > 0 {
+        drop(own);
+        return match reused_zxid(&theirs, source, &backup) {
+            Some(zxid) => Err(conflict(zxid).into()),
+            None => Ok(Some((end, theirs))),
+        };
     }
+    if is_same(&theirs, &own) { Ok(Some((end, own))) } else { Err(conflict(end).into()) }
+}
+
+/// The last zxid that both timelines have, up to this state of the first, if their states differ there. After a restore
+/// without a running server, the ensemble uses zxids again. One backup cannot have both histories.
+fn reused_zxid(state: &DataTree, first: &Timeline, second: &Timeline) -> Option<Zxid> {
+    let zxid = state.tree().zxid();
+    let other = proven_state(second, zxid)?;
+    if other.tree().zxid() < zxid {
+        return reused_zxid(&other, second, first);
+    }
+    (!is_same(state, &other)).then_some(zxid)
+}
+
+/// The last state up to `zxid`, if the files leave no doubt about it.
+fn proven_state(timeline: &Timeline, zxid: Zxid) -> Option<DataTree> {
+    let past = timeline.state_until(zxid, &mut progress::of_snapshot()).ok()?;
+    past.verdict.at_least(Flaw::Unproven).is_none().then_some(past.data_tree)
+}
+
+fn is_same(left: &DataTree, right: &DataTree) -> bool {
+    (left.tree().digest(), left.sessions()) == (right.tree().digest(), right.sessions())
 }
 
 /// Names the states that the backup lacks. Only those after `wanted` are a failure. `end` is its previous end.
