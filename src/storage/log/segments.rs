@@ -243,6 +243,8 @@ pub fn wait_for_writes(dir: &Path) -> Result<(), StorageError> {
             }
             thread::sleep(WRITE_PAUSE);
         }
+        // Closing would not release the lock while a child process, between fork and exec, shares the file.
+        let _ = flock(&file, FlockOperation::Unlock);
     }
     Ok(())
 }
