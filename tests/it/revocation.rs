@@ -343,7 +343,9 @@ fn servers_staple_nothing() {
     asking.args(["s_client", "-status", "-connect", &format!("127.0.0.1:{}", place.port.number)]);
     let output = asking.stdin(Stdio::null()).output().expect("openssl is installed");
     let said = String::from_utf8_lossy(&output.stdout);
-    assert!(said.contains("OCSP response: no response sent") && said.contains("TLSv1.3"), "{said}");
+    // OpenSSL 3.6 has the second wording.
+    let wordings = ["OCSP response: no response sent", "OCSP responses: no responses sent"];
+    assert!(wordings.iter().any(|it| said.contains(it)) && said.contains("TLSv1.3"), "{said}");
 }
 
 /// Starts the last server of an ensemble that checks the certificates of the others. Also returns the socket that takes
