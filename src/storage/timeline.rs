@@ -108,7 +108,9 @@ impl Timeline {
                 let Plan { state, mut verdict, skipped, .. } = self.plan(watch)?;
                 let skipped = skipped.first().map(StorageError::without_remedy);
                 if let Some(why) = verdict.at_least(Flaw::Forked) {
-                    return Err(NoState(skipped.map_or(why.to_owned(), |skipped| format!("{skipped}. {why}"))));
+                    let skipped = skipped.map(|skipped| format!("{skipped}. ")).unwrap_or_default();
+                    let advice = if verdict.get(Flaw::Forked) == Some(why) { ": name it with --at" } else { "" };
+                    return Err(NoState(format!("{skipped}{why}{advice}")));
                 }
                 verdict.add(Flaw::Unproven, skipped);
                 Ok(Past { data_tree: state.data_tree, verdict })
