@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt as _;
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -511,6 +511,8 @@ fn the_leader_of_an_ensemble_is_found_and_all_members_are_the_same_afterwards() 
 #[test]
 fn backups_and_copied_subtrees_disturb_no_client_of_an_ensemble() {
     const CLIENTS: usize = 3;
+    /// Of one server, until its client has written enough.
+    const BACKUPS_MAX: usize = 200;
     let mut ensemble = Ensemble::run(3, 0, "snapCount=200\n");
     let dir = Dir::new();
     let backup = &path_in(&dir, "backup");
@@ -519,9 +521,11 @@ fn backups_and_copied_subtrees_disturb_no_client_of_an_ensemble() {
         client.call(&create(path, Some(path.as_bytes()))).ok();
     }
     let is_over = Arc::new(AtomicBool::new(false));
+    let counts = [(); CLIENTS].map(|()| Arc::new(AtomicU64::new(0)));
     let writers: Vec<_> = (0..CLIENTS)
         .map(|number| {
             let (address, is_over) = (ensemble.servers[number].address(), Arc::clone(&is_over));
+            let count = Arc::clone(&counts[number]);
             std::thread::spawn(move || {
                 let mut client = Client::connect(&address);
                 let path = format!("/busy/{number}");
@@ -531,6 +535,7 @@ fn backups_and_copied_subtrees_disturb_no_client_of_an_ensemble() {
                     written += 1;
                     // A write that fails, or a connection that ends, fails the test.
                     assert_eq!(client.call(&set(&path, Some(&written.to_be_bytes()))).stat().version as u64, written);
+                    count.store(written, Ordering::Relaxed);
                 }
                 (path, written)
             })
@@ -540,8 +545,11 @@ fn backups_and_copied_subtrees_disturb_no_client_of_an_ensemble() {
         let data_dir = server.dir.path().join("data");
         // A backup of one server, from the end of the last backup.
         let own = format!("{backup}-{round}");
-        for _ in 0..3 {
+        for run in 1..=BACKUPS_MAX {
             tool(&["backup", "-o", &own, data_dir.to_str().expect("UTF-8")], 0);
+            if run >= 3 && counts[round].load(Ordering::Relaxed) > 100 {
+                break;
+            }
         }
         let written = Command::new(program_path("ringkeeper-snapshot"))
             .args(["export", "--path", "/app", &own])
