@@ -139,11 +139,12 @@ impl Monitor {
         let led = self.known_to_leader(sample, &statuses);
         statuses.insert(ensemble.my_id, self.own_status(sample));
         let membership = self.membership_in(&sample.order)?;
+        let is_leader_status_due = locked(&self.telemetry.learner_links).values().any(|link| self.is_status_due(link));
         let mut view = MembersView {
             me: ensemble.my_id,
             leader: ServerId(self.telemetry.leader.load(Relaxed)),
             has_leader: sample.total.role.is_some_and(|role| role != "read-only"),
-            is_leader_status_due: locked(&self.telemetry.learner_links).values().any(|link| self.is_status_due(link)),
+            is_leader_status_due,
             members: membership.members().cloned().collect(),
             is_weighted: membership.is_hierarchical(),
             version: membership.version(),

@@ -102,6 +102,22 @@ mod tests {
     }
 
     #[test]
+    fn the_ordering_shard_does_not_wait_for_a_reader_of_metrics() {
+        let config = Config::parse(b"dataDir=/d", "zoo.cfg".as_ref()).unwrap().config;
+        let monitor = Monitor::new(&config, 1, Arc::default());
+        let (telemetry, (sender, ticked)) = (Arc::clone(&monitor.telemetry), std::sync::mpsc::channel());
+        let tick = move || {
+            telemetry.ordering_ticked(ringkeeper_core::types::Instant(1), None, None);
+            sender.send(())
+        };
+        let waited = monitor.with_metrics(0, |_| {
+            std::thread::spawn(tick);
+            ticked.recv_timeout(Duration::from_secs(30))
+        });
+        assert_eq!(waited, Ok(Ok(())));
+    }
+
+    #[test]
     fn a_query_without_a_reply_is_an_error() {
         let config = Config::parse(b"dataDir=/d", "zoo.cfg".as_ref()).unwrap().config;
         let monitor = Monitor::new(&config, 1, Arc::default());

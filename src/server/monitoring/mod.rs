@@ -25,7 +25,7 @@ use crate::gossip::Gossip;
 use crate::process::limits::Limits;
 use crate::telemetry::journal::wall_ms;
 use crate::telemetry::metrics::LogMetrics;
-use crate::telemetry::{Report, Telemetry, VERSION, locked};
+use crate::telemetry::{Report, Telemetry, VERSION, cloned, locked};
 
 mod agreement;
 pub mod ensemble;
@@ -140,7 +140,7 @@ impl Monitor {
             times: order.times.as_ref(),
             ack_times: &order.ack_times,
             queues: &queues,
-            elections: locked(&telemetry.elections).clone(),
+            elections: cloned(&telemetry.elections),
             counters: &total.counters,
             connections: total.connections,
             outstanding: total.outstanding,
@@ -156,17 +156,17 @@ impl Monitor {
             open_files_max: open_files_max(),
             rejected: self.control.limits.rejected(),
             handshakes: self.control.limits.handshakes(),
-            backups: *locked(&telemetry.backups),
+            backups: cloned(&telemetry.backups),
             insecure_connections: telemetry.insecure_connections.load(Relaxed),
             drop_chance: order.drop_chance,
-            token_deficits: *locked(&telemetry.token_deficits),
+            token_deficits: cloned(&telemetry.token_deficits),
             accepted: order.accepted,
             behind_ms: order.behind_ms,
             certificate: self.first_certificate(),
             has_digest_mismatch: order.has_digest_mismatch,
             server_id: self.config.ensemble.as_ref().map(|ensemble| ensemble.my_id.0),
             admin: self.admin_place().map(|place| (place.port, place.secured)),
-            pauses: locked(&telemetry.pauses).1.clone(),
+            pauses: cloned(&telemetry.pauses).1,
             log: telemetry.log.read(),
             quotas: &quotas,
             quota_refusals: &order.quota_refusals,

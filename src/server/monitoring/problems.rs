@@ -12,9 +12,9 @@ use ringkeeper_storage::meta::identity;
 use super::finding::{Concern, Finding, span};
 use super::members::Disk;
 use super::{Monitor, Sample, dir_bytes};
+use crate::telemetry::cloned;
 use crate::telemetry::journal::restarts::Restart;
 use crate::telemetry::journal::wall_ms;
-use crate::telemetry::locked;
 use crate::telemetry::metrics::{FLUSH_SLOW, SlowFlushes};
 
 /// A disk is a problem if a smaller part of it is free.
@@ -80,13 +80,7 @@ impl Monitor {
             .guard_problems
             .iter()
             .map(|it| Finding::problem(Concern::DataGuard, it.to_string(), &it.remedy()));
-        findings
-            .into_iter()
-            .flatten()
-            .chain(disks)
-            .chain(guarded)
-            .chain(locked(&self.client_findings).clone())
-            .collect()
+        findings.into_iter().flatten().chain(disks).chain(guarded).chain(cloned(&self.client_findings)).collect()
     }
 
     fn lost_writes(&self) -> Option<Finding> {

@@ -11,7 +11,7 @@ use ringkeeper_core::request::results::CommitBatch;
 use ringkeeper_core::types::{Instant, WallMs};
 use ringkeeper_storage::open::RecoveryTimes;
 
-use super::locked;
+use super::{cloned, locked};
 
 /// A flush that takes this long is slow.
 pub const FLUSH_SLOW: Duration = Duration::from_millis(100);
@@ -332,18 +332,18 @@ impl LogMetrics {
             records: self.records.load(Relaxed),
             bytes: self.bytes.load(Relaxed),
             commits: self.commits.load(Relaxed),
-            txns_per_flush: locked(&self.txns_per_flush).clone(),
-            snapshot_ms: locked(&self.snapshot_ms).clone(),
+            txns_per_flush: cloned(&self.txns_per_flush),
+            snapshot_ms: cloned(&self.snapshot_ms),
             snapshot_errors: self.snapshot_errors.load(Relaxed),
-            flush_us: locked(&self.flush_us).clone(),
-            wait_us: locked(&self.wait_us).clone(),
-            durable_us: locked(&self.durable_us).clone(),
-            publish_us: locked(&self.publish_us).clone(),
-            turns: locked(&self.turns).clone(),
-            propagation: locked(&self.propagation_ms).clone(),
+            flush_us: cloned(&self.flush_us),
+            wait_us: cloned(&self.wait_us),
+            durable_us: cloned(&self.durable_us),
+            publish_us: cloned(&self.publish_us),
+            turns: cloned(&self.turns),
+            propagation: cloned(&self.propagation_ms),
             expired_sessions: self.expired_sessions.load(Relaxed),
             audit_events_lost: self.audit_events_lost(),
-            loading: *locked(&self.loading),
+            loading: cloned(&self.loading),
             major_faults: major_faults(self.thread.load(Relaxed)).unwrap_or(0),
         }
     }

@@ -184,11 +184,11 @@ impl Telemetry {
         self.log.turn(now);
         self.activity.tick();
         locked(&self.elections).turn(now);
+        let throttle = peer.map(Peer::connect_throttle).or(pipeline.map(Pipeline::connect_throttle));
+        locked(&self.token_deficits).add(throttle.unwrap_or_default().1);
         let (last, pauses) = &mut *locked(&self.pauses);
         pauses.turn(now);
         pauses.add(now.since_ms(std::mem::replace(last, now)).saturating_sub(ORDER_TICK_MS));
-        let throttle = peer.map(Peer::connect_throttle).or(pipeline.map(Pipeline::connect_throttle));
-        locked(&self.token_deficits).add(throttle.unwrap_or_default().1);
     }
 
     /// Notes that a shard does its work.
@@ -335,6 +335,12 @@ impl Telemetry {
 /// Never waits long: whoever has the lock only counts or copies.
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Releases the lock at once. `locked(..).clone()` would hold it until the end of the whole statement, which may take
+/// other locks, or wait for the disk.
+pub(crate) fn cloned<T: Clone>(mutex: &Mutex<T>) -> T {
+    locked(mutex).clone()
 }
 
 impl Report {
