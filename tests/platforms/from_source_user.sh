@@ -27,8 +27,10 @@ build_in_checkout() {
     wait_until_serving 127.0.0.1 2181 $build_seconds_max $!
     as_documented README.md 'cargo shell'
 
-    # `install_from_git` covers the optimizer.
-    export CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off
+    # `install_from_git` covers the optimizer. With the settings of `cargo try`, these builds reuse its dependencies.
+    export CARGO_PROFILE_RELEASE_{OPT_LEVEL=0,LTO=off,DEBUG_ASSERTIONS=true,OVERFLOW_CHECKS=true}
+    mkdir target/release
+    cp -a target/try/{.fingerprint,build,deps} target/release
     as_documented docs/installing.md 'cargo build-server'
     target/release/ringkeeper --version
     as_documented docs/installing.md 'cargo build .*--release'
