@@ -6,7 +6,7 @@ use std::fs;
 use libfuzzer_sys::fuzz_target;
 use ringkeeper_core::tree::snapshot_format::{Decoder, Framing};
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::readers::{Piece, SnapshotReader};
+use ringkeeper_storage::readers::SnapshotReader;
 
 fuzz_target!(|data: &[u8]| {
     for form in [Framing::File, Framing::Stream] {
@@ -19,7 +19,7 @@ fuzz_target!(|data: &[u8]| {
     let path = format!("/dev/shm/ringkeeper-fuzz-snapshot-{}", std::process::id());
     fs::write(&path, data).expect("a file can be written");
     if let Ok(mut reader) = SnapshotReader::open(path.as_ref()) {
-        while reader.read().is_ok_and(|piece| piece != Piece::End) {}
+        while reader.read().is_ok_and(|znode| znode.is_some()) {}
     }
     fs::remove_file(&path).expect("it is there");
 });

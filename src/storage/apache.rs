@@ -1,4 +1,3 @@
-//! Apache's logs: read after a move, and written for the way back.
+//! The conversion of logs to Apache's format, and back.
 
-pub mod apache_history;
 pub mod convert;

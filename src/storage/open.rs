@@ -13,7 +13,6 @@ pub mod empty_dir;
 pub mod interleaved_logs;
 pub(crate) mod load;
 pub(crate) mod missing_files;
-mod outline;
 pub(crate) mod recent_changes;
 mod records;
 mod sources;
@@ -30,14 +29,15 @@ use ringkeeper_core::zab::guard::{Evidence, Judgement};
 use ringkeeper_core::zab::history::Limits;
 
 pub use self::load::{Recovery, RecoveryTimes};
-pub use self::outline::Outline;
 use self::records::Records;
 pub use self::sources::Sources;
 pub use self::verdict::{Flaw, Verdict};
 use crate::directory::{DataDirs, OPEN_SEGMENTS};
 use crate::error::StorageError;
+use crate::history::fork::Side;
 use crate::log::segments;
 use crate::meta::{epoch, snapshot_marker};
+use crate::readers::{LogFile, list_logs};
 use crate::snapshot::SnapshotFile;
 
 /// So often a running server's directory is read, while what it changes meanwhile looks like corruption.
@@ -167,6 +167,25 @@ impl Plan {
                 Ok(_) => Outcome::Loads(has_guard.then(|| Box::new(self.evidence.judge(id)))),
             },
         }
+    }
+
+    /// The newest intact snapshot, from which the start begins.
+    pub fn snapshot(&self) -> Option<&SnapshotFile> {
+        self.sources.snapshots.iter().find(|file| self.state.begun.as_ref().is_some_and(|(path, _)| *path == file.path))
+    }
+
+    /// The log files that the start reads, in its order, also after a fault. A snapshot covers the others.
+    pub fn needed_logs(&self) -> Result<Vec<LogFile>, StorageError> {
+        let (mut logs, last) = (list_logs(&self.dirs.log)?, self.state.last());
+        let covered = segments::covered_by(&self.dirs.log, last)?.last().map(|segment| segment.sequence);
+        let turn = |file: &LogFile| self.state.files.iter().position(|path| *path == file.path);
+        logs.retain(|file| match file.sequence {
+            _ if turn(file).is_some() => true,
+            Some(_) => self.sources.has_log(Side::Native) && file.sequence > covered,
+            None => self.sources.has_log(Side::Apache) && file.after >= last,
+        });
+        logs.sort_by_key(|file| turn(file).unwrap_or(usize::MAX));
+        Ok(logs)
     }
 
     pub fn evidence(&self) -> &Evidence {

@@ -10,11 +10,13 @@ pub(crate) struct ProgressThrottle {
 /// Time between two reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-impl ProgressThrottle {
-    pub(crate) fn new() -> ProgressThrottle {
+impl Default for ProgressThrottle {
+    fn default() -> ProgressThrottle {
         ProgressThrottle { last: Instant::now() }
     }
+}
 
+impl ProgressThrottle {
     /// Whether a report is due.
     pub(crate) fn is_due(&mut self) -> bool {
         let is_due = self.last.elapsed() >= PROGRESS_INTERVAL;
@@ -31,7 +33,7 @@ mod tests {
 
     #[test]
     fn a_slow_replay_reports_its_progress() {
-        let mut pace = ProgressThrottle::new();
+        let mut pace = ProgressThrottle::default();
         assert!(!pace.is_due());
         pace.last -= PROGRESS_INTERVAL;
         assert!(pace.is_due() && !pace.is_due());

@@ -25,7 +25,7 @@ use tracing::{info, warn};
 use self::compression::{Compression, Writer};
 use self::snapshot_load::LoadError;
 use crate::directory::{SNAPSHOT, UNFINISHED_SNAPSHOT};
-use crate::error::StorageError;
+use crate::error::{StorageError, if_there};
 use crate::fs::{direct, files, readahead};
 use crate::progress::ProgressThrottle;
 
@@ -198,17 +198,12 @@ pub struct SnapshotFile {
 
 /// The snapshots of a directory that look complete, newest first. Only loading one shows whether it is intact.
 pub fn list(dir: &Path) -> Result<Vec<SnapshotFile>, StorageError> {
-    list_by_name(dir).map(complete)
+    Ok(list_by_name(dir)?.into_iter().filter(looks_complete).collect())
 }
 
 /// The first of [`list`]. Reads no older snapshot.
 pub fn newest(dir: &Path) -> Result<Option<SnapshotFile>, StorageError> {
     Ok(list_by_name(dir)?.into_iter().find(looks_complete))
-}
-
-/// Those of the files that look complete.
-pub fn complete(files: Vec<SnapshotFile>) -> Vec<SnapshotFile> {
-    files.into_iter().filter(looks_complete).collect()
 }
 
 /// Reads one end of the file. Logs why it does not look complete.
@@ -223,18 +218,12 @@ pub fn looks_complete(file: &SnapshotFile) -> bool {
 
 /// All files with the name of a snapshot, newest first.
 pub fn list_by_name(dir: &Path) -> Result<Vec<SnapshotFile>, StorageError> {
-    let failed = || StorageError::io("list the directory", dir);
     let mut found = Vec::new();
-    for entry in fs::read_dir(dir).map_err(failed())? {
-        let entry = entry.map_err(failed())?;
-        let name = entry.file_name();
-        let Some((zxid, compression)) = name.to_str().and_then(parse_name) else { continue };
-        let bytes = match entry.metadata().map_err(StorageError::io("look at", &entry.path())) {
-            // Deleted since the directory was read.
-            Err(error) if error.is_absence() => continue,
-            metadata => metadata?.len(),
-        };
-        found.push(SnapshotFile { zxid, path: entry.path(), bytes, compression });
+    for path in files::list(dir)? {
+        let Some((zxid, compression)) = of_name(&path) else { continue };
+        // It may have been deleted since the directory was read.
+        let file = if_there(fs::symlink_metadata(&path).map_err(StorageError::io("look at", &path)))?;
+        found.extend(file.map(|file| SnapshotFile { zxid, path, bytes: file.len(), compression }));
     }
     found.sort_by_key(|file| (std::cmp::Reverse(file.zxid), file.path.clone()));
     Ok(found)
@@ -378,7 +367,7 @@ pub(crate) fn load_watched(file: &SnapshotFile, watch: impl FnMut(u64)) -> Resul
 fn read(file: &SnapshotFile, mut watch: impl FnMut(u64)) -> Result<Decoded, StorageError> {
     let from = File::open(&file.path).map_err(StorageError::io("open", &file.path))?;
     let from = readahead::Reader::new(from).map_err(StorageError::io("look at", &file.path))?;
-    let mut pace = ProgressThrottle::new();
+    let mut pace = ProgressThrottle::default();
     let progress = |bytes| {
         watch(bytes);
         if pace.is_due() {

@@ -13,7 +13,6 @@ mod part;
 mod walk;
 
 use std::ops::ControlFlow;
-use std::time::UNIX_EPOCH;
 
 use ringkeeper_common::time::zoned;
 use ringkeeper_core::proto::txn::LoggedTxn;
@@ -24,14 +23,17 @@ use self::part::Part;
 pub use self::walk::{Range, Step};
 use crate::directory::DataDirs;
 use crate::error::StorageError::{self, NoState};
+use crate::fs::files;
 use crate::history::kept::{self, Reason};
 use crate::log::replay::{Continuity, Replay};
 use crate::open::{self, Flaw, Options, Plan, Verdict, Watch};
-use crate::readers::{Entry, LogFile, last_until};
+use crate::readers::{Entry, LogFile, last_change};
 use crate::snapshot::SnapshotFile;
 
 /// Later than any transaction.
 pub const END: Zxid = Zxid(i64::MAX);
+/// File times come from the kernel's coarse clock, which is up to one tick behind.
+const FILE_CLOCK_LAG_MS: i64 = 10;
 
 pub struct Timeline {
     /// The histories that the present one continues, oldest first, and then the present one.
@@ -126,7 +128,7 @@ impl Timeline {
 
     fn state_at(&self, ms: i64, watch: &mut Watch<'_>) -> Result<Past, StorageError> {
         let logs: Vec<_> = self.logs().collect();
-        let has_begun = |file: &LogFile| file.entries().flatten().next().is_some_and(|first| first.time_ms() <= ms);
+        let has_begun = |file: &LogFile| file.first().is_some_and(|first| first.time_ms() <= ms);
         let from = logs.iter().rposition(|(file, _)| has_begun(file)).unwrap_or(0);
         let (mut last, mut next) = (None, None);
         for (file, through) in &logs[from..] {
@@ -144,9 +146,8 @@ impl Timeline {
         // No log has the time of a restored or received state, but it is older than its file.
         for file in self.snapshots().filter(|_| !logs.is_empty()) {
             if Some(file.zxid) > last && file.zxid < next.unwrap_or(END) {
-                let written = file.path.metadata().and_then(|file| file.modified()).ok();
-                match written.and_then(|time| time.duration_since(UNIX_EPOCH).ok()) {
-                    Some(time) if time.as_millis() as i64 <= ms => last = Some(file.zxid),
+                match files::modified_ms(&file.path) {
+                    Some(written) if written + FILE_CLOCK_LAG_MS <= ms => last = Some(file.zxid),
                     _ if file.zxid.counter() > 0 => next = Some(file.zxid),
                     _ => {}
                 }
@@ -204,15 +205,14 @@ impl Timeline {
         Ok(())
     }
 
-    /// The record of a transaction, if a log has it.
-    pub fn entry(&self, zxid: Zxid) -> Option<Entry> {
-        let part = self.part_after(Zxid(zxid.0.saturating_sub(1)));
-        last_until(&part.logs, zxid).ok().flatten().filter(|entry| entry.zxid == zxid)
+    /// The record of a transaction, if a log has it. Those of a failed write begin with the last successful one.
+    pub fn last_change(&self, zxid: Zxid) -> Vec<Entry> {
+        last_change(&self.part_after(Zxid(zxid.0.saturating_sub(1))).logs, zxid)
     }
 
     /// The time of a logged transaction, in ms since 1970.
     pub fn time_of(&self, zxid: Zxid) -> Option<i64> {
-        self.entry(zxid).map(|entry| entry.time_ms())
+        self.last_change(zxid).last().map(Entry::time_ms)
     }
 
     /// The snapshots, oldest first.

@@ -51,7 +51,9 @@ fn segments_are_reused_beyond_the_budget_and_the_tools_say_what_is_gone() {
     for range in [&["--since", "2h"][..], &["--from", "1"], &["--to", "3"], &["--path", "/lost"]] {
         for command in ["dump", "stats"] {
             let said = run(log_tool(&[&[command, text(&dir)], range].concat()));
-            assert!(said.code == Some(0) && said.err.contains("the log begins "), "{command} {range:?}: {}", said.err);
+            // Without a range, the question is only about what the log has.
+            let code = Some(i32::from(range[0] != "--path"));
+            assert!(said.code == code && said.err.contains("the log begins "), "{command} {range:?}: {}", said.err);
         }
     }
     assert_eq!(run(log_tool(&["dump", "--from", "800", text(&dir)])).err, "");

@@ -759,7 +759,7 @@ fn a_corrupt_snapshot_is_found_at_every_length_and_byte() {
     let read = |bytes: &[u8]| {
         fs::write(&file, bytes).unwrap();
         let mut reader = ringkeeper_storage::readers::SnapshotReader::open(&file)?;
-        while reader.read()? != ringkeeper_storage::readers::Piece::End {}
+        while reader.read()?.is_some() {}
         Ok::<(), ringkeeper_storage::error::StorageError>(())
     };
     let sections_end = [8 + 13, 8 + 13 + 20 + 13].map(|left| whole.len() - left);

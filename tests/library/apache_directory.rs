@@ -8,10 +8,10 @@ use ringkeeper_core::proto::client::AclList;
 use ringkeeper_core::tree::snapshot_format::{Decoded, Decoder, Encoder, FormatError, Framing, SnapshotSource};
 use ringkeeper_core::tree::{DataTree, Meta, Owner};
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::apache::apache_history::{self, History};
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::log::replay::{Continuity, Replay};
 use ringkeeper_storage::open::{self, Options};
+use ringkeeper_storage::readers::{LogFile, find_logs};
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 
 const VERSIONS: [&str; 3] = ["3.8", "3.9", "3.10"];
@@ -95,9 +95,8 @@ fn a_replay_from_the_first_snapshot_has_apaches_digest_at_every_transaction() {
         let dir = golden(version);
         let mut data_tree = load(&dir, Zxid(0));
         let mut digests = 0;
-        for record in History::open(&dir, Zxid(0)).unwrap() {
-            let record = record.unwrap();
-            let logged = record.logged();
+        for record in find_logs(&dir).unwrap().iter().flat_map(LogFile::all_entries) {
+            let logged = record.logged().unwrap();
             data_tree.apply(&logged.header, &logged.txn);
             if let Some(digest) = logged.digest {
                 assert_eq!(data_tree.tree().digest(), digest, "{version}, after {:?}", logged.header);
@@ -122,9 +121,9 @@ fn taking_over_reads_the_newest_snapshot_and_the_later_log() {
         assert_eq!((loaded.file.zxid, loaded.unknown_acls), (RESTARTED_AT, 0));
         assert_eq!(loaded.last_recorded, Some(RESTARTED_AT), "{version}");
         let mut replay = Replay::on(loaded.data_tree);
-        let report = apache_history::replay(&dir, &mut replay, |_, _| Ok(())).unwrap();
-        assert_eq!(report.applied, (replay.last().0 - 0x3b) as u64);
-        assert_eq!((replay.continuity, report.is_torn, report.skipped), (Continuity::Proven, false, 0));
+        open::interleaved_logs::replay(&DataDirs::same(&dir), &[], [true, false], &mut replay).unwrap();
+        assert_eq!(replay.applied, (replay.last().0 - 0x3b) as u64);
+        assert_eq!((replay.continuity, replay.files.len()), (Continuity::Proven, 1));
         assert_eq!(dump(&replay.data_tree), fs::read_to_string(dir.join("dump.txt")).unwrap(), "{version}");
     }
 }
@@ -180,7 +179,7 @@ fn a_snapshot_written_again_says_the_same() {
         assert_eq!(bytes[ours..ours + 20], apache[theirs..theirs + 20], "{version}");
 
         let mut replay = Replay::on(data_tree);
-        apache_history::replay(&dir, &mut replay, |_, _| Ok(())).unwrap();
+        open::interleaved_logs::replay(&DataDirs::same(&dir), &[], [true, false], &mut replay).unwrap();
         let data_tree = replay.data_tree;
         let again = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("apache-{version}-again"));
         let _ = fs::remove_dir_all(&again);
@@ -209,9 +208,8 @@ fn no_corruption_to_a_snapshot_goes_unseen() {
     }
 }
 
-/// Replays a copy of the logs on the first snapshot. In the copy, the file `name` contains `bytes`. The flag in the
-/// result tells whether the last record was incomplete.
-fn replay_with(version: &str, name: &str, bytes: &[u8], test: &str) -> Result<(DataTree, bool), String> {
+/// Replays a copy of the logs on the first snapshot. In the copy, the file `name` contains `bytes`.
+fn replay_with(version: &str, name: &str, bytes: &[u8], test: &str) -> Result<DataTree, String> {
     let dir = std::env::temp_dir().join(format!("ringkeeper-{}-{test}", std::process::id()));
     fs::create_dir_all(&dir).unwrap();
     for log in ["log.1", "log.3c"] {
@@ -219,9 +217,9 @@ fn replay_with(version: &str, name: &str, bytes: &[u8], test: &str) -> Result<(D
     }
     fs::write(dir.join(name), bytes).unwrap();
     let mut replay = Replay::on(load(&golden(version), Zxid(0)));
-    let report = apache_history::replay(&dir, &mut replay, |_, _| Ok(()));
+    let report = open::interleaved_logs::replay(&DataDirs::same(&dir), &[], [true, false], &mut replay);
     fs::remove_dir_all(&dir).unwrap();
-    report.map(|report| (replay.data_tree, report.is_torn)).map_err(|error| error.to_string())
+    report.map(|_| replay.data_tree).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -230,7 +228,7 @@ fn no_corruption_to_a_log_goes_unseen() {
     let replay_with = |name: &str, bytes: &[u8]| replay_with(version, name, bytes, "log-damage");
     for name in ["log.1", "log.3c"] {
         let bytes = fs::read(golden(version).join(name)).unwrap();
-        let (whole, _) = replay_with(name, &bytes).unwrap();
+        let whole = replay_with(name, &bytes).unwrap();
         // The version and the dbid in the header are left out, because neither ringkeeper nor Apache checks them. Of
         // the other bits, only every 37th is damaged, to save time.
         for bit in (0..8 * bytes.len()).step_by(37).filter(|bit| !(4..16).contains(&(bit / 8))) {
@@ -238,7 +236,7 @@ fn no_corruption_to_a_log_goes_unseen() {
             corrupt[bit / 8] ^= 1 << (bit % 8);
             match replay_with(name, &corrupt) {
                 // A wrong magic number does no harm if all records can be read.
-                Ok((data_tree, _)) => assert_eq!(data_tree.tree().digest(), whole.tree().digest(), "bit {bit}"),
+                Ok(data_tree) => assert_eq!(data_tree.tree().digest(), whole.tree().digest(), "bit {bit}"),
                 Err(error) => assert!(error.contains(&format!("{name} is damaged at byte ")), "{error}"),
             }
         }
@@ -249,7 +247,7 @@ fn no_corruption_to_a_log_goes_unseen() {
             padded.resize(1 << 16, 0);
             for cut in [&bytes[..len], &padded[..]] {
                 match replay_with(name, cut) {
-                    Ok((data_tree, _)) => {
+                    Ok(data_tree) => {
                         assert_eq!(name, "log.3c", "cut at {len}");
                         assert!(data_tree.tree().zxid() < whole.tree().zxid());
                     }

@@ -309,7 +309,7 @@ fn files_do_not_use_each_other_in_circles() {
     let mut uses: BTreeMap<String, BTreeSet<String>> =
         sources.iter().map(|source| (source.names().join("::"), imports(source, &modules))).collect();
     assert!(uses["zab::leader"].contains("zab::history"), "imports are found");
-    assert!(uses["tools::log::dump"].contains("tools::log::follow"), "also those of the tools");
+    assert!(uses["tools::log::dump"].contains("tools::log::reading"), "also those of the tools");
     RECURSIVE.iter().for_each(|module| assert!(uses.remove(*module).is_some(), "{module} is not there"));
     // A module that uses no other module, or that no other module uses, is not part of a circle.
     loop {

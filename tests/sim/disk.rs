@@ -17,7 +17,7 @@ use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_core::zab::effect::Epochs;
 use ringkeeper_core::zab::history::{History, Limits};
-use ringkeeper_storage::apache::convert::{self, ApacheLogsWriter, Step, WrittenLog};
+use ringkeeper_storage::apache::convert::{self, ApacheLogsWriter, WrittenLog};
 use ringkeeper_storage::directory::{ACCEPTED_EPOCH, APACHE_LOG, APACHE_LOGS, DataDirs, SEGMENT};
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::fs::files;
@@ -27,7 +27,7 @@ use ringkeeper_storage::log::{apache_log, segments};
 use ringkeeper_storage::meta::snapshot_marker::SnapshotId;
 use ringkeeper_storage::meta::{epoch, identity, open_segments};
 use ringkeeper_storage::open::{self, Outcome, Recovery, interleaved_logs};
-use ringkeeper_storage::readers::{FileKind, find_logs};
+use ringkeeper_storage::readers::{FileKind, Purpose, Survey, find_logs};
 use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::Random;
 
@@ -415,12 +415,15 @@ fn write_as_apache(dirs: &DataDirs, begin: Zxid) -> Result<Vec<WrittenLog>, Stor
     let logs = find_logs(&dirs.log)?;
     convert::leave_first_snapshot(&logs, &dirs.snapshots)?;
     let mut writer = ApacheLogsWriter::new(&dirs.log);
-    convert::each(&logs, Zxid::ZERO, |file, step| match step {
-        Step::Txn(entry) if file.kind == FileKind::NativeLog && entry.zxid > begin => {
-            writer.append(entry.zxid, &entry.payload)
-        }
-        Step::Txn(_) => Ok(()),
-        Step::FileEnds(_) => writer.file_ends(),
-    })?;
+    let mut survey = Survey::new(Purpose::Convert, None);
+    for file in &logs {
+        survey.file(file, &mut |entry, _| {
+            if file.kind == FileKind::NativeLog && entry.zxid > begin {
+                writer.append(entry.zxid, &entry.payload)?;
+            }
+            Ok(std::ops::ControlFlow::Continue(()))
+        })?;
+        writer.file_ends()?;
+    }
     writer.finish()
 }

@@ -5,21 +5,21 @@ use std::fmt::Write as _;
 
 use ringkeeper_core::jute::{DecodeError, Reader};
 use ringkeeper_core::proto::client::{Acl, AclList, Id};
-use ringkeeper_core::proto::txn::{CreateKind, Txn};
+use ringkeeper_core::proto::txn::{CreateKind, LoggedTxn, Txn};
 use ringkeeper_tools::offline::times;
 
-use crate::logged::{Logged, type_code, type_name};
+use crate::logged::type_name;
 
 /// A transaction, with a newline at the end.
-pub fn text(logged: &Logged<'_>) -> String {
-    let header = &logged.txn.header;
+pub fn text(logged: &LoggedTxn<'_>, payload: &[u8]) -> String {
+    let header = &logged.header;
     // Java's SHORT date and LONG time in its default locale.
     let time = times::local(header.time.0, "%-m/%-d/%y, %-I:%M:%S %p %Z");
-    let name = type_name(type_code(&logged.entry.payload));
-    let zxid = logged.entry.zxid;
+    let name = type_name(logged.txn.type_code());
+    let zxid = header.zxid;
     let mut text = format!("{time} session {} cxid 0x{:x} zxid {zxid} {name} ", header.session, header.cxid);
-    match &logged.txn.txn {
-        Txn::Multi(_) => text.push_str(&multi(&logged.entry.payload).expect("it was decoded before")),
+    match &logged.txn {
+        Txn::Multi(_) => text.push_str(&multi(payload).expect("it was decoded before")),
         txn => text.push_str(&body(txn)),
     }
     if !text.ends_with('\n') {

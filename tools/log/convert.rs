@@ -3,20 +3,21 @@
 use std::error::Error;
 use std::fs;
 use std::hash::{BuildHasher as _, RandomState};
+use std::ops::ControlFlow;
 
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::apache::convert::{self, ApacheLogsWriter, NativeLogWriter, Step, WrittenLog};
+use ringkeeper_storage::apache::convert::{self, ApacheLogsWriter, NativeLogWriter, WrittenLog};
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::fs::files;
 use ringkeeper_storage::history::fork;
 use ringkeeper_storage::log::apache_guard;
-use ringkeeper_storage::readers::{Entry, find_logs};
+use ringkeeper_storage::readers::{Entry, LogFile, Purpose, Survey, find_logs};
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::progress::Progress;
 use ringkeeper_tools::offline::{Verdict, say};
 
-use crate::omissions::Omissions;
+use crate::coverage::Coverage;
 use crate::options::{ConvertOptions, FilterOptions, Format};
 
 pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
@@ -30,14 +31,6 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
         false => &options.output,
     };
     fs::create_dir_all(dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
-    let mut writer = match options.to {
-        Format::Apache => {
-            let mut writer = ApacheLogsWriter::new(dir);
-            writer.next_path = is_file.then(|| options.output.clone());
-            Writer::Apache(writer)
-        }
-        Format::Native => Writer::Native(NativeLogWriter::new(dir, options.sequence, options.segment_bytes, salt)),
-    };
     // Written first, so that the log never exists without it.
     if options.to == Format::Apache
         && !is_file
@@ -46,73 +39,68 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
     {
         say(format_args!("{}: the empty snapshot before the log, which Apache needs to start", path.display()));
     }
-    let is_wanted = |entry: &Entry| {
-        options.from.is_none_or(|from| entry.zxid >= from) && options.until.is_none_or(|until| entry.zxid <= until)
-    };
-    let sizes = files.iter().map(|file| fs::metadata(&file.path).map_or(0, |metadata| metadata.len()));
-    let mut progress = Progress::new(sizes.sum(), false);
-    // Earlier damage does not matter.
-    let after = options.from.map_or(Zxid::ZERO, |from| Zxid((from.0 - 1).max(0)));
     let range = FilterOptions::between(options.from, options.until);
-    let (mut omissions, mut is_new_file) = (Omissions::new(&options.path, &range), true);
-    convert::each(&files, after, |file, step| match step {
-        Step::Txn(entry) => {
-            if std::mem::take(&mut is_new_file) {
-                omissions.coverage.begin_file(file);
-            }
-            omissions.coverage.add(entry);
-            progress.at(entry.end);
-            if is_wanted(entry) { writer.append(entry) } else { Ok(()) }
+    // A conversion may begin anywhere: the snapshot beside it has the earlier transactions.
+    let wanted = FilterOptions::between(None, options.until);
+    let mut coverage = Coverage::new(&options.path, &wanted);
+    let written = match options.to {
+        Format::Apache => {
+            let mut writer = ApacheLogsWriter::new(dir);
+            writer.next_path = is_file.then(|| options.output.clone());
+            read(&files, &range, &mut coverage, |entry| match entry {
+                Some(entry) => writer.append(entry.zxid, &entry.payload),
+                None => writer.file_ends(),
+            })?;
+            writer.finish()?
         }
-        Step::FileEnds(bytes) => {
-            is_new_file = true;
-            progress.file_done(bytes);
-            writer.file_ends()
+        Format::Native => {
+            let mut writer = NativeLogWriter::new(dir, options.sequence, options.segment_bytes, salt);
+            read(&files, &range, &mut coverage, |it| it.map_or(Ok(()), |it| writer.append(it.zxid, &it.payload)))?;
+            writer.finish()?
         }
-    })?;
-    let written = writer.finish()?;
-    drop(progress);
+    };
     for WrittenLog { path, first, last, transactions } in &written {
         say(format_args!("{}: {}, {first} to {last}", path.display(), counted(*transactions, "transaction")));
     }
-    let verdict = omissions.coverage.first().map_or(Verdict::Fine, |_| omissions.report());
     if written.is_empty() {
         return Err("there are no transactions to write".into());
+    }
+    if options.from.is_some_and(|from| !written[0].first.follows(Zxid((from.0 - 1).max(0)))) {
+        eprintln!("The log begins with {}. Earlier transactions are missing", written[0].first);
     }
     let is_in_place = log.canonicalize().ok() == dir.canonicalize().ok();
     if options.to == Format::Apache && is_in_place && options.until.is_none() {
         apache_guard::remove(dir)?;
     }
-    Ok(verdict)
+    Ok(coverage.report())
 }
 
-enum Writer {
-    /// Writes one Apache file for each input file.
-    Apache(ApacheLogsWriter),
-    Native(NativeLogWriter),
-}
-
-impl Writer {
-    fn append(&mut self, entry: &Entry) -> Result<(), StorageError> {
-        match self {
-            Writer::Native(writer) => writer.append(entry.zxid, &entry.payload),
-            Writer::Apache(writer) => writer.append(entry.zxid, &entry.payload),
+/// Passes each transaction of the range to `write`, and `None` after each file. Other corruption does not matter.
+fn read(
+    files: &[LogFile],
+    range: &FilterOptions,
+    coverage: &mut Coverage<'_>,
+    mut write: impl FnMut(Option<&Entry>) -> Result<(), StorageError>,
+) -> Result<(), StorageError> {
+    let mut progress = Progress::new(files.iter().map(LogFile::bytes).sum(), false);
+    let mut survey = Survey::new(Purpose::Convert, range.from.filter(|from| from.0 > 1).map(|from| Zxid(from.0 - 1)));
+    for file in files {
+        let read = survey.file(file, &mut |entry, logged| {
+            coverage.add(file, entry);
+            progress.at(entry.end);
+            if range.wants(logged) {
+                write(Some(entry))?;
+            }
+            let is_over = range.to.is_some_and(|to| entry.zxid >= to);
+            Ok(if is_over { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        if read.is_none() {
+            return Ok(());
         }
+        progress.file_done(file.bytes());
+        write(None)?;
     }
-
-    fn file_ends(&mut self) -> Result<(), StorageError> {
-        match self {
-            Writer::Apache(writer) => writer.file_ends(),
-            Writer::Native(_) => Ok(()),
-        }
-    }
-
-    fn finish(self) -> Result<Vec<WrittenLog>, StorageError> {
-        match self {
-            Writer::Native(writer) => writer.finish(),
-            Writer::Apache(writer) => writer.finish(),
-        }
-    }
+    survey.finish()
 }
 
 /// A random number for the checksums of a segment. Each `RandomState` has new keys.

@@ -1,108 +1,169 @@
-//! Which transactions a tool has read from a log, and which of the wanted ones are missing.
+//! Which of the wanted transactions a log lacks. Files may be read in any order, and may overlap.
 //!
-//! Files may be read in any order, and may overlap.
+//! A missing one sets the exit code. If the files cannot show whether one is missing, there is only a remark.
 
-use std::fmt;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use ringkeeper_core::types::Zxid;
+use ringkeeper_storage::directory::DataDirs;
+use ringkeeper_storage::fs::files;
+use ringkeeper_storage::log::apache_log;
 use ringkeeper_storage::readers::{Entry, LogFile};
-use ringkeeper_storage::timeline::shows_gap;
+use ringkeeper_storage::snapshot;
+use ringkeeper_storage::timeline::{END, shows_gap};
+use ringkeeper_tools::offline::Verdict::{self, Fine, Found};
 use ringkeeper_tools::offline::times::Point;
+use ringkeeper_tools::offline::word;
 
-/// Transactions are missing between these two.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Gap {
-    pub before: Point,
-    pub after: Point,
-}
+use crate::options::FilterOptions;
 
-#[derive(Default)]
-pub struct Coverage {
-    /// One for each file, and one more for each gap or epoch within a file.
-    spans: Vec<Span>,
-    /// Set at the beginning of a file: the transaction that a segment names as the one before it, or else zero.
-    link: Option<Zxid>,
+/// What was read of one log: a directory, or some files of it.
+pub struct Coverage<'a> {
+    filter: &'a FilterOptions,
+    dir: PathBuf,
+    is_whole_dir: bool,
     /// The first transaction of an epoch follows any other. Only a link or a snapshot shows a gap before it.
     snapshots: Vec<Zxid>,
-    /// Those that may follow a gap unnoticed: after a restore, or in Apache's log, which has no links.
-    pub unproven: Vec<Point>,
+    spans: Vec<Span>,
+    /// Whether the server has recycled or removed a file since the last transaction was read.
+    pub is_overtaken: bool,
 }
 
-/// Transactions without a gap.
+/// Transactions with consecutive zxids.
 #[derive(Clone, Copy)]
 struct Span {
-    link: Zxid,
+    /// The transaction before the file of the first one.
+    after: Zxid,
+    is_native: bool,
     first: Point,
     last: Point,
 }
 
-impl Coverage {
-    /// `snapshots` are those of the same server, as far as they are known.
-    pub fn new(snapshots: impl IntoIterator<Item = Zxid>) -> Coverage {
-        Coverage { snapshots: snapshots.into_iter().collect(), ..Coverage::default() }
+/// A line for standard error.
+pub type Omission = (Verdict, String);
+
+impl Coverage<'_> {
+    /// `path` is the directory, or one of the files.
+    pub fn new<'a>(path: &Path, filter: &'a FilterOptions) -> Coverage<'a> {
+        let is_whole_dir = path.is_dir();
+        let dirs = if is_whole_dir { DataDirs::at(path, None) } else { DataDirs::same(files::parent(path)) };
+        let snapshots = snapshot::list_by_name(&dirs.snapshots).iter().flatten().map(|file| file.zxid).collect();
+        Coverage { filter, dir: dirs.log, is_whole_dir, snapshots, spans: Vec::new(), is_overtaken: false }
     }
 
-    /// The next transactions are from this file.
-    pub fn begin_file(&mut self, file: &LogFile) {
-        self.link = Some(if file.sequence.is_some() { file.after } else { Zxid::ZERO });
-    }
-
-    pub fn add(&mut self, entry: &Entry) {
-        let point = Point { zxid: entry.zxid, time_ms: entry.time_ms() };
-        if let Some(last) = self.spans.last().map(|span| span.last.zxid).filter(|it| it.epoch() < entry.zxid.epoch()) {
-            // A leader's snapshot, or a lost file, may have had more transactions.
-            let is_received = |zxid: &Zxid| last < *zxid && *zxid < entry.zxid;
-            let may_hide = self.link.is_some() || self.snapshots.is_empty() || self.snapshots.iter().any(is_received);
-            let is_restored = self.link.is_some_and(|link| link.counter() == u32::MAX);
-            self.unproven.extend((may_hide && entry.durable.is_none() || is_restored).then_some(point));
-        }
-        match (self.link.take(), self.spans.last_mut()) {
-            (None, Some(span)) if point.zxid == span.last.zxid.next() => span.last = point,
-            (link, _) => self.spans.push(Span { link: link.unwrap_or_default(), first: point, last: point }),
+    pub fn add(&mut self, file: &LogFile, entry: &Entry) {
+        let (point, is_native) = (Point { zxid: entry.zxid, time_ms: entry.time_ms() }, file.sequence.is_some());
+        self.is_overtaken = false;
+        match self.spans.last_mut() {
+            Some(span) if point.zxid == span.last.zxid.next() => span.last = point,
+            _ => self.spans.push(Span { after: file.after, is_native, first: point, last: point }),
         }
     }
 
-    pub fn first(&self) -> Option<Point> {
-        self.spans.iter().map(|span| span.first).min_by_key(|point| point.zxid)
+    /// Says all that is missing.
+    pub fn report(&self) -> Verdict {
+        self.say(self.compressed().chain(self.gaps()).chain(self.end()))
     }
 
-    pub fn last(&self) -> Option<Point> {
-        self.spans.iter().map(|span| span.last).max_by_key(|point| point.zxid)
+    pub fn say(&self, omissions: impl IntoIterator<Item = Omission>) -> Verdict {
+        let said = omissions.into_iter().inspect(|(_, what)| eprintln!("{}: {what}", word(&self.dir)));
+        said.map(|(verdict, _)| verdict).max().unwrap_or(Fine)
     }
 
-    /// Whether the first transaction is also the first one of the server's history.
-    pub fn has_origin(&self) -> bool {
-        let origin = Point { zxid: Zxid::ZERO, time_ms: 0 };
-        let first = self.spans.iter().min_by_key(|span| span.first.zxid);
-        first
-            .is_some_and(|span| span.link == Zxid::ZERO && span.first.zxid.epoch() <= 1 && self.continues(origin, span))
-    }
-
-    /// The oldest first.
-    pub fn gaps(&self) -> Vec<Gap> {
-        let mut spans = self.spans.clone();
+    /// What is missing before the last transaction, the oldest first.
+    pub fn gaps(&self) -> Vec<Omission> {
+        let (mut spans, mut gaps, mut last) = (self.spans.clone(), Vec::new(), None);
         spans.sort_by_key(|span| span.first.zxid);
-        let (mut gaps, Some(mut last)) = (Vec::new(), self.first()) else { return Vec::new() };
         for span in spans {
-            if span.first.zxid > last.zxid && !self.continues(last, &span) {
-                gaps.push(Gap { before: last, after: span.first });
+            if self.wants_before(&span) {
+                gaps.extend(last.map_or_else(|| self.beginning(&span), |last| self.between(last, &span)));
             }
-            last = std::cmp::max_by_key(last, span.last, |point| point.zxid);
+            last = last.into_iter().chain([span.last]).max_by_key(|point: &Point| point.zxid);
         }
         gaps
     }
 
-    fn continues(&self, last: Point, span: &Span) -> bool {
-        // A restored state is no transaction.
-        let is_between = |zxid: &Zxid| shows_gap(*zxid, last.zxid, span.first.zxid) && zxid.counter() != u32::MAX;
-        span.first.zxid.follows(last.zxid) && !self.snapshots.iter().chain([&span.link]).any(is_between)
+    /// Log rotation may have compressed Apache's files.
+    fn compressed(&self) -> impl Iterator<Item = Omission> {
+        let paths = fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|entry| entry.path());
+        let packed = paths.filter(|path| self.is_whole_dir && path.extension().is_some_and(|it| it == "gz"));
+        packed
+            .filter(|path| apache_log::is_log(&path.with_extension("")) && !path.with_extension("").exists())
+            .map(|path| (Fine, format!("{} is skipped, because it is compressed", word(&path))))
+    }
+
+    /// Every log begins somewhere. That fails only a range that begins or ends earlier.
+    fn beginning(&self, span @ Span { first, .. }: &Span) -> Option<Omission> {
+        let FilterOptions { from, to, since_ms, until_ms, .. } = *self.filter;
+        // The first epochs may have had no transaction. A converted log has no link, so a snapshot must agree.
+        let is_first = first.zxid.epoch() <= 1 || span.after == Zxid::ZERO && !self.snapshots.is_empty();
+        let is_origin = is_first && span.after.counter() == 0 && !self.has_gap(Zxid::ZERO, span);
+        // A link names the end of the previous epoch.
+        let is_complete = is_origin || span.is_native && first.zxid.follows(span.after) && from > Some(span.after);
+        let ends_earlier = to.is_some_and(|to| to < first.zxid) || until_ms.is_some_and(|it| it <= first.time_ms);
+        let is_wanted = from.is_some() || since_ms.is_some() || ends_earlier;
+        // A plain dump shows its beginning itself. One file of a log is not expected to have more.
+        let verdict = if is_wanted && self.is_whole_dir { Found } else { Fine };
+        (!is_complete && (is_wanted || self.is_whole_dir && self.filter.is_set()))
+            .then(|| (verdict, format!("the log begins with {first}. Earlier transactions are missing")))
+    }
+
+    fn between(&self, last: Point, span @ Span { first, .. }: &Span) -> Option<Omission> {
+        if first.zxid <= last.zxid.next() || !self.wants_after(last) {
+            return None;
+        } else if self.has_gap(last.zxid, span) {
+            return Some((Found, format!("the transactions between {last} and {first} are missing")));
+        }
+        // A restore ends a log anywhere. Apache's has no links that would show a lost file or a leader's snapshot.
+        let is_unproven = span.after > last.zxid || !span.is_native && self.may_be_replaced(last.zxid, first.zxid);
+        let what = format!("this log cannot show whether transactions are missing before the epoch of {first}");
+        is_unproven.then_some((Fine, what))
+    }
+
+    fn end(&self) -> Option<Omission> {
+        let FilterOptions { from, to, .. } = *self.filter;
+        let point = self.spans.iter().map(|span| span.last).max_by_key(|point| point.zxid);
+        let last = point.map_or(Zxid::ZERO, |point| point.zxid);
+        let ends = point.map_or("the log has no transactions".to_owned(), |it| format!("the log ends with {it}"));
+        let lacks = |zxid: &&Zxid| self.is_whole_dir && is_logged(**zxid, last, END) && from <= Some(**zxid);
+        Some(match self.snapshots.iter().find(lacks) {
+            _ if point.is_some_and(|point| !self.wants_after(point)) => return None,
+            _ if self.is_overtaken => (Found, format!("{ends}. Later ones are missing: the server has recycled them")),
+            _ if point.is_none() && !self.filter.is_set() => return None,
+            Some(zxid) => (Found, format!("{ends}, before the snapshot of {zxid}")),
+            None if self.is_whole_dir && self.may_be_replaced(last, END) => {
+                (Fine, format!("{ends}, and cannot show whether later transactions are missing"))
+            }
+            None if point.is_none() || from.max(to) > Some(last) => (Fine, ends),
+            None => return None,
+        })
+    }
+
+    fn has_gap(&self, last: Zxid, Span { after, first, .. }: &Span) -> bool {
+        !first.zxid.follows(last) || self.snapshots.iter().chain([after]).any(|it| is_logged(*it, last, first.zxid))
+    }
+
+    /// Whether a restore or a leader may have replaced the state between two transactions.
+    fn may_be_replaced(&self, last: Zxid, next: Zxid) -> bool {
+        self.snapshots.is_empty() && last.epoch() > 0 || self.snapshots.iter().any(|it| last < *it && *it < next)
+    }
+
+    fn wants_before(&self, Span { first, .. }: &Span) -> bool {
+        // Counter 0 only names an epoch.
+        let from = self.filter.from.map(|from| if from.counter() == 0 { from.next() } else { from });
+        from < Some(first.zxid) && self.filter.since_ms <= Some(first.time_ms)
+    }
+
+    fn wants_after(&self, point: Point) -> bool {
+        self.filter.to.is_none_or(|to| to > point.zxid)
+            && self.filter.until_ms.is_none_or(|until| until > point.time_ms)
     }
 }
 
-impl fmt::Display for Gap {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the transactions between {} and {} are missing", self.before, self.after)
-    }
+/// Whether `known` shows a transaction between two others. A restored state is no transaction.
+fn is_logged(known: Zxid, before: Zxid, after: Zxid) -> bool {
+    shows_gap(known, before, after) && known.counter() != u32::MAX
 }
 
 #[cfg(test)]
@@ -117,14 +178,20 @@ mod tests {
 
     /// Each file has the link of a segment, if it is one, and its transactions.
     fn gaps(snapshots: &[i64], files: &[(Option<i64>, RangeInclusive<i64>)]) -> Vec<(i64, i64)> {
-        let mut coverage = Coverage::new(snapshots.iter().copied().map(Zxid));
+        let (filter, snapshots) = (FilterOptions::default(), snapshots.iter().copied().map(Zxid).collect());
+        let mut coverage = Coverage { snapshots, ..Coverage::new("".as_ref(), &filter) };
         for (link, zxids) in files.iter().cloned() {
             let (after, sequence) = (Zxid(link.unwrap_or(zxids.start() - 1)), link.map(|_| 1));
-            coverage.begin_file(&LogFile { path: "".into(), kind: FileKind::Empty, after, sequence });
+            let file = LogFile { path: "".into(), kind: FileKind::Empty, after, sequence };
             let entry = |zxid| Entry { position: 0, end: 0, zxid, payload: Default::default(), durable: None };
-            zxids.for_each(|zxid| coverage.add(&entry(Zxid(zxid))));
+            zxids.for_each(|zxid| coverage.add(&file, &entry(Zxid(zxid))));
         }
-        coverage.gaps().iter().map(|gap| (gap.before.zxid.0, gap.after.zxid.0)).collect()
+        let zxid = |what: &str, at| {
+            i64::from_str_radix(what.split(' ').filter_map(|word| word.strip_prefix("0x")).nth(at).unwrap(), 16)
+                .unwrap()
+        };
+        let gaps = coverage.gaps().into_iter().filter(|(verdict, _)| *verdict == Found);
+        gaps.map(|(_, what)| (zxid(&what, 0), zxid(&what, 1))).collect()
     }
 
     #[test]

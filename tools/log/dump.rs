@@ -4,39 +4,64 @@ use std::error::Error;
 use std::io::{self, IsTerminal as _};
 
 use ringkeeper_storage::directory::DataDirs;
-use ringkeeper_storage::open::{self, Flaw};
+use ringkeeper_storage::open::{self, Flaw, Plan};
+use ringkeeper_storage::readers::LogReader;
+use ringkeeper_tools::offline::output::{DATA_BYTES, Out};
 use ringkeeper_tools::offline::{Verdict, word};
 
 use crate::options::DumpOptions;
-use crate::printer::Printer;
-use crate::{follow, reading};
+use crate::reading::{Reading, Step};
+use crate::{apache, text};
 
 pub fn run(options: &DumpOptions) -> Result<Verdict, Box<dyn Error>> {
-    let mut printer = Printer::new(options);
-    let verdict = match &options.paths[..] {
-        [path] if options.follow => report_doubts(options).max(follow::run(path, &options.filter, &mut printer)?),
+    let is_terminal = io::stdout().is_terminal();
+    let mut visit = |step: Step<'_>, out: &mut Out| print(options, options.human || is_terminal, step, out);
+    let mut reading = Reading::new(&options.filter, &mut visit);
+    (reading.goes_beyond, reading.trusts_bytes) = (options.beyond, options.apache);
+    match &options.paths[..] {
+        [path] if options.follow => {
+            reading.verdict = report_doubts(options);
+            reading.follow(path)?;
+        }
         _ if options.follow => return Err("-f follows one PATH: run the command once for each".into()),
-        paths => reading::each_file(paths, &options.filter, io::stdout().is_terminal(), |log| printer.file(log))?,
-    };
-    printer.out.flush()?;
-    Ok(match verdict.max(printer.verdict) {
-        Verdict::Fine if !printer.out.is_closed() => report_doubts(options),
+        paths => reading.read(paths, is_terminal)?,
+    }
+    Ok(match reading.verdict {
+        Verdict::Fine if !reading.out.is_closed() => report_doubts(options),
         verdict => verdict,
     })
+}
+
+fn print(options: &DumpOptions, is_human: bool, step: Step<'_>, out: &mut Out) -> io::Result<()> {
+    match step {
+        Step::FileBegins(reader) if options.apache => {
+            let (dbid, version) = if let LogReader::Apache(it) = reader { (it.dbid, it.version) } else { (0, 2) };
+            out.line(&format!("ZooKeeper Transactional Log File with dbid {dbid} txnlog format version {version}"))
+        }
+        Step::FileEnds(count) if options.apache => out.line(&format!("EOF reached after {count} txns.")),
+        Step::Txn { file, entry, logged, is_checksum_wrong } if options.filter.wants(logged) => {
+            if options.json {
+                out.json(&text::value(logged, file, entry.position, options.data))
+            } else if options.apache {
+                let text = apache::text(logged, &entry.payload);
+                // As in Apache's tool, such a record appears twice.
+                out.text(&if is_checksum_wrong { format!("CRC ERROR - {text}{text}") } else { text })
+            } else {
+                out.line(&text::line(logged, options.data.unwrap_or(DATA_BYTES), is_human))
+            }
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Says why a server would not trust a data directory, unless its log reaches the last wanted transaction.
 fn report_doubts(options: &DumpOptions) -> Verdict {
     let mut verdict = Verdict::Fine;
+    let ends_before = |plan: &Plan, to| plan.verdict.get(Flaw::Broken).is_none() && to > plan.state.last();
     for path in &options.paths {
         let dirs = DataDirs::at(path, None);
         match open::is_data_dir(&dirs.snapshots).then(|| open::inspect_without_tree(&dirs)).transpose() {
-            Ok(Some(plan))
-                if options
-                    .filter
-                    .to
-                    .is_none_or(|to| plan.verdict.get(Flaw::Broken).is_none() && to > plan.state.last()) =>
-            {
+            Ok(Some(plan)) if options.filter.to.is_none_or(|to| ends_before(&plan, to)) => {
                 if let Some(why) = plan.verdict.at_least(Flaw::Blocked) {
                     eprintln!("{}: the data may be incomplete: {why}", word(path));
                     verdict = Verdict::Found;

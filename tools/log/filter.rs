@@ -1,9 +1,10 @@
 //! Selects transactions.
 
-use ringkeeper_core::proto::txn::Txn;
+use ringkeeper_core::proto::txn::{LoggedTxn, Txn};
+use ringkeeper_core::tree::path::is_within;
 use ringkeeper_storage::readers::LogFile;
 
-use crate::logged::{Logged, type_name};
+use crate::logged::type_name;
 use crate::options::FilterOptions;
 
 impl FilterOptions {
@@ -18,18 +19,17 @@ impl FilterOptions {
         self.to.is_some_and(|to| file.after >= to)
     }
 
-    /// Whether all selected transactions are after this file, judging by the beginning of the next one.
+    /// Whether all selected transactions are after this file, judging by the first one of the next file.
     pub fn begins_after(&self, file: &LogFile, next: Option<&LogFile>) -> bool {
-        // An unused segment has the beginning of the one before it, and a log of the other kind may overlap.
+        // A log of the other kind may overlap.
         let next = next.filter(|next| next.after > file.after && next.kind == file.kind);
-        self.from.is_some_and(|from| next.is_some_and(|next| next.after < from))
+        self.from.is_some_and(|from| next.and_then(LogFile::first).is_some_and(|first| first.zxid <= from))
     }
 
-    pub fn wants(&self, logged: &Logged<'_>) -> bool {
-        let (header, txn) = (&logged.txn.header, &logged.txn.txn);
+    pub fn wants(&self, LoggedTxn { header, txn, .. }: &LoggedTxn<'_>) -> bool {
         let time = header.time.0;
-        let is_in_range = self.from.is_none_or(|from| logged.entry.zxid >= from)
-            && self.to.is_none_or(|to| logged.entry.zxid <= to)
+        let is_in_range = self.from.is_none_or(|from| header.zxid >= from)
+            && self.to.is_none_or(|to| header.zxid <= to)
             && self.since_ms.is_none_or(|since| time >= since)
             && self.until_ms.is_none_or(|until| time < until)
             && (self.session.is_empty() || self.session.contains(&header.session));
@@ -72,12 +72,7 @@ impl FilterOptions {
     }
 
     fn has_path(&self, txn: &Txn) -> bool {
-        let is_wanted = |path: &str| {
-            let is_below = |prefix: &String| {
-                path.strip_prefix(prefix.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-            };
-            self.path.iter().any(is_below)
-        };
+        let is_wanted = |path: &str| self.path.iter().any(|top| is_within(path, top));
         match txn {
             Txn::Multi(parts) => parts.iter().any(|part| self.has_path(part)),
             Txn::CloseSession { paths } => paths.iter().flatten().any(|path| is_wanted(path)),

@@ -1,13 +1,4 @@
-//! A transaction that was read from a log, and the names of its types.
-
-use ringkeeper_core::proto::txn::LoggedTxn;
-use ringkeeper_storage::readers::Entry;
-
-/// A record and the transaction in it.
-pub struct Logged<'a> {
-    pub entry: &'a Entry,
-    pub txn: LoggedTxn<'a>,
-}
+//! The names of the types of logged transactions.
 
 /// The types that a log may hold, with ZooKeeper's names (`Request.op2String`).
 pub const TYPES: [(i32, &str); 14] = [
@@ -26,11 +17,6 @@ pub const TYPES: [(i32, &str); 14] = [
     (-11, "closeSession"),
     (-1, "error"),
 ];
-
-/// The type in a transaction's header: a reconfig is only told from a setData here.
-pub fn type_code(payload: &[u8]) -> i32 {
-    payload.get(28..32).map_or(0, |code| i32::from_be_bytes(code.try_into().expect("4 bytes")))
-}
 
 /// ZooKeeper's name of a type.
 pub fn type_name(code: i32) -> String {

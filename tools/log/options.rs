@@ -77,9 +77,10 @@ Each line has the time, the zxid, the session, the cxid, and what was done. With
 fields file, offset, zxid, time, session, cxid, type, those of the type (path, data in base64, acl, version, ...), and
 digest. Zxids and session ids are strings in hex.
 
-Standard error says which of the wanted transactions are missing. The exit code is 1 if the log has a gap, also because
-a running server has recycled a file meanwhile, or if it is corrupt. The dump of a corrupt file ends there. For a
-dataDir, it is also 1 if a server would not trust the data, as when the end of the log is missing.";
+Standard error says which of the wanted transactions are missing. The exit code is 1 if the range has a gap, also
+because a running server has recycled a file meanwhile, if it begins before the log of a directory, or if the log is
+corrupt. The dump of a corrupt file ends there. For a dataDir, it is also 1 if a server would not trust the data, as
+when the end of the log is missing.";
 
 /// Options of `dump`.
 #[derive(Args, Debug)]

@@ -1,86 +1,193 @@
 //! Reads log files in order, for `dump` and `stats`, and reports what is missing.
 
 use std::error::Error;
-use std::fs;
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{io, thread};
 
+use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::log::segments;
-use ringkeeper_storage::readers::{FileKind, Item, LogFile, LogReader, find_logs};
+use ringkeeper_storage::readers::{Break, Entry, Item, LogFile, LogReader, Tail, find_logs};
 use ringkeeper_storage::timeline::{END, Timeline};
 use ringkeeper_tools::offline::Verdict;
+use ringkeeper_tools::offline::output::Out;
 use ringkeeper_tools::offline::progress::Progress;
 
 use crate::coverage::Coverage;
-use crate::omissions::{Omissions, Rest};
 use crate::options::FilterOptions;
 
-/// A file that is being read. Each of its transactions must be added to `coverage`.
-pub struct OpenLog<'a> {
-    pub file: &'a LogFile,
-    pub reader: &'a mut LogReader,
-    /// Later transactions of the file do not count.
-    pub through: Zxid,
-    pub coverage: &'a mut Coverage,
-    pub progress: &'a mut Progress,
+/// Time between two looks for new records.
+const PAUSE: Duration = Duration::from_millis(100);
+/// So many pauses lie between two searches for a new file.
+const PAUSES_PER_SEARCH: u64 = 10;
+
+pub enum Step<'a> {
+    FileBegins(&'a LogReader),
+    Txn {
+        file: &'a Path,
+        entry: &'a Entry,
+        logged: &'a LoggedTxn<'a>,
+        is_checksum_wrong: bool,
+    },
+    /// With the number of transactions before the first break.
+    FileEnds(u64),
 }
 
-/// Passes each file that may have wanted transactions to `read`, until that breaks. Consecutive files of a directory
-/// count as one log.
-pub fn each_file(
-    paths: &[PathBuf],
-    filter: &FilterOptions,
-    hides_progress: bool,
-    mut read: impl FnMut(OpenLog<'_>) -> Result<ControlFlow<()>, Box<dyn Error>>,
-) -> Result<Verdict, Box<dyn Error>> {
-    let mut verdict = Verdict::Fine;
-    for paths in paths.chunk_by(|one, next| !one.is_dir() && !next.is_dir() && one.parent() == next.parent()) {
-        let files = paths.iter().map(|path| logs_at(path)).collect::<Result<Vec<_>, _>>()?.concat();
-        let (files, ends): (Vec<_>, Vec<_>) = files.into_iter().unzip();
-        let mut omissions = Omissions::new(&paths[0], filter);
-        let size = |file: &LogFile| fs::metadata(&file.path).map_or(0, |metadata| metadata.len());
-        let mut progress = Progress::new(files.iter().map(size).sum(), hides_progress);
-        // The log ends with the segment that is in use now. Later ones would follow an end that has moved since.
-        let unused = files.iter().rev().take_while(|file| is_unused(file)).count();
-        for (i, file) in files.iter().enumerate() {
-            let (bytes, was_unused) = (size(file), i >= files.len() - unused);
-            let last = omissions.coverage.last();
-            if filter.ends_before(file) {
-                let is_next = last.is_none_or(|last| file.after >= last.zxid) && !was_unused;
-                omissions.rest = omissions.rest.or(Some(Rest::Skipped(file.after)).filter(|_| is_next));
-            } else if !filter.begins_after(file, files.get(i + 1)) {
-                let reader = if was_unused { open_unused(file)? } else { LogReader::open(file)? };
-                // A removed file of Apache's stays readable. A recycled segment is overwritten.
-                let may_be_lost = if reader.is_some() { file.sequence.is_some() } else { file.kind != FileKind::Empty };
-                if let Some(mut reader) = reader {
-                    omissions.coverage.begin_file(file);
-                    let (coverage, progress) = (&mut omissions.coverage, &mut progress);
-                    if read(OpenLog { file, reader: &mut reader, through: ends[i], coverage, progress })?.is_break() {
-                        return Ok(verdict.max(omissions.report_gaps()));
+type Visitor<'a> = dyn FnMut(Step<'_>, &mut Out) -> io::Result<()> + 'a;
+
+/// Passes the transactions to a visitor, until the reader of the output closes it.
+pub struct Reading<'a> {
+    filter: &'a FilterOptions,
+    visit: &'a mut Visitor<'a>,
+    /// Whether to visit the records after a break.
+    pub goes_beyond: bool,
+    /// Whether to visit records with a wrong checksum, as Apache's tool does.
+    pub trusts_bytes: bool,
+    pub out: Out,
+    pub verdict: Verdict,
+}
+
+impl<'a> Reading<'a> {
+    pub fn new(filter: &'a FilterOptions, visit: &'a mut Visitor<'a>) -> Reading<'a> {
+        Reading { filter, visit, goes_beyond: false, trusts_bytes: false, out: Out::stdout(), verdict: Verdict::Fine }
+    }
+
+    /// Reads each file that may have wanted transactions. Consecutive files of a directory count as one log.
+    pub fn read(&mut self, paths: &[PathBuf], hides_progress: bool) -> Result<(), Box<dyn Error>> {
+        for paths in paths.chunk_by(|one, next| !one.is_dir() && !next.is_dir() && one.parent() == next.parent()) {
+            let mut coverage = Coverage::new(&paths[0], self.filter);
+            let files = paths.iter().map(|path| logs_at(path)).collect::<Result<Vec<_>, _>>()?.concat();
+            let mut progress = Progress::new(files.iter().map(|(file, _)| file.bytes()).sum(), hides_progress);
+            // The log ends with the segment that is in use now. Later ones would follow an end that has moved since.
+            let used = files.len() - files.iter().rev().take_while(|(file, _)| is_unused(file)).count();
+            for (i, (file, through)) in files.iter().enumerate() {
+                if self.filter.ends_before(file) {
+                    file.first().inspect(|first| coverage.add(file, first));
+                } else if !self.filter.begins_after(file, files.get(i + 1).map(|(next, _)| next)) {
+                    let reader = if i < used { LogReader::open(file)? } else { open_unused(file)? };
+                    // A removed file of Apache's stays readable. A recycled segment is overwritten.
+                    let may_be_lost = i < used && (reader.is_none() || file.sequence.is_some());
+                    if let Some(reader) = reader {
+                        self.file(file, reader, *through, &mut coverage, &mut progress)?;
                     }
-                    if ends[i] == END
-                        && matches!(&reader, LogReader::Native(it) if it.ends_elsewhere())
-                        && file.path.exists()
-                    {
-                        omissions.say(format_args!("the next segment does not continue {}", file.path.display()));
-                        verdict = Verdict::Found;
-                    }
+                    coverage.is_overtaken |= may_be_lost && !file.path.exists();
                 }
-                if may_be_lost && !was_unused && !file.path.exists() {
-                    omissions.rest = Some(Rest::Recycled);
-                } else if omissions.coverage.last() != last {
-                    omissions.rest = None;
+                if self.out.is_closed() {
+                    self.verdict = self.verdict.max(coverage.say(coverage.gaps()));
+                    return Ok(());
+                }
+                progress.file_done(file.bytes());
+            }
+            drop(progress);
+            self.verdict = self.verdict.max(coverage.report());
+        }
+        Ok(())
+    }
+
+    /// Reads all existing transactions, and then new ones. Continues after a gap in the files. It is an error if the
+    /// server overtakes the reader.
+    pub fn follow(&mut self, path: &Path) -> Result<(), Box<dyn Error>> {
+        let mut tail = Tail::new(DataDirs::at(path, None).log, Zxid::ZERO);
+        let mut coverage = Coverage::new(path, self.filter);
+        let (mut current, mut reported, mut pauses) = (None, 0, 0);
+        while !self.out.is_closed() {
+            let Some((file, entry)) = tail.read()? else {
+                self.out.flush()?;
+                if pauses % PAUSES_PER_SEARCH > 0 || !tail.search()? {
+                    thread::sleep(PAUSE);
+                    pauses += 1;
+                }
+                continue;
+            };
+            coverage.add(file, &entry);
+            if current.as_ref() != Some(&file.path) {
+                self.out.flush()?;
+                let found = coverage.say(coverage.gaps().into_iter().skip(reported).inspect(|_| reported += 1));
+                self.verdict = self.verdict.max(found);
+                // Files are recycled and purged from the oldest on.
+                if current.replace(file.path.clone()).is_some_and(|it| !it.exists()) && found == Verdict::Found {
+                    return Err("the log was purged faster than it was read".into());
                 }
             }
-            progress.file_done(bytes);
+            self.entry(file, &entry, false)?;
         }
-        drop(progress);
-        verdict = verdict.max(omissions.report());
+        Ok(())
     }
-    Ok(verdict)
+
+    /// Transactions after `through` do not count.
+    fn file(
+        &mut self,
+        file: &LogFile,
+        mut reader: LogReader,
+        through: Zxid,
+        coverage: &mut Coverage<'_>,
+        progress: &mut Progress,
+    ) -> Result<(), Box<dyn Error>> {
+        (self.visit)(Step::FileBegins(&reader), &mut self.out)?;
+        let (mut broken, mut before, mut beyond) = (None, 0, 0);
+        while !self.out.is_closed() {
+            let (entry, is_checksum_wrong) = match (reader.read()?, &mut reader) {
+                (Item::Txn(entry), _) if entry.zxid <= through => (entry, false),
+                (Item::Break(at), reader) => {
+                    if let (LogReader::Apache(reader), true) = (reader, self.trusts_bytes && broken.is_none())
+                        && let Some(entry) = reader.take_broken()?
+                    {
+                        self.verdict = Verdict::Found;
+                        (entry, true)
+                    } else {
+                        broken.get_or_insert(at);
+                        continue;
+                    }
+                }
+                (Item::End, LogReader::Native(it)) if broken.is_none() && it.ends_elsewhere(&file.path) => {
+                    self.report(file, it.end().end, true, "the next segment does not continue this one")?;
+                    break;
+                }
+                _ => break,
+            };
+            progress.at(entry.end);
+            if broken.is_none() {
+                before += 1
+            } else {
+                beyond += 1
+            }
+            if broken.is_none() || self.goes_beyond {
+                coverage.add(file, &entry);
+                self.entry(file, &entry, is_checksum_wrong)?;
+            }
+        }
+        if let Some(Break { position, mut what, is_torn }) = broken {
+            // Apache writes one record after the other.
+            let is_corrupt = !is_torn || file.sequence.is_none() && beyond > 0;
+            what += match is_corrupt {
+                true => ": the log is corrupt here",
+                false => ": it is being written, or was when the server stopped",
+            };
+            let hint = if self.goes_beyond { "are printed" } else { "are not printed (dump --beyond prints them)" };
+            what.extend((beyond > 0).then(|| format!("; {beyond} complete records after it {hint}")));
+            self.report(file, position, is_corrupt, &what)?;
+        }
+        (self.visit)(Step::FileEnds(before), &mut self.out)?;
+        Ok(self.out.flush()?)
+    }
+
+    fn entry(&mut self, file: &LogFile, entry: &Entry, is_checksum_wrong: bool) -> io::Result<()> {
+        match &entry.logged() {
+            Ok(logged) => (self.visit)(Step::Txn { file: &file.path, entry, logged, is_checksum_wrong }, &mut self.out),
+            Err(what) => self.report(file, entry.position, true, what),
+        }
+    }
+
+    /// Says what is wrong, after the transactions before it.
+    fn report(&mut self, file: &LogFile, position: u64, is_corrupt: bool, what: &str) -> io::Result<()> {
+        if is_corrupt {
+            self.verdict = Verdict::Found;
+        }
+        self.out.flush().map(|()| eprintln!("{} at byte {position}: {what}", file.path.display()))
+    }
 }
 
 /// The logs at a path, after those of the histories that it continues. Each has the last zxid that counts.

@@ -8,17 +8,14 @@ use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use ringkeeper_core::log::format::BLOCK_BYTES;
-use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::directory::DataDirs;
+use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::fs::files::{self, sync_dir};
 use ringkeeper_storage::history::fork;
 use ringkeeper_storage::log::segments::wait_for_writes;
-use ringkeeper_storage::open::Outline;
-use ringkeeper_storage::readers::{
-    self, FileKind, FileSurvey, Item, LogFile, LogReader, Severity, Survey, Window, find_logs,
-};
+use ringkeeper_storage::open;
+use ringkeeper_storage::readers::{self, Item, LogFile, LogReader, Severity, Survey, Window, find_logs};
 use ringkeeper_tools::offline::{Verdict, say};
 use rustix::fs::{FlockOperation, flock};
 
@@ -35,7 +32,7 @@ pub fn run(options: &RepairOptions) -> Result<Verdict, Box<dyn Error>> {
     if let Some(output) = &options.output {
         return write_repaired(options, output);
     }
-    let dir = directory(&options.path);
+    let dir = readers::directory(if options.path.is_dir() { &options.path } else { files::parent(&options.path) });
     // Servers hold the same lock. It ends with the file.
     let lock = File::open(&dir).map_err(|error| format!("cannot open {}: {error}", dir.display()))?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive)
@@ -66,7 +63,7 @@ fn write_repaired(options: &RepairOptions, output: &Path) -> Result<Verdict, Box
 fn repair(
     path: &Path,
     options: &RepairOptions,
-    start: Option<Outline>,
+    start: Option<open::Plan>,
     mut kept: BackedUp,
 ) -> Result<Verdict, Box<dyn Error>> {
     let mut changed = 0;
@@ -77,28 +74,22 @@ fn repair(
             );
         }
         plan.print(&kept);
-        if options.dry_run {
-            say("Nothing was changed.");
-            return Ok(Verdict::Found);
-        }
-        if !options.yes && !confirm()? {
+        if options.dry_run || !options.yes && !confirm()? {
             say("Nothing was changed.");
             return Ok(Verdict::Found);
         }
         plan.carry_out(&mut kept)?;
         changed += 1;
-        if !has_logs(path) {
+        // No log may be left.
+        if find_logs(path).is_err() {
             break;
         }
     }
-    match (changed, start) {
+    match (changed, start.as_ref().and_then(open::Plan::snapshot)) {
         (1.., _) => say("Done. The log is intact now."),
         (0, None) => say("The log is intact: there is nothing to repair."),
         (0, Some(start)) => {
-            say(format_args!(
-                "There is nothing to repair: the log is intact from {} on.",
-                start.snapshot.path.display()
-            ));
+            say(format_args!("There is nothing to repair: the log is intact from {} on.", start.path.display()));
         }
     }
     Ok(Verdict::Fine)
@@ -106,9 +97,9 @@ fn repair(
 
 /// The part of the log in `dir` that a start reads. Only that may be cut, because a snapshot has the rest. Errors if
 /// there is no snapshot, and the user has not named another directory.
-fn find_start(dir: &Path, snapshots: Option<&Path>) -> Result<Option<Outline>, Box<dyn Error>> {
+fn find_start(dir: &Path, snapshots: Option<&Path>) -> Result<Option<open::Plan>, Box<dyn Error>> {
     let dirs = DataDirs { snapshots: snapshots.map_or(dir.to_owned(), readers::directory), log: dir.to_owned() };
-    let start = Outline::find(&dirs)?;
+    let start = Some(open::inspect_without_tree(&dirs)?).filter(|plan| plan.snapshot().is_some());
     if start.is_none() && snapshots.is_none() {
         return Err(format!(
             "{}: without a complete snapshot here, it is unknown which part of the log is needed. Name the directory with \
@@ -120,33 +111,15 @@ fn find_start(dir: &Path, snapshots: Option<&Path>) -> Result<Option<Outline>, B
     Ok(start)
 }
 
-/// Whether any log is left.
-fn has_logs(path: &Path) -> bool {
-    find_logs(path).is_ok()
-}
-
-fn directory(path: &Path) -> PathBuf {
-    match path.is_dir() {
-        true => readers::directory(path),
-        false => files::parent(path).to_owned(),
-    }
-}
-
 /// The changes for one damaged file, and for later ones.
 struct Plan {
     findings: Vec<String>,
     file: PathBuf,
     action: Action,
-    /// The last remaining transaction.
-    last: Option<Zxid>,
     /// Files after the cut, which are moved away.
-    later: Vec<PathBuf>,
-    /// Number of intact transactions after the cut. They are lost, unless a snapshot has them.
-    lost: u64,
-    /// Whether the transactions in the damaged file can be counted.
-    is_readable: bool,
-    /// A snapshot with later transactions than the rest of the log.
-    snapshot: Option<PathBuf>,
+    later: Vec<LogFile>,
+    /// The lines that say what a cut loses.
+    loss: Vec<String>,
 }
 
 enum Action {
@@ -166,90 +139,49 @@ struct Correction {
 }
 
 /// The first damage in the part that `start` reads, and how to repair it.
-fn plan(path: &Path, trust_bytes: bool, start: Option<&Outline>) -> Result<Option<Plan>, Box<dyn Error>> {
-    let found = find_logs(path)?;
-    let (files, survey) = match start {
-        Some(start) => (start.order(found), Survey::after(start.snapshot.zxid)),
-        None => (found, Survey::new()),
-    };
-    let (surveys, end) = survey.files(&files)?;
+fn plan(path: &Path, trust_bytes: bool, start: Option<&open::Plan>) -> Result<Option<Plan>, Box<dyn Error>> {
+    let files = start.map_or_else(|| find_logs(path), open::Plan::needed_logs)?;
+    let start = start.and_then(open::Plan::snapshot);
+    let end = Survey::of(&files, start.map(|start| start.zxid))?;
     if let (Some(start), Some(needed)) = (start, end.needs_snapshot) {
         return Err(format!(
             "a start needs a snapshot of {needed} or later, but the newest complete one is {}. Restore the missing \
              files, or name the directory with newer snapshots with --snapshots",
-            start.snapshot.path.display()
+            start.path.display()
         )
         .into());
     }
-    let Some(first) = end.findings.iter().find(|finding| finding.severity == Severity::Corruption) else {
-        return Ok(None);
-    };
+    let corruption = || end.findings.iter().filter(|finding| finding.severity == Severity::Corruption);
+    let Some(first) = corruption().next() else { return Ok(None) };
     let at = files.iter().position(|file| file.path == first.path).expect("the finding is about one of them");
-    let (file, found) = (&files[at], &surveys[at]);
-    let corruption = end.findings.iter().filter(|finding| finding.severity == Severity::Corruption);
-    let findings: Vec<String> = corruption.map(finding_line).collect();
+    let (file, findings) = (&files[at], corruption().map(finding_line).collect());
+    let plan = |action, later, loss| Ok(Some(Plan { findings, file: file.path.clone(), action, later, loss }));
 
-    if trust_bytes {
-        let corrections = corrections(file)?;
-        // A snapshot may cover the first of them.
-        if corrections.iter().any(|correction| correction.position == first.offset) {
-            let (file, action, last) = (file.path.clone(), Action::Correct(corrections), None);
-            return Ok(Some(Plan {
-                findings,
-                file,
-                action,
-                last,
-                later: Vec::new(),
-                lost: 0,
-                is_readable: true,
-                snapshot: None,
-            }));
-        }
+    let corrections = if trust_bytes { corrections(file)? } else { Vec::new() };
+    // A snapshot may cover the first of them.
+    if corrections.iter().any(|correction| correction.position == first.offset) {
+        return plan(Action::Correct(corrections), Vec::new(), Vec::new());
     }
-    // Nothing of a segment with a damaged header can be read.
-    let is_readable = found.end > 0 || found.broken.is_some();
-    // A segment that ends too early for the next one is intact itself, so only the later files are moved away.
-    let is_end = first.offset >= found.end && found.broken.is_none() && is_readable;
-    let action = match file.kind {
-        FileKind::NativeLog | FileKind::ApacheLog if is_end => Action::CutAt(found.end),
-        FileKind::NativeLog if first.offset < BLOCK_BYTES as u64 => Action::TakeAway,
-        FileKind::NativeLog | FileKind::ApacheLog if first.offset > 0 => Action::CutAt(first.offset),
-        _ => Action::TakeAway,
+    let (action, corrupt) = match first.offset {
+        0 => (Action::TakeAway, "all transactions in the corrupt file, which cannot be read"),
+        offset => (Action::CutAt(offset), "the corrupt part"),
     };
-    let (kept, last) = match action {
-        Action::CutAt(offset) => count_before(file, offset)?,
-        _ => (0, None),
-    };
-    let last = last.or_else(|| surveys[..at].iter().rev().find_map(|survey| survey.last));
-    let snapshot = start.map(|start| &start.snapshot).filter(|snapshot| Some(snapshot.zxid) > last);
+    let last = file.all_entries().take_while(|entry| entry.position < first.offset).last();
+    let last = last.or_else(|| files[..at].iter().rev().find_map(|it| it.all_entries().last())).map(|it| it.zxid);
+    let snapshot = start.filter(|snapshot| Some(snapshot.zxid) > last);
     let last = last.max(snapshot.map(|snapshot| snapshot.zxid));
-    let snapshot = snapshot.map(|snapshot| snapshot.path.clone());
     // Apache's files depend on each other only through their transactions, so a later file may continue from a
     // snapshot.
-    let goes_on = |next: &LogFile| file.kind == FileKind::ApacheLog && Some(next.after) <= last;
+    let goes_on = |next: &LogFile| file.sequence.is_none() && Some(next.after) <= last;
     let later = if files.get(at + 1).is_some_and(goes_on) { &[] } else { &files[at + 1..] };
-    let whole =
-        |survey: &FileSurvey| survey.transactions + survey.beyond.as_ref().map_or(0, |beyond| beyond.transactions);
-    let lost = whole(found) - kept + surveys[at + 1..][..later.len()].iter().map(whole).sum::<u64>();
-    let later = later.iter().map(|file| file.path.clone()).collect();
-    Ok(Some(Plan { findings, file: file.path.clone(), action, last, later, lost, is_readable, snapshot }))
-}
-
-/// The number of transactions before an offset, and the last of them.
-fn count_before(file: &LogFile, offset: u64) -> Result<(u64, Option<Zxid>), Box<dyn Error>> {
-    let (mut count, mut last) = (0, None);
-    let Some(mut reader) = LogReader::open(file)? else { return Ok((0, None)) };
-    loop {
-        match reader.read()? {
-            Item::Txn(entry) if entry.position < offset => {
-                count += 1;
-                last = Some(entry.zxid);
-            }
-            // A start passes over earlier damage that a snapshot covers.
-            Item::Break(broken) if broken.position < offset => {}
-            _ => return Ok((count, last)),
-        }
-    }
+    let cut = file.all_entries().filter(|entry| entry.position >= first.offset);
+    let lost = cut.chain(later.iter().flat_map(LogFile::all_entries)).count();
+    let covered = snapshot.map(|it| format!(", except those in {}", it.path.display())).unwrap_or_default();
+    let loss = vec![
+        format!("Last transaction after the repair: {}", last.map_or("none".to_owned(), |last| last.to_string())),
+        format!("Lost: {corrupt}, and {lost} complete transactions after it{covered}"),
+    ];
+    plan(action, later.to_vec(), loss)
 }
 
 /// The corrections for records with only a wrong checksum, as long as each contains the expected transaction.
@@ -259,16 +191,16 @@ fn corrections(file: &LogFile) -> Result<Vec<Correction>, Box<dyn Error>> {
     loop {
         match reader.read()? {
             Item::Txn(entry) => last = Some(entry.zxid),
-            Item::Break(broken) if broken.is_checksum => {
+            Item::Break(_) => {
                 let Some(entry) = reader.take_broken()? else { return Ok(found) };
-                if LoggedTxn::decode(&entry.payload).is_err() || last.is_some_and(|last| !entry.zxid.follows(last)) {
+                if entry.logged().is_err() || last.is_some_and(|last| !entry.zxid.follows(last)) {
                     return Ok(found);
                 }
                 let checksum = i64::from(simd_adler32::adler32(&&entry.payload[..]));
                 found.push(Correction { position: entry.position, checksum, zxid: entry.zxid });
                 last = Some(entry.zxid);
             }
-            Item::Break(_) | Item::End => return Ok(found),
+            Item::End => return Ok(found),
         }
     }
 }
@@ -290,22 +222,9 @@ impl Plan {
             }
         }
         for later in &self.later {
-            say(format_args!("Move away: {}", later.display()));
+            say(format_args!("Move away: {}", later.path.display()));
         }
-        if !matches!(self.action, Action::Correct(_)) {
-            let last = self.last.map_or("none".to_owned(), |last| last.to_string());
-            say(format_args!("Last transaction after the repair: {last}"));
-            let corrupt = match self.is_readable {
-                true => "the corrupt part",
-                false => "all transactions in the corrupt file, which cannot be read",
-            };
-            let covered = self.snapshot.as_ref().map(|path| format!(", except those in {}", path.display()));
-            say(format_args!(
-                "Lost: {corrupt}, and {} complete transactions after it{}",
-                self.lost,
-                covered.unwrap_or_default()
-            ));
-        }
+        self.loss.iter().for_each(say);
         if !kept.contains(&self.file) {
             say(format_args!(
                 "Each of these files is kept under another name, such as {}",
@@ -316,20 +235,21 @@ impl Plan {
 
     fn carry_out(&self, kept: &mut BackedUp) -> Result<(), Box<dyn Error>> {
         for later in &self.later {
-            take_away(later, kept)?;
+            take_away(&later.path, kept)?;
         }
         match &self.action {
             Action::TakeAway => take_away(&self.file, kept)?,
             Action::CutAt(offset) => {
-                keep_copy(&self.file, kept)?;
-                cut(&self.file, *offset)?;
+                // Logs of both kinds end where only zeros follow, and the file keeps its size.
+                let (end, zeros) = (Window::open(&self.file)?.data_end()?, vec![0; 1 << 20]);
+                let piece = |at| (at, &zeros[..zeros.len().min((end - at) as usize)]);
+                overwrite(&self.file, kept, (*offset..end).step_by(zeros.len()).map(piece))?;
             }
             Action::Correct(corrections) => {
-                keep_copy(&self.file, kept)?;
-                correct(&self.file, corrections)?;
+                overwrite(&self.file, kept, corrections.iter().map(|it| (it.position, it.checksum.to_be_bytes())))?;
             }
         }
-        sync_dir(&directory(&self.file))?;
+        sync_dir(files::parent(&self.file))?;
         Ok(())
     }
 }
@@ -348,52 +268,32 @@ fn copy_name(path: &Path) -> PathBuf {
 
 fn take_away(path: &Path, kept: &BackedUp) -> Result<(), Box<dyn Error>> {
     if kept.contains(path) {
-        return fs::remove_file(path).map_err(|error| format!("cannot delete {}: {error}", path.display()).into());
+        return Ok(files::remove(path)?);
     }
     let to = copy_name(path);
-    fs::rename(path, &to).map_err(|error| format!("cannot rename {} to {}: {error}", path.display(), to.display()))?;
+    files::rename(path, &to)?;
     say(format_args!("Moved {} to {}", path.display(), to.display()));
     Ok(())
 }
 
-/// Makes a durable copy before the original is changed for the first time.
-fn keep_copy(path: &Path, kept: &mut BackedUp) -> Result<(), Box<dyn Error>> {
-    if !kept.insert(path.to_owned()) {
-        return Ok(());
+/// Writes bytes to offsets of a file. Makes a durable copy before the original is changed for the first time.
+fn overwrite(
+    path: &Path,
+    kept: &mut BackedUp,
+    mut pieces: impl Iterator<Item = (u64, impl AsRef<[u8]>)>,
+) -> Result<(), Box<dyn Error>> {
+    if kept.insert(path.to_owned()) {
+        let to = copy_name(path);
+        let copied = fs::copy(path, &to).and_then(|_| File::open(&to)?.sync_all());
+        copied.map_err(|error| format!("cannot copy {} to {}: {error}", path.display(), to.display()))?;
+        sync_dir(files::parent(path))?;
+        say(format_args!("Copied {} to {}", path.display(), to.display()));
     }
-    let to = copy_name(path);
-    let copied = fs::copy(path, &to).and_then(|_| File::open(&to)?.sync_all());
-    copied.map_err(|error| format!("cannot copy {} to {}: {error}", path.display(), to.display()))?;
-    sync_dir(&directory(path))?;
-    say(format_args!("Copied {} to {}", path.display(), to.display()));
-    Ok(())
-}
-
-/// Overwrites the data after `offset` with zeros. Logs of both kinds end where only zeros follow, and the file keeps
-/// its size.
-fn cut(path: &Path, offset: u64) -> Result<(), Box<dyn Error>> {
-    let bytes = Window::open(path)?.data_end()?;
-    let file =
-        File::options().write(true).open(path).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
-    let zeros = vec![0; 1 << 20];
-    let mut at = offset;
-    while at < bytes {
-        let now = (bytes - at).min(zeros.len() as u64) as usize;
-        file.write_all_at(&zeros[..now], at).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
-        at += now as u64;
-    }
-    file.sync_all().map_err(|error| format!("cannot fsync {}: {error}", path.display()))?;
-    Ok(())
-}
-
-fn correct(path: &Path, corrections: &[Correction]) -> Result<(), Box<dyn Error>> {
     let written = File::options().write(true).open(path).and_then(|file| {
-        for Correction { position, checksum, .. } in corrections {
-            file.write_all_at(&checksum.to_be_bytes(), *position)?;
-        }
+        pieces.try_for_each(|(at, bytes)| file.write_all_at(bytes.as_ref(), at))?;
         file.sync_all()
     });
-    written.map_err(|error| format!("cannot write {}: {error}", path.display()).into())
+    Ok(written.map_err(StorageError::io("write", path))?)
 }
 
 /// The answer may come from a pipe.

@@ -2,21 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::ops::ControlFlow;
 
 use hdrhistogram::Histogram;
-use ringkeeper_core::jute::DecodeError;
 use ringkeeper_core::proto::txn::{LoggedTxn, Txn};
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::readers::{Entry, Item};
+use ringkeeper_storage::readers::Entry;
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::output::Out;
-use ringkeeper_tools::offline::{Verdict, human_bytes, times, word};
+use ringkeeper_tools::offline::{Verdict, human_bytes, times};
 use serde_json::{Value, json};
 
-use crate::logged::{Logged, type_code, type_name};
+use crate::logged::type_name;
 use crate::options::StatsOptions;
-use crate::reading::{self, OpenLog};
+use crate::reading::{Reading, Step};
 
 /// Most prefixes and sessions that are counted separately. Others are counted together.
 const KEYS_MAX: usize = 100_000;
@@ -25,44 +23,23 @@ const SPANS_MAX: usize = 60;
 
 pub fn run(options: &StatsOptions) -> Result<Verdict, Box<dyn Error>> {
     let mut stats = Stats::new();
-    let mut verdict = Verdict::Fine;
-    let omissions = reading::each_file(&options.paths, &options.filter, false, |log| {
-        let OpenLog { file, reader, through, coverage, progress } = log;
-        let mut report = |position: u64, what: String, found: Verdict| {
-            let path = word(&file.path);
-            eprintln!("{path} at byte {position}: {what}. `ringkeeper-log verify {path}` says more");
-            verdict = verdict.max(found);
-        };
-        stats.batch_ends();
-        loop {
-            match reader.read()? {
-                Item::Txn(entry) if entry.zxid > through => break,
-                Item::Txn(entry) => {
-                    progress.at(entry.end);
-                    coverage.add(&entry);
-                    if let Err(error) = stats.entry(&entry, options) {
-                        let what = format!("the record of {} is not a transaction: {error}", entry.zxid);
-                        report(entry.position, what, Verdict::Found);
-                    }
-                }
-                Item::Break(broken) => {
-                    report(broken.position, broken.what, if broken.is_torn { Verdict::Fine } else { Verdict::Found });
-                    break;
-                }
-                Item::End => break,
-            }
+    let mut visit = |step: Step<'_>, _: &mut Out| {
+        match step {
+            Step::Txn { entry, logged, .. } => stats.entry(entry, logged, options),
+            Step::FileBegins(_) | Step::FileEnds(_) => stats.batch_ends(),
         }
-        Ok(ControlFlow::Continue(()))
-    })?;
-    stats.batch_ends();
-    let mut out = Out::stdout();
+        Ok(())
+    };
+    let mut reading = Reading::new(&options.filter, &mut visit);
+    reading.read(&options.paths, false)?;
+    let Reading { mut out, verdict, .. } = reading;
     if options.json {
         out.json(&stats.value(options.top))?;
     } else {
         out.text(&stats.text(options.top))?;
     }
     out.flush()?;
-    Ok(verdict.max(omissions))
+    Ok(verdict)
 }
 
 #[derive(Clone, Copy, Default)]
@@ -115,7 +92,7 @@ impl Stats {
         }
     }
 
-    fn entry(&mut self, entry: &Entry, options: &StatsOptions) -> Result<(), DecodeError> {
+    fn entry(&mut self, entry: &Entry, logged: &LoggedTxn<'_>, options: &StatsOptions) {
         // Records between two ends of flushes wait for the same flush.
         match (&mut self.batch, entry.durable) {
             (Some((durable, records)), Some(now)) if *durable == now => *records += 1,
@@ -125,20 +102,18 @@ impl Stats {
             }
             (_, None) => {}
         }
-        let logged = Logged { entry, txn: LoggedTxn::decode(&entry.payload)? };
-        if !options.filter.wants(&logged) {
-            return Ok(());
+        if !options.filter.wants(logged) {
+            return;
         }
-        let (header, bytes) = (logged.txn.header, entry.payload.len() as u64);
+        let (header, bytes) = (logged.header, entry.payload.len() as u64);
         self.all.add(bytes);
         self.first.get_or_insert((entry.zxid, header.time.0));
         self.last = Some((entry.zxid, header.time.0));
         record(&mut self.sizes, bytes);
         self.rate.add(header.time.0);
-        add(&mut self.types, type_name(type_code(&entry.payload)), bytes);
+        add(&mut self.types, type_name(logged.txn.type_code()), bytes);
         add(&mut self.sessions, header.session.to_string(), bytes);
-        self.add_paths(&logged.txn.txn, bytes, options.depth);
-        Ok(())
+        self.add_paths(&logged.txn, bytes, options.depth);
     }
 
     /// Counts each part of a multi at its own path, with its share of the bytes.

@@ -7,14 +7,13 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringkeeper_core::proto::ErrorCode;
-use ringkeeper_core::proto::txn::{CreateKind, Txn};
+use ringkeeper_core::proto::txn::{CreateKind, LoggedTxn, Txn};
 use ringkeeper_tools::counted::counted;
-use ringkeeper_tools::offline::output::{acl_entries, acl_line, first, quoted};
+use ringkeeper_tools::offline::output::{acl_entries, acl_line, first, quoted, shown};
 use ringkeeper_tools::offline::times;
-use ringkeeper_tools::terminal::is_control;
 use serde_json::{Map, Value, json};
 
-use crate::logged::{Logged, type_code, type_name};
+use crate::logged::type_name;
 
 /// The errors that a leader logs, with Apache's names (`KeeperException`).
 const ERRORS: [(ErrorCode, &str); 20] = [
@@ -41,12 +40,12 @@ const ERRORS: [(ErrorCode, &str); 20] = [
 ];
 
 /// The text without a newline at its end. It is one line, unless it is for a person.
-pub fn line(logged: &Logged<'_>, data_bytes: usize, is_human: bool) -> String {
-    let header = &logged.txn.header;
-    let name = type_name(type_code(&logged.entry.payload));
-    let (time, zxid) = (times::rfc3339(header.time.0), logged.entry.zxid);
+pub fn line(logged: &LoggedTxn<'_>, data_bytes: usize, is_human: bool) -> String {
+    let header = &logged.header;
+    let name = type_name(logged.txn.type_code());
+    let (time, zxid) = (times::rfc3339(header.time.0), header.zxid);
     let mut text = format!("{time} {zxid} session {} cxid {} {name}", header.session, header.cxid);
-    put_body(&mut text, &logged.txn.txn, data_bytes, is_human);
+    put_body(&mut text, &logged.txn, data_bytes, is_human);
     text
 }
 
@@ -99,27 +98,19 @@ fn put_body(text: &mut String, txn: &Txn, data_bytes: usize, is_human: bool) {
     }
 }
 
-/// A path on one line, whatever it contains.
-fn shown(path: &str) -> String {
-    match path.contains(|c: char| is_control(c) || c == ' ' || c == '"') {
-        true => quoted(path.as_bytes(), usize::MAX),
-        false => path.to_owned(),
-    }
-}
-
 /// A JSON object.
-pub fn value(logged: &Logged<'_>, file: &Path, data_bytes: Option<usize>) -> Value {
-    let (header, entry) = (&logged.txn.header, logged.entry);
+pub fn value(logged: &LoggedTxn<'_>, file: &Path, offset: u64, data_bytes: Option<usize>) -> Value {
+    let header = &logged.header;
     let mut object = Map::new();
     object.insert("file".to_owned(), json!(file.display().to_string()));
-    object.insert("offset".to_owned(), json!(entry.position));
-    object.insert("zxid".to_owned(), json!(entry.zxid.to_string()));
+    object.insert("offset".to_owned(), json!(offset));
+    object.insert("zxid".to_owned(), json!(header.zxid.to_string()));
     object.insert("time".to_owned(), json!(times::rfc3339(header.time.0)));
     object.insert("session".to_owned(), json!(header.session.to_string()));
     object.insert("cxid".to_owned(), json!(header.cxid));
-    object.insert("type".to_owned(), json!(type_name(type_code(&entry.payload))));
-    put_fields(&mut object, &logged.txn.txn, data_bytes);
-    if let Some(digest) = logged.txn.digest {
+    object.insert("type".to_owned(), json!(type_name(logged.txn.type_code())));
+    put_fields(&mut object, &logged.txn, data_bytes);
+    if let Some(digest) = logged.digest {
         object.insert("digest".to_owned(), json!(format!("0x{digest:x}")));
     }
     Value::Object(object)

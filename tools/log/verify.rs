@@ -1,13 +1,12 @@
 //! `verify`: checks a log and reports corruption.
 
 use std::error::Error;
-use std::fs;
-use std::path::Path;
+use std::ops::ControlFlow;
 
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::history::fork;
-use ringkeeper_storage::open::{self, Flaw, Outline};
-use ringkeeper_storage::readers::{FileKind, FileSurvey, Finding, Severity, Survey, SurveyEnd, directory, find_logs};
+use ringkeeper_storage::open::{self, Flaw};
+use ringkeeper_storage::readers::{FileKind, FileSurvey, Finding, LogFile, Severity, Survey, directory, find_logs};
 use ringkeeper_storage::snapshot;
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::Verdict;
@@ -26,37 +25,37 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
         let path = if dirs.log == dirs.snapshots { path } else { &dirs.log };
         dirs.snapshots = options.snapshots.as_deref().map_or(dirs.snapshots, directory);
         let files = find_logs(path)?;
-        let bytes: u64 = files.iter().map(|file| fs::metadata(&file.path).map_or(0, |metadata| metadata.len())).sum();
-        let mut progress = Progress::new(bytes, false);
-        let mut survey = Survey::new();
-        let mut transactions = 0;
+        let mut progress = Progress::new(files.iter().map(LogFile::bytes).sum(), false);
+        let (mut end, mut transactions) = (Survey::default(), 0);
         for file in &files {
-            let found = survey.file(file, |position| progress.at(position))?;
-            progress.file_done(found.bytes);
+            let found = end.file(file, &mut |entry, _| {
+                progress.at(entry.end);
+                Ok(ControlFlow::Continue(()))
+            })?;
+            let found = found.unwrap_or_default();
+            progress.file_done(file.bytes());
             transactions += found.transactions;
             if options.json {
-                out.json(&file_value(&found))?;
+                out.json(&file_value(file, &found))?;
             } else {
-                out.line(&file_line(&found))?;
+                out.line(&file_line(file, &found))?;
             }
         }
         drop(progress);
-        let mut end = survey.finish();
+        end.finish()?;
         if path.is_dir() {
             let begins_after = end.needs_snapshot.or(files.first().map(|file| file.after)).unwrap_or_default();
             // An intact log needs no snapshots.
             let snapshots = snapshot::list_by_name(&dirs.snapshots).unwrap_or_default();
             let may_have_gap = snapshots.first().is_some_and(|newest| newest.zxid < begins_after);
             if end.is_corrupt || may_have_gap {
-                end = check_as_a_start(path, &dirs, end)?;
+                end = check_as_a_start(&dirs, end)?;
             }
         }
         if let Some(fork) = fork::find_among(&files)? {
             let parts = files.iter().rfind(|file| file.sequence.is_none() && file.after < fork.first);
-            let path = parts.map_or(path, |file| &file.path).clone();
             let what = format!("{fork}; a server that starts here uses the newer one");
-            end.findings.push(Finding { path, offset: 0, severity: Severity::Corruption, what });
-            end.is_corrupt = true;
+            end.add(parts.map_or(path, |file| &file.path), 0, Severity::Corruption, what)?;
         }
         if !end.is_corrupt
             && open::is_data_dir(&dirs.snapshots)
@@ -67,8 +66,7 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
                 true => (Severity::Corruption, why.to_owned()),
                 false => (Severity::Note, format!("the log is intact, but a server does not trust the data: {why}")),
             };
-            end.findings.push(Finding { path: path.clone(), offset: 0, severity, what });
-            end.is_corrupt = severity == Severity::Corruption;
+            end.add(path, 0, severity, what)?;
         }
         for finding in &end.findings {
             if options.json {
@@ -106,19 +104,24 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
 
 /// Checks the log again, from the newest intact snapshot on. That finds a gap after the snapshot. It drops corruption
 /// that no start reads, or that is gone, because a running server has recycled a file during the first check.
-fn check_as_a_start(path: &Path, dirs: &DataDirs, first: SurveyEnd) -> Result<SurveyEnd, Box<dyn Error>> {
-    let Some(start) = Outline::find(dirs)? else {
-        return Ok(Survey::new().files(&find_logs(path)?)?.1);
-    };
-    let (_, mut end) = Survey::after(start.snapshot.zxid).files(&start.order(find_logs(path)?))?;
-    let harmless = first.findings.into_iter().filter(|finding| !start.reads(&finding.path));
-    end.findings.splice(0..0, harmless.map(|finding| start.as_note(finding)));
+fn check_as_a_start(dirs: &DataDirs, first: Survey) -> Result<Survey, Box<dyn Error>> {
+    let plan = open::inspect_without_tree(dirs)?;
+    let Some(start) = plan.snapshot() else { return Ok(Survey::of(&find_logs(&dirs.log)?, None)?) };
+    let (needed, name) = (plan.needed_logs()?, start.path.file_name().unwrap_or_default().display());
+    let mut harmless = first.findings;
+    harmless.retain(|finding| needed.iter().all(|file| file.path != finding.path));
+    for finding in harmless.iter_mut().filter(|finding| finding.severity == Severity::Corruption) {
+        finding.what += &format!("; harmless: no start reads this file, because {name} has its transactions");
+        finding.severity = Severity::Note;
+    }
+    let mut end = Survey::of(&needed, Some(start.zxid))?;
+    end.findings.splice(0..0, harmless);
     end.last = end.last.max(first.last);
     Ok(end)
 }
 
-fn file_line(found: &FileSurvey) -> String {
-    let kind = match found.kind {
+fn file_line(file: &LogFile, found: &FileSurvey) -> String {
+    let kind = match file.kind {
         FileKind::NativeLog => "ringkeeper",
         FileKind::ApacheLog => "Apache",
         _ => "empty",
@@ -127,11 +130,11 @@ fn file_line(found: &FileSurvey) -> String {
         (Some(first), Some(last)) => format!("{}, {first} to {last}", counted(found.transactions, "transaction")),
         _ => "no transaction".to_owned(),
     };
-    let (end, bytes) = (found.end, human_bytes(found.bytes));
-    format!("{}: {kind}, {range}, up to byte {end} of {bytes}", found.path.display())
+    let (end, bytes) = (found.end, human_bytes(file.bytes()));
+    format!("{}: {kind}, {range}, up to byte {end} of {bytes}", file.path.display())
 }
 
-fn file_value(found: &FileSurvey) -> Value {
+fn file_value(file: &LogFile, found: &FileSurvey) -> Value {
     let beyond = found.beyond.as_ref().map(|beyond| {
         json!({
             "offset": beyond.position,
@@ -141,13 +144,13 @@ fn file_value(found: &FileSurvey) -> Value {
         })
     });
     json!({
-        "file": found.path.display().to_string(),
-        "kind": match found.kind {
+        "file": file.path.display().to_string(),
+        "kind": match file.kind {
             FileKind::NativeLog => "native",
             FileKind::ApacheLog => "apache",
             _ => "empty",
         },
-        "bytes": found.bytes,
+        "bytes": file.bytes(),
         "transactions": found.transactions,
         "first": found.first.map(|zxid| zxid.to_string()),
         "last": found.last.map(|zxid| zxid.to_string()),

@@ -3,13 +3,14 @@
 use std::error::Error;
 use std::fs;
 
+use ringkeeper_core::tree::path::is_within;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::tree::{Tree, Znode};
 use ringkeeper_storage::snapshot;
 use ringkeeper_tools::offline::output::Out;
 use ringkeeper_tools::offline::{Verdict, say};
 
-use crate::dump::{Line, is_below, put_session};
+use crate::dump::{Line, put_session};
 use crate::moment::Purpose;
 use crate::options::AtOptions;
 
@@ -30,7 +31,7 @@ pub fn run(options: &AtOptions) -> Result<Verdict, Box<dyn Error>> {
             break;
         }
         let path = if path.is_empty() { "/".to_owned() } else { path };
-        if options.path.as_ref().is_some_and(|top| !is_below(&path, top)) {
+        if options.path.as_ref().is_some_and(|top| !is_within(&path, top)) {
             continue;
         }
         let meta = znode.meta();

@@ -22,7 +22,7 @@ use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::fs::files;
 use ringkeeper_storage::open::{Flaw, Plan};
-use ringkeeper_storage::readers::{Survey, find_logs, window_begin};
+use ringkeeper_storage::readers::{find_logs, window_begin};
 use ringkeeper_storage::snapshot;
 use ringkeeper_storage::snapshot::compression::Compression;
 use ringkeeper_storage::timeline::{END, PointInTime, Range, Step, Timeline};
@@ -181,7 +181,7 @@ impl Staging {
             Step::State(data_tree) => {
                 writer.file_ends()?;
                 // This transaction tells since when the state holds. After a gap, it would seem to continue the log.
-                if let Some(entry) = source.entry(data_tree.tree().zxid()).filter(|_| is_first) {
+                if let Some(entry) = source.last_change(data_tree.tree().zxid()).last().filter(|_| is_first) {
                     writer.append(entry.zxid, &entry.payload)?;
                 }
                 is_first = false;
@@ -226,7 +226,7 @@ impl Staging {
         let snapshots = snapshot::list_by_name(&self.dir)?.into_iter();
         let mut new: Vec<_> = snapshots.map(|file| (file.zxid, file.path, "new".to_owned())).collect();
         for WrittenLog { path, first, last, transactions } in &self.logs {
-            if Survey::new().files(&find_logs(path)?)?.0[0].transactions != *transactions {
+            if find_logs(path)?[0].all_entries().count() as u64 != *transactions {
                 return Err(format!("{} differs from what was written: check the disk", path.display()).into());
             }
             new.insert(

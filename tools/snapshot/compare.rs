@@ -5,7 +5,7 @@ use std::error::Error;
 use std::hash::Hasher as _;
 
 use ringkeeper_core::tree::{Meta, Owner};
-use ringkeeper_storage::readers::{Piece, SnapshotReader, SnapshotZnode};
+use ringkeeper_storage::readers::{SnapshotReader, SnapshotZnode};
 use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::output::Out;
 use ringkeeper_tools::offline::progress::Progress;
@@ -85,22 +85,14 @@ fn each(
     mut visit: impl FnMut(&SnapshotZnode) -> Result<(), Box<dyn Error>>,
 ) -> Result<(), Box<dyn Error>> {
     let mut reader = SnapshotReader::open(file)?;
-    loop {
-        match reader.read()? {
-            Piece::Znode(znode) => {
-                progress.at(reader.position());
-                let owner = znode.meta.owner;
-                if !(options.no_ephemerals && is_ephemeral(owner)) {
-                    visit(&znode)?;
-                }
-            }
-            Piece::End => {
-                progress.file_done(reader.bytes());
-                return Ok(());
-            }
-            _ => {}
+    while let Some(znode) = reader.read()? {
+        progress.at(reader.position());
+        if !(options.no_ephemerals && is_ephemeral(znode.meta.owner)) {
+            visit(&znode)?;
         }
     }
+    progress.file_done(reader.bytes());
+    Ok(())
 }
 
 /// 128 bits, so that equal hashes mean equal values.

@@ -8,7 +8,7 @@ use std::io::{self, BufRead as _};
 use std::path::Path;
 use std::time::Instant;
 
-use ringkeeper_storage::readers::{Piece, SnapshotReader};
+use ringkeeper_storage::readers::SnapshotReader;
 use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::output::Out;
 use ringkeeper_tools::offline::progress::Progress;
@@ -45,21 +45,15 @@ fn load(file: &Path, out: &mut Out) -> Result<Tree, Box<dyn Error>> {
     let mut reader = SnapshotReader::open(file)?;
     let mut progress = Progress::new(reader.bytes(), false);
     let mut tree: Tree = Vec::new();
-    loop {
-        match reader.read()? {
-            Piece::Znode(znode) => {
-                progress.at(reader.position());
-                let path = if znode.path == "/" { String::new() } else { znode.path };
-                let depth = path.matches('/').count();
-                if tree.len() <= depth {
-                    tree.resize_with(depth + 1, BTreeMap::new);
-                }
-                let bytes = znode.data.map_or(0, |data| data.len() as i64);
-                tree[depth].insert(path, Subtree { bytes, znodes: 0 });
-            }
-            Piece::End => break,
-            _ => {}
+    while let Some(znode) = reader.read()? {
+        progress.at(reader.position());
+        let path = if znode.path == "/" { String::new() } else { znode.path };
+        let depth = path.matches('/').count();
+        if tree.len() <= depth {
+            tree.resize_with(depth + 1, BTreeMap::new);
         }
+        let bytes = znode.data.map_or(0, |data| data.len() as i64);
+        tree[depth].insert(path, Subtree { bytes, znodes: 0 });
     }
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     out.line(&format!("Deserialized snapshot in {name} in {:.6} seconds", begin.elapsed().as_secs_f64()))?;

@@ -6,7 +6,7 @@ use std::io::{BufReader, Read as _, Seek as _};
 use std::path::Path;
 
 use ringkeeper_storage::fs::files::{self, Temp};
-use ringkeeper_storage::readers::{Piece, SnapshotReader};
+use ringkeeper_storage::readers::SnapshotReader;
 use ringkeeper_storage::snapshot;
 use ringkeeper_storage::snapshot::compression::{Compression, Writer};
 use ringkeeper_tools::offline::progress::Progress;
@@ -28,7 +28,7 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
     let mut progress = Progress::new(2 * bytes, false);
     // Checks all of it first, so that a damaged snapshot is not copied.
     let mut reader = SnapshotReader::open(file)?;
-    while reader.read()? != Piece::End {
+    while reader.read()?.is_some() {
         progress.at(reader.position());
     }
     progress.file_done(bytes);
@@ -49,7 +49,7 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
     let temp = Temp { path: options.output.join(format!("converting-{:x}.tmp", zxid.0)) };
     write((file, reader.compression()), (&temp.path, compression), content_bytes, &mut progress)?;
     let mut written = SnapshotReader::open(&temp.path)?;
-    while written.read()? != Piece::End {}
+    while written.read()?.is_some() {}
     // A link instead of a rename, because that never replaces a file.
     fs::hard_link(&temp.path, &target).map_err(|error| format!("cannot make {}: {error}", target.display()))?;
     drop(temp);

@@ -9,15 +9,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringkeeper_core::proto::client::AclList;
 use ringkeeper_core::tree::Meta;
+use ringkeeper_core::tree::path::is_within;
 use ringkeeper_core::types::SessionId;
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::readers::{Piece, SnapshotReader, SnapshotZnode};
+use ringkeeper_storage::readers::{SnapshotReader, SnapshotZnode};
 use ringkeeper_storage::snapshot;
 use ringkeeper_tools::offline::Verdict;
-use ringkeeper_tools::offline::output::{DATA_BYTES, Out, acl_entries, acl_line, first, quoted};
+use ringkeeper_tools::offline::output::{DATA_BYTES, Out, acl_entries, acl_line, first, quoted, shown};
 use ringkeeper_tools::offline::progress::Progress;
 use ringkeeper_tools::offline::times;
-use ringkeeper_tools::terminal::is_control;
 use serde_json::{Value, json};
 
 use crate::options::{DumpOptions, newest_snapshot};
@@ -32,29 +32,21 @@ pub fn run(options: &DumpOptions) -> Result<Verdict, Box<dyn Error>> {
     }
     let mut reader = SnapshotReader::open(file)?;
     let mut progress = Progress::new(reader.bytes(), io::stdout().is_terminal());
-    loop {
-        match reader.read() {
-            Ok(Piece::Session(session, timeout_ms)) => put_session(&mut out, session, timeout_ms, options.json)?,
-            Ok(Piece::Znode(znode)) => {
-                progress.at(reader.position());
-                if options.path.as_ref().is_none_or(|prefix| is_below(&znode.path, prefix)) {
-                    let SnapshotZnode { path, data, acl, meta, .. } = &znode;
-                    let line = Line { path, data: data.as_deref(), acl: acl.as_ref(), meta };
-                    line.put(&mut out, options.data, options.json)?;
-                }
-                if out.is_closed() {
-                    break;
-                }
-            }
-            Ok(Piece::End) => break,
-            Err(error) => {
-                out.flush()?;
-                return corrupt(error);
-            }
+    let mut next = reader.read();
+    for (session, timeout_ms) in reader.sessions() {
+        put_session(&mut out, *session, *timeout_ms, options.json)?;
+    }
+    while !out.is_closed()
+        && let Ok(Some(SnapshotZnode { path, data, acl, meta })) = &next
+    {
+        progress.at(reader.position());
+        if options.path.as_ref().is_none_or(|top| is_within(path, top)) {
+            Line { path, data: data.as_deref(), acl: acl.as_ref(), meta }.put(&mut out, options.data, options.json)?;
         }
+        next = reader.read();
     }
     out.flush()?;
-    Ok(Verdict::Fine)
+    next.map_or_else(corrupt, |_| Ok(Verdict::Fine))
 }
 
 /// Reports damage found while reading. It counts as a finding, not as a failure of the command.
@@ -62,12 +54,6 @@ pub fn corrupt(error: StorageError) -> Result<Verdict, Box<dyn Error>> {
     let StorageError::Corrupt { path, offset, what, .. } = error else { return Err(error.into()) };
     eprintln!("ringkeeper-snapshot: {} is damaged at byte {offset}: {what}. The rest was not read", path.display());
     Ok(Verdict::Found)
-}
-
-/// Whether a path is `prefix` or below it.
-pub fn is_below(path: &str, prefix: &str) -> bool {
-    let prefix = prefix.trim_end_matches('/');
-    path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Prints a session.
@@ -96,10 +82,7 @@ impl Line<'_> {
     }
 
     fn text(&self, data_bytes: usize) -> String {
-        let path = match self.path.contains(|c: char| is_control(c) || c == ' ' || c == '"') {
-            true => quoted(self.path.as_bytes(), usize::MAX),
-            false => self.path.to_owned(),
-        };
+        let path = shown(self.path);
         let data = self.data.map_or("null".to_owned(), |data| quoted(data, data_bytes));
         let Meta { czxid, mzxid, pzxid, ctime, mtime, owner, version, cversion, aversion } = self.meta;
         let (ctime, mtime) = (times::rfc3339(ctime.0), times::rfc3339(mtime.0));
@@ -135,32 +118,21 @@ impl Line<'_> {
 fn apache(file: &Path, options: &DumpOptions, out: &mut Out) -> Result<(), Box<dyn Error>> {
     let mut znodes = 0u64;
     let mut reader = SnapshotReader::open(file)?;
-    loop {
-        match reader.read()? {
-            Piece::Znode(_) => znodes += 1,
-            Piece::End => break,
-            _ => {}
-        }
+    while reader.read()?.is_some() {
+        znodes += 1;
     }
     // Apache counts the root twice, because it also stores it under the empty path.
     out.line(&format!("ZNode Details (count={}):", znodes + 1))?;
-    let mut sessions = BTreeMap::new();
+    let sessions: BTreeMap<_, _> = reader.sessions().iter().map(|(id, timeout_ms)| (id.0, *timeout_ms)).collect();
     let mut ephemerals: BTreeMap<i64, u64> = BTreeMap::new();
     let mut last = snapshot::of_name(file).map_or(0, |(zxid, _)| zxid.0);
     let mut reader = SnapshotReader::open(file)?;
-    loop {
-        match reader.read()? {
-            Piece::Session(session, timeout_ms) => drop(sessions.insert(session.0, timeout_ms)),
-            Piece::Znode(znode) => {
-                *ephemerals.entry(znode.meta.owner.0).or_default() += 1;
-                last = last.max(znode.meta.mzxid.0).max(znode.meta.pzxid.0);
-                out.text(&apache_znode(&znode, options.with_data))?;
-                if out.is_closed() {
-                    break;
-                }
-            }
-            Piece::End => break,
-        }
+    while !out.is_closed()
+        && let Some(znode) = reader.read()?
+    {
+        *ephemerals.entry(znode.meta.owner.0).or_default() += 1;
+        last = last.max(znode.meta.mzxid.0).max(znode.meta.pzxid.0);
+        out.text(&apache_znode(&znode, options.with_data))?;
     }
     out.line("----\nSession Details (sid, timeout, ephemeralCount):")?;
     for (session, timeout_ms) in sessions {

@@ -88,7 +88,7 @@ impl Moment {
         }
         let Some(time) = self.time else { return Ok(self.zxid.map_or(PointInTime::Last, PointInTime::After)) };
         let (shown, age_ms) = (times::zoned(time.ms), now.timestamp().as_millisecond() - time.ms);
-        let exists = |zxid: &Zxid| timeline.snapshots().any(|it| it.zxid == *zxid) || timeline.entry(*zxid).is_some();
+        let exists = |zxid: &Zxid| timeline.snapshots().any(|it| it.zxid == *zxid) || timeline.time_of(*zxid).is_some();
         if let Some(zxid) = self.zxid.filter(exists) {
             eprintln!("'{text}' is the transaction {zxid}. For the time {shown}, write @{text}");
             return Ok(PointInTime::After(zxid));

@@ -2,14 +2,15 @@
 
 use std::error::Error;
 
-use ringkeeper_storage::readers::{Piece, SnapshotReader};
+use ringkeeper_core::tree::path::is_within;
+use ringkeeper_storage::readers::SnapshotReader;
 use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::output::Out;
 use ringkeeper_tools::offline::progress::Progress;
 use serde_json::json;
 
 use crate::at::walk_by_name;
-use crate::dump::{corrupt, is_below};
+use crate::dump::corrupt;
 use crate::moment::Purpose;
 use crate::options::{SummaryOptions, newest_snapshot};
 
@@ -37,9 +38,8 @@ pub fn run(options: &SummaryOptions) -> Result<Verdict, Box<dyn Error>> {
         let mut progress = Progress::new(reader.bytes(), false);
         loop {
             match reader.read() {
-                Ok(Piece::Znode(znode)) => sums.add(znode.path, znode.data.map_or(0, |data| data.len() as u64)),
-                Ok(Piece::End) => break,
-                Ok(_) => {}
+                Ok(Some(znode)) => sums.add(znode.path, znode.data.map_or(0, |data| data.len() as u64)),
+                Ok(None) => break,
                 // Incomplete sums would look like complete ones.
                 Err(error) => return corrupt(error),
             }
@@ -84,10 +84,10 @@ struct Sums<'a> {
 
 impl Sums<'_> {
     fn add(&mut self, path: String, bytes: u64) {
-        if !is_below(&path, self.top) {
+        if !is_within(&path, self.top) {
             return;
         }
-        while self.open.last().is_some_and(|row| !is_below(&path, &self.rows[*row].path)) {
+        while self.open.last().is_some_and(|row| !is_within(&path, &self.rows[*row].path)) {
             self.close();
         }
         let names = |path: &str| path.matches('/').count() - usize::from(path == "/");

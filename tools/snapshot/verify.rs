@@ -5,7 +5,7 @@ use std::error::Error;
 use ringkeeper_core::tree::CharsetDigests;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::readers::{Piece, SnapshotReader};
+use ringkeeper_storage::readers::SnapshotReader;
 use ringkeeper_storage::snapshot;
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::Verdict;
@@ -20,17 +20,15 @@ use crate::options::FileOptions;
 struct Found {
     znodes: u64,
     data_bytes: u64,
-    sessions: u64,
     unknown_acls: u64,
     digest: u64,
     charsets: CharsetDigests,
-    recorded: Option<(Zxid, i32, u64)>,
-    last: Option<Zxid>,
 }
 
 pub fn run(options: &FileOptions) -> Result<Verdict, Box<dyn Error>> {
     let mut found = Found::default();
-    let corruption = match read(options, &mut found) {
+    let mut reader = SnapshotReader::open(&options.file)?;
+    let corruption = match read(&mut reader, &mut found) {
         Ok(()) => None,
         Err(StorageError::Corrupt { offset, what, .. }) => Some((offset, what)),
         Err(error) => return Err(error.into()),
@@ -40,12 +38,13 @@ pub fn run(options: &FileOptions) -> Result<Verdict, Box<dyn Error>> {
     // renamed.
     let is_own =
         |zxid: Zxid, digest: u64| Some(zxid) == named || found.charsets.charset_of(found.digest, digest).is_some();
-    let recorded = found.recorded.filter(|(zxid, version, _)| zxid.0 > 0 && *version == 2);
+    let recorded = reader.sections.recorded.filter(|(zxid, version, _)| zxid.0 > 0 && *version == 2);
     let comparable = recorded.filter(|(zxid, _, digest)| is_own(*zxid, *digest));
     let mismatch = comparable.and_then(|(_, _, digest)| found.charsets.check(found.digest, digest).err());
     let corruption = corruption.or(mismatch.map(|what| (0, what)));
-    let Found { znodes, data_bytes, sessions, unknown_acls, .. } = found;
-    let digest = match (comparable.is_some(), found.recorded) {
+    let Found { znodes, data_bytes, unknown_acls, .. } = found;
+    let sessions = reader.sessions().len();
+    let digest = match (comparable.is_some(), reader.sections.recorded) {
         (true, _) => "compared",
         (false, Some(_)) => "not checked: it belongs to another moment, and only a replay of the log can check it",
         (false, None) => "not recorded",
@@ -60,7 +59,7 @@ pub fn run(options: &FileOptions) -> Result<Verdict, Box<dyn Error>> {
             "znodes_without_acl": unknown_acls,
             "digest": format!("0x{:x}", found.digest),
             "digest_compared": comparable.is_some(),
-            "last": found.last.or(named).map(|zxid| zxid.to_string()),
+            "last": reader.sections.last.or(named).map(|zxid| zxid.to_string()),
             "damage": corruption.as_ref().map(|(offset, what)| json!({ "offset": offset, "what": what })),
         }))?;
     } else {
@@ -79,22 +78,14 @@ pub fn run(options: &FileOptions) -> Result<Verdict, Box<dyn Error>> {
     Ok(if corruption.is_some() { Verdict::Found } else { Verdict::Fine })
 }
 
-fn read(options: &FileOptions, found: &mut Found) -> Result<(), StorageError> {
-    let mut reader = SnapshotReader::open(&options.file)?;
+fn read(reader: &mut SnapshotReader, found: &mut Found) -> Result<(), StorageError> {
     let mut progress = Progress::new(reader.bytes(), false);
-    loop {
-        match reader.read()? {
-            Piece::Session(..) => found.sessions += 1,
-            Piece::Znode(znode) => {
-                progress.at(reader.position());
-                found.znodes += 1;
-                found.data_bytes += znode.data.as_ref().map_or(0, |data| data.len() as u64);
-                found.unknown_acls += u64::from(znode.acl.is_none());
-                znode.add_to(&mut found.digest, &mut found.charsets);
-            }
-            Piece::End => break,
-        }
+    while let Some(znode) = reader.read()? {
+        progress.at(reader.position());
+        found.znodes += 1;
+        found.data_bytes += znode.data.as_ref().map_or(0, |data| data.len() as u64);
+        found.unknown_acls += u64::from(znode.acl.is_none());
+        znode.add_to(&mut found.digest, &mut found.charsets);
     }
-    (found.recorded, found.last) = (reader.sections.recorded, reader.sections.last);
     Ok(())
 }

@@ -7,7 +7,6 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
-use ringkeeper_common::terminal::shell_word;
 use ringkeeper_core::log::SpareSegment;
 use ringkeeper_core::log::format::{self, Kind, RecordPosition, SegmentHeader, SegmentLink};
 use ringkeeper_core::proto::create2;
@@ -20,7 +19,7 @@ use crate::error::StorageError;
 use crate::fs::files::{self, Temp};
 use crate::log::apache_log::{MAGIC, RECORD_END};
 use crate::log::segments;
-use crate::readers::{Entry, FileKind, Item, LogFile, LogReader};
+use crate::readers::LogFile;
 use crate::snapshot;
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -33,80 +32,6 @@ pub struct WrittenLog {
     pub first: Zxid,
     pub last: Zxid,
     pub transactions: u64,
-}
-
-/// Input for the callback of [`each`].
-pub enum Step<'a> {
-    Txn(&'a Entry),
-    /// The end of a file, with its size in bytes.
-    FileEnds(u64),
-}
-
-/// Passes each transaction after `after` in these logs to `take` once, oldest first. The logs may be of either kind,
-/// and may overlap. Ignores records that were being written at a crash.
-///
-/// Errors: `Corrupt` if a transaction is missing or a durable record is damaged, and the errors of `take`. Damage
-/// before `after` is ignored. So are missing transactions before the first segment and before each Apache file: the
-/// server may have recycled their segments, because a snapshot has them.
-pub fn each(
-    logs: &[LogFile],
-    after: Zxid,
-    mut take: impl FnMut(&LogFile, Step<'_>) -> Result<(), StorageError>,
-) -> Result<(), StorageError> {
-    let (mut last, mut is_native, mut is_torn) = (Some(after).filter(|after| *after > Zxid::ZERO), false, false);
-    for file in logs {
-        let Some(mut reader) = LogReader::open(file)? else { continue };
-        let mut may_leap = file.kind == FileKind::ApacheLog && !is_torn;
-        loop {
-            let item = reader.read()?;
-            if let Some(link) = reader.previous().filter(|_| !is_native) {
-                (last, is_native) = (last.max(Some(link.zxid)), true);
-            }
-            match item {
-                Item::Txn(entry) if last.is_some_and(|last| entry.zxid <= last) => {}
-                Item::Txn(entry) => {
-                    if let Some(last) = last.filter(|last| !entry.zxid.follows(*last) && !may_leap) {
-                        let what = format!("{} follows {last} here", entry.zxid);
-                        return Err(corrupt(file, entry.position, what));
-                    }
-                    (last, may_leap, is_torn) = (Some(entry.zxid), false, false);
-                    take(file, Step::Txn(&entry))?;
-                }
-                Item::Break(broken) => match reader.read()? {
-                    // The damaged transactions are older, so they are not needed.
-                    Item::Txn(next) if next.zxid <= after => {}
-                    next if proves_corruption(broken.position, next.clone(), &mut reader)? => {
-                        return Err(corrupt(file, broken.position, broken.what));
-                    }
-                    _ => {
-                        is_torn = true;
-                        break;
-                    }
-                },
-                Item::End => break,
-            }
-        }
-        take(file, Step::FileEnds(reader.bytes()))?;
-    }
-    Ok(())
-}
-
-/// A break without a later record that proves damage is the end of a log after a crash. `next` is the first item after
-/// it.
-fn proves_corruption(position: u64, mut next: Item, reader: &mut LogReader) -> Result<bool, StorageError> {
-    loop {
-        match next {
-            Item::Txn(entry) if entry.durable.is_none_or(|durable| durable > position) => return Ok(true),
-            Item::Txn(_) | Item::Break(_) => next = reader.read()?,
-            Item::End => return Ok(false),
-        }
-    }
-}
-
-fn corrupt(file: &LogFile, offset: u64, what: String) -> StorageError {
-    let dir = files::parent(&file.path).to_string_lossy();
-    let remedy = format!("Check it with `ringkeeper-log verify {}`, and repair a copy", shell_word(&dir));
-    StorageError::corrupt(&file.path, offset, what, &remedy)
 }
 
 /// Writes the snapshot for a log that begins with the very first transaction: the empty `snapshot.0`, which Apache's
@@ -300,7 +225,7 @@ mod tests {
 
     use super::*;
     use crate::log::replay::Replay;
-    use crate::readers::{Entry, Item, LogReader, Survey, find_logs};
+    use crate::readers::{Entry, Survey, find_logs};
 
     fn payload(zxid: i64) -> Vec<u8> {
         let header = TxnHeader { session: SessionId(1), cxid: 2, zxid: Zxid(zxid), time: WallMs(3) };
@@ -310,18 +235,9 @@ mod tests {
     }
 
     fn read(dir: &Path) -> Vec<Entry> {
-        let mut found = Vec::new();
-        let mut survey = Survey::new();
-        for file in find_logs(dir).unwrap() {
-            let mut reader = LogReader::open(&file).unwrap().unwrap();
-            while let Item::Txn(entry) = reader.read().unwrap() {
-                found.push(entry);
-            }
-            survey.file(&file, |_| {}).unwrap();
-        }
-        let end = survey.finish();
-        assert_eq!(end.findings, []);
-        found
+        let files = find_logs(dir).unwrap();
+        assert_eq!(Survey::of(&files, None).unwrap().findings, []);
+        files.iter().flat_map(LogFile::all_entries).collect()
     }
 
     #[test]

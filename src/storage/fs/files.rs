@@ -64,6 +64,11 @@ pub(crate) fn read_text(path: &Path) -> Result<Option<String>, StorageError> {
     Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
 }
 
+/// The time of a file's last change, in ms since 1970.
+pub fn modified_ms(path: &Path) -> Option<i64> {
+    Some(path.metadata().ok()?.modified().ok()?.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis() as i64)
+}
+
 /// The directory that contains a file.
 pub fn parent(file: &Path) -> &Path {
     file.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."))

@@ -1,8 +1,8 @@
 //! Maps files for reading and writing. No other code uses mapped files.
 //!
 //! A page that the kernel cannot read or allocate raises SIGBUS, and so does one after the end of a truncated file. The
-//! first mapping installs a handler. It makes a [`MappedReader`] or a [`MappedWriter`] return an error, and ends the
-//! process with a message for any other mapping.
+//! first mapping installs a handler. It makes a [`MappedWriter`] return an error, and ends the process with a message
+//! for any other mapping.
 //!
 //! Do not use `MADV_POPULATE_*` on files. Linux before 5.14 lacks it, and 6.1 hangs in it at an unreadable page.
 
@@ -15,13 +15,11 @@ use std::io::{self, BufReader, Read};
 use std::ops::Deref;
 use std::path::Path;
 
-use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
+use memmap2::{Advice, MmapOptions};
 
 use self::sigbus::GuardedMap;
 use crate::fs::readahead;
 
-/// A [`MappedReader`] unmaps the pages that it has passed in steps of this size, so that its memory stays constant.
-const RELEASE_BYTES: usize = 1 << 20;
 /// A [`MappedWriter`] requests pages this far ahead, because a write to a page that is not cached reads it first.
 const AHEAD_BYTES: u64 = 2 << 20;
 /// It requests so many bytes at a time.
@@ -31,13 +29,6 @@ const READ_BYTES: usize = 128 << 10;
 
 /// The beginning of a file that does not change, or all of it, mapped for reading.
 pub struct MappedFile(memmap2::Mmap);
-
-/// Copies from a file that may change meanwhile, from its beginning to its end.
-pub struct MappedReader {
-    map: GuardedMap,
-    /// The pages before this offset are not mapped any more.
-    released: usize,
-}
 
 /// Overwrites a preallocated file, from its beginning to its end.
 pub struct MappedWriter {
@@ -71,29 +62,6 @@ impl Deref for MappedFile {
     }
 }
 
-impl MappedReader {
-    pub fn new(file: &File) -> io::Result<MappedReader> {
-        let map = MmapOptions::new().map_raw_read_only(file)?;
-        map.advise(Advice::Sequential)?;
-        Ok(MappedReader { map: GuardedMap::new(map), released: 0 })
-    }
-
-    /// Fills `into` with the bytes at this offset. Errors: they are not within the file, or cannot be read. After the
-    /// latter, every further call fails.
-    pub fn read(&mut self, at: u64, into: &mut [u8]) -> io::Result<()> {
-        let at = offset_within(self.map.raw(), at, into.len())?;
-        let passed = at - at % RELEASE_BYTES;
-        if passed > self.released {
-            let len = passed - self.released;
-            // SAFETY: the range is within the mapping, which is shared, so no content is lost. Nothing refers to it.
-            let _ = unsafe { self.map.raw().unchecked_advise_range(UncheckedAdvice::DontNeed, self.released, len) };
-            self.released = passed;
-        }
-        // SAFETY: the range is within the mapping, and `into` is other memory.
-        self.map.access(|map| unsafe { map.add(at).copy_to_nonoverlapping(into.as_mut_ptr(), into.len()) })
-    }
-}
-
 impl MappedWriter {
     /// Maps a file that is open for reading and writing.
     ///
@@ -110,7 +78,11 @@ impl MappedWriter {
     ///
     /// Errors: they are not within the file, or cannot be written. The content of the file is then unknown.
     pub fn write(&mut self, at: u64, bytes: &[u8], sync: bool) -> io::Result<()> {
-        let (offset, len) = (offset_within(self.map.raw(), at, bytes.len())?, bytes.len());
+        let (offset, len) = (usize::try_from(at).unwrap_or(usize::MAX), bytes.len());
+        if offset.checked_add(len).is_none_or(|end| end > self.map.raw().len()) {
+            let why = format!("the file ends before the {len} bytes at byte {at}");
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, why));
+        }
         let ahead = (at + len as u64 + AHEAD_BYTES).next_multiple_of(AHEAD_STEP_BYTES).min(self.map.raw().len() as u64);
         readahead::ask(&self.file, self.requested.max(at), ahead);
         self.requested = self.requested.max(ahead);
@@ -118,14 +90,6 @@ impl MappedWriter {
         self.map.access(|map| unsafe { map.add(offset).copy_from_nonoverlapping(bytes.as_ptr(), len) })?;
         if sync { self.map.raw().flush_range(offset, len) } else { Ok(()) }
     }
-}
-
-/// `at`, if `len` bytes from there are within the mapping.
-fn offset_within(map: &MmapRaw, at: u64, len: usize) -> io::Result<usize> {
-    let is_within = |at: &usize| at.checked_add(len).is_some_and(|end| end <= map.len());
-    usize::try_from(at).ok().filter(is_within).ok_or_else(|| {
-        io::Error::new(io::ErrorKind::UnexpectedEof, format!("the file ends before the {len} bytes at byte {at}"))
-    })
 }
 
 #[cfg(test)]
@@ -149,18 +113,15 @@ mod tests {
     fn written_bytes_are_read_back() {
         let dir = TempDir::named("mmap-copies");
         let path = dir.path().join("file");
-        let bytes: Vec<u8> = (0..2 * RELEASE_BYTES + 5).map(|at| (at / 7) as u8).collect();
+        let bytes: Vec<u8> = (0..2 * PIECE + 5).map(|at| (at / 7) as u8).collect();
         let file = file_of(&path, &vec![0; bytes.len()]);
-        let (mut reader, mut writer) = (MappedReader::new(&file).unwrap(), MappedWriter::new(file).unwrap());
-        let mut found = vec![0; bytes.len()];
-        for (from, to) in [(0, 10), (10, RELEASE_BYTES + 1), (RELEASE_BYTES + 1, bytes.len()), (0, 10)] {
+        let mut writer = MappedWriter::new(file).unwrap();
+        for (from, to) in [(0, 10), (10, PIECE + 1), (PIECE + 1, bytes.len()), (0, 10)] {
             writer.write(from as u64, &bytes[from..to], from > 0).unwrap();
-            reader.read(from as u64, &mut found[from..to]).unwrap();
         }
-        assert!(found == bytes && fs::read(&path).unwrap() == bytes);
+        assert!(fs::read(&path).unwrap() == bytes);
         for at in [bytes.len() as u64 - 1, u64::MAX] {
             assert_eq!(writer.write(at, &[0; 2], true).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
-            assert_eq!(reader.read(at, &mut [0; 2]).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
         }
     }
 
@@ -169,10 +130,9 @@ mod tests {
         let dir = TempDir::named("mmap-failed");
         let file = file_of(&dir.path().join("file"), &[1; 4 * PIECE]);
         let writer = || MappedWriter::new(file.try_clone().unwrap()).unwrap();
-        let (mut reader, mut failing, mut other) = (MappedReader::new(&file).unwrap(), writer(), writer());
+        let (mut failing, mut other) = (writer(), writer());
         file.set_len(2 * PIECE as u64).unwrap();
         for at in [PIECE as u64, 0] {
-            assert!(reader.read(at, &mut [0; 2 * PIECE]).is_err());
             assert!(failing.write(at, &[2; 2 * PIECE], true).is_err());
         }
         other.write(0, &[3; PIECE], true).expect("another mapping is not affected");

@@ -9,15 +9,14 @@
 //! not show whether the dropped transactions were acknowledged, or whether a leader's snapshot has brought them back.
 //! So their segments get hard links in `older-history.N`, which keeps them from being recycled. Nothing else changes.
 
-use std::fs;
 use std::path::PathBuf;
-use std::time::{Duration, UNIX_EPOCH};
 
 use ringkeeper_core::types::Zxid;
 
 use crate::directory::{BEFORE_APACHE, DataDirs};
 use crate::error::StorageError;
-use crate::history::fork::{self, Logs, Tip};
+use crate::fs::files;
+use crate::history::fork::{self, Logs};
 use crate::history::kept::{KeptHistory, Reason};
 use crate::log::segments;
 use crate::readers::last_until;
@@ -43,8 +42,8 @@ pub(crate) fn snapshot_of_idle_leader(dirs: &DataDirs) -> Result<Option<Zxid>, S
 /// Finds such transactions, unless they are kept already. `received` is from [`snapshot_of_idle_leader`].
 pub(crate) fn find(logs: &Logs, received: Option<Zxid>, dirs: &DataDirs) -> Result<Option<DroppedTail>, StorageError> {
     let last = logs.native_tip.zxid;
-    let apaches_last = logs.apache_tip.map(|tip| tip.zxid).max(received).unwrap_or_default();
-    if apaches_last.epoch() <= last.epoch() || is_prepared(dirs, logs.native_tip) {
+    let apaches_last = logs.apache_tip.as_ref().map(|tip| tip.zxid).max(received).unwrap_or_default();
+    if apaches_last.epoch() <= last.epoch() || is_prepared(dirs, logs.native_tip.time_ms()) {
         return Ok(None);
     }
     // A purge removes the oldest snapshots first. Without one, Apache's log of that time is gone too.
@@ -72,14 +71,16 @@ pub(crate) fn keep(tail: &DroppedTail, dirs: &DataDirs) -> Result<KeptHistory, S
 }
 
 /// Whether `prepare-apache` has converted the log up to its end. What Apache's log lacks then, a leader has truncated.
-fn is_prepared(dirs: &DataDirs, tip: Tip) -> bool {
-    let written = UNIX_EPOCH + Duration::from_millis(tip.time.0.max(0) as u64);
+fn is_prepared(dirs: &DataDirs, end_ms: i64) -> bool {
     let copies = snapshot::list_by_name(&dirs.snapshots.join(BEFORE_APACHE)).unwrap_or_default();
-    copies.iter().any(|copy| fs::metadata(&copy.path).and_then(|it| it.modified()).is_ok_and(|made| made >= written))
+    copies.iter().any(|copy| files::modified_ms(&copy.path) >= Some(end_ms))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::time::{Duration, UNIX_EPOCH};
+
     use std::ops::RangeInclusive;
     use std::path::Path;
 

@@ -22,8 +22,7 @@ use std::fmt;
 use std::path::Path;
 
 use ringkeeper_core::proto::create2;
-use ringkeeper_core::proto::txn::LoggedTxn;
-use ringkeeper_core::types::{WallMs, Zxid};
+use ringkeeper_core::types::Zxid;
 use siphasher::sip::SipHasher13;
 
 use crate::directory::{DataDirs, LATER_SNAPSHOTS, OLDER_HISTORY};
@@ -51,13 +50,6 @@ impl fmt::Display for Side {
             Side::Native => "ringkeeper's log",
         })
     }
-}
-
-/// The end of a log.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Tip {
-    pub zxid: Zxid,
-    pub time: WallMs,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -104,7 +96,7 @@ pub fn refuse(files: &[LogFile]) -> Result<(), StorageError> {
 /// Looks for two histories, which both have records with the same zxid. Reads one file of each log, and more only if
 /// there is a fork. Leaves unreadable files to recovery, which reports the error.
 pub(crate) fn find(logs: &Logs) -> Result<Option<Fork>, StorageError> {
-    let (Some(apache), native) = (logs.apache_tip, logs.native_tip) else { return Ok(None) };
+    let (Some(apache), native) = (&logs.apache_tip, &logs.native_tip) else { return Ok(None) };
     // The last record of the longer log that the shorter one may also have.
     let (shorter, longer) =
         if apache.zxid <= native.zxid { (&logs.apache, &logs.native) } else { (&logs.native, &logs.apache) };
@@ -114,8 +106,8 @@ pub(crate) fn find(logs: &Logs) -> Result<Option<Fork>, StorageError> {
         return Ok(None);
     }
     let first = logs.first_difference()?.unwrap_or(common.zxid);
-    let age = |tip: &Tip| (tip.zxid.epoch(), tip.time.0, tip.zxid);
-    let newer = if age(&apache) >= age(&native) { Side::Apache } else { Side::Native };
+    let age = |tip: &Entry| (tip.zxid.epoch(), tip.time_ms(), tip.zxid);
+    let newer = if age(apache) >= age(native) { Side::Apache } else { Side::Native };
     Ok(Some(Fork { first, apache: apache.zxid, native: native.zxid, newer }))
 }
 
@@ -169,12 +161,12 @@ fn move_later_snapshots(aside: &Path, later: &[SnapshotFile], dirs: &DataDirs) -
     [&place, aside, &dirs.snapshots].into_iter().try_for_each(files::sync_dir)
 }
 
-/// The files of both logs, oldest first.
+/// The files of both logs, oldest first, and the last transaction of each.
 pub(crate) struct Logs {
     pub apache: Vec<LogFile>,
     native: Vec<LogFile>,
-    pub apache_tip: Option<Tip>,
-    pub native_tip: Tip,
+    pub apache_tip: Option<Entry>,
+    pub native_tip: Entry,
 }
 
 impl Logs {
@@ -185,19 +177,8 @@ impl Logs {
 
     fn of(files: &[LogFile]) -> Result<Option<Logs>, StorageError> {
         let (native, apache): (Vec<_>, Vec<_>) = files.iter().cloned().partition(|file| file.sequence.is_some());
-        let apache_tip = Logs::tip(&apache)?;
-        Ok(Logs::tip(&native)?.map(|native_tip| Logs { apache, native, apache_tip, native_tip }))
-    }
-
-    fn tip(files: &[LogFile]) -> Result<Option<Tip>, StorageError> {
-        for file in files.iter().rev() {
-            if let Some(Entry { zxid, payload, .. }) = file.entries().last().transpose()?
-                && let Ok(logged) = LoggedTxn::decode(&payload)
-            {
-                return Ok(Some(Tip { zxid, time: logged.header.time }));
-            }
-        }
-        Ok(None)
+        let apache_tip = last_until(&apache, Zxid(i64::MAX))?;
+        Ok(last_until(&native, Zxid(i64::MAX))?.map(|native_tip| Logs { apache, native, apache_tip, native_tip }))
     }
 
     /// The first zxid for which both logs have different records.
@@ -224,10 +205,12 @@ mod tests {
     use std::fs;
 
     use ringkeeper_core::proto::client::AclList;
+    use ringkeeper_core::proto::txn::LoggedTxn;
     use ringkeeper_core::proto::txn::{CreateKind, Txn, TxnHeader};
     use ringkeeper_core::tree::DataTree;
     use ringkeeper_core::tree::snapshot_format::SnapshotSource;
     use ringkeeper_core::types::SessionId;
+    use ringkeeper_core::types::WallMs;
     use ringkeeper_testkit::TempDir;
 
     use super::*;

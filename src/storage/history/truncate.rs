@@ -19,14 +19,13 @@ use ringkeeper_core::log::format::{self, BLOCK_BYTES, SegmentLink};
 use ringkeeper_core::planted::{self, Bug};
 use ringkeeper_core::types::Zxid;
 
-use crate::apache::apache_history;
 use crate::apache::convert::NativeLogWriter;
 use crate::directory::{CONVERTING, DataDirs};
 use crate::error::StorageError;
 use crate::fs::files;
 use crate::history::kept::{self, KeptHistory, Reason};
 use crate::log::segments;
-use crate::readers::{Entry, NativeReader};
+use crate::readers::{Entry, NativeReader, has_apache_log_after};
 use crate::snapshot;
 
 /// The unit that a device writes atomically.
@@ -43,7 +42,7 @@ pub struct Cut {
 /// Whether no snapshot and no log of Apache's has a transaction after `zxid`.
 pub fn is_only_in_segments(dirs: &DataDirs, zxid: Zxid) -> Result<bool, StorageError> {
     Ok(snapshot::list_by_name(&dirs.snapshots)?.iter().all(|file| file.zxid <= zxid)
-        && apache_history::History::open(&dirs.log, zxid)?.next().is_none())
+        && !has_apache_log_after(&dirs.log, zxid)?)
 }
 
 /// Removes the transactions after `zxid`, which must be [only in segments](is_only_in_segments). No flush may run.

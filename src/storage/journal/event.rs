@@ -1,5 +1,6 @@
 //! An event of the journal: its stored fields, and the sentence that operators read.
 
+use ringkeeper_common::counted::counted;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -204,10 +205,10 @@ impl Event {
                 format!("Session {session} expired{silence}{timeout}.{connection}{}", self.lost())
             }
             Kind::Deleted if count > 1 => {
-                format!("Session {session} deleted {path} and {} below it.", znodes(count - 1))
+                format!("Session {session} deleted {path} and {} below it.", counted(count - 1, "znode"))
             }
             Kind::Deleted => format!("Session {session} deleted {path}."),
-            Kind::DeletedBelow => format!("Session {session} deleted {} below {path}.", znodes(count)),
+            Kind::DeletedBelow => format!("Session {session} deleted {} below {path}.", counted(count, "znode")),
             Kind::Dropped if !self.routine => format!("Incidents beyond their limit are routine or missing: {text}."),
             Kind::Dropped => format!("Events beyond the journal's limits are missing: {text}."),
             _ => text.clone(),
@@ -226,14 +227,10 @@ impl Event {
         match self.count.saturating_sub(named.len() as u64) {
             0 if named.is_empty() => String::new(),
             0 => format!(" It lost {}.", named.join(", ")),
-            more if named.is_empty() => format!(" It lost {}.", znodes(more)),
+            more if named.is_empty() => format!(" It lost {}.", counted(more, "znode")),
             more => format!(" It lost {} and {more} more.", named.join(", ")),
         }
     }
-}
-
-fn znodes(count: u64) -> String {
-    format!("{count} znode{}", if count == 1 { "" } else { "s" })
 }
 
 fn duration(ms: u64) -> String {

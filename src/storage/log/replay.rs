@@ -29,6 +29,7 @@ pub enum Continuity {
 }
 
 /// The state of a replay.
+#[derive(Default)]
 pub struct Replay<'a> {
     /// The tree with all transactions so far.
     pub data_tree: DataTree,
@@ -53,7 +54,9 @@ pub struct Replay<'a> {
     pub observer: Option<&'a mut Observer<'a>>,
     /// Whether no other process changes the log.
     pub is_locked: bool,
-    applied: u64,
+    /// Number of transactions from both logs, and of those from Apache's.
+    pub applied: u64,
+    pub from_apache: u64,
     pace: ProgressThrottle,
 }
 
@@ -63,27 +66,7 @@ const TXNS_PER_CLOCK_CHECK: u64 = 1024;
 impl Replay<'_> {
     /// A replay of all transactions after `data_tree`, without a history.
     pub fn on(data_tree: DataTree) -> Self {
-        Replay::new(data_tree, None, None)
-    }
-
-    /// A replay of the transactions after `data_tree`, up to `until`.
-    pub fn new(data_tree: DataTree, history: Option<History>, until: Option<Zxid>) -> Self {
-        Replay {
-            data_tree,
-            history,
-            recent: None,
-            until,
-            ignores_digests: false,
-            differs_since: None,
-            continuity: Continuity::Proven,
-            has_digests: false,
-            skimmed: None,
-            files: Vec::new(),
-            observer: None,
-            is_locked: true,
-            applied: 0,
-            pace: ProgressThrottle::new(),
-        }
+        Replay { data_tree, is_locked: true, ..Replay::default() }
     }
 
     pub fn last(&self) -> Zxid {

@@ -690,7 +690,6 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
-    use crate::apache::convert;
     use crate::readers::{Survey, find_logs};
     use crate::testing::{continue_log, payload};
 
@@ -825,22 +824,16 @@ mod tests {
         write(&late);
         assert_eq!(recovered(dir.path(), 0).unwrap().end.zxid, Zxid(12));
         let files = find_logs(dir.path()).unwrap();
-        let mut sessions = Vec::new();
-        let read = convert::each(&files, Zxid::ZERO, |_, step| {
-            if let convert::Step::Txn(entry) = step {
-                sessions.push(LoggedTxn::decode(&entry.payload).unwrap().header.session.0);
-            }
-            Ok(())
-        });
-        read.unwrap();
+        let entries = files.iter().flat_map(|file| file.all_entries());
+        let sessions: Vec<_> = entries.map(|entry| entry.logged().unwrap().header.session.0).collect();
         assert_eq!(sessions, (1..=12).collect::<Vec<_>>());
-        assert!(!Survey::new().files(&files).unwrap().1.is_corrupt);
+        assert!(!Survey::of(&files, None).unwrap().is_corrupt);
 
         // A later record proves that the first process knew it as durable.
         log.flushed(late);
         write(&append(&mut log, 11, 98));
         recovered(dir.path(), 0).expect_err("a transaction was acknowledged twice");
-        assert!(Survey::new().files(&files).unwrap().1.is_corrupt);
+        assert!(Survey::of(&files, None).unwrap().is_corrupt);
     }
 
     /// The tools check a directory in which segments were recycled and deleted.
@@ -862,9 +855,7 @@ mod tests {
             make(&DataDirs::same(dir.path()), segment, 1000, &mut || true).0.unwrap();
             upkeep.segment_made(segment);
             let files = find_logs(dir.path()).unwrap();
-            let mut survey = Survey::new();
-            files.iter().for_each(|file| drop(survey.file(file, |_| {}).unwrap()));
-            let end = survey.finish();
+            let end = Survey::of(&files, None).unwrap();
             assert!(!end.is_corrupt && end.last == Some(Zxid(1000)), "{:?}", end.findings);
         }
     }

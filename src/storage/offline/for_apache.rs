@@ -5,21 +5,22 @@
 //! reads must reach the same state, before any log changes. No step removes a file that ringkeeper's recovery needs,
 //! so an interrupted run can be repeated.
 
+use std::ops::ControlFlow::Continue;
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::jute::Charset;
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 
-use crate::apache::convert::{self, ApacheLogsWriter, Step, WrittenLog};
+use crate::apache::convert::{ApacheLogsWriter, WrittenLog};
 use crate::directory::{BEFORE_APACHE, CONVERTING, DataDirs};
 use crate::error::StorageError;
 use crate::fs::files::{self, Temp};
 use crate::log::{apache_guard, apache_log};
 use crate::meta::snapshot_marker::SnapshotId;
 use crate::meta::{epoch, identity};
-use crate::open::{self, Flaw, Options, Outline};
-use crate::readers::{FileKind, LogFile, find_logs, last_until};
+use crate::open::{self, Flaw, Options, Plan};
+use crate::readers::{LogFile, Purpose, Survey, find_logs, last_until};
 use crate::snapshot::{self, SnapshotFile};
 
 /// The result of [`prepare`].
@@ -59,16 +60,17 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
     let charset = recovery.data_tree.digest_charset();
     // Frees the memory before the second recovery.
     drop(recovery.data_tree);
-    let start = Outline::find(dirs)?.ok_or_else(|| incomplete(dirs, "there is no snapshot"))?;
+    let plan = open::inspect_without_tree(dirs)?;
+    let start = plan.snapshot().cloned().ok_or_else(|| incomplete(dirs, "there is no snapshot"))?;
     if !digests || charset != Charset::Utf8 {
-        rewrite_digest(&start.snapshot, &dirs.snapshots, digests, charset)?;
+        rewrite_digest(&start, &dirs.snapshots, digests, charset)?;
     }
     let (kept, old): (Vec<_>, Vec<_>) =
         apache_log::list(&dirs.log)?.into_iter().map(|log| log.path).partition(|path| needed.contains(path));
 
     let staging = Staging::create(&dirs.log)?;
-    let has_more = expected.0.zxid > start.snapshot.zxid;
-    let written = if has_more { convert_log(&dirs.log, &start, kept.is_empty(), &staging.0)? } else { Vec::new() };
+    let has_more = expected.0.zxid > start.zxid;
+    let written = if has_more { convert_log(&dirs.log, &plan, kept.is_empty(), &staging.0)? } else { Vec::new() };
     let snapshots = snapshot::list_by_name(&dirs.snapshots)?.into_iter().map(|file| file.path);
     snapshots.chain(kept).try_for_each(|path| staging.link(&path))?;
     let checked = open::recover(&DataDirs::same(&staging.0), &options)?;
@@ -83,7 +85,7 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
         return Err(too_late(dirs, "an election has followed the last write, and Apache may have held it"));
     }
 
-    let copy = copy_snapshot(&start.snapshot.path, &dirs.snapshots.join(BEFORE_APACHE))?;
+    let copy = copy_snapshot(&start.path, &dirs.snapshots.join(BEFORE_APACHE))?;
     let moved = move_all(old.iter(), &dirs.log.join(BEFORE_APACHE))?;
     move_all(written.iter().map(|log| &log.path), &dirs.log)?;
     if let Some(epochs) = epochs {
@@ -92,9 +94,9 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
     }
     identity::unbind(dirs)?;
     apache_guard::remove(&dirs.log)?;
-    let repeated = written.first().is_some_and(|log| log.first <= start.snapshot.zxid);
+    let repeated = written.first().is_some_and(|log| log.first <= start.zxid);
     let converted = written.iter().map(|log| log.transactions).sum::<u64>() - u64::from(repeated);
-    Ok(Prepared { data_tree: checked.data_tree, snapshot: start.snapshot.path, copy, converted, moved })
+    Ok(Prepared { data_tree: checked.data_tree, snapshot: start.path, copy, converted, moved })
 }
 
 fn too_late(dirs: &DataDirs, what: &str) -> StorageError {
@@ -124,18 +126,20 @@ fn rewrite_digest(file: &SnapshotFile, dir: &Path, digests: bool, charset: Chars
 ///
 /// `is_first`: no log of Apache's precedes them. The last transaction of the snapshot is then written too, because
 /// Apache's truncation keeps the first record at or after its target.
-fn convert_log(log_dir: &Path, start: &Outline, is_first: bool, to: &Path) -> Result<Vec<WrittenLog>, StorageError> {
-    let (logs, after) = (find_logs(log_dir)?, start.snapshot.zxid);
+fn convert_log(log_dir: &Path, plan: &Plan, is_first: bool, to: &Path) -> Result<Vec<WrittenLog>, StorageError> {
+    let (logs, after) = (find_logs(log_dir)?, plan.state.snapshot);
     let mut writer = ApacheLogsWriter::new(to);
     let native: Vec<LogFile> = logs.iter().filter(|file| file.sequence.is_some()).cloned().collect();
     if is_first && let Some(entry) = last_until(&native, after)?.filter(|entry| entry.zxid == after) {
         writer.append(entry.zxid, &entry.payload)?;
     }
-    convert::each(&start.order(logs), after, |file, step| match step {
-        Step::Txn(_) if file.kind == FileKind::ApacheLog => writer.file_ends(),
-        Step::Txn(entry) => writer.append(entry.zxid, &entry.payload),
-        Step::FileEnds(_) => Ok(()),
-    })?;
+    let mut survey = Survey::new(Purpose::Convert, Some(after));
+    for file in plan.needed_logs()? {
+        survey.file(&file, &mut |entry, _| match file.sequence {
+            Some(_) => writer.append(entry.zxid, &entry.payload).map(Continue),
+            None => writer.file_ends().map(Continue),
+        })?;
+    }
     writer.finish()
 }
 

@@ -12,33 +12,20 @@
 //! applies ringkeeper's log up to the snapshot with which Apache began, and then Apache's log. Later transactions in
 //! ringkeeper's log do not belong to this history, because Apache's leader had others.
 
+use std::ops::ControlFlow;
 use std::path::Path;
 
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::types::Zxid;
 
-use crate::apache::apache_history::{self, ReplayReport};
 use crate::directory::DataDirs;
 use crate::error::StorageError;
-use crate::log::apache_log::{self, LogFile};
-use crate::log::replay::Replay;
+use crate::log::apache_log;
+use crate::log::replay::{Continuity, Replay};
 use crate::log::segments::{self, Recovered};
 use crate::open::missing_files;
+use crate::readers::{LogFile, Purpose, Survey, apache_logs_after};
 use crate::snapshot::SnapshotFile;
-
-/// Result of [`replay`].
-pub struct Replayed {
-    pub apache: ReplayReport,
-    pub native: Recovered,
-    /// Number of transactions from both logs.
-    pub applied: u64,
-}
-
-impl Replayed {
-    pub(crate) fn nothing(last: Zxid) -> Replayed {
-        Replayed { apache: ReplayReport::default(), native: Recovered::nothing(last), applied: 0 }
-    }
-}
 
 /// Applies the transactions after those of `replay`, from Apache's log and from the native one if each is wanted.
 ///
@@ -49,55 +36,76 @@ pub fn replay(
     snapshots: &[SnapshotFile],
     [wants_apache, wants_native]: [bool; 2],
     replay: &mut Replay<'_>,
-) -> Result<Replayed, StorageError> {
-    let Replayed { mut apache, mut applied, .. } = Replayed::nothing(replay.last());
+) -> Result<Recovered, StorageError> {
     if wants_apache {
-        apache = apache_history::replay(&dirs.log, replay, |replay, file| {
-            applied += if wants_native { fill(snapshots, &dirs.log, replay, file)? } else { 0 };
-            Ok(())
-        })?;
+        replay_apache(&dirs.log, wants_native.then_some(snapshots), replay)?;
+    }
+    // Mismatches before a match are normal if the snapshot was taken during writes.
+    if let Continuity::Mismatch { since, .. } = replay.continuity {
+        // Apache's words.
+        tracing::warn!("Digests are not matching. Value is Zxid. Value:{}", since.0);
     }
     let found = replay.last();
     let native = if wants_native { segments::recover(&dirs.log, replay) } else { Ok(Recovered::nothing(found)) };
-    let native = native.map_err(|error| missing_files::explain(error, dirs, found))?;
-    applied += apache.applied + native.applied;
-    Ok(Replayed { apache, native, applied })
+    native.map_err(|error| missing_files::explain(error, dirs, found))
 }
 
-/// Applies the part of ringkeeper's log that comes before a file of Apache's. Returns the number of transactions.
-fn fill(
-    snapshots: &[SnapshotFile],
-    log_dir: &Path,
-    replay: &mut Replay<'_>,
-    file: &LogFile,
-) -> Result<u64, StorageError> {
-    let last = replay.last();
-    let mut applied = 0;
-    if let Some(through) = apache_log::begins_after(snapshots, last, file.zxid) {
-        applied += segments::apply_through(log_dir, replay, through)?;
+/// Applies Apache's files. With `snapshots`, also the parts of ringkeeper's log before each of them.
+fn replay_apache(dir: &Path, snapshots: Option<&[SnapshotFile]>, replay: &mut Replay<'_>) -> Result<(), StorageError> {
+    let mut survey = Survey::new(Purpose::Start, Some(replay.last()));
+    for file in apache_logs_after(dir, replay.last())? {
+        if replay.until.is_some_and(|until| file.after >= until) {
+            return Ok(());
+        } else if let Some(snapshots) = snapshots {
+            fill(snapshots, dir, replay, &file)?;
+        }
+        tracing::info!("Reading transaction log {}", file.path.display());
+        replay.files.push(file.path.clone());
+        survey.skip_to(replay.last());
+        let read = survey.file(&file, &mut |entry, logged| {
+            if replay.leaves_out(entry.zxid) {
+                return Ok(ControlFlow::Break(()));
+            } else if entry.zxid.epoch() > replay.last().epoch().max(1) && replay.continuity == Continuity::Proven {
+                replay.continuity = Continuity::NewEpoch(replay.last());
+            }
+            replay.from_apache += 1;
+            replay.apply(logged, &entry.payload, &[]).map(ControlFlow::Continue)
+        })?;
+        if read.is_none() {
+            return Ok(());
+        }
+    }
+    survey.finish()
+}
+
+/// Applies the part of ringkeeper's log that comes before a file of Apache's.
+fn fill(snapshots: &[SnapshotFile], dir: &Path, replay: &mut Replay<'_>, file: &LogFile) -> Result<(), StorageError> {
+    let (last, first) = (replay.last(), Zxid(file.after.0 + 1));
+    if let Some(through) = apache_log::begins_after(snapshots, last, first) {
+        segments::apply_through(dir, replay, through)?;
         let found = replay.last();
         // Reading the file reports any other gap.
-        if file.zxid.follows(last) && found < through && !replay.leaves_out(through) {
+        if first.follows(last) && found < through && !replay.leaves_out(through) {
             let why = format!("the snapshot of {through} shows that they existed");
             return Err(apache_log::missing(&file.path, found, through, &why));
         }
     }
-    let before = Zxid(file.zxid.0.saturating_sub(1));
-    if replay.last() < before && replay.skimmed.is_none() && needs_rest(log_dir, replay, file, before)? {
-        applied += segments::apply_through(log_dir, replay, before)?;
+    if replay.last() < file.after && replay.skimmed.is_none() && needs_rest(dir, replay, file)? {
+        segments::apply_through(dir, replay, file.after)?;
     }
-    Ok(applied)
+    Ok(())
 }
 
-/// Whether the rest of ringkeeper's log, up to `before`, comes before a file of Apache's, as the digest of the file's
+/// Whether the rest of ringkeeper's log comes before a file of Apache's, as the digest of the file's
 /// first transaction shows. The snapshot with which Apache's server has begun was deleted then.
-fn needs_rest(log_dir: &Path, replay: &mut Replay<'_>, file: &LogFile, before: Zxid) -> Result<bool, StorageError> {
+fn needs_rest(log_dir: &Path, replay: &mut Replay<'_>, file: &LogFile) -> Result<bool, StorageError> {
     // Looking ahead visits every znode.
     if segments::first_link(log_dir)?.is_none() {
         return Ok(false);
     }
-    let first = apache_history::first_of(&file.path)?;
-    let Some(first) = first.as_ref().map(|first| first.logged()).filter(|first| first.digest.is_some()) else {
+    let first = file.entries().next().transpose()?;
+    let Some(first) = first.as_ref().and_then(|first| first.logged().ok()).filter(|first| first.digest.is_some())
+    else {
         return Ok(false);
     };
     let leads_there = |data_tree: &mut DataTree| {
@@ -111,7 +119,7 @@ fn needs_rest(log_dir: &Path, replay: &mut Replay<'_>, file: &LogFile, before: Z
     replay.data_tree.look_ahead(|data_tree| {
         let mut with_rest = Replay::on(std::mem::take(data_tree));
         (with_rest.ignores_digests, with_rest.is_locked) = settings;
-        let applied = segments::apply_through(log_dir, &mut with_rest, before);
+        let applied = segments::apply_through(log_dir, &mut with_rest, file.after);
         *data_tree = with_rest.data_tree;
         Ok(applied? > 0 && leads_there(data_tree))
     })

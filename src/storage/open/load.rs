@@ -5,7 +5,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ringkeeper_core::node::upkeep::RecoveredFiles;
-use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::request::recent_changes::RecentChanges;
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::types::Zxid;
@@ -13,7 +12,6 @@ use ringkeeper_core::zab::history::History;
 
 use super::Options;
 use super::sources::Sources;
-use crate::apache::apache_history;
 use crate::directory::{DataDirs, SEGMENT};
 use crate::error::{StorageError, if_there};
 use crate::fs::files;
@@ -22,9 +20,8 @@ use crate::log::apache_log;
 use crate::log::replay::{Continuity, Replay};
 use crate::log::segments::{self, Recovered};
 use crate::meta::snapshot_marker::{self, SnapshotId};
-use crate::open::interleaved_logs::Replayed;
 use crate::open::{missing_files, recent_changes};
-use crate::readers::{LogFile, check_snapshot, last_until, list_logs};
+use crate::readers::{LogFile, check_snapshot, has_apache_log_after, last_change, list_logs};
 use crate::remedy;
 use crate::snapshot::{self, Loaded, SnapshotFile};
 
@@ -110,7 +107,8 @@ pub(super) fn load(
     let snapshot_begin = Instant::now();
     let loaded = thread::scope(|scope| {
         // Requests the log from the disk while the processor works on the snapshot.
-        scope.spawn(|| ask_for_log(dirs));
+        let newest = sources.snapshots.first().map_or(Zxid::ZERO, |file| file.zxid);
+        scope.spawn(move || segments::ask_for(&dirs.log, newest));
         let mut read = |file: &SnapshotFile| match skips_tree {
             true => without_tree(file),
             false => snapshot::load_watched(file, |bytes| watch(file, bytes)),
@@ -143,15 +141,16 @@ pub(super) fn load(
         true => recent_changes::before(&mut data_tree, &dirs.log),
         false => RecentChanges::new(from),
     });
-    let mut replay = Replay::new(data_tree, keep_history.map(|limits| History::new(from, limits)), until);
+    let mut replay = Replay::on(data_tree);
+    (replay.history, replay.until) = (keep_history.map(|limits| History::new(from, limits)), until);
     (replay.ignores_digests, replay.is_locked, replay.recent) = (ignores_digests, is_locked, recent);
     replay.skimmed = skips_tree.then_some(from);
     let logs_begin = Instant::now();
-    let mut replayed = Replayed::nothing(from);
+    let mut log = Recovered::nothing(from);
     if failure.is_none() {
         let result = sources.replay(dirs, &mut replay);
         let log_goes_on = match &result {
-            Ok(replayed) => replayed.applied > replayed.apache.applied,
+            Ok(_) => replay.applied > replay.from_apache,
             Err(StorageError::Missing { path, .. }) if apache_log::is_log(path) => false,
             Err(error) => error.is_corruption(),
         };
@@ -159,19 +158,18 @@ pub(super) fn load(
             refusal = snapshot_marker::check(dirs, &sources.snapshots, path, *begun).err();
         }
         match result {
-            Ok(result) => replayed = result,
+            Ok(result) => log = result,
             Err(error) => failure = Some(remedy::advise(error, dirs)),
         }
     }
-    let Replayed { apache, native: log, applied } = replayed;
-    if apache.applied > 0 {
+    if replay.from_apache > 0 {
         borrowed.extend(apache_log::later_than(&dirs.log, from)?.into_iter().map(|log| log.path));
     }
-    if !is_locked && !skips_tree && replay.last() == from && !sources.is_replacement() {
-        check_against_log(&mut replay, &list_logs(&dirs.log)?)?;
+    if !is_locked && !skips_tree && !replay.has_digests && !sources.is_replacement() {
+        check_against_log(&mut replay, &list_logs(&dirs.log)?);
     }
     let has_digests = has_digest || replay.has_digests;
-    let Replay { mut data_tree, history, recent, differs_since, continuity, skimmed, files, .. } = replay;
+    let Replay { mut data_tree, history, recent, differs_since, continuity, skimmed, files, applied, .. } = replay;
     if let Some(last) = skimmed {
         data_tree = data_tree.begin_at(last);
     }
@@ -212,13 +210,10 @@ fn without_tree(file: &SnapshotFile) -> Result<Loaded, StorageError> {
 }
 
 /// Compares a snapshot with the logged digest of its last transaction, because it may be from another history.
-pub(crate) fn check_against_log(replay: &mut Replay<'_>, logs: &[LogFile]) -> Result<(), StorageError> {
-    if let Some(entry) = last_until(logs, replay.last())?.filter(|entry| entry.zxid == replay.last())
-        && let Ok(logged) = LoggedTxn::decode(&entry.payload)
-    {
-        replay.check_digest(&logged, Zxid(entry.zxid.0 - 1));
+pub(crate) fn check_against_log(replay: &mut Replay<'_>, logs: &[LogFile]) {
+    if let Some(Ok(logged)) = last_change(logs, replay.last()).first().map(|entry| entry.logged()) {
+        replay.check_digest(&logged, Zxid(logged.header.zxid.0 - 1));
     }
-    Ok(())
 }
 
 /// Logs what was loaded.
@@ -267,7 +262,7 @@ pub(crate) fn is_without_log(loaded: &Loaded, log_dir: &Path, sources: &Sources)
     if loaded.last_recorded.is_none_or(|last| last <= zxid) {
         return Ok(false);
     }
-    let has_apache = sources.has_log(Side::Apache) && apache_history::History::open(log_dir, zxid)?.next().is_some();
+    let has_apache = sources.has_log(Side::Apache) && has_apache_log_after(log_dir, zxid)?;
     let has_native = segments::first_link(log_dir)?.is_some_and(|(_, link)| link.zxid <= zxid);
     Ok(!(has_apache || has_native && sources.has_log(Side::Native)))
 }
@@ -305,13 +300,6 @@ fn unreached(path: PathBuf, last: Zxid, end: Zxid) -> StorageError {
                  set snapshot.trust.empty=true for one start, which accepts it as it is"
             .to_owned(),
     }
-}
-
-/// Requests the log after the newest snapshot from the disk. Ignores errors, which the recovery reports.
-fn ask_for_log(dirs: &DataDirs) {
-    let Ok(snapshots) = snapshot::list_by_name(&dirs.snapshots) else { return };
-    let newest = snapshots.first().map_or(Zxid::ZERO, |snapshot| snapshot.zxid);
-    let _ = segments::ask_for(&dirs.log, newest);
 }
 
 /// Makes the logs and their names durable before they are read, because the server serves their transactions and

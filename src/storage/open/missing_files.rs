@@ -10,21 +10,19 @@
 //! transaction would then restore all data. A server that was killed before its first snapshot leaves the same files,
 //! so the first snapshot also leaves a marker (`snapshot_marker`).
 
-use std::path::Path;
-
 use ringkeeper_core::types::Zxid;
 
-use crate::apache::apache_history;
 use crate::directory::{DataDirs, SEGMENT};
 use crate::error::StorageError;
 use crate::log::{apache_log, segments};
 use crate::meta::snapshot_marker;
+use crate::readers::{Entry, LogFile};
 use crate::snapshot;
 
 /// Errors: `Missing` if the snapshots of a log were deleted. Must be called only if there are none.
 pub fn check_log_alone(dirs: &DataDirs) -> Result<(), StorageError> {
     if let Some(first) = apache_log::list(&dirs.log)?.first() {
-        if is_of_3_4(&first.path)? {
+        if LogFile::of_apache(first)?.first().is_some_and(is_of_3_4) {
             tracing::info!(
                 "There is no snapshot in {}, as with ZooKeeper 3.4: all data comes from the logs",
                 dirs.snapshots.display()
@@ -46,13 +44,8 @@ pub fn check_log_alone(dirs: &DataDirs) -> Result<(), StorageError> {
 
 /// Whether a log begins with the very first transaction, and was written by ZooKeeper 3.4, which takes no snapshot
 /// before it has logged many transactions. Later releases take one at each start, and 3.6 added digests.
-fn is_of_3_4(first: &Path) -> Result<bool, StorageError> {
-    let first = apache_history::first_of(first)?;
-    Ok(first.is_some_and(|first| {
-        let first = first.logged();
-        let zxid = first.header.zxid;
-        zxid.counter() == 1 && zxid.epoch() <= 1 && first.digest.is_none()
-    }))
+fn is_of_3_4(first: Entry) -> bool {
+    first.zxid.counter() == 1 && first.zxid.epoch() <= 1 && first.logged().is_ok_and(|logged| logged.digest.is_none())
 }
 
 /// Replaces an error of the native log's recovery by the missing file that caused it, if that is the reason. `found` is

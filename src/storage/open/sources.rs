@@ -6,7 +6,8 @@ use crate::history::dropped_tail::{self, DroppedTail};
 use crate::history::fork::{self, Fork, Logs, Side};
 use crate::history::replace;
 use crate::log::replay::Replay;
-use crate::open::interleaved_logs::{self, Replayed};
+use crate::log::segments::Recovered;
+use crate::open::interleaved_logs;
 use crate::snapshot::{self, SnapshotFile};
 
 #[derive(Debug)]
@@ -57,7 +58,7 @@ impl Sources {
     }
 
     /// Applies the transactions of the history that follow those of `replay`.
-    pub(crate) fn replay(&self, dirs: &DataDirs, replay: &mut Replay<'_>) -> Result<Replayed, StorageError> {
+    pub(crate) fn replay(&self, dirs: &DataDirs, replay: &mut Replay<'_>) -> Result<Recovered, StorageError> {
         let sides = [Side::Apache, Side::Native].map(|side| self.has_log(side));
         interleaved_logs::replay(dirs, &self.snapshots, sides, replay)
     }

@@ -1,3 +1,5 @@
+mod needed_logs;
+
 use ringkeeper_core::jute::Write as _;
 use ringkeeper_core::proto::txn::{LoggedTxn, Txn, TxnHeader};
 use ringkeeper_core::tree::snapshot_format::{Encoder, Framing, SnapshotSource};

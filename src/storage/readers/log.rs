@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use ringkeeper_common::terminal::shell_word;
 use ringkeeper_core::log::format::{self, SegmentLink};
+use ringkeeper_core::proto::txn::Txn;
 use ringkeeper_core::types::Zxid;
 
 use super::{ApacheReader, Entry, Item, NativeReader, Window};
@@ -84,6 +85,16 @@ impl LogFile {
         Ok(LogFile { path: file.path.clone(), kind, after, sequence: None })
     }
 
+    /// The present size, or 0 if the file is gone.
+    pub fn bytes(&self) -> u64 {
+        self.path.metadata().map_or(0, |file| file.len())
+    }
+
+    /// Its first transaction, if that can be read.
+    pub fn first(&self) -> Option<Entry> {
+        self.entries().next()?.ok()
+    }
+
     /// Its transactions up to the first break or error. None if its header is corrupt, which a recovery reports.
     pub(crate) fn entries(&self) -> impl Iterator<Item = Result<Entry, StorageError>> + use<> {
         let (mut reader, error) = LogReader::open(self).map_or_else(|error| (None, Some(error)), |it| (it, None));
@@ -92,7 +103,7 @@ impl LogFile {
     }
 
     /// All its readable transactions, also those after a break.
-    pub(crate) fn all_entries(&self) -> impl Iterator<Item = Entry> + use<> {
+    pub fn all_entries(&self) -> impl Iterator<Item = Entry> + use<> {
         let mut reader = LogReader::open(self).ok().flatten();
         let items = std::iter::from_fn(move || reader.as_mut()?.read().ok().filter(|item| *item != Item::End));
         items.filter_map(|item| if let Item::Txn(entry) = item { Some(entry) } else { None })
@@ -103,6 +114,27 @@ impl LogFile {
 pub(crate) fn last_until(files: &[LogFile], zxid: Zxid) -> Result<Option<Entry>, StorageError> {
     let last = |file: &LogFile| file.entries().take_while(|it| !it.as_ref().is_ok_and(|it| it.zxid > zxid)).last();
     files.iter().rev().filter(|file| file.after < zxid).find_map(last).transpose()
+}
+
+/// The transaction `zxid`, if these files have it. A failed write has no digest, so those before it in its file come
+/// first, from the last successful one on.
+pub(crate) fn last_change(files: &[LogFile], zxid: Zxid) -> Vec<Entry> {
+    let of_file = |file: &LogFile| {
+        let mut found = Vec::new();
+        for entry in file.entries().flatten().take_while(|entry| entry.zxid <= zxid) {
+            if !entry.logged().is_ok_and(|logged| matches!(logged.txn, Txn::Error { .. })) {
+                found.clear();
+            }
+            found.push(entry);
+        }
+        found.last().map(|last| last.zxid == zxid).map(|is_there| is_there.then_some(found))
+    };
+    files.iter().rev().filter(|file| file.after < zxid).find_map(of_file).flatten().unwrap_or_default()
+}
+
+/// Apache's files that may have transactions after this one, oldest first.
+pub(crate) fn apache_logs_after(dir: &Path, after: Zxid) -> Result<Vec<LogFile>, StorageError> {
+    apache_log::later_than(dir, after)?.iter().map(LogFile::of_apache).collect()
 }
 
 /// The logs at `path`, oldest first: the file itself, or all in a directory or its `version-2`.
@@ -152,11 +184,8 @@ fn look_at(path: &Path) -> Result<(LogFile, Zxid), StorageError> {
             Ok((LogFile { path: path.to_owned(), kind, after, sequence }, before))
         }
         FileKind::ApacheLog => {
-            let mut reader = ApacheReader::open(path)?;
-            let after = match reader.read()? {
-                Item::Txn(entry) => Zxid(entry.zxid.0.saturating_sub(1)),
-                _ => Zxid::ZERO,
-            };
+            let after =
+                ApacheReader::open(path)?.next_written()?.map_or(Zxid::ZERO, |it| Zxid(it.zxid.0.saturating_sub(1)));
             Ok((LogFile { path: path.to_owned(), kind, after, sequence: None }, after))
         }
         kind => Err(wrong_kind(path, &kind, "a transaction log", "Name a file log.* or ringlog.*, or their directory")),
@@ -202,13 +231,9 @@ impl LogReader {
     /// snapshot then.
     pub fn open(file: &LogFile) -> Result<Option<LogReader>, StorageError> {
         match file.kind {
-            FileKind::NativeLog => if_there(NativeReader::open(&file.path).map(LogReader::Native)),
-            FileKind::ApacheLog => if_there(ApacheReader::open(&file.path).map(LogReader::Apache)),
             FileKind::Empty => Ok(None),
-            _ => {
-                let what = format!("its name is that of a log, but it is {}", file.kind.words());
-                Err(StorageError::corrupt(&file.path, 0, what, "Restore the file from a copy"))
-            }
+            _ if file.sequence.is_some() => if_there(NativeReader::open(&file.path).map(LogReader::Native)),
+            _ => if_there(ApacheReader::open(&file.path).map(LogReader::Apache)),
         }
     }
 
@@ -241,13 +266,6 @@ impl LogReader {
         match self {
             LogReader::Native(reader) => reader.previous(),
             LogReader::Apache(_) => None,
-        }
-    }
-
-    pub fn bytes(&self) -> u64 {
-        match self {
-            LogReader::Native(reader) => reader.window.bytes(),
-            LogReader::Apache(reader) => reader.window.bytes(),
         }
     }
 }

@@ -2,9 +2,8 @@
 //! for Apache's logs, for learners that catch up, and for the console.
 //!
 //! A reader reports corruption, and can search for later records. Its caller decides whether to continue: the tools do,
-//! and the server does not trust later data. Readers never change files. They map only finished segments, because other
-//! files may grow or shrink meanwhile. They reserve no memory for an unchecked length: they compute the checksum of a
-//! record in the file, and read the record into memory only if it matches.
+//! and the server does not trust later data. Readers never change files. They reserve no memory for an unchecked
+//! length: they compute the checksum of a record in the file, and read the record into memory only if it matches.
 
 mod apache;
 pub mod catch_up;
@@ -13,25 +12,27 @@ mod native;
 mod restore_window;
 mod snapshot;
 mod survey;
+mod tail;
 #[cfg(test)]
 mod tests;
 mod window;
 
 pub use crate::directory::version_dir as directory;
 pub use apache::ApacheReader;
-pub(crate) use apache::BreakKind;
 pub use log::{FileKind, LogFile, LogReader, find_logs};
-pub(crate) use log::{last_until, list_logs};
+pub(crate) use log::{apache_logs_after, last_change, last_until, list_logs};
 pub use native::NativeReader;
 pub use restore_window::{restore_window, window_begin};
-pub use snapshot::{Piece, SnapshotReader, SnapshotZnode, check_snapshot};
-pub use survey::{FileSurvey, Finding, RecordsAfterBreak, Severity, Survey, SurveyEnd};
+pub use snapshot::{SnapshotReader, SnapshotZnode, check_snapshot};
+pub(crate) use survey::has_apache_log_after;
+pub use survey::{FileSurvey, Finding, Purpose, RecordsAfterBreak, Severity, Survey};
+pub use tail::Tail;
 pub use window::Window;
 
 use bytes::Bytes;
 
 use ringkeeper_core::jute::Reader;
-use ringkeeper_core::proto::txn::TxnHeader;
+use ringkeeper_core::proto::txn::{LoggedTxn, TxnHeader};
 use ringkeeper_core::types::Zxid;
 
 /// Greatest length of a record, far beyond any useful `jute.maxbuffer`.
@@ -60,6 +61,12 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// The error says why the record is no transaction.
+    pub fn logged(&self) -> Result<LoggedTxn<'_>, String> {
+        let why = |error| format!("the record of {} is complete, but not a transaction: {error}", self.zxid);
+        LoggedTxn::decode(&self.payload).map_err(why)
+    }
+
     /// The time of the transaction, in ms since 1970.
     pub fn time_ms(&self) -> i64 {
         TxnHeader::decode(&mut Reader::new(&self.payload)).map_or(0, |header| header.time.0)
@@ -73,8 +80,6 @@ pub struct Break {
     pub position: u64,
     /// A description of the bytes.
     pub what: String,
-    /// Whether this is the beginning of a record without anything after it, as after a crash.
+    /// Whether a crash can explain it. In a segment, no later record proves that this place was durable.
     pub is_torn: bool,
-    /// Whether only the checksum is wrong. Apache logs only.
-    pub is_checksum: bool,
 }

@@ -4,30 +4,25 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use bytes::Bytes;
 use ringkeeper_core::log::format::{
     self, BLOCK_BYTES, FIRST_RECORD, Kind, RECORD_ALIGN, RECORD_HEADER_BYTES, RecordHeader, SegmentHeader, SegmentLink,
 };
 use ringkeeper_core::types::Zxid;
 
-use super::window::{WINDOW_BYTES, Window};
+use super::window::Window;
 use super::{Break, Entry, Item, RECORD_BYTES_MAX};
 use crate::error::StorageError;
-use crate::fs::mmap::MappedReader;
+use crate::fs::files;
 use crate::log::segments;
 
 /// Number of attempts to read a record that is missing before a later one. A server has two flushes under way, and the
 /// later one may finish first.
 const FLUSH_PAUSES: u32 = 20;
 const FLUSH_PAUSE: Duration = Duration::from_millis(1);
-/// A longer record is not read from the mapping, where its memory is allocated before its checksum is known.
-const MAPPED_RECORD_BYTES_MAX: usize = 4 << 20;
 
 /// Reads one segment, by the rules of `format::walk_with_context`.
 pub struct NativeReader {
-    pub(super) window: Window,
-    /// Of a full segment. Saves the copy into the window for each record that continues the one before.
-    map: Option<MappedReader>,
+    window: Window,
     header: SegmentHeader,
     /// The link to the previous segment, once it was read.
     previous: Option<SegmentLink>,
@@ -35,8 +30,6 @@ pub struct NativeReader {
     end: SegmentLink,
     /// The link of the next segment, if it was there when this one was opened.
     next: Option<SegmentLink>,
-    /// Whether a file had the next number then.
-    has_successor: bool,
     /// Whether the next segment continues from `end`, and later records here do not count.
     is_over: bool,
     /// Whether a search has found no further record.
@@ -56,21 +49,7 @@ impl NativeReader {
         let end = SegmentLink { end: FIRST_RECORD, crc: 0, zxid: Zxid::ZERO };
         // Without the next segment, all records count.
         let next = path.parent().and_then(|dir| segments::link_after(dir, header.sequence()).ok().flatten());
-        let has_successor = path.parent().is_some_and(|dir| segments::path(dir, header.sequence() + 1).exists());
-        // Writes to a mapped file would be slower.
-        let map = next.and_then(|_| window.map());
-        Ok(NativeReader {
-            window,
-            map,
-            header,
-            previous: None,
-            end,
-            next,
-            has_successor,
-            is_over: false,
-            is_done: false,
-            found: None,
-        })
+        Ok(NativeReader { window, header, previous: None, end, next, is_over: false, is_done: false, found: None })
     }
 
     pub fn header(&self) -> &SegmentHeader {
@@ -87,14 +66,13 @@ impl NativeReader {
         self.end
     }
 
-    /// After the last record: whether the segment with the next number names another end.
-    pub fn ends_elsewhere(&self) -> bool {
-        self.previous.is_some() && self.has_successor && self.next.is_some_and(|next| next != self.end)
+    /// After the last record of the file `path`: whether the segment with the next number names another end.
+    pub fn ends_elsewhere(&self, path: &Path) -> bool {
+        let are_there = path.exists() && segments::path(files::parent(path), self.header.sequence() + 1).exists();
+        are_there && self.previous.is_some() && self.next.is_some_and(|next| next != self.end)
     }
 
     pub fn leave_page_cache(&mut self) {
-        // Mapped pages would stay.
-        self.map = None;
         self.window.leave_page_cache();
     }
 
@@ -123,39 +101,14 @@ impl NativeReader {
     }
 
     fn next_in_chain(&mut self) -> Result<Option<Entry>, StorageError> {
-        if let Some(entry) = self.next_mapped() {
-            return Ok(Some(entry));
-        }
         while let Some((position, header)) = self.following()? {
-            if self.previous.is_some() {
-                return self.take(position, header).map(Some);
+            let entry = self.take(position, header)?;
+            if header.is(Kind::Txn) {
+                return Ok(Some(entry));
             }
-            let payload = self.window.copy(position + RECORD_HEADER_BYTES as u64, header.payload_bytes().into())?;
-            let Some(link) = SegmentLink::read(&payload) else { break };
-            self.previous = Some(link);
-            self.end = self.link_of(position, &header);
+            self.previous = SegmentLink::read(&entry.payload);
         }
         Ok(None)
-    }
-
-    /// The next transaction, from the mapping. With `None`, the window must decide: at the link, at the end, at a
-    /// break, and after an error. The server may recycle the file at any time, so the checksum is that of the copy.
-    fn next_mapped(&mut self) -> Option<Entry> {
-        if self.previous.is_none() || self.is_over || self.next == Some(self.end) {
-            return None;
-        }
-        let (map, end, salt) = (self.map.as_mut()?, self.end, self.header.salt());
-        let (position, header, payload) = format::places_behind(end).into_iter().find_map(|position| {
-            let mut bytes = [0; RECORD_HEADER_BYTES];
-            map.read(position, &mut bytes).ok()?;
-            let header = RecordHeader::read(&bytes, position).filter(|header| continues(header, end))?;
-            let len = Some(header.payload_bytes() as usize).filter(|len| *len <= MAPPED_RECORD_BYTES_MAX)?;
-            let mut payload = vec![0; len];
-            map.read(position + RECORD_HEADER_BYTES as u64, &mut payload).ok()?;
-            let crc = crc32c::crc32c_append(header.checksum_before_payload(salt, position), &payload);
-            (crc == header.crc()).then_some((position, header, payload))
-        })?;
-        Some(self.advance(position, &header, payload.into()))
     }
 
     /// Handles a missing record after the last one: the end of the log, or a break if there are later records.
@@ -168,7 +121,7 @@ impl NativeReader {
         if self.is_over {
             self.is_done = true;
             let what = "a record after the end that the next segment names".to_owned();
-            return Ok(Item::Break(Break { position, what, is_torn: true, is_checksum: false }));
+            return Ok(Item::Break(Break { position, what, is_torn: true }));
         }
         let torn = self.torn()?;
         let found = self.search(position)?;
@@ -195,7 +148,7 @@ impl NativeReader {
             (None, Some((position, zxid))) => (position, format!("an incomplete record of {zxid} begins here")),
             (None, None) => return Ok(Item::End),
         };
-        Ok(Item::Break(Break { position, what, is_torn: self.is_done, is_checksum: false }))
+        Ok(Item::Break(Break { position, what, is_torn: self.is_done || !self.has_proof()? }))
     }
 
     /// Whether the server has recycled the file since it was opened. Its transactions are in a snapshot then.
@@ -247,35 +200,15 @@ impl NativeReader {
     }
 
     /// The first complete transaction at or after `from`, whatever its previous record is.
-    fn search(&mut self, from: u64) -> Result<Option<(u64, RecordHeader)>, StorageError> {
-        let mut position = from.next_multiple_of(RECORD_ALIGN as u64);
-        while position < self.window.bytes() {
-            // A hole contains no record, except perhaps the end of a record's header. Continue at the next data.
-            let data = self.window.next_data(position);
-            if data > position + WINDOW_BYTES as u64 {
-                position = data / BLOCK_BYTES as u64 * BLOCK_BYTES as u64 - BLOCK_BYTES as u64;
+    fn search(&mut self, mut from: u64) -> Result<Option<(u64, RecordHeader)>, StorageError> {
+        let is_header = |bytes: &[u8], at| RecordHeader::read(bytes, at).is_some_and(|header| header.is(Kind::Txn));
+        while let Some(position) = self.window.find(from, (RECORD_ALIGN, RECORD_HEADER_BYTES), is_header)? {
+            match self.header_at(position)? {
+                Some(header) if self.is_whole(position, &header)? => return Ok(Some((position, header))),
+                _ => from = position + 1,
             }
-            let candidates = self.candidates(position)?;
-            for candidate in candidates {
-                if let Some(header) = self.header_at(candidate)?
-                    && self.is_whole(candidate, &header)?
-                {
-                    return Ok(Some((candidate, header)));
-                }
-            }
-            position += WINDOW_BYTES as u64 / 2;
         }
         Ok(None)
-    }
-
-    /// Possible positions of headers in the next half window.
-    fn candidates(&mut self, position: u64) -> Result<Vec<u64>, StorageError> {
-        let bytes = self.window.at(position, WINDOW_BYTES / 2 + RECORD_HEADER_BYTES)?;
-        let possible = |at: &usize| {
-            RecordHeader::read(&bytes[*at..], position + *at as u64).is_some_and(|header| header.is(Kind::Txn))
-        };
-        let places = (0..bytes.len().min(WINDOW_BYTES / 2)).step_by(RECORD_ALIGN);
-        Ok(places.filter(possible).map(|at| position + at as u64).collect())
     }
 
     fn header_at(&mut self, position: u64) -> Result<Option<RecordHeader>, StorageError> {
@@ -293,57 +226,18 @@ impl NativeReader {
         Ok(is_there && crc == header.crc())
     }
 
-    /// Reads a complete record.
+    /// Reads a complete record, and makes it the last one.
     fn take(&mut self, position: u64, header: RecordHeader) -> Result<Entry, StorageError> {
         let payload = self.window.copy(position + RECORD_HEADER_BYTES as u64, header.payload_bytes().into())?;
-        Ok(self.advance(position, &header, payload))
-    }
-
-    /// Makes a complete record the last one.
-    fn advance(&mut self, position: u64, header: &RecordHeader, payload: Bytes) -> Entry {
-        self.end = self.link_of(position, header);
+        let end = position + format::record_bytes(header.payload_bytes() as usize) as u64;
+        self.end = SegmentLink { end, crc: header.crc(), zxid: header.zxid() };
         // After a break, the link may have been lost.
         self.previous.get_or_insert_default();
-        let durable = Some(header.durable());
-        Entry { position, end: self.end.end, zxid: header.zxid(), payload, durable }
-    }
-
-    fn link_of(&self, position: u64, header: &RecordHeader) -> SegmentLink {
-        let end = position + format::record_bytes(header.payload_bytes() as usize) as u64;
-        SegmentLink { end, crc: header.crc(), zxid: header.zxid() }
+        Ok(Entry { position, end, zxid: header.zxid(), payload, durable: Some(header.durable()) })
     }
 }
 
 /// Whether this is the header of the transaction after `end`.
 fn continues(header: &RecordHeader, end: SegmentLink) -> bool {
     header.is(Kind::Txn) && header.previous_crc() == end.crc && header.zxid() > end.zxid
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs::File;
-
-    use super::*;
-    use crate::testing::{directory_of, payload};
-
-    #[test]
-    fn a_full_segment_is_read_from_its_mapping_even_if_it_is_truncated_meanwhile() {
-        let dir = directory_of("native-mapped", 1..=300, &[]);
-        let files = segments::list(dir.path()).unwrap();
-        assert!(NativeReader::open(&files.last().unwrap().1).unwrap().map.is_none(), "the server may write it");
-        let open = || {
-            let mut reader = NativeReader::open(&files[0].1).unwrap();
-            assert_eq!(reader.next_written().unwrap().unwrap().zxid, Zxid(1));
-            reader
-        };
-        let mut reader = open();
-        while let Some(entry) = reader.next_mapped() {
-            assert!(entry.payload == payload(entry.zxid.0));
-        }
-        assert_eq!((Some(reader.end), reader.read().unwrap()), (reader.next, Item::End));
-
-        let mut reader = open();
-        File::create(&files[0].1).unwrap();
-        assert_eq!(reader.next_mapped(), None);
-    }
 }

@@ -1,4 +1,4 @@
-//! Reads a snapshot piece by piece. `snapshot_format` describes the layout.
+//! Reads a snapshot znode by znode. `snapshot_format` describes the layout.
 
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read, Seek as _};
@@ -16,16 +16,6 @@ use super::window::WINDOW_BYTES;
 use crate::error::StorageError;
 use crate::snapshot::compression::Compression;
 use crate::snapshot::{self, SnapshotFile};
-
-/// The next piece of a snapshot.
-#[derive(Clone, PartialEq, Debug)]
-pub enum Piece {
-    /// A session and its timeout in ms.
-    Session(SessionId, i32),
-    Znode(SnapshotZnode),
-    /// The end. All seals were right.
-    End,
-}
 
 /// A znode in a snapshot.
 #[derive(Clone, PartialEq, Debug)]
@@ -54,12 +44,8 @@ impl SnapshotZnode {
 pub fn check_snapshot(file: &SnapshotFile) -> Result<u64, StorageError> {
     let mut reader = SnapshotReader::open(&file.path)?;
     let (mut digest, mut charsets) = (0, CharsetDigests::default());
-    loop {
-        match reader.read()? {
-            Piece::Session(..) => {}
-            Piece::Znode(znode) => znode.add_to(&mut digest, &mut charsets),
-            Piece::End => break,
-        }
+    while let Some(znode) = reader.read()? {
+        znode.add_to(&mut digest, &mut charsets);
     }
     if let Some((offset, recorded)) = reader.sections.digest {
         charsets.check(digest, recorded).map_err(|what| reader.corrupt(offset, what))?;
@@ -81,11 +67,9 @@ pub struct SnapshotReader {
     /// Why the content ends after the window.
     failure: Option<io::Error>,
     decoder: Decoder,
-    /// Number of sessions that were returned.
-    sessions: usize,
     /// Path of the last znode. `None` before the root, whose path is empty here.
     path: Option<String>,
-    /// Empty until [`Piece::End`].
+    /// Empty before the end.
     pub sections: Sections,
 }
 
@@ -109,7 +93,6 @@ impl SnapshotReader {
             consumed: 0,
             failure: None,
             decoder: Decoder::new(Framing::File, snapshot::of_name(path).map_or(Zxid::ZERO, |(zxid, _)| zxid)),
-            sessions: 0,
             path: None,
             sections: Sections::default(),
         })
@@ -128,13 +111,14 @@ impl SnapshotReader {
         self.compression
     }
 
-    /// The next piece. Errors: `Corrupt` at the first damage; later pieces cannot be read.
-    pub fn read(&mut self) -> Result<Piece, StorageError> {
+    /// The sessions with their timeouts in ms. They come before the first znode.
+    pub fn sessions(&self) -> &[(SessionId, i32)] {
+        self.decoder.sessions()
+    }
+
+    /// The next znode, or `None` at the end if all seals are right. Errors: `Corrupt`; later znodes cannot be read.
+    pub fn read(&mut self) -> Result<Option<SnapshotZnode>, StorageError> {
         while self.sections.seals.is_empty() {
-            if let Some((session, timeout_ms)) = self.decoder.sessions().get(self.sessions) {
-                self.sessions += 1;
-                return Ok(Piece::Session(*session, *timeout_ms));
-            }
             let position = self.offset + self.consumed as u64;
             let read = self.decoder.read_znode(&self.window[self.consumed..]);
             let (consumed, record) = read.map_err(|error| self.corrupt(error.offset, error.what))?;
@@ -143,14 +127,14 @@ impl SnapshotReader {
                 self.check_place(position, &path)?;
                 self.path = Some(path.to_string());
                 let path = if path.is_empty() { "/".to_owned() } else { path.into_owned() };
-                return Ok(Piece::Znode(SnapshotZnode { path, data: data.map(Bytes::copy_from_slice), acl, meta }));
+                return Ok(Some(SnapshotZnode { path, data: data.map(Bytes::copy_from_slice), acl, meta }));
             }
             if consumed == 0 && !self.fill()? {
                 let sections = self.decoder.finish_without_tree(&self.window);
                 self.sections = sections.map_err(|error| self.corrupt(error.offset, error.what))?;
             }
         }
-        Ok(Piece::End)
+        Ok(None)
     }
 
     /// Checks that a znode follows its parent, with only other descendants of the parent in between.

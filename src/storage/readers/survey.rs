@@ -1,19 +1,23 @@
-//! Checks the whole chain of a log: each file, and whether it continues the previous one.
+//! Reads a log as one chain of transactions, and judges its breaks and gaps. It needs no tree and no snapshot.
+//!
+//! Apache treats any incomplete record as the end of its file, so it starts without a warning when transactions in the
+//! middle are missing. Here, a break in its log is acceptable in two cases. Either the very next transaction follows:
+//! the server crashed while it wrote a record, and began a new file with another transaction in its place. Or no record
+//! follows, and the bytes look like the beginning of one: that is a torn write, which was not acknowledged.
 
+use std::ops::ControlFlow::{self, Continue};
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::log::format::SegmentLink;
 use ringkeeper_core::proto::txn::LoggedTxn;
 use ringkeeper_core::types::Zxid;
 
-use super::{Break, Entry, FileKind, Item, LogFile, LogReader};
+use super::{Break, Entry, Item, LogFile, LogReader, NativeReader, apache_logs_after};
 use crate::error::StorageError;
+use crate::log::apache_log;
 
 /// Further findings are only counted.
 const FINDINGS_MAX: usize = 1000;
-
-/// Severity and text for a break in Apache's log that hides lost transactions.
-const LOST: (Severity, &str) = (Severity::Corruption, "transactions are lost here");
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Severity {
@@ -36,9 +40,6 @@ pub struct Finding {
 /// Content of one file.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct FileSurvey {
-    pub path: PathBuf,
-    pub kind: FileKind,
-    pub bytes: u64,
     /// Number of transactions before the first break.
     pub transactions: u64,
     /// The first of these transactions.
@@ -47,11 +48,8 @@ pub struct FileSurvey {
     pub last: Option<Zxid>,
     /// Offset of their end.
     pub end: u64,
-    pub broken: Option<Break>,
     /// Complete records after the break.
     pub beyond: Option<RecordsAfterBreak>,
-    /// Whether the break is certainly damage, because the bytes were durable.
-    pub is_corrupt: bool,
 }
 
 /// Complete records after a break.
@@ -64,319 +62,277 @@ pub struct RecordsAfterBreak {
     pub last: Zxid,
 }
 
-/// A break in a segment.
-struct SegmentBreak {
-    at: Break,
-    /// The end of the records before it; `None` if the first record is damaged.
-    link: Option<SegmentLink>,
-    /// The transaction of the first record behind it.
-    before: Option<Zxid>,
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Purpose {
+    /// Corruption becomes a finding, and the survey continues.
+    #[default]
+    Verify,
+    /// Corruption is an error.
+    Start,
+    /// Corruption is an error too, but a gap between two files is none: a snapshot may have its transactions.
+    Convert,
 }
 
-/// The meaning of a gap between two transactions.
-#[derive(Clone, Copy)]
-enum GapKind {
-    /// The file begins after the gap. A snapshot may have the missing transactions: their segments were recycled, and
-    /// the rest was converted.
-    InSnapshot,
-    /// The gap is at a break in a segment, which is reported after the whole segment.
-    Told,
-    /// Transactions are missing.
-    Lost,
-}
+/// Gets each transaction of the chain once, although files may overlap.
+type Visitor<'a> = dyn FnMut(&Entry, &LoggedTxn<'_>) -> Result<ControlFlow<()>, StorageError> + 'a;
 
 /// Checks one log, file by file, oldest first.
-#[derive(Default)]
+#[derive(Default, Debug)]
 pub struct Survey {
-    /// A start has everything up to this transaction from a snapshot. `None` if that is unknown.
+    purpose: Purpose,
+    /// The transactions up to this one are not needed.
     start: Option<Zxid>,
-    result: SurveyEnd,
-    /// A break at the end of an Apache file. The next file may explain it.
+    /// A break in Apache's log since the last transaction. The next one may explain it.
     open: Option<(PathBuf, Break)>,
     /// The end of the previous segment.
     link: Option<(PathBuf, SegmentLink)>,
+    pub last: Option<Zxid>,
+    pub findings: Vec<Finding>,
+    /// Number of further findings.
+    pub findings_left_out: u64,
+    /// Whether any finding is corruption.
+    pub is_corrupt: bool,
+    /// Set if transactions before a file are missing, so that a start needs a snapshot of this transaction or a later
+    /// one.
+    pub needs_snapshot: Option<Zxid>,
+}
+
+/// Whether Apache's log has anything after this transaction, even if it is corrupt.
+pub(crate) fn has_apache_log_after(dir: &Path, zxid: Zxid) -> Result<bool, StorageError> {
+    let mut survey = Survey::new(Purpose::Start, Some(zxid));
+    let is_over = |file: &LogFile| matches!(survey.file(file, &mut |_, _| Ok(ControlFlow::Break(()))), Ok(Some(_)));
+    Ok(!apache_logs_after(dir, zxid)?.iter().all(is_over) || survey.finish().is_err())
 }
 
 impl Survey {
-    pub fn new() -> Survey {
-        Survey::default()
+    /// With `start`, the chain must continue that transaction. Earlier breaks count only if they prevent a start.
+    pub fn new(purpose: Purpose, start: Option<Zxid>) -> Survey {
+        Survey { purpose, start, last: start, ..Survey::default() }
     }
 
-    /// For the part of a log that a start from a snapshot of this transaction reads. Findings before it count only if
-    /// they prevent the start.
-    pub fn after(start: Zxid) -> Survey {
-        let result = SurveyEnd { last: Some(start), ..SurveyEnd::default() };
-        Survey { start: Some(start), result, ..Survey::default() }
+    /// Verifies all files of a log.
+    pub fn of(files: &[LogFile], start: Option<Zxid>) -> Result<Survey, StorageError> {
+        let mut survey = Survey::new(Purpose::Verify, start);
+        files.iter().try_for_each(|file| survey.file(file, &mut |_, _| Ok(Continue(()))).map(drop))?;
+        survey.finish().map(|()| survey)
     }
 
-    /// Checks all files of a log. Errors: see [`Survey::file`].
-    pub fn files(mut self, files: &[LogFile]) -> Result<(Vec<FileSurvey>, SurveyEnd), StorageError> {
-        let surveys = files.iter().map(|file| self.file(file, |_| {})).collect::<Result<_, _>>()?;
-        Ok((surveys, self.finish()))
+    /// Continues after this transaction, because the ones up to it are in another log.
+    pub(crate) fn skip_to(&mut self, zxid: Zxid) {
+        if Some(zxid) > self.last {
+            (self.last, self.open) = (Some(zxid), None);
+        }
     }
 
-    /// Checks the next file. Calls `progress` regularly with the current offset.
-    ///
-    /// Errors only if the file cannot be read at all. Damage in it becomes a finding.
-    pub fn file(&mut self, file: &LogFile, mut progress: impl FnMut(u64)) -> Result<FileSurvey, StorageError> {
-        let mut survey = FileSurvey { path: file.path.clone(), kind: file.kind.clone(), ..FileSurvey::default() };
-        let mut reader = match LogReader::open(file) {
-            Ok(Some(reader)) => reader,
-            Ok(None) => {
-                let is_gone = file.kind != FileKind::Empty;
-                let what = if is_gone { "the server has recycled the file meanwhile" } else { "the file is empty" };
-                self.add(&file.path, 0, Severity::Note, what.to_owned());
-                return Ok(survey);
-            }
-            Err(StorageError::Corrupt { offset, what, .. }) => {
-                survey.is_corrupt = true;
-                self.add(&file.path, offset, Severity::Corruption, what);
-                return Ok(survey);
-            }
+    /// Reads the next file. Returns `None` if `visit` breaks. Errors: `Io`, those of `visit`, and see [`Purpose`].
+    pub fn file(&mut self, file: &LogFile, visit: &mut Visitor<'_>) -> Result<Option<FileSurvey>, StorageError> {
+        let (severity, what) = match LogReader::open(file) {
+            Ok(Some(mut reader)) => return self.records(file, &mut reader, visit),
+            Ok(None) if file.path.exists() => (Severity::Note, "the file is empty".to_owned()),
+            Ok(None) => (Severity::Note, "the server has recycled the file meanwhile".to_owned()),
+            Err(StorageError::Corrupt { what, .. }) => (Severity::Corruption, what),
             Err(error) => return Err(error),
         };
-        survey.bytes = reader.bytes();
-        self.records(file, &mut reader, &mut survey, &mut progress)?;
-        Ok(survey)
+        self.add(&file.path, 0, severity, what).map(|()| Some(FileSurvey::default()))
+    }
+
+    /// Judges a break at the end of the log.
+    pub fn finish(&mut self) -> Result<(), StorageError> {
+        let Some((path, Break { position, what, is_torn })) = self.open.take() else { return Ok(()) };
+        if !is_torn {
+            return self.add(&path, position, Severity::Corruption, what);
+        }
+        // The first four words are Apache's.
+        tracing::warn!("Last transaction was partial. Ignoring it, at byte {position} of {}", path.display());
+        let what = format!("{what}: it was being written when the server stopped, and is ignored by a start");
+        self.add(&path, position, Severity::Note, what)
+    }
+
+    /// Adds a finding. Errors: see [`Purpose`].
+    pub fn add(&mut self, path: &Path, offset: u64, severity: Severity, what: String) -> Result<(), StorageError> {
+        self.is_corrupt |= severity == Severity::Corruption;
+        if self.is_corrupt && self.purpose != Purpose::Verify {
+            let remedy = "Check the log with ringkeeper-log verify, and restore a backup or repair a copy";
+            return Err(StorageError::corrupt(path, offset, what, remedy));
+        } else if self.findings.len() < FINDINGS_MAX {
+            self.findings.push(Finding { path: path.to_owned(), offset, severity, what });
+        } else {
+            self.findings_left_out += 1;
+        }
+        Ok(())
     }
 
     fn records(
         &mut self,
         file: &LogFile,
         reader: &mut LogReader,
-        survey: &mut FileSurvey,
-        progress: &mut impl FnMut(u64),
-    ) -> Result<(), StorageError> {
-        let (mut older, mut is_first, mut durable_beyond) = (0u64, true, 0);
-        let mut begins = file.kind == FileKind::ApacheLog;
-        let mut breaks: Vec<SegmentBreak> = Vec::new();
-        loop {
-            let item = reader.read()?;
-            if std::mem::take(&mut is_first) {
-                self.check_link(file, reader.previous());
-            }
-            if survey.broken.is_none() {
-                survey.end = reader.end();
-            }
-            match item {
-                Item::Txn(entry) => {
-                    progress(entry.end);
-                    if let Some(last) = breaks.last_mut() {
-                        last.before.get_or_insert(entry.zxid);
-                        durable_beyond = durable_beyond.max(entry.durable.unwrap_or_default());
-                    }
-                    let leap = match file.kind {
-                        FileKind::ApacheLog if begins => GapKind::InSnapshot,
-                        FileKind::NativeLog if survey.broken.is_some() => GapKind::Told,
-                        _ => GapKind::Lost,
-                    };
-                    let is_later = self.entry(file, &entry, leap);
-                    begins &= !is_later;
-                    older += u64::from(!is_later && self.start.is_none_or(|start| entry.zxid > start));
-                    survey.count(&entry);
-                }
-                Item::Break(at) => {
-                    survey.end = survey.end.min(at.position);
-                    survey.broken.get_or_insert_with(|| at.clone());
-                    if let LogReader::Native(native) = reader {
-                        // The search for later records does not change the end.
-                        breaks.push(SegmentBreak { at, link: native.previous().and(Some(native.end())), before: None });
-                    } else {
-                        self.open.get_or_insert((file.path.clone(), at));
-                    }
-                }
-                Item::End => break,
-            }
+        visit: &mut Visitor<'_>,
+    ) -> Result<Option<FileSurvey>, StorageError> {
+        let (mut item, mut older, mut is_broken) = (reader.read()?, 0, false);
+        let mut found = FileSurvey { end: reader.end(), ..FileSurvey::default() };
+        if let Some(link) = reader.previous() {
+            self.check_link(file, link)?;
         }
-        progress(survey.bytes);
+        loop {
+            match (item, &mut *reader) {
+                (Item::Txn(entry), _) => {
+                    found.count(&entry, is_broken);
+                    match self.check_place(file, &entry)?.then(|| entry.logged()) {
+                        Some(Ok(logged)) if visit(&entry, &logged)?.is_break() => return Ok(None),
+                        Some(Ok(_)) => {}
+                        Some(Err(what)) => self.add(&file.path, entry.position, Severity::Corruption, what)?,
+                        None => older += u64::from(Some(entry.zxid) > self.start),
+                    }
+                }
+                (Item::Break(at), LogReader::Native(native)) => {
+                    if self.segment_break(file, native, at, &mut found)?.is_break() {
+                        break;
+                    }
+                }
+                (Item::Break(at), LogReader::Apache(_)) => {
+                    is_broken = true;
+                    self.open.get_or_insert((file.path.clone(), at));
+                }
+                (Item::End, LogReader::Native(native)) => break self.end_segment(file, native),
+                (Item::End, LogReader::Apache(_)) => break,
+            }
+            item = reader.read()?;
+        }
         if older > 0 {
             let what = format!("{older} records are older than an earlier one, and are ignored by a start");
-            self.add(&file.path, 0, Severity::Note, what);
+            self.add(&file.path, 0, Severity::Note, what)?;
         }
-        // A start passes over damage if it knows the transaction behind it.
-        let is_passed = |found: &SegmentBreak| {
-            let is_known = found.before.is_some_and(|before| self.start >= Some(before));
-            durable_beyond > found.at.position && found.link.is_some() && is_known
-        };
-        let passed = breaks.iter().take_while(|found| is_passed(found)).count();
-        let end = breaks.split_off(passed).into_iter().next();
-        for SegmentBreak { at, .. } in breaks {
-            let what = format!("{}; harmless: the snapshot has the transactions that are corrupt", at.what);
-            self.add(&file.path, at.position, Severity::Note, what);
-        }
-        if passed > 0 {
-            survey.broken = end.as_ref().map(|end| end.at.clone());
-            survey.end = end.as_ref().map_or(reader.end(), |end| end.at.position);
-        }
-        if let Some(SegmentBreak { at, .. }) = &end {
-            survey.is_corrupt = durable_beyond > at.position;
-            self.native_break(file, survey, at);
-        }
-        if let LogReader::Native(native) = reader
-            && native.previous().is_some()
-        {
-            // The part that was not durable is cut off, and the next segment continues from there.
-            let cut = end.and_then(|end| end.link).filter(|_| !survey.is_corrupt);
-            self.link = Some((file.path.clone(), cut.unwrap_or(native.end())));
-        }
-        Ok(())
-    }
-
-    /// Ends the check. Returns the findings.
-    pub fn finish(mut self) -> SurveyEnd {
-        if let Some((path, broken)) = self.open.take() {
-            let (severity, why) = match broken.is_torn {
-                true => (Severity::Note, ": it was being written when the server stopped, and is ignored by a start"),
-                false => (Severity::Corruption, ""),
-            };
-            self.add(&path, broken.position, severity, format!("{}{why}", broken.what));
-        }
-        self.result
+        Ok(Some(found))
     }
 
     /// Checks the place of a transaction. Returns whether it is later than all before it.
-    fn entry(&mut self, file: &LogFile, entry: &Entry, leap: GapKind) -> bool {
-        let zxid = entry.zxid;
-        if let Err(error) = LoggedTxn::decode(&entry.payload) {
-            let what = format!("the record of {zxid} is complete, but not a transaction: {error}");
-            self.add(&file.path, entry.position, Severity::Corruption, what);
-        }
+    fn check_place(&mut self, file: &LogFile, entry: &Entry) -> Result<bool, StorageError> {
+        let (zxid, before) = (entry.zxid, Zxid(entry.zxid.0.saturating_sub(1)));
         // A break before the first transaction may hide another one.
-        let Some(last) = self.result.last.or(self.open.as_ref().map(|_| file.after)) else {
-            self.result.last = Some(zxid);
-            return true;
-        };
+        let last = self.last.unwrap_or(if self.open.is_some() { file.after } else { before });
+        self.last = Some(zxid.max(last));
         // A start reads Apache's files on their own, and ends with them if more than the last record is incomplete.
-        let explains = |broken: &Break| file.kind == FileKind::ApacheLog || broken.is_torn;
+        let explains = |broken: &Break| file.sequence.is_none() || broken.is_torn;
         if zxid <= last {
             // Transactions lost before this one would be older still, and are not needed.
             self.open.take_if(|(_, broken)| explains(broken));
-            return false;
+            return Ok(false);
         }
-        self.result.last = Some(zxid);
+        // Apache's standalone server continues counting after the end of an epoch.
+        let follows = last == before || zxid.follows(last);
         if let Some((path, broken)) = self.open.take() {
-            let (severity, then) = match (zxid == last.next(), explains(&broken)) {
-                (false, _) => LOST,
+            let is_next = last == before || follows && broken.is_torn && self.purpose == Purpose::Convert;
+            let (severity, then) = match (is_next || zxid == last.next(), explains(&broken)) {
+                (false, _) => (Severity::Corruption, "transactions are lost here"),
                 (true, false) => (Severity::Corruption, "no start gets past this place"),
                 (true, true) => (Severity::Note, "a server crashed here, and the next transaction follows"),
             };
             let what = format!("{}; {last} comes before it and {zxid} after it: {then}", broken.what);
-            self.add(&path, broken.position, severity, what);
-            if severity == Severity::Corruption {
-                return true;
-            }
+            self.add(&path, broken.position, severity, what)?;
+        } else if !follows && file.sequence.is_none() && file.after == before {
+            self.begins_later(file, before, last)?;
+        } else if !follows {
+            let what = format!("{zxid} follows {last} here, so the transactions between them are missing");
+            self.add(&file.path, entry.position, Severity::Corruption, what)?;
         }
-        match leap {
-            _ if zxid.follows(last) => {}
-            GapKind::Told => {}
-            GapKind::InSnapshot => self.begins_later(file, Zxid(zxid.0 - 1), last),
-            GapKind::Lost => {
-                let what = format!("{zxid} follows {last} here, so the transactions between them are missing");
-                self.add(&file.path, entry.position, Severity::Corruption, what);
-            }
-        }
-        true
+        Ok(true)
     }
 
-    fn check_link(&mut self, file: &LogFile, link: Option<SegmentLink>) {
-        let Some(link) = link else { return };
-        match &self.link {
-            Some((path, end)) if *end != link => {
-                let what = format!(
-                    "{} continues from byte {} with {}, but this file ends at byte {} with {}",
-                    file.path.file_name().unwrap_or_default().display(),
-                    link.end,
-                    link.zxid,
-                    end.end,
-                    end.zxid
-                );
-                let (path, offset) = (path.clone(), end.end);
-                self.add(&path, offset, Severity::Corruption, what);
+    fn check_link(&mut self, file: &LogFile, link: SegmentLink) -> Result<(), StorageError> {
+        match (self.link.take(), self.last) {
+            (Some((path, end)), _) if end != link && Some(link.zxid) > self.start => {
+                let name = file.path.file_name().unwrap_or_default().display();
+                let [link_at, end_at] = [link, end].map(|it| format!("byte {} with {}", it.end, it.zxid));
+                let what = format!("{name} continues from {link_at}, but this file ends at {end_at}");
+                self.add(&path, end.end, Severity::Corruption, what)
             }
-            // Apache's log remains until it is purged, while segments that snapshots cover are recycled.
-            None => {
-                if let Some(last) = self.result.last.filter(|last| link.zxid > *last) {
-                    match self.open.take_if(|_| self.start.is_some()) {
-                        Some((path, broken)) => {
-                            let (severity, then) = LOST;
-                            let what = format!("{}; {last} comes before it: {then}", broken.what);
-                            self.add(&path, broken.position, severity, what);
-                        }
-                        None => self.begins_later(file, link.zxid, last),
-                    }
-                    self.result.last = Some(link.zxid);
-                }
+            // Apache's log remains until it is purged, while segments that snapshots cover are recycled. If it ends
+            // with a break, the next transaction shows the loss.
+            (None, Some(last)) if link.zxid > last && (self.open.is_none() || !self.needs_all()) => {
+                self.last = Some(link.zxid);
+                self.begins_later(file, link.zxid, last)
             }
-            Some(_) => {}
+            _ => Ok(()),
         }
     }
 
-    /// A snapshot may have all transactions between two files.
-    fn begins_later(&mut self, file: &LogFile, after: Zxid, last: Zxid) {
-        self.result.needs_snapshot = Some(after);
-        let (severity, before) = match self.start {
-            None => (Severity::Note, "Apache's log before it ends"),
-            Some(_) => (Severity::Corruption, "the part of the log before it ends"),
+    /// Otherwise a snapshot may have the transactions between two files.
+    fn needs_all(&self) -> bool {
+        self.start.is_some() && self.purpose != Purpose::Convert
+    }
+
+    fn begins_later(&mut self, file: &LogFile, after: Zxid, last: Zxid) -> Result<(), StorageError> {
+        if self.purpose == Purpose::Start {
+            let name = file.path.file_name().unwrap_or_default().display();
+            return Err(apache_log::missing(&file.path, last, after, &format!("{name} begins with {}", after.next())));
+        }
+        self.needs_snapshot = Some(after);
+        let (severity, before) = match self.needs_all() {
+            false => (Severity::Note, "Apache's log before it ends"),
+            true => (Severity::Corruption, "the part of the log before it ends"),
         };
         let what =
             format!("it begins after {after}, and {before} with {last}: a start needs a snapshot of {after} or later");
-        self.add(&file.path, 0, severity, what);
+        self.add(&file.path, 0, severity, what)
     }
 
-    fn native_break(&mut self, file: &LogFile, survey: &FileSurvey, broken: &Break) {
-        let beyond = match &survey.beyond {
-            None => String::new(),
-            Some(beyond) => format!(
-                "; {} complete records follow, from byte {}: {} to {}",
-                beyond.transactions, beyond.position, beyond.first, beyond.last
-            ),
-        };
-        let (severity, why) = match survey.is_corrupt {
-            true => (Severity::Corruption, "this place was durable, so acknowledged transactions are corrupt"),
-            false => {
-                (Severity::Note, "it was being written when the server stopped, was not acknowledged, and is ignored")
+    /// A start passes over corruption if it knows the transaction after it. Any other break ends the segment.
+    fn segment_break(
+        &mut self,
+        file: &LogFile,
+        reader: &mut NativeReader,
+        Break { position, mut what, is_torn }: Break,
+        found: &mut FileSurvey,
+    ) -> Result<ControlFlow<()>, StorageError> {
+        // A torn write is cut off, and the next segment continues from here.
+        self.end_segment(file, reader);
+        let may_pass = !is_torn && reader.previous().is_some() || self.purpose == Purpose::Convert;
+        loop {
+            match reader.read()? {
+                Item::Txn(entry) if may_pass && Some(entry.zxid) <= self.start => {
+                    what += "; harmless: the snapshot has the transactions that are corrupt";
+                    return self.add(&file.path, position, Severity::Note, what).map(Continue);
+                }
+                Item::Txn(entry) => found.count(&entry, true),
+                Item::Break(_) => {}
+                Item::End => break,
             }
+        }
+        if let Some(RecordsAfterBreak { position, transactions, first, last }) = &found.beyond {
+            what += &format!("; {transactions} complete records follow, from byte {position}: {first} to {last}");
+        }
+        let (severity, why) = if is_torn {
+            (Severity::Note, "it was being written when the server stopped, was not acknowledged, and is ignored")
+        } else {
+            self.end_segment(file, reader);
+            self.last = self.last.max(Some(reader.end().zxid));
+            (Severity::Corruption, "this place was durable, so acknowledged transactions are corrupt")
         };
-        let what = format!("{}{beyond}; {why}", broken.what);
-        self.add(&file.path, broken.position, severity, what);
+        self.add(&file.path, position, severity, format!("{what}; {why}")).map(ControlFlow::Break)
     }
 
-    fn add(&mut self, path: &Path, offset: u64, severity: Severity, what: String) {
-        self.result.is_corrupt |= severity == Severity::Corruption;
-        if self.result.findings.len() < FINDINGS_MAX {
-            self.result.findings.push(Finding { path: path.to_owned(), offset, severity, what });
-        } else {
-            self.result.findings_left_out += 1;
+    /// Notes where the next segment must continue, unless this one is unused.
+    fn end_segment(&mut self, file: &LogFile, reader: &NativeReader) {
+        if reader.previous().is_some() {
+            self.link = Some((file.path.clone(), reader.end()));
         }
     }
-}
-
-/// Result of a [`Survey`].
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct SurveyEnd {
-    pub findings: Vec<Finding>,
-    /// Number of further findings.
-    pub findings_left_out: u64,
-    /// Whether any finding is damage.
-    pub is_corrupt: bool,
-    pub last: Option<Zxid>,
-    /// Set if transactions before a file are missing, so that a start needs a snapshot of this transaction or a later
-    /// one.
-    pub needs_snapshot: Option<Zxid>,
 }
 
 impl FileSurvey {
-    fn count(&mut self, entry: &Entry) {
-        if self.broken.is_none() {
+    fn count(&mut self, &Entry { position, end, zxid, .. }: &Entry, follows_break: bool) {
+        if follows_break {
+            let none = RecordsAfterBreak { position, transactions: 0, first: zxid, last: zxid };
+            let beyond = self.beyond.get_or_insert(none);
+            beyond.transactions += 1;
+            beyond.last = zxid;
+        } else {
             self.transactions += 1;
-            self.first.get_or_insert(entry.zxid);
-            self.last = Some(entry.zxid);
-            return;
+            self.first.get_or_insert(zxid);
+            (self.last, self.end) = (Some(zxid), end);
         }
-        let position = entry.position;
-        let none = RecordsAfterBreak { position, transactions: 0, first: entry.zxid, last: entry.zxid };
-        let beyond = self.beyond.get_or_insert(none);
-        beyond.transactions += 1;
-        beyond.last = entry.zxid;
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,6 +1,7 @@
 //! Corruption of every kind, at every offset.
 
 use std::fs;
+use std::ops::ControlFlow::Continue;
 
 use ringkeeper_core::proto::txn::{LoggedTxn, Txn, TxnHeader};
 use ringkeeper_core::types::{SessionId, WallMs};
@@ -9,7 +10,8 @@ use ringkeeper_testkit::TempDir;
 use super::log::kind_of;
 use super::window::WINDOW_BYTES;
 use super::*;
-use crate::apache::convert::{self, ApacheLogsWriter, NativeLogWriter, Step};
+use crate::apache::convert::{ApacheLogsWriter, NativeLogWriter};
+use crate::error::StorageError;
 use crate::log::apache_log::FILE_HEADER_BYTES;
 use crate::testing::{self, continue_log};
 
@@ -50,13 +52,15 @@ fn apache() -> (Vec<u8>, Vec<u64>) {
 }
 
 /// The result of checking a file with these bytes. The check must neither hang nor panic.
-fn look(dir: &TempDir, bytes: &[u8]) -> Option<(FileSurvey, SurveyEnd)> {
+fn look(dir: &TempDir, bytes: &[u8]) -> Option<(FileSurvey, Survey)> {
     let path = dir.path().join("file");
     fs::write(&path, bytes).unwrap();
     let file = find_logs(&path).ok()?.remove(0);
-    let mut survey = Survey::new();
-    let found = survey.file(&file, |_| {}).unwrap();
-    Some((found, survey.finish()))
+    Some((content_of(&file), Survey::of(&[file], None).unwrap()))
+}
+
+fn content_of(file: &LogFile) -> FileSurvey {
+    Survey::default().file(file, &mut |_, _| Ok(Continue(()))).unwrap().unwrap()
 }
 
 #[test]
@@ -156,10 +160,8 @@ fn noise_and_holes_are_read_to_the_end() {
         file.set_len(10 << 30).unwrap();
         std::os::unix::fs::FileExt::write_all_at(&file, &bytes[4000.min(bytes.len() - 200)..], 9 << 30).unwrap();
         let found = find_logs(&path).unwrap().remove(0);
-        let mut survey = Survey::new();
-        let found = survey.file(&found, |_| {}).unwrap();
         let is_apache = found.kind == FileKind::ApacheLog;
-        assert_eq!(found.beyond.is_some(), is_apache, "a native record contains its position");
+        assert_eq!(content_of(&found).beyond.is_some(), is_apache, "a native record contains its position");
     }
 }
 
@@ -199,10 +201,9 @@ fn a_missing_file_in_the_middle_is_corruption() {
     let written = writer.finish().unwrap();
     assert!(written.len() > 3);
     let check = || {
-        let mut survey = Survey::new();
         let files = find_logs(dir.path()).unwrap();
-        let found: u64 = files.iter().map(|file| survey.file(file, |_| {}).unwrap().transactions).sum();
-        (found, survey.finish().is_corrupt)
+        let found: u64 = files.iter().map(|file| content_of(file).transactions).sum();
+        (found, Survey::of(&files, None).unwrap().is_corrupt)
     };
     assert_eq!(check(), (500, false));
     fs::remove_file(&written[1].path).unwrap();
@@ -220,31 +221,28 @@ fn a_gap_between_apaches_log_and_the_first_segment_is_not_corruption() {
     (101..=105).for_each(|zxid| native.append(Zxid(zxid), &payload(zxid)).unwrap());
     native.finish().unwrap();
     let files = find_logs(dir.path()).unwrap();
-    let mut survey = Survey::new();
-    files.iter().for_each(|file| drop(survey.file(file, |_| {}).unwrap()));
-    let end = survey.finish();
+    let end = Survey::of(&files, None).unwrap();
     assert!(!end.is_corrupt && end.last == Some(Zxid(105)), "{:?}", end.findings);
     assert!(end.findings[0].what.ends_with("a start needs a snapshot of 0x64 or later"), "{:?}", end.findings);
-    assert_eq!(zxids_for_conversion(&files), (1..=5).chain(101..=105).collect::<Vec<_>>());
+    assert_eq!(zxids_for_conversion(&files).unwrap(), (1..=5).chain(101..=105).collect::<Vec<_>>());
     // A gap inside a log of either kind is damage.
     fs::remove_file(dir.path().join("log.1")).unwrap();
     let mut apache = ApacheLogsWriter::new(dir.path());
     [1, 2, 4].iter().for_each(|zxid| apache.append(Zxid(*zxid), &payload(*zxid)).unwrap());
     apache.finish().unwrap();
-    let found = convert::each(&files, Zxid::ZERO, |_, _| Ok(()));
+    let found = zxids_for_conversion(&files);
     assert!(found.unwrap_err().to_string().contains("0x4 follows 0x2 here"));
 }
 
-fn zxids_for_conversion(files: &[LogFile]) -> Vec<i64> {
-    let mut zxids = Vec::new();
-    let took = convert::each(files, Zxid::ZERO, |_, step| {
-        if let Step::Txn(entry) = step {
+fn zxids_for_conversion(files: &[LogFile]) -> Result<Vec<i64>, StorageError> {
+    let (mut survey, mut zxids) = (Survey::new(Purpose::Convert, None), Vec::new());
+    for file in files {
+        survey.file(file, &mut |entry, _| {
             zxids.push(entry.zxid.0);
-        }
-        Ok(())
-    });
-    took.unwrap();
-    zxids
+            Ok(Continue(()))
+        })?;
+    }
+    survey.finish().map(|()| zxids)
 }
 
 /// A conversion or a backup would otherwise leave out Apache's transactions without a message.
@@ -262,8 +260,8 @@ fn logs_of_servers_that_took_turns_are_read_in_the_order_of_their_transactions()
     native(2 * epoch + 1..=2 * epoch + 50);
     let files = find_logs(dir.path()).unwrap();
     let expected = (1..=100).chain(epoch + 1..=epoch + 50).chain(2 * epoch + 1..=2 * epoch + 50);
-    assert!(zxids_for_conversion(&files).into_iter().eq(expected));
-    let (_, end) = Survey::new().files(&files).unwrap();
+    assert!(zxids_for_conversion(&files).unwrap().into_iter().eq(expected));
+    let end = Survey::of(&files, None).unwrap();
     assert_eq!(end.findings, []);
 }
 
@@ -278,9 +276,7 @@ fn a_gap_before_a_converted_log_may_be_in_a_snapshot() {
     };
     let check = || {
         let files = find_logs(dir.path()).unwrap();
-        let mut survey = Survey::new();
-        files.iter().for_each(|file| drop(survey.file(file, |_| {}).unwrap()));
-        (survey.finish(), convert::each(&files, Zxid::ZERO, |_, _| Ok(())))
+        (Survey::of(&files, None).unwrap(), zxids_for_conversion(&files))
     };
     write(1..=5);
     write(101..=105);

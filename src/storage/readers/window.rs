@@ -1,7 +1,7 @@
 //! Reads a file of any size with constant memory.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read as _, Seek as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
@@ -9,10 +9,11 @@ use bytes::Bytes;
 use rustix::fs::SeekFrom;
 
 use crate::error::StorageError;
-use crate::fs::mmap::MappedReader;
 
 /// The size of a window.
 pub(crate) const WINDOW_BYTES: usize = 256 << 10;
+/// A search looks at so many positions at a time.
+const SEARCH_BYTES: usize = 32 << 10;
 
 /// Random access to a file, with one window of it in memory.
 pub struct Window {
@@ -37,11 +38,6 @@ impl Window {
         Ok(Window { path: path.to_owned(), file, bytes: metadata.len(), start: 0, buffer: Vec::new(), data_end: None })
     }
 
-    /// A mapping of the same file, if its file system supports that.
-    pub(crate) fn map(&self) -> Option<MappedReader> {
-        MappedReader::new(&self.file).ok()
-    }
-
     /// The size when the file was opened or last refreshed.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
@@ -52,7 +48,6 @@ impl Window {
         let metadata = self.file.metadata().map_err(StorageError::io("look at", &self.path))?;
         self.bytes = metadata.len();
         self.buffer.clear();
-        self.data_end = None;
         Ok(())
     }
 
@@ -64,7 +59,7 @@ impl Window {
             return Ok(&[]);
         }
         if position < self.start || end > self.start + self.buffer.len() as u64 {
-            self.fill(position)?;
+            self.fill(position).map_err(StorageError::io("read", &self.path))?;
         }
         let from = (position - self.start) as usize;
         let until = ((end - self.start) as usize).min(self.buffer.len());
@@ -106,8 +101,28 @@ impl Window {
         Ok(copy.into())
     }
 
+    /// The first multiple of `align` from `from` on at which `is_header` accepts `len` bytes. No header has only zeros.
+    pub(crate) fn find(
+        &mut self,
+        mut from: u64,
+        (align, len): (usize, usize),
+        is_header: impl Fn(&[u8], u64) -> bool,
+    ) -> Result<Option<u64>, StorageError> {
+        while from < self.bytes {
+            // A header may begin with zeros, which are in a hole.
+            from = from.max(self.next_data(from).saturating_sub(len as u64)).next_multiple_of(align as u64);
+            let bytes = self.at(from, SEARCH_BYTES + len - 1)?;
+            let mut places = bytes.windows(len).step_by(align).zip((from..).step_by(align));
+            if let Some((_, at)) = last_nonzero(bytes).and_then(|_| places.find(|(head, at)| is_header(head, *at))) {
+                return Ok(Some(at));
+            }
+            from += SEARCH_BYTES as u64;
+        }
+        Ok(None)
+    }
+
     /// The first position from `position` on that is not in a hole of the file, if the file system reports holes.
-    pub(crate) fn next_data(&self, position: u64) -> u64 {
+    fn next_data(&self, position: u64) -> u64 {
         match rustix::fs::seek(&self.file, SeekFrom::Data(position)) {
             Ok(data) => data,
             Err(rustix::io::Errno::NXIO) => self.bytes,
@@ -115,14 +130,18 @@ impl Window {
         }
     }
 
-    /// The offset from which only zeros follow.
+    /// The offset from which only zeros followed at the first call.
     pub fn data_end(&mut self) -> Result<u64, StorageError> {
-        if let Some(end) = self.data_end {
-            return Ok(end);
+        let mut end = self.bytes;
+        while self.data_end.is_none() && end > 0 {
+            let start = (end - 1) / WINDOW_BYTES as u64 * WINDOW_BYTES as u64;
+            if self.next_data(start) < end {
+                let last = last_nonzero(self.at(start, (end - start) as usize)?);
+                self.data_end = last.map(|last| start + last as u64 + 1);
+            }
+            end = start;
         }
-        let end = self.find_data_end()?;
-        self.data_end = Some(end);
-        Ok(end)
+        Ok(*self.data_end.get_or_insert(0))
     }
 
     /// Asks the kernel to drop its cached pages of the file, which is written with direct I/O. Only a hint.
@@ -130,38 +149,11 @@ impl Window {
         let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
     }
 
-    fn find_data_end(&mut self) -> Result<u64, StorageError> {
-        let mut end = self.bytes;
-        while end > 0 {
-            let start = (end - 1) / WINDOW_BYTES as u64 * WINDOW_BYTES as u64;
-            if self.next_data(start) < end {
-                let bytes = self.at(start, (end - start) as usize)?;
-                if let Some(last) = last_nonzero(bytes) {
-                    return Ok(start + last as u64 + 1);
-                }
-            }
-            end = start;
-        }
-        Ok(0)
-    }
-
-    fn fill(&mut self, position: u64) -> Result<(), StorageError> {
-        self.buffer.resize(WINDOW_BYTES, 0);
-        self.start = position;
-        let mut filled = 0;
-        while filled < WINDOW_BYTES {
-            match self.file.read_at(&mut self.buffer[filled..], position + filled as u64) {
-                Ok(0) => break,
-                Ok(len) => filled += len,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(source) => {
-                    self.buffer.clear();
-                    return Err(StorageError::Io { operation: "read", path: self.path.clone(), source });
-                }
-            }
-        }
-        self.buffer.truncate(filled);
-        Ok(())
+    fn fill(&mut self, position: u64) -> io::Result<()> {
+        self.buffer.clear();
+        self.buffer.reserve(WINDOW_BYTES);
+        self.start = self.file.seek(io::SeekFrom::Start(position))?;
+        (&self.file).take(WINDOW_BYTES as u64).read_to_end(&mut self.buffer).map(drop)
     }
 }
 

@@ -75,7 +75,7 @@ impl Part {
             file.zxid >= from || apache.as_ref().is_some_and(|(begin, last)| (*begin..=last.zxid).contains(&file.zxid))
         };
         let first = self.logs.first().filter(|file| file.after.counter() == 0 && file.after.epoch() <= 1);
-        let first = first.and_then(|file| file.entries().next()?.ok());
+        let first = first.and_then(LogFile::first);
         let origin = first.filter(|first| snapshots.iter().all(|file| file.zxid >= first.zxid));
         origin.map(|_| None).into_iter().chain(snapshots.iter().rev().filter(is_continued).map(Some))
     }
@@ -92,7 +92,7 @@ impl Part {
             first = first.max(last_change(&replay.data_tree));
             replay.continuity = Continuity::Fuzzy(file.zxid);
         }
-        load::check_against_log(&mut replay, &self.logs)?;
+        load::check_against_log(&mut replay, &self.logs);
         Ok(Base { replay, first })
     }
 
@@ -108,9 +108,9 @@ impl Part {
             }
             observer(replay, logged, payload).map(|()| last = zxid)
         };
-        let mut replay = Replay::new(from.data_tree, None, Some(until));
+        let mut replay = Replay::on(from.data_tree);
         (replay.continuity, replay.skimmed) = (from.continuity, from.skimmed);
-        (replay.ignores_digests, replay.is_locked) = (true, false);
+        (replay.until, replay.ignores_digests, replay.is_locked) = (Some(until), true, false);
         replay.observer = Some(&mut checked);
         let error = match self.logs.first().filter(|first| first.sequence.is_some() && first.after > replay.last()) {
             _ if replay.last() >= until => None,

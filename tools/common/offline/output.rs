@@ -7,7 +7,7 @@ use ringkeeper_core::proto::client::AclList;
 pub use ringkeeper_storage::offline::subtree::acl_entries;
 use serde_json::Value;
 
-use crate::terminal::{one_line, printable};
+use crate::terminal::{is_control, one_line, printable};
 
 /// Standard output, or a file. When the reader of the output has closed it, as with `| head`, the rest is dropped
 /// without an error, so that the exit code tells what the tool has found.
@@ -85,6 +85,14 @@ pub fn acl_line(acl: &AclList) -> String {
     one_line(&acl_entries(acl).join(",")).into_owned()
 }
 
+/// A path on one line, whatever it contains.
+pub fn shown(path: &str) -> String {
+    match path.contains(|c: char| is_control(c) || c == ' ' || c == '"') {
+        true => quoted(path.as_bytes(), usize::MAX),
+        false => path.to_owned(),
+    }
+}
+
 /// The data in quotes, at most `bytes_max` bytes. Characters that cannot be printed become `\xNN`.
 pub fn quoted(data: &[u8], bytes_max: usize) -> String {
     let shown = &data[..data.len().min(bytes_max)];
@@ -95,7 +103,7 @@ pub fn quoted(data: &[u8], bytes_max: usize) -> String {
                 '"' | '\\' => text.extend(['\\', c]),
                 '\n' => text.push_str("\\n"),
                 '\t' => text.push_str("\\t"),
-                c if crate::terminal::is_control(c) => text.extend(c.escape_unicode()),
+                c if is_control(c) => text.extend(c.escape_unicode()),
                 c => text.push(c),
             }
         }

@@ -14,7 +14,7 @@ use ringkeeper_core::types::{SessionId, Zxid};
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::log::segments;
 use ringkeeper_storage::offline::subtree::FILLER;
-use ringkeeper_storage::readers::{NativeReader, Piece, SnapshotReader};
+use ringkeeper_storage::readers::{NativeReader, SnapshotReader};
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 use serde_json::json;
 
@@ -161,7 +161,7 @@ fn deleted_since(
         let mut reader = SnapshotReader::open(&snapshot.path)?;
         loop {
             match reader.read()? {
-                Piece::Znode(znode) if subtree.has(&znode.path) => {
+                Some(znode) if subtree.has(&znode.path) => {
                     // Whether or not the server had extended types.
                     let kind = match znode.meta.owner.kind(ExtendedTypes::On) {
                         OwnerKind::None => CreateKind::Plain { ephemeral: false },
@@ -174,8 +174,8 @@ fn deleted_since(
                     let (acl, counter) = (znode.acl.unwrap_or_else(nobody), znode.meta.cversion);
                     subtree.put(&znode.path, SavedZnode { data: znode.data, acl, kind, counter });
                 }
-                Piece::Session(..) | Piece::Znode(_) => {}
-                _ => break,
+                Some(_) => {}
+                None => break,
             }
             look(&subtree)?;
         }

@@ -1,13 +1,12 @@
 //! `purge`: Apache's PurgeTxnLog, with its arguments, texts and exit codes, for its files and for this server's.
 
+use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
 
-use jiff::Timestamp;
-use jiff::tz::TimeZone;
+use ringkeeper_common::time::format_local;
 use ringkeeper_storage::directory::DataDirs;
-use ringkeeper_storage::error::StorageError;
+use ringkeeper_storage::fs::files::modified_ms;
 use ringkeeper_storage::history::purge::{self, Purgeable, Purger};
 
 use super::{Console, EXIT_FAILURE, EXIT_OK};
@@ -41,11 +40,7 @@ pub(super) fn purge(arguments: &Arguments, console: &mut Console<'_>) -> io::Res
     let dirs = DataDirs { snapshots: data_dir.join("version-2"), log: log_dir.join("version-2") };
     match purge_once(&dirs, keep, console) {
         Ok(()) => Ok(EXIT_OK),
-        Err(Failure::Console(error)) => Err(error),
-        Err(Failure::Storage(error)) => {
-            writeln!(console.err, "{error}")?;
-            Ok(EXIT_FAILURE)
-        }
+        Err(error) => writeln!(console.err, "{error}").map(|()| EXIT_FAILURE),
     }
 }
 
@@ -77,24 +72,7 @@ fn write_usage(console: &mut Console<'_>) -> io::Result<()> {
     )
 }
 
-enum Failure {
-    Console(io::Error),
-    Storage(StorageError),
-}
-
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Failure {
-        Failure::Console(error)
-    }
-}
-
-impl From<StorageError> for Failure {
-    fn from(error: StorageError) -> Failure {
-        Failure::Storage(error)
-    }
-}
-
-fn purge_once(dirs: &DataDirs, keep: usize, console: &mut Console<'_>) -> Result<(), Failure> {
+fn purge_once(dirs: &DataDirs, keep: usize, console: &mut Console<'_>) -> Result<(), Box<dyn Error>> {
     if !dirs.snapshots.is_dir() || !dirs.log.is_dir() {
         // Apache creates the directories, and finds nothing in them.
         return Ok(writeln!(console.err, "There is no version-2 below the directory: nothing to purge")?);
@@ -112,8 +90,5 @@ fn purge_once(dirs: &DataDirs, keep: usize, console: &mut Console<'_>) -> Result
 
 /// The time of the last change of a file, as Java writes it.
 fn modified(path: &Path) -> String {
-    let since = path.metadata().and_then(|metadata| metadata.modified()).ok();
-    let ms = since.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map_or(0, |since| since.as_millis() as i64);
-    let time = Timestamp::from_millisecond(ms).unwrap_or_default();
-    time.to_zoned(TimeZone::system()).strftime("%b %-d, %Y, %-I:%M:%S %p").to_string()
+    format_local(modified_ms(path).unwrap_or(0), "%b %-d, %Y, %-I:%M:%S %p")
 }

@@ -8,7 +8,7 @@ use super::{Note, Reason, is_restored, list};
 use crate::directory::DataDirs;
 use crate::error::StorageError;
 use crate::meta::identity;
-use crate::readers::{Piece, SnapshotReader};
+use crate::readers::SnapshotReader;
 use crate::snapshot::{self, SnapshotFile};
 
 /// Only so many znodes are searched for evidence, so that a large tree does not delay the catch-up.
@@ -94,14 +94,14 @@ fn is_related(file: &SnapshotFile, tree: &Tree) -> bool {
     let (Ok(mut reader), mut znodes) = (SnapshotReader::open(&file.path), 0) else { return false };
     while znodes < ZNODES_MAX {
         match reader.read() {
-            Ok(Piece::Znode(old)) if old.meta.czxid > Zxid::ZERO && old.path != CONFIG => {
+            Ok(Some(old)) if old.meta.czxid > Zxid::ZERO && old.path != CONFIG => {
                 let created = tree.get(&old.path).map(|znode| znode.meta()).map(|meta| (meta.czxid, meta.ctime));
                 if created == Some((old.meta.czxid, old.meta.ctime)) {
                     return true;
                 }
                 znodes += 1;
             }
-            Ok(Piece::End) => return znodes == 0,
+            Ok(None) => return znodes == 0,
             Ok(_) => {}
             Err(_) => break,
         }

@@ -3,10 +3,9 @@
 use std::cmp::Reverse;
 use std::path::Path;
 
-use jiff::Timestamp;
-use jiff::tz::TimeZone;
 use ringkeeper_common::counted::counted;
 use ringkeeper_common::terminal::{one_line, shell_word};
+use ringkeeper_common::time::format_local;
 use ringkeeper_core::proto::standing::Trust;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::directory::INITIALIZE;
@@ -242,5 +241,5 @@ fn word(path: &Path) -> String {
 }
 
 fn time(ms: i64) -> String {
-    Timestamp::from_millisecond(ms).unwrap_or_default().to_zoned(TimeZone::system()).strftime("%F %T %Z").to_string()
+    format_local(ms, "%F %T %Z")
 }

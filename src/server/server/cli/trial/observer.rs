@@ -13,10 +13,11 @@ use ringkeeper_common::size::human_bytes;
 use ringkeeper_core::cnxn::Summary;
 use ringkeeper_core::tree::Tree;
 use ringkeeper_storage::history::purge::{self, Purger};
+use ringkeeper_storage::readers::Tail;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGTSTP};
 use tracing_subscriber::filter::LevelFilter;
 
-use super::traffic::{Tail, Traffic};
+use super::traffic::Traffic;
 use crate::config::Config;
 use crate::control::queries::OrderingReport;
 use crate::monitoring::Monitor;
@@ -87,7 +88,10 @@ pub(super) fn observe(
         }
         thread::sleep(POLL_INTERVAL);
         // The observer may be replacing its files. The next read tries again.
-        let _ = tail.read(&mut seen.traffic);
+        let _ = tail.search();
+        while let Ok(Some((_, entry))) = tail.read() {
+            entry.logged().iter().for_each(|logged| seen.traffic.add(logged));
+        }
         seen.stopped = observer.measure(&mut seen).err();
         if told.elapsed() >= PROGRESS_INTERVAL {
             told = Instant::now();

@@ -1,12 +1,9 @@
 //! The transactions that the observer has applied, read from its own log.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 
 use ringkeeper_core::proto::txn::{CreateKind, LoggedTxn, Txn};
-use ringkeeper_core::types::{SessionId, Zxid};
-use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::readers::{LogReader, find_logs};
+use ringkeeper_core::types::SessionId;
 
 use super::super::data_needs::DataNeeds;
 
@@ -15,53 +12,6 @@ use super::super::data_needs::DataNeeds;
 const SESSIONS_MAX: usize = 50;
 /// The largest `--size` of `ringkeeper-latency`.
 const LATENCY_SIZE_MAX: u64 = 1_040_000;
-
-/// Follows a log that a server writes.
-pub(super) struct Tail {
-    dir: PathBuf,
-    /// Transactions up to this one are skipped.
-    last: Zxid,
-    reader: Option<LogReader>,
-}
-
-impl Tail {
-    pub(super) fn new(dir: PathBuf, after: Zxid) -> Tail {
-        Tail { dir, last: after, reader: None }
-    }
-
-    /// Counts the new transactions. After an error, such as a removed file, the next call searches for them again.
-    pub(super) fn read(&mut self, traffic: &mut Traffic) -> Result<(), StorageError> {
-        // Listed first, so that the current file is complete if the list has a later one.
-        let files = find_logs(&self.dir)?;
-        let has_position = self.reader.is_some();
-        if let Some(mut reader) = self.reader.take() {
-            self.drain(&mut reader, traffic)?;
-            self.reader = Some(reader);
-        }
-        for file in files {
-            if (!has_position || file.after >= self.last)
-                && let Some(mut reader) = LogReader::open(&file)?
-                && self.drain(&mut reader, traffic)?
-            {
-                self.reader = Some(reader);
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads to the end of a file. Returns whether it ends with the last transaction.
-    fn drain(&mut self, reader: &mut LogReader, traffic: &mut Traffic) -> Result<bool, StorageError> {
-        let mut has_last = false;
-        while let Some(entry) = reader.next_written()? {
-            has_last = entry.zxid >= self.last;
-            if entry.zxid > self.last {
-                self.last = entry.zxid;
-                LoggedTxn::decode(&entry.payload).iter().for_each(|logged| traffic.add(logged));
-            }
-        }
-        Ok(has_last)
-    }
-}
 
 /// Counts of transactions.
 #[derive(Default)]
@@ -89,7 +39,7 @@ struct Operation {
 }
 
 impl Traffic {
-    fn add(&mut self, LoggedTxn { header, txn, digest }: &LoggedTxn<'_>) {
+    pub(super) fn add(&mut self, LoggedTxn { header, txn, digest }: &LoggedTxn<'_>) {
         self.transactions += 1;
         self.with_digest += u64::from(digest.is_some());
         let second = header.time.0.div_euclid(1000);
@@ -143,7 +93,7 @@ impl Traffic {
 #[cfg(test)]
 mod tests {
     use ringkeeper_core::proto::txn::TxnHeader;
-    use ringkeeper_core::types::WallMs;
+    use ringkeeper_core::types::{WallMs, Zxid};
 
     use super::*;
 
