@@ -15,6 +15,9 @@ use jiff::Timestamp;
 use ringkeeper_core::jute::Write as _;
 use ringkeeper_core::proto::client::AclList;
 use ringkeeper_core::proto::op::OpCode;
+use ringkeeper_storage::apache::convert::ApacheLogsWriter;
+use ringkeeper_storage::log::segments;
+use ringkeeper_storage::readers::{LogFile, find_logs};
 use ringkeeper_testkit::*;
 
 use super::transfer::{ADMIN, admin_of};
@@ -60,6 +63,48 @@ fn a_backup_without_any_log_is_not_called_checked() {
     fs::copy(&newest, std::path::Path::new(&source).join(newest.file_name().unwrap())).unwrap();
     let said = tool(&["backup", "-o", &backup, &source], 1);
     assert!(said.contains("Name the dataLogDir with --log") && !said.contains(": checked"), "{said}");
+}
+
+/// Apache only warns about such data.
+#[test]
+fn data_with_a_lasting_digest_mismatch_is_backed_up_and_restored_with_a_warning() {
+    let (dir, source, golden) = (Dir::new(), Dir::new(), crate::tools::golden("apache-3.9"));
+    let (backup, data_dir) = (&path_in(&dir, "backup"), &path_in(&source, ""));
+    fs::copy(golden.join("snapshot.0"), source.path().join("snapshot.0")).unwrap();
+    let entries: Vec<_> = find_logs(&golden).unwrap().iter().flat_map(LogFile::all_entries).collect();
+    // The first part ends with failed writes, which have no digest.
+    for part in [&entries[..0x37], &entries[0x37..]] {
+        let mut writer = ApacheLogsWriter::new(source.path());
+        for entry in part {
+            let mut payload = entry.payload.to_vec();
+            *payload.last_mut().unwrap() ^= u8::from(entry.zxid.0 > 9 && entry.logged().unwrap().digest.is_some());
+            writer.append(entry.zxid, &payload).unwrap();
+        }
+        let last = writer.finish().unwrap()[0].last.to_string();
+        for from in [data_dir, backup] {
+            assert!(tool(&["backup", "-o", backup, data_dir], 1).contains("differs from the digests"));
+            let new = Dir::new();
+            assert!(tool(&["restore", "-o", &path_in(&new, ""), from], 1).contains("differs from the digests"));
+            let [found, expected] = [new.path(), &golden].map(|it| tool(&["at", &last, it.to_str().unwrap()], 0));
+            assert_eq!(found, expected);
+            assert!(tool(&["restore", "--server", "127.0.0.1:1", from], 2).contains("write it with -o"));
+        }
+    }
+}
+
+/// A restore removes all segments, so only the kept history shows with which number the new log has begun.
+#[test]
+fn the_loss_of_the_first_segment_after_a_restore_is_noticed() {
+    let mut server = Server::run(ADMIN);
+    let (dir, url, data_dir) = (Dir::new(), format!("http://{}", admin_of(&server)), &path_in(&server.dir, "data"));
+    server.client().call(&create("/a", None)).ok();
+    tool(&["restore", "--server", &url, "--login-file", &login(&dir), data_dir], 0);
+    let files = wait_for("two segments", || segments::list(&server.log_dir()).ok().filter(|files| files.len() > 1));
+    assert!(!tool(&["export", data_dir], 0).contains("is missing"));
+    server.client().call(&create("/lost", None)).ok();
+    server.kill();
+    fs::remove_file(&files[0].1).unwrap();
+    assert!(tool(&["backup", "-o", &path_in(&dir, "backup"), data_dir], 1).contains("is missing"));
 }
 
 /// The snapshot in `before-restore` lacks the last writes, because clients write until the end. The log beside it has

@@ -9,11 +9,11 @@ use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::*;
 use serde_json::{Value, json};
 
-use crate::tools::{run, snapshot_tool, text};
+use crate::tools::{log_tool, run, snapshot_tool, text};
 
 fn recover(arguments: &[impl AsRef<OsStr>]) -> String {
     let done = program().arg("recover").args(arguments).output().expect("it can be run");
-    assert!(done.status.success(), "{done:?}");
+    assert!(matches!(done.status.code(), Some(0 | 1)) && done.stderr.is_empty(), "{done:?}");
     String::from_utf8(done.stdout).expect("it is text")
 }
 
@@ -104,7 +104,8 @@ fn a_dump_mentions_a_later_snapshot_and_a_compressed_log() {
     std::fs::copy(repository().join("tests/golden/apache-3.9/log.1"), dir.path().join("log.1")).unwrap();
     dir.write("snapshot.fff", "");
     dir.write("log.3c.gz", "");
-    let done = isolated_command(program_path("ringkeeper-log")).arg("dump").arg(dir.path()).output().unwrap();
+    let done = log_tool(&["dump", "--to", "0xff", text(dir.path())]).output().unwrap();
+    assert_eq!(done.status.code(), Some(1));
     let said = String::from_utf8(done.stderr).unwrap();
     assert!(said.contains("before the snapshot of 0xfff") && said.contains("log.3c.gz is skipped"), "{said}");
 }
@@ -140,6 +141,7 @@ fn no_program_calls_the_data_of_a_standalone_server_complete_without_its_log() {
         let code = |words: &[&str]| run(snapshot_tool(&[words, &[text(&data)]].concat())).code.unwrap();
         let codes =
             [code(&["backup", "-o", text(Dir::new().path())]), code(&["export"]), code(&["restore", "-o", text(&new)])];
+        assert_eq!(program().arg("recover").arg(&config).output().unwrap().status.code(), Some(codes[0]));
         (codes, std::fs::remove_dir_all(&new).is_ok(), recover(&[&config]).contains("Loses nothing"))
     };
     assert_eq!(ask(), ([0, 0, 0], true, true));

@@ -103,11 +103,21 @@ fn digests_show_the_lost_end_of_an_epoch_in_both_formats() {
 }
 
 #[test]
-fn a_start_accepts_wrong_digests_in_apaches_log_but_no_tool_does() {
+fn a_start_accepts_wrong_digests_in_apaches_log_and_the_tools_doubt_that_state() {
     let story = Story::new("timeline-start", true).write(1..=5).lose().write([SECOND + 1]).in_apaches_format();
-    assert_eq!(story.state(PointInTime::Last), None);
+    assert_eq!([PointInTime::Last, after(SECOND + 1)].map(|at| story.state(at)), [Some((5, false)), None]);
     let started = open::recover(&DataDirs::same(story.dir.path()), &Options::default()).unwrap();
     assert_eq!((started.last(), started.differs_since), (Zxid(SECOND + 1), None));
+}
+
+/// A failed write has no digest.
+#[test]
+fn a_foreign_snapshot_at_a_failed_write_gives_no_wrong_state() {
+    let mut own = Story::new("timeline-failed", true).write(1..=4);
+    let (header, mut payload) = (TxnHeader { session: SessionId(1), cxid: 0, zxid: Zxid(5), time: WallMs(5) }, vec![]);
+    LoggedTxn::encode_parts(&mut payload, &header, &Txn::Error { err: -101 }, None);
+    own.log.push((header.zxid, payload));
+    assert_eq!(own.write([5]).lose().snapshot(5).in_native_format().state(after(5)), Some((4, true)));
 }
 
 #[test]

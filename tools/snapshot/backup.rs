@@ -188,6 +188,14 @@ impl Staging {
                 save(data_tree)
             }
         })?;
+        let is_loadable = verdict.get(Flaw::Mismatched).is_some() && verdict.at_least(Flaw::Incomplete).is_none();
+        if is_loadable && end.max(ranges.last().map(|range| range.last)) < Some(last) {
+            // The logged digest goes with the state, so that a restore from the backup warns too.
+            writer.file_ends()?;
+            source.last_change(last).iter().try_for_each(|entry| writer.append(entry.zxid, &entry.payload))?;
+            save(&state.data_tree)?;
+            ranges.push(Range { first: last, last, ..Range::default() });
+        }
         let mut logs = writer.finish()?;
         let is_reached = ranges.last().is_some_and(|range| range.digest == digest && range.gap.is_none());
         if is_sound && !is_reached {

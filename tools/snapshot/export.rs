@@ -14,7 +14,7 @@ use crate::moment::Purpose;
 use crate::options::ExportOptions;
 
 pub fn run(options: &ExportOptions) -> Result<Verdict, Box<dyn Error>> {
-    let (data_tree, verdict) = options.at.state(&options.directory, options.log.as_deref(), Purpose::Restore)?;
+    let (data_tree, verdict) = options.at.state(&options.directory, options.log.as_deref(), Purpose::Export)?;
     let root = options.path.as_str();
     // These belong to the server.
     let is_internal = |path: &str| path == "/zookeeper" || path.starts_with("/zookeeper/");

@@ -32,7 +32,9 @@ pub struct Moment {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     Inspect,
-    /// It will replace data, so its time must be in the past.
+    /// It may replace data, so its time must be in the past.
+    Export,
+    /// Nor may it lack known writes.
     Restore,
 }
 
@@ -73,8 +75,11 @@ impl Moment {
         {
             eprintln!("The last transaction until then is {last}, of {}", times::zoned(ms));
         }
-        if let Some(why) = verdict.at_least(Flaw::Incomplete) {
+        if let Some(why) = verdict.at_least(Flaw::Mismatched) {
             eprintln!("{why}. The result may lack acknowledged writes");
+            if purpose == Purpose::Restore && verdict.at_least(Flaw::Incomplete).is_some() {
+                return Err(format!("nothing was restored. To accept that loss, use --at {last}").into());
+            }
             return Ok((data_tree, Verdict::Found));
         }
         verdict.at_least(Flaw::Unproven).inspect(|why| eprintln!("{why}"));
@@ -93,10 +98,10 @@ impl Moment {
             eprintln!("'{text}' is the transaction {zxid}. For the time {shown}, write @{text}");
             return Ok(PointInTime::After(zxid));
         }
-        if purpose == Purpose::Restore && age_ms < 0 {
+        if purpose != Purpose::Inspect && age_ms < 0 {
             return Err(format!("'{text}' is in the future: {shown}. For the newest state, write last").into());
         }
-        if purpose == Purpose::Restore
+        if purpose != Purpose::Inspect
             && time.is_time_of_day
             && age_ms > YESTERDAY_MS_MAX
             && time.ms < now.start_of_day()?.timestamp().as_millisecond()

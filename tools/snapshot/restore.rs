@@ -27,9 +27,6 @@ pub fn run(options: &RestoreOptions) -> Result<Verdict, Box<dyn Error>> {
     let (data_tree, verdict) = options.at.state(&options.directory, options.log.as_deref(), Purpose::Restore)?;
     let source = SnapshotSource::of(&data_tree, true);
     let as_of = data_tree.tree().zxid();
-    if verdict == Verdict::Found {
-        return Err(format!("nothing was restored. To accept that loss, use --at {as_of}").into());
-    }
     if let Some(output) = &options.output {
         check_empty(output)?;
         let dir = output.join("version-2");
@@ -43,7 +40,9 @@ pub fn run(options: &RestoreOptions) -> Result<Verdict, Box<dyn Error>> {
             written.path.display(),
             output.display()
         ));
-        return Ok(Verdict::Fine);
+        return Ok(verdict);
+    } else if verdict == Verdict::Found {
+        return Err("nothing was restored. To accept this state, write it with -o DIR, and restore DIR".into());
     }
     let RestoreOptions { login_file, ca, cert, .. } = options;
     let connector = Connector::new(login_file.as_deref(), ca.as_deref(), cert.as_deref(), READ_TIMEOUT)?;

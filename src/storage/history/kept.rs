@@ -72,6 +72,9 @@ pub struct Note {
     /// If a snapshot replaced it: the zxid of its newest intact snapshot. Its last state needs no older files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base: Option<i64>,
+    /// If a snapshot replaced it: its last segment, used or not. The new log begins with the next number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_segment: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -84,7 +87,10 @@ pub struct KeptHistory {
 impl KeptHistory {
     /// Creates the next directory, durably. On a full disk, it may get no note.
     pub fn create(dirs: &DataDirs, reason: Reason, tail_segment: Option<u64>) -> Result<KeptHistory, StorageError> {
-        KeptHistory::with_note(dirs, Note { reason, time: now(), tail_segment, last: None, base: None })
+        KeptHistory::with_note(
+            dirs,
+            Note { reason, time: now(), tail_segment, last: None, base: None, last_segment: None },
+        )
     }
 
     fn with_note(dirs: &DataDirs, note: Note) -> Result<KeptHistory, StorageError> {
@@ -202,7 +208,15 @@ pub fn before_replacement(dirs: &DataDirs, last: Zxid, replacement: &Tree) -> Re
         return Ok(());
     }
     let reason = if is_restore { Reason::Restore } else { confirmation::reason(dirs, last, replacement)? };
-    let note = Note { reason, time: now(), tail_segment: None, last: Some(last.0), base: base.map(|zxid| zxid.0) };
+    let last_segment = segments::list(&dirs.log)?.pop().map(|(sequence, _)| sequence);
+    let note = Note {
+        reason,
+        time: now(),
+        tail_segment: None,
+        last: Some(last.0),
+        base: base.map(|zxid| zxid.0),
+        last_segment,
+    };
     let keep = |kept: KeptHistory| {
         // Copies delay the server. They are needless if the data guard has found no committed write missing.
         let is_proven = reason == Reason::CatchUp && dirs.snapshots.join(IDENTITY).exists();

@@ -55,6 +55,9 @@ pub struct Summary {
     /// Why later writes may be missing.
     #[serde(default)]
     pub shortfall: Option<String>,
+    /// Whether the files show that something is missing or wrong, or a start refuses them.
+    #[serde(default)]
+    pub is_flawed: bool,
     /// Set if only the transactions after this one are kept, which a truncation has discarded.
     #[serde(default)]
     pub tail_after: Option<i64>,
@@ -115,7 +118,8 @@ impl Summary {
             fault: fault.map(str::to_owned),
             refusal: why(Flaw::Refused).filter(|_| fault.is_none()),
             obstacle: why(Flaw::Blocked),
-            shortfall: lost.or(why(Flaw::Suspect)).or(why(Flaw::Unproven)),
+            shortfall: lost.or(why(Flaw::Mismatched)).or(why(Flaw::Suspect)).or(why(Flaw::Unproven)),
+            is_flawed: plan.verdict.at_least(Flaw::Refused).or(plan.verdict.get(Flaw::Blocked)).is_some(),
             logged_after: plan.state.snapshot.0,
             ..Summary::default()
         };

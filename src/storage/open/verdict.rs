@@ -10,6 +10,7 @@ use super::load::{Attempt, Recovery};
 use super::sources::Sources;
 use crate::directory::DataDirs;
 use crate::error::StorageError;
+use crate::history::kept;
 use crate::log::replay::Continuity;
 use crate::log::{apache_guard, apache_log, segments};
 use crate::meta::{epoch, snapshot_marker};
@@ -28,6 +29,8 @@ pub enum Flaw {
     Doubted,
     /// The state has all transactions of the files, but a start needs `snapshot.trust.empty`.
     Refused,
+    /// The state differs from the digests in Apache's log. Both servers only warn about that, and load it.
+    Mismatched,
     /// The state is not the last one that its server had.
     Incomplete,
     /// The same, because the end of the log is missing.
@@ -71,7 +74,12 @@ impl Verdict {
         verdict.add(Flaw::Broken, failure.as_ref().map(StorageError::without_remedy));
         verdict.add(Flaw::Refused, refusal.as_ref().map(StorageError::without_remedy));
         verdict.add(Flaw::Forked, sources.fork().map(|fork| format!("In {}, {fork}", dirs.log.display())));
-        verdict.add_continuity(state.continuity);
+        match state.continuity {
+            Continuity::Mismatch { since, before } if state.log.filled.is_empty() => {
+                verdict.add(Flaw::Mismatched, Some(mismatch(since, before)));
+            }
+            continuity => verdict.add_continuity(continuity),
+        }
         verdict.add_evidence(evidence);
         // A standalone server reads no epochs.
         if evidence.has_joined || epoch::noted_current(&dirs.snapshots).is_err() {
@@ -96,11 +104,7 @@ impl Verdict {
             Continuity::Proven => return,
             Continuity::Fuzzy(zxid) => unproven(format!("the snapshot of {zxid} contains later deletes")),
             Continuity::NewEpoch(last) => unproven(format!("{last} was the last transaction of its epoch")),
-            Continuity::Mismatch { since, before } => {
-                let cause = "transactions are missing, or the log continues with another history";
-                let before = format!("The last state before that is {before}");
-                (Flaw::Forked, format!("The tree differs from the digests in the log since {since}: {cause}. {before}"))
-            }
+            Continuity::Mismatch { since, before } => (Flaw::Forked, mismatch(since, before)),
         };
         self.add(flaw, Some(why));
     }
@@ -124,6 +128,13 @@ impl Verdict {
     }
 }
 
+fn mismatch(since: Zxid, before: Zxid) -> String {
+    format!(
+        "The tree differs from the digests in the log since {since}: transactions are missing, or the log continues \
+         with another history. The last state before that is {before}"
+    )
+}
+
 /// Judges the end of a log by the numbers of its segments. A server keeps spare ones after the one that it writes.
 fn end_of_log(
     dirs: &DataDirs,
@@ -145,9 +156,14 @@ fn end_of_log(
         (Some(_), None) if is_ours => Some((Flaw::Suspect, format!("{dir} has no spare segment, {unknown}"))),
         (None, Some(spare)) if spare.sequence > 1 => {
             // A restore and a leader's snapshot remove the used segments too.
-            let may_be_replaced = state.last().counter() == u32::MAX || evidence.has_joined;
+            let replaced = kept::list(dirs)?.pop().and_then(|kept| kept.note).map(|note| note.last_segment);
             let why = format!("{} is missing, {unknown}", segments::path(&dirs.log, spare.sequence - 1).display());
-            Some((if may_be_replaced { Flaw::Unproven } else { Flaw::Truncated }, why))
+            match replaced {
+                Some(Some(last)) if last + 1 == spare.sequence => None,
+                // Earlier releases note no segment, and the history before a catch-up may have expired.
+                Some(None) if state.last().counter() == u32::MAX => Some((Flaw::Unproven, why)),
+                _ => Some((if evidence.has_joined { Flaw::Unproven } else { Flaw::Truncated }, why)),
+            }
         }
         _ if is_ours && log.end.zxid < state.snapshot && state.took.txns == 0 => {
             Some((Flaw::Unproven, format!("The log in {dir} ends before the snapshot, {unknown}")))

@@ -25,7 +25,8 @@ Run this as the server's user. It loads each tree, so it needs as much memory as
   ringkeeper recover --json zoo.cfg >zk1.json      on each host
   ringkeeper recover zk1.json zk2.json zk3.json    anywhere
 
-Exit codes: 0 done; 1 a source cannot be read or set aside.";
+Exit codes: 0 done; 1 a source cannot be read or set aside, or the report names current data that is incomplete or
+that a start refuses. With --json, only the comparison reports that.";
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub(super) struct Arguments {
@@ -80,20 +81,21 @@ pub(super) fn recover(
         Ok(Config::load(&path, &environment)?.config)
     };
     match run(arguments, load) {
-        Ok(text) => console.out.write_all(text.as_bytes()).map(|()| EXIT_OK),
+        Ok((text, code)) => console.out.write_all(text.as_bytes()).map(|()| code),
         Err(error) => writeln!(console.err, "{error}").map(|()| EXIT_FAILURE),
     }
 }
 
+/// Returns the output and the exit code.
 fn run(
     arguments: &Arguments,
     load: impl Fn(Option<&str>) -> Result<Config, Box<dyn Error>>,
-) -> Result<String, Box<dyn Error>> {
+) -> Result<(String, u8), Box<dyn Error>> {
     if let Some(name) = &arguments.set_aside {
         let config = load(Some(name))?;
         let _lock = stopped::lock(&config)?;
         let kept = replace::give_up(&config.data_dirs(), config.ensemble.is_some())?;
-        return Ok(format!("The data is now in {kept}. This server will start without it.\n"));
+        return Ok((format!("The data is now in {kept}. This server will start without it.\n"), EXIT_OK));
     }
     let of_config = |name| load(name).and_then(|config| read(&config.data_dirs(), Some(&config)));
     let mut histories = if arguments.sources.is_empty() { of_config(None)? } else { Vec::new() };
@@ -109,7 +111,11 @@ fn run(
             of_config(Some(source))?
         });
     }
-    Ok(if arguments.json { serde_json::to_string(&Summaries { histories })? + "\n" } else { report::text(&histories) })
+    if arguments.json {
+        return Ok((serde_json::to_string(&Summaries { histories })? + "\n", EXIT_OK));
+    }
+    let is_flawed = histories.iter().any(|found| found.is_current && found.summary.is_flawed);
+    Ok((report::text(&histories), if is_flawed { EXIT_FAILURE } else { EXIT_OK }))
 }
 
 /// The history in these directories, and those that are kept there.
