@@ -16,65 +16,79 @@
 //! RINGKEEPER_TEST_SEED=7 RINGKEEPER_TEST_LIVES=1 cargo test --test it history_model::many_lives_of_ring -- --ignored
 //! ```
 
+#[macro_use]
+mod trace;
+
 mod backups;
 mod cluster;
-mod damage;
 mod life;
+mod mishap;
 mod oracle;
 mod source;
 mod tool;
 mod truth;
 mod workload;
 
-use std::panic;
+use std::sync::Mutex;
+use std::{panic, thread};
 
-use self::cluster::Product;
+use self::cluster::{Product, Setup};
 use self::life::live;
 
 #[test]
-fn a_standalone_server() {
-    live(Product::Ringkeeper, 0);
-}
-
-#[test]
-fn a_standalone_server_with_a_data_log_dir() {
-    live(Product::Ringkeeper, 1);
-}
-
-#[test]
-fn an_ensemble() {
-    live(Product::Ringkeeper, 10);
-}
-
-#[test]
-fn an_ensemble_with_data_log_dirs() {
-    live(Product::Ringkeeper, 3);
+fn a_few_lives() {
+    let [one, other, ensemble] = [0, 1, 10].map(|seed| Setup::of(Product::Ringkeeper, seed));
+    live_many(vec![one, other, Setup { is_short: true, ..ensemble }], 3);
 }
 
 #[test]
 #[ignore = "takes minutes; part of the suite `history`"]
 fn many_lives_of_ringkeeper() {
-    live_many(Product::Ringkeeper, 24);
+    live_many(setups(Product::Ringkeeper, 24), 3);
 }
 
 #[test]
 #[ignore = "needs Apache's server; part of the suite `history`"]
 fn many_lives_of_apache() {
-    live_many(Product::Apache, 4);
+    live_many(setups(Product::Apache, 4), 1);
 }
 
 /// After an offline restore, the servers use some of the backup's zxids again, but not its last one.
 #[test]
 #[ignore = "part of the suite `history`"]
 fn an_ensemble_that_uses_zxids_again() {
-    live(Product::Ringkeeper, 27);
+    live_many(vec![Setup::of(Product::Ringkeeper, 27)], 1);
 }
 
-/// Runs consecutive seeds, also after one has failed.
-fn live_many(product: Product, default_lives: u64) {
+fn setups(product: Product, default_lives: u64) -> Vec<Setup> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let first = number("RINGKEEPER_TEST_SEED").unwrap_or(12);
     let seeds = first..first + number("RINGKEEPER_TEST_LIVES").unwrap_or(default_lives);
-    let failed: Vec<u64> = seeds.filter(|seed| panic::catch_unwind(|| live(product, *seed)).is_err()).collect();
-    assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
+    seeds.map(|seed| Setup::of(product, seed)).collect()
+}
+
+/// Runs all lives, also after one has failed. A life mostly waits, so several run `at_once`.
+fn live_many(setups: Vec<Setup>, at_once: usize) {
+    let (setups, failures) = (Mutex::new(setups.into_iter()), Mutex::new(Vec::new()));
+    let work = || {
+        for setup @ Setup { product, seed, .. } in std::iter::from_fn(|| setups.lock().unwrap().next()) {
+            let (result, lines) = (panic::catch_unwind(|| live(setup)), trace::LINES.take());
+            if let Err(panic) = result {
+                println!("{}", lines.join("\n"));
+                let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
+                failures.lock().unwrap().push(format!("{product:?}, seed {seed}: {:.600}", text.unwrap_or_default()));
+            }
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..at_once {
+            thread::Builder::new().name("life".to_owned()).spawn_scoped(scope, work).expect("a thread starts");
+        }
+    });
+    let failures = failures.into_inner().unwrap();
+    if !failures.is_empty() {
+        // CI shows only the end of the output, so no backtrace follows.
+        println!("These lives have failed:\n{}", failures.join("\n"));
+        panic::resume_unwind(Box::new(()));
+    }
 }

@@ -1,5 +1,7 @@
 //! A backup directory, and what each run of `backup` promises for it.
 
+use std::path::Path;
+
 use super::oracle::Oracle;
 use super::source::Source;
 use super::tool::{Answer, contents, text};
@@ -22,22 +24,28 @@ impl Backup {
         self.source.is_forked = true;
     }
 
-    /// Backs up a server, and examines the result. After a refusal, the next run gets a new directory.
+    /// Backs up a server, and examines the result.
     pub fn update(&mut self, oracle: &mut Oracle, truth: &Truth, server: &Source) {
+        self.examine(oracle, truth, server, Run::of(server, &self.source.dir));
+    }
+
+    /// After a refusal, the next run gets a new directory.
+    pub fn examine(&mut self, oracle: &mut Oracle, truth: &Truth, server: &Source, run: Run) {
         let (is_first, news) = (self.source.span.is_empty(), self.source.span.end..server.span.end);
-        let may_refuse = server.is_damaged || self.has_diverged;
+        let may_refuse = server.has_mishap || self.has_diverged;
         let has_gap = !is_first && !server.promises(news.start - 1..news.end);
-        let answer = self.run(oracle, server);
+        let answer = run.check(oracle);
+        self.source.is_forked |= server.is_forked;
         if !answer.is_success() {
             oracle.check_refusal("backup", &answer, !(may_refuse || has_gap && answer.code == Some(1)));
-            if server.is_damaged || answer.code != Some(1) {
+            if server.has_mishap || answer.code != Some(1) {
                 // Earlier promises still hold.
                 if let Some(moment) = self.source.promised.last() {
                     oracle.check_state(truth, &self.source, *moment);
                 }
                 if answer.code == Some(1) {
                     // What it has copied is incomplete, but not wrong.
-                    let copy = Source { span: server.span.clone(), ..self.source.damaged() };
+                    let copy = Source { span: server.span.clone(), ..self.source.after_mishap() };
                     oracle.check_a_zxid(truth, &copy);
                 }
                 *self = Backup::new(oracle);
@@ -64,15 +72,27 @@ impl Backup {
             self.source.promised.retain(|moment| *moment == server.last());
         }
     }
+}
 
-    /// Only runs the command, and checks that a refusal changes nothing.
-    pub fn run(&self, oracle: &mut Oracle, server: &Source) -> Answer {
-        let before = contents(&self.source.dir);
-        let answer = server.ask("ringkeeper-snapshot", &["backup", "-o", text(&self.source.dir)]);
-        println!("    backup of {}: exit code {:?}", text(&server.dir), answer.code);
-        if answer.code == Some(2) && contents(&self.source.dir) != before {
-            oracle.fault("a refused backup changes its directory", &answer);
+/// One run of the command.
+pub struct Run {
+    pub answer: Answer,
+    has_changed: bool,
+}
+
+impl Run {
+    pub fn of(server: &Source, dir: &Path) -> Run {
+        let before = contents(dir);
+        let answer = server.ask("ringkeeper-snapshot", &["backup", "-o", text(dir)]);
+        Run { has_changed: contents(dir) != before, answer }
+    }
+
+    /// Checks that a refusal has changed nothing.
+    pub fn check(self, oracle: &mut Oracle) -> Answer {
+        trace!("{}", self.answer);
+        if self.answer.code == Some(2) && self.has_changed {
+            oracle.fault("a refused backup changes its directory", &self.answer);
         }
-        answer
+        self.answer
     }
 }

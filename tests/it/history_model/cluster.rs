@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::meta::identity;
-use ringkeeper_storage::readers::{Item, LogFile, LogReader, find_logs};
+use ringkeeper_storage::readers::{LogFile, LogReader, find_logs};
 use ringkeeper_testkit::*;
 
 use super::source::Source;
@@ -27,11 +27,16 @@ pub enum Product {
 #[derive(Clone, Copy, Debug)]
 pub struct Setup {
     pub product: Product,
+    pub seed: u64,
+    /// Whether it has only restores and the events that need an ensemble.
+    pub is_short: bool,
     pub members: usize,
     pub has_log_dir: bool,
     /// Whether a member that is far behind gets the leader's log from disk. Otherwise it gets a snapshot.
     pub sends_log: bool,
     pub snap_count: usize,
+    /// Whether the client writes during some backups.
+    pub has_busy_backups: bool,
     /// One kind of event happens so many more times, because some limits apply only after repetitions.
     pub repetitions: usize,
 }
@@ -41,11 +46,14 @@ impl Setup {
     pub fn of(product: Product, seed: u64) -> Setup {
         Setup {
             product,
+            seed,
+            is_short: false,
             members: if seed % 4 < 2 { 1 } else { 3 },
             has_log_dir: seed % 2 == 1,
             sends_log: seed.is_multiple_of(3),
             // Otherwise only the events cause snapshots.
             snap_count: if product == Product::Apache || seed % 5 == 4 { 100 } else { 100_000 },
+            has_busy_backups: seed % 7 < 5,
             repetitions: if seed % 8 < 4 { 0 } else { 4 },
         }
     }
@@ -181,7 +189,7 @@ impl Cluster {
 
 fn has_transaction(file: &LogFile, zxid: Zxid) -> bool {
     let Ok(Some(mut reader)) = LogReader::open(file) else { return false };
-    while let Ok(Item::Txn(entry)) = reader.read() {
+    while let Ok(Some(entry)) = reader.next_written() {
         if entry.zxid == zxid {
             return true;
         }

@@ -3,20 +3,24 @@
 mod events;
 
 use std::path::PathBuf;
+use std::thread;
 use std::time::Instant;
 
 use ringkeeper_testkit::*;
 
 use self::events::Event;
-use super::backups::Backup;
-use super::cluster::{Cluster, Product, Setup};
+use super::backups::{Backup, Run};
+use super::cluster::{Cluster, Setup, take_snapshot};
 use super::oracle::Oracle;
 use super::source::Source;
+use super::tool::hex_after;
 use super::truth::{Truth, now_ms};
 use super::workload::Session;
 
 /// File times come from a coarse clock, which is at most this much behind.
 const FILE_CLOCK_LAG_MS: i64 = 100;
+/// The client stops after so many rounds of writes during one backup.
+const BUSY_ROUNDS_MAX: usize = 12;
 
 struct Life {
     random: Random,
@@ -36,15 +40,15 @@ struct Member {
 }
 
 /// Panics at the end if a tool has broken a rule.
-pub fn live(product: Product, seed: u64) {
-    let (setup, mut random, begin) = (Setup::of(product, seed), Random::new(seed), Instant::now());
-    println!("seed {seed}: {setup:?}");
+pub fn live(setup: Setup) {
+    let (mut random, begin) = (Random::new(setup.seed), Instant::now());
+    trace!("{setup:?}");
     let mut events = Event::possible(&setup);
     events.extend(vec![random.pick(&events); setup.repetitions]);
     let mut life = Life::begin(setup, random.fork(0));
     while !events.is_empty() {
         let (event, member) = (events.swap_remove(random.below(events.len())), random.below(setup.members));
-        println!("  {:.1?}, after {}: {event:?}, server {}", begin.elapsed(), life.truth.zxid(), member + 1);
+        trace!("  {:.1?}, after {}: {event:?}, server {}", begin.elapsed(), life.truth.zxid(), member + 1);
         // The number of choices within an event depends on timing.
         life.random = random.fork(0);
         life.play(event, member);
@@ -56,7 +60,7 @@ pub fn live(product: Product, seed: u64) {
             life.back_up(random.below(setup.members));
         }
     }
-    assert!(life.oracle.faults.is_empty(), "seed {seed}: {:#?}", life.oracle.faults);
+    assert!(life.oracle.faults.is_empty(), "{}", life.oracle.faults[0]);
 }
 
 impl Life {
@@ -109,7 +113,7 @@ impl Life {
             if received == *snapshots_received {
                 source.promised.extend(source.span.end..end);
             } else {
-                println!("    server {} has received a snapshot of {zxid}", index + 1);
+                trace!("    server {} has received a snapshot of {zxid}", index + 1);
                 self.cluster.wait_for_saved_commit(index, zxid);
             }
             (source.span.end, *snapshots_received) = (end, received);
@@ -131,6 +135,37 @@ impl Life {
     }
 
     fn back_up(&mut self, member: usize) {
+        if self.cluster.setup.has_busy_backups && self.random.chance(50) {
+            return self.back_up_during_writes(member);
+        }
         self.backup.update(&mut self.oracle, &self.truth, &self.members[member].source);
+    }
+
+    /// The backup may end with any state that the server has had while it ran.
+    fn back_up_during_writes(&mut self, member: usize) {
+        let (before, dir) = (self.members[member].source.clone(), self.backup.source.dir.clone());
+        let (mut random, mut run) = (self.random.fork(0), None);
+        self.in_session(|session, cluster| {
+            thread::scope(|scope| {
+                let backup = scope.spawn(|| Run::of(&before, &dir));
+                for _ in (0..BUSY_ROUNDS_MAX).take_while(|_| !backup.is_finished()) {
+                    match random.below(8) {
+                        0 if !cluster.is_apache() => take_snapshot(cluster.server(member)),
+                        1 => session.load(8, 40_000),
+                        2..5 => session.write(),
+                        _ => {}
+                    }
+                    session.load(5, 0);
+                }
+                run = backup.join().ok();
+            });
+        });
+        let (run, mut source) = (run.expect("it has run"), self.members[member].source.clone());
+        if let Some(zxid) = hex_after(&run.answer.out, ", up to 0x") {
+            trace!("    a backup during writes ends with {zxid:#x}, and they end with {}", self.truth.zxid());
+            let last = (before.last()..source.span.end).find(|at| self.truth.moments[*at].zxid.0 == zxid);
+            source.span.end = 1 + last.unwrap_or_else(|| panic!("backup lacks earlier writes\n{}", run.answer));
+        }
+        self.backup.examine(&mut self.oracle, &self.truth, &source, run);
     }
 }

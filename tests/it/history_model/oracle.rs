@@ -56,8 +56,8 @@ impl Oracle {
 
     pub fn fault(&mut self, what: impl Into<String>, answer: &Answer) {
         let what = what.into();
-        println!("    FAULT: {what}\n{answer}");
-        self.faults.push(what);
+        trace!("    FAULT: {what}\n{answer}");
+        self.faults.push(format!("{what}\n{answer}"));
     }
 
     /// Checks a command that has not exited with 0.

@@ -19,7 +19,7 @@ pub struct Source {
     /// Healthy servers of Apache leave unfinished snapshots, and some with a wrong digest. The tools may say so.
     pub is_apaches: bool,
     /// Whether files are lost or mixed up, so that the tools may refuse anything.
-    pub is_damaged: bool,
+    pub has_mishap: bool,
     /// Whether the files cannot show what is missing, so that a remark is all that the tools can give.
     pub hides_loss: bool,
     /// Whether it may have transactions that the servers have since given up.
@@ -49,7 +49,7 @@ impl Source {
     }
 
     /// The same directory after files were lost or mixed up.
-    pub fn damaged(&self) -> Source {
-        Source { promised: BTreeSet::new(), is_damaged: true, ..self.clone() }
+    pub fn after_mishap(&self) -> Source {
+        Source { promised: BTreeSet::new(), has_mishap: true, ..self.clone() }
     }
 }

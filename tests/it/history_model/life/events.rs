@@ -6,9 +6,9 @@ use ringkeeper_core::types::Zxid;
 use ringkeeper_testkit::wait_for;
 
 use super::Life;
-use crate::history_model::backups::Backup;
+use crate::history_model::backups::{Backup, Run};
 use crate::history_model::cluster::{Product, Setup, take_snapshot};
-use crate::history_model::damage::{DAMAGES, Damage, Files, wait_for_spare_segment};
+use crate::history_model::mishap::{Files, MISHAPS, Mishap, wait_for_spare_segment};
 use crate::history_model::source::Source;
 use crate::history_model::tool::{self, contents, hex_after, text};
 use crate::history_model::workload::{InFlight, Session, read_values};
@@ -47,7 +47,10 @@ pub enum Event {
 impl Event {
     pub fn possible(setup: &Setup) -> Vec<Event> {
         use Event::*;
-        let mut events = vec![LargeWrites, Snapshots, Purge, CleanUp, Restart, Crash, OfflineRestore, Mishaps];
+        let mut events = match setup.is_short {
+            true => vec![OfflineRestore],
+            false => vec![LargeWrites, Snapshots, Purge, CleanUp, Restart, Crash, OfflineRestore, Mishaps],
+        };
         if setup.members > 1 {
             events.extend([Election, LongAbsence, Truncation, DiskLost]);
         }
@@ -74,7 +77,7 @@ impl Life {
             Event::DiskLost => self.lose_disk(member),
             Event::OnlineRestore => self.restore_online(member),
             Event::OfflineRestore => self.restore_offline(member),
-            Event::Mishaps => self.damage_files(member),
+            Event::Mishaps => self.play_mishaps(member),
         }
     }
 
@@ -165,7 +168,7 @@ impl Life {
         self.cluster.kill_all();
         if self.random.chance(30) {
             // This copies the uncommitted writes. It may also be the only run that reports a gap.
-            if self.backup.run(&mut self.oracle, &self.members[leader].source).is_success() {
+            if Run::of(&self.members[leader].source, &self.backup.source.dir).check(&mut self.oracle).is_success() {
                 self.backup.diverge();
             } else {
                 self.backup = Backup::new(&mut self.oracle);
@@ -247,7 +250,7 @@ impl Life {
         let reach = self.random.pick(&[10, usize::MAX]);
         let promised: Vec<usize> = self.backup.source.promised.iter().rev().take(reach).copied().collect();
         let moment = (!promised.is_empty()).then(|| self.random.pick(&promised))?;
-        println!("    back to {}", self.truth.moments[moment].zxid);
+        trace!("    back to {}", self.truth.moments[moment].zxid);
         Some(moment)
     }
 
@@ -268,8 +271,8 @@ impl Life {
 /// Lost and mixed-up files.
 impl Life {
     fn clean_up(&mut self, member: usize) {
-        let damage = self.random.pick(&[Damage::OlderLogLost, Damage::SnapshotLost]);
-        let loss = damage.apply(&self.files_of(member), &mut self.random);
+        let mishap = self.random.pick(&[Mishap::OlderLogLost, Mishap::SnapshotLost]);
+        let loss = mishap.apply(&self.files_of(member), &mut self.random);
         // A start needs only these. The restore window says how much else is left.
         self.take_snapshots(member);
         if loss.is_some() {
@@ -293,20 +296,23 @@ impl Life {
         self.members[member].source.promised.clear();
     }
 
-    fn damage_files(&mut self, member: usize) {
+    fn play_mishaps(&mut self, member: usize) {
         self.write();
         take_snapshot(&self.oracle.target);
         let files = self.files_of(member);
         wait_for_spare_segment(&files.own[1]);
         self.cluster.server(member).kill();
-        for damage in DAMAGES {
-            let Some(undo) = damage.apply(&files, &mut self.random) else { continue };
+        for mishap in MISHAPS {
+            let Some(undo) = mishap.apply(&files, &mut self.random) else { continue };
             // A directory with only snapshots may also be a restored one, or have its log elsewhere.
-            let hides_loss = self.cluster.is_apache() && damage == Damage::AllLogsLost;
-            let source = Source { hides_loss, ..self.members[member].source.damaged() };
+            let hides_loss = self.cluster.is_apache() && mishap == Mishap::AllLogsLost;
+            // Apache's files have no links, and one from before a restore may continue the restored state too.
+            let is_forked =
+                self.cluster.is_apache() && mishap == Mishap::ForeignLog && self.truth.last_restore().is_some();
+            let source = Source { hides_loss, is_forked, ..self.members[member].source.after_mishap() };
             let before = files.own.each_ref().map(|dir| contents(dir));
             self.oracle.examine(&self.truth, &source);
-            self.oracle.check_recover_after_damage(&self.truth, &self.cluster.server(member).config_path());
+            self.oracle.check_recover_after_mishap(&self.truth, &self.cluster.server(member).config_path(), hides_loss);
             Backup::new(&mut self.oracle).update(&mut self.oracle, &self.truth, &source);
             assert!(files.own.each_ref().map(|dir| contents(dir)) == before, "a tool has changed its source");
             undo.run();
@@ -326,9 +332,9 @@ impl Life {
 
     /// Apache's operator forgets `--log`, and ringkeeper's changes `dataLogDir` without moving the log.
     fn name_the_wrong_log_dir(&mut self, member: usize) {
-        println!("    the wrong dataLogDir");
+        trace!("    the wrong dataLogDir");
         if self.cluster.is_apache() {
-            let source = Source { log: None, hides_loss: true, ..self.members[member].source.damaged() };
+            let source = Source { log: None, hides_loss: true, ..self.members[member].source.after_mishap() };
             self.oracle.examine(&self.truth, &source);
             Backup::new(&mut self.oracle).update(&mut self.oracle, &self.truth, &source);
         } else {
@@ -336,7 +342,7 @@ impl Life {
             let config = fs::read_to_string(server.config_path()).expect("it was written");
             fs::create_dir_all(server.dir.path().join("other/version-2")).expect("it can be made");
             let changed = server.dir.write("changed.cfg", &config.replace("/log\n", "/other\n"));
-            self.oracle.check_recover_after_damage(&self.truth, &changed);
+            self.oracle.check_recover_after_mishap(&self.truth, &changed, false);
         }
     }
 }

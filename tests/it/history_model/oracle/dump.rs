@@ -28,7 +28,7 @@ impl Oracle {
         }
         let wanted = moments.iter().filter(|it| matches!(it.cause, Cause::Request { .. }));
         let (wanted, mut printed): (Vec<_>, _) = (wanted.map(|it| (it.zxid, it.cause)).collect(), requests(&answer));
-        if source.is_damaged {
+        if source.has_mishap {
             // Files of two members overlap.
             printed.sort_by_key(|(zxid, _)| *zxid);
             printed.dedup();
@@ -36,15 +36,11 @@ impl Oracle {
         if printed == wanted {
             return;
         }
-        // Every log begins somewhere, and a healthy one may end before a snapshot. Without the snapshots, Apache's log
-        // cannot show a gap before a new epoch.
-        let has_no_gap = printed.is_empty() || wanted.windows(printed.len()).any(|part| part == printed);
-        let may_remark = wanted.ends_with(&printed) || has_no_gap && !source.is_damaged || source.log.is_some();
-        // Nor can a log show whether it was complete when a restore replaced it.
-        let may_remark = may_remark || has_restore && answer.err.contains("cannot show");
+        // Apache's log has no links. Nor can a log show whether it was complete when a restore replaced it.
+        let may_remark = source.is_apaches || truth.last_restore() > Some(first);
         if let Some((zxid, _)) = printed.iter().find(|request| !wanted.contains(request)) {
             self.fault(format!("dump prints a transaction that is not in the history: {zxid}"), &answer);
-        } else if is_promised || !may_remark || answer.err.is_empty() {
+        } else if is_promised || !may_remark || !answer.err.contains("cannot show") {
             self.fault(format!("dump is incomplete: {} of {} requests", printed.len(), wanted.len()), &answer);
         }
     }

@@ -1,5 +1,4 @@
-//! `ringkeeper recover`: what the servers have, and what they have lost. Its exit code says only whether it could read
-//! the files, so its text counts.
+//! `ringkeeper recover`: what the servers have, and what they have lost.
 
 use std::path::{Path, PathBuf};
 
@@ -29,10 +28,13 @@ impl Oracle {
         }
     }
 
-    pub fn check_recover_after_damage(&mut self, truth: &Truth, config: &Path) {
+    pub fn check_recover_after_mishap(&mut self, truth: &Truth, config: &Path, hides_loss: bool) {
         let answer = tool::run("ringkeeper", &["recover", text(config)]);
+        let is_excused = hides_loss && answer.out.contains("cannot show");
         if answer.out.contains("Loses nothing") && !reaches_the_end(&answer, truth) {
             self.fault("recover says \"Loses nothing\", although writes are lost", &answer);
+        } else if answer.is_success() && !reaches_the_end(&answer, truth) && !is_excused {
+            self.fault("recover exits with 0, although writes are lost", &answer);
         } else if !answer.is_success() && answer.out.is_empty() {
             self.check_refusal("recover", &answer, false);
         }

@@ -11,7 +11,7 @@ const ALARMS: [&str; 5] = ["corrupt", "damaged", "incomplete", "may lack", "diff
 
 impl Oracle {
     pub fn check_newest_state(&mut self, truth: &Truth, source: &Source) {
-        self.check_tree(source, "last", &[&truth.moments[source.last()].tree], !source.is_damaged);
+        self.check_tree(source, "last", &[&truth.moments[source.last()].tree], !source.has_mishap);
     }
 
     /// For a source whose end is unknown, so that a time or `last` has no true answer.

@@ -10,7 +10,7 @@ use ringkeeper_testkit::*;
 use super::tool::{numbered_files, snapshots};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Damage {
+pub enum Mishap {
     NewestLogLost,
     OlderLogLost,
     AllLogsLost,
@@ -23,18 +23,18 @@ pub enum Damage {
     ForeignLog,
 }
 
-pub const DAMAGES: [Damage; 8] = [
-    Damage::NewestLogLost,
-    Damage::OlderLogLost,
-    Damage::AllLogsLost,
-    Damage::SnapshotLost,
-    Damage::AllSnapshotsLost,
-    Damage::SnapshotCorrupt,
-    Damage::ForeignSnapshot,
-    Damage::ForeignLog,
+pub const MISHAPS: [Mishap; 8] = [
+    Mishap::NewestLogLost,
+    Mishap::OlderLogLost,
+    Mishap::AllLogsLost,
+    Mishap::SnapshotLost,
+    Mishap::AllSnapshotsLost,
+    Mishap::SnapshotCorrupt,
+    Mishap::ForeignSnapshot,
+    Mishap::ForeignLog,
 ];
 
-/// The files that a damage can choose from.
+/// The files that a mishap can choose from.
 pub struct Files {
     /// The directories of the snapshots and of the log.
     pub own: [PathBuf; 2],
@@ -52,13 +52,13 @@ pub struct Undo {
 /// A path with its new content, or with `None` if the file is lost.
 type Change = (PathBuf, Option<Vec<u8>>);
 
-impl Damage {
+impl Mishap {
     /// `None` if there are no suitable files.
     pub fn apply(self, files: &Files, random: &mut Random) -> Option<Undo> {
         let mut changes = self.candidates(files);
         if changes.is_empty() {
             return None;
-        } else if !matches!(self, Damage::AllLogsLost | Damage::AllSnapshotsLost) {
+        } else if !matches!(self, Mishap::AllLogsLost | Mishap::AllSnapshotsLost) {
             changes = vec![changes.swap_remove(random.below(changes.len()))];
         }
         let mut undo = Undo { paths: Vec::new(), originals: Dir::new() };
@@ -71,7 +71,7 @@ impl Damage {
             }
             undo.paths.push(path);
         }
-        println!("    {self:?}: {:?}", undo.paths.iter().filter_map(|path| path.file_name()).collect::<Vec<_>>());
+        trace!("    {self:?}: {:?}", undo.paths.iter().filter_map(|path| path.file_name()).collect::<Vec<_>>());
         Some(undo)
     }
 
@@ -84,17 +84,22 @@ impl Damage {
         let copy = |from: &Path, dir: &Path| Some((same_name_in(dir, from), Some(fs::read(from).ok()?)));
         match self {
             // Without its newest log, Apache's directory is exactly that of a healthy server at an earlier time.
-            Damage::NewestLogLost => newest_segment.into_iter().map(lose).collect(),
-            Damage::OlderLogLost => older_logs.map(lose).collect(),
-            Damage::AllLogsLost => logs(log_dir).into_iter().map(lose).collect(),
-            Damage::SnapshotLost | Damage::AllSnapshotsLost => own_snapshots.map(lose).collect(),
-            Damage::SnapshotCorrupt => own_snapshots.filter_map(flip_a_bit).collect(),
-            Damage::ForeignSnapshot => {
+            Mishap::NewestLogLost => newest_segment.into_iter().map(lose).collect(),
+            Mishap::OlderLogLost => older_logs.map(lose).collect(),
+            Mishap::AllLogsLost => logs(log_dir).into_iter().map(lose).collect(),
+            Mishap::SnapshotLost | Mishap::AllSnapshotsLost => own_snapshots.map(lose).collect(),
+            Mishap::SnapshotCorrupt => own_snapshots.filter_map(flip_a_bit).collect(),
+            Mishap::ForeignSnapshot => {
                 let exposed = foreign.iter().flat_map(|dir| snapshots(dir)).filter(|(zxid, _)| logged.contains(zxid));
                 exposed.filter_map(|(_, path)| copy(&path, snapshot_dir)).collect()
             }
-            Damage::ForeignLog => {
-                let namesakes = older_logs.flat_map(|own| foreign.iter().map(move |dir| same_name_in(dir, &own)));
+            Mishap::ForeignLog => {
+                // Only the link of the next segment can expose a foreign one.
+                let all = segments::list(log_dir).expect("it can be read");
+                let has_link =
+                    |sequence| matches!(segments::link_of(sequence, &segments::path(log_dir, sequence)), Ok(Some(_)));
+                let exposed = older_logs.filter(|own| all.iter().all(|(at, path)| path != own || has_link(at + 1)));
+                let namesakes = exposed.flat_map(|own| foreign.iter().map(move |dir| same_name_in(dir, &own)));
                 namesakes.filter_map(|path| copy(&path, log_dir)).collect()
             }
         }
