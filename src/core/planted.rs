@@ -206,6 +206,10 @@ pub enum Bug {
     SnapshotHasFirstTimeout,
     /// A server with a new directory votes beside members of an ensemble.
     WipedServerVotes,
+    /// A server that has never served counts as wiped.
+    FirstStartCountsAsWipe,
+    /// A server that has lost its records takes the members that it has not seen since for strangers.
+    MembersForgotten,
     /// A server votes although some of its files are missing.
     LostFilesIgnored,
     /// A server votes with another server's directory.

@@ -288,12 +288,24 @@ impl Guard {
         self.heard.entry(from).or_default().standing = Some(standing);
     }
 
-    /// Records the members that serve this ensemble.
+    /// Records the members that serve this ensemble, or may have served it.
     fn note_positions(&mut self, view: &QuorumView) {
+        if self.may_lack_records() && !planted::is(Bug::MembersForgotten) {
+            for member in view.current().members().filter(|it| it.id != self.me) {
+                self.positions.others.entry(member.id).or_default();
+            }
+        }
         let serves = |it: &&Standing| it.leader.is_some() && it.ensemble.is_same(&self.identity.ensemble);
         for (id, heard) in self.heard.iter().filter(|(id, _)| view.current().member(**id).is_some()) {
             self.positions.others.extend(heard.standing.as_ref().filter(serves).map(|it| (*id, it.committed)));
         }
+    }
+
+    /// Whether this server may have seen members serving that its records do not list.
+    fn may_lack_records(&self) -> bool {
+        let has_history = self.position != Position::UNKNOWN && is_of_ensemble(self.position.zxid);
+        let was_member = self.identity.ensemble.is_bound || has_history && self.identity.trust != Trust::New;
+        self.is_in_doubt() || was_member && self.positions.own.epoch == Epoch::default()
     }
 
     fn end_doubt(&mut self, election: &Election) {
@@ -361,7 +373,8 @@ impl Guard {
                 is_intact,
                 is_stranger: it.trust == Trust::New
                     && it.position.zxid >= Zxid::ZERO
-                    && self.is_unseen(id, view, is_asked),
+                    && self.is_unseen(id, view, is_asked)
+                    && !planted::is(Bug::FirstStartCountsAsWipe),
                 may_lead: it.position.zxid >= Zxid::ZERO && (is_intact || !has_id || !it.ensemble.numbers.is_empty()),
                 has_voted: is_intact && vote.is_some_and(|it| it.vote.zxid >= Zxid::ZERO),
                 position: if it.position.zxid < Zxid::ZERO { Position::default() } else { it.position },
@@ -386,7 +399,7 @@ impl Guard {
             // An intact server has checked its own records before it asks. Another member may know more.
             return is_asked && (id != self.me || self.standings().all(|(_, it)| it.remembered.is_none()));
         }
-        let has_records = self.identity.ensemble.is_bound && self.positions.own.epoch > Epoch::default();
+        let has_records = self.identity.ensemble.is_bound && !self.may_lack_records();
         // Records from other addresses may be another ensemble's.
         has_records && !self.identity.has_moved(view.current()) && !self.positions.others.contains_key(&id)
     }

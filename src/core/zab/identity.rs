@@ -25,7 +25,7 @@ pub struct Identity {
 pub struct Positions {
     /// Its epoch is 0 if the file was unreadable, until this server serves again.
     pub own: Position,
-    /// The members that this server has seen serving. One that last ran without the guard has the default position.
+    /// The members that this server has seen serving. One that may have served unseen has the default position.
     pub others: BTreeMap<ServerId, Position>,
 }
 

@@ -293,6 +293,24 @@ fn a_member_that_ran_without_the_guard_is_no_stranger() {
 }
 
 #[test]
+fn a_server_that_may_lack_records_lists_all_members() {
+    let own = at(1, 5);
+    let in_doubt = |trust| Identity { trust, ..member_of(7) };
+    for (data, identity, positions, is_listed) in [
+        ("intact", member_of(7), having_seen(own, [2]), false),
+        ("a restored backup", new(), Positions::default(), false),
+        ("without positions", member_of(7), Positions::default(), true),
+        ("from Apache", Identity::default(), Positions::default(), true),
+        ("an old volume", in_doubt(Trust::Outdated), having_seen(own, [2]), true),
+        ("a copy of server 3", in_doubt(Trust::Misplaced), having_seen(own, [1, 2]), true),
+    ] {
+        let mut site = Site::of(3);
+        site.start_with(1, identity, positions, own);
+        assert_eq!(site.servers[&ServerId(1)].0.saved.1.others.contains_key(&ServerId(3)), is_listed, "{data}");
+    }
+}
+
+#[test]
 fn only_the_first_position_of_a_member_is_flushed() {
     for (member, is_durable) in [(2, false), (3, true)] {
         let mut guard = Guard::new(ServerId(1), 1, "/data", member_of(7), having_seen(at(1, 5), [2]));

@@ -35,11 +35,14 @@ pub enum Mishap {
     /// It loses its last one.
     LostTail,
     LostIdentity,
+    LostPositions,
     /// The server returns to its part of a rolling backup.
     OldVolume,
     /// It gets the directory of the next server.
     Cloned,
     Foreign,
+    /// The volume is from an earlier ensemble at the same addresses.
+    Predecessor,
     /// The volume is from Apache.
     ForeignWithoutId,
     ForeignSnapshot,
@@ -57,16 +60,18 @@ pub enum Mishap {
     Restored,
 }
 
-pub const MISHAPS: [Mishap; 15] = {
+pub const MISHAPS: [Mishap; 17] = {
     use Mishap::*;
     [
         Wiped,
         LostLog,
         LostTail,
         LostIdentity,
+        LostPositions,
         OldVolume,
         Cloned,
         Foreign,
+        Predecessor,
         ForeignWithoutId,
         ForeignSnapshot,
         LongForeignLog,

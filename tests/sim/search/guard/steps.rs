@@ -3,7 +3,8 @@
 use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 
-use ringkeeper_core::zab::identity::Identity;
+use ringkeeper_core::planted::{self, Bug};
+use ringkeeper_core::zab::identity::{Identity, Positions};
 
 use super::disk::{Disk, Ids, Mishap, id_of, members};
 use super::ensemble::{Ensemble, SERVERS_MAX};
@@ -97,7 +98,8 @@ impl State {
             writes,
         };
         scenario.prefix.iter().for_each(|step| state.take(*step, scenario).expect("the prefix is harmless"));
-        State { has_started, stops, writes, ..state }
+        assert_eq!(state.ensemble.hurt, Ids::default(), "each victim of the prefix has served again");
+        State { mishap, victim, victim_seen_by, has_started, stops, writes, ..state }
     }
 
     pub fn steps(&self, scenario: &Scenario) -> Vec<Step> {
@@ -124,8 +126,11 @@ impl State {
             }
             let is_possible = |mishap: &&Mishap| match mishap {
                 _ if self.mishap.is_some() || !may_disturb || !self.ensemble.has_served.has(server) => false,
+                // These matter only beside a server that has never started.
+                Mishap::LostPositions | Mishap::Predecessor if scenario.late == Ids::default() => false,
                 // A late server has no backup.
                 Mishap::Restored if scenario.late != Ids::default() => false,
+                Mishap::OldVolume if scenario.late.has(server) => false,
                 Mishap::Renumbered | Mishap::Restored => running == Ids::default() && server == 0,
                 // An empty directory would be a wipe.
                 Mishap::Cloned if !self.ensemble.has_served.has((server + 1) % self.backup.len()) => false,
@@ -181,16 +186,45 @@ impl State {
     ///
     /// - A quorum of empty servers founds an ensemble.
     /// - After an edit of several voters at once, an old and a new quorum can be apart.
-    /// - A volume is wiped, old or from Apache, and no running server has seen its owner serving.
+    /// - A volume is wiped or replaced without a trace, and no running server has seen its owner serving.
     /// - A member that has not saved its id yet follows another ensemble's volume.
     pub fn is_covered(&self, scenario: &Scenario) -> bool {
         let is_large = scenario.edited.is_some_and(|edited| (edited.0 ^ scenario.voters.0).count_ones() > 1);
         let old_leads = self.ensemble.leaders().iter().any(|it| self.ensemble.voters_of(it) == scenario.voters);
-        let leaves_no_trace = matches!(self.mishap, Some(Mishap::Wiped | Mishap::OldVolume | Mishap::ForeignWithoutId));
-        let is_unnoticed = leaves_no_trace && self.victim_seen_by.0 & self.ensemble.running().0 == 0;
-        let is_misled = self.mishap == Some(Mishap::Foreign) && self.lacks_id;
+        let leaves_no_trace = matches!(
+            self.mishap,
+            Some(Mishap::Wiped | Mishap::OldVolume | Mishap::Predecessor | Mishap::ForeignWithoutId)
+        );
+        let is_unnoticed = leaves_no_trace && self.is_victim_unseen();
+        let is_misled = matches!(self.mishap, Some(Mishap::Foreign | Mishap::Predecessor)) && self.lacks_id;
         let is_split = is_large && old_leads && self.has_edited_led;
         !(self.ensemble.is_founded_again || is_split || (is_unnoticed || is_misled) && self.ensemble.has_lost)
+    }
+
+    /// Checks a loss that [`State::is_covered`] excuses, after `step` from `before`. The vote of a stranger may cause
+    /// it only if the running servers have exactly the files of a late first start.
+    pub fn check_strangers(&self, before: &State, step: Step, scenario: &Scenario) -> Result<(), &'static str> {
+        if !self.ensemble.has_lost {
+            return Ok(());
+        }
+        let is_first_start = |server| self.victim == Some(server) || !before.ensemble.has_served.has(server);
+        let looks_like_first_start = match self.mishap {
+            // The victim is the stranger.
+            Some(Mishap::Wiped) => self.is_victim_unseen(),
+            // All others are. A wipe would lose the same writes, because empty servers found an ensemble.
+            Some(Mishap::OldVolume | Mishap::Predecessor) => self.ensemble.running().iter().all(is_first_start),
+            _ => false,
+        };
+        let mut without = before.clone();
+        planted::plant(Some(Bug::FirstStartCountsAsWipe));
+        // It may wait in vain.
+        let _ = without.take(step, scenario);
+        planted::plant(None);
+        if looks_like_first_start || without.ensemble.has_lost { Ok(()) } else { Err("HarmlessStrangers") }
+    }
+
+    fn is_victim_unseen(&self) -> bool {
+        self.victim_seen_by.0 & self.ensemble.running().0 == 0
     }
 
     fn voters(&self, scenario: &Scenario) -> Ids {
@@ -217,11 +251,13 @@ impl State {
                 disks[victim].lacks_file = true;
             }
             Mishap::LostIdentity => disks[victim].identity = Identity::default(),
+            Mishap::LostPositions => disks[victim].positions = Positions::default(),
             Mishap::OldVolume => disks[victim] = self.backup[victim].clone(),
             Mishap::Cloned => disks[victim] = disks[(victim + 1) % count].clone(),
-            Mishap::Foreign => {
+            Mishap::Foreign | Mishap::Predecessor => {
+                let host = if mishap == Mishap::Foreign { "other" } else { "h" };
                 disks[victim] = Disk::foreign(Some(id_of(victim)));
-                disks[victim].identity.members = Some(members(scenario.voters, "other").into());
+                disks[victim].identity.members = Some(members(scenario.voters, host).into());
             }
             Mishap::ForeignWithoutId => disks[victim] = Disk::foreign(None),
             Mishap::ForeignSnapshot => {
@@ -249,6 +285,7 @@ impl State {
             self.mishap,
             Some(
                 Mishap::Foreign
+                    | Mishap::Predecessor
                     | Mishap::ForeignWithoutId
                     | Mishap::ForeignSnapshot
                     | Mishap::LongForeignLog
@@ -262,10 +299,12 @@ impl State {
         let may_wait = hides_write(scenario.voters) || hides_write(self.voters(scenario));
         // As with Apache, an election stalls while a server votes for a stopped one that the others have removed.
         let is_stalled = self.ensemble.candidates().0 & !self.voters(scenario).0 & !self.ensemble.running().0 != 0;
-        // A server at its first start cannot tell whether the victim or another server has the right data.
+        // A victim without this ensemble's records cannot tell a first start from a wipe, and the new server cannot
+        // tell whose data is right.
         let has_newcomer = present & scenario.late.0 & !self.ensemble.has_served.0 != 0;
-        let looks_foreign = is_apart || matches!(self.mishap, Some(Mishap::LostIdentity | Mishap::Renamed));
-        let is_unclear = has_newcomer && looks_foreign && self.victim.is_some_and(|it| self.ensemble.running().has(it));
+        let lacks_records =
+            is_apart || matches!(self.mishap, Some(Mishap::LostIdentity | Mishap::LostPositions | Mishap::Renamed));
+        let is_unclear = has_newcomer && lacks_records && self.victim.is_some_and(|it| self.ensemble.running().has(it));
         !may_wait && !is_stalled && !is_unclear && self.ensemble.would_serve_unguarded(Ids(present))
     }
 }
