@@ -200,6 +200,8 @@ pub enum Bug {
     HandshakeWaitsForFlush,
     /// A write that waits for a rate limit keeps its session alive.
     RateLimitExcusesSilence,
+    /// A silent connection stays open for as long as its requests wait for the throttle.
+    ThrottleKeepsDeadClient,
     /// A server that becomes the leader forgets which sessions its own clients have.
     OwnersLostOnPromotion,
     /// A leader's snapshot has the timeout that a session was opened with, not the longer one that was logged later.
@@ -234,7 +236,7 @@ pub enum Bug {
 
 impl Bug {
     /// The bugs that the simulator searches for.
-    pub const ALL: [Bug; 93] = [
+    pub const ALL: [Bug; 94] = [
         Bug::AckBeforeFlush,
         Bug::EpochBeforeHistory,
         Bug::NewLeaderAckBeforeFlush,
@@ -317,6 +319,7 @@ impl Bug {
         Bug::WaitCountsAsSilence,
         Bug::HandshakeWaitsForFlush,
         Bug::RateLimitExcusesSilence,
+        Bug::ThrottleKeepsDeadClient,
         Bug::BackfillSkipped,
         Bug::WipedServerVotes,
         Bug::LostFilesIgnored,

@@ -1,7 +1,8 @@
-//! Two properties of lock holders, while flushes hang for up to three session timeouts:
+//! Two properties of lock holders, while flushes hang for up to three session timeouts, and while slow flushes
+//! saturate the throttle:
 //!
 //! * `KeptAlive`: a live client keeps its lock. It also keeps its connection, and its handshakes are answered, unless
-//!   the leader is lost or a rate limit hides its pings.
+//!   the leader is lost or the server sees no ping behind its rate-limited or throttled requests.
 //! * `Released`: a dead client's lock is released within the bound of `docs/failover.md`.
 //!
 //! The option `waits` is the number of stalls. They need a healthy ensemble, so it also sets [`OPTIONS`].
@@ -44,6 +45,7 @@ const LIMITED_HOST: Host = 201;
 const WRITES_PER_SECOND: u32 = 5;
 /// The time for the backlog of a stall, for touches to reach the leader, and until the end of its tick.
 const SLACK_MS: u64 = 1500;
+const SLOW_FLUSH_MS: u64 = 400;
 const POLL_INTERVAL_MS: u64 = 100;
 
 /// Adds the limits that let connections wait.
@@ -51,11 +53,15 @@ pub fn limit(settings: &mut Settings, options: &Options) {
     let who = Id::new("ip", format!("10.0.0.{}", LIMITED_HOST + 1));
     settings.client_rates.push(ClientRateLimit { who, rate: Arc::new(RateLimit::new(WRITES_PER_SECOND)) });
     settings.four_letter_words.push(FourLetter::Dirs);
-    match options.seed % 4 {
-        1 => settings.outstanding_max = 20,
-        2 => settings.throttle.requests_max = 20,
-        _ => {}
+    if has_throttle(options) {
+        settings.throttle.requests_max = 20;
+    } else if options.seed % 4 == 1 {
+        settings.outstanding_max = 20;
     }
+}
+
+fn has_throttle(options: &Options) -> bool {
+    options.seed % 4 == 2
 }
 
 impl World {
@@ -63,11 +69,17 @@ impl World {
     pub fn keep_clients_waiting(&mut self) {
         for stall in 0..self.options.waits() {
             let timeout_ms = self.chance.pick(&[4000, 6000]);
-            let holders = (0..HOLDERS).map(|number| self.start_holder(format!("/lock-{stall}-{number}"), timeout_ms));
+            let holders = (0..HOLDERS).map(|number| {
+                let (library, load) = (self.chance.pick(&Library::ALL), self.chance.pick(&Load::IN_STALLS));
+                self.start_holder(format!("/lock-{stall}-{number}"), library, load, timeout_ms)
+            });
             let holders: Vec<Rc<Holder>> = holders.collect();
             self.run_for(3_000_000);
             self.stall(&holders, timeout_ms);
             holders.iter().for_each(|holder| holder.stage.set(Stage::Dead(Death::Exits)));
+        }
+        if self.options.waits() > 0 && has_throttle(&self.options) && self.checker.violation.is_none() {
+            self.saturate_throttle();
         }
     }
 
@@ -81,8 +93,7 @@ impl World {
         }
     }
 
-    fn start_holder(&mut self, lock: String, timeout_ms: u64) -> Rc<Holder> {
-        let (library, load) = (self.chance.pick(&Library::ALL), self.chance.pick(&Load::ALL));
+    fn start_holder(&mut self, lock: String, library: Library, load: Load, timeout_ms: u64) -> Rc<Holder> {
         let holder = Rc::new(Holder::new(lock, library, load, timeout_ms));
         let process = self.runtime.start(if load.is_limited() { LIMITED_HOST } else { HOST });
         let runs = Rc::clone(&holder).run(self.servers.len(), self.chance.below(u64::from(u32::MAX)));
@@ -119,6 +130,36 @@ impl World {
             self.run_for(1000 * POLL_INTERVAL_MS);
             dead.iter().for_each(|holder| self.check_released(holder, died_us, end_us));
         }
+        self.check_kept_alive(live, loses_leader);
+    }
+
+    /// Each holder has a backlog that outlasts its timeout, and one of them freezes.
+    fn saturate_throttle(&mut self) {
+        let timeout_ms = 6000;
+        let live = Library::ALL.map(|it| self.start_holder(format!("/lock-{it:?}"), it, Load::Burst, timeout_ms));
+        let frozen = self.start_holder("/lock-frozen".to_owned(), Library::Java, Load::Burst, timeout_ms);
+        self.run_for(3_000_000);
+        note!(self, "each flush takes {SLOW_FLUSH_MS} ms");
+        live.iter().chain([&frozen]).for_each(|holder| holder.stage.set(Stage::Busy));
+        self.run_slow_flush();
+        frozen.stage.set(Stage::Dead(Death::Freezes));
+        let died_us = self.now_us;
+        for _ in 0..3 * timeout_ms / SLOW_FLUSH_MS {
+            self.run_slow_flush();
+            self.check_released(&frozen, died_us, died_us + 2 * 1000 * SLOW_FLUSH_MS);
+        }
+        self.check_kept_alive(&live, false);
+        live.iter().chain([&frozen]).for_each(|holder| holder.stage.set(Stage::Dead(Death::Exits)));
+    }
+
+    fn run_slow_flush(&mut self) {
+        for host in &self.servers {
+            host.disk.drive.conditions().hangs_until_us = self.now_us + 1000 * SLOW_FLUSH_MS;
+        }
+        self.run_for(1000 * SLOW_FLUSH_MS);
+    }
+
+    fn check_kept_alive(&mut self, live: &[Rc<Holder>], loses_leader: bool) {
         for holder in live {
             if self.checker.model.now(&holder.lock).is_none() {
                 self.checker.violated("KeptAlive", format!("{holder} loses its lock"));
@@ -134,7 +175,7 @@ impl World {
         let due_us = match holder.load {
             // It waits for nothing, so this is Apache's bound.
             Load::None => end_us.max(died_us + timeout_us),
-            Load::LimitedFlood => end_us.max(died_us) + timeout_us * 7 / 4,
+            Load::Burst | Load::LimitedFlood => end_us.max(died_us) + timeout_us * 7 / 4,
             Load::Trickle | Load::Flood | Load::Reads | Load::LimitedBurst => end_us.max(died_us) + timeout_us,
         };
         if self.now_us > due_us + 1000 * SLACK_MS && self.checker.model.now(&holder.lock).is_some() {

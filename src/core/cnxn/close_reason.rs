@@ -46,7 +46,7 @@ pub enum CloseReason {
     FourLetter,
     /// No bytes arrived within the session timeout.
     Silent,
-    /// Its writes wait for a rate limit, and the server cannot tell whether the client is alive.
+    /// Its requests wait for a rate limit or the throttle, and the server cannot tell whether the client is alive.
     RateLimited,
     /// No leader has confirmed in time that the session is alive.
     LeaseExpired,
@@ -114,7 +114,7 @@ impl fmt::Display for CloseReason {
             CloseReason::AuthRequired => write!(f, "the client has not authenticated as enforce.auth.schemes demands"),
             CloseReason::FourLetter => write!(f, "the four-letter word was answered"),
             CloseReason::Silent => write!(f, "no message for the whole session timeout"),
-            CloseReason::RateLimited => write!(f, "no ping was seen behind its writes, which wait for a rate limit"),
+            CloseReason::RateLimited => write!(f, "no ping was seen behind its rate-limited or throttled requests"),
             CloseReason::LeaseExpired => write!(f, "no leader has renewed its lease, so the session may expire"),
             CloseReason::NoSession => write!(f, "no connect request in time"),
             CloseReason::NoAnswer => write!(f, "the connect request could not be answered in time"),

@@ -1,8 +1,9 @@
 //! Decides which clients are alive: touches their sessions, and closes silent connections.
 //!
 //! Time for which the server keeps a client waiting does not count against that client. Its pings may be behind
-//! requests that the server does not read, and some clients send none while they wait. A wait that the client can
-//! prolong is no excuse, or a dead client would keep its locks. `docs/failover.md` has the resulting bounds.
+//! requests that the server does not read, and some clients send none while they wait. But a wait for a turn in a rate
+//! limit or in the throttle has no bound. There the server reads far ahead, and closes a silent connection: a live
+//! client reconnects, and a dead one loses its locks. `docs/failover.md` has the resulting bounds.
 //!
 //! An excuse is a touch like any other, so the argument for [leases](crate::request::lease) covers it.
 
@@ -86,9 +87,10 @@ fn timeout(cnxn: &Cnxn, sessionless_ms: u64) -> (Instant, u64, CloseReason) {
         Some(Command) => (cnxn.heard, sessionless_ms, CloseReason::NoSession),
         // The client has given up by now, and its next attempt needs a free connection.
         Some(Handshake) => (cnxn.heard, cnxn.timeout_ms(), CloseReason::NoAnswer),
+        Some(Throttle) if planted::is(Bug::ThrottleKeepsDeadClient) => (cnxn.heard, u64::MAX, CloseReason::Silent),
         // After the latest ping of any client, but while a live one still has time to reconnect.
-        Some(RateLimit) => (cnxn.heard, cnxn.timeout_ms() * 3 / 4, CloseReason::RateLimited),
-        None | Some(LongReply | Output | Fence | Outstanding | Batch | Leader | Tree | Throttle | Commit) => {
+        Some(RateLimit | Throttle) => (cnxn.heard, cnxn.timeout_ms() * 3 / 4, CloseReason::RateLimited),
+        None | Some(LongReply | Output | Fence | Outstanding | Batch | Leader | Tree | Commit) => {
             (cnxn.alive(), cnxn.timeout_ms(), CloseReason::Silent)
         }
     }

@@ -16,8 +16,8 @@ use crate::types::{Instant, Zxid};
 
 /// With so many bytes behind the first waiting request, the server stops reading. Later pings wait in the socket.
 pub(super) const AHEAD_BYTES_MAX: usize = 256 << 10;
-/// The same under a rate limit. It exceeds the usual buffers of two sockets, where the requests of a dead client would
-/// pass for signs of life.
+/// The same under a rate limit or the throttle. It exceeds the usual buffers of two sockets, where the requests of a
+/// dead client would pass for signs of life.
 pub(super) const LIMITED_AHEAD_BYTES_MAX: usize = 16 << 20;
 /// If the connections of a shard have read so much ahead, the lower limit applies to all.
 const SHARD_AHEAD_BYTES_MAX: usize = 64 << 20;
@@ -80,7 +80,8 @@ impl Cnxns {
                 self.ready.push(slot);
             }
         }
-        let reads_far = cnxn.wait == Some(Wait::RateLimit) && self.flow.ahead_bytes < SHARD_AHEAD_BYTES_MAX;
+        let is_limited = matches!(cnxn.wait, Some(Wait::RateLimit | Wait::Throttle));
+        let reads_far = is_limited && self.flow.ahead_bytes < SHARD_AHEAD_BYTES_MAX;
         let bytes_max = if reads_far { LIMITED_AHEAD_BYTES_MAX } else { AHEAD_BYTES_MAX };
         let ahead_bytes = bytes.len() - first(bytes).map_or(0, |(_, length)| length);
         // A full buffer must drain by half. Otherwise old requests would keep arriving from the socket.

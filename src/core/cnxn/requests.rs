@@ -8,6 +8,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use super::close_reason::CloseReason;
 use super::four_letter::{FourLetter, MASK_BYTES, PendingCommand};
 use super::logins::LoginRequest;
+use super::pings::STALLED_MS;
 use super::rate_limits::Charge;
 use super::state::{Handshake, Pending, Phase};
 use super::wait::Wait;
@@ -117,6 +118,8 @@ impl Cnxns {
                 if resumes && self.needs_leases() && bytes.is_empty() { Progress::Need(1) } else { Progress::Paused }
             }
             Some(Wait::Fence | Wait::RateLimit) => self.look_ahead(now, id.slot, bytes),
+            // Silence ends this wait, so the server must also listen while the requests make progress.
+            Some(Wait::Throttle) if now.since_ms(cnxn.heard) >= STALLED_MS => self.look_ahead(now, id.slot, bytes),
             Some(Wait::Outstanding | Wait::Batch | Wait::Leader | Wait::Tree | Wait::Throttle) => {
                 let is_stalled = cnxn.is_stalled(now) && !planted::is(Bug::PingsWaitUnderBackpressure);
                 if is_stalled { self.look_ahead(now, id.slot, bytes) } else { Progress::Paused }

@@ -46,6 +46,8 @@ pub enum Load {
     Flood,
     /// Reads with long replies.
     Reads,
+    /// Writes for a minute of the throttle on a slow disk, at once.
+    Burst,
     /// Writes for a minute of the rate limit, at once.
     LimitedBurst,
     /// As many writes as the server reads, under the rate limit.
@@ -74,7 +76,7 @@ impl Library {
 }
 
 impl Load {
-    pub const ALL: [Load; 6] =
+    pub const IN_STALLS: [Load; 6] =
         [Load::None, Load::Trickle, Load::Flood, Load::Reads, Load::LimitedBurst, Load::LimitedFlood];
 
     pub fn is_limited(self) -> bool {
@@ -144,9 +146,10 @@ impl Holder {
         }
     }
 
-    /// Whether the server gets no ping while its writes wait for the rate limit.
+    /// Whether the server gets no ping while its writes wait for the rate limit or the throttle.
     fn looks_dead(&self) -> bool {
-        self.load == Load::LimitedFlood || self.load == Load::LimitedBurst && self.library == Library::Blocking
+        let is_burst = matches!(self.load, Load::Burst | Load::LimitedBurst);
+        self.load == Load::LimitedFlood || is_burst && self.library == Library::Blocking
     }
 
     /// Uses one connection. Returns an error if the server ends it.
@@ -242,6 +245,7 @@ impl Holder {
             (Load::Flood, _) => send(1, OpCode::SetData, &|out| set(DATA.len(), out)),
             (Load::Reads, 0) => send(300, OpCode::GetData, &get),
             (Load::Reads, 25) => send(1, OpCode::MultiRead, &long_read),
+            (Load::Burst, _) if session.steps == 0 => send(3000, OpCode::SetData, &|out| set(1, out)),
             (Load::LimitedBurst, _) if session.steps == 0 => send(300, OpCode::SetData, &|out| set(1, out)),
             (Load::LimitedFlood, _) => send(32, OpCode::SetData, &|out| set(DATA.len(), out)),
             _ => {}

@@ -43,3 +43,26 @@ fn a_hanging_write_excuses_only_a_client_that_reads_its_replies() {
         assert_eq!((world.touches_after(11_000), world.cnxns.aborted(client)), (reads, closed));
     }
 }
+
+#[test]
+fn the_throttle_closes_only_a_silent_connection_while_its_backlog_makes_progress() {
+    for (pings, closed) in [(true, None), (false, Some(CloseReason::RateLimited))] {
+        let throttle = RequestThrottle { requests_max: 1, ..Settings::default().throttle };
+        let mut world = World::new(Settings { throttle, ..Settings::default() });
+        let client = world.client();
+        (1..=200).for_each(|xid| world.create(client, xid, &format!("/{xid}")));
+        world.look();
+        // Only the first flush is slow.
+        world.pass(pings::STALLED_MS);
+        world.look();
+        for flush in 0..90 {
+            if pings && flush % 30 == 0 {
+                world.request(client, -2, OpCode::Ping, |_| {});
+            }
+            world.commit();
+            world.look();
+            world.pass(100);
+        }
+        assert_eq!(world.cnxns.aborted(client), closed);
+    }
+}
