@@ -105,3 +105,19 @@ fn a_server_without_a_readable_cpu_topology_uses_io_uring_and_pins_its_shards() 
         server.stop();
     }
 }
+
+/// A thread inherits the cores of the one that starts it.
+#[test]
+fn memory_is_prefaulted_on_any_core() {
+    let mut server = Server::new("");
+    server.start();
+    let cores = |status: &str| status.lines().find(|line| line.starts_with("Cpus_allowed_list")).map(str::to_owned);
+    let process = format!("/proc/{}", server.pid().as_raw_nonzero());
+    let helper = wait_for("the helper thread", || {
+        let threads = fs::read_dir(format!("{process}/task")).expect("it runs");
+        let mut statuses = threads.flatten().flat_map(|thread| fs::read_to_string(thread.path().join("status")));
+        statuses.find(|status| status.starts_with("Name:\tmemory\n"))
+    });
+    assert_eq!(cores(&helper), cores(&fs::read_to_string(format!("{process}/status")).expect("it runs")));
+    server.stop();
+}

@@ -41,12 +41,15 @@ static HELPER: OnceLock<Thread> = OnceLock::new();
 /// jemalloc's own hooks.
 static USUAL: OnceLock<extent_hooks_t> = OnceLock::new();
 
-/// From now on, new memory for this thread is prepared in advance.
+/// Starts the helper. It inherits this thread's cores, so a shard must not call this.
+pub fn start_helper() -> io::Result<()> {
+    let helper = thread::Builder::new().name("memory".to_owned()).spawn(help)?;
+    drop(HELPER.set(helper.thread().clone()));
+    Ok(())
+}
+
+/// From now on, the helper prefaults new memory for this thread.
 pub fn begin() -> io::Result<()> {
-    if HELPER.get().is_none() {
-        let helper = thread::Builder::new().name("memory".to_owned()).spawn(help)?;
-        drop(HELPER.set(helper.thread().clone()));
-    }
     // SAFETY: these are the types of both values. The new hooks are never freed.
     unsafe {
         let arena: c_uint = control("thread.arena", None, 0)?;
@@ -220,7 +223,7 @@ mod tests {
         }
         rustix::thread::disable_transparent_huge_pages(true).unwrap();
         let alone = grow();
-        begin().unwrap();
+        start_helper().and_then(|()| begin()).unwrap();
         let begun = Instant::now();
         // The helper may not get a core at once.
         while grow() >= alone / 2 {
@@ -235,7 +238,7 @@ mod tests {
         if has_run_in_child() {
             return;
         }
-        begin().unwrap();
+        start_helper().and_then(|()| begin()).unwrap();
         // SAFETY: these are the types of the values.
         unsafe {
             let arena: c_uint = control("thread.arena", None, 0).unwrap();

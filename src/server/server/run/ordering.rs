@@ -80,7 +80,7 @@ impl OrderingThread {
         };
         let assembly = parts.connect(&config, |number| cnxns(&config, settings.swap_remove(number), tree)).await;
         let server = Rc::clone(&assembly.server);
-        prepare_thread(&config, &plan, &server.ordering_shard);
+        prepare_thread(&config, &plan, &server.ordering_shard).await;
         let member = member.map(|ends| ends.into_member(Rc::clone(&server)));
         if assembly.start(&config, (recovered.spares, &borrowed), member, closing).await {
             serve_operators(&config, &server, &monitor, clock);
@@ -91,7 +91,7 @@ impl OrderingThread {
 }
 
 /// Tells the kernel and the allocator what this thread needs.
-fn prepare_thread(config: &Config, plan: &Plan, ordering_shard: &OrderingShard) {
+async fn prepare_thread(config: &Config, plan: &Plan, ordering_shard: &OrderingShard) {
     ordering_shard.metrics().ordering_runs_here();
     if config.ensemble.is_none() {
         // A server of an ensemble has to wake up soon after each message, also on a busy machine.
@@ -104,7 +104,7 @@ fn prepare_thread(config: &Config, plan: &Plan, ordering_shard: &OrderingShard) 
         }
     }
     #[cfg(feature = "jemalloc")]
-    if let Err(error) = prefault::begin() {
+    if let Err(error) = runtime::blocking(prefault::start_helper).await.and_then(|()| prefault::begin()) {
         tracing::warn!("The tree grows more slowly, because its memory cannot be prepared in advance: {error}");
     }
 }
