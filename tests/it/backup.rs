@@ -65,6 +65,61 @@ fn a_backup_without_any_log_is_not_called_checked() {
     assert!(said.contains("Name the dataLogDir with --log") && !said.contains(": checked"), "{said}");
 }
 
+#[test]
+fn a_backup_names_corruption_in_its_own_newest_files() {
+    let mut server = Server::run("");
+    (0..5).for_each(|_| drop(server.client().call(&set("/", None))));
+    server.stop();
+    for (name, is_removed) in [("log.1", false), ("snapshot.a", false), ("log.1", true)] {
+        let dir = Dir::new();
+        let copy = |code| tool(&["backup", "-o", &path_in(&dir, ""), &path_in(&server.dir, "data")], code);
+        copy(0);
+        let file = dir.path().join(name);
+        if is_removed {
+            fs::remove_file(file).unwrap()
+        } else {
+            crate::tools::flip(&file, 100)
+        }
+        assert!(copy(1).contains("earlier states of the backup may be lost"));
+    }
+}
+
+/// The other server has no state with a zxid of the backup.
+#[test]
+fn a_backup_refuses_another_server_after_a_gap() {
+    let [own, mut other] = [(); 2].map(|()| Server::run(""));
+    let backup = &path_in(&own.dir, "backup");
+    let copy = |server: &Server, code| tool(&["backup", "-o", backup, &path_in(&server.dir, "data")], code);
+    own.client().call(&create("/app", None)).ok();
+    copy(&own, 0);
+    other.client().exchange(&[set("/", None), create("/app", None)]).unwrap().ok();
+    other.stop();
+    fs::remove_file(other.log_dir().join("snapshot.0")).unwrap();
+    other.start();
+    other.client();
+    fs::remove_file(segments::path(&other.log_dir(), 1)).unwrap();
+    assert!(copy(&other, 2).contains("no znode in common"));
+    copy(&own, 0);
+}
+
+#[test]
+fn a_backup_of_a_growing_log_needs_no_spare_segment() {
+    let (server, dir) = (Server::run(""), Dir::new());
+    let mut client = server.client();
+    for name in ["snapshot.0", "recoveryBase", "ringlog.0000000000000001"] {
+        fs::hard_link(server.log_dir().join(name), dir.path().join(name)).unwrap();
+    }
+    let copy = |code| tool(&["backup", "-o", &path_in(&dir, "backup"), &path_in(&dir, "")], code);
+    assert!(copy(1).contains("no spare segment"));
+    std::thread::scope(|scope| {
+        let backup = scope.spawn(|| copy(0));
+        wait_for("the backup", || {
+            client.call(&set("/", None)).ok();
+            backup.is_finished().then_some(())
+        });
+    });
+}
+
 /// Apache only warns about such data.
 #[test]
 fn data_with_a_lasting_digest_mismatch_is_backed_up_and_restored_with_a_warning() {

@@ -49,3 +49,20 @@ fn backups_resume_on_a_full_volume_and_keep_the_last_good_one() {
         assert_eq!((said.code, &*said.out.trim().replace('\n', ",")), (Some(0), expected), "{story}: {}", said.err);
     }
 }
+
+#[test]
+fn a_backup_without_room_for_the_restore_window_has_the_newest_state() {
+    require!(Need::Program("bash"), Need::Shell("unshare --map-root-user --mount mount -t tmpfs none /mnt"));
+    let (mut server, volume) = (Server::run(""), Dir::new());
+    server.client().exchange(&vec![set("/", Some(&[7; 100_000])); 20]).unwrap().ok();
+    server.stop();
+    let steps = r#"head -c 15M /dev/zero >other
+        ringkeeper-snapshot backup -o own "$DATA_DIR" >&2; echo $?
+        ringkeeper-snapshot at 0x15 own >&2 && job 01"#;
+    let mut command = Command::new("unshare");
+    command.args(["--map-root-user", "--mount", "bash", "-c", &format!("{PRELUDE}\n{steps}")]);
+    command.env("SCRIPT", repository().join("packaging/chart/files/backup.sh")).env("PATH", search_path());
+    command.env("BACKUP_DIR", volume.path()).env("DATA_DIR", server.log_dir().parent().unwrap()).env("KEEP_DAYS", "3");
+    let said = run(command);
+    assert_eq!(said.out, "1\n0 01\n", "{}", said.err);
+}

@@ -8,6 +8,7 @@
 //!
 //! Both servers can start on such a directory. `at`, `restore` and `export` can read it.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::fs::files;
 use ringkeeper_storage::open::{Flaw, Plan};
-use ringkeeper_storage::readers::{find_logs, window_begin};
+use ringkeeper_storage::readers::{Survey, check_snapshot, find_logs, window_begin};
 use ringkeeper_storage::snapshot;
 use ringkeeper_storage::snapshot::compression::Compression;
 use ringkeeper_storage::timeline::{END, PointInTime, Range, Step, Timeline};
@@ -43,15 +44,36 @@ pub fn run(options: &BackupOptions) -> Result<Verdict, Box<dyn Error>> {
     }
     let mut source = Timeline::open(&dirs)?;
     let mut staging = Staging::create(output)?;
-    let (end, known) = last_common_state(&source, output)?.unzip();
-    let mut plan = source.plan(&mut progress::of_snapshot())?;
+    let own = last_state(output)?;
+    let (end, top_level) = own.as_ref().map(|(_, state)| (state.tree().zxid(), creations(state))).unzip();
+    let known = own.map(|(backup, state)| common_state(&source, &backup, state, output)).transpose()?;
+    let own_fault = end.map_or(Ok(()), |end| check_newest_files(&source, output, end)).err();
+    let (mut plan, mut intolerable) = (source.plan(&mut progress::of_snapshot())?, Flaw::Suspect);
     if plan.verdict.get(Flaw::Suspect).or(plan.verdict.get(Flaw::Truncated)).is_some() {
+        let before = plan.state.last();
         drop(plan);
         thread::sleep(SETTLE_PAUSE);
         source = Timeline::open(&dirs)?;
         plan = source.plan(&mut progress::of_snapshot())?;
+        // A log that grows has its end, even if a busy server has no spare segment.
+        if plan.state.last() > before && !plan.state.log.filled.is_empty() {
+            intolerable = Flaw::Blocked;
+        }
     }
-    let ranges = staging.copy(&source, &plan, end, known)?;
+    let mut ranges = staging.copy(&source, &plan, end.unwrap_or_default(), end, known);
+    let is_too_small = end.is_none() && ranges.as_ref().is_err_and(StorageError::is_full);
+    if is_too_small && let Err(error) = &ranges {
+        eprintln!("{error}. The restore window does not fit, so the states before the newest snapshot are missing");
+        staging.clear()?;
+        ranges = staging.copy(&source, &plan, plan.state.snapshot, None, None);
+    }
+    let ranges = ranges?;
+    // Across a gap, only a common znode shows that this is the same ensemble.
+    let continues = ranges.first().is_none_or(|range| Some(range.first) <= end && Some(range.last) > end);
+    if !continues && top_level.is_some_and(|own| !own.is_empty() && own.is_disjoint(&creations(&plan.state.data_tree)))
+    {
+        return Err(format!("{} has no znode in common with the server. {NEW_DIRECTORY}", output.display()).into());
+    }
     let Some(last) = ranges.last().map(|range| range.last) else {
         let other = format!("the server's data ends at {}, and does not continue the backup", plan.state.last());
         return Err(format!("{}. {NEW_DIRECTORY}", plan.verdict.at_least(Flaw::Suspect).unwrap_or(&other)).into());
@@ -59,38 +81,77 @@ pub fn run(options: &BackupOptions) -> Result<Verdict, Box<dyn Error>> {
     staging.commit()?;
     let wanted = end.or(window_begin(&dirs).map(|(zxid, _)| zxid)).unwrap_or_default();
     let verdict = report_gaps(&ranges, end, wanted);
-    if let Some(why) = plan.verdict.at_least(Flaw::Suspect) {
+    if let Some(why) = &own_fault {
+        eprintln!("{why}. So earlier states of the backup may be lost. Back up to a new directory");
+    }
+    if let Some(why) = plan.verdict.at_least(intolerable) {
         let output = output.display();
         eprintln!("{why}. So {output} may be incomplete: it ends with {last}. In an ensemble, back up another member");
         return Ok(Verdict::Found);
     }
     plan.verdict.get(Flaw::Unproven).inspect(|why| eprintln!("{why}"));
     let znodes = counted(plan.state.data_tree.tree().node_count(), "znode");
+    let verdict = if own_fault.is_some() || is_too_small { Verdict::Found } else { verdict };
     let result = if verdict == Verdict::Fine { "checked" } else { "copied with a gap" };
     say(format_args!("{}: {result}, up to {last}, {znodes}", output.display()));
     Ok(verdict)
 }
 
-/// The end of the backup, and the state from which the server's log continues there. `None` for a first backup.
-fn last_common_state(source: &Timeline, output: &Path) -> Result<Option<(Zxid, DataTree)>, Box<dyn Error>> {
+/// The backup with its last state. `None` for a first backup.
+fn last_state(output: &Path) -> Result<Option<(Timeline, DataTree)>, Box<dyn Error>> {
     if snapshot::list_by_name(output)?.is_empty() && find_logs(output).is_err() {
         return Ok(None);
     }
     let backup = Timeline::open(&DataDirs::same(output))?;
     let own = backup.state(PointInTime::Last, &mut progress::of_snapshot());
     let own = own.map_err(|error| format!("{}: {error}. Back up to a new directory", output.display()))?.data_tree;
+    Ok(Some((backup, own)))
+}
+
+/// The zxids and times at which the top-level znodes were created.
+fn creations(state: &DataTree) -> BTreeSet<(Zxid, i64)> {
+    let all = state.tree().root().unsorted_children().map(|znode| (znode.meta().czxid, znode.meta().ctime.0));
+    all.filter(|(zxid, _)| *zxid > Zxid::ZERO).collect()
+}
+
+/// The state from which the server's log continues at the end of the backup, whose last state is `own`.
+fn common_state(
+    source: &Timeline,
+    backup: &Timeline,
+    own: DataTree,
+    output: &Path,
+) -> Result<DataTree, Box<dyn Error>> {
     let end = own.tree().zxid();
     // If the server cannot rebuild that state, the digest of its next transaction decides.
-    let Some(theirs) = proven_state(source, end) else { return Ok(Some((end, own))) };
+    let Some(theirs) = proven_state(source, end) else { return Ok(own) };
     let conflict = |at| format!("{} has another state at {at} than the server. {NEW_DIRECTORY}", output.display());
     if theirs.tree().zxid() < end && end.counter() > 0 {
         drop(own);
-        return match reused_zxid(&theirs, source, &backup) {
+        return match reused_zxid(&theirs, source, backup) {
             Some(zxid) => Err(conflict(zxid).into()),
-            None => Ok(Some((end, theirs))),
+            None => Ok(theirs),
         };
     }
-    if is_same(&theirs, &own) { Ok(Some((end, own))) } else { Err(conflict(end).into()) }
+    if is_same(&theirs, &own) { Ok(own) } else { Err(conflict(end).into()) }
+}
+
+/// Checks the newest log and snapshot of a backup. Its last state, `end`, needs only one of them.
+fn check_newest_files(source: &Timeline, output: &Path, end: Zxid) -> Result<(), Box<dyn Error>> {
+    let snapshots = snapshot::list_by_name(output)?;
+    if let Some(newest) = snapshots.first() {
+        check_snapshot(newest).map_err(|error| error.without_remedy())?;
+    }
+    match find_logs(output).unwrap_or_default().pop() {
+        Some(log) => match Survey::of(&[log], None)?.findings.first() {
+            Some(it) => Err(format!("{} is damaged at byte {}: {}", it.path.display(), it.offset, it.what).into()),
+            None => Ok(()),
+        },
+        // A backup of one snapshot has no log.
+        None if snapshots.len() > 1 && source.time_of(end).is_some() => {
+            Err(format!("The log in {} is missing", output.display()).into())
+        }
+        None => Ok(()),
+    }
 }
 
 /// The last zxid that both timelines have, up to this state of the first, if their states differ there. After a restore
@@ -152,18 +213,24 @@ impl Staging {
         let lock = fs::create_dir_all(output).and_then(|()| File::open(output)).map_err(failed)?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)
             .map_err(|_| format!("{} is in use by another backup, or by a server", output.display()))?;
-        // A run that was killed leaves it behind.
-        let _ = fs::remove_dir_all(&dir);
-        fs::create_dir(&dir).map_err(failed)?;
-        Ok(Staging { dir, logs: Vec::new(), is_new, _lock: lock })
+        let staging = Staging { dir, logs: Vec::new(), is_new, _lock: lock };
+        // A run that was killed leaves files behind.
+        staging.clear()?;
+        Ok(staging)
     }
 
-    /// Writes the states after the backup's `end`, up to that of the plan. Returns their ranges: none if the server has
-    /// nothing that continues the backup.
+    fn clear(&self) -> Result<(), StorageError> {
+        let _ = fs::remove_dir_all(&self.dir);
+        fs::create_dir(&self.dir).map_err(StorageError::io("create", &self.dir))
+    }
+
+    /// Writes the states from `from` on that follow the backup's `end`, up to that of the plan. Returns their ranges:
+    /// none if the server has nothing that continues the backup.
     fn copy(
         &mut self,
         source: &Timeline,
         Plan { state, verdict, .. }: &Plan,
+        from: Zxid,
         end: Option<Zxid>,
         known: Option<DataTree>,
     ) -> Result<Vec<Range>, StorageError> {
@@ -174,7 +241,7 @@ impl Staging {
         }
         let save = |data_tree: &DataTree| self.save(source, SnapshotSource::of(data_tree, state.has_digests));
         let (mut writer, mut is_first) = (ApacheLogsWriter::new(&self.dir), end.is_none());
-        let wanted = (end.unwrap_or_default(), if is_sound { last } else { END });
+        let wanted = (from, if is_sound { last } else { END });
         let mut ranges = source.walk(known, wanted, &mut |step| match step {
             Step::Txn(zxid, payload) => writer.append(zxid, payload),
             Step::State(data_tree) if Some(data_tree.tree().zxid()) == end => Ok(()),

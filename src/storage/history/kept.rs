@@ -196,6 +196,8 @@ fn names(dirs: &DataDirs) -> Result<BTreeSet<(u64, String)>, StorageError> {
 
 /// Whether this is a directory of a kept history.
 pub(crate) fn is_kept(dir: &Path) -> bool {
+    // `before-restore` is a symbolic link.
+    let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     dir.join(KEPT_NOTE).exists() || dir.file_name().is_some_and(|it| it.to_string_lossy().starts_with(OLDER_HISTORY))
 }
 

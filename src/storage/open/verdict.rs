@@ -152,6 +152,7 @@ fn end_of_log(
     Ok(match (log.filled.last(), log.spares.first()) {
         _ if is_apaches || state.begun.is_none() => None,
         (None, None) if marked.is_some() => Some((Flaw::Truncated, format!("The log in {dir} is missing, {unknown}"))),
+        (None, None) if dirs.log != dirs.snapshots => Some((Flaw::Suspect, format!("{dir} has no log, {unknown}"))),
         (None, None) => Some((Flaw::Suspect, format!("{dir} has no log, {unknown}. Name the dataLogDir with --log"))),
         (Some(_), None) if is_ours => Some((Flaw::Suspect, format!("{dir} has no spare segment, {unknown}"))),
         (None, Some(spare)) if spare.sequence > 1 => {

@@ -239,8 +239,10 @@ impl Survey {
     }
 
     fn check_link(&mut self, file: &LogFile, link: SegmentLink) -> Result<(), StorageError> {
+        // A conversion skips the segments whose transactions it has from Apache's log.
+        let known = if self.purpose == Purpose::Convert { self.last } else { self.start };
         match (self.link.take(), self.last) {
-            (Some((path, end)), _) if end != link && Some(link.zxid) > self.start => {
+            (Some((path, end)), _) if end != link && Some(link.zxid) > known => {
                 let name = file.path.file_name().unwrap_or_default().display();
                 let [link_at, end_at] = [link, end].map(|it| format!("byte {} with {}", it.end, it.zxid));
                 let what = format!("{name} continues from {link_at}, but this file ends at {end_at}");

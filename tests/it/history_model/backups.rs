@@ -5,7 +5,7 @@ use std::path::Path;
 use super::oracle::Oracle;
 use super::source::Source;
 use super::tool::{Answer, contents, text};
-use super::truth::Truth;
+use super::truth::{Cause, Truth};
 
 pub struct Backup {
     pub source: Source,
@@ -32,7 +32,9 @@ impl Backup {
     /// After a refusal, the next run gets a new directory.
     pub fn examine(&mut self, oracle: &mut Oracle, truth: &Truth, server: &Source, run: Run) {
         let (is_first, news) = (self.source.span.is_empty(), self.source.span.end..server.span.end);
-        let may_refuse = server.has_mishap || self.has_diverged;
+        // After a restore of the empty tree, the servers have no znode in common with an earlier backup.
+        let was_emptied = truth.moments.iter().any(|it| it.cause == Cause::Restore && it.tree.is_empty());
+        let may_refuse = server.has_mishap || self.has_diverged || was_emptied && !is_first;
         let has_gap = !is_first && !server.promises(news.start - 1..news.end);
         let answer = run.check(oracle);
         self.source.is_forked |= server.is_forked;

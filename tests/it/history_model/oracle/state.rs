@@ -7,7 +7,7 @@ use crate::history_model::truth::{Tree, Truth, Znode, difference};
 
 const PROGRAM: &str = "ringkeeper-snapshot";
 /// No answer about healthy data has these words.
-const ALARMS: [&str; 5] = ["corrupt", "damaged", "incomplete", "may lack", "differs"];
+const ALARMS: [&str; 6] = ["corrupt", "damaged", "incomplete", "may lack", "differs", "was replaced"];
 
 impl Oracle {
     pub fn check_newest_state(&mut self, truth: &Truth, source: &Source) {
