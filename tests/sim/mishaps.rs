@@ -185,7 +185,11 @@ impl World {
         self.lost.clear();
         (0..self.servers.len()).for_each(|server| self.start(server));
         self.pause();
-        if self.servers[victim].serves() && mishap != Mishap::Cloned {
+        if self.servers[victim].serves() {
+            if mishap == Mishap::Cloned {
+                // It has caught up. A wipe would remove writes whose acknowledgements are still on their way.
+                return;
+            }
             self.checker.violated("Identity", format!("server {} serves after {mishap:?}", victim + 1));
         }
         self.kill(victim);
