@@ -120,6 +120,24 @@ fn a_backup_of_a_growing_log_needs_no_spare_segment() {
     });
 }
 
+/// Apache rewrites the restored snapshot without its digest, and continues in a new epoch.
+#[test]
+fn a_backup_has_the_first_states_after_an_offline_restore_of_apache() {
+    let (dir, source, golden) = (Dir::new(), Dir::new(), crate::tools::golden("apache-3.9"));
+    let (backup, data_dir) = (&path_in(&dir, ""), &path_in(&source, ""));
+    tool(&["backup", "-o", backup, golden.to_str().unwrap()], 0);
+    tool(&["convert", "--form", "3.5", "-o", data_dir, golden.to_str().unwrap()], 0);
+    let mut payload = find_logs(&golden).unwrap()[1].first().unwrap().payload.to_vec();
+    let mut writer = ApacheLogsWriter::new(source.path());
+    for zxid in [0x1_0000_0001_i64, 0x1_0000_0002] {
+        payload[12..20].copy_from_slice(&zxid.to_be_bytes());
+        writer.append(ringkeeper_core::types::Zxid(zxid), &payload).unwrap();
+    }
+    writer.finish().unwrap();
+    tool(&["backup", "-o", backup, data_dir], 1);
+    tool(&["at", "0x100000001", backup], 0);
+}
+
 /// Apache only warns about such data.
 #[test]
 fn data_with_a_lasting_digest_mismatch_is_backed_up_and_restored_with_a_warning() {

@@ -26,7 +26,7 @@ use ringkeeper_storage::open::{Flaw, Plan};
 use ringkeeper_storage::readers::{Survey, check_snapshot, find_logs, window_begin};
 use ringkeeper_storage::snapshot;
 use ringkeeper_storage::snapshot::compression::Compression;
-use ringkeeper_storage::timeline::{END, PointInTime, Range, Step, Timeline};
+use ringkeeper_storage::timeline::{END, Past, PointInTime, Range, Step, Timeline};
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::{Verdict, progress, say};
 use rustix::fs::{FlockOperation, flock};
@@ -123,7 +123,16 @@ fn common_state(
 ) -> Result<DataTree, Box<dyn Error>> {
     let end = own.tree().zxid();
     // If the server cannot rebuild that state, the digest of its next transaction decides.
-    let Some(theirs) = proven_state(source, end) else { return Ok(own) };
+    let Ok(Past { data_tree: theirs, verdict }) = source.state_until(end, &mut progress::of_snapshot()) else {
+        return Ok(own);
+    };
+    if verdict.at_least(Flaw::Unproven).is_some() {
+        // Apache rewrites a restored snapshot without its digest. The backup that it came from still proves it.
+        let zxid = theirs.tree().zxid();
+        if zxid == end || !proven_state(backup, zxid).is_some_and(|state| is_same(&state, &theirs)) {
+            return Ok(own);
+        }
+    }
     let conflict = |at| format!("{} has another state at {at} than the server. {NEW_DIRECTORY}", output.display());
     if theirs.tree().zxid() < end && end.counter() > 0 {
         drop(own);
