@@ -23,7 +23,7 @@ const FINDINGS_MAX: usize = 1000;
 pub enum Severity {
     /// Information. A server starts in spite of it, without losing acknowledged transactions.
     Note,
-    /// Transactions are damaged or missing.
+    /// Transactions are corrupt or missing.
     Corruption,
 }
 

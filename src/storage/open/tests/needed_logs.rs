@@ -12,7 +12,7 @@ use crate::open::{self, Options};
 use crate::readers::{Item, LogReader, Survey, find_logs};
 use crate::testing::{directory_of, payload};
 
-/// Whether the tools find damage in the files for the next start. The server must refuse to start in exactly those
+/// Whether the tools find corruption in the files for the next start. The server must refuse to start in exactly those
 /// cases.
 #[track_caller]
 fn is_corrupt(dir: &TempDir) -> bool {
@@ -45,7 +45,7 @@ fn corruption_that_the_newest_intact_snapshot_covers_is_harmless() {
         let is_read = reads(&start, path);
         // In the header, the link, and a transaction.
         for at in [9, 4100, 8000] {
-            // The snapshot has the damaged transaction, and the one behind it.
+            // The snapshot has the corrupt transaction, and the one behind it.
             let is_known = at == 8000 && harmless > 0 && segments[harmless as usize].1 == *path;
             flip(path, at);
             let found = find_logs(dir.path()).unwrap();
@@ -56,7 +56,7 @@ fn corruption_that_the_newest_intact_snapshot_covers_is_harmless() {
         harmless += u32::from(!is_read);
     }
     assert!((5..segments.len() as u32 - 2).contains(&harmless), "{harmless} of {}", segments.len());
-    // If the newest snapshot is damaged, an older one counts, with the log after it.
+    // If the newest snapshot is corrupt, an older one counts, with the log after it.
     flip(&segments[harmless as usize - 1].1, 8000);
     assert!(!is_corrupt(&dir));
     flip(&dir.path().join("snapshot.c8"), 1000);
@@ -102,7 +102,7 @@ fn corruption_in_apaches_log_counts_if_it_prevents_a_start() {
     assert!(!is_corrupt(&dir));
 }
 
-/// Apache's server has continued after a snapshot that is damaged now, so the start needs the segments before it.
+/// Apache's server has continued after a snapshot that is corrupt now, so the start needs the segments before it.
 #[test]
 fn segments_before_apaches_log_count_if_the_snapshot_between_them_is_corrupt() {
     let dir = directory_of("start-turns", 1..=300, &[100, 250, 300]);

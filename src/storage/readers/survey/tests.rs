@@ -50,7 +50,7 @@ impl Log {
 }
 
 /// Reads a directory with these files from `after` on. Returns all zxids in hex, with a `+` for an incomplete
-/// record at the end, or the place and the description of the damage.
+/// record at the end, or the place and the description of the corruption.
 fn read(test: &str, after: i64, files: &[(i64, Log)]) -> String {
     let dir = TempDir::named(&format!("apache-log-{test}"));
     for (zxid, log) in files {
