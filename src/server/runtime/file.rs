@@ -25,9 +25,12 @@ pub async fn write_at(file: &DmaFile, buffer: DmaBuffer, at: u64, syncs: bool) -
     }
     WRITES_IN_FLIGHT.set(WRITES_IN_FLIGHT.get() + 1);
     let _in_flight = InFlight;
-    let written = file.write_at(buffer, at).await?;
+    // glommio's text has the path by which the file was opened, which may be one in /proc.
+    let plain =
+        |error: glommio::GlommioError<()>| error.raw_os_error().map_or(error.into(), io::Error::from_raw_os_error);
+    let written = file.write_at(buffer, at).await.map_err(plain)?;
     if syncs {
-        file.fdatasync().await?;
+        file.fdatasync().await.map_err(plain)?;
     }
     Ok(written)
 }

@@ -7,7 +7,7 @@ use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::fs::File;
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
@@ -211,7 +211,15 @@ async fn open_direct(path: &Path, flags: i32) -> io::Result<DmaFile> {
     // shard would then busy-poll during each flush.
     options.write(true).custom_flags(flags);
     // glommio would log the failed probe as an error.
-    let file = options.dma_open(path).with_subscriber(Dispatch::none()).await?;
+    let open = async |path: &Path| options.dma_open(path).with_subscriber(Dispatch::none()).await;
+    // glommio looks up the path twice, and panics if the file was deleted in between. That of a descriptor stays valid.
+    let owned = path.to_owned();
+    let held = runtime::blocking(move || File::open(owned)).await?;
+    let file = match open(format!("/proc/self/fd/{}", held.as_raw_fd()).as_ref()).await {
+        Ok(file) => file,
+        // A sandbox may lack /proc, and so may io_uring before Linux 5.12.
+        Err(_) => open(path).await?,
+    };
     lock(file::descriptor(&file));
     Ok(file)
 }
@@ -244,6 +252,8 @@ fn lock(file: impl AsFd) {
 
 #[cfg(test)]
 mod tests {
+    use std::future::poll_fn;
+    use std::pin::pin;
     use std::rc::Rc;
     use std::time::Duration;
 
@@ -271,6 +281,33 @@ mod tests {
                 assert!(!start.is_finished(), "{engine:?}: one is still open");
                 other.close().await;
                 runtime::blocking(move || start.join().unwrap()).await;
+            }
+        });
+    }
+
+    #[test]
+    fn a_segment_may_be_deleted_at_each_step_of_its_opening() {
+        let dir = TempDir::named("segment-file-deleted");
+        let path = segments::path(dir.path(), 1);
+        runtime::run(async move {
+            for step in 1.. {
+                std::fs::write(&path, [0; 2 * 4096]).unwrap();
+                let mut opening = pin!(SegmentFile::open(&path, choose_engine(&path, None).await, true, 2));
+                let mut polls = 0;
+                let opened = poll_fn(|cx| {
+                    polls += 1;
+                    if polls == step {
+                        std::fs::remove_file(&path).unwrap();
+                    }
+                    opening.as_mut().poll(cx)
+                });
+                match opened.await {
+                    Ok(file) => file.close().await,
+                    Err(error) => assert_eq!(error.kind(), io::ErrorKind::NotFound, "step {step}"),
+                }
+                if polls < step {
+                    break;
+                }
             }
         });
     }
