@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::fmt::Write as _;
 
 use crate::auth::{distinguished_name, principal};
 use crate::proto::ErrorCode;
@@ -426,7 +427,9 @@ fn prepare_create<'a, 'head>(
     let parent = check_parent(head, parent_path, hint, ids, rules)?;
     let path = if mode.is_sequential() {
         // A minus sign counts as one of the ten characters, as with Java's %010d.
-        format!("{asked}{:010}", parent.children_meta().cversion).into()
+        let mut path = String::with_capacity(asked.len() + 10);
+        write!(path, "{asked}{:010}", parent.children_meta().cversion).expect("a string takes any text");
+        path.into()
     } else {
         asked
     };
@@ -573,38 +576,41 @@ fn fix_up_acl(asked: Option<&AclList>, ids: &[Id], rules: &Rules) -> Result<AclL
     let Some(entries) = list.entries() else { return Ok(AclList::OPEN) };
     let ids_bytes: usize = ids.iter().map(|id| id.id.len()).sum();
     let auths = entries.iter().filter(|entry| entry.id.scheme == "auth").count();
-    if auths * ids_bytes > rules.txn_bytes_max {
+    if entries.is_empty() || auths * ids_bytes > rules.txn_bytes_max {
         return Err(ErrorCode::InvalidAcl);
     }
-    let mut fixed: Vec<Acl> = Vec::with_capacity(entries.len());
-    let mut seen = BTreeSet::new();
+    let authenticated = || ids.iter().filter(|id| matches!(id.scheme.as_str(), "digest" | "sasl" | "x509"));
     for entry in entries {
-        if entries.len() > 1 && !seen.insert(entry) {
-            continue;
-        }
         match (entry.id.scheme.as_str(), entry.id.id.as_str()) {
-            ("world", "anyone") => fixed.push(entry.clone()),
-            ("auth", _) => {
-                let before = fixed.len();
-                let authenticated = ids.iter().filter(|id| matches!(id.scheme.as_str(), "digest" | "sasl" | "x509"));
-                fixed.extend(authenticated.map(|id| Acl { perms: entry.perms, id: id.clone() }));
-                if fixed.len() == before {
-                    return Err(ErrorCode::InvalidAcl);
-                }
-            }
+            ("world", "anyone") => {}
+            ("auth", _) if authenticated().next().is_some() => {}
             // Apache fails to handle this, with the same error.
             ("world" | "digest" | "ip", Id::ABSENT) => return Err(ErrorCode::MarshallingError),
             ("sasl", Id::ABSENT) if rules.sasl_scheme => return Err(ErrorCode::MarshallingError),
             ("x509", Id::ABSENT) if rules.x509_scheme => return Err(ErrorCode::MarshallingError),
-            ("digest", id) if rules.digest_scheme && is_digest_id(id) => fixed.push(entry.clone()),
-            ("ip", id) if acl::is_valid_ip(id) => fixed.push(entry.clone()),
-            ("sasl", id) if rules.sasl_scheme && principal::is_valid(id) => fixed.push(entry.clone()),
+            ("digest", id) if rules.digest_scheme && is_digest_id(id) => {}
+            ("ip", id) if acl::is_valid_ip(id) => {}
+            ("sasl", id) if rules.sasl_scheme && principal::is_valid(id) => {}
             // Compared as text: another spelling of the same name is another id.
-            ("x509", id) if rules.x509_scheme && distinguished_name::is_valid(id) => fixed.push(entry.clone()),
+            ("x509", id) if rules.x509_scheme && distinguished_name::is_valid(id) => {}
             _ => return Err(ErrorCode::InvalidAcl),
         }
     }
-    if fixed.is_empty() { Err(ErrorCode::InvalidAcl) } else { Ok(AclList::new(fixed)) }
+    let distinct = || {
+        let mut seen = BTreeSet::new();
+        entries.iter().filter(move |entry| entries.len() == 1 || seen.insert(*entry))
+    };
+    if auths == 0 && distinct().count() == entries.len() {
+        return Ok(list.clone());
+    }
+    let mut fixed = Vec::with_capacity(entries.len());
+    for entry in distinct() {
+        match entry.id.scheme.as_str() {
+            "auth" => fixed.extend(authenticated().map(|id| Acl { perms: entry.perms, id: id.clone() })),
+            _ => fixed.push(entry.clone()),
+        }
+    }
+    Ok(AclList::new(fixed))
 }
 
 /// Whether the id has two parts around a colon. Like Java's `split(":")`, ignores empty parts at the end.
