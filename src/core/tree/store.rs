@@ -890,8 +890,8 @@ impl Store {
     fn unlink(&mut self, view: &View, id: Id) -> Id {
         self.deleted -= 1;
         let cell = view.cell(id);
-        let (next, previous) = (cell.next.load(Relaxed), cell.previous.load(Relaxed));
-        let parent_id = cell.parent.swap(NONE, Relaxed);
+        let [next, previous, parent_id] = [&cell.next, &cell.previous, &cell.parent].map(|it| it.load(Relaxed));
+        cell.parent.store(NONE, Relaxed);
         let parent = view.cell(parent_id);
         let is_first = parent.first_child.load(Relaxed) == id;
         if is_first {
