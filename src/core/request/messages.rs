@@ -82,6 +82,12 @@ impl OrderingRequest {
         if let OrderingRequest::Writes(writes) = self { writes.count() } else { 1 }
     }
 
+    /// See [`Writes::multi_parts`].
+    #[inline]
+    pub fn multi_parts(&self) -> usize {
+        if let OrderingRequest::Writes(writes) = self { writes.multi_parts() } else { 0 }
+    }
+
     /// A request in the form in which learners forward it. `capture`: see [`Writes`].
     pub fn of_request(cnxn: CnxnId, request: ForwardedRequest, ids: Arc<Vec<Id>>, capture: bool) -> OrderingRequest {
         let ForwardedRequest { session, cxid, op, body } = request;

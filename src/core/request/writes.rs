@@ -83,6 +83,11 @@ impl Writes {
         self.count
     }
 
+    /// Number of parts in the multis that were precomputed. A learner only forwards them, and so has none.
+    pub fn multi_parts(&self) -> usize {
+        self.precomputed.iter().map(|it| if let Precomputed::Multi(hints) = it { hints.len() } else { 0 }).sum()
+    }
+
     /// Size of the requests on the wire.
     pub fn bytes(&self) -> usize {
         self.frames.len()

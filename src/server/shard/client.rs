@@ -539,7 +539,11 @@ impl ClientShard {
         let mut cnxns = self.cnxns.borrow_mut();
         if cnxns.asks() > 0 {
             match &self.uplink {
-                Uplink::Local(requests) if me.is_some() => requests.order(cnxns.take_asks()),
+                Uplink::Local(requests) if me.is_some() => {
+                    let asks = cnxns.take_asks();
+                    self.read_quota.charge(asks.as_slice().iter().map(|ask| ask.multi_parts()).sum());
+                    requests.order(asks);
+                }
                 Uplink::Local(requests) => requests.extend(cnxns.take_asks()),
                 Uplink::Remote(outbox) if cnxns.asks() >= REQUESTS_PER_MESSAGE => outbox.send(cnxns.pack_asks()),
                 Uplink::Remote(_) => self.asked.notify(),

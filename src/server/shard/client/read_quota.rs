@@ -1,63 +1,65 @@
-//! Limits how many connections read in one round of the runtime.
+//! Limits the work that connections cause in one round of the runtime.
 //!
 //! The runtime serves its rings only when all ready tasks have run. If 10,000 clients ping at once, that takes 100 ms,
-//! and a write would wait so long at each of its stages: the read, the flush and the reply. With the quota, connections
-//! wait for their read in a FIFO queue, and flushes and replies pass them after each round.
+//! and a write would wait so long at each of its stages: the read, the flush and the reply. And if one round ordered the
+//! multis of all clients, the shard would then be idle until the end of their flush. With the quota, connections wait
+//! for their read in a FIFO queue, and flushes and replies pass them after each round.
+//!
+//! Plain writes are not counted. They are so cheap that the smaller flushes would cost more than they save.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
+use futures_lite::future::yield_now;
+
 use crate::runtime::Rounds;
 use crate::shard::mesh::Notify;
 
-/// Connections that may read in one round, which then takes about 1 ms. The others wait for a later one.
-const READS_PER_ROUND_MAX: u64 = 128;
+/// The cost of a read. That of a part of a multi is 1.
+const READ_COST: usize = 6;
+/// The cost of one round, which then takes 1 to 2 ms. Further connections wait for a later one.
+const ROUND_COST_MAX: usize = 128 * READ_COST;
 
-/// A place in the order of all reads of a shard.
+/// A place in the order of all connections that have waited.
 pub(super) type ReadTicket = u64;
 
+#[derive(Default)]
 pub(super) struct ReadQuota {
-    next: Cell<ReadTicket>,
+    used: Cell<usize>,
     /// Earlier tickets may read.
-    limit: Cell<ReadTicket>,
-    /// The tasks with the tickets from `limit` to `next`. A connection has at most one ticket.
+    first_waiting: Cell<ReadTicket>,
+    /// The tasks with the tickets from there on. A connection has at most one ticket.
     waiting: RefCell<VecDeque<Waker>>,
-    /// Notified when half of a quota is used, so that a shard with few ready connections never reaches the limit.
+    /// Notified when half of a quota is used, so that a shard with little input never reaches the limit.
     running_low: Notify,
-}
-
-impl Default for ReadQuota {
-    fn default() -> ReadQuota {
-        ReadQuota {
-            next: Cell::new(0),
-            limit: Cell::new(READS_PER_ROUND_MAX),
-            waiting: RefCell::default(),
-            running_low: Notify::default(),
-        }
-    }
 }
 
 impl ReadQuota {
     /// Whether a connection may read now. If not, it keeps its place in `ticket`, and its task is woken later.
     #[inline]
     pub(super) fn poll_acquire(&self, ticket: &mut Option<ReadTicket>, cx: &Context<'_>) -> Poll<()> {
-        let limit = self.limit.get();
-        let own = *ticket.get_or_insert_with(|| {
-            let own = self.next.replace(self.next.get() + 1);
-            if own + READS_PER_ROUND_MAX / 2 >= limit {
-                self.running_low.notify();
+        let mut waiting = self.waiting.borrow_mut();
+        match *ticket {
+            None if waiting.is_empty() && self.has_room() => self.charge(READ_COST),
+            None => {
+                *ticket = Some(self.first_waiting.get() + waiting.len() as u64);
+                waiting.push_back(cx.waker().clone());
+                return Poll::Pending;
             }
-            if own >= limit {
-                self.waiting.borrow_mut().push_back(cx.waker().clone());
-            }
-            own
-        });
-        if own >= limit {
-            return Poll::Pending;
+            Some(own) if own < self.first_waiting.get() => *ticket = None,
+            Some(_) => return Poll::Pending,
         }
-        *ticket = None;
         Poll::Ready(())
+    }
+
+    /// Adds to the cost of this round.
+    #[inline]
+    pub(super) fn charge(&self, cost: usize) {
+        self.used.set(self.used.get() + cost);
+        if self.used.get() >= ROUND_COST_MAX / 2 {
+            self.running_low.notify();
+        }
     }
 
     /// Renews the quota after each round in which it runs low. Never returns.
@@ -65,18 +67,20 @@ impl ReadQuota {
         loop {
             self.running_low.notified().await;
             rounds.pass().await;
-            self.renew();
+            self.used.set(0);
+            while self.has_room() {
+                let Some(first) = self.waiting.borrow_mut().pop_front() else { break };
+                self.first_waiting.set(self.first_waiting.get() + 1);
+                self.charge(READ_COST);
+                first.wake();
+                // Its read decides whether the next one has room.
+                yield_now().await;
+            }
         }
     }
 
-    fn renew(&self) {
-        self.limit.set(self.limit.get().min(self.next.get()) + READS_PER_ROUND_MAX);
-        let mut waiting = self.waiting.borrow_mut();
-        if !waiting.is_empty() {
-            self.running_low.notify();
-        }
-        let admitted = waiting.len().min(READS_PER_ROUND_MAX as usize);
-        waiting.drain(..admitted).for_each(Waker::wake);
+    fn has_room(&self) -> bool {
+        self.used.get() < ROUND_COST_MAX
     }
 }
 
@@ -90,8 +94,8 @@ mod tests {
 
     #[test]
     fn a_burst_reads_in_order_and_other_work_passes_it() {
-        const BURST: u64 = 20 * READS_PER_ROUND_MAX;
-        for runtime in runtime::available() {
+        for (runtime, cost) in runtime::available().flat_map(|runtime| [(runtime, 0), (runtime, ROUND_COST_MAX / 4)]) {
+            let burst = (20 * ROUND_COST_MAX / (READ_COST + cost)) as u64;
             runtime::choose(runtime);
             let (order, passed_after) = runtime::run(async {
                 let (quota, order) = (Rc::<ReadQuota>::default(), Rc::<RefCell<Vec<u64>>>::default());
@@ -101,10 +105,11 @@ mod tests {
                     let (quota, order, mut ticket) = (Rc::clone(&quota), Rc::clone(&order), None);
                     runtime::spawn(async move {
                         poll_fn(|cx| quota.poll_acquire(&mut ticket, cx)).await;
+                        quota.charge(cost);
                         order.borrow_mut().push(number);
                     })
                 };
-                let readers: Vec<_> = (0..BURST).map(read).collect();
+                let readers: Vec<_> = (0..burst).map(read).collect();
                 let flush = Rc::clone(&order);
                 let flush = runtime::spawn(async move {
                     Rounds::default().pass().await;
@@ -116,8 +121,8 @@ mod tests {
                 renewing.cancel();
                 (order.take(), flush.await.expect("it runs to its end"))
             });
-            assert!(order.into_iter().eq(0..BURST), "{runtime:?}");
-            assert!(passed_after <= BURST / 4, "{runtime:?}: after {passed_after} reads");
+            assert!(order.into_iter().eq(0..burst), "{runtime:?}");
+            assert!(passed_after <= burst / 4, "{runtime:?}: after {passed_after} reads");
         }
     }
 }
