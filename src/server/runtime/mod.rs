@@ -32,7 +32,6 @@ pub use executor::{Executor, TURN_MAX, run};
 pub use glommio::sync::Semaphore;
 pub use net::{AcceptedTcpStream, Closer, ListeningSocket, TcpListener, TcpStream, listen_at};
 pub use stalls::TURN_MAX_OF_DETECTOR;
-pub use time_slice::give_way_to_flushes;
 
 use crate::config::Runtime;
 

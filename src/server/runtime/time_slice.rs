@@ -1,5 +1,4 @@
-//! Scheduler time slices that make a thread yield its core as soon as another one needs it: long computations yield to
-//! shards, and the thread that writes the log to the kernel's workers.
+//! Scheduler time slices that make a long computation yield its core as soon as a shard needs it.
 //!
 //! The kernel lets a computing thread run for a time slice of some milliseconds before another thread gets its core. A
 //! thread that requests longer slices is preempted sooner: whenever a thread with shorter ones wakes up. Its total
@@ -11,9 +10,6 @@
 
 /// The longest possible time slice, in ns.
 const SLICE_NS: u64 = 100_000_000;
-/// Time slices of a thread that writes the log, in ns. They are longer than those of the kernel's workers, and shorter
-/// than those of long computations.
-const LOG_WRITER_SLICE_NS: u64 = 20_000_000;
 
 /// Runs `work` on this thread with longer time slices.
 pub(super) fn with_long_slice<T>(work: impl FnOnce() -> T) -> T {
@@ -22,13 +18,6 @@ pub(super) fn with_long_slice<T>(work: impl FnOnce() -> T) -> T {
     let done = work();
     set(usual);
     done
-}
-
-/// Lets the kernel's workers interrupt this thread from now on. If a device has no durable writes, such a worker
-/// flushes its cache after each write, on the core that began the write. Otherwise the flush would wait until the shard
-/// sleeps.
-pub fn give_way_to_flushes() {
-    set(attributes().map(|usual| libc::sched_attr { sched_runtime: LOG_WRITER_SLICE_NS, ..usual }));
 }
 
 /// The scheduling attributes of this thread, if it has the default policy.
@@ -61,19 +50,5 @@ mod tests {
         // Linux before 6.12 always returns 0.
         assert_eq!(within, if before == 0 { 0 } else { SLICE_NS });
         assert_eq!(turn(), before);
-    }
-
-    #[test]
-    fn a_thread_that_writes_the_log_still_gets_its_core_from_computations() {
-        let turn = || attributes().expect("tests have no other priority").sched_runtime;
-        std::thread::spawn(move || {
-            let before = turn();
-            give_way_to_flushes();
-            assert_eq!(turn(), if before == 0 { 0 } else { LOG_WRITER_SLICE_NS });
-            assert!(turn() < SLICE_NS && before < LOG_WRITER_SLICE_NS);
-            assert_eq!(with_long_slice(turn), if before == 0 { 0 } else { SLICE_NS });
-        })
-        .join()
-        .expect("it does not panic");
     }
 }

@@ -80,7 +80,7 @@ impl OrderingThread {
         };
         let assembly = parts.connect(&config, |number| cnxns(&config, settings.swap_remove(number), tree)).await;
         let server = Rc::clone(&assembly.server);
-        prepare_thread(&config, &plan, &server.ordering_shard).await;
+        prepare_thread(&plan, &server.ordering_shard).await;
         let member = member.map(|ends| ends.into_member(Rc::clone(&server)));
         if assembly.start(&config, (recovered.spares, &borrowed), member, closing).await {
             serve_operators(&config, &server, &monitor, clock);
@@ -91,12 +91,8 @@ impl OrderingThread {
 }
 
 /// Tells the kernel and the allocator what this thread needs.
-async fn prepare_thread(config: &Config, plan: &Plan, ordering_shard: &OrderingShard) {
+async fn prepare_thread(plan: &Plan, ordering_shard: &OrderingShard) {
     ordering_shard.metrics().ordering_runs_here();
-    if config.ensemble.is_none() {
-        // A server of an ensemble has to wake up soon after each message, also on a busy machine.
-        runtime::give_way_to_flushes();
-    }
     if !plan.cores_if_busy.is_empty() {
         match AdaptiveAffinity::new(plan.ordering.0, plan.cores_if_busy.iter().map(|core| core.0).collect()) {
             Ok(affinity) => ordering_shard.adapt_affinity(affinity),
