@@ -4,53 +4,17 @@
 
 #![allow(unsafe_code)]
 
-use std::num::NonZeroU16;
-
 /// The beginning of every record's checksum, which makes a record valid at only one position.
 pub(super) fn of_place(salt: u64, position: u64) -> u32 {
     crc32c::crc32c(&(u128::from(salt) | u128::from(position) << 64).to_le_bytes())
 }
 
-/// The checksum of some bytes of a payload. Any shard can compute it, before the record has a place.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PartialChecksum {
-    sum: u32,
-    /// Where the bytes begin in the payload.
-    offset: u16,
-    /// Their length, in chunks.
-    chunks: NonZeroU16,
-}
-
-impl PartialChecksum {
-    /// For bytes that will be at this offset of a payload. `None` if it would save no time.
-    #[inline]
-    #[cfg_attr(not(target_arch = "x86_64"), expect(unused_variables))]
-    pub fn of(offset: u16, bytes: &[u8]) -> Option<PartialChecksum> {
-        #[cfg(target_arch = "x86_64")]
-        if bytes.len() >= x86::PARTIAL_BYTES_MIN && x86::is_supported() {
-            // SAFETY: the processor has the instructions.
-            return unsafe { x86::partial(offset, bytes) };
-        }
-        None
-    }
-}
-
-/// The payload begins at `bytes[payload_at]`, and `partial` must be of that payload.
 #[inline(always)]
-#[cfg_attr(not(target_arch = "x86_64"), expect(unused_variables))]
-pub(super) fn of_record(
-    (salt, position): (u64, u64),
-    bytes: &[u8],
-    payload_at: usize,
-    partial: Option<PartialChecksum>,
-) -> u32 {
+pub(super) fn of_record(salt: u64, position: u64, bytes: &[u8]) -> u32 {
     #[cfg(target_arch = "x86_64")]
-    match partial {
-        // SAFETY: only a processor with the instructions makes partial checksums.
-        Some(partial) => return unsafe { x86::complete(salt, position, bytes, payload_at, partial) },
+    if x86::is_supported() {
         // SAFETY: the processor has the instructions.
-        None if x86::is_supported() => return unsafe { x86::of_record(salt, position, bytes) },
-        None => {}
+        return unsafe { x86::of_record(salt, position, bytes) };
     }
     crc32c::crc32c_append(of_place(salt, position), bytes)
 }
@@ -62,12 +26,7 @@ mod x86 {
     use std::arch::x86_64::{
         _mm_clmulepi64_si128, _mm_crc32_u8, _mm_crc32_u32, _mm_crc32_u64, _mm_cvtsi64_si128, _mm_cvtsi128_si64,
     };
-    use std::num::NonZeroU16;
 
-    use super::PartialChecksum;
-
-    /// A record with fewer bytes is summed as fast without a partial checksum.
-    pub(super) const PARTIAL_BYTES_MIN: usize = 512;
     const LANES: usize = 3;
     const CHUNK_BYTES: usize = 64;
     /// Most chunks in a lane. A longer record takes several rounds.
@@ -99,26 +58,6 @@ mod x86 {
         !add_rest(add_chunks(of_place(salt, position), chunks), rest)
     }
 
-    #[target_feature(enable = "sse4.2,pclmulqdq")]
-    pub(super) fn partial(offset: u16, bytes: &[u8]) -> Option<PartialChecksum> {
-        let whole = bytes.as_chunks().0;
-        let chunks = NonZeroU16::new(whole.len().try_into().ok()?)?;
-        Some(PartialChecksum { sum: add_chunks(0, whole) as u32, offset, chunks })
-    }
-
-    /// A CRC is linear: the sum with the known bytes is the sum with zeros in their place, XOR their own sum.
-    #[target_feature(enable = "sse4.2,pclmulqdq")]
-    pub(super) fn complete(salt: u64, position: u64, bytes: &[u8], payload_at: usize, known: PartialChecksum) -> u32 {
-        let mut chunks = usize::from(known.chunks.get());
-        let (before, rest) = bytes.split_at(payload_at + usize::from(known.offset));
-        let after = &rest[chunks * CHUNK_BYTES..];
-        let mut sum = add_few(of_place(salt, position), before).into();
-        while chunks >= SHIFTS.len() {
-            (sum, chunks) = (shift(sum, SHIFTS.len() - 1), chunks - (SHIFTS.len() - 1));
-        }
-        !add_few(shift(sum, chunks) ^ u64::from(known.sum), after)
-    }
-
     #[inline]
     #[target_feature(enable = "sse4.2")]
     fn of_place(salt: u64, position: u64) -> u64 {
@@ -142,16 +81,6 @@ mod x86 {
             sum = add(sum, chunk);
         }
         sum
-    }
-
-    /// Adds any bytes in one lane.
-    #[inline]
-    #[target_feature(enable = "sse4.2")]
-    fn add_few(mut sum: u64, mut bytes: &[u8]) -> u32 {
-        while bytes.len() >= CHUNK_BYTES {
-            sum = add_next::<CHUNK_BYTES>(sum, &mut bytes);
-        }
-        add_rest(sum, bytes)
     }
 
     /// Adds less than a chunk.
@@ -210,11 +139,7 @@ mod tests {
         for bytes in (0..=all.len()).map(|start| &all[start..]) {
             let (salt, position) = (random.next_u64(), random.next_u64());
             let expected = crc32c::crc32c_append(of_place(salt, position), bytes);
-            assert_eq!(of_record((salt, position), bytes, 0, None), expected);
-            let [payload_at, offset, after] = [(); 3].map(|()| random.next_u64() as usize % 150);
-            let known = bytes.get(payload_at + offset..bytes.len().saturating_sub(after)).unwrap_or_default();
-            let partial = PartialChecksum::of(offset as u16, known);
-            assert_eq!(of_record((salt, position), bytes, payload_at, partial), expected);
+            assert_eq!(of_record(salt, position, bytes), expected);
         }
     }
 }

@@ -13,7 +13,7 @@
 use zerocopy::little_endian::{I64, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use super::checksum::{self, PartialChecksum};
+use super::checksum;
 use crate::planted::{self, Bug};
 use crate::types::Zxid;
 
@@ -162,20 +162,12 @@ pub struct RecordPosition {
 pub fn encode_record(out: &mut Vec<u8>, place: RecordPosition, kind: Kind, zxid: Zxid, payload: &[u8]) -> u32 {
     let start = out.len();
     out.resize(start + record_bytes(payload.len()), 0);
-    write_record(&mut out[start..], place, kind, zxid, payload, None)
+    write_record(&mut out[start..], place, kind, zxid, payload)
 }
 
-/// Like [`encode_record`], but overwrites `out`, which must have the [size of the record](record_bytes). `partial` must
-/// be of this payload.
+/// Like [`encode_record`], but overwrites `out`, which must have the [size of the record](record_bytes).
 #[inline(always)]
-pub fn write_record(
-    out: &mut [u8],
-    place: RecordPosition,
-    kind: Kind,
-    zxid: Zxid,
-    payload: &[u8],
-    partial: Option<PartialChecksum>,
-) -> u32 {
+pub fn write_record(out: &mut [u8], place: RecordPosition, kind: Kind, zxid: Zxid, payload: &[u8]) -> u32 {
     let header = RecordHeader {
         crc: 0.into(),
         previous_crc: place.previous_crc.into(),
@@ -190,9 +182,7 @@ pub fn write_record(
     out[..RECORD_HEADER_BYTES].copy_from_slice(header.as_bytes());
     out[RECORD_HEADER_BYTES..end].copy_from_slice(payload);
     // The bytes that the checksum covers are contiguous here.
-    let (place, covered) = ((place.salt, place.position), &out[CRC_BYTES..end]);
-    let crc = checksum::of_record(place, covered, RECORD_HEADER_BYTES - CRC_BYTES, partial);
-    debug_assert_eq!(crc, checksum::of_record(place, covered, 0, None), "a wrong partial checksum for {zxid}");
+    let crc = checksum::of_record(place.salt, place.position, &out[CRC_BYTES..end]);
     out[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
     crc
 }

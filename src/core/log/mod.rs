@@ -16,7 +16,6 @@ pub mod records;
 
 pub use self::batch_limit::BYTES_MAX as BATCH_BYTES_MAX;
 use self::batch_limit::BatchLimit;
-pub use self::checksum::PartialChecksum;
 use self::format::{BLOCK_BYTES, FIRST_RECORD, Kind, RecordPosition, SegmentLink};
 use self::group_commit::{Batch, GroupCommit};
 use self::overlap::Overlap;
@@ -199,13 +198,8 @@ impl Log {
     /// Appends a transaction. It is durable once its batch is reported as flushed.
     ///
     /// Panics if it does not fit.
-    pub fn append(&mut self, zxid: Zxid, payload: &[u8]) {
-        self.append_summed(zxid, payload, None);
-    }
-
-    /// Like [`Log::append`]. `partial` must be of this payload.
     #[inline(always)]
-    pub fn append_summed(&mut self, zxid: Zxid, payload: &[u8], partial: Option<PartialChecksum>) {
+    pub fn append(&mut self, zxid: Zxid, payload: &[u8]) {
         if !self.current.as_ref().is_some_and(|segment| segment.fits(payload.len())) {
             self.roll();
         }
@@ -226,7 +220,7 @@ impl Log {
         };
         let bytes = format::record_bytes(payload.len());
         let out = self.group.add(segment.spare.sequence, segment.position, bytes, Some(zxid));
-        segment.crc = format::write_record(out, place, Kind::Txn, zxid, payload, partial);
+        segment.crc = format::write_record(out, place, Kind::Txn, zxid, payload);
         segment.position += out.len() as u64;
         segment.end = segment.position;
         segment.zxid = zxid;

@@ -305,8 +305,7 @@ impl OrderingState {
 
     /// Transactions that wait for a segment of the log.
     pub fn unlogged(&self) -> impl Iterator<Item = (Zxid, &[u8])> {
-        let all = self.unlogged.iter().flat_map(|(some, logged)| (*logged..).map_while(|index| some.get(index)));
-        all.map(|(zxid, payload, _)| (zxid, payload))
+        self.unlogged.iter().flat_map(|(some, logged)| (*logged..).map_while(|index| some.get(index)))
     }
 
     /// Orders requests. Without room in the log, requests that need it wait in order, and the others continue. The
@@ -443,7 +442,7 @@ impl OrderingState {
     pub fn write_log(&mut self) -> bool {
         let before = self.log.current_sequence();
         while let Some((proposals, logged)) = self.unlogged.front_mut() {
-            while let Some((zxid, payload, checksum)) = proposals.get(*logged) {
+            while let Some((zxid, payload)) = proposals.get(*logged) {
                 while !self.log.fits(payload.len()) {
                     let Some(too_small) = self.log.pass_over_spare() else {
                         self.wanted_segment_bytes = format::segment_bytes_for(payload.len());
@@ -451,7 +450,7 @@ impl OrderingState {
                     };
                     self.passed_over.push(too_small);
                 }
-                self.log.append_summed(zxid, payload, checksum);
+                self.log.append(zxid, payload);
                 self.logged.transactions += 1;
                 self.logged.bytes += payload.len() as u64;
                 *logged += 1;

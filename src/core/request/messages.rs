@@ -8,7 +8,6 @@ use bytes::Bytes;
 use super::lease::{LeaseGrant, LeaseRequest};
 use super::results::{Requester, Results, SessionChange};
 use super::writes::{Writer, Writes};
-use crate::log::PartialChecksum;
 use crate::proto::client::Id;
 use crate::proto::frame::Request;
 use crate::proto::op::OpCode;
@@ -161,8 +160,6 @@ pub struct Proposals {
 pub struct Place {
     pub zxid: Zxid,
     pub range: Range<usize>,
-    /// Of these bytes, if one was precomputed.
-    pub checksum: Option<PartialChecksum>,
 }
 
 /// Transactions that the log and other servers share.
@@ -193,15 +190,15 @@ pub enum Unlogged {
 }
 
 impl Unlogged {
-    /// The transaction at an index, with its bytes and their partial checksum.
+    /// The transaction at an index, with its bytes.
     #[inline(always)]
-    pub fn get(&self, index: usize) -> Option<(Zxid, &[u8], Option<PartialChecksum>)> {
+    pub fn get(&self, index: usize) -> Option<(Zxid, &[u8])> {
         let (bytes, places) = match self {
             Unlogged::Own(Proposals { bytes, places }) => (&bytes[..], places),
             Unlogged::Shared(SharedProposals { packets, places }) => (&packets[..], places),
-            Unlogged::Received(all) => return all.get(index).map(|(zxid, payload)| (*zxid, &payload[..], None)),
+            Unlogged::Received(all) => return all.get(index).map(|(zxid, payload)| (*zxid, &payload[..])),
         };
-        places.get(index).map(|place| (place.zxid, &bytes[place.range.clone()], place.checksum))
+        places.get(index).map(|place| (place.zxid, &bytes[place.range.clone()]))
     }
 
     pub fn last_zxid(&self) -> Option<Zxid> {

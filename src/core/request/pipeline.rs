@@ -33,7 +33,6 @@ use super::quota_log::QuotaLog;
 use super::results::{CommitBatch, EndedBy, Requester, Results, SessionChange};
 use super::throttle::{self, ConnectionThrottle};
 use super::writes::{WriteRequest, Writer, Writes};
-use crate::log::PartialChecksum;
 use crate::planted::{self, Bug};
 use crate::proto::ErrorCode;
 use crate::proto::frame::Request;
@@ -872,25 +871,20 @@ impl Pipeline {
         asker: Requester,
         session: SessionChange,
     ) {
-        self.add_proposal(header.zxid, None, |out, digest| LoggedTxn::encode_parts(out, &header, txn, digest));
+        self.add_proposal(header.zxid, |out, digest| LoggedTxn::encode_parts(out, &header, txn, digest));
         self.results.push(header.zxid, Some(header.time), asker, outcome, session);
     }
 
     /// Adds the transaction that was applied last. `encode` appends it, and gets the digest of the head. The caller
     /// adds the result.
     #[inline(always)]
-    fn add_proposal(
-        &mut self,
-        zxid: Zxid,
-        checksum: Option<PartialChecksum>,
-        encode: impl FnOnce(&mut Vec<u8>, Option<u64>),
-    ) {
+    fn add_proposal(&mut self, zxid: Zxid, encode: impl FnOnce(&mut Vec<u8>, Option<u64>)) {
         let digest = self.digests.then(|| self.head.txn_digest());
         let out = &mut self.proposals.bytes;
         let start = if self.shares { quorum::begin_proposal(out, zxid) } else { out.len() };
         encode(out, digest);
         let end = if self.shares { quorum::end_proposal(out, start) } else { out.len() };
-        self.proposals.places.push(Place { zxid, range: start..end, checksum });
+        self.proposals.places.push(Place { zxid, range: start..end });
         self.accepted += 1;
     }
 

@@ -6,11 +6,9 @@
 //! a long setData the new body of its znode. The pipeline has a fast path for those.
 
 use crate::jute::Reader;
-use crate::log::PartialChecksum;
 use crate::proto::client::{AclList, Stat};
 use crate::proto::frame::Request;
 use crate::proto::op::{CreateMode, MultiHeader, OpCode, Target};
-use crate::proto::txn;
 use crate::tree::{
     EXPECTED_AT_ONCE, LookupHint, PartialDigest, PartialDigester, PathHash, PathHasher, Prefetch, PreparedBody, path,
 };
@@ -19,9 +17,9 @@ use crate::tree::{
 #[derive(Clone, Debug)]
 pub enum Precomputed {
     /// A [`PlainSet`] whose path does not begin with `/zookeeper`.
-    Set(PathHash, Sums, Option<PreparedBody>),
+    Set(PathHash, PartialDigest, Option<PreparedBody>),
     /// The same for a [`PlainCreate`]. Its path is valid.
-    Create(LookupHint, Sums),
+    Create(LookupHint, PartialDigest),
     /// One for each part, as far as they can be read. A create has hashes only if its path is valid and complete.
     Multi(Box<[LookupHint]>),
     /// Another write of one znode.
@@ -30,15 +28,6 @@ pub enum Precomputed {
         is_new: bool,
     },
     Nothing,
-}
-
-/// The CRCs of a write's own bytes.
-#[derive(Clone, Copy, Debug)]
-pub struct Sums {
-    /// For the digest of the tree.
-    pub digest: PartialDigest,
-    /// For the log: of the fields with which the record of its transaction begins.
-    pub checksum: Option<PartialChecksum>,
 }
 
 /// A setData whose path is ASCII.
@@ -73,23 +62,18 @@ impl Precomputed {
 
     #[inline]
     fn of(request: Request<'_>, hasher: PathHasher, digester: &PartialDigester) -> Precomputed {
-        let checksum = |fields| PartialChecksum::of(txn::HEADER_LEN as u16, fields);
         if request.op == OpCode::SetData as i32
-            && let Some(PlainSet { path, data, fields, .. }) = PlainSet::decode(request.body)
+            && let Some(PlainSet { path, data, .. }) = PlainSet::decode(request.body)
             && let Some(digest) = digester.of(path, data)
         {
-            let sums = Sums { digest, checksum: checksum(fields) };
-            return Precomputed::Set(hasher.hash(path.as_bytes()), sums, PreparedBody::new(path, data));
+            return Precomputed::Set(hasher.hash(path.as_bytes()), digest, PreparedBody::new(path, data));
         }
         if (request.op == OpCode::Create as i32 || request.op == OpCode::Create2 as i32)
-            && let Some(PlainCreate { path, data, fields, .. }) = PlainCreate::decode(request.body)
+            && let Some(PlainCreate { path, data, .. }) = PlainCreate::decode(request.body)
             && path::validate(path).is_ok()
             && let Some(digest) = digester.of(path, data)
         {
-            return Precomputed::Create(
-                LookupHint::of(hasher, path, true),
-                Sums { digest, checksum: checksum(fields) },
-            );
+            return Precomputed::Create(LookupHint::of(hasher, path, true), digest);
         }
         if request.op == OpCode::Multi as i32 {
             return Precomputed::of_multi(request.body, hasher);

@@ -9,11 +9,11 @@ use crate::jute::Write as _;
 use crate::proto::frame::Request;
 use crate::proto::op::OpCode;
 use crate::proto::txn::LoggedTxn;
-use crate::request::precompute::{PlainCreate, PlainSet, Precomputed, Sums};
+use crate::request::precompute::{PlainCreate, PlainSet, Precomputed};
 use crate::request::prepare::{self, Caller};
 use crate::request::results::Requester;
 use crate::request::writes::Writer;
-use crate::tree::{LookupHint, NewData, Owner, PathHash, PreparedBody, path};
+use crate::tree::{LookupHint, NewData, Owner, PartialDigest, PathHash, PreparedBody, path};
 use crate::types::WallMs;
 
 impl Pipeline {
@@ -28,10 +28,10 @@ impl Pipeline {
         capture: bool,
     ) -> bool {
         match precomputed {
-            Precomputed::Set(hash, sums, body) => {
-                self.try_set(wall, writer, sent, (hash, sums, body), capture).is_some()
+            Precomputed::Set(hash, digest, body) => {
+                self.try_set(wall, writer, sent, (hash, digest, body), capture).is_some()
             }
-            Precomputed::Create(hint, sums) => self.try_create(wall, writer, sent, (hint, sums), capture).is_some(),
+            Precomputed::Create(hint, digest) => self.try_create(wall, writer, sent, (hint, digest), capture).is_some(),
             Precomputed::Multi(_) | Precomputed::Target { .. } | Precomputed::Nothing => false,
         }
     }
@@ -42,7 +42,7 @@ impl Pipeline {
         wall: WallMs,
         &Writer { cnxn, session, ref ids, .. }: &Writer,
         sent: Request<'_>,
-        (hash, Sums { digest, checksum }, body): (PathHash, Sums, Option<PreparedBody>),
+        (hash, digest, body): (PathHash, PartialDigest, Option<PreparedBody>),
         capture: bool,
     ) -> Option<()> {
         self.check_session(session, cnxn, || false).ok()?;
@@ -58,7 +58,7 @@ impl Pipeline {
         let asker = Requester::new(cnxn, sent.xid, capture, self.head.tree());
         let new = NewData { path, data, partial: Some(digest) };
         let stat = self.head.apply_set_data(&header, (id, hash), new, body, version, &mut self.results.changes);
-        self.add_proposal(header.zxid, checksum, |out, digest| {
+        self.add_proposal(header.zxid, |out, digest| {
             LoggedTxn::encode_head(out, &header, OpCode::SetData as i32);
             out.put_raw(fields);
             out.put_int(version);
@@ -74,7 +74,7 @@ impl Pipeline {
         wall: WallMs,
         &Writer { cnxn, session, ref ids, .. }: &Writer,
         sent: Request<'_>,
-        (hint, Sums { digest, checksum }): (LookupHint, Sums),
+        (hint, digest): (LookupHint, PartialDigest),
         capture: bool,
     ) -> Option<()> {
         let PlainCreate { path, data, is_ephemeral, fields } = PlainCreate::decode(sent.body)?;
@@ -96,7 +96,7 @@ impl Pipeline {
         let new = NewData { path, data, partial: Some(digest) };
         let owner = if is_ephemeral { Owner(session.0) } else { Owner::NONE };
         let stat = self.head.apply_create(&header, (parent, hash), new, owner, cversion, &mut self.results.changes);
-        self.add_proposal(header.zxid, checksum, |out, digest| {
+        self.add_proposal(header.zxid, |out, digest| {
             // The transaction has the number of its operation.
             LoggedTxn::encode_head(out, &header, sent.op);
             out.put_raw(fields);
@@ -119,14 +119,13 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::log::format::{self, Kind, RecordPosition};
     use crate::proto::client::{Acl, AclList, Id, Stat, perms};
     use crate::proto::keeper::Dialect;
     use crate::proto::op::MultiHeader;
     use crate::random::SplitMix64;
     use crate::request::containers;
     use crate::request::local::{self, LocalSessions};
-    use crate::request::messages::{OrderingRequest, Place, Proposals};
+    use crate::request::messages::{OrderingRequest, Proposals};
     use crate::request::prepare::Rules;
     use crate::request::writes::Writes;
     use crate::session::Sessions;
@@ -246,12 +245,6 @@ mod tests {
     /// Commits all writes, and returns everything that they have caused.
     fn effects(pipeline: &mut Pipeline) -> String {
         let Proposals { bytes, places } = pipeline.take_proposals(Proposals::default());
-        let record = |Place { zxid, range, checksum }: Place| {
-            let (payload, at) = (&bytes[range], RecordPosition { salt: 1, position: 2, previous_crc: 3, durable: 0 });
-            let mut record = vec![0; format::record_bytes(payload.len())];
-            (format::write_record(&mut record, at, Kind::Txn, zxid, payload, checksum), payload.len())
-        };
-        let records: Vec<_> = places.into_iter().map(record).collect();
         let batch = pipeline.commit(pipeline.head.tree().zxid());
         let (mut walk, mut znodes) = (pipeline.head.tree().walk(), String::new());
         while let Some((path, znode)) = walk.next() {
@@ -260,7 +253,7 @@ mod tests {
         }
         znodes += &pipeline.head.tree().approximate_data_bytes().to_string();
         format!(
-            "{bytes:?} {records:?} {znodes} {batch:?} {:?} {:?}",
+            "{bytes:?} {places:?} {znodes} {batch:?} {:?} {:?}",
             pipeline.take_answers(),
             pipeline.head.ephemerals()
         )
