@@ -2,22 +2,20 @@
 //! less to do: a client shard, or the broadcast shard for the writes of a learner's clients.
 //!
 //! Every write of one znode, and every part of a multi, gets the hash of its path. The two most frequent kinds of
-//! writes, [`PlainSet`] and [`PlainCreate`], also get the checks of their form and the CRCs of their path and data, and
-//! a long setData the new body of its znode. The pipeline has a fast path for those.
+//! writes, [`PlainSet`] and [`PlainCreate`], also get the checks of their form and the digest of their path and data.
+//! The pipeline has a fast path for those.
 
 use crate::jute::Reader;
 use crate::proto::client::{AclList, Stat};
 use crate::proto::frame::Request;
 use crate::proto::op::{CreateMode, MultiHeader, OpCode, Target};
-use crate::tree::{
-    EXPECTED_AT_ONCE, LookupHint, PartialDigest, PartialDigester, PathHash, PathHasher, Prefetch, PreparedBody, path,
-};
+use crate::tree::{EXPECTED_AT_ONCE, LookupHint, PartialDigest, PartialDigester, PathHash, PathHasher, Prefetch, path};
 
 /// What is known about a write before it is ordered.
 #[derive(Clone, Debug)]
 pub enum Precomputed {
     /// A [`PlainSet`] whose path does not begin with `/zookeeper`.
-    Set(PathHash, PartialDigest, Option<PreparedBody>),
+    Set(PathHash, PartialDigest),
     /// The same for a [`PlainCreate`]. Its path is valid.
     Create(LookupHint, PartialDigest),
     /// One for each part, as far as they can be read. A create has hashes only if its path is valid and complete.
@@ -66,7 +64,7 @@ impl Precomputed {
             && let Some(PlainSet { path, data, .. }) = PlainSet::decode(request.body)
             && let Some(digest) = digester.of(path, data)
         {
-            return Precomputed::Set(hasher.hash(path.as_bytes()), digest, PreparedBody::new(path, data));
+            return Precomputed::Set(hasher.hash(path.as_bytes()), digest);
         }
         if (request.op == OpCode::Create as i32 || request.op == OpCode::Create2 as i32)
             && let Some(PlainCreate { path, data, .. }) = PlainCreate::decode(request.body)

@@ -259,12 +259,6 @@ impl<'a> Body<'a> {
         self.stamp() & TTL != 0
     }
 
-    /// Whether it has none of the optional parts.
-    #[inline]
-    pub(super) fn is_plain(self) -> bool {
-        self.stamp().is_multiple_of(1 << FLAG_BITS)
-    }
-
     /// Whether [`Body::overwrite`] is possible.
     #[inline]
     pub(super) fn fits(self, meta: &[u8], children: u32, data: Option<&[u8]>) -> bool {
@@ -400,18 +394,6 @@ impl OwnedBody {
     #[inline]
     pub(super) fn body(&self) -> Body<'_> {
         Body { head: self.0, lives: PhantomData }
-    }
-
-    /// Replaces digest and metadata. `None` if the body has optional parts, or metadata of another length.
-    #[inline(always)]
-    pub(super) fn with_meta(self, digest: u32, meta: &[u8]) -> Option<OwnedBody> {
-        let body = self.body();
-        if !body.is_plain() || !body.fits(meta, 0, None) {
-            return None;
-        }
-        // SAFETY: it fits, and nobody else has this body.
-        unsafe { body.overwrite(digest, meta, 0, None) };
-        Some(self)
     }
 
     /// Puts the body into a version, before an older body.

@@ -42,7 +42,7 @@ pub use children::{LongList, child_order};
 pub use hint::{LookupHint, PartHint, TxnHints};
 pub use index::{Id as ZnodeId, PathHash, PathHasher};
 pub use load::{LoadError, Loader};
-pub use newest::{NewZnode, PreparedBody};
+pub use newest::NewZnode;
 pub use node::{ChildrenMeta, ExtendedTypes, Meta, Owner, OwnerKind, PartialDigest, PartialDigester, Znode, digest};
 pub use store::Prefetch;
 pub use walk::Walk;
@@ -522,21 +522,18 @@ impl DataTree {
         outcome
     }
 
-    /// Like [`DataTree::apply_found`], for a `Txn::SetData` of the znode `id`. `prepared` must be of this path and
-    /// data.
+    /// Like [`DataTree::apply_found`], for a `Txn::SetData` of the znode `id`.
     #[inline(always)]
     pub fn apply_set_data(
         &mut self,
         header: &TxnHeader,
         (id, hash): (ZnodeId, PathHash),
         new: NewData<'_>,
-        prepared: Option<PreparedBody>,
         version: i32,
         changes: &mut Changes,
     ) -> Stat {
         self.newest.begin();
-        let stat =
-            self.set_data(header, new, prepared, version, LookupHint::Znode(id, hash), changes).expect("it was found");
+        let stat = self.set_data(header, new, version, LookupHint::Znode(id, hash), changes).expect("it was found");
         self.passed(header.zxid);
         stat
     }
@@ -620,10 +617,10 @@ impl DataTree {
             }
             Txn::Delete { path, .. } => self.delete(header.zxid, path, found, changes).map(|()| Outcome::Deleted),
             Txn::SetData { path, data, version } => self
-                .set_data(header, NewData { path, data: data.as_deref(), partial }, None, *version, found, changes)
+                .set_data(header, NewData { path, data: data.as_deref(), partial }, *version, found, changes)
                 .map(Outcome::Stat),
             Txn::Reconfig { path, data, version } => self
-                .set_data(header, NewData { path, data: data.as_deref(), partial }, None, *version, found, changes)
+                .set_data(header, NewData { path, data: data.as_deref(), partial }, *version, found, changes)
                 .map(|stat| Outcome::Reconfigured { data: data.clone(), stat }),
             Txn::SetAcl { path, acl, version } => {
                 let acl = self.acls.intern(acl);
@@ -755,7 +752,6 @@ impl DataTree {
         &mut self,
         header: &TxnHeader,
         NewData { path, data, partial }: NewData<'_>,
-        prepared: Option<PreparedBody>,
         version: i32,
         found: LookupHint,
         changes: &mut Changes,
@@ -769,7 +765,7 @@ impl DataTree {
         let digest = self.newest.next_digest(Some(id), path, data, &meta, partial);
         if meta.owner != Owner::NONE {
             self.set_data_of_owned(path, id, data, &meta, digest);
-        } else if !prepared.is_some_and(|prepared| self.newest.set_prepared(id, prepared, &meta, digest)) {
+        } else {
             self.newest.set_data(id, data, &meta, digest);
         }
         let grown = data_len as i64 - before as i64;

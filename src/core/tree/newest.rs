@@ -1,6 +1,5 @@
 //! The newest version of the znodes, which the writer changes in place.
 
-use std::fmt;
 use std::sync::Arc;
 
 use super::body::{COPIED_BYTES_MAX, Content, Counts, OwnedBody};
@@ -35,8 +34,6 @@ pub(super) struct Totals {
 /// A znode with so many children gets its whole path as its label, so that a lookup compares no ancestor above it. With
 /// fewer, the memory for the path would be too much for each child.
 const WHOLE_PATH_CHILDREN_MIN: u32 = if cfg!(test) { 3 } else { 8 };
-/// Shorter data gets no [`PreparedBody`].
-const PREPARED_BYTES_MIN: usize = 512;
 
 /// A znode that is not in a tree yet.
 pub struct NewZnode(OwnedBody);
@@ -72,42 +69,6 @@ impl NewZnode {
     /// The owner in its metadata.
     pub(super) fn owner(&self) -> super::Owner {
         packed::owner(self.0.body().meta())
-    }
-}
-
-/// The next body of a znode, with its new data and without metadata. Any shard can make one, so that the writer need
-/// not allocate and copy. It only fits the usual znode, which is persistent, has the open ACL and never had children.
-pub struct PreparedBody(OwnedBody);
-
-impl PreparedBody {
-    /// `None` for short data, which the writer copies as fast as it takes a body from another core.
-    #[inline]
-    pub fn new(path: &str, data: Option<&[u8]>) -> Option<PreparedBody> {
-        let data = data.filter(|data| data.len() >= PREPARED_BYTES_MIN)?;
-        let (label, counts) = (path::split(path)?.1.as_bytes(), Counts::default());
-        let (acl, meta) = (&AclList::OPEN, packed::NOTHING);
-        Some(PreparedBody(OwnedBody::new(&Content {
-            label,
-            acl,
-            is_ttl: false,
-            digest: 0,
-            counts,
-            meta,
-            data,
-            shared: None,
-        })))
-    }
-}
-
-impl Clone for PreparedBody {
-    fn clone(&self) -> PreparedBody {
-        PreparedBody(OwnedBody::new(&self.0.body().content()))
-    }
-}
-
-impl fmt::Debug for PreparedBody {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "PreparedBody({} bytes)", self.0.body().data_len())
     }
 }
 
@@ -277,18 +238,6 @@ impl Newest {
         let label = if counts.children >= WHOLE_PATH_CHILDREN_MIN && id != ROOT { path.as_bytes() } else { old.label };
         let new = OwnedBody::sharing_long_data(&Content { label, counts, ..old });
         self.store.replace(&mut self.tree.view, id, new);
-    }
-
-    /// Like [`Newest::set_data`], with a body for this znode. Returns `false` if that does not fit.
-    #[inline(always)]
-    pub(super) fn set_prepared(&mut self, id: Id, prepared: PreparedBody, meta: &Meta, digest: u32) -> bool {
-        let body = self.tree.view.newest_body(id);
-        let Some(packed) = packed::shortest(meta).filter(|_| body.is_plain()) else { return false };
-        let Some(new) = prepared.0.with_meta(digest, &packed) else { return false };
-        self.tree.data_bytes = self.tree.data_bytes - body.data_len() as u64 + new.body().data_len() as u64;
-        self.tree.digest = self.tree.digest.wrapping_sub(body.digest().into()).wrapping_add(digest.into());
-        self.store.replace_inlined(&mut self.tree.view, id, new);
-        true
     }
 
     pub(super) fn set_data(&mut self, id: Id, data: Option<&[u8]>, meta: &Meta, digest: u32) {

@@ -111,13 +111,6 @@ fn is_rare(meta: &Meta) -> bool {
     meta.aversion != 0 || (meta.ctime.0 | meta.mtime.0) >> TIME_BITS != 0
 }
 
-/// Like [`Packed::new`] for data that is not null, if the metadata needs no optional group.
-#[inline(always)]
-pub(super) fn shortest(meta: &Meta) -> Option<[u8; size_of::<CommonMeta>()]> {
-    let is_short = !has_had_children(meta) && meta.owner == Owner::NONE && !is_rare(meta);
-    is_short.then(|| zerocopy::transmute!(CommonMeta::of(meta)))
-}
-
 /// Packed metadata.
 pub(super) struct Packed {
     bytes: [u8; PACKED_MAX],

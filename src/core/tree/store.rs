@@ -909,11 +909,6 @@ impl Store {
 
     /// Puts another body into a cell.
     pub(super) fn replace(&mut self, view: &mut View, id: Id, body: OwnedBody) {
-        self.replace_inlined(view, id, body);
-    }
-
-    #[inline(always)]
-    pub(super) fn replace_inlined(&mut self, view: &mut View, id: Id, body: OwnedBody) {
         self.own(view);
         self.replace_unpinned(view, id, body);
     }

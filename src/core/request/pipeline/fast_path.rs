@@ -13,7 +13,7 @@ use crate::request::precompute::{PlainCreate, PlainSet, Precomputed};
 use crate::request::prepare::{self, Caller};
 use crate::request::results::Requester;
 use crate::request::writes::Writer;
-use crate::tree::{LookupHint, NewData, Owner, PartialDigest, PathHash, PreparedBody, path};
+use crate::tree::{LookupHint, NewData, Owner, PartialDigest, PathHash, path};
 use crate::types::WallMs;
 
 impl Pipeline {
@@ -28,9 +28,7 @@ impl Pipeline {
         capture: bool,
     ) -> bool {
         match precomputed {
-            Precomputed::Set(hash, digest, body) => {
-                self.try_set(wall, writer, sent, (hash, digest, body), capture).is_some()
-            }
+            Precomputed::Set(hash, digest) => self.try_set(wall, writer, sent, (hash, digest), capture).is_some(),
             Precomputed::Create(hint, digest) => self.try_create(wall, writer, sent, (hint, digest), capture).is_some(),
             Precomputed::Multi(_) | Precomputed::Target { .. } | Precomputed::Nothing => false,
         }
@@ -42,7 +40,7 @@ impl Pipeline {
         wall: WallMs,
         &Writer { cnxn, session, ref ids, .. }: &Writer,
         sent: Request<'_>,
-        (hash, digest, body): (PathHash, PartialDigest, Option<PreparedBody>),
+        (hash, digest): (PathHash, PartialDigest),
         capture: bool,
     ) -> Option<()> {
         self.check_session(session, cnxn, || false).ok()?;
@@ -57,7 +55,7 @@ impl Pipeline {
         let (id, header) = (znode.id(), self.next_header(session, sent.xid, wall));
         let asker = Requester::new(cnxn, sent.xid, capture, self.head.tree());
         let new = NewData { path, data, partial: Some(digest) };
-        let stat = self.head.apply_set_data(&header, (id, hash), new, body, version, &mut self.results.changes);
+        let stat = self.head.apply_set_data(&header, (id, hash), new, version, &mut self.results.changes);
         self.add_proposal(header.zxid, |out, digest| {
             LoggedTxn::encode_head(out, &header, OpCode::SetData as i32);
             out.put_raw(fields);
