@@ -9,8 +9,8 @@ use std::num::NonZero;
 
 use rustix::fs::{Advice, fadvise};
 
-/// How far ahead of the reader to request data.
-const AHEAD_BYTES: u64 = 32 << 20;
+/// How far ahead of the reader to request data. A flush on the same volume may wait for all of it: 17 ms at 125 MB/s.
+const AHEAD_BYTES: u64 = 2 << 20;
 /// The kernel shortens each request to its own read-ahead, so larger requests are useless.
 const REQUEST_BYTES: u64 = 128 << 10;
 

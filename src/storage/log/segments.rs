@@ -36,7 +36,8 @@ use crate::log::replay::Replay;
 pub const ZEROS_BYTES: usize = 256 << 10;
 /// A batch between decoding and applying ends after so many bytes of the log.
 const BATCH_BYTES: u64 = 256 << 10;
-/// Most bytes of the log to request from the disk before they are needed.
+/// Most bytes of the log to request from the disk before they are needed. Only with the lock: the flushes of a running
+/// server would wait for them.
 const AHEAD_BYTES_MAX: u64 = 256 << 20;
 /// Most batches that wait to be applied. They bridge a time slice in which the decoder has no core.
 const BATCHES_AHEAD: usize = 16;
@@ -372,13 +373,13 @@ fn recover_through(dir: &Path, replay: &mut Replay<'_>, through: Zxid) -> Result
                 return Err(corrupt(&path, 0, "it does not fit the segments beside it".to_owned()));
             }
         }
-        let (begin, is_locked) = (replay.last(), replay.is_locked);
+        let (begin, reads_ahead) = (replay.last(), replay.is_locked && next.is_some_and(|link| link.zxid < through));
         let Replayed { walk, first, applied } = thread::scope(|scope| {
             // Flushes bypass the page cache, so the replay would wait for the disk at each segment.
-            if let Some(next) = next_path.as_ref().filter(|_| next.is_some_and(|link| link.zxid < through)) {
+            if let Some(next) = next_path.as_ref().filter(|_| reads_ahead) {
                 scope.spawn(|| {
                     File::open(next.as_path()).iter().for_each(|file| readahead::ask(file, 0, AHEAD_BYTES_MAX));
-                    ahead = is_locked.then(|| (next.clone(), MappedFile::open(next, u64::MAX)));
+                    ahead = Some((next.clone(), MappedFile::open(next, u64::MAX)));
                 });
             }
             replay_segment(&path, map, (&header, next), replay)

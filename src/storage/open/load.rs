@@ -107,8 +107,10 @@ pub(super) fn load(
     let snapshot_begin = Instant::now();
     let loaded = thread::scope(|scope| {
         // Requests the log from the disk while the processor works on the snapshot.
-        let newest = sources.snapshots.first().map_or(Zxid::ZERO, |file| file.zxid);
-        scope.spawn(move || segments::ask_for(&dirs.log, newest));
+        if is_locked {
+            let newest = sources.snapshots.first().map_or(Zxid::ZERO, |file| file.zxid);
+            scope.spawn(move || segments::ask_for(&dirs.log, newest));
+        }
         let mut read = |file: &SnapshotFile| match skips_tree {
             true => without_tree(file),
             false => snapshot::load_watched(file, |bytes| watch(file, bytes)),
