@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from harness import Server, fail, run
-from wire import CREATE, DELETE, GET_DATA, MULTI, OPEN, SET_DATA, Client, text
+from wire import CHECK, CREATE, DELETE, GET_DATA, MULTI, OPEN, SET_DATA, Client, text
 
 # With these arguments, the server does not execute itself again.
 MAIN_CLASS = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
@@ -22,10 +22,10 @@ PR_SET_SECCOMP, PR_SET_NO_NEW_PRIVS, PR_GET_AUXV = 22, 38, 0x41555856
 SECCOMP_FILTER, SECCOMP_ERRNO, SECCOMP_ALLOW = 2, 0x50000, 0x7FFF0000
 
 
-def request(op: int, path: str, size: int = 100) -> bytes:
+def request(op: int, path: str, size: int = 100, acl: bytes = OPEN, flags: int = 0) -> bytes:
     data, any_version = text(bytes(size)), struct.pack(">i", -1)
-    rest = {CREATE: data + OPEN + bytes(4), SET_DATA: data + any_version, DELETE: any_version,
-            GET_DATA: bytes(1)}[op]
+    rest = {CREATE: data + acl + struct.pack(">i", flags), SET_DATA: data + any_version, DELETE: any_version,
+            CHECK: any_version, GET_DATA: bytes(1)}[op]
     return text(struct.pack(">ii", 1, op) + text(path.encode()) + rest)
 
 

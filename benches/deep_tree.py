@@ -16,6 +16,10 @@ LONG_S = 600
 PURGE = ("autopurge.purgeInterval=10s",)
 
 
+class Roomy(Untuned):
+    heap = "4g"
+
+
 class DeepTree(NamedTuple):
     snapshot: Path
     root: str

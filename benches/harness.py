@@ -1,9 +1,7 @@
-"""What the benchmarks share: servers with their default settings, load on them, and stored results."""
+"""What the benchmarks share: servers with their default settings, and stored results."""
 
-import contextlib
 import os
 import pathlib
-import shutil
 import subprocess
 import sys
 import time
@@ -27,11 +25,6 @@ def run(*command):
     return done.stdout
 
 
-def load(port, *options):
-    """Puts load on the server at this port. Returns the output of the load generator."""
-    return run(BINARIES / "ringkeeper-latency", "--servers", f"127.0.0.1:{port}", *options)
-
-
 class Untuned(Server):
     tuning = ()
     heap = "1g"
@@ -42,17 +35,6 @@ def standalone(name, data, *settings, program=None):
     `program`. The directory `data` may contain data from an earlier run."""
     kinds = {"ringkeeper": BINARIES / "ringkeeper", "apache": "3.9", "released": program and os.path.abspath(program)}
     return Untuned(data).start(kinds[name], settings)
-
-
-@contextlib.contextmanager
-def serving_ensemble(place, program, participants, observers=0, settings=()):
-    """An ensemble in a new directory below `place`. The directory is kept after a failure."""
-    root = place / "ensemble"
-    shutil.rmtree(root, ignore_errors=True)
-    with Ensemble(root, [os.path.abspath(program)] * (participants + observers), Untuned, observers, settings) as ensemble:
-        ensemble.wait_until_all_serve()
-        yield ensemble
-    shutil.rmtree(root)
 
 
 def cpu_seconds(servers: list[Server]) -> float:

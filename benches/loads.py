@@ -2,17 +2,18 @@
 
 import contextlib
 import json
+import math
 import signal
-import socket
-import statistics
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from harness import BINARIES, Ensemble, Server, Untuned, fail, free_port, run, wait
+import tails
+from callgrind import stopped
+from harness import BINARIES, Ensemble, Server, Untuned, fail, run
 
 PIPELINED = ("--connections", 32, "--outstanding", 16)
 LONE = ("--size", 100, "--connections", 1, "--outstanding", 1, "--keys", 100)
@@ -20,7 +21,7 @@ LONE = ("--size", 100, "--connections", 1, "--outstanding", 1, "--keys", 100)
 SESSIONS = ("--size", 200, "--connections", 1000, "--unbatched")
 # The process at each client address.
 Target = dict[str, int]
-# What `--json` writes.
+# What `--json` writes, and the share of `stolen` CPU time.
 Report = dict[str, Any]
 # A load in the background gets this time to begin, and ends by itself after the second one.
 BEGIN_S, BACKGROUND_S_MAX = 1, 3600
@@ -29,10 +30,12 @@ INTERRUPTED = 130
 
 class Result(NamedTuple):
     per_second: float
-    p50_ms: float
-    p99_ms: float
     # Of all servers, for one operation.
     cpu_us: float
+    p50_ms: float = math.nan
+    # See `tails.tail`.
+    p99_ms: float = math.nan
+    longest_ms: float = math.nan
 
 
 def command_for(target: Target, file: str, *options: object) -> list[str]:
@@ -42,14 +45,16 @@ def command_for(target: Target, file: str, *options: object) -> list[str]:
 
 def report(target: Target, *options: object) -> Report:
     with tempfile.NamedTemporaryFile() as file:
+        stolen = tails.StolenTime()
         run(*command_for(target, file.name, *options))
-        return json.loads(Path(file.name).read_text())
+        return json.loads(Path(file.name).read_text()) | {"stolen": stolen.share()}
 
 
 @contextlib.contextmanager
 def meanwhile(target: Target, *options: object) -> Iterator[Report]:
     """Runs a load during a `with` statement. The report is empty until its end."""
     with tempfile.NamedTemporaryFile() as file:
+        stolen = tails.StolenTime()
         command = command_for(target, file.name, "--warmup", 0, "--duration", BACKGROUND_S_MAX, *options)
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as load:
             measured: Report = {}
@@ -62,6 +67,7 @@ def meanwhile(target: Target, *options: object) -> Iterator[Report]:
         measured.update(json.loads(Path(file.name).read_text() or "{}"))
         if load.returncode != INTERRUPTED or not measured or any(measured["faults"].values()):
             fail(f"the load ended with {load.returncode}: {said}")
+        measured["stolen"] = stolen.share()
 
 
 def generate(target: Target, seconds: float, *options: object, warmup: float = 0.2) -> Result:
@@ -69,12 +75,13 @@ def generate(target: Target, seconds: float, *options: object, warmup: float = 0
 
 
 def result_of(found: Report) -> Result:
-    p50_us, p99_us = (max(latency[name] for latency in found["latency_us"].values()) for name in ("p50", "p99"))
-    return Result(found["operations_per_second"], p50_us / 1000, p99_us / 1000, found["server_cpu_us_per_op"])
+    p50_ms, *longer_ms = (max(it[name] for it in found["latency_us"].values()) / 1000 for name in ("p50", "p99", "max"))
+    tails_ms = (tails.tail(latency, found["stolen"]) for latency in longer_ms)
+    return Result(found["operations_per_second"], found["server_cpu_us_per_op"], p50_ms, *tails_ms)
 
 
 def median(rounds: Iterable[Result]) -> Result:
-    return Result(*map(statistics.median, zip(*rounds)))
+    return Result(*map(tails.median, zip(*rounds)))
 
 
 def start_servers(undo: contextlib.ExitStack, place: Path, kind: str, count: int, of: type = Untuned) -> list[Server]:
@@ -90,15 +97,12 @@ def target_of(servers: list[Server]) -> Target:
     return {server.address(): server.process.pid for server in servers}
 
 
-def start_floor(undo: contextlib.ExitStack, place: Path, program: Path, *switches: str) -> Target:
-    port = free_port()
-    command = [str(program.resolve()), f"port={port}", f"file={place}/floor-{port}.log", *switches]
-    process = undo.enter_context(subprocess.Popen(command))
-    undo.callback(process.kill)
-
-    def listens() -> bool:
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", port)) == 0
-
-    wait("the floor to listen", listens)
-    return {f"127.0.0.1:{port}": process.pid}
+def in_turns(servers: dict[str, Server], measure: Callable[[str, Server], Result]) -> dict[str, Result]:
+    """Measures each server while the others are suspended."""
+    results = {}
+    for name, server in servers.items():
+        with contextlib.ExitStack() as undo:
+            for other in set(servers.values()) - {server}:
+                undo.enter_context(stopped(other.process.pid))
+            results[name] = measure(name, server)
+    return results

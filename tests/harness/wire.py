@@ -4,7 +4,7 @@ import socket
 import struct
 from collections.abc import Iterator
 
-CREATE, DELETE, EXISTS, GET_DATA, SET_DATA, SYNC, MULTI, CLOSE_SESSION = 1, 2, 3, 4, 5, 9, 14, -11
+CREATE, DELETE, EXISTS, GET_DATA, SET_DATA, SYNC, CHECK, MULTI, CLOSE_SESSION = 1, 2, 3, 4, 5, 9, 13, 14, -11
 OK, UNIMPLEMENTED, NO_NODE, NODE_EXISTS = 0, -6, -101, -110
 # The longest that Apache's sample configuration allows.
 SESSION_TIMEOUT_MS = 40_000
