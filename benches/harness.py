@@ -50,7 +50,7 @@ def flushes(server):
 def record(topic, text):
     """Replaces the stored result of a benchmark, in benches/runs."""
     commit = run("git", "-C", ROOT, "rev-parse", "--short", "HEAD").strip()
-    command = " ".join([f"benches/{pathlib.Path(sys.argv[0]).name}", *sys.argv[1:]])
+    command = " ".join([f"benches/{pathlib.Path(sys.argv[0]).name}", *("PATH" if it.startswith("/") else it for it in sys.argv[1:])])
     body = text if "| --- |" in text else f"```text\n{text.rstrip()}\n```\n"
     head = f"Date: {datetime.now(timezone.utc):%F}. Commit: {commit}. Command: `{command}`."
     (ROOT / f"benches/runs/{topic}.md").write_text(f"{head}\n\n{body}")
