@@ -107,7 +107,9 @@ impl Timelines {
                 // The band has only whole intervals, so it is shorter than the time in the legend.
                 let text = format!("nothing for {}", with_unit(results.longest_gap_us));
                 let at = ((from + to) / 2.0, ends.end * 0.95);
-                chart.draw_series([Text::new(text, at, style)])?;
+                // Each run has its own line, because their stalls may coincide.
+                let offset = (0, i as i32 * look.px(20) as i32);
+                chart.draw_series([EmptyElement::at(at) + Text::new(text, offset, style)])?;
             }
             if let Some((seconds, command)) = &results.command {
                 let line = [(*seconds, ends.start), (*seconds, ends.end)];
