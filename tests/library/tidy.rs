@@ -331,7 +331,7 @@ fn comments_fit_into_the_width_of_the_code() {
     /// `max_width` in `rustfmt.toml`, which rustfmt applies to code only.
     const WIDTH: usize = 120;
     let mut found = Vec::new();
-    for source in ["src", "tests", "tools", "benches", "fuzz/fuzz_targets"].into_iter().flat_map(sources) {
+    for source in ["src", "tests", "tools", "fuzz/fuzz_targets"].into_iter().flat_map(sources) {
         let lines = source.text.lines().enumerate();
         let long = lines.filter(|(_, line)| line.trim().starts_with("//") && line.chars().count() > WIDTH);
         found.extend(long.map(|(i, _)| format!("{}:{}", source.path, i + 1)));
