@@ -1,9 +1,9 @@
 //! Limits the work that connections cause in one round of the runtime.
 //!
 //! The runtime serves its rings only when all ready tasks have run. If 10,000 clients ping at once, that takes 100 ms,
-//! and a write would wait so long at each of its stages: the read, the flush and the reply. And if one round ordered the
-//! multis of all clients, the shard would then be idle until the end of their flush. With the quota, connections wait
-//! for their read in a FIFO queue, and flushes and replies pass them after each round.
+//! and a write would wait so long at each of its stages: the read, the flush and the reply. And if one round ordered
+//! the multis of all clients, the shard would then be idle until the end of their flush. With the quota, connections
+//! wait for their read in a FIFO queue, and flushes and replies pass them after each round.
 //!
 //! Plain writes are not counted. They are so cheap that the smaller flushes would cost more than they save.
 
