@@ -20,6 +20,8 @@ const LOG_TIMEOUT: Duration = Duration::from_millis(256);
 /// Pause between two writes of zeros, and how often it is repeated at most. So zeros can always use about 32 MiB/s.
 const ZEROS_PAUSE: Duration = Duration::from_millis(1);
 const ZEROS_PAUSES_MAX: usize = 8;
+/// Most further pauses between two writes of zeros while the log has a backlog.
+const BACKLOG_PAUSES_MAX: usize = 200;
 
 /// The time for the next chunk of a snapshot that has done `done_bytes`, while the log has grown by `backlog_bytes`.
 ///
@@ -54,10 +56,17 @@ pub(super) fn leave_disk_to_flushes(metrics: &LogMetrics, pause: impl Fn(Duratio
 
 /// Returns a function to call between the writes of zeros to a new segment. It pauses until the log has grown by half
 /// as much, so the segment is ready before the log needs it. It does not pause while the log is idle.
-pub(super) fn spread_zeros(metrics: &LogMetrics, pause: impl Fn(Duration)) -> impl FnMut() {
+///
+/// Zeros get only the bandwidth that writers leave, so it also pauses while `has_backlog` says that a full batch waits.
+pub(super) fn spread_zeros(
+    metrics: &LogMetrics,
+    has_backlog: impl Fn() -> bool,
+    pause: impl Fn(Duration),
+) -> impl FnMut() {
     let mut seen = metrics.flushed_bytes();
     let mut expected = seen;
     move || {
+        (0..BACKLOG_PAUSES_MAX).take_while(|_| has_backlog()).for_each(|_| pause(ZEROS_PAUSE));
         if std::mem::replace(&mut seen, metrics.flushed_bytes()) == seen {
             return;
         }
@@ -84,15 +93,28 @@ mod tests {
     fn pauses(growth: usize) -> usize {
         let (metrics, pauses) = (LogMetrics::default(), Cell::new(0));
         let grow = || metrics.flushed(1, growth as u64, Duration::ZERO);
-        let mut between = spread_zeros(&metrics, |_| {
-            pauses.set(pauses.get() + 1);
-            grow();
-        });
+        let mut between = spread_zeros(
+            &metrics,
+            || false,
+            |_| {
+                pauses.set(pauses.get() + 1);
+                grow();
+            },
+        );
         for _ in 0..WRITES {
             grow();
             between();
         }
         pauses.get()
+    }
+
+    #[test]
+    fn zeros_wait_for_the_end_of_a_backlog_within_a_limit() {
+        for length in [0, BACKLOG_PAUSES_MAX - 1, BACKLOG_PAUSES_MAX + 1, 10 * BACKLOG_PAUSES_MAX] {
+            let (metrics, pauses) = (LogMetrics::default(), Cell::new(0));
+            spread_zeros(&metrics, || pauses.get() < length, |_| pauses.set(pauses.get() + 1))();
+            assert_eq!(pauses.get(), length.min(BACKLOG_PAUSES_MAX));
+        }
     }
 
     #[test]

@@ -681,12 +681,15 @@ impl Upkeep {
         let (dirs, salt) = (self.dirs.clone(), salt());
         let (metrics, has_time) = (Arc::clone(self.ordering_shard.metrics()), Arc::clone(&self.has_time_for_zeros));
         has_time.store(true, Relaxed);
+        let has_backlog = Arc::<AtomicBool>::default();
+        let control = self.control_zeros(Arc::clone(&has_backlog));
         let make = move || {
-            let mut pause = spread_zeros(&metrics, runtime::block_for);
+            let mut pause =
+                spread_zeros(&metrics, || has_backlog.load(Relaxed) && has_time.load(Relaxed), runtime::block_for);
             let made = segments::make(&dirs, segment, salt, &mut || has_time.load(Relaxed).then(&mut pause).is_some());
             (made, segments::free_bytes(&dirs.log))
         };
-        let ((made, is_old_there), free_bytes) = future::or(self.end_zeros_in_time(), runtime::at_files(make)).await;
+        let ((made, is_old_there), free_bytes) = future::or(control, runtime::at_files(make)).await;
         self.rules.borrow_mut().set_free_bytes(free_bytes);
         if made.is_err() {
             self.rules.borrow_mut().segment_failed(segment, is_old_there);
@@ -701,10 +704,12 @@ impl Upkeep {
         })
     }
 
-    /// Ends the zeros of the segment that is being prepared before a writer would wait for them. Never returns.
-    async fn end_zeros_in_time<T>(&self) -> T {
+    /// Pauses and ends the zeros of the segment that is being prepared, so that no writer waits for them. Never
+    /// returns.
+    async fn control_zeros<T>(&self, has_backlog: Arc<AtomicBool>) -> T {
         let has_time = || {
             let ordering = self.ordering_shard.ordering().borrow();
+            has_backlog.store(ordering.log.waiting_bytes() >= ordering.log.batch_bytes_full(), Relaxed);
             upkeep::has_time_for_zeros(&ordering.log, ordering.waits_for_room())
         };
         while has_time() {
