@@ -17,7 +17,7 @@ const CHUNK_TIME_MAX: Duration = Duration::from_millis(16);
 /// ensemble, whose leader would drop this server. The snapshot keeps 1 MiB/s then.
 const LOG_TIMEOUT: Duration = Duration::from_millis(256);
 
-/// Pause between two writes of zeros, and how often it is repeated at most. So zeros can always use about 32 MiB/s.
+/// Pause between two writes of zeros, and how often it is repeated at most. That allows about 32 MiB/s.
 const ZEROS_PAUSE: Duration = Duration::from_millis(1);
 const ZEROS_PAUSES_MAX: usize = 8;
 /// Most further pauses between two writes of zeros while the log has a backlog.
