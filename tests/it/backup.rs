@@ -424,6 +424,8 @@ fn a_restore_that_is_cut_off_fails() {
 #[test]
 fn a_restore_succeeds_only_if_an_admin_server_says_so() {
     let server = Server::run("");
+    // A new server accepts clients before it has a log, and a restore refuses a directory without one.
+    server.client().call(&create("/a", None)).ok();
     let data_dir = server.dir.path().join("data").display().to_string();
     let page = "HTTP/1.1 200 OK\r\nContent-Type: text/html\r\n\r\n<html>Please sign in</html>";
     let error = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n\
