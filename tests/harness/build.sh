@@ -24,7 +24,8 @@ for part; do
         # With an example, the crates have the features of `cargo test`, and are not compiled again.
         cargo build --quiet --locked --bins --example differential
         mkdir -p "$target/tested/bin"
-        cp --remove-destination "$target/tested/release/ringkeeper" \
+        # Unchanged programs stay, because another run may be using them.
+        install --compare "$target/tested/release/ringkeeper" \
             "$target"/debug/ringkeeper-{cli,latency,log,snapshot} "$target/tested/bin"
         ;;
     it | faults | library) cargo_test "$part" --quiet --no-run ;;
