@@ -233,6 +233,33 @@ fn a_member_that_has_missed_a_restore_is_not_the_newest() {
 }
 
 #[test]
+fn the_lost_files_of_one_server_concern_each_choice_unless_a_majority_is_intact() {
+    let dir = Dir::new();
+    let golden = std::fs::read(repository().join("tests/golden/kept-1/summary.json")).unwrap();
+    let history = |owner: i64, is_current: bool, doubt: Option<&str>, transactions: i64| {
+        let mut found = serde_json::from_slice::<Value>(&golden).unwrap()["histories"][0].take();
+        (found["is_current"], found["voters"]) = (json!(is_current), json!(3));
+        let (summary, first, last) = (&mut found["summary"], 1 << 32 | 1, 1 << 32 | transactions);
+        (summary["owner"], summary["doubt"]) = (json!(owner), json!(doubt));
+        (summary["last"], summary["committed"]) = (json!(last), json!(first));
+        summary["marks"] = (first..=last).map(|zxid| (zxid.to_string(), 1000)).collect();
+        found
+    };
+    let (incomplete, kept) = (&history(1, true, Some("incomplete"), 2), &history(1, false, None, 5));
+    let (second, third) = (&history(2, true, None, 5), &history(3, true, None, 5));
+    let may_lose = "May lose later writes, because files of [1] are missing";
+    for (histories, expected) in [
+        (vec![incomplete, kept], may_lose),
+        (vec![incomplete, second], may_lose),
+        (vec![incomplete, second, second], may_lose),
+        (vec![incomplete, second, third], "Loses nothing"),
+    ] {
+        let text = recover(&[dir.write("all.json", &json!({ "histories": histories }).to_string())]);
+        assert!(text.contains(&format!("To continue with [2]:\n  {expected}")), "{text}");
+    }
+}
+
+#[test]
 fn a_released_kept_history_and_its_summary_stay_readable() {
     for source in ["version-2", "summary.json"] {
         let text = recover(&[repository().join("tests/golden/kept-1").join(source)]);

@@ -1,6 +1,7 @@
 //! The text of `recover`: the histories by group, and then each choice with its losses and its steps.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use ringkeeper_common::counted::counted;
@@ -39,7 +40,7 @@ pub(super) fn text(histories: &[Found]) -> String {
         lines.extend([String::new(), format!("To continue with [{number}]:")]);
         let others = all.iter().filter(|(other, _)| *other != number);
         let mut losses: Vec<String> = others.flat_map(|other| loss(*other, &chosen.summary)).collect();
-        losses.extend(shortfall((number, chosen), &all));
+        losses.extend(shortfall(&chosen.summary, &all).or_else(|| possible_shortfall((number, chosen), &all)));
         lines.extend(losses.is_empty().then(|| "  Loses nothing of the histories above.".to_owned()));
         lines.extend(losses);
         lines.extend((1..).zip(steps(chosen, histories)).map(|(number, step)| format!("  {number}. {step}")));
@@ -134,21 +135,32 @@ fn loss((number, found): Numbered<'_>, chosen: &Summary) -> Vec<String> {
 }
 
 /// The committed writes that are in none of the histories.
-fn shortfall((number, chosen): Numbered<'_>, all: &[Numbered<'_>]) -> Option<String> {
-    let chosen = &chosen.summary;
+fn shortfall(chosen: &Summary, all: &[Numbered<'_>]) -> Option<String> {
     let lacks_own = |it: &Summary| it.committed > it.last.max(chosen.last) && !it.is_foreign(chosen);
-    match all.iter().filter(|(_, it)| lacks_own(&it.summary)).max_by_key(|(_, it)| it.summary.committed) {
-        Some((other, Found { summary: Summary { committed, .. }, .. })) => Some(format!(
-            "  Loses the writes after {}: the server of [{other}] had committed up to {}.",
-            Zxid(chosen.last),
-            Zxid(*committed)
-        )),
-        None if chosen.doubt.as_deref() == Some(Trust::Incomplete.word()) => {
-            Some(format!("  May lose later writes, because files of [{number}] are missing."))
-        }
-        None => (chosen.shortfall.is_some() || chosen.obstacle.is_some())
-            .then(|| format!("  The files cannot show whether [{number}] had later writes.")),
+    let (number, found) =
+        all.iter().filter(|(_, it)| lacks_own(&it.summary)).max_by_key(|(_, it)| it.summary.committed)?;
+    let (last, committed) = (Zxid(chosen.last), Zxid(found.summary.committed));
+    Some(format!("  Loses the writes after {last}: the server of [{number}] had committed up to {committed}."))
+}
+
+/// The writes that may be in none of the histories. Each server's lost files count, unless a majority is intact.
+fn possible_shortfall((number, chosen): Numbered<'_>, all: &[Numbered<'_>]) -> Option<String> {
+    let mut servers = all.iter().copied().filter(|(_, it)| it.is_current && !it.summary.is_foreign(&chosen.summary));
+    let intact_voters: BTreeSet<i64> = servers
+        .clone()
+        .filter(|&(number, it)| uncertain_end((number, it)).is_none() && it.summary.doubt.is_none())
+        .filter_map(|(_, it)| it.summary.owner.filter(|_| !it.summary.is_observer))
+        .collect();
+    let is_majority = chosen.voters > 0 && intact_voters.len() > chosen.voters / 2;
+    uncertain_end((number, chosen)).or(servers.find_map(uncertain_end).filter(|_| !is_majority))
+}
+
+fn uncertain_end((number, Found { summary, .. }): Numbered<'_>) -> Option<String> {
+    if summary.doubt.as_deref() == Some(Trust::Incomplete.word()) {
+        return Some(format!("  May lose later writes, because files of [{number}] are missing."));
     }
+    (summary.shortfall.is_some() || summary.obstacle.is_some() || summary.fault.is_some())
+        .then(|| format!("  The files cannot show whether [{number}] had later writes."))
 }
 
 /// Whether no voter starts with this history.
