@@ -16,7 +16,7 @@ PASSES = REPO / "tests/passes"
 TIERS = ("usual", "safety", "other")
 # A change of these makes every suite due. A narrower choice for each suite would miss dependencies.
 COMMON_PATHS = ("src", "tools", "build.rs", "Cargo.toml", "Cargo.lock", ".cargo", "tests/harness", "tests/testkit")
-# The limit of one suite, and of the group `next`.
+# The time limit of the group `next`, and the lowest one of a suite.
 MINUTES_MAX = 25
 # The builds that `cargo test` and the usual suites do not leave behind.
 BUILD_MINUTES = {"sim": 5}
