@@ -35,6 +35,8 @@ pub(super) struct FlowControl {
     pub(super) output_is_tight: bool,
     /// The input that all connections had read ahead at the last tick.
     pub(super) ahead_bytes: usize,
+    /// The connections that wait for a rate limit. A closed one counts until the next tick.
+    pub(super) slowed: usize,
     for_batch: WaitQueue,
     /// Also for a leader, which brings a tree.
     pub(super) for_tree: WaitQueue,
@@ -110,14 +112,21 @@ impl FlowControl {
     #[inline(always)]
     pub(super) fn set_wait(&mut self, now: Instant, cnxn: &mut Cnxn, wait: Option<Wait>, counters: &mut Counters) {
         let before = std::mem::replace(&mut cnxn.wait, wait);
-        let Some(wait) = wait.filter(|_| wait != before) else { return };
+        if wait == before {
+            return;
+        }
+        self.slowed -= usize::from(before == Some(Wait::RateLimit));
+        let Some(wait) = wait else { return };
         match wait {
             // Its own output wakes it.
             Wait::Command | Wait::Handshake | Wait::LongReply | Wait::Output | Wait::Outstanding | Wait::Commit => {}
             // `Cnxns::attached` does.
             Wait::Fence => {}
             // A tick does.
-            Wait::RateLimit => counters.slowed += 1,
+            Wait::RateLimit => {
+                counters.slowed += 1;
+                self.slowed += 1;
+            }
             Wait::Batch => self.for_batch.0.push_back((cnxn.id.slot, wait)),
             Wait::Leader | Wait::Tree => self.for_tree.0.push_back((cnxn.id.slot, wait)),
             Wait::Throttle => {
@@ -130,9 +139,10 @@ impl FlowControl {
 
     /// Wakes the connections whose turn has come, and those that must begin to look for pings.
     pub(super) fn tick(&mut self, now: Instant, slots: &mut Slots, settings: &Settings, ready: &mut Vec<Slot>) {
-        self.ahead_bytes = 0;
+        (self.ahead_bytes, self.slowed) = (0, 0);
         for (cnxn, wait) in slots.iter().filter_map(|cnxn| Some((cnxn, cnxn.wait?))) {
             self.ahead_bytes += cnxn.looked_ahead;
+            self.slowed += usize::from(wait == Wait::RateLimit);
             let is_due = match wait {
                 Wait::RateLimit => !cnxn.exceeds_rate(now),
                 Wait::Outstanding | Wait::Batch | Wait::Leader | Wait::Tree | Wait::Throttle => cnxn.is_stalled(now),

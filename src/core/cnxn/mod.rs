@@ -264,7 +264,7 @@ impl Cnxns {
 
     /// Number of connections with a write that waits for a rate limit.
     pub fn slowed(&self) -> usize {
-        self.slots.iter().filter(|cnxn| cnxn.wait == Some(Wait::RateLimit)).count()
+        self.flow.slowed
     }
 
     pub fn counters(&self) -> &Counters {
