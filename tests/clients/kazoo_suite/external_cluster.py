@@ -22,7 +22,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 import types
 from itertools import zip_longest
 from pathlib import Path
@@ -35,12 +34,10 @@ for unused in ("OpenSSL", "jks"):
     sys.modules[unused] = types.ModuleType(unused)
 
 from kazoo.client import KazooClient  # noqa: E402
-from kazoo.handlers.threading import KazooTimeoutError  # noqa: E402
 from kazoo.testing import harness  # noqa: E402
 from servers import Ensemble, Server, scratch_directory, wait  # noqa: E402
 
 COMMAND_SECONDS_MAX = 60
-LOGIN_ATTEMPTS = 5
 
 
 class ExternalServer:
@@ -180,26 +177,26 @@ def read_skips(path, has):
 
 
 @pytest.fixture(autouse=True)
-def repeat_overtaken_logins(request, monkeypatch):
-    """If a login fails before the thread in `start` wakes up, kazoo reports a timeout at once, and not the failure.
+def delay_failing_logins(request, monkeypatch):
+    """kazoo's `start` reports a failed login only through its request for the chroot.
 
-    That happens as often with Apache. A real timeout is not repeated.
+    If the login fails before that request, `start` reports a timeout, with Apache too. So the login waits for it.
     """
     if request.node.name not in ("test_invalid_sasl_auth", "test_invalid_gssapi_auth"):
         return
     start = KazooClient.start
 
-    def start_again(client, timeout=15):
-        deadline = time.monotonic() + timeout
-        for _ in range(LOGIN_ATTEMPTS - 1):
-            try:
-                return start(client, timeout)
-            except KazooTimeoutError:
-                if time.monotonic() >= deadline:
-                    raise
+    def start_in_order(client, timeout=15):
+        def wait_for_request(_state):
+            # The connection's thread calls this between the handshake and the login.
+            client.remove_listener(wait_for_request)
+            wait("the request for the chroot", lambda: client._queue)
+
+        if client.chroot:
+            client.add_listener(wait_for_request)
         return start(client, timeout)
 
-    monkeypatch.setattr(KazooClient, "start", start_again)
+    monkeypatch.setattr(KazooClient, "start", start_in_order)
 
 
 def pytest_configure(config):
