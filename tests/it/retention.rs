@@ -59,7 +59,7 @@ fn a_server_starts_during_a_purge() {
 #[test]
 fn the_past_outlives_a_rolling_restart_with_snapshots_and_gives_way_to_the_budget() {
     let settings = "snapCount=10\nringkeeper.committedLogBytes=0\nsnapshotSizeFactor=-1\n\
-                    ringkeeper.logRetentionBytes=16000000\n";
+                    ringkeeper.logRetentionBytes=8000000\n";
     let mut ensemble = Ensemble::run(3, 0, settings);
     let leader = ensemble.leader();
     let mut client = ensemble.servers[leader].client();
@@ -69,10 +69,9 @@ fn the_past_outlives_a_rolling_restart_with_snapshots_and_gives_way_to_the_budge
     ensemble.servers.iter().for_each(|server| take_snapshots(server, 4, 0));
     for away in ensemble.others(leader).into_iter().chain([leader]) {
         ensemble.servers[away].stop();
-        let others = ensemble.others(away);
-        ensemble.wait_for_leader_among(&others);
+        let leading = ensemble.wait_for_leader_among(&ensemble.others(away));
         // More than the leader keeps in memory.
-        ensemble.servers[others[0]].client().exchange(&vec![set("/", None); 1000]).unwrap().ok();
+        ensemble.servers[leading].client().exchange(&vec![set("/", None); 1000]).unwrap().ok();
         ensemble.servers[away].spawn();
         ensemble.wait_until_all_serve();
         let dirs = DataDirs::same(&ensemble.servers[away].log_dir());
@@ -82,7 +81,8 @@ fn the_past_outlives_a_rolling_restart_with_snapshots_and_gives_way_to_the_budge
         ends_with(0, snapshot_tool(&["export", "--at", &created.to_string(), "--path", "/lost", text(&past.dirs.log)]));
     }
     let server = &ensemble.servers[leader];
-    take_snapshots(server, 5, 700_000);
+    // The log covers three snapshots. At least twelve writes lie between them, which alone exceed the budget.
+    take_snapshots(server, 5, 1_000_000);
     wait_for("its removal", || {
         kept::predecessors(&DataDirs::same(&server.log_dir())).unwrap().is_empty().then_some(())
     });
