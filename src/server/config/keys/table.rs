@@ -241,7 +241,7 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
     honoured("request_stale_latency_check", Flag, "false").also(&["requestStaleLatencyCheck"])
         .does("requests are stale after the session timeout"),
     no_effect("request_stale_connection_check", Flag, "true", "waiting requests of a closed connection are always dropped").also(&["requestStaleConnectionCheck"]),
-    no_effect("request_throttler.shutdownTimeout", any_property("ms"), "10000", "throttled requests stay unread in their connection"),
+    no_effect("request_throttler.shutdownTimeout", any_property("ms"), "10000", "ringkeeper has no throttler thread"),
     honoured("throttled_op_wait_time", property(0, MAX_INT, "ms; 0: off"), "0").also(&["throttledOpWaitTime"])
         .does("refuses requests that waited longer"),
     honoured("largeRequestThreshold", property(-1, MAX_INT, "bytes; -1: off"), "-1")
