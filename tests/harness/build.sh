@@ -14,7 +14,11 @@ set -euo pipefail
 [ $# -ge 1 ] || usage
 cd "$repo"
 
-build_server() { CARGO_PROFILE_RELEASE_LTO=false cargo build-server --quiet --locked --target-dir "$target/tested"; }
+# An incremental build would need a tenth more instructions than benches/instructions.json has.
+build_server() {
+    CARGO_INCREMENTAL=0 CARGO_PROFILE_RELEASE_LTO=false \
+        cargo build-server --quiet --locked --target-dir "$target/tested"
+}
 
 for part; do
     case $part in
