@@ -8,6 +8,7 @@ pub mod port;
 mod read_pacing;
 mod read_quota;
 pub mod stream;
+mod words;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -22,7 +23,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use ringkeeper_core::auth::{AuthError, gssapi};
 use ringkeeper_core::cnxn::logins::Ticket;
-use ringkeeper_core::cnxn::{CloseReason, Cnxns, OUTPUT_PAUSE_BYTES, PendingCommand, Progress};
+use ringkeeper_core::cnxn::{CloseReason, Cnxns, OUTPUT_PAUSE_BYTES, Progress};
 use ringkeeper_core::node::actions::Serving;
 use ringkeeper_core::planted::{self, Bug};
 use ringkeeper_core::request::messages::{OrderingReply, OrderingRequest};
@@ -37,6 +38,7 @@ use self::inbox::Inbox;
 use self::read_pacing::ReadPacer;
 use self::read_quota::{ReadQuota, ReadTicket};
 use self::stream::ClientStream;
+use self::words::Words;
 use crate::config::PortKind;
 use crate::control::{ClientQuery, InProcessClient};
 use crate::monitoring::Monitor;
@@ -97,7 +99,7 @@ pub struct ClientShard {
     number: usize,
     /// Operators' queries that need further steps, oldest first.
     queries: RefCell<VecDeque<ClientQuery>>,
-    slow_words: Queue<PendingCommand>,
+    words: Words,
     /// Tokens for the task `logins`.
     tickets: Queue<Ticket>,
     inbox: RefCell<Inbox>,
@@ -138,7 +140,7 @@ impl ClientShard {
             monitor: Arc::clone(monitor),
             number,
             queries: RefCell::default(),
-            slow_words: Queue::default(),
+            words: Words::default(),
             tickets: Queue::default(),
             inbox: RefCell::default(),
             more: Notify::default(),
@@ -310,18 +312,6 @@ impl ClientShard {
     fn report(&self, cnxns: &mut Cnxns) {
         self.monitor.telemetry.clients_ticked(self.number, cnxns);
         self.queries.borrow_mut().extend(self.monitor.control.serve_clients(self.number, cnxns));
-    }
-
-    /// Answers four-letter words that read files or need other shards, one after the other. Never returns.
-    async fn answer_slow_words(self: Rc<Self>) {
-        loop {
-            let asked = self.slow_words.next().await;
-            self.report(&mut self.cnxns.borrow_mut());
-            let (monitor, number, now, wall) = (self.monitor.clone(), self.number, self.clock.now(), self.clock.wall());
-            let text = runtime::blocking(move || monitor.slow_word(asked.word, number, now, wall)).await;
-            self.cnxns.borrow_mut().answer_text(asked.cnxn, text.as_bytes());
-            self.hand_on(None);
-        }
     }
 
     /// Does long work in steps, so that it delays no other work. After each step, the runtime serves flushes and
@@ -524,15 +514,7 @@ impl ClientShard {
     /// Passes on the output of the connections: requests to the ordering shard, wake-ups to tasks with output, and
     /// four-letter words to the task that answers them. `me` is the connection being served, which needs no wake-up.
     fn hand_on(&self, me: Option<CnxnId>) {
-        let texts = self.cnxns.borrow_mut().take_texts();
-        for asked in texts {
-            if asked.word.is_quick() {
-                let text = self.monitor.quick_word(&asked, self.number, &self.cnxns.borrow());
-                self.cnxns.borrow_mut().answer_text(asked.cnxn, text.as_bytes());
-            } else {
-                self.slow_words.push(asked);
-            }
-        }
+        self.take_words();
         if self.has_more() {
             self.more.notify();
         }
