@@ -4,6 +4,8 @@ use std::fs;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{SocketAddr, UnixStream};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use ringkeeper_testkit::*;
 
@@ -74,4 +76,47 @@ fn silent_probes_do_not_delay_others() {
     let silent = || UnixStream::connect_addr(name.as_ref().expect("it is short")).expect("the server listens");
     let _silent = [silent(), silent(), silent()];
     assert_eq!(by_exit_code(&server, "live"), (Some(0), "live\n".to_owned()));
+}
+
+/// Stops the thread in the first argument with `PTRACE_SEIZE` and `PTRACE_INTERRUPT`, until standard input ends.
+const STOP_THREAD: &str = "
+import ctypes, sys
+ptrace, thread = ctypes.CDLL(None).ptrace, int(sys.argv[1])
+assert ptrace(0x4206, thread, None, None) == 0 == ptrace(0x4207, thread, None, None)
+sys.stdin.read()";
+
+/// Stops the thread of a shard, as if it hung, until the input of the returned process is closed.
+fn stop_shard(server: &Server, name: &str) -> Child {
+    let tasks = fs::read_dir(format!("/proc/{}/task", server.pid().as_raw_nonzero())).expect("it runs").flatten();
+    let is_named = |task: &fs::DirEntry| fs::read_to_string(task.path().join("comm")).is_ok_and(|it| it.trim() == name);
+    // Its helper threads have the same name, and follow it.
+    let thread = tasks.into_iter().find(is_named).expect("the shard has a thread").file_name();
+    Command::new("python3").args(["-c", STOP_THREAD]).arg(thread).stdin(Stdio::piped()).spawn().expect("it runs")
+}
+
+/// `live` reads the same heartbeats, and only waits longer.
+#[test]
+fn a_server_is_not_ready_while_its_election_or_broadcast_thread_hangs() {
+    require!(Need::Program("python3"));
+    // A process may trace its siblings only as root.
+    require!(Need::Shell("test $(id -u) = 0"));
+    // With more client shards than cores, the broadcast has a thread of its own.
+    let mut ensemble = Ensemble::run(3, 0, "ringkeeper.cores=0\nringkeeper.clientShards=2\n");
+    let leader = ensemble.leader();
+    let followers = [1, 2].map(|offset| &ensemble.servers[(leader + offset) % 3]);
+    let stoppers = [stop_shard(followers[0], "election"), stop_shard(followers[1], "broadcast")];
+    for (server, thread) in followers.into_iter().zip(["elections", "followers and observers"]) {
+        let hangs = (Some(1), format!("the thread for {thread} does not answer\n"));
+        wait_for("the probe to fail", || {
+            std::thread::sleep(Duration::from_millis(250));
+            (by_exit_code(server, "ready") == hangs).then_some(())
+        });
+    }
+    for mut stopper in stoppers {
+        drop(stopper.stdin.take());
+        assert!(stopper.wait().expect("it was started").success());
+    }
+    for server in followers {
+        wait_for("the server to be ready", || (by_exit_code(server, "ready").0 == Some(0)).then_some(()));
+    }
 }

@@ -20,7 +20,7 @@ use ringkeeper_core::zab::peer::Peer;
 pub use self::backups::BackupRequest;
 pub use self::inner_client::InProcessClient;
 use crate::process::limits::Limits;
-use crate::telemetry::{Shard, Telemetry, locked};
+use crate::telemetry::{BEAT_INTERVAL, Shard, Telemetry, locked};
 
 pub(crate) mod backups;
 pub(crate) mod inner_client;
@@ -148,6 +148,7 @@ impl Control {
         match shard {
             Shard::Clients(shard) => !locked(&self.client_queries[shard]).is_empty(),
             Shard::Ordering => !locked(&self.ordering_queries).is_empty(),
+            Shard::Broadcast | Shard::Election => false,
         }
     }
 
@@ -179,7 +180,20 @@ impl Control {
         silent.try_for_each(|(shard, _)| match shard {
             Shard::Clients(shard) => self.send(shard, |_| Some(())).wait(),
             Shard::Ordering => self.query_ordering(|_| ()),
+            Shard::Broadcast | Shard::Election => self.await_heartbeat(shard),
         })
+    }
+
+    /// Gives a silent shard that takes no queries as much time for a sign of life as the others get for a reply.
+    fn await_heartbeat(&self, shard: Shard) -> Result<(), QueryError> {
+        let deadline = Instant::now() + SILENT_SHARD_TIMEOUT;
+        while self.telemetry.silence(shard) > Some(self.query_timeout) {
+            if Instant::now() >= deadline {
+                return Err(QueryError::Timeout(shard));
+            }
+            std::thread::sleep(BEAT_INTERVAL);
+        }
+        Ok(())
     }
 
     fn query_ordering<T: Send + 'static>(

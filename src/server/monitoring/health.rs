@@ -102,6 +102,17 @@ mod tests {
     }
 
     #[test]
+    fn the_shards_of_a_member_are_watched_once_they_run() {
+        let config = Config::parse(b"dataDir=/d", "zoo.cfg".as_ref()).unwrap().config;
+        let telemetry = Monitor::new(&config, 1, Arc::default()).telemetry;
+        let watched = || telemetry.silences().map(|(shard, _)| shard).collect::<Vec<_>>();
+        assert_eq!(watched(), [Shard::Clients(0), Shard::Ordering]);
+        telemetry.beat(Shard::Election);
+        assert_eq!(watched(), [Shard::Clients(0), Shard::Ordering, Shard::Election]);
+        assert_eq!(telemetry.silence(Shard::Ordering), None, "each has its own heartbeat");
+    }
+
+    #[test]
     fn the_ordering_shard_does_not_wait_for_a_reader_of_metrics() {
         let config = Config::parse(b"dataDir=/d", "zoo.cfg".as_ref()).unwrap().config;
         let monitor = Monitor::new(&config, 1, Arc::default());

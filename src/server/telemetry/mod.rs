@@ -41,15 +41,15 @@ const RECORD_PAUSE: Duration = Duration::from_secs(1);
 /// Time between two ticks of the ordering shard, if nothing delays them.
 pub const ORDER_TICK_MS: u64 = 50;
 /// The longest time between two ticks of a shard, if nothing delays them.
-const BEAT_INTERVAL_MS: u64 = 100;
+pub const BEAT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// See the module.
 pub struct Telemetry {
     pub(crate) start: std::time::Instant,
     pub(crate) log: Arc<LogMetrics>,
     pub(crate) reports: Vec<Mutex<Report>>,
-    /// When each client shard last did its work, in ms since the start, or 0 before it runs. The last entry belongs to
-    /// the ordering shard.
+    /// When each shard last did its work, in ms since the start, or 0 before it runs. The client shards come first,
+    /// then the ordering, the broadcast and the election shard.
     heartbeats: Vec<AtomicU64>,
     /// The last leader that this server knows, or -1.
     pub(crate) leader: AtomicI64,
@@ -80,11 +80,20 @@ pub struct Telemetry {
 pub enum Shard {
     Clients(usize),
     Ordering,
+    /// Only in an ensemble, and only if it has a core of its own.
+    Broadcast,
+    /// Only in an ensemble.
+    Election,
 }
 
 impl fmt::Display for Shard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if *self == Shard::Ordering { "the thread that orders writes" } else { "the thread for clients" })
+        f.write_str(match self {
+            Shard::Clients(_) => "the thread for clients",
+            Shard::Ordering => "the thread that orders writes",
+            Shard::Broadcast => "the thread for followers and observers",
+            Shard::Election => "the thread for elections",
+        })
     }
 }
 
@@ -129,7 +138,7 @@ impl Telemetry {
             start: std::time::Instant::now(),
             log,
             reports: (0..shards).map(|_| Mutex::default()).collect(),
-            heartbeats: (0..=shards).map(|_| AtomicU64::default()).collect(),
+            heartbeats: (0..shards + 3).map(|_| AtomicU64::default()).collect(),
             leader: AtomicI64::new(-1),
             elections: Mutex::default(),
             pauses: Mutex::default(),
@@ -195,12 +204,18 @@ impl Telemetry {
     pub fn beat(&self, shard: Shard) {
         let now_ms = (self.start.elapsed().as_millis() as u64).max(1);
         if let before_ms @ 1.. = self.heartbeat(shard).swap(now_ms, Relaxed) {
-            self.journal.ticked(now_ms.saturating_sub(before_ms + BEAT_INTERVAL_MS));
+            self.journal.ticked(now_ms.saturating_sub(before_ms + BEAT_INTERVAL.as_millis() as u64));
         }
     }
 
     fn heartbeat(&self, shard: Shard) -> &AtomicU64 {
-        &self.heartbeats[if let Shard::Clients(number) = shard { number } else { self.reports.len() }]
+        let clients = self.reports.len();
+        &self.heartbeats[match shard {
+            Shard::Clients(number) => number,
+            Shard::Ordering => clients,
+            Shard::Broadcast => clients + 1,
+            Shard::Election => clients + 2,
+        }]
     }
 
     /// The time since the last heartbeat of a shard. `None` before it runs.
@@ -209,8 +224,11 @@ impl Telemetry {
         Some(self.start.elapsed().saturating_sub(Duration::from_millis(last_ms)))
     }
 
+    /// The silence of each shard. One that not every server has is listed only after its first heartbeat.
     pub(crate) fn silences(&self) -> impl Iterator<Item = (Shard, Option<Duration>)> {
-        (0..self.reports.len()).map(Shard::Clients).chain([Shard::Ordering]).map(|shard| (shard, self.silence(shard)))
+        let always = (0..self.reports.len()).map(Shard::Clients).chain([Shard::Ordering]);
+        let optional = [Shard::Broadcast, Shard::Election].into_iter().filter(|shard| self.silence(*shard).is_some());
+        always.chain(optional).map(|shard| (shard, self.silence(shard)))
     }
 
     /// On a leader: the replication lag of a server that has acknowledged this transaction.

@@ -7,7 +7,7 @@ use super::{CLIENT_RING_BYTES, RunError, executor, start};
 use crate::config::placement::Plan;
 use crate::config::{Config, EnsembleConfig};
 use crate::monitoring::Monitor;
-use crate::runtime::Executor;
+use crate::runtime::{self, Executor};
 use crate::shard::clock::Clock;
 use crate::shard::quorum::Member;
 use crate::shard::quorum::broadcast_shard::{BroadcastChannels, BroadcastShard};
@@ -15,6 +15,7 @@ use crate::shard::quorum::election_links::{self, ElectionPort};
 use crate::shard::quorum::election_shard::{ElectionChannels, ElectionShard};
 use crate::shard::quorum::resolver::{KnownHosts, Resolver};
 use crate::shard::quorum::server_login::QuorumAuth;
+use crate::telemetry::{BEAT_INTERVAL, Shard, Telemetry};
 
 /// Least number of helper threads that resolve names. A small ensemble may get more members later.
 const LOOK_UP_THREADS_MIN: usize = 3;
@@ -59,7 +60,9 @@ pub(super) fn start_shards(
         stall_detector: config.stall_detector,
     };
     let (own, reconfig_enabled) = ((ensemble.clone(), known.clone()), config.reconfig_enabled);
+    let telemetry = Arc::clone(&monitor.telemetry);
     start(election_executor, &plan.cores_if_unpinned, move || async move {
+        runtime::spawn(beat_forever(Shard::Election, telemetry));
         let (ensemble, known) = own;
         let _peers = shard.start(&ensemble, reconfig_enabled, Resolver::sharing(known, look_up_threads), clock).await;
         std::future::pending::<()>().await;
@@ -72,12 +75,21 @@ pub(super) fn start_shards(
         let executor = executor(core, "broadcast".to_owned(), CLIENT_RING_BYTES, helpers, config);
         let own = (config.clone(), ensemble.clone(), login.clone(), known.clone());
         start(executor, &plan.cores_if_unpinned, move || async move {
+            runtime::spawn(beat_forever(Shard::Broadcast, Arc::clone(&monitor.telemetry)));
             let (config, ensemble, login, known) = own;
             shard.run((&config, &ensemble), login, Resolver::sharing(known, look_up_threads), (monitor, clock)).await;
         })?;
         broadcast = Some(channels);
     }
     Ok(MemberEnds { elections, broadcast, login, known, look_up_threads })
+}
+
+/// Tells the probes that the executor of a shard runs. The other shards do so at their ticks.
+async fn beat_forever(shard: Shard, telemetry: Arc<Telemetry>) {
+    loop {
+        telemetry.beat(shard);
+        runtime::sleep(BEAT_INTERVAL).await;
+    }
 }
 
 /// Helper threads for the election port, and as many for the learner port: for names, Kerberos and TLS handshakes.
