@@ -278,13 +278,15 @@ fn share(machine: &Cores, overrides: &Overrides) -> Vec<CoreId> {
         return cores;
     }
     let server = if overrides.turn > 0 { overrides.turn } else { overrides.port };
-    cores.rotate_left(spread(host.wrapping_add(server), allowed.len()));
+    // Only a core of a largest node can be the first one. If the servers were spread over all cores, those that begin
+    // in a smaller node would all move on to the same core.
+    let largest = cores.iter().map(|core| machine.node_size(*core)).max().unwrap_or(0);
+    let eligible: Vec<usize> = (0..cores.len()).filter(|at| machine.node_size(cores[*at]) == largest).collect();
+    cores.rotate_left(eligible[spread(host.wrapping_add(server), eligible.len())]);
     let named = |core: &CoreId| {
         overrides.ordering == Some(*core) || overrides.clients.as_ref().is_some_and(|clients| clients.contains(core))
     };
-    let largest = cores.iter().map(|core| machine.node_size(*core)).max().unwrap_or(0);
-    let first = overrides.ordering.or_else(|| cores.iter().copied().find(|core| machine.node_size(*core) == largest));
-    let first = first.expect("there are cores");
+    let first = overrides.ordering.unwrap_or(cores[0]);
     let (home, mut in_use) = (machine.location(first), BTreeSet::new());
     cores.sort_by_key(|core| (!named(core), *core != first));
     let mut ranked: Vec<_> = cores

@@ -107,6 +107,22 @@ fn servers_on_one_machine_begin_at_different_cores() {
     assert_eq!(hosts.len(), 8);
 }
 
+/// One core of the second node is reserved for the system, so all servers use the first node.
+#[test]
+fn servers_on_nodes_of_unequal_size_begin_at_different_cores() {
+    let allowed: Vec<CoreId> = (0..15).map(CoreId).collect();
+    let location = |core: &CoreId| (*core, CoreLocation { node: core.0 / 8, physical: *core });
+    let topology: BTreeMap<_, _> = allowed.iter().map(location).collect();
+    for host in 0..100 {
+        let machine =
+            Cores { allowed: allowed.clone(), quota: 15, host, topology: topology.clone(), ..Cores::default() };
+        let first = |turn| plan(&machine, &Overrides { turn, ..Overrides::default() }).unwrap().ordering.0;
+        let cores = BTreeSet::from([1, 2, 3].map(first));
+        assert_eq!(cores.len(), 3, "host {host}: {cores:?}");
+        assert!(cores.iter().all(|core| *core < 8), "host {host}: {cores:?}");
+    }
+}
+
 #[test]
 fn shards_stay_in_one_node_and_take_siblings_last() {
     check("0-15", "node=8 clientShards=3", "core 0: ordering; core 2: clients; core 4: clients; core 6: clients");
