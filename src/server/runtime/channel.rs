@@ -1,13 +1,19 @@
 //! Bounded channels between executors.
 
+use std::time::Duration;
+
 use glommio::channels::shared_channel;
 use glommio::{GlommioError, ResourceType};
 use tokio::sync::mpsc::{self, error::TrySendError};
 
 #[cfg(any(test, feature = "sim"))]
 use super::simulated;
-use super::{Either, chosen};
+use super::{Either, chosen, sleep};
 use crate::config::Runtime;
+
+/// On io_uring, a sender that finds its channel full tries again after this time. The pause doubles up to the maximum.
+const FULL_PAUSE_MIN: Duration = Duration::from_micros(50);
+const FULL_PAUSE_MAX: Duration = Duration::from_millis(1);
 
 /// The sending end, before it is connected to its executor.
 pub struct Sender<T: Send>(Either<shared_channel::SharedSender<T>, mpsc::Sender<T>>);
@@ -72,10 +78,21 @@ impl<T: Send + 'static> ConnectedSender<T> {
     }
 
     /// Sends a message, and waits for room if necessary. False if the other end is gone.
-    pub async fn send(&self, message: T) -> bool {
-        match &self.0 {
-            Either::Ring(sender) => sender.send(message).await.is_ok(),
-            Either::Epoll(sender) => sender.send(message).await.is_ok(),
+    pub async fn send(&self, mut message: T) -> bool {
+        if let Either::Epoll(sender) = &self.0 {
+            return sender.send(message).await.is_ok();
+        }
+        // glommio's own `send` waits until the receiver's counter shows a free slot, and panics if that slot is still
+        // marked as full. The receiver writes the counter with relaxed ordering, so on arm64 it can be seen first.
+        let mut pause = FULL_PAUSE_MIN;
+        loop {
+            match self.try_send(message) {
+                Ok(()) => return true,
+                Err(None) => return false,
+                Err(Some(unsent)) => message = unsent,
+            }
+            sleep(pause).await;
+            pause = FULL_PAUSE_MAX.min(2 * pause);
         }
     }
 }
@@ -89,6 +106,37 @@ impl<T: Send + 'static> ConnectedReceiver<T> {
         match &mut self.0 {
             Either::Ring(receiver) => receiver.recv().await,
             Either::Epoll(receiver) => receiver.recv().await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_lite::future::{poll_once, zip};
+
+    use super::*;
+    use crate::runtime::{available, choose, run};
+
+    #[test]
+    fn a_sender_waits_until_there_is_room_or_the_receiver_is_gone() {
+        for runtime in available() {
+            choose(runtime);
+            run(async {
+                let (sender, receiver) = channel(1);
+                let (sender, mut receiver) = zip(sender.connect(), receiver.connect()).await;
+                assert!(sender.send(1).await);
+                let mut second = Box::pin(sender.send(2));
+                assert_eq!(poll_once(&mut second).await, None, "the channel is full");
+                assert_eq!(receiver.recv().await, Some(1));
+                assert!(second.await);
+                assert_eq!(receiver.recv().await, Some(2));
+
+                assert!(sender.send(3).await);
+                let mut fourth = Box::pin(sender.send(4));
+                assert_eq!(poll_once(&mut fourth).await, None);
+                drop(receiver);
+                assert!(!fourth.await);
+            });
         }
     }
 }
