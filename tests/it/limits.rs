@@ -205,6 +205,7 @@ fn memory_of_deleted_znodes_is_released() {
 fn only_large_servers_use_huge_pages() {
     let mut server = Server::run("");
     assert!(!server.may_use_huge_pages());
+    let pinned_when_empty = server.pinned_bytes();
     let mut client = server.client();
     for i in 0..160 {
         client.call(&create(&format!("/n{i}"), Some(&[1; 1_000_000]))).ok();
@@ -213,6 +214,10 @@ fn only_large_servers_use_huge_pages() {
     server.stop();
     server.start();
     wait_for("huge pages after the start", || server.may_use_huge_pages().then_some(()));
+    // The rings of the shards have registered the same buffers as in the empty server. Each that lay in a huge page
+    // would count as 2 MiB.
+    let pinned = server.pinned_bytes();
+    assert!(pinned < pinned_when_empty + (2 << 20), "{pinned} bytes are pinned, instead of {pinned_when_empty}");
 }
 
 #[test]

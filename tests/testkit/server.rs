@@ -376,6 +376,11 @@ impl Server {
         self.status("VmHWM:") * 1024
     }
 
+    /// The memory that counts against the limit on locked memory, in bytes.
+    pub fn pinned_bytes(&self) -> u64 {
+        self.status("VmPin:") * 1024
+    }
+
     /// Whether the kernel may give the process huge pages.
     pub fn may_use_huge_pages(&self) -> bool {
         self.status("THP_enabled:") == 1

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -14,6 +15,36 @@ const HUGE_PAGES_FROM_BYTES: u64 = 128 << 20;
 /// Larger huge pages are not used. With 64 KiB pages, one has 512 MiB, and clearing it would pause a shard.
 const HUGE_PAGE_BYTES_MAX: u64 = 2 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+static PAGES: Mutex<PageSize> = Mutex::new(PageSize { is_large: false, was_huge: false, small_users: 0 });
+
+/// What decides the size of new pages.
+struct PageSize {
+    /// Whether the process has the size at which huge pages pay.
+    is_large: bool,
+    /// Whether the allocator may have huge pages from an earlier time.
+    was_huge: bool,
+    /// The calls of [`with_small_pages`] that are running.
+    small_users: usize,
+}
+
+impl PageSize {
+    /// Changes the state, and tells the kernel if that changes the size of new pages.
+    fn update<T>(change: impl FnOnce(&mut PageSize) -> T) -> T {
+        let pages = &mut *PAGES.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = pages.is_huge();
+        let result = change(pages);
+        if pages.is_huge() != before {
+            pages.was_huge = true;
+            allow_huge_pages(pages.is_huge());
+        }
+        result
+    }
+
+    fn is_huge(&self) -> bool {
+        self.is_large && self.small_users == 0
+    }
+}
 
 /// The memory of the machine, or the limit of a control group if that is less.
 pub fn bytes_max() -> u64 {
@@ -44,18 +75,52 @@ pub fn choose_page_size() -> io::Result<()> {
         return Ok(());
     }
     let choose = || {
-        let (max, mut are_huge) = (bytes_max(), false);
+        let max = bytes_max();
         loop {
             thread::sleep(CHECK_INTERVAL);
             // The log is a file, and mapped during the start.
             let [_, resident, of_files] = bytes_used();
             let is_large = (HUGE_PAGES_FROM_BYTES..max / 2).contains(&resident.saturating_sub(of_files));
-            if std::mem::replace(&mut are_huge, is_large) != is_large {
-                allow_huge_pages(is_large);
-            }
+            PageSize::update(|pages| pages.is_large = is_large);
         }
     };
     thread::Builder::new().name("pages".to_owned()).spawn(choose).map(drop)
+}
+
+/// Runs `work` so that the memory which it allocates on this thread has small pages.
+pub fn with_small_pages<T>(work: impl FnOnce() -> T) -> T {
+    let was_huge = PageSize::update(|pages| {
+        pages.small_users += 1;
+        pages.was_huge
+    });
+    // The thread's own arena may have unused memory in a huge page, such as the last one of the loaded tree.
+    let own_arena = was_huge.then(|| use_arena(None)).flatten();
+    let result = work();
+    if own_arena.is_some() {
+        use_arena(own_arena);
+    }
+    PageSize::update(|pages| pages.small_users -= 1);
+    result
+}
+
+/// Makes this thread allocate from this arena of jemalloc, or from a new one. Returns the previous arena, or `None` if
+/// nothing has changed.
+#[cfg(feature = "jemalloc")]
+#[allow(unsafe_code)]
+fn use_arena(arena: Option<std::ffi::c_uint>) -> Option<std::ffi::c_uint> {
+    use super::prefault::control;
+    // SAFETY: each of these values is the number of an arena, of the type `unsigned`.
+    unsafe {
+        let previous = control("thread.arena", None, 0).ok()?;
+        let arena = arena.or_else(|| control("arenas.create", None, 0).ok())?;
+        control("thread.arena", Some(arena), 0).ok()?;
+        Some(previous)
+    }
+}
+
+#[cfg(not(feature = "jemalloc"))]
+fn use_arena(_: Option<std::ffi::c_uint>) -> Option<std::ffi::c_uint> {
+    None
 }
 
 /// Returns freed memory to the kernel now. Otherwise jemalloc keeps it for some seconds, for the thread that had
@@ -65,7 +130,7 @@ pub fn release_unused() {
     #[cfg(feature = "jemalloc")]
     {
         // jemalloc skips an arena that another thread is purging, also if more has been freed since that began.
-        static ONE_AT_A_TIME: std::sync::Mutex<()> = std::sync::Mutex::new(());
+        static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         let _turn = ONE_AT_A_TIME.lock();
         // The number stands for all arenas.
         let (name, none) = (c"arena.4096.purge", std::ptr::null_mut());

@@ -65,7 +65,7 @@ pub fn begin() -> io::Result<()> {
 
 /// Sets a value of jemalloc to `new`, or reads it. `value` makes room for the result.
 // SAFETY: the caller knows the type of the value, and for how long jemalloc uses the new one.
-unsafe fn control<T>(name: &str, new: Option<T>, mut value: T) -> io::Result<T> {
+pub(super) unsafe fn control<T>(name: &str, new: Option<T>, mut value: T) -> io::Result<T> {
     let name = CString::new(name)?;
     let mut bytes = size_of::<T>();
     // SAFETY: both pointers lead to a value of that size, or nowhere.

@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::time::{Duration, Instant};
 
-use rustix::thread::{CpuSet, sched_setaffinity};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 /// The shortest time that the thread looks back on. The kernel counts its work in steps of some milliseconds.
 const PERIOD: Duration = Duration::from_millis(90);
@@ -90,6 +90,11 @@ pub fn allow(cores: &[usize]) -> io::Result<()> {
     Ok(sched_setaffinity(None, &set)?)
 }
 
+/// Whether this thread may run on this core. If the kernel does not tell, it counts as allowed.
+pub(super) fn is_allowed(core: usize) -> bool {
+    sched_getaffinity(None).map_or(true, |cores| cores.is_set(core))
+}
+
 /// How long a thread has worked, or waited for its core, since it began.
 fn busy_time(account: &File) -> io::Result<Duration> {
     let mut bytes = [0; SCHEDSTAT_BYTES_MAX];
@@ -101,8 +106,6 @@ fn busy_time(account: &File) -> io::Result<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use rustix::thread::sched_getaffinity;
-
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(120);

@@ -15,6 +15,7 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use super::ring_check::{self, RING_DEPTH};
 use super::{affinity, choose, chosen, stalls};
 use crate::config::Runtime;
+use crate::process::memory;
 
 /// On epoll, an idle helper thread ends after this time. glommio's helper threads stay.
 const HELPER_IDLE: Duration = Duration::from_secs(3600);
@@ -26,7 +27,7 @@ pub const TURN_MAX: Duration = Duration::from_millis(100);
 pub struct Executor {
     /// Name of its thread.
     pub name: String,
-    /// Its thread runs on this core, or on any.
+    /// Its thread runs on this core. Without one, or if the process may no longer use it, the thread runs on any.
     pub core: Option<usize>,
     /// Memory for flushes that glommio registers with each of its three rings. It counts three times as locked memory.
     pub ring_bytes: usize,
@@ -47,14 +48,14 @@ impl Executor {
         let run = move || {
             choose(runtime);
             match runtime {
-                Runtime::IoUring => match ring_check::retry(|| self.on_ring()) {
+                Runtime::IoUring => match self.pinned_if_allowed(|core| ring_check::retry(|| self.on_ring(core))) {
                     Ok(executor) => {
                         drop(tell.send(Ok(())));
                         executor.run(shard());
                     }
                     Err(error) => drop(tell.send(Err(error))),
                 },
-                Runtime::Epoll => match self.on_epoll() {
+                Runtime::Epoll => match self.pinned_if_allowed(|core| self.on_epoll(core)) {
                     Ok(executor) => {
                         drop(tell.send(Ok(())));
                         executor.block_on(shard());
@@ -67,10 +68,25 @@ impl Executor {
         told.recv().unwrap_or_else(|_| Err(io::Error::other("its thread has ended")))
     }
 
-    fn on_ring(&self) -> io::Result<LocalExecutor> {
+    /// Calls `create` with the executor's core, and again without one if the process has lost that core. Kubernetes
+    /// changes the cpusets of running containers, and the cores were chosen before the data was loaded.
+    fn pinned_if_allowed<T>(&self, create: impl Fn(Option<usize>) -> io::Result<T>) -> io::Result<T> {
+        match (create(self.core), self.core) {
+            (Err(_), Some(core)) if !affinity::is_allowed(core) => {
+                tracing::warn!(
+                    "The thread {} runs unpinned, because this process may no longer use core {core}",
+                    self.name
+                );
+                create(None)
+            }
+            (created, _) => created,
+        }
+    }
+
+    fn on_ring(&self, core: Option<usize>) -> io::Result<LocalExecutor> {
         // glommio pins a thread only to a core that it finds in /sys, and panics if it cannot read the topology there.
         let is_in_topology = |core: &usize| CpuSet::online().is_ok_and(|cpus| cpus.iter().any(|cpu| cpu.cpu == *core));
-        let fixed = self.core.filter(is_in_topology);
+        let fixed = core.filter(is_in_topology);
         let placement = fixed.map_or(Placement::Unbound, Placement::Fixed);
         let builder = LocalExecutorBuilder::new(placement)
             .ring_depth(RING_DEPTH)
@@ -82,8 +98,9 @@ impl Executor {
             None => builder,
         };
         let builder = if self.stall_detector { stalls::detect_on_ring(builder) } else { builder };
-        let executor = with_clear_warnings(|| builder.make())?;
-        if let Some(core) = self.core.filter(|_| fixed.is_none()) {
+        // A huge page counts as locked memory in full, for each ring that has registered a buffer in it.
+        let executor = memory::with_small_pages(|| with_clear_warnings(|| builder.make()))?;
+        if let Some(core) = core.filter(|_| fixed.is_none()) {
             // Only now, or the helper threads would inherit the core.
             affinity::allow(&[core])?;
             if self.spin_before_park.is_some_and(|spin| !spin.is_zero()) {
@@ -95,9 +112,9 @@ impl Executor {
         Ok(executor)
     }
 
-    fn on_epoll(&self) -> io::Result<LocalRuntime> {
+    fn on_epoll(&self, core: Option<usize>) -> io::Result<LocalRuntime> {
         let all = sched_getaffinity(None)?;
-        if let Some(core) = self.core {
+        if let Some(core) = core {
             affinity::allow(&[core])?;
         }
         let mut builder = Builder::new_current_thread();
@@ -163,5 +180,31 @@ pub fn run<T>(task: impl Future<Output = T>) -> T {
             builder.make().expect("a ring can be had").run(task)
         }
         Runtime::Epoll => LocalRuntime::new().expect("threads can be had").block_on(task),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::available;
+
+    #[test]
+    fn an_executor_whose_core_is_gone_runs_unpinned() {
+        let gone = (0..).find(|core| !affinity::is_allowed(*core));
+        for runtime in available() {
+            choose(runtime);
+            let executor = Executor {
+                name: "moved".to_owned(),
+                core: gone,
+                ring_bytes: 64 << 10,
+                helpers: 1,
+                spin_before_park: None,
+                stall_detector: false,
+            };
+            let (sender, cores) = mpsc::channel();
+            let shard = move || async move { sender.send(sched_getaffinity(None)).expect("the test waits") };
+            executor.start(shard).expect("it starts on another core");
+            assert_eq!(cores.recv().expect("the shard runs"), sched_getaffinity(None), "{runtime:?}");
+        }
     }
 }
