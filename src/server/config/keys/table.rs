@@ -111,7 +111,7 @@ const METRICS_PROVIDERS: Kind = Word(&[
 #[rustfmt::skip]
 pub(super) static NATIVE: &[Key] = &[
     honoured("dataDir", Path, "").does("directory of snapshots and `myid`"),
-    honoured("dataLogDir", Path, "same as dataDir").does("directory of the write-ahead log"),
+    honoured("dataLogDir", Path, "same as dataDir").does("directory of the transaction log"),
     honoured("clientPort", Port, "").does("port for clients"),
     honoured("clientPortAddress", Host, "all interfaces").does("its bind address"),
     honoured("secureClientPort", Port, "").does("TLS port for clients"),
@@ -123,7 +123,7 @@ pub(super) static NATIVE: &[Key] = &[
     honoured("tickTime", int(1, TICK_MS_MAX, "ms"), "3000").does("length of a tick"),
     honoured("initLimit", any_int("ticks"), "").does("timeout for synchronizing with the leader"),
     honoured("syncLimit", any_int("ticks"), "").does("timeout between leader and learner"),
-    no_effect("connectToLearnerMasterLimit", any_int("ticks; 0: initLimit"), "0", "a server tries to reach its leader ten times, then starts an election"),
+    no_effect("connectToLearnerMasterLimit", any_int("ticks; 0: initLimit"), "0", "a server tries to reach its leader up to twelve times, until the attempts have taken 1.5 s, then starts an election"),
     honoured("minSessionTimeout", any_int("ms; -1: the default"), "2 ticks").does("shortest session timeout"),
     honoured("maxSessionTimeout", int(-1, MAX_INT, "ms; -1: the default"), "20 ticks").does("longest session timeout"),
     honoured("maxClientCnxns", any_int("connections from one address; 0 or less: no limit"), "60")
@@ -466,10 +466,10 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
     honoured("ringkeeper.broadcastCore", decimal(0, 1 << 20, "core"), "depends on the number of cores")
         .does("core of the ordering shard"),
     honoured("ringkeeper.clientCores", Cores, "depends on the number of cores").does("cores of the client shards"),
-    honoured("ringkeeper.segmentBytes", decimal(SEGMENT_BYTES.0, SEGMENT_BYTES.1, "bytes"), "preAllocSize, at least 1 MiB")
+    honoured("ringkeeper.segmentBytes", decimal(SEGMENT_BYTES.0, SEGMENT_BYTES.1, "bytes"), "not fixed: 4 MiB, doubling up to preAllocSize (at least 1 MiB)")
         .does("fixed size of a log segment"),
     honoured("ringkeeper.logRetentionBytes", decimal(0, MAX_LONG, "bytes"), "a tenth of the volume, at most 4 GiB")
-        .does("[older log](running.md#disk-space) for restores"),
+        .does("[older transaction log](running.md#disk-space) for restores"),
     honoured("ringkeeper.spinBeforeParkUs", decimal(0, 1_000_000, "μs"), "0")
         .does("busy-polls before sleeping: trades CPU time for latency"),
     honoured("ringkeeper.logLevel", Text, "info")
