@@ -1,6 +1,7 @@
 //! The connection string, `host:port,host:port/chroot`.
 
 use std::fmt;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 
 use ringkeeper_common::dns::addresses_of;
@@ -9,6 +10,8 @@ use super::path;
 
 /// The port of a server without one in the string.
 const PORT_DEFAULT: u16 = 2181;
+/// A server that has too many connections from one address closes further ones without a byte.
+pub const CONNECTION_LIMIT: &str = "this address may have reached maxClientCnxns";
 
 /// A parsed connection string.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -74,6 +77,12 @@ impl fmt::Display for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.host, self.port)
     }
+}
+
+/// Whether such an error means that the server has closed the connection. It arrives as a reset if the server has not
+/// read the request.
+pub fn is_closure(kind: ErrorKind) -> bool {
+    matches!(kind, ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof)
 }
 
 pub fn shuffle<T>(list: &mut [T]) {

@@ -12,7 +12,7 @@ use ringkeeper_core::proto::client::{AclList, ConnectRequest, ConnectResponse, P
 use ringkeeper_core::proto::frame;
 use ringkeeper_core::proto::op::{CreateMode, OpCode};
 use ringkeeper_core::types::SessionId;
-use ringkeeper_tools::address;
+use ringkeeper_tools::address::{self, CONNECTION_LIMIT, is_closure};
 use ringkeeper_tools::secured::settings::Access;
 use ringkeeper_tools::secured::socket::Socket;
 
@@ -108,10 +108,10 @@ impl fmt::Display for DialError {
         let last = match last.kind() {
             // An expired timeout of a socket has the text of EAGAIN.
             io::ErrorKind::WouldBlock => "no answer in time".into(),
-            io::ErrorKind::UnexpectedEof => "the server has closed the connection. It may be waiting for a leader \
-                                             (see ringkeeper-cli status), this address may have reached \
-                                             maxClientCnxns, or this port needs TLS"
-                .into(),
+            kind if is_closure(kind) => format!(
+                "the server has closed the connection. It may be waiting for a leader (see ringkeeper-cli status), \
+                 {CONNECTION_LIMIT}, or this port needs TLS"
+            ),
             _ => last.to_string(),
         };
         match why {
@@ -261,12 +261,6 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
 fn is_absence(kind: io::ErrorKind) -> bool {
     use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable};
     matches!(kind, ConnectionRefused | HostUnreachable | NetworkUnreachable)
-}
-
-/// Whether such an error means that the server has closed the connection.
-fn is_closure(kind: io::ErrorKind) -> bool {
-    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-    matches!(kind, BrokenPipe | ConnectionReset | UnexpectedEof)
 }
 
 fn send_handshake(

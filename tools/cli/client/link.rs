@@ -24,6 +24,7 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use ringkeeper_core::proto::client::{ConnectRequest, ConnectResponse, XID_PING};
 use ringkeeper_core::proto::op::OpCode;
 use ringkeeper_core::types::{SessionId, Zxid};
+use ringkeeper_tools::address::{CONNECTION_LIMIT, is_closure};
 use ringkeeper_tools::secured::login::Exchange;
 use ringkeeper_tools::secured::socket::Socket;
 use rustls::ClientConfig;
@@ -151,6 +152,8 @@ enum Phase {
 enum Lost {
     /// The client may reconnect.
     Connection(String),
+    /// The same, after the server has closed the connection.
+    Closed(String),
     /// The session has ended.
     Session(String),
     /// Another server accepts writes.
@@ -159,7 +162,7 @@ enum Lost {
 
 impl From<io::Error> for Lost {
     fn from(error: io::Error) -> Lost {
-        Lost::Connection(error.to_string())
+        if is_closure(error.kind()) { Lost::Closed(error.to_string()) } else { Lost::Connection(error.to_string()) }
     }
 }
 
@@ -528,6 +531,12 @@ impl Link {
         }
     }
 
+    /// Why a server may close a connection without a byte.
+    fn causes_of_refusal(&self) -> String {
+        let tls = if self.options.access.tls.is_none() { ". If this port needs TLS, add --ca FILE" } else { "" };
+        format!("{CONNECTION_LIMIT}, or the server may be waiting for a leader: try the command status{tls}")
+    }
+
     fn lost(&mut self, lost: Lost) {
         let was_open = matches!(self.phase, Phase::Open);
         // A failed attempt says nothing about the session, so its own time counts.
@@ -537,6 +546,10 @@ impl Link {
         self.unsent.clear();
         let (level, why, is_over) = match lost {
             Lost::Connection(why) => (Level::Warn, format!("{why}{}", self.remedy(&why)), false),
+            Lost::Closed(why) if matches!(self.phase, Phase::Opening { .. }) && self.received.is_empty() => {
+                (Level::Warn, format!("{why} ({})", self.causes_of_refusal()), false)
+            }
+            Lost::Closed(why) => (Level::Warn, why, false),
             Lost::Better(why) => (Level::Info, why, false),
             Lost::Session(why) => (Level::Warn, why, true),
         };
@@ -645,6 +658,7 @@ fn takes_writes(server: &Server, tls: Option<&Arc<ClientConfig>>) -> io::Result<
 }
 
 /// Sends a four-letter word, and returns the answer. `patience` is the longest time without progress.
+/// If the server closes the connection without a byte, the error is `UnexpectedEof`, and names the limit on connections.
 pub fn ask(server: &Server, tls: Option<&Arc<ClientConfig>>, word: &str, patience: Duration) -> io::Result<Vec<u8>> {
     let mut connected = Err(io::ErrorKind::AddrNotAvailable.into());
     for address in server.resolve()? {
@@ -656,10 +670,16 @@ pub fn ask(server: &Server, tls: Option<&Arc<ClientConfig>>, word: &str, patienc
     let stream = connected?;
     stream.set_read_timeout(Some(patience))?;
     let mut stream = Socket::new(stream, tls, &server.host)?;
-    stream.write_all(word.as_bytes())?;
     let mut answer = Vec::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
-    Ok(answer)
+    match stream.write_all(word.as_bytes()).and_then(|()| stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)) {
+        Ok(1..) => Ok(answer),
+        Err(error) if !answer.is_empty() || !is_closure(error.kind()) => Err(error),
+        _ => {
+            let tls = if tls.is_none() { ", or the port needs TLS" } else { "" };
+            let why = format!("the server has closed the connection without an answer: {CONNECTION_LIMIT}{tls}");
+            Err(io::Error::new(io::ErrorKind::UnexpectedEof, why))
+        }
+    }
 }
 
 #[cfg(test)]

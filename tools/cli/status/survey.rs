@@ -3,6 +3,7 @@
 
 use ringkeeper_common::quorum;
 use ringkeeper_core::zab::quorum::QuorumVerifier;
+use ringkeeper_tools::address::CONNECTION_LIMIT;
 use ringkeeper_tools::counted::counted;
 use serde_json::{Value, json};
 
@@ -16,6 +17,7 @@ const PROBLEMS_OF_KIND: &str = "zk_ringkeeper_problems_of_kind_";
 /// The kinds that show as members that are not in sync.
 const LISTED_KINDS: [&str; 4] = ["quorum", "not_connected", "lag", "redundancy"];
 const TIMED_OUT: &str = "timed out";
+const CLOSED: &str = "connection closed";
 
 /// The members of an ensemble, and the answers of those that could be asked.
 #[derive(Default)]
@@ -317,6 +319,7 @@ impl Report {
         let [mntr, conf] = [mntr, conf].map(|answer| answer?.ok());
         let error = srvr.as_ref().err().map(|error| match error.kind() {
             std::io::ErrorKind::WouldBlock => TIMED_OUT.to_owned(),
+            std::io::ErrorKind::UnexpectedEof => CLOSED.to_owned(),
             _ => error.to_string(),
         });
         let [srvr, mntr, conf] = [srvr.ok(), mntr, conf].map(Option::unwrap_or_default);
@@ -361,7 +364,10 @@ impl Report {
     }
 
     fn why_not_serving(&self) -> Value {
-        let why = match self.error {
+        let why = match self.error.as_deref() {
+            Some(CLOSED) => {
+                &format!("It closes the connection without an answer: {CONNECTION_LIMIT}, or the port needs TLS.")
+            }
             Some(_) => "It does not answer.",
             None => {
                 "It runs, and may be waiting for a leader: its log says why. Keep its data, which may be the only copy."

@@ -44,7 +44,13 @@ pub(super) fn status(outline: &Outline, console: &mut Console<'_>) -> io::Result
             }
         };
     }
-    let answer = ask(&port, "srvr").unwrap_or_default();
+    let answer = match ask(&port, "srvr") {
+        Ok(answer) if answer.is_empty() => return status_after_refusal(outline, console),
+        Err(error) if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe) => {
+            return status_after_refusal(outline, console);
+        }
+        answer => answer.unwrap_or_default(),
+    };
     match answer.lines().find(|line| line.contains("Mode")) {
         Some(mode) => {
             writeln!(console.out, "{mode}")?;
@@ -59,6 +65,29 @@ pub(super) fn status(outline: &Outline, console: &mut Console<'_>) -> io::Result
             if runs {
                 writeln!(console.out, "The server runs, and waits for a leader. `ringkeeper-cli status` says more.")?;
             }
+            Ok(EXIT_FAILURE)
+        }
+    }
+}
+
+/// The port has accepted the connection, and closed it without a byte. The local socket has no limit on connections
+/// from one address.
+fn status_after_refusal(outline: &Outline, console: &mut Console<'_>) -> io::Result<u8> {
+    writeln!(
+        console.err,
+        "The client port has closed the connection without an answer: this address may have reached maxClientCnxns."
+    )?;
+    match ask_socket(outline, Probe::Ready) {
+        Ok(answer) => {
+            writeln!(console.out, "Mode: {}", answer.strip_prefix(READY).unwrap_or(&answer))?;
+            Ok(EXIT_OK)
+        }
+        Err(reason) => {
+            // Scripts search for Apache's line.
+            if !console.is_terminal {
+                writeln!(console.out, "Error contacting service. It is probably not running.")?;
+            }
+            writeln!(console.out, "The local health check fails: {reason}.")?;
             Ok(EXIT_FAILURE)
         }
     }

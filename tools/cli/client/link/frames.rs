@@ -63,7 +63,7 @@ impl Link {
         loop {
             let Some(stream) = &mut self.stream else { return Ok(()) };
             match stream.read(&mut buffer) {
-                Ok(0) => return Err(Lost::Connection("the server has closed the connection".to_owned())),
+                Ok(0) => return Err(Lost::Closed("the server has closed the connection".to_owned())),
                 Ok(len) => {
                     self.received.extend_from_slice(&buffer[..len]);
                     self.last_heard = Instant::now();
