@@ -302,7 +302,8 @@ impl Viewer {
         for name in path.split('/').skip(1).filter(|name| !name.is_empty()) {
             let was_public = end + 1 + name.len() <= public_bytes && self.has_shown_enough();
             if !parent.map_or(was_public, |parent| self.may_read(parent)) {
-                return format!("{}{HIDDEN}", &path[..end]);
+                // In an invalid path, which a failed request may have, `end` can be within a character.
+                return format!("{}{HIDDEN}", &path[..path.floor_char_boundary(end)]);
             }
             end += 1 + name.len();
             parent = parent.and(descent.next()).filter(existed);
