@@ -187,7 +187,8 @@ fn a_chroot_holds_the_znodes_and_results_name_date_and_version() {
     latency(&format!("--servers '{address}, {address}/tenant' --count 20 --keep --json {}", json.display()), 0);
     let run: serde_json::Value = serde_json::from_str(&read(&json)).unwrap();
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
-    assert!(text(&run["kept"]).starts_with("/tenant/ringkeeper-latency/run-"), "{run}");
+    assert!(text(&run["kept"]).starts_with("/ringkeeper-latency/run-"), "{run}");
+    server.client().call(&ringkeeper_testkit::exists(&format!("/tenant{}", text(&run["kept"])), false)).ok();
     assert!(text(&run["date"]).ends_with('Z') && text(&run["server_versions"][0]).contains("-ringkeeper-"), "{run}");
 }
 

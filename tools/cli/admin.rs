@@ -34,6 +34,13 @@ pub struct GlobalOptions {
     pub login_file: Option<PathBuf>,
 }
 
+impl GlobalOptions {
+    /// The chroot in `-server`.
+    pub fn chroot(&self) -> Result<Option<String>, Failure> {
+        Ok(Address::parse(&self.server).map_err(Failure::invalid)?.chroot)
+    }
+}
+
 #[derive(Args, Clone, Debug)]
 pub struct AdminOptions {
     /// AdminServers, separated by commas [default: those that the servers name, or else http://HOST:8080]
@@ -51,6 +58,8 @@ pub struct Members {
     pub known: Vec<Endpoint>,
     /// Whether no server has named them, so that they are at the usual port.
     are_guessed: bool,
+    /// The servers that have closed the connection instead of naming them, each with the possible causes.
+    refusals: Vec<String>,
 }
 
 #[derive(Default)]
@@ -79,18 +88,26 @@ impl Members {
     ) -> Result<Members, Failure> {
         let mut known: Vec<Endpoint> = options.admin.iter().map(|url| Endpoint::new(url)).collect();
         let mut are_guessed = false;
+        let mut refusals = Vec::new();
         if known.is_empty() {
             let servers = Address::parse(&place.server).map_err(Failure::invalid)?.servers;
-            let named = discovery::named(&servers, tls);
-            are_guessed = named.is_none();
-            known = named.unwrap_or_else(|| discovery::guessed(&servers));
+            known = discovery::named(&servers, tls).unwrap_or_else(|closed| {
+                are_guessed = true;
+                refusals = closed;
+                discovery::guessed(&servers)
+            });
         }
         known.sort();
         known.dedup();
         let login_file = options.login_file.as_ref().or(place.login_file.as_ref()).map(PathBuf::as_path);
         let connector =
             Connector::new(login_file, place.authorities.as_deref(), place.certificate.as_deref(), READ_TIMEOUT);
-        Ok(Members { connector: connector.map_err(|error| Failure::invalid(error.to_string()))?, known, are_guessed })
+        Ok(Members {
+            connector: connector.map_err(|error| Failure::invalid(error.to_string()))?,
+            known,
+            are_guessed,
+            refusals,
+        })
     }
 
     /// The error if no server has answered. `otherwise` names a way without an AdminServer.
@@ -102,7 +119,8 @@ impl Members {
             true => "No server names its AdminServer, so this is the usual port",
             false => "With admin.serverAddress=127.0.0.1, run this on the machine of a server",
         };
-        Failure::malformed(missing.join("\n")).with(format!("{hint}. --admin names another address. {otherwise}"))
+        Failure::malformed([&self.refusals[..], missing].concat().join("\n"))
+            .with(format!("{hint}. --admin names another address. {otherwise}"))
     }
 
     /// Sends a command to the known servers, and then to the other members that these name.

@@ -11,7 +11,7 @@ use rustls::ClientConfig;
 use serde_json::{Value, json};
 
 use crate::admin::{AdminOptions, Answer, Answers, GlobalOptions, Members, parse};
-use crate::client::address::Address;
+use crate::client::path;
 use crate::failure::Failure;
 use crate::output::Output;
 
@@ -120,12 +120,13 @@ pub fn watches(
 ) -> Result<(), Failure> {
     let options: WatchesOptions = parse(words)?;
     let mut members = Members::find(&options.servers, place, tls)?;
-    let (all, connections) = (ask(&mut members, "watches", "wchp")?, members.ask("connections"));
+    let all = ask(&mut members, "watches", "wchp")?;
+    let connections = members.ask("connections");
     let sessions = connected(&connections);
-    let chroot = Address::parse(&place.server).map_err(Failure::invalid)?.chroot.unwrap_or_default();
+    let chroot = place.chroot()?;
     let mut watches: Vec<(&str, i64)> = Vec::new();
     for (id, paths) in all.answers.iter().flat_map(|answer| by_session(&answer.body["session_id_to_watched_paths"])) {
-        let paths = paths.iter().filter_map(|path| below(&chroot, path.as_str()?));
+        let paths = paths.iter().filter_map(|watched| path::inside(chroot.as_deref(), watched.as_str()?));
         watches.extend(
             paths.filter(|path| options.path.is_empty() || is_within(path, &options.path)).map(|path| (path, id)),
         );
@@ -143,14 +144,6 @@ pub fn watches(
     print_table(out, &rows)?;
     out.note("Servers list only data watches, and none on lists of children.");
     finish(out, [all.all_missing(), connections.all_missing()].concat())
-}
-
-/// The path as a client with this chroot sees it.
-fn below<'a>(chroot: &str, path: &'a str) -> Option<&'a str> {
-    match path.strip_prefix(chroot)? {
-        "" => Some("/"),
-        rest => rest.starts_with('/').then_some(rest),
-    }
 }
 
 /// Fails if no server answers. Further commands go only to those that have.

@@ -50,7 +50,7 @@ type Tls<'a> = Option<&'a Arc<ClientConfig>>;
 
 /// Executes the command. `servers` is a connection string.
 pub fn status(out: &mut Output, servers: &str, tls: Tls<'_>) -> Result<(), Failure> {
-    let servers = Address::parse(servers).map_err(Failure::malformed)?.servers;
+    let Address { servers, chroot } = Address::parse(servers).map_err(Failure::malformed)?;
     let mut views = views(&servers, tls);
     // A server that is cut off or refused does not know whether the others have a leader.
     if let Some(ensemble) = best(&views).filter(|view| !is_led(view)) {
@@ -86,6 +86,9 @@ pub fn status(out: &mut Output, servers: &str, tls: Tls<'_>) -> Result<(), Failu
             out.painted_line(paint(&one_line(&format!("{level}{}", line.trim_end())), color, out.paints()));
             shown += u64::from(!is_remark(finding) && !is_unknown(finding));
         }
+    }
+    if chroot.is_some() && problems.iter().chain(&remarks).any(|finding| text(&finding["what"]).contains(" /")) {
+        out.note("These findings are about whole servers, so their paths do not begin at the chroot.");
     }
     let verdict = match problems.iter().all(is_unknown) {
         _ if problems.is_empty() => Ok(()),

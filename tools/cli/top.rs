@@ -20,8 +20,9 @@ use serde_json::Value;
 use self::activity::Activity;
 use crate::admin::GlobalOptions;
 use crate::admin::discovery::{self, Endpoint};
-use crate::client::Address;
+use crate::client::{Address, path};
 use crate::failure::Failure;
+use crate::journal::events;
 use crate::output::{self, Output};
 use crate::screen::{Follow, Screen};
 
@@ -41,8 +42,8 @@ const CLEAR: &str = "\x1b[H\x1b[J";
 const END: u8 = b'q';
 const INTERRUPT: u8 = 3;
 
-/// Shows reads and writes by path, session and address, live. The writes are those of the whole ensemble. The reads and
-/// addresses are only those of the servers that are asked.
+/// Shows reads and writes by path, session and address, live, and the writes that fail. The writes are those of the
+/// whole ensemble. The reads, failed writes and addresses are only those of the servers that are asked.
 #[derive(Parser, Clone, Debug)]
 #[command(name = NAME, disable_help_flag = true)]
 struct Options {
@@ -52,8 +53,13 @@ struct Options {
     /// Those of `admin`, or else the ones that were found.
     #[arg(skip)]
     endpoints: Vec<Endpoint>,
+    /// The servers that have closed the connection instead of naming their AdminServers, with the possible causes.
+    #[arg(skip)]
+    refusals: Vec<String>,
+    #[arg(skip)]
+    chroot: Option<String>,
     /// Only this znode and those below it
-    #[arg(short, long, value_name = "PATH", default_value = "/", value_parser = path)]
+    #[arg(short, long, value_name = "PATH", default_value = "/", value_parser = events::path)]
     path: String,
     /// Levels below PATH that have their own lines
     #[arg(short, long, value_name = "LEVELS", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=i64::from(DEPTH_MAX)))]
@@ -93,10 +99,6 @@ impl Column {
     }
 }
 
-fn path(text: &str) -> Result<String, &'static str> {
-    if text.starts_with('/') { Ok(text.to_owned()) } else { Err("a path begins with /") }
-}
-
 pub fn definition() -> clap::Command {
     Options::command()
 }
@@ -112,10 +114,16 @@ pub fn top(
     let mut options =
         Options::try_parse_from(words).map_err(|error| Failure::malformed(error.to_string().trim_end()))?;
     options.endpoints = options.admin.iter().map(|url| Endpoint::new(url)).collect();
+    let Address { servers, chroot } = Address::parse(&place.server).map_err(Failure::malformed)?;
+    options.chroot = chroot;
     if options.admin.is_empty() {
-        let servers = Address::parse(&place.server).map_err(Failure::malformed)?.servers;
-        let named = discovery::named(&servers, tls).filter(|named| !named.is_empty());
-        options.endpoints = named.unwrap_or_else(|| discovery::guessed(&servers));
+        match discovery::named(&servers, tls) {
+            Ok(named) => options.endpoints = named,
+            Err(refusals) => options.refusals = refusals,
+        }
+        if options.endpoints.is_empty() {
+            options.endpoints = discovery::guessed(&servers);
+        }
     }
     let connector = Connector::new(
         options.login_file.as_ref().or(place.login_file.as_ref()).map(PathBuf::as_path),
@@ -167,15 +175,18 @@ enum Input {
 
 /// Asks all servers, and joins their answers. Fails if no server answers.
 fn ask(connector: &Connector, options: &Options) -> Result<Activity, Failure> {
-    let Options { path, depth, seconds, sort, .. } = options;
+    let Options { depth, seconds, sort, .. } = options;
+    let chroot = options.chroot.as_deref();
+    let top = path::to_server(chroot, &options.path);
     let question = form_urlencoded::Serializer::new(String::new())
-        .append_pair("path", path)
+        .append_pair("path", &top)
         .append_pair("depth", &depth.to_string())
         .append_pair("seconds", &seconds.to_string())
         .append_pair("sort", sort.name())
         .finish();
     let question = question.as_str();
-    let (mut all, mut missing): (Option<Activity>, Vec<String>) = (None, Vec::new());
+    let mut all: Option<Activity> = None;
+    let mut missing = Vec::new();
     // All at once, because some may not answer.
     thread::scope(|scope| {
         let ask = |server| move || ask_one(connector, server, question).map_err(|error| format!("{server}: {error}"));
@@ -188,10 +199,9 @@ fn ask(connector: &Connector, options: &Options) -> Result<Activity, Failure> {
             }
         }
     });
-    match all {
-        Some(all) => Ok(Activity { missing, ..all }),
-        None => Err(Failure::malformed(missing.join("\n"))),
-    }
+    let Some(all) = all else { return Err(Failure::malformed([&options.refusals[..], &missing].concat().join("\n"))) };
+    let is_too_deep = top.matches('/').count() > DEPTH_MAX.into();
+    Ok(Activity { missing, is_too_deep, ..all.below(chroot) })
 }
 
 fn ask_one(connector: &Connector, server: &Endpoint, question: &str) -> Result<Activity, Box<dyn Error>> {

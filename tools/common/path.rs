@@ -1,5 +1,7 @@
 //! Paths on the client's side: the chroot, and the validation before sending.
 
+use ringkeeper_core::tree::path::is_within;
+
 /// Checks a path like Apache's client.
 ///
 /// The server has equivalent rules (`ringkeeper_core::tree::path`). This function returns Apache's text, with the first
@@ -50,12 +52,30 @@ pub fn to_server(chroot: Option<&str>, path: &str) -> String {
 /// Removes the chroot from a path of the server. Leaves paths outside the chroot unchanged, such as that of the
 /// configuration.
 pub fn to_client(chroot: Option<&str>, path: &str) -> String {
-    let below = chroot.and_then(|chroot| path.strip_prefix(chroot));
-    match below {
-        Some("") => "/".to_owned(),
-        Some(below) if below.starts_with('/') => below.to_owned(),
-        _ => path.to_owned(),
+    inside(chroot, path).unwrap_or(path).to_owned()
+}
+
+/// A path of the server as a client with this chroot sees it. `None` if it is outside the chroot.
+pub fn inside<'a>(chroot: Option<&str>, path: &'a str) -> Option<&'a str> {
+    let Some(chroot) = chroot else { return Some(path) };
+    match path.strip_prefix(chroot)? {
+        "" => Some("/"),
+        rest => rest.starts_with('/').then_some(rest),
     }
+}
+
+/// Like [`inside`], for a path that stands for its whole subtree. An ancestor of the chroot concerns the client too. The
+/// client has no name for it, so it keeps the server's path, with a remark.
+pub fn subtree_to_client(chroot: Option<&str>, path: &str) -> Option<String> {
+    if let Some(path) = inside(chroot, path) {
+        return Some(path.to_owned());
+    }
+    is_within(chroot?, path).then(|| above_chroot(path))
+}
+
+/// Marks a path of the server, so that nobody takes it for one of the client.
+pub fn above_chroot(path: &str) -> String {
+    format!("{path} (above the chroot)")
 }
 
 #[cfg(test)]
@@ -93,5 +113,14 @@ mod tests {
         assert_eq!(to_client(Some("/c"), "/cc/a"), "/cc/a");
         assert_eq!(to_client(Some("/c"), "/zookeeper/config"), "/zookeeper/config");
         assert_eq!(to_client(None, "/a"), "/a");
+    }
+
+    #[test]
+    fn a_subtree_concerns_the_client_if_it_overlaps_the_chroot() {
+        let shown = |path| subtree_to_client(Some("/c/d"), path);
+        assert_eq!(shown("/c/d/a").as_deref(), Some("/a"));
+        assert_eq!(shown("/c").as_deref(), Some("/c (above the chroot)"));
+        assert_eq!(shown("/").as_deref(), Some("/ (above the chroot)"));
+        assert_eq!([shown("/c/dd"), shown("/a")], [None, None]);
     }
 }

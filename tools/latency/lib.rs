@@ -122,7 +122,7 @@ fn replay(options: &mut ReplayOptions) -> Result<ExitCode, Box<dyn Error>> {
 /// Prepares a benchmark. Returns its date.
 fn begin(target: &mut Target) -> Result<String, Box<dyn Error>> {
     target.read_access()?;
-    interrupt::listen(format!("the znodes in {}/run-*-{}", target.whole_prefix()?, process::id()))?;
+    interrupt::listen(format!("the znodes in {}/run-*-{}", target.prefix, process::id()))?;
     Ok(times::rfc3339(UNIX_EPOCH.elapsed()?.as_millis() as i64))
 }
 

@@ -67,7 +67,7 @@ fn run_recipe(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
     let outcome = applications::run(options, &servers, &parent_path(&top.root, 0));
     let mut outcome = outcome.inspect_err(|_| top.discard(&servers, &options.target))?;
     if options.target.keep || !outcome.faults.is_empty() {
-        outcome.kept = Some(top.root);
+        outcome.kept = Some(top.name);
     } else {
         top.remove(&servers, &options.target)?;
     }
@@ -162,10 +162,10 @@ impl Trial {
         // Before the next connection, because these may be as many as `maxClientCnxns` allows.
         self.load.close()?;
         if options.target.keep {
-            *kept = Some(self.top.root);
+            *kept = Some(self.top.name);
         } else if !is_connected {
             // Lost connections may leave unknown znodes. The faults already mention them.
-            faults.say(format!("{} was not deleted: all connections are closed", self.top.root));
+            faults.say(format!("{} was not deleted: all connections are closed", self.top.name));
         } else if let Err(error) = self.top.remove(&self.servers, &options.target) {
             if faults.is_empty() {
                 return Err(error);

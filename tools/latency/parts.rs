@@ -36,7 +36,8 @@ const MARKER: &str = "/keys-";
 
 /// The number of keys in a tree that an earlier run has kept.
 pub fn keys_of(root: &str, options: &LoadOptions) -> Result<u32, Box<dyn Error>> {
-    let mut pipeline = Pipeline::open(&Server::resolve_all(&options.target)?, &options.target, &[root.to_owned()])?;
+    let target = &options.target;
+    let mut pipeline = Pipeline::open(&Server::resolve_all(target)?, target, &[target.server_path(root)?])?;
     pipeline.send_to_all(Request::Sync, 1, None)?;
     let keys = pipeline.list(&[String::new()])?.iter().find_map(|path| path.strip_prefix(MARKER)?.parse().ok());
     pipeline.close()?;
@@ -44,7 +45,8 @@ pub fn keys_of(root: &str, options: &LoadOptions) -> Result<u32, Box<dyn Error>>
 }
 
 pub fn run(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
-    let (target, servers) = (&options.target, Server::resolve_all(&options.target)?);
+    let target = &options.target;
+    let servers = Server::resolve_all(target)?;
     let load = |root| Parts {
         options,
         servers: &servers,
@@ -53,9 +55,10 @@ pub fn run(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
         paths: Paths::new(options.keys()),
     };
     if let Some(root) = &options.reuse {
-        return Ok(Outcome { kept: Some(root.clone()), ..load(root.clone()).measure(now_ns())? });
+        return Ok(Outcome { kept: Some(root.clone()), ..load(target.server_path(root)?).measure(now_ns())? });
     }
-    let (top, prepare_start_ns) = (SubtreeRoot::make(&servers, target, 0)?, now_ns());
+    let top = SubtreeRoot::make(&servers, target, 0)?;
+    let prepare_start_ns = now_ns();
     let parts = load(top.root.clone());
     let mut outcome = parts.make_tree().and_then(|()| parts.measure(prepare_start_ns));
     top.end(&servers, target, outcome.as_mut().ok());

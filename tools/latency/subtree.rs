@@ -17,7 +17,10 @@ use crate::request::parent_path;
 use crate::results::Outcome;
 
 pub struct SubtreeRoot {
+    /// As the server knows it.
     pub root: String,
+    /// As it is printed: without the chroot.
+    pub name: String,
     /// The root, and the parts of the prefix that did not exist before, the outermost first.
     made: Vec<String>,
     parents: u32,
@@ -25,23 +28,24 @@ pub struct SubtreeRoot {
 
 impl SubtreeRoot {
     pub fn make(servers: &[Server], target: &Target, parents: u32) -> Result<SubtreeRoot, Box<dyn Error>> {
-        let root = format!("{}/run-{}-{}", target.whole_prefix()?, UNIX_EPOCH.elapsed()?.as_millis(), process::id());
+        let name = format!("{}/run-{}-{}", target.prefix, UNIX_EPOCH.elapsed()?.as_millis(), process::id());
+        let root = target.server_path(&name)?;
         let mut control = Control::open(servers, target.session_timeout)?;
         let mut made = Vec::new();
-        create_with_ancestors(&mut control, &root, &mut made)?;
+        create_with_ancestors(&mut control, target, &root, &mut made)?;
         for path in (0..parents).map(|parent| parent_path(&root, parent)) {
             match control.create(&path)? {
                 0 => {}
-                err => return Err(format!("creating {path}: error {err}").into()),
+                err => return Err(format!("creating {}: error {err}", target.client_path(&path)).into()),
             }
         }
         control.close()?;
-        Ok(SubtreeRoot { root, made, parents })
+        Ok(SubtreeRoot { root, name, made, parents })
     }
 
     /// The parents must be empty.
     pub fn remove(&self, servers: &[Server], target: &Target) -> Result<(), Box<dyn Error>> {
-        let not_deleted = |why: String| format!("{} was not deleted: {why}", self.root);
+        let not_deleted = |why: String| format!("{} was not deleted: {why}", self.name);
         let mut control = Control::open(servers, target.session_timeout).map_err(|it| not_deleted(it.to_string()))?;
         let parents = (0..self.parents).map(|parent| parent_path(&self.root, parent));
         for path in parents.chain(self.made.iter().rev().cloned()) {
@@ -49,7 +53,7 @@ impl SubtreeRoot {
                 0 => {}
                 // There is the subtree of another run.
                 err if err == ErrorCode::NotEmpty.code() && path.len() < self.root.len() => break,
-                err => return Err(not_deleted(format!("deleting {path}: error {err}")).into()),
+                err => return Err(not_deleted(format!("deleting {}: error {err}", target.client_path(&path))).into()),
             }
         }
         control.close()?;
@@ -66,7 +70,7 @@ impl SubtreeRoot {
             let faults = pipeline.close()?;
             if faults.is_empty() { Ok(()) } else { Err(faults.in_words().into()) }
         };
-        delete_all().map_err(|why| format!("{} was not deleted: {why}", self.root))?;
+        delete_all().map_err(|why| format!("{} was not deleted: {why}", self.name))?;
         self.remove(servers, target)
     }
 
@@ -79,7 +83,8 @@ impl SubtreeRoot {
         let is_kept = is_kept || removed.is_err();
         removed.unwrap_or_else(|error| eprintln!("ringkeeper-latency: {error}"));
         if let Some(outcome) = outcome {
-            (outcome.kept, outcome.clean_up_ns) = (is_kept.then_some(self.root), now_ns() - begin_ns);
+            outcome.kept = is_kept.then_some(self.name);
+            outcome.clean_up_ns = now_ns() - begin_ns;
         }
     }
 
@@ -92,17 +97,22 @@ impl SubtreeRoot {
 }
 
 /// Tries the innermost first, because the client may lack the permission to create children further up.
-fn create_with_ancestors(control: &mut Control, path: &str, made: &mut Vec<String>) -> Result<(), Box<dyn Error>> {
+fn create_with_ancestors(
+    control: &mut Control,
+    target: &Target,
+    path: &str,
+    made: &mut Vec<String>,
+) -> Result<(), Box<dyn Error>> {
     let mut err = control.create(path)?;
     if let Some((parent, _)) = path.rsplit_once('/').filter(|_| err == ErrorCode::NoNode.code()) {
-        create_with_ancestors(control, parent, made)?;
+        create_with_ancestors(control, target, parent, made)?;
         err = control.create(path)?;
     }
     match err {
         0 => made.push(path.to_owned()),
         // Another run has begun at the same time.
         err if err == ErrorCode::NodeExists.code() => {}
-        err => return Err(format!("creating {path}: error {err}").into()),
+        err => return Err(format!("creating {}: error {err}", target.client_path(path)).into()),
     }
     Ok(())
 }

@@ -5,10 +5,12 @@
 
 use std::error::Error;
 use std::fmt;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs as _, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringkeeper_tools::address::is_closure;
 use ringkeeper_tools::admin_server::{Connector, Reply};
 use rustls::ClientConfig;
 use serde_json::Value;
@@ -31,10 +33,19 @@ pub struct Endpoint {
     via: Option<SocketAddr>,
 }
 
-/// The AdminServers of these servers and of the other members. `None` if no server names any.
-pub fn named(servers: &[Server], tls: Option<&Arc<ClientConfig>>) -> Option<Vec<Endpoint>> {
-    let named: Vec<_> = in_parallel(servers, |server| named_by(server, tls)).into_iter().flatten().collect();
-    (!named.is_empty()).then(|| distinct(named.concat()))
+/// The AdminServers of these servers and of the other members. If no server names any, the error says which servers
+/// have closed the connection, and why they may have done so.
+pub fn named(servers: &[Server], tls: Option<&Arc<ClientConfig>>) -> Result<Vec<Endpoint>, Vec<String>> {
+    let mut named = Vec::new();
+    let mut refusals = Vec::new();
+    for (server, answer) in servers.iter().zip(in_parallel(servers, |server| named_by(server, tls))) {
+        match answer {
+            Ok(endpoints) => named.extend(endpoints),
+            Err(error) if is_closure(error.kind()) => refusals.push(format!("{server}: {error}")),
+            Err(_) => {}
+        }
+    }
+    if named.is_empty() { Err(refusals) } else { Ok(distinct(named.concat())) }
 }
 
 /// AdminServers at the usual port. Several servers may be on one machine, where only one can have this port.
@@ -106,14 +117,16 @@ fn url(server: &Server, port: i64, is_secured: bool) -> String {
     if host.contains(':') { format!("{scheme}://[{host}]:{port}") } else { format!("{scheme}://{host}:{port}") }
 }
 
-fn named_by(server: &Server, tls: Option<&Arc<ClientConfig>>) -> Option<Vec<Endpoint>> {
-    let ask = |word| Some(String::from_utf8_lossy(&client::ask(server, tls, word, WORD_TIMEOUT).ok()?).into_owned());
+/// `None` if the server answers, and does not tell.
+fn named_by(server: &Server, tls: Option<&Arc<ClientConfig>>) -> io::Result<Option<Vec<Endpoint>>> {
+    let ask = |word| client::ask(server, tls, word, WORD_TIMEOUT);
     let own =
         |port, is_secured| Vec::from_iter((port > 0).then(|| Endpoint::of_member(&url(server, port, is_secured))));
-    let Ok(view) = serde_json::from_str::<Value>(&ask("memb")?) else {
-        let mntr = ask("mntr")?;
+    let Ok(view) = serde_json::from_slice::<Value>(&ask("memb")?) else {
+        let mntr = String::from_utf8_lossy(&ask("mntr")?).into_owned();
         let metric = |name: &str| mntr.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<i64>().ok());
-        return Some(own(metric("zk_ringkeeper_admin_port\t")?, metric("zk_ringkeeper_admin_tls\t") == Some(1)));
+        let is_secured = metric("zk_ringkeeper_admin_tls\t") == Some(1);
+        return Ok(metric("zk_ringkeeper_admin_port\t").map(|port| own(port, is_secured)));
     };
     // Behind NAT, the host in a member's own line is not an address of its machine.
     let is_here = Endpoint::new(&url(server, PORT, false)).is_on_this_machine();
@@ -126,9 +139,9 @@ fn named_by(server: &Server, tls: Option<&Arc<ClientConfig>>) -> Option<Vec<Endp
     let members = view["members"].as_array().map_or(&[][..], Vec::as_slice);
     let endpoints: Vec<Endpoint> = in_parallel(members, endpoint).into_iter().flatten().collect();
     if !endpoints.is_empty() {
-        return Some(endpoints);
+        return Ok(Some(endpoints));
     }
-    view.get("admin").map(|admin| own(admin["port"].as_i64().unwrap_or(0), admin["secured"] == true))
+    Ok(view.get("admin").map(|admin| own(admin["port"].as_i64().unwrap_or(0), admin["secured"] == true)))
 }
 
 #[cfg(test)]

@@ -80,16 +80,18 @@ pub fn code_name(code: i32) -> String {
     found.map_or_else(|| format!("CODE{code}"), |(_, name, _)| (*name).to_owned())
 }
 
+/// The text of that code in Apache's messages, such as `NoNode`.
+pub fn code_text(code: i32) -> String {
+    let found = CODES.iter().find(|(known, ..)| *known == code);
+    found.map_or_else(|| format!("Unknown error {code}"), |(.., text)| (*text).to_owned())
+}
+
 impl fmt::Display for Error {
     /// `KeeperException.getMessage`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Error::Keeper { code, path } => {
-                f.write_str("KeeperErrorCode = ")?;
-                match CODES.iter().find(|(known, ..)| known == code) {
-                    Some((_, _, text)) => f.write_str(text)?,
-                    None => write!(f, "Unknown error {code}")?,
-                }
+                write!(f, "KeeperErrorCode = {}", code_text(*code))?;
                 match path.as_deref() {
                     Some(path) if !path.is_empty() => write!(f, " for {path}"),
                     _ => Ok(()),

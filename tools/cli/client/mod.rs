@@ -89,7 +89,7 @@ pub struct Client {
     inbox: mpsc::Sender<Message>,
     /// Requests in the inbox of which the thread may not know yet.
     grouped: AtomicUsize,
-    waker: Waker,
+    waker: Arc<Waker>,
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
     chroot: Option<String>,
@@ -139,12 +139,26 @@ impl Client {
         let (chroot, request_timeout) = (address.chroot.clone(), options.request_timeout);
         let (link, waker) = Link::new(address, options, Arc::clone(&shared), sink, messages)?;
         let thread = thread::Builder::new().name("link".to_owned()).spawn(move || link.run())?;
+        let waker = Arc::new(waker);
         Ok(Client { inbox, grouped: AtomicUsize::new(0), waker, shared, thread: Some(thread), chroot, request_timeout })
     }
 
     /// The prefix of all paths of this client. `None` for the root.
     pub fn chroot(&self) -> Option<&str> {
         self.chroot.as_deref()
+    }
+
+    /// The same session, with another chroot. It must not be used for watches.
+    pub fn with_chroot(&self, chroot: Option<&str>) -> Client {
+        Client {
+            inbox: self.inbox.clone(),
+            grouped: AtomicUsize::new(0),
+            waker: Arc::clone(&self.waker),
+            shared: Arc::clone(&self.shared),
+            thread: None,
+            chroot: chroot.map(str::to_owned),
+            request_timeout: self.request_timeout,
+        }
     }
 
     pub fn state(&self) -> State {
@@ -573,7 +587,7 @@ mod tests {
         let client = Client {
             inbox,
             grouped: AtomicUsize::new(0),
-            waker,
+            waker: Arc::new(waker),
             shared: Arc::new(Shared::new()),
             thread: None,
             chroot: None,

@@ -461,7 +461,14 @@ fn sync(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
 
 fn get_ephemerals(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
     let prefix = given.arguments.get(1).map_or("/", String::as_str);
-    let paths = context.client.ephemerals(prefix)?;
+    let paths = match context.client.chroot().filter(|_| !context.out.is_apaches()) {
+        None => context.client.ephemerals(prefix)?,
+        chroot => {
+            path::validate(prefix).map_err(Error::BadPath)?;
+            let paths = context.client.ephemerals(&path::to_server(chroot, prefix))?;
+            paths.iter().filter_map(|found| path::inside(chroot, found)).map(str::to_owned).collect()
+        }
+    };
     context.out.line(format_args!("[{}]", paths.join(", ")));
     context.out.put("ephemerals", paths);
     Ok(())

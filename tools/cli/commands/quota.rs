@@ -138,6 +138,39 @@ impl fmt::Display for StatsTrack {
     }
 }
 
+/// Servers read quotas only below the real `/zookeeper/quota`, so these commands work outside the chroot.
+struct Quotas<'a> {
+    client: Client,
+    /// What the user's paths lack, compared with those of `client`.
+    chroot: Option<&'a str>,
+}
+
+impl<'a> Quotas<'a> {
+    /// Apache's shell looks for `/zookeeper/quota` below the chroot, where a quota has no effect. `zkCli.sh` does the
+    /// same.
+    fn of(context: &Context<'a>) -> Quotas<'a> {
+        let client = context.client;
+        match context.out.is_apaches() {
+            true => Quotas { client: client.with_chroot(client.chroot()), chroot: None },
+            false => Quotas { client: client.with_chroot(None), chroot: client.chroot() },
+        }
+    }
+
+    /// A path of the user as `client` knows it.
+    fn target(&self, path: &str) -> Result<String, Error> {
+        if self.chroot.is_some() {
+            // Otherwise `x` would name a sibling of the chroot.
+            path::validate(path).map_err(Error::BadPath)?;
+        }
+        Ok(path::to_server(self.chroot, path))
+    }
+
+    /// The reverse, for messages.
+    fn shown(&self, target: &str) -> String {
+        path::inside(self.chroot, target).map_or_else(|| path::above_chroot(target), str::to_owned)
+    }
+}
+
 /// The requested limit, or a text if the value is invalid.
 fn wanted(given: &ParsedArgs) -> Result<(&'static str, i64), &'static str> {
     let chosen = KINDS.iter().find_map(|(flag, key, what)| Some((given.value(flag)?, *key, *what)));
@@ -157,7 +190,9 @@ fn wanted(given: &ParsedArgs) -> Result<(&'static str, i64), &'static str> {
 
 fn set_quota(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
     let path = &given.arguments[1];
-    if path.starts_with(ROOT) {
+    let quotas = Quotas::of(context);
+    let target = &quotas.target(path)?;
+    if target.starts_with(ROOT) {
         let text = format!("cannot set a quota under the path: {ROOT}");
         context.out.note(&text);
         return context.out.tolerate(Failure::malformed(text));
@@ -172,13 +207,13 @@ fn set_quota(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failur
             return context.out.tolerate(Failure::malformed(text));
         }
     };
-    let client = context.client;
-    if client.exists(path, false)?.is_none() {
+    let client = &quotas.client;
+    if client.exists(target, false)?.is_none() {
         return Err(Failure::malformed(format!("{path} does not exist.")));
     }
-    check_below(client, path)?;
-    check_above(client, path)?;
-    let place = make_place(client, path)?;
+    check_below(&quotas, target)?;
+    check_above(&quotas, target)?;
+    let place = make_place(client, target)?;
     let (limits_path, stats_path) = (format!("{place}/{LIMITS}"), format!("{place}/{STATS}"));
     let limits = if client.exists(&limits_path, false)?.is_none() {
         let none = KINDS
@@ -214,11 +249,12 @@ fn warn(context: &mut Context<'_>, limits: &StatsTrack, stats: &StatsTrack) {
 }
 
 /// Checks that there is no quota below this one.
-fn check_below(client: &Client, path: &str) -> Result<(), Failure> {
-    let own = format!("{ROOT}{path}");
-    let visited = visit(client, &own, false, &mut |place| match place.strip_suffix(&format!("/{LIMITS}")) {
+fn check_below(quotas: &Quotas<'_>, target: &str) -> Result<(), Failure> {
+    let own = format!("{ROOT}{target}");
+    let visited = visit(&quotas.client, &own, false, &mut |place| match place.strip_suffix(&format!("/{LIMITS}")) {
         Some(other) if other != own => {
-            let other = &other[ROOT.len()..];
+            let path = quotas.shown(target);
+            let other = quotas.shown(&other[ROOT.len()..]);
             Err(Failure::malformed(format!("{path} has a child {other} which has a quota")))
         }
         _ => Ok(()),
@@ -226,17 +262,18 @@ fn check_below(client: &Client, path: &str) -> Result<(), Failure> {
     visited.or_else(|failure| if failure.is(code::NO_NODE) { Ok(()) } else { Err(failure) })
 }
 
-fn check_above(client: &Client, path: &str) -> Result<(), Failure> {
-    let names: Vec<&str> = path.split('/').skip(1).collect();
+fn check_above(quotas: &Quotas<'_>, target: &str) -> Result<(), Failure> {
+    let names: Vec<&str> = target.split('/').skip(1).collect();
     let mut place = ROOT.to_owned();
     for name in &names[..names.len() - 1] {
         place = path::join(&place, name);
-        let children = match client.children(&place, false) {
+        let children = match quotas.client.children(&place, false) {
             Err(error) if error.is(code::NO_NODE) => return Ok(()),
             result => result?.0,
         };
         if children.iter().any(|child| child == LIMITS) {
-            let other = &place[ROOT.len()..];
+            let path = quotas.shown(target);
+            let other = quotas.shown(&place[ROOT.len()..]);
             return Err(Failure::malformed(format!("{path} has a parent {other} which has a quota")));
         }
     }
@@ -271,13 +308,15 @@ fn make(client: &Client, path: &str, data: Option<&[u8]>) -> Result<(), Error> {
 
 fn list_quota(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
     let path = &given.arguments[1];
-    let limits_path = format!("{ROOT}{path}/{LIMITS}");
+    let quotas = Quotas::of(context);
+    let target = quotas.target(path)?;
+    let limits_path = format!("{ROOT}{target}/{LIMITS}");
     if context.out.is_apaches() {
         context.out.note(format_args!("absolute path is {limits_path}"));
     }
     context.out.put("path", path.as_str());
-    let tracks = context.client.data(&limits_path, false).and_then(|(limits, _)| {
-        let (stats, _) = context.client.data(&format!("{ROOT}{path}/{STATS}"), false)?;
+    let tracks = quotas.client.data(&limits_path, false).and_then(|(limits, _)| {
+        let (stats, _) = quotas.client.data(&format!("{ROOT}{target}/{STATS}"), false)?;
         Ok((limits, stats))
     });
     let (limits, stats) = match tracks {
@@ -321,8 +360,9 @@ fn table(limits: &StatsTrack, stats: &StatsTrack) -> String {
 fn delete_quota(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
     let path = &given.arguments[1];
     context.out.put("path", path.as_str());
-    let client = context.client;
-    let place = format!("{ROOT}{path}");
+    let quotas = Quotas::of(context);
+    let client = &quotas.client;
+    let place = format!("{ROOT}{}", quotas.target(path)?);
     let limits_path = format!("{place}/{LIMITS}");
     if client.exists(&limits_path, false)?.is_none() {
         context.out.line(format_args!("Quota does not exist for {path}"));

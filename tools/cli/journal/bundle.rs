@@ -98,6 +98,11 @@ pub fn bundle(
     entries.insert(0, ("summary.txt".to_owned(), summary));
     write(&file, &name, now, &entries).map_err(|error| Failure::malformed(format!("{}: {error}", file.display())))?;
     notes.iter().for_each(|note| out.note(note));
+    if let Ok(Some(chroot)) = place.chroot() {
+        out.note(format_args!(
+            "The bundle describes whole servers, so it also names paths outside the chroot {chroot}."
+        ));
+    }
     out.line(format_args!(
         "Wrote {}, with the journals of {}.{} It names addresses, users and paths: read it before you share it.",
         file.display(),

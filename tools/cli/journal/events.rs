@@ -13,6 +13,7 @@ use rustls::ClientConfig;
 use serde_json::Value;
 
 use crate::admin::{AdminOptions, Answer, GlobalOptions, Members, parse};
+use crate::client::path::{above_chroot, inside, subtree_to_client, to_server};
 use crate::failure::Failure;
 use crate::output::{Color, Output, paint};
 
@@ -69,7 +70,8 @@ pub fn events(
     words: &[String],
 ) -> Result<(), Failure> {
     let options: Options = parse(words)?;
-    let filter = options.filter().map_err(Failure::invalid)?;
+    let chroot = place.chroot()?;
+    let filter = options.filter(chroot.as_deref()).map_err(Failure::invalid)?;
     let (mut found, missing, out_of_reach, may_be_hidden) = if options.dir.is_empty() {
         let members = Members::find(&options.servers, place, tls)?;
         let all = members.ask(&command(&filter));
@@ -86,8 +88,13 @@ pub fn events(
     } else {
         (read(&options.dir, &filter)?, Vec::new(), 0, false)
     };
-    let (events, is_cut) = filter.finish(found.events);
-    let is_cut = is_cut || found.is_cut;
+    let (mut events, is_cut) = filter.finish(found.events);
+    if let Some(chroot) = &chroot {
+        events.retain_mut(|event| confine(event, chroot));
+    }
+    let surplus = events.len().saturating_sub(options.limit.into());
+    events.drain(..surplus);
+    let is_cut = is_cut || found.is_cut || surplus > 0;
     if out_of_reach > 0 {
         found.gaps.push(Gap { count: out_of_reach as u64, ..Gap::new(GapCause::OnlyCopies, None) });
     }
@@ -124,6 +131,30 @@ pub fn events(
     } else {
         Err(Failure::malformed("Events may be missing: not every journal could be read."))
     }
+}
+
+/// Rewrites an event as a client with this chroot sees it. Returns false if it is only about znodes outside the chroot.
+fn confine(event: &mut Event, chroot: &str) -> bool {
+    let is_subtree = matches!(event.kind, Kind::Deleted | Kind::DeletedBelow) && event.count > 1;
+    let named = event.znodes.len();
+    event.znodes.retain_mut(|znode| {
+        // The end of a path is missing if it is very long, or if an ACL hides it.
+        let may_be_inside = znode.path.strip_suffix('…').is_some_and(|start| chroot.starts_with(start));
+        let path = match inside(Some(chroot), &znode.path) {
+            Some(path) => {
+                znode.public = znode.public.saturating_sub(chroot.len());
+                Some(path.to_owned())
+            }
+            None if may_be_inside => Some(above_chroot(&znode.path)),
+            None => subtree_to_client(Some(chroot), &znode.path).filter(|_| is_subtree),
+        };
+        path.map(|path| znode.path = path).is_some()
+    });
+    if event.kind.ends_session() {
+        event.count = event.count.saturating_sub((named - event.znodes.len()) as u64);
+        return true;
+    }
+    named == 0 || !event.znodes.is_empty()
 }
 
 /// The AdminServer's command for this filter.
@@ -222,10 +253,15 @@ fn journal_dir(dir: &Path) -> Result<PathBuf, Failure> {
 }
 
 impl Options {
-    fn filter(&self) -> Result<Filter, String> {
+    /// The filter for the journals, which know no chroot.
+    fn filter(&self, chroot: Option<&str>) -> Result<Filter, String> {
         let (since, until) = time::parse_range(self.since.as_deref(), self.until.as_deref(), &Zoned::now())?;
-        let (since, until) = (since.map(|since| since.ms), until.map(|until| until.last_ms()));
+        let since = since.map(|since| since.ms);
+        let until = until.map(|until| until.last_ms());
         let Options { session, path, member, incidents, limit, .. } = self.clone();
+        let path = path.map(|path| to_server(chroot, &path));
+        // The newest events may all be outside the chroot.
+        let limit = if chroot.is_some() && path.is_none() { LIMIT_MAX } else { limit };
         Ok(Filter { since, until, session, path, member, incidents, limit: limit.into() })
     }
 }
@@ -239,7 +275,7 @@ fn session(text: &str) -> Result<String, &'static str> {
     id.map(|id| format!("{id:#x}")).ok_or("expected a number such as 0x100000a1b2c0000")
 }
 
-fn path(text: &str) -> Result<String, &'static str> {
+pub fn path(text: &str) -> Result<String, &'static str> {
     match text.trim_end_matches('/') {
         _ if !text.starts_with('/') => Err("a path begins with /"),
         "" => Ok("/".to_owned()),
@@ -253,7 +289,30 @@ mod tests {
 
     #[test]
     fn until_includes_its_minute() {
-        let filter = Options::parse_from([NAME, "--since", "16:36", "--until", "16:36"]).filter().unwrap();
+        let filter = Options::parse_from([NAME, "--since", "16:36", "--until", "16:36"]).filter(None).unwrap();
         assert_eq!(filter.until.unwrap() - filter.since.unwrap(), 59_999);
+    }
+
+    /// The message of an event with these znodes, for a client with the chroot `/a/b`.
+    fn confined(kind: Kind, count: u64, paths: &[&str]) -> Option<String> {
+        let znodes = paths.iter().map(|path| journal::ZnodeEntry { path: (*path).to_owned(), ..Default::default() });
+        let mut event = Event { session: Some("0x1".into()), count, znodes: znodes.collect(), ..Event::new(0, kind) };
+        confine(&mut event, "/a/b").then(|| event.message().replace("Session 0x1 ", ""))
+    }
+
+    #[test]
+    fn a_chroot_hides_other_znodes_and_no_delete_that_may_concern_it() {
+        for (kind, count, paths, expected) in [
+            (Kind::Deleted, 1, &["/a/b/c"][..], Some("deleted /c.")),
+            (Kind::Deleted, 1, &["/a/bc"], None),
+            (Kind::Deleted, 9, &["/c"], None),
+            (Kind::Deleted, 9, &["/a"], Some("deleted /a (above the chroot) and 8 znodes below it.")),
+            (Kind::Deleted, 1, &["/a/…"], Some("deleted /a/… (above the chroot).")),
+            (Kind::Deleted, 1, &["/c/…"], None),
+            (Kind::SessionClosed, 2, &["/c", "/a/b/d"], Some("was closed by its client. It lost /d.")),
+            (Kind::SessionMoved, 0, &[], Some("reconnected here.")),
+        ] {
+            assert_eq!(confined(kind, count, paths).as_deref(), expected, "{paths:?}");
+        }
     }
 }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::Column;
+use crate::client::error::code_name;
+use crate::client::path;
 
 /// The activity of one server, or of several together.
 #[derive(Clone, Default, PartialEq, Debug)]
@@ -22,8 +24,20 @@ pub struct Activity {
     pub counted: f64,
     /// Limits of rate, by subtree or client.
     pub limits: BTreeMap<String, Limit>,
+    /// Failed writes, by path and error code.
+    pub failures: BTreeMap<(String, i32), FailedWrites>,
     /// Servers that did not answer, each with the reason.
     pub missing: Vec<String>,
+    /// Whether the path is deeper than the levels for which servers count reads and writes.
+    pub is_too_deep: bool,
+}
+
+/// The writes to one path that have failed with one error.
+#[derive(Clone, Default, PartialEq, Debug)]
+pub struct FailedWrites {
+    pub per_second: f64,
+    /// A session that has sent one of them.
+    pub session: String,
 }
 
 /// A limit of rate.
@@ -116,6 +130,11 @@ impl Activity {
             let session = Session { rates: Rates::read(row), address: text(row, "address"), path: text(row, "path") };
             (text(row, "session"), session)
         };
+        let failure = |row: &Value| {
+            let per_second = row["writes_per_second"].as_f64().unwrap_or(0.0);
+            let code = row["code"].as_i64().unwrap_or(0) as i32;
+            ((text(row, "path"), code), FailedWrites { per_second, session: text(row, "session") })
+        };
         Activity {
             seconds: answer["seconds"].as_u64().unwrap_or(0),
             all: Rates::read(answer),
@@ -124,8 +143,35 @@ impl Activity {
             addresses: rows("addresses").map(|row| (text(row, "address"), Rates::read(row))).collect(),
             counted: answer["counted"].as_f64().unwrap_or(1.0),
             limits: rows("limits").map(|row| (text(row, "of"), Limit::read(row))).collect(),
+            failures: rows("failures").map(failure).collect(),
             missing: Vec::new(),
+            is_too_deep: false,
         }
+    }
+
+    /// The same activity with the paths of a client that has this chroot.
+    pub fn below(mut self, chroot: Option<&str>) -> Activity {
+        let shown = |path: &str| path::to_client(chroot, path);
+        self.paths = self.paths.into_iter().map(|(path, rates)| (shown(&path), rates)).collect();
+        self.failures =
+            self.failures.into_iter().map(|((path, code), failed)| ((shown(&path), code), failed)).collect();
+        for session in self.sessions.values_mut() {
+            session.path = shown(&session.path);
+        }
+        // Servers send all limits: those of clients, and those of subtrees inside and outside the chroot.
+        let limit = |(of, limit): (String, Limit)| match of.starts_with('/') {
+            true => Some((path::subtree_to_client(chroot, &of)?, limit)),
+            false => Some((of, limit)),
+        };
+        self.limits = self.limits.into_iter().filter_map(limit).collect();
+        self
+    }
+
+    /// The failed writes with path and error code, the most frequent first.
+    pub fn failures_by_rate(&self) -> Vec<(&(String, i32), &FailedWrites)> {
+        let mut sorted: Vec<_> = self.failures.iter().collect();
+        sorted.sort_by(|a, b| b.1.per_second.total_cmp(&a.1.per_second));
+        sorted
     }
 
     /// Adds the answer of another server of the ensemble.
@@ -141,6 +187,14 @@ impl Activity {
             if mine.address.is_empty() {
                 (mine.address, mine.path) = (theirs.address, theirs.path);
             }
+        }
+        for (key, theirs) in other.failures {
+            // Each server counts those of its own clients.
+            let mine = self.failures.entry(key).or_default();
+            if theirs.per_second >= mine.per_second {
+                mine.session = theirs.session;
+            }
+            mine.per_second += theirs.per_second;
         }
         for (of, theirs) in other.limits {
             let mine = self.limits.entry(of).or_default();
@@ -190,6 +244,17 @@ impl Activity {
         all["paths"] = json!(plain("path", &self.paths));
         all["sessions"] = json!(sessions.collect::<Vec<_>>());
         all["addresses"] = json!(plain("address", &self.addresses));
+        let failure = |((path, code), failed): (&(String, i32), &FailedWrites)| {
+            json!({
+                "path": path,
+                "code": code,
+                "name": code_name(*code),
+                "writes_per_second": failed.per_second,
+                "session": failed.session,
+            })
+        };
+        all["failures"] = self.failures_by_rate().into_iter().map(failure).collect();
+        all["is_too_deep"] = json!(self.is_too_deep);
         all
     }
 }
@@ -205,6 +270,7 @@ mod tests {
                 "seconds": 2, "writes_per_second": 5.0, "reads_per_second": reads, "counted": 1.0,
                 "paths": [{"path": "/a", "writes_per_second": 5.0, "reads_per_second": reads}],
                 "sessions": [{"session": "0x1", "writes_per_second": 5.0, "address": address, "path": "/a/b"}],
+                "failures": [{"path": "/a/b", "code": -110, "writes_per_second": reads, "session": "0x1"}],
             })
         };
         let mut both = Activity::read(&answer(1.0, ""));
@@ -213,5 +279,14 @@ mod tests {
         assert_eq!((both.paths["/a"].writes, both.paths["/a"].reads), (5.0, 3.0));
         assert_eq!(both.sessions["0x1"].address, "10.0.0.9");
         assert_eq!(both.json(Column::Reads)["paths"][0]["reads_per_second"], json!(3.0));
+        let failure = &both.json(Column::Reads)["failures"][0];
+        assert_eq!([&failure["name"], &failure["writes_per_second"]], [&json!("NODEEXISTS"), &json!(3.0)]);
+    }
+
+    #[test]
+    fn a_chroot_leaves_the_limits_that_can_delay_its_clients() {
+        let limits = ["/a", "/a/b/c", "/c", "ip:10.0.0.9"].map(|of| json!({"of": of}));
+        let limits = Activity::read(&json!({"limits": limits})).below(Some("/a/b")).limits;
+        assert_eq!(limits.keys().collect::<Vec<_>>(), ["/a (above the chroot)", "/c", "ip:10.0.0.9"]);
     }
 }

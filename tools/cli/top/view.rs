@@ -2,8 +2,9 @@
 
 use std::fmt::Write as _;
 
-use super::Column;
 use super::activity::{Activity, Limit, Rates, sorted};
+use super::{Column, DEPTH_MAX};
+use crate::client::error::code_text;
 
 /// Rows of each table, if the height of the terminal does not limit them.
 const ROWS_DEFAULT: usize = 20;
@@ -14,7 +15,8 @@ const NAME_WIDTH: usize = 48;
 
 /// The whole text. `height` is the number of lines of a terminal with keys, which the text then explains.
 pub fn text(activity: &Activity, column: Column, height: Option<usize>) -> String {
-    let Activity { seconds, all, paths, sessions, addresses, counted, limits, missing } = activity;
+    let Activity { seconds, all, paths, sessions, addresses, counted, limits, failures, missing, is_too_deep } =
+        activity;
     let mut text = format!(
         "{} writes and {} reads a second, in the last {seconds} s{}\n",
         number(all.writes),
@@ -25,13 +27,19 @@ pub fn text(activity: &Activity, column: Column, height: Option<usize>) -> Strin
         text += "sort by w writes, r reads, b bytes; + and - for more or fewer levels; q ends\n";
     }
     missing.iter().for_each(|server| text += &format!("{server}\n"));
+    if *is_too_deep {
+        text += &format!(
+            "Servers count reads and writes only down to level {DEPTH_MAX}, with the chroot. Use a shorter path\n"
+        );
+    }
     let reached: Vec<_> = limits.iter().filter(|(_, limit)| limit.reached).take(LIMITS_MAX).collect();
     for (of, Limit { writes_per_second, .. }) in &reached {
         text += &format!("{} has reached its limit of {writes_per_second} writes a second\n", shortened(of));
     }
-    // Three tables, each with a blank line and a head.
-    let rows =
-        height.map_or(ROWS_DEFAULT, |height| (height.saturating_sub(9 + missing.len() + reached.len()) / 3).max(1));
+    // Each table has a blank line and a head. The last line of the terminal stays empty.
+    let tables = if failures.is_empty() { 3 } else { 4 };
+    let other_lines = text.lines().count() + 2 * tables + 1;
+    let rows = height.map_or(ROWS_DEFAULT, |height| (height.saturating_sub(other_lines) / tables).max(1));
     let mut table = |name: &str, lines: Vec<(String, &Rates, String)>| {
         let _ = writeln!(
             text,
@@ -54,6 +62,14 @@ pub fn text(activity: &Activity, column: Column, height: Option<usize>) -> Strin
     table("SESSION", sessions.map(|(name, one)| (at(name, &one.address), &one.rates, shortened(&one.path))).collect());
     let named = |name: &String| if name.is_empty() { "(ended, or at other servers)".to_owned() } else { name.clone() };
     table("ADDRESS", rated(addresses).map(|(name, rates)| (named(name), rates, String::new())).collect());
+    if !failures.is_empty() {
+        let _ = writeln!(text, "\n{:NAME_WIDTH$} {:>10}  {:20} session", "FAILED WRITES", "writes/s", "error");
+    }
+    for ((path, code), failed) in activity.failures_by_rate().into_iter().take(rows) {
+        let rate = number(failed.per_second);
+        let error = code_text(*code);
+        let _ = writeln!(text, "{:NAME_WIDTH$} {rate:>10}  {error:20} {}", shortened(path), shortened(&failed.session));
+    }
     text
 }
 

@@ -12,7 +12,7 @@ use crate::thresholds::Thresholds;
 /// The servers, and the place of the znodes.
 #[derive(Args, Clone, Debug)]
 pub struct Target {
-    /// The servers, as a connection string. The default port is 2181, and a chroot comes before --prefix. Connections
+    /// The servers, as a connection string. The default port is 2181, and all paths are below the chroot. Connections
     /// are spread over the servers; a load reopens a lost one at the next server.
     #[arg(
         long,
@@ -78,9 +78,15 @@ impl Target {
         Address::parse(&text).map_err(|why| format!("--servers {text}: {why}"))
     }
 
-    /// `--prefix` below the chroot.
-    pub fn whole_prefix(&self) -> Result<String, String> {
-        Ok(path::to_server(self.address()?.chroot.as_deref(), &self.prefix))
+    /// A path of the user, such as `--prefix`, as the server knows it.
+    pub fn server_path(&self, path: &str) -> Result<String, String> {
+        Ok(path::to_server(self.address()?.chroot.as_deref(), path))
+    }
+
+    /// A path of the server as it is printed: without the chroot.
+    pub fn client_path(&self, path: &str) -> String {
+        let chroot = self.address().ok().and_then(|address| address.chroot);
+        path::to_client(chroot.as_deref(), path)
     }
 
     /// Reads the files and variables with the settings for connecting.
