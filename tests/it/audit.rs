@@ -35,7 +35,7 @@ fn lines(path: &Path, count: usize) -> Vec<String> {
 
 /// The user of the test process, and so of the server.
 fn os_user() -> String {
-    let id = std::process::Command::new("id").arg("-un").output().expect("it can be run");
+    let id = isolated_command("id").arg("-un").output().expect("it can be run");
     String::from_utf8(id.stdout).expect("UTF-8").trim().to_owned()
 }
 

@@ -147,7 +147,7 @@ fn options_of_debians_package_count() {
 
     copy_scripts(dir.path());
     let conf_dir = conf.parent().expect("it is in one");
-    let mut by_script = Command::new(dir.path().join("zkServer.sh"));
+    let mut by_script = isolated_command(dir.path().join("zkServer.sh"));
     by_script.arg("--config").arg(conf_dir).env("PATH", search_path());
     let mut by_program = program();
     by_program.arg("--config").arg(conf_dir);
@@ -182,12 +182,12 @@ fn a_server_is_found_in_the_list_of_processes() {
         assert_eq!(fs::read_to_string(format!("/proc/{pid}/comm")).expect("it runs"), "ringkeeper\n");
     };
     let here = |mut command: Command| {
-        command.current_dir(dir.path()).env("ZOO_LOG_DIR", dir.path()).env_remove("ZOOCFGDIR").stdin(Stdio::null());
+        command.current_dir(dir.path()).env("ZOO_LOG_DIR", dir.path());
         command.env("PATH", search_path());
         command
     };
     let script = || {
-        let mut command = here(Command::new(dir.path().join("zkServer.sh")));
+        let mut command = here(isolated_command(dir.path().join("zkServer.sh")));
         command.args(["--config", "conf"]);
         command
     };

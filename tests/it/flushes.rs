@@ -83,11 +83,12 @@ fn counted(server: &Server, write: impl FnOnce()) -> (u64, u64, u64, Vec<u64>) {
 
 #[test]
 fn a_flush_writes_its_records_in_whole_blocks_and_at_most_one_block_more() {
+    require!(Need::WriteAccounting);
     for engine in ENGINES {
         let (server, mut client) = quiet_server(engine);
         // Without a ring, `thread` replaces `direct`. The pieces of `mmap` are single pages.
-        let is_epoll =
-            std::env::var("RINGKEEPER_TEST_RUNTIME").is_ok_and(|it| it == "epoll") || !Need::IoUring.is_met();
+        let is_demanded = std::env::var("RINGKEEPER_TEST_RUNTIME").is_ok_and(|it| it == "epoll");
+        let is_epoll = is_demanded || server.printed().contains("Serving without io_uring");
         let is_cached = engine == "thread" || engine == "direct" && is_epoll;
         for size in [0, 100, 1000, 4096, 5000, 70_000] {
             const WRITES: usize = 40;

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
 use ringkeeper_testkit::*;
 use rustix::process::{Pid, Signal, kill_process};
@@ -97,7 +97,7 @@ fn use_the_verbs() {
 fn restart_keeps_the_server_if_the_new_one_would_refuse_its_data() {
     let (server, ports) = (Server::new(""), [Port::free(), Port::free()]);
     let (background, dir) = (Background(&server), server.dir.path().display());
-    server.dir.write("java.env", &format!("ZOOPIDFILE={dir}/data/zookeeper_server.pid"));
+    server.dir.write("java.env", &format!("ZOOPIDFILE='{dir}/data/zookeeper_server.pid'"));
     assert_eq!(run(&server, "start").0, Some(0));
     server.client().call(&create("/kept", None)).ok();
     let first = background.pid();
@@ -138,7 +138,7 @@ fn check_config_asks_the_kerberos_library() {
 fn stop_waits_until_the_process_has_exited() {
     let server = Server::new("");
     let script = "trap 'exec sleep 0.5' TERM; echo; read line";
-    let mut command = Command::new("sh");
+    let mut command = isolated_command("sh");
     command.args(["-c", script, "org.apache.zookeeper.server.quorum.QuorumPeerMain"]).arg(server.config_path());
     let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("sh can be run");
     process.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("the trap is set");
@@ -385,7 +385,7 @@ fn the_directory_of_a_running_apache_server_is_not_used() {
     fs::create_dir_all(server.log_dir()).expect("it can be made");
     let log = server.log_dir().join("log.1");
     let apache = fs::File::create(&log).expect("it can be made");
-    let mut other = Command::new("sleep").arg("60").stdout(apache).spawn().expect("it can be run");
+    let mut other = isolated_command("sleep").arg("3600").stdout(apache).spawn().expect("it can be run");
     let (code, said) = server.start_in_vain();
     other.kill().and_then(|()| other.wait()).expect("it is our child");
     let expected = format!("process {} writes to {}", other.id(), log.display());
@@ -403,7 +403,7 @@ fn an_old_copy_of_the_log_is_not_used() {
     server.start();
     server.client().call(&create("/a", None)).ok();
     server.stop();
-    let copied = Command::new("cp").arg("-a").args([&old, &new]).status().expect("it can be run");
+    let copied = isolated_command("cp").arg("-a").args([&old, &new]).status().expect("it can be run");
     assert!(copied.success());
     server.configure(&format!("dataLogDir={}\n", new.display()));
     server.start();

@@ -280,7 +280,7 @@ fn http_has_ipv4_wherever_clients_have_it() {
         ask 8080 'GET /commands/ruok HTTP/1.0\r\n\r\n'
         ask 7000 'GET /metrics HTTP/1.0\r\n\r\n'
         kill %1 && wait %1"#;
-    let mut command = std::process::Command::new("unshare");
+    let mut command = isolated_command("unshare");
     command
         .args(["--map-root-user", "--net", "timeout", "60", "bash", "-c", script])
         .arg(program().get_program())

@@ -2,9 +2,9 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
-use ringkeeper_testkit::{Dir, Port};
+use ringkeeper_testkit::{Dir, Port, isolated_command};
 
 /// The key server runs until this value is dropped.
 pub struct Realm {
@@ -21,7 +21,7 @@ impl Realm {
         let script = r#"set -euo pipefail; . "$1/process.sh"; . "$1/kerberos.sh"; start_kdc "$2" "$3"; add_principals "$2" "${@:4}"
             echo ready; exec 1>&-; cat >/dev/null; kill "$kdc_pid"; wait "$kdc_pid" || true"#;
         let peers = ringkeeper_testkit::repository().join("tests/harness");
-        let mut command = Command::new("bash");
+        let mut command = isolated_command("bash");
         command.args(["-c", script, "kdc"]).arg(peers).arg(dir.path()).arg(port.number.to_string());
         command.arg(format!("{seconds} seconds")).args(principals);
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("bash can be run");

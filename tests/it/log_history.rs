@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use ringkeeper_core::proto::client::AclList;
 use ringkeeper_core::proto::op::OpCode;
@@ -127,12 +127,12 @@ fn advised_commands_work_as_typed() {
     fill(&server, 1);
     server.client().exchange(&[create("/it's new", None), create("/it's new/child", None)]).unwrap().ok();
     let shell = |line: &str| {
-        let mut command = Command::new("sh");
+        let mut command = isolated_command("sh");
         command.args(["-c", line]).env("PATH", search_path()).current_dir(dir.path());
         run(command)
     };
     std::os::unix::fs::symlink(server.log_dir(), dir.path().join("my data")).unwrap();
-    shell(&format!("gzip <{} >'old log.gz'", text(&golden("apache-3.9/log.1"))));
+    shell(&format!("gzip <'{}' >'old log.gz'", text(&golden("apache-3.9/log.1"))));
     for (line, expected) in [
         ("ringkeeper-snapshot dump --path \"/it's new\" 'my data'", "/it's new"),
         ("ringkeeper-snapshot summary --path \"/it's new\" 'my data'", "/it's new"),

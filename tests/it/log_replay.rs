@@ -44,15 +44,15 @@ fn recorded() -> Server {
 fn each_copy_ends_with_the_recorded_paths_and_data() {
     let (source, target, dir) = (recorded(), Server::run(""), Dir::new());
     let (before, json) = (znodes(&target.address()), dir.path().join("run.json"));
-    let replay = format!("replay {} --servers {}", source.log_dir().display(), target.address());
-    let said = latency(&format!("{replay} --speed max --copies 3 --json {}", json.display()), 0);
+    let replay = format!("replay '{}' --servers {}", source.log_dir().display(), target.address());
+    let said = latency(&format!("{replay} --speed max --copies 3 --json '{}'", json.display()), 0);
     assert!(said.contains("replay of 42 writes, 3 copies") && said.contains("(126 operations"), "{said}");
     assert!(said.contains("paths and data of 6 znodes") && said.contains("reads, watches, ACLs"), "{said}");
     assert_eq!(znodes(&target.address()), before);
-    assert!(latency(&format!("compare {0} {0}", json.display()), 0).contains("multi p99"));
-    latency(&format!("plot {} --out {}", json.display(), dir.path().join("picture").display()), 0);
+    assert!(latency(&format!("compare '{0}' '{0}'", json.display()), 0).contains("multi p99"));
+    latency(&format!("plot '{}' --out '{}'", json.display(), dir.path().join("picture").display()), 0);
 
-    latency(&format!("{replay} --keep --speed 2 --json {}", json.display()), 0);
+    latency(&format!("{replay} --keep --speed 2 --json '{}'", json.display()), 0);
     let run: Value = serde_json::from_str(&fs::read_to_string(json).unwrap()).unwrap();
     assert!(run["seconds"].as_f64() >= run["replay"]["recorded_seconds"].as_f64().map(|it| it / 2.0 - 0.001), "{run}");
     let (root, mut client) = (format!("{}/copy-1", run["kept"].as_str().unwrap()), target.client());
@@ -68,7 +68,7 @@ fn directories_of_all_of_apaches_releases_are_replayed() {
     let target = Server::run("");
     for release in ["3.4", "3.5", "3.7", "3.8", "3.9"] {
         let dir = golden(&format!("apache-{release}"));
-        let said = latency(&format!("replay {} --servers {} --speed max", dir.display(), target.address()), 0);
+        let said = latency(&format!("replay '{}' --servers {} --speed max", dir.display(), target.address()), 0);
         assert!(said.contains("  compared      paths and data"), "{release}: {said}");
     }
 }
@@ -78,7 +78,7 @@ fn a_corrupt_or_incomplete_log_is_refused_before_any_write() {
     let (source, target) = (recorded(), Server::run(""));
     let (files, before) = (segments(&source.log_dir()), znodes(&target.address()));
     let refusal =
-        || latency(&format!("replay {} --servers {} --keep", source.log_dir().display(), target.address()), 2);
+        || latency(&format!("replay '{}' --servers {} --keep", source.log_dir().display(), target.address()), 2);
     flip(&files[2], 50_000);
     assert!(refusal().contains("the log is corrupt or incomplete"));
     fs::remove_file(&files[2]).unwrap();
@@ -97,7 +97,7 @@ fn an_interrupted_replay_is_compared_and_cleaned_up() {
     client.call(&create("/early", None)).ok();
     std::thread::sleep(Duration::from_secs(3));
     client.call(&create("/late", None)).ok();
-    let replay = format!("replay {} --servers {} --speed 0.1", source.log_dir().display(), target.address());
+    let replay = format!("replay '{}' --servers {} --speed 0.1", source.log_dir().display(), target.address());
     // The prefix, the root, the copy and the first znode.
     let said = interrupted(&replay, || znodes(&target.address()) == before + 4);
     assert!(said.contains("replay of 1 writes") && said.contains("paths and data of 2 znodes"), "{said}");
@@ -111,7 +111,7 @@ fn a_foreign_write_in_a_copy_is_a_fault() {
     client.call(&create("/early", None)).ok();
     std::thread::sleep(Duration::from_secs(2));
     client.call(&create("/late", None)).ok();
-    let replay = format!("replay {} --servers {}", source.log_dir().display(), target.address());
+    let replay = format!("replay '{}' --servers {}", source.log_dir().display(), target.address());
     let replay = std::thread::spawn(move || latency(&replay, 1));
     let mut client = target.client();
     wait_for("the first write", || {
@@ -131,7 +131,7 @@ fn unreadable() -> AclList {
 /// Replays a source, and returns the target with the root of the kept copy.
 fn replayed(source: &Server, options: &str) -> (Server, String) {
     let target = Server::run("");
-    latency(&format!("replay {} --servers {} --keep {options}", source.log_dir().display(), target.address()), 0);
+    latency(&format!("replay '{}' --servers {} --keep {options}", source.log_dir().display(), target.address()), 0);
     let (runs, _) = target.client().call(&children("/ringkeeper-latency", false)).children();
     (target, format!("/ringkeeper-latency/{}/copy-1", runs[0]))
 }
@@ -190,7 +190,7 @@ fn a_purge_during_the_replay_is_a_fault_of_the_source() {
     std::thread::sleep(Duration::from_secs(3));
     client.call(&create("/late", None)).ok();
     source.kill();
-    let replay = format!("replay {} --servers {}", source.log_dir().display(), target.address());
+    let replay = format!("replay '{}' --servers {}", source.log_dir().display(), target.address());
     let replay = std::thread::spawn(move || latency(&replay, 2));
     wait_for("the first write", || (znodes(&target.address()) == before + 4).then_some(()));
     fs::remove_dir_all(source.log_dir()).unwrap();
@@ -209,7 +209,7 @@ fn a_replay_begins_after_the_last_gap() {
     source.client().call(&create("/late", None)).ok();
     source.kill();
     fs::remove_file(&segments(&source.log_dir())[2]).unwrap();
-    let replay = format!("replay {} --servers {} --speed max", source.log_dir().display(), target.address());
+    let replay = format!("replay '{}' --servers {} --speed max", source.log_dir().display(), target.address());
     let said = latency(&replay, 0);
     assert!(said.contains("So the replay begins after 0x") && said.contains("replay of 1 writes"), "{said}");
     assert!(latency(&format!("{replay} --snapshot snapshot.4"), 2).contains("omit --snapshot"));
@@ -235,6 +235,6 @@ fn a_delete_during_a_fuzzy_snapshot_is_no_fault_of_the_target() {
         fs::remove_file(file.path).unwrap();
     }
     fs::copy(twin.log_dir().join("snapshot.2"), backup.path().join("snapshot.2")).unwrap();
-    let said = latency(&format!("replay {} --servers {} --speed max", backup.path().display(), target.address()), 0);
+    let said = latency(&format!("replay '{}' --servers {} --speed max", backup.path().display(), target.address()), 0);
     assert!(said.contains("replay of 1 writes"), "{said}");
 }

@@ -130,7 +130,7 @@ fn a_loss_on_all_members_is_a_problem_until_it_is_acknowledged() {
     ensemble.servers.iter_mut().for_each(Server::kill);
     ensemble.servers.iter_mut().for_each(Server::spawn);
     ensemble.wait_until_all_serve();
-    wait_for_status(&ensemble.servers[0], 1, &["has lost acknowledged writes", "lostWrites`"]);
+    wait_for_status(&ensemble.servers[0], 1, &["has lost acknowledged writes", "/lostWrites"]);
     files.iter().for_each(|file| fs::remove_file(file).unwrap());
     wait_for_status(&ensemble.servers[0], 0, &[]);
 }

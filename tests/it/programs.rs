@@ -1,9 +1,9 @@
 //! Help, version and errors of every program.
 
 use std::net::TcpListener;
-use std::process::{Command, Output, Stdio};
+use std::process::Output;
 
-use ringkeeper_testkit::{Dir, Need, program_path, require};
+use ringkeeper_testkit::{Dir, Need, isolated_command, program_path, require};
 
 const PROGRAMS: [&str; 5] =
     ["ringkeeper", "ringkeeper-cli", "ringkeeper-latency", "ringkeeper-log", "ringkeeper-snapshot"];
@@ -11,14 +11,8 @@ const PROGRAMS: [&str; 5] =
 /// Runs a program in an empty directory. Returns the exit code, standard output and standard error.
 fn run(program: &str, words: &[&str]) -> (Option<i32>, String, String) {
     let dir = Dir::new();
-    let Output { status, stdout, stderr } = Command::new(program_path(program))
-        .args(words)
-        .current_dir(dir.path())
-        .env_remove("ZOOCFG")
-        .env_remove("ZOOCFGDIR")
-        .stdin(Stdio::null())
-        .output()
-        .expect("it can be run");
+    let Output { status, stdout, stderr } =
+        isolated_command(program_path(program)).args(words).current_dir(dir.path()).output().expect("it can be run");
     (status.code(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
 }
 
@@ -69,7 +63,7 @@ fn each_has_completions_and_a_manual_page() {
                 words.len()
             );
             let dir = Dir::new();
-            let output = Command::new("bash").arg(dir.write("script", &(generated("bash") + &press_tab))).output();
+            let output = isolated_command("bash").arg(dir.write("script", &(generated("bash") + &press_tab))).output();
             String::from_utf8_lossy(&output.unwrap().stdout).trim().to_owned()
         };
         assert_eq!(completed(&[&command[..command.len() - 1]]), command, "{name}");
@@ -82,7 +76,7 @@ fn a_closed_pipe_is_no_error_message() {
     let dir = Dir::new();
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);
-    let mut check = Command::new(program_path("ringkeeper"));
+    let mut check = isolated_command(program_path("ringkeeper"));
     let output = check.arg("check-config").arg(dir.write("zoo.cfg", "dataDir=/d\n")).stdout(writer).output();
     let said = String::from_utf8(output.expect("it can be run").stderr).unwrap();
     assert!(said.contains("Using config") && !said.contains("Broken pipe"), "{said}");

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
@@ -170,7 +170,7 @@ struct Apache(Child);
 impl Apache {
     fn start(server: &Server, id: usize, java: &[String]) -> Apache {
         let root = repository();
-        let mut command = Command::new(root.join("tests/harness/apache.sh"));
+        let mut command = isolated_command(root.join("tests/harness/apache.sh"));
         command.arg("run").arg("--data").arg(server.dir.path().join("apache"));
         command.args(["--port", &server.port().to_string(), "--myid", &id.to_string()]);
         let text = fs::read_to_string(server.config_path()).expect("it is written");

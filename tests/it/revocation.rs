@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
@@ -51,7 +51,7 @@ impl Authority {
     }
 
     fn openssl(&self, arguments: &str) {
-        let output = Command::new("openssl").current_dir(self.0.path()).args(arguments.split_whitespace()).output();
+        let output = isolated_command("openssl").current_dir(self.0.path()).args(arguments.split_whitespace()).output();
         let output = output.expect("openssl is installed");
         assert!(output.status.success(), "openssl {arguments}: {}", String::from_utf8_lossy(&output.stderr));
     }
@@ -339,7 +339,7 @@ fn servers_staple_nothing() {
     require!(Need::Program("openssl"));
     let authority = Authority::new();
     let place = Place::new(&authority, "ssl.ocsp=true\nssl.clientAuth=want");
-    let mut asking = Command::new("openssl");
+    let mut asking = isolated_command("openssl");
     asking.args(["s_client", "-status", "-connect", &format!("127.0.0.1:{}", place.port.number)]);
     let output = asking.stdin(Stdio::null()).output().expect("openssl is installed");
     let said = String::from_utf8_lossy(&output.stdout);

@@ -17,8 +17,6 @@
 //! | `quorum.auth.*` | `quorum_auth.rs` |
 
 use std::fs;
-use std::path::PathBuf;
-use std::process::Command;
 
 use ringkeeper_core::auth::digest_md5::{Login, NONCE_BYTES, Service};
 use ringkeeper_core::jute::{Reader, Write};
@@ -38,6 +36,9 @@ const JAAS: &str = "Server { org.apache.zookeeper.server.auth.DigestLoginModule 
     user_bob=\"bobsecret\" user_sue=\"suesecret\" user_admin=\"adminsecret\" user_super=\"supersecret\"
     \"user_carl/host@EXAMPLE.COM\"=\"carlsecret\"; };";
 const PROVIDER: &str = "authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider\nsuperUser=admin\n";
+
+/// Names `client.conf` in the working directory. A path in a variable of options cannot contain a space.
+pub const CLIENT_JAAS: &str = "-Djava.security.auth.login.config=client.conf";
 
 /// A server with these users.
 fn server(settings: &str) -> Server {
@@ -275,8 +276,8 @@ fn clients_of_another_ensemble_are_turned_away() {
 #[test]
 fn a_configuration_that_is_shown_has_no_password() {
     let mut server = Server::new("");
-    let jaas: PathBuf = server.dir.write("jaas.conf", JAAS);
-    server.environment.push(("JVMFLAGS", format!("-Djava.security.auth.login.config={}", jaas.display()).into()));
+    server.dir.write("jaas.conf", JAAS);
+    server.environment.push(("JVMFLAGS", "-Djava.security.auth.login.config=jaas.conf".into()));
     server.configure(
         "SASLAuthenticationProvider.superPassword=othersecret\nsasl.own=secret\nown=secret\n4lw.commands.whitelist=*\nadmin.enableServer=true\n\
          admin.serverAddress=127.0.0.1\nadmin.serverPort=0\n",
@@ -301,10 +302,10 @@ fn the_shell_logs_in_as_its_jaas_file_says() {
     let run = |password: &str, flags: &str, words: &[&str]| {
         let module = "org.apache.zookeeper.server.auth.DigestLoginModule";
         let text = format!("Client {{ {module} required username=bob password={password}; }};");
-        let file = server.dir.write("client.conf", &text);
-        let flags = format!("-Djava.security.auth.login.config={} {flags}", file.display());
-        let output =
-            zk_cli(&server.address()).env("CLIENT_JVMFLAGS", flags).args(words).output().expect("it can be run");
+        server.dir.write("client.conf", &text);
+        let mut shell = zk_cli(&server.address());
+        shell.env("CLIENT_JVMFLAGS", format!("{CLIENT_JAAS} {flags}")).current_dir(server.dir.path());
+        let output = shell.args(words).output().expect("it can be run");
         (String::from_utf8(output.stdout).expect("UTF-8"), output.status.code())
     };
     let event = |state: &str| format!("WatchedEvent state:{state} type:None path:null zxid: -1\n");
@@ -340,7 +341,7 @@ fn the_tools_log_in_with_a_name_and_a_password() {
         ("sue:suesecret", 0, "  faults        none\n"),
         ("sue:wrong", 2, ": the login failed: the server refused the login"),
     ] {
-        let mut latency = Command::new(program_path("ringkeeper-latency"));
+        let mut latency = isolated_command(program_path("ringkeeper-latency"));
         latency.args(["--servers", &server.address(), "--connections", "2", "--count", "10", "--login-file"]);
         let output = latency.arg(server.dir.write("login", login)).output().expect("it can be run");
         let printed = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
@@ -407,13 +408,13 @@ fn the_tools_log_in_by_kerberos() {
     let cached = format!("{cached} ticketCache=\"{}\";", cache.display());
     let said = whoami(&flags(&cached));
     assert!(said.contains("does not log in; run kinit") && !said.contains("sasl: alice"), "{said}");
-    let mut kinit = Command::new("kinit");
+    let mut kinit = isolated_command("kinit");
     kinit.env("KRB5_CONFIG", &settings).arg("-c").arg(&cache).arg("-k").arg("-t").arg(realm.file("servers.keytab"));
     assert!(kinit.arg("alice").status().expect("kinit can be run").success());
     let said = whoami(&flags(&cached));
     assert!(said.contains("sasl: alice@KAZOOTEST.ORG"), "{said}");
 
-    let mut latency = Command::new(program_path("ringkeeper-latency"));
+    let mut latency = isolated_command(program_path("ringkeeper-latency"));
     latency.env("CLIENT_JVMFLAGS", flags(&cached)).args(["--servers", &address, "--op", "resume", "--count", "100"]);
     let output = latency.args(["--connections", "4"]).output().expect("it can be run");
     let printed = String::from_utf8_lossy(&output.stdout);

@@ -248,6 +248,7 @@ fn many_sessions(count: usize, timeout_ms: i32) {
 
 #[test]
 fn a_thousand_sessions_come_and_go_together() {
+    require!(Need::OpenFiles(4096));
     many_sessions(1_000, 4_000);
 }
 
@@ -289,6 +290,7 @@ fn many_watches_on_one_path(count: usize) {
 
 #[test]
 fn a_thousand_watches_fire_at_once() {
+    require!(Need::OpenFiles(4096));
     many_watches_on_one_path(1_000);
 }
 

@@ -1,10 +1,10 @@
 //! The scripts with the names of Apache's scripts: arguments, output and exit codes. (`tests/apache/logs.sh` compares
 //! the output with Apache's.)
 
+use crate::tools::without_quotes;
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use ringkeeper_storage::log::segments;
 use ringkeeper_storage::readers::{ApacheReader, Item};
@@ -42,13 +42,10 @@ impl Scripts {
     fn run_with(&self, input: &str, script: &str, words: &str) -> Said {
         let path = search_path();
         let root = self.dir.path().to_str().unwrap();
-        let mut command = Command::new(self.path(script));
+        let mut command = isolated_command(self.path(script));
         command.args(words.split_ascii_whitespace().map(|word| word.replace('@', root)));
-        command.current_dir(self.dir.path()).env("PATH", path).env("ZOOCFGDIR", root).env("TZ", "UTC");
-        command
-            .env_remove("ZOOCFG")
-            .env_remove("ZOO_LOG_DIR")
-            .stdin(fs::File::open(self.dir.write("input", input)).expect("it was written"));
+        command.current_dir(self.dir.path()).env("PATH", path).env("ZOOCFGDIR", root);
+        command.stdin(fs::File::open(self.dir.write("input", input)).expect("it was written"));
         let output = command.output().expect("it can be run");
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap().replace(root, "@");
         Said { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
@@ -69,7 +66,7 @@ pub fn copy_scripts(to: &Path) {
     let scripts = entries.filter(|path| path.extension().is_some_and(|extension| extension == "sh"));
     // By another process: a file that this process has open for writing cannot be run, and a new child of another test
     // may inherit the descriptor.
-    let status = Command::new("cp").args(scripts).arg(to).status().expect("cp is there");
+    let status = isolated_command("cp").args(scripts).arg(to).status().expect("cp is there");
     assert!(status.success(), "{status}");
 }
 
@@ -82,7 +79,10 @@ fn a_server_is_started_asked_and_stopped() {
     require!(Need::Program("bash"));
     let scripts = Scripts::new();
     let port = Port::free();
-    let config = format!("dataDir={}\nclientPort={}\nclientPortAddress=127.0.0.1\n", "@/data", port.number);
+    let config = format!(
+        "dataDir={}\nclientPort={}\nclientPortAddress=127.0.0.1\nadmin.enableServer=false\n",
+        "@/data", port.number
+    );
     scripts.dir.write("zoo.cfg", &config.replace('@', scripts.dir.path().to_str().unwrap()));
     let started = scripts.ends_with(0, "zkServer.sh", "start");
     assert!(started.out.contains("Starting zookeeper ... STARTED"), "{}{}", started.out, started.err);
@@ -121,7 +121,8 @@ fn data_directories_are_made_for_a_first_start() {
     let refused = scripts.ends_with(1, "zkServer-initialize.sh", "--force");
     assert!(refused.out.ends_with("A server runs on @/log/version-2: nothing is changed\n"), "{}", refused.out);
     assert!(scripts.path("data/version-2/snapshot.0").exists());
-    drop(lock);
+    // A new child of another test may have a copy of the descriptor.
+    lock.unlock().unwrap();
     scripts.ends_with(0, "zkServer-initialize.sh", "--force");
     assert!(!scripts.path("data/version-2/snapshot.0").exists() && scripts.path("data/myid").exists());
     scripts.ends_with(1, "zkServer-initialize.sh", "--configfile=@/absent");
@@ -170,7 +171,7 @@ fn zkenv_sets_apaches_variables_and_may_be_replaced() {
     scripts.dir.write("site/zookeeper-env.sh", "ZOOPIDFILE=run/zk.pid\n");
     let init = r#"set -eu; . ./zkEnv.sh; echo "$ZOOBINDIR $ZOOCFG $ZOO_LOG_DIR $ZOOPIDFILE $*""#;
     for shell in ["bash", "sh"] {
-        let mut command = Command::new(shell);
+        let mut command = isolated_command(shell);
         command.args(["-c", init, "./init", "--config", "site", "start"]).env_clear().current_dir(root);
         let said = String::from_utf8(command.output().unwrap().stdout).unwrap();
         let bin = fs::canonicalize(root).unwrap();
@@ -183,6 +184,7 @@ fn zkenv_sets_apaches_variables_and_may_be_replaced() {
     assert!(scripts.path("data/myid").exists());
     let line = scripts.ends_with(0, "zkServer.sh", "print-cmd").out;
     assert!(line.contains(r"JVMFLAGS='-Da='\''1'\'' -Db=2' "), "{line}");
+    let line = without_quotes(&line);
     assert!(line.contains(" start-foreground @/own.cfg >>") && line.contains("/own/zookeeper-"), "{line}");
     assert!(scripts.path("own").is_dir());
 }
@@ -199,14 +201,14 @@ fn the_program_and_the_script_agree_on_the_variables() {
     scripts.dir.write("moved/java.env", "JVMFLAGS=-Xmoved\n");
     for (text, expected) in [
         ("declare -x JVMFLAGS=\"-Da=\\$1\"", "JVMFLAGS='-Da=$1' "),
-        ("\u{feff}ZOOCFG=other.cfg\r\nKRB5_CONFIG=$ZOOCFGDIR/krb5\r\n", "/conf/other.cfg "),
+        ("\u{feff}ZOOCFG=other.cfg\r\nKRB5_CONFIG=$ZOOCFGDIR/krb5\r\n", "/conf/other.cfg"),
         ("ZOOCFGDIR=moved", "JVMFLAGS=-Xmoved "),
         ("JAVA_TOOL_OPTIONS=-Xa\nexport _JAVA_OPTIONS=-Xb", "env _JAVA_OPTIONS=-Xb "),
-        ("USER=zk HOSTNAME=h", "/logs/zookeeper-zk-server-h.out "),
+        ("USER=zk HOSTNAME=h", "/logs/zookeeper-zk-server-h.out"),
     ] {
         scripts.dir.write("conf/zookeeper-env.sh", text);
         let [by_script, by_program] = [scripts.path("zkServer.sh"), "ringkeeper".into()].map(|program| {
-            let mut command = Command::new(program);
+            let mut command = isolated_command(program);
             command.args(["--config", "conf", "print-cmd"]).current_dir(scripts.dir.path());
             command.env_clear().env("PATH", search_path()).env("ZOOCFGDIR", "/none");
             String::from_utf8(command.output().unwrap().stdout).unwrap()
@@ -298,15 +300,16 @@ fn records_with_wrong_checksums_are_dumped_too() {
 fn a_recovery_writes_a_repaired_file_or_none() {
     require!(Need::Program("bash"));
     let scripts = Scripts::new();
-    let dir = Dir::new();
-    let log = dir.path().join("log.1");
+    let dir = scripts.path("data");
+    fs::create_dir(&dir).unwrap();
+    let log = dir.join("log.1");
     fs::copy(golden("apache-3.9/log.1"), &log).unwrap();
-    let words = |options: &str| format!("{options} {}", log.display());
+    let words = |options: &str| format!("{options} @/data/log.1");
     let whole = scripts.ends_with(0, "zkTxnLogToolkit.sh", &words("-d")).out;
     spoil_checksums(&log, &[0, 5, 6, 20]);
-    let server = fs::File::open(dir.path()).unwrap();
+    let server = fs::File::open(&dir).unwrap();
     server.lock().unwrap();
-    let files = || fs::read_dir(dir.path()).unwrap().count();
+    let files = || fs::read_dir(&dir).unwrap().count();
     for (input, code) in [("", 2), ("n\n", 1), ("y\n", 0)] {
         let said = scripts.run_with(input, "zkTxnLogToolkit.sh", &words("-r"));
         assert_eq!(

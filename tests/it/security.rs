@@ -1,7 +1,7 @@
 //! Security bugs of other servers that showed or allowed clients too much: see docs/internals/security-hazards.md.
 
 use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use ringkeeper_core::jute::{Reader, Write as _};
 use ringkeeper_core::proto::client::{Acl, AclList, Id, perms};
@@ -105,7 +105,7 @@ fn clients_cannot_have_keys_agreed_on_again() {
     let port = Port::free();
     let server = Server::run(&secured(&port, ""));
     let files = [("-cert", "bob.pem"), ("-CAfile", "ca.pem")].map(|(option, name)| [option.into(), golden(name)]);
-    let mut openssl = Command::new("openssl")
+    let mut openssl = isolated_command("openssl")
         .args(["s_client", "-tls1_2", "-connect", &format!("127.0.0.1:{}", port.number)])
         .args(files.iter().flatten())
         .stdin(Stdio::piped())

@@ -1,7 +1,5 @@
 //! The steps at the top of docs/security.md, carried out with the commands and settings as they stand there.
 
-use std::process::Command;
-
 use ringkeeper_testkit::*;
 
 use super::quorum_auth::{Load, add_lines, ports};
@@ -48,7 +46,7 @@ fn the_steps_of_the_page_secure_an_ensemble() {
                 ensemble.wait_for_mode(index, "serving", |_| true);
             }
         } else {
-            let mut shell = Command::new("bash");
+            let mut shell = isolated_command("bash");
             shell.args(["-euc", &block.replace("2281", &secure[0].number.to_string())]);
             let output = shell.current_dir(dir.path()).env("PATH", &path).output().expect("bash is there");
             printed = String::from_utf8_lossy(&output.stdout).into_owned();

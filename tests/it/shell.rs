@@ -24,8 +24,8 @@ use crate::transfer::{ADMIN, admin_of};
 const LINE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub fn shell(server: &str) -> Command {
-    let mut command = Command::new(program_path("ringkeeper-cli"));
-    command.env("RINGKEEPER_CLI_LOG", "off").stdin(Stdio::null()).args(["-server", server]);
+    let mut command = isolated_command(program_path("ringkeeper-cli"));
+    command.env("RINGKEEPER_CLI_LOG", "off").args(["-server", server]);
     command
 }
 
@@ -261,9 +261,9 @@ fn errors_say_what_to_do() {
 fn the_user_hears_once_of_a_lost_connection() {
     let server = Server::run("");
     let said_with = |server: &str| {
-        let mut command = Command::new("sh");
+        let mut command = isolated_command("sh");
         command.args(["-c", "exec \"$0\" -server \"$@\" 2>&1", &program_path("ringkeeper-cli"), server]);
-        command.env_remove("RINGKEEPER_CLI_LOG");
+
         command
     };
     let nobody = Port::free();
@@ -409,7 +409,7 @@ fn a_subtree_comes_in_although_its_acls_permit_no_children() {
     for (user, path) in [("bob:secret", "/u"), ("super:admin", "/v")] {
         let mut session = Session::start(shell(&address));
         session.send(&format!("addauth digest {user}"));
-        session.send(&format!("import {} {path}", file("s.json")));
+        session.send(&format!("import '{}' {path}", file("s.json")));
         session.wait_for("Created 3 znodes");
         assert_eq!(exported(path), expected, "{user}");
     }
@@ -529,7 +529,7 @@ fn data_comes_from_a_file_or_a_pipe_and_the_server_from_a_variable() {
     let file = dir.path().join("data").display().to_string();
     fs::write(&file, b"\xff\0\r\n").expect("it can be written");
     let run = |words: &[&str]| {
-        let mut command = Command::new(program_path("ringkeeper-cli"));
+        let mut command = isolated_command(program_path("ringkeeper-cli"));
         command.env("RINGKEEPER_CLI_SERVER", &address).stdin(File::open(&file).expect("it is there"));
         command.args(words).output().expect("it can be run").status.code()
     };
@@ -576,7 +576,7 @@ fn an_export_comes_in_as_people_keep_it() {
     let text = done(&address, &["export", "/s"]);
     let dir = Dir::new();
     let file = dir.write("s.json", &text);
-    assert!(Command::new("gzip").arg(&file).status().expect("it can be run").success());
+    assert!(isolated_command("gzip").arg(&file).status().expect("it can be run").success());
     done(&address, &["import", file.with_extension("json.gz").to_str().unwrap(), "/packed"]);
     assert_eq!(done(&address, &["get", "/packed"]), "root\n");
     let cut = dir.write("cut.json", &text[..text.len() / 2]);
@@ -592,7 +592,7 @@ fn an_export_replaces_only_regular_files() {
     let dir = Dir::new();
     let [pipe, link, target, new_link, new] =
         ["pipe", "link", "target", "new-link", "new"].map(|name| dir.path().join(name));
-    assert!(Command::new("mkfifo").arg(&pipe).status().expect("it can be run").success());
+    assert!(isolated_command("mkfifo").arg(&pipe).status().expect("it can be run").success());
     // With both ends, neither side waits for the other.
     let mut both_ends = File::options().read(true).write(true).open(&pipe).expect("it can be opened");
     dir.write("target", "old");
@@ -841,7 +841,7 @@ fn the_wrapper_finds_the_program_and_passes_everything_on() {
     dir.write("java.env", &format!("CLIENT_JVMFLAGS='{flags}'\n"));
     let path = search_path();
     let run = |words: &[&str]| {
-        let mut command = Command::new(dir.path().join("zkCli.sh"));
+        let mut command = isolated_command(dir.path().join("zkCli.sh"));
         command.args(words).env("PATH", &path).env("RINGKEEPER_CLI_LOG", "off");
         command.output().expect("it can be run")
     };

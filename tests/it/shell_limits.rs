@@ -15,7 +15,8 @@ fn run(mut command: Command, words: &[&str]) -> (Option<i32>, String) {
 
 fn offline(program: &str, server: &Server, words: &[&str]) -> String {
     let data = server.dir.path().join("data");
-    let (code, text) = run(Command::new(program_path(program)), &[words, &[data.to_str().expect("UTF-8")]].concat());
+    let (code, text) =
+        run(isolated_command(program_path(program)), &[words, &[data.to_str().expect("UTF-8")]].concat());
     assert_eq!(code, Some(0), "{text}");
     text
 }
@@ -30,8 +31,8 @@ fn control_characters_of_clients_are_escaped() {
     server.client().call(&create_as(1, "/app", Some("\x1b[2J\u{9b}".as_bytes()), &acl, PERSISTENT)).ok();
     let at_terminal = |words: &str| {
         let line = format!("'{}' -server {} {words}", program_path("ringkeeper-cli"), server.address());
-        let mut script = Command::new("script");
-        script.env("RINGKEEPER_CLI_LOG", "off").env("NO_COLOR", "1").stdin(std::process::Stdio::null());
+        let mut script = isolated_command("script");
+        script.env("RINGKEEPER_CLI_LOG", "off");
         run(script, &["-qec", &line, "/dev/null"]).1
     };
     let mut texts = ["getAcl /app", "get /app", "--json get /app", "export /app"].map(at_terminal).to_vec();

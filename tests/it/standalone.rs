@@ -1,7 +1,7 @@
 //! A member's data and a standalone server.
 
+use crate::tools::without_quotes;
 use std::fs;
-use std::process::Command;
 
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::open;
@@ -20,7 +20,7 @@ fn a_members_data_is_served_standalone_only_on_purpose() {
         server.configure(lines);
         let (code, said) = server.start_in_vain();
         assert_eq!(code, Some(3), "{said}");
-        assert!(said.contains(&format!("on purpose, run: rm {}", mark.display())), "{said}");
+        assert!(without_quotes(&said).contains(&format!("on purpose, run: rm {}", mark.display())), "{said}");
         for verb in [&["check-config", "--strict"][..], &["start"]] {
             let mut command = program();
             let output = command.args(verb).arg(server.config_path()).env("ZOO_LOG_DIR", server.dir.path()).output();
@@ -91,7 +91,7 @@ fn the_kept_files_have_all_writes_of_a_server_that_ran_alone() {
 
     // The second directory ends with the leader's DIFF. A restore says where that begins.
     let restore = |at: &[&str]| {
-        let mut command = Command::new(program_path("ringkeeper-snapshot"));
+        let mut command = isolated_command(program_path("ringkeeper-snapshot"));
         command.arg("restore").args(at).arg("-o").args(["restored", "older-history.2"].map(|name| dir.join(name)));
         command.output().expect("it can be run")
     };

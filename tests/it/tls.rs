@@ -4,7 +4,6 @@ use std::fs;
 use std::io::{ErrorKind, Read, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
-use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -133,9 +132,10 @@ fn the_stores_of_one_direction_replace_the_common_ones() {
     assert!(is_served(&tunnel(port.number, client(Some("stranger.pem"), ""))));
     assert!(!is_served(&tunnel(port.number, bob())));
     let stores = [("trustStore", "ca.pem"), ("keyStore", "bob.pem"), ("client.keyStore", "stranger.pem")];
-    let flags = stores.map(|(store, file)| format!("-Dzookeeper.ssl.{store}.location={}", golden(file).display()));
+    let flags = stores.map(|(store, file)| format!("-Dzookeeper.ssl.{store}.location={file}"));
     let output = super::shell::shell(&format!("localhost:{}", port.number))
         .env("CLIENT_JVMFLAGS", format!("-Dzookeeper.client.secure=true {}", flags.join(" ")))
+        .current_dir(golden(""))
         .arg("whoami")
         .output()
         .expect("it can be run");
@@ -330,7 +330,7 @@ fn operators_see_when_a_certificate_ends() {
     let left = metrics.lines().find_map(|line| line.strip_prefix("zk_ringkeeper_certificate_seconds_left\t"));
     let left: i64 = left.expect("there is one").parse().expect("a number");
     let is_over_in = |seconds: i64| {
-        let mut openssl = Command::new("openssl");
+        let mut openssl = isolated_command("openssl");
         openssl.args(["x509", "-noout", "-checkend", &seconds.to_string(), "-in"]).arg(golden("server.pem"));
         !openssl.output().expect("openssl is there").status.success()
     };
@@ -351,7 +351,7 @@ fn a_certificate_may_be_for_any_use() {
     let _server = Server::run(&secured(&port, &stores));
     let address = format!("localhost:{}", port.number);
     for (certificate, code) in [(any, 0), (mail, 1)] {
-        let mut shell = Command::new(program_path("ringkeeper-cli"));
+        let mut shell = isolated_command(program_path("ringkeeper-cli"));
         shell.args(["-server", &address, "-timeout", "4000", "--ca", &trusted, "--cert", &certificate, "ls", "/"]);
         let output = shell.output().expect("the program can be run");
         assert_eq!(output.status.code(), Some(code), "{certificate}: {output:?}");
@@ -485,7 +485,7 @@ fn the_shell_connects_by_tls() {
     let address = format!("127.0.0.1:{}", port.number);
     let path = |name: &str| golden(name).display().to_string();
     let shell = |arguments: &[&str]| {
-        let mut command = Command::new(program_path("ringkeeper-cli"));
+        let mut command = isolated_command(program_path("ringkeeper-cli"));
         let output = command.args(["-server", &address, "-timeout", "4000"]).args(arguments).output();
         let output = output.expect("the program can be run");
         [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat()
@@ -518,7 +518,7 @@ fn without_a_trust_store_the_shell_trusts_the_authorities_of_the_system() {
     let server = Server::run(&secured(&port, "ssl.clientAuth=none"));
     let file = server.dir.write("client.properties", "zookeeper.client.secure=true\n");
     for (system, code) in [("ca.pem", 0), ("other-ca.pem", 1)] {
-        let mut shell = Command::new(program_path("ringkeeper-cli"));
+        let mut shell = isolated_command(program_path("ringkeeper-cli"));
         shell.env("SSL_CERT_FILE", golden(system)).arg("-client-configuration").arg(&file);
         shell.args(["-server", &format!("127.0.0.1:{}", port.number), "-timeout", "4000", "ls", "/"]);
         let output = shell.output().expect("the program can be run");

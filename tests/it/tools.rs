@@ -14,21 +14,22 @@ use ringkeeper_core::types::{SessionId, WallMs, Zxid};
 use ringkeeper_storage::apache::convert::ApacheLogsWriter;
 use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::{
-    self, Client, Dir, Server, WAIT_TIMEOUT, create, create_ephemeral, delete, multi, program_path, set, wait_for,
+    self, Client, Dir, Server, WAIT_TIMEOUT, create, create_ephemeral, delete, isolated_command, multi, program_path,
+    set, wait_for,
 };
 use serde_json::Value;
 
 use crate::scripts::spoil_checksums;
 
 pub fn log_tool(arguments: &[&str]) -> Command {
-    let mut command = Command::new(program_path("ringkeeper-log"));
-    command.args(arguments).env("TZ", "UTC").stdin(Stdio::null());
+    let mut command = isolated_command(program_path("ringkeeper-log"));
+    command.args(arguments);
     command
 }
 
 pub fn snapshot_tool(arguments: &[&str]) -> Command {
-    let mut command = Command::new(program_path("ringkeeper-snapshot"));
-    command.args(arguments).env("TZ", "UTC").stdin(Stdio::null());
+    let mut command = isolated_command(program_path("ringkeeper-snapshot"));
+    command.args(arguments);
     command
 }
 
@@ -68,6 +69,11 @@ pub fn lines(out: &str) -> Vec<Value> {
 
 pub fn text(path: &Path) -> &str {
     path.to_str().expect("UTF-8")
+}
+
+/// A printed command has its paths in quotes if the checkout's path contains a space.
+pub fn without_quotes(message: &str) -> String {
+    message.replace('\'', "")
 }
 
 pub fn golden(name: &str) -> PathBuf {
@@ -578,7 +584,7 @@ fn a_log_is_followed_while_it_is_written() {
 #[test]
 fn only_one_log_can_be_followed() {
     let log = golden("apache-3.9/log.1");
-    let mut command = Command::new("timeout");
+    let mut command = isolated_command("timeout");
     // Without the limit, a dump that follows the first log would not end.
     command.args(["10", &program_path("ringkeeper-log"), "dump", "-f", text(&log), text(&log)]);
     let said = run(command);
@@ -736,7 +742,7 @@ fn an_export_says_what_it_contains() {
 fn a_missing_command_or_option_is_named() {
     let dir = golden("apache-3.9");
     let latency = |server: &str| {
-        let mut command = Command::new(program_path("ringkeeper-latency"));
+        let mut command = isolated_command(program_path("ringkeeper-latency"));
         command.arg(server);
         command
     };
@@ -746,7 +752,7 @@ fn a_missing_command_or_option_is_named() {
         (latency("zk1:2181"), "ringkeeper-latency --servers zk1:2181"),
     ] {
         let said = run(command);
-        assert!(said.code == Some(2) && said.err.contains(tip), "{}", said.err);
+        assert!(said.code == Some(2) && without_quotes(&said.err).contains(tip), "{}", said.err);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream};
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
 use ringkeeper_testkit::*;
@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::transfer::{ADMIN, admin_of};
 
 fn top(arguments: &[&str]) -> Output {
-    let mut command = Command::new(program_path("ringkeeper-cli"));
+    let mut command = isolated_command(program_path("ringkeeper-cli"));
     command.arg("top").args(arguments).stdin(Stdio::null()).output().expect("it can be run")
 }
 
@@ -64,7 +64,7 @@ fn reads_and_writes_are_shown_by_path_session_and_address() {
     // In a terminal, with one key to change the order and one to quit.
     require!(Need::Program("script"));
     let command = format!("'{}' top --admin {urls} -n 1", program_path("ringkeeper-cli"));
-    let mut terminal = Command::new("script");
+    let mut terminal = isolated_command("script");
     terminal.args(["-qec", &command, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut terminal = terminal.spawn().expect("util-linux is there");
     let mut keys = terminal.stdin.take().expect("a pipe");
@@ -100,13 +100,13 @@ fn a_server_that_does_not_answer_delays_nothing() {
     require!(Need::Program("script"));
     let begun = Instant::now();
     let program = program_path("ringkeeper-cli");
-    let mut terminal = Command::new("script");
+    let mut terminal = isolated_command("script");
     terminal.args(["-qec", &format!("'{program}' top --admin {url}"), "/dev/null"]).stdout(Stdio::null());
     let mut terminal = terminal.stdin(Stdio::piped()).spawn().expect("util-linux is there");
     let asked = listener.accept().expect("it asks");
     terminal.stdin.take().expect("a pipe").write_all(b"q").expect("it reads");
     assert!(terminal.wait().expect("it ends").success());
-    let mut stream = Command::new(program).args(["--json", "top", "--admin", &url]).spawn().expect("it can be run");
+    let mut stream = isolated_command(program).args(["--json", "top", "--admin", &url]).spawn().expect("it can be run");
     let asked_again = listener.accept().expect("it asks");
     kill_process(Pid::from_child(&stream), Signal::INT).expect("it runs");
     assert_eq!(stream.wait().expect("it ends").code(), Some(0));

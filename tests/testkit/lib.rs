@@ -2,6 +2,7 @@
 
 mod client;
 mod ensemble;
+mod isolation;
 mod network;
 mod programs;
 mod proxy;
@@ -14,6 +15,7 @@ mod wait;
 
 pub use client::*;
 pub use ensemble::*;
+pub use isolation::*;
 pub use network::*;
 pub use programs::*;
 pub use proxy::*;

@@ -1,9 +1,10 @@
 //! The programs under test.
 
-use std::ffi::OsStr;
 use std::fs;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
+
+use crate::isolated_command;
 
 /// The directory of the programs that cargo builds with the tests.
 pub fn built_programs_dir() -> PathBuf {
@@ -37,15 +38,4 @@ pub fn search_path() -> String {
 /// The server under test.
 pub fn program() -> Command {
     isolated_command(program_path("ringkeeper"))
-}
-
-/// A command without the environment's variables for servers, which would override the settings of a test.
-pub fn isolated_command(program: impl AsRef<OsStr>) -> Command {
-    const FLAGS: [&str; 3] = ["SERVER_JVMFLAGS", "JVMFLAGS", "JAVA_OPTS"];
-    let mut command = Command::new(program);
-    for name in FLAGS.into_iter().chain(["ZOOCFGDIR", "ZOOCFG", "ZOO_LOG_DIR", "ZOOPIDFILE", "ZOOMAIN"]) {
-        command.env_remove(name);
-    }
-    command.stdin(Stdio::null());
-    command
 }

@@ -1,8 +1,8 @@
 //! Tests that cannot run on this machine.
 
-use std::fs::OpenOptions;
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
-use std::process::Command;
+
 use std::sync::LazyLock;
 use std::{env, thread};
 
@@ -17,6 +17,10 @@ pub enum Need {
     TwoCores,
     /// A disk that servers do not report as almost full. The check moves the test's directories to one.
     FreeSpace,
+    /// A file system whose writes the kernel counts for the process. tmpfs is none.
+    WriteAccounting,
+    /// A hard limit of at least so many open files.
+    OpenFiles(u64),
     /// A program in `PATH`.
     Program(&'static str),
     /// This shell command succeeds.
@@ -33,10 +37,14 @@ impl Need {
                 allowed.is_set(0) && allowed.is_set(1)
             }
             Need::FreeSpace => crate::use_disk_with_room(),
+            Need::WriteAccounting => counts_writes(),
+            Need::OpenFiles(count) => getrlimit(Resource::Nofile).maximum.is_none_or(|limit| limit >= count),
             Need::Program(name) => {
                 env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|dir| dir.join(name).is_file())
             }
-            Need::Shell(line) => Command::new("sh").args(["-c", line]).output().expect("sh runs").status.success(),
+            Need::Shell(line) => {
+                crate::isolated_command("sh").args(["-c", line]).output().expect("sh runs").status.success()
+            }
         }
     }
 
@@ -48,6 +56,10 @@ impl Need {
             Need::IoUring => report_skip("io_uring is not available"),
             Need::TwoCores => report_skip("the cores 0 and 1 are not both available"),
             Need::FreeSpace => report_skip("all disks for temporary files are almost full"),
+            Need::WriteAccounting => {
+                report_skip("the kernel counts no writes to the file system of the build directory")
+            }
+            Need::OpenFiles(count) => report_skip(&format!("the hard limit of open files is below {count}")),
             Need::Program(name) => report_skip(&format!("{name} is not installed")),
             Need::Shell(line) => report_skip(&format!("this command fails: {line}")),
         }
@@ -78,6 +90,17 @@ pub fn report_skip(reason: &str) {
         let mut log = OpenOptions::new().create(true).append(true).open(path).expect("the skip log can be opened");
         log.write_all(line.as_bytes()).expect("the skip log can be written");
     }
+}
+
+fn counts_writes() -> bool {
+    let counter = || {
+        let text = fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+        text.lines().find(|line| line.starts_with("write_bytes:")).map(str::to_owned)
+    };
+    let dir = crate::Dir::new();
+    let before = counter();
+    dir.write("probe", "x");
+    counter() != before
 }
 
 /// Independent of the server's own check, so that a bug there skips no test.

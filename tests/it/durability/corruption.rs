@@ -1,5 +1,6 @@
 //! Torn tails and damage.
 
+use crate::tools::without_quotes;
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -306,7 +307,7 @@ fn check_refused(server: &mut Server, file: &Path, at: Option<u64>, zxid: Option
         false => format!("move {}/ringlog.* to another directory", server.log_dir().display()),
         true => format!("`ringkeeper-log repair --dry-run {}`", server.log_dir().display()),
     };
-    assert!(said.contains(&command), "the command to run is not said: {said}");
+    assert!(without_quotes(&said).contains(&command), "the command to run is not said: {said}");
 }
 
 fn flip(path: &Path, at: u64) {
