@@ -232,11 +232,15 @@ pub enum Bug {
     DoubtEndsWithEpoch,
     /// The directory of the snapshots is flushed instead of that of the log.
     WrongDirectoryFlushed,
+    /// A ping is answered at once, ahead of the earlier requests of its connection.
+    PingOvertakesRequest,
+    /// A ping waits for the earlier requests of its connection, however long they take.
+    PingWaitsForEver,
 }
 
 impl Bug {
     /// The bugs that the simulator searches for.
-    pub const ALL: [Bug; 94] = [
+    pub const ALL: [Bug; 96] = [
         Bug::AckBeforeFlush,
         Bug::EpochBeforeHistory,
         Bug::NewLeaderAckBeforeFlush,
@@ -331,6 +335,8 @@ impl Bug {
         Bug::DoubtNeverEnds,
         Bug::CommittedWritesDiscarded,
         Bug::WrongDirectoryFlushed,
+        Bug::PingOvertakesRequest,
+        Bug::PingWaitsForEver,
     ];
 }
 

@@ -64,9 +64,11 @@ fn clients_of_other_servers_do_not_notice_that_the_leader_stops() {
 /// A client gives up a connection on which its ping gets no reply.
 #[test]
 fn pings_are_answered_above_the_outstanding_limit_while_the_leader_is_silent() {
-    let mut ensemble = Ensemble::run(3, 0, &format!("{PATIENT}globalOutstandingLimit=10\n"));
+    // The leader stays, however long the ping waits.
+    let settings = format!("{PATIENT}globalOutstandingLimit=10\nringkeeper.leaderTimeoutMs=0\nsyncLimit=1000\n");
+    let mut ensemble = Ensemble::run(3, 0, &settings);
     let leader = ensemble.leader();
-    let mut client = ensemble.servers[(leader + 1) % 3].client();
+    let mut client = Client::connect_for(&ensemble.servers[(leader + 1) % 3].address(), 12_000);
     kill_process(ensemble.servers[leader].pid(), Signal::STOP).expect("it runs");
     let xids = client.pipeline(&vec![set("/", None); 100]);
     client.send_as(-2, &PING);

@@ -286,25 +286,22 @@ fn a_close_removes_all_ephemerals_at_once_and_is_answered() {
 }
 
 #[test]
-fn pings_are_answered_whatever_else_is_under_way() {
-    let server = Server::run("ringkeeper.segmentBytes=16777216\n");
-    let mut client = server.client();
+fn pings_keep_their_place_among_the_replies() {
+    // A ping is answered early only after a sixth of the session timeout.
+    let server = Server::run("ringkeeper.segmentBytes=16777216\nmaxSessionTimeout=600000\n");
+    let mut client = Client::connect_for(&server.address(), 600_000);
     client.call(&create("/a", None)).ok();
     let data = vec![b'x'; 900_000];
     let mut xids = Vec::new();
     for _ in 0..8 {
         xids.push(client.send(&set("/a", Some(&data))));
         client.send_as(-2, &PING);
+        xids.push(-2);
     }
-    let mut pings = 0;
-    let mut replies = Vec::new();
-    while pings < 8 || replies.len() < 8 {
-        match client.next_reply() {
-            Reply { xid: -2, err: 0, body, .. } if body.is_empty() => pings += 1,
-            reply => replies.push((reply.xid, reply.err)),
-        }
+    for xid in xids {
+        let reply = client.next_reply();
+        assert_eq!((reply.xid, reply.err, reply.body.is_empty()), (xid, 0, xid == -2));
     }
-    assert_eq!(replies, xids.into_iter().map(|xid| (xid, 0)).collect::<Vec<_>>());
 }
 
 #[test]

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use super::output::OUTPUT_PAUSE_BYTES;
 use super::queues::QueuedTotals;
 use super::slots::Slots;
-use super::state::{Cnxn, Phase};
+use super::state::{Cnxn, Exchange, Phase};
 use super::wait::Wait;
-use super::{Cnxns, Counters, Settings, pings};
+use super::{Cnxns, Counters, Settings, look_ahead};
 use crate::proto::frame;
 use crate::proto::op::OpCode;
 use crate::tree::Tree;
@@ -54,9 +54,9 @@ impl Cnxns {
     #[inline(always)]
     pub(super) fn wait_of(&self, now: Instant, cnxn: &Cnxn, bytes: &[u8]) -> Option<Wait> {
         let Cnxns { flow, admission, settings, .. } = self;
-        let next_op = || pings::first(bytes).map(|(op, _)| op);
-        // Pings and logins have no place in the order of replies.
-        let is_ordered = || next_op().is_some_and(|op| !matches!(op, Some(OpCode::Ping | OpCode::Auth | OpCode::Sasl)));
+        let next_op = || look_ahead::first(bytes).map(|(op, _)| op);
+        // Pings and logins read and change nothing in the tree.
+        let uses_tree = || next_op().is_some_and(|op| !matches!(op, Some(OpCode::Ping | OpCode::Auth | OpCode::Sasl)));
         let is_read = || next_op().is_some_and(|op| !op.is_some_and(OpCode::is_write));
         let is_behind = || cnxn.must_see > self.tree.zxid();
         Some(match cnxn.phase {
@@ -68,13 +68,14 @@ impl Cnxns {
             Phase::Handshake(_) => Wait::Handshake,
             _ if !cnxn.listings.is_empty() => Wait::LongReply,
             _ if cnxn.queued() > OUTPUT_PAUSE_BYTES || flow.output_is_tight && cnxn.unsent() > 0 => Wait::Output,
-            Phase::Fencing(_) if is_ordered() => Wait::Fence,
+            _ if matches!(cnxn.sasl.as_deref(), Some(Exchange::Judged { .. })) => Wait::Login,
+            Phase::Fencing(_) if uses_tree() => Wait::Fence,
             _ if cnxn.exceeds_rate(now) => Wait::RateLimit,
             _ if !cnxn.pending.is_empty() && flow.has_too_many(cnxn, settings) => Wait::Outstanding,
             _ if flow.batch_is_full && cnxn.pending.len() >= SHARE_REQUESTS => Wait::Batch,
-            _ if admission.holds_reads(now) && is_read() && is_ordered() => Wait::Leader,
+            _ if admission.holds_reads(now) && is_read() && uses_tree() => Wait::Leader,
             _ if is_behind() && is_read() => Wait::Tree,
-            _ if flow.throttle_room(settings) == 0 && is_ordered() => Wait::Throttle,
+            _ if flow.throttle_room(settings) == 0 && uses_tree() => Wait::Throttle,
             _ if !cnxn.pending.is_empty() => Wait::Commit,
             _ => return None,
         })
@@ -120,8 +121,8 @@ impl FlowControl {
         match wait {
             // Its own output wakes it.
             Wait::Command | Wait::Handshake | Wait::LongReply | Wait::Output | Wait::Outstanding | Wait::Commit => {}
-            // `Cnxns::attached` does.
-            Wait::Fence => {}
+            // `Cnxns::judged` and `Cnxns::attached` do.
+            Wait::Login | Wait::Fence => {}
             // A tick does.
             Wait::RateLimit => {
                 counters.slowed += 1;
@@ -139,14 +140,23 @@ impl FlowControl {
 
     /// Wakes the connections whose turn has come, and those that must begin to look for pings.
     pub(super) fn tick(&mut self, now: Instant, slots: &mut Slots, settings: &Settings, ready: &mut Vec<Slot>) {
-        (self.ahead_bytes, self.slowed) = (0, 0);
+        self.ahead_bytes = 0;
+        self.slowed = 0;
         for (cnxn, wait) in slots.iter().filter_map(|cnxn| Some((cnxn, cnxn.wait?))) {
             self.ahead_bytes += cnxn.looked_ahead;
             self.slowed += usize::from(wait == Wait::RateLimit);
             let is_due = match wait {
                 Wait::RateLimit => !cnxn.exceeds_rate(now),
-                Wait::Outstanding | Wait::Batch | Wait::Leader | Wait::Tree | Wait::Throttle => cnxn.is_stalled(now),
-                Wait::Command | Wait::Handshake | Wait::LongReply | Wait::Output | Wait::Fence | Wait::Commit => false,
+                Wait::Outstanding | Wait::Batch | Wait::Leader | Wait::Tree | Wait::Throttle => {
+                    cnxn.must_look_ahead(now)
+                }
+                Wait::Command
+                | Wait::Handshake
+                | Wait::LongReply
+                | Wait::Output
+                | Wait::Login
+                | Wait::Fence
+                | Wait::Commit => false,
             };
             ready.extend(is_due.then_some(cnxn.id.slot));
         }

@@ -75,7 +75,7 @@ fn is_excused(now: Instant, cnxn: &Cnxn, wait: Wait) -> bool {
         Wait::Handshake | Wait::Commit => cnxn.is_stalled(now),
         // A dead client's writes may wait for hours. So only a client that cannot be heard is excused, until `timeout`.
         Wait::RateLimit => cnxn.input_is_full || planted::is(Bug::RateLimitExcusesSilence),
-        Wait::Command | Wait::Output => false,
+        Wait::Command | Wait::Output | Wait::Login => false,
     }
 }
 
@@ -90,7 +90,7 @@ fn timeout(cnxn: &Cnxn, sessionless_ms: u64) -> (Instant, u64, CloseReason) {
         Some(Throttle) if planted::is(Bug::ThrottleKeepsDeadClient) => (cnxn.heard, u64::MAX, CloseReason::Silent),
         // After the latest ping of any client, but while a live one still has time to reconnect.
         Some(RateLimit | Throttle) => (cnxn.heard, cnxn.timeout_ms() * 3 / 4, CloseReason::RateLimited),
-        None | Some(LongReply | Output | Fence | Outstanding | Batch | Leader | Tree | Commit) => {
+        None | Some(LongReply | Output | Login | Fence | Outstanding | Batch | Leader | Tree | Commit) => {
             (cnxn.alive(), cnxn.timeout_ms(), CloseReason::Silent)
         }
     }

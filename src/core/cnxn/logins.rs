@@ -4,7 +4,8 @@
 //! C: token ""   S: challenge        C: response   S: err 0 and proof, or -115 and the end
 //! ```
 //!
-//! The client can send other requests meanwhile, with the permissions that it has.
+//! The client can send other requests between the steps, with the permissions that it has. As with Apache, a step is
+//! answered without waiting for earlier requests, and before any later one.
 //!
 //! Source: `ZooKeeperServer.processSasl`, `SaslServerCallbackHandler`.
 

@@ -5,7 +5,7 @@
 //! version, and nothing changes in between. Three rules decide what clients can observe:
 //!
 //! * Replies leave in the order of the requests. A read after an unanswered write waits in `pending`, and then sees
-//!   exactly the version at its place in the session's order.
+//!   exactly the version at its place in the session's order. `pings` and `logins` have the exceptions.
 //! * An event leaves before any reply that shows the change: the events of a commit are sent before its reply, and
 //!   before its version of the tree is used.
 //! * A read that sets a watch does so on the version that it shows.
@@ -33,6 +33,7 @@ mod leases;
 mod listing;
 mod liveness;
 pub mod logins;
+mod look_ahead;
 mod namespaces;
 mod op_counts;
 mod output;
@@ -428,6 +429,7 @@ impl Cnxns {
             self.renew_leases(now);
         }
         self.end_slow_handshakes(now);
+        self.answer_overdue_pings(now);
         self.counters.tick(now);
         self.counters.namespaces.remove_deleted(|name| self.tree.root().child(name).is_some());
         if let Some(audit) = &mut self.recorder.audit {

@@ -1,65 +1,84 @@
-//! Pings behind requests that wait in the buffer of their connection.
+//! When a ping is answered.
 //!
-//! A client closes a connection on which its ping gets no reply. So while requests wait for long, the server reads on
-//! and answers the pings among them. These stay in the buffer, and are skipped when they reach its start.
+//! A ping has its place in the order of replies, as with Apache, because some clients match replies by order. But a
+//! client also closes a connection on which it hears nothing. So a ping that waits too long is answered early, ahead of
+//! the requests before it, and is skipped when it reaches its place.
+//!
+//! The limit counts from the arrival of a request *before* the ping. Java's client pings a third of the timeout after
+//! its last request, and gives up two thirds after the last reply. If that request is still unanswered, the client may
+//! have no time left, so its ping is answered at once.
+//!
+//! A waiting ping is in `Cnxn::pending`, or in the input buffer (`look_ahead.rs`). Pings do not differ, so each reply
+//! belongs to the oldest one that has none.
 
-use bytes::{Buf as _, BytesMut};
+use std::collections::VecDeque;
 
-use super::state::{Cnxn, Pending, Phase};
-use super::wait::Wait;
-use super::{Cnxns, Counters, Progress};
+use super::state::{Cnxn, Pending};
+use super::{Cnxns, Counters};
+use crate::planted::{self, Bug};
 use crate::proto::client::XID_PING;
-use crate::proto::frame::{self, Request};
 use crate::proto::op::OpCode;
+use crate::request::lease::TIMEOUT_MS_MIN;
 use crate::tree::watch::Slot;
 use crate::types::{Instant, Zxid};
 
-/// With so many bytes behind the first waiting request, the server stops reading. Later pings wait in the socket.
-pub(super) const AHEAD_BYTES_MAX: usize = 256 << 10;
-/// The same under a rate limit or the throttle. It exceeds the usual buffers of two sockets, where the requests of a
-/// dead client would pass for signs of life.
-pub(super) const LIMITED_AHEAD_BYTES_MAX: usize = 16 << 20;
-/// If the connections of a shard have read so much ahead, the lower limit applies to all.
-const SHARD_AHEAD_BYTES_MAX: usize = 64 << 20;
-/// Under backpressure, the server looks for pings once a request has waited so long. Before, that would only cost time.
-pub(super) const STALLED_MS: u64 = 200;
+/// A ping is answered within this fraction of the session timeout.
+const WAIT_FRACTION: u64 = 6;
+/// The interval of [`Cnxns::tick`], which finds overdue pings.
+const TICK_MS: u64 = 100;
+/// If more pings of a connection wait, the oldest is answered early.
+pub(super) const WAITING_MAX: usize = 10_000;
+
+/// The pings of a connection that have arrived, and have not reached their place in the order of replies.
+#[derive(Default)]
+pub(super) struct WaitingPings {
+    /// How many have their reply already. These are the oldest ones.
+    answered_early: usize,
+    /// For each other one, oldest first, the time from which its wait counts.
+    unanswered: VecDeque<Instant>,
+    /// How many of both kinds are still in the input buffer. These are the newest ones.
+    in_buffer: usize,
+}
 
 impl Cnxn {
-    /// Whether its oldest request has waited for long.
-    pub(super) fn is_stalled(&self, now: Instant) -> bool {
-        self.waits_since().is_some_and(|since| now.since_ms(since) >= STALLED_MS)
-    }
-
-    /// Since when its oldest request has waited for the leader or the throttle.
-    pub(super) fn waits_since(&self) -> Option<Instant> {
-        match (self.phase, self.pending.front()) {
-            (Phase::Handshake(_), _) => Some(self.heard),
-            (_, Some(Pending::Write { since, .. } | Pending::Sync { since, .. })) => Some(*since),
-            _ => self.throttled_since,
+    /// From when the wait of the newest pending request counts, if that is recorded.
+    pub(super) fn last_pending_since(&self) -> Option<Instant> {
+        match self.pending.back()? {
+            Pending::Write { since, .. }
+            | Pending::Read { since, .. }
+            | Pending::Sync { since, .. }
+            | Pending::Ping { since, .. } => Some(*since),
+            Pending::Refused { .. } | Pending::Unknown { .. } => None,
         }
     }
 
-    /// Removes the pings at the start of the buffer that have their reply.
-    #[inline(always)]
-    pub(super) fn skip_answered_pings(&mut self, bytes: &mut BytesMut) {
-        while self.looked_ahead > 0
-            && let Some((Some(OpCode::Ping), length)) = first(bytes)
-        {
-            self.looked_ahead -= length;
-            bytes.advance(length);
-        }
+    /// The look-ahead has found a ping, whose wait counts from `since`.
+    pub(super) fn found_ping(&mut self, since: Instant) {
+        self.pings.in_buffer += 1;
+        self.pings.unanswered.push_back(since);
     }
 
-    /// A frame of so many bytes has left the buffer. One that waited there is no sign of life any more.
-    pub(super) fn consumed(&mut self, now: Instant, bytes: usize) {
-        if bytes > self.looked_ahead {
-            self.heard = now;
+    /// Answers the pings that have waited too long. Returns whether there were any. The lease must have been checked.
+    pub(super) fn answer_overdue_pings(&mut self, now: Instant, zxid: Zxid, counters: &mut Counters) -> bool {
+        let before = self.pings.answered_early;
+        while self.has_overdue_ping(now) {
+            self.pings.unanswered.pop_front();
+            self.pings.answered_early += 1;
+            self.put_ping_reply(now, XID_PING, zxid, counters);
         }
-        self.looked_ahead = self.looked_ahead.saturating_sub(bytes);
-        self.counts.received += 1;
+        self.pings.answered_early > before
     }
 
-    pub(super) fn answer_ping(&mut self, now: Instant, xid: i32, zxid: Zxid, counters: &mut Counters) {
+    fn has_overdue_ping(&self, now: Instant) -> bool {
+        let Some(since) = self.pings.unanswered.front() else { return false };
+        if self.close.is_some() || planted::is(Bug::PingWaitsForEver) {
+            return false;
+        }
+        let wait_ms_max = self.timeout_ms().max(TIMEOUT_MS_MIN) / WAIT_FRACTION - TICK_MS;
+        now.since_ms(*since) >= wait_ms_max || self.pings.unanswered.len() > WAITING_MAX
+    }
+
+    fn put_ping_reply(&mut self, now: Instant, xid: i32, zxid: Zxid, counters: &mut Counters) {
         self.put_header(XID_PING, zxid, 0, counters);
         counters.ops.add(OpCode::Ping, 1);
         self.counts.answered(OpCode::Ping, xid, zxid, now, now);
@@ -67,34 +86,50 @@ impl Cnxn {
 }
 
 impl Cnxns {
-    /// Answers the new pings in the buffer. Returns whether to read on.
-    pub(super) fn look_ahead(&mut self, now: Instant, slot: Slot, bytes: &[u8]) -> Progress {
+    /// Handles a ping at the start of the input buffer. The lease must have been checked.
+    pub(super) fn on_ping(&mut self, now: Instant, slot: Slot, xid: i32) {
         let cnxn = &mut self.slots[slot];
-        while let Some((op, length)) = first(&bytes[cnxn.looked_ahead..]) {
-            cnxn.heard = now;
-            cnxn.looked_ahead += length;
-            if op == Some(OpCode::Ping) {
-                cnxn.counts.received += 1;
-                self.counters.received += 1;
-                cnxn.answer_ping(now, XID_PING, self.tree.zxid(), &mut self.counters);
-                self.ready.push(slot);
+        let zxid = self.tree.zxid();
+        let is_new = cnxn.pings.in_buffer == 0;
+        if is_new && (cnxn.pending.is_empty() || planted::is(Bug::PingOvertakesRequest)) {
+            return cnxn.put_ping_reply(now, xid, zxid, &mut self.counters);
+        }
+        let previous = cnxn.last_pending_since().unwrap_or(now);
+        let since = previous.min(cnxn.paused_since.unwrap_or(now));
+        if is_new {
+            cnxn.pings.unanswered.push_back(since);
+        } else {
+            cnxn.pings.in_buffer -= 1;
+        }
+        if cnxn.pending.is_empty() {
+            return self.answer_ping_in_order(now, slot, xid, zxid);
+        }
+        self.flow.queued.add(cnxn, Pending::Ping { xid, since });
+        cnxn.answer_overdue_pings(now, zxid, &mut self.counters);
+    }
+
+    /// All requests before the oldest waiting ping have their replies.
+    #[cold]
+    pub(super) fn answer_ping_in_order(&mut self, now: Instant, slot: Slot, xid: i32, zxid: Zxid) {
+        self.check_lease(now, slot);
+        let cnxn = &mut self.slots[slot];
+        if cnxn.pings.answered_early > 0 {
+            cnxn.pings.answered_early -= 1;
+            return;
+        }
+        cnxn.pings.unanswered.pop_front();
+        if cnxn.close.is_none() {
+            cnxn.put_ping_reply(now, xid, zxid, &mut self.counters);
+            self.ready.push(slot);
+        }
+    }
+
+    /// Answers the overdue pings of all connections. Their leases must have been checked.
+    pub(super) fn answer_overdue_pings(&mut self, now: Instant) {
+        for cnxn in self.slots.iter_mut() {
+            if cnxn.answer_overdue_pings(now, self.tree.zxid(), &mut self.counters) {
+                self.ready.push(cnxn.id.slot);
             }
         }
-        let is_limited = matches!(cnxn.wait, Some(Wait::RateLimit | Wait::Throttle));
-        let reads_far = is_limited && self.flow.ahead_bytes < SHARD_AHEAD_BYTES_MAX;
-        let bytes_max = if reads_far { LIMITED_AHEAD_BYTES_MAX } else { AHEAD_BYTES_MAX };
-        let ahead_bytes = bytes.len() - first(bytes).map_or(0, |(_, length)| length);
-        // A full buffer must drain by half. Otherwise old requests would keep arriving from the socket.
-        cnxn.input_is_full = ahead_bytes >= if cnxn.input_is_full { bytes_max / 2 } else { bytes_max };
-        if cnxn.input_is_full { Progress::Paused } else { Progress::Need(bytes.len() + 1) }
     }
-}
-
-/// The operation of the frame at the start of the buffer, if it is known, and the frame's length. `None` if the frame
-/// is incomplete.
-pub(super) fn first(bytes: &[u8]) -> Option<(Option<OpCode>, usize)> {
-    let length = bytes.first_chunk::<4>().filter(|_| frame::is_whole(bytes))?;
-    let length = 4 + i32::from_be_bytes(*length) as usize;
-    let op = bytes[..length].get(Request::HEAD_BYTES - 4..).and_then(<[u8]>::first_chunk::<4>);
-    Some((op.and_then(|op| OpCode::from_wire(i32::from_be_bytes(*op))), length))
 }

@@ -38,6 +38,10 @@ impl Cnxns {
                     cnxn.overtaken_syncs += u32::from(!synced);
                     (xid, OpCode::Sync, body, Arc::clone(&cnxn.ids), since)
                 }
+                Pending::Ping { xid, .. } => {
+                    self.answer_ping_in_order(now, slot, xid, tree.unwrap_or(&self.tree).zxid());
+                    continue;
+                }
                 Pending::Refused { xid, code } => {
                     cnxn.put_header(xid, tree.unwrap_or(&self.tree).zxid(), code.code(), &mut self.counters);
                     self.ready.push(slot);

@@ -8,7 +8,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use super::close_reason::CloseReason;
 use super::four_letter::{FourLetter, MASK_BYTES, PendingCommand};
 use super::logins::LoginRequest;
-use super::pings::STALLED_MS;
+use super::look_ahead::STALLED_MS;
 use super::rate_limits::Charge;
 use super::state::{Handshake, Pending, Phase};
 use super::wait::Wait;
@@ -95,13 +95,12 @@ impl Cnxns {
 
     /// Breaks if the next frame must wait.
     #[inline(always)]
-    fn pause(&mut self, now: Instant, id: CnxnId, bytes: &mut BytesMut, turn: &Turn) -> ControlFlow<Progress> {
+    fn pause(&mut self, now: Instant, id: CnxnId, bytes: &[u8], turn: &Turn) -> ControlFlow<Progress> {
         let cnxn = &mut self.slots[id.slot];
         if cnxn.close.is_some() {
             // The last reply may be incomplete.
             return Break(if cnxn.is_listing() { Progress::Paused } else { Progress::Closing });
         }
-        cnxn.skip_answered_pings(bytes);
         if turn.limits_rates && cnxn.charge.is_none() && matches!(cnxn.phase, Phase::Established(_)) {
             cnxn.charge = Charge::enqueue(bytes, &cnxn.ids, cnxn.dialect, &self.tree, &self.settings);
         }
@@ -117,12 +116,13 @@ impl Cnxns {
                 let resumes = matches!(cnxn.phase, Phase::Handshake(Handshake { resumes: Some(_), .. }));
                 if resumes && self.needs_leases() && bytes.is_empty() { Progress::Need(1) } else { Progress::Paused }
             }
-            Some(Wait::Fence | Wait::RateLimit) => self.look_ahead(now, id.slot, bytes),
+            Some(Wait::Login | Wait::Fence | Wait::RateLimit) => self.look_ahead(now, id.slot, bytes),
             // Silence ends this wait, so the server must also listen while the requests make progress.
             Some(Wait::Throttle) if now.since_ms(cnxn.heard) >= STALLED_MS => self.look_ahead(now, id.slot, bytes),
             Some(Wait::Outstanding | Wait::Batch | Wait::Leader | Wait::Tree | Wait::Throttle) => {
-                let is_stalled = cnxn.is_stalled(now) && !planted::is(Bug::PingsWaitUnderBackpressure);
-                if is_stalled { self.look_ahead(now, id.slot, bytes) } else { Progress::Paused }
+                cnxn.paused_since.get_or_insert(now);
+                let looks = cnxn.must_look_ahead(now) && !planted::is(Bug::PingsWaitUnderBackpressure);
+                if looks { self.look_ahead(now, id.slot, bytes) } else { Progress::Paused }
             }
         })
     }
@@ -146,6 +146,7 @@ impl Cnxns {
             Next::Frame(frame) => frame,
             Next::Need(bytes) => {
                 cnxn.throttled_since = None;
+                cnxn.paused_since = None;
                 return Break(self.admit_length(id, bytes - 4).map_or(Progress::Closing, |_| Progress::Need(bytes)));
             }
             Next::BadLength(len) => {
@@ -203,18 +204,19 @@ impl Cnxns {
     fn request(&mut self, now: Instant, id: CnxnId, frame: &[u8]) -> FrameOutcome {
         let Some((header, body, large)) = self.admit(now, id, frame) else { return FrameOutcome::Handled };
         let Cnxns { slots, settings, counters, tree, .. } = self;
-        let (cnxn, xid) = (&mut slots[id.slot], header.xid);
+        let cnxn = &mut slots[id.slot];
+        let xid = header.xid;
         // A znode with the path of this query is a normal one, and so is the answer if an earlier write may create it.
         let asks_for_features = || {
             let is_missing = |query: FeatureQuery| tree.get(query.path()).is_none();
             settings.keeper_features && FeatureQuery::from_body(body).is_some_and(is_missing) && cnxn.pending.is_empty()
         };
         match OpCode::from_client(header.op, cnxn.dialect) {
+            Some(OpCode::Ping) => self.on_ping(now, id.slot, xid),
             // Only a client with Keeper's features can send such a frame.
             Some(op) if frame.len() > settings.frame_bytes_max && op != OpCode::MultiRead => {
                 self.refuse(now, id, Pending::Refused { xid, code: ErrorCode::BadArguments });
             }
-            Some(OpCode::Ping) => cnxn.answer_ping(now, xid, tree.zxid(), counters),
             Some(OpCode::Auth) => self.logins.on_auth(now, LoginRequest { cnxn, xid, settings, counters }, body),
             Some(OpCode::Sasl) => self.logins.on_sasl(LoginRequest { cnxn, xid, settings, counters }, body),
             Some(op) if self.admission.read_only && op.needs_leader() => {

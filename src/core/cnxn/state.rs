@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::close_reason::CloseReason;
 use super::counters::{Counters, Summary};
 use super::listing::Listing;
+use super::pings::WaitingPings;
 use super::rate_limits::Charge;
 use super::wait::Wait;
 use crate::auth::digest_md5::Challenge;
@@ -70,8 +71,13 @@ pub(super) struct Cnxn {
     pub(super) throttled_since: Option<Instant>,
     /// Set if a rate limit applies to the first request in the buffer.
     pub(super) charge: Option<Box<Charge>>,
-    /// Bytes at the start of the buffer whose pings are answered: see `pings.rs`.
+    pub(super) pings: WaitingPings,
+    /// Since when backpressure has kept the server from reading. All input in the buffer arrived before.
+    pub(super) paused_since: Option<Instant>,
+    /// Bytes at the start of the buffer whose pings are recorded: see `look_ahead.rs`.
     pub(super) looked_ahead: usize,
+    /// When the last of these bytes arrived.
+    pub(super) ahead_arrived: Instant,
     /// Whether the last look-ahead has stopped at its limit.
     pub(super) input_is_full: bool,
     /// When bytes last arrived.
@@ -191,6 +197,8 @@ pub(super) enum Pending {
     /// Waits for earlier writes, and for the ordering shard's message that all earlier commits have been sent to this
     /// shard.
     Sync { xid: i32, body: Bytes, synced: bool, large: u32, since: Instant },
+    /// Waits for its turn, even if it was answered early: see `pings.rs`. Its wait counts from `since`.
+    Ping { xid: i32, since: Instant },
     /// Waits for its turn to fail.
     Refused { xid: i32, code: ErrorCode },
     /// An unknown opcode. Waits for its turn, and then ends the connection.
@@ -203,6 +211,7 @@ impl Pending {
         let (Pending::Write { xid, .. }
         | Pending::Read { xid, .. }
         | Pending::Sync { xid, .. }
+        | Pending::Ping { xid, .. }
         | Pending::Refused { xid, .. }
         | Pending::Unknown { xid, .. }) = self;
         *xid > 0
@@ -212,7 +221,7 @@ impl Pending {
     pub(super) fn large_bytes(&self) -> usize {
         match self {
             Pending::Write { large, .. } | Pending::Read { large, .. } | Pending::Sync { large, .. } => *large as usize,
-            Pending::Refused { .. } | Pending::Unknown { .. } => 0,
+            Pending::Ping { .. } | Pending::Refused { .. } | Pending::Unknown { .. } => 0,
         }
     }
 
@@ -226,7 +235,7 @@ impl Pending {
     pub(super) fn is_ready(&self, passed: bool) -> bool {
         match self {
             Pending::Write { .. } => false,
-            Pending::Read { .. } | Pending::Refused { .. } | Pending::Unknown { .. } => true,
+            Pending::Read { .. } | Pending::Ping { .. } | Pending::Refused { .. } | Pending::Unknown { .. } => true,
             Pending::Sync { synced, .. } => *synced || passed,
         }
     }
@@ -236,7 +245,7 @@ impl Pending {
 #[derive(Clone, Debug)]
 pub struct CnxnInfo {
     pub peer: SocketAddr,
-    /// Number of unanswered requests.
+    /// Number of unanswered requests, without pings.
     pub queued: usize,
     pub counts: CnxnStats,
     /// 0 before the handshake.
@@ -282,7 +291,10 @@ impl Cnxn {
             deferred_events: 0,
             throttled_since: None,
             charge: None,
+            pings: WaitingPings::default(),
+            paused_since: None,
             looked_ahead: 0,
+            ahead_arrived: now,
             input_is_full: false,
             heard: now,
             excused: Instant(0),
@@ -371,7 +383,7 @@ impl Cnxn {
     pub(super) fn info(&self) -> CnxnInfo {
         CnxnInfo {
             peer: self.peer,
-            queued: self.pending.len(),
+            queued: self.pending.iter().filter(|pending| !matches!(pending, Pending::Ping { .. })).count(),
             counts: self.counts,
             session: self.session().unwrap_or_default(),
             timeout_ms: self.session().map(|_| self.timeout_ms),

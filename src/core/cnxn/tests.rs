@@ -33,6 +33,7 @@ use crate::types::{WallMs, Zxid};
 mod leases;
 mod liveness;
 mod long_reads;
+mod pings;
 mod pipelined_gets;
 mod reconnects;
 mod watchers;
@@ -1031,7 +1032,7 @@ fn writes_beyond_the_limit_of_a_subtree_wait_and_nobody_else_does() {
     world.create(greedy, 21, "/last");
     world.request(greedy, -2, OpCode::Ping, |_| {});
     world.settle();
-    assert_eq!(world.replies(greedy), [(-2, 0), (1, 0), (2, 0), (3, 0)], "the ping does not wait");
+    assert_eq!(world.replies(greedy), [(1, 0), (2, 0), (3, 0)]);
     assert_eq!((world.cnxns.slowed(), world.cnxns.counters().slowed), (1, 1));
     world.create(other, 1, "/b");
     world.request(other, 2, OpCode::GetData, |body| {
@@ -1046,9 +1047,10 @@ fn writes_beyond_the_limit_of_a_subtree_wait_and_nobody_else_does() {
     }
     world.request(greedy, -2, OpCode::Ping, |_| {});
     world.settle();
-    assert_eq!(world.replies(greedy), [(-2, 0)]);
+    assert_eq!(world.replies(greedy), []);
     half_a_second(&mut world);
-    assert_eq!(world.replies(greedy), [(19, 0), (20, 0), (21, 0)], "no ping is answered twice");
+    let replies = [(-2, 0), (-2, 0), (19, 0), (20, 0), (21, 0)];
+    assert_eq!(world.replies(greedy), replies, "the pings are overdue, and none is answered twice");
     assert_eq!(world.cnxns.slowed(), 0);
     world.request(greedy, -2, OpCode::Ping, |_| {});
     world.settle();
@@ -1155,7 +1157,7 @@ fn a_slowed_client_is_read_only_up_to_a_limit_and_closed_if_it_is_silent() {
         world.cnxns.received(world.now, id, input)
     };
     assert!(matches!(received(&mut world, greedy), Progress::Need(_)));
-    while world.sockets[&greedy.slot].input.len() < pings::LIMITED_AHEAD_BYTES_MAX + 10_000 {
+    while world.sockets[&greedy.slot].input.len() < look_ahead::LIMITED_AHEAD_BYTES_MAX + 10_000 {
         world.request(greedy, 11, OpCode::SetData, |body| {
             body.put_string("/a");
             body.put_buffer(Some(&[0; 10_000]));
@@ -1267,57 +1269,13 @@ fn clients_that_leave_the_queue_of_a_rate_limit_delay_nobody() {
     assert_eq!((world.replies(last), world.cnxns.slowed()), (vec![(1, 0)], 0));
 }
 
-/// Nothing is committed for a while, as with a silent leader.
-#[test]
-fn pings_are_answered_behind_requests_that_wait_for_long() {
-    let throttle = RequestThrottle { requests_max: 2, ..Settings::default().throttle };
-    let cases = [
-        (Settings { outstanding_max: 2, ..Settings::default() }, false),
-        (Settings { throttle, ..Settings::default() }, false),
-        (Settings::default(), true),
-    ];
-    for (settings, batch_is_full) in cases {
-        const WRITES: i32 = 2 * SHARE_REQUESTS as i32;
-        let mut world = World::new(settings);
-        let client = world.client();
-        for xid in 1..=WRITES {
-            world.create(client, xid, &format!("/{xid}"));
-            if xid >= WRITES - 1 {
-                world.request(client, -2, OpCode::Ping, |_| {});
-            }
-        }
-        world.cnxns.batch_is_full(batch_is_full);
-        world.look();
-        let outstanding = world.cnxns.outstanding();
-        assert_eq!(world.replies(client), [], "a short wait needs no look-ahead");
-        world.cnxns.take_ready();
-        world.pass(pings::STALLED_MS);
-        assert!(world.cnxns.take_ready().any(|slot| slot == client.slot), "its driver is woken");
-        world.cnxns.batch_is_full(batch_is_full);
-        world.look();
-        assert_eq!((world.replies(client), world.cnxns.outstanding()), (vec![(-2, 0); 2], outstanding));
-        (0..WRITES).for_each(|_| world.settle());
-        world.request(client, -2, OpCode::Ping, |_| {});
-        world.settle();
-        let expected: Vec<(i32, i32)> = (1..=WRITES).chain([-2]).map(|xid| (xid, 0)).collect();
-        assert_eq!(world.replies(client), expected, "each request has one reply");
-    }
-}
-
-#[test]
-#[should_panic(expected = "assertion")]
-fn pings_that_wait_under_backpressure_are_detected() {
-    planted::plant(Some(Bug::PingsWaitUnderBackpressure));
-    pings_are_answered_behind_requests_that_wait_for_long();
-}
-
 #[test]
 fn the_look_ahead_for_pings_is_bounded() {
     let mut world = World::new(Settings { outstanding_max: 2, ..Settings::default() });
     let client = world.client();
     (1..=4).for_each(|xid| set_a(&mut world, client, xid, 1, -1));
     world.look();
-    world.pass(pings::STALLED_MS);
+    world.pass(look_ahead::STALLED_MS);
     let reads_on = |world: &mut World| {
         let input = &mut world.sockets.get_mut(&client.slot).unwrap().input;
         matches!(world.cnxns.received(world.now, client, input), Progress::Need(_))
@@ -1328,7 +1286,7 @@ fn the_look_ahead_for_pings_is_bounded() {
         }
     }
     let buffered = world.sockets[&client.slot].input.len();
-    assert!((pings::AHEAD_BYTES_MAX..pings::AHEAD_BYTES_MAX + 10_000).contains(&buffered), "{buffered}");
+    assert!((look_ahead::AHEAD_BYTES_MAX..look_ahead::AHEAD_BYTES_MAX + 10_000).contains(&buffered), "{buffered}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! | consequence | function |
 //! | --- | --- |
-//! | whether the server reads on, and answers pings | `Cnxns::pause` |
+//! | whether the server reads on, and looks for pings | `Cnxns::pause` |
 //! | whether the session is touched | `liveness::is_excused` |
 //! | when the connection times out | `liveness::timeout` |
 //! | what wakes the connection | `FlowControl::set_wait`, `FlowControl::tick` |
@@ -18,6 +18,8 @@ pub enum Wait {
     LongReply,
     /// Its client, which must read its output first.
     Output,
+    /// The verification of its Kerberos token. As with Apache, later requests have the identity that it proves.
+    Login,
     /// The commit of the writes of its session's earlier connections.
     Fence,
     /// The turn of its next write in a rate limit.

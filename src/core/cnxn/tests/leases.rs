@@ -168,8 +168,10 @@ fn a_hanging_write_disconnects_as_at_apache_if_the_leader_may_lack_a_quorum() {
         let (mut world, client) = member();
         world.create(client, 1, "/a");
         for _ in 0..2 {
-            assert!(world.ping(client));
+            world.request(client, -2, OpCode::Ping, |_| {});
+            world.look();
             world.run(3_400, Some(grantor));
+            assert_eq!(world.replies(client), [(-2, 0)]);
         }
         assert_eq!(world.cnxns.aborted(client), closed);
     }
@@ -209,7 +211,8 @@ fn a_lagging_server_releases_only_a_client_whose_write_waits() {
     let writer = world.client();
     world.create(writer, 1, "/a");
     for _ in 0..7 {
-        assert!(world.ping(idle) && world.ping(writer));
+        assert!(world.ping(idle));
+        world.ping(writer);
         world.lag();
     }
     assert_eq!([idle, writer].map(|id| world.cnxns.aborted(id)), [None, Some(CloseReason::LeaseExpired)]);

@@ -53,7 +53,7 @@ fn the_throttle_closes_only_a_silent_connection_while_its_backlog_makes_progress
         (1..=200).for_each(|xid| world.create(client, xid, &format!("/{xid}")));
         world.look();
         // Only the first flush is slow.
-        world.pass(pings::STALLED_MS);
+        world.pass(look_ahead::STALLED_MS);
         world.look();
         for flush in 0..90 {
             if pings && flush % 30 == 0 {

@@ -40,6 +40,8 @@ fn a_lease_ends_a_slow_handshake_and_requests_wait_for_the_fence() {
         body.put_string("/");
         body.put_bool(false);
     });
+    world.look();
+    world.run(pings::WAIT_MS, Some(Grantor::Quorum));
     assert!(world.ping(client), "only the ping is answered");
     world.commit();
     world.look();
@@ -59,7 +61,7 @@ fn a_standalone_server_ends_a_slow_handshake_and_reads_wait_for_earlier_writes()
         world.create(old, 1, "/a");
         let client = world.reconnect(world.cnxns.slots[old.slot].session().unwrap());
         world.look();
-        world.pass(pings::STALLED_MS);
+        world.pass(look_ahead::STALLED_MS);
         assert_eq!(world.taken(client).len(), HANDSHAKE_REPLY_BYTES);
         world.request(client, 1, OpCode::Sasl, |body| body.put_string(""));
         world.request(client, 2, OpCode::Exists, |body| {
