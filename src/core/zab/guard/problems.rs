@@ -1,13 +1,14 @@
 //! What the guard tells the operator, in the log and in `status`.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use super::rules::Voting;
 use super::{Guard, IN_DOUBT_ZXID, TICK_MS, Verdict};
 use crate::proto::standing::{Standing, Trust};
-use crate::types::{Instant, ServerId};
+use crate::types::{Epoch, Instant, ServerId};
 use crate::zab::problem::{Problem, Wait};
-use crate::zab::quorum::QuorumView;
+use crate::zab::quorum::{QuorumVerifier, QuorumView};
 
 /// Two leaders for a shorter time are an ordinary failover.
 const SECOND_LEADER_MS_MIN: u64 = 3 * TICK_MS;
@@ -19,8 +20,16 @@ pub(super) struct Sighting {
     /// Its last two processes, and when the earlier one last came back.
     processes: [u64; 2],
     returned: Option<Instant>,
-    /// Its leader, and since when that is not this server's.
-    rival: Option<(ServerId, Instant)>,
+    /// Its leader, if that is not this server's.
+    rival: Option<Rival>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Rival {
+    leader: ServerId,
+    epoch: Epoch,
+    /// Since when the member has had another leader than this server.
+    since: Instant,
 }
 
 impl Sighting {
@@ -28,16 +37,18 @@ impl Sighting {
         let Sighting { at, processes: [last, earlier], returned, rival } = self;
         *returned = if standing.process == *earlier { Some(now) } else { *returned };
         if standing.process != *last {
-            (*last, *earlier, *rival) = (standing.process, *last, None);
+            *earlier = std::mem::replace(last, standing.process);
+            *rival = None;
         }
         let other = standing.leader.map(|(theirs, _)| theirs).filter(|theirs| leader.is_some_and(|own| own != *theirs));
-        (*at, *rival) = (now, other.map(|other| (other, rival.map_or(now, |(_, since)| since))));
+        let since = rival.map_or(now, |rival| rival.since);
+        *rival = other.map(|leader| Rival { leader, epoch: standing.committed.epoch, since });
+        *at = now;
     }
 
-    fn second_leader(&self, now: Instant, own: ServerId) -> Option<Problem> {
-        let (other, since) = self.rival?;
-        let lasts = self.at.since_ms(since) >= SECOND_LEADER_MS_MIN && now.since_ms(self.at) < SECOND_LEADER_MS_MIN;
-        (lasts && own != other).then_some(Problem::SecondLeader(other, own))
+    fn lasting_rival(&self, now: Instant) -> Option<Rival> {
+        let is_current = now.since_ms(self.at) < SECOND_LEADER_MS_MIN;
+        self.rival.filter(|rival| is_current && self.at.since_ms(rival.since) >= SECOND_LEADER_MS_MIN)
     }
 }
 
@@ -55,7 +66,7 @@ impl Guard {
         let is_recent = |at: Instant| now.since_ms(at) < Problem::DUPLICATE_ID_MS;
         let duplicates = self.sightings.iter().filter(|(_, it)| it.returned.is_some_and(is_recent));
         let mut problems: Vec<Problem> = duplicates.map(|(id, _)| Problem::DuplicateId(*id)).collect();
-        problems.extend(self.sightings.values().find_map(|it| it.second_leader(now, self.leader?)));
+        problems.extend(self.sightings.keys().find_map(|member| self.second_leader(now, *member, view)));
         if self.leader.is_some_and(|leader| leader != self.me) {
             // The leader reports the rest.
             return problems;
@@ -75,6 +86,30 @@ impl Guard {
             problems.extend(self.waits(view, &own).into_iter().map(Problem::Waits));
         }
         problems
+    }
+
+    /// Whether this member has another leader than this server. A leader that is stalled does not notice its
+    /// replacement for a while. So the leader of the older epoch counts only if it may still have a quorum.
+    fn second_leader(&self, now: Instant, member: ServerId, view: &QuorumView) -> Option<Problem> {
+        let own = self.leader?;
+        let rival = self.sightings[&member].lasting_rival(now).filter(|rival| rival.leader != own)?;
+        let members_config = self.heard.get(&member).and_then(|heard| heard.config.as_deref());
+        let is_real = match rival.epoch.cmp(&self.positions.own.epoch) {
+            Ordering::Less => self.may_have_quorum(rival.leader, members_config.unwrap_or(view.current())),
+            Ordering::Equal => true,
+            Ordering::Greater => self.may_have_quorum(own, view.current()),
+        };
+        is_real.then_some(Problem::SecondLeader(rival.leader, own))
+    }
+
+    /// Whether a leader and a quorum of its configuration may be together. A server that is not heard may follow it.
+    fn may_have_quorum(&self, leader: ServerId, config: &QuorumVerifier) -> bool {
+        let may_follow = |id: &ServerId| match self.standing_of(*id) {
+            _ if *id == self.me => self.leader == Some(leader),
+            Some(standing) => standing.leader.is_some_and(|(theirs, _)| theirs == leader),
+            None => true,
+        };
+        may_follow(&leader) && config.contains_quorum(&config.voters().filter(may_follow).collect())
     }
 
     /// The voters that abstain.

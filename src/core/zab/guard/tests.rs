@@ -110,8 +110,12 @@ impl Site {
     }
 
     fn establish(&mut self, id: i64, leader: i64) {
+        self.establish_in(1, id, leader);
+    }
+
+    fn establish_in(&mut self, epoch: i64, id: i64, leader: i64) {
         let appointed = election::Event::Appointed { leader: ServerId(leader), zxid: Zxid::ZERO };
-        let events = [appointed, election::Event::Established { epoch: 1 }];
+        let events = [appointed, election::Event::Established { epoch }];
         self.queue.extend(events.map(|event| (ServerId(id), Event::Election(event))));
         self.queue.push_back((ServerId(id), Event::CaughtUp(self.servers[&ServerId(id)].0.position.zxid)));
     }
@@ -428,4 +432,37 @@ fn a_second_leader_is_named_if_it_lasts() {
     site.servers.remove(&ServerId(2));
     site.wait(4);
     assert_eq!(site.problems(1), "");
+}
+
+/// Server 3 has stalled, and still takes itself for the leader of epoch 1.
+#[test]
+fn a_replaced_leader_is_no_second_leader() {
+    let mut site = Site::of(3);
+    for id in 1..=3 {
+        site.start(id, member_of(7), at(1, 5));
+    }
+    site.establish_in(1, 3, 3);
+    [1, 2].into_iter().for_each(|id| site.establish_in(2, id, 2));
+    site.wait(10);
+    assert_eq!([1, 2, 3].map(|id| site.problems(id)), ["", "", ""]);
+}
+
+/// Server 1 is a quorum by its own list of voters.
+#[test]
+fn a_leader_of_an_older_epoch_is_a_second_leader_while_it_has_a_quorum() {
+    let mut site = Site::of(3);
+    site.start(2, member_of(7), at(1, 5));
+    site.start(3, member_of(7), at(1, 5));
+    let lines = "server.1=h1:1:2\nserver.2=h2:1:2:observer\nserver.3=h3:1:2:observer\n";
+    site.view = QuorumView::new(QuorumVerifier::parse(lines).unwrap());
+    site.start(1, member_of(7), at(1, 5));
+    let vote = Vote { leader: ServerId(1), zxid: at(1, 5).zxid, round: 1, peer_epoch: 1 };
+    let notification = Notification::new(ServerState::Leading, vote, site.view.current().to_string());
+    let received = election::Event::Received { from: ServerId(1), notification };
+    site.queue.push_back((ServerId(3), Event::Election(received)));
+    site.establish_in(1, 1, 1);
+    [2, 3].into_iter().for_each(|id| site.establish_in(2, id, 3));
+    site.wait(10);
+    assert_eq!(site.problems(1), "There are two leaders: servers 1 and 3.");
+    assert_eq!(site.problems(3), "There are two leaders: servers 3 and 1.");
 }
