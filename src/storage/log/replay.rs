@@ -39,10 +39,13 @@ pub struct Replay<'a> {
     pub recent: Option<RecentChanges>,
     /// The last transaction to apply. `None` means all.
     pub until: Option<Zxid>,
-    /// Whether to go on although a digest in ringkeeper's log differs from that of the tree.
+    /// Whether to accept that the last digest in ringkeeper's log differs from that of the tree. A mismatch before a
+    /// matching digest is always accepted.
     pub ignores_digests: bool,
     /// From this transaction to the last, no digest in ringkeeper's log matches the tree.
     pub differs_since: Option<Zxid>,
+    /// The error about that transaction, unless digests are ignored.
+    pub(crate) mismatch: Option<StorageError>,
     /// By both logs.
     pub continuity: Continuity,
     /// Whether any transaction had a digest.

@@ -320,7 +320,13 @@ pub(crate) fn apply_through(dir: &Path, replay: &mut Replay<'_>, through: Zxid) 
     recovered.map(|recovered| recovered.applied)
 }
 
+/// Only the end shows whether a digest mismatch lasts. It then precedes any other error.
 fn recover_through(dir: &Path, replay: &mut Replay<'_>, through: Zxid) -> Result<Recovered, StorageError> {
+    let recovered = replay_segments(dir, replay, through);
+    replay.mismatch.take().map_or(recovered, Err)
+}
+
+fn replay_segments(dir: &Path, replay: &mut Replay<'_>, through: Zxid) -> Result<Recovered, StorageError> {
     let start = replay.last();
     let segments = list(dir)?;
     let covered = covered(&segments, start)?;
@@ -537,10 +543,12 @@ fn apply(path: &Path, decoded: &Decoded<'_>, hints: &[PartHint], replay: &mut Re
     }
     replay.apply(logged, payload, hints)?;
     let Some(expected) = logged.digest else { return Ok(()) };
-    if replay.differs() && !replay.ignores_digests {
+    if !replay.differs() {
+        replay.mismatch = None;
+    } else if !replay.ignores_digests && replay.mismatch.is_none() {
         let what =
             format!("{zxid} leads to digest {:x}, but {expected:x} was logged", replay.data_tree.tree().digest());
-        return Err(corrupt(path, *position, what));
+        replay.mismatch = Some(corrupt(path, *position, what));
     }
     replay.differs_since = replay.differs().then(|| replay.differs_since.unwrap_or(zxid));
     Ok(())
@@ -789,6 +797,28 @@ mod tests {
         replay.ignores_digests = true;
         assert_eq!(recover(dir.path(), &mut replay).unwrap().applied, 1);
         assert_eq!(replay.differs_since, Some(header.zxid));
+    }
+
+    /// Apache's leader has sent two wrong digests.
+    #[test]
+    fn a_mismatch_before_a_matching_digest_is_accepted_but_not_the_states_within_it() {
+        let dir = TempDir::named("segments-passing-mismatch");
+        let logged = (1..=4).map(|zxid| {
+            let (header, txn) = open_session(zxid);
+            let digest = state(zxid).tree().digest() + u64::from(zxid == 2 || zxid == 3);
+            let mut payload = Vec::new();
+            LoggedTxn::encode_parts(&mut payload, &header, &txn, Some(digest));
+            (header.zxid, payload)
+        });
+        continue_log(dir.path(), logged);
+        for (until, is_accepted) in [(1, true), (2, false), (3, false), (4, true)] {
+            let mut replay = Replay::on(state(0));
+            replay.until = Some(Zxid(until));
+            match recover(dir.path(), &mut replay) {
+                Ok(_) => assert!(is_accepted && replay.differs_since.is_none(), "{until}"),
+                Err(error) => assert!(!is_accepted && error.to_string().contains("0x2 leads to digest"), "{error}"),
+            }
+        }
     }
 
     /// The kernel finished the last flush of a process after the next one had read the segment.
