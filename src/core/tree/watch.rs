@@ -46,6 +46,59 @@ pub struct Watches {
     child: Table,
 }
 
+/// How much watches count towards their limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WatchUnit {
+    Count,
+    /// An estimate of their memory.
+    Bytes,
+}
+
+/// The memory of a watched path besides its text: its entry, its place in the index, and the allocator's rounding.
+const PATH_BYTES: usize = 40;
+/// The memory of a watch, in the sets of its connection and of its path.
+const WATCH_BYTES: usize = 24;
+/// Further memory of a path with two or more watchers.
+const SHARED_PATH_BYTES: usize = 112;
+
+/// Some watches, as if each had a path of its own.
+#[derive(Clone, Copy, Default)]
+struct WatchTotals {
+    count: usize,
+    /// The length of all paths.
+    text_bytes: usize,
+}
+
+impl WatchTotals {
+    fn size(self, unit: WatchUnit) -> usize {
+        match unit {
+            WatchUnit::Count => self.count,
+            WatchUnit::Bytes => self.count * (PATH_BYTES + WATCH_BYTES) + self.text_bytes,
+        }
+    }
+}
+
+/// The entries of one connection in a table.
+#[derive(Default)]
+struct Watched {
+    ids: BTreeSet<EntryId>,
+    /// The length of their paths.
+    text_bytes: usize,
+}
+
+impl Watched {
+    fn size(&self, unit: WatchUnit) -> usize {
+        WatchTotals { count: self.ids.len(), text_bytes: self.text_bytes }.size(unit)
+    }
+}
+
+/// The entries that still contain a closed connection.
+struct Leaving {
+    ids: std::collections::btree_set::IntoIter<EntryId>,
+    /// The most memory that the removal of all its entries frees, without that of the watches.
+    path_bytes: usize,
+}
+
 /// A place in [`Table::entries`].
 type EntryId = u32;
 
@@ -63,16 +116,22 @@ struct Table {
     /// Finds entries by the hash of their path.
     index: Numbers,
     entries: Chunks<Entry>,
-    /// Entries that can be reused.
-    free: Vec<EntryId>,
     /// Entries of each connection, for removing them when it closes.
-    by_slot: BTreeMap<Slot, BTreeSet<EntryId>>,
+    by_slot: BTreeMap<Slot, Watched>,
     recursive: usize,
     total: usize,
+    /// The length of the paths of all entries.
+    text_bytes: usize,
+    /// Entries with two or more watchers.
+    shared: usize,
+    /// All watches that were ever added.
+    added: WatchTotals,
     /// Entries without watchers, with connections whose `by_slot` still contains them.
     spent: VecDeque<(EntryId, Vec<Slot>)>,
     /// Closed connections, with entries that still contain them.
-    leaving: BTreeMap<Slot, std::collections::btree_set::IntoIter<EntryId>>,
+    leaving: BTreeMap<Slot, Leaving>,
+    /// The sum of their `path_bytes`.
+    leaving_bytes: usize,
     /// Watches that were removed with their connections since the last batch.
     removed_at_once: usize,
 }
@@ -80,7 +139,6 @@ struct Table {
 /// Larger numbers of watches are removed in batches, also if they are of many connections that close together.
 const AT_ONCE_MAX: usize = 1024;
 
-/// A free entry has no watchers.
 struct Entry {
     path: Box<str>,
     watchers: Watchers,
@@ -150,11 +208,32 @@ impl Watches {
         [&self.data, &self.child].iter().any(|table| table.leaving.contains_key(&slot))
     }
 
+    /// The size of all watches. A path with several watchers counts once. Closed connections do not count, even if the
+    /// removal of their watches is pending.
+    pub fn size(&self, unit: WatchUnit) -> usize {
+        match unit {
+            WatchUnit::Count => self.count(),
+            WatchUnit::Bytes => self.data.bytes() + self.child.bytes(),
+        }
+    }
+
+    /// The connection whose watches have the greatest size, and that size. Here a path counts for each of its watchers.
+    /// Looks at every watching connection.
+    pub fn largest(&self, unit: WatchUnit) -> Option<(Slot, usize)> {
+        let size = |table: &Table, slot: &Slot| table.by_slot.get(slot).map_or(0, |watched| watched.size(unit));
+        let slots = self.data.by_slot.keys().chain(self.child.by_slot.keys());
+        slots.map(|slot| (*slot, size(&self.data, slot) + size(&self.child, slot))).max_by_key(|(_, size)| *size)
+    }
+
+    /// The size of all watches that were ever added, as [`Watches::largest`] counts it. No connection grows faster.
+    #[inline]
+    pub fn added(&self, unit: WatchUnit) -> usize {
+        self.data.added.size(unit) + self.child.added.size(unit)
+    }
+
     /// The connection with the most watches.
     pub fn greatest(&self) -> Option<Slot> {
-        let count = |table: &Table, slot: &Slot| table.by_slot.get(slot).map_or(0, BTreeSet::len);
-        let slots = self.data.by_slot.keys().chain(self.child.by_slot.keys());
-        slots.max_by_key(|slot| count(&self.data, slot) + count(&self.child, slot)).copied()
+        self.largest(WatchUnit::Count).map(|(slot, _)| slot)
     }
 
     /// Numbers of watching connections, watched paths and watches in the data table (`wchs`).
@@ -167,7 +246,7 @@ impl Watches {
     pub fn data_watches(&self, from: WatchCursor, max: usize) -> (Vec<(Slot, &str)>, Option<WatchCursor>) {
         let mut found = Vec::new();
         let mut left = max;
-        for (slot, ids) in self.data.by_slot.range(from.slot..) {
+        for (slot, Watched { ids, .. }) in self.data.by_slot.range(from.slot..) {
             let first = if *slot == from.slot { from.entry } else { 0 };
             for id in ids.range(first..) {
                 if left == 0 {
@@ -185,13 +264,14 @@ impl Watches {
 
     /// How many paths a connection watches, those for data and those for children.
     pub fn watched_paths(&self, slot: Slot) -> usize {
-        [&self.data, &self.child].iter().filter_map(|table| table.by_slot.get(&slot)).map(BTreeSet::len).sum()
+        let tables = [&self.data, &self.child];
+        tables.iter().filter_map(|table| table.by_slot.get(&slot)).map(|watched| watched.ids.len()).sum()
     }
 
     /// Paths that a connection watches: at most `max` for data and as many for children. The flag is true for children.
     pub fn paths_of(&self, slot: Slot, max: usize) -> impl Iterator<Item = (&str, bool)> {
         [(&self.data, false), (&self.child, true)].into_iter().flat_map(move |(table, of_children)| {
-            let ids = table.by_slot.get(&slot).into_iter().flatten().take(max);
+            let ids = table.by_slot.get(&slot).into_iter().flat_map(|watched| &watched.ids).take(max);
             let entries = ids.map(|id| &table.entries[*id]).filter(move |entry| entry.watchers.modes(slot) != 0);
             entries.map(move |entry| (&*entry.path, of_children))
         })
@@ -285,6 +365,21 @@ fn spread(hash: u32) -> u64 {
 }
 
 impl Table {
+    fn bytes(&self) -> usize {
+        let of_paths = self.entries.len() * PATH_BYTES + self.text_bytes + self.shared * SHARED_PATH_BYTES;
+        of_paths.saturating_sub(self.leaving_bytes) + self.total * WATCH_BYTES
+    }
+
+    /// The only way to change the watchers of an entry.
+    #[inline]
+    fn change_watchers<T>(&mut self, id: EntryId, change: impl FnOnce(&mut Watchers) -> T) -> T {
+        let watchers = &mut self.entries[id].watchers;
+        self.shared -= usize::from(watchers.are_many());
+        let result = change(watchers);
+        self.shared += usize::from(watchers.are_many());
+        result
+    }
+
     fn find(&self, path: &str) -> Option<EntryId> {
         if self.index.len() == 0 {
             return None;
@@ -305,12 +400,18 @@ impl Table {
 
     fn add(&mut self, path: &str, slot: Slot, mode: Mode) {
         let id = self.find(path).unwrap_or_else(|| self.insert(path));
-        let entry = &mut self.entries[id];
-        let modes = entry.watchers.modes(slot);
-        entry.watchers.set(slot, modes | mode as u8);
+        let modes = self.change_watchers(id, |watchers| {
+            let modes = watchers.modes(slot);
+            watchers.set(slot, modes | mode as u8);
+            modes
+        });
         if modes == 0 {
             self.total += 1;
-            self.by_slot.entry(slot).or_default().insert(id);
+            self.added.count += 1;
+            self.added.text_bytes += path.len();
+            let watched = self.by_slot.entry(slot).or_default();
+            watched.ids.insert(id);
+            watched.text_bytes += path.len();
         }
         if mode == Mode::PersistentRecursive && modes & RECURSIVE == 0 {
             self.recursive += 1;
@@ -320,13 +421,8 @@ impl Table {
     fn insert(&mut self, path: &str) -> EntryId {
         let entry = Entry { path: path.into(), watchers: Watchers::none(hash(path)) };
         let at = spread(entry.watchers.hash);
-        let id = match self.free.pop() {
-            Some(id) => {
-                self.entries[id] = entry;
-                id
-            }
-            None => EntryId::try_from(self.entries.push(entry)).expect("memory runs out first"),
-        };
+        let id = self.entries.insert(entry);
+        self.text_bytes += path.len();
         let entries = &self.entries;
         self.index.insert(at, id, |id| spread(entries[id].watchers.hash));
         id
@@ -334,8 +430,7 @@ impl Table {
 
     /// Frees an entry without watchers.
     fn release(&mut self, id: EntryId) {
-        let entry = &mut self.entries[id];
-        if entry.watchers.is_empty() {
+        if self.entries[id].watchers.is_empty() {
             self.unlist(id);
             self.put_back(id);
         }
@@ -343,19 +438,20 @@ impl Table {
 
     /// Removes an entry from the index.
     fn unlist(&mut self, id: EntryId) {
-        self.index.remove(spread(self.entries[id].watchers.hash), id);
+        let hash_of = |id: EntryId| spread(self.entries[id].watchers.hash);
+        self.index.remove(hash_of(id), id, hash_of);
     }
 
-    /// Makes an entry that is not in the index reusable.
+    /// Frees an entry that is not in the index.
     fn put_back(&mut self, id: EntryId) {
-        self.entries[id].path = Box::default();
-        self.free.push(id);
+        self.text_bytes -= self.entries.remove(id).path.len();
     }
 
     /// Frees unused memory once there are no watches.
     fn shrink_if_empty(&mut self) {
-        if self.total == 0 && !self.is_untidy() && !self.entries.is_empty() {
-            (self.index, self.entries, self.free) = Default::default();
+        if self.total == 0 && !self.is_untidy() && !self.entries.is_unused() {
+            self.index = Numbers::default();
+            self.entries = Chunks::default();
         }
     }
 
@@ -384,11 +480,12 @@ impl Table {
         while left > 0
             && let Some(mut first) = self.leaving.first_entry()
         {
-            let (slot, some) = (*first.key(), first.get_mut().take(left).collect::<Vec<_>>());
+            let slot = *first.key();
+            let some: Vec<EntryId> = first.get_mut().ids.by_ref().take(left).collect();
             let ended = some.len() < left;
             left -= some.len();
             if ended {
-                first.remove();
+                self.leaving_bytes -= first.remove().path_bytes;
                 done.push(slot);
             }
             for id in some {
@@ -400,13 +497,12 @@ impl Table {
 
     /// Removes a closed connection from an entry. It no longer counts already.
     fn take_out(&mut self, id: EntryId, slot: Slot) {
-        let entry = &mut self.entries[id];
-        let modes = entry.watchers.modes(slot);
+        let modes = self.entries.get(id).map_or(0, |entry| entry.watchers.modes(slot));
         if modes == 0 {
             // The entry has triggered meanwhile.
             return;
         }
-        entry.watchers.set(slot, 0);
+        self.change_watchers(id, |watchers| watchers.set(slot, 0));
         self.recursive -= usize::from(modes & RECURSIVE != 0);
         self.release(id);
     }
@@ -414,13 +510,12 @@ impl Table {
     /// Removes the modes in `mask`, and with the last mode the watch.
     fn remove(&mut self, path: &str, slot: Slot, mask: u8) -> bool {
         let Some(id) = self.find(path) else { return false };
-        let entry = &mut self.entries[id];
-        let modes = entry.watchers.modes(slot);
+        let modes = self.entries[id].watchers.modes(slot);
         if modes & mask == 0 {
             return false;
         }
         self.recursive -= usize::from(modes & mask & RECURSIVE != 0);
-        entry.watchers.set(slot, modes & !mask);
+        self.change_watchers(id, |watchers| watchers.set(slot, modes & !mask));
         if modes & !mask == 0 {
             self.total -= 1;
             self.forget(id, slot);
@@ -432,21 +527,25 @@ impl Table {
 
     /// Removes the entry from a connection that no longer watches it.
     fn forget(&mut self, id: EntryId, slot: Slot) {
-        if let Some(ids) = self.by_slot.get_mut(&slot) {
-            ids.remove(&id);
-            if ids.is_empty() {
+        if let Some(watched) = self.by_slot.get_mut(&slot)
+            && watched.ids.remove(&id)
+        {
+            watched.text_bytes -= self.entries[id].path.len();
+            if watched.ids.is_empty() {
                 self.by_slot.remove(&slot);
             }
         }
     }
 
     fn remove_all(&mut self, slot: Slot) {
-        let Some(ids) = self.by_slot.remove(&slot) else { return };
+        let Some(Watched { ids, text_bytes }) = self.by_slot.remove(&slot) else { return };
         let spent = |id: &&EntryId| self.entries[**id].watchers.modes(slot) == 0;
         if self.removed_at_once + ids.len() > AT_ONCE_MAX {
             let spent = if self.spent.is_empty() { 0 } else { ids.iter().filter(spent).count() };
             self.total -= ids.len() - spent;
-            self.leaving.insert(slot, ids.into_iter());
+            let path_bytes = ids.len() * PATH_BYTES + text_bytes + ids.len().min(self.shared) * SHARED_PATH_BYTES;
+            self.leaving_bytes += path_bytes;
+            self.leaving.insert(slot, Leaving { ids: ids.into_iter(), path_bytes });
             return;
         }
         self.removed_at_once += ids.len();
@@ -473,10 +572,10 @@ impl Table {
     fn fire(&mut self, path: &str, ancestors: bool) -> Vec<Slot> {
         let mut slots = Vec::new();
         if let Some(id) = self.find(path) {
-            let entry = &mut self.entries[id];
-            slots.extend(entry.watchers.slots());
-            let gone = entry.watchers.use_up();
-            let none_left = entry.watchers.is_empty();
+            let (gone, none_left) = self.change_watchers(id, |watchers| {
+                slots.extend(watchers.slots());
+                (watchers.use_up(), watchers.is_empty())
+            });
             self.total -= gone.len() - self.count_leaving(&gone);
             if none_left && gone.len() > AT_ONCE_MAX {
                 self.unlist(id);
@@ -560,7 +659,7 @@ mod tests {
         assert!(w.remove("/a", 3, WatcherType::Any) && !w.remove("/a", 3, WatcherType::Any));
         assert!(w.remove("/a", 2, WatcherType::PersistentRecursive));
         w.remove_all(1);
-        assert!(w.is_empty() && w.data.entries.is_empty() && w.child.by_slot.is_empty());
+        assert!(w.is_empty() && w.data.entries.is_unused() && w.child.by_slot.is_empty());
     }
 
     /// A simple implementation to compare the table with.
@@ -620,7 +719,15 @@ mod tests {
             }
             assert_eq!(table.total, naive.0.len());
             assert_eq!(table.recursive, naive.0.values().filter(|modes| **modes & RECURSIVE != 0).count());
-            assert_eq!(table.by_slot.values().map(BTreeSet::len).sum::<usize>(), table.total);
+            assert_eq!(table.by_slot.values().map(|watched| watched.ids.len()).sum::<usize>(), table.total);
+            let mut watchers_by_path = BTreeMap::<&str, usize>::new();
+            naive.0.keys().for_each(|(path, _)| *watchers_by_path.entry(path).or_default() += 1);
+            let bytes_of = |(path, watchers): (&str, usize)| {
+                PATH_BYTES + path.len() + watchers * WATCH_BYTES + if watchers > 1 { SHARED_PATH_BYTES } else { 0 }
+            };
+            assert_eq!(table.bytes(), watchers_by_path.into_iter().map(bytes_of).sum::<usize>());
+            let own_text_bytes: usize = naive.0.keys().filter(|(_, of)| *of == slot).map(|(path, _)| path.len()).sum();
+            assert_eq!(table.by_slot.get(&slot).map_or(0, |watched| watched.text_bytes), own_text_bytes);
             assert_eq!(table.modes(path, slot), naive.0.get(&(path.to_owned(), slot)).copied().unwrap_or(0));
         }
     }
@@ -662,7 +769,26 @@ mod tests {
         let told: Vec<Slot> = events(&mut w, ChangeKind::Data, "/b").iter().map(|(slot, ..)| *slot).collect();
         assert_eq!(told, [0, 1, 2, 4]);
         assert!(w.remove_all(2));
-        assert!(w.is_empty() && w.data.entries.is_empty() && w.data.by_slot.is_empty());
+        assert!(w.is_empty() && w.data.entries.is_unused() && w.data.by_slot.is_empty());
+    }
+
+    #[test]
+    fn long_paths_count_more_and_closed_connections_nothing() {
+        let mut w = Watches::default();
+        (0..3 * AT_ONCE_MAX).for_each(|i| w.watch_data(&format!("/short/{i}"), 1));
+        let of_first = w.size(WatchUnit::Bytes);
+        (0..2 * AT_ONCE_MAX).for_each(|i| w.watch_children(&format!("/{i:0299}"), 2));
+        let of_second = 2 * AT_ONCE_MAX * (300 + PATH_BYTES + WATCH_BYTES);
+        assert_eq!(w.size(WatchUnit::Bytes), of_first + of_second);
+        assert_eq!(w.added(WatchUnit::Bytes), of_first + of_second);
+        assert_eq!(w.largest(WatchUnit::Count), Some((1, 3 * AT_ONCE_MAX)));
+        assert_eq!(w.largest(WatchUnit::Bytes), Some((2, of_second)));
+        assert!(!w.remove_all(2));
+        while w.is_untidy() {
+            assert!(w.size(WatchUnit::Bytes) <= of_first);
+            w.tidy_up(100);
+        }
+        assert_eq!(w.size(WatchUnit::Bytes), of_first);
     }
 
     #[test]
@@ -673,7 +799,7 @@ mod tests {
         assert_eq!((deferred.len(), w.count()), (AT_ONCE_MAX / 4 * 3, 0));
         events(&mut w, ChangeKind::Data, "/a");
         assert_eq!(w.tidy_up(usize::MAX), deferred);
-        assert!(w.is_empty() && w.data.entries.is_empty());
+        assert!(w.is_empty() && w.data.entries.is_unused());
     }
 
     /// Otherwise, two connections would get its slot.
@@ -711,6 +837,6 @@ mod tests {
 
     #[test]
     fn an_entry_stays_within_its_budget() {
-        assert_eq!(size_of::<Entry>(), 32);
+        assert_eq!(size_of::<Option<Entry>>(), 32);
     }
 }

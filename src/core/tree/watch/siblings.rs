@@ -47,7 +47,7 @@ impl SiblingFilter {
 fn watched_parents(watches: &Watches) -> BTreeSet<Box<str>> {
     let paths = [&watches.data, &watches.child]
         .into_iter()
-        .flat_map(|table| table.by_slot.values().flatten().map(|id| &*table.entries[*id].path));
+        .flat_map(|table| table.by_slot.values().flat_map(|watched| &watched.ids).map(|id| &*table.entries[*id].path));
     let parents: BTreeSet<&str> = paths.filter_map(path::split).map(|(parent, _)| parent).collect();
     parents.into_iter().map(Box::from).collect()
 }

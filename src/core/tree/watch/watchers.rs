@@ -33,6 +33,11 @@ impl Watchers {
         self.one == 0 && self.many.is_none()
     }
 
+    /// Whether there are two or more.
+    pub(super) fn are_many(&self) -> bool {
+        self.many.is_some()
+    }
+
     pub(super) fn slots(&self) -> impl Iterator<Item = Slot> {
         let many = self.many.as_ref().map(|many| many.modes.keys()).unwrap_or_default();
         self.only().map(|(slot, _)| slot).into_iter().chain(many.copied())
