@@ -66,25 +66,44 @@ pub fn bytes_used() -> [u64; 3] {
 }
 
 /// Begins with small pages, even if the machine uses huge ones everywhere. From then on, a thread chooses the size of
-/// new pages.
+/// new pages, and returns freed memory to the kernel if memory gets scarce.
 pub fn choose_page_size() -> io::Result<()> {
     allow_huge_pages(false);
     let huge_page_bytes = number_in("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size", "");
     // One page of 8-byte entries maps a huge page.
-    if huge_page_bytes.unwrap_or((rustix::param::page_size() as u64).pow(2) / 8) > HUGE_PAGE_BYTES_MAX {
-        return Ok(());
-    }
-    let choose = || {
+    let may_be_huge = huge_page_bytes.unwrap_or((rustix::param::page_size() as u64).pow(2) / 8) <= HUGE_PAGE_BYTES_MAX;
+    let watch = move || {
         let max = bytes_max();
+        let mut growth = Growth::default();
         loop {
             thread::sleep(CHECK_INTERVAL);
             // The log is a file, and mapped during the start.
             let [_, resident, of_files] = bytes_used();
-            let is_large = (HUGE_PAGES_FROM_BYTES..max / 2).contains(&resident.saturating_sub(of_files));
-            PageSize::update(|pages| pages.is_large = is_large);
+            let used = resident.saturating_sub(of_files);
+            PageSize::update(|pages| pages.is_large = may_be_huge && (HUGE_PAGES_FROM_BYTES..max / 2).contains(&used));
+            if growth.calls_for_release(used, max) {
+                release_unused();
+            }
         }
     };
-    thread::Builder::new().name("pages".to_owned()).spawn(choose).map(drop)
+    thread::Builder::new().name("pages".to_owned()).spawn(watch).map(drop)
+}
+
+/// Decides when freed memory cannot wait for the allocator's timer. The allocator keeps it for the thread that had
+/// allocated it. So while a budget moves from shard to shard, each of them would keep its peak for some seconds.
+#[derive(Default)]
+struct Growth {
+    /// The least memory in use since the last release.
+    lowest: u64,
+}
+
+impl Growth {
+    /// True if more than half of the memory is in use, and a sixteenth of the memory has been added.
+    fn calls_for_release(&mut self, used: u64, max: u64) -> bool {
+        let is_due = used > max / 2 && used > self.lowest + max / 16;
+        self.lowest = if is_due { used } else { self.lowest.min(used) };
+        is_due
+    }
 }
 
 /// Runs `work` so that the memory which it allocates on this thread has small pages.
@@ -188,6 +207,14 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
+
+    #[test]
+    fn freed_memory_is_released_while_a_large_process_grows() {
+        let mut growth = Growth::default();
+        let sizes = [100, 800, 801, 801, 901, 902, 700, 810, 820];
+        let releases: Vec<u64> = sizes.into_iter().filter(|used| growth.calls_for_release(*used, 1600)).collect();
+        assert_eq!(releases, [801, 902, 810]);
+    }
 
     #[test]
     fn a_control_group_limits_the_memory() {
