@@ -17,9 +17,9 @@ use crate::types::Zxid;
 
 /// A list is cached if it takes so many znodes to build it. Deleted ones count: a short queue can have a million.
 pub const CHILDREN_MIN: usize = 64;
-/// Most memory of all lists. Beyond it, the least recently used ones are evicted. It holds about a million names of
+/// Most memory of one cache. Beyond it, the least recently used lists are evicted. It holds about a million names of
 /// Curator's locks.
-const CACHE_BYTES_MAX: usize = 64 << 20;
+pub const CACHE_BYTES_MAX: usize = 64 << 20;
 /// An eviction leaves so much, so that it is rare. Larger lists are not cached.
 const KEPT_BYTES_MAX: usize = CACHE_BYTES_MAX / 4 * 3;
 /// A list is built again after more transactions than this for each of these znodes. Searching them would take longer.
@@ -128,17 +128,27 @@ impl ListCache {
         self.bytes += list.bytes(&path);
         self.lists.insert(path, CachedList { last_use: self.uses, ..list });
         if self.bytes > CACHE_BYTES_MAX {
-            self.evict();
+            self.evict(KEPT_BYTES_MAX);
         }
     }
 
-    fn evict(&mut self) {
+    /// The memory of all lists.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Evicts at least a quarter, because the caches of all shards together are too large.
+    pub fn evict_some(&mut self) {
+        self.evict(self.bytes / 4 * 3);
+    }
+
+    fn evict(&mut self, kept_bytes_max: usize) {
         let mut lists: Vec<(u64, usize)> =
             self.lists.iter().map(|(path, list)| (list.last_use, list.bytes(path))).collect();
         lists.sort_unstable();
         let mut evicted_until = 0;
         for (last_use, bytes) in lists {
-            if self.bytes > KEPT_BYTES_MAX {
+            if self.bytes > kept_bytes_max {
                 (evicted_until, self.bytes) = (last_use, self.bytes - bytes);
             }
         }
