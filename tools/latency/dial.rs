@@ -146,12 +146,18 @@ impl Server {
 
     /// The version in the answer to `srvr`, without the time of the build. `None` if the server does not tell it.
     pub fn version(&self) -> Option<String> {
+        let line = self.ask("srvr")?.next()?;
+        Some(line.split_once(" version: ")?.1.split(',').next()?.trim().to_owned())
+    }
+
+    /// The lines of the answer to a four-letter word.
+    pub fn ask(&self, word: &str) -> Option<impl Iterator<Item = String>> {
+        const ANSWER_BYTES_MAX: u64 = 1 << 20;
         let stream = self.addresses.iter().find_map(|at| TcpStream::connect_timeout(at, CONNECT_WAIT).ok())?;
         stream.set_read_timeout(Some(CONNECT_WAIT)).ok()?;
-        let (mut stream, mut line) = (self.secure(stream).ok()?, String::new());
-        stream.write_all(b"srvr").ok()?;
-        BufReader::new(stream.take(READ_BYTES as u64)).read_line(&mut line).ok()?;
-        Some(line.split_once(" version: ")?.1.split(',').next()?.trim().to_owned())
+        let mut stream = self.secure(stream).ok()?;
+        stream.write_all(word.as_bytes()).ok()?;
+        Some(BufReader::new(stream.take(ANSWER_BYTES_MAX)).lines().map_while(Result::ok))
     }
 
     /// Adds TLS to a connection, if it is enabled.

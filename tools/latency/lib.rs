@@ -13,6 +13,7 @@ mod clock;
 mod compare;
 mod connection;
 mod dial;
+pub mod embedded;
 mod event_loop;
 #[cfg(test)]
 mod fake_server;

@@ -48,6 +48,18 @@ pub fn run(options: &ProbeOptions) -> Result<Baseline, Box<dyn Error>> {
     Ok(Baseline { fdatasync, direct, direct_per_second, loopback })
 }
 
+/// Measures only [`Baseline::fdatasync`].
+pub fn fdatasync(dir: &Path, length_ns: u64) -> Result<Histogram<u64>, Box<dyn Error>> {
+    let scratch = Scratch::make(dir)?;
+    Ok(measure_fdatasync(&scratch.path, length_ns)?)
+}
+
+/// Whether the directory is on tmpfs or ramfs.
+pub fn is_in_memory(dir: &Path) -> io::Result<bool> {
+    let kind = rustix::fs::statfs(dir)?.f_type;
+    Ok(kind == TMPFS_MAGIC || kind == RAMFS_MAGIC)
+}
+
 /// The results as a table.
 pub fn text(options: &ProbeOptions, floor: &Baseline) -> String {
     let megabytes = floor.direct_per_second * BATCH_BYTES as f64 / 1e6;
@@ -87,8 +99,7 @@ struct Scratch {
 impl Scratch {
     fn make(dir: &Path) -> Result<Scratch, Box<dyn Error>> {
         let in_dir = |error: io::Error| format!("{}: {error}", dir.display());
-        let kind = rustix::fs::statfs(dir).map_err(|error| in_dir(error.into()))?.f_type;
-        if kind == TMPFS_MAGIC || kind == RAMFS_MAGIC {
+        if is_in_memory(dir).map_err(in_dir)? {
             return Err(format!("{} is in memory: writes to it are not durable", dir.display()).into());
         }
         let scratch = Scratch { path: dir.join(format!("ringkeeper-latency-probe-{}", process::id())) };
