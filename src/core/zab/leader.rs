@@ -56,6 +56,25 @@ use crate::request::messages::{OrderingReply, OrderingRequest, SharedProposals};
 use crate::request::writes::{Writer, Writes};
 use crate::types::{CnxnId, Epoch, Instant, ServerId, Zxid};
 
+/// What a leader knows about members whose data may not be a prefix of its own history.
+#[derive(Default)]
+struct DivergedMembers {
+    /// The current epochs of participants that looked for a leader, from their votes.
+    epochs_of_data: BTreeMap<ServerId, Epoch>,
+    /// Members whose last transaction is of this epoch, but not from this leader. The leader refuses them even after it
+    /// has reached that zxid.
+    foreign_histories: BTreeMap<ServerId, Zxid>,
+}
+
+/// The servers that limit which requests a leader accepts, because they may run Apache.
+#[derive(Default)]
+struct ApacheServers {
+    /// Members that may be Apache's servers, whether they are connected or not: see [`Leader::keeper_support`].
+    without_keeper: BTreeSet<ServerId>,
+    /// The learners that run Apache 3.4. Participants also count while they are away.
+    of_3_4: BTreeSet<ServerId>,
+}
+
 /// The sources of a learner's synchronisation.
 #[derive(Clone, Copy)]
 pub struct SyncSources<'a> {
@@ -234,15 +253,8 @@ pub struct Leader {
     /// Progress of the pending configuration.
     change: ReconfigProgress,
     resigned: Option<Resigned>,
-    /// The current epochs of participants that looked for a leader, from their votes.
-    epochs_of_data: BTreeMap<ServerId, Epoch>,
-    /// Members whose last transaction is of this epoch, but not from this leader. They stay out also after this leader
-    /// has reached that zxid.
-    foreign_histories: BTreeMap<ServerId, Zxid>,
-    /// Members that may be Apache's servers, whether they are connected or not: see [`Leader::keeper_support`].
-    without_keeper: BTreeSet<ServerId>,
-    /// The learners that run Apache 3.4. Participants also count while they are away.
-    of_3_4: BTreeSet<ServerId>,
+    diverged: DivergedMembers,
+    apache: ApacheServers,
     /// The version of a configuration that only has another name for this server's address.
     renamed_in: Option<i64>,
     processes: duplicates::Processes,
@@ -286,10 +298,8 @@ impl Leader {
             is_tick: false,
             change: ReconfigProgress::Proposed,
             resigned: None,
-            epochs_of_data: BTreeMap::new(),
-            foreign_histories: BTreeMap::new(),
-            without_keeper: BTreeSet::new(),
-            of_3_4: BTreeSet::new(),
+            diverged: DivergedMembers::default(),
+            apache: ApacheServers::default(),
             renamed_in: None,
             processes: BTreeMap::new(),
         };
@@ -399,7 +409,7 @@ impl Leader {
 
     /// A participant that looks for a leader has data of this epoch.
     pub fn data_is_of_epoch(&mut self, sid: ServerId, epoch: Epoch) {
-        self.epochs_of_data.insert(sid, epoch);
+        self.diverged.epochs_of_data.insert(sid, epoch);
     }
 
     pub fn has_learner(&self, sid: ServerId) -> bool {

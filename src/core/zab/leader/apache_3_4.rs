@@ -11,7 +11,7 @@ use crate::zab::history::SyncPlan;
 impl Leader {
     /// Whether only the transactions of Apache 3.4 may be proposed.
     pub fn serves_3_4(&self) -> bool {
-        !self.of_3_4.is_empty()
+        !self.apache.of_3_4.is_empty()
     }
 
     /// A learner has connected, and has shown its release.
@@ -19,21 +19,21 @@ impl Leader {
         if is_3_4 {
             tracing::info!("Server {sid} runs Apache 3.4, so newer requests fail with Unimplemented");
         }
-        self.of_3_4.remove(&sid);
-        self.of_3_4.extend(is_3_4.then_some(sid));
+        self.apache.of_3_4.remove(&sid);
+        self.apache.of_3_4.extend(is_3_4.then_some(sid));
     }
 
     /// Forgets the servers that are neither participants nor connected. An observer's successor may connect to an
     /// observer master, so that this server would never see it.
     pub(super) fn forget_absent_3_4(&mut self) {
         let is_present = |id| self.view.is_voter(id) || self.learners.values().any(|it| it.sid == id);
-        self.of_3_4.retain(|id| is_present(*id));
+        self.apache.of_3_4.retain(|id| is_present(*id));
     }
 
     /// The plan for this learner instead of `plan`. Newer transactions from before it was known come as a snapshot.
     /// `None` while a snapshot would not contain them all.
     pub(super) fn readable_plan(&self, sid: ServerId, plan: SyncPlan, past: SyncSources<'_>) -> Option<SyncPlan> {
-        if !self.of_3_4.contains(&sid) {
+        if !self.apache.of_3_4.contains(&sid) {
             return Some(plan);
         }
         if past.history.after(past.visible).into_iter().flatten().chain(&self.outstanding).any(is_newer) {

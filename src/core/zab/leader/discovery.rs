@@ -16,22 +16,22 @@ const EPOCHS_AHEAD_MAX: u32 = 1 << 20;
 impl Leader {
     /// Members that stay out because their data is of a later epoch than this leader's, or of another history.
     pub fn members_with_newer_data(&self) -> BTreeSet<ServerId> {
-        let newer = self.epochs_of_data.iter().filter(|(_, epoch)| **epoch > self.epoch).map(|(sid, _)| *sid);
+        let newer = self.diverged.epochs_of_data.iter().filter(|(_, epoch)| **epoch > self.epoch).map(|(sid, _)| *sid);
         let stays_out = |sid: &ServerId| self.learners().iter().all(|(learner, _)| learner != sid);
-        newer.chain(self.foreign_histories.keys().copied()).filter(stays_out).collect()
+        newer.chain(self.diverged.foreign_histories.keys().copied()).filter(stays_out).collect()
     }
 
     /// Refuses a new learner with a transaction of this epoch that this leader has not proposed. An epoch has one
     /// leader, so a quorum has lost its data and used the epoch again. A TRUNC would destroy what may be the only copy.
     fn check_history(&mut self, sid: ServerId, last: Zxid) -> Result<(), Reason> {
-        let is_known = self.foreign_histories.remove(&sid) == Some(last);
+        let is_known = self.diverged.foreign_histories.remove(&sid) == Some(last);
         let is_foreign = last.epoch() == self.epoch.0 && last.counter() > 0 && last > self.last_proposed;
         // A server that has acknowledged this leader's history has no other one to lose.
         if !is_known && (!is_foreign || self.acked.contains_key(&sid)) {
             return Ok(());
         }
         if self.view.current().member(sid).is_some() {
-            self.foreign_histories.insert(sid, last);
+            self.diverged.foreign_histories.insert(sid, last);
         }
         if !is_known {
             tracing::error!(
@@ -108,7 +108,7 @@ impl Leader {
                     && self.view.current().member(sid).is_some()
                     && (!observer || info.kind.is_apache()) =>
             {
-                match self.epochs_of_data.get(&sid).filter(|current| **current > self.epoch) {
+                match self.diverged.epochs_of_data.get(&sid).filter(|current| **current > self.epoch) {
                     Some(current) => {
                         tracing::error!(
                             "Server {sid} has data of epoch {current}, and this leader is in epoch {}. If the other servers \

@@ -10,22 +10,22 @@ impl Leader {
     pub fn keeper_support(&self) -> KeeperSupport {
         let connected_know =
             self.learners.values().all(|learner| learner.stage == Stage::Connected || learner.knows_keeper);
-        let members_know = self.without_keeper.iter().all(|sid| self.view.current().member(*sid).is_none());
+        let members_know = self.apache.without_keeper.iter().all(|sid| self.view.current().member(*sid).is_none());
         if connected_know && members_know { KeeperSupport::Everywhere } else { KeeperSupport::Leader }
     }
 
     /// Under the last leader, some server did not know the requests. It may be any member that has not connected yet.
     pub fn expect_server_without_keeper(&mut self) {
         let members = self.view.current().members().map(|member| member.id);
-        self.without_keeper = members.filter(|sid| *sid != self.settings.id).collect();
+        self.apache.without_keeper = members.filter(|sid| *sid != self.settings.id).collect();
     }
 
     /// A learner has said whether it knows the requests.
     pub(super) fn note_keeper(&mut self, sid: ServerId, knows_keeper: bool) {
         if knows_keeper {
-            self.without_keeper.remove(&sid);
+            self.apache.without_keeper.remove(&sid);
         } else if self.view.current().member(sid).is_some() {
-            self.without_keeper.insert(sid);
+            self.apache.without_keeper.insert(sid);
         }
     }
 }
