@@ -4,7 +4,7 @@ use std::fs;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{SocketAddr, UnixStream};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use ringkeeper_testkit::*;
@@ -91,7 +91,7 @@ fn stop_shard(server: &Server, name: &str) -> Child {
     let is_named = |task: &fs::DirEntry| fs::read_to_string(task.path().join("comm")).is_ok_and(|it| it.trim() == name);
     // Its helper threads have the same name, and follow it.
     let thread = tasks.into_iter().find(is_named).expect("the shard has a thread").file_name();
-    Command::new("python3").args(["-c", STOP_THREAD]).arg(thread).stdin(Stdio::piped()).spawn().expect("it runs")
+    isolated_command("python3").args(["-c", STOP_THREAD]).arg(thread).stdin(Stdio::piped()).spawn().expect("it runs")
 }
 
 /// `live` reads the same heartbeats, and only waits longer.

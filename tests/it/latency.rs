@@ -7,9 +7,10 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use ringkeeper_core::proto::ErrorCode;
-use ringkeeper_testkit::{Dir, Port, Server, children, create, get, program_path, wait_for};
+use ringkeeper_testkit::{Dir, Port, Server, children, create, get, isolated_command, program_path, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::sasl::CLIENT_JAAS;
 use crate::tls::{golden, secured};
 
 /// Runs the program, and checks its exit code.
@@ -39,8 +40,8 @@ fn output(arguments: &str) -> Output {
 }
 
 fn command(arguments: &str) -> Command {
-    let mut command = Command::new(program_path("ringkeeper-latency"));
-    // The command after --during is in quotes.
+    let mut command = isolated_command(program_path("ringkeeper-latency"));
+    // Paths, and the command after --during, are in quotes.
     for (i, part) in arguments.split('\'').enumerate() {
         if i % 2 == 0 {
             command.args(part.split_whitespace());
@@ -62,7 +63,7 @@ fn the_files_are_written_although_the_output_is_closed() {
     let file = dir.path().join("run.json");
     let (reader, writer) = std::io::pipe().expect("a descriptor is free");
     drop(reader);
-    let load = format!("--servers {} --op set --count 10 --json {}", server.address(), file.display());
+    let load = format!("--servers {} --op set --count 10 --json '{}'", server.address(), file.display());
     let Output { status, stderr, .. } = command(&load).stdout(writer).output().expect("it can be run");
     assert_eq!(status.code(), Some(0), "{}", String::from_utf8_lossy(&stderr));
     assert!(read(&file).contains("\"operations\": 10"), "{}", read(&file));
@@ -73,7 +74,7 @@ fn thresholds_and_comparisons_set_the_exit_code() {
     let server = Server::run("");
     let dir = Dir::new();
     let [first, second] = ["first.json", "second.json"].map(|name| dir.path().join(name));
-    let load = format!("--servers {} --count 50 --keys 32 --json {}", server.address(), first.display());
+    let load = format!("--servers {} --count 50 --keys 32 --json '{}'", server.address(), first.display());
     assert!(latency(&format!("{load} --max-latency max=600s --min-throughput 1"), 0).contains("latency, us"));
     let said = latency(&format!("{load} --max-latency p50=1us --human"), 3);
     assert!(said.contains("threshold missed: p50 of set is") && !said.contains("latency, us"), "{said}");
@@ -83,7 +84,7 @@ fn thresholds_and_comparisons_set_the_exit_code() {
         run["latency_us"]["set"]["p99"] = p99.into();
         std::fs::write(file, run.to_string()).unwrap();
     }
-    let compare = format!("compare {} new={}", first.display(), second.display());
+    let compare = format!("compare '{}' 'new={}'", first.display(), second.display());
     let table = latency(&format!("{compare} --max-regression 60"), 0);
     let rows: Vec<String> = table.lines().map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
     assert!(
@@ -184,7 +185,7 @@ fn a_chroot_holds_the_znodes_and_results_name_date_and_version() {
     let (server, dir) = (Server::run(""), Dir::new());
     let (address, json) = (server.address(), dir.path().join("run.json"));
     server.client().call(&create("/tenant", None)).ok();
-    latency(&format!("--servers '{address}, {address}/tenant' --count 20 --keep --json {}", json.display()), 0);
+    latency(&format!("--servers '{address}, {address}/tenant' --count 20 --keep --json '{}'", json.display()), 0);
     let run: serde_json::Value = serde_json::from_str(&read(&json)).unwrap();
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
     assert!(text(&run["kept"]).starts_with("/ringkeeper-latency/run-"), "{run}");
@@ -198,9 +199,9 @@ fn keys_with_an_acl_belong_to_the_certificate() {
     let server = Server::run(&secured(&port, ""));
     let load = format!("--servers localhost:{} --acl --connections 1 --keys 1 --count 5 --keep", port.number);
     assert!(latency(&load, 2).contains("--acl needs an identity"));
-    let with_tls = format!("{load} --ca {}", golden("ca.pem").display());
+    let with_tls = format!("{load} --ca '{}'", golden("ca.pem").display());
     assert!(latency(&with_tls, 2).contains("--acl needs an identity"));
-    latency(&format!("{with_tls} --cert {}", golden("bob.pem").display()), 0);
+    latency(&format!("{with_tls} --cert '{}'", golden("bob.pem").display()), 0);
     let mut stranger = server.client();
     let run = stranger.call(&children("/ringkeeper-latency", false)).children().0.remove(0);
     let key = format!("/ringkeeper-latency/{run}/p00000/n0000000000");
@@ -222,14 +223,18 @@ fn secured_servers_are_measured_too() {
     server.start();
     let run = |password: &str, arguments: &str| {
         let login = format!("Client {{ {module} username=bob password={password}; }};");
-        let flags = format!("-Djava.security.auth.login.config={}", server.dir.write("client.conf", &login).display());
+        server.dir.write("client.conf", &login);
         let arguments = format!("--servers localhost:{} --connections 4 {arguments}", port.number);
-        let output = command(&arguments).env("CLIENT_JVMFLAGS", flags).output().expect("it can be run");
+        let output = command(&arguments)
+            .env("CLIENT_JVMFLAGS", CLIENT_JAAS)
+            .current_dir(server.dir.path())
+            .output()
+            .expect("it can be run");
         let text = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
         (output.status.code(), text)
     };
     let (authority, certificate) = (golden("ca.pem"), golden("bob.pem"));
-    let secured = format!("--ca {} --cert {}", authority.display(), certificate.display());
+    let secured = format!("--ca '{}' --cert '{}'", authority.display(), certificate.display());
     for op in ["set", "get --size 100000 --outstanding 64", "watch", "session", "resume"] {
         let (code, printed) = run("bobsecret", &format!("{secured} --count 400 --keys 40 --op {op}"));
         assert!(code == Some(0) && printed.contains("  faults        none\n"), "{op}: {printed}");
@@ -242,7 +247,7 @@ fn secured_servers_are_measured_too() {
         certificate.display()
     );
     let file = server.dir.write("client.properties", &properties);
-    let (code, printed) = run("bobsecret", &format!("--client-configuration {} --count 10", file.display()));
+    let (code, printed) = run("bobsecret", &format!("--client-configuration '{}' --count 10", file.display()));
     assert!(code == Some(0), "{printed}");
     // The program must not try again, because the result would be the same.
     let begin = Instant::now();
@@ -251,7 +256,7 @@ fn secured_servers_are_measured_too() {
         code == Some(2) && printed.contains(": the login of section Client failed: the server refused the login"),
         "{printed}"
     );
-    let (code, printed) = run("bobsecret", &format!("--ca {}", golden("other-ca.pem").display()));
+    let (code, printed) = run("bobsecret", &format!("--ca '{}'", golden("other-ca.pem").display()));
     assert!(code == Some(2) && printed.contains("no certificate of the trust store has signed it"), "{printed}");
     assert!(begin.elapsed() < Duration::from_secs(10), "it has not tried for the session timeout");
 }
@@ -272,7 +277,7 @@ fn results_are_kept_in_every_form_and_drawn() {
     let pace = "--connections 4 --keys 40 --size 100 --warmup 0.1 --duration 0.5";
     let printed = latency(
         &format!(
-            "--servers {address} --rate 500 {pace} --json {} --hgrm {} --timeseries {} --server-pid {}",
+            "--servers {address} --rate 500 {pace} --json '{}' --hgrm '{}' --timeseries '{}' --server-pid {}",
             shown("run.json"),
             shown("run.hgrm"),
             shown("run.csv"),
@@ -289,7 +294,7 @@ fn results_are_kept_in_every_form_and_drawn() {
     assert!(hgrm.contains("Total count    =          250]"), "500 a second for half a second: {hgrm}");
     assert_eq!(read(&file("run.csv")).lines().next(), Some("seconds,completions,p50_us,p99_us,max_us"));
 
-    let sweep = |by: &str| format!("--servers {address} --sweep {by} {pace} --json {}", shown("sweep.json"));
+    let sweep = |by: &str| format!("--servers {address} --sweep {by} {pace} --json '{}'", shown("sweep.json"));
     // On a busy machine, the server may fall behind in the first step, which ends the sweep.
     let printed = wait_for("a whole sweep", || {
         Some(latency(&sweep("rate --steps 200,400"), 0)).filter(|printed| !printed.contains("Not tried"))
@@ -301,7 +306,8 @@ fn results_are_kept_in_every_form_and_drawn() {
     // As saved by an editor of Windows.
     let edited = format!("\u{feff}{}", read(&file("run.json")).replace('\n', "\r\n"));
     std::fs::write(file("run.json"), edited).expect("it can be written");
-    let plot = format!("plot first={0} {0} {1} --out {2}", shown("run.json"), shown("sweep.json"), shown("all"));
+    let plot =
+        format!("plot 'first={0}' '{0}' '{1}' --out '{2}'", shown("run.json"), shown("sweep.json"), shown("all"));
     let printed = latency(&plot, 0);
     assert_eq!(printed.lines().count(), 6, "{printed}");
     for kind in ["percentiles", "timeline", "throughput"] {
@@ -309,9 +315,9 @@ fn results_are_kept_in_every_form_and_drawn() {
         let png = std::fs::read(file(&format!("all-{kind}.png"))).expect("it is drawn");
         assert!(png.starts_with(b"\x89PNG"));
     }
-    assert!(latency(&format!("plot {}", shown("run.hgrm")), 2).contains("run.hgrm: not the results"));
+    assert!(latency(&format!("plot '{}'", shown("run.hgrm")), 2).contains("run.hgrm: not the results"));
     std::fs::write(file("cut.json"), "{\n  \"op\": 5\n}").expect("it can be written");
-    let refused = latency(&format!("plot {}", shown("cut.json")), 2);
+    let refused = latency(&format!("plot '{}'", shown("cut.json")), 2);
     assert!(refused.contains("expected a string at line 2"), "{refused}");
 }
 
@@ -323,7 +329,7 @@ fn a_server_that_is_killed_and_comes_back_is_a_gap_and_loses_nothing() {
     let pid = server.pid().as_raw_nonzero();
     let load = format!(
         "--servers {address} --op set --rate 200 --connections 4 --keys 40 --size 100 --warmup 0 --duration 4 \
-         --during 'kill -9 {pid}' --during-at 0.5 --json {}",
+         --during 'kill -9 {pid}' --during-at 0.5 --json '{}'",
         results.display()
     );
     let printed = std::thread::scope(|scope| {
@@ -335,7 +341,7 @@ fn a_server_that_is_killed_and_comes_back_is_a_gap_and_loses_nothing() {
     assert!(printed.contains(&format!("  during it     kill -9 {pid}   (from 0.5")), "{printed}");
     assert!(printed.contains("  recovery      4 connections restored, 0 sessions expired"), "{printed}");
     assert!(read(&results).contains("\"wrong_replies\": 0"));
-    let drawn = latency(&format!("plot {} --out {}", results.display(), dir.path().join("failover").display()), 0);
+    let drawn = latency(&format!("plot '{}' --out '{}'", results.display(), dir.path().join("failover").display()), 0);
     assert!(drawn.contains("failover-timeline.svg"));
     assert!(
         read(&dir.path().join("failover-timeline.svg")).contains(&format!("kill -9 {pid}")),

@@ -114,6 +114,7 @@ fn times_beside(client: &mut Client, count: usize) -> (f64, f64, f64) {
 fn a_thousand_misbehaving_clients_do_not_disturb_others() {
     const BIG: usize = 500_000;
     const WATCHES_MAX: usize = 100_000;
+    require!(Need::OpenFiles(4096));
     // The limit for unread replies is per shard.
     let server = Server::run(&format!("ringkeeper.maxWatches={WATCHES_MAX}\nringkeeper.clientShards=1\n"));
     let mut normal = server.client();
