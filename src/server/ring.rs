@@ -180,6 +180,9 @@ struct RingState {
     /// How often the main ring's requests were given to the kernel.
     #[cfg(test)]
     calls: u32,
+    /// The shortest timeout of a wait so far.
+    #[cfg(test)]
+    shortest_timeout: Option<Duration>,
     /// The guard has fired since the last wait. glommio may take that for "no task can run", and must not go to sleep
     /// then.
     stays_awake: bool,
@@ -200,7 +203,9 @@ thread_local! {
             link: None,
             guarded: false,
             #[cfg(test)]
-            calls: 0,
+calls: 0,
+#[cfg(test)]
+shortest_timeout: None,
             stays_awake: false,
         })
     };
@@ -411,6 +416,8 @@ unsafe extern "C" fn __wrap_io_uring_wait_cqes(
             *cqe = &raw mut kept.shown;
             (kept.timers.iter().filter_map(|timer| timer.after).min(), std::mem::take(&mut kept.stays_awake))
         });
+        #[cfg(test)]
+        RING_STATE.with_borrow_mut(|kept| kept.shortest_timeout = kept.shortest_timeout.into_iter().chain(left).min());
         let wanted = if stays_awake { 0 } else { wanted };
         let requests = flush_sq(ring);
         let time =
@@ -542,7 +549,7 @@ unsafe extern "C" fn __wrap_rust_io_uring_prep_poll_add(request: *mut Sqe, fd: c
 mod tests {
     use std::time::Instant;
 
-    use ringkeeper_testkit::{Need, require};
+    use ringkeeper_testkit::{Need, WAIT_TIMEOUT, require, wait_for};
 
     use super::*;
 
@@ -554,10 +561,15 @@ mod tests {
     #[test]
     fn the_rings_of_an_executor_are_made_here_and_its_timers_kept() {
         require!(Need::IoUring);
+        const TIME: Duration = Duration::from_millis(20);
         let executor = executor();
-        let start = Instant::now();
-        executor.run(async { glommio::timer::sleep(Duration::from_millis(20)).await });
-        assert!((20..200).contains(&start.elapsed().as_millis()));
+        // If the thread loses its core meanwhile, the timer is due before it would wait.
+        wait_for("a wait that the timer limits", || {
+            let start = Instant::now();
+            executor.run(async { glommio::timer::sleep(TIME).await });
+            assert!(start.elapsed() >= TIME);
+            RING_STATE.with_borrow(|kept| kept.shortest_timeout).filter(|timeout| *timeout <= TIME)
+        });
         assert!(RING_STATE.with_borrow(|kept| kept.rings.len()) >= 2, "glommio makes its rings in another way");
     }
 
@@ -584,14 +596,13 @@ mod tests {
         let start = Instant::now();
         executor().run(async {
             let greedy = glommio::spawn_local(async move {
-                while start.elapsed() < Duration::from_secs(20) {
+                while start.elapsed() < WAIT_TIMEOUT {
                     futures_lite::future::yield_now().await;
                 }
             });
             glommio::timer::sleep(Duration::from_millis(10)).await;
             glommio::nop::NopSubmitter::new().run_nop().await.unwrap();
-            greedy.cancel().await;
+            assert!(greedy.cancel().await.is_none(), "the other task has waited for its end");
         });
-        assert!(start.elapsed() < Duration::from_secs(5), "it waited {:?}", start.elapsed());
     }
 }

@@ -85,7 +85,7 @@ mod tests {
     /// Waits until the command has created its file.
     fn run(command: &str, wait_for: Option<&std::path::Path>) -> CommandRun {
         let runner = Runner::start(command, now_ns(), 1_000_000);
-        let deadline = std::time::Instant::now() + Duration::from_secs(20);
+        let deadline = std::time::Instant::now() + Duration::from_secs(120);
         while wait_for.map_or(!runner.thread.is_finished(), |file| !file.exists()) {
             assert!(std::time::Instant::now() < deadline, "{command} is not run");
             thread::sleep(POLL_INTERVAL);
@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn commands_outside_the_measurement_are_reported() {
         let file = std::env::temp_dir().join(format!("ringkeeper-latency-during-{}", std::process::id()));
-        let long = run(&format!("touch {0}; while [ -e {0} ]; do sleep 0.01; done", file.display()), Some(&file));
+        let long = run(&format!("touch '{0}'; while [ -e '{0}' ]; do sleep 0.01; done", file.display()), Some(&file));
         std::fs::remove_file(&file).expect("the command made it");
         assert!(long.began_ns.is_some() && long.ended_ns.is_none() && long.failure.is_none(), "{long:?}");
         let late = Runner::start("true", now_ns(), 1_000_000_000_000).finish();

@@ -369,7 +369,6 @@ fn status(code: StatusCode) -> Response<Body> {
 #[cfg(test)]
 mod tests {
     use std::io::Write as _;
-    use std::time::Instant;
 
     use super::*;
 
@@ -397,11 +396,7 @@ mod tests {
         let mut client = std::net::TcpStream::connect(("127.0.0.1", port.number())).unwrap();
         serve(vec![port]).unwrap();
         client.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
-        let asked = Instant::now();
         // The write fails once the server has closed the connection.
-        while client.write_all(b"\r\n").is_ok() {
-            assert!(asked.elapsed() < Duration::from_secs(20), "the connection is still there");
-            thread::sleep(Duration::from_millis(10));
-        }
+        ringkeeper_testkit::wait_for("the end of the connection", || client.write_all(b"\r\n").err());
     }
 }

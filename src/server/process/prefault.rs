@@ -37,6 +37,8 @@ static REGION_END: AtomicUsize = AtomicUsize::new(0);
 static USED_TO: AtomicUsize = AtomicUsize::new(0);
 /// All memory that was used for the first time.
 static NEW_BYTES: AtomicUsize = AtomicUsize::new(0);
+/// The steps of [`NEW_BYTES`] that the helper has finished with.
+static HANDLED_STEPS: AtomicUsize = AtomicUsize::new(0);
 static HELPER: OnceLock<Thread> = OnceLock::new();
 /// jemalloc's own hooks.
 static USUAL: OnceLock<extent_hooks_t> = OnceLock::new();
@@ -125,12 +127,12 @@ unsafe extern "C" fn split(
 
 /// The helper thread.
 fn help() {
-    let (mut seen, mut since, mut ready) = (0, Instant::now(), 0..0);
+    let mut since = Instant::now();
+    let mut ready = 0..0;
     loop {
         thread::park();
-        let steps = NEW_BYTES.load(Relaxed) / STEP_BYTES - seen;
+        let steps = NEW_BYTES.load(Relaxed) / STEP_BYTES - HANDLED_STEPS.load(Relaxed);
         if steps > 0 {
-            seen += steps;
             let took = since.elapsed();
             since = Instant::now();
             if took < STEP_MAX * steps as u32 {
@@ -143,6 +145,7 @@ fn help() {
                     Err(_) => ready = 0..0,
                 }
             }
+            HANDLED_STEPS.fetch_add(steps, Relaxed);
         }
     }
 }
@@ -168,12 +171,12 @@ mod tests {
     use std::process::Command;
     use std::{env, mem};
 
+    use ringkeeper_testkit::wait_for;
     use tikv_jemalloc_sys::{MALLOCX_TCACHE_NONE, dallocx, mallocx};
 
     use super::*;
 
     const PIECE: usize = 64 << 10;
-    const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Runs the calling test in a process of its own, because the hooks and the resident size belong to the process.
     /// Returns false in that process.
@@ -224,11 +227,8 @@ mod tests {
         rustix::thread::disable_transparent_huge_pages(true).unwrap();
         let alone = grow();
         start_helper().and_then(|()| begin()).unwrap();
-        let begun = Instant::now();
         // The helper may not get a core at once.
-        while grow() >= alone / 2 {
-            assert!(begun.elapsed() < TIMEOUT);
-        }
+        wait_for("fewer page faults", || (grow() < alone / 2).then_some(()));
     }
 
     /// Free memory is in many places. If each was prepared before it is used again, much would stay in use.
@@ -256,7 +256,7 @@ mod tests {
                 }
             }
         }
-        thread::sleep(Duration::from_millis(100));
+        wait_for("the helper", || (HANDLED_STEPS.load(Relaxed) == NEW_BYTES.load(Relaxed) / STEP_BYTES).then_some(()));
         let left = resident_bytes().saturating_sub(before);
         assert!(left < 2 * AHEAD_BYTES, "{left} of {} bytes are still resident", PIECES * PIECE);
     }

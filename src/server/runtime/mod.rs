@@ -252,9 +252,9 @@ impl Rounds {
 mod tests {
     use std::sync::{Arc, mpsc};
 
-    use super::*;
+    use ringkeeper_testkit::WAIT_TIMEOUT;
 
-    const TIMEOUT: Duration = Duration::from_secs(20);
+    use super::*;
 
     /// A server that was elected twice within a millisecond could not listen for learners, and ended: the socket of a
     /// cancelled task had stayed open.
@@ -280,14 +280,14 @@ mod tests {
             let waiting = spawn(blocking(work));
             let begin = Instant::now();
             while has_begun.try_recv().is_err() {
-                assert!(begin.elapsed() < TIMEOUT, "the work never began");
+                assert!(begin.elapsed() < WAIT_TIMEOUT, "the work never began");
                 sleep(Duration::from_millis(1)).await;
             }
             waiting.cancel();
             assert!(waiting.await.is_none(), "it was cancelled");
             go_on.send(()).expect("it waits");
             while Arc::strong_count(&made) > 1 {
-                assert!(begin.elapsed() < TIMEOUT, "nobody will ever have it, and it is there still");
+                assert!(begin.elapsed() < WAIT_TIMEOUT, "nobody will ever have it, and it is there still");
                 sleep(Duration::from_millis(1)).await;
             }
         });

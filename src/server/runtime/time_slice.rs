@@ -44,7 +44,10 @@ mod tests {
 
     #[test]
     fn turns_are_longer_for_the_work_alone() {
-        let turn = || attributes().expect("tests have no other priority").sched_runtime;
+        if attributes().is_none() {
+            return ringkeeper_testkit::report_skip("the tests do not run with the default scheduling policy");
+        }
+        let turn = || attributes().expect("the policy stays").sched_runtime;
         let before = turn();
         let within = with_long_slice(turn);
         // Linux before 6.12 always returns 0.

@@ -797,7 +797,7 @@ mod tests {
                 let mut client = net::TcpStream::connect(addr).unwrap();
                 shard.take(&ToClients::Listen(PortKind::Plain, Arc::default()));
                 let ask = move || {
-                    client.set_read_timeout(Some(Duration::from_secs(10)))?;
+                    client.set_read_timeout(Some(ringkeeper_testkit::WAIT_TIMEOUT))?;
                     client.write_all(b"srvr")?;
                     client.read_to_string(&mut String::new())
                 };

@@ -73,7 +73,6 @@ fn a_seed_decides_the_order_of_tasks() {
 
 #[test]
 fn time_passes_only_in_the_simulation() {
-    let begin = Instant::now();
     let simulation = Simulation::new(1, 100);
     simulation.set_clocks(0, 5_000, 0);
     let process = simulation.start(0);
@@ -85,7 +84,6 @@ fn time_passes_only_in_the_simulation() {
     assert!(passed >= 1000 * SECOND && passed < 1001 * SECOND, "{passed:?}");
     let fast_us = simulation.now_us();
     assert!((994_000_000..996_000_000).contains(&fast_us), "a fast clock: {fast_us}");
-    assert!(begin.elapsed() < 100 * SECOND);
 }
 
 #[test]

@@ -124,6 +124,9 @@ impl StreamStatistics {
 }
 
 #[cfg(test)]
+mod driver_tests;
+
+#[cfg(test)]
 mod tests {
     use std::future::poll_fn;
 

@@ -111,7 +111,7 @@ mod tests {
                         counted.set(counted.get() + 1);
                     }
                 });
-                let stream = TcpStream::connect_timeout(addr, Duration::from_secs(1)).await.unwrap();
+                let stream = TcpStream::connect_timeout(addr, ringkeeper_testkit::WAIT_TIMEOUT).await.unwrap();
                 let stream = LearnerStream::new(Stream::Plain(stream));
                 let (rounds, mut room, mut left) = (Rounds::default(), BytesMut::new(), SNAPSHOT_BYTES);
                 let (mut reads_alone, mut reads_alone_max) = (0, 0);

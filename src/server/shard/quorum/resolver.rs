@@ -189,8 +189,9 @@ mod tests {
     #[test]
     fn all_tasks_wait_for_the_same_lookup() {
         static LOOKUPS: AtomicUsize = AtomicUsize::new(0);
+        static WAITING: AtomicUsize = AtomicUsize::new(0);
         fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-            thread::sleep(Duration::from_millis(100));
+            ringkeeper_testkit::wait_for("all tasks", || (WAITING.load(Ordering::Relaxed) == 3).then_some(()));
             match LOOKUPS.fetch_add(1, Ordering::Relaxed) {
                 0 => Err(io::Error::new(io::ErrorKind::TimedOut, format!("{host} is unknown"))),
                 _ => Ok(vec![SocketAddr::from(([127, 0, 0, 77], port))]),
@@ -202,16 +203,24 @@ mod tests {
             runtime::run(async {
                 let names = Rc::new(Resolver { resolve, ..Resolver::new(1) });
                 let look_up_together = async || {
+                    WAITING.store(0, Ordering::Relaxed);
                     let tasks: Vec<_> = (1..=3)
                         .map(|port| {
                             let (names, address) = (Rc::clone(&names), HostPort { host: Host::new("a.invalid"), port });
-                            runtime::spawn(async move { names.look_up(&address).await })
+                            runtime::spawn(async move {
+                                let count = async { WAITING.fetch_add(1, Ordering::Relaxed) };
+                                future::zip(names.look_up(&address), count).await.0
+                            })
                         })
                         .collect();
                     let mut found = Vec::new();
                     for task in tasks {
                         let result = task.await.expect("it runs to its end");
                         found.push(result.map_or_else(|error| error.to_string(), |found| found[0].to_string()));
+                    }
+                    // Tasks with a known address do not wait for a slow lookup.
+                    while !names.pending.borrow().is_empty() {
+                        runtime::sleep(Duration::from_millis(1)).await;
                     }
                     found
                 };
