@@ -289,12 +289,16 @@ impl Cnxns {
         }
     }
 
-    /// Lists data watches from a place on, with session and path, and returns the place to continue. Looks at no more
+    /// Lists data watches from a place on, with their place, session and path, and returns the place to continue. Looks at no more
     /// than `max` of them.
-    pub fn data_watches(&self, from: WatchCursor, max: usize) -> (Vec<(SessionId, &str)>, Option<WatchCursor>) {
+    pub fn data_watches(
+        &self,
+        from: WatchCursor,
+        max: usize,
+    ) -> (Vec<(WatchCursor, SessionId, &str)>, Option<WatchCursor>) {
         let session = |slot: Slot| self.slots.at(slot)?.session();
         let (watches, next) = self.watches.data_watches(from, max);
-        let owned = watches.into_iter().map(|(slot, path)| (session(slot).unwrap_or_default(), path));
+        let owned = watches.into_iter().map(|(place, path)| (place, session(place.slot).unwrap_or_default(), path));
         (owned.collect(), next)
     }
 

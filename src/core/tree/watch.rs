@@ -103,9 +103,9 @@ struct Leaving {
 type EntryId = u32;
 
 /// The place from which a list of all watches continues. The default is the beginning.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct WatchCursor {
-    slot: Slot,
+    pub(crate) slot: Slot,
     entry: EntryId,
 }
 
@@ -241,9 +241,9 @@ impl Watches {
         (self.data.by_slot.len(), self.data.index.len(), self.data.total)
     }
 
-    /// Lists watches of the data table from a place on, with connection and path, and returns the place to continue.
+    /// Lists watches of the data table from a place on, each with its place and path, and returns the place to continue.
     /// Looks at no more than `max` of them.
-    pub fn data_watches(&self, from: WatchCursor, max: usize) -> (Vec<(Slot, &str)>, Option<WatchCursor>) {
+    pub fn data_watches(&self, from: WatchCursor, max: usize) -> (Vec<(WatchCursor, &str)>, Option<WatchCursor>) {
         let mut found = Vec::new();
         let mut left = max;
         for (slot, Watched { ids, .. }) in self.data.by_slot.range(from.slot..) {
@@ -255,7 +255,7 @@ impl Watches {
                 left -= 1;
                 let entry = &self.data.entries[*id];
                 if entry.watchers.modes(*slot) != 0 {
-                    found.push((*slot, &*entry.path));
+                    found.push((WatchCursor { slot: *slot, entry: *id }, &*entry.path));
                 }
             }
         }
@@ -828,7 +828,7 @@ mod tests {
             while let Some(from) = place {
                 let (some, next) = w.data_watches(from, max);
                 assert!(some.len() <= max);
-                listed.extend(some.into_iter().map(|(slot, path)| (slot, path.to_owned())));
+                listed.extend(some.into_iter().map(|(place, path)| (place.slot, path.to_owned())));
                 place = next;
             }
             assert_eq!(listed, all, "{max} at a time");

@@ -39,7 +39,7 @@ impl Control {
             let (mut cursor, mut found) = (WatchCursor::default(), Vec::new());
             move |cnxns| {
                 let (watches, next) = cnxns.data_watches(cursor, LISTED_PER_STEP);
-                found.extend(watches.into_iter().map(|(session, path)| (session, path.into())));
+                found.extend(watches.into_iter().map(|(_, session, path)| (session, path.into())));
                 cursor = next.unwrap_or_default();
                 next.is_none().then(|| std::mem::take(&mut found))
             }
