@@ -144,6 +144,7 @@ impl Cnxns {
             self.commit(now, &commit, commit.changes(&mut watched), replied);
         }
         replied.count(&mut self.counters);
+        self.recorder.reads.failures.note(&results.failures, self.settings.shard);
         self.recorder.journal.replied(results, &self.tree);
     }
 

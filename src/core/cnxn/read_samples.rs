@@ -1,6 +1,8 @@
-//! Samples reads, for a thread that counts them by session and path. Each client shard has a small buffer, drained
-//! every 100 ms, so that samples never take memory or time from replies.
+//! Samples what the transaction log does not show: reads, and the paths of failed writes. Another thread counts them by
+//! session and path. Each client shard has a small buffer, drained every 100 ms, so that samples never take memory or
+//! time from replies.
 
+use crate::request::failures::FailureSamples;
 use crate::types::SessionId;
 
 /// Bytes of notes between two ticks of a client shard. They hold about 150 reads, the first ones of each tenth of a
@@ -17,6 +19,7 @@ pub struct ReadSamples {
     notes: Vec<u8>,
     /// All reads, noted or not.
     count: u64,
+    pub failures: FailureSamples,
 }
 
 /// A read.
@@ -46,7 +49,7 @@ impl ReadSamples {
 
     /// Hands the notes over, and makes room for new ones.
     pub fn take(&mut self) -> ReadSamples {
-        std::mem::replace(self, ReadSamples { notes: Vec::with_capacity(SAMPLES_BYTES_MAX), count: 0 })
+        std::mem::replace(self, ReadSamples { notes: Vec::with_capacity(SAMPLES_BYTES_MAX), ..ReadSamples::default() })
     }
 
     /// The number of reads, with those that were not noted.

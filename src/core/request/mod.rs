@@ -1,6 +1,7 @@
 //! Request processing: writes become transactions, and reads become replies.
 
 pub mod containers;
+pub mod failures;
 pub mod fence;
 pub mod keeper;
 pub mod lease;

@@ -5,6 +5,7 @@
 
 use std::iter::Peekable;
 
+use super::failures::FailedWrite;
 use super::reply::{self, Reply};
 use crate::proto::ErrorCode;
 use crate::tree::{Change, Changes, Outcome, Tree};
@@ -30,6 +31,8 @@ pub struct Results {
     /// For the records that have one.
     extras: Vec<Extra>,
     pub changes: Changes,
+    /// Only for operators.
+    pub failures: Vec<FailedWrite>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -232,6 +235,7 @@ impl Results {
         self.replies.append(&mut later.replies);
         self.extras.append(&mut later.extras);
         self.changes.append(&later.changes);
+        self.failures.append(&mut later.failures);
         later.clear();
     }
 
@@ -309,6 +313,7 @@ impl Results {
             replies: self.replies.split_off(self.replies.len() - reply_bytes),
             extras: self.extras.split_off(self.extras.len() - extras),
             changes: self.changes.split_off(last.next()),
+            failures: self.failures.split_off(self.failures.partition_point(|failure| failure.zxid <= last)),
         }
     }
 
@@ -321,6 +326,8 @@ impl Results {
         self.extras.clear();
         self.extras.shrink_to(RESULTS_KEPT);
         self.changes.clear(RESULTS_KEPT);
+        self.failures.clear();
+        self.failures.shrink_to(RESULTS_KEPT);
     }
 }
 

@@ -17,6 +17,7 @@
 //!  "sessions": [{"session": "0x100000a1b2c0000", "writes_per_second": 900.0, "path": "/app/x"}],
 //!  "addresses": [{"address": "10.0.0.9", "writes_per_second": 900.0, "bytes_per_second": 1.0}],
 //!  "latest": [{"zxid": "0x5", "time": 1790000000000, "session": "0x…", "kind": "set", "path": "/app", "bytes": 9}],
+//!  "failures": [{"path": "/app/lock", "code": -110, "writes_per_second": 4.5, "session": "0x…"}],
 //!  "limits": [{"of": "/app", "writes_per_second": 100, "reached": true}]}
 //! ```
 //!
@@ -30,8 +31,12 @@
 //! * `session` is `""` for the sum of many sessions with little activity, and `0x0` for the server itself.
 //! * `counted` is the part of all reads and writes that was counted. If it is less than 1, all rates are estimates.
 //! * `kinds` has all writes, also those that `path` and `session` leave out.
+//! * `failures` has the failed writes of this server's clients, by whole path and error code, the most frequent 100
+//!   first. `session` has sent one of them. If many paths fail, the rarest are joined, and their path ends with `/*`.
 //! * `limits` has the rate limits of this server. `reached` is true while writes wait.
 //! * `latest` has up to 100 single writes, the newest first. `kind` shows only those of one kind, such as `delete`.
+
+mod failures;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -45,6 +50,7 @@ use ringkeeper_core::proto::txn::TxnHeader;
 use ringkeeper_core::types::{SessionId, WallMs, Zxid};
 use serde_json::{Map, Value, json};
 
+use self::failures::Failures;
 use super::locked;
 
 /// Bytes of the log that are copied between two ticks of the ordering shard (50 ms). They are enough for about 6,000
@@ -106,6 +112,7 @@ type PathSession = (Arc<str>, Option<SessionId>);
 struct TimeBucket {
     pairs: BTreeMap<PathSession, Count>,
     kinds: BTreeMap<&'static str, f64>,
+    failures: Failures,
     /// Reads and writes that were counted, and all reads and writes.
     seen: u64,
     all: u64,
@@ -476,12 +483,14 @@ impl TimeBucket {
         for (kind, writes) in &other.kinds {
             *self.kinds.entry(kind).or_default() += writes;
         }
+        self.failures.add(&other.failures);
         self.seen += other.seen;
         self.all += other.all;
     }
 
-    /// Adds the reads between two ticks of a shard.
+    /// Adds the reads and the failed writes between two ticks of a shard.
     fn read(&mut self, reads: &ReadSamples) {
+        self.failures.count(&reads.failures);
         let noted = reads.iter().count() as u64;
         self.seen += noted;
         self.all += reads.count();
@@ -497,6 +506,7 @@ impl TimeBucket {
     /// above them, then sessions are added to the sum of many sessions, then short paths count for the znode above
     /// them.
     fn shrink(&mut self) {
+        self.failures.shrink();
         for level in (3..=LEVELS_MAX).rev() {
             self.merge_least(|path, _| depth(path) == level, |path, session| (top(path, level - 1).into(), session));
         }
@@ -598,6 +608,7 @@ impl TimeBucket {
             ("sessions", json!(sessions.collect::<Vec<_>>())),
             ("addresses", json!(addresses.collect::<Vec<_>>())),
             ("latest", json!(latest)),
+            ("failures", self.failures.told(query, seconds, visible)),
         ] {
             answer.insert(name.to_owned(), value);
         }
