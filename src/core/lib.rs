@@ -9,6 +9,7 @@
 pub mod planted;
 pub mod random;
 pub mod types;
+pub mod work;
 
 pub mod auth;
 pub mod jute;

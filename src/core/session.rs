@@ -26,7 +26,7 @@ pub struct Sessions {
     /// Never iterated, because the order of a hash map is not defined. `buckets` has an order.
     live: BySession<Session>,
     buckets: BTreeMap<Instant, BTreeSet<SessionId>>,
-    /// Time of the last [`Sessions::expire`], or of the first session.
+    /// Time of the last [`Sessions::advance_to`], or of the first session.
     looked: Option<Instant>,
     /// Whether [`Sessions::suspend`] was called since then.
     is_suspended: bool,
@@ -48,8 +48,8 @@ struct Session {
 
 /// A server opens far fewer sessions per millisecond than this mask allows.
 const MS_IDS_MASK: i64 = 0xffff;
-/// If more than this time passes between two calls of [`Sessions::expire`], the server was stopped. Calls come every 50
-/// ms.
+/// If more than this time passes between two calls of [`Sessions::advance_to`], the server was stopped. Calls come every
+/// 50 ms.
 pub const PAUSE_THRESHOLD_MS: u64 = 1000;
 /// After so many outages without a touch, further ones count against a session. So a dead client's session ends even if
 /// outages never stop.
@@ -271,38 +271,49 @@ impl Sessions {
         }
     }
 
-    /// The leader has heard no quorum for a tick. That outage lasts until the next [`Sessions::expire`].
+    /// The leader has heard no quorum for a tick. That outage lasts until the next [`Sessions::advance_to`].
     pub fn suspend(&mut self) {
         self.is_suspended = true;
     }
 
-    /// Returns each expired session once, with its timeout in ms, and marks it as closing. Must be called more often
-    /// than every [`PAUSE_THRESHOLD_MS`], or else the interval is an outage.
-    pub fn expire(&mut self, now: Instant) -> Vec<(SessionId, u64)> {
-        self.allowed = None;
-        let interval_ms = self.looked.replace(now).map_or(0, |looked| now.since_ms(looked));
+    /// Sets the time by which sessions expire. Must be called more often than every [`PAUSE_THRESHOLD_MS`], or else the
+    /// interval is an outage.
+    pub fn advance_to(&mut self, now: Instant) {
+        let before = self.looked.replace(now).unwrap_or(now);
+        let interval_ms = now.since_ms(before);
         if std::mem::take(&mut self.is_suspended) || interval_ms >= PAUSE_THRESHOLD_MS {
             // A lost quorum is noticed a tick late, and clients need time to return from their backoff.
-            self.extend_deadlines(now, interval_ms + self.tick_ms);
+            self.extend_deadlines(before, now, interval_ms + self.tick_ms);
         }
-        let mut expired = Vec::new();
-        while let Some((end, _)) = self.buckets.first_key_value() {
-            if end.after_ms(self.grace_ms) > now {
-                break;
-            }
-            let (_, bucket) = self.buckets.pop_first().expect("looked at just now");
-            for id in bucket {
-                let session = self.live.get_mut(&id).expect("buckets hold live sessions");
-                if !session.closing {
-                    session.closing = true;
-                    expired.push((id, session.timeout_ms));
-                }
-            }
-        }
-        expired
     }
 
-    /// Lets a session from [`Sessions::expire`] live for another tick.
+    /// Whether a deadline had passed at the last [`Sessions::advance_to`]. Later time does not count, because it may
+    /// have been an outage.
+    #[inline]
+    pub fn has_expired(&self) -> bool {
+        let is_over = |(end, _): (&Instant, _)| Some(end.after_ms(self.grace_ms)) <= self.looked;
+        !self.is_suspended && self.buckets.first_key_value().is_some_and(is_over)
+    }
+
+    /// Returns each expired session once, with its timeout in ms, and marks it as closing. Until then, a touch keeps it
+    /// alive.
+    pub fn next_expired(&mut self) -> Option<(SessionId, u64)> {
+        self.allowed = None;
+        while self.has_expired() {
+            let mut bucket = self.buckets.first_entry().expect("looked at just now");
+            let id = bucket.get_mut().pop_first().expect("no bucket is empty");
+            if bucket.get().is_empty() {
+                bucket.remove();
+            }
+            let session = self.live.get_mut(&id).expect("buckets hold live sessions");
+            if !std::mem::replace(&mut session.closing, true) {
+                return Some((id, session.timeout_ms));
+            }
+        }
+        None
+    }
+
+    /// Lets a session from [`Sessions::next_expired`] live for another tick.
     pub fn put_off(&mut self, id: SessionId, now: Instant) {
         let Some(session) = self.live.get_mut(&id) else { return };
         session.closing = false;
@@ -310,9 +321,11 @@ impl Sessions {
         self.buckets.entry(session.expires).or_default().insert(id);
     }
 
-    /// Adds an outage to each deadline. No session gets more than a touch at `now` would give it.
-    fn extend_deadlines(&mut self, now: Instant, outage_ms: u64) {
-        for id in std::mem::take(&mut self.buckets).into_values().flatten() {
+    /// Adds an outage to each deadline that had not passed at its `begin`. No session gets more than a touch at `now`
+    /// would give it.
+    fn extend_deadlines(&mut self, begin: Instant, now: Instant, outage_ms: u64) {
+        let first_open = Instant((begin.0 + 1).saturating_sub(self.grace_ms));
+        for id in self.buckets.split_off(&first_open).into_values().flatten() {
             let session = self.live.get_mut(&id).expect("buckets hold live sessions");
             if session.outages < OUTAGES_MAX {
                 let renewed = deadline(self.tick_ms, now, session.timeout_ms.max(self.timeout_ms_min));
@@ -394,9 +407,14 @@ mod tests {
         Sessions::new(2000, 100, first_id(1, WallMs(1_700_000_000_000), 0))
     }
 
+    fn expire(s: &mut Sessions, now: Instant) -> Vec<(SessionId, u64)> {
+        s.advance_to(now);
+        std::iter::from_fn(|| s.next_expired()).collect()
+    }
+
     /// Lets time pass without an outage. Returns the sessions that expire.
     fn run_until(s: &mut Sessions, end_ms: u64) -> Vec<(SessionId, u64)> {
-        (s.looked.unwrap().0..end_ms).step_by(50).chain([end_ms]).flat_map(|ms| s.expire(Instant(ms))).collect()
+        (s.looked.unwrap().0..end_ms).step_by(50).chain([end_ms]).flat_map(|ms| expire(s, Instant(ms))).collect()
     }
 
     #[test]
@@ -489,7 +507,7 @@ mod tests {
             if is_suspended {
                 s.suspend();
             }
-            assert_eq!(s.expire(Instant(20_000 + outage_ms)), []);
+            assert_eq!(expire(&mut s, Instant(20_000 + outage_ms)), []);
             assert_eq!(run_until(&mut s, deadline_ms), [], "{outage_ms}");
             assert_eq!(run_until(&mut s, deadline_ms + 100).len(), 1, "{outage_ms}");
         }
@@ -501,9 +519,23 @@ mod tests {
         [live, dead].into_iter().for_each(|id| s.insert(id, 5000, None, Instant(0)));
         for outage in 1..=10 * OUTAGES_MAX {
             let now = Instant(60_000 * u64::from(outage));
-            assert_eq!(s.expire(now), Vec::from_iter((outage == OUTAGES_MAX + 1).then_some((dead, 5000))));
+            assert_eq!(expire(&mut s, now), Vec::from_iter((outage == OUTAGES_MAX + 1).then_some((dead, 5000))));
             s.touch(live, now);
         }
+    }
+
+    #[test]
+    fn a_session_lives_until_its_end_is_taken() {
+        let mut s = sessions();
+        (1..=3).for_each(|id| s.insert(SessionId(id), 5000, None, Instant(1000)));
+        run_until(&mut s, 8099);
+        s.advance_to(Instant(8100));
+        assert_eq!(s.next_expired(), Some((SessionId(1), 5000)));
+        s.touch(SessionId(1), Instant(8101));
+        s.touch(SessionId(2), Instant(8101));
+        s.suspend();
+        assert_eq!(s.next_expired(), None, "a leader without a quorum ends no session");
+        assert_eq!(expire(&mut s, Instant(60_000)), [(SessionId(3), 5000)], "it had expired before the outage");
     }
 
     #[test]

@@ -163,6 +163,7 @@ fn unsafe_stands_where_it_is_allowed_and_says_why() {
 const ORDER: &[&[&str]] = &[
     &["planted", "random"],
     &["types"],
+    &["work"],
     &["auth"],
     &["jute"],
     &["proto"],

@@ -9,11 +9,15 @@
 //!
 //! The driver passes waiting input to [`OrderingState::order`] or [`OrderingState::happened`]. Then it runs one
 //! iteration: it pumps, carries out each action, writes the log, starts a flush, and resumes the requests that were
-//! blocked on log space.
+//! blocked on log space. While [`OrderingState::has_more`], each further iteration begins with
+//! [`OrderingState::do_some`], after the runtime has had its turn: see [`work`](crate::work).
+
+mod closes;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::vec;
 
+use self::closes::Closes;
 use super::upkeep::{LogVolume, SPARES_READY};
 use crate::log::format;
 use crate::log::{Log, SpareSegment};
@@ -24,10 +28,9 @@ use crate::request::pipeline::Pipeline;
 use crate::request::results::{CommitBatch, Results};
 use crate::tree::{DataTree, EXPECTED_AT_ONCE};
 use crate::types::{CnxnId, Instant, SessionId, WallMs, Zxid};
+use crate::work::Job;
 use crate::zab::peer::{Event, Output, Peer};
 
-/// Requests that are ordered before the next flush can start.
-pub const REQUESTS_PER_TURN_MAX: usize = 4096;
 /// Without a write of a second connection for this long, no batch is full. Then a single client may use all that a slow
 /// disk can take at once.
 const SINGLE_WRITER_MS: u64 = 10_000;
@@ -121,6 +124,9 @@ pub struct OrderingState {
     unlogged: VecDeque<(Unlogged, usize)>,
     /// Requests that arrived while proposals were waiting, and need the log too.
     held: BlockedRequests,
+    closes: Closes,
+    /// Expired sessions and deferred requests take turns to come first.
+    expires_first: bool,
     spare_proposals: Proposals,
     logged: LogVolume,
     /// Prepared segments that were too small for a record, and can be reused.
@@ -145,6 +151,8 @@ impl OrderingState {
             stopped_at: None,
             unlogged: VecDeque::new(),
             held: BlockedRequests::default(),
+            closes: Closes::default(),
+            expires_first: false,
             spare_proposals: Proposals::default(),
             logged: LogVolume::default(),
             passed_over: Vec::new(),
@@ -175,7 +183,9 @@ impl OrderingState {
     pub fn resume(&mut self, engine: Option<Engine>) {
         self.stopped_at = None;
         if let Some(engine) = engine {
-            (self.engine, self.held) = (engine, BlockedRequests::default());
+            self.engine = engine;
+            self.held = BlockedRequests::default();
+            self.closes = Closes::default();
         }
     }
 
@@ -254,17 +264,71 @@ impl OrderingState {
         let is_scarce = self.is_scarce();
         match &mut self.engine {
             Engine::Standalone(_) if waits => None,
-            Engine::Standalone(pipeline) => {
-                let expired = pipeline.tick(now, wall, is_scarce.then(|| self.log.room()));
-                for (session, timeout_ms) in &expired {
-                    tracing::info!("Expiring session {session}, timeout of {timeout_ms}ms exceeded");
-                }
-                Some(expired.len())
-            }
+            Engine::Standalone(pipeline) => Some(pipeline.tick(now, wall, is_scarce.then(|| self.log.room()))),
             Engine::Ensemble(peer) => {
                 peer.handle(now, wall, Event::Tick);
                 Some(0)
             }
+        }
+    }
+
+    /// Whether [`OrderingState::do_some`] has work.
+    #[inline]
+    pub fn has_more(&self) -> bool {
+        let is_running = self.stopped_at.is_none();
+        match &self.engine {
+            Engine::Standalone(pipeline) => {
+                let may_expire = pipeline.has_expired() && !self.is_stalled();
+                is_running && (pipeline.has_deferred() || may_expire || self.closes.has_admitted())
+            }
+            Engine::Ensemble(peer) => peer.has_more() || is_running && self.closes.has_admitted(),
+        }
+    }
+
+    /// Continues the work that earlier turns have left. Returns the number of sessions that a standalone server has
+    /// expired.
+    pub fn do_some(&mut self, now: Instant, wall: WallMs) -> usize {
+        self.expires_first = !self.expires_first;
+        let mut expired = 0;
+        if self.expires_first {
+            expired += self.expire_some(now, wall);
+        }
+        let is_stalled = self.is_stalled();
+        if let Engine::Ensemble(peer) = &mut self.engine {
+            peer.do_some(now, wall);
+        }
+        while self.stopped_at.is_none()
+            && let Engine::Standalone(pipeline) = &mut self.engine
+            && let Some(ask) = pipeline.next_admitted()
+        {
+            self.order_one(now, wall, is_stalled, ask);
+        }
+        while self.stopped_at.is_none()
+            && let Some(ask) = self.closes.next_admitted()
+        {
+            self.admit(now, wall, is_stalled, ask);
+        }
+        expired + self.expire_some(now, wall)
+    }
+
+    fn expire_some(&mut self, now: Instant, wall: WallMs) -> usize {
+        let waits = self.is_stalled() || self.stopped_at.is_some();
+        let room = self.is_scarce().then(|| self.log.room());
+        match &mut self.engine {
+            Engine::Standalone(_) if waits => 0,
+            Engine::Standalone(pipeline) => pipeline.expire_some(now, wall, room),
+            Engine::Ensemble(peer) => {
+                peer.expire_some(now, wall);
+                0
+            }
+        }
+    }
+
+    /// See [`WorkBudget::take_long_job`](crate::work::WorkBudget::take_long_job).
+    pub fn take_long_job(&mut self) -> Option<Job> {
+        match &mut self.engine {
+            Engine::Standalone(pipeline) => pipeline.take_long_job(),
+            Engine::Ensemble(peer) => peer.take_long_job(),
         }
     }
 
@@ -278,7 +342,7 @@ impl OrderingState {
                 continue;
             }
             match (self.lacks_room_for(&ask), ask, &mut self.engine) {
-                (false, ask, _) => self.order(now, wall, vec![ask].drain(..)),
+                (false, ask, _) => self.order_one(now, wall, false, ask),
                 (_, OrderingRequest::Writes(writes), Engine::Standalone(pipeline))
                     if is_late(&since) && writes.first_op() != Some(OpCode::CloseSession) =>
                 {
@@ -324,7 +388,35 @@ impl OrderingState {
                 Engine::Ensemble(peer) => peer.pipeline().into_iter().for_each(|pipeline| pipeline.expect(next)),
             }
             let expected = next.len();
-            asks.by_ref().take(expected).for_each(|ask| self.order_one(now, wall, is_stalled, ask));
+            for ask in asks.by_ref().take(expected) {
+                if self.closes.admits(&ask) { self.admit(now, wall, is_stalled, ask) } else { self.closes.defer(ask) }
+            }
+        }
+    }
+
+    /// Orders a request, or leaves it to a later turn. A leader decides that by itself, also for its learners' requests.
+    #[inline(always)]
+    fn admit(&mut self, now: Instant, wall: WallMs, is_stalled: bool, mut ask: OrderingRequest) {
+        if let Some(session) = closes::closed_by(&ask) {
+            self.note_close(now, session);
+        }
+        if let Engine::Standalone(pipeline) = &mut self.engine
+            && !pipeline.admits(&mut ask)
+        {
+            let Some(oldest) = pipeline.defer(ask) else { return };
+            ask = oldest;
+        }
+        self.order_one(now, wall, is_stalled, ask);
+    }
+
+    #[cold]
+    fn note_close(&mut self, now: Instant, session: SessionId) {
+        let data_tree = match &self.engine {
+            Engine::Standalone(pipeline) => Some(pipeline.head()),
+            Engine::Ensemble(peer) => peer.state().map(|(data_tree, _)| data_tree),
+        };
+        if let Some(data_tree) = data_tree {
+            self.closes.passed_on(now, session, data_tree);
         }
     }
 
@@ -424,6 +516,7 @@ impl OrderingState {
         let mut output = Output::default();
         match &mut self.engine {
             Engine::Standalone(pipeline) => {
+                pipeline.end_turn();
                 output.answers = pipeline.take_answers();
                 if pipeline.has_proposals() {
                     let proposals = pipeline.take_proposals(std::mem::take(&mut self.spare_proposals));
@@ -435,6 +528,10 @@ impl OrderingState {
                 output.log.drain(..).for_each(|unlogged| self.unlogged.push_back((unlogged, 0)));
             }
         }
+        self.closes.settle(now, |session| match &self.engine {
+            Engine::Standalone(pipeline) => pipeline.sessions().contains(session),
+            Engine::Ensemble(peer) => peer.has_committed_session(session),
+        });
         output
     }
 
@@ -475,8 +572,23 @@ impl OrderingState {
         }
     }
 
-    /// Requests that need no longer wait for room. Pass them to [`OrderingState::order`] again.
-    pub fn take_released(&mut self) -> Option<VecDeque<OrderingRequest>> {
+    /// Continues with the requests that need no longer wait for room. Returns whether there are any, so that another
+    /// iteration must follow.
+    #[inline]
+    pub fn release_held(&mut self, now: Instant, wall: impl FnOnce() -> WallMs) -> bool {
+        let Some(asks) = self.take_released() else { return false };
+        match &mut self.engine {
+            Engine::Standalone(pipeline) => pipeline.put_back(asks),
+            Engine::Ensemble(_) if self.stopped_at.is_some() => {}
+            Engine::Ensemble(_) => {
+                let wall = wall();
+                asks.into_iter().for_each(|ask| self.order_one(now, wall, false, ask));
+            }
+        }
+        true
+    }
+
+    fn take_released(&mut self) -> Option<VecDeque<OrderingRequest>> {
         let (_, first) = self.held.asks.front()?;
         if self.is_stalled() || self.lacks_room_for(first) {
             return None;
@@ -514,283 +626,4 @@ impl OrderingState {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-    use crate::jute::Write as _;
-    use crate::log::BATCH_BYTES_MAX;
-    use crate::log::format::SegmentLink;
-    use crate::proto::client::AclList;
-    use crate::proto::frame::Request;
-    use crate::proto::keeper::Dialect;
-    use crate::proto::op::CreateMode;
-    use crate::request::containers;
-    use crate::request::messages::OrderingReply;
-    use crate::request::prepare::Rules;
-    use crate::request::writes::{Writer, Writes};
-    use crate::session::Sessions;
-    use crate::types::SessionId;
-
-    const SEGMENT_BYTES: u64 = 8192;
-    /// With this, less than a sixteenth of the segment is left.
-    const FILLER_BYTES: usize = 3600;
-    const CNXN: CnxnId = CnxnId { shard: 0, slot: 0, generation: 0 };
-    const OTHER_CNXN: CnxnId = CnxnId { slot: 1, ..CNXN };
-
-    /// An operation with its body.
-    type Write = (OpCode, Vec<u8>);
-
-    fn write(session: SessionId, xid: i32, op: Write) -> OrderingRequest {
-        writes(CNXN, session, xid, vec![op])
-    }
-
-    fn writes(cnxn: CnxnId, session: SessionId, first_xid: i32, ops: Vec<Write>) -> OrderingRequest {
-        let mut frames = Vec::new();
-        for (xid, (op, body)) in (first_xid..).zip(&ops) {
-            Request { xid, op: *op as i32, body }.put(&mut frames);
-        }
-        let writer = Writer { cnxn, session, ids: Arc::default(), dialect: Dialect::Zookeeper };
-        OrderingRequest::Writes(Writes::new(writer, frames.into(), ops.len()))
-    }
-
-    fn create(path: &str, bytes: usize) -> Write {
-        create_as(path, bytes, CreateMode::Persistent)
-    }
-
-    fn create_as(path: &str, bytes: usize, mode: CreateMode) -> Write {
-        let mut body = Vec::new();
-        body.put_string(path);
-        body.put_buffer(Some(&vec![0; bytes]));
-        AclList::OPEN.encode(&mut body);
-        body.put_int(mode as i32);
-        (OpCode::Create, body)
-    }
-
-    fn delete(path: &str) -> Write {
-        let mut body = Vec::new();
-        body.put_string(path);
-        body.put_int(-1);
-        (OpCode::Delete, body)
-    }
-
-    fn close() -> Write {
-        (OpCode::CloseSession, Vec::new())
-    }
-
-    /// A standalone server with one session, on a full disk: its last segment has room only for deletes.
-    fn on_a_full_disk() -> (OrderingState, SessionId) {
-        let (ordering, session) = on_a_full_disk_after(create("/filler", FILLER_BYTES));
-        assert!(ordering.is_short_of_room(RESERVED_FOR_DELETES, 0, 0));
-        (ordering, session)
-    }
-
-    /// The same, and `filler` has filled the segment.
-    fn on_a_full_disk_after(filler: Write) -> (OrderingState, SessionId) {
-        let sessions = Sessions::new(500, 0, SessionId(1 << 56));
-        let settings = containers::Settings::default();
-        let pipeline = Pipeline::new(DataTree::new(), sessions, Rules::default(), settings, false, Instant(0));
-        let mut log = Log::new(SegmentLink::default(), 1);
-        log.add_spare(SpareSegment { sequence: 1, bytes: SEGMENT_BYTES, salt: 7 });
-        let mut ordering = OrderingState::new(Engine::Standalone(Box::new(pipeline)), log);
-        let session = open_session(&mut ordering, CNXN);
-        ordering.order(Instant(0), WallMs(0), vec![write(session, 0, filler)].drain(..));
-        take_turn(&mut ordering);
-        ordering.out_of_segments = true;
-        let last = ordering.log.last_zxid();
-        ordering.commit(Instant(0), WallMs(0), last);
-        assert!(!ordering.is_short_of_room(RESERVED_FOR_EXPIRY, 0, 0));
-        (ordering, session)
-    }
-
-    fn open_session(ordering: &mut OrderingState, cnxn: CnxnId) -> SessionId {
-        let open = OrderingRequest::OpenSession { cnxn, timeout_ms: 30_000, session: None };
-        ordering.order(Instant(0), WallMs(0), vec![open].drain(..));
-        take_turn(ordering);
-        *ordering.safe_state().unwrap().0.sessions().keys().max().expect("it was opened")
-    }
-
-    fn has(ordering: &OrderingState, path: &str) -> bool {
-        ordering.safe_state().unwrap().0.tree().get(path).is_some()
-    }
-
-    fn take_turn(ordering: &mut OrderingState) -> Output {
-        let output = ordering.pump(Instant(0));
-        ordering.write_log();
-        output
-    }
-
-    #[test]
-    fn a_batch_is_full_only_for_several_clients() {
-        let (mut ordering, session) = on_a_full_disk();
-        ordering.out_of_segments = false;
-        ordering.log.add_spare(SpareSegment { sequence: 2, bytes: 16 * BATCH_BYTES_MAX as u64, salt: 7 });
-        let set = |slot, bytes| {
-            let mut body = Vec::new();
-            body.put_string("/filler");
-            body.put_buffer(Some(&vec![0; bytes]));
-            body.put_int(-1);
-            writes(CnxnId { slot, ..CNXN }, session, 1, vec![(OpCode::SetData, body)])
-        };
-        let alone = Instant(SINGLE_WRITER_MS);
-        ordering.order(alone, WallMs(0), vec![set(0, BATCH_BYTES_MAX)].drain(..));
-        assert!(!ordering.is_batch_full(), "there is one client");
-        ordering.order(alone, WallMs(0), vec![set(1, 1)].drain(..));
-        assert!(ordering.is_batch_full());
-        ordering.pump(alone);
-        ordering.write_log();
-        assert!(ordering.is_batch_full(), "it is in the log, and no flush has begun");
-        while let Some(batch) = ordering.log.start_flush() {
-            ordering.log.flushed(batch);
-        }
-        assert!(!ordering.is_batch_full());
-    }
-
-    #[test]
-    fn ephemeral_znodes_can_be_listed_on_a_full_disk() {
-        let (mut ordering, session) = on_a_full_disk();
-        let list = |xid| write(session, xid, (OpCode::GetEphemerals, b"\0\0\0\x01/".to_vec()));
-        ordering.order(Instant(0), WallMs(0), vec![list(1)].drain(..));
-        assert_eq!(ordering.held.asks.len(), 0);
-        ordering.order(Instant(0), WallMs(0), vec![write(session, 2, create("/a", 0)), list(3)].drain(..));
-        assert_eq!(ordering.held.asks.len(), 2, "replies keep their order");
-    }
-
-    #[test]
-    fn a_session_can_end_on_a_full_disk_and_replies_keep_their_order() {
-        let (mut ordering, session) = on_a_full_disk();
-        let ops = [create("/a", 0), close(), create("/b", 0)];
-        let asks = ops.into_iter().zip(1..).map(|(op, xid)| write(session, xid, op));
-        ordering.order(Instant(0), WallMs(0), asks.collect::<Vec<_>>().drain(..));
-        assert_eq!(ordering.held.asks.len(), 3);
-        ordering.tick(Instant(LOG_SPACE_TIMEOUT_MS), WallMs(0));
-        assert_eq!(ordering.held.asks.len(), 3, "they wait for room");
-        ordering.tick(Instant(LOG_SPACE_TIMEOUT_MS + 1), WallMs(0));
-        assert_eq!(ordering.held.asks.len(), 0);
-        let mut replied: Vec<i32> = Vec::new();
-        let answers = take_turn(&mut ordering).answers;
-        replied.extend(answers.iter().filter_map(|answer| match answer {
-            OrderingReply::Replied(_, results) => results.iter().next()?.to.map(|(_, xid)| xid),
-            _ => None,
-        }));
-        let last = ordering.log.last_zxid();
-        let batch = ordering.commit(Instant(0), WallMs(0), last).expect("the session has ended");
-        replied.extend(batch.results.iter().filter_map(|commit| commit.to.map(|(_, xid)| xid)));
-        assert_eq!(replied, [1, 2, 3]);
-        assert!(ordering.safe_state().unwrap().0.sessions().is_empty());
-    }
-
-    /// Otherwise it would wait for a segment, and nothing else could be logged.
-    #[test]
-    fn a_large_write_waits_on_a_full_disk_while_small_ones_continue() {
-        let (mut ordering, session) = on_a_full_disk_after(create("/filler", FILLER_BYTES / 4));
-        let other = OrderingRequest::OpenSession { cnxn: OTHER_CNXN, timeout_ms: 30_000, session: None };
-        ordering.order(Instant(0), WallMs(0), vec![write(session, 1, create("/a", FILLER_BYTES)), other].drain(..));
-        take_turn(&mut ordering);
-        assert!(ordering.held.asks.len() == 1 && !ordering.is_stalled());
-        assert_eq!(ordering.safe_state().unwrap().0.sessions().len(), 2);
-        assert!(ordering.take_released().is_none());
-        ordering.tick(Instant(LOG_SPACE_TIMEOUT_MS + 1), WallMs(0));
-        assert_eq!(ordering.held.asks.len(), 0, "it gets an error");
-        // A segment on the way counts as room.
-        ordering.out_of_segments = false;
-        ordering.order(Instant(0), WallMs(0), vec![write(session, 3, create("/a", FILLER_BYTES))].drain(..));
-        assert!(take_turn(&mut ordering).answers.is_empty() && ordering.held.asks.len() == 1);
-        ordering.log.add_spare(SpareSegment { sequence: 2, bytes: SEGMENT_BYTES, salt: 7 });
-        let released = ordering.take_released().expect("there is room");
-        ordering.order(Instant(0), WallMs(0), Vec::from(released).drain(..));
-        take_turn(&mut ordering);
-        assert!(ordering.held.asks.is_empty() && ordering.safe_state().unwrap().0.tree().get("/a").is_some());
-    }
-
-    /// The disk may be full, although the server has all its segments.
-    #[test]
-    fn a_write_larger_than_a_segment_is_accepted_only_once_its_segment_exists() {
-        let (mut ordering, session) = on_a_full_disk_after(create("/lock", 0));
-        let other = open_session(&mut ordering, OTHER_CNXN);
-        ordering.out_of_segments = false;
-        for sequence in [2, 3] {
-            ordering.log.add_spare(SpareSegment { sequence, bytes: SEGMENT_BYTES, salt: 7 });
-        }
-        let large = write(session, 1, create("/large", 3 * SEGMENT_BYTES as usize));
-        ordering.order(Instant(0), WallMs(0), vec![large].drain(..));
-        ordering.pump(Instant(0));
-        assert!(ordering.write_log() && !ordering.is_stalled(), "it asks for a segment");
-        ordering.order(Instant(0), WallMs(0), vec![writes(OTHER_CNXN, other, 1, vec![delete("/lock")])].drain(..));
-        take_turn(&mut ordering);
-        assert!(!has(&ordering, "/lock") && !has(&ordering, "/large") && ordering.take_released().is_none());
-
-        let bytes = ordering.wanted_segment_bytes();
-        ordering.log.add_spare(SpareSegment { sequence: 4, bytes, salt: 7 });
-        assert_eq!(ordering.wanted_segment_bytes(), 0);
-        let released = ordering.take_released().expect("there is room");
-        ordering.order(Instant(0), WallMs(0), Vec::from(released).drain(..));
-        take_turn(&mut ordering);
-        assert!(has(&ordering, "/large") && !ordering.is_stalled());
-        assert_eq!((ordering.log.current_sequence(), ordering.take_passed_over().len()), (Some(4), 2));
-        assert!(!ordering.is_short_of_room(RESERVED_FOR_DELETES, 0, 0));
-    }
-
-    #[test]
-    fn of_writes_that_come_together_only_those_wait_that_lack_room() {
-        let (mut ordering, session) = on_a_full_disk_after(create("/filler", FILLER_BYTES / 4));
-        let together = vec![create("/a", 0), create("/b", FILLER_BYTES), create("/c", 0)];
-        ordering.order(Instant(0), WallMs(0), vec![writes(CNXN, session, 1, together)].drain(..));
-        take_turn(&mut ordering);
-        let tree = ordering.safe_state().unwrap().0.tree();
-        assert_eq!(["/a", "/b", "/c"].map(|path| tree.get(path).is_some()), [true, false, false]);
-        assert!(ordering.held.asks.len() == 2 && !ordering.is_stalled());
-    }
-
-    /// The disk can be full before the server knows it, and a burst can be larger than the prepared segments.
-    #[test]
-    fn a_burst_of_writes_leaves_room_for_deletes() {
-        let disks = (0..=2).flat_map(|spares| [(spares, false), (spares, true)]);
-        for ((spares, is_known), bytes) in disks.flat_map(|disk| [(disk, 0), (disk, 900)]) {
-            let (mut ordering, session) = on_a_full_disk_after(create("/lock", 0));
-            let other = open_session(&mut ordering, OTHER_CNXN);
-            ordering.out_of_segments = is_known;
-            for spare in 0..spares {
-                ordering.log.add_spare(SpareSegment { sequence: 2 + spare, bytes: SEGMENT_BYTES, salt: 7 });
-            }
-            let burst = (0..200).map(|number| create(&format!("/{number}"), bytes)).collect();
-            let mut asks = Some(VecDeque::from([writes(CNXN, session, 1, burst)]));
-            while let Some(released) = asks {
-                ordering.order(Instant(0), WallMs(0), Vec::from(released).drain(..));
-                take_turn(&mut ordering);
-                asks = ordering.take_released();
-            }
-            let case = format!("{spares} spares, known: {is_known}, {bytes} bytes");
-            assert!(!ordering.is_stalled() && !ordering.held.asks.is_empty(), "{case}");
-            assert_eq!(ordering.log.spares(), 0, "{case}");
-            let unlock = writes(OTHER_CNXN, other, 1, vec![delete("/lock")]);
-            ordering.order(Instant(0), WallMs(0), vec![unlock].drain(..));
-            take_turn(&mut ordering);
-            assert!(!ordering.is_stalled() && !has(&ordering, "/lock"), "{case}");
-        }
-    }
-
-    #[test]
-    fn a_delete_does_not_wait_behind_a_write_of_another_connection() {
-        let (mut ordering, session) = on_a_full_disk_after(create("/lock", 0));
-        let other = open_session(&mut ordering, OTHER_CNXN);
-        // As after a turn in which neither had room.
-        ordering.held.push(Instant(0), write(session, 1, create("/a", 2 * FILLER_BYTES)));
-        ordering.held.push(Instant(0), writes(OTHER_CNXN, other, 1, vec![delete("/lock")]));
-        assert!(ordering.take_released().is_none());
-        ordering.tick(Instant(1), WallMs(0));
-        take_turn(&mut ordering);
-        assert!(ordering.held.asks.len() == 1 && !has(&ordering, "/lock"));
-    }
-
-    /// Otherwise its end would wait for a segment, and nothing else could be logged.
-    #[test]
-    fn a_session_whose_end_does_not_fit_waits_on_a_full_disk() {
-        let path = format!("/{}", "x".repeat(FILLER_BYTES / 2));
-        let filler = create_as(&path, FILLER_BYTES / 2, CreateMode::Ephemeral);
-        let (mut ordering, session) = on_a_full_disk_after(filler);
-        ordering.order(Instant(0), WallMs(0), vec![write(session, 1, close())].drain(..));
-        take_turn(&mut ordering);
-        assert!(ordering.held.asks.len() == 1 && !ordering.is_stalled());
-    }
-}
+mod tests;

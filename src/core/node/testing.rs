@@ -99,19 +99,29 @@ impl Node {
     /// actions.
     pub fn happened(&mut self, now: Instant, wall: WallMs, events: impl IntoIterator<Item = Event>) -> Vec<Action> {
         self.ordering.happened(now, wall, events);
-        self.turn(now)
+        self.turns(now, wall)
     }
 
     /// Orders requests, and takes one turn.
     pub fn order(&mut self, now: Instant, wall: WallMs, asks: impl Iterator<Item = OrderingRequest>) -> Vec<Action> {
         self.ordering.order(now, wall, asks.collect::<Vec<_>>().drain(..));
-        self.turn(now)
+        self.turns(now, wall)
     }
 
     /// Handles timeouts, and takes one turn.
     pub fn tick(&mut self, now: Instant, wall: WallMs) -> Vec<Action> {
         self.ordering.tick(now, wall);
-        self.turn(now)
+        self.turns(now, wall)
+    }
+
+    /// Takes one turn, and further ones while work is left.
+    fn turns(&mut self, now: Instant, wall: WallMs) -> Vec<Action> {
+        let mut actions = self.turn(now);
+        while self.ordering.has_more() {
+            self.ordering.do_some(now, wall);
+            actions.extend(self.turn(now));
+        }
+        actions
     }
 
     fn turn(&mut self, now: Instant) -> Vec<Action> {
@@ -140,7 +150,7 @@ impl Node {
         let count = self.unflushed.partition_point(|(zxid, _)| *zxid <= durable);
         disk.log.extend(self.unflushed.drain(..count));
         let committed = self.ordering.commit(now, wall, durable).map(Box::new).map(Action::Publish);
-        Some(committed.into_iter().chain(self.turn(now)).collect())
+        Some(committed.into_iter().chain(self.turns(now, wall)).collect())
     }
 
     /// Completes disk work. Returns the event for the server.

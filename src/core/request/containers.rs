@@ -9,6 +9,7 @@
 use crate::tree::expiry::{Expiring, Expiry};
 use crate::tree::{DataTree, ExtendedTypes};
 use crate::types::{Instant, WallMs};
+use crate::work::{WorkBudget, cost};
 
 /// Interval and rate of the deletions (`znode.container.*`).
 #[derive(Clone, Copy, Debug)]
@@ -27,9 +28,6 @@ impl Default for Settings {
         Settings { check_interval_ms: 60_000, per_minute_max: 10_000, never_used_ms: 0 }
     }
 }
-
-/// Most deletions per step, whatever the rate allows.
-const DELETIONS_PER_STEP_MAX: usize = 1000;
 
 const MINUTE_MS: u64 = 60_000;
 
@@ -56,8 +54,8 @@ impl ContainerManager {
         ContainerManager { settings, began: now, sweep: None, allowance: 0, stepped: now }
     }
 
-    /// The znodes to delete now. Must be called every few dozen ms.
-    pub fn step(&mut self, now: Instant, wall: WallMs, tree: &DataTree) -> Vec<Box<str>> {
+    /// The znodes to delete now, as far as the rate and the budget allow. Must be called every few dozen ms.
+    pub fn step(&mut self, now: Instant, wall: WallMs, tree: &DataTree, budget: &mut WorkBudget) -> Vec<Box<str>> {
         let earned = now.since_ms(self.stepped).saturating_mul(self.settings.per_minute_max);
         self.stepped = now;
         if self.sweep.is_some() {
@@ -73,9 +71,10 @@ impl ContainerManager {
             // The wall clock may have been set back.
             match self.settings.next_due(tree, &sweep.last, sweep.wall.min(wall)) {
                 None => self.sweep = None,
-                Some(_) if self.allowance < MINUTE_MS || due.len() == DELETIONS_PER_STEP_MAX => break,
+                Some(_) if self.allowance < MINUTE_MS || budget.is_spent() => break,
                 Some(next) => {
                     self.allowance -= MINUTE_MS;
+                    budget.spend(cost::DELETE);
                     sweep.last = next.clone();
                     due.push(next.1.clone());
                 }
@@ -143,7 +142,12 @@ mod tests {
         let mut manager = ContainerManager::new(settings, Instant(0));
         let mut found = Vec::new();
         for now in (1000..2000).step_by(50) {
-            found.extend(manager.step(Instant(now), WallMs(wall), tree).iter().map(|path| path.to_string()));
+            found.extend(
+                manager
+                    .step(Instant(now), WallMs(wall), tree, &mut WorkBudget::default())
+                    .iter()
+                    .map(|path| path.to_string()),
+            );
         }
         found
     }
@@ -190,7 +194,7 @@ mod tests {
         let mut now = 0;
         while gone.len() < 3000 {
             now += 50;
-            let step = manager.step(Instant(now), WallMs(1000), &tree);
+            let step = manager.step(Instant(now), WallMs(1000), &tree, &mut WorkBudget::default());
             assert!(step.len() <= 5, "100 a second are 5 in 50 ms");
             for path in &step {
                 delete(&mut tree, path);
@@ -211,7 +215,11 @@ mod tests {
         }
         let mut manager = ContainerManager::new(Settings { per_minute_max: 1200, ..SETTINGS }, Instant(0));
         let gone = |manager: &mut ContainerManager, now, tree: &DataTree| -> Vec<String> {
-            manager.step(Instant(now), WallMs(1000), tree).iter().map(|path| path.to_string()).collect()
+            manager
+                .step(Instant(now), WallMs(1000), tree, &mut WorkBudget::default())
+                .iter()
+                .map(|path| path.to_string())
+                .collect()
         };
         assert_eq!(gone(&mut manager, 1000, &tree), ["/a"]);
         apply(&mut tree, 990, &Txn::SetData { path: "/b".into(), data: None, version: 1 });
@@ -226,9 +234,9 @@ mod tests {
         let mut tree = tree();
         create(&mut tree, 0, "/a", CreateKind::Ttl(1));
         let mut manager = ContainerManager::new(SETTINGS, Instant(0));
-        assert!(manager.step(Instant(999), WallMs(1000), &tree).is_empty());
-        assert_eq!(manager.step(Instant(1000), WallMs(1000), &tree).len(), 1);
-        assert!(manager.step(Instant(1999), WallMs(1000), &tree).is_empty());
-        assert_eq!(manager.step(Instant(2000), WallMs(1000), &tree).len(), 1);
+        assert!(manager.step(Instant(999), WallMs(1000), &tree, &mut WorkBudget::default()).is_empty());
+        assert_eq!(manager.step(Instant(1000), WallMs(1000), &tree, &mut WorkBudget::default()).len(), 1);
+        assert!(manager.step(Instant(1999), WallMs(1000), &tree, &mut WorkBudget::default()).is_empty());
+        assert_eq!(manager.step(Instant(2000), WallMs(1000), &tree, &mut WorkBudget::default()).len(), 1);
     }
 }

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use crate::proto::op::{CreateMode, OpCode, WriteOp};
 use crate::session::{SessionError, Sessions};
 use crate::types::{CnxnId, Instant, SessionId};
+use crate::work::{WorkBudget, cost};
 
 /// Settings for local sessions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -100,10 +101,16 @@ impl LocalSessions {
         self.sessions.remove(session);
     }
 
-    /// Removes expired sessions. Returns their connections, which must be closed.
+    /// Removes as many expired sessions as fit into a turn. The others follow at the next ticks. Returns their
+    /// connections, which must be closed.
     pub fn expire(&mut self, now: Instant) -> Vec<CnxnId> {
         let mut owners = Vec::new();
-        for (session, timeout_ms) in self.sessions.expire(now) {
+        let mut budget = WorkBudget::default();
+        self.sessions.advance_to(now);
+        while !budget.is_spent()
+            && let Some((session, timeout_ms)) = self.sessions.next_expired()
+        {
+            budget.spend(cost::SESSION);
             tracing::info!("Expiring local session {session}, timeout of {timeout_ms}ms exceeded");
             owners.extend(self.sessions.owner(session));
             self.sessions.remove(session);

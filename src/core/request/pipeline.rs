@@ -14,6 +14,8 @@
 //!
 //! Source: `PrepRequestProcessor`, `FinalRequestProcessor`, `ContainerManager`; Zab step "broadcast".
 
+mod admission;
+mod expiry;
 mod fast_path;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -22,6 +24,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::admission::DeferredRequests;
+use self::expiry::Expiring;
+pub use self::expiry::UncommittedEnds;
 use super::containers::{self, ContainerManager};
 use super::fence;
 use super::keeper::{self, KeeperSupport};
@@ -43,6 +48,7 @@ use crate::session::{self, SessionError, Sessions};
 use crate::tree::snapshot_format::SnapshotSource;
 use crate::tree::{DataTree, EXPECTED_AT_ONCE, LookupHint, Outcome, Owner, Tree};
 use crate::types::{CnxnId, Epoch, Instant, SessionId, WallMs, Zxid};
+use crate::work::{Job, WorkBudget, cost};
 
 /// Most bytes that the log adds to the body of a request, or to the paths in the end of a session.
 const RECORD_BYTES_MAX: usize = 128;
@@ -137,6 +143,10 @@ pub struct Pipeline {
     /// The epoch of new zxids.
     epoch: Epoch,
     spare_results: Vec<Results>,
+    /// What is left of this turn.
+    work: WorkBudget,
+    deferred: DeferredRequests,
+    expiring: Expiring,
 }
 
 impl Pipeline {
@@ -181,6 +191,9 @@ impl Pipeline {
             throttle: ConnectionThrottle::new(throttle::Settings::default(), now, 0),
             quota_log: QuotaLog::default(),
             spare_results: Vec::new(),
+            work: WorkBudget::default(),
+            deferred: DeferredRequests::default(),
+            expiring: Expiring::default(),
         }
     }
 
@@ -341,7 +354,7 @@ impl Pipeline {
     }
 
     /// Prepares for these requests: [`Pipeline::handle`] then finds their znodes sooner.
-    pub fn expect(&self, asks: &[OrderingRequest]) {
+    pub fn expect<'a>(&self, asks: impl IntoIterator<Item = &'a OrderingRequest>) {
         let mut prefetch = self.head.tree().prefetch();
         for ask in asks {
             if let OrderingRequest::Writes(writes) = ask {
@@ -351,8 +364,14 @@ impl Pipeline {
         prefetch.finish();
     }
 
-    /// Takes in what a client shard asks.
+    /// Handles a request that is [admitted](Pipeline::admits).
     pub fn handle(&mut self, now: Instant, wall: WallMs, ask: OrderingRequest) {
+        self.work.spend(match &ask {
+            OrderingRequest::Writes(writes) => cost::WRITE * writes.count(),
+            OrderingRequest::Touch(_) | OrderingRequest::TouchedElsewhere(..) | OrderingRequest::Lease(_) => 0,
+            OrderingRequest::Sync { .. } => cost::WRITE,
+            _ => cost::SESSION,
+        });
         match ask {
             OrderingRequest::Writes(writes) => self.write_all(now, wall, writes),
             // Learners have checked their own new connections.
@@ -459,48 +478,6 @@ impl Pipeline {
         }
     }
 
-    /// Takes the place of [`Pipeline::tick`] while the leader hears no quorum.
-    pub fn suspend_expiry(&mut self) {
-        self.sessions.suspend();
-    }
-
-    /// Handles timeouts: closes expired sessions, and deletes containers. Returns the sessions with their timeouts in
-    /// ms, for the log.
-    ///
-    /// `room`: the log has only this many bytes left. Sessions whose end does not fit live on.
-    pub fn tick(&mut self, now: Instant, wall: WallMs, room: Option<u64>) -> Vec<(SessionId, u64)> {
-        self.head.rest();
-        if let Some(local) = &mut self.local {
-            self.answers.extend(local.expire(now).into_iter().map(OrderingReply::Ended));
-        }
-        let mut expired = self.sessions.expire(now);
-        expired.retain(|(session, _)| {
-            let fits = room.is_none_or(|room| self.bytes_with_end_of(*session) as u64 <= room);
-            if fits {
-                self.close(*session, 0, wall, Requester::default());
-            } else {
-                self.sessions.put_off(*session, now);
-            }
-            fits
-        });
-        if room.is_some() || self.serves_3_4 {
-            return expired;
-        }
-        for path in self.containers.step(now, wall, &self.head) {
-            if let Ok(txn) = prepare::prepare_delete_container(&self.head, &path) {
-                let header = self.next_header(SessionId::NONE, 0, wall);
-                self.propose(header, &txn, LookupHint::Unknown, Requester::default(), SessionChange::None);
-            }
-        }
-        expired
-    }
-
-    /// Log space for all proposals and the end of this session.
-    pub fn bytes_with_end_of(&self, session: SessionId) -> usize {
-        let paths = self.head.ephemerals_of(session).map(|path| 4 + path.len()).sum::<usize>();
-        self.bytes_with(1, paths)
-    }
-
     /// Log space for all proposals and so many more requests, whose bodies have so many bytes in total.
     pub fn bytes_with(&self, requests: usize, bytes: usize) -> usize {
         self.proposals.bytes.len() + RECORD_BYTES_MAX * (self.proposals.places.len() + requests) + bytes
@@ -582,6 +559,7 @@ impl Pipeline {
             let is_raise = || before_ms.is_some() && self.head.sessions().contains_key(session);
             *zxid > self.committed || planted::is(Bug::SnapshotHasFirstTimeout) && is_raise()
         });
+        self.expiring.remove_while(|zxid| *zxid <= self.committed);
         let due = self.held.partition_point(|(zxid, _)| *zxid <= self.committed);
         self.answers.extend(self.held.drain(..due).map(|(_, answer)| answer));
         Some(CommitBatch { results, tree })
@@ -712,7 +690,9 @@ impl Pipeline {
             }
             WriteOp::Multi(parts) => {
                 let header = self.next_header(session, xid, wall);
-                let (changes, mut bytes) = (&mut self.results.changes, 0);
+                let changes = &mut self.results.changes;
+                let (changes_before, part_count) = (changes.len(), parts.len());
+                let mut bytes = 0;
                 let parts = parts.into_iter().enumerate();
                 let (txn, outcome) = self.head.apply_multi(&header, parts, changes, |head, (at, part), txns| {
                     // The first group was fetched together with other requests.
@@ -722,6 +702,9 @@ impl Pipeline {
                     let hint = hints.get(at).copied().unwrap_or_default();
                     prepare::prepare_part(head, (part, hint), ids, &rules, &mut exceeded, &mut bytes, txns)
                 });
+                // A recursive delete has more changes than parts.
+                let steps = part_count.max(self.results.changes.len() - changes_before);
+                self.work.spend_on(cost::MULTI_PART * steps, || Job::Multi(session));
                 self.accept(header, &txn, &outcome, asker, SessionChange::None);
                 if rules.is_too_long(bytes) {
                     rules.warn_of_length(session);
@@ -796,6 +779,9 @@ impl Pipeline {
             Some(prefix) => Outcome::Paths(self.head.ephemerals_below(session, prefix).cloned().collect()),
             None => Outcome::Failed(ErrorCode::MarshallingError.code()),
         };
+        if let Outcome::Paths(paths) = &outcome {
+            self.work.spend_on(cost::VISIT * paths.len(), || Job::Read(session, prefix.map(str::to_owned)));
+        }
         self.answer_in_turn(&outcome, asker, SessionChange::None);
     }
 
@@ -813,6 +799,7 @@ impl Pipeline {
 
     fn close(&mut self, session: SessionId, xid: i32, wall: WallMs, asker: Requester) {
         self.sessions.mark_closing(session);
+        self.work.spend_on(self.head.work_to_end(session), || Job::SessionEnd(session));
         // Servers delete every ephemeral that they know. Only a server with an incomplete snapshot of Apache needs the
         // list, so it may be cut.
         let mut bytes = 0;
@@ -998,10 +985,10 @@ mod tests {
     fn clients_learn_of_an_expired_session_after_its_commit() {
         let (mut pipeline, session) = with_a_session();
         for ms in (0..6_000).step_by(100) {
-            assert_eq!(pipeline.tick(Instant(ms), WallMs(0), Some(100)), [], "its end does not fit into the log");
+            assert_eq!(pipeline.tick(Instant(ms), WallMs(0), Some(100)), 0, "its end does not fit into the log");
         }
         let now = Instant(6_800);
-        assert_eq!(pipeline.tick(now, WallMs(0), Some(1000)).len(), 1, "it has expired");
+        assert_eq!(pipeline.tick(now, WallMs(0), Some(1000)), 1, "it has expired");
         attach(&mut pipeline, now, 1, session);
         let learner = CnxnId::of_learner(2);
         let revalidation = Revalidation { session, timeout_ms: TIMEOUT_MS, sends_fence: true };

@@ -9,7 +9,9 @@ use crate::jute::Reader;
 use crate::proto::client::{AclList, Stat};
 use crate::proto::frame::Request;
 use crate::proto::op::{CreateMode, MultiHeader, OpCode, Target};
-use crate::tree::{EXPECTED_AT_ONCE, LookupHint, PartialDigest, PartialDigester, PathHash, PathHasher, Prefetch, path};
+use crate::tree::{
+    EXPECTED_AT_ONCE, LookupHint, PartialDigest, PartialDigester, PathHash, PathHasher, Prefetch, QUOTA, path,
+};
 
 /// What is known about a write before it is ordered.
 #[derive(Clone, Debug)]
@@ -25,6 +27,8 @@ pub enum Precomputed {
         hash: PathHash,
         is_new: bool,
     },
+    /// A create or a multi that may create a quota, whose subtree must be counted first.
+    InQuotas,
     Nothing,
 }
 
@@ -77,6 +81,7 @@ impl Precomputed {
             return Precomputed::of_multi(request.body, hasher);
         }
         match Target::of(request.op, request.body) {
+            Some(Target { path, is_new: true }) if path.starts_with(QUOTA.as_bytes()) => Precomputed::InQuotas,
             Some(Target { path, is_new }) => Precomputed::Target { hash: hasher.hash(path), is_new },
             None => Precomputed::Nothing,
         }
@@ -85,14 +90,22 @@ impl Precomputed {
     #[inline(never)]
     fn of_multi(body: &[u8], hasher: PathHasher) -> Precomputed {
         let mut r = Reader::new(body);
-        let mut next = || hint_for_part(&mut r, hasher);
+        let mut is_in_quotas = false;
+        let mut next = || hint_for_part(&mut r, hasher, &mut is_in_quotas);
         // A short list is copied once, to memory of its final size.
         let (mut first, mut count) = ([LookupHint::Unknown; EXPECTED_AT_ONCE], 0);
-        while count < first.len() {
-            let Some(hint) = next() else { return Precomputed::Multi(first[..count].into()) };
-            (first[count], count) = (hint, count + 1);
+        while count < first.len()
+            && let Some(hint) = next()
+        {
+            first[count] = hint;
+            count += 1;
         }
-        Precomputed::Multi(first.into_iter().chain(std::iter::from_fn(next)).collect())
+        let hints = if count < first.len() {
+            first[..count].into()
+        } else {
+            first.into_iter().chain(std::iter::from_fn(next)).collect()
+        };
+        if is_in_quotas { Precomputed::InQuotas } else { Precomputed::Multi(hints) }
     }
 
     /// Adds the znodes that the write will look up first.
@@ -103,21 +116,22 @@ impl Precomputed {
             Precomputed::Create(hint, _) => hint.prefetch(prefetch),
             Precomputed::Multi(hints) => hints.iter().take(EXPECTED_AT_ONCE).for_each(|hint| hint.prefetch(prefetch)),
             Precomputed::Target { hash, is_new } => prefetch.add(*hash, *is_new),
-            Precomputed::Nothing => {}
+            Precomputed::InQuotas | Precomputed::Nothing => {}
         }
     }
 }
 
 /// Passes over the next part of a multi, which has the fields that `WriteOp::decode` reads. `None` at the end, and for
-/// anything that is no such part.
+/// anything that is no such part. Sets `is_in_quotas` at a create below `/zookeeper/quota`.
 #[inline(always)]
-fn hint_for_part(r: &mut Reader<'_>, hasher: PathHasher) -> Option<LookupHint> {
+fn hint_for_part(r: &mut Reader<'_>, hasher: PathHasher, is_in_quotas: &mut bool) -> Option<LookupHint> {
     use OpCode::*;
     let op = OpCode::from_wire(MultiHeader::decode(r).ok().filter(|header| !header.done)?.op)?;
     // Decoding may change other paths.
     let path = r.ascii_string()?;
     let rest_bytes = match op {
         Create | Create2 | CreateContainer | CreateTtl | CreateIfMissing => {
+            *is_in_quotas |= path.starts_with(QUOTA);
             r.buffer().ok()?;
             AclList::skip(r).ok()?;
             let mode = CreateMode::from_wire(r.int().ok()?)?;

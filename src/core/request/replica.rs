@@ -45,6 +45,7 @@ use crate::proto::txn::{LoggedTxn, Txn, TxnHeader};
 use crate::session;
 use crate::tree::{DataTree, Outcome, Tree};
 use crate::types::{BySession, CnxnId, Instant, SessionId, WallMs, Zxid};
+use crate::work::{Job, WorkBudget, cost};
 
 /// A message to the leader for this server's clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -395,6 +396,29 @@ impl Replica {
         }
         self.answer_own(session);
         true
+    }
+
+    /// Spends the work of the next committed transaction. Returns false if it must wait for a later turn, because it
+    /// creates a quota whose subtree is not counted yet.
+    #[inline]
+    pub fn prepare_commit(&mut self, logged: &LoggedTxn<'_>, budget: &mut WorkBudget) -> bool {
+        let session = logged.header.session;
+        let parts = match &logged.txn {
+            Txn::Multi(parts) => &parts[..],
+            txn => std::slice::from_ref(txn),
+        };
+        let is_counted = parts.iter().all(|part| match part {
+            Txn::Create { path, .. } => self.data_tree.count_for_create(path, budget),
+            _ => true,
+        });
+        match &logged.txn {
+            Txn::CloseSession { .. } => {
+                budget.spend_on(self.data_tree.work_to_end(session), || Job::SessionEnd(session))
+            }
+            Txn::Multi(parts) => budget.spend_on(cost::MULTI_PART * parts.len(), || Job::Multi(session)),
+            _ => budget.spend(cost::WRITE),
+        }
+        is_counted
     }
 
     /// Applies the next committed transaction. If the digests differ, returns the leader's and that of the tree.

@@ -88,6 +88,13 @@ impl Writes {
         self.precomputed.iter().map(|it| if let Precomputed::Multi(hints) = it { hints.len() } else { 0 }).sum()
     }
 
+    /// Whether one of the requests may create a quota.
+    #[inline]
+    pub fn creates_in_quotas(&mut self) -> bool {
+        self.precompute();
+        self.precomputed.iter().any(|it| matches!(it, Precomputed::InQuotas))
+    }
+
     /// Size of the requests on the wire.
     pub fn bytes(&self) -> usize {
         self.frames.len()

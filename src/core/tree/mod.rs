@@ -60,6 +60,7 @@ use crate::proto::client::{AclList, Stat};
 use crate::proto::op::Target;
 use crate::proto::txn::{CreateKind, Txn, TxnHeader};
 use crate::types::{SessionId, WallMs, Zxid};
+use crate::work::{WorkBudget, cost};
 
 /// The reserved subtree.
 pub const ZOOKEEPER: &str = "/zookeeper";
@@ -391,6 +392,12 @@ impl DataTree {
         found.take_while(move |path| path.starts_with(prefix))
     }
 
+    /// The units of [work](crate::work) in the transaction that ends a session.
+    pub fn work_to_end(&self, session: SessionId) -> usize {
+        let delete = |path: &Arc<str>| cost::DELETE + path.len() / cost::BYTES_PER_UNIT;
+        cost::SESSION + self.ephemerals_of(session).map(delete).sum::<usize>()
+    }
+
     /// The sessions that own ephemerals.
     pub fn sessions_with_ephemerals(&self) -> impl Iterator<Item = SessionId> {
         self.ephemerals.keys().copied()
@@ -441,6 +448,13 @@ impl DataTree {
         data_bytes: usize,
     ) -> impl Iterator<Item = quota::QuotaExceeded> {
         self.quotas.exceeded(self.tree(), path, before, data_bytes)
+    }
+
+    /// If the next transaction creates a quota with this znode, counts some of its subtree. Returns whether the
+    /// transaction is left with nothing to count. Another transaction in between starts the count again.
+    #[inline]
+    pub fn count_for_create(&mut self, path: &str, budget: &mut WorkBudget) -> bool {
+        self.quotas.count_for_create(&self.newest.tree, path, budget)
     }
 
     /// The distinct ACLs in use, except for the open one.

@@ -7,11 +7,15 @@
 //!
 //! Source: `DataTree.updateQuotaStat`, `ZooKeeperServer.checkQuota`, `StatsTrack`.
 
-use std::collections::BTreeSet;
+mod census;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use self::census::Census;
 use super::newest::Newest;
-use super::{QUOTA, Tree, Walk, Znode, path, rate_limit};
+use super::{QUOTA, Tree, Znode, path, rate_limit};
+use crate::work::WorkBudget;
 
 const LIMITS: &str = "zookeeper_limits";
 const STATS: &str = "zookeeper_stats";
@@ -64,9 +68,22 @@ impl fmt::Display for QuotaExceeded {
 #[derive(Clone, Default)]
 pub(super) struct Quotas {
     paths: BTreeSet<Box<str>>,
+    /// For the quotas that the next transaction may create, by their paths.
+    censuses: BTreeMap<Box<str>, Census>,
 }
 
 impl Quotas {
+    /// See [`DataTree::count_for_create`](super::DataTree::count_for_create).
+    #[inline]
+    pub(super) fn count_for_create(&mut self, tree: &Tree, created: &str, budget: &mut WorkBudget) -> bool {
+        let Some((quota_path, STATS)) = quota_node(created) else { return true };
+        if tree.get(created).is_some() {
+            return true;
+        }
+        self.censuses.retain(|_, census| census.zxid == tree.zxid());
+        self.censuses.entry(quota_path.into()).or_insert_with(|| Census::new(tree, quota_path)).step(budget)
+    }
+
     /// Updates the set of quotas after a change of the znode at `changed`.
     pub(super) fn changed(&mut self, changed: &str, tree: &Tree) {
         if let Some((quota_path, LIMITS)) = quota_node(changed) {
@@ -81,17 +98,24 @@ impl Quotas {
     /// Adds `znodes` and `bytes`, which may be negative, to the counts of the quota for `changed`.
     #[inline]
     pub(super) fn count(&mut self, newest: &mut Newest, changed: &str, znodes: i64, bytes: i64) {
-        if !self.paths.is_empty() || changed.starts_with(QUOTA) {
+        if !self.paths.is_empty() || !self.censuses.is_empty() || changed.starts_with(QUOTA) {
             self.count_slowly(newest, changed, znodes, bytes);
         }
     }
 
     fn count_slowly(&mut self, newest: &mut Newest, changed: &str, znodes: i64, bytes: i64) {
+        if !self.censuses.is_empty() {
+            let is_current = |quota_path: &str, census: &Census| {
+                let is_below = changed.strip_prefix(quota_path).is_some_and(|it| it.is_empty() || it.starts_with('/'));
+                census.zxid == newest.tree.zxid() && !is_below
+            };
+            self.censuses.retain(|quota_path, census| is_current(quota_path, census));
+        }
         match quota_node(changed) {
             Some((quota_path, STATS))
                 if znodes == 1 || newest.tree.get(changed).is_some_and(|stats| !is_readable(stats.data())) =>
             {
-                recount(newest, quota_path);
+                recount(newest, quota_path, self.censuses.remove(quota_path));
             }
             Some((quota_path, LIMITS)) => newest.limit_rate(quota_path, rate_in(newest.tree.get(changed))),
             _ => {}
@@ -172,7 +196,7 @@ impl Quotas {
             );
         }
         for quota_path in self.paths.union(&unreadable) {
-            recount(newest, quota_path);
+            recount(newest, quota_path, None);
         }
         limited.into_iter().for_each(|(quota_path, per_second)| newest.limit_rate(&quota_path, Some(per_second)));
     }
@@ -232,15 +256,11 @@ fn stats_path(quota_path: &str) -> String {
     format!("{QUOTA}{quota_path}/{STATS}")
 }
 
-/// Recomputes the counts of a subtree, including its root.
-fn recount(newest: &mut Newest, quota_path: &str) {
-    let (mut znodes, mut bytes) = (0, 0);
-    let mut walk = newest.tree.get(quota_path).map(|top| Walk::from(top, quota_path));
-    while let Some((_, znode)) = walk.as_mut().and_then(Walk::next) {
-        znodes += 1;
-        bytes += znode.data_len() as i64;
-    }
-    write(newest, quota_path, znodes, bytes);
+/// Recomputes the counts of a subtree, as far as a census of its present state has not.
+fn recount(newest: &mut Newest, quota_path: &str, begun: Option<Census>) {
+    let mut census = begun.unwrap_or_else(|| Census::new(&newest.tree, quota_path));
+    census.step(&mut WorkBudget::unlimited());
+    write(newest, quota_path, census.znodes, census.bytes);
 }
 
 fn add(newest: &mut Newest, quota_path: &str, znodes: i64, bytes: i64) {

@@ -13,6 +13,11 @@
 //! until NEWLEADER makes the whole state durable at once. Proposals without a commit stay in `pending`, and are logged
 //! once this server serves clients.
 //!
+//! # Long commits
+//!
+//! A serving learner applies commits within the [budget](crate::work) of each turn. While it is behind, later packets
+//! wait in `deferred` too, except for pings. To the protocol, that is a slow link.
+//!
 //! # Epoch rollover
 //!
 //! A second NEWLEADER means that the leader starts another epoch. The learner makes its log durable, then both epochs,
@@ -54,11 +59,14 @@ use crate::request::replica::{Forward, Replica};
 use crate::tree::snapshot_format::SnapshotSource;
 use crate::tree::{DataTree, EXPECTED_AT_ONCE};
 use crate::types::{Epoch, Instant, ServerId, SessionId, Zxid};
+use crate::work::{Job, WorkBudget};
 
 /// Most packets of the leader that may wait for the disk. With more, the learner gives up.
 pub const DEFERRED_MAX: usize = 1 << 20;
 /// Greatest size of the packets that wait for the disk. With more, the learner gives up.
 const DEFERRED_BYTES_MAX: usize = 256 << 20;
+/// With more bytes that wait behind unapplied commits, the link is not read (backpressure).
+const BEHIND_BYTES_MAX: usize = 4 << 20;
 /// Ticks to wait before looking for a leader again, after the same leader refused this server twice, or had an older
 /// epoch than this server has accepted. Only an election among the others can change that.
 pub const REJECTED_BACKOFF_TICKS: u64 = 2;
@@ -152,7 +160,11 @@ pub struct Learner {
     leader_has: Zxid,
     /// Transactions committed between NEWLEADER and UPTODATE, with the leader that a reconfiguration names.
     committed_early: VecDeque<(Zxid, Option<ServerId>)>,
-    /// Packets that wait for the disk.
+    /// The last transaction that a serving learner knows to be committed. Those in `pending` wait for a later turn.
+    committed: Zxid,
+    /// What is left of this turn.
+    work: WorkBudget,
+    /// Packets that wait for the disk, or behind commits that are not applied.
     deferred: VecDeque<Packet>,
     /// Size of their data.
     deferred_bytes: usize,
@@ -223,6 +235,8 @@ impl Learner {
             follows_3_4: false,
             leader_has: Zxid::ZERO,
             committed_early: VecDeque::new(),
+            committed: Zxid::ZERO,
+            work: WorkBudget::default(),
             deferred: VecDeque::new(),
             deferred_bytes: 0,
             config: None,
@@ -313,8 +327,44 @@ impl Learner {
         self.heard.after_ms(self.settings.sync_ms())
     }
 
-    /// Whether the disk is busy, so that the driver may stop reading the link for a while.
-    pub fn is_busy(&self) -> bool {
+    /// Whether the driver may stop reading the link for a while.
+    pub fn wants_no_packets(&self) -> bool {
+        self.is_busy() || self.deferred_bytes > BEHIND_BYTES_MAX && self.is_behind()
+    }
+
+    /// Whether committed transactions wait for [`Learner::do_some`].
+    #[inline]
+    pub fn is_behind(&self) -> bool {
+        self.pending.front().is_some_and(|oldest| oldest.zxid <= self.committed)
+    }
+
+    /// Applies further commits, and handles the packets behind them.
+    pub fn do_some(&mut self, state: &mut State<'_>, out: &mut LearnerOutput) {
+        if self.is_behind() {
+            self.apply_some(state);
+            self.work_off_deferred(state, out);
+        }
+    }
+
+    /// Like [`Learner::do_some`], without a limit, because the link has ended.
+    pub fn finish_work(&mut self, state: &mut State<'_>, out: &mut LearnerOutput) {
+        self.work = WorkBudget::unlimited();
+        self.do_some(state, out);
+    }
+
+    /// Gives the next turn its budget.
+    #[inline]
+    pub fn end_turn(&mut self) {
+        self.work.renew();
+    }
+
+    /// See [`WorkBudget::take_long_job`].
+    pub fn take_long_job(&mut self) -> Option<Job> {
+        self.work.take_long_job()
+    }
+
+    /// Whether the disk is busy.
+    fn is_busy(&self) -> bool {
         use Stage::*;
         matches!(self.stage, SavingAccepted | Truncating | Flushing | Installing | SavingCurrent)
     }
@@ -430,9 +480,7 @@ impl Learner {
             return self.work_off_deferred(state, out);
         }
         self.acknowledge(out);
-        if let Err(why) = self.commit_with_leader(state) {
-            self.fail(out, why);
-        }
+        self.commit_with_leader(state);
         self.save_next_if_durable(out);
     }
 
@@ -503,7 +551,7 @@ impl Learner {
             _ if self.is_established() => self.settings.sync_ms(),
             _ => self.settings.init_ms(),
         };
-        if !self.is_busy() && now.since_ms(self.heard) > limit_ms {
+        if !self.wants_no_packets() && now.since_ms(self.heard) > limit_ms {
             self.fail(out, format!("no packet from the leader for {limit_ms} ms, at stage {:?}", self.stage));
         }
         // While this disk hangs, transactions fill the memory here. The leader drops such a follower, but not an
@@ -514,9 +562,9 @@ impl Learner {
         }
     }
 
-    /// Whether packets wait for the disk.
+    /// Whether packets must wait.
     fn defers(&self) -> bool {
-        self.is_busy() || self.is_between_epochs()
+        self.is_busy() || self.is_between_epochs() || self.is_behind()
     }
 
     fn work_off_deferred(&mut self, state: &mut State<'_>, out: &mut LearnerOutput) {
@@ -619,11 +667,12 @@ impl Learner {
             (Stage::Serving, Commit) if !self.observer => self.on_commit(packet.zxid, state),
             (Stage::Serving, Ack) if self.in_batches && !self.observer => {
                 self.leader_has = packet.zxid.max(self.leader_has);
-                self.commit_with_leader(state)
+                self.commit_with_leader(state);
+                Ok(())
             }
             (Stage::Serving, Inform) => {
                 let zxid = packet.zxid;
-                self.on_proposal(packet, out).and_then(|()| self.commit(zxid, state))
+                self.on_proposal(packet, out).and_then(|()| self.commit_oldest(zxid, state))
             }
             (Stage::Serving, CommitAndActivate) if self.observer => Ok(()),
             (Stage::Serving, CommitAndActivate | InformAndActivate) => {
@@ -784,41 +833,80 @@ impl Learner {
     fn on_commit(&mut self, last: Zxid, state: &mut State<'_>) -> Result<(), Reason> {
         let is_pending = self.pending.back().is_some_and(|newest| newest.zxid >= last);
         if !self.in_batches || !is_pending && last > state.replica.committed() {
-            return self.commit(last, state);
+            return self.commit_oldest(last, state);
         }
-        self.commit_up_to(last, state)
-    }
-
-    /// Applies the transactions that this server and the leader have flushed. See [`Learner::leader_has`].
-    fn commit_with_leader(&mut self, state: &mut State<'_>) -> Result<(), Reason> {
-        let durable = if planted::is(Bug::CommitWithLeaderAlone) { self.logged } else { self.durable };
-        if self.stage == Stage::Serving { self.commit_up_to(durable.min(self.leader_has), state) } else { Ok(()) }
-    }
-
-    fn commit_up_to(&mut self, last: Zxid, state: &mut State<'_>) -> Result<(), Reason> {
-        let mut committed = 0;
-        while let Some(oldest) = self.pending.front().map(|oldest| oldest.zxid)
-            && oldest <= last
-        {
-            if committed % EXPECTED_AT_ONCE == 0 {
-                let next = self.pending.iter().take(EXPECTED_AT_ONCE);
-                state.replica.tree().fetch(next.filter_map(|proposal| LoggedTxn::target(&proposal.payload)));
-            }
-            committed += 1;
-            self.commit(oldest, state)?;
-        }
+        self.commit_up_to(last, state);
         Ok(())
     }
 
-    /// Applies the oldest pending proposal.
-    fn commit(&mut self, zxid: Zxid, state: &mut State<'_>) -> Result<(), Reason> {
+    /// Applies the transactions that this server and the leader have flushed. See [`Learner::leader_has`].
+    fn commit_with_leader(&mut self, state: &mut State<'_>) {
+        let durable = if planted::is(Bug::CommitWithLeaderAlone) { self.logged } else { self.durable };
+        if self.stage == Stage::Serving {
+            self.commit_up_to(durable.min(self.leader_has), state);
+        }
+    }
+
+    /// Like [`Learner::commit`], now or in a later turn.
+    fn commit_oldest(&mut self, zxid: Zxid, state: &mut State<'_>) -> Result<(), Reason> {
+        self.check_oldest(zxid)?;
+        self.commit_up_to(zxid, state);
+        Ok(())
+    }
+
+    /// Applies the pending proposals up to this one, now or in later turns.
+    fn commit_up_to(&mut self, last: Zxid, state: &mut State<'_>) {
+        // Then only `do_some` may catch up, because it also handles the packets that have waited.
+        let was_behind = self.is_behind();
+        self.committed = self.committed.max(last);
+        if !was_behind {
+            self.apply_some(state);
+        }
+    }
+
+    /// Applies committed proposals while the budget lasts.
+    fn apply_some(&mut self, state: &mut State<'_>) {
+        let mut applied = 0;
+        while self.is_behind() && !self.work.is_spent() {
+            if applied % EXPECTED_AT_ONCE == 0 && self.pending[0].zxid < self.committed {
+                let next = self.pending.iter().take(EXPECTED_AT_ONCE);
+                state.replica.tree().fetch(next.filter_map(|proposal| LoggedTxn::target(&proposal.payload)));
+            }
+            let proposal = self.pending.pop_front().expect("it is behind");
+            let logged = proposal.decode();
+            if !state.replica.prepare_commit(&logged, &mut self.work) {
+                drop(logged);
+                return self.pending.push_front(proposal);
+            }
+            self.apply(logged, state);
+            state.history.add(proposal.zxid, proposal.payload);
+            applied += 1;
+        }
+    }
+
+    fn check_oldest(&self, zxid: Zxid) -> Result<(), Reason> {
         let oldest = self.pending.front().map(|oldest| oldest.zxid);
         if oldest != Some(zxid) {
             // Pending proposals stay, because they may be in the log.
             return Err(format!("{zxid} is committed, but the oldest pending proposal is {oldest:?}"));
         }
+        Ok(())
+    }
+
+    /// Applies the oldest pending proposal at once.
+    fn commit(&mut self, zxid: Zxid, state: &mut State<'_>) -> Result<(), Reason> {
+        self.check_oldest(zxid)?;
         let proposal = self.pending.pop_front().expect("looked at just now");
-        let mut logged = proposal.decode();
+        self.apply(proposal.decode(), state);
+        if !(planted::is(Bug::HoleInHistory) && matches!(self.stage, Stage::Syncing { .. })) {
+            state.history.add(zxid, proposal.payload);
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn apply(&mut self, mut logged: LoggedTxn<'_>, state: &mut State<'_>) {
+        let zxid = logged.header.zxid;
         if self.stage == (Stage::Syncing { from_snapshot: true }) {
             // Apache's leader keeps working while it sends its state, so the snapshot may contain some of these
             // transactions, or parts of them. The state equals the leader's tree again once all of them are applied.
@@ -835,12 +923,6 @@ impl Learner {
                 self.leader
             );
         }
-        if planted::is(Bug::HoleInHistory) && matches!(self.stage, Stage::Syncing { .. }) {
-            return Ok(());
-        }
-        drop(logged);
-        state.history.add(zxid, proposal.payload);
-        Ok(())
     }
 
     fn on_new_leader(

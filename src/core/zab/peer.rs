@@ -424,12 +424,7 @@ impl Peer {
                 data_tree.set_extended_types(self.ordering.extended_types);
                 self.as_learner(link, |learner, state, out| learner.snapshot_received(now, *data_tree, state, out));
             }
-            Event::LinkLost(link, why) => match &mut self.role {
-                Role::Leading(leading) => leading.leader.lost(link),
-                Role::Following(following) if following.learner.link() == link => self.on_master_link_lost(now, &why),
-                Role::Following(following) => following.observers.iter_mut().for_each(|it| it.lost(link)),
-                _ => {}
-            },
+            Event::LinkLost(link, why) => self.on_link_lost(now, link, &why),
             Event::Durable(zxid) => {
                 self.durable = zxid.max(self.durable);
                 self.tell_if_caught_up();
@@ -505,6 +500,17 @@ impl Peer {
         }
     }
 
+    fn on_link_lost(&mut self, now: Instant, link: LearnerLinkId, why: &str) {
+        // The last packet of a leader may name its successor.
+        self.as_learner(link, |learner, state, out| learner.finish_work(state, out));
+        match &mut self.role {
+            Role::Leading(leading) => leading.leader.lost(link),
+            Role::Following(following) if following.learner.link() == link => self.on_master_link_lost(now, why),
+            Role::Following(following) => following.observers.iter_mut().for_each(|it| it.lost(link)),
+            _ => {}
+        }
+    }
+
     /// Finishes the work of all events since the last call, and returns the actions for the driver.
     pub fn pump(&mut self, now: Instant) -> Output {
         self.mind_held_clients();
@@ -543,6 +549,7 @@ impl Peer {
             Role::Leading(_) => self.pump_leading(now),
             Role::Following(following) => {
                 let Following { learner, replica, observers, .. } = following.as_mut();
+                learner.end_turn();
                 self.integrity.note_wrong_tree(self.counts.note_mismatches(replica.take_digest_mismatches()));
                 if learner.is_established() {
                     learner.assert_invariants(replica, &self.history);
@@ -681,9 +688,10 @@ impl Peer {
         self.epochs
     }
 
-    /// Whether the disk works for the learner, so that the driver may stop reading the link to the leader.
+    /// Whether the learner waits for its disk, or is far behind its commits, so that the driver may stop reading the
+    /// link to the leader.
     pub fn is_busy(&self) -> bool {
-        matches!(&self.role, Role::Following(following) if following.learner.is_busy())
+        matches!(&self.role, Role::Following(following) if following.learner.wants_no_packets())
     }
 
     fn on_ask(&mut self, now: Instant, wall: WallMs, ask: OrderingRequest) {
@@ -714,7 +722,18 @@ impl Peer {
     }
 
     /// Passes a request to the leader's pipeline, unless it has to wait.
-    fn order(&mut self, now: Instant, wall: WallMs, ask: OrderingRequest) {
+    fn order(&mut self, now: Instant, wall: WallMs, mut ask: OrderingRequest) {
+        if let Some(pipeline) = self.pipeline_mut()
+            && !pipeline.admits(&mut ask)
+        {
+            let Some(oldest) = pipeline.defer(ask) else { return };
+            return self.order_deferred(now, wall, oldest);
+        }
+        self.order_admitted(now, wall, ask);
+    }
+
+    /// Like [`Peer::order`], for a request that has had its turn.
+    fn order_admitted(&mut self, now: Instant, wall: WallMs, ask: OrderingRequest) {
         if let Some(ask) = self.wait_for_quorum(now, ask) {
             self.order_with(now, wall, ask, None);
         }
@@ -729,11 +748,11 @@ impl Peer {
             return self.turn_away(&ask);
         }
         if let Some(full) = full {
-            if full.has_room() {
-                return full.waiting.push_back(ask);
+            full.waiting.push_back(ask);
+            if full.overflows() {
+                self.end_role("too many requests wait for the next epoch");
             }
-            self.turn_away(&ask);
-            return self.end_role("too many requests wait for the next epoch");
+            return;
         }
         let OrderingRequest::Writes(writes) = &ask else { return pipeline.handle(now, wall, ask) };
         pipeline.support_keeper(leader.keeper_support());
@@ -966,16 +985,11 @@ impl Peer {
                     && !leading.leader.hears_quorum(now)
                 {
                     pipeline.suspend_expiry();
-                } else if let LeaderState::Ordering(pipeline) = &mut leading.state
-                    && leading.full.is_none()
-                    && leading.wait.is_none()
-                    && !leading.leader.has_resigned()
+                } else if leading.takes_writes()
                     && self.leaving.is_none()
+                    && let LeaderState::Ordering(pipeline) = &mut leading.state
                 {
-                    for (session, timeout_ms) in pipeline.tick(now, wall, None) {
-                        tracing::info!("Expiring session {session}, timeout of {timeout_ms}ms exceeded");
-                        self.counts.expired_sessions += 1;
-                    }
+                    self.counts.expired_sessions += pipeline.tick(now, wall, None) as u64;
                 }
                 self.as_leader(now, wall, |leader, past, out| {
                     leader.tick(now, out);
@@ -1015,6 +1029,7 @@ mod integrity;
 mod leading;
 mod learning;
 mod leases;
+mod long_work;
 mod lost_leader;
 mod quorum_wait;
 mod read_only;

@@ -65,15 +65,6 @@ impl<T> Queue<T> {
         self.arrived.notify();
     }
 
-    /// Puts items back at the front.
-    pub fn put_back(&self, mut items: VecDeque<T>) {
-        let mut queue = self.items.borrow_mut();
-        items.append(&mut queue);
-        *queue = items;
-        drop(queue);
-        self.arrived.notify();
-    }
-
     /// The number of queued items.
     pub fn waiting(&self) -> usize {
         self.items.borrow().len()

@@ -101,6 +101,8 @@ pub struct OrderingShard {
     fatal: Box<dyn Fn(String)>,
     /// Set if the thread may leave its core.
     affinity: RefCell<Option<AdaptiveAffinity>>,
+    /// Notified when the core has left work to a later turn.
+    more: Notify,
     /// Notified when a record does not fit, or a segment was taken into use.
     pub segment_wanted: Notify,
     /// Notified when transactions were committed or became durable.
@@ -149,6 +151,7 @@ impl OrderingShard {
             appended: RefCell::default(),
             fatal,
             affinity: RefCell::default(),
+            more: Notify::default(),
             segment_wanted: Notify::default(),
             safe_some: Notify::default(),
             ticked: Notify::default(),
@@ -237,8 +240,24 @@ impl OrderingShard {
 
     /// Orders requests as they come. Never ends.
     pub(super) async fn run(self: Rc<Self>) {
+        runtime::spawn(Rc::clone(&self).do_in_steps());
         loop {
             self.requests.turn().await;
+            self.hand_on();
+        }
+    }
+
+    /// Continues the work that turns have left. Before each step, the runtime serves flushes, sockets and timers. Never
+    /// ends.
+    async fn do_in_steps(self: Rc<Self>) {
+        loop {
+            self.more.notified().await;
+            self.rounds.pass().await;
+            while self.is_shard_behind() {
+                runtime::sleep(LAG_POLL_INTERVAL).await;
+            }
+            let expired = self.ordering.borrow_mut().do_some(self.clock.now(), self.clock.wall());
+            (0..expired).for_each(|_| self.metrics.session_expired());
             self.hand_on();
         }
     }
@@ -345,7 +364,8 @@ impl OrderingShard {
 
     /// Passes on the output of the engine, and starts a flush if transactions wait for one.
     fn hand_on(self: &Rc<Self>) {
-        let output = self.ordering.borrow_mut().pump(self.clock.now());
+        let now = self.clock.now();
+        let output = self.ordering.borrow_mut().pump(now);
         self.test_hook.tell(DriverEvent::Output(&self.ordering));
         each_action(output, |action| {
             self.test_hook.tell(DriverEvent::Action(&action));
@@ -369,8 +389,9 @@ impl OrderingShard {
         self.note_appended();
         self.start_flush();
         self.share_batch();
-        if let Some(asks) = self.ordering.borrow_mut().take_released() {
-            self.requests.waiting.put_back(asks);
+        let mut ordering = self.ordering.borrow_mut();
+        if ordering.release_held(now, || self.clock.wall()) || ordering.has_more() {
+            self.more.notify();
         }
     }
 

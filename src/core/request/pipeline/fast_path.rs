@@ -30,7 +30,7 @@ impl Pipeline {
         match precomputed {
             Precomputed::Set(hash, digest) => self.try_set(wall, writer, sent, (hash, digest), capture).is_some(),
             Precomputed::Create(hint, digest) => self.try_create(wall, writer, sent, (hint, digest), capture).is_some(),
-            Precomputed::Multi(_) | Precomputed::Target { .. } | Precomputed::Nothing => false,
+            Precomputed::Multi(_) | Precomputed::Target { .. } | Precomputed::InQuotas | Precomputed::Nothing => false,
         }
     }
 

@@ -23,9 +23,9 @@ pub(super) struct Rollover {
 }
 
 impl Rollover {
-    /// Whether another request may wait.
-    pub(super) fn has_room(&self) -> bool {
-        self.waiting.len() < WAITING_MAX
+    /// Whether too many requests wait.
+    pub(super) fn overflows(&self) -> bool {
+        self.waiting.len() > WAITING_MAX
     }
 }
 
@@ -74,7 +74,7 @@ impl Peer {
         waiting.retain(|ask| leader.awaits_answer(ask));
         self.catch_up_from(last);
         for ask in waiting {
-            self.order(now, wall, ask);
+            self.order_admitted(now, wall, ask);
         }
     }
 }

@@ -156,6 +156,7 @@ impl Peer {
         }
         let Leading { leader, state: LeaderState::Ordering(pipeline), .. } = leading.as_mut() else { return };
         let mut out = leader::LeaderOutput::default();
+        pipeline.end_turn();
         leader.take_transfers().into_iter().for_each(|(from, to)| pipeline.transfer_sessions(from, to));
         if pipeline.has_proposals() {
             let proposals = pipeline.take_shared_proposals();

@@ -33,10 +33,8 @@ impl Peer {
             return Some(ask);
         };
         if let Some(wait) = wait {
-            if wait.waiting.len() < WAITING_MAX {
-                wait.waiting.push_back(ask);
-            } else {
-                self.turn_away(&ask);
+            wait.waiting.push_back(ask);
+            if wait.waiting.len() > WAITING_MAX {
                 self.end_role("too many requests wait for a quorum");
             }
             return None;
@@ -74,6 +72,6 @@ impl Peer {
         if let Role::Leading(leading) = &self.role {
             waiting.retain(|ask| leading.leader.awaits_answer(ask));
         }
-        waiting.into_iter().for_each(|ask| self.order(now, wall, ask));
+        waiting.into_iter().for_each(|ask| self.order_admitted(now, wall, ask));
     }
 }

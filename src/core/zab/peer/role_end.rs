@@ -28,6 +28,7 @@ impl Peer {
         let replica = match std::mem::replace(&mut self.role, Role::Changing) {
             Role::Leading(leading) => {
                 let Leading { mut leader, state, full, wait, .. } = *leading;
+                let has_resigned = leader.has_resigned();
                 let reads_until = leader.reads_until(self.at.0);
                 let unconfirmed = leader.take_own_answers();
                 tracing::info!("Shutdown Leader! reason: {why}");
@@ -52,10 +53,15 @@ impl Peer {
                         self.log_unproposed(&mut pipeline);
                         let asked = pipeline.take_answers_to_learners().into_iter().map(|(_, answer)| answer);
                         let unconfirmed = unconfirmed.into_iter().chain(asked.filter(|it| !it.to().is_learner()));
+                        let mut deferred = pipeline.take_deferred();
+                        if has_resigned {
+                            // Earlier requests of their connections may have been turned away.
+                            deferred.drain(..).for_each(|ask| self.turn_away(&ask));
+                        }
                         let demoted = pipeline.into_demoted();
                         let mut replica = Box::new(Replica::of_leader(demoted, unconfirmed, self.ordering.digests));
                         let waiting = wait.map(|wait| wait.waiting).into_iter().chain(full.map(|full| full.waiting));
-                        waiting.flatten().for_each(|ask| replica.take_over(self.at.0, ask));
+                        waiting.flatten().chain(deferred).for_each(|ask| replica.take_over(self.at.0, ask));
                         self.output.answers.extend(replica.take_answers());
                         self.forwarded_to = None;
                         self.hold_clients(&mut replica, reads_until);

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use std::vec;
 
-use ringkeeper_core::node::ordering::{OrderingState, REQUESTS_PER_TURN_MAX};
+use ringkeeper_core::node::ordering::OrderingState;
 use ringkeeper_core::request::messages::OrderingRequest;
 
 use crate::runtime;
@@ -19,15 +19,14 @@ const TIMING_SAMPLE_INTERVAL: u32 = 16;
 /// The way of requests to [`OrderingState`], on its own core.
 ///
 /// Requests that a connection has just read are ordered at once, while their bytes are in the cache. Other requests
-/// wait for the next turn of the ordering shard, and so do all requests that come after them.
+/// wait for the next turn of the ordering shard, and so do all requests that come after them. The core decides how many
+/// of them fit into a turn.
 pub struct RequestQueue {
     pub(in crate::shard) ordering: Rc<RefCell<OrderingState>>,
     pub(in crate::shard) clock: Clock,
     pub(in crate::shard) waiting: Queue<OrderingRequest>,
     /// Memory for the waiting requests of a turn. Empty between turns.
     taken: Cell<Vec<OrderingRequest>>,
-    /// Requests that were ordered since the last turn.
-    ordered: Cell<usize>,
     /// The time at which the first waiting request came.
     since: Cell<Option<Instant>>,
     /// Requests of clients since the last turn.
@@ -44,7 +43,6 @@ impl RequestQueue {
             clock,
             waiting: Queue::default(),
             taken: Cell::default(),
-            ordered: Cell::new(0),
             since: Cell::new(None),
             requests: Cell::new(0),
             times: Cell::new(0),
@@ -62,11 +60,9 @@ impl RequestQueue {
 
     /// Orders requests at once, if no others wait before them. Not to be called in a turn.
     pub fn order(&self, asks: vec::Drain<'_, OrderingRequest>) {
-        let ordered = self.ordered.get() + asks.as_slice().iter().map(OrderingRequest::requests).sum::<usize>();
-        if self.waiting.waiting() > 0 || ordered > REQUESTS_PER_TURN_MAX {
+        if self.waiting.waiting() > 0 {
             return self.extend(asks);
         }
-        self.ordered.set(ordered);
         self.order_now(asks);
         self.waiting.notify();
     }
@@ -84,17 +80,12 @@ impl RequestQueue {
         }
     }
 
-    /// Waits for requests, and orders those that wait, up to a limit.
+    /// Waits for requests, and orders those that wait.
     pub(in crate::shard) async fn turn(&self) {
         self.waiting.arrived().await;
         let waited = self.since.take().map_or(Duration::ZERO, |since| runtime::now() - since);
-        let (mut room, mut asks) = (REQUESTS_PER_TURN_MAX - self.ordered.take(), self.taken.take());
-        while room > 0
-            && let Some(ask) = self.waiting.pop()
-        {
-            room = room.saturating_sub(ask.requests());
-            asks.push(ask);
-        }
+        let mut asks = self.taken.take();
+        asks.extend(std::iter::from_fn(|| self.waiting.pop()));
         if !asks.is_empty() {
             self.order_now(asks.drain(..));
         }
@@ -102,10 +93,6 @@ impl RequestQueue {
         match self.requests.take() {
             0 => {}
             requests => self.turns.borrow_mut().add(requests, waited),
-        }
-        if self.waiting.waiting() > 0 {
-            self.since.set(Some(runtime::now()));
-            self.waiting.notify();
         }
     }
 }

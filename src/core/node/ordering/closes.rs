@@ -1,0 +1,81 @@
+//! Paces the `closeSession` requests of this server's clients.
+//!
+//! When a fleet of clients stops, each close may delete hundreds of ephemerals. In the order of their arrival, the next
+//! write of any other client would wait for all of them. So a close waits here while earlier ones are not committed,
+//! and the requests of other connections pass it. The server of the client does this, because a leader must keep the
+//! order of all requests of an Apache learner.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::proto::op::OpCode;
+use crate::request::messages::OrderingRequest;
+use crate::request::pipeline::UncommittedEnds;
+use crate::tree::DataTree;
+use crate::types::{CnxnId, Instant, SessionId};
+
+/// After this time, a close no longer counts as uncommitted. It may have been lost with its connection or its leader.
+const COMMIT_TIMEOUT_MS: u64 = 1000;
+
+#[derive(Default)]
+pub(super) struct Closes {
+    /// The closes that were passed on, each with the time of that.
+    uncommitted: UncommittedEnds<(SessionId, Instant)>,
+    /// The closes that wait, and later writes of their connections. Each connection has a limit for its requests.
+    waiting: VecDeque<OrderingRequest>,
+    /// How many of those each connection has.
+    cnxns: BTreeMap<CnxnId, usize>,
+}
+
+impl Closes {
+    /// Whether a request may be passed on now. Otherwise it must go to [`Closes::defer`].
+    #[inline]
+    pub(super) fn admits(&self, ask: &OrderingRequest) -> bool {
+        if self.waiting.is_empty() && self.uncommitted.has_room() {
+            return true;
+        }
+        let OrderingRequest::Writes(writes) = ask else { return true };
+        closed_by(ask).is_none() && !self.cnxns.contains_key(&writes.writer.cnxn)
+    }
+
+    pub(super) fn defer(&mut self, ask: OrderingRequest) {
+        *self.cnxns.entry(ask.cnxn().expect("only writes wait")).or_default() += 1;
+        self.waiting.push_back(ask);
+    }
+
+    /// A close is passed on. `data_tree` has its session.
+    pub(super) fn passed_on(&mut self, now: Instant, session: SessionId, data_tree: &DataTree) {
+        self.uncommitted.add((session, now), data_tree.work_to_end(session));
+    }
+
+    /// Forgets the closes of sessions that no longer exist.
+    #[inline]
+    pub(super) fn settle(&mut self, now: Instant, exists: impl Fn(SessionId) -> bool) {
+        self.uncommitted
+            .remove_while(|(session, since)| !exists(*session) || now.since_ms(*since) >= COMMIT_TIMEOUT_MS);
+    }
+
+    /// Whether [`Closes::next_admitted`] has a request.
+    #[inline]
+    pub(super) fn has_admitted(&self) -> bool {
+        !self.waiting.is_empty() && self.uncommitted.has_room()
+    }
+
+    /// The oldest waiting request, if it may be passed on now.
+    pub(super) fn next_admitted(&mut self) -> Option<OrderingRequest> {
+        let ask = self.waiting.pop_front_if(|_| self.uncommitted.has_room())?;
+        let cnxn = ask.cnxn().expect("only writes wait");
+        let waiting = self.cnxns.get_mut(&cnxn).expect("it was counted");
+        *waiting -= 1;
+        if *waiting == 0 {
+            self.cnxns.remove(&cnxn);
+        }
+        Some(ask)
+    }
+}
+
+/// The session that a request closes.
+#[inline]
+pub(super) fn closed_by(ask: &OrderingRequest) -> Option<SessionId> {
+    let OrderingRequest::Writes(writes) = ask else { return None };
+    (writes.count() == 1 && writes.first_op() == Some(OpCode::CloseSession)).then_some(writes.writer.session)
+}
