@@ -29,6 +29,13 @@ pub mod cost {
     pub const DELETE: usize = 4;
     /// Opens, moves or ends a session, without its ephemerals.
     pub const SESSION: usize = 16;
+    /// Removes a watch, or matches a change against the watches of one client.
+    pub const WATCH: usize = 2;
+    /// Looks up a znode, and sets a watch on it.
+    pub const RESTORE_WATCH: usize = 8;
+    /// Wakes a connection, which then sends. So a turn has 64 sends: with 20,000 watchers, another client's write then
+    /// takes 7 ms at p99, against 12 ms with 256.
+    pub const SEND: usize = 64;
     /// So many bytes that are copied a few times are one unit.
     pub const BYTES_PER_UNIT: usize = 64;
 }

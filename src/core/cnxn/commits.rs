@@ -12,6 +12,7 @@ use crate::request::results::{CommitBatch, Committed, Results, SessionChange};
 use crate::tree::watch::Slot;
 use crate::tree::{Change, Tree};
 use crate::types::{CnxnId, Instant, Zxid};
+use crate::work::{Job, cost};
 
 /// The replies of a batch of commits.
 #[derive(Default)]
@@ -50,7 +51,9 @@ impl Cnxns {
     /// Whether the shard needs every commit. Otherwise it needs only those with a reply to it or with the end of a
     /// session, provided that it catches up before it handles input.
     pub fn needs_all_commits(&self) -> bool {
-        !self.watches.is_empty() || !self.flow.for_tree.is_empty() || self.recorder.audit.is_some()
+        // A long reply may be about to restore watches.
+        let may_watch = !self.watches.is_empty() || !self.listings.is_empty();
+        may_watch || !self.flow.for_tree.is_empty() || self.recorder.audit.is_some()
     }
 
     /// The next answers on this connection include this transaction. A client of another shard may have seen it, and
@@ -73,7 +76,13 @@ impl Cnxns {
         }
         self.counters.queues.batch(results.len(), &self.flow.queued);
         let mut replied = std::mem::take(&mut self.recorder.replied);
+        let (has_watches, sent_before) = (!self.watches.is_empty(), self.counters.sent);
         self.hand_out(now, results, &mut replied);
+        if has_watches {
+            let steps = results.changes.len() + (self.counters.sent - sent_before) as usize;
+            let first_path = || results.changes.iter().next().map(|change| change.path.to_owned());
+            self.work.spend_on(cost::WATCH * steps, || Job::Events(first_path().unwrap_or_default()));
+        }
         self.catch_up(batch.tree.clone());
         self.counters.namespaces.confirm(|path| self.tree.get(path).is_some());
         replied.slots.sort_unstable();

@@ -12,13 +12,10 @@ use crate::proto::frame;
 use crate::request::recent_changes::Replay;
 use crate::tree::watch::SiblingFilter;
 use crate::tree::{Change, acl};
+use crate::work::cost;
 
 /// If an event has more watchers than this, they take turns to send it.
 pub(super) const EVENTS_AT_ONCE_MAX: usize = 256;
-/// Most connections that have their turn in one step. Each of them causes a send, and a write of another client waits
-/// for a step or two at each of its own stages. With 20,000 watchers, writes took up to 12 ms at p99 with 256
-/// connections per step, and 7 ms with 64.
-pub(super) const EVENTS_PER_STEP_MAX: usize = 64;
 /// A connection sends out of turn when more events than this wait. So a high write rate cannot delay events: the sends
 /// slow down the writers instead.
 pub(super) const EVENTS_DEFERRED_MAX: u8 = 64;
@@ -95,10 +92,12 @@ impl Cnxns {
 
     /// Lets the next few connections send their events.
     pub(super) fn deliver_some(&mut self) {
-        for _ in 0..EVENTS_PER_STEP_MAX {
+        while !self.work.is_spent() {
             let Some(id) = self.deferred_sends.pop_front() else { return };
+            self.work.spend(cost::SEND);
             let Some(cnxn) = self.slots.get_mut(id) else { continue };
-            (cnxn.awaits_turn, cnxn.deferred_events) = (false, 0);
+            cnxn.awaits_turn = false;
+            cnxn.deferred_events = 0;
             if !cnxn.out.is_empty() {
                 self.ready.push(id.slot);
             }

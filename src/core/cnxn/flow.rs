@@ -40,6 +40,7 @@ pub(super) struct FlowControl {
     for_batch: WaitQueue,
     /// Also for a leader, which brings a tree.
     pub(super) for_tree: WaitQueue,
+    pub(super) for_turn: WaitQueue,
     for_throttle: WaitQueue,
     /// When a tick last checked the throttle.
     throttle_checked: Instant,
@@ -75,6 +76,7 @@ impl Cnxns {
             _ if flow.batch_is_full && cnxn.pending.len() >= SHARE_REQUESTS => Wait::Batch,
             _ if admission.holds_reads(now) && is_read() && uses_tree() => Wait::Leader,
             _ if is_behind() && is_read() => Wait::Tree,
+            _ if self.is_contended() && !cnxn.has_turn && self.large_read_units(cnxn, bytes).is_some() => Wait::Turn,
             _ if flow.throttle_room(settings) == 0 && uses_tree() => Wait::Throttle,
             _ if !cnxn.pending.is_empty() => Wait::Commit,
             _ => return None,
@@ -130,6 +132,7 @@ impl FlowControl {
             }
             Wait::Batch => self.for_batch.0.push_back((cnxn.id.slot, wait)),
             Wait::Leader | Wait::Tree => self.for_tree.0.push_back((cnxn.id.slot, wait)),
+            Wait::Turn => self.for_turn.0.push_back((cnxn.id.slot, wait)),
             Wait::Throttle => {
                 counters.throttle_waits += 1;
                 cnxn.throttled_since.get_or_insert(now);
@@ -147,7 +150,7 @@ impl FlowControl {
             self.slowed += usize::from(wait == Wait::RateLimit);
             let is_due = match wait {
                 Wait::RateLimit => !cnxn.exceeds_rate(now),
-                Wait::Outstanding | Wait::Batch | Wait::Leader | Wait::Tree | Wait::Throttle => {
+                Wait::Outstanding | Wait::Batch | Wait::Leader | Wait::Tree | Wait::Turn | Wait::Throttle => {
                     cnxn.must_look_ahead(now)
                 }
                 Wait::Command
@@ -200,7 +203,7 @@ impl WaitQueue {
     }
 
     /// Ends the wait of each connection that it yields.
-    fn wake(&mut self, slots: &mut Slots) -> impl Iterator<Item = Slot> {
+    pub(super) fn wake(&mut self, slots: &mut Slots) -> impl Iterator<Item = Slot> {
         let entries = std::iter::from_fn(|| self.0.pop_front());
         entries.filter_map(|(slot, wait)| slots.at_mut(slot)?.wait.take_if(|it| *it == wait).map(|_| slot))
     }

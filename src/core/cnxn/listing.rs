@@ -13,11 +13,10 @@ use crate::request::long_read::{LongRead, ShardState};
 use crate::request::prepare::Rules;
 use crate::request::recent_changes::Replay;
 use crate::request::reply;
+use crate::request::set_watches::LongRestore;
 use crate::tree::LongList;
 use crate::types::Instant;
-
-/// Children per step.
-pub(super) const LISTED_PER_STEP: usize = 4096;
+use crate::work::WorkBudget;
 
 /// A reply under construction.
 pub(super) struct Listing {
@@ -45,6 +44,8 @@ pub(super) enum Content {
     Read(Box<LongRead>),
     /// Events that reach the output step by step, and then the reply.
     Replay(Box<Replay>),
+    /// The same for the missed events of very many one-shot watches.
+    Restore(Box<LongRestore>),
 }
 
 /// A reply with very many children.
@@ -52,8 +53,10 @@ pub(super) struct ListReply {
     /// Start of the frame's payload.
     start: usize,
     list: List,
-    /// Set if the complete list is to be cached, with the place of its first name in the frame.
-    key: Option<(ListKey, usize)>,
+    /// The place of the first name in the frame, unless this is a page.
+    names_at: Option<usize>,
+    /// Set if the names, or the index of a page, are to be cached.
+    key: Option<ListKey>,
     /// The client's identities at the time of the request.
     ids: Vec<Id>,
     rules: Rules,
@@ -65,28 +68,19 @@ impl Listing {
         Listing { at, op, header, since, bytes: 0, is_parked: false, content, subject: None }
     }
 
-    /// Returns the next bytes, which may be none, and whether the reply is complete. A replay takes some of the `work`
-    /// of the shard's step, and other replies take all.
-    pub(super) fn step(&mut self, shard: ShardState<'_>, work: &mut usize) -> (Vec<u8>, bool) {
-        if !matches!(self.content, Content::Replay(_)) {
-            *work = 0;
-        }
-        match &mut self.content {
-            Content::Replay(replay) => {
-                let mut out = Vec::new();
-                let is_complete = replay.step(shard.recent, work, &mut out);
-                (out, is_complete)
-            }
-            Content::List(list) => match list.take_if(|list| list.step()) {
-                Some(complete) => (complete.into_frame(self.header, shard.lists), true),
-                None => (Vec::new(), false),
+    /// Returns the next bytes, which may be none, and whether the reply is complete.
+    pub(super) fn step(&mut self, shard: ShardState<'_>, budget: &mut WorkBudget) -> (Vec<u8>, bool) {
+        let mut out = Vec::new();
+        let is_complete = match &mut self.content {
+            Content::Replay(replay) => replay.step(shard.recent, budget, &mut out),
+            Content::Restore(restore) => restore.step(shard, budget, &mut out),
+            Content::Read(read) => read.step(shard, budget, &mut out),
+            Content::List(list) => match list.take_if(|list| list.step(budget)) {
+                Some(complete) => return (complete.into_frame(self.header, shard.lists), true),
+                None => false,
             },
-            Content::Read(read) => {
-                let mut out = Vec::new();
-                let is_complete = read.step(shard, &mut out);
-                (out, is_complete)
-            }
-        }
+        };
+        (out, is_complete)
     }
 }
 
@@ -97,18 +91,22 @@ impl ListReply {
         (children, form, key): (LongList, ListFormat, Option<ListKey>),
         ids: &[Id],
         rules: &Rules,
+        cache: &ListCache,
     ) -> ListReply {
         let mut out = Vec::new();
         let start = frame::begin(&mut out);
         header.encode(&mut out);
-        let key = key.map(|key| (key, out.len() + size_of::<i32>()));
-        let list = List::new(out, children, form);
-        ListReply { start, list, key, ids: ids.to_vec(), rules: *rules, failed: None }
+        let names_at = (!matches!(form, ListFormat::Page(_))).then_some(out.len() + size_of::<i32>());
+        let mut list = List::new(out, children, form);
+        if let Some(index) = key.as_ref().and_then(|key| cache.age_index(key)) {
+            list.reuse_index(index);
+        }
+        ListReply { start, list, names_at, key, ids: ids.to_vec(), rules: *rules, failed: None }
     }
 
     /// Returns whether the reply is complete.
-    fn step(&mut self) -> bool {
-        self.list.step(LISTED_PER_STEP, &self.ids, &self.rules).unwrap_or_else(|error| {
+    fn step(&mut self, budget: &mut WorkBudget) -> bool {
+        self.list.step(budget, &self.ids, &self.rules).unwrap_or_else(|error| {
             self.failed = Some(error);
             true
         })
@@ -121,10 +119,13 @@ impl ListReply {
             reply::encode_header(&mut out, header.xid, header.zxid, error.code());
             return out;
         }
+        let index = self.list.index_for_next();
         let (mut out, _) = self.list.finish();
         frame::end(&mut out, self.start);
-        if let Some((key, names_at)) = self.key {
-            cache.insert(key, &out[names_at..]);
+        match (self.key, self.names_at) {
+            (Some(key), Some(names_at)) => cache.insert(key, &out[names_at..]),
+            (Some(key), None) => cache.set_age_index(key, index),
+            (None, _) => {}
         }
         out
     }

@@ -70,6 +70,7 @@ fn is_excused(now: Instant, cnxn: &Cnxn, wait: Wait) -> bool {
         | Wait::Batch
         | Wait::Leader
         | Wait::Tree
+        | Wait::Turn
         | Wait::Throttle => true,
         // The request itself covers a short wait.
         Wait::Handshake | Wait::Commit => cnxn.is_stalled(now),
@@ -90,7 +91,7 @@ fn timeout(cnxn: &Cnxn, sessionless_ms: u64) -> (Instant, u64, CloseReason) {
         Some(Throttle) if planted::is(Bug::ThrottleKeepsDeadClient) => (cnxn.heard, u64::MAX, CloseReason::Silent),
         // After the latest ping of any client, but while a live one still has time to reconnect.
         Some(RateLimit | Throttle) => (cnxn.heard, cnxn.timeout_ms() * 3 / 4, CloseReason::RateLimited),
-        None | Some(LongReply | Output | Login | Fence | Outstanding | Batch | Leader | Tree | Commit) => {
+        None | Some(LongReply | Output | Login | Fence | Outstanding | Batch | Leader | Tree | Turn | Commit) => {
             (cnxn.alive(), cnxn.timeout_ms(), CloseReason::Silent)
         }
     }

@@ -33,6 +33,7 @@ mod leases;
 mod listing;
 mod liveness;
 pub mod logins;
+mod long_work;
 mod look_ahead;
 mod namespaces;
 mod op_counts;
@@ -60,7 +61,6 @@ use self::audit::Audit;
 pub use self::close_reason::CloseReason;
 use self::commits::ReplyCounts;
 pub use self::counters::{Counters, Latency, Summary};
-use self::events::EVENTS_PER_STEP_MAX;
 use self::flow::FlowControl;
 pub use self::four_letter::{FourLetter, PendingCommand};
 use self::journal::EventCollector;
@@ -85,13 +85,11 @@ use crate::proto::op::OpCode;
 use crate::random::SplitMix64;
 use crate::request::list_cache::ListCache;
 use crate::request::messages::OrderingRequest;
-use crate::request::recent_changes::{REPLAY_WORK_PER_STEP, SharedRecent};
+use crate::request::recent_changes::SharedRecent;
 use crate::tree::watch::{Slot, WatchCursor, Watches};
 use crate::tree::{DataTree, Tree};
 use crate::types::{CnxnId, Epoch, Instant, SessionId, Zxid};
-
-/// Most watches that are removed in one step.
-const WATCH_REMOVALS_PER_STEP_MAX: usize = 2048;
+use crate::work::WorkBudget;
 
 pub struct Cnxns {
     settings: Settings,
@@ -112,6 +110,10 @@ pub struct Cnxns {
     deferred_sends: VecDeque<CnxnId>,
     /// Connections with replies that are built in steps, which take turns.
     listings: VecDeque<CnxnId>,
+    /// What is left of this turn.
+    work: WorkBudget,
+    /// The kind of long work that came first in the last turn.
+    first_job: usize,
 
     asks: Vec<OrderingRequest>,
     ready: Vec<Slot>,
@@ -160,6 +162,8 @@ impl Cnxns {
             lists: ListCache::default(),
             deferred_sends: VecDeque::new(),
             listings: VecDeque::new(),
+            work: WorkBudget::default(),
+            first_job: 0,
             asks: Vec::new(),
             ready: Vec::new(),
             texts: Vec::new(),
@@ -369,30 +373,6 @@ impl Cnxns {
         } else {
             self.counters.dead_watchers += 1;
         }
-    }
-
-    /// Whether [`Cnxns::do_some`] has work.
-    pub fn has_more(&self) -> bool {
-        !self.deferred_sends.is_empty() || !self.listings.is_empty() || self.watches.is_untidy()
-    }
-
-    /// Whether a long reply can continue. [`Cnxns::take_output`] may cause that.
-    pub fn has_long_replies(&self) -> bool {
-        !self.listings.is_empty()
-    }
-
-    /// Continues work that is done in steps: long replies, events for many connections, and the removal of
-    /// many watches.
-    pub fn do_some(&mut self) {
-        let mut work = REPLAY_WORK_PER_STEP;
-        for _ in 0..EVENTS_PER_STEP_MAX {
-            let Some(id) = self.listings.pop_front_if(|_| work > 0) else { break };
-            self.list_some(id, &mut work);
-        }
-        let tidied = self.watches.tidy_up(WATCH_REMOVALS_PER_STEP_MAX);
-        self.counters.dead_watchers_cleared += tidied.len() as u64;
-        tidied.into_iter().for_each(|slot| self.slots.release(slot));
-        self.deliver_some();
     }
 
     /// Answers a four-letter word and closes the connection.

@@ -160,11 +160,11 @@ impl Cnxns {
     }
 
     /// Continues the first long reply of a connection.
-    pub(super) fn list_some(&mut self, id: CnxnId, work: &mut usize) {
+    pub(super) fn list_some(&mut self, id: CnxnId) {
         let now = self.now;
         let Some(cnxn) = self.slots.get_mut(id).filter(|cnxn| !cnxn.abort) else { return };
         let Some(listing) = cnxn.listings.front_mut() else { return };
-        if !matches!(listing.content, Content::List(_)) {
+        if matches!(listing.content, Content::Read(_) | Content::Replay(_)) {
             listing.is_parked = listing.at >= BYTES_PER_STEP;
             if listing.is_parked {
                 return;
@@ -172,8 +172,13 @@ impl Cnxns {
             // The client keeps up, and its pings are not read meanwhile.
             cnxn.heard = now;
         }
-        let shard = ShardState { watches: &mut self.watches, lists: &mut self.lists, recent: &self.recent };
-        let (mut next, is_complete) = listing.step(shard, work);
+        if let Content::Restore(_) = listing.content {
+            // Its connection has no other request. So all later output is events, which must come first.
+            listing.at = cnxn.out.len();
+        }
+        let shard =
+            ShardState { tree: &self.tree, watches: &mut self.watches, lists: &mut self.lists, recent: &self.recent };
+        let (mut next, is_complete) = listing.step(shard, &mut self.work);
         let added = next.len();
         listing.bytes += added;
         if added > 0 {
@@ -193,7 +198,7 @@ impl Cnxns {
             self.recorder.large_replies.record(now, cnxn.peer, op, &path, bytes);
         }
         match content {
-            Content::List(_) => {}
+            Content::List(_) | Content::Restore(_) => {}
             Content::Read(read) => {
                 cnxn.report_limit(read.exceeded());
                 self.counters.namespaces.read(op, read.body(), bytes, |path| self.tree.get(path).is_some())

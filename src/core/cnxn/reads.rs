@@ -6,22 +6,25 @@ use super::close_reason::CloseReason;
 use super::listing::{Content, ListReply, Listing};
 use super::read_samples::ReadSample;
 use super::state::Pending;
-use super::{Cnxns, large_replies, namespaces};
+use super::{Cnxns, large_replies, long_work, namespaces};
 use crate::proto::ErrorCode;
 use crate::proto::client::{Id, ReplyHeader};
 use crate::proto::keeper::Dialect;
 use crate::proto::op::{OpCode, ReadOp};
 use crate::request::long_read::LongRead;
-use crate::request::recent_changes::REPLAY_WORK_AT_ONCE;
+use crate::request::set_watches::LongRestore;
 use crate::request::{read, reply};
 use crate::tree::Tree;
 use crate::tree::watch::Slot;
 use crate::types::{Instant, Zxid};
+use crate::work::{self, Job, WorkBudget};
 
 /// Length and header of a reply, without a body.
 const ERROR_REPLY_BYTES: usize = 4 + 16;
 /// Lists with more children than this are built in steps.
 pub(super) const LISTED_AT_ONCE_MAX: usize = 8192;
+/// The work of a replay in the turn of its request. That completes one without events, once the index is there.
+const REPLAY_UNITS_AT_ONCE: usize = 512;
 
 impl Cnxns {
     /// Answers the reads at the start of a connection's queue, from `tree` or from the newest version. With `tree`,
@@ -92,16 +95,21 @@ impl Cnxns {
                     && settings.watch_replay
                 {
                     let mut replay = reader.replay(now, xid, restored, cnxn.timeout_ms());
-                    if replay.step(recent, &mut { REPLAY_WORK_AT_ONCE }, &mut cnxn.out) {
+                    if replay.step(recent, &mut WorkBudget::of(REPLAY_UNITS_AT_ONCE), &mut cnxn.out) {
                         cnxn.report_gap(&replay, counters);
                         None
                     } else {
                         Some(Content::Replay(Box::new(replay)))
                     }
-                } else if cnxn.listings.is_empty()
-                    && let Some(list) = reader.long_list(&asked, LISTED_AT_ONCE_MAX)
+                } else if let ReadOp::SetWatches(restored) = &asked
+                    // Later requests of the connection must find all these watches.
+                    && cnxn.pending.is_empty()
+                    && cnxn.listings.is_empty()
+                    && let Some(restore) = LongRestore::new(&reader, xid, restored)
                 {
-                    Some(Content::List(Some(Box::new(ListReply::new(header, list, ids, rules)))))
+                    Some(Content::Restore(Box::new(restore)))
+                } else if let Some(list) = reader.long_list(&asked, LISTED_AT_ONCE_MAX) {
+                    Some(Content::List(Some(Box::new(ListReply::new(header, list, ids, rules, reader.lists)))))
                 } else if reader.answer(xid, &asked, &mut cnxn.out) {
                     cnxn.report_limit(reader.exceeded);
                     None
@@ -114,6 +122,7 @@ impl Cnxns {
                     }
                     let subject =
                         large_replies::subject(op, body).filter(|_| cnxn.dialect != Dialect::Keeper).map(Box::from);
+                    self.work.spend(long_work::read_units(op, body.len(), 0));
                     let at = cnxn.out.len();
                     cnxn.listings.push_back(Listing { subject, ..Listing::new(at, op, header, since, content) });
                     return self.mind_watches();
@@ -126,6 +135,12 @@ impl Cnxns {
         self.recorder.answered(cnxn, op, xid, tree.zxid(), since, now);
         let bytes = cnxn.out.len() - before;
         cnxn.out_largest = cnxn.out_largest.max(bytes);
+        // Shorter reads are limited by the driver's quota of reads.
+        if body.len() + bytes >= work::turn_units() {
+            let path = || namespaces::path(op, body).map(|path| String::from_utf8_lossy(path).into_owned());
+            let job = || Job::Read(cnxn.session().unwrap_or_default(), path());
+            self.work.spend_on(long_work::read_units(op, body.len(), bytes), job);
+        }
         if bytes >= large_replies::LARGE_REPLY_BYTES
             && cnxn.dialect != Dialect::Keeper
             && let Some(path) = large_replies::subject(op, body)
@@ -150,7 +165,7 @@ impl Cnxns {
     }
 
     /// If there are too many watches, closes the connection with the most.
-    fn mind_watches(&mut self) {
+    pub(super) fn mind_watches(&mut self) {
         if self.watches.count() > self.settings.watches_max {
             self.end_greatest_watcher();
         }

@@ -105,6 +105,10 @@ impl Cnxns {
             cnxn.charge = Charge::enqueue(bytes, &cnxn.ids, cnxn.dialect, &self.tree, &self.settings);
         }
         let wait = self.wait_of(now, &self.slots[id.slot], bytes);
+        if wait == Some(Wait::Turn) {
+            self.slots[id.slot].large_read_units =
+                self.large_read_units(&self.slots[id.slot], bytes).unwrap_or_default();
+        }
         let cnxn = &mut self.slots[id.slot];
         self.flow.set_wait(now, cnxn, wait, &mut self.counters);
         Break(match wait {
@@ -119,7 +123,7 @@ impl Cnxns {
             Some(Wait::Login | Wait::Fence | Wait::RateLimit) => self.look_ahead(now, id.slot, bytes),
             // Silence ends this wait, so the server must also listen while the requests make progress.
             Some(Wait::Throttle) if now.since_ms(cnxn.heard) >= STALLED_MS => self.look_ahead(now, id.slot, bytes),
-            Some(Wait::Outstanding | Wait::Batch | Wait::Leader | Wait::Tree | Wait::Throttle) => {
+            Some(Wait::Outstanding | Wait::Batch | Wait::Leader | Wait::Tree | Wait::Turn | Wait::Throttle) => {
                 cnxn.paused_since.get_or_insert(now);
                 let looks = cnxn.must_look_ahead(now) && !planted::is(Bug::PingsWaitUnderBackpressure);
                 if looks { self.look_ahead(now, id.slot, bytes) } else { Progress::Paused }
@@ -156,6 +160,7 @@ impl Cnxns {
         };
         let length = 4 + frame.len();
         cnxn.consumed(now, length);
+        cnxn.has_turn = false;
         self.counters.received += 1;
         self.counters.received_bytes += length as u64;
         if cnxn.phase == Phase::New {

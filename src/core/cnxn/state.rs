@@ -67,6 +67,10 @@ pub(super) struct Cnxn {
     pub(super) awaits_turn: bool,
     /// Number of events that wait for this turn.
     pub(super) deferred_events: u8,
+    /// The estimated work of the large read that waits for a turn: see `long_work.rs`.
+    pub(super) large_read_units: usize,
+    /// Whether that turn has come.
+    pub(super) has_turn: bool,
     /// Since when the throttle has delayed the first request in the buffer.
     pub(super) throttled_since: Option<Instant>,
     /// Set if a rate limit applies to the first request in the buffer.
@@ -289,6 +293,8 @@ impl Cnxn {
             output_read_at: now,
             awaits_turn: false,
             deferred_events: 0,
+            large_read_units: 0,
+            has_turn: false,
             throttled_since: None,
             charge: None,
             pings: WaitingPings::default(),

@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 
-use super::events::{EVENTS_AT_ONCE_MAX, EVENTS_DEFERRED_MAX, EVENTS_PER_STEP_MAX};
+use super::events::{EVENTS_AT_ONCE_MAX, EVENTS_DEFERRED_MAX};
 use super::flow::SHARE_REQUESTS;
-use super::listing::LISTED_PER_STEP;
 use super::output::{OUTPUT_BUDGET_BYTES_MIN, OUTPUT_KEPT_BYTES, OUTPUT_MAX_BYTES, OUTPUT_STUCK_MS, PENDING_KEPT};
 use super::queues::{PINNING_WRITES_MAX, QueuedTotals};
 use super::reads::LISTED_AT_ONCE_MAX;
@@ -29,7 +28,9 @@ use crate::session::{self, Sessions};
 use crate::tree::rate_limit::RateLimit;
 use crate::tree::{DataTree, Outcome};
 use crate::types::{WallMs, Zxid};
+use crate::work::{self, cost};
 
+mod large_reads;
 mod leases;
 mod liveness;
 mod long_reads;
@@ -104,6 +105,15 @@ impl World {
 
     /// The shard handles its input, and the pipeline the shard's requests. Nothing is committed.
     fn look(&mut self) {
+        self.look_once();
+        while !self.cnxns.flow.for_turn.is_empty() {
+            self.cnxns.do_some();
+            self.look_once();
+        }
+    }
+
+    /// The same within one turn, so large reads may have to wait.
+    fn look_once(&mut self) {
         let slots: Vec<Slot> = self.sockets.keys().copied().collect();
         for slot in slots {
             let socket = self.sockets.get_mut(&slot).unwrap();
@@ -542,11 +552,11 @@ fn many_watchers_get_an_event_in_batches_and_before_the_change() {
         world.cnxns.do_some();
         steps += 1;
         let ready = world.cnxns.take_ready();
-        assert!(ready.len() <= EVENTS_PER_STEP_MAX);
+        assert!(ready.len() <= work::turn_units() / cost::SEND);
         woken.extend(ready);
     }
     assert!(woken.into_iter().eq(clients[2..CROWD - 3].iter().map(|id| id.slot)));
-    assert!(steps >= CROWD / EVENTS_PER_STEP_MAX, "{steps}");
+    assert!(steps >= CROWD / (work::turn_units() / cost::SEND), "{steps}");
     assert!(world.cnxns.slots.get(newcomer).unwrap().out.is_empty());
     for id in &clients[2..CROWD - 3] {
         assert_eq!(world.replies(*id), [EVENT], "{id:?}");
@@ -649,7 +659,7 @@ fn many_children_are_listed_in_steps_before_later_messages() {
         world.cnxns.do_some();
         steps += 1;
     }
-    assert!(steps > LISTED_AT_ONCE_MAX / LISTED_PER_STEP, "{steps}");
+    assert!(steps > LISTED_AT_ONCE_MAX / work::turn_units(), "{steps}");
     world.look();
     let bytes = world.taken(lister);
     let length = i32::from_be_bytes(bytes[..4].try_into().unwrap()) as usize;
@@ -969,7 +979,7 @@ fn closing_a_session_waits_for_a_long_list() {
     world.request(lister, 3, OpCode::CloseSession, |_| {});
     world.settle();
     let mut none = BytesMut::new();
-    while world.cnxns.has_more() {
+    while world.cnxns.has_long_replies() {
         assert_eq!(world.cnxns.received(world.now, lister, &mut none), Progress::Paused);
         // However long it takes.
         world.pass(OUTPUT_STUCK_MS);

@@ -32,6 +32,8 @@ pub enum Wait {
     Leader,
     /// A version of the tree that a client of another shard may have seen.
     Tree,
+    /// A turn of the shard that has room for its large read.
+    Turn,
     /// Its turn in the request throttle.
     Throttle,
     /// Only the commit of its requests. The server takes further ones.

@@ -8,8 +8,10 @@
 //! Versions identify lists only within one history. So the cache is cleared whenever the shard gets another tree, as
 //! after a restore or a truncation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
+use super::pages::{AgeIndex, INDEXED_MAX};
 use super::recent_changes::SharedRecent;
 use crate::jute::Write as _;
 use crate::tree::{ChangeKind, Znode, child_order, path};
@@ -28,12 +30,17 @@ const TRANSACTIONS_PER_CHILD_MAX: i64 = 16;
 const SEARCHED_CHANGES_MAX: usize = 1 << 16;
 /// Or if more of its names have changed. Patching so many takes about 1 ms.
 const EDITS_MAX: usize = 1024;
+/// Most parents whose index is kept for their next page. With more, or with more children than one index may have, the
+/// least recently used one is dropped.
+const AGE_INDEXES_MAX: usize = 16;
 /// Size of the length before a name.
 const LENGTH_BYTES: usize = size_of::<i32>();
 
 #[derive(Default)]
 pub struct ListCache {
     lists: BTreeMap<Box<str>, CachedList>,
+    /// For lists that clients read in pages, with their paths. The last one was used last.
+    age_indexes: VecDeque<(Box<str>, Arc<AgeIndex>)>,
     /// Memory of all lists.
     bytes: usize,
     /// Counts lookups, for the order of eviction.
@@ -115,6 +122,25 @@ impl ListCache {
         if key.generation == self.generation && encoded.len() <= KEPT_BYTES_MAX {
             let names = EncodedNames::parse(encoded, key.version.count);
             self.store(key, names);
+        }
+    }
+
+    /// The index that the last page of this parent has left.
+    pub fn age_index(&self, key: &ListKey) -> Option<Arc<AgeIndex>> {
+        self.age_indexes.iter().find(|(path, _)| *path == key.path).map(|(_, index)| Arc::clone(index))
+    }
+
+    /// Keeps the index for the next page of a parent, or drops it after the last one.
+    pub fn set_age_index(&mut self, key: ListKey, index: Option<Arc<AgeIndex>>) {
+        if key.generation != self.generation {
+            return;
+        }
+        self.age_indexes.retain(|(path, _)| *path != key.path);
+        self.age_indexes.extend(index.map(|index| (key.path, index)));
+        while self.age_indexes.len() > AGE_INDEXES_MAX
+            || self.age_indexes.iter().map(|(_, index)| index.size()).sum::<usize>() > INDEXED_MAX
+        {
+            self.age_indexes.pop_front();
         }
     }
 

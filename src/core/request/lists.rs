@@ -5,7 +5,9 @@
 //!
 //! Source: `FinalRequestProcessor`, `KeeperStorage` in ClickHouse.
 
-use super::pages::{Page, Pager};
+use std::sync::Arc;
+
+use super::pages::{AgeIndex, Page, Pager};
 use super::prepare::Rules;
 use crate::jute::Write as _;
 use crate::proto::ErrorCode;
@@ -13,6 +15,7 @@ use crate::proto::client::{Id, perms};
 use crate::proto::keeper::{ListDetails, ListRequestType};
 use crate::proto::op::{PageRequest, ReadOp};
 use crate::tree::{LongList, Znode};
+use crate::work::{WorkBudget, cost};
 
 /// Longest reply with the data of several znodes: a multiRead, or a list with data. Beyond it, the request fails with
 /// `BadArguments`, because ClickHouse ends its session after `MarshallingError`. The length of a frame must fit into
@@ -57,8 +60,6 @@ impl ListFormat {
 pub struct List {
     children: LongList,
     form: ListFormat,
-    /// Whether all children were looked at.
-    has_all: bool,
     out: Vec<u8>,
     /// Place of the number of names in `out`.
     count_at: usize,
@@ -93,23 +94,37 @@ impl List {
         out.put_int(0);
         let pager = if let ListFormat::Page(page) = form { Some(Pager::new(page)) } else { None };
         let (stats, data) = (Vec::new(), Vec::new());
-        List { children, form, has_all: false, out, count_at, count: 0, stats, data, pager }
+        List { children, form, out, count_at, count: 0, stats, data, pager }
     }
 
-    /// Looks at about `max` children. Returns whether the list is complete. Errors: the client may not read a child
-    /// whose details it wants.
-    pub fn step(&mut self, max: usize, ids: &[Id], rules: &Rules) -> Result<bool, ErrorCode> {
-        let List { children, form, out, count, stats, data, pager, .. } = self;
-        if self.has_all {
-            return Ok(pager.as_mut().is_none_or(|pager| pager.put_some(children, out, count, rules)));
+    /// For a page: see [`Pager::reuse`].
+    pub fn reuse_index(&mut self, index: Arc<AgeIndex>) {
+        if let Some(pager) = &mut self.pager {
+            pager.reuse(index, &self.children);
         }
+    }
+
+    /// For a complete page: see [`Pager::index_for_next`].
+    pub fn index_for_next(&self) -> Option<Arc<AgeIndex>> {
+        self.pager.as_ref()?.index_for_next()
+    }
+
+    /// Continues the list while the budget lasts. Returns whether it is complete. Errors: the client may not read a
+    /// child whose details it wants.
+    pub fn step(&mut self, budget: &mut WorkBudget, ids: &[Id], rules: &Rules) -> Result<bool, ErrorCode> {
+        let List { children, form, out, count, stats, data, pager, .. } = self;
+        if let Some(pager) = pager {
+            return Ok(pager.step(children, (out, count), rules, budget));
+        }
+        // Each child is collected, and then shown.
+        let visits = (2 * children.parent().child_count() + 2).min(budget.left().div_ceil(cost::VISIT));
+        budget.spend(cost::VISIT * visits);
         let mut result = Ok(());
         let show = |child: Znode<'_>| match *form {
             ListFormat::Names { .. } => {
                 *count += 1;
                 out.put_buffer(Some(child.name()));
             }
-            ListFormat::Page(_) => pager.iter_mut().for_each(|pager| pager.offer(child)),
             ListFormat::Detailed { kind, details } if result.is_ok() => {
                 // Clients need no permission for the names, but the kind of a znode is part of its `Stat`.
                 if kind != ListRequestType::All || details.is_some_and(|details| details.stats || details.data) {
@@ -129,17 +144,10 @@ impl List {
                     data.push(child.id());
                 }
             }
-            ListFormat::Detailed { .. } => {}
+            ListFormat::Detailed { .. } | ListFormat::Page(_) => {}
         };
-        self.has_all = !children.step(max, show);
-        result?;
-        match &mut self.pager {
-            Some(pager) => {
-                pager.drop_later(rules);
-                Ok(false)
-            }
-            None => Ok(self.has_all),
-        }
+        let is_complete = !children.step(visits, show);
+        result.map(|()| is_complete)
     }
 
     /// Completes the list after the last step. Returns the bytes, and whether no children are left for another page.
@@ -202,7 +210,7 @@ mod tests {
 
     fn list(tree: &DataTree, form: ListFormat, rules: &Rules, step: usize) -> Vec<u8> {
         let mut list = List::new(Vec::new(), tree.tree().root().long_list(), form);
-        while !list.step(step, &[], rules).expect("all may be read") {}
+        while !list.step(&mut WorkBudget::of(step), &[], rules).expect("all may be read") {}
         list.finish().0
     }
 
@@ -265,6 +273,42 @@ mod tests {
     }
 
     #[test]
+    fn further_pages_reuse_the_index_while_the_parent_changes() {
+        let names: Vec<(i64, String)> = (1..=1000).map(|zxid| (zxid, format!("n{zxid}"))).collect();
+        let mut tree = tree(&names.iter().map(|(zxid, name)| (*zxid, name.as_str())).collect::<Vec<_>>());
+        let (mut index, mut from, mut passes) = (None, 1, 0);
+        for round in 0.. {
+            let form = ListFormat::Page(Page { names_max: 30, from, skipped: 0 });
+            let mut paged = List::new(Vec::new(), tree.tree().root().long_list(), form);
+            index.into_iter().for_each(|index| paged.reuse_index(index));
+            let mut budget = WorkBudget::of(10_000);
+            assert_eq!(paged.step(&mut budget, &[], &Rules::default()), Ok(true));
+            passes += usize::from(budget.left() < 9_500);
+            index = paged.index_for_next();
+            let (bytes, is_last) = paged.finish();
+            assert_eq!(bytes, list(&tree, form, &Rules::default(), 100), "the page without an index");
+            if is_last {
+                break;
+            }
+            from = i64::from_be_bytes(bytes[bytes.len() - 12..][..8].try_into().unwrap());
+            // A child of the next page is deleted, and comes back as the youngest.
+            let header = |zxid| TxnHeader { session: SessionId(1), cxid: 0, zxid: Zxid(zxid), time: WallMs(1) };
+            let path = format!("/n{}", from.min(990) + 3);
+            tree.apply(&header(1001 + 2 * round), &Txn::Delete { path: path.as_str().into(), by_server: false });
+            let create = Txn::Create {
+                path: path.into(),
+                data: None,
+                acl: AclList::OPEN,
+                kind: CreateKind::Plain { ephemeral: false },
+                with_stat: false,
+                parent_cversion: -1,
+            };
+            tree.apply(&header(1002 + 2 * round), &create);
+        }
+        assert!((2..=3).contains(&passes), "{passes} pages have visited all children");
+    }
+
+    #[test]
     fn a_list_has_the_kind_and_the_details_that_were_asked_for() {
         let tree = tree(&[(1, "e1"), (2, "p")]);
         let names = |kind| {
@@ -300,7 +344,11 @@ mod tests {
         tree.apply(&TxnHeader { session: SessionId(1), cxid: 0, zxid: Zxid(1), time: WallMs(1) }, &create);
         let result = |kind| {
             let form = ListFormat::Detailed { kind, details: None };
-            List::new(Vec::new(), tree.tree().root().long_list(), form).step(usize::MAX, &[], &Rules::default())
+            List::new(Vec::new(), tree.tree().root().long_list(), form).step(
+                &mut WorkBudget::unlimited(),
+                &[],
+                &Rules::default(),
+            )
         };
         assert_eq!(result(ListRequestType::All), Ok(true));
         assert_eq!(result(ListRequestType::Persistent), Err(ErrorCode::NoAuth));

@@ -17,11 +17,10 @@ use crate::proto::keeper::Dialect;
 use crate::proto::op::{MultiHeader, OpCode, ReadOp, ReadParts};
 use crate::tree::Tree;
 use crate::tree::watch::{Slot, Watches};
+use crate::work::{WorkBudget, cost};
 
 /// A step ends after the znode with which it has this many bytes.
 pub const BYTES_PER_STEP: usize = 256 << 10;
-/// Most znodes that a step looks at.
-const ZNODES_PER_STEP: usize = 4096;
 /// The first pass keeps a reply up to this length, which then needs no second one.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
@@ -94,11 +93,11 @@ impl LongRead {
     }
 
     /// Appends the next bytes of the frame, if there are any yet. Returns whether the frame is complete.
-    pub fn step(&mut self, shard: ShardState<'_>, out: &mut Vec<u8>) -> bool {
+    pub fn step(&mut self, shard: ShardState<'_>, budget: &mut WorkBudget, out: &mut Vec<u8>) -> bool {
         let Pass::Counting { mut dropped, mut kept } = std::mem::replace(&mut self.pass, Pass::Sending) else {
-            return self.put_some(shard, out).expect("the first pass has succeeded");
+            return self.put_some(shard, budget, out).expect("the first pass has succeeded");
         };
-        let result = self.put_some(shard, &mut kept);
+        let result = self.put_some(shard, budget, &mut kept);
         let bytes = dropped + kept.len();
         let results_bytes = bytes.saturating_sub(MultiHeader::LEN);
         self.exceeded = self.exceeded.or(read::exceeded_by_reply(results_bytes, self.dialect, &self.rules));
@@ -128,10 +127,15 @@ impl LongRead {
     }
 
     /// Appends one step of the reply's body. Returns whether that was the last.
-    fn put_some(&mut self, shard: ShardState<'_>, out: &mut Vec<u8>) -> Result<bool, ErrorCode> {
+    fn put_some(
+        &mut self,
+        shard: ShardState<'_>,
+        budget: &mut WorkBudget,
+        out: &mut Vec<u8>,
+    ) -> Result<bool, ErrorCode> {
         let LongRead { tree, ids, rules, body, .. } = self;
         let (dialect, is_multi) = (self.dialect, self.op == OpCode::MultiRead);
-        let ShardState { watches, lists, recent } = shard;
+        let ShardState { watches, lists, recent, .. } = shard;
         let (slot, request_bytes_max) = (self.slot, self.request_bytes_max);
         let mut reader = Reader { tree, watches, lists, recent, slot, ids, rules, request_bytes_max, exceeded: None };
         let fail = |code, error, out: &mut Vec<u8>| match is_multi {
@@ -141,11 +145,11 @@ impl LongRead {
             }
             false => Err(error),
         };
-        let (end, mut znodes) = (out.len() + BYTES_PER_STEP, 0);
-        while out.len() < end && znodes < ZNODES_PER_STEP {
-            znodes += 1;
+        let end = out.len() + BYTES_PER_STEP;
+        while out.len() < end && !budget.is_spent() {
+            let before = out.len();
             match std::mem::replace(&mut self.part, Part::None) {
-                Part::List(code, mut list) => match list.step(ZNODES_PER_STEP, ids, rules) {
+                Part::List(code, mut list) => match list.step(budget, ids, rules) {
                     Ok(false) => {
                         self.part = Part::List(code, list);
                         break;
@@ -175,6 +179,7 @@ impl LongRead {
                     let Some((path, _, form)) = ListFormat::of(&op)? else {
                         op.watch_flag().into_iter().for_each(|watch| *watch = false);
                         reader.part(dialect, code, &op, out);
+                        budget.spend(cost::VISIT + (out.len() - before) / cost::BYTES_PER_UNIT);
                         continue;
                     };
                     match read::readable(tree, path, ids, rules) {
@@ -184,13 +189,13 @@ impl LongRead {
                                 self.exceeded = Some(ReadLimit::Children);
                                 return Err(ErrorCode::BadArguments);
                             }
-                            znodes += parent.child_count();
                             self.part = Part::List(code, Box::new(List::new(Vec::new(), parent.long_list(), form)));
                         }
                         Err(error) => fail(code, error, out)?,
                     }
                 }
             }
+            budget.spend(cost::VISIT + (out.len() - before) / cost::BYTES_PER_UNIT);
         }
         Ok(false)
     }
@@ -198,6 +203,8 @@ impl LongRead {
 
 /// What a [`Reader`] needs of its shard.
 pub struct ShardState<'a> {
+    /// The newest version.
+    pub tree: &'a Tree,
     pub watches: &'a mut Watches,
     pub lists: &'a mut ListCache,
     pub recent: &'a SharedRecent,

@@ -83,8 +83,8 @@ impl OrderingRequest {
 
     /// See [`Writes::multi_parts`].
     #[inline]
-    pub fn multi_parts(&self) -> usize {
-        if let OrderingRequest::Writes(writes) = self { writes.multi_parts() } else { 0 }
+    pub fn multi_parts(&self, parts_max: usize) -> usize {
+        if let OrderingRequest::Writes(writes) = self { writes.multi_parts(parts_max) } else { 0 }
     }
 
     /// A request in the form in which learners forward it. `capture`: see [`Writes`].

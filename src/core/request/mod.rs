@@ -20,5 +20,6 @@ pub mod recent_changes;
 pub mod replica;
 pub mod reply;
 pub mod results;
+pub mod set_watches;
 pub mod throttle;
 pub mod writes;

@@ -1,29 +1,28 @@
 //! Replies to reads from one version of the tree. Reads change nothing except watches.
 //!
-//! Source: `FinalRequestProcessor.processRequest`, `DataTree.setWatches`.
+//! Source: `FinalRequestProcessor.processRequest`.
 
 use std::fmt;
 
 use super::list_cache::{ListCache, ListKey};
 use super::lists::{List, ListFormat, REPLY_BYTES_MAX};
 use super::prepare::Rules;
-use super::recent_changes::{Replay, ReplayRequest, SharedRecent, WatchKind};
+use super::recent_changes::SharedRecent;
 use super::reply;
 use crate::jute::Write;
-use crate::planted::{self, Bug};
-use crate::proto::client::{Acl, AclList, EventType, Id, ReplyHeader, Stat, encode_event, perms};
+use crate::proto::client::{Acl, AclList, Id, ReplyHeader, Stat, perms};
 use crate::proto::keeper::{self, Dialect, ListDetails};
-use crate::proto::op::{MultiHeader, NO_PATH, OpCode, Paths, ReadOp, ReadParts, SetWatches};
+use crate::proto::op::{MultiHeader, OpCode, ReadOp, ReadParts};
 use crate::proto::{ErrorCode, frame};
 use crate::tree::watch::{Slot, Watches};
 use crate::tree::{LongList, Outcome, Tree, Znode};
-use crate::types::{Instant, Zxid};
+use crate::work::WorkBudget;
 
 /// Most znodes that a read of several looks at in one step. With more, it becomes a [long read](super::long_read).
 const AT_ONCE_ZNODES_MAX: usize = 8192;
 /// The same for the bytes of its reply.
 const AT_ONCE_BYTES_MAX: usize = 1 << 20;
-/// Most watches in a multiRead, which fails with more. They are set in one step, like those of a `setWatches`.
+/// Most watches in a multiRead, which fails with more. They are set in one step.
 const MULTI_READ_WATCHES_MAX: usize = 100_000;
 /// Most children in all lists of a multiRead, which fails with more. A filtered list may be short and take long.
 pub(super) const MULTI_READ_CHILDREN_MAX: usize = 1 << 24;
@@ -95,11 +94,7 @@ impl Reader<'_> {
     /// need [`Reader::replay`] instead.
     pub fn answer(&mut self, xid: i32, op: &ReadOp<'_>, out: &mut Vec<u8>) -> bool {
         let refused = match op {
-            ReadOp::SetWatches(asked) => self.set_watches(asked, &mut Vec::new(), |_, kind, path| {
-                let start = frame::begin(out);
-                encode_event(out, Zxid(-1), kind, path);
-                frame::end(out, start);
-            }),
+            ReadOp::SetWatches(asked) => self.restore_all(asked, out),
             _ => Ok(()),
         };
         let start = frame::begin(out);
@@ -210,11 +205,9 @@ impl Reader<'_> {
         if watch {
             self.watches.watch_children(path, self.slot);
         }
-        Some((
-            parent.long_list(),
-            form,
-            self.lists.key(path, parent, self.tree.zxid(), parent.child_count()).filter(|_| is_names),
-        ))
+        let is_cached = !matches!(form, ListFormat::Detailed { .. });
+        let key = self.lists.key(path, parent, self.tree.zxid(), parent.child_count()).filter(|_| is_cached);
+        Some((parent.long_list(), form, key))
     }
 
     fn body(&mut self, op: &ReadOp<'_>, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
@@ -264,7 +257,7 @@ impl Reader<'_> {
                 let children = readable(self.tree, path, self.ids, self.rules)?.long_list();
                 let mut list = List::new(std::mem::take(out), children, form);
                 let result = loop {
-                    match list.step(usize::MAX, self.ids, self.rules) {
+                    match list.step(&mut WorkBudget::unlimited(), self.ids, self.rules) {
                         Ok(false) => {}
                         Ok(true) => break Ok(()),
                         Err(error) => break Err(error),
@@ -333,76 +326,6 @@ impl Reader<'_> {
             self.lists.insert(key, &out[start..]);
         }
     }
-
-    /// Restores the watches of a reconnecting client that has persistent ones. The result sends events and reply.
-    pub fn replay(&mut self, now: Instant, xid: i32, asked: &SetWatches<'_>, timeout_ms: u64) -> Replay {
-        let (mut watches, mut one_shots) = (Vec::new(), Vec::new());
-        let result = self.set_watches(asked, &mut watches, |watch, event, path| one_shots.push((watch, event, path)));
-        let reply = ReplyHeader { xid, zxid: self.tree.zxid(), err: result.err().map_or(0, ErrorCode::code) };
-        let seen = asked.relative_zxid;
-        let ids = (!self.rules.skip_acl).then_some(self.ids);
-        Replay::new(now, self.recent, self.tree, ReplayRequest { reply, seen, timeout_ms, watches, one_shots, ids })
-    }
-
-    /// Restores the watches of a reconnecting client. Calls `trigger` instead for one-shot watches whose event it has
-    /// missed, but not for a znode that it may not read. `persistent` gets those watches, and whether each is
-    /// recursive. Ends at a null, which no real client sends, without undoing earlier watches.
-    fn set_watches<'p>(
-        &mut self,
-        asked: &'p SetWatches<'_>,
-        persistent: &mut Vec<(&'p str, bool)>,
-        mut trigger: impl FnMut(WatchKind, EventType, &'p str),
-    ) -> Result<(), ErrorCode> {
-        let (tree, seen) = (self.tree, asked.relative_zxid);
-        let (rules, ids) = (self.rules, self.ids);
-        let mut tell = |watch, event, path, node: Option<Znode<'_>>| {
-            if node.is_none_or(|node| rules.check_acl(node, perms::READ, ids).is_ok()) {
-                trigger(watch, event, path);
-            }
-        };
-        for path in listed(&asked.data)? {
-            let path = path?;
-            match tree.get(path) {
-                None => tell(WatchKind::Data, EventType::NodeDeleted, path, None),
-                Some(node) if node.meta().mzxid > seen && !planted::is(Bug::WatchLostOnReconnect) => {
-                    tell(WatchKind::Data, EventType::NodeDataChanged, path, Some(node));
-                }
-                Some(_) => self.watches.watch_data(path, self.slot),
-            }
-        }
-        for path in listed(&asked.exist)? {
-            let path = path?;
-            match tree.get(path) {
-                None => self.watches.watch_data(path, self.slot),
-                node => tell(WatchKind::Exist, EventType::NodeCreated, path, node),
-            }
-        }
-        for path in listed(&asked.child)? {
-            let path = path?;
-            match tree.get(path) {
-                None => tell(WatchKind::Child, EventType::NodeDeleted, path, None),
-                Some(node) if node.meta().pzxid > seen => {
-                    tell(WatchKind::Child, EventType::NodeChildrenChanged, path, Some(node));
-                }
-                Some(_) => self.watches.watch_children(path, self.slot),
-            }
-        }
-        for (paths, is_recursive) in [(&asked.persistent, false), (&asked.recursive, true)] {
-            for path in listed(paths)? {
-                // A null here means a watch that never triggers.
-                let path = path.unwrap_or(NO_PATH);
-                self.watches.watch_persistently(path, self.slot, is_recursive);
-                persistent.push((path, is_recursive));
-            }
-        }
-        Ok(())
-    }
-}
-
-/// The paths of a list, up to the first null.
-fn listed<'a>(paths: &'a Paths<'_>) -> Result<impl Iterator<Item = Result<&'a str, ErrorCode>>, ErrorCode> {
-    let paths = paths.as_ref().ok_or(ErrorCode::MarshallingError)?;
-    Ok(paths.iter().map(|path| path.as_deref().ok_or(ErrorCode::MarshallingError)))
 }
 
 pub(super) fn readable<'a>(tree: &'a Tree, path: &str, ids: &[Id], rules: &Rules) -> Result<Znode<'a>, ErrorCode> {

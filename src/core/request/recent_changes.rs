@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use self::before_snapshot::BeforeSnapshot;
 use self::index::SharedIndex;
-pub use self::replay::{REPLAY_WORK_AT_ONCE, REPLAY_WORK_PER_STEP, Replay, ReplayRequest, WatchKind};
+pub use self::replay::{Replay, ReplayRequest, WatchKind};
 pub use self::timeline::AWAY_MAX_TIMEOUTS;
 use self::timeline::Timeline;
 use crate::planted::{self, Bug};

@@ -83,9 +83,11 @@ impl Writes {
         self.count
     }
 
-    /// Number of parts in the multis that were precomputed. A learner only forwards them, and so has none.
-    pub fn multi_parts(&self) -> usize {
-        self.precomputed.iter().map(|it| if let Precomputed::Multi(hints) = it { hints.len() } else { 0 }).sum()
+    /// Number of parts in the multis that were precomputed and have at most `parts_max`. A learner only forwards them,
+    /// and so has none.
+    pub fn multi_parts(&self, parts_max: usize) -> usize {
+        let parts = |it: &Precomputed| if let Precomputed::Multi(hints) = it { hints.len() } else { 0 };
+        self.precomputed.iter().map(parts).filter(|parts| *parts <= parts_max).sum()
     }
 
     /// Whether one of the requests may create a quota.

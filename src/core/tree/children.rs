@@ -10,6 +10,8 @@ use siphasher::sip::SipHasher13;
 
 use super::index::Id;
 use super::{Tree, Znode};
+use crate::types::Zxid;
+use crate::work::{WorkBudget, cost};
 
 /// Names whose trailing numbers have the same `number / RUN` are neighbours. A power of two.
 const RUN: u32 = 256;
@@ -142,6 +144,30 @@ impl LongList {
     /// The child with this id, which `step` has shown.
     pub fn child(&self, id: Id) -> Znode<'_> {
         self.tree.znode(id)
+    }
+
+    /// The last transaction in this version.
+    pub fn zxid(&self) -> Zxid {
+        self.tree.zxid()
+    }
+
+    /// The child that the transaction `created` has made, if it still exists. `id` is from an earlier version.
+    pub fn surviving_child(&self, id: Id, created: Zxid) -> Option<Znode<'_>> {
+        let znode = Znode { tree: &self.tree, id, body: self.tree.view.body(id)? };
+        (znode.meta().czxid == created && self.tree.view.parent(id) == self.parent).then_some(znode)
+    }
+
+    /// Calls `visit` for the children behind `last`, in the order of this server, while the budget lasts. Returns
+    /// whether it has reached the end.
+    pub fn visit_some(&self, last: &mut Option<Id>, budget: &mut WorkBudget, mut visit: impl FnMut(Znode<'_>)) -> bool {
+        let _guard = self.tree.view.guard();
+        while !budget.is_spent() {
+            let Some(child) = self.tree.child_after(self.parent, *last) else { return true };
+            budget.spend(cost::VISIT);
+            *last = Some(child.id);
+            visit(child);
+        }
+        false
     }
 
     /// Does the next step, with about `max` children. Calls `show` for the next ones, if all are collected already.

@@ -36,7 +36,7 @@ use self::distributor::{ConnectionGuard, Distributor, NewCnxn, Protocol, ShardLo
 use self::handshakes::{Failure, Security};
 use self::inbox::Inbox;
 use self::read_pacing::ReadPacer;
-use self::read_quota::{ReadQuota, ReadTicket};
+use self::read_quota::{COUNTED_PARTS_MAX, ReadQuota, ReadTicket};
 use self::stream::ClientStream;
 use self::words::Words;
 use crate::config::PortKind;
@@ -523,7 +523,7 @@ impl ClientShard {
             match &self.uplink {
                 Uplink::Local(requests) if me.is_some() => {
                     let asks = cnxns.take_asks();
-                    self.read_quota.charge(asks.as_slice().iter().map(|ask| ask.multi_parts()).sum());
+                    self.read_quota.charge(asks.as_slice().iter().map(|ask| ask.multi_parts(COUNTED_PARTS_MAX)).sum());
                     requests.order(asks);
                 }
                 Uplink::Local(requests) => requests.extend(cnxns.take_asks()),

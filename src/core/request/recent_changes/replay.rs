@@ -15,14 +15,11 @@ use crate::proto::frame;
 use crate::tree::watch::Watches;
 use crate::tree::{Change, Tree, Znode, acl};
 use crate::types::{Instant, Zxid};
+use crate::work::{WorkBudget, cost};
 
-/// The work of all replays of a shard in one step, about 1 ms. A unit is a change that is indexed or matched.
-pub const REPLAY_WORK_PER_STEP: usize = 2048;
-/// The work that a replay does in the turn of its request. That completes one without events, once the index is there.
-pub const REPLAY_WORK_AT_ONCE: usize = 256;
-/// Each such part of a path is one more unit of work.
+/// Each such part of a path counts as one more change.
 const PATH_BYTES_PER_UNIT: usize = 64;
-/// So many lookups in the index are one unit of work.
+/// So many lookups in the index count as one change.
 const KEYS_PER_UNIT: usize = 8;
 /// Most znodes below recursive watches that are checked to rule out a gap.
 const CHECKED_ZNODES_MAX: usize = 256;
@@ -106,10 +103,10 @@ impl Replay {
         self.has_gap.then_some(self.seen)
     }
 
-    /// Appends the next frames, until `work` is used up. Returns whether the last of them is the reply.
-    pub fn step(&mut self, recent: &SharedRecent, work: &mut usize, out: &mut Vec<u8>) -> bool {
+    /// Appends the next frames, while the budget lasts. Returns whether the last of them is the reply.
+    pub fn step(&mut self, recent: &SharedRecent, budget: &mut WorkBudget, out: &mut Vec<u8>) -> bool {
         while !self.left.is_empty() {
-            if *work == 0 {
+            if budget.is_spent() {
                 return false;
             }
             let done = if self.left.start >= self.searched {
@@ -120,7 +117,7 @@ impl Replay {
                 self.left.start = self.searched;
                 0
             };
-            *work = work.saturating_sub(done);
+            budget.spend(cost::WATCH * done);
         }
         let one_shots = std::mem::take(&mut self.one_shots);
         let mut events = BTreeMap::new();

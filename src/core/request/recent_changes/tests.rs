@@ -50,14 +50,15 @@ type Events = Vec<(i64, i32, String)>;
 
 /// The remaining events, whether there is a gap, and the work.
 fn finish(recent: &SharedRecent, mut replay: Replay) -> (Events, bool, usize) {
-    let (mut out, mut events, mut work) = (Vec::new(), Vec::new(), usize::MAX);
-    assert!(replay.step(recent, &mut work, &mut out));
+    let (mut out, mut events) = (Vec::new(), Vec::new());
+    let mut budget = crate::work::WorkBudget::unlimited();
+    assert!(replay.step(recent, &mut budget, &mut out));
     let mut r = Reader::new(&out);
     while let (_length, ReplyHeader { xid: -1, zxid, .. }) = (r.int(), ReplyHeader::decode(&mut r).unwrap()) {
         let (kind, _state) = (r.int().unwrap(), r.int());
         events.push((zxid.0, kind, r.required_string().unwrap().into_owned()));
     }
-    (events, replay.gap().is_some(), usize::MAX - work)
+    (events, replay.gap().is_some(), (usize::MAX - budget.left()) / crate::work::cost::WATCH)
 }
 
 /// The transactions whose events a client gets, and whether there is a gap.

@@ -21,6 +21,10 @@ const READ_COST: usize = 6;
 /// The cost of one round, which then takes 1 to 2 ms. Further connections wait for a later one.
 const ROUND_COST_MAX: usize = 128 * READ_COST;
 
+/// A longer multi is not counted, because each small request of another client would then wait here for all of them.
+/// The ordering shard's [budget](ringkeeper_core::work) limits those.
+pub(super) const COUNTED_PARTS_MAX: usize = 32;
+
 /// A place in the order of all connections that have waited.
 pub(super) type ReadTicket = u64;
 

@@ -1,0 +1,120 @@
+//! The [work](crate::work) that a client shard spreads over turns: long replies, events for many connections, the
+//! removal of many watches, and large reads.
+//!
+//! A large read takes a good part of a turn, such as a `setWatches` with hundreds of paths. It is answered at once if
+//! the turn has room. Otherwise its connection waits for a later turn, in the order of arrival, and small requests of
+//! other connections pass it. So a thousand clients that restore their watches delay only each other.
+
+use super::Cnxns;
+use super::state::Cnxn;
+use crate::proto::frame::{self, Next, Request};
+use crate::proto::op::OpCode;
+use crate::request::read;
+use crate::work::{self, Job, cost};
+
+/// A read is large from this fraction of a turn on.
+const LARGE_READ_FRACTION: usize = 8;
+/// Bytes of a `setWatches` for one unit: a usual path takes [`cost::RESTORE_WATCH`].
+const WATCH_BYTES_PER_UNIT: usize = 8;
+/// The same for the data of a znode, which is copied only once.
+const DATA_BYTES_PER_UNIT: usize = 256;
+
+/// The kinds of long work. They take turns to be first, so none starves.
+const JOBS: [fn(&mut Cnxns); 4] =
+    [Cnxns::continue_replies, Cnxns::remove_watches, Cnxns::deliver_some, Cnxns::admit_large_reads];
+
+impl Cnxns {
+    /// Whether [`Cnxns::do_some`] has work. It also renews a budget that is spent.
+    #[inline]
+    pub fn has_more(&self) -> bool {
+        self.is_contended() || !self.deferred_sends.is_empty() || !self.listings.is_empty() || self.watches.is_untidy()
+    }
+
+    /// Whether a long reply can continue. [`Cnxns::take_output`] may cause that.
+    pub fn has_long_replies(&self) -> bool {
+        !self.listings.is_empty()
+    }
+
+    /// Begins a turn, and continues the work that earlier ones have left.
+    pub fn do_some(&mut self) {
+        self.work.renew();
+        self.first_job = (self.first_job + 1) % JOBS.len();
+        for job in JOBS.iter().cycle().skip(self.first_job).take(JOBS.len()) {
+            if !self.work.is_spent() {
+                job(self);
+            }
+        }
+    }
+
+    /// See [`WorkBudget::take_long_job`](work::WorkBudget::take_long_job).
+    pub fn take_long_job(&mut self) -> Option<Job> {
+        self.work.take_long_job()
+    }
+
+    /// Whether a large read must wait for a later turn.
+    #[inline(always)]
+    pub(super) fn is_contended(&self) -> bool {
+        self.work.is_spent() || !self.flow.for_turn.is_empty()
+    }
+
+    /// The estimated work of the first request in `bytes`, if it is a large read.
+    #[inline(never)]
+    pub(super) fn large_read_units(&self, cnxn: &Cnxn, bytes: &[u8]) -> Option<usize> {
+        let Next::Frame(frame) = frame::peek(bytes, cnxn.dialect.frame_bytes_max(self.settings.frame_bytes_max)) else {
+            return None;
+        };
+        let request = Request::all(&bytes[..size_of::<i32>() + frame.len()]).next()?;
+        let op = OpCode::from_client(request.op, cnxn.dialect)?;
+        let reply_bytes = match op {
+            // To estimate their replies would cost as much as to make them.
+            OpCode::SetWatches | OpCode::SetWatches2 | OpCode::MultiRead => 0,
+            OpCode::GetData
+            | OpCode::GetChildren
+            | OpCode::GetChildren2
+            | OpCode::ListFiltered
+            | OpCode::ListDetailed => read::reply_bytes(&self.tree, cnxn.dialect, op, request.body),
+            _ => return None,
+        };
+        Some(read_units(op, request.body.len(), reply_bytes))
+            .filter(|units| *units >= work::turn_units() / LARGE_READ_FRACTION)
+    }
+
+    fn continue_replies(&mut self) {
+        while !self.work.is_spent()
+            && let Some(id) = self.listings.pop_front()
+        {
+            self.list_some(id);
+            self.work.spend(cost::SEND);
+        }
+        self.mind_watches();
+    }
+
+    fn remove_watches(&mut self) {
+        let tidied = self.watches.tidy_up(self.work.left().div_ceil(cost::WATCH));
+        if self.watches.is_untidy() {
+            self.work.spend(self.work.left());
+        }
+        self.counters.dead_watchers_cleared += tidied.len() as u64;
+        tidied.into_iter().for_each(|slot| self.slots.release(slot));
+    }
+
+    /// Wakes the connections whose large reads fit into this turn.
+    fn admit_large_reads(&mut self) {
+        while !self.work.is_spent() {
+            let Some(slot) = self.flow.for_turn.wake(&mut self.slots).next() else { return };
+            let cnxn = &mut self.slots[slot];
+            cnxn.has_turn = true;
+            self.work.spend(cnxn.large_read_units);
+            self.ready.push(slot);
+        }
+    }
+}
+
+/// The work of a read whose request and reply have these lengths.
+pub(super) fn read_units(op: OpCode, request_bytes: usize, reply_bytes: usize) -> usize {
+    match op {
+        OpCode::SetWatches | OpCode::SetWatches2 => request_bytes / WATCH_BYTES_PER_UNIT,
+        OpCode::GetData => reply_bytes / DATA_BYTES_PER_UNIT,
+        _ => (request_bytes + reply_bytes) / cost::BYTES_PER_UNIT,
+    }
+}

@@ -1,0 +1,71 @@
+//! Reads that take a good part of a turn, or more.
+
+use super::*;
+
+fn restore(world: &mut World, id: CnxnId, seen: Zxid, paths: &[String]) {
+    world.request(id, -8, OpCode::SetWatches, |body| {
+        body.put_long(seen.0);
+        for list in [paths, &[], &[]] {
+            body.put_vector(list, |out, path| out.put_string(path));
+        }
+    });
+}
+
+/// Creates so many znodes, and returns their paths.
+fn create_many(world: &mut World, id: CnxnId, count: usize) -> Vec<String> {
+    let paths: Vec<String> = (0..count).map(|number| format!("/a-setting-of-the-service-{number:08}")).collect();
+    for some in paths.chunks(500) {
+        some.iter().for_each(|path| world.create(id, 1, path));
+        world.settle();
+        world.taken(id);
+    }
+    paths
+}
+
+#[test]
+fn large_reads_take_turns_in_order_and_small_ones_pass_them() {
+    let mut world = World::new(Settings::default());
+    let crowd: Vec<CnxnId> = (0..5).map(|_| world.client()).collect();
+    let bystander = world.client();
+    let paths = create_many(&mut world, bystander, 1000);
+    let seen = world.cnxns.tree().zxid();
+    crowd.iter().for_each(|id| restore(&mut world, *id, seen, &paths));
+    restore(&mut world, bystander, seen, &paths[..3]);
+    world.look_once();
+    assert_eq!(world.replies(bystander), [(-8, 0)]);
+    for (turn, id) in crowd.iter().enumerate() {
+        assert_eq!(world.cnxns.watches().count(), 3 + (turn + 1) * paths.len());
+        assert_eq!(world.replies(*id), [(-8, 0)]);
+        world.cnxns.do_some();
+        world.look_once();
+    }
+    assert!(!world.cnxns.has_more());
+}
+
+#[test]
+fn watches_that_are_restored_in_steps_miss_no_change_in_between() {
+    let mut world = World::new(Settings::default());
+    let (writer, watcher) = (world.client(), world.client());
+    let paths = create_many(&mut world, writer, work::turn_units() + 1);
+    let seen = world.cnxns.tree().zxid();
+    restore(&mut world, watcher, seen, &paths);
+    world.look_once();
+    assert!(world.cnxns.needs_all_commits(), "a dormant shard would set the watches on an old version");
+    world.cnxns.do_some();
+    assert!((1..paths.len() / 4).contains(&world.cnxns.watches().count()));
+
+    // The first one has its watch by now, and the last one has not.
+    let changed = [&paths[0], &paths[paths.len() - 1]];
+    for path in changed {
+        world.request(writer, 2, OpCode::Delete, |body| {
+            body.put_string(path);
+            body.put_int(-1);
+        });
+    }
+    world.settle();
+    let frames = world.frames(watcher, 3);
+    assert!(frames.iter().zip(changed).all(|(frame, path)| frame.ends_with(path.as_bytes())));
+    let reply = ReplyHeader::decode(&mut JuteReader::new(&frames[2])).unwrap();
+    assert_eq!((reply.xid, reply.zxid, reply.err), (-8, world.cnxns.tree().zxid(), 0));
+    assert_eq!(world.cnxns.watches().count(), paths.len() - 2);
+}
