@@ -19,6 +19,7 @@
 //! | `SharedView` | a read shows all that any client of the same server has seen before |
 //! | `WatchOrder` | a client gets the event of a watch before it sees the change; there are no false events |
 //! | `CompleteEvents` | a persistent watch gets each event in order, also across connections (`client/watcher.rs`) |
+//! | `QuotaCounts` | all servers have the true counts of a quota at each zxid (`quotas.rs`) |
 //! | `RateLimit` | a server applies no more writes than its limit allows (`rate_limit.rs`) |
 //! | `SessionLife` | no session ends before its timeout; ephemerals end exactly with their session |
 //! | `Lease` | a client is disconnected before its session expires (`leases.rs`) |

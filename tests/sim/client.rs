@@ -16,6 +16,7 @@ use crate::checker::Heartbeat;
 use crate::members::member_line;
 use crate::model::{Node, code};
 use crate::options::Options;
+use crate::quotas;
 use crate::sockets::{ConnId, Sockets};
 use crate::world::{World, WorldEvent, note};
 
@@ -175,6 +176,8 @@ pub struct Client {
     wants: Option<Op>,
     /// Random numbers for `readers` and `hasty`.
     habits: Random,
+    /// See [`Options::quotas`].
+    quota_percent: usize,
     /// Whether it only reads over this connection, so that it never waits for a leader.
     reads: bool,
     /// The server at which it only reads, with the longest timeout.
@@ -219,6 +222,7 @@ impl Client {
             made: Vec::new(),
             wants: None,
             habits: Random::new(options.seed ^ (index as u64 + 1) << 40 ^ u64::from_le_bytes(*b"habits..")),
+            quota_percent: options.quotas() as usize,
             reads: false,
             reads_at: None,
             left: Vec::new(),
@@ -250,8 +254,24 @@ impl Client {
         if self.habits.chance(50) { Op::Sync } else { Op::Get { path, watch: false } }
     }
 
+    /// A step towards a quota, or the removal of its counts, after which the next step counts again.
+    fn choose_quota(&mut self) -> Op {
+        let [quota, limits, stats] = quotas::paths(self.habits.pick(&quotas::SUBTREES));
+        let create = |path| Op::Create { path, flags: 0, data: b"count=-1,bytes=-1".to_vec() };
+        match self.habits.below(6) {
+            0 => create(quota),
+            1 => create(limits),
+            2 => Op::Delete { path: stats, version: -1 },
+            3 => Op::Multi(vec![Op::Delete { path: stats.clone(), version: -1 }, create(stats)]),
+            _ => create(stats),
+        }
+    }
+
     /// The next request.
     fn choose(&mut self) -> Op {
+        if self.quota_percent > 0 && self.habits.chance(self.quota_percent) {
+            return self.choose_quota();
+        }
         self.values += 1;
         let mut data = format!("{}-{}", self.index, self.values).into_bytes();
         data.resize(data.len().max(self.data_bytes), b'.');

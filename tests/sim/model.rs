@@ -167,7 +167,7 @@ impl Model {
                     children: BTreeSet::new(),
                 };
                 self.put(zxid, path, Some(node));
-                self.events.push((zxid, EventType::NodeCreated, Arc::from(&**path)));
+                self.record_event(zxid, EventType::NodeCreated, path);
             }
             Txn::Delete { path, .. } => {
                 let Some(node) = self.now(path) else { return wrong("deletes what is not there") };
@@ -183,7 +183,7 @@ impl Model {
                 }
                 let data = data.as_ref().map(|data| data.to_vec());
                 self.put(zxid, path, Some(Node { data, version: *version, mzxid: zxid, ..node }));
-                self.events.push((zxid, EventType::NodeDataChanged, Arc::from(&**path)));
+                self.record_event(zxid, EventType::NodeDataChanged, path);
             }
             Txn::Reconfig { path, data, version } => {
                 let Some(node) = self.now(path).cloned() else { return wrong("changes what is not there") };
@@ -229,11 +229,17 @@ impl Model {
     fn remove(&mut self, zxid: Zxid, path: &str) {
         let (parent, name) = split(path);
         self.put(zxid, path, None);
-        self.events.push((zxid, EventType::NodeDeleted, path.into()));
+        self.record_event(zxid, EventType::NodeDeleted, path);
         if let Some(above) = self.now(parent).cloned() {
             let mut children = above.children.clone();
             children.remove(name);
             self.put(zxid, parent, Some(Node { children, pzxid: zxid, ..above }));
+        }
+    }
+
+    fn record_event(&mut self, zxid: Zxid, kind: EventType, path: &str) {
+        if !path.starts_with("/zookeeper") {
+            self.events.push((zxid, kind, path.into()));
         }
     }
 

@@ -93,6 +93,7 @@ impl World {
             note!(self, "{} is {} at {}", server + 1, mode.name(), tree.zxid());
             self.is_agreed(server, tree.zxid());
             self.checker.shown(server, tree.zxid(), tree.digest());
+            self.checker.check_quotas(server, tree);
             self.check_leases();
             self.servers[server].shown = tree.zxid();
         } else {
@@ -174,6 +175,7 @@ impl World {
             self.is_flushed(server, "answers", zxid, durable);
         }
         self.checker.shown(server, zxid, digest);
+        self.checker.check_quotas(server, tree);
         if let Some(peer) = self.servers[server].process.as_ref().and_then(Process::peer)
             && let Some((state, _)) = peer.state().filter(|(state, _)| state.tree().zxid() == zxid)
         {

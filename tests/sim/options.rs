@@ -94,6 +94,8 @@ options! {
     rate: "`ringkeeper.writesPerSecond.*` for all clients of a server together, or 0 for no limit, as with every seed.",
     hiccups: "Short disturbances after the other faults: see `hiccups.rs`. No seed has any.",
     waits: "Times that flushes hang under lock holders, instead of all other faults: see `waits.rs`. No seed has any.",
+    turn: "Units of work in a turn, so that small jobs are done in steps too. 0 stands for the usual number.",
+    quotas: "Percentage of requests that set up or remove a quota: see `quotas.rs`.",
     log_dir: "Whether the log has a `dataLogDir`, on another file system.",
     mishap: "A mishap to one server after all other faults: see `mishaps::MISHAPS`. 0 stands for none.",
     blow: "The last fault, during which the others must have a leader: see `final_fault::FINAL_FAULTS`. 8 stands for none.",
@@ -106,6 +108,8 @@ const APACHE_EPOCH_MIN_MS: u64 = 1_000;
 pub const SHRINKABLE: &[(&str, u64)] = &[
     ("rate", 0),
     ("log_dir", 0),
+    ("quotas", 0),
+    ("turn", 0),
     ("watchers", 0),
     ("readers", 0),
     ("hasty", 0),
@@ -283,6 +287,9 @@ impl Options {
         }
         let has_busy_ports = Random::new(seed ^ u64::from_le_bytes(*b"busyport")).chance(10);
         options.set("busy_ports", u64::from(has_busy_ports && !options.is_alone())).expect("it is one of the names");
+        let mut r_turn = Random::new(seed ^ u64::from_le_bytes(*b"turn...."));
+        options.set("turn", r_turn.pick(&[0, 0, 0, 1, 3, 20])).expect("it is one of the names");
+        options.set("quotas", r_turn.pick(&[0, 0, 0, 10])).expect("it is one of the names");
         let proxied = Random::new(seed ^ u64::from_le_bytes(*b"proxied.")).chance(15);
         options.set("proxied", u64::from(proxied)).expect("it is one of the names");
         let detector = Random::new(seed ^ u64::from_le_bytes(*b"detector")).chance(70);

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use ringkeeper_core::work;
+
 use crate::log_capture;
 use crate::options::{Options, SHRINKABLE};
 use crate::world::{Counts, Lines, Outcome, World};
@@ -71,6 +73,7 @@ pub fn run(options: &Options, lines: Option<Lines>) -> Outcome {
     let scratch = Scratch::new();
     // The last lines of the run before.
     log_capture::take();
+    work::shorten_turns(Some(options.turn() as usize).filter(|units| *units > 0));
     let world = AssertUnwindSafe(|| World::new(options, scratch.0.clone(), lines).run());
     panic::catch_unwind(world).unwrap_or_else(|payload| {
         let said = PANIC.with(RefCell::take);

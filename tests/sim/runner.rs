@@ -37,6 +37,7 @@ mod monitoring;
 mod options;
 mod planting;
 mod power;
+mod quotas;
 mod rate_limit;
 mod run;
 mod scenarios;
