@@ -164,6 +164,7 @@ const HELP_TEXTS: &[(&str, &str)] = &[
     ("ringkeeper_log_flushes", "Flushes of the log"),
     ("ringkeeper_log_major_faults", "Major page faults of the thread that orders writes"),
     ("ringkeeper_log_txns_per_flush", "Average size of a group commit, in transactions"),
+    ("ringkeeper_longest_turn_ms", "The longest turn of each shard in the last one or two minutes, in ms of CPU time"),
     ("ringkeeper_problems", "Problems of the ensemble and its members, which `ringkeeper-cli status` lists"),
     ("ringkeeper_problems_of_kind", "Problems of the ensemble and its members, by kind"),
     ("ringkeeper_problems_urgent", "The same as ringkeeper_problems: each problem needs a person now"),

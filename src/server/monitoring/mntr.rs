@@ -86,6 +86,8 @@ pub struct MetricsSnapshot<'a> {
     pub accepted: (u64, u64),
     /// How long a learner has been behind its leader.
     pub behind_ms: u64,
+    /// The longest recent turn of each shard.
+    pub longest_turns_ms: &'a [(String, u64)],
     /// Whether the tree differs from the leader's digests now.
     pub has_digest_mismatch: bool,
     /// The seconds left of this server's certificate that expires first, and its lifetime.
@@ -558,6 +560,8 @@ impl MetricsSnapshot<'_> {
         sink.own("admin_port", u64::from(admin_port).into());
         sink.own("admin_tls", u64::from(admin_tls).into());
         sink.own("behind_ms", self.behind_ms.into());
+        let turns = self.longest_turns_ms.iter().map(|(shard, ms)| (shard.clone(), Value::from(*ms)));
+        sink.own_by_key("longest_turn_ms", &turns.collect::<Vec<_>>());
         sink.own("digest_mismatch", u64::from(self.has_digest_mismatch).into());
         if let Some((seconds, lifetime)) = self.certificate {
             sink.own("certificate_lifetime_seconds", Value::Int(lifetime.into()));

@@ -162,6 +162,7 @@ impl Monitor {
             token_deficits: cloned(&telemetry.token_deficits),
             accepted: order.accepted,
             behind_ms: order.behind_ms,
+            longest_turns_ms: &self.telemetry.longest_turns_ms(),
             certificate: self.first_certificate(),
             has_digest_mismatch: order.has_digest_mismatch,
             server_id: self.config.ensemble.as_ref().map(|ensemble| ensemble.my_id.0),

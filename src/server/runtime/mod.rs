@@ -16,6 +16,7 @@ pub mod ring_check;
 pub mod simulated;
 mod stalls;
 mod time_slice;
+mod turns;
 
 use std::cell::Cell;
 use std::io;
@@ -32,6 +33,7 @@ pub use executor::{Executor, TURN_MAX, run};
 pub use glommio::sync::Semaphore;
 pub use net::{AcceptedTcpStream, Closer, ListeningSocket, TcpListener, TcpStream, listen_at};
 pub use stalls::TURN_MAX_OF_DETECTOR;
+pub use turns::{longest_recent_turn, name_long_turns};
 
 use crate::config::Runtime;
 
@@ -106,15 +108,17 @@ impl<T> Future for JoinHandle<T> {
 
 /// Starts a task on this executor. It continues if the handle is dropped.
 pub fn spawn<T: 'static>(task: impl Future<Output = T> + 'static) -> JoinHandle<T> {
-    spawn_boxed(Box::pin(task))
+    let name = std::any::type_name_of_val(&task);
+    spawn_boxed(Box::pin(task), name)
 }
 
 /// Not generic over the task, or the program would have a copy of each runtime's task code for each of them.
-fn spawn_boxed<T: 'static>(task: Pin<Box<dyn Future<Output = T>>>) -> JoinHandle<T> {
+fn spawn_boxed<T: 'static>(task: Pin<Box<dyn Future<Output = T>>>, name: &'static str) -> JoinHandle<T> {
     #[cfg(any(test, feature = "sim"))]
     if simulated::is_running() {
         return JoinHandle(Task::Simulated(simulated::spawn(task)));
     }
+    let task = turns::measured(task, name);
     JoinHandle(match chosen() {
         Runtime::IoUring => Task::Ring(glommio::spawn_local(task).detach()),
         Runtime::Epoll => Task::Epoll(tokio::task::spawn_local(task)),

@@ -51,6 +51,7 @@ use crate::shard::mesh::{Notify, Outbox, Queue};
 use crate::shard::ordering::request_queue::RequestQueue;
 use crate::shard::secured::Stream;
 use crate::shard::tls_setup::follow_stores;
+use crate::telemetry::Shard;
 
 /// Interval of [`Cnxns::tick`], in ms. Touches of sessions wait at most this long before they are sent on.
 pub const TICK_MS: u64 = 100;
@@ -155,6 +156,8 @@ impl ClientShard {
     /// Starts the tasks of the shard. Connections come only after [`ClientShard::begin_accepting`] or
     /// [`ClientShard::admit`].
     pub fn start(self: &Rc<Self>) {
+        let weak = Rc::downgrade(self);
+        runtime::name_long_turns(move || weak.upgrade()?.cnxns.borrow_mut().take_long_job());
         runtime::spawn(Rc::clone(self).tick());
         runtime::spawn(Rc::clone(self).answer_slow_words());
         runtime::spawn(Rc::clone(self).do_in_steps());
@@ -311,6 +314,7 @@ impl ClientShard {
     /// Records the metrics of this shard, and runs the queries to it.
     fn report(&self, cnxns: &mut Cnxns) {
         self.monitor.telemetry.clients_ticked(self.number, cnxns);
+        self.monitor.telemetry.set_longest_turn(Shard::Clients(self.number), runtime::longest_recent_turn());
         self.queries.borrow_mut().extend(self.monitor.control.serve_clients(self.number, cnxns));
     }
 

@@ -240,6 +240,8 @@ impl OrderingShard {
 
     /// Orders requests as they come. Never ends.
     pub(super) async fn run(self: Rc<Self>) {
+        let ordering = Rc::downgrade(&self.ordering);
+        runtime::name_long_turns(move || ordering.upgrade()?.borrow_mut().take_long_job());
         runtime::spawn(Rc::clone(&self).do_in_steps());
         loop {
             self.requests.turn().await;
@@ -266,6 +268,7 @@ impl OrderingShard {
     pub(super) async fn tick(self: Rc<Self>) {
         loop {
             self.telemetry.beat(Shard::Ordering);
+            self.telemetry.set_longest_turn(Shard::Ordering, runtime::longest_recent_turn());
             runtime::sleep(Duration::from_millis(TICK_MS)).await;
             self.ticked.notify();
             self.affinity.borrow_mut().iter_mut().for_each(AdaptiveAffinity::look);

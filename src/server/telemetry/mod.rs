@@ -51,6 +51,8 @@ pub struct Telemetry {
     /// When each shard last did its work, in ms since the start, or 0 before it runs. The client shards come first,
     /// then the ordering, the broadcast and the election shard.
     heartbeats: Vec<AtomicU64>,
+    /// The longest recent turn of each shard in ms, in the same order.
+    longest_turns_ms: Vec<AtomicU64>,
     /// The last leader that this server knows, or -1.
     pub(crate) leader: AtomicI64,
     /// How long elections took, in ms.
@@ -139,6 +141,7 @@ impl Telemetry {
             log,
             reports: (0..shards).map(|_| Mutex::default()).collect(),
             heartbeats: (0..shards + 3).map(|_| AtomicU64::default()).collect(),
+            longest_turns_ms: (0..shards + 3).map(|_| AtomicU64::default()).collect(),
             leader: AtomicI64::new(-1),
             elections: Mutex::default(),
             pauses: Mutex::default(),
@@ -208,14 +211,36 @@ impl Telemetry {
         }
     }
 
+    /// Records the longest recent turn on the thread of a shard.
+    pub fn set_longest_turn(&self, shard: Shard, took: Duration) {
+        self.longest_turns_ms[self.index_of(shard)].store(took.as_millis() as u64, Relaxed);
+    }
+
+    /// The longest recent turn of each shard in ms, with the shard's name in metrics.
+    pub(crate) fn longest_turns_ms(&self) -> Vec<(String, u64)> {
+        let name = |shard| match shard {
+            Shard::Clients(number) => format!("clients_{number}"),
+            Shard::Ordering => "ordering".to_owned(),
+            Shard::Broadcast => "broadcast".to_owned(),
+            Shard::Election => "election".to_owned(),
+        };
+        self.silences()
+            .map(|(shard, _)| (name(shard), self.longest_turns_ms[self.index_of(shard)].load(Relaxed)))
+            .collect()
+    }
+
     fn heartbeat(&self, shard: Shard) -> &AtomicU64 {
+        &self.heartbeats[self.index_of(shard)]
+    }
+
+    fn index_of(&self, shard: Shard) -> usize {
         let clients = self.reports.len();
-        &self.heartbeats[match shard {
+        match shard {
             Shard::Clients(number) => number,
             Shard::Ordering => clients,
             Shard::Broadcast => clients + 1,
             Shard::Election => clients + 2,
-        }]
+        }
     }
 
     /// The time since the last heartbeat of a shard. `None` before it runs.

@@ -88,6 +88,7 @@ pub(super) fn start_shards(
 async fn beat_forever(shard: Shard, telemetry: Arc<Telemetry>) {
     loop {
         telemetry.beat(shard);
+        telemetry.set_longest_turn(shard, runtime::longest_recent_turn());
         runtime::sleep(BEAT_INTERVAL).await;
     }
 }
