@@ -1,0 +1,87 @@
+//! Releases the segments that no snapshot needs, and removes them to free disk space.
+
+use std::rc::Rc;
+
+use ringkeeper_core::types::Zxid;
+use ringkeeper_storage::log::segments;
+
+use super::{NEVER_CLOSED, Upkeep};
+use crate::runtime;
+use crate::shard::test_hook::DriverEvent;
+
+impl Upkeep {
+    /// Releases segments that no covered snapshot needs.
+    pub(super) async fn release_covered(&self) {
+        let snapshots = self.list_snapshots().await;
+        let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        self.release(&snapshots).await;
+    }
+
+    /// The caller must have locked the segments.
+    async fn release(&self, snapshots: &[Zxid]) {
+        self.note_filled().await;
+        let oldest_with_log = self.rules.borrow_mut().release(&self.ordering_shard.ordering().borrow().log, snapshots);
+        if let Some(zxid) = oldest_with_log {
+            self.ordering_shard.test_hook.tell(DriverEvent::OlderLogReleased(zxid));
+        }
+        if let Some(zxid) = oldest_with_log.filter(|_| !self.has_warned_of_space.replace(true)) {
+            tracing::warn!(
+                "Space is low in {}, so the log is kept only from the snapshot at {zxid} on. Until there is more space, \
+                 a start cannot fall back to an older snapshot, and a restore cannot reach the moments between those",
+                self.dirs.log.display()
+            );
+        }
+        // Before any of them is removed.
+        self.tell_stored();
+        self.released.notify();
+    }
+
+    /// Removes surplus segments, one after the other. Never returns.
+    pub(super) async fn remove_surplus(self: Rc<Self>) {
+        loop {
+            self.released.notified().await;
+            loop {
+                let alone = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+                let Some(oldest) = self.rules.borrow_mut().next_surplus() else { break };
+                self.remove_segments(vec![oldest]).await;
+                drop(alone);
+                runtime::sleep(self.removal_pause).await;
+            }
+        }
+    }
+
+    /// While space is low, removes old segments, or lets a snapshot make them unnecessary.
+    pub(super) async fn make_room_if_low(&self) {
+        if self.rules.borrow().can_make_room() {
+            self.make_room(false).await;
+        }
+        if self.rules.borrow().is_space_low() {
+            self.ordering_shard.safe_some.notify();
+        }
+    }
+
+    /// Frees space by removing old segments. Returns whether there were any. `is_full`: the disk has refused a file.
+    pub(super) async fn make_room(&self, is_full: bool) -> bool {
+        let snapshots = self.list_snapshots().await;
+        let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        // The free space does not show a quota.
+        if is_full {
+            self.rules.borrow_mut().set_free_bytes(0);
+        }
+        self.release(&snapshots).await;
+        let bytes_min = self.ordering_shard.ordering().borrow().wanted_segment_bytes();
+        let gone = self.rules.borrow_mut().make_room(bytes_min);
+        let is_any = !gone.is_empty();
+        self.remove_segments(gone).await;
+        is_any
+    }
+
+    async fn remove_segments(&self, sequences: Vec<u64>) {
+        let dir = self.dirs.log.clone();
+        if !sequences.is_empty()
+            && let Err(error) = runtime::at_files(move || segments::remove(&dir, &sequences)).await
+        {
+            tracing::warn!("Could not remove unused log segments: {error}");
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! The last steps of a clean stop.
+
+use ringkeeper_core::node::ordering::Engine;
+use ringkeeper_storage::error::StorageError;
+use ringkeeper_storage::log::apache_guard;
+use ringkeeper_storage::meta::identity;
+use ringkeeper_storage::meta::snapshot_marker::{self, SnapshotId};
+use ringkeeper_storage::snapshot;
+
+use super::{NEVER_CLOSED, Upkeep};
+use crate::runtime;
+
+impl Upkeep {
+    /// Takes a snapshot of the committed state, unless there is one already. Runs when the log needs the disk no more.
+    pub async fn snapshot_at_stop(&self) -> Result<(), StorageError> {
+        let _nobody_else = self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        self.find_snapshots().await;
+        let source = {
+            let ordering = self.ordering_shard.ordering().borrow();
+            ordering.safe_state().and_then(|(data_tree, _)| self.rules.borrow().snapshot_at_stop(data_tree))
+        };
+        let Some(source) = source else { return Ok(()) };
+        let dir = self.dirs.snapshots.clone();
+        let compression = self.compression;
+        let write = move || {
+            snapshot_marker::expect(&dir, SnapshotId::of(&source.tree))?;
+            snapshot::write_as(&dir, &source, compression, |_| {})?;
+            snapshot_marker::note(&dir, SnapshotId::of(&source.tree))
+        };
+        runtime::at_files(write).await
+    }
+
+    /// At the end of a stop: lets the data guard protect the last commits too.
+    pub async fn note_committed(&self) {
+        let zxid = match &self.ordering_shard.ordering().borrow().engine {
+            Engine::Ensemble(peer) => peer.guarded_zxid(),
+            Engine::Standalone(_) => None,
+        };
+        let (Some(zxid), dir) = (zxid, self.dirs.snapshots.clone()) else { return };
+        if let Err(error) = runtime::at_files(move || identity::note_committed(&dir, zxid)).await {
+            tracing::warn!("{error}");
+        }
+    }
+
+    /// At the end of a stop: lets Apache start here, if a snapshot has all transactions.
+    pub async fn admit_apache(&self) {
+        self.is_stopped.set(true);
+        let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        let (dirs, last) = (self.dirs.clone(), self.ordering_shard.ordering().borrow().log.last_zxid());
+        if let Err(error) = runtime::at_files(move || apache_guard::remove_if_covered(&dirs, last)).await {
+            tracing::warn!("{error}. Before you start Apache here, run `ringkeeper prepare-apache`");
+        }
+    }
+}
