@@ -40,6 +40,7 @@ pub const SNAPSHOT: &str = "snapshot.";
 pub(crate) const UNFINISHED_SNAPSHOT: &str = "ringkeeper-snapshot-";
 pub(crate) const REPLACED_BY: &str = "replaced-by.";
 pub(crate) const CONVERTING: &str = "converting-";
+pub(crate) const RELEASED: &str = "released.";
 
 // Beside the snapshots.
 pub const ACCEPTED_EPOCH: &str = "acceptedEpoch";

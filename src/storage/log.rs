@@ -2,5 +2,6 @@
 
 pub mod apache_guard;
 pub mod apache_log;
+pub mod released;
 pub mod replay;
 pub mod segments;

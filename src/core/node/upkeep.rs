@@ -274,6 +274,11 @@ impl Upkeep {
         is_any.then(|| log.oldest_segment_in_use().unwrap_or(0))
     }
 
+    /// The newest full segment that is not released.
+    pub fn newest_filled(&self) -> Option<u64> {
+        self.filled.back().map(|segment| segment.sequence)
+    }
+
     /// Releases segments that no covered snapshot needs, and that no link is sending. `snapshots` are those on disk,
     /// newest first. Pass [`Upkeep::stored`] on before removing or reusing a segment.
     ///

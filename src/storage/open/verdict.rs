@@ -12,7 +12,7 @@ use crate::directory::DataDirs;
 use crate::error::StorageError;
 use crate::history::kept;
 use crate::log::replay::Continuity;
-use crate::log::{apache_guard, apache_log, segments};
+use crate::log::{apache_guard, apache_log, released, segments};
 use crate::meta::{epoch, snapshot_marker};
 use crate::snapshot;
 
@@ -155,6 +155,7 @@ fn end_of_log(
         (None, None) if dirs.log != dirs.snapshots => Some((Flaw::Suspect, format!("{dir} has no log, {unknown}"))),
         (None, None) => Some((Flaw::Suspect, format!("{dir} has no log, {unknown}. Name the dataLogDir with --log"))),
         (Some(_), None) if is_ours => Some((Flaw::Suspect, format!("{dir} has no spare segment, {unknown}"))),
+        (None, Some(spare)) if released::is_noted(&dirs.log, spare.sequence.saturating_sub(1), state.last()) => None,
         (None, Some(spare)) if spare.sequence > 1 => {
             // A restore and a leader's snapshot remove the used segments too.
             let replaced = kept::list(dirs)?.pop().and_then(|kept| kept.note).map(|note| note.last_segment);

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::log::segments;
+use ringkeeper_storage::log::{released, segments};
 
 use super::{NEVER_CLOSED, Upkeep};
 use crate::runtime;
@@ -20,6 +20,7 @@ impl Upkeep {
     /// The caller must have locked the segments.
     async fn release(&self, snapshots: &[Zxid]) {
         self.note_filled().await;
+        let newest_filled = self.rules.borrow().newest_filled();
         let oldest_with_log = self.rules.borrow_mut().release(&self.ordering_shard.ordering().borrow().log, snapshots);
         if let Some(zxid) = oldest_with_log {
             self.ordering_shard.test_hook.tell(DriverEvent::OlderLogReleased(zxid));
@@ -33,7 +34,23 @@ impl Upkeep {
         }
         // Before any of them is removed.
         self.tell_stored();
+        if let Some(newest_filled) = newest_filled {
+            self.prepare_removal(newest_filled).await;
+        }
         self.released.notify();
+    }
+
+    /// Makes the released segments safe to remove or reuse. `newest_filled` was the newest full one before the release.
+    async fn prepare_removal(&self, newest_filled: u64) {
+        let in_use = self.ordering_shard.ordering().borrow().log.oldest_segment_in_use();
+        let last = self.ordering_shard.ordering().borrow().log.last_zxid();
+        let is_whole_log = in_use.is_none() && self.rules.borrow().newest_filled().is_none();
+        // A segment whose flush was pending when it filled is still open. Its removal would free no space.
+        self.ordering_shard.disk().close_before(in_use.unwrap_or(newest_filled + 1)).await;
+        let dir = self.dirs.log.clone();
+        if is_whole_log && let Err(error) = runtime::at_files(move || released::note(&dir, newest_filled, last)).await {
+            tracing::warn!("{error}. Until the next write, the tools may report the removed log as lost");
+        }
     }
 
     /// Removes surplus segments, one after the other. Never returns.
