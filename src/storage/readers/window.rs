@@ -12,6 +12,9 @@ use crate::error::StorageError;
 
 /// The size of a window.
 pub(crate) const WINDOW_BYTES: usize = 256 << 10;
+/// The first read of a file has this size, because a listing needs only its header. Each further read is eight times as
+/// large, up to the size of a window.
+const FIRST_READ_BYTES: usize = 64;
 /// A search looks at so many positions at a time.
 const SEARCH_BYTES: usize = 32 << 10;
 
@@ -22,6 +25,8 @@ pub struct Window {
     bytes: u64,
     start: u64,
     buffer: Vec<u8>,
+    /// The least size of the next read.
+    read_bytes: usize,
     /// Result of [`Window::data_end`], once it was called.
     data_end: Option<u64>,
 }
@@ -35,7 +40,15 @@ impl Window {
             let what = if metadata.is_dir() { "it is a directory" } else { "it is not a regular file" };
             return Err(StorageError::unsupported(path, what, "Name a file"));
         }
-        Ok(Window { path: path.to_owned(), file, bytes: metadata.len(), start: 0, buffer: Vec::new(), data_end: None })
+        Ok(Window {
+            path: path.to_owned(),
+            file,
+            bytes: metadata.len(),
+            start: 0,
+            buffer: Vec::new(),
+            read_bytes: FIRST_READ_BYTES,
+            data_end: None,
+        })
     }
 
     /// The size when the file was opened or last refreshed.
@@ -59,7 +72,7 @@ impl Window {
             return Ok(&[]);
         }
         if position < self.start || end > self.start + self.buffer.len() as u64 {
-            self.fill(position).map_err(StorageError::io("read", &self.path))?;
+            self.fill(position, len).map_err(StorageError::io("read", &self.path))?;
         }
         let from = (position - self.start) as usize;
         let until = ((end - self.start) as usize).min(self.buffer.len());
@@ -149,11 +162,13 @@ impl Window {
         let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
     }
 
-    fn fill(&mut self, position: u64) -> io::Result<()> {
+    fn fill(&mut self, position: u64, len: usize) -> io::Result<()> {
+        let bytes = self.read_bytes.max(len);
+        self.read_bytes = WINDOW_BYTES.min(8 * self.read_bytes);
         self.buffer.clear();
-        self.buffer.reserve(WINDOW_BYTES);
+        self.buffer.reserve(bytes);
         self.start = self.file.seek(io::SeekFrom::Start(position))?;
-        (&self.file).take(WINDOW_BYTES as u64).read_to_end(&mut self.buffer).map(drop)
+        (&self.file).take(bytes as u64).read_to_end(&mut self.buffer).map(drop)
     }
 }
 
