@@ -62,6 +62,9 @@ pub(crate) const IN_DOUBT: &str = "in-doubt";
 pub(crate) const APACHE_GUARD: &str = "log.7fffffffffffffff.needs-prepare-apache";
 pub const APACHE_LOGS: &str = "apacheLogs";
 
+// In a backup.
+pub const COVERAGE: &str = "coverage";
+
 // Beside the directories.
 pub const INITIALIZE: &str = "initialize";
 pub(crate) const MY_ID: &str = "myid";

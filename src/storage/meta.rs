@@ -1,5 +1,6 @@
 //! The small files that say whose data this is, and what belongs to it.
 
+pub mod coverage;
 pub mod epoch;
 pub mod identity;
 pub mod member_data;

@@ -26,6 +26,7 @@ use crate::error::StorageError::{self, NoState};
 use crate::fs::files;
 use crate::history::kept::{self, Reason};
 use crate::log::replay::{Continuity, Replay};
+use crate::meta::coverage::{self, Coverage};
 use crate::open::{self, Flaw, Options, Plan, Verdict, Watch};
 use crate::readers::{Entry, LogFile, last_change};
 use crate::snapshot::SnapshotFile;
@@ -38,6 +39,8 @@ const FILE_CLOCK_LAG_MS: i64 = 10;
 pub struct Timeline {
     /// The histories that the present one continues, oldest first, and then the present one.
     parts: Vec<Part>,
+    /// Set for a backup. It is empty if the backup has no intact record.
+    coverage: Option<Coverage>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,6 +63,8 @@ pub struct Past {
 impl Timeline {
     /// Lists the files. Errors: `Unsupported` if there are none, or if the two logs have different histories.
     pub fn open(dirs: &DataDirs) -> Result<Timeline, StorageError> {
+        // This comes first, so that the record is never ahead of the listed files.
+        let coverage = coverage::is_backup(dirs)?.then(|| Coverage::load(&dirs.log).ok().flatten().unwrap_or_default());
         let present = Part::open(dirs.clone(), END)?;
         if present.sources.snapshots.is_empty() && present.logs.is_empty() {
             let what = "it is no data directory, because it has no snapshots and no log of a server";
@@ -77,21 +82,32 @@ impl Timeline {
             let Some(Ok(older)) = older else { break };
             parts.insert(0, older);
         }
-        Ok(Timeline { parts })
+        Ok(Timeline { parts, coverage })
     }
 
     /// What a start would load, whatever its flaws are.
     pub fn plan(&self, watch: &mut Watch<'_>) -> Result<Plan, StorageError> {
-        open::inspect_watched(
-            &self.part_after(END).dirs,
-            &Options { ignores_digests: true, ..Options::default() },
-            watch,
-        )
+        self.inspect(Options { ignores_digests: true, ..Options::default() }, watch)
+    }
+
+    /// The state of an earlier [`Timeline::plan`], which ended with `last`. A running server has continued since.
+    pub fn planned_state(&self, last: Zxid, watch: &mut Watch<'_>) -> Result<DataTree, StorageError> {
+        let options = Options { ignores_digests: true, until: Some(last), ..Options::default() };
+        Ok(open::inspect_watched(&self.part_after(END).dirs, &options, watch)?.state.data_tree)
     }
 
     /// The verdict on the newest state, as far as it needs no tree.
     pub fn verdict(&self) -> Result<Verdict, StorageError> {
-        Ok(open::inspect_without_tree(&self.part_after(END).dirs)?.verdict)
+        Ok(self.inspect(Options { skips_tree: true, ..Options::default() }, &mut |_, _| {})?.verdict)
+    }
+
+    fn inspect(&self, options: Options, watch: &mut Watch<'_>) -> Result<Plan, StorageError> {
+        let mut plan = open::inspect_watched(&self.part_after(END).dirs, &options, watch)?;
+        let last = plan.state.last();
+        let lost = self.coverage.as_ref().and_then(Coverage::last).filter(|recorded| *recorded > last);
+        let ends = |recorded| format!("The backup ends at {last}, but it had the states up to {recorded}");
+        plan.verdict.add(Flaw::Truncated, lost.map(ends));
+        Ok(plan)
     }
 
     /// Rebuilds a state. Errors: `NoState` with what is missing, and `Io`.
@@ -155,11 +171,20 @@ impl Timeline {
         }
         let last = last.ok_or_else(|| self.before_oldest(&zoned(ms)))?;
         let mut past = self.state(PointInTime::After(last), watch)?;
+        let recorded_ms = self.coverage.as_ref().and_then(|record| record.until_ms(last));
         match next {
+            _ if Some(ms) <= recorded_ms => {}
             Some(next) => match self.part_after(last).leads_to(&mut past.data_tree, next) {
                 Some(Continuity::Mismatch { .. }) | None => return Err(missing(last, next)),
                 Some(continuity) => past.verdict.add_continuity(continuity),
             },
+            None if self.coverage.is_some() => {
+                let until_ms = self.time_of(last).max(recorded_ms);
+                if Some(ms) > until_ms {
+                    past.verdict = self.verdict()?;
+                    past.verdict.add(Flaw::Outdated, Some(outdated(last, until_ms)));
+                }
+            }
             None => {
                 past.verdict = self.verdict()?;
                 let ends = format!("The log ends with {last}, before the wanted time, and cannot show later changes");
@@ -235,6 +260,11 @@ impl Timeline {
 /// epoch may begin after any transaction. Counter 0 only names the epoch.
 pub fn shows_gap(known: Zxid, before: Zxid, after: Zxid) -> bool {
     before < known && known < after && known.counter() > 0
+}
+
+fn outdated(last: Zxid, until_ms: Option<i64>) -> String {
+    let until = until_ms.map(|ms| format!(", and it covers the time until {}", zoned(ms))).unwrap_or_default();
+    format!("The backup ends before the wanted time, and cannot show later changes. Its last state is {last}{until}")
 }
 
 fn missing(last: Zxid, next: Zxid) -> StorageError {

@@ -1,5 +1,7 @@
 //! `ringkeeper-snapshot backup`, `restore` and `export`, and `ringkeeper-cli compare`, with running servers.
 
+pub mod coverage;
+
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener};

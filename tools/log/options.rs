@@ -44,6 +44,9 @@ pub enum Command {
     /// Checks each record, and that none is missing. Two things are harmless: an incomplete record at the end, which
     /// was never acknowledged and which the server ignores; and faults in old files, if the newest snapshot contains
     /// their transactions.
+    ///
+    /// In a backup, nothing is harmless. The command then also checks each snapshot, rebuilds each state in memory, and
+    /// prints the ranges that can be restored. It fails for a corrupt file or a lost state.
     Verify(VerifyOptions),
     /// Count transactions: by type, by path, by session, sizes, rate over time, and how many shared a flush.
     ///
@@ -164,7 +167,7 @@ impl FilterOptions {
 /// Options of `verify`.
 #[derive(Args, Debug)]
 pub struct VerifyOptions {
-    /// Log files, or directories with logs.
+    /// Log files, directories with logs, or backups.
     #[arg(required = true, value_name = "PATH")]
     pub paths: Vec<PathBuf>,
     /// The directory with snapshots, if it is another one. Corruption before them does not matter.

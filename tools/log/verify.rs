@@ -1,10 +1,14 @@
-//! `verify`: checks a log and reports corruption.
+//! `verify`: checks a log and reports corruption. In a backup, it checks all states.
+
+mod backup;
 
 use std::error::Error;
 use std::ops::ControlFlow;
 
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::history::fork;
+use ringkeeper_storage::log::apache_log;
+use ringkeeper_storage::meta::coverage;
 use ringkeeper_storage::open::{self, Flaw};
 use ringkeeper_storage::readers::{FileKind, FileSurvey, Finding, LogFile, Severity, Survey, directory, find_logs};
 use ringkeeper_storage::snapshot;
@@ -24,9 +28,12 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
         let mut dirs = DataDirs::at(path, None);
         let path = if dirs.log == dirs.snapshots { path } else { &dirs.log };
         dirs.snapshots = options.snapshots.as_deref().map_or(dirs.snapshots, directory);
-        let files = find_logs(path)?;
+        let is_backup = coverage::is_backup(&dirs)?;
+        // A backup of one state has no log.
+        let files = if is_backup && apache_log::list(&dirs.log)?.is_empty() { Vec::new() } else { find_logs(path)? };
         let mut progress = Progress::new(files.iter().map(LogFile::bytes).sum(), false);
-        let (mut end, mut transactions) = (Survey::default(), 0);
+        let mut end = Survey::default();
+        let mut logs = Vec::new();
         for file in &files {
             let found = end.file(file, &mut |entry, _| {
                 progress.at(entry.end);
@@ -34,16 +41,18 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
             })?;
             let found = found.unwrap_or_default();
             progress.file_done(file.bytes());
-            transactions += found.transactions;
             if options.json {
                 out.json(&file_value(file, &found))?;
             } else {
                 out.line(&file_line(file, &found))?;
             }
+            logs.push((file, found));
         }
         drop(progress);
         end.finish()?;
-        if path.is_dir() {
+        let transactions: u64 = logs.iter().map(|(_, found)| found.transactions).sum();
+        let ranges = is_backup.then(|| backup::check(&dirs, &logs, &mut end)).transpose()?;
+        if path.is_dir() && !is_backup {
             let begins_after = end.needs_snapshot.or(files.first().map(|file| file.after)).unwrap_or_default();
             // An intact log needs no snapshots.
             let snapshots = snapshot::list_by_name(&dirs.snapshots).unwrap_or_default();
@@ -80,18 +89,25 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
         }
         let last = end.last.map(|zxid| zxid.to_string());
         if options.json {
-            out.json(&json!({
+            let mut summary = json!({
                 "summary": path.display().to_string(),
                 "files": files.len(),
                 "transactions": transactions,
                 "last": last,
                 "damaged": end.is_corrupt,
                 "findings": end.findings.len() as u64 + end.findings_left_out,
-            }))?;
+            });
+            if let Some(ranges) = &ranges {
+                summary["ranges"] = ranges.iter().map(backup::Restorable::value).collect();
+            }
+            out.json(&summary)?;
             continue;
         }
         if end.findings_left_out > 0 {
             out.line(&format!("… and {} more", end.findings_left_out))?;
+        }
+        for range in ranges.iter().flatten() {
+            out.line(&range.line())?;
         }
         let state = if end.is_corrupt { "DAMAGED" } else { "ok" };
         let last = last.map_or(String::new(), |last| format!(", the last is {last}"));

@@ -32,7 +32,7 @@ pub struct Moment {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     Inspect,
-    /// It may replace data, so its time must be in the past.
+    /// It may replace data, so its time must be in the past, and a backup must cover it.
     Export,
     /// Nor may it lack known writes.
     Restore,
@@ -70,6 +70,12 @@ impl Moment {
         let at = self.resolve(&timeline, purpose)?;
         let Past { data_tree, verdict } = timeline.state(at, &mut progress::of_snapshot())?;
         let last = data_tree.tree().zxid();
+        if purpose != Purpose::Inspect
+            && let Some(why) = verdict.get(Flaw::Outdated)
+        {
+            verdict.at_least(Flaw::Mismatched).inspect(|fault| eprintln!("{fault}"));
+            return Err(format!("{why}. To get that state, use --at {last}").into());
+        }
         if matches!(at, PointInTime::At(_))
             && let Some(ms) = timeline.time_of(last)
         {

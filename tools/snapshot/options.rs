@@ -14,7 +14,7 @@ use crate::moment::Moment;
 /// Reads, checks and compares snapshots of ringkeeper and of Apache ZooKeeper. Backs up and restores data.
 ///
 /// Snapshots may be compressed (.gz, .snappy) and of any size. `compare` needs about 150 bytes of memory for each
-/// znode of A. `backup` holds two whole trees in memory; `at`, `restore` and `export` usually hold one.
+/// znode of A. `backup`, `at`, `restore` and `export` hold one whole tree in memory.
 ///
 /// Exit codes: 0 all is well; 1 something was found (corruption, differences); 2 the command could not run.
 #[derive(Parser, Debug)]
@@ -43,7 +43,8 @@ pub enum Command {
     Dump(DumpOptions),
     /// Check a snapshot: its checksums, the order of the znodes, and the digest of the tree.
     ///
-    /// If Apache wrote the snapshot during other writes, the digest cannot be checked. This is not corruption.
+    /// If Apache wrote the snapshot during other writes, the digest cannot be checked. This is not corruption. To check
+    /// a whole backup, use `ringkeeper-log verify`.
     Verify(FileOptions),
     /// Count the znodes and bytes of each subtree.
     Summary(SummaryOptions),
@@ -243,6 +244,10 @@ pub struct BackupOptions {
     /// The directory of the backup, which may be new.
     #[arg(long, short, value_name = "DIR")]
     pub output: PathBuf,
+    /// An earlier backup. A new backup begins with its last state, so that the two leave no gap. This has no effect
+    /// once the output has a backup.
+    #[arg(long, value_name = "DIR")]
+    pub after: Option<PathBuf>,
 }
 
 /// Options of `restore`.

@@ -5,6 +5,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Read as _, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use ringkeeper_core::log::SpareSegment;
@@ -44,6 +45,16 @@ pub fn leave_first_snapshot(logs: &[LogFile], dir: &Path) -> Result<Option<PathB
     }
     let written = snapshot::write(dir, &SnapshotSource::of(&DataTree::new(), true), |_| {})?;
     Ok(Some(written.path))
+}
+
+/// Whether a log ends as those of [`ApacheLogsWriter`] do. Apache's server pads its logs with more zeros.
+pub(crate) fn has_written(log: &Path) -> bool {
+    let mut end = [0; 1 + APACHE_END_BYTES as usize];
+    let read = File::open(log).and_then(|file| {
+        let position = file.metadata()?.len().saturating_sub(end.len() as u64);
+        file.read_exact_at(&mut end, position)
+    });
+    read.is_ok() && end[0] == RECORD_END && end[1..].iter().all(|byte| *byte == 0)
 }
 
 /// Writes an Apache log with any number of files, `log.<zxid of the first transaction>`.

@@ -21,7 +21,9 @@ use crate::snapshot;
 pub enum Flaw {
     /// The files cannot show whether something is missing. Healthy ones can look like this.
     Unproven,
-    /// The files cannot show it either, but a server that has run for a moment leaves more of them.
+    /// A backup ends before the wanted time.
+    Outdated,
+    /// The files cannot show whether something is missing, but a server that has run for a moment leaves more of them.
     Suspect,
     /// A start exits for a reason other than the snapshots and the log.
     Blocked,

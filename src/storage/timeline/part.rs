@@ -138,21 +138,28 @@ impl Part {
     pub fn state_until(&self, until: Zxid, watch: &mut Watch<'_>) -> Option<Result<Past, StorageError>> {
         let exact = self.sources.snapshots.iter().filter(|file| file.zxid == until).map(Some);
         let earlier = self.bases().rev().filter(|file| file.is_none_or(|file| file.zxid < until));
-        let (mut best, mut tried): (Option<Result<Past, _>>, _) = (None, 0);
-        for file in exact.chain(earlier) {
+        let mut files = exact.chain(earlier).peekable();
+        // The first file that gives an unproven state, or else the first error.
+        let mut best: Option<Result<Option<&SnapshotFile>, StorageError>> = None;
+        let mut tried = 0;
+        while tried < BASES_MAX
+            && let Some(file) = files.next()
+        {
             let base = self.load(file, watch).inspect(|_| tried += 1);
+            let is_last = tried == BASES_MAX || files.peek().is_none();
             match base.and_then(|base| self.state_from(base, until)) {
                 // An older snapshot only helps if its log reaches the wanted state.
                 Ok(past) if best.is_some() && past.data_tree.tree().zxid() < until => {}
                 Ok(past) if past.verdict.at_least(Flaw::Unproven).is_none() => return Some(Ok(past)),
-                found if best.as_ref().is_none_or(|best| best.is_err() && found.is_ok()) => best = Some(found),
-                _ => {}
-            }
-            if tried == BASES_MAX {
-                break;
+                Ok(_) if matches!(best, Some(Ok(_))) => {}
+                Ok(past) if is_last => return Some(Ok(past)),
+                // Keeping the tree during the next attempt would double the memory.
+                Ok(_) => best = Some(Ok(file)),
+                Err(error) => best = best.or(Some(Err(error))),
             }
         }
-        best.map(|best| best.map_err(|error| NoState(error.without_remedy())))
+        let rebuilt = best?.and_then(|file| self.state_from(self.load(file, watch)?, until));
+        Some(rebuilt.map_err(|error| NoState(error.without_remedy())))
     }
 
     fn state_from(&self, Base { replay, first }: Base, until: Zxid) -> Result<Past, StorageError> {

@@ -34,6 +34,8 @@ pub enum Step<'a> {
     State(&'a DataTree),
     /// Its next transaction, with the logged bytes.
     Txn(Zxid, &'a [u8]),
+    /// The replay has ended with this tree, which is dropped next. After a fork, it is no state of the range.
+    End(&'a DataTree),
 }
 
 type Visitor<'a> = dyn FnMut(Step<'_>) -> Result<(), StorageError> + 'a;
@@ -52,6 +54,12 @@ impl Timeline {
             Step::Txn(zxid, _) if progress(zxid).is_break() => Err(NoState("interrupted".to_owned())),
             _ => Ok(()),
         })
+    }
+
+    /// The ranges of all files, oldest first, whatever a start would say about them.
+    pub fn all_ranges(&self) -> Result<Vec<Range>, StorageError> {
+        let origin = self.parts[0].bases().next().filter(Option::is_none).map(|_| DataTree::new());
+        self.walk(origin, (Zxid::ZERO, END), &mut |_| Ok(()))
     }
 
     /// Visits the states `from` to `through`, and returns their ranges. It continues `known`, and then the snapshots of
@@ -128,6 +136,9 @@ impl Walk<'_> {
             };
             if gives_up { Err(NoState(format!("The log does not continue the state of {before}"))) } else { Ok(()) }
         });
+        if has_begun && !self.has_failed {
+            self.visit(Step::End(&end.data_tree))?;
+        }
         let mut verdict = Verdict::default();
         verdict.add_continuity(end.continuity);
         let fork = verdict.get(Flaw::Forked).filter(|_| !unconfirmed.is_empty()).map(|why| NoState(why.to_owned()));

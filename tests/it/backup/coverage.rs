@@ -1,0 +1,158 @@
+//! What a backup covers: its record, its end, and the next directory. The history model tests random cases.
+
+use std::fs;
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use ringkeeper_testkit::*;
+
+use super::{path_in, run, tool};
+use crate::tools::{flip, golden};
+
+/// The time of the last transaction in `backup-1`, and the time until which its record covers the last state.
+const LAST_WRITE_MS: i64 = 1_799_037_005_576;
+const COVERED_MS: i64 = 1_799_037_006_644;
+
+#[track_caller]
+fn verify(dir: &str, code: i32) -> String {
+    run(Command::new(program_path("ringkeeper-log")).args(["verify", dir]), code)
+}
+
+fn copy_of_golden(name: &str) -> Dir {
+    let dir = Dir::new();
+    for entry in fs::read_dir(golden(name)).unwrap().flatten() {
+        fs::copy(entry.path(), dir.path().join(entry.file_name())).unwrap();
+    }
+    dir
+}
+
+/// A time after all earlier writes and runs, and before all later ones.
+pub fn moment() -> String {
+    let now = || Timestamp::now().as_millisecond();
+    let ms = now() + 1;
+    wait_for("a later millisecond", || (now() > ms + 1).then_some(()));
+    format!("@{ms}")
+}
+
+/// Without its record, it is a backup of release 0.6.0.
+#[test]
+fn a_backup_covers_the_time_until_its_last_write_or_its_proof() {
+    let dir = copy_of_golden("backup-1");
+    let backup = &path_in(&dir, "");
+    for until_ms in [COVERED_MS, LAST_WRITE_MS] {
+        assert!(verify(backup, 0).contains("restorable: 0x2 to 0xc, from "));
+        assert!(tool(&["export", "--at", &format!("@{until_ms}"), backup], 0).contains("as of 0xc"));
+        let later = &format!("@{}", until_ms + 1);
+        let refused = tool(&["restore", "--at", later, "-o", &path_in(&dir, "new"), backup], 2);
+        assert!(refused.contains("covers the time until 20") && refused.contains("use --at 0xc"), "{refused}");
+        assert!(tool(&["at", later, backup], 0).contains("The backup ends before the wanted time"));
+        let _ = fs::remove_file(dir.path().join("coverage"));
+    }
+}
+
+#[test]
+fn verify_tells_a_loss_from_pruning() {
+    for (removed, code, words) in [
+        (&["log.a"][..], 1, "the states after 0x9 and up to 0xc cannot be restored"),
+        (&["log.7"], 1, "the states between 0x6 and 0x9 cannot be restored"),
+        (&["snapshot.2"], 1, "the states from 0x2 on and before 0x9 cannot be restored"),
+        (&["snapshot.9"], 0, "restorable: 0x2 to 0xc"),
+        (&["snapshot.2", "log.2"], 0, "restorable: 0x9 to 0xc"),
+        (&["coverage", "log.2"], 0, "cannot show whether it ever had them"),
+        (&["coverage", "snapshot.9", "log.7"], 1, "the states up to 0xc in "),
+    ] {
+        let dir = copy_of_golden("backup-1");
+        removed.iter().for_each(|name| fs::remove_file(dir.path().join(name)).unwrap());
+        let said = verify(&path_in(&dir, ""), code);
+        assert!(said.contains(words), "{removed:?}: {said}");
+    }
+    let dir = copy_of_golden("backup-1");
+    flip(&dir.path().join("coverage"), 20);
+    assert!(verify(&path_in(&dir, ""), 1).contains("coverage at byte 0"));
+}
+
+#[test]
+fn a_backup_that_has_lost_its_end_is_refused_until_the_next_run() {
+    let (dir, source) = (copy_of_golden("backup-1"), golden("backup-1"));
+    let backup = &path_in(&dir, "");
+    fs::remove_file(dir.path().join("log.a")).unwrap();
+    assert!(tool(&["restore", "-o", &path_in(&dir, "new"), backup], 2).contains("To accept that loss, use --at 0x9"));
+    assert!(tool(&["backup", "-o", backup, source.to_str().unwrap()], 1).contains("had the states up to 0xc"));
+    verify(backup, 0);
+}
+
+#[test]
+fn a_log_that_the_server_has_released_is_no_loss() {
+    let dir = copy_of_golden("released-1");
+    let data_dir = &path_in(&dir, "");
+    verify(data_dir, 0);
+    fs::remove_file(dir.path().join("released.1.3")).unwrap();
+    assert!(verify(data_dir, 1).contains("ringlog.0000000000000001 is missing"));
+}
+
+#[test]
+fn a_member_that_runs_but_lacks_writes_proves_no_later_time() {
+    let mut ensemble = Ensemble::run(3, 0, "");
+    let leader = ensemble.leader();
+    let [leader, follower] = [leader, (leader + 1) % 3].map(|index| &ensemble.servers[index]);
+    follower.client().call(&create("/a", None)).ok();
+    follower.freeze();
+    leader.client().call(&create("/b", None)).ok();
+    let (dir, at) = (Dir::new(), moment());
+    let backup = &path_in(&dir, "backup");
+    tool(&["backup", "-o", backup, &path_in(&follower.dir, "data")], 0);
+    assert!(tool(&["export", "--at", &at, backup], 2).contains("The backup ends before the wanted time"));
+}
+
+#[test]
+fn a_new_directory_begins_with_the_last_state_of_the_one_before() {
+    let mut server = Server::run("");
+    let (dir, data_dir) = (Dir::new(), &path_in(&server.dir, "data"));
+    let [first, second, third] = ["1", "2", "3"].map(|name| path_in(&dir, name));
+    assert!(tool(&["backup", "--after", &path_in(&dir, ""), "-o", &first, data_dir], 2).contains("has no backup"));
+    server.client().call(&create("/a", Some(b"old"))).ok();
+    tool(&["backup", "-o", &first, data_dir], 0);
+    let between = moment();
+    server.client().call(&set("/a", Some(b"new"))).ok();
+    server.stop();
+    for _ in 0..2 {
+        tool(&["backup", "--after", &first, "-o", &second, data_dir], 0);
+    }
+    tool(&["backup", "--after", &second, "-o", &third, data_dir], 0);
+    assert!(verify(&second, 0).contains("restorable: 0x2 to 0x4"));
+    assert!(verify(&third, 0).contains("restorable: 0x4 to 0x4"));
+    assert!(tool(&["export", "--at", &between, &second], 0).contains("old"));
+    // A stopped server proves nothing.
+    let stopped = moment();
+    tool(&["backup", "-o", &third, data_dir], 0);
+    tool(&["export", "--at", &stopped, &third], 2);
+}
+
+#[test]
+fn a_run_holds_one_tree() {
+    const TREE_BYTES: usize = 60 << 20;
+    const VALUE_BYTES: usize = 100 << 10;
+    let server = Server::run("forceSync=no\nringkeeper.logRetentionBytes=1000000000\n");
+    let (dir, mut client) = (Dir::new(), server.client());
+    for number in 0..TREE_BYTES / VALUE_BYTES {
+        client.call(&create(&format!("/{number}"), Some(&[7; VALUE_BYTES]))).ok();
+    }
+    for _ in 0..2 {
+        client.call(&set("/", None)).ok();
+        let mut command = Command::new(program_path("ringkeeper-snapshot"));
+        command.args(["backup", "-o", &path_in(&dir, "backup"), &path_in(&server.dir, "data")]);
+        let mut backup = command.stdout(Stdio::null()).spawn().unwrap();
+        let mut peak_bytes = 0;
+        while backup.try_wait().unwrap().is_none() {
+            let status = fs::read_to_string(format!("/proc/{}/status", backup.id())).unwrap_or_default();
+            let kib =
+                status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok());
+            peak_bytes = peak_bytes.max(1024 * kib.unwrap_or(0_usize));
+            thread::sleep(Duration::from_millis(5));
+        }
+        assert!(backup.wait().unwrap().success());
+        assert!(peak_bytes < 2 * TREE_BYTES, "{peak_bytes} bytes");
+    }
+}

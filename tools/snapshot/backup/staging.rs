@@ -1,0 +1,196 @@
+//! Writes the new files of a backup into its subdirectory `copying`, and moves them into place once they are checked.
+
+use std::error::Error;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use ringkeeper_core::tree::DataTree;
+use ringkeeper_core::tree::snapshot_format::SnapshotSource;
+use ringkeeper_core::types::Zxid;
+use ringkeeper_storage::apache::convert::{ApacheLogsWriter, WrittenLog};
+use ringkeeper_storage::directory::COVERAGE;
+use ringkeeper_storage::error::StorageError;
+use ringkeeper_storage::fs::files;
+use ringkeeper_storage::log::apache_log;
+use ringkeeper_storage::meta::coverage::Coverage;
+use ringkeeper_storage::open::Flaw;
+use ringkeeper_storage::readers::find_logs;
+use ringkeeper_storage::snapshot;
+use ringkeeper_storage::snapshot::compression::Compression;
+use ringkeeper_storage::timeline::{END, Range, Step, Timeline};
+use ringkeeper_tools::counted::counted;
+use ringkeeper_tools::offline::say;
+use rustix::fs::{FlockOperation, flock};
+
+use super::earlier::EarlierBackup;
+use super::fingerprint::Fingerprint;
+use super::server::ServerData;
+
+/// Dropping the value removes the files that were not committed.
+pub struct Staging {
+    dir: PathBuf,
+    logs: Vec<WrittenLog>,
+    /// Whether this run has created the backup's directory.
+    is_new: bool,
+    _lock: File,
+}
+
+impl Staging {
+    pub fn create(output: &Path) -> Result<Staging, Box<dyn Error>> {
+        let is_new = !output.exists();
+        let failed = |error| format!("cannot write to {}: {error}", output.display());
+        let lock = fs::create_dir_all(output).and_then(|()| File::open(output)).map_err(failed)?;
+        flock(&lock, FlockOperation::NonBlockingLockExclusive)
+            .map_err(|_| format!("{} is in use by another backup, or by a server", output.display()))?;
+        let staging = Staging { dir: output.join("copying"), logs: Vec::new(), is_new, _lock: lock };
+        // A run that was killed leaves files behind.
+        staging.clear()?;
+        Ok(staging)
+    }
+
+    pub fn clear(&self) -> Result<(), StorageError> {
+        let _ = fs::remove_dir_all(&self.dir);
+        fs::create_dir(&self.dir).map_err(StorageError::io("create", &self.dir))
+    }
+
+    /// Writes the server's states from `from` on. `earlier` is the backup that they follow, with the state from which
+    /// the server's log continues it. Returns their ranges: none if the server has nothing that continues the backup.
+    pub fn copy(
+        &mut self,
+        server: &ServerData,
+        from: Zxid,
+        earlier: Option<(&mut EarlierBackup, DataTree)>,
+    ) -> Result<Vec<Range>, StorageError> {
+        let (mut earlier, known) = earlier.unzip();
+        let end = earlier.as_ref().map(|earlier| earlier.end());
+        let last = server.last.zxid;
+        let is_sound = server.verdict.at_least(Flaw::Refused).is_none();
+        if is_sound && end > Some(last) {
+            return Ok(Vec::new());
+        }
+        let mut writer = ApacheLogsWriter::new(&self.dir);
+        let mut is_empty = earlier.as_ref().is_none_or(|earlier| !earlier.is_output);
+        let mut has_saved_last = false;
+        let wanted = (from, if is_sound { last } else { END });
+        let mut ranges = server.timeline.walk(known, wanted, &mut |step| match step {
+            Step::Txn(zxid, payload) => writer.append(zxid, payload),
+            Step::State(state) => {
+                let zxid = state.tree().zxid();
+                let origin = match earlier.as_deref_mut() {
+                    Some(earlier) if earlier.end() == zxid && earlier.is_output => return Ok(()),
+                    Some(earlier) if earlier.end() == zxid => &earlier.timeline,
+                    Some(earlier) => {
+                        earlier.meet(state);
+                        &server.timeline
+                    }
+                    None => &server.timeline,
+                };
+                writer.file_ends()?;
+                // This transaction tells since when the state holds. After a gap, it would seem to continue the log.
+                if std::mem::take(&mut is_empty)
+                    && let Some(entry) = origin.last_change(zxid).last()
+                {
+                    writer.append(entry.zxid, &entry.payload)?;
+                }
+                self.save(state, server, origin)
+            }
+            Step::End(state) => {
+                let is_last = state.tree().zxid() == last && Fingerprint::of(state).has_same_data(&server.last);
+                if is_sound && is_last && self.lacks_snapshot_since(server.snapshot)? {
+                    self.save(state, server, &server.timeline)?;
+                    has_saved_last = true;
+                }
+                Ok(())
+            }
+        })?;
+        let save_last = || self.save(&server.last_state()?, server, &server.timeline);
+        let is_loadable =
+            server.verdict.get(Flaw::Mismatched).is_some() && server.verdict.at_least(Flaw::Incomplete).is_none();
+        if is_loadable && end.max(ranges.last().map(|range| range.last)) < Some(last) {
+            // The logged digest goes with the state, so that a restore from the backup warns too.
+            writer.file_ends()?;
+            server.timeline.last_change(last).iter().try_for_each(|entry| writer.append(entry.zxid, &entry.payload))?;
+            save_last()?;
+            ranges.push(Range { first: last, last, ..Range::default() });
+        }
+        let mut logs = writer.finish()?;
+        let is_reached = ranges.last().is_some_and(|range| range.digest == server.last.digest && range.gap.is_none());
+        if is_sound && !is_reached {
+            // Without logged digests, a gap or a fork shows only now, and may be anywhere in the range.
+            if let Some(range) = ranges.last_mut().filter(|range| range.last == last) {
+                if range.first == last {
+                    return Ok(Vec::new());
+                }
+                logs.retain(|log| log.last < last);
+                range.last = range.first;
+                range.gap = Some("The log leads to another state".to_owned());
+            }
+            ranges.push(Range { first: last, last, ..Range::default() });
+        }
+        if is_sound && !has_saved_last && (!is_reached || self.lacks_snapshot_since(server.snapshot)?) {
+            save_last()?;
+        }
+        self.logs = logs;
+        Ok(ranges)
+    }
+
+    /// Whether neither the backup nor this run has a snapshot of `zxid` or later.
+    fn lacks_snapshot_since(&self, zxid: Zxid) -> Result<bool, StorageError> {
+        let newest = [snapshot::newest(&self.dir)?, snapshot::newest(files::parent(&self.dir))?];
+        Ok(newest.iter().flatten().all(|file| file.zxid < zxid))
+    }
+
+    /// Writes a snapshot as the server would. The time of its file tells since when the state holds, so it is that of
+    /// the same snapshot in `origin`, if there is one.
+    fn save(&self, state: &DataTree, server: &ServerData, origin: &Timeline) -> Result<(), StorageError> {
+        let compression = server.timeline.snapshots().last().map_or(Compression::None, |newest| newest.compression);
+        let written =
+            snapshot::write_as(&self.dir, SnapshotSource::of(state, server.has_digests), compression, |_| {})?;
+        let original = origin.snapshots().find(|file| file.zxid == written.zxid);
+        if let Some(time) = original.and_then(|file| file.path.metadata().ok()?.modified().ok()) {
+            // A later time only makes a restore refuse more.
+            let _ = File::open(&written.path).and_then(|file| file.set_modified(time));
+        }
+        Ok(())
+    }
+
+    /// Reads the logs back, and moves all files into the backup. The oldest goes first and the record last, so a crash
+    /// leaves a valid backup.
+    pub fn commit(&self, mut record: Coverage) -> Result<(), Box<dyn Error>> {
+        let output = files::parent(&self.dir);
+        let snapshots = snapshot::list_by_name(&self.dir)?.into_iter();
+        let mut new: Vec<_> = snapshots.map(|file| (file.zxid, file.path, "new".to_owned())).collect();
+        for WrittenLog { path, first, last, transactions } in &self.logs {
+            if find_logs(path)?[0].all_entries().count() as u64 != *transactions {
+                return Err(format!("{} differs from what was written: check the disk", path.display()).into());
+            }
+            let what = format!("{}, {first} to {last}", counted(*transactions, "transaction"));
+            new.insert(0, (*last, path.clone(), what));
+        }
+        new.sort_by_key(|(zxid, ..)| *zxid);
+        let oldest_log = apache_log::list(output)?.first().map(|log| log.zxid);
+        record.oldest_log = record.oldest_log.or(oldest_log).or(self.logs.first().map(|log| log.first));
+        // On a full disk, this fails before the backup changes.
+        record.save(&self.dir)?;
+        let publish = |path: &Path| {
+            let target = output.join(path.file_name().unwrap_or_default());
+            files::rename(path, &target)?;
+            files::sync_dir(output).map(|()| target)
+        };
+        for (_, path, what) in new {
+            say(format_args!("{}: {what}", publish(&path)?.display()));
+        }
+        publish(&self.dir.join(COVERAGE))?;
+        Ok(())
+    }
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.dir);
+        if self.is_new {
+            // This fails unless it is empty.
+            let _ = fs::remove_dir(files::parent(&self.dir));
+        }
+    }
+}
