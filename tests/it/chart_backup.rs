@@ -1,10 +1,13 @@
-//! The backup script of the Helm chart, on a volume that fills up.
+//! The scripts of the Helm chart for backup and restore: on a volume that fills up, and across days.
 
+use std::fs;
 use std::process::Command;
 
 use ringkeeper_testkit::*;
 
+use crate::backup::coverage::moment;
 use crate::tools::run;
+use crate::transfer::{self, ADMIN, admin_of};
 
 /// Runs in a mount namespace. `job DAY` makes a backup, and prints its exit code and the days that are left. `fill`
 /// gives all free space to a file.
@@ -65,4 +68,68 @@ fn a_backup_without_room_for_the_restore_window_has_the_newest_state() {
     command.env("BACKUP_DIR", volume.path()).env("DATA_DIR", server.log_dir().parent().unwrap()).env("KEEP_DAYS", "3");
     let said = run(command);
     assert_eq!(said.out, "1\n0 01\n", "{}", said.err);
+}
+
+/// The two scripts, with their volumes in a directory.
+struct Jobs {
+    dir: Dir,
+}
+
+impl Jobs {
+    /// Runs a script on this day of March, and checks its exit code. Returns its output.
+    #[track_caller]
+    fn run(&self, script: &str, day: u32, server: &Server, variables: &[(&str, &str)], code: i32) -> String {
+        let mut text = fs::read_to_string(repository().join("packaging/chart/files").join(script)).unwrap();
+        for mount in ["/tmp", "/secrets", "/backup"] {
+            let place = self.dir.path().join(&mount[1..]);
+            fs::create_dir_all(&place).unwrap();
+            text = text.replace(mount, &format!("${{ROOT}}{mount}"));
+        }
+        self.dir.write("secrets/password", "admin");
+        let mut command = Command::new("bash");
+        command.args(["-c", &format!("date() {{ echo 2027-03-{day:02}; }}\n{text}")]).envs(variables.iter().copied());
+        command.env("ROOT", self.dir.path()).env("PATH", search_path()).env("KEEP_DAYS", "7");
+        command.env("DATA_DIR", server.dir.path().join("data")).env("SERVERS", admin_of(server));
+        let said = run(command);
+        assert_eq!(said.code, Some(code), "{}{}", said.out, said.err);
+        said.out + &said.err
+    }
+}
+
+#[test]
+fn the_restore_job_finds_the_day_that_covers_a_time() {
+    require!(Need::Program("bash"));
+    let server = Server::run(&format!("{ADMIN}admin.rateLimiterIntervalInMS=0\n"));
+    let jobs = Jobs { dir: Dir::new() };
+    let mut times = Vec::new();
+    for day in 1..=3 {
+        server.client().call(&set("/", Some(&[day as u8]))).ok();
+        times.push(moment());
+        server.client().call(&set("/", None)).ok();
+        transfer::snapshot(&admin_of(&server));
+        jobs.run("backup.sh", day, &server, &[], 0);
+    }
+    let restore = |variables: &[(&str, &str)], code| jobs.run("restore.sh", 3, &server, variables, code);
+    let value = || server.client().call(&get("/", false)).data().0;
+    assert!(restore(&[("AT", &moment())], 1).contains("use --at 0x"));
+    restore(&[("AT", &times[0]), ("DAY", "2027-03-03")], 2);
+    assert_eq!(value(), None);
+    restore(&[("AT", &times[0])], 0);
+    assert_eq!(value(), Some(vec![1]));
+    restore(&[("AT", &times[1]), ("DAY", "2027-03-01")], 0);
+    assert_eq!(value(), Some(vec![2]));
+}
+
+#[test]
+fn a_day_that_cannot_continue_the_one_before_fails_one_job() {
+    require!(Need::Program("bash"));
+    let jobs = Jobs { dir: Dir::new() };
+    let [old, new] = [(); 2].map(|()| Server::run(ADMIN));
+    old.client().call(&create("/old", None)).ok();
+    new.client().call(&create("/new", None)).ok();
+    jobs.run("backup.sh", 1, &old, &[], 0);
+    let said = jobs.run("backup.sh", 2, &new, &[], 1);
+    assert!(said.contains("has another state") && said.contains("2027-03-02 does not continue"), "{said}");
+    jobs.run("backup.sh", 2, &new, &[], 0);
+    jobs.run("backup.sh", 3, &new, &[], 0);
 }
