@@ -1,5 +1,5 @@
-//! A model test of the tools that read a server's history: `backup`, `restore`, `export`, `at`, `dump`, `recover` and
-//! `replay`.
+//! A model test of the tools that read a server's history: `backup`, `restore`, `export`, `at`, `dump`, `verify`,
+//! `recover` and `replay`, and the backup script of the Helm chart.
 //!
 //! A seed gives real servers a random life, and the model records the true state after each transaction. After each
 //! event, the tools are asked about random moments. They must obey three rules:
@@ -20,10 +20,12 @@
 mod trace;
 
 mod backups;
+mod chart;
 mod cluster;
 mod life;
 mod mishap;
 mod oracle;
+mod small_disk;
 mod source;
 mod tool;
 mod truth;
@@ -32,13 +34,33 @@ mod workload;
 use std::sync::Mutex;
 use std::{panic, thread};
 
+use ringkeeper_testkit::*;
+
 use self::cluster::{Product, Setup};
 use self::life::live;
+use self::small_disk::with_own_mounts;
 
 #[test]
 fn a_few_lives() {
-    let [one, other, ensemble] = [0, 1, 10].map(|seed| Setup::of(Product::Ringkeeper, seed));
-    live_many(vec![one, other, Setup { is_short: true, ..ensemble }], 3);
+    let [standalone, ensemble] = [1, 10].map(|seed| Setup::of(Product::Ringkeeper, seed));
+    live_many(vec![standalone, Setup { is_short: true, has_chart: false, ..ensemble }], 2);
+}
+
+#[test]
+fn a_life_on_a_small_disk() {
+    lives_on_small_disks([0]);
+}
+
+#[test]
+#[ignore = "part of the suite `history`"]
+fn many_lives_on_small_disks() {
+    lives_on_small_disks([4, 8, 12]);
+}
+
+fn lives_on_small_disks<const COUNT: usize>(seeds: [u64; COUNT]) {
+    require!(Need::Shell("unshare --map-root-user --mount mount -t tmpfs none /mnt"));
+    let setup = |seed| Setup { has_small_disk: true, has_chart: false, ..Setup::of(Product::Ringkeeper, seed) };
+    with_own_mounts(|| live_many(seeds.map(setup).into(), 3));
 }
 
 #[test]

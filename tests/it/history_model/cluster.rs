@@ -1,5 +1,6 @@
 //! The real servers: one or three, of ringkeeper or Apache.
 
+use std::fs;
 use std::path::PathBuf;
 
 use ringkeeper_core::types::Zxid;
@@ -7,6 +8,7 @@ use ringkeeper_storage::meta::identity;
 use ringkeeper_storage::readers::{LogFile, LogReader, find_logs};
 use ringkeeper_testkit::*;
 
+use super::small_disk::SmallDisk;
 use super::source::Source;
 use super::tool::{self, hex_after, text};
 use crate::transfer::{self, ADMIN, admin_of};
@@ -30,6 +32,10 @@ pub struct Setup {
     pub seed: u64,
     /// Whether it has only restores and the events that need an ensemble.
     pub is_short: bool,
+    /// Whether the `dataDir` of a standalone server is on a disk that fills up. It then has few other events.
+    pub has_small_disk: bool,
+    /// Whether the chart's Job backs up the first server.
+    pub has_chart: bool,
     pub members: usize,
     pub has_log_dir: bool,
     /// Whether a member that is far behind gets the leader's log from disk. Otherwise it gets a snapshot.
@@ -48,6 +54,8 @@ impl Setup {
             product,
             seed,
             is_short: false,
+            has_small_disk: false,
+            has_chart: product == Product::Ringkeeper && seed % 3 != 2,
             members: if seed % 4 < 2 { 1 } else { 3 },
             has_log_dir: seed % 2 == 1,
             sends_log: seed.is_multiple_of(3),
@@ -75,6 +83,8 @@ impl Setup {
 
 pub struct Cluster {
     pub setup: Setup,
+    /// It is unmounted before the servers' directories are removed.
+    pub disk: Option<SmallDisk>,
     pub ensemble: Ensemble,
 }
 
@@ -93,7 +103,8 @@ impl Cluster {
                 server.environment.push(("APACHE_SH", repository().join("tests/harness/apache.sh")));
             }
         }
-        Cluster { setup, ensemble }
+        let disk = setup.has_small_disk.then(|| SmallDisk::mount(&ensemble.servers[0].dir.path().join("data")));
+        Cluster { setup, disk, ensemble }
     }
 
     pub fn is_apache(&self) -> bool {
@@ -132,6 +143,25 @@ impl Cluster {
     /// Apache's `zkServer.sh stop` leaves the same files as a kill.
     pub fn stop(&mut self, member: usize) {
         if self.is_apache() { self.server(member).kill() } else { self.server(member).stop() }
+    }
+
+    /// From the next start on, no existing segment has the size for reuse.
+    pub fn enlarge_segments(&mut self, member: usize) {
+        const KEY: &str = "ringkeeper.segmentBytes=";
+        let path = self.server(member).config_path();
+        let config = fs::read_to_string(&path).expect("it was written");
+        let bytes: u64 = config.lines().find_map(|line| line.strip_prefix(KEY)?.parse().ok()).expect("it is set");
+        let changed = config.replace(&format!("{KEY}{bytes}"), &format!("{KEY}{}", bytes + (32 << 10)));
+        fs::write(path, changed).expect("it can be written");
+    }
+
+    /// Segments that have no name any more, but still take space.
+    pub fn removed_open_segments(&self, member: usize) -> Vec<String> {
+        let descriptors = format!("/proc/{}/fd", self.ensemble.servers[member].pid().as_raw_nonzero());
+        let links =
+            fs::read_dir(descriptors).expect("it runs").flatten().filter_map(|it| fs::read_link(it.path()).ok());
+        let paths = links.map(|path| path.display().to_string());
+        paths.filter(|path| path.contains("ringlog.") && path.ends_with("(deleted)")).collect()
     }
 
     pub fn kill_all(&mut self) {

@@ -10,11 +10,12 @@ use ringkeeper_testkit::*;
 
 use self::events::Event;
 use super::backups::{Backup, Run};
+use super::chart::Chart;
 use super::cluster::{Cluster, Setup, take_snapshot};
 use super::oracle::Oracle;
 use super::source::Source;
 use super::tool::hex_after;
-use super::truth::{Truth, now_ms};
+use super::truth::{Truth, now_ms, past_ms};
 use super::workload::Session;
 
 /// File times come from a coarse clock, which is at most this much behind.
@@ -28,6 +29,7 @@ struct Life {
     truth: Truth,
     members: Vec<Member>,
     backup: Backup,
+    chart: Option<Chart>,
     /// Directories that were taken away from the servers.
     abandoned: Vec<PathBuf>,
     oracle: Oracle,
@@ -59,6 +61,9 @@ pub fn live(setup: Setup) {
         if random.chance(50) {
             life.back_up(random.below(setup.members));
         }
+        if let Some(chart) = life.chart.as_mut().filter(|_| life.random.chance(70)) {
+            chart.run_job(&mut life.oracle, &life.truth, &life.members[0].source, life.random.chance(70));
+        }
     }
     assert!(life.oracle.faults.is_empty(), "{}", life.oracle.faults[0]);
 }
@@ -68,8 +73,9 @@ impl Life {
         let (cluster, mut oracle) = (Cluster::new(setup), Oracle::new(random.fork(0)));
         let member = |index| Member { source: cluster.empty_source(index), snapshots_received: 0 };
         let (members, backup) = ((0..setup.members).map(member).collect(), Backup::new(&mut oracle));
+        let chart = setup.has_chart.then(|| Chart::new(&mut oracle));
         let mut life =
-            Life { random, cluster, truth: Truth::default(), members, backup, abandoned: Vec::new(), oracle };
+            Life { random, cluster, truth: Truth::default(), members, backup, chart, abandoned: Vec::new(), oracle };
         life.start(&life.cluster.all());
         life.write();
         life
@@ -130,6 +136,9 @@ impl Life {
             self.oracle.check_state(&self.truth, &source, *oldest);
         }
         self.oracle.examine(&self.truth, &source);
+        if !self.cluster.is_apache() {
+            self.oracle.check_verify(&self.truth, &source, false);
+        }
         let configs: Vec<PathBuf> = self.cluster.ensemble.servers.iter().map(Server::config_path).collect();
         self.oracle.check_recover(&self.truth, &configs);
     }
@@ -138,7 +147,14 @@ impl Life {
         if self.cluster.setup.has_busy_backups && self.random.chance(50) {
             return self.back_up_during_writes(member);
         }
+        let idle_ms = past_ms(now_ms() + 1);
+        past_ms(idle_ms + 1);
         self.backup.update(&mut self.oracle, &self.truth, &self.members[member].source);
+        // Only a standalone server of ringkeeper shows that it runs and has all writes.
+        let is_proven = self.cluster.setup.members == 1 && !self.cluster.is_apache();
+        if is_proven && self.backup.source.promised.contains(&self.truth.last()) {
+            self.oracle.check_proven_time(&self.truth, &self.backup.source, idle_ms);
+        }
     }
 
     /// The backup may end with any state that the server has had while it ran.

@@ -1,7 +1,9 @@
 //! Asks the tools about a [`Source`], and compares their answers with the [`Truth`].
 
+mod backup;
 mod dump;
 mod recover;
+mod refusal;
 mod replay;
 mod state;
 
@@ -48,6 +50,18 @@ impl Oracle {
         }
     }
 
+    /// Asks some of the questions that only a backup gets. It cannot know the time `later_ms`.
+    pub fn examine_backup(&mut self, truth: &Truth, backup: &Source, later_ms: i64) {
+        self.check_time_after_end(truth, backup, later_ms);
+        self.check_verify(truth, backup, true);
+        match self.random.below(4) {
+            _ if backup.is_forked => {}
+            0 | 1 => self.check_harm(backup),
+            2 => self.check_pruning(backup),
+            _ => {}
+        }
+    }
+
     /// A path that does not exist yet.
     pub fn new_path(&mut self, name: &str) -> PathBuf {
         self.outputs += 1;
@@ -58,17 +72,6 @@ impl Oracle {
         let what = what.into();
         trace!("    FAULT: {what}\n{answer}");
         self.faults.push(format!("{what}\n{answer}"));
-    }
-
-    /// Checks a command that has not exited with 0.
-    pub fn check_refusal(&mut self, tool: &str, answer: &Answer, is_promised: bool) {
-        // A file, a zxid, or the log as a whole.
-        let names_something = ["/", "0x", "log"].iter().any(|part| answer.err.contains(part));
-        if is_promised {
-            self.fault(format!("{tool} refuses what the source must have"), answer);
-        } else if !matches!(answer.code, Some(1 | 2)) || !names_something {
-            self.fault(format!("{tool} does not name what is missing"), answer);
-        }
     }
 
     /// Prefers the edges of gaps and epochs, and otherwise the varied writes to the many uniform ones.

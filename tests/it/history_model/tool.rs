@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::{fmt, fs};
 
 use base64::Engine as _;
@@ -21,9 +22,16 @@ pub struct Answer {
 }
 
 pub fn run(program: &str, arguments: &[&str]) -> Answer {
-    let output = isolated_command(program_path(program)).args(arguments).output().expect("it can be run");
+    let mut command = isolated_command(program_path(program));
+    command.args(arguments);
+    answer_of(command, format!("{program} {}", arguments.join(" ")))
+}
+
+/// `shown` stands for the command in the trace.
+pub fn answer_of(mut command: Command, shown: String) -> Answer {
+    let output = command.output().expect("it can be run");
     let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    Answer { command: format!("{program} {}", arguments.join(" ")), code: output.status.code(), out, err }
+    Answer { command: shown, code: output.status.code(), out, err }
 }
 
 impl Answer {
@@ -55,7 +63,10 @@ impl Answer {
 impl fmt::Display for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "      $ {}\n      exit code {:?}", self.command, self.code)?;
-        let lines = self.out.lines().filter(|line| !line.is_empty() && !line.starts_with('{'));
+        let lines = self
+            .out
+            .lines()
+            .filter(|line| !line.is_empty() && (!line.starts_with('{') || line.contains("\"finding\"")));
         lines.chain(self.err.lines()).try_for_each(|line| write!(f, "\n      | {line}"))
     }
 }

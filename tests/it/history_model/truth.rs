@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::thread;
+use std::time::Duration;
 
 use ringkeeper_core::types::{SessionId, Zxid};
 
@@ -79,6 +81,14 @@ pub fn difference(found: &Tree, expected: &Tree) -> Option<String> {
     let path = found.keys().chain(expected.keys()).find(|path| found.get(*path) != expected.get(*path))?;
     let [is, should_be] = [found, expected].map(|tree| format!("{:?}", tree.get(path)));
     Some(format!("{} znodes for {}; {path} is {is:.120}, not {should_be:.120}", found.len(), expected.len()))
+}
+
+/// Waits until this time is over, and returns it.
+pub fn past_ms(ms: i64) -> i64 {
+    while now_ms() <= ms {
+        thread::sleep(Duration::from_millis(1));
+    }
+    ms
 }
 
 pub fn now_ms() -> i64 {

@@ -1,15 +1,13 @@
 //! The only client. It sends random writes, and records their effects in the [`Truth`].
 
 use std::rc::Rc;
-use std::thread;
-use std::time::Duration;
 
 use ringkeeper_core::proto::client::{Acl, AclList, Id, perms};
 use ringkeeper_core::proto::op::OpCode;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_testkit::*;
 
-use super::truth::{Cause, Moment, TOP, Tree, Truth, Znode, now_ms};
+use super::truth::{Cause, Moment, TOP, Tree, Truth, Znode, now_ms, past_ms};
 
 /// Only znodes whose names end with this ever get a protecting ACL.
 pub const PRIVATE: &str = "private";
@@ -54,10 +52,18 @@ impl<'a> Session<'a> {
             self.call(&request, tree);
             let during_ms = now_ms();
             self.truth.moments.last_mut().expect("it was recorded").during_ms = Some(during_ms);
-            while now_ms() <= during_ms + 1 {
-                thread::sleep(Duration::from_millis(1));
-            }
+            past_ms(during_ms + 1);
         }
+    }
+
+    /// Deletes all znodes, and creates the top one again.
+    pub fn begin_again(&mut self) {
+        let mut tree = self.truth.tree();
+        while let Some((path, _)) = tree.pop_last() {
+            self.call(&delete(&path, -1), tree.clone()).ok();
+        }
+        let request = self.create(TOP, &mut tree);
+        self.call(&request, tree).ok();
     }
 
     /// Pipelines writes with values of this size.

@@ -3,11 +3,12 @@
 use std::fs;
 
 use ringkeeper_core::types::Zxid;
+use ringkeeper_storage::log::segments;
 use ringkeeper_testkit::wait_for;
 
 use super::Life;
 use crate::history_model::backups::{Backup, Run};
-use crate::history_model::cluster::{Product, Setup, take_snapshot};
+use crate::history_model::cluster::{Cluster, Product, Setup, take_snapshot};
 use crate::history_model::mishap::{Files, MISHAPS, Mishap, wait_for_spare_segment};
 use crate::history_model::source::Source;
 use crate::history_model::tool::{self, contents, hex_after, text};
@@ -17,6 +18,8 @@ use crate::transfer::admin_of;
 /// More transactions than a leader keeps in memory for a DIFF.
 const FAR_BEHIND: usize = 510;
 const SNAPSHOTS_RETAINED: usize = 3;
+/// A full disk has this much room: enough for a snapshot, but not for a segment.
+const LOW_SPACE_BYTES: u64 = 300_000;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Event {
@@ -39,7 +42,11 @@ pub enum Event {
     /// A member starts with an empty disk.
     DiskLost,
     OnlineRestore,
+    /// All znodes are deleted and created again. A backup and an online restore follow.
+    Accident,
     OfflineRestore,
+    /// The server restarts with larger segments. Then its disk fills up, before the first write.
+    LowSpace,
     /// Files are lost or mixed up, and put right before the next start.
     Mishaps,
 }
@@ -47,6 +54,9 @@ pub enum Event {
 impl Event {
     pub fn possible(setup: &Setup) -> Vec<Event> {
         use Event::*;
+        if setup.has_small_disk {
+            return vec![LargeWrites, LowSpace, OnlineRestore];
+        }
         let mut events = match setup.is_short {
             true => vec![OfflineRestore],
             false => vec![LargeWrites, Snapshots, Purge, CleanUp, Restart, Crash, OfflineRestore, Mishaps],
@@ -56,6 +66,9 @@ impl Event {
         }
         if setup.product == Product::Ringkeeper {
             events.push(OnlineRestore);
+        }
+        if setup.product == Product::Ringkeeper && !setup.is_short {
+            events.push(Accident);
         }
         events
     }
@@ -76,6 +89,8 @@ impl Life {
             Event::Truncation => self.truncate(),
             Event::DiskLost => self.lose_disk(member),
             Event::OnlineRestore => self.restore_online(member),
+            Event::Accident => self.undo_an_accident(member),
+            Event::LowSpace => self.fill_the_disk(member),
             Event::OfflineRestore => self.restore_offline(member),
             Event::Mishaps => self.play_mishaps(member),
         }
@@ -133,6 +148,11 @@ impl Life {
                 session.write();
                 session.load(more_missed_writes, 0);
             });
+            // This backup lacks the last writes, although they precede its run.
+            let stopped = &self.members[member].source;
+            if stopped.promised.contains(&stopped.last()) && self.random.chance(50) {
+                Backup::new(&mut self.oracle).update(&mut self.oracle, &self.truth, stopped);
+            }
         }
         self.start(&[member]);
     }
@@ -192,6 +212,22 @@ impl Life {
 impl Life {
     fn restore_online(&mut self, member: usize) {
         let Some(moment) = self.pick_backed_up_moment(member) else { return };
+        self.restore_moment_online(moment);
+    }
+
+    fn undo_an_accident(&mut self, member: usize) {
+        let Some(moment) = self.pick_backed_up_moment(member) else { return };
+        self.in_session(|session, _| session.begin_again());
+        self.backup.update(&mut self.oracle, &self.truth, &self.members[member].source);
+        if self.backup.source.promised.contains(&moment) {
+            self.restore_moment_online(moment);
+            self.write();
+            self.backup.is_kept_by_server = true;
+            self.back_up(member);
+        }
+    }
+
+    fn restore_moment_online(&mut self, moment: usize) {
         let leader = self.cluster.wait_for_leader(self.truth.zxid());
         let server = self.cluster.server(leader);
         let (url, login) = (format!("http://{}", admin_of(server)), server.dir.write("login", "super:admin\n"));
@@ -265,6 +301,40 @@ impl Life {
         assert_eq!(read_values(&mut client, ""), expected.collect::<Vec<_>>(), "the restored state");
         Session::begin(client, &mut self.truth, self.random.fork(0)).close();
         self.settle();
+    }
+}
+
+/// A disk without room.
+impl Life {
+    fn fill_the_disk(&mut self, member: usize) {
+        self.write();
+        self.back_up(member);
+        self.cluster.stop(member);
+        self.cluster.enlarge_segments(member);
+        self.start(&[member]);
+        let [_, log] = self.cluster.version_dirs(member);
+        let fill = |cluster: &Cluster| cluster.disk.as_ref().expect("the setup has one").fill(LOW_SPACE_BYTES);
+        wait_for_spare_segment(&log);
+        wait_for("the removal of the whole log", || {
+            fill(&self.cluster);
+            segments::last_used(&log).ok()?.is_none().then_some(())
+        });
+        self.members[member].source.promised = [self.truth.last()].into();
+        self.examine(member);
+        self.backup.update(&mut self.oracle, &self.truth, &self.members[member].source);
+
+        let (_, first) = segments::list(&log).expect("it can be read").remove(0);
+        fill(&self.cluster);
+        self.in_session(|session, _| {
+            session.load(40, 40_000);
+            session.load(1, 0);
+        });
+        wait_for("the removal of a full segment", || (!first.exists()).then_some(()));
+        let removed = self.cluster.removed_open_segments(member);
+        self.oracle.faults.extend(removed.iter().map(|path| format!("the server has removed, but not closed, {path}")));
+        self.cluster.disk.as_ref().expect("the setup has one").free();
+        wait_for_spare_segment(&log);
+        self.members[member].source.promised = [self.truth.last()].into();
     }
 }
 
