@@ -1,5 +1,6 @@
 //! Authentication between servers.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -88,15 +89,18 @@ pub struct Load {
     thread: JoinHandle<Done>,
 }
 
-/// The acknowledged znodes, and the longest time without an acknowledgement.
+/// The names of the acknowledged znodes, and the longest time without an acknowledgement.
 #[derive(Default)]
 struct Done {
-    paths: Vec<String>,
+    names: Vec<String>,
     pause: Duration,
 }
 
 /// The session timeout. A longer pause is an outage, because clients would lose their sessions.
 const SESSION: Duration = Duration::from_secs(10);
+/// The load is a series of pipelined bursts, because each round trip costs unoptimized servers more than its writes.
+const BURST_WRITES: usize = 8;
+const BURST_PAUSE: Duration = Duration::from_millis(40);
 
 impl Load {
     pub fn begin(ensemble: &Ensemble) -> Load {
@@ -104,27 +108,28 @@ impl Load {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = thread::spawn(move || {
-            let (mut done, mut last) = (Done::default(), Instant::now());
-            let mut count = 0;
+            let mut done = Done::default();
+            let mut last = Instant::now();
+            let mut numbers = 0u64..;
             for address in addresses.iter().cycle() {
                 let client = Wire::try_dial(address)
                     .and_then(|wire| Client::shake_hands(wire, &new_session(SESSION.as_millis() as i32)));
                 if let Some(mut client) = client {
-                    loop {
+                    'connected: loop {
                         if stopped.load(Ordering::Relaxed) {
                             return done;
                         }
-                        count += 1;
-                        let path = format!("/load-{count}");
-                        match client.try_call(&create(&path, Some(b"x"))) {
-                            Some(reply) if reply.err == 0 => {
-                                done.paths.push(path);
-                                done.pause = done.pause.max(last.elapsed());
-                                last = Instant::now();
-                            }
-                            _ => break,
+                        let names: Vec<String> =
+                            numbers.by_ref().take(BURST_WRITES).map(|n| format!("load-{n}")).collect();
+                        let writes: Vec<_> = names.iter().map(|name| create(&format!("/{name}"), Some(b"x"))).collect();
+                        client.pipeline(&writes);
+                        for name in names {
+                            let Some(Frame::Reply(Reply { err: 0, .. })) = client.try_next() else { break 'connected };
+                            done.names.push(name);
+                            done.pause = done.pause.max(last.elapsed());
+                            last = Instant::now();
                         }
-                        thread::sleep(Duration::from_millis(2));
+                        thread::sleep(BURST_PAUSE);
                     }
                 }
                 thread::sleep(Duration::from_millis(5));
@@ -138,14 +143,15 @@ impl Load {
     #[track_caller]
     pub fn end(self, ensemble: &Ensemble) {
         self.stop.store(true, Ordering::Relaxed);
-        let Done { paths, pause } = self.thread.join().expect("it does not panic");
-        println!("{} writes, and at most {pause:?} without one", paths.len());
-        assert!(paths.len() > 100 && pause < SESSION, "{} writes, {pause:?} without one", paths.len());
+        let Done { names, pause } = self.thread.join().expect("it does not panic");
+        println!("{} writes, and at most {pause:?} without one", names.len());
+        assert!(names.len() > 100 && pause < SESSION, "{} writes, {pause:?} without one", names.len());
         for server in &ensemble.servers {
             let mut client = server.client();
             client.call(&sync("/"));
-            for path in &paths {
-                assert_eq!(client.call(&get(path, false)).err, 0, "{path} at {}", server.address());
+            let found: BTreeSet<String> = client.call(&children("/", false)).children().0.into_iter().collect();
+            for name in &names {
+                assert!(found.contains(name), "/{name} is missing at {}", server.address());
             }
         }
     }

@@ -1,34 +1,18 @@
 //! Five participants and two observers on one machine.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use ringkeeper_core::proto::client::ConnectRequest;
 use ringkeeper_testkit::*;
 
 /// Writes of each client before the first server is killed, and the least number during and after that.
 const WRITES: usize = 50;
+/// The pause of each client between its writes while servers fail, so that the clients leave the cores to the servers.
+const PAUSE: Duration = Duration::from_millis(20);
 const SESSION_MS: i32 = 60_000;
 const NODE_EXISTS: i32 = -110;
-
-/// All znodes as a client sees them, with data and Stat, after the server has caught up with the leader.
-fn tree(server: &Server) -> BTreeMap<String, String> {
-    let mut client = server.client();
-    client.call(&sync("/"));
-    let mut tree = BTreeMap::new();
-    let mut paths = vec!["/".to_owned()];
-    while let Some(path) = paths.pop() {
-        let (names, _) = client.call(&children(&path, false)).children();
-        let parent = path.trim_end_matches('/');
-        paths.extend(names.iter().map(|name| format!("{parent}/{name}")));
-        let (data, stat) = client.call(&get(&path, false)).data();
-        tree.insert(path, format!("{data:?} {stat:?}"));
-    }
-    // Each server sets the mtime of this znode itself, as Apache does.
-    tree.remove("/zookeeper/config");
-    tree
-}
 
 /// Writes through one server in one session, while other servers may fail.
 struct Writer {
@@ -107,6 +91,7 @@ fn five_servers_and_two_observers_lose_their_leader_and_a_follower_and_agree() {
                 let begun = writer.written;
                 while !over.load(Ordering::Relaxed) || writer.written < begun + WRITES {
                     writer.write();
+                    thread::sleep(PAUSE);
                 }
             });
         }
@@ -129,7 +114,7 @@ fn five_servers_and_two_observers_lose_their_leader_and_a_follower_and_agree() {
         writer.write();
         living.push(writer);
     }
-    let trees: Vec<BTreeMap<String, String>> = ensemble.servers.iter().map(tree).collect();
+    let trees: Vec<Znodes> = ensemble.servers.iter().map(|server| try_tree(server).expect("it serves")).collect();
     for (index, other) in trees.iter().enumerate().skip(1) {
         let differ = trees[0].iter().find(|(path, seen)| other.get(*path) != Some(seen));
         assert!(differ.is_none() && other.len() == trees[0].len(), "server {} against 1: {differ:?}", index + 1);

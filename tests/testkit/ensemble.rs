@@ -239,29 +239,36 @@ fn loopback(_: usize) -> String {
 }
 
 /// All znodes of a server after it has caught up with its leader. `None` if it does not serve.
-fn try_tree(server: &Server) -> Option<Znodes> {
+pub fn try_tree(server: &Server) -> Option<Znodes> {
+    /// Pipelined requests cost an unoptimized server much less than single ones.
+    const PIPELINED_ZNODES: usize = 100;
     let wire = Wire::try_dial(&server.address())?;
     let mut client = Client::shake_hands(wire, &new_session(30_000))?;
     (client.try_call(&sync("/"))?.err == 0).then_some(())?;
     let mut tree = Znodes::new();
     let mut paths = vec!["/".to_owned()];
-    while let Some(path) = paths.pop() {
-        let node = client.try_call(&get(&path, false))?;
-        let names = client.try_call(&children(&path, false))?;
-        // Znodes without permission to read them exist too. Only deleted ones are skipped.
-        if [&node, &names].iter().any(|reply| ![0, NO_AUTH].contains(&reply.err)) {
-            return None;
+    while !paths.is_empty() {
+        let batch = paths.split_off(paths.len().saturating_sub(PIPELINED_ZNODES));
+        let requests: Vec<Request> = batch.iter().flat_map(|path| [get(path, false), children(path, false)]).collect();
+        client.pipeline(&requests);
+        for path in batch {
+            let Frame::Reply(node) = client.try_next()? else { panic!("an event, but nothing is watched") };
+            let Frame::Reply(names) = client.try_next()? else { panic!("an event, but nothing is watched") };
+            // Znodes without permission to read them exist too. Only deleted ones are skipped.
+            if [&node, &names].iter().any(|reply| ![0, NO_AUTH].contains(&reply.err)) {
+                return None;
+            }
+            let above = if path == "/" { "" } else { &path };
+            if names.err == 0 {
+                paths.extend(names.children().0.into_iter().map(|name| format!("{above}/{name}")));
+            }
+            let (data, mut stat) = if node.err == 0 { node.data() } else { (None, Stat::default()) };
+            if path == "/zookeeper/config" {
+                // Like Apache's, each server writes this znode itself.
+                stat.mtime_ms = 0;
+            }
+            tree.insert(path, (data, stat));
         }
-        let above = if path == "/" { "" } else { &path };
-        if names.err == 0 {
-            paths.extend(names.children().0.into_iter().map(|name| format!("{above}/{name}")));
-        }
-        let (data, mut stat) = if node.err == 0 { node.data() } else { (None, Stat::default()) };
-        if path == "/zookeeper/config" {
-            // Like Apache's, each server writes this znode itself.
-            stat.mtime_ms = 0;
-        }
-        tree.insert(path, (data, stat));
     }
     client.try_call(&CLOSE_SESSION);
     Some(tree)
