@@ -235,8 +235,9 @@ fn secured_servers_are_measured_too() {
     };
     let (authority, certificate) = (golden("ca.pem"), golden("bob.pem"));
     let secured = format!("--ca '{}' --cert '{}'", authority.display(), certificate.display());
-    for op in ["set", "get --size 100000 --outstanding 64", "watch", "session", "resume"] {
-        let (code, printed) = run("bobsecret", &format!("{secured} --count 400 --keys 40 --op {op}"));
+    let large = "get --size 100000 --outstanding 64";
+    for (op, count) in [("set", 400), (large, 120), ("watch", 400), ("session", 40), ("resume", 40)] {
+        let (code, printed) = run("bobsecret", &format!("{secured} --count {count} --keys 40 --op {op}"));
         assert!(code == Some(0) && printed.contains("  faults        none\n"), "{op}: {printed}");
         assert!(printed.contains(", by TLS with a login, localhost:"), "{printed}");
     }

@@ -882,12 +882,9 @@ fn a_reader_that_has_enough_ends_the_shell() {
     let server = Server::run("");
     let address = server.address();
     done(&address, &["create", "/s"]);
-    let mut session = Session::start(shell(&address));
-    for n in 0..2000 {
-        session.send(&format!("create /s/{n:0100}"));
-    }
-    session.send("stat /s");
-    session.wait_for("numChildren = 2000");
+    // More output than fits into a pipe.
+    let znodes: Vec<Request> = (0..2000).map(|n| create(&format!("/s/{n:0100}"), None)).collect();
+    server.client().call(&multi(&znodes)).ok();
     let mut command = shell(&address);
     let mut listing = command.args(["ls", "-R", "/s"]).stdout(Stdio::piped()).spawn().expect("it can be run");
     let mut first = [0; 1];

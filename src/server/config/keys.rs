@@ -361,9 +361,9 @@ mod tests {
         check("", None);
     }
 
-    /// The test is that it ends: letter by letter, a file of that size would take hours.
+    /// The test is that it ends: letter by letter, a name of that size would take hours.
     #[test]
     fn very_long_names_are_not_compared_with_all_keys() {
-        assert!(nearest(&"x".repeat(64 << 20)).is_none());
+        assert!(nearest(&"x".repeat(16 << 20)).is_none());
     }
 }

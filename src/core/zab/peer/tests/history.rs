@@ -53,12 +53,14 @@ fn an_uncommitted_transaction_of_a_lost_leader_is_truncated() {
 
 #[test]
 fn a_fresh_server_gets_a_snapshot_and_starts_from_it() {
-    let mut c = Cluster::three();
+    let mut c = Cluster::new(THREE);
+    c.history = Limits { bytes_max: 1 << 20, ..Limits::default() };
+    (1..=3).for_each(|id| c.start(id));
     c.kill(1);
     c.run(2);
     let session = c.open_session(2);
-    for xid in 0..1500 {
-        c.create(2, session, xid, &format!("/{xid:-^60000}"));
+    for xid in 0..1000 {
+        c.create(2, session, xid, &format!("/{xid:-^2000}"));
         c.deliver_all();
     }
     c.start(1);

@@ -311,7 +311,9 @@ fn an_observer_whose_master_dies_finds_another() {
 /// transactions.
 #[test]
 fn an_observer_that_was_away_is_brought_up_to_date_by_its_master() {
-    let mut c = five();
+    let observing = ObserverSettings { masters: true, ..ObserverSettings::default() };
+    let history = Limits { bytes_max: 1 << 20, ..Limits::default() };
+    let mut c = started(Cluster { observing, history, ..Cluster::new(FIVE) });
     c.kill(4);
     let session = c.open_session(1);
     c.create(1, session, 1, "/little");
@@ -321,8 +323,8 @@ fn an_observer_that_was_away_is_brought_up_to_date_by_its_master() {
     assert_eq!(c.servers[&4].disk.base.tree().zxid(), Zxid::ZERO, "no snapshot was taken over");
     c.assert_agreement();
     c.kill(4);
-    for xid in 0..1500 {
-        c.create(1, session, xid, &format!("/{xid:-^60000}"));
+    for xid in 0..1000 {
+        c.create(1, session, xid, &format!("/{xid:-^2000}"));
         c.deliver_all();
     }
     c.start(4);
