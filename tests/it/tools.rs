@@ -510,9 +510,19 @@ fn two_histories_are_not_read_as_one() {
     ends_with(0, snapshot_tool(&["at", &at, text(&log)]));
 }
 
-/// The tools read a log that is being written, and find no damage.
 #[test]
 fn a_busy_log_is_whole() {
+    read_a_busy_log(6);
+}
+
+#[test]
+#[ignore = "slow; part of the suite `more-cases`"]
+fn a_busy_log_is_whole_30_times() {
+    read_a_busy_log(30);
+}
+
+/// The tools read a log that is being written, and find no damage.
+fn read_a_busy_log(rounds: usize) {
     let server = Server::run("snapCount=2000\n");
     let is_over = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..4)
@@ -529,7 +539,7 @@ fn a_busy_log_is_whole() {
         })
         .collect();
     let dump = || run(log_tool(&["dump", "--type", "delete", text(&server.log_dir())]));
-    for _ in 0..30 {
+    for _ in 0..rounds {
         ends_with(0, log_tool(&["verify", text(&server.log_dir())]));
         let Said { code, err, .. } = dump();
         assert!(matches!(code, Some(0 | 1)), "{code:?}: {err}");

@@ -192,15 +192,32 @@ fn a_snapshot_written_again_says_the_same() {
 
 #[test]
 fn no_corruption_to_a_snapshot_goes_unseen() {
+    corrupt_snapshots(5);
+}
+
+#[test]
+fn no_corruption_to_a_log_goes_unseen() {
+    corrupt_logs(5);
+}
+
+#[test]
+#[ignore = "slow; part of the suite `more-cases`"]
+fn no_corruption_goes_unseen_in_more_cases() {
+    corrupt_snapshots(1);
+    corrupt_logs(1);
+}
+
+/// Cuts the golden snapshots, and flips their bits. Tries one case in `stride`.
+fn corrupt_snapshots(stride: usize) {
     for version in VERSIONS {
         let bytes = fs::read(golden(version).join("snapshot.3b")).unwrap();
         let digest = decode(&bytes).unwrap().data_tree.tree().digest();
-        for len in 0..bytes.len() {
+        for len in (0..bytes.len()).step_by(stride) {
             if let Ok(decoded) = decode(&bytes[..len]) {
                 assert_eq!(decoded.data_tree.tree().digest(), digest, "{version}, cut at {len}");
             }
         }
-        for bit in 0..8 * bytes.len() {
+        for bit in (0..8 * bytes.len()).step_by(stride) {
             let mut corrupt = bytes.clone();
             corrupt[bit / 8] ^= 1 << (bit % 8);
             assert!(decode(&corrupt).is_err(), "{version}, bit {bit}");
@@ -222,16 +239,16 @@ fn replay_with(version: &str, name: &str, bytes: &[u8], test: &str) -> Result<Da
     report.map(|_| replay.data_tree).map_err(|error| error.to_string())
 }
 
-#[test]
-fn no_corruption_to_a_log_goes_unseen() {
+/// Cuts the golden logs, and flips their bits. Tries one case in `stride`.
+fn corrupt_logs(stride: usize) {
     let version = "3.9";
-    let replay_with = |name: &str, bytes: &[u8]| replay_with(version, name, bytes, "log-damage");
+    let replay_with = |name: &str, bytes: &[u8]| replay_with(version, name, bytes, &format!("log-damage-{stride}"));
     for name in ["log.1", "log.3c"] {
         let bytes = fs::read(golden(version).join(name)).unwrap();
         let whole = replay_with(name, &bytes).unwrap();
         // The version and the dbid in the header are left out, because neither ringkeeper nor Apache checks them. Of
-        // the other bits, only every 37th is damaged, to save time.
-        for bit in (0..8 * bytes.len()).step_by(37).filter(|bit| !(4..16).contains(&(bit / 8))) {
+        // the other bits, at most every 37th is damaged, to save time.
+        for bit in (0..8 * bytes.len()).step_by(37 * stride).filter(|bit| !(4..16).contains(&(bit / 8))) {
             let mut corrupt = bytes.clone();
             corrupt[bit / 8] ^= 1 << (bit % 8);
             match replay_with(name, &corrupt) {
@@ -240,7 +257,7 @@ fn no_corruption_to_a_log_goes_unseen() {
                 Err(error) => assert!(error.contains(&format!("{name} is damaged at byte ")), "{error}"),
             }
         }
-        for len in (0..bytes.len()).step_by(7) {
+        for len in (0..bytes.len()).step_by(7 * stride) {
             // A crash may cut the newest file, so the server uses the records before the cut. In an older file, a cut
             // is an error.
             let mut padded = bytes[..len].to_vec();

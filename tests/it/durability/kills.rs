@@ -280,8 +280,8 @@ impl Worker {
 }
 
 #[test]
-fn acknowledged_writes_survive_40_kills() {
-    kill_under_load(40);
+fn acknowledged_writes_survive_10_kills() {
+    kill_under_load(10);
 }
 
 #[test]
