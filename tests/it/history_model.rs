@@ -41,9 +41,14 @@ use self::life::live;
 use self::small_disk::with_own_mounts;
 
 #[test]
-fn a_few_lives() {
-    let [standalone, ensemble] = [1, 10].map(|seed| Setup::of(Product::Ringkeeper, seed));
-    live_many(vec![standalone, Setup { is_short: true, has_chart: false, ..ensemble }], 2);
+fn a_life_of_a_standalone_server() {
+    live_many(vec![Setup::of(Product::Ringkeeper, 1)], 1);
+}
+
+#[test]
+#[ignore = "slow; part of the suite `more-cases`"]
+fn a_short_life_of_an_ensemble() {
+    live_many(vec![Setup { is_short: true, has_chart: false, ..Setup::of(Product::Ringkeeper, 10) }], 1);
 }
 
 #[test]
