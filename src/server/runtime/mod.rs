@@ -18,6 +18,7 @@ mod stalls;
 mod time_slice;
 mod turns;
 
+use std::any::Any;
 use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
@@ -197,6 +198,10 @@ pub fn addresses_of(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
 /// If the waiting task is cancelled, the result is still dropped. glommio alone would leak it, and a socket in it would
 /// keep its port until the process ends.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    unboxed(blocking_boxed(boxed(work)).await)
+}
+
+async fn blocking_boxed(work: BoxedWork) -> BoxedResult {
     #[cfg(any(test, feature = "sim"))]
     if simulated::is_running() {
         return simulated::blocking(work).await.expect("nobody cancels it");
@@ -216,7 +221,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 pub async fn at_files<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     #[cfg(any(test, feature = "sim"))]
     if simulated::is_running() {
-        return simulated::at_files(work).await.expect("nobody cancels it");
+        return unboxed(simulated::at_files(boxed(work)).await.expect("nobody cancels it"));
     }
     blocking(work).await
 }
@@ -224,6 +229,18 @@ pub async fn at_files<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 /// Runs a long computation on a helper thread of this shard. Shards with other work get their core at once.
 pub async fn computing<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     blocking(|| time_slice::with_long_slice(work)).await
+}
+
+/// Blocking work without its type, or the program would have a copy of each runtime's code for each caller.
+type BoxedWork = Box<dyn FnOnce() -> BoxedResult + Send>;
+type BoxedResult = Box<dyn Any + Send>;
+
+fn boxed<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> BoxedWork {
+    Box::new(move || Box::new(work()))
+}
+
+fn unboxed<T: 'static>(result: BoxedResult) -> T {
+    *result.downcast().expect("the result has the type that the work returns")
 }
 
 /// Lets the runtime submit queued requests and receive results, before the task continues.
