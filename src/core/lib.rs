@@ -11,6 +11,8 @@ pub mod random;
 pub mod types;
 pub mod work;
 
+pub mod lock;
+
 pub mod auth;
 pub mod jute;
 pub mod log;

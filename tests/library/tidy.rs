@@ -164,6 +164,7 @@ const ORDER: &[&[&str]] = &[
     &["planted", "random"],
     &["types"],
     &["work"],
+    &["lock"],
     &["auth"],
     &["jute"],
     &["proto"],

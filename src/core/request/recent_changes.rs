@@ -22,13 +22,14 @@ mod timeline;
 use std::cell::LazyCell;
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 pub use self::before_snapshot::BeforeSnapshot;
 use self::index::SharedIndex;
 pub use self::replay::{Replay, ReplayRequest, WatchKind};
 pub use self::timeline::AWAY_MAX_TIMEOUTS;
 use self::timeline::Timeline;
+use crate::lock::{Mutex, MutexGuard};
 use crate::planted::{self, Bug};
 use crate::proto::txn::LoggedTxn;
 use crate::tree::{Change, Changes, DataTree, PartHint};
@@ -102,7 +103,7 @@ impl SharedRecent {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, RecentChanges> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Forgets the changes that all clients have received, if no session timeout is longer than `timeout_ms_max`.

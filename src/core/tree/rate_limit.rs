@@ -8,9 +8,10 @@
 //! their arrival. A request is charged only when it leaves the queue, and is refunded if it is not applied.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use super::path;
+use crate::lock::{Mutex, MutexGuard};
 use crate::types::Instant;
 
 /// The field in the limits of a quota.
@@ -88,7 +89,7 @@ impl RateLimit {
     }
 
     fn bucket(&self) -> MutexGuard<'_, Bucket> {
-        self.bucket.lock().unwrap_or_else(PoisonError::into_inner)
+        self.bucket.lock()
     }
 }
 

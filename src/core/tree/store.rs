@@ -35,9 +35,9 @@ mod undo;
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ptr::{NonNull, null_mut};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32};
-use std::sync::{Arc, Mutex};
 
 use crossbeam_epoch::{self as epoch, Guard};
 
@@ -46,6 +46,7 @@ use self::undo::UndoLog;
 use super::body::{Body, Content, Counts, Head, OwnedBody};
 use super::descendants::DescendantLog;
 use super::index::{Id, Index, PathHash, PathHasher, Unindexed};
+use crate::lock::Mutex;
 use crate::planted::{self, Bug};
 
 pub(super) const ROOT: Id = 1;
@@ -1048,10 +1049,7 @@ impl Drop for Store {
         let grace = self.grace.take().into_iter().flat_map(|(_, passed)| passed);
         let passed = std::mem::take(&mut self.passed).into_iter().chain(grace);
         let passed = passed.filter_map(|what| if let Garbage::Body(body) = what { Some(body) } else { None });
-        match self.left.lock() {
-            Ok(mut left) => left.extend(bodies.chain(passed)),
-            Err(_) => unreachable!("nothing panics under this lock"),
-        }
+        self.left.lock().extend(bodies.chain(passed));
     }
 }
 

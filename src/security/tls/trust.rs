@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::error::Error as StdError;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::{fmt, iter};
 
+use ringkeeper_core::lock::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
@@ -335,7 +336,7 @@ impl ServerCheck {
 
     /// The stapled OCSP answer; empty if there is none. Use a new `ServerCheck` for each connection.
     pub fn stapled(&self) -> Vec<u8> {
-        self.stapled.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.stapled.lock().clone()
     }
 }
 
@@ -354,7 +355,7 @@ impl ServerCertVerifier for ServerCheck {
         stapled: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        *self.stapled.lock().unwrap_or_else(PoisonError::into_inner) = stapled.to_vec();
+        *self.stapled.lock() = stapled.to_vec();
         self.trust.judge(certificate, others, now, Role::Server)?;
         let parsed = parse(certificate)?;
         if self.names_host && !is_named(&parsed, host) {

@@ -6,8 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use crate::lock::{Mutex, MutexGuard, level};
 use crate::tree::watch::hashed_prefixes;
 use crate::tree::{Change, ChangeKind};
 
@@ -25,7 +26,7 @@ const CHILDREN: u32 = 1;
 const SUBTREE: u32 = 2;
 
 #[derive(Clone, Default, Debug)]
-pub(super) struct SharedIndex(Arc<Mutex<BTreeMap<u64, Volume>>>);
+pub(super) struct SharedIndex(Arc<Mutex<BTreeMap<u64, Volume>, { level::OUTER }>>);
 
 #[derive(Default, Debug)]
 pub(super) struct Volume {
@@ -41,13 +42,13 @@ impl SharedIndex {
     }
 
     /// The volumes by the number of their first change. Must not be called with the lock of the history.
-    pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Volume>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Volume>, { level::OUTER }> {
+        self.0.lock()
     }
 
     /// Drops a volume that ends before this change, unless a replay is using the index.
     pub(super) fn forget_before(&self, number: u64) {
-        if let Ok(mut volumes) = self.0.try_lock()
+        if let Some(mut volumes) = self.0.try_lock()
             && let Some(oldest) = volumes.first_entry().filter(|oldest| oldest.key() + VOLUME <= number)
         {
             oldest.remove();

@@ -11,8 +11,9 @@
 //! Source: `X509Util.createTrustManager`; `RevocationChecker`, `OCSP` and `URICertStore` of Java 17.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use ringkeeper_core::lock::{Mutex, level};
 use rustls::pki_types::UnixTime;
 use tokio::sync::{mpsc, oneshot};
 
@@ -55,7 +56,7 @@ struct CheckRequest {
 pub struct Revocation {
     settings: Settings,
     lists: Mutex<Arc<Vec<Crl>>>,
-    stamps: Mutex<Vec<Option<FileStamp>>>,
+    stamps: Mutex<Vec<Option<FileStamp>>, { level::OUTER }>,
     questions: Mutex<Option<mpsc::Sender<CheckRequest>>>,
 }
 
@@ -80,14 +81,14 @@ impl Revocation {
     /// Reads the lists again if a file has changed since the last call; otherwise returns `None`. After an error, the
     /// previous lists stay in use. Blocks.
     pub fn refresh(&self) -> Option<Result<(), Problem>> {
-        let mut known = self.stamps.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.stamps.lock();
         let stamps = stamps(&self.settings);
         if *known == stamps {
             return None;
         }
         *known = stamps;
         let location = self.settings.lists.as_ref()?;
-        Some(location.read().map(|lists| *self.lists.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(lists)))
+        Some(location.read().map(|lists| *self.lists.lock() = Arc::new(lists)))
     }
 
     /// Warnings for the operator: lists in files that have expired.
@@ -118,7 +119,7 @@ impl Revocation {
     }
 
     fn lists(&self) -> Arc<Vec<Crl>> {
-        Arc::clone(&self.lists.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.lists.lock())
     }
 
     /// Waits for a revocation check of the certificates. Errors with the reason if one is revoked or its status is
@@ -134,7 +135,7 @@ impl Revocation {
 
     /// Starts the thread for the first check.
     fn asker(&self) -> Result<mpsc::Sender<CheckRequest>, String> {
-        let mut questions = self.questions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut questions = self.questions.lock();
         if let Some(sender) = &*questions {
             return Ok(sender.clone());
         }
