@@ -8,6 +8,8 @@ use ringkeeper_testkit::*;
 
 use super::observers::metric;
 
+mod many_shards;
+
 /// Waits until this figure of `mntr` is at least `least`. Shards report their figures some time later.
 #[track_caller]
 fn wait_for_metric(server: &Server, name: &str, least: i64) {
@@ -52,9 +54,7 @@ fn throttled_requests_are_answered_in_order() {
 
 #[test]
 fn a_length_is_not_yet_memory() {
-    // Client threads share the budget.
-    let settings = "largeRequestThreshold=100000\nlargeRequestMaxBytes=500000\nringkeeper.clientShards=1\n\
-                    4lw.commands.whitelist=srvr,mntr\n";
+    let settings = "largeRequestThreshold=100000\nlargeRequestMaxBytes=500000\n4lw.commands.whitelist=srvr,mntr\n";
     let server = Server::run(settings);
     let mut client = server.client();
     client.call(&create("/large", Some(&vec![1; 400_000]))).ok();
@@ -115,8 +115,7 @@ fn a_thousand_misbehaving_clients_do_not_disturb_others() {
     const BIG: usize = 500_000;
     const WATCHES_MAX: usize = 100_000;
     require!(Need::OpenFiles(4096));
-    // The limit for unread replies is per shard.
-    let server = Server::run(&format!("ringkeeper.maxWatches={WATCHES_MAX}\nringkeeper.clientShards=1\n"));
+    let server = Server::run(&format!("ringkeeper.maxWatches={WATCHES_MAX}\nringkeeper.clientShards=16\n"));
     let mut normal = server.client();
     normal.call(&create("/normal", Some(b"x"))).ok();
     normal.call(&create("/big", Some(&vec![1; BIG]))).ok();

@@ -183,7 +183,7 @@ def clock_skew(leader, victim):
 @contextlib.contextmanager
 def watches(leader, victim):
     # The client is on one thread, which has half of the limit.
-    count = WATCHES_MAX // 2 * 9 // 10
+    count = WATCHES_MAX * 9 // 10
     with connected(victim) as client:
         for reply in [client.exists_async(f"/missing-{at}", watch=lambda event: None) for at in range(count)]:
             reply.get()

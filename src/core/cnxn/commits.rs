@@ -95,7 +95,7 @@ impl Cnxns {
         }
         self.counters.queues.batch_done(cnxns, released);
         self.recorder.replied = replied;
-        self.flow.wake_throttled(&mut self.slots, &self.settings, &mut self.ready);
+        self.balance();
     }
 
     /// Number of unanswered requests of a connection.
@@ -141,6 +141,7 @@ impl Cnxns {
             OrderingReply::Revalidated { cnxn, valid: true, .. } => self.revalidated(*cnxn),
             OrderingReply::Revalidated { .. } => {}
         }
+        self.balance();
     }
 
     /// Sends the events and the replies of writes.

@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 use super::output::OUTPUT_PAUSE_BYTES;
 use super::queues::QueuedTotals;
+use super::request_limit::RequestLimit;
 use super::slots::Slots;
 use super::state::{Cnxn, Exchange, Phase};
 use super::wait::Wait;
-use super::{Cnxns, Counters, Settings, look_ahead};
+use super::{Cnxns, Counters, look_ahead};
 use crate::proto::frame;
 use crate::proto::op::OpCode;
 use crate::tree::Tree;
@@ -33,7 +34,7 @@ pub(super) struct FlowControl {
     batch_is_full: bool,
     /// Whether there is too much unsent output.
     pub(super) output_is_tight: bool,
-    /// The input that all connections had read ahead at the last tick.
+    /// The input that all connections had read ahead at the last tick, and what they have read since.
     pub(super) ahead_bytes: usize,
     /// The connections that wait for a rate limit. A closed one counts until the next tick.
     pub(super) slowed: usize,
@@ -41,9 +42,8 @@ pub(super) struct FlowControl {
     /// Also for a leader, which brings a tree.
     pub(super) for_tree: WaitQueue,
     pub(super) for_turn: WaitQueue,
-    for_throttle: WaitQueue,
     /// When a tick last checked the throttle.
-    throttle_checked: Instant,
+    pub(super) throttle_checked: Instant,
 }
 
 /// Connections that wait for the same event, in order. An entry is obsolete if its slot no longer has that wait.
@@ -54,12 +54,14 @@ impl Cnxns {
     /// Why a connection waits, if it does. `bytes` is its unhandled input.
     #[inline(always)]
     pub(super) fn wait_of(&self, now: Instant, cnxn: &Cnxn, bytes: &[u8]) -> Option<Wait> {
-        let Cnxns { flow, admission, settings, .. } = self;
+        let Cnxns { flow, limits, admission, .. } = self;
         let next_op = || look_ahead::first(bytes).map(|(op, _)| op);
         // Pings and logins read and change nothing in the tree.
         let uses_tree = || next_op().is_some_and(|op| !matches!(op, Some(OpCode::Ping | OpCode::Auth | OpCode::Sasl)));
         let is_read = || next_op().is_some_and(|op| !op.is_some_and(OpCode::is_write));
         let is_behind = || cnxn.must_see > self.tree.zxid();
+        let is_at = |limit: &RequestLimit| limit.room(flow.queued.outstanding()) == 0;
+        let lacks_room = || is_at(&limits.outstanding) && next_op() != Some(Some(OpCode::Ping));
         Some(match cnxn.phase {
             Phase::New if admission.is_held() && frame::is_whole(bytes) && self.welcomes() => Wait::Leader,
             // Handshakes and four-letter words show the last zxid.
@@ -72,15 +74,38 @@ impl Cnxns {
             _ if matches!(cnxn.sasl.as_deref(), Some(Exchange::Judged { .. })) => Wait::Login,
             Phase::Fencing(_) if uses_tree() => Wait::Fence,
             _ if cnxn.exceeds_rate(now) => Wait::RateLimit,
-            _ if !cnxn.pending.is_empty() && flow.has_too_many(cnxn, settings) => Wait::Outstanding,
+            _ if !cnxn.pending.is_empty() && (flow.has_too_many(cnxn) || lacks_room()) => Wait::Outstanding,
             _ if flow.batch_is_full && cnxn.pending.len() >= SHARE_REQUESTS => Wait::Batch,
             _ if admission.holds_reads(now) && is_read() && uses_tree() => Wait::Leader,
             _ if is_behind() && is_read() => Wait::Tree,
             _ if self.is_contended() && !cnxn.has_turn && self.large_read_units(cnxn, bytes).is_some() => Wait::Turn,
-            _ if flow.throttle_room(settings) == 0 && uses_tree() => Wait::Throttle,
+            _ if limits.throttle.as_ref().is_some_and(is_at) && uses_tree() => Wait::Throttle,
             _ if !cnxn.pending.is_empty() => Wait::Commit,
             _ => return None,
         })
+    }
+
+    /// [`Cnxns::wait_of`] has found `wait`, which may be a limit on requests. Borrows room from the server's budget, or
+    /// queues the connection for it. Returns why it still waits.
+    #[cold]
+    pub(super) fn find_room(&mut self, now: Instant, slot: Slot, bytes: &[u8], mut wait: Option<Wait>) -> Option<Wait> {
+        let used = self.flow.queued.outstanding();
+        loop {
+            let limit = match (wait, &mut self.limits.throttle) {
+                (Some(Wait::Outstanding), _) => &mut self.limits.outstanding,
+                (Some(Wait::Throttle), Some(throttle)) => throttle,
+                _ => return wait,
+            };
+            if limit.room(used) > 0 {
+                return wait;
+            }
+            if limit.borrow(used, 1) == 0 {
+                // Without a request, the connection has unanswered ones, whose replies wake it.
+                self.limits.is_unbalanced |= frame::is_whole(bytes) && limit.enqueue(&mut self.slots[slot]);
+                return wait;
+            }
+            wait = self.wait_of(now, &self.slots[slot], bytes);
+        }
     }
 
     /// Answers reads from this version, and wakes the connections that wait for one.
@@ -121,7 +146,7 @@ impl FlowControl {
         self.slowed -= usize::from(before == Some(Wait::RateLimit));
         let Some(wait) = wait else { return };
         match wait {
-            // Its own output wakes it.
+            // Its own output wakes it, or its turn in a `RequestLimit`.
             Wait::Command | Wait::Handshake | Wait::LongReply | Wait::Output | Wait::Outstanding | Wait::Commit => {}
             // `Cnxns::judged` and `Cnxns::attached` do.
             Wait::Login | Wait::Fence => {}
@@ -136,13 +161,12 @@ impl FlowControl {
             Wait::Throttle => {
                 counters.throttle_waits += 1;
                 cnxn.throttled_since.get_or_insert(now);
-                self.for_throttle.0.push_back((cnxn.id.slot, wait));
             }
         }
     }
 
     /// Wakes the connections whose turn has come, and those that must begin to look for pings.
-    pub(super) fn tick(&mut self, now: Instant, slots: &mut Slots, settings: &Settings, ready: &mut Vec<Slot>) {
+    pub(super) fn tick(&mut self, now: Instant, slots: &Slots, ready: &mut Vec<Slot>) {
         self.ahead_bytes = 0;
         self.slowed = 0;
         for (cnxn, wait) in slots.iter().filter_map(|cnxn| Some((cnxn, cnxn.wait?))) {
@@ -163,37 +187,19 @@ impl FlowControl {
             };
             ready.extend(is_due.then_some(cnxn.id.slot));
         }
-        if now.since_ms(self.throttle_checked) >= settings.throttle.stall_ms {
-            self.throttle_checked = now;
-            self.wake_throttled(slots, settings, ready);
-        }
     }
 
-    /// Wakes as many connections as the throttle has room for.
-    pub(super) fn wake_throttled(&mut self, slots: &mut Slots, settings: &Settings, ready: &mut Vec<Slot>) {
-        let room = self.throttle_room(settings);
-        ready.extend(self.for_throttle.wake(slots).take(room));
-    }
-
-    /// After so many more requests, a connection may have to wait.
-    pub(super) fn room_for(&self, cnxn: &Cnxn, settings: &Settings) -> usize {
+    /// After so many more requests, a connection has too many of its own.
+    pub(super) fn room_for(&self, cnxn: &Cnxn) -> usize {
         let pending_max = if self.batch_is_full { SHARE_REQUESTS } else { PENDING_MAX };
-        let shard_room = settings.outstanding_max.saturating_add(1).saturating_sub(self.queued.outstanding());
-        pending_max.saturating_sub(cnxn.pending.len()).min(shard_room).min(self.throttle_room(settings))
+        pending_max.saturating_sub(cnxn.pending.len())
     }
 
-    fn throttle_room(&self, settings: &Settings) -> usize {
-        match settings.throttle.requests_max {
-            0 => usize::MAX,
-            requests_max => requests_max.saturating_sub(self.queued.outstanding()),
-        }
-    }
-
-    /// Whether the connection or the shard has too many unanswered requests.
-    fn has_too_many(&self, cnxn: &Cnxn, settings: &Settings) -> bool {
+    /// Whether the connection has too many unanswered requests, whatever room the server has.
+    fn has_too_many(&self, cnxn: &Cnxn) -> bool {
         // A write answers all reads that wait for it at once.
         let awaits_much = cnxn.awaited_bytes > OUTPUT_PAUSE_BYTES || cnxn.pending.len() >= PENDING_MAX;
-        awaits_much || self.queued.outstanding() > settings.outstanding_max || self.queued.pins_too_many(cnxn)
+        awaits_much || self.queued.pins_too_many(cnxn)
     }
 }
 

@@ -14,10 +14,8 @@ use crate::types::Instant;
 /// With so many bytes behind the first waiting request, the server stops reading. Later pings wait in the socket.
 pub(super) const AHEAD_BYTES_MAX: usize = 256 << 10;
 /// The same under a rate limit or the throttle. It exceeds the usual buffers of two sockets, where the requests of a
-/// dead client would pass for signs of life.
+/// dead client would pass for signs of life. Once `Settings::ahead_bytes_max` is used up, the lower limit applies.
 pub(super) const LIMITED_AHEAD_BYTES_MAX: usize = 16 << 20;
-/// If the connections of a shard have read so much ahead, the lower limit applies to all.
-const SHARD_AHEAD_BYTES_MAX: usize = 64 << 20;
 /// Under backpressure, the server looks for pings once a request has waited so long. Before, that would only cost time.
 pub(super) const STALLED_MS: u64 = 200;
 
@@ -68,12 +66,15 @@ impl Cnxns {
             cnxn.ahead_arrived = arrived;
             cnxn.heard = now;
             cnxn.looked_ahead += length;
+            self.flow.ahead_bytes += length;
         }
         if cnxn.answer_overdue_pings(now, self.tree.zxid(), &mut self.counters) {
             self.ready.push(slot);
         }
         let is_limited = matches!(cnxn.wait, Some(Wait::RateLimit | Wait::Throttle));
-        let reads_far = is_limited && self.flow.ahead_bytes < SHARD_AHEAD_BYTES_MAX;
+        let share = &mut self.limits.read_ahead;
+        share.update(self.flow.ahead_bytes);
+        let reads_far = is_limited && share.total(self.flow.ahead_bytes) < share.limit();
         let bytes_max = if reads_far { LIMITED_AHEAD_BYTES_MAX } else { AHEAD_BYTES_MAX };
         let ahead_bytes = bytes.len() - first(bytes).map_or(0, |(_, length)| length);
         // A full buffer must drain by half. Otherwise old requests would keep arriving from the socket.

@@ -11,7 +11,7 @@
 //! * A read that sets a watch does so on the version that it shows.
 //!
 //! Each decision has a type with its own state: `admission` and `logins` let clients in, `flow` lets them [wait](Wait),
-//! and `liveness` and `leases` keep their sessions alive.
+//! `shared_limits` counts what they use, and `liveness` and `leases` keep their sessions alive.
 //!
 //! This module does no I/O: it only exchanges bytes and messages with its driver (`shard::client`). Source:
 //! `NIOServerCnxn`, `ZooKeeperServer.processConnectRequest`, `CommitProcessor`, `FinalRequestProcessor`.
@@ -19,6 +19,7 @@
 mod admission;
 pub mod audit;
 pub mod auth;
+mod budget;
 mod close_reason;
 mod commits;
 mod contact;
@@ -44,8 +45,10 @@ mod queues;
 mod rate_limits;
 mod read_samples;
 mod reads;
+mod request_limit;
 mod requests;
 mod settings;
+mod shared_limits;
 mod slots;
 mod state;
 #[cfg(test)]
@@ -58,6 +61,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use self::admission::ClientAdmission;
 use self::audit::Audit;
+pub use self::budget::Budgets;
 pub use self::close_reason::CloseReason;
 use self::commits::ReplyCounts;
 pub use self::counters::{Counters, Latency, Summary};
@@ -70,12 +74,13 @@ use self::liveness::Liveness;
 use self::logins::{Logins, Ticket};
 pub use self::namespaces::{Namespace, Namespaces};
 pub use self::op_counts::OpCounts;
-pub use self::output::{OUTPUT_BUDGET_BYTES_MIN, OUTPUT_PAUSE_BYTES};
+pub use self::output::OUTPUT_PAUSE_BYTES;
 pub use self::queues::{QueueMetrics, RequestCounts};
 pub use self::rate_limits::ClientRateLimit;
 pub use self::read_samples::{ReadSample, ReadSamples};
 pub use self::requests::Progress;
-pub use self::settings::{RequestThrottle, Settings};
+pub use self::settings::{AHEAD_BUDGET_BYTES_MIN, OUTPUT_BUDGET_BYTES_MIN, RequestThrottle, Settings};
+use self::shared_limits::SharedLimits;
 use self::slots::Slots;
 pub use self::state::CnxnInfo;
 use self::state::{Cnxn, CnxnStats};
@@ -98,6 +103,7 @@ pub struct Cnxns {
     admission: ClientAdmission,
     logins: Logins,
     flow: FlowControl,
+    limits: SharedLimits,
     liveness: Liveness,
     leases: Leases,
 
@@ -154,6 +160,7 @@ impl Cnxns {
             admission: ClientAdmission::default(),
             logins: Logins::new(&settings),
             flow: FlowControl::default(),
+            limits: SharedLimits::new(&settings, &Budgets::new(1), 0),
             liveness: Liveness::default(),
             leases: Leases::default(),
             tree,
@@ -311,14 +318,9 @@ impl Cnxns {
         self.slots.by_session.get(&session).map_or(0, |slot| self.watches.watched_paths(*slot))
     }
 
-    /// The used part of this shard's limit on watches.
-    pub fn watch_usage(&self) -> f64 {
-        self.watches.count() as f64 / self.settings.watches_max as f64
-    }
-
     /// The session with the most watches. Looks at every watching connection.
     pub fn greatest_watcher(&self) -> Option<SessionId> {
-        self.slots.at(self.watches.greatest()?)?.session()
+        self.slots.at(self.watches.largest(self.settings.watch_unit)?.0)?.session()
     }
 
     /// See [`Watches::paths_of`].
@@ -366,6 +368,7 @@ impl Cnxns {
         self.asks.extend(self.liveness.unsent_touch(cnxn).map(|touch| OrderingRequest::Touch(vec![touch])));
         self.asks.extend(self.settings.forwards.then_some(OrderingRequest::Gone(id)));
         self.flow.queued.forget(&mut self.slots[id.slot]);
+        self.limits.forget(&mut self.slots[id.slot]);
         let done = self.watches.remove_all(id.slot);
         self.slots.remove(id.slot);
         if done {
@@ -373,6 +376,7 @@ impl Cnxns {
         } else {
             self.counters.dead_watchers += 1;
         }
+        self.balance();
     }
 
     /// Answers a four-letter word and closes the connection.
@@ -424,7 +428,8 @@ impl Cnxns {
         self.recent.expire(now, self.settings.timeout_max_ms.max(0) as u64);
         // In case that the server has changed its role, and the batch will never be written.
         self.begin_batch();
-        self.flow.tick(now, &mut self.slots, &self.settings, &mut self.ready);
+        self.flow.tick(now, &self.slots, &mut self.ready);
+        self.tick_limits();
         for cnxn in self.slots.iter_mut().filter(|cnxn| cnxn.close.is_none()) {
             let Some(reason) = self.liveness.timed_out(now, cnxn, self.settings.sessionless_timeout_ms) else {
                 continue;

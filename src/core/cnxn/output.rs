@@ -4,18 +4,16 @@
 use super::Cnxns;
 use super::close_reason::CloseReason;
 use super::listing::{Content, Listing};
+use super::settings::OUTPUT_BUDGET_BYTES_MIN;
 use super::state::Cnxn;
 use crate::request::long_read::{BYTES_PER_STEP, ShardState};
-use crate::types::CnxnId;
+use crate::types::{CnxnId, Instant};
 
 /// The server stops reading a connection whose unsent output is larger than this, until the client reads some.
 pub const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 /// A connection with more unsent output, besides its largest reply, counts as not reading. It is closed if it asks for
-/// more, or if its shard exceeds its memory for output.
+/// more, or if the server exceeds its memory for output.
 pub const OUTPUT_MAX_BYTES: usize = 64 << 20;
-/// The least memory for the unsent output of a shard. From half of this on, a connection gets its next reply only after
-/// the client has read the last one. So the rest is for events, which backpressure cannot stop.
-pub const OUTPUT_BUDGET_BYTES_MIN: usize = 256 << 20;
 /// A client that reads none of its output for this long counts as not reading.
 pub const OUTPUT_STUCK_MS: u64 = 5_000;
 /// An idle connection keeps output buffers up to this size. Larger ones are freed at the next tick.
@@ -36,6 +34,18 @@ impl Cnxn {
 
     pub(super) fn queued_besides_largest(&self) -> usize {
         self.queued() - self.out_largest
+    }
+
+    /// Whether its client has read none of its output for a while.
+    fn is_stuck(&self, now: Instant) -> bool {
+        self.unsent() > 0 && now.since_ms(self.output_read_at) >= OUTPUT_STUCK_MS
+    }
+
+    /// Replaces its part in the sum of unsent output. That of an aborted connection is about to be freed.
+    fn recount_output(&mut self, sum: &mut usize) {
+        *sum -= self.counted_output;
+        self.counted_output = if self.abort { 0 } else { self.unsent() };
+        *sum += self.counted_output;
     }
 
     /// Begins a new buffer if this one is large. Long replies have places in it, so it stays while there are any.
@@ -101,7 +111,25 @@ impl Cnxns {
             // The connection has the larger buffer for its next reply, where a tick can free it.
             *out = Vec::new();
         }
-        cnxn.close
+        let close = cnxn.close;
+        if cnxn.counted_output > 0 {
+            self.count_output(id);
+        }
+        close
+    }
+
+    /// Counts the unsent output of a connection in the server's budget. To be called when its socket is full. Output
+    /// that leaves at once is never counted, and all other output at the next tick.
+    pub fn count_output(&mut self, id: CnxnId) {
+        let Some(cnxn) = self.slots.get_mut(id) else { return };
+        cnxn.recount_output(&mut self.limits.unsent_bytes);
+        self.limits.unsent_output.update(self.limits.unsent_bytes);
+        self.check_whether_output_is_tight();
+    }
+
+    fn check_whether_output_is_tight(&mut self) {
+        let total = self.limits.unsent_output.total(self.limits.unsent_bytes);
+        self.flow.output_is_tight = total > OUTPUT_BUDGET_BYTES_MIN / 2;
     }
 
     /// The client has read some of the output, but not all.
@@ -121,11 +149,9 @@ impl Cnxns {
     /// Checks the total unsent output, and closes connections with too much of it. Frees unused buffers.
     pub(super) fn relieve_output(&mut self) {
         let now = self.now;
-        let is_stuck = |cnxn: &&mut Cnxn| cnxn.unsent() > 0 && now.since_ms(cnxn.output_read_at) >= OUTPUT_STUCK_MS;
-        let mut total = 0;
         for cnxn in self.slots.iter_mut() {
             cnxn.trim_buffers();
-            total += cnxn.unsent();
+            cnxn.recount_output(&mut self.limits.unsent_bytes);
             let pins_tree = |it: &&Listing| it.is_parked && matches!(it.content, Content::Read(_));
             let is_overdue = |it: &Listing| {
                 now.since_ms(cnxn.output_read_at) > STREAMED_PAUSE_MS_MAX.max(cnxn.timeout_ms())
@@ -136,24 +162,30 @@ impl Cnxns {
                 self.ready.push(cnxn.id.slot);
             }
         }
-        self.flow.output_is_tight = total > OUTPUT_BUDGET_BYTES_MIN / 2;
         // Connections that are being closed do not delay this either, unless they wait for a reply.
         let is_left = |cnxn: &&mut Cnxn| cnxn.close.is_some() && !cnxn.is_listing();
-        for cnxn in self.slots.iter_mut().filter(is_stuck).filter(is_left) {
+        for cnxn in self.slots.iter_mut().filter(|cnxn| cnxn.is_stuck(now)).filter(is_left) {
             cnxn.abort = true;
             self.ready.push(cnxn.id.slot);
         }
-        let total_max = self.settings.output_bytes_max;
-        if total <= total_max {
-            return;
-        }
-        let mut stuck: Vec<&mut Cnxn> = self.slots.iter_mut().filter(|it| is_stuck(it) || it.is_overfull()).collect();
-        stuck.sort_by_key(|cnxn| std::cmp::Reverse(cnxn.unsent()));
-        for cnxn in stuck {
-            if total <= total_max {
-                break;
-            }
-            total -= cnxn.unsent();
+        self.close_non_readers();
+        self.check_whether_output_is_tight();
+    }
+
+    /// While the server has too much unsent output, closes the connection with the most among those that do not read,
+    /// if that is on this shard.
+    pub(super) fn close_non_readers(&mut self) {
+        let now = self.now;
+        let is_non_reader = |cnxn: &&mut Cnxn| !cnxn.abort && (cnxn.is_stuck(now) || cnxn.is_overfull());
+        let mut non_readers: Vec<&mut Cnxn> = self.slots.iter_mut().filter(is_non_reader).collect();
+        non_readers.sort_by_key(|cnxn| (cnxn.counted_output, std::cmp::Reverse(cnxn.id.slot)));
+        let limits = &mut self.limits;
+        while limits
+            .unsent_output
+            .must_release(limits.unsent_bytes, non_readers.last().map_or(0, |it| it.counted_output))
+            && let Some(cnxn) = non_readers.pop()
+        {
+            limits.unsent_bytes -= std::mem::take(&mut cnxn.counted_output);
             cnxn.abort(CloseReason::NotReading);
             self.ready.push(cnxn.id.slot);
         }

@@ -163,21 +163,4 @@ impl Cnxns {
         ready.push(slot);
         self.mind_watches();
     }
-
-    /// If there are too many watches, closes the connection with the most.
-    pub(super) fn mind_watches(&mut self) {
-        if self.watches.count() > self.settings.watches_max {
-            self.end_greatest_watcher();
-        }
-    }
-
-    /// Closes the connection with the most watches, so that the others can continue.
-    fn end_greatest_watcher(&mut self) {
-        let Some(slot) = self.watches.greatest() else { return };
-        self.watches.remove_all(slot);
-        if let Some(cnxn) = self.slots.at_mut(slot) {
-            cnxn.abort(CloseReason::TooManyWatches);
-            self.ready.push(slot);
-        }
-    }
 }

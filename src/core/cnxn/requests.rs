@@ -10,7 +10,7 @@ use super::four_letter::{FourLetter, MASK_BYTES, PendingCommand};
 use super::logins::LoginRequest;
 use super::look_ahead::STALLED_MS;
 use super::rate_limits::Charge;
-use super::state::{Handshake, Pending, Phase};
+use super::state::{Handshake, Pending, Phase, QueuePlace};
 use super::wait::Wait;
 use super::{Cnxns, RequestThrottle};
 use crate::jute::Reader as JuteReader;
@@ -73,21 +73,35 @@ impl Cnxns {
         self.now = now;
         self.check_lease(now, id.slot);
         let Some(mut turn) = self.begin_turn(id, bytes) else { return Progress::Closing };
-        loop {
+        let progress = loop {
             if let Break(progress) = self.pause(now, id, bytes, &turn) {
-                return progress;
+                break progress;
             }
             if turn.frames == 0 || bytes.len() < turn.input_bytes_min {
-                return Progress::Again;
+                // Many other connections may have their turn before this output is sent.
+                self.count_output(id);
+                break Progress::Again;
             }
             if let Break(progress) = self.handle_next(now, id, bytes, &mut turn) {
-                return progress;
+                break progress;
             }
-        }
+        };
+        if self.limits.is_unbalanced { self.end_turn_at_limit(id, progress) } else { progress }
     }
 
-    fn begin_turn(&self, id: CnxnId, bytes: &[u8]) -> Option<Turn> {
-        let others_wait = self.flow.queued.cnxns() > u64::from(!self.slots.get(id)?.pending.is_empty());
+    #[cold]
+    fn end_turn_at_limit(&mut self, id: CnxnId, progress: Progress) -> Progress {
+        self.balance();
+        // The driver does not wake the connection that it is serving.
+        if self.slots[id.slot].queue_places.iter().any(QueuePlace::is_granted) { Progress::Again } else { progress }
+    }
+
+    fn begin_turn(&mut self, id: CnxnId, bytes: &[u8]) -> Option<Turn> {
+        let cnxn = self.slots.get_mut(id)?;
+        if cnxn.queue_places.iter().any(QueuePlace::is_granted) {
+            self.limits.begin_granted_turn(self.flow.queued.outstanding(), cnxn);
+        }
+        let others_wait = self.flow.queued.cnxns() > u64::from(!cnxn.pending.is_empty());
         let input_bytes_min = if others_wait { bytes.len().saturating_sub(BYTES_PER_TURN_MAX) } else { 0 };
         let limits_rates = self.tree.rates().is_some() || !self.settings.client_rates.is_empty();
         Some(Turn { frames: FRAMES_PER_TURN_MAX, input_bytes_min, has_pipelined: false, limits_rates })
@@ -104,7 +118,10 @@ impl Cnxns {
         if turn.limits_rates && cnxn.charge.is_none() && matches!(cnxn.phase, Phase::Established(_)) {
             cnxn.charge = Charge::enqueue(bytes, &cnxn.ids, cnxn.dialect, &self.tree, &self.settings);
         }
-        let wait = self.wait_of(now, &self.slots[id.slot], bytes);
+        let mut wait = self.wait_of(now, &self.slots[id.slot], bytes);
+        if matches!(wait, Some(Wait::Outstanding | Wait::Throttle)) {
+            wait = self.find_room(now, id.slot, bytes, wait);
+        }
         if wait == Some(Wait::Turn) {
             self.slots[id.slot].large_read_units =
                 self.large_read_units(&self.slots[id.slot], bytes).unwrap_or_default();
@@ -278,7 +295,7 @@ impl Cnxns {
         if length <= self.settings.large_request_bytes {
             return Some(0);
         }
-        if length > self.settings.large_requests_bytes_max.saturating_sub(self.flow.queued.large_bytes()) {
+        if length > self.limits.room_for_large_request(self.flow.queued.large_bytes()) {
             self.counters.large_rejected += 1;
             self.close(id, CloseReason::LargeRequest);
             return None;

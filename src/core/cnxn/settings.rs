@@ -1,13 +1,21 @@
 //! The settings of a shard for its clients.
 
 use super::four_letter::FourLetter;
-use super::output::OUTPUT_BUDGET_BYTES_MIN;
 use super::rate_limits::ClientRateLimit;
 use super::{audit, auth};
+use crate::request::list_cache;
 use crate::request::prepare::Rules;
 use crate::request::recent_changes::HISTORY_BYTES_MIN;
+use crate::tree::watch::WatchUnit;
 
-/// Settings of a shard.
+/// The least memory for unsent output. From half of this on, a connection gets its next reply only after the client has
+/// read the last one. So the rest is for events, which backpressure cannot stop.
+pub const OUTPUT_BUDGET_BYTES_MIN: usize = 256 << 20;
+/// The least memory for input that is read in search of pings.
+pub const AHEAD_BUDGET_BYTES_MIN: usize = 64 << 20;
+
+/// Settings of a shard. Its limits are those of the whole server:
+/// see [`Cnxns::share_budgets`](super::Cnxns::share_budgets).
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub shard: u16,
@@ -19,20 +27,26 @@ pub struct Settings {
     pub timeout_max_ms: i32,
     /// `nio.sessionlessCnxnTimeout`.
     pub sessionless_timeout_ms: u64,
-    /// This shard's part of `globalOutstandingLimit`.
+    /// `globalOutstandingLimit`.
     pub outstanding_max: usize,
     pub throttle: RequestThrottle,
     /// `ringkeeper.writesPerSecond.*`. All shards share these limits.
     pub client_rates: Vec<ClientRateLimit>,
     /// `largeRequestThreshold`: requests with more bytes count as large.
     pub large_request_bytes: usize,
-    /// This shard's part of `largeRequestMaxBytes`.
+    /// `largeRequestMaxBytes`.
     pub large_requests_bytes_max: usize,
-    /// This shard's part of `ringkeeper.maxWatches`.
+    /// `ringkeeper.maxWatches`, or by default the memory for watches. Beyond it, the connection with the most is
+    /// closed.
     pub watches_max: usize,
-    /// Memory for the unsent output of this shard's connections. Beyond it, those that do not read are closed, the
-    /// largest first.
+    /// The unit of `watches_max`.
+    pub watch_unit: WatchUnit,
+    /// Memory for unsent output. Beyond it, connections that do not read are closed, the largest first.
     pub output_bytes_max: usize,
+    /// Memory for input that is read in search of pings. Beyond it, each connection reads only a little ahead.
+    pub ahead_bytes_max: usize,
+    /// Memory for the shards' caches of child lists. Beyond it, the largest cache evicts lists.
+    pub lists_bytes_max: usize,
     /// Memory for the server's history of changes, from which it replays events.
     pub history_bytes_max: usize,
     /// `ringkeeper.watchReplay`.
@@ -65,7 +79,10 @@ impl Default for Settings {
             large_request_bytes: usize::MAX,
             large_requests_bytes_max: usize::MAX,
             watches_max: 1 << 20,
+            watch_unit: WatchUnit::Count,
             output_bytes_max: OUTPUT_BUDGET_BYTES_MIN,
+            ahead_bytes_max: AHEAD_BUDGET_BYTES_MIN,
+            lists_bytes_max: list_cache::CACHE_BYTES_MAX,
             history_bytes_max: HISTORY_BYTES_MIN,
             watch_replay: true,
             rules: Rules::default(),
@@ -81,8 +98,8 @@ impl Default for Settings {
 /// Limits after which requests wait in the buffers of their connections.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestThrottle {
-    /// This shard's part of `request_throttle_max_requests`: with this many unanswered requests, no further one is
-    /// handled. 0 means no limit.
+    /// `request_throttle_max_requests`: with this many unanswered requests, no further one is handled. 0 means no
+    /// limit.
     pub requests_max: usize,
     /// `request_throttle_stall_time`: the longest time between two checks whether waiting requests may continue, in ms.
     pub stall_ms: u64,

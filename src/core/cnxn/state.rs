@@ -71,6 +71,10 @@ pub(super) struct Cnxn {
     pub(super) large_read_units: usize,
     /// Whether that turn has come.
     pub(super) has_turn: bool,
+    /// Its place in the queue of `globalOutstandingLimit`, and in that of the throttle.
+    pub(super) queue_places: [QueuePlace; 2],
+    /// Its unsent output, as far as that counts in the server's budget.
+    pub(super) counted_output: usize,
     /// Since when the throttle has delayed the first request in the buffer.
     pub(super) throttled_since: Option<Instant>,
     /// Set if a rate limit applies to the first request in the buffer.
@@ -96,6 +100,21 @@ pub(super) struct Cnxn {
     pub(super) secured: bool,
     /// The last limit that a read has exceeded. It is logged only once.
     exceeded: Option<ReadLimit>,
+}
+
+/// Where a connection stands at a limit on requests: see `request_limit.rs`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum QueuePlace {
+    None,
+    Queued,
+    /// Room for so many requests is reserved for its next turn.
+    Granted(u8),
+}
+
+impl QueuePlace {
+    pub(super) fn is_granted(&self) -> bool {
+        matches!(self, QueuePlace::Granted(_))
+    }
 }
 
 /// The figures of a connection in `cons`, since its start or the last `crst`.
@@ -295,6 +314,8 @@ impl Cnxn {
             deferred_events: 0,
             large_read_units: 0,
             has_turn: false,
+            queue_places: [QueuePlace::None; 2],
+            counted_output: 0,
             throttled_since: None,
             charge: None,
             pings: WaitingPings::default(),

@@ -7,7 +7,7 @@ use bytes::BytesMut;
 
 use super::events::{EVENTS_AT_ONCE_MAX, EVENTS_DEFERRED_MAX};
 use super::flow::SHARE_REQUESTS;
-use super::output::{OUTPUT_BUDGET_BYTES_MIN, OUTPUT_KEPT_BYTES, OUTPUT_MAX_BYTES, OUTPUT_STUCK_MS, PENDING_KEPT};
+use super::output::{OUTPUT_KEPT_BYTES, OUTPUT_MAX_BYTES, OUTPUT_STUCK_MS, PENDING_KEPT};
 use super::queues::{PINNING_WRITES_MAX, QueuedTotals};
 use super::reads::LISTED_AT_ONCE_MAX;
 use super::requests::FRAMES_PER_TURN_MAX;
@@ -34,6 +34,7 @@ mod large_reads;
 mod leases;
 mod liveness;
 mod long_reads;
+mod many_shards;
 mod pings;
 mod pipelined_gets;
 mod reconnects;

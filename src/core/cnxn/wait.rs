@@ -5,7 +5,7 @@
 //! | whether the server reads on, and looks for pings | `Cnxns::pause` |
 //! | whether the session is touched | `liveness::is_excused` |
 //! | when the connection times out | `liveness::timeout` |
-//! | what wakes the connection | `FlowControl::set_wait`, `FlowControl::tick` |
+//! | what wakes the connection | `FlowControl::set_wait`, `FlowControl::tick`, `Cnxns::find_room` |
 
 /// What a connection waits for. If there are several reasons, the first one counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -24,7 +24,7 @@ pub enum Wait {
     Fence,
     /// The turn of its next write in a rate limit.
     RateLimit,
-    /// Replies, because it or its shard has too many unanswered requests.
+    /// Replies, because it or the server has too many unanswered requests.
     Outstanding,
     /// The next batch of writes, because it has its share in the full one.
     Batch,

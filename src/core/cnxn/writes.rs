@@ -29,9 +29,9 @@ impl Cnxns {
         count_max: usize,
         bytes_max: usize,
     ) -> usize {
-        let Cnxns { slots, settings, counters, flow, tree, .. } = self;
+        let Cnxns { slots, settings, counters, flow, limits, tree, .. } = self;
         let cnxn = &mut slots[id.slot];
-        let count_max = count_max.min(flow.room_for(cnxn, settings));
+        let count_max = limits.room_for_writes(flow.queued.outstanding(), count_max.min(flow.room_for(cnxn)), bytes);
         let (before, dialect) = (cnxn.pending.len(), cnxn.dialect);
         let capture = flow.queued.begin_writes(cnxn);
         // Larger requests have their own checks.

@@ -33,6 +33,8 @@ const EDITS_MAX: usize = 1024;
 /// Most parents whose index is kept for their next page. With more, or with more children than one index may have, the
 /// least recently used one is dropped.
 const AGE_INDEXES_MAX: usize = 16;
+/// The memory of one child in such an index.
+const INDEXED_CHILD_BYTES: usize = 32;
 /// Size of the length before a name.
 const LENGTH_BYTES: usize = size_of::<i32>();
 
@@ -158,14 +160,22 @@ impl ListCache {
         }
     }
 
-    /// The memory of all lists.
+    /// The memory of all lists and indexes.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.index_bytes()
     }
 
-    /// Evicts at least a quarter, because the caches of all shards together are too large.
+    /// Evicts an index or a quarter of the lists, because the caches of all shards together are too large.
     pub fn evict_some(&mut self) {
-        self.evict(self.bytes / 4 * 3);
+        if self.index_bytes() > self.bytes {
+            self.age_indexes.pop_front();
+        } else {
+            self.evict(self.bytes / 4 * 3);
+        }
+    }
+
+    fn index_bytes(&self) -> usize {
+        self.age_indexes.iter().map(|(_, index)| index.size() * INDEXED_CHILD_BYTES).sum()
     }
 
     fn evict(&mut self, kept_bytes_max: usize) {

@@ -231,11 +231,6 @@ impl Watches {
         self.data.added.size(unit) + self.child.added.size(unit)
     }
 
-    /// The connection with the most watches.
-    pub fn greatest(&self) -> Option<Slot> {
-        self.largest(WatchUnit::Count).map(|(slot, _)| slot)
-    }
-
     /// Numbers of watching connections, watched paths and watches in the data table (`wchs`).
     pub fn data_summary(&self) -> (usize, usize, usize) {
         (self.data.by_slot.len(), self.data.index.len(), self.data.total)

@@ -384,7 +384,7 @@ fn serve(
     let (is_audited, recent) = (audit.is_some(), SharedRecent::new(std::mem::take(&mut recovery.recent)));
     let layout = Layout { shards, local, favours_local: true, socket: clients, secured, is_audited, keys, recent };
     let wiring = Wiring::new(layout);
-    let settings_of = |number| Settings { audit: audit.clone(), ..settings(config, number, shards, nonce_seed) };
+    let settings_of = |number| Settings { audit: audit.clone(), ..settings(config, number, nonce_seed) };
     for ends in wiring.remote {
         let (number, name) = (ends.number(), format!("clients-{}", ends.number()));
         let executor = executor(plan.clients[number], name, CLIENT_RING_BYTES, CLIENTS_HELPER_THREADS, config);

@@ -1,5 +1,6 @@
 //! The driver of a client shard: sockets to [`Cnxns`] and back.
 
+pub mod budget_wakers;
 pub mod distributor;
 pub mod handshakes;
 pub mod inbox;
@@ -32,6 +33,7 @@ use ringkeeper_core::tree::Tree;
 use ringkeeper_core::types::{CnxnId, Instant, Zxid};
 use ringkeeper_core::zab::effect::Mode;
 
+use self::budget_wakers::BudgetWakers;
 use self::distributor::{ConnectionGuard, Distributor, NewCnxn, Protocol, ShardLoad};
 use self::handshakes::{Failure, Security};
 use self::inbox::Inbox;
@@ -92,6 +94,7 @@ pub struct ClientShard {
     wakers: RefCell<Vec<Option<Waker>>>,
     uplink: Uplink,
     presence: Arc<ShardLoad>,
+    budget_wakers: BudgetWakers,
     /// Whether a connection was served since the last message from another core. If so, the shard stays awake.
     was_active: Cell<bool>,
     clock: Clock,
@@ -126,6 +129,7 @@ impl ClientShard {
         cnxns: Cnxns,
         uplink: Uplink,
         presence: Arc<ShardLoad>,
+        budget_wakers: BudgetWakers,
         clock: Clock,
         monitor: &Arc<Monitor>,
         number: usize,
@@ -136,6 +140,7 @@ impl ClientShard {
             wakers: RefCell::default(),
             uplink,
             presence,
+            budget_wakers,
             was_active: Cell::new(false),
             clock,
             monitor: Arc::clone(monitor),
@@ -163,6 +168,9 @@ impl ClientShard {
         runtime::spawn(Rc::clone(self).do_in_steps());
         let shard = Rc::clone(self);
         runtime::spawn(async move { shard.read_quota.renew_forever(&shard.rounds).await });
+        if self.budget_wakers.shards() > 1 {
+            runtime::spawn(Rc::clone(self).follow_budgets());
+        }
         if let Uplink::Remote(_) = self.uplink {
             runtime::spawn(Rc::clone(self).send_asks());
         }
@@ -332,6 +340,15 @@ impl ClientShard {
         }
     }
 
+    /// Reacts to other shards' changes of the server's budgets. Never returns.
+    async fn follow_budgets(self: Rc<Self>) {
+        loop {
+            self.budget_wakers.woken(self.number).await;
+            self.cnxns.borrow_mut().woken();
+            self.hand_on(None);
+        }
+    }
+
     /// Sends the requests of each turn to the ordering shard on another core, in one message. Never returns.
     async fn send_asks(self: Rc<Self>) {
         let Uplink::Remote(outbox) = &self.uplink else { unreachable!("a shard on the same core sends no messages") };
@@ -458,6 +475,8 @@ impl ClientShard {
         runtime::spawn(async move {
             let why = shard.serve(stream, id).await;
             shard.cnxns.borrow_mut().disconnected(id);
+            // Its room in the limits may have gone to connections that wait.
+            shard.wake_waiting(None);
             drop(held);
             match why {
                 Ok(CloseReason::FourLetter | CloseReason::SessionClosed) => {}
@@ -538,6 +557,17 @@ impl ClientShard {
         if cnxns.has_tickets() {
             self.tickets.extend(cnxns.take_tickets());
         }
+        drop(cnxns);
+        self.wake_waiting(me);
+    }
+
+    /// Wakes the connections and the other shards that can continue. `me` is as for [`ClientShard::hand_on`].
+    #[inline(always)]
+    fn wake_waiting(&self, me: Option<CnxnId>) {
+        let mut cnxns = self.cnxns.borrow_mut();
+        if cnxns.has_wakeups() {
+            self.budget_wakers.wake(cnxns.take_wakeups());
+        }
         let wakers = self.wakers.borrow();
         for slot in cnxns.take_ready() {
             if me.is_none_or(|me| me.slot != slot)
@@ -595,6 +625,9 @@ impl ClientBuffers {
                 cnxns.batch_is_full(shard.is_batch_full());
                 cnxns.received(shard.clock.now(), id, &mut self.input)
             };
+            if blocked {
+                shard.cnxns.borrow_mut().count_output(id);
+            }
             shard.hand_on(Some(id));
             match progress {
                 Progress::Closing | Progress::Paused | Progress::Full if blocked => return Poll::Pending,
@@ -661,7 +694,10 @@ impl ClientBuffers {
                         shard.cnxns.borrow_mut().progressed(id);
                     }
                 }
-                Poll::Pending => return Ok(ClientSendResult::Blocked),
+                Poll::Pending => {
+                    shard.cnxns.borrow_mut().count_output(id);
+                    return Ok(ClientSendResult::Blocked);
+                }
             }
         }
     }
@@ -752,7 +788,7 @@ mod tests {
         let ordering = OrderingState::new(Engine::Standalone(Box::new(pipeline)), Log::new(SegmentLink::default(), 1));
         let uplink = outbox.map_or_else(|| Uplink::Local(Rc::new(RequestQueue::new(ordering, clock))), Uplink::Remote);
         let monitor = Arc::new(Monitor::new(&config, 1, Arc::default()));
-        Rc::new(ClientShard::new(cnxns, uplink, presence, clock, &monitor, 0))
+        Rc::new(ClientShard::new(cnxns, uplink, presence, BudgetWakers::new(1), clock, &monitor, 0))
     }
 
     /// Each message costs both cores some time, and may have to wake the other one.

@@ -1,5 +1,7 @@
 //! The defaults that depend on the machine, which the configuration alone cannot tell.
 
+use ringkeeper_core::tree::watch::WatchUnit;
+
 use super::disk::engine_choice::default_engine;
 use crate::config::{Config, Effective, FlushEngine, Runtime};
 use crate::process::memory;
@@ -11,7 +13,7 @@ pub fn effective(config: &Config) -> Vec<Effective> {
     for line in lines.iter_mut().filter(|line| line.place.is_none()) {
         match line.key.as_str() {
             "ringkeeper.flushEngine" => line.value = flush_engine(config).to_string(),
-            "ringkeeper.maxWatches" => line.value = watches_max(config).to_string(),
+            "ringkeeper.maxWatches" => line.value = format!("as many as fit into {} bytes", default_watch_bytes_max()),
             "ringkeeper.logRetentionBytes" => line.value = log_retention_bytes(config).to_string(),
             _ => {}
         }
@@ -40,15 +42,17 @@ fn default_retention_bytes(volume_bytes: u64) -> u64 {
     BYTES_MAX.min(volume_bytes / 10)
 }
 
-/// The greatest number of watches of all connections.
-pub fn watches_max(config: &Config) -> usize {
-    config.watches_max.map_or_else(|| default_watches_max(memory::bytes_max() as usize), |max| max as usize)
+/// The limit on the watches of all connections, and its unit.
+pub fn watch_limit(config: &Config) -> (usize, WatchUnit) {
+    match config.watches_max {
+        Some(count) => (count as usize, WatchUnit::Count),
+        None => (default_watch_bytes_max(), WatchUnit::Bytes),
+    }
 }
 
-/// A watch takes up to about 125 bytes, so watches may fill half of the memory.
-fn default_watches_max(memory_bytes: usize) -> usize {
-    const MEMORY_BYTES_PER_WATCH: usize = 256;
-    memory_bytes / MEMORY_BYTES_PER_WATCH
+/// Watches may fill half of the memory. No number of them would ensure that, because paths have any length.
+fn default_watch_bytes_max() -> usize {
+    memory::bytes_max() as usize / 2
 }
 
 #[cfg(test)]
@@ -57,17 +61,21 @@ mod tests {
 
     use super::*;
 
-    fn shown(line: &str, key: &str) -> String {
+    fn config_with(line: &str) -> Config {
         let text = format!("dataDir=/proc/nowhere\nclientPort=2181\n{line}");
-        let config = Config::parse(text.as_bytes(), Path::new("zoo.cfg")).unwrap().config;
-        effective(&config).into_iter().find(|line| line.key == key).unwrap().value
+        Config::parse(text.as_bytes(), Path::new("zoo.cfg")).unwrap().config
+    }
+
+    fn shown(line: &str, key: &str) -> String {
+        effective(&config_with(line)).into_iter().find(|line| line.key == key).unwrap().value
     }
 
     #[test]
     fn the_limit_of_watches_follows_the_memory_unless_it_is_set() {
-        assert_eq!([512 << 20, 4 << 30].map(default_watches_max), [2_097_152, 16_777_216]);
-        let default = default_watches_max(memory::bytes_max() as usize);
-        assert_eq!(shown("", "ringkeeper.maxWatches"), default.to_string());
+        let half = memory::bytes_max() as usize / 2;
+        assert_eq!(watch_limit(&config_with("")), (half, WatchUnit::Bytes));
+        assert_eq!(watch_limit(&config_with("ringkeeper.maxWatches=5")), (5, WatchUnit::Count));
+        assert_eq!(shown("", "ringkeeper.maxWatches"), format!("as many as fit into {half} bytes"));
         assert_eq!(shown("ringkeeper.maxWatches=5", "ringkeeper.maxWatches"), "5");
     }
 

@@ -3,18 +3,20 @@
 //! ```text
 //! first client shard --new connections--> other client shards
 //! each client shard  <-requests/commits-> ordering shard         (function calls on the same core)
+//! each client shard  -----wake-ups------> other client shards    (about the budgets that they share)
 //! ```
 
 use std::rc::Rc;
 use std::sync::Arc;
 
-use ringkeeper_core::cnxn::Cnxns;
+use ringkeeper_core::cnxn::{Budgets, Cnxns};
 use ringkeeper_core::request::messages::OrderingRequest;
 use ringkeeper_core::request::recent_changes::SharedRecent;
 use ringkeeper_security::gssapi;
 
 use crate::monitoring::Monitor;
 use crate::runtime::{self, ListeningSocket, Receiver, Sender};
+use crate::shard::client::budget_wakers::BudgetWakers;
 use crate::shard::client::distributor::{Distributor, NewCnxn, Recipient, ShardLoad};
 use crate::shard::client::logins;
 use crate::shard::client::{ClientShard, ToClients, Uplink};
@@ -69,6 +71,8 @@ pub struct RemoteEnds {
 struct Access {
     number: usize,
     presence: Arc<ShardLoad>,
+    budgets: Budgets,
+    budget_wakers: BudgetWakers,
     /// Set for the shard that accepts connections.
     sockets: Option<ClientSockets>,
     /// Set for the other shards.
@@ -94,6 +98,8 @@ pub struct UnstartedShard {
 impl Wiring {
     pub fn new(Layout { shards, local, favours_local, socket, secured, is_audited, keys, recent }: Layout) -> Wiring {
         let (mut accesses, mut recipients) = (Vec::new(), Vec::new());
+        let budgets = Budgets::new(shards);
+        let budget_wakers = BudgetWakers::new(shards);
         for number in 0..shards {
             let presence = Arc::new(ShardLoad::new(is_audited));
             let (sender, handed_over) = (number > 0).then(|| runtime::channel(CHANNEL_MESSAGES_MAX)).unzip();
@@ -101,6 +107,8 @@ impl Wiring {
             accesses.push(Access {
                 number,
                 presence,
+                budgets: budgets.clone(),
+                budget_wakers: budget_wakers.clone(),
                 sockets: None,
                 handed_over,
                 keys: keys.clone(),
@@ -172,8 +180,10 @@ impl RemoteEnds {
 impl UnstartedShard {
     fn new(mut cnxns: Cnxns, uplink: Uplink, access: Access, monitor: &Arc<Monitor>, clock: Clock) -> UnstartedShard {
         cnxns.replay_from(access.recent.clone());
-        let shard =
-            Rc::new(ClientShard::new(cnxns, uplink, Arc::clone(&access.presence), clock, monitor, access.number));
+        cnxns.share_budgets(&access.budgets);
+        let presence = Arc::clone(&access.presence);
+        let wakers = access.budget_wakers.clone();
+        let shard = Rc::new(ClientShard::new(cnxns, uplink, presence, wakers, clock, monitor, access.number));
         UnstartedShard { shard, access }
     }
 

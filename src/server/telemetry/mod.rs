@@ -123,7 +123,7 @@ pub(crate) struct Report {
     /// Clients with a write that waits because of a limit of rate.
     pub(crate) slowed: usize,
     pub(crate) watches: usize,
-    /// The used part of the limit on watches. Each shard has its own, and a total has the largest part.
+    /// The used part of the server's limit on watches.
     pub(crate) watch_usage: f64,
     pub(crate) large_replies: Vec<LargeReply>,
     /// Watches for data: connections that have some, watched paths, and watches.
@@ -394,7 +394,7 @@ impl Report {
         self.outstanding += other.outstanding;
         self.slowed += other.slowed;
         self.watches += other.watches;
-        self.watch_usage = self.watch_usage.max(other.watch_usage);
+        self.watch_usage += other.watch_usage;
         self.large_replies.extend_from_slice(&other.large_replies);
         self.data_watches.0 += other.data_watches.0;
         self.data_watches.1 += other.data_watches.1;

@@ -484,8 +484,8 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
         .does("I/O backend"),
     honoured("ringkeeper.writesPerSecond.*", Text, "")
         .does("[rate limit](running.md#rate-limits-for-writes) for clients").takes("`rate scheme:id`"),
-    honoured("ringkeeper.maxWatches", decimal(1, MAX_INT, "watches"), "one for each 256 bytes of memory")
-        .does("limit on this server's watches"),
+    honoured("ringkeeper.maxWatches", decimal(1, MAX_INT, "watches"), "as many as fit into half of the memory")
+        .does("[limit](running.md#limits-on-clients) on this server's watches"),
     in_ensemble("ringkeeper.committedLogBytes", decimal(0, MAX_LONG, "bytes"), "67108864")
         .does("cache of [recent transactions](ensembles.md#how-a-server-catches-up)"),
     in_ensemble("ringkeeper.leaderTimeoutMs", decimal(0, MAX_INT, "ms; 0: off"), "1100")

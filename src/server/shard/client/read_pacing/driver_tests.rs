@@ -15,6 +15,7 @@ use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::types::{Epoch, SessionId, Zxid};
 use ringkeeper_testkit::{encoded, exists, framed, new_session, set};
 
+use super::super::budget_wakers::BudgetWakers;
 use super::super::distributor::{Distributor, Recipient, ShardLoad};
 use super::super::{ClientShard, ToClients, Uplink};
 use super::PAUSE_MAX;
@@ -67,7 +68,8 @@ impl Setup {
         let load = Arc::<ShardLoad>::default();
         let distributor = Distributor::new(vec![Recipient::new(None, true, Arc::clone(&load))]);
         let monitor = Arc::new(Monitor::new(&config, 1, Arc::default()));
-        let shard = Rc::new(ClientShard::new(cnxns, Uplink::Remote(outbox), load, clock, &monitor, 0));
+        let shard =
+            Rc::new(ClientShard::new(cnxns, Uplink::Remote(outbox), load, BudgetWakers::new(1), clock, &monitor, 0));
         let address = simulated::addresses_of("h1", 1).unwrap()[0];
         shard.start();
         shard.begin_accepting(Some(ListeningSocket::open(address, None).unwrap()), None, distributor);
