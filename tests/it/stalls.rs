@@ -1,9 +1,9 @@
 //! A shard never blocks after the start: it only sleeps on its ring, or in epoll.
 //!
-//! The test samples the system call in which the shard's thread sleeps, from `/proc`. How long a shard works without a
-//! pause depends on the machine, so no test checks it; with `ringkeeper.stallDetector=true`, the server warns of long
-//! pauses.
+//! The test samples the system call in which the shard's thread sleeps, from `/proc`. The module
+//! `long_turns` checks how long a shard works without serving others.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -83,27 +83,18 @@ fn a_thread_that_blocks_is_found_out() {
     thread.join().unwrap();
 }
 
-/// The server's threads that are shards, by their names.
-fn shards(server: &Server) -> Vec<PathBuf> {
-    let tasks = fs::read_dir(format!("/proc/{}/task", server.pid().as_raw_nonzero())).expect("it runs");
-    let mut shards: Vec<(i32, PathBuf)> = tasks
-        .map(|task| task.expect("it can be listed").path())
-        .filter(|task| {
-            let name = fs::read_to_string(task.join("comm")).unwrap_or_default();
-            name.starts_with("ordering") || name.starts_with("clients")
-        })
-        .map(|task| (task.file_name().and_then(|name| name.to_str()?.parse().ok()).expect("a thread's id"), task))
-        .collect();
-    // A shard's helper threads have the same name, and follow it.
-    shards.sort();
-    let mut names = Vec::new();
-    shards.retain(|(_, task)| {
+/// The server's threads that are shards, each with its name and its directory in `/proc`.
+pub fn shards(server: &Server) -> BTreeMap<String, PathBuf> {
+    let mut shards = BTreeMap::new();
+    for task in fs::read_dir(format!("/proc/{}/task", server.pid().as_raw_nonzero())).expect("it runs") {
+        let task = task.expect("it can be listed").path();
         let name = fs::read_to_string(task.join("comm")).unwrap_or_default();
-        let is_first = !names.contains(&name);
-        names.push(name);
-        is_first
-    });
-    shards.into_iter().map(|(_, task)| task).collect()
+        if name.starts_with("ordering") || name.starts_with("clients") {
+            // A shard's helper threads have the same name. The kernel lists threads in the order of their creation.
+            shards.entry(name.trim_end().to_owned()).or_insert(task);
+        }
+    }
+    shards
 }
 
 #[test]
@@ -119,7 +110,7 @@ fn no_shard_sleeps_but_on_its_ring() {
     let watches = thread::scope(|scope| {
         let (done, server) = (&done, &server);
         let watching: Vec<_> = shards
-            .into_iter()
+            .into_values()
             .map(|task| {
                 scope.spawn(move || {
                     let mut watch = Watch::new(task);

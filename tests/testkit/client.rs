@@ -29,6 +29,11 @@ impl Wire {
         Some(Wire(stream))
     }
 
+    /// The socket, for a test that reads more than it wants to keep.
+    pub fn socket(&self) -> &TcpStream {
+        &self.0
+    }
+
     /// Whether bytes have arrived. Does not wait.
     pub fn has_input(&self) -> bool {
         self.0.set_nonblocking(true).expect("it is a socket");
