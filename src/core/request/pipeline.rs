@@ -691,7 +691,7 @@ impl Pipeline {
             WriteOp::Multi(parts) => {
                 let header = self.next_header(session, xid, wall);
                 let changes = &mut self.results.changes;
-                let (changes_before, part_count) = (changes.len(), parts.len());
+                let mut steps = parts.len();
                 let mut bytes = 0;
                 let parts = parts.into_iter().enumerate();
                 let (txn, outcome) = self.head.apply_multi(&header, parts, changes, |head, (at, part), txns| {
@@ -700,10 +700,11 @@ impl Pipeline {
                         head.tree().fetch_hinted(hints.iter().skip(at).take(EXPECTED_AT_ONCE).copied());
                     }
                     let hint = hints.get(at).copied().unwrap_or_default();
-                    prepare::prepare_part(head, (part, hint), ids, &rules, &mut exceeded, &mut bytes, txns)
+                    let found = prepare::prepare_part(head, (part, hint), ids, &rules, &mut exceeded, &mut bytes, txns);
+                    // A recursive delete has many changes, which take their time also if the multi fails.
+                    steps = steps.max(txns.len());
+                    found
                 });
-                // A recursive delete has more changes than parts.
-                let steps = part_count.max(self.results.changes.len() - changes_before);
                 self.work.spend_on(cost::MULTI_PART * steps, || Job::Multi(session));
                 self.accept(header, &txn, &outcome, asker, SessionChange::None);
                 if rules.is_too_long(bytes) {
