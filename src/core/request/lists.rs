@@ -11,7 +11,7 @@ use super::pages::{AgeIndex, Page, Pager};
 use super::prepare::Rules;
 use crate::jute::Write as _;
 use crate::proto::ErrorCode;
-use crate::proto::client::{Id, perms};
+use crate::proto::client::{Id, Stat, perms};
 use crate::proto::keeper::{ListDetails, ListRequestType};
 use crate::proto::op::{PageRequest, ReadOp};
 use crate::tree::{LongList, Znode};
@@ -23,6 +23,8 @@ use crate::work::{WorkBudget, cost};
 pub const REPLY_BYTES_MAX: usize = 2047 << 20;
 /// In the place of the next page: there is none.
 const LAST_PAGE: i32 = -1;
+/// The `Stat`s of a list are copied into the reply in pieces of this length.
+const STATS_PIECE_BYTES: usize = 64 << 10;
 
 /// What a list contains.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -72,15 +74,23 @@ pub struct List {
     pager: Option<Pager>,
 }
 
-/// The end of a list with data: the data of each child.
+/// The end of a list with details: the `Stat` and the data of each child.
 pub struct ListData {
+    /// All that precedes the data, and how much of it was appended.
+    stats: Vec<u8>,
+    appended: usize,
     children: LongList,
     rest: std::vec::IntoIter<u32>,
 }
 
 impl ListData {
-    /// Appends the data of the next child. Returns false if there is none.
+    /// Appends the next `Stat`s, or the data of the next child. Returns false if nothing is left.
     pub fn put_next(&mut self, out: &mut Vec<u8>) -> bool {
+        if let Some(piece) = self.stats[self.appended..].chunks(STATS_PIECE_BYTES).next() {
+            out.put_raw(piece);
+            self.appended += piece.len();
+            return true;
+        }
         let Some(id) = self.rest.next() else { return false };
         out.put_buffer(Some(self.children.child(id).data().unwrap_or_default()));
         true
@@ -93,7 +103,11 @@ impl List {
         let count_at = out.len();
         out.put_int(0);
         let pager = if let ListFormat::Page(page) = form { Some(Pager::new(page)) } else { None };
-        let (stats, data) = (Vec::new(), Vec::new());
+        // To grow it later would copy all `Stat`s in one step.
+        let has_stats = matches!(form, ListFormat::Detailed { details: Some(ListDetails { stats: true, .. }), .. });
+        let stats_bytes = if has_stats { Stat::LEN * children.parent().child_count() + size_of::<i32>() } else { 0 };
+        let stats = Vec::with_capacity(stats_bytes);
+        let data = Vec::new();
         List { children, form, out, count_at, count: 0, stats, data, pager }
     }
 
@@ -157,10 +171,10 @@ impl List {
         (out, is_last)
     }
 
-    /// Like [`List::finish`], but the caller appends the data of the children.
+    /// Like [`List::finish`], but the caller appends the details of the children.
     pub fn finish_without_data(self) -> (Vec<u8>, bool, ListData) {
         let next = self.pager.as_ref().and_then(Pager::next);
-        let List { children, form, mut out, count_at, count, stats, data, .. } = self;
+        let List { children, form, mut out, count_at, count, mut stats, data, .. } = self;
         out[count_at..][..4].copy_from_slice(&count.to_be_bytes());
         if form != (ListFormat::Names { with_stat: false }) {
             children.parent().stat().encode(&mut out);
@@ -168,8 +182,7 @@ impl List {
         match form {
             ListFormat::Detailed { details: Some(details), .. } => {
                 out.put_int(if details.stats { count } else { 0 });
-                out.put_raw(&stats);
-                out.put_int(if details.data { count } else { 0 });
+                stats.put_int(if details.data { count } else { 0 });
             }
             ListFormat::Page(_) => {
                 let (from, skipped) = next.unwrap_or((LAST_PAGE.into(), LAST_PAGE));
@@ -178,7 +191,7 @@ impl List {
             }
             _ => {}
         }
-        (out, next.is_none(), ListData { children, rest: data.into_iter() })
+        (out, next.is_none(), ListData { stats, appended: 0, children, rest: data.into_iter() })
     }
 }
 
