@@ -71,7 +71,7 @@ const EXCEPTIONS: &[Exception] = &[
         dimensions: &["distinct ACLs"],
         operations: &["snapshot"],
         limit: Limit::Turn,
-        reason: "the table of ACLs is made at once: 5 ms for about 20,000",
+        reason: "a helper thread makes the table of ACLs at once, and the shard only copies a pointer for each",
     },
     Exception {
         dimensions: &["connections"],

@@ -398,19 +398,20 @@ async fn send_snapshot<S: LinkOwner>(
     source: Box<SnapshotSource>,
     mut transfer: Transfer<'_, S>,
 ) -> Result<(), SendError> {
-    let mut encoder = OwningEncoder::new(source, |source| Encoder::new(source, Framing::Stream));
-    let mut chunk = Vec::new();
+    let encode = |mut encoder: OwningEncoder, mut chunk: Vec<u8>| {
+        encoder.with_dependent_mut(|_, encoder| encoder.next_chunk(&mut chunk));
+        (encoder, chunk)
+    };
+    // A new encoder indexes all ACLs.
+    let begin = move || encode(OwningEncoder::new(source, |source| Encoder::new(source, Framing::Stream)), Vec::new());
+    let (mut encoder, mut chunk) = runtime::computing(begin).await;
     while !link.ended.get() {
-        let encode = move || {
-            encoder.with_dependent_mut(|_, encoder| encoder.next_chunk(&mut chunk));
-            (encoder, chunk)
-        };
-        (encoder, chunk) = runtime::computing(encode).await;
         if chunk.is_empty() {
             return Ok(());
         }
         stream.write_all(&chunk).await?;
         transfer.gets_on();
+        (encoder, chunk) = runtime::computing(move || encode(encoder, chunk)).await;
     }
     // Later messages must not arrive in the middle of the snapshot.
     stream.close().await;
