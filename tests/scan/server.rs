@@ -99,6 +99,7 @@ impl Server {
 
     /// Work during which a shard serves nobody else.
     pub fn turn<T>(&mut self, work: impl FnOnce(&mut Server) -> T) -> T {
+        self.pipeline.end_turn();
         let Some(measurement) = &mut self.measurement else { return work(self) };
         measurement.turns += 1;
         callgrind::count(|| work(self))
@@ -218,6 +219,8 @@ impl Server {
             self.cnxns.take_ready().collect::<Vec<_>>().into_iter().for_each(|slot| self.wake(slot));
             if !self.ready.is_empty() {
                 self.serve_some();
+            } else if self.pipeline.has_deferred() || self.pipeline.has_expired() {
+                self.turn(Server::order_deferred);
             } else if self.pipeline.has_proposals() {
                 self.turn(Server::commit);
             } else if self.cnxns.has_more() {
@@ -284,8 +287,23 @@ impl Server {
 
     fn order(&mut self) {
         let wall = self.wall();
-        self.cnxns.take_asks().for_each(|ask| self.pipeline.handle(self.now, wall, ask));
+        for mut ask in self.cnxns.take_asks() {
+            let admitted = if self.pipeline.admits(&mut ask) { Some(ask) } else { self.pipeline.defer(ask) };
+            if let Some(ask) = admitted {
+                self.pipeline.handle(self.now, wall, ask);
+            }
+        }
         self.pipeline.take_answers().iter().for_each(|answer| self.cnxns.answer(self.now, answer));
+    }
+
+    /// Continues the work that earlier turns of the ordering shard have left.
+    fn order_deferred(&mut self) {
+        let wall = self.wall();
+        while let Some(ask) = self.pipeline.next_admitted() {
+            self.pipeline.handle(self.now, wall, ask);
+        }
+        self.pipeline.expire_some(self.now, wall, None);
+        self.order();
     }
 
     fn commit(&mut self) {
