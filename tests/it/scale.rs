@@ -373,8 +373,8 @@ fn connect(server: &Server) -> Client {
 #[test]
 fn a_shard_with_many_watchers_slows_down_the_writers_of_another() {
     const BATCH: usize = 250;
-    /// The limit of the lag, and a few batches on their way.
-    const LAG_MAX: usize = 2048 + 4 * BATCH;
+    /// The limits of the unhandled commits and of the queued events, and a few batches on their way.
+    const LAG_MAX: usize = 2048 + 1024 + 4 * BATCH;
     let Some((server, mut local)) = two_shards() else { return };
     let mut watchers: Vec<Client> = (0..600).map(|_| connect(&server)).collect();
     for watcher in &mut watchers {

@@ -209,6 +209,7 @@ impl Cnxns {
             replied.slots.push(id.slot);
             self.ready.push(id.slot);
         }
+        self.deliver_events_to(id.slot);
         let cnxn = &mut self.slots[id.slot];
         if let SessionChange::Opened { session, .. } = *commit.session {
             self.counters.ops.add_session();

@@ -1,24 +1,102 @@
 //! Delivers watch events to connections.
 //!
-//! An event is appended to the output of all its watchers at once, so it precedes every later message. A send costs a
-//! hundred times as much. So many watchers take turns, and each sends all its events together. Other clients are served
-//! in between.
+//! An event with few watchers is appended to their output at once. One with many goes into a queue, from which each
+//! turn delivers as much as its [budget](crate::work) allows. Before a connection gets anything else, it gets its own
+//! events from the queue. So each client receives the same bytes as if all events were delivered at once.
+//!
+//! A send costs a hundred times as much as to append an event. So many watchers also take turns to send, and each sends
+//! all its events together.
+
+use std::collections::VecDeque;
 
 use super::close_reason::CloseReason;
 use super::state::Cnxn;
-use super::{Cnxns, Counters};
-use crate::proto::client::{EventType, encode_event, perms};
+use super::{Cnxns, Counters, Settings};
+use crate::proto::client::{AclList, EventType, encode_event, perms};
 use crate::proto::frame;
 use crate::request::recent_changes::Replay;
-use crate::tree::watch::SiblingFilter;
+use crate::tree::watch::{Recipients, SiblingFilter, Slot};
 use crate::tree::{Change, acl};
-use crate::work::cost;
+use crate::work::{self, cost};
 
 /// If an event has more watchers than this, they take turns to send it.
 pub(super) const EVENTS_AT_ONCE_MAX: usize = 256;
 /// A connection sends out of turn when more events than this wait. So a high write rate cannot delay events: the sends
 /// slow down the writers instead.
 pub(super) const EVENTS_DEFERRED_MAX: u8 = 64;
+/// Appending an event to so many connections is one unit of work.
+const DELIVERIES_PER_UNIT: usize = 2;
+/// With more queued events than this fraction of a turn's units, the server commits no further writes (backpressure).
+const BACKLOG_FRACTION: usize = 4;
+
+/// The events that not all of their watchers have got yet, oldest first. Events have consecutive numbers.
+#[derive(Default)]
+pub(super) struct EventQueue {
+    events: VecDeque<Event>,
+    /// The number of the oldest.
+    first: u64,
+    /// The watchers below this slot have got the oldest, and they are so many.
+    next_slot: Slot,
+    reached: u64,
+}
+
+struct Event {
+    frame: Vec<u8>,
+    kind: EventType,
+    /// A client gets the event only if it may read with this ACL.
+    acl: AclList,
+    recipients: Recipients,
+}
+
+impl EventQueue {
+    #[inline(always)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.events.is_empty()
+    }
+
+    /// The number of the next event.
+    pub(super) fn end(&self) -> u64 {
+        self.first + self.events.len() as u64
+    }
+
+    /// The work of delivering a connection's events out of turn. 0 if it has none.
+    pub(super) fn units_for(&self, cnxn: &Cnxn) -> usize {
+        let mut unseen = self.unseen_by(cnxn);
+        if unseen.any(|event| event.recipients.contains(cnxn.id.slot)) { cost::VISIT * (1 + unseen.len()) } else { 0 }
+    }
+
+    /// The events that the connection may not have got yet.
+    fn unseen_by(&self, cnxn: &Cnxn) -> impl ExactSizeIterator<Item = &Event> + use<'_> {
+        self.events.range(cnxn.next_event.saturating_sub(self.first) as usize..)
+    }
+}
+
+impl Event {
+    /// Returns whether the connection gets it.
+    #[inline]
+    fn append_to(&self, cnxn: &mut Cnxn, settings: &Settings, counters: &mut Counters) -> bool {
+        if cnxn.close.is_some() || !settings.rules.skip_acl && acl::check(&self.acl, perms::READ, &cnxn.ids).is_err() {
+            return false;
+        }
+        cnxn.spill_if_full();
+        cnxn.out.extend_from_slice(&self.frame);
+        cnxn.counts.sent += 1;
+        counters.told(self.frame.len());
+        if cnxn.queued_besides_largest() > settings.output_bytes_max {
+            cnxn.abort(CloseReason::NotReading);
+        }
+        true
+    }
+
+    fn count(&self, watchers: u64, counters: &mut Counters) {
+        match self.kind {
+            EventType::NodeCreated => counters.created_watches.add(watchers),
+            EventType::NodeDeleted => counters.deleted_watches.add(watchers),
+            EventType::NodeDataChanged => counters.changed_watches.add(watchers),
+            EventType::NodeChildrenChanged => counters.children_watches.add(watchers),
+        }
+    }
+}
 
 impl Cnxn {
     /// To be called once, when the replay is complete.
@@ -34,47 +112,26 @@ impl Cnxn {
 }
 
 impl Cnxns {
+    /// Whether events are delivered so much slower than they arise that writers must wait.
+    #[inline]
+    pub fn has_event_backlog(&self) -> bool {
+        self.events.events.len() > work::turn_units() / BACKLOG_FRACTION
+    }
+
     pub(super) fn fire(&mut self, change: Change<'_>) {
-        let Cnxns { watches, slots, settings, counters, ready, deferred_sends, .. } = self;
-        let mut found = [0u64; 5];
-        watches.trigger(change, |watchers, kind, path, acl| {
-            found[kind as usize] += watchers.len() as u64;
-            let mut event = Vec::new();
-            let start = frame::begin(&mut event);
-            encode_event(&mut event, change.zxid, kind, path);
-            frame::end(&mut event, start);
-            for slot in watchers {
-                let Some(cnxn) = slots.at_mut(*slot).filter(|cnxn| cnxn.close.is_none()) else { continue };
-                if !settings.rules.skip_acl && acl::check(acl, perms::READ, &cnxn.ids).is_err() {
-                    continue;
-                }
-                cnxn.spill_if_full();
-                cnxn.out.extend_from_slice(&event);
-                cnxn.counts.sent += 1;
-                counters.told(event.len());
-                if cnxn.queued_besides_largest() > settings.output_bytes_max {
-                    cnxn.abort(CloseReason::NotReading);
-                }
-                if watchers.len() <= EVENTS_AT_ONCE_MAX || cnxn.abort || cnxn.deferred_events == EVENTS_DEFERRED_MAX {
-                    cnxn.deferred_events = 0;
-                    ready.push(*slot);
-                    continue;
-                }
-                cnxn.deferred_events += 1;
-                if !std::mem::replace(&mut cnxn.awaits_turn, true) {
-                    deferred_sends.push_back(cnxn.id);
-                }
-            }
+        // The event of the znode itself, and that of its parent.
+        let mut fired = [None, None];
+        self.watches.trigger(change, |recipients, kind, path, acl| {
+            let mut bytes = Vec::new();
+            let start = frame::begin(&mut bytes);
+            encode_event(&mut bytes, change.zxid, kind, path);
+            frame::end(&mut bytes, start);
+            let event = Event { frame: bytes, kind, acl: acl.clone(), recipients };
+            fired[usize::from(kind == EventType::NodeChildrenChanged)] = Some(event);
         });
-        for (kind, summary) in [
-            (EventType::NodeCreated, &mut counters.created_watches),
-            (EventType::NodeDeleted, &mut counters.deleted_watches),
-            (EventType::NodeDataChanged, &mut counters.changed_watches),
-            (EventType::NodeChildrenChanged, &mut counters.children_watches),
-        ] {
-            match found[kind as usize] {
-                0 => {}
-                count => summary.add(count),
+        for event in &mut fired {
+            if let Some(event) = event.take() {
+                self.dispatch(event);
             }
         }
     }
@@ -90,6 +147,20 @@ impl Cnxns {
         }
     }
 
+    /// Delivers a connection's queued events. Must be called before anything else is appended to its output.
+    #[inline(always)]
+    pub(super) fn deliver_events_to(&mut self, slot: Slot) {
+        if !self.events.is_empty() {
+            self.deliver_out_of_turn(slot);
+        }
+    }
+
+    /// Delivers queued events while the budget lasts.
+    pub(super) fn deliver_queued(&mut self) {
+        let delivered = self.deliver_oldest(self.work.left().saturating_mul(DELIVERIES_PER_UNIT));
+        self.work.spend(delivered.div_ceil(DELIVERIES_PER_UNIT));
+    }
+
     /// Lets the next few connections send their events.
     pub(super) fn deliver_some(&mut self) {
         while !self.work.is_spent() {
@@ -98,9 +169,88 @@ impl Cnxns {
             let Some(cnxn) = self.slots.get_mut(id) else { continue };
             cnxn.awaits_turn = false;
             cnxn.deferred_events = 0;
-            if !cnxn.out.is_empty() {
+            if cnxn.queued() > 0 {
                 self.ready.push(id.slot);
             }
         }
+    }
+
+    fn dispatch(&mut self, event: Event) {
+        let Some(watchers) = event.recipients.few() else {
+            self.events.events.push_back(event);
+            return self.deliver_queued();
+        };
+        for slot in watchers {
+            self.deliver_events_to(*slot);
+            if let Some(cnxn) = self.slots.at_mut(*slot)
+                && event.append_to(cnxn, &self.settings, &mut self.counters)
+            {
+                cnxn.deferred_events = 0;
+                self.ready.push(*slot);
+            }
+        }
+        event.count(watchers.len() as u64, &mut self.counters);
+    }
+
+    #[inline(never)]
+    fn deliver_out_of_turn(&mut self, slot: Slot) {
+        let Some(cnxn) = self.slots.at_mut(slot) else { return };
+        let (mut own, mut foreign) = (0, 0);
+        for event in self.events.unseen_by(cnxn) {
+            if event.recipients.contains(slot) {
+                own += usize::from(event.append_to(cnxn, &self.settings, &mut self.counters));
+            } else {
+                foreign += 1;
+            }
+        }
+        cnxn.next_event = self.events.end();
+        if own > 0 {
+            self.ready.push(slot);
+        }
+        self.work.spend(cost::VISIT * (own + foreign));
+        // If many connections search the queue in vain, it is cheaper to deliver the events. This way, the searches
+        // never cost more than that.
+        self.deliver_oldest(foreign);
+    }
+
+    /// Delivers the oldest events to at most `max` watchers in all. Returns their number.
+    fn deliver_oldest(&mut self, max: usize) -> usize {
+        let Cnxns { events: queue, slots, settings, counters, ready, deferred_sends, .. } = self;
+        let mut left = max;
+        while left > 0
+            && let Some(event) = queue.events.front()
+        {
+            let watchers = event.recipients.list(queue.next_slot, left);
+            // While more events follow, a send out of turn would have only a few of them.
+            let is_newest = queue.events.len() == 1;
+            let sends_at_once = is_newest && event.recipients.count_max() <= EVENTS_AT_ONCE_MAX;
+            for slot in &watchers {
+                let Some(cnxn) = slots.at_mut(*slot).filter(|cnxn| cnxn.next_event <= queue.first) else { continue };
+                cnxn.next_event = queue.first + 1;
+                if !event.append_to(cnxn, settings, counters) {
+                    continue;
+                }
+                if sends_at_once || cnxn.abort || is_newest && cnxn.deferred_events == EVENTS_DEFERRED_MAX {
+                    cnxn.deferred_events = 0;
+                    ready.push(*slot);
+                    continue;
+                }
+                cnxn.deferred_events += u8::from(is_newest);
+                if !std::mem::replace(&mut cnxn.awaits_turn, true) {
+                    deferred_sends.push_back(cnxn.id);
+                }
+            }
+            queue.reached += watchers.len() as u64;
+            if watchers.len() == left {
+                queue.next_slot = watchers[left - 1] + 1;
+                return max;
+            }
+            left -= watchers.len();
+            event.count(std::mem::take(&mut queue.reached), counters);
+            queue.events.pop_front();
+            queue.first += 1;
+            queue.next_slot = 0;
+        }
+        max - left
     }
 }

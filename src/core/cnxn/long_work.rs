@@ -20,14 +20,20 @@ const WATCH_BYTES_PER_UNIT: usize = 8;
 const DATA_BYTES_PER_UNIT: usize = 256;
 
 /// The kinds of long work. They take turns to be first, so none starves.
-const JOBS: [fn(&mut Cnxns); 4] =
-    [Cnxns::continue_replies, Cnxns::remove_watches, Cnxns::deliver_some, Cnxns::admit_large_reads];
+const JOBS: [fn(&mut Cnxns); 5] = [
+    Cnxns::continue_replies,
+    Cnxns::remove_watches,
+    Cnxns::deliver_queued,
+    Cnxns::deliver_some,
+    Cnxns::admit_large_reads,
+];
 
 impl Cnxns {
     /// Whether [`Cnxns::do_some`] has work. It also renews a budget that is spent.
     #[inline]
     pub fn has_more(&self) -> bool {
-        self.is_contended() || !self.deferred_sends.is_empty() || !self.listings.is_empty() || self.watches.is_untidy()
+        let has_events = !self.events.is_empty() || !self.deferred_sends.is_empty();
+        self.is_contended() || has_events || !self.listings.is_empty() || self.watches.is_untidy()
     }
 
     /// Whether a long reply can continue. [`Cnxns::take_output`] may cause that.
@@ -65,6 +71,12 @@ impl Cnxns {
         };
         let request = Request::all(&bytes[..size_of::<i32>() + frame.len()]).next()?;
         let op = OpCode::from_client(request.op, cnxn.dialect)?;
+        // The connection's queued events come before the reply.
+        let units = self.events.units_for(cnxn) + self.estimated_units(cnxn, op, request.body);
+        Some(units).filter(|units| *units >= (work::turn_units() / LARGE_READ_FRACTION).max(1))
+    }
+
+    fn estimated_units(&self, cnxn: &Cnxn, op: OpCode, body: &[u8]) -> usize {
         let reply_bytes = match op {
             // To estimate their replies would cost as much as to make them.
             OpCode::SetWatches | OpCode::SetWatches2 | OpCode::MultiRead => 0,
@@ -72,11 +84,10 @@ impl Cnxns {
             | OpCode::GetChildren
             | OpCode::GetChildren2
             | OpCode::ListFiltered
-            | OpCode::ListDetailed => read::reply_bytes(&self.tree, cnxn.dialect, op, request.body),
-            _ => return None,
+            | OpCode::ListDetailed => read::reply_bytes(&self.tree, cnxn.dialect, op, body),
+            _ => return 0,
         };
-        Some(read_units(op, request.body.len(), reply_bytes))
-            .filter(|units| *units >= work::turn_units() / LARGE_READ_FRACTION)
+        read_units(op, body.len(), reply_bytes)
     }
 
     fn continue_replies(&mut self) {

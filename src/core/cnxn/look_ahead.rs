@@ -55,6 +55,7 @@ impl Cnxn {
 impl Cnxns {
     /// Records the new pings in the buffer, and answers those that are overdue. Returns whether to read on.
     pub(super) fn look_ahead(&mut self, now: Instant, slot: Slot, bytes: &[u8]) -> Progress {
+        self.deliver_events_to(slot);
         let cnxn = &mut self.slots[slot];
         let arrived = cnxn.paused_since.take().unwrap_or(now);
         let previous = if cnxn.looked_ahead > 0 { Some(cnxn.ahead_arrived) } else { cnxn.last_pending_since() };

@@ -65,6 +65,7 @@ pub use self::budget::Budgets;
 pub use self::close_reason::CloseReason;
 use self::commits::ReplyCounts;
 pub use self::counters::{Counters, Latency, Summary};
+use self::events::EventQueue;
 use self::flow::FlowControl;
 pub use self::four_letter::{FourLetter, PendingCommand};
 use self::journal::EventCollector;
@@ -112,6 +113,7 @@ pub struct Cnxns {
     /// The changes of the last transactions.
     recent: SharedRecent,
     lists: ListCache,
+    events: EventQueue,
     /// Connections with events that wait for their turn to send, in order.
     deferred_sends: VecDeque<CnxnId>,
     /// Connections with replies that are built in steps, which take turns.
@@ -167,6 +169,7 @@ impl Cnxns {
             watches: Watches::default(),
             recent: SharedRecent::default(),
             lists: ListCache::default(),
+            events: EventQueue::default(),
             deferred_sends: VecDeque::new(),
             listings: VecDeque::new(),
             work: WorkBudget::default(),
@@ -349,7 +352,10 @@ impl Cnxns {
     /// Adds a new connection.
     pub fn accept(&mut self, now: Instant, peer: SocketAddr) -> CnxnId {
         let shard = self.settings.shard;
-        self.slots.insert(|slot, generation| Cnxn::new(CnxnId { shard, slot, generation }, peer, now))
+        let id = self.slots.insert(|slot, generation| Cnxn::new(CnxnId { shard, slot, generation }, peer, now));
+        // Queued events for this slot are those of an earlier connection.
+        self.slots[id.slot].next_event = self.events.end();
+        id
     }
 
     /// The connection uses TLS. `name` is that of the client's certificate, if it has one.

@@ -193,6 +193,7 @@ impl Cnxns {
 
     /// Continues the first long reply of a connection.
     pub(super) fn list_some(&mut self, id: CnxnId) {
+        self.deliver_events_to(id.slot);
         let now = self.now;
         let Some(cnxn) = self.slots.get_mut(id).filter(|cnxn| !cnxn.abort) else { return };
         let Some(listing) = cnxn.listings.front_mut() else { return };

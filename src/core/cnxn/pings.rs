@@ -126,10 +126,11 @@ impl Cnxns {
 
     /// Answers the overdue pings of all connections. Their leases must have been checked.
     pub(super) fn answer_overdue_pings(&mut self, now: Instant) {
-        for cnxn in self.slots.iter_mut() {
-            if cnxn.answer_overdue_pings(now, self.tree.zxid(), &mut self.counters) {
-                self.ready.push(cnxn.id.slot);
-            }
+        let overdue = self.slots.iter().filter(|cnxn| cnxn.has_overdue_ping(now));
+        for slot in overdue.map(|cnxn| cnxn.id.slot).collect::<Vec<_>>() {
+            self.deliver_events_to(slot);
+            self.slots[slot].answer_overdue_pings(now, self.tree.zxid(), &mut self.counters);
+            self.ready.push(slot);
         }
     }
 }

@@ -30,6 +30,7 @@ impl Cnxns {
     /// Answers the reads at the start of a connection's queue, from `tree` or from the newest version. With `tree`,
     /// later requests are committed, so their syncs need no answer of the leader.
     pub(super) fn answer_reads(&mut self, now: Instant, slot: Slot, tree: Option<&Tree>) {
+        self.deliver_events_to(slot);
         while let Some(cnxn) = self.slots.at_mut(slot)
             && cnxn.close.is_none()
             && cnxn.pending.front().is_some_and(|pending| pending.is_ready(tree.is_some()))

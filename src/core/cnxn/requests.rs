@@ -175,6 +175,8 @@ impl Cnxns {
                 return Break(Progress::Closing);
             }
         };
+        self.deliver_events_to(id.slot);
+        let cnxn = &mut self.slots[id.slot];
         let length = 4 + frame.len();
         cnxn.consumed(now, length);
         cnxn.has_turn = false;

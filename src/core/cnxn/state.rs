@@ -67,6 +67,8 @@ pub(super) struct Cnxn {
     pub(super) awaits_turn: bool,
     /// Number of events that wait for this turn.
     pub(super) deferred_events: u8,
+    /// It has got its events with lower numbers in the shard's queue: see `events.rs`.
+    pub(super) next_event: u64,
     /// The estimated work of the large read that waits for a turn: see `long_work.rs`.
     pub(super) large_read_units: usize,
     /// Whether that turn has come.
@@ -312,6 +314,7 @@ impl Cnxn {
             output_read_at: now,
             awaits_turn: false,
             deferred_events: 0,
+            next_event: 0,
             large_read_units: 0,
             has_turn: false,
             queue_places: [QueuePlace::None; 2],

@@ -573,6 +573,7 @@ fn many_watchers_send_their_events_together_and_never_fall_far_behind() {
     clients.iter().for_each(|id| world.cnxns.watches.watch_persistently("/", id.slot, true));
     let write = |world: &mut World, names: std::ops::Range<u8>| {
         for name in names {
+            world.cnxns.work.renew();
             world.create(writer, 1, &format!("/{name}"));
             world.settle();
         }

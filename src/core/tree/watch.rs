@@ -5,6 +5,7 @@
 //! `DataTree.setWatches`.
 
 mod grow;
+mod recipients;
 mod siblings;
 mod watchers;
 
@@ -14,8 +15,9 @@ use std::hash::Hasher;
 use siphasher::sip::SipHasher13;
 
 use self::grow::{Chunks, Numbers};
+pub use self::recipients::Recipients;
 pub use self::siblings::SiblingFilter;
-use self::watchers::Watchers;
+use self::watchers::{SharedWatchers, Watchers};
 use super::{Change, ChangeKind, path};
 use crate::proto::client::{AclList, EventType};
 use crate::proto::op::WatcherType;
@@ -59,7 +61,7 @@ const PATH_BYTES: usize = 40;
 /// The memory of a watch, in the sets of its connection and of its path.
 const WATCH_BYTES: usize = 24;
 /// Further memory of a path with two or more watchers.
-const SHARED_PATH_BYTES: usize = 112;
+const SHARED_PATH_BYTES: usize = 128;
 
 /// Some watches, as if each had a path of its own.
 #[derive(Clone, Copy, Default)]
@@ -126,14 +128,22 @@ struct Table {
     shared: usize,
     /// All watches that were ever added.
     added: WatchTotals,
-    /// Entries without watchers, with connections whose `by_slot` still contains them.
-    spent: VecDeque<(EntryId, Vec<Slot>)>,
+    /// Entries whose one-shot watches have fired, and that `by_slot` still contains.
+    spent: VecDeque<Spent>,
     /// Closed connections, with entries that still contain them.
     leaving: BTreeMap<Slot, Leaving>,
     /// The sum of their `path_bytes`.
     leaving_bytes: usize,
     /// Watches that were removed with their connections since the last batch.
     removed_at_once: usize,
+}
+
+/// An entry without watchers.
+struct Spent {
+    id: EntryId,
+    /// Its former watchers. Those from `next` on still list it.
+    watchers: SharedWatchers,
+    next: Slot,
 }
 
 /// Larger numbers of watches are removed in batches, also if they are of many connections that close together.
@@ -288,32 +298,29 @@ impl Watches {
     }
 
     /// Finds the watches that a change triggers, in the order of the events, and removes the one-shot ones. `event`
-    /// gets the connections, sorted, the type and the path of the event, and the ACL that a client must be able to
-    /// read.
-    pub fn trigger(&mut self, change: Change<'_>, mut event: impl FnMut(&[Slot], EventType, &str, &AclList)) {
+    /// gets the connections, the type and the path of the event, and the ACL that a client must be able to read.
+    pub fn trigger(&mut self, change: Change<'_>, mut event: impl FnMut(Recipients, EventType, &str, &AclList)) {
         let path = change.path;
         let kind = match change.kind {
             ChangeKind::Created => EventType::NodeCreated,
             ChangeKind::Deleted => EventType::NodeDeleted,
             ChangeKind::Data => EventType::NodeDataChanged,
         };
-        let told = self.data.fire(path, true);
-        if !told.is_empty() {
-            event(&told, kind, path, change.acl);
-        }
+        let mut recipients = Recipients::default();
+        self.data.fire(path, true, &mut recipients);
         if change.kind == ChangeKind::Deleted {
-            let mut others = self.child.fire(path, false);
-            others.retain(|slot| told.binary_search(slot).is_err());
-            if !others.is_empty() {
-                event(&others, kind, path, change.acl);
-            }
+            self.child.fire(path, false, &mut recipients);
+        }
+        if !recipients.is_empty() {
+            event(recipients.complete(), kind, path, change.acl);
         }
         if change.kind != ChangeKind::Data
             && let Some((parent, _)) = path::split(path)
         {
-            let told = self.child.fire(parent, false);
-            if !told.is_empty() {
-                event(&told, EventType::NodeChildrenChanged, parent, change.parent_acl);
+            let mut recipients = Recipients::default();
+            self.child.fire(parent, false, &mut recipients);
+            if !recipients.is_empty() {
+                event(recipients.complete(), EventType::NodeChildrenChanged, parent, change.parent_acl);
             }
         }
     }
@@ -459,15 +466,18 @@ impl Table {
         let mut left = max;
         self.removed_at_once = 0;
         while left > 0
-            && let Some((id, slots)) = self.spent.front_mut()
+            && let Some(spent) = self.spent.front_mut()
         {
-            let (id, count) = (*id, slots.len().min(left));
-            let some = slots.split_off(slots.len() - count);
-            left -= count;
+            let id = spent.id;
+            let mut some = Vec::new();
+            spent.watchers.list(spent.next, left, &mut some);
+            spent.next = some.last().map_or(spent.next, |last| last + 1);
+            let is_complete = some.len() < left;
+            left -= some.len();
             for slot in some {
                 self.forget(id, slot);
             }
-            if self.spent.front().is_some_and(|(_, slots)| slots.is_empty()) {
+            if is_complete {
                 self.spent.pop_front();
                 self.put_back(id);
             }
@@ -551,10 +561,15 @@ impl Table {
         self.shrink_if_empty();
     }
 
+    /// The watchers of this path and of its ancestors.
+    fn watchers_above(&self, path: &str) -> impl Iterator<Item = &Watchers> {
+        let entries = hashed_prefixes(path).filter_map(|(prefix, hash)| self.find_hashed(prefix, hash));
+        entries.map(|id| &self.entries[id].watchers)
+    }
+
     /// The connections with a recursive watch on this path or above it. One may come several times.
     fn recursive_watchers(&self, path: &str) -> impl Iterator<Item = Slot> {
-        let entries = hashed_prefixes(path).filter_map(|(prefix, hash)| self.find_hashed(prefix, hash));
-        entries.flat_map(|id| self.entries[id].watchers.recursive_slots())
+        self.watchers_above(path).flat_map(Watchers::recursive_slots)
     }
 
     /// How many of these connections are closed, so that their watches do not count.
@@ -562,37 +577,38 @@ impl Table {
         slots.iter().filter(|slot| self.leaving.contains_key(slot)).count()
     }
 
-    /// The connections that get an event about `path`, sorted. Removes one-shot watches there. With `ancestors`,
+    /// Adds the connections that get an event about `path`, and removes one-shot watches there. With `ancestors`,
     /// recursive watches on ancestors count too.
-    fn fire(&mut self, path: &str, ancestors: bool) -> Vec<Slot> {
-        let mut slots = Vec::new();
+    fn fire(&mut self, path: &str, ancestors: bool, recipients: &mut Recipients) {
         if let Some(id) = self.find(path) {
-            let (gone, none_left) = self.change_watchers(id, |watchers| {
-                slots.extend(watchers.slots());
-                (watchers.use_up(), watchers.is_empty())
-            });
-            self.total -= gone.len() - self.count_leaving(&gone);
-            if none_left && gone.len() > AT_ONCE_MAX {
-                self.unlist(id);
-                self.spent.push_back((id, gone));
-            } else {
-                for slot in gone {
-                    self.forget(id, slot);
-                }
-                self.release(id);
-                self.shrink_if_empty();
-            }
+            recipients.add(&self.entries[id].watchers, false);
+            self.use_up(id);
         }
         // The watchers of the path itself are there already.
         if ancestors
             && self.recursive > 0
             && let Some((parent, _)) = path::split(path)
         {
-            self.recursive_watchers(parent).for_each(|slot| slots.push(slot));
-            slots.sort_unstable();
-            slots.dedup();
+            self.watchers_above(parent).for_each(|watchers| recipients.add(watchers, true));
         }
-        slots
+    }
+
+    /// Removes the one-shot watches of an entry.
+    fn use_up(&mut self, id: EntryId) {
+        if let Some(watchers) = self.change_watchers(id, |watchers| watchers.take_one_shots(recipients::listed_max())) {
+            let closed = self.leaving.keys().filter(|slot| watchers.contains(**slot)).count();
+            self.total -= watchers.count() - closed;
+            self.unlist(id);
+            self.spent.push_back(Spent { id, watchers, next: 0 });
+            return;
+        }
+        let gone = self.change_watchers(id, Watchers::use_up);
+        self.total -= gone.len() - self.count_leaving(&gone);
+        for slot in gone {
+            self.forget(id, slot);
+        }
+        self.release(id);
+        self.shrink_if_empty();
     }
 }
 
@@ -603,7 +619,7 @@ mod tests {
     fn events(watches: &mut Watches, kind: ChangeKind, path: &str) -> Vec<(Slot, i32, String)> {
         let mut seen = Vec::new();
         watches.trigger(Change::open(Default::default(), kind, path), |slots, kind, path, _| {
-            seen.extend(slots.iter().map(|slot| (*slot, kind as i32, path.to_owned())));
+            seen.extend(slots.list(0, usize::MAX).iter().map(|slot| (*slot, kind as i32, path.to_owned())));
         });
         seen
     }
@@ -683,6 +699,9 @@ mod tests {
     #[test]
     fn the_table_matches_a_simple_implementation() {
         let (mut table, mut naive) = (Table::default(), Naive::default());
+        let mut undelivered = VecDeque::new();
+        // Three watchers of a path are many.
+        crate::work::shorten_turns(Some(128));
         let mut random = 7u64;
         let mut below = |limit: u64| {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -697,7 +716,20 @@ mod tests {
                     table.add(path, slot, mode);
                     naive.add(path, slot, mode);
                 }
-                6..=7 => assert_eq!(table.fire(path, true), naive.fire(path)),
+                6..=7 => {
+                    let mut recipients = Recipients::default();
+                    table.fire(path, true, &mut recipients);
+                    table.tidy_up(usize::MAX, &mut Vec::new());
+                    undelivered.push_back((recipients.complete(), naive.fire(path)));
+                    // Later changes of the watches do not change who gets an earlier event.
+                    if undelivered.len() > 3
+                        && let Some((recipients, expected)) = undelivered.pop_front()
+                    {
+                        assert!((0..9).all(|slot| recipients.contains(slot) == expected.contains(&slot)));
+                        assert_eq!(recipients.list(0, usize::MAX), expected);
+                        assert!(recipients.list(slot, 2).iter().eq(expected.iter().filter(|it| **it >= slot).take(2)));
+                    }
+                }
                 8 => {
                     let mask = below(8) as u8;
                     let key = (path.to_owned(), slot);

@@ -180,6 +180,11 @@ impl ClientShard {
         &self.cnxns
     }
 
+    /// Whether further commits must wait until this shard has delivered more events.
+    pub fn has_event_backlog(&self) -> bool {
+        self.presence.has_event_backlog()
+    }
+
     /// Tokens that wait for verification.
     pub fn tickets(&self) -> &Queue<Ticket> {
         &self.tickets
@@ -207,7 +212,10 @@ impl ClientShard {
         {
             let mut cnxns = self.cnxns.borrow_mut();
             match message {
-                ToClients::Committed(batch) => cnxns.committed(now, batch),
+                ToClients::Committed(batch) => {
+                    cnxns.committed(now, batch);
+                    self.presence.set_event_backlog(cnxns.has_event_backlog());
+                }
                 ToClients::Answer(answer) => cnxns.answer(now, answer),
                 ToClients::Serving(Some(Serving { mode: Mode::ReadOnly, tree, .. })) => {
                     cnxns.serve_read_only(Mode::ReadOnly.name(), tree.clone());
@@ -331,8 +339,9 @@ impl ClientShard {
     async fn do_in_steps(self: Rc<Self>) {
         loop {
             self.more.notified().await;
-            while self.has_more() {
+            while self.has_more() || self.has_event_backlog() {
                 self.cnxns.borrow_mut().do_some();
+                self.presence.set_event_backlog(self.cnxns.borrow().has_event_backlog());
                 self.queries.borrow_mut().pop_front_if(|query| query(&mut self.cnxns.borrow_mut()));
                 self.hand_on(None);
                 self.rounds.pass().await;

@@ -563,10 +563,14 @@ impl OrderingShard {
         self.shards.iter().filter_map(|shard| if let Downlink::Remote(shard) = shard { Some(shard) } else { None })
     }
 
-    /// Whether another shard is so far behind that nothing more should be committed.
+    /// Whether a shard is so far behind that nothing more should be committed.
     fn is_shard_behind(&self) -> bool {
         let now = LazyCell::new(runtime::now);
-        self.remote_shards().any(|shard| shard.is_behind(*now))
+        let is_behind = |shard: &Downlink| match shard {
+            Downlink::Local(shard) => shard.has_event_backlog(),
+            Downlink::Remote(shard) => shard.load.has_event_backlog() || shard.is_behind(*now),
+        };
+        self.shards.iter().any(is_behind)
             || self.broadcast_backlog.get().is_some_and(|bytes| bytes.load(Relaxed) > BROADCAST_BACKLOG_BYTES_MAX)
     }
 

@@ -81,6 +81,63 @@ fn a_long_replay_takes_steps_waits_for_its_client_and_precedes_later_events() {
     assert_eq!(world.cnxns.counters().replay_gaps, 0);
 }
 
+/// A crowd that watches "/a", and a writer that has changed it more often than one turn can deliver.
+fn with_queued_events() -> (World, Vec<CnxnId>, CnxnId) {
+    let mut world = World::new(Settings::default());
+    let crowd: Vec<CnxnId> = (0..100).map(|_| world.client()).collect();
+    let writer = world.client();
+    world.create(writer, 1, "/a");
+    world.settle();
+    crowd.iter().for_each(|id| world.cnxns.watches.watch_persistently("/a", id.slot, false));
+    set(&mut world, writer, "/a", QUEUED);
+    (world, crowd, writer)
+}
+
+const QUEUED: usize = 2000;
+
+#[test]
+fn events_for_many_watchers_are_delivered_in_turns_and_others_pass_them() {
+    let (mut world, crowd, writer) = with_queued_events();
+    assert!(world.cnxns.has_event_backlog());
+    get(&mut world, writer, 2, false);
+    world.look();
+    assert_eq!(world.replies(writer), [(2, 0)]);
+    // A later watcher gets none of them, also in the slot of one that has left.
+    world.cnxns.disconnected(crowd[0]);
+    let newcomer = world.cnxns.accept(world.now, "127.0.0.1:2".parse().unwrap());
+    assert_eq!(newcomer.slot, crowd[0].slot);
+    world.cnxns.watches.watch_persistently("/a", writer.slot, false);
+    let mut turns = 0;
+    while world.cnxns.has_more() {
+        let sent = world.cnxns.counters().sent;
+        world.cnxns.do_some();
+        assert!(world.cnxns.counters().sent - sent <= 2 * work::turn_units() as u64);
+        turns += 1;
+    }
+    assert!(turns > 10 && !world.cnxns.has_event_backlog());
+    assert!(world.replies(writer).is_empty() && world.cnxns.slots.get(newcomer).unwrap().out.is_empty());
+    crowd[1..].iter().for_each(|id| assert_eq!(world.replies(*id), [EVENT; QUEUED]));
+    assert_eq!(world.cnxns.counters().changed_watches.sum, (QUEUED * crowd.len()) as u64);
+}
+
+#[test]
+fn nothing_passes_the_queued_events_of_its_own_connection() {
+    let (mut world, crowd, writer) = with_queued_events();
+    let [reads, pings, writes, watches_more] = [96, 97, 98, 99].map(|at| crowd[at]);
+    world.cnxns.watches.watch_data("/b", watches_more.slot);
+    get(&mut world, reads, 2, false);
+    world.request(pings, -2, OpCode::Ping, |_| {});
+    world.create(writes, 2, "/c");
+    world.create(writer, 2, "/b");
+    world.settle();
+    assert!(!world.cnxns.events.is_empty(), "the others still wait for events");
+    for (id, last) in [(reads, (2, 0)), (pings, (-2, 0)), (writes, (2, 0))] {
+        assert_eq!(world.replies(id), [&[EVENT; QUEUED][..], &[last]].concat());
+    }
+    let paths: Vec<String> = world.frames(watches_more, QUEUED + 1).iter().map(|frame| event(frame).1).collect();
+    assert!(paths.iter().eq(std::iter::repeat_n("/a", QUEUED).chain(["/b"])));
+}
+
 #[test]
 fn a_paused_watcher_misses_nothing_while_the_memory_for_output_lasts() {
     const EVENTS_EACH: usize = 10;

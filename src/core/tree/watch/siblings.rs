@@ -69,7 +69,7 @@ mod tests {
             if !is_filtered || filter.passes(&watches, &path) {
                 lookups += 1;
                 watches.trigger(Change::open(Zxid(1), ChangeKind::Deleted, &path), |slots, kind, path, _| {
-                    events.push(format!("{slots:?} {kind:?} {path}"));
+                    events.push(format!("{:?} {kind:?} {path}", slots.list(0, usize::MAX)));
                 });
             }
         }

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use triomphe::Arc;
+
 use super::{RECURSIVE, STANDARD, Slot};
 
 /// Most paths have one watcher, which needs no allocation.
@@ -11,15 +13,25 @@ pub(super) struct Watchers {
     pub(super) hash: u32,
     /// The only watcher's slot above its modes, or 0.
     one: u32,
-    /// Two or more watchers.
-    many: Option<Box<Many>>,
+    /// Two or more watchers. Events that are not delivered yet may share them.
+    many: Option<Arc<Many>>,
 }
 
-#[derive(Default)]
+/// The watchers that a path had at one moment.
+pub(super) struct SharedWatchers {
+    many: Arc<Many>,
+    /// Whether only those with a recursive watch count.
+    only_recursive: bool,
+}
+
+#[derive(Clone, Default)]
 struct Many {
     modes: BTreeMap<Slot, u8>,
     /// Those with a recursive watch. A change below the path looks at no others.
     recursive: BTreeSet<Slot>,
+    /// How many have a one-shot watch, and how many have another one.
+    one_shot: u32,
+    lasting: u32,
 }
 
 const MODE_BITS: u32 = 3;
@@ -61,40 +73,46 @@ impl Watchers {
         let other = self.only().filter(|(only, _)| *only != slot);
         match (&mut self.many, other) {
             (Some(many), _) => {
-                many.set(slot, modes);
+                Arc::make_mut(many).set(slot, modes);
                 self.shrink();
             }
             (None, None) => self.set_only(slot, modes),
             (None, Some(_)) if modes == 0 => {}
             (None, Some((other, other_modes))) => {
-                let many = self.many.insert(Box::default());
+                let mut many = Many::default();
                 many.set(other, other_modes);
                 many.set(slot, modes);
+                self.many = Some(Arc::new(many));
                 self.one = 0;
             }
         }
     }
 
+    /// All watchers, or only those with a recursive watch, if they are more than `max`.
+    pub(super) fn share(&self, only_recursive: bool, max: usize) -> Option<SharedWatchers> {
+        let many = self.many.as_ref().filter(|many| many.count(only_recursive) > max)?;
+        Some(SharedWatchers { many: Arc::clone(many), only_recursive })
+    }
+
+    /// Removes all watchers in one step, if they are more than `max` and have only one-shot watches.
+    pub(super) fn take_one_shots(&mut self, max: usize) -> Option<SharedWatchers> {
+        let many = self.many.take_if(|many| many.lasting == 0 && many.modes.len() > max)?;
+        Some(SharedWatchers { many, only_recursive: false })
+    }
+
     /// Removes one-shot watches. Returns the connections without any other.
     pub(super) fn use_up(&mut self) -> Vec<Slot> {
-        let mut gone = Vec::new();
-        let mut use_up = |slot: Slot, modes: &mut u8| {
-            *modes &= !STANDARD;
-            if *modes == 0 {
-                gone.push(slot);
-            }
-        };
-        if let Some((slot, mut modes)) = self.only() {
-            use_up(slot, &mut modes);
-            self.set_only(slot, modes);
-        } else if let Some(many) = &mut self.many {
-            many.modes.iter_mut().for_each(|(slot, modes)| use_up(*slot, modes));
-            if !gone.is_empty() {
-                // This is several times faster than removing them one by one.
-                many.modes = std::mem::take(&mut many.modes).into_iter().filter(|(_, modes)| *modes != 0).collect();
-                self.shrink();
-            }
+        if let Some((slot, modes)) = self.only() {
+            self.set_only(slot, modes & !STANDARD);
+            return if modes == STANDARD { vec![slot] } else { Vec::new() };
         }
+        let Some(many) = self.many.as_mut().filter(|many| many.one_shot > 0) else { return Vec::new() };
+        let gone = many.modes.iter().filter(|(_, modes)| **modes == STANDARD).map(|(slot, _)| *slot).collect();
+        // This is several times faster than removing them one by one.
+        let lasting = many.modes.iter().filter(|(_, modes)| **modes != STANDARD);
+        let modes = lasting.map(|(slot, modes)| (*slot, modes & !STANDARD)).collect();
+        *many = Arc::new(Many { modes, recursive: many.recursive.clone(), one_shot: 0, lasting: many.lasting });
+        self.shrink();
         gone
     }
 
@@ -108,20 +126,47 @@ impl Watchers {
     }
 
     fn shrink(&mut self) {
-        if let Some(mut few) = self.many.take_if(|many| many.modes.len() < 2)
-            && let Some((slot, modes)) = few.modes.pop_first()
+        if let Some(few) = self.many.take_if(|many| many.modes.len() < 2)
+            && let Some((&slot, &modes)) = few.modes.first_key_value()
         {
             self.set_only(slot, modes);
         }
     }
 }
 
+impl SharedWatchers {
+    pub(super) fn count(&self) -> usize {
+        self.many.count(self.only_recursive)
+    }
+
+    pub(super) fn contains(&self, slot: Slot) -> bool {
+        if self.only_recursive { self.many.recursive.contains(&slot) } else { self.many.modes.contains_key(&slot) }
+    }
+
+    /// Appends the first `max` from this slot on, in order.
+    pub(super) fn list(&self, first: Slot, max: usize, slots: &mut Vec<Slot>) {
+        if self.only_recursive {
+            slots.extend(self.many.recursive.range(first..).take(max));
+        } else {
+            slots.extend(self.many.modes.range(first..).take(max).map(|(slot, _)| slot));
+        }
+    }
+}
+
 impl Many {
+    fn count(&self, only_recursive: bool) -> usize {
+        if only_recursive { self.recursive.len() } else { self.modes.len() }
+    }
+
     fn set(&mut self, slot: Slot, modes: u8) {
         let before = if modes == 0 { self.modes.remove(&slot) } else { self.modes.insert(slot, modes) };
+        let before = before.unwrap_or(0);
+        let recount = |count: u32, mask: u8| count + u32::from(modes & mask != 0) - u32::from(before & mask != 0);
+        self.one_shot = recount(self.one_shot, STANDARD);
+        self.lasting = recount(self.lasting, !STANDARD);
         if modes & RECURSIVE != 0 {
             self.recursive.insert(slot);
-        } else if before.is_some_and(|before| before & RECURSIVE != 0) {
+        } else if before & RECURSIVE != 0 {
             self.recursive.remove(&slot);
         }
     }

@@ -38,6 +38,8 @@ pub struct ShardLoad {
     shown: AtomicI64,
     /// Whether the next batch of writes is full. Only the ordering shard changes it.
     batch_is_full: AtomicBool,
+    /// See [`Cnxns::has_event_backlog`](ringkeeper_core::cnxn::Cnxns::has_event_backlog). Only the shard changes it.
+    has_event_backlog: AtomicBool,
 }
 
 impl ShardLoad {
@@ -68,6 +70,16 @@ impl ShardLoad {
 
     pub fn is_batch_full(&self) -> bool {
         self.batch_is_full.load(Ordering::Relaxed)
+    }
+
+    pub fn set_event_backlog(&self, has_backlog: bool) {
+        if self.has_event_backlog() != has_backlog {
+            self.has_event_backlog.store(has_backlog, Ordering::Relaxed);
+        }
+    }
+
+    pub fn has_event_backlog(&self) -> bool {
+        self.has_event_backlog.load(Ordering::Relaxed)
     }
 
     pub fn has_cnxns(&self) -> bool {
