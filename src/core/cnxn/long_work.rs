@@ -5,16 +5,19 @@
 //! the turn has room. Otherwise its connection waits for a later turn, in the order of arrival, and small requests of
 //! other connections pass it. So a thousand clients that restore their watches delay only each other.
 
-use super::Cnxns;
 use super::state::Cnxn;
+use super::{Cnxns, namespaces};
 use crate::proto::frame::{self, Next, Request};
 use crate::proto::op::OpCode;
 use crate::request::read;
+use crate::tree::Tree;
 use crate::work::{self, Job, cost};
 
 /// A read is large from this fraction of a turn on.
-const LARGE_READ_FRACTION: usize = 8;
-/// Bytes of a `setWatches` for one unit: a usual path takes [`cost::RESTORE_WATCH`].
+const LARGE_READ_FRACTION: usize = 32;
+/// Only the ordering shard knows the reply to a `getEphemerals`. It counts as this fraction of a turn.
+const EPHEMERALS_FRACTION: usize = 4;
+/// Bytes of a `setWatches` or a multiRead for one unit: a usual path takes [`cost::RESTORE_WATCH`].
 const WATCH_BYTES_PER_UNIT: usize = 8;
 /// The same for the data of a znode, which is copied only once.
 const DATA_BYTES_PER_UNIT: usize = 256;
@@ -78,8 +81,9 @@ impl Cnxns {
 
     fn estimated_units(&self, cnxn: &Cnxn, op: OpCode, body: &[u8]) -> usize {
         let reply_bytes = match op {
+            OpCode::GetEphemerals => return ephemerals_units(),
             // To estimate their replies would cost as much as to make them.
-            OpCode::SetWatches | OpCode::SetWatches2 | OpCode::MultiRead => 0,
+            OpCode::SetWatches | OpCode::SetWatches2 | OpCode::MultiRead | OpCode::GetChildrenPage => 0,
             OpCode::GetData
             | OpCode::GetChildren
             | OpCode::GetChildren2
@@ -87,7 +91,7 @@ impl Cnxns {
             | OpCode::ListDetailed => read::reply_bytes(&self.tree, cnxn.dialect, op, body),
             _ => return 0,
         };
-        read_units(op, body.len(), reply_bytes)
+        read_units(&self.tree, op, body, reply_bytes)
     }
 
     fn continue_replies(&mut self) {
@@ -121,11 +125,34 @@ impl Cnxns {
     }
 }
 
-/// The work of a read whose request and reply have these lengths.
-pub(super) fn read_units(op: OpCode, request_bytes: usize, reply_bytes: usize) -> usize {
+/// Whether a read spends from the budget. The driver's quota of reads limits the others.
+#[inline]
+pub(super) fn is_charged(op: OpCode, request_bytes: usize, reply_bytes: usize) -> bool {
+    WATCH_BYTES_PER_UNIT * request_bytes + reply_bytes >= work::turn_units() || visits_children(op)
+}
+
+/// Whether a read visits all children of a znode, however short its reply is. A plain list is often cached.
+#[inline]
+fn visits_children(op: OpCode) -> bool {
+    matches!(op, OpCode::ListFiltered | OpCode::ListDetailed | OpCode::GetChildrenPage)
+}
+
+/// The work of a read with a reply of this length.
+pub(super) fn read_units(tree: &Tree, op: OpCode, body: &[u8], reply_bytes: usize) -> usize {
+    let of_reply = reply_bytes / cost::BYTES_PER_UNIT;
     match op {
-        OpCode::SetWatches | OpCode::SetWatches2 => request_bytes / WATCH_BYTES_PER_UNIT,
+        OpCode::SetWatches | OpCode::SetWatches2 | OpCode::MultiRead => body.len() / WATCH_BYTES_PER_UNIT + of_reply,
         OpCode::GetData => reply_bytes / DATA_BYTES_PER_UNIT,
-        _ => (request_bytes + reply_bytes) / cost::BYTES_PER_UNIT,
+        op if visits_children(op) => {
+            let parent = namespaces::path(op, body).and_then(|path| tree.get(str::from_utf8(path).ok()?));
+            // Each child is collected, and then shown. A longer list is made in steps, which spend their own units.
+            let visits = 2 * parent.map_or(0, |parent| parent.child_count());
+            (cost::VISIT * visits).min(work::turn_units()) + of_reply
+        }
+        _ => body.len() / cost::BYTES_PER_UNIT + of_reply,
     }
+}
+
+pub(super) fn ephemerals_units() -> usize {
+    work::turn_units() / EPHEMERALS_FRACTION
 }

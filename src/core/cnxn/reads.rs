@@ -17,7 +17,7 @@ use crate::request::{read, reply};
 use crate::tree::Tree;
 use crate::tree::watch::Slot;
 use crate::types::{Instant, Zxid};
-use crate::work::{self, Job, WorkBudget};
+use crate::work::{Job, WorkBudget};
 
 /// Length and header of a reply, without a body.
 const ERROR_REPLY_BYTES: usize = 4 + 16;
@@ -123,7 +123,7 @@ impl Cnxns {
                     }
                     let subject =
                         large_replies::subject(op, body).filter(|_| cnxn.dialect != Dialect::Keeper).map(Box::from);
-                    self.work.spend(long_work::read_units(op, body.len(), 0));
+                    self.work.spend(long_work::read_units(tree, op, body, 0));
                     let at = cnxn.out.len();
                     cnxn.listings.push_back(Listing { subject, ..Listing::new(at, op, header, since, content) });
                     return self.mind_watches();
@@ -136,11 +136,10 @@ impl Cnxns {
         self.recorder.answered(cnxn, op, xid, tree.zxid(), since, now);
         let bytes = cnxn.out.len() - before;
         cnxn.out_largest = cnxn.out_largest.max(bytes);
-        // Shorter reads are limited by the driver's quota of reads.
-        if body.len() + bytes >= work::turn_units() {
+        if long_work::is_charged(op, body.len(), bytes) {
             let path = || namespaces::path(op, body).map(|path| String::from_utf8_lossy(path).into_owned());
             let job = || Job::Read(cnxn.session().unwrap_or_default(), path());
-            self.work.spend_on(long_work::read_units(op, body.len(), bytes), job);
+            self.work.spend_on(long_work::read_units(tree, op, body, bytes), job);
         }
         if bytes >= large_replies::LARGE_REPLY_BYTES
             && cnxn.dialect != Dialect::Keeper

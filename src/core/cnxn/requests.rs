@@ -12,7 +12,7 @@ use super::look_ahead::STALLED_MS;
 use super::rate_limits::Charge;
 use super::state::{Handshake, Pending, Phase, QueuePlace};
 use super::wait::Wait;
-use super::{Cnxns, RequestThrottle};
+use super::{Cnxns, RequestThrottle, long_work};
 use crate::jute::Reader as JuteReader;
 use crate::planted::{self, Bug};
 use crate::proto::ErrorCode;
@@ -245,6 +245,10 @@ impl Cnxns {
             Some(OpCode::Sasl) => self.logins.on_sasl(LoginRequest { cnxn, xid, settings, counters }, body),
             Some(op) if self.admission.read_only && op.needs_leader() => {
                 self.refuse(now, id, Pending::Refused { xid, code: ErrorCode::NotReadOnly });
+            }
+            Some(OpCode::GetEphemerals) => {
+                self.work.spend(long_work::ephemerals_units());
+                return FrameOutcome::Write;
             }
             Some(op) if op.is_write() || op == OpCode::GetData && asks_for_features() => return FrameOutcome::Write,
             Some(OpCode::Sync) => {

@@ -43,6 +43,32 @@ fn large_reads_take_turns_in_order_and_small_ones_pass_them() {
 }
 
 #[test]
+fn reads_that_visit_many_znodes_take_turns_although_they_are_short() {
+    let page = |body: &mut Vec<u8>| {
+        body.put_string("/");
+        body.put_int(1);
+        body.put_long(0);
+        body.put_int(0);
+        body.put_bool(false);
+    };
+    let ephemerals = |body: &mut Vec<u8>| body.put_string("/");
+    for (op, body) in [(OpCode::GetChildrenPage, page as fn(&mut Vec<u8>)), (OpCode::GetEphemerals, ephemerals)] {
+        let mut world = World::new(Settings::default());
+        let crowd: Vec<CnxnId> = (0..20).map(|_| world.client()).collect();
+        create_many(&mut world, crowd[0], 500);
+        crowd.iter().for_each(|id| world.request(*id, 1, op, body));
+        let mut answered = 0;
+        while answered < crowd.len() {
+            world.look_once();
+            let in_turn: usize = crowd.iter().map(|id| world.replies(*id).len()).sum();
+            assert!((1..=5).contains(&in_turn), "{op:?}: {in_turn} in one turn");
+            answered += in_turn;
+            world.cnxns.do_some();
+        }
+    }
+}
+
+#[test]
 fn watches_that_are_restored_in_steps_miss_no_change_in_between() {
     let mut world = World::new(Settings::default());
     let (writer, watcher) = (world.client(), world.client());
