@@ -30,6 +30,7 @@ mod latency;
 mod limits;
 mod log_history;
 mod log_replay;
+mod long_replies;
 mod members;
 mod mishaps;
 mod moving;

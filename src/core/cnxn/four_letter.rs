@@ -1,6 +1,7 @@
 //! Four-letter words: commands in place of a connection's first frame length.
 
 use self::FourLetter::*;
+use super::Cnxns;
 use crate::types::CnxnId;
 
 /// The known words (`FourLetterCommands`).
@@ -128,5 +129,25 @@ impl FourLetter {
     pub(super) fn refusal(self, allowed: &[FourLetter]) -> Option<String> {
         let refused = !allowed.contains(&self);
         refused.then(|| format!("{} is not executed because it is not in the whitelist.\n", self.word()))
+    }
+}
+
+impl Cnxns {
+    /// Whether the socket has taken all of a word's reply so far. The caller then waits for the server, which does not
+    /// count as silence. `None` if the connection is closed or closing.
+    pub fn awaits_text(&mut self, id: CnxnId) -> Option<bool> {
+        let cnxn = self.slots.get_mut(id).filter(|cnxn| cnxn.close.is_none())?;
+        if cnxn.unsent() == 0 {
+            cnxn.heard = self.now;
+        }
+        Some(cnxn.unsent() == 0)
+    }
+
+    /// Sends a part of a word's reply. [`Cnxns::answer_text`] sends the last.
+    pub fn continue_text(&mut self, id: CnxnId, text: &[u8]) {
+        if let Some(cnxn) = self.slots.get_mut(id) {
+            cnxn.out.extend_from_slice(text);
+            self.ready.push(id.slot);
+        }
     }
 }

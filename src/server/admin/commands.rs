@@ -2,13 +2,11 @@
 //!
 //! Source: `org.apache.zookeeper.server.admin.Commands`.
 
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::UNIX_EPOCH;
 
-use ringkeeper_core::cnxn::CnxnInfo;
-use ringkeeper_core::types::{Instant, ServerId, SessionId, WallMs, Zxid};
+use ringkeeper_core::types::{Instant, ServerId, WallMs, Zxid};
 use ringkeeper_core::zab::effect::Mode;
 use ringkeeper_core::zab::member::{HostPort, Member};
 use ringkeeper_core::zab::quorum::QuorumVerifier;
@@ -20,12 +18,14 @@ use super::{json, shed};
 use crate::admin::Routes;
 use crate::config::PortKind;
 use crate::control::QueryError;
-use crate::control::queries::Sessions;
+use crate::monitoring::Monitor;
 use crate::monitoring::health::Probe;
 use crate::monitoring::mntr::rounded;
-use crate::monitoring::words::{NOT_SERVING, environment, remote};
+use crate::monitoring::words::{NOT_SERVING, environment};
 use crate::shard::machine_defaults;
 use crate::telemetry::{Report, VERSION, locked};
+
+pub(super) mod streamed;
 
 /// A command: its name, its other names, and whether it is answered while the server serves no clients.
 struct Command {
@@ -70,9 +70,6 @@ const COMMANDS: [Command; 29] = [
     command("watches_by_path", &["wchp"], false),
     command("zabstate", &[], true),
 ];
-
-/// The lists of connections, and whether these use TLS.
-const CONNECTIONS: [(&str, bool); 2] = [("connections", false), ("secure_connections", true)];
 
 const JSON: &str = "application/json";
 
@@ -130,8 +127,11 @@ impl Routes {
         if asked.upload.is_some() {
             return HttpResponse::text(405, "", "");
         }
+        if let Some(command) = streamed::Streamed::named(primary) {
+            return self.stream(command, primary, now, wall);
+        }
         let mut data = Map::new();
-        let result = self.command(primary, &asked, &total, now, wall, &mut data);
+        let result = self.command(primary, &asked, &total, &mut data);
         let status = if result.as_ref().is_err_and(|error| error.is::<QueryError>()) { 503 } else { 200 };
         finished(status, primary, data, result.map_err(|error| error.to_string()))
     }
@@ -151,8 +151,6 @@ impl Routes {
         name: &str,
         asked: &Request,
         total: &Report,
-        now: Instant,
-        wall: WallMs,
         data: &mut Map<String, Value>,
     ) -> Result<(), Box<dyn Error>> {
         let mut put = |key: &str, value: Value| drop(data.insert(key.to_owned(), value));
@@ -160,19 +158,11 @@ impl Routes {
             "configuration" => *data = self.configuration()?,
             "connection_stat_reset" => self.control.reset_connection_stats()?,
             "stat_reset" => self.control.reset_stats()?,
-            "connections" => {
-                let infos = self.control.connections()?;
-                for (key, secured) in CONNECTIONS {
-                    let infos = infos.iter().filter(|info| info.secured == secured);
-                    put(key, infos.map(|info| connection(info, Some((now, wall)))).collect());
-                }
-            }
             "dirs" => {
                 let sizes = self.monitor.dir_sizes();
                 put("datadir_size", json!(sizes.snapshots));
                 put("logdir_size", json!(sizes.logs));
             }
-            "dump" => dump_json(self.control.sessions()?, data),
             "environment" => {
                 let text = environment();
                 let lines = text.lines().skip(1).filter_map(|line| line.split_once('='));
@@ -198,7 +188,6 @@ impl Routes {
                 put("timestamp", json!(seconds));
             }
             "leader" => *data = self.leader_json(total)?,
-            "monitor" => *data = self.monitor.with_metrics(0, |metrics| metrics.json())?,
             "observers" => {
                 let observers = self.control.ordering_report()?.status.and_then(|status| status.observers);
                 let observers = observers.unwrap_or_default();
@@ -218,15 +207,7 @@ impl Routes {
                         .collect(),
                 );
             }
-            "server_stats" => *data = self.server_stats_json(total),
-            "stats" => {
-                *data = self.server_stats_json(total);
-                let infos = self.control.connections()?;
-                for (key, secured) in CONNECTIONS {
-                    let infos = infos.iter().filter(|info| info.secured == secured);
-                    data.insert(key.into(), infos.map(|info| connection(info, None)).collect());
-                }
-            }
+            "server_stats" => *data = server_stats_json(&self.monitor, total),
             "system_properties" => {
                 for setting in machine_defaults::effective(&self.config) {
                     put(&format!("zookeeper.{}", setting.key), json!(setting.value));
@@ -239,20 +220,6 @@ impl Routes {
                 put("num_connections", json!(connections));
                 put("num_paths", json!(paths));
                 put("num_total_watches", json!(watches));
-            }
-            "watches" => {
-                let mut sessions: BTreeMap<i64, Vec<Box<str>>> = BTreeMap::new();
-                for (session, path) in self.control.watches()? {
-                    sessions.entry(session.0).or_default().push(path);
-                }
-                put("session_id_to_watched_paths", by_name(sessions));
-            }
-            "watches_by_path" => {
-                let mut paths: BTreeMap<Box<str>, Vec<i64>> = BTreeMap::new();
-                for (session, path) in self.control.watches()? {
-                    paths.entry(path).or_default().push(session.0);
-                }
-                put("path_to_session_ids", by_name(paths));
             }
             "zabstate" => *data = self.zab_state(total)?,
             // `ruok` has no data. This server keeps no counters of observers that could be reset.
@@ -296,44 +263,6 @@ impl Routes {
         })))
     }
 
-    fn server_stats_json(&self, total: &Report) -> Map<String, Value> {
-        let c = &total.counters;
-        let sizes = self.monitor.dir_sizes();
-        let last = c.last_reply_bytes.map_or(-1, |bytes| bytes as i64);
-        let some = |bytes: u64| if c.reply_bytes.count > 0 { bytes as i64 } else { -1 };
-        let replies = buffer_sizes([last, some(c.reply_bytes.min), some(c.reply_bytes.max)]);
-        let mut stats = object(json!({
-            "version": VERSION,
-            "read_only": is_read_only(total),
-            "server_stats": {
-                "packets_sent": c.sent,
-                "packets_received": c.received,
-                "fsync_threshold_exceed_count": self.telemetry.log.slow_flushes(),
-                "client_response_stats": replies.clone(),
-                "provider_null": false,
-                "data_dir_size": sizes.snapshots,
-                "log_dir_size": sizes.logs,
-                "last_processed_zxid": total.zxid.0,
-                "outstanding_requests": total.outstanding,
-                "server_state": total.role.unwrap_or_default(),
-                "avg_latency": rounded(c.latency.average()),
-                "max_latency": c.latency.max,
-                "min_latency": c.latency.min,
-                "num_alive_client_connections": total.connections,
-                "auth_failed_count": c.auth_failed,
-                "non_mtlsremote_conn_count": c.plain_remote,
-                "non_mtlslocal_conn_count": c.plain_local,
-                "uptime": self.telemetry.start.elapsed().as_millis() as u64,
-            },
-            "client_response": replies,
-        }));
-        if total.role == Some(Mode::Leading.name()) {
-            stats.insert("proposal_stats".into(), buffer_sizes(self.telemetry.proposal_sizes()));
-        }
-        stats.insert("node_count".into(), json!(total.znodes));
-        stats
-    }
-
     fn zab_state(&self, total: &Report) -> Result<Map<String, Value>, QueryError> {
         let Some(ensemble) = &self.config.ensemble else {
             return Ok(object(json!({"voting": false, "zabstate": ""})));
@@ -360,13 +289,43 @@ impl Routes {
     }
 }
 
-fn dump_json(Sessions { expiry, ephemerals, .. }: Sessions, data: &mut Map<String, Value>) {
-    let ids = |sessions: &[SessionId]| sessions.iter().map(|session| session.0).collect::<Vec<i64>>();
-    let expiry = expiry.iter().map(|(at, sessions)| (at.0, ids(sessions)));
-    data.insert("expiry_time_to_session_ids".into(), by_name(expiry));
-    let ephemerals = ephemerals.iter().map(|(session, paths)| (session.0, paths));
-    let ephemerals = ephemerals.map(|(session, paths)| (session, paths.iter().map(|path| &**path).collect::<Vec<_>>()));
-    data.insert("session_id_to_ephemeral_paths".into(), by_name(ephemerals));
+/// The reply to `server_stats`, with which that to `stats` begins.
+fn server_stats_json(monitor: &Monitor, total: &Report) -> Map<String, Value> {
+    let c = &total.counters;
+    let sizes = monitor.dir_sizes();
+    let last = c.last_reply_bytes.map_or(-1, |bytes| bytes as i64);
+    let some = |bytes: u64| if c.reply_bytes.count > 0 { bytes as i64 } else { -1 };
+    let replies = buffer_sizes([last, some(c.reply_bytes.min), some(c.reply_bytes.max)]);
+    let mut stats = object(json!({
+        "version": VERSION,
+        "read_only": is_read_only(total),
+        "server_stats": {
+            "packets_sent": c.sent,
+            "packets_received": c.received,
+            "fsync_threshold_exceed_count": monitor.telemetry.log.slow_flushes(),
+            "client_response_stats": replies.clone(),
+            "provider_null": false,
+            "data_dir_size": sizes.snapshots,
+            "log_dir_size": sizes.logs,
+            "last_processed_zxid": total.zxid.0,
+            "outstanding_requests": total.outstanding,
+            "server_state": total.role.unwrap_or_default(),
+            "avg_latency": rounded(c.latency.average()),
+            "max_latency": c.latency.max,
+            "min_latency": c.latency.min,
+            "num_alive_client_connections": total.connections,
+            "auth_failed_count": c.auth_failed,
+            "non_mtlsremote_conn_count": c.plain_remote,
+            "non_mtlslocal_conn_count": c.plain_local,
+            "uptime": monitor.telemetry.start.elapsed().as_millis() as u64,
+        },
+        "client_response": replies,
+    }));
+    if total.role == Some(Mode::Leading.name()) {
+        stats.insert("proposal_stats".into(), buffer_sizes(monitor.telemetry.proposal_sizes()));
+    }
+    stats.insert("node_count".into(), json!(total.znodes));
+    stats
 }
 
 fn voting_view(view: Option<&QuorumVerifier>) -> Value {
@@ -414,35 +373,6 @@ pub(super) fn object(value: Value) -> Map<String, Value> {
 
 fn by_name<K: ToString, V: serde::Serialize>(pairs: impl IntoIterator<Item = (K, V)>) -> Value {
     pairs.into_iter().map(|(key, value)| (key.to_string(), json!(value))).collect::<Map<String, Value>>().into()
-}
-
-/// A connection. Without `times`, it has only the main figures.
-fn connection(info: &CnxnInfo, times: Option<(Instant, WallMs)>) -> Value {
-    let mut data = object(json!({
-        "remote_socket_address": remote(info).to_string(),
-        "interest_ops": 1,
-        "outstanding_requests": info.queued,
-        "packets_received": info.counts.received,
-        "packets_sent": info.counts.sent,
-    }));
-    if let Some((now, wall)) = times {
-        let last = info.counts.last;
-        let latency = &info.counts.latency;
-        data.append(&mut object(json!({
-            "session_id": info.session.0,
-            "last_operation": last.map_or("NA", |last| last.op),
-            "established": wall.0 - now.since_ms(info.accepted) as i64,
-            "session_timeout": info.timeout_ms.unwrap_or(0),
-            "last_cxid": last.and_then(|last| last.cxid).unwrap_or(-1),
-            "last_zxid": last.map_or(-1, |last| last.zxid.0),
-            "last_response_time": last.map_or(0, |last| last.at.0),
-            "last_latency": last.map_or(0, |last| last.latency_ms),
-            "min_latency": latency.min,
-            "avg_latency": latency.average() as u64,
-            "max_latency": latency.max,
-        })));
-    }
-    data.into()
 }
 
 fn buffer_sizes([last, min, max]: [i64; 3]) -> Value {

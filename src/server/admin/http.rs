@@ -3,6 +3,7 @@
 
 use std::convert::Infallible;
 use std::fs::File;
+use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, TcpListener};
 use std::sync::Arc;
@@ -12,7 +13,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future;
-use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::server::conn::http1;
@@ -29,6 +29,7 @@ use self::connection_limits::{AwaitingRequest, ConnectionLimits};
 use crate::config::AdminTls;
 use crate::control::QueryError;
 use crate::monitoring::prometheus;
+use crate::monitoring::replies::{Piece, Reply, ReplyError};
 use crate::process::limits::ACCEPT_PAUSE;
 
 mod body;
@@ -36,7 +37,7 @@ mod connection;
 mod connection_limits;
 
 /// Connections to one port, with those whose handshake is not complete. Further ones wait in the kernel's queue.
-const CONNECTIONS_MAX: usize = 64;
+pub(super) const CONNECTIONS_MAX: usize = 64;
 /// The path of the console on the AdminServer's port. Fewer of its requests than of commands are answered at a time.
 pub const CONSOLE: &str = "/console";
 /// Answers that are computed at a time. Further requests wait. A snapshot and a restore can take two threads for long,
@@ -103,6 +104,18 @@ pub enum Content {
     Bytes(Bytes),
     /// So many bytes of a file, from its current position.
     File(File, u64),
+    Stream(Stream),
+}
+
+/// The reply to a command, which another thread writes. If that fails after the first piece, the connection is closed
+/// without the last chunk.
+#[derive(Debug)]
+pub struct Stream {
+    pub reply: Reply,
+    /// The command.
+    pub name: &'static str,
+    /// Makes the response, with a text, if there is no first piece.
+    pub failure: fn(&str, ReplyError) -> HttpResponse,
 }
 
 impl HttpResponse {
@@ -316,16 +329,29 @@ async fn answer(
         // This future never ends, so that the other one gives the answer.
         std::future::pending().await
     };
-    let Ok(HttpResponse { status: code, content_type, headers, content }) = future::or(work, body).await else {
+    let Ok(answer) = future::or(work, body).await else {
         return status(StatusCode::INTERNAL_SERVER_ERROR);
     };
-    if has_login && matches!(code, 401 | 403) {
+    if has_login && matches!(answer.status, 401 | 403) {
         tokio::time::sleep(REFUSED_PAUSE).await;
     }
-    let mut response = Response::new(match content {
-        Content::Text(text) => Body::Text(Full::from(text)),
-        Content::Bytes(bytes) => Body::Text(Full::new(bytes)),
-        Content::File(file, bytes) => Body::file(file, bytes),
+    let HttpResponse { status: mut code, content_type, headers, mut content } = answer;
+    let mut response = Response::new(loop {
+        break match content {
+            Content::Text(text) => Body::Text(text.into()),
+            Content::Bytes(bytes) => Body::Text(bytes),
+            Content::File(file, bytes) => Body::file(file, bytes),
+            Content::Stream(Stream { reply, name, failure }) => {
+                match poll_fn(|cx| reply.poll_piece(Some(cx.waker()))).await {
+                    Ok(Piece { bytes, is_last: true }) => Body::Text(bytes),
+                    Ok(first) => Body::Pieces(Some(first), Some(reply)),
+                    Err(error) => {
+                        HttpResponse { status: code, content, .. } = failure(name, error);
+                        continue;
+                    }
+                }
+            }
+        };
     });
     *response.status_mut() = StatusCode::from_u16(code).expect("a status");
     if code == 405 {

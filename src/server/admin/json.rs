@@ -3,7 +3,7 @@
 
 use std::io::{self, Write};
 
-use serde::Serialize as _;
+use serde::Serialize;
 use serde_json::ser::{Formatter, Serializer};
 use serde_json::{Map, Value};
 
@@ -12,6 +12,68 @@ pub fn text(object: &Map<String, Value>) -> String {
     let mut bytes = Vec::new();
     object.serialize(&mut Serializer::with_formatter(&mut bytes, Jackson::default())).expect("to memory");
     String::from_utf8(bytes).expect("JSON is text")
+}
+
+/// Writes the same text piece by piece, for an object that is too large for memory.
+pub struct Writer<'a> {
+    out: &'a mut dyn Write,
+    format: Jackson,
+    /// Whether the innermost object or list is still empty.
+    is_first: bool,
+}
+
+impl<'a> Writer<'a> {
+    /// Begins the outermost object.
+    pub fn new(out: &'a mut dyn Write) -> io::Result<Writer<'a>> {
+        let mut format = Jackson::default();
+        format.begin_object(out)?;
+        Ok(Writer { out, format, is_first: true })
+    }
+
+    pub fn field(&mut self, key: &str, value: &impl Serialize) -> io::Result<()> {
+        self.key(key)?;
+        self.value(value)
+    }
+
+    /// Begins a field whose value is an object.
+    pub fn begin_object(&mut self, key: &str) -> io::Result<()> {
+        self.key(key)?;
+        self.is_first = true;
+        self.format.begin_object(self.out)
+    }
+
+    pub fn end_object(&mut self) -> io::Result<()> {
+        self.format.has_value = !std::mem::take(&mut self.is_first);
+        self.format.end_object(self.out)
+    }
+
+    /// Begins a field whose value is a list.
+    pub fn begin_list(&mut self, key: &str) -> io::Result<()> {
+        self.key(key)?;
+        self.is_first = true;
+        self.format.begin_array(self.out)
+    }
+
+    pub fn item(&mut self, value: &(impl Serialize + ?Sized)) -> io::Result<()> {
+        self.format.begin_array_value(self.out, std::mem::take(&mut self.is_first))?;
+        self.value(value)
+    }
+
+    pub fn end_list(&mut self) -> io::Result<()> {
+        self.is_first = false;
+        self.format.end_array(self.out)
+    }
+
+    fn key(&mut self, key: &str) -> io::Result<()> {
+        self.format.begin_object_key(self.out, std::mem::take(&mut self.is_first))?;
+        self.value(key)?;
+        self.format.begin_object_value(self.out)
+    }
+
+    fn value(&mut self, value: &(impl Serialize + ?Sized)) -> io::Result<()> {
+        let format = Jackson { depth: self.format.depth, has_value: false };
+        Ok(value.serialize(&mut Serializer::with_formatter(&mut *self.out, format))?)
+    }
 }
 
 #[derive(Default)]
@@ -103,5 +165,28 @@ mod tests {
   "error" : null
 }"#;
         assert_eq!(text(value.as_object().expect("an object")), expected);
+        let mut bytes = Vec::new();
+        write_in_pieces(&value, &mut bytes).expect("to memory");
+        assert_eq!(String::from_utf8_lossy(&bytes), expected);
+    }
+
+    fn write_in_pieces(value: &Value, out: &mut dyn Write) -> io::Result<()> {
+        let mut json = Writer::new(out)?;
+        json.begin_list("connections")?;
+        json.item(&value["connections"][0])?;
+        json.item(&value["connections"][1])?;
+        json.end_list()?;
+        json.begin_object("paths")?;
+        json.begin_list("7")?;
+        json.item("/a")?;
+        json.item("/b")?;
+        json.end_list()?;
+        json.end_object()?;
+        json.begin_object("none")?;
+        json.end_object()?;
+        for key in ["zxid", "avg", "error"] {
+            json.field(key, &value[key])?;
+        }
+        json.end_object()
     }
 }

@@ -11,6 +11,7 @@ use self::console::Console;
 use crate::config::Config;
 use crate::control::Control;
 use crate::monitoring::Monitor;
+use crate::monitoring::replies::Replies;
 use crate::telemetry::Telemetry;
 
 mod authorization;
@@ -29,6 +30,7 @@ pub struct Routes {
     control: Arc<Control>,
     monitor: Arc<Monitor>,
     console: Console,
+    replies: Arc<Replies>,
     /// The rate limits of the commands `snapshot` and `restore`.
     snapshots: CommandLimiter,
     restores: CommandLimiter,
@@ -36,9 +38,16 @@ pub struct Routes {
 
 impl Routes {
     pub fn new(monitor: Arc<Monitor>) -> Routes {
-        let (config, telemetry, control) = (monitor.config.clone(), monitor.telemetry.clone(), monitor.control.clone());
-        let (console, (snapshots, restores)) = (Console::new(Arc::clone(&monitor)), Default::default());
-        Routes { config, telemetry, control, monitor, console, snapshots, restores }
+        Routes {
+            config: Arc::clone(&monitor.config),
+            telemetry: Arc::clone(&monitor.telemetry),
+            control: Arc::clone(&monitor.control),
+            console: Console::new(Arc::clone(&monitor)),
+            monitor,
+            replies: Replies::new(commands::streamed::PIECE_BYTES, http::CONNECTIONS_MAX),
+            snapshots: CommandLimiter::default(),
+            restores: CommandLimiter::default(),
+        }
     }
 
     /// Starts the threads that record what the console shows.

@@ -1,4 +1,4 @@
-//! Lists of sessions, ephemerals, connections and watches. A shard returns a bounded part at a time, so that no tick
+//! Lists of sessions, ephemerals and connections. A shard returns a bounded part at a time, so that no tick
 //! takes long.
 
 use std::collections::BTreeMap;
@@ -6,15 +6,14 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use ringkeeper_core::cnxn::{CnxnInfo, Cnxns};
-use ringkeeper_core::tree::watch::WatchCursor;
-use ringkeeper_core::types::SessionId;
+use ringkeeper_core::types::{Instant, SessionId};
 
 use super::{Control, OrderingView, QueryError};
 
 /// Sessions, connections or watches that a shard lists in one step.
-const LISTED_PER_STEP: usize = 2000;
-/// Ephemerals that the ordering shard lists at a tick.
-const EPHEMERALS_PER_STEP: usize = 25_000;
+pub(super) const LISTED_PER_STEP: usize = 2000;
+/// Ephemerals or sessions that the ordering shard lists at a tick, for `dump`.
+const DUMPED_PER_STEP: usize = 25_000;
 /// Sessions in the console's list. Further ones are left out.
 pub const LISTED_MAX: usize = 200_000;
 /// Ephemerals and watches of one session, and watchers of one znode, in a reply.
@@ -32,21 +31,34 @@ pub struct SessionDetails {
     pub watches: BTreeMap<Box<str>, (bool, bool)>,
 }
 
-impl Control {
-    /// All watches for data.
-    pub(crate) fn watches(&self) -> Result<Vec<(SessionId, Box<str>)>, QueryError> {
-        let parts = self.query_clients(|_| {
-            let (mut cursor, mut found) = (WatchCursor::default(), Vec::new());
-            move |cnxns| {
-                let (watches, next) = cnxns.data_watches(cursor, LISTED_PER_STEP);
-                found.extend(watches.into_iter().map(|(_, session, path)| (session, path.into())));
-                cursor = next.unwrap_or_default();
-                next.is_none().then(|| std::mem::take(&mut found))
-            }
-        })?;
-        Ok(parts.into_iter().flatten().collect())
-    }
+/// The sessions of the ensemble, for `dump`.
+#[derive(Default)]
+pub(crate) struct Sessions {
+    /// By the time at which they expire.
+    pub(crate) expiry: BTreeMap<Instant, Vec<SessionId>>,
+    /// On a learner, which does not know when sessions expire: the sessions of the ensemble and their timeouts in ms.
+    pub(crate) timeouts: Option<Vec<(SessionId, i32)>>,
+    /// Those with ephemerals, in order.
+    pub(crate) owners: Vec<SessionId>,
+}
 
+impl Sessions {
+    /// The sessions from `first` on, and the id to continue with.
+    fn part(OrderingView { head, pipeline, .. }: &OrderingView<'_>, first: SessionId) -> (Sessions, Option<SessionId>) {
+        let next = head.sessions().range(first..).nth(DUMPED_PER_STEP).map(|(id, _)| *id);
+        let ids = (Bound::Included(first), next.map_or(Bound::Unbounded, Bound::Excluded));
+        // A learner has no pipeline. Its leader ends the sessions.
+        let buckets = pipeline.iter().flat_map(|pipeline| pipeline.sessions().buckets());
+        let part = Sessions {
+            expiry: buckets.map(|(at, bucket)| (at, bucket.range(ids).copied().collect())).collect(),
+            timeouts: pipeline.is_none().then(|| head.sessions().range(ids).map(|(id, ms)| (*id, *ms)).collect()),
+            owners: head.ephemerals().range(ids).map(|(id, _)| *id).collect(),
+        };
+        (part, next)
+    }
+}
+
+impl Control {
     pub(crate) fn connections(&self) -> Result<Vec<CnxnInfo>, QueryError> {
         self.each_connection(|_, info| info)
     }
@@ -68,23 +80,44 @@ impl Control {
         Ok(parts.into_iter().flatten().flatten().collect())
     }
 
-    /// The ephemerals of all sessions. Those that are created or deleted meanwhile may be missing.
-    pub(super) fn list_ephemerals(&self) -> Result<BTreeMap<SessionId, Vec<Arc<str>>>, QueryError> {
-        let mut all: BTreeMap<SessionId, Vec<Arc<str>>> = BTreeMap::new();
+    /// Sessions that begin or end meanwhile may be missing.
+    pub(crate) fn sessions(&self) -> Result<Sessions, QueryError> {
+        let mut all = Sessions::default();
+        let mut next = Some(SessionId(i64::MIN));
+        while let Some(first) = next {
+            let part;
+            (part, next) = self.query_ordering(move |view| Sessions::part(view, first))?;
+            for (at, ids) in part.expiry.into_iter().filter(|(_, ids)| !ids.is_empty()) {
+                all.expiry.entry(at).or_default().extend(ids);
+            }
+            if let Some(timeouts) = part.timeouts {
+                all.timeouts.get_or_insert_default().extend(timeouts);
+            }
+            all.owners.extend(part.owners);
+        }
+        Ok(all)
+    }
+
+    /// Calls `visit` for each ephemeral, by session and path. Those that are created or deleted meanwhile may be
+    /// missing.
+    pub(crate) fn each_ephemeral<E: From<QueryError>>(
+        &self,
+        mut visit: impl FnMut(SessionId, &str) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut last: (SessionId, Arc<str>) = (SessionId(i64::MIN), "".into());
         loop {
-            let last = all.last_key_value().and_then(|(session, paths)| Some((*session, paths.last()?.clone())));
-            let (first, after) = last.unwrap_or((SessionId(i64::MIN), "".into()));
+            let (first, after) = last;
             let found = self.query_ordering(move |OrderingView { head, .. }| {
                 let ephemerals = head.ephemerals().range(first..).flat_map(|(session, paths)| {
                     let after = Bound::Excluded(if *session == first { &*after } else { "" });
                     paths.range::<str, _>((after, Bound::Unbounded)).map(|path| (*session, Arc::clone(path)))
                 });
-                ephemerals.take(EPHEMERALS_PER_STEP).collect::<Vec<_>>()
+                ephemerals.take(DUMPED_PER_STEP).collect::<Vec<_>>()
             })?;
-            let is_last = found.len() < EPHEMERALS_PER_STEP;
-            found.into_iter().for_each(|(session, path)| all.entry(session).or_default().push(path));
-            if is_last {
-                return Ok(all);
+            found.iter().try_for_each(|(session, path)| visit(*session, path))?;
+            match found.get(DUMPED_PER_STEP - 1) {
+                Some(end) => last = end.clone(),
+                None => return Ok(()),
             }
         }
     }

@@ -26,6 +26,7 @@ pub(crate) mod backups;
 pub(crate) mod inner_client;
 pub(crate) mod lists;
 pub(crate) mod queries;
+pub(crate) mod watches;
 
 /// How long a query waits for a shard.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,4 +1,4 @@
-//! The queries to the shards. Those that list in bounded parts are in `lists.rs`.
+//! The queries to the shards. Those that list in bounded parts are in `lists.rs` and `watches.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
@@ -10,7 +10,7 @@ use ringkeeper_core::proto::client::AclList;
 use ringkeeper_core::random::SplitMix64;
 use ringkeeper_core::request::pipeline::Pipeline;
 use ringkeeper_core::tree::Tree;
-use ringkeeper_core::types::{Instant, ServerId, SessionId, Zxid};
+use ringkeeper_core::types::{ServerId, SessionId, Zxid};
 use ringkeeper_core::zab::effect::LearnerLinkId;
 use ringkeeper_core::zab::leader::Leader;
 use ringkeeper_core::zab::peer::Peer;
@@ -20,14 +20,6 @@ use ringkeeper_core::zab::quorum::QuorumVerifier;
 
 use super::{Control, OrderingView, QueryError};
 use crate::telemetry::Telemetry;
-
-/// Lists of the ordering shard.
-pub(crate) struct Sessions {
-    pub(crate) expiry: Vec<(Instant, Vec<SessionId>)>,
-    /// On a learner, which does not know when sessions expire: the sessions of the ensemble and their timeouts in ms.
-    pub(crate) timeouts: Option<Vec<(SessionId, i32)>>,
-    pub(crate) ephemerals: BTreeMap<SessionId, Vec<Arc<str>>>,
-}
 
 /// The client of a session.
 pub(crate) struct Client {
@@ -87,20 +79,6 @@ impl Control {
     /// The ACL of the root, and whether the tree contains only the znodes that each new server has.
     pub(crate) fn root(&self) -> Result<(AclList, bool), QueryError> {
         self.query_ordering(|view| (view.head.tree().root().acl().clone(), view.head.tree().root().child_count() <= 1))
-    }
-
-    /// Every session and ephemeral.
-    pub(crate) fn sessions(&self) -> Result<Sessions, QueryError> {
-        let ephemerals = self.list_ephemerals()?;
-        self.query_ordering(|OrderingView { head, pipeline, .. }| {
-            // A learner has no pipeline. Its leader ends the sessions.
-            let buckets = pipeline.iter().flat_map(|pipeline| pipeline.sessions().buckets());
-            Sessions {
-                expiry: buckets.map(|(at, ids)| (at, ids.iter().copied().collect())).collect(),
-                timeouts: pipeline.is_none().then(|| head.sessions().iter().map(|(id, ms)| (*id, *ms)).collect()),
-                ephemerals,
-            }
-        })
     }
 
     /// The version of the tree that clients see.

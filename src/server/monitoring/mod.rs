@@ -18,6 +18,7 @@ use self::finding::Finding;
 use self::mntr::MetricsSnapshot;
 use self::prometheus::{Exposition, Process};
 use self::quotas::Quotas;
+use self::replies::Replies;
 use crate::config::{Config, PortKind, without_secrets};
 use crate::control::queries::OrderingReport;
 use crate::control::{Control, QueryError};
@@ -39,6 +40,7 @@ pub mod mntr;
 mod problems;
 pub mod prometheus;
 mod quotas;
+pub mod replies;
 mod shared_settings;
 pub(crate) mod words;
 
@@ -48,6 +50,8 @@ pub struct Monitor {
     pub telemetry: Arc<Telemetry>,
     pub control: Arc<Control>,
     pub(crate) gossip: Arc<Gossip>,
+    /// The callers of slow four-letter words, on all shards.
+    pub(crate) words: Arc<Replies>,
     /// The configuration file as it was read, without its secrets.
     pub(crate) initial_configuration: String,
     /// In ms since 1970.
@@ -78,6 +82,7 @@ impl Monitor {
             control: Arc::new(Control::new(Arc::clone(&telemetry), Arc::new(Limits::new(config)))),
             telemetry,
             gossip: Arc::new(Gossip::new(config.tick_time, config.max_buffer_bytes as usize)),
+            words: Replies::new(words::PIECE_BYTES, words::CALLERS_MAX),
             initial_configuration: without_secrets(&std::fs::read(&config.path).unwrap_or_default()),
             started_ms: wall_ms(),
             admin_port: AtomicU16::default(),

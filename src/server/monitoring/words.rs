@@ -4,7 +4,8 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
+use std::io::{self, Write};
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringkeeper_core::cnxn::FourLetter::{self, *};
@@ -14,14 +15,25 @@ use ringkeeper_core::zab::effect::Mode;
 use ringkeeper_core::zab::quorum::{Host, HostPort, PeerAddress, QuorumVerifier};
 
 use super::mntr::four_decimals;
+use super::replies::ReplyError;
 use super::{DirSizes, Monitor};
 use crate::config::PortKind;
 use crate::control::QueryError;
-use crate::control::queries::Sessions;
+use crate::control::lists::Sessions;
+use crate::control::watches::WatchOrder;
 use crate::telemetry::{Report, VERSION};
 
 /// Apache's response while it serves no clients. It is also the response if a shard does not reply.
 pub(crate) const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests";
+/// Callers of slow words that wait for their replies or read them, on all shards. Further ones are refused.
+pub(super) const CALLERS_MAX: usize = 1024;
+/// Bytes of a reply that a shard copies to a connection at a time.
+pub(super) const PIECE_BYTES: usize = 32 << 10;
+
+/// The line that stands for a reply, or for the rest of one.
+pub fn failure_text(error: ReplyError) -> String {
+    format!("{NOT_SERVING}: {error}\n")
+}
 
 impl Monitor {
     /// The response to a word that [`FourLetter::is_quick`], on the client shard that has received it.
@@ -45,38 +57,54 @@ impl Monitor {
         }
     }
 
-    /// The response to any other word. Blocks. `now` and `wall` are the same moment.
-    pub fn slow_word(&self, word: FourLetter, shard: usize, now: Instant, wall: WallMs) -> String {
-        let response = match word {
-            Conf => self.membership().map(|membership| self.conf(membership.as_deref())),
-            Dirs => Ok(self.dir_sizes().text()),
-            Stat => self.control.connections().map(|infos| self.stat(&infos, shard)),
-            Cons => self.control.connections().map(|infos| connections_in_full(&infos, now, wall)),
-            Crst => self.control.reset_connection_stats().map(|()| "Connection stats reset.\n".to_owned()),
-            Srst => self.control.reset_stats().map(|()| "Server stats reset.\n".to_owned()),
-            Wchc => self.control.watches().map(|watches| watches_by_session(&watches)),
-            Wchp => self.control.watches().map(|watches| watches_by_path(&watches)),
-            Dump => self.dump(now, wall),
-            Hash => self.digests().map(|digests| hashes(&digests)),
-            Memb => Ok(self.members_text()),
-            Mntr => self.with_metrics(shard, |metrics| metrics.text()),
+    /// Writes the response to any other word. Blocks. `now` and `wall` are the same moment.
+    pub fn write_word(
+        &self,
+        word: FourLetter,
+        shard: usize,
+        now: Instant,
+        wall: WallMs,
+        out: &mut dyn Write,
+    ) -> Result<(), ReplyError> {
+        let text = match word {
+            Stat => return self.write_stat(shard, out),
+            Cons => return Ok(write_connections(&self.control.connections()?, now, wall, out)?),
+            Wchc => return self.write_watches_by_session(out),
+            Wchp => return self.write_watches_by_path(out),
+            Dump => return self.write_dump(now, wall, out),
+            Conf => self.conf(self.membership()?.as_deref()),
+            Dirs => self.dir_sizes().text(),
+            Crst => self.control.reset_connection_stats().map(|()| "Connection stats reset.\n".to_owned())?,
+            Srst => self.control.reset_stats().map(|()| "Server stats reset.\n".to_owned())?,
+            Hash => hashes(&self.digests()?),
+            Memb => self.members_text(),
+            Mntr => self.with_metrics(shard, |metrics| metrics.text())?,
             // These are quick words.
-            Envi | Gtmk | Isro | Ruok | Srvr | Stmk | Wchs | TelnetClose => Ok(String::new()),
+            Envi | Gtmk | Isro | Ruok | Srvr | Stmk | Wchs | TelnetClose => String::new(),
         };
-        response.unwrap_or_else(|error| format!("{NOT_SERVING}: {error}\n"))
+        Ok(out.write_all(text.as_bytes())?)
+    }
+
+    /// The same as one text, for tests without connections.
+    #[cfg(feature = "sim")]
+    pub fn slow_word(&self, word: FourLetter, shard: usize, now: Instant, wall: WallMs) -> String {
+        let mut text = Vec::new();
+        let written = self.write_word(word, shard, now, wall, &mut text);
+        written.map_or_else(failure_text, |()| String::from_utf8_lossy(&text).into_owned())
     }
 
     pub(crate) fn digests(&self) -> Result<Vec<(Zxid, u64)>, QueryError> {
         if self.config.digest_enabled { self.control.digests() } else { Ok(Vec::new()) }
     }
 
-    fn stat(&self, infos: &[CnxnInfo], shard: usize) -> String {
+    fn write_stat(&self, shard: usize, out: &mut dyn Write) -> Result<(), ReplyError> {
+        let infos = self.control.connections()?;
         let total = self.telemetry.total(shard);
-        let mut text = total.heading() + "Clients:\n";
-        for info in infos {
-            let _ = writeln!(text, " {})", connection_in_brief(info));
+        writeln!(out, "{}Clients:", total.heading())?;
+        for info in &infos {
+            writeln!(out, " {})", connection_in_brief(info))?;
         }
-        text + "\n" + &self.server_stats(&total)
+        Ok(write!(out, "\n{}", self.server_stats(&total))?)
     }
 
     /// The last lines of `srvr` and `stat`.
@@ -89,33 +117,24 @@ impl Monitor {
         text
     }
 
-    fn dump(&self, now: Instant, wall: WallMs) -> Result<String, QueryError> {
-        let Sessions { expiry, timeouts, ephemerals } = self.control.sessions()?;
-        let infos = self.control.connections()?;
-        let date = |at: Instant| date_text(WallMs(wall.0 + at.0 as i64 - now.0 as i64));
-        let mut text = "SessionTracker dump:\n".to_owned();
-        if let Some(timeouts) = &timeouts {
-            let _ = writeln!(text, "Global Sessions({}):", timeouts.len());
+    fn write_dump(&self, now: Instant, wall: WallMs, out: &mut dyn Write) -> Result<(), ReplyError> {
+        let Sessions { expiry, timeouts, owners } = self.control.sessions()?;
+        let date = |at: Instant| date_text(wall_time(at, now, wall));
+        writeln!(out, "SessionTracker dump:")?;
+        if let Some(timeouts) = timeouts {
+            writeln!(out, "Global Sessions({}):", timeouts.len())?;
             for (session, ms) in timeouts {
-                let _ = writeln!(text, "{session}\t{ms}ms");
+                writeln!(out, "{session}\t{ms}ms")?;
             }
         } else {
-            let _ = writeln!(
-                text,
-                "Session Sets ({})/({}):",
-                expiry.len(),
-                expiry.iter().map(|(_, sessions)| sessions.len()).sum::<usize>()
-            );
-            for (at, sessions) in &expiry {
-                let _ = writeln!(text, "{} expire at {}:", sessions.len(), date(*at));
-                indented(&mut text, sessions);
+            writeln!(out, "Session Sets ({})/({}):", expiry.len(), expiry.values().map(Vec::len).sum::<usize>())?;
+            for (at, sessions) in expiry {
+                writeln!(out, "{} expire at {}:", sessions.len(), date(at))?;
+                sessions.iter().try_for_each(|session| write_indented(session, out))?;
             }
         }
-        let _ = writeln!(text, "ephemeral nodes dump:\nSessions with Ephemerals ({}):", ephemerals.len());
-        for (session, paths) in &ephemerals {
-            let _ = writeln!(text, "{session}:");
-            indented(&mut text, paths);
-        }
+        self.write_ephemerals(&owners, out)?;
+        let infos = self.control.connections()?;
         let mut silent: BTreeMap<Instant, Vec<&CnxnInfo>> = BTreeMap::new();
         let sessionless_ms = self.config.sessionless_timeout.as_millis() as u64;
         for info in &infos {
@@ -123,14 +142,58 @@ impl Monitor {
             let bucket = (info.heard.0 + timeout_ms) / CONNECTION_BUCKET_MS + 1;
             silent.entry(Instant(bucket * CONNECTION_BUCKET_MS)).or_default().push(info);
         }
-        let _ = writeln!(text, "Connections dump:\nConnections Sets ({})/({}):", silent.len(), infos.len());
+        writeln!(out, "Connections dump:\nConnections Sets ({})/({}):", silent.len(), infos.len())?;
         for (at, infos) in &silent {
-            let _ = writeln!(text, "{} expire at {}:", infos.len(), date(*at));
+            writeln!(out, "{} expire at {}:", infos.len(), date(*at))?;
             for info in infos {
-                let _ = writeln!(text, "\tip: /{} sessionId: {}", remote(info), info.session);
+                writeln!(out, "\tip: /{} sessionId: {}", remote(info), info.session)?;
             }
         }
-        Ok(text)
+        Ok(())
+    }
+
+    /// The number of sessions comes first. So exactly these `owners` are listed, also if they have lost their ephemerals
+    /// meanwhile.
+    fn write_ephemerals(&self, owners: &[SessionId], out: &mut dyn Write) -> Result<(), ReplyError> {
+        writeln!(out, "ephemeral nodes dump:\nSessions with Ephemerals ({}):", owners.len())?;
+        let mut owners = owners.iter().copied().peekable();
+        let mut current = None;
+        self.control.each_ephemeral::<ReplyError>(|session, path| {
+            while let Some(owner) = owners.next_if(|owner| *owner <= session) {
+                writeln!(out, "{owner}:")?;
+                current = Some(owner);
+            }
+            if current == Some(session) {
+                write_indented(path, out)?;
+            }
+            Ok(())
+        })?;
+        Ok(owners.try_for_each(|owner| writeln!(out, "{owner}:"))?)
+    }
+
+    /// `wchc`.
+    fn write_watches_by_session(&self, out: &mut dyn Write) -> Result<(), ReplyError> {
+        let mut current = None;
+        self.control.each_watch::<ReplyError>(WatchOrder::Connection, |session, path| {
+            if current.replace(session) != Some(session) {
+                writeln!(out, "{session}")?;
+            }
+            Ok(write_indented(watched(path), out)?)
+        })?;
+        Ok(writeln!(out)?)
+    }
+
+    /// `wchp`.
+    fn write_watches_by_path(&self, out: &mut dyn Write) -> Result<(), ReplyError> {
+        let mut current: Option<String> = None;
+        self.control.each_watch::<ReplyError>(WatchOrder::Path, |session, path| {
+            if current.as_deref() != Some(path) {
+                writeln!(out, "{}", watched(path))?;
+                current = Some(path.to_owned());
+            }
+            Ok(write_indented(session, out)?)
+        })?;
+        Ok(writeln!(out)?)
     }
 
     fn conf(&self, membership: Option<&QuorumVerifier>) -> String {
@@ -230,56 +293,31 @@ fn connection_in_brief(info: &CnxnInfo) -> String {
 }
 
 /// `cons` (`ServerCnxn.dumpConnectionInfo`).
-fn connections_in_full(infos: &[CnxnInfo], now: Instant, wall: WallMs) -> String {
-    let mut text = String::new();
+fn write_connections(infos: &[CnxnInfo], now: Instant, wall: WallMs, out: &mut dyn Write) -> io::Result<()> {
     for info in infos {
-        let _ = write!(text, " {}", connection_in_brief(info));
+        write!(out, " {}", connection_in_brief(info))?;
         if let Some(timeout_ms) = info.timeout_ms {
             let last = info.counts.last;
-            let established = wall.0 - now.since_ms(info.accepted) as i64;
+            let established = wall_time(info.accepted, now, wall).0;
             let op = last.map_or("NA", |last| last.op);
-            let _ = write!(text, ",sid={},lop={op},est={established},to={timeout_ms}", info.session);
+            write!(out, ",sid={},lop={op},est={established},to={timeout_ms}", info.session)?;
             if let Some(cxid) = last.and_then(|last| last.cxid) {
-                let _ = write!(text, ",lcxid=0x{cxid:x}");
+                write!(out, ",lcxid=0x{cxid:x}")?;
             }
             let zxid = last.map_or(Zxid(-1), |last| last.zxid);
             let (at, took_ms) = last.map_or((0, 0), |last| (last.at.0, last.latency_ms));
+            write!(out, ",lzxid={zxid},lresp={at},llat={took_ms}")?;
             let latency = &info.counts.latency;
-            let average = latency.average() as u64;
-            let (min, max) = (latency.min, latency.max);
-            let _ = write!(text, ",lzxid={zxid},lresp={at},llat={took_ms},minlat={min},avglat={average},maxlat={max}");
+            write!(out, ",minlat={},avglat={},maxlat={}", latency.min, latency.average() as u64, latency.max)?;
         }
-        text.push_str(")\n");
+        writeln!(out, ")")?;
     }
-    text + "\n"
+    writeln!(out)
 }
 
-/// `wchc`.
-fn watches_by_session(watches: &[(SessionId, Box<str>)]) -> String {
-    let mut text = String::new();
-    let mut last = None;
-    for (session, path) in watches {
-        if last != Some(session) {
-            let _ = writeln!(text, "{session}");
-        }
-        last = Some(session);
-        let _ = writeln!(text, "\t{}", watched(path));
-    }
-    text + "\n"
-}
-
-/// `wchp`.
-fn watches_by_path(watches: &[(SessionId, Box<str>)]) -> String {
-    let mut by_path: BTreeMap<&str, Vec<SessionId>> = BTreeMap::new();
-    for (session, path) in watches {
-        by_path.entry(path).or_default().push(*session);
-    }
-    let mut text = String::new();
-    for (path, sessions) in by_path {
-        let _ = writeln!(text, "{}", watched(path));
-        indented(&mut text, &sessions);
-    }
-    text + "\n"
+/// The time of the wall clock at `at`, which may be before or after the moment of `now` and `wall`.
+pub(crate) fn wall_time(at: Instant, now: Instant, wall: WallMs) -> WallMs {
+    WallMs(wall.0 + at.0 as i64 - now.0 as i64)
 }
 
 /// A client can watch a path with control characters, which no znode can have. They must not reach a terminal.
@@ -287,10 +325,8 @@ fn watched(path: &str) -> Cow<'_, str> {
     if path.contains(char::is_control) { path.escape_debug().to_string().into() } else { path.into() }
 }
 
-fn indented(text: &mut String, lines: &[impl std::fmt::Display]) {
-    for line in lines {
-        let _ = writeln!(text, "\t{line}");
-    }
+fn write_indented(line: impl Display, out: &mut dyn Write) -> io::Result<()> {
+    writeln!(out, "\t{line}")
 }
 
 /// `hash`.

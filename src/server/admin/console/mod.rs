@@ -11,6 +11,7 @@ use std::sync::Arc;
 use ringkeeper_core::tree::Tree;
 use ringkeeper_core::types::{Instant, SessionId, WallMs};
 use serde_json::{Map, Value, json};
+use tokio::sync::Semaphore;
 
 use self::changes::Change;
 use self::guard::Viewer;
@@ -62,13 +63,22 @@ pub struct Console {
     sessions: clients::List,
     overview: overview::Overview,
     tokens: tokens::Tokens,
+    /// A permit for each further long export.
+    long_exports: Arc<Semaphore>,
 }
 
 impl Console {
     pub fn new(monitor: Arc<Monitor>) -> Console {
-        let (config, telemetry, control) = (monitor.config.clone(), monitor.telemetry.clone(), monitor.control.clone());
-        let (sessions, overview, tokens) = Default::default();
-        Console { config, telemetry, control, monitor, sessions, overview, tokens }
+        Console {
+            config: Arc::clone(&monitor.config),
+            telemetry: Arc::clone(&monitor.telemetry),
+            control: Arc::clone(&monitor.control),
+            monitor,
+            sessions: Default::default(),
+            overview: Default::default(),
+            tokens: Default::default(),
+            long_exports: Arc::new(Semaphore::new(subtree::LONG_EXPORTS_MAX)),
+        }
     }
 
     /// Frees old lists.

@@ -1,6 +1,7 @@
 //! Whole subtrees: to copy and to move them, to export them as JSON, and to create them again.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ringkeeper_core::jute::Write as _;
@@ -13,6 +14,7 @@ use ringkeeper_core::tree::{OwnerKind, Tree, Znode, acl};
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::offline::subtree::{self as json_lines, FILLER, FILLERS_MAX, NOT_KEPT};
 use serde_json::json;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::guard::Viewer;
 use super::{ApiResult, Console, Refusal, parameter, path_of, znodes};
@@ -25,6 +27,9 @@ pub(super) const ZNODES_MAX: usize = 10_000;
 pub(super) const BYTES_MAX: usize = 64 << 20;
 /// Bytes of an export. The server has it in memory until the browser has taken it.
 const EXPORT_BYTES_MAX: usize = 64 << 20;
+/// Exports of more than [`LONG_EXPORT_BYTES`] that are in memory at a time. Further ones are refused.
+pub(super) const LONG_EXPORTS_MAX: usize = 2;
+const LONG_EXPORT_BYTES: usize = 1 << 20;
 /// Bytes of one multi that raises a counter. Other writes wait for it.
 const FILLER_BYTES_MAX: usize = 256 << 10;
 /// Znodes that belong to the server.
@@ -136,6 +141,18 @@ fn each_below(
         );
     }
     Ok(ephemerals)
+}
+
+/// The text of an export, which keeps its permit until it is sent.
+struct Export {
+    text: String,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl AsRef<[u8]> for Export {
+    fn as_ref(&self) -> &[u8] {
+        self.text.as_bytes()
+    }
 }
 
 fn too_large(path: &str) -> Refusal {
@@ -349,6 +366,7 @@ impl Console {
         let tree = self.tree()?;
         let mut text = json_lines::head(path);
         let mut count = 0;
+        let mut permit = None;
         each_below(viewer, path, znodes::find(&tree, path)?, |below, znode| {
             if count > 0 {
                 text.push_str(json_lines::BETWEEN);
@@ -358,6 +376,10 @@ impl Console {
             let may_see = self.config.skip_acl || acl::check(znode.acl(), perms::ADMIN, viewer.ids()).is_ok();
             let shown = if may_see { znode.acl().clone() } else { masked(znode.acl()) };
             text.push_str(&json_lines::line(below, znode, &shown));
+            if text.len() > LONG_EXPORT_BYTES && permit.is_none() {
+                let busy = |_| Refusal(503, "Other large exports are being downloaded. Try again later.".to_owned());
+                permit = Some(Arc::clone(&self.long_exports).try_acquire_owned().map_err(busy)?);
+            }
             match text.len() > EXPORT_BYTES_MAX {
                 true => Err(Refusal(
                     413,
@@ -373,7 +395,7 @@ impl Console {
             return Err(Refusal(409, format!("{path} is ephemeral: it belongs to the session that has created it.")));
         }
         text.push_str(json_lines::END);
-        Ok(znodes::file("application/json", path, ".json", text.into_bytes()))
+        Ok(znodes::file("application/json", path, ".json", Bytes::from_owner(Export { text, _permit: permit })))
     }
 }
 

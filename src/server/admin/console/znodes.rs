@@ -95,7 +95,12 @@ pub(super) fn may_not(path: &str) -> Refusal {
 }
 
 /// A file that the browser saves, with the name of the znode at `path`.
-pub(super) fn file(content_type: &'static str, path: &str, ending: &str, bytes: Vec<u8>) -> HttpResponse {
+pub(super) fn file(
+    content_type: &'static str,
+    path: &str,
+    ending: &str,
+    bytes: impl Into<bytes::Bytes>,
+) -> HttpResponse {
     let is_plain = |c: &char| c.is_ascii_alphanumeric() || "._-".contains(*c);
     let name: String = path.rsplit('/').next().unwrap_or_default().chars().filter(is_plain).take(100).collect();
     let name = if name.is_empty() { "data" } else { &name };

@@ -1,4 +1,5 @@
-//! Streamed bodies of requests and responses that can be too large for memory: downloads of files, and uploads.
+//! Streamed bodies of requests and responses that can be too large for memory: long replies, downloads of files, and
+//! uploads.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -7,13 +8,15 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
-/// Bytes of a file that are read at a time.
+use crate::monitoring::replies::{Piece, Reply};
+
+/// Bytes of a file that are read at a time. A text is passed on in chunks too, because hyper copies what it gets.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Pieces of an upload that wait to be read. The client sends no more until there is room.
 const PIECES_MAX: usize = 4;
@@ -21,9 +24,11 @@ const PIECES_MAX: usize = 4;
 /// The body of an answer.
 pub enum Body {
     /// In memory.
-    Text(Full<Bytes>),
+    Text(Bytes),
     /// A file.
     File(FileBody),
+    /// A reply of unknown length: its first piece until that is sent, and the reply until its last piece is.
+    Pieces(Option<Piece>, Option<Reply>),
 }
 
 /// A file that is read as fast as the client takes it. A thread reads one chunk at a time.
@@ -44,7 +49,7 @@ impl Body {
 
 impl Default for Body {
     fn default() -> Body {
-        Body::Text(Full::default())
+        Body::Text(Bytes::new())
     }
 }
 
@@ -54,25 +59,36 @@ impl HttpBody for Body {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         match &mut *self {
-            Body::Text(text) => {
-                let frame = ready!(Pin::new(text).poll_frame(cx));
-                Poll::Ready(frame.map(|frame| frame.map_err(|never| match never {})))
-            }
+            Body::Text(text) if text.is_empty() => Poll::Ready(None),
+            Body::Text(text) => Poll::Ready(Some(Ok(Frame::data(text.split_to(text.len().min(CHUNK_BYTES)))))),
             Body::File(file) => file.poll(cx),
+            Body::Pieces(_, None) => Poll::Ready(None),
+            Body::Pieces(first, Some(reply)) => {
+                let piece = match first.take() {
+                    Some(first) => first,
+                    None => ready!(reply.poll_piece(Some(cx.waker()))).map_err(io::Error::other)?,
+                };
+                if piece.is_last {
+                    *self = Body::Pieces(None, None);
+                }
+                Poll::Ready(Some(Ok(Frame::data(piece.bytes))))
+            }
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Body::Text(text) => text.is_end_stream(),
+            Body::Text(text) => text.is_empty(),
             Body::File(file) => file.left == 0,
+            Body::Pieces(_, reply) => reply.is_none(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Body::Text(text) => text.size_hint(),
+            Body::Text(text) => SizeHint::with_exact(text.len() as u64),
             Body::File(file) => SizeHint::with_exact(file.left),
+            Body::Pieces(..) => SizeHint::default(),
         }
     }
 }

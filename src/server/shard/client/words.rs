@@ -1,17 +1,49 @@
 //! Four-letter words on a client shard.
+//!
+//! The shard answers quick words itself. For a slow word, it joins the callers of all shards in
+//! [`Replies`](crate::monitoring::replies), and copies the reply to the connection in pieces: the next one when the
+//! socket has taken the last.
 
+use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
 
-use ringkeeper_core::cnxn::PendingCommand;
+use ringkeeper_core::cnxn::{Cnxns, PendingCommand};
+use ringkeeper_core::types::CnxnId;
 
 use super::ClientShard;
+use crate::monitoring::replies::{Piece, Reply};
+use crate::monitoring::words::failure_text;
 use crate::runtime;
-use crate::shard::mesh::Queue;
+use crate::shard::mesh::Notify;
 
-/// The words that this shard has not answered yet.
+/// How often a shard with callers looks for pieces, and for room in their sockets.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Pieces that a shard copies in one turn. Further callers wait for the next.
+const PIECES_PER_TURN_MAX: usize = 8;
+
+/// The slow words that this shard has not answered completely.
 #[derive(Default)]
 pub(super) struct Words {
-    slow: Queue<PendingCommand>,
+    /// They take turns.
+    callers: RefCell<VecDeque<Caller>>,
+    arrived: Notify,
+}
+
+struct Caller {
+    cnxn: CnxnId,
+    reply: Reply,
+    has_begun: bool,
+}
+
+/// The result of a caller's turn.
+enum Served {
+    Waiting,
+    Continued,
+    Ended,
 }
 
 impl ClientShard {
@@ -23,20 +55,87 @@ impl ClientShard {
                 let text = self.monitor.quick_word(&asked, self.number, &self.cnxns.borrow());
                 self.cnxns.borrow_mut().answer_text(asked.cnxn, text.as_bytes());
             } else {
-                self.words.slow.push(asked);
+                self.ask_slow_word(asked);
             }
         }
     }
 
-    /// Answers four-letter words that read files or need other shards, one after the other. Never returns.
+    fn ask_slow_word(&self, PendingCommand { cnxn, word, .. }: PendingCommand) {
+        // The reply must include what this caller has seen.
+        self.monitor.telemetry.publish(self.number, &self.cnxns.borrow());
+        let monitor = Arc::clone(&self.monitor);
+        let number = self.number;
+        let (now, wall) = (self.clock.now(), self.clock.wall());
+        match self.monitor.words.ask(word.word(), move |out| monitor.write_word(word, number, now, wall, out)) {
+            Ok((reply, worker)) => {
+                if let Some(worker) = worker {
+                    // A thread that this one starts would be pinned to its core.
+                    runtime::spawn(runtime::blocking(|| worker.start()));
+                }
+                self.words.callers.borrow_mut().push_back(Caller { cnxn, reply, has_begun: false });
+                self.words.arrived.notify();
+            }
+            Err(error) => self.cnxns.borrow_mut().answer_text(cnxn, failure_text(error).as_bytes()),
+        }
+    }
+
+    /// Copies the replies of slow words to their connections. Never returns.
     pub(super) async fn answer_slow_words(self: Rc<Self>) {
         loop {
-            let asked = self.words.slow.next().await;
-            self.report(&mut self.cnxns.borrow_mut());
-            let (monitor, number, now, wall) = (self.monitor.clone(), self.number, self.clock.now(), self.clock.wall());
-            let text = runtime::blocking(move || monitor.slow_word(asked.word, number, now, wall)).await;
-            self.cnxns.borrow_mut().answer_text(asked.cnxn, text.as_bytes());
-            self.hand_on(None);
+            self.words.arrived.notified().await;
+            while !self.words.callers.borrow().is_empty() {
+                if self.words.serve_some(&mut self.cnxns.borrow_mut()) {
+                    self.hand_on(None);
+                    self.rounds.pass().await;
+                } else {
+                    runtime::sleep(POLL_INTERVAL).await;
+                }
+            }
         }
+    }
+}
+
+impl Words {
+    /// Gives each caller at most one turn. Returns whether that has changed anything.
+    fn serve_some(&self, cnxns: &mut Cnxns) -> bool {
+        let mut callers = self.callers.borrow_mut();
+        let mut served = 0;
+        for _ in 0..callers.len() {
+            let Some(mut caller) = callers.pop_front_if(|_| served < PIECES_PER_TURN_MAX) else { break };
+            match caller.serve(cnxns) {
+                Served::Waiting => callers.push_back(caller),
+                Served::Continued => {
+                    served += 1;
+                    callers.push_back(caller);
+                }
+                Served::Ended => served += 1,
+            }
+        }
+        served > 0
+    }
+}
+
+impl Caller {
+    fn serve(&mut self, cnxns: &mut Cnxns) -> Served {
+        match cnxns.awaits_text(self.cnxn) {
+            None => return Served::Ended,
+            Some(false) => return Served::Waiting,
+            Some(true) => {}
+        }
+        match self.reply.poll_piece(None) {
+            Poll::Pending => return Served::Waiting,
+            Poll::Ready(Ok(Piece { bytes, is_last: false })) => {
+                cnxns.continue_text(self.cnxn, &bytes);
+                self.has_begun = true;
+                return Served::Continued;
+            }
+            Poll::Ready(Ok(Piece { bytes, is_last: true })) => cnxns.answer_text(self.cnxn, &bytes),
+            Poll::Ready(Err(error)) => {
+                // The last piece may have ended within a line.
+                let line_end = if self.has_begun { "\n" } else { "" };
+                cnxns.answer_text(self.cnxn, format!("{line_end}{}", failure_text(error)).as_bytes());
+            }
+        }
+        Served::Ended
     }
 }
