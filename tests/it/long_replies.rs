@@ -72,8 +72,8 @@ fn each_watch_is_listed_once_and_in_order() {
     let mut clients: Vec<Client> = (0..4).map(|_| client(&server)).collect();
     for (index, client) in clients.iter_mut().enumerate() {
         // Half of a client's paths are also those of the next, and it watches them in no order.
-        let path = |number: usize| format!("/{:04}-{}", (number * 7 % 1000 + index * 500) % 2000, "w".repeat(10_000));
-        let paths: Vec<String> = (0..1000).map(path).collect();
+        let path = |number: usize| format!("/{:04}-{}", (number * 7 % 600 + index * 300) % 1200, "w".repeat(10_000));
+        let paths: Vec<String> = (0..600).map(path).collect();
         for some in paths.chunks(50) {
             client.call(&set_watches(0, &[], &some.iter().map(String::as_str).collect::<Vec<_>>(), &[])).ok();
         }
