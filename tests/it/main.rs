@@ -38,6 +38,7 @@ mod observers;
 mod points;
 mod programs;
 mod providers;
+mod questions;
 mod quorum_auth;
 mod quorums;
 mod read_pacing;

@@ -26,31 +26,26 @@ impl FilterOptions {
         self.from.is_some_and(|from| next.and_then(LogFile::first).is_some_and(|first| first.zxid <= from))
     }
 
-    pub fn wants(&self, LoggedTxn { header, txn, .. }: &LoggedTxn<'_>) -> bool {
+    /// To be called once for each transaction, in order. Warns of wanted deletes that the log does not show.
+    pub fn wants(&self, logged: &LoggedTxn<'_>) -> bool {
+        let LoggedTxn { header, txn, .. } = logged;
         let time = header.time.0;
         let is_in_range = self.from.is_none_or(|from| header.zxid >= from)
             && self.to.is_none_or(|to| header.zxid <= to)
             && self.since_ms.is_none_or(|since| time >= since)
             && self.until_ms.is_none_or(|until| time < until)
             && (self.session.is_empty() || self.session.contains(&header.session));
-        if !is_in_range {
-            return false;
+        if self.selects_ephemerals() {
+            self.ephemerals.borrow_mut().observe(logged, &self.path, is_in_range);
         }
-        let is_wanted = (self.types.is_empty() || self.has_type(txn)) && (self.path.is_empty() || self.has_path(txn));
-        if !is_wanted && matches!(txn, Txn::CloseSession { paths: None }) {
-            self.warn_of_unlisted_ephemerals();
-        }
-        is_wanted
+        is_in_range && (self.types.is_empty() || self.has_type(txn)) && (self.path.is_empty() || self.has_path(txn))
     }
 
-    /// Apache lists the ephemerals of a closed session only since 3.6, and only with `closeSessionTxn.enabled`.
-    fn warn_of_unlisted_ephemerals(&self) {
-        let may_matter = self.types.is_empty() || self.is_named("delete") || self.is_named("closeSession");
-        if may_matter && !self.has_warned.replace(true) {
-            eprintln!(
-                "This log does not list the ephemerals that end with a session, so their deletes are left out. \
-                 `--type closeSession` without --path prints those transactions"
-            );
+    /// Whether the result depends on the paths that a closeSession lists.
+    fn selects_ephemerals(&self) -> bool {
+        match self.is_named("closeSession") || self.types.is_empty() {
+            true => !self.path.is_empty(),
+            false => self.is_named("delete"),
         }
     }
 

@@ -4,6 +4,7 @@ mod apache;
 mod convert;
 mod coverage;
 mod dump;
+mod ephemerals;
 mod filter;
 mod logged;
 mod options;

@@ -1,6 +1,6 @@
 //! The command line.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
@@ -9,6 +9,7 @@ use ringkeeper_common::time;
 use ringkeeper_core::types::{SessionId, Zxid};
 use ringkeeper_tools::offline::znode;
 
+use crate::ephemerals::Ephemerals;
 use crate::logged::TYPES;
 
 /// Reads, checks and repairs transaction logs: ringkeeper's (ringlog.*) and Apache's (log.*).
@@ -146,9 +147,9 @@ pub struct FilterOptions {
     /// creates; delete includes deleteContainer, and a closeSession that deletes ephemerals.
     #[arg(long = "type", value_name = "TYPE,..", value_delimiter = ',', value_parser = type_name)]
     pub types: Vec<String>,
-    /// Whether the user knows that the log does not list ephemerals.
+    /// What the transactions so far have shown about ephemerals.
     #[arg(skip)]
-    pub has_warned: Cell<bool>,
+    pub ephemerals: RefCell<Ephemerals>,
 }
 
 impl FilterOptions {
@@ -190,12 +191,24 @@ pub struct StatsOptions {
     /// Count paths by their first names: with 2, everything below /app/locks counts as one.
     #[arg(long, value_name = "NAMES", default_value_t = 1)]
     pub depth: usize,
-    /// Lines of each table.
-    #[arg(long, value_name = "LINES", default_value_t = 20)]
-    pub top: usize,
+    /// Lines of each table. The default is 20, and each further one with at least 2 % of the table's bytes.
+    #[arg(long, value_name = "LINES")]
+    pub top: Option<usize>,
+    /// The column by which each table is ranked.
+    #[arg(long, value_enum, default_value_t = Sort::Transactions)]
+    pub sort: Sort,
     /// Print one JSON object.
     #[arg(long)]
     pub json: bool,
+}
+
+/// A column of the tables of `stats`.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub enum Sort {
+    /// The number of transactions.
+    Transactions,
+    /// Their bytes.
+    Bytes,
 }
 
 /// Options of `repair`.

@@ -1,5 +1,6 @@
 //! `stats`: counts transactions.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::error::Error;
 
@@ -13,13 +14,17 @@ use ringkeeper_tools::offline::{Verdict, human_bytes, times};
 use serde_json::{Value, json};
 
 use crate::logged::type_name;
-use crate::options::StatsOptions;
+use crate::options::{Sort, StatsOptions};
 use crate::reading::{Reading, Step};
 
 /// Most prefixes and sessions that are counted separately. Others are counted together.
 const KEYS_MAX: usize = 100_000;
 /// Most spans of time in the table of rates. With more, two become one.
 const SPANS_MAX: usize = 60;
+/// Lines of a table without `--top`.
+const ROWS_DEFAULT: usize = 20;
+/// Without `--top`, a table also has each further row with this percentage of its bytes.
+const LARGE_SHARE_PERCENT: u64 = 2;
 
 pub fn run(options: &StatsOptions) -> Result<Verdict, Box<dyn Error>> {
     let mut stats = Stats::new();
@@ -34,9 +39,9 @@ pub fn run(options: &StatsOptions) -> Result<Verdict, Box<dyn Error>> {
     reading.read(&options.paths, false)?;
     let Reading { mut out, verdict, .. } = reading;
     if options.json {
-        out.json(&stats.value(options.top))?;
+        out.json(&stats.value(options))?;
     } else {
-        out.text(&stats.text(options.top))?;
+        out.text(&stats.text(options))?;
     }
     out.flush()?;
     Ok(verdict)
@@ -120,8 +125,10 @@ impl Stats {
     fn add_paths(&mut self, txn: &Txn, bytes: u64, depth: usize) {
         match txn {
             Txn::Multi(parts) => {
-                let share = bytes / parts.len().max(1) as u64;
-                parts.iter().for_each(|part| self.add_paths(part, share, depth));
+                let all: u64 = parts.iter().map(|part| part.record_bytes() as u64).sum();
+                for part in parts {
+                    self.add_paths(part, bytes * part.record_bytes() as u64 / all.max(1), depth);
+                }
             }
             Txn::CloseSession { paths } => {
                 let paths = paths.as_deref().unwrap_or_default();
@@ -142,7 +149,7 @@ impl Stats {
         }
     }
 
-    fn text(&self, top: usize) -> String {
+    fn text(&self, options: &StatsOptions) -> String {
         let mut text = String::new();
         let Count { transactions, bytes } = self.all;
         text += &format!("{}, {}\n", counted(transactions, "transaction"), human_bytes(bytes));
@@ -155,7 +162,7 @@ impl Stats {
             text.push('\n');
         }
         for (title, counts) in [("type", &self.types), ("path", &self.paths), ("session", &self.sessions)] {
-            text += &table(title, counts, top);
+            text += &table(title, counts, options);
         }
         text += "\nsize of a transaction in bytes\n";
         text += &quantiles(&self.sizes);
@@ -166,13 +173,13 @@ impl Stats {
         text + &self.rate.text()
     }
 
-    fn value(&self, top: usize) -> Value {
+    fn value(&self, options: &StatsOptions) -> Value {
         let point = |point: Option<(Zxid, i64)>| {
             point.map(|(zxid, ms)| json!({ "zxid": zxid.to_string(), "time": times::rfc3339(ms) }))
         };
         let counts = |counts: &BTreeMap<String, Count>| -> Value {
             let row = |(name, count): &(&String, &Count)| json!({ "name": name, "transactions": count.transactions, "bytes": count.bytes });
-            sorted(counts).iter().take(top).map(row).collect()
+            shown_rows(counts, options).iter().map(row).collect()
         };
         let quantiles = |histogram: &Histogram<u64>| {
             let at = |quantile| histogram.value_at_quantile(quantile);
@@ -210,20 +217,29 @@ fn prefix(path: &str, depth: usize) -> String {
     }
 }
 
-fn sorted(counts: &BTreeMap<String, Count>) -> Vec<(&String, &Count)> {
+/// The rows of a table, in their order.
+fn shown_rows<'a>(counts: &'a BTreeMap<String, Count>, options: &StatsOptions) -> Vec<(&'a String, &'a Count)> {
     let mut rows: Vec<_> = counts.iter().collect();
-    rows.sort_by_key(|(_, count)| std::cmp::Reverse(count.transactions));
+    rows.sort_by_key(|(_, count)| match options.sort {
+        Sort::Transactions => Reverse(count.transactions),
+        Sort::Bytes => Reverse(count.bytes),
+    });
+    let rest = rows.split_off(rows.len().min(options.top.unwrap_or(ROWS_DEFAULT)));
+    if options.top.is_none() {
+        let all: u64 = counts.values().map(|count| count.bytes).sum();
+        rows.extend(rest.into_iter().filter(|(_, count)| 100 * count.bytes >= LARGE_SHARE_PERCENT * all.max(1)));
+    }
     rows
 }
 
-fn table(title: &str, counts: &BTreeMap<String, Count>, top: usize) -> String {
-    let rows = sorted(counts);
+fn table(title: &str, counts: &BTreeMap<String, Count>, options: &StatsOptions) -> String {
+    let rows = shown_rows(counts, options);
     let mut text = format!("\n{:>12} {:>12}  {title}\n", "transactions", "bytes");
-    for (name, count) in rows.iter().take(top) {
+    for (name, count) in &rows {
         text += &format!("{:>12} {:>12}  {name}\n", count.transactions, count.bytes);
     }
-    if rows.len() > top {
-        text += &format!("{:>12} {:>12}  … and {} more\n", "", "", rows.len() - top);
+    if counts.len() > rows.len() {
+        text += &format!("{:>12} {:>12}  … and {} more\n", "", "", counts.len() - rows.len());
     }
     text
 }

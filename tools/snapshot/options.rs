@@ -124,6 +124,9 @@ pub struct SummaryOptions {
     /// Number of levels to print; 0 for all. Deeper znodes are counted too.
     #[arg(long, value_name = "LEVELS", default_value_t = 1)]
     pub depth: usize,
+    /// Also list so many znodes with the most data. With --json, they are the field largest of the first line.
+    #[arg(long, value_name = "ZNODES", default_value_t = 10, conflicts_with = "apache")]
+    pub largest: usize,
     /// Print the text of Apache's SnapshotRecursiveSummary.
     #[arg(long, conflicts_with = "json")]
     pub apache: bool,

@@ -1,5 +1,7 @@
-//! `summary`: counts the znodes and bytes in each subtree.
+//! `summary`: counts the znodes and bytes in each subtree, and finds the largest znodes.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::error::Error;
 
 use ringkeeper_core::tree::path::is_within;
@@ -24,7 +26,8 @@ struct Row {
 
 pub fn run(options: &SummaryOptions) -> Result<Verdict, Box<dyn Error>> {
     let top = if options.path.is_empty() { "/" } else { &*options.path };
-    let mut sums = Sums { top, depth: options.depth, rows: Vec::new(), open: Vec::new() };
+    let largest_max = if options.apache { 0 } else { options.largest };
+    let mut sums = Sums { top, depth: options.depth, largest_max, ..Sums::default() };
     let mut verdict = Verdict::Fine;
     if let Some(at) = &options.at {
         let (data_tree, found) = at.state(&options.file, options.log.as_deref(), Purpose::Inspect)?;
@@ -46,6 +49,7 @@ pub fn run(options: &SummaryOptions) -> Result<Verdict, Box<dyn Error>> {
             progress.at(reader.position());
         }
     }
+    let largest = std::mem::take(&mut sums.largest);
     let rows = sums.finish();
     let mut out = Out::stdout();
     if !options.apache && !options.json {
@@ -57,13 +61,26 @@ pub fn run(options: &SummaryOptions) -> Result<Verdict, Box<dyn Error>> {
             let tab = "--".repeat(*level);
             out.line(&format!("{tab} {path}\n{tab}   children: {children}\n{tab}   data: {bytes}"))?;
         } else if options.json {
-            out.json(&json!({ "path": path, "level": level, "descendants": children, "data_bytes": bytes }))?;
+            let mut row = json!({ "path": path, "level": level, "descendants": children, "data_bytes": bytes });
+            // Programs expect a subtree on each line.
+            if *level == 0 {
+                let znode =
+                    |(Reverse(bytes), path): &(Reverse<u64>, String)| json!({ "path": path, "data_bytes": bytes });
+                row["largest"] = largest.iter().map(znode).collect();
+            }
+            out.json(&row)?;
         } else {
             out.line(&format!("{znodes:>12} {bytes:>14}  {path}"))?;
         }
     }
     if options.apache {
         out.line("")?;
+    } else if !options.json && !rows.is_empty() && !largest.is_empty() {
+        out.line("")?;
+        out.line(&format!("{:>27}  largest znodes", "data bytes"))?;
+        for (Reverse(bytes), path) in &largest {
+            out.line(&format!("{bytes:>27}  {path}"))?;
+        }
     }
     out.flush()?;
     if rows.is_empty() {
@@ -73,6 +90,7 @@ pub fn run(options: &SummaryOptions) -> Result<Verdict, Box<dyn Error>> {
 }
 
 /// Adds up znodes, of which each comes before its children.
+#[derive(Default)]
 struct Sums<'a> {
     top: &'a str,
     /// Levels that get rows; 0 for all.
@@ -80,6 +98,9 @@ struct Sums<'a> {
     rows: Vec<Row>,
     /// The rows that contain the current znode, outermost first.
     open: Vec<usize>,
+    /// The znodes with the most data, the largest first.
+    largest: BTreeSet<(Reverse<u64>, String)>,
+    largest_max: usize,
 }
 
 impl Sums<'_> {
@@ -87,6 +108,7 @@ impl Sums<'_> {
         if !is_within(&path, self.top) {
             return;
         }
+        self.rank(&path, bytes);
         while self.open.last().is_some_and(|row| !is_within(&path, &self.rows[*row].path)) {
             self.close();
         }
@@ -99,6 +121,16 @@ impl Sums<'_> {
         if self.depth == 0 || level <= self.depth {
             self.open.push(self.rows.len());
             self.rows.push(Row { path, level, znodes: 1, bytes });
+        }
+    }
+
+    fn rank(&mut self, path: &str, bytes: u64) {
+        let has_room = self.largest.len() < self.largest_max;
+        if bytes > 0 && (has_room || self.largest.last().is_some_and(|(Reverse(least), _)| bytes > *least)) {
+            self.largest.insert((Reverse(bytes), path.to_owned()));
+            if !has_room {
+                self.largest.pop_last();
+            }
         }
     }
 

@@ -1,0 +1,91 @@
+//! What fills the log, what is large in a snapshot, and when did this ephemeral end.
+
+use ringkeeper_testkit::*;
+use serde_json::{Value, json};
+
+use crate::tools::{ends_with, lines, log_tool, run, snapshot_tool, text};
+use crate::transfer::{ADMIN, admin_of, snapshot};
+
+fn write_all(client: &mut Client, requests: impl IntoIterator<Item = Request>) {
+    let requests: Vec<Request> = requests.into_iter().collect();
+    for some in requests.chunks(100) {
+        for _ in client.pipeline(some) {
+            client.next_reply().ok();
+        }
+    }
+}
+
+#[test]
+fn stats_shows_the_path_that_fills_the_log() {
+    let server = Server::run("");
+    let mut client = server.client();
+    for number in 0..30 {
+        let path = format!("/app{number}");
+        write_all(&mut client, [create(&path, None), set(&path, None), set(&path, None), set(&path, None)]);
+    }
+    write_all(&mut client, [create("/state", None), multi(&[check("/app0", -1), set("/state", Some(&[0; 100_000]))])]);
+    let dir = server.log_dir();
+    let paths = |words: &[&str]| -> Vec<Value> {
+        let stats = lines(&ends_with(0, log_tool(&[&["stats", "--json", text(&dir)], words].concat())));
+        stats[0]["paths"].as_array().unwrap().clone()
+    };
+    let usual = paths(&[]);
+    assert_eq!((usual.len(), &usual[0]["name"], &usual[20]["name"]), (21, &json!("/app0"), &json!("/state")));
+    assert!(usual[20]["bytes"].as_u64() > Some(100_000), "a part of a multi has its own bytes: {usual:?}");
+    assert_eq!(paths(&["--top", "20"]), usual[..20]);
+    assert_eq!(paths(&["--top", "1", "--sort", "bytes"]), usual[20..]);
+    let table = ends_with(0, log_tool(&["stats", text(&dir)]));
+    assert!(table.contains("  /state\n") && table.contains("… and 10 more"), "{table}");
+}
+
+#[test]
+fn summary_lists_the_largest_znodes() {
+    let server = Server::run(ADMIN);
+    let sizes = [("/a", 0), ("/a/b", 1), ("/a/b/deep", 3000), ("/a/c", 2000), ("/other", 5000), ("/z", 2000)];
+    write_all(&mut server.client(), sizes.map(|(path, bytes)| create(path, Some(&vec![0; bytes]))));
+    snapshot(&admin_of(&server));
+    let dir = server.log_dir();
+    let summary = |words: &[&str]| ends_with(0, snapshot_tool(&[&["summary", text(&dir)], words].concat()));
+    let znode = |path: &str, bytes: u64| json!({"path": path, "data_bytes": bytes});
+    for at in [&[][..], &["--at", "last"]] {
+        let rows = lines(&summary(&[&["--json", "--path", "/a", "--largest", "2"], at].concat()));
+        assert_eq!(rows[0]["largest"], json!([znode("/a/b/deep", 3000), znode("/a/c", 2000)]));
+        assert!(rows.iter().all(|row| row["descendants"].is_u64()), "each line is still a subtree");
+    }
+    let table = summary(&[]);
+    let largest: Vec<&str> = table.split_once("largest znodes").unwrap().1.split_whitespace().collect();
+    assert_eq!(largest.join(" "), "5000 /other 3000 /a/b/deep 2000 /a/c 2000 /z 1 /a/b");
+    assert!(!summary(&["--largest", "0"]).contains("largest"));
+    assert!(!summary(&["--apache"]).contains("deep"));
+}
+
+/// Ends a session with so many ephemerals of 500 bytes, and one with a single one. Returns the paths of the first.
+fn end_sessions(server: &Server, ephemerals: usize) -> Vec<String> {
+    let paths: Vec<String> = (0..ephemerals).map(|number| format!("/e{number:04}-{:x<494}", "")).collect();
+    for paths in [&paths[..], &["/small".to_owned()]] {
+        let mut owner = server.client();
+        write_all(&mut owner, paths.iter().map(|path| create_ephemeral(path)));
+        owner.call(&CLOSE_SESSION).ok();
+    }
+    paths
+}
+
+#[test]
+fn dump_says_that_a_list_of_ephemerals_may_be_incomplete() {
+    for (settings, ephemerals) in [("", 2200), ("jute.maxbuffer=20000\n", 50)] {
+        let server = Server::run(&format!("ringkeeper.segmentBytes=16777216\n{settings}"));
+        let paths = end_sessions(&server, ephemerals);
+        let dir = server.log_dir();
+        let dump = |words: &[&str]| {
+            let said = run(log_tool(&[&["dump", text(&dir)], words].concat()));
+            assert_eq!(said.code, Some(0), "{}", said.err);
+            (said.out.lines().count(), said.err.matches("may be incomplete").count())
+        };
+        assert_eq!(dump(&["--path", &paths[0]]), (2, 0), "the list has this one");
+        assert_eq!(dump(&["--path", &paths[ephemerals - 1]]), (1, 1));
+        assert_eq!(dump(&["--type", "delete"]), (2, 1));
+        assert_eq!(dump(&["--type", "create"]), (ephemerals + 1, 0));
+        // The log may have lost the create of an ephemeral, so a list near the default limit is always suspect.
+        assert_eq!(dump(&["--path", "/never"]), (0, usize::from(settings.is_empty())));
+    }
+}
