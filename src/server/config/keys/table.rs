@@ -196,7 +196,7 @@ pub(super) static PROPERTIES: &[Key] = &[
 in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have lost data does not vote](ensembles.md#lost-and-misplaced-data)"),
     honoured("digest.enabled", Flag, "true").does("verifies tree digests"),
     no_effect("serializeLastProcessedZxid.enabled", Flag, "true", "with digest.enabled=true, snapshots contain the last processed zxid, which 3.8 ignores"),
-    no_effect("closeSessionTxn.enabled", Flag, "true", "the log always lists the ephemeral znodes of a closed session, which every release since 3.6 can read"),
+    no_effect("closeSessionTxn.enabled", Flag, "true", "the log lists the ephemeral znodes of a closed session, up to jute.maxbuffer bytes of paths. Every release since 3.6 can read that"),
     honoured("extendedTypesEnabled", Flag, "false").does("allows TTL znodes"),
     honoured("emulate353TTLNodes", Flag, "false").does("uses the TTL encoding of 3.5.3"),
 
