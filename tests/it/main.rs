@@ -31,6 +31,7 @@ mod limits;
 mod log_history;
 mod log_replay;
 mod long_replies;
+mod long_turns;
 mod members;
 mod mishaps;
 mod moving;
