@@ -26,14 +26,14 @@ for part; do
     programs)
         build_server
         # With an example, the crates have the features of `cargo test`, and are not compiled again.
-        cargo build --quiet --locked --bins --example differential
+        cargo build --quiet --locked --profile test --bins --example differential
         mkdir -p "$target/tested/bin"
         # Unchanged programs stay, because another run may be using them.
         install --compare "$target/tested/release/ringkeeper" \
             "$target"/debug/ringkeeper-{cli,latency,log,snapshot} "$target/tested/bin"
         ;;
     it | faults | library) cargo_test "$part" --quiet --no-run ;;
-    differential) cargo build --quiet --locked --example differential ;;
+    differential) cargo build --quiet --locked --profile test --example differential ;;
     sim) cargo build-sim --quiet --locked ;;
     *) usage ;;
     esac
