@@ -45,7 +45,7 @@ run() {
 }
 
 # Leaks are not checked: crossbeam-epoch keeps its last garbage at exit.
-export TSAN_OPTIONS=halt_on_error=1 ASAN_OPTIONS=detect_leaks=0
+export TSAN_OPTIONS=halt_on_error=1 ASAN_OPTIONS=detect_leaks=0 PROPTEST_CASES=400
 for sanitizer in address thread; do
     programs=$(build $sanitizer)
     run core/lib.rs tree::store:: tree::tests::readers_on_other_threads tree::tests::versions_are_like_copies jute::ascii:: \
