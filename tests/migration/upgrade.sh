@@ -10,7 +10,7 @@
 set -euo pipefail
 
 # The commit of the last release.
-released=6ad1e699
+released=1e82c35b
 
 . "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 mkdir -p "$PEERS_DIR/tmp"
