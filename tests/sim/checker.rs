@@ -15,6 +15,7 @@
 //! | `Consistency` | every transaction follows the rules of the tree, and equal prefixes lead to equal trees |
 //! | `Linearizability` | writes take effect between request and reply, in the order of their zxids |
 //! | `SessionOrder` | a session never sees an older state than before; a read shows the state of its zxid |
+//! | `PingOrder` | a ping overtakes only requests that have waited for long (`client/pings.rs`) |
 //! | `Fencing` | once a session has a new connection, no write of an earlier one is applied |
 //! | `SharedView` | a read shows all that any client of the same server has seen before |
 //! | `WatchOrder` | a client gets the event of a watch before it sees the change; there are no false events |

@@ -22,6 +22,7 @@ use crate::world::{World, WorldEvent, note};
 
 mod leaving;
 mod login;
+mod pings;
 mod watcher;
 
 pub use login::users;
@@ -153,7 +154,7 @@ pub struct Client {
     last_zxid: Zxid,
     next_xid: i32,
     pending: VecDeque<Pending>,
-    pings_us: VecDeque<u64>,
+    pings: VecDeque<pings::SentPing>,
     /// The token of a login that has no answer, by its xid.
     login: Option<(i32, login::Expected)>,
     /// Watches, each with the zxid of the state at which it was set.
@@ -206,7 +207,7 @@ impl Client {
             last_zxid: Zxid::ZERO,
             next_xid: 1,
             pending: VecDeque::new(),
-            pings_us: VecDeque::new(),
+            pings: VecDeque::new(),
             login: None,
             watches: BTreeMap::new(),
             rearming: None,
@@ -337,8 +338,7 @@ impl World {
             State::Connected if now_us > client.heard_us + timeout_us * 2 / 3 => self.client_hangs_up(index),
             State::Connected => {
                 if now_us > client.sent_us + timeout_us / 3 {
-                    client.pings_us.push_back(now_us);
-                    self.client_sends(index, XID_PING, OpCode::Ping, |_| {});
+                    self.client_pings(index);
                 }
                 let client = &mut self.clients[index];
                 // Some clients continue after closeSession, without effect.
@@ -357,6 +357,7 @@ impl World {
                     // Several getData requests in one segment take the server's fast path.
                     let is_batch = matches!(op, Op::Get { .. }) && client.next_xid % 4 == 0;
                     self.client_asks(index, op);
+                    self.client_may_ping(index);
                     for key in (0..4).filter(|_| is_batch) {
                         self.client_asks(index, Op::Get { path: format!("/k{key}"), watch: false });
                     }
@@ -484,7 +485,7 @@ impl World {
         client.conn = None;
         client.state = State::Idle;
         client.pending.clear();
-        client.pings_us.clear();
+        client.pings.clear();
         client.login = None;
         client.rearming = None;
         if closed {
@@ -612,11 +613,7 @@ impl World {
         }
         match header.xid {
             XID_EVENT => return self.client_sees_event(index, zxid, &mut r),
-            XID_PING => {
-                if let Some(asked_us) = self.clients[index].pings_us.pop_front() {
-                    self.client_lives(index, asked_us);
-                }
-            }
+            XID_PING => return self.client_gets_ping_reply(index),
             XID_SET_WATCHES => self.client_watches_again(index, zxid),
             xid => {
                 // Tokens are answered at once, before earlier requests.
@@ -629,6 +626,7 @@ impl World {
                 if pending.xid != xid {
                     return Err(format!("a reply to {xid}, and {} is due", pending.xid));
                 }
+                self.check_pings_before(index, xid);
                 note!(self, "client {} is told {xid}: {} at {zxid}", index + 1, header.err);
                 self.client_lives(index, pending.asked_us);
                 if let Some((session, _)) = self.clients[index].session {

@@ -92,6 +92,7 @@ options! {
     detector: "Whether the failure detector is enabled. Servers that behave like Apache's never have it.",
     watchers: "Clients with a persistent watch on the whole tree. No seed has any.",
     rate: "`ringkeeper.writesPerSecond.*` for all clients of a server together, or 0 for no limit, as with every seed.",
+    pings: "Percentage of requests that a ping follows at once. No seed has any.",
     hiccups: "Short disturbances after the other faults: see `hiccups.rs`. No seed has any.",
     waits: "Times that flushes hang under lock holders, instead of all other faults: see `waits.rs`. No seed has any.",
     turn: "Units of work in a turn, so that small jobs are done in steps too. 0 stands for the usual number.",
@@ -106,6 +107,7 @@ const APACHE_EPOCH_MIN_MS: u64 = 1_000;
 
 /// Options that are reduced for a failing run, with their least useful value.
 pub const SHRINKABLE: &[(&str, u64)] = &[
+    ("pings", 0),
     ("rate", 0),
     ("log_dir", 0),
     ("quotas", 0),

@@ -374,6 +374,13 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow without optimization; `cargo test-sim` runs it, in the suite `sim`"]
+    fn pings_keep_their_place_among_the_replies() {
+        ten_runs("pings=30 seconds=10");
+        ten_runs("pings=30 seconds=10 rate=20 depth=10");
+    }
+
+    #[test]
     fn the_same_seed_is_the_same_run() {
         run::keep_panics_quiet();
         let hashes = [3, 1_000_003].map(|seed| {
