@@ -16,7 +16,7 @@ set -euo pipefail
 runner=$target/debug/examples/differential
 # The digest of super:admin, with which the runner logs in.
 super=super:xQJmxLMiHGwaqBvst5y6rkB6HQs=
-mistakes=(version error time owner pzxid no-event late-event name null stays-open timeout trailing once)
+mistakes=(version error time owner pzxid no-event late-event early-ping name null stays-open timeout trailing once)
 
 "$harness/build.sh" differential
 mkdir -p "$target/tmp"

@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 
-use crate::records::Decoder;
+use crate::records::{Decoder, PING};
 use crate::run::{Entry, Trace, What};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -21,6 +21,8 @@ pub enum Plant {
     NoEvent,
     /// An event comes after the reply that it must precede.
     LateEvent,
+    /// The reply to a ping comes before the reply to the previous request.
+    EarlyPing,
     /// A list of children lacks a name.
     Name,
     /// Null data becomes empty.
@@ -43,6 +45,7 @@ impl Plant {
             Plant::NoEvent => trace.entries.retain(|entry| !is_deletion(&entry.what)),
             Plant::StaysOpen => trace.entries.retain(|entry| entry.what != What::Closed),
             Plant::LateEvent => late_events(&mut trace.entries),
+            Plant::EarlyPing => early_pings(&mut trace.entries),
             _ => trace.entries.iter_mut().for_each(|entry| self.alter(&mut entry.what)),
         }
     }
@@ -75,6 +78,17 @@ fn late_events(entries: &mut [Entry]) {
         let belongs = matches!((&before.what, &after.what),
             (What::Event { zxid: event, .. }, What::Reply { zxid: reply, .. }) if event == reply);
         if belongs && (before.step, before.cnxn) == (after.step, after.cnxn) {
+            entries.swap(at - 1, at);
+        }
+    }
+}
+
+fn early_pings(entries: &mut [Entry]) {
+    for at in 1..entries.len() {
+        let (before, after) = (&entries[at - 1], &entries[at]);
+        let is_ping = matches!(after.what, What::Reply { code: Some(PING), .. });
+        let follows_reply = matches!(before.what, What::Reply { .. });
+        if is_ping && follows_reply && (before.step, before.cnxn) == (after.step, after.cnxn) {
             entries.swap(at - 1, at);
         }
     }

@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::records::{self, CLOSE_SESSION, Decoder, Shape};
-use crate::run::{Entry, KEEPER, Trace, What, may_overtake};
+use crate::run::{Entry, KEEPER, Trace, What};
 use crate::script::quote;
 
 /// The server's clock may differ from the runner's by this much.
@@ -55,13 +55,10 @@ enum Rank {
     Fixed,
     /// Events of the nodes that were deleted with a session. Their order is undefined.
     Together(i64),
-    /// May be answered at once, or in turn.
-    Overtakes,
 }
 
 fn rank(entry: &Entry, trace: &Trace) -> Rank {
     match entry.what {
-        What::Reply { code, .. } if may_overtake(code) => Rank::Overtakes,
         // No write of the run was answered with this zxid, or it closed a session, whose nodes were deleted with it.
         What::Event { zxid, .. } if matches!(trace.writes.get(&zxid), Some(None | Some(CLOSE_SESSION))) => {
             Rank::Together(zxid)
@@ -72,7 +69,7 @@ fn rank(entry: &Entry, trace: &Trace) -> Rank {
 
 fn in_order(mut lines: Vec<(Line, Rank)>) -> Vec<Line> {
     // By connection within a step, because connections have no common order.
-    lines.sort_by_key(|(line, rank)| (line.step, line.cnxn, *rank == Rank::Overtakes));
+    lines.sort_by_key(|(line, _)| (line.step, line.cnxn));
     for run in lines.chunk_by_mut(|(a, a_rank), (b, b_rank)| {
         (a.step, a.cnxn, *a_rank) == (b.step, b.cnxn, *b_rank) && matches!(a_rank, Rank::Together(_))
     }) {
@@ -126,9 +123,9 @@ impl Names<'_> {
         let operation = code.and_then(records::by_code);
         let name = operation.map_or_else(|| format!("{code:?}"), |operation| operation.name.to_owned());
         let zxid = match operation {
-            // A server that answers at once may use a zxid of another moment. And for an invalid request, Apache
-            // returns the zxid of the last write instead of the one that the request used.
-            _ if (may_overtake(code) || err == MARSHALLING_ERROR) && zxid > 0 => "some".to_owned(),
+            // For an invalid request, Apache returns the zxid of the last write instead of the one that the request
+            // used.
+            _ if err == MARSHALLING_ERROR && zxid > 0 => "some".to_owned(),
             Some(operation) if operation.writes => self.zxid(zxid),
             _ => self.zxid_at_least(zxid),
         };

@@ -2,7 +2,9 @@
 //!
 //! The answers must not depend on chance, or else servers could not be compared. So after each batch of requests, a run
 //! waits for everything that the batch causes: it sends its own `sync` after the batch on the same connection, then one
-//! on every other open connection of the run. Their replies come after all earlier events.
+//! on every other open connection of the run. Their replies come after all earlier events. Both servers answer auth
+//! packets and SASL requests without waiting for earlier requests, so these are alone in their batch. Then the order of
+//! all replies can be compared.
 //!
 //! Bytes that are not a request leave a connection in one of three states. The run follows its own frames, so it knows
 //! which: at the end of a frame, where it can send a `sync`; after an invalid length, where only the end can follow; or
@@ -483,11 +485,6 @@ fn first_frame_len(bytes: &[u8]) -> usize {
 
 fn is_refused(frame: &[u8]) -> bool {
     frame.first_chunk::<4>().is_some_and(|head| !(0..=FRAME_MAX).contains(&i32::from_be_bytes(*head)))
-}
-
-/// Whether a server may send this reply before earlier ones.
-pub fn may_overtake(code: Option<i32>) -> bool {
-    matches!(code, Some(PING | AUTH | SASL))
 }
 
 trait StartsWithWord {
