@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the crate zookeeper-client against a running server. The tests are in rust_client/.
+# Tests the crates zookeeper-client and zookeeper-async against a running server. The tests are in rust_client/.
 #
 #   rust_client.sh [--has NEED]... HOST:PORT [TEST...]
 #

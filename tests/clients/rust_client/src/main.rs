@@ -1,4 +1,4 @@
-//! Tests the crate `zookeeper-client` against a running server.
+//! Tests the crates `zookeeper-client` and `zookeeper-async` against a running server.
 //!
 //! `rust_client HOST:PORT [--has NEED]... [TEST...]` runs all tests, or those whose name contains one of the given
 //! words, one after the other, and prints a line for each. The exit code is 1 if a test failed, or if no test ran. A
@@ -7,6 +7,7 @@
 #[expect(dead_code, reason = "other tests use the rest")]
 #[path = "../../../testkit/proxy.rs"]
 mod proxy;
+mod reply_order;
 mod tests;
 
 use std::future::Future;
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use zookeeper_client::{Acls, Client, CreateMode, SessionState, WatchedEvent};
 
-/// The time limit of a test. Tests take a few seconds at most.
+/// The time limit of a test. Tests take ten seconds at most.
 const TEST_LIMIT: Duration = Duration::from_secs(30);
 
 /// The time limit of each wait in a test.

@@ -7,6 +7,7 @@ use zookeeper_client::{
 };
 
 use crate::proxy::Proxy;
+use crate::reply_order::a_write_succeeds_with_a_ping_behind_it;
 use crate::{soon, soon_in_state, text, Env, Need, Test, TestResult};
 
 macro_rules! tests {
@@ -24,6 +25,7 @@ tests! {
     a_container_is_created Nothing,
     ephemerals_go_with_their_session Nothing,
     requests_are_answered_in_order Nothing,
+    a_write_succeeds_with_a_ping_behind_it Nothing,
     one_shot_watches_fire_once Nothing,
     a_dropped_watch_is_removed Nothing,
     a_multi_happens_as_a_whole Nothing,
