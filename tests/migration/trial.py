@@ -20,6 +20,7 @@ import signal
 import subprocess
 import sys
 
+import wire
 from kazoo import security
 from lost import assert_kept
 from mixed import Load, assert_same_digests, assert_same_trees, tree_of
@@ -223,6 +224,19 @@ def secured(root):
     print(f"Apache {VERSION}: with TLS and SASL between servers, not ready and then ready")
 
 
+def passing_mismatch(root):
+    """Apache's leader digests a container for a plain create with its flag, but creates a persistent znode."""
+    with Ensemble(root, [VERSION] * 3, Server) as ensemble:
+        ensemble.wait_until_all_serve()
+        client = wire.Client(ensemble.leader().address())
+        trial = Trial(ensemble.servers[0], "--json", "--for", "5s")
+        client.do(wire.CREATE, wire.create("/flagged", flags=4))
+        client.close()
+        report = json.loads(trial.finish(0))
+        assert report["observed"]["digest_mismatches"] == 1, report
+        assert any("later ones did" in note for note in report["notes"]), report
+
+
 def main():
     root = scratch_directory("trial.")
     with Ensemble(root, [VERSION] * 3, Member) as ensemble:
@@ -243,6 +257,9 @@ def main():
     shutil.rmtree(root)
     root = scratch_directory("trial.")
     secured(root)
+    shutil.rmtree(root)
+    root = scratch_directory("trial.")
+    passing_mismatch(root)
     shutil.rmtree(root)
 
 

@@ -2,6 +2,7 @@
 
 pub mod client;
 pub mod create2;
+pub mod digest_check;
 pub mod election;
 pub mod error;
 pub mod frame;

@@ -38,6 +38,7 @@ use crate::jute::Write as _;
 use crate::planted::{self, Bug};
 use crate::proto::ErrorCode;
 use crate::proto::client::Id;
+use crate::proto::digest_check::DigestCheck;
 use crate::proto::keeper::FeatureQuery;
 use crate::proto::op::{OpCode, WriteOp};
 use crate::proto::quorum::{ForwardedRequest, OP_CREATE_SESSION, Revalidation};
@@ -87,8 +88,8 @@ pub struct Replica {
     /// Newly negotiated timeouts of sessions that continue here. The tree has the original timeouts, but Apache's
     /// leader uses those in the answers to its pings.
     renegotiated: BTreeMap<SessionId, i32>,
-    /// Since the last [`Replica::take_digest_mismatches`].
-    digest_mismatches: u64,
+    /// Since the last [`Replica::take_digest_check`].
+    digest_check: DigestCheck,
     /// Since the last [`Replica::take_batch`].
     results: Results,
     answers: Vec<OrderingReply>,
@@ -189,7 +190,7 @@ impl Replica {
             syncs: VecDeque::new(),
             touched: BTreeMap::new(),
             renegotiated: BTreeMap::new(),
-            digest_mismatches: 0,
+            digest_check: DigestCheck::default(),
             results: Results::default(),
             answers: Vec::new(),
             answers_to_learners: Vec::new(),
@@ -458,10 +459,10 @@ impl Replica {
             self.answer_own(header.session);
         }
         self.limit_held();
-        let mismatch = digest.filter(|logged| self.digests && !self.data_tree.accept_digest(*logged));
-        let mismatch = mismatch.map(|logged| (logged, self.data_tree.txn_digest()));
-        self.digest_mismatches += u64::from(mismatch.is_some());
-        mismatch
+        let expected = digest.filter(|_| self.digests)?;
+        let matches = self.data_tree.accept_digest(expected);
+        self.digest_check.record(matches);
+        (!matches).then(|| (expected, self.data_tree.txn_digest()))
     }
 
     /// A session was opened or closed, and clients get to know it.
@@ -489,9 +490,9 @@ impl Replica {
         self.answers.iter_mut().for_each(|answer| answer.end_attached(ended));
     }
 
-    /// Number of transactions since the last call after which the tree's digest differed from the leader's.
-    pub fn take_digest_mismatches(&mut self) -> u64 {
-        std::mem::take(&mut self.digest_mismatches)
+    /// The comparisons of the tree with the leader's digests since the last call.
+    pub fn take_digest_check(&mut self) -> DigestCheck {
+        std::mem::take(&mut self.digest_check)
     }
 
     /// The transactions committed since the last call, with the resulting tree.

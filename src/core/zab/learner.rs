@@ -37,11 +37,14 @@
 //!
 //! Source: `Learner.syncWithLeader`, `Follower.processPacket`, `Observer.processPacket`.
 
+mod mismatch_log;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::mismatch_log::MismatchLog;
 use super::effect::{Effect, Epochs, LearnerLinkId, Reason, Settings};
 use super::flush_lag::FlushLag;
 use super::history::History;
@@ -174,8 +177,7 @@ pub struct Learner {
     own_log: FlushLag,
     /// See [`Learner::leave`].
     leaving: bool,
-    /// Whether a mismatch of the digests was reported. Once the trees differ, they differ after each transaction.
-    mismatch_told: bool,
+    mismatch_log: MismatchLog,
     /// The tree that a SNAP replaces.
     replaced: Option<CommittedTree>,
 }
@@ -243,7 +245,7 @@ impl Learner {
             heard: now,
             own_log: FlushLag::default(),
             leaving: false,
-            mismatch_told: false,
+            mismatch_log: MismatchLog::default(),
             replaced: None,
         };
         let kind = if observer { PacketKind::ObserverInfo } else { PacketKind::FollowerInfo };
@@ -913,15 +915,10 @@ impl Learner {
             // They all arrive before NEWLEADER.
             logged.digest = None;
         }
-        if let Some((expected, found)) = state.replica.commit(&logged)
-            && !std::mem::replace(&mut self.mismatch_told, true)
-        {
-            tracing::error!(
-                "Digests are not matching. Value is Zxid. {zxid}: this server's tree has {found:x}, that of the leader, server {}, \
-                 has {expected:x}. Run `hash` on all servers, and restart the one that differs. Until then this server \
-                 takes no snapshot, so that its next start can repair the tree from the log",
-                self.leader
-            );
+        match state.replica.commit(&logged) {
+            Some((expected, found)) => self.mismatch_log.differs(self.heard, self.leader, zxid, expected, found),
+            None if logged.digest.is_some() => self.mismatch_log.matches(zxid),
+            None => {}
         }
     }
 

@@ -550,7 +550,7 @@ impl Peer {
             Role::Following(following) => {
                 let Following { learner, replica, observers, .. } = following.as_mut();
                 learner.end_turn();
-                self.integrity.note_wrong_tree(self.counts.note_mismatches(replica.take_digest_mismatches()));
+                self.integrity.note_digests(replica.take_digest_check(), &mut self.counts);
                 if learner.is_established() {
                     learner.assert_invariants(replica, &self.history);
                     let batch = replica.take_batch();

@@ -68,7 +68,7 @@ impl Monitor {
             hang,
             self.lost_writes(),
             self.not_serving(sample.total.role),
-            digest(sample.order.has_digest_mismatch, sample.order.counts.digest_mismatches),
+            digest(sample.order.has_digest_mismatch, sample.order.counts.lasting_digest_mismatches()),
             crash_loop(telemetry.journal.restarts(), telemetry.start.elapsed()),
             certificates.max_by_key(|finding| finding.is_problem),
             slow_disk(&telemetry.log.slow_flushes_within(FLUSH_WINDOW)),

@@ -5,8 +5,10 @@
 //! | --- | --- | --- | --- |
 //! | the history is lost | only if the guard lets it | yes | a SNAP from the leader |
 //! | the log contradicts its digests | yes, but avoids leading | no | a SNAP from the leader, or leading |
-//! | the tree has diverged from the log | after the repair | no | reading the tree back from disk |
+//! | the tree has diverged from the log | after the repair | no | a later digest that matches, or reading the tree back from disk |
 
+use super::status::Counts;
+use crate::proto::digest_check::DigestCheck;
 use crate::types::ServerId;
 
 /// The condition of the data on disk at a start.
@@ -28,8 +30,9 @@ pub(super) struct Integrity {
     /// The tree differs from the digests that a leader had sent: either that leader's tree was wrong, or the log lacks
     /// transactions. This server votes, because the others may need it, and copies everything from the leader.
     differs: bool,
-    /// The tree's digest differed from the leader's. The log is right, because it has the leader's transactions.
-    wrong_tree: bool,
+    /// The comparisons of the tree with the leader's digests. If they show a wrong tree, the log is still right,
+    /// because it has the leader's transactions. A match never clears `differs`, which is a fault of the log.
+    digests: DigestCheck,
     /// The leader that left out a transaction, as an Apache leader with an old log may do. This server asks it once for
     /// everything.
     gap_of: Option<ServerId>,
@@ -40,7 +43,7 @@ impl Integrity {
     pub(super) fn reset(&mut self, condition: DataCondition) {
         self.lost = condition == DataCondition::Lost;
         self.differs = condition == DataCondition::Differs;
-        self.wrong_tree = false;
+        self.digests = DigestCheck::default();
     }
 
     pub(super) fn is_lost(&self) -> bool {
@@ -52,7 +55,7 @@ impl Integrity {
     }
 
     pub(super) fn is_tree_wrong(&self) -> bool {
-        self.wrong_tree
+        self.digests.is_tree_wrong()
     }
 
     /// Whether the log is complete, as far as this server knows.
@@ -61,12 +64,15 @@ impl Integrity {
     }
 
     pub(super) fn may_snapshot(&self) -> bool {
-        !self.wrong_tree && !self.differs
+        !self.is_tree_wrong() && !self.differs
     }
 
     /// Records the result of comparing the tree's digest with those in the leader's transactions.
-    pub(super) fn note_wrong_tree(&mut self, is_tree_wrong: bool) {
-        self.wrong_tree |= is_tree_wrong;
+    pub(super) fn note_digests(&mut self, check: DigestCheck, counts: &mut Counts) {
+        let passed_before = self.digests.passed;
+        self.digests.append(check);
+        counts.digest_mismatches += check.mismatches();
+        counts.passed_digest_mismatches += self.digests.passed - passed_before;
     }
 
     /// Records the result of comparing the data with that of other servers, during synchronization.

@@ -81,7 +81,7 @@ impl Peer {
                     self.output.effects.push(Effect::Unlisten);
                 }
                 reload = learner.differs_from_disk();
-                self.integrity.note_wrong_tree(self.counts.note_mismatches(replica.take_digest_mismatches()));
+                self.integrity.note_digests(replica.take_digest_check(), &mut self.counts);
                 if replica.serves() {
                     self.lacks_keeper = replica.keeper_support() != KeeperSupport::Everywhere;
                     self.output.batches.extend(replica.take_batch());
@@ -96,7 +96,7 @@ impl Peer {
                     replica.commit(&proposal.decode());
                     self.history.push(proposal.zxid, proposal.payload);
                 }
-                self.integrity.note_wrong_tree(self.counts.note_mismatches(replica.take_digest_mismatches()));
+                self.integrity.note_digests(replica.take_digest_check(), &mut self.counts);
                 replica
             }
             Role::Settling(replica) | Role::Looking(replica) | Role::Dialing(replica, _) => {

@@ -44,6 +44,8 @@ pub struct Counts {
     pub revalidations: u64,
     /// Transactions after which the digest of the tree differed from the leader's.
     pub digest_mismatches: u64,
+    /// Those of them after which a digest has matched again, without a repair.
+    pub passed_digest_mismatches: u64,
     /// Times that this leader stepped down because a voter looked for another leader.
     pub disloyal_voters: u64,
     /// Sessions that expired while this server led.
@@ -51,10 +53,9 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Adds to [`Counts::digest_mismatches`]. Returns whether there were any.
-    pub(super) fn note_mismatches(&mut self, mismatches: u64) -> bool {
-        self.digest_mismatches += mismatches;
-        mismatches > 0
+    /// The digest mismatches that still last, or have needed a repair.
+    pub fn lasting_digest_mismatches(&self) -> u64 {
+        self.digest_mismatches - self.passed_digest_mismatches
     }
 }
 

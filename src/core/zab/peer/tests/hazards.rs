@@ -357,6 +357,35 @@ fn h11_a_snapshot_ahead_of_its_zxid_is_accepted_and_a_wrong_one_reported() {
     }
 }
 
+/// Apache's leader sends a wrong digest for a create with the container flag, and for the writes in flight.
+#[test]
+fn a_matching_digest_ends_a_mismatch_but_not_a_difference_of_the_log() {
+    for log_differs in [false, true] {
+        let mut c = Cluster::three();
+        c.run(2);
+        c.write(1, "/before");
+        // This test sends packets in place of the leader.
+        c.cut.extend([(1, 3), (3, 1)]);
+        let link = link_of_server_1(&c);
+        c.server(1).node.as_mut().unwrap().peer_mut().integrity.note_difference(log_differs);
+        let mut state = c.servers[&1].peer().state().unwrap().0.clone();
+        for (path, is_digest_right) in [("/one", false), ("/two", false), ("/three", true)] {
+            let (after, mut proposal) = creation(&state, path);
+            state = after;
+            let mut payload = proposal.data.unwrap().to_vec();
+            *payload.last_mut().unwrap() ^= u8::from(!is_digest_right);
+            proposal.data = Some(payload.into());
+            let commit = Packet::bare(PacketKind::Commit, proposal.zxid);
+            c.events(1, [proposal, commit].map(|packet| Event::Packet(link, packet)));
+            let peer = c.servers[&1].peer();
+            let is_sound = is_digest_right && !log_differs;
+            assert_eq!((peer.safe().is_some(), peer.has_digest_mismatch()), (is_sound, !is_sound), "{path}");
+        }
+        let counts = c.servers[&1].peer().counts();
+        assert_eq!((counts.digest_mismatches, counts.lasting_digest_mismatches()), (2, 0));
+    }
+}
+
 /// Its tree would replace those of the others.
 #[test]
 fn a_server_with_a_wrong_tree_leads_only_after_it_has_read_its_own_back() {

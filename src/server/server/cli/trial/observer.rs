@@ -37,6 +37,9 @@ const FIRST_ATTEMPTS_MAX: u64 = 3;
 const ATTEMPTS_MAX: u64 = 20;
 /// Apache's leader queues transactions for a slow observer without a limit, so the trial ends if its lag grows by this.
 const LAG_GROWTH_MAX_MS: u64 = 10_000;
+/// How long the trial waits for a digest mismatch to pass, also beyond its duration. After that, the next mismatch ends
+/// it early.
+const MISMATCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The trial ends if the machine has less memory available.
 const MEMORY_RESERVE_BYTES: u64 = 256 << 20;
 /// It also ends if the disk has less space than this and twice the data, because a member may use the same disk.
@@ -52,6 +55,10 @@ pub(super) struct Observation {
     pub(super) duration: Duration,
     pub(super) traffic: Traffic,
     pub(super) digest_mismatches: u64,
+    /// Those that no matching digest has followed.
+    pub(super) lasting_mismatches: u64,
+    /// Since when there are such mismatches.
+    mismatch_since: Option<Instant>,
     /// How often it has looked for a leader again.
     pub(super) leader_losses: u64,
     lookings_at_start: Option<u64>,
@@ -80,12 +87,23 @@ pub(super) fn observe(
     let mut tail = Tail::new(observer.config.log_dir(), tree.zxid());
     // Otherwise it would keep the old content of each znode that changes.
     drop(tree);
-    let (began, mut told) = (Instant::now(), Instant::now());
+    let began = Instant::now();
+    let mut told = began;
     let mut seen = Observation::default();
-    while seen.stopped.is_none() && seen.digest_mismatches == 0 {
-        if observer.is_interrupted() || duration.is_some_and(|duration| began.elapsed() >= duration) {
+    let mut mismatches_before = 0;
+    while seen.stopped.is_none() && !observer.is_interrupted() {
+        let overtime = duration.and_then(|duration| began.elapsed().checked_sub(duration));
+        let has_new_mismatch = seen.digest_mismatches > mismatches_before;
+        let is_over = match seen.mismatch_since {
+            Some(since) => {
+                overtime >= Some(MISMATCH_TIMEOUT) || has_new_mismatch && since.elapsed() >= MISMATCH_TIMEOUT
+            }
+            None => overtime.is_some(),
+        };
+        if is_over {
             break;
         }
+        mismatches_before = seen.digest_mismatches;
         thread::sleep(POLL_INTERVAL);
         // The observer may be replacing its files. The next read tries again.
         let _ = tail.search();
@@ -172,7 +190,11 @@ impl RunningObserver {
         // The report is empty if the observer has not answered in time.
         let Some(times) = order.times else { return Ok(()) };
         seen.leader_losses = order.counts.lookings - *seen.lookings_at_start.get_or_insert(order.counts.lookings);
+        let have_passed = order.counts.passed_digest_mismatches > seen.digest_mismatches - seen.lasting_mismatches;
+        let since = seen.mismatch_since.filter(|_| !have_passed).unwrap_or_else(Instant::now);
         seen.digest_mismatches = order.counts.digest_mismatches;
+        seen.lasting_mismatches = order.counts.lasting_digest_mismatches();
+        seen.mismatch_since = (seen.lasting_mismatches > 0).then_some(since);
         let (before, now) = (std::mem::replace(&mut seen.lag_ms, times.commits.summary), times.commits.summary);
         if let Some(mean_ms) = now.sum.saturating_sub(before.sum).checked_div(now.count.saturating_sub(before.count)) {
             self.lag_ms_min = self.lag_ms_min.min(mean_ms);

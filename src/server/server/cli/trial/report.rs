@@ -106,10 +106,18 @@ impl Report {
         if seen.leader_losses > 0 {
             self.notes.push("The observer lost its leader during the trial. The members' logs say why.".to_owned());
         }
-        if seen.digest_mismatches > 0 {
+        if seen.digest_mismatches > seen.lasting_mismatches {
+            self.notes.push(
+                "Some digests did not match, but later ones did, so the data was the same. Apache's leader sends such \
+                 digests after a create with the container flag."
+                    .to_owned(),
+            );
+        }
+        if seen.lasting_mismatches > 0 {
             self.problems.push(
                 "The observer's data differs from the leader's digests. Compare the members with the four-letter word \
-                 hash. If they agree, this is a bug of ringkeeper: do not move, and report it."
+                 hash. If they agree, repeat the trial while clients write. If the result is the same, this is a bug \
+                 of ringkeeper: do not move, and report it."
                     .to_owned(),
             );
         } else if transactions == 0 {
