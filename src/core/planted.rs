@@ -236,11 +236,13 @@ pub enum Bug {
     PingOvertakesRequest,
     /// A ping waits for the earlier requests of its connection, however long they take.
     PingWaitsForEver,
+    /// A stopping leader still answers votes, and a follower that has joined it stays with it after its restart.
+    StoppedLeaderFollowed,
 }
 
 impl Bug {
     /// The bugs that the simulator searches for.
-    pub const ALL: [Bug; 96] = [
+    pub const ALL: [Bug; 97] = [
         Bug::AckBeforeFlush,
         Bug::EpochBeforeHistory,
         Bug::NewLeaderAckBeforeFlush,
@@ -337,6 +339,7 @@ impl Bug {
         Bug::WrongDirectoryFlushed,
         Bug::PingOvertakesRequest,
         Bug::PingWaitsForEver,
+        Bug::StoppedLeaderFollowed,
     ];
 }
 

@@ -6,7 +6,7 @@ use std::fmt;
 use ringkeeper_core::zab::history::Limits;
 use ringkeeper_testkit::Random;
 
-use crate::{final_fault, mishaps, waits};
+use crate::{final_fault, mishaps, rolling_restart, waits};
 
 /// For each kind of fault, an option contains the number of times that it happens.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -99,6 +99,7 @@ options! {
     quotas: "Percentage of requests that set up or remove a quota: see `quotas.rs`.",
     log_dir: "Whether the log has a `dataLogDir`, on another file system.",
     mishap: "A mishap to one server after all other faults: see `mishaps::MISHAPS`. 0 stands for none.",
+    rolling_restart: "A rolling restart at the end, with the same voters (1) or with fewer (2): see `rolling_restart.rs`.",
     blow: "The last fault, during which the others must have a leader: see `final_fault::FINAL_FAULTS`. 8 stands for none.",
 }
 
@@ -107,6 +108,7 @@ const APACHE_EPOCH_MIN_MS: u64 = 1_000;
 
 /// Options that are reduced for a failing run, with their least useful value.
 pub const SHRINKABLE: &[(&str, u64)] = &[
+    ("rolling_restart", 0),
     ("pings", 0),
     ("rate", 0),
     ("log_dir", 0),
@@ -347,6 +349,9 @@ impl Options {
         let mishap = Random::new(seed ^ u64::from_le_bytes(*b"mishaps.")).below(2 * mishaps::MISHAPS.len());
         options.set("mishap", mishaps::MISHAPS.len().saturating_sub(mishap) as u64).expect("it is one of the names");
         options.set("log_dir", seed % 2).expect("it is one of the names");
+        let kinds = [0, rolling_restart::SAME_VOTERS, rolling_restart::FEWER_VOTERS, rolling_restart::FEWER_VOTERS];
+        let kind = Random::new(seed ^ u64::from_le_bytes(*b"rolling.")).pick(&kinds);
+        options.set("rolling_restart", kind).expect("it is one of the names");
         (options, r)
     }
 

@@ -39,6 +39,7 @@ mod planting;
 mod power;
 mod quotas;
 mod rate_limit;
+mod rolling_restart;
 mod run;
 mod scenarios;
 mod sockets;
@@ -329,6 +330,10 @@ mod tests {
         let standalone = ten_runs("waits=2 alone=1 voters=1 observers=0 masters=0 shards=3").waits;
         let ensemble = ten_runs("waits=2 alone=0 voters=3 observers=1 shards=3").waits;
         for (wait, (alone, in_ensemble)) in standalone.into_iter().zip(ensemble).enumerate() {
+            if wait == Wait::Login as usize {
+                // Kerberos is not simulated.
+                continue;
+            }
             // Only ensembles wait for a leader, and a wait for the tree is a rare race.
             let is_rare = [Wait::Leader as usize, Wait::Tree as usize].contains(&wait);
             let seen = if is_rare { alone + in_ensemble } else { alone.min(in_ensemble) };

@@ -99,8 +99,8 @@ pub struct World {
     pub wrong_tree: Option<usize>,
     /// The server that the last fault has suspended.
     pub asleep: Option<usize>,
-    /// The first configuration of the ensemble.
-    first_config: Arc<QuorumVerifier>,
+    /// The configuration of the ensemble in `zoo.cfg`.
+    pub first_config: Arc<QuorumVerifier>,
     /// The text of the last committed configuration, and what it says.
     committed_config: RefCell<(Vec<u8>, Option<Arc<QuorumVerifier>>)>,
     pub servers: Vec<Server>,
@@ -280,6 +280,7 @@ impl World {
                 self.keep_clients_waiting();
                 self.strike_last_blow();
                 self.suffer_mishap();
+                self.restart_one_by_one();
                 self.settle();
                 break;
             }

@@ -112,7 +112,7 @@ pub enum Effect {
     Reload,
     /// Starts an election with this vote, which avoids some servers at first.
     Look(StateSummary, Avoided),
-    /// The leader has stepped down, and its election must wait for its disk. Until then, it answers no votes.
+    /// The leader has stepped down. It answers no votes until its next role begins.
     Resign,
     /// See [`guard::Event::CaughtUp`](super::guard::Event::CaughtUp).
     CaughtUp(Zxid),

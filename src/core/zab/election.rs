@@ -43,6 +43,8 @@
 //! * After a leader has failed before it served, its voters and the server itself give the others the first chance
 //!   ([`Avoided`]). If they did not, they would elect a server again and again that nobody can reach.
 //! * A quorum may agree on another server than this one's proposal, because it avoids that. This server then joins it.
+//! * A follower reports that its leader looks for a leader again ([`Effect::VoterLooks`]), and a server's answer as
+//!   follower or leader no longer counts once it looks again.
 //! * An observer chooses only a server that it has heard from in this election, and asks more often at first.
 //!
 //! Source: `FastLeaderElection`, `Vote`.
@@ -118,6 +120,7 @@ pub enum Effect {
     Adopt(QuorumVerifier),
     /// A participant looks for a leader, and this server has found one. If this server leads, that one looks for
     /// another leader: if it had voted for this server, it has left it. Otherwise it may also have voted late.
+    /// If it is this server's leader, it has stepped down or restarted since it was elected.
     ///
     /// With the current epoch of its data, if it votes for itself.
     VoterLooks(ServerId, Option<Epoch>),
@@ -165,6 +168,8 @@ pub struct Election {
     state: ServerState,
     /// The vote that decided the last election. Before the first one, a vote for this server.
     current: Vote,
+    /// Whether the last election joined a leader that said that it leads.
+    has_joined: bool,
     /// Counts elections. A higher count from another server replaces it.
     round: i64,
     looking: Option<Looking>,
@@ -257,7 +262,19 @@ impl Election {
         let current = Vote { leader: my_id, zxid: Zxid::ZERO, round: NO_ROUND, peer_epoch: 0 };
         let config = view.current().to_string();
         let state = ServerState::Looking;
-        Election { my_id, timing, reconfig_enabled, view, config, state, current, round: 0, looking: None, floor: None }
+        Election {
+            my_id,
+            timing,
+            reconfig_enabled,
+            view,
+            config,
+            state,
+            current,
+            has_joined: false,
+            round: 0,
+            looking: None,
+            floor: None,
+        }
     }
 
     pub fn state(&self) -> ServerState {
@@ -321,6 +338,7 @@ impl Election {
             Event::Appointed { leader, zxid } => {
                 self.current = Vote { leader, zxid, round: NO_ROUND, peer_epoch: NO_ROUND };
                 self.state = self.state_under(leader);
+                self.has_joined = false;
                 self.looking = None;
                 // A quorum of the new configuration has the transaction that brings it.
                 let supporters = self.view.voters();
@@ -335,7 +353,9 @@ impl Election {
                 // All servers that got the message vote the same. The epoch stays the old one until the new leader is
                 // established.
                 let vote = Vote { leader, zxid, round: self.round, peer_epoch: self.current.peer_epoch };
-                (self.current, self.state) = (vote, self.state_under(leader));
+                self.current = vote;
+                self.state = self.state_under(leader);
+                self.has_joined = false;
                 self.looking = None;
                 effects.push(Effect::Elected(Elected { state: self.state, vote, supporters, took_ms: 0 }));
             }
@@ -374,6 +394,7 @@ impl Election {
             self.current = Vote { leader: self.my_id, zxid: last_zxid, round: NO_ROUND, peer_epoch: current_epoch };
         }
         self.state = ServerState::Looking;
+        self.has_joined = false;
         self.round = self.round.wrapping_add(1);
         tracing::info!("LOOKING");
         tracing::info!("New election. My id = {}, proposed zxid={}", self.my_id, own.zxid);
@@ -466,9 +487,7 @@ impl Election {
         );
         let Some(looking) = &mut self.looking else {
             if state == ServerState::Looking {
-                // Other servers may still be receiving the vote that elected this server.
-                let is_news = (vote.leader, vote.round) != (self.current.leader, self.current.round);
-                if self.state != ServerState::Leading || is_news {
+                if !self.is_of_last_election(from, vote) {
                     let own_epoch = Some(vote).filter(|vote| vote.leader == from).map(|vote| vote.peer_epoch);
                     let own_epoch = own_epoch.map(|epoch| Epoch(u32::try_from(epoch).unwrap_or(0)));
                     effects.push(Effect::VoterLooks(from, own_epoch));
@@ -478,6 +497,8 @@ impl Election {
             return;
         };
         looking.abstaining.remove(&from);
+        // The role that the sender has named before is over.
+        let was_settled = state == ServerState::Looking && looking.settled.remove(&from).is_some();
         if state == ServerState::Looking && vote.zxid == IN_DOUBT_ZXID {
             looking.curious.insert(from);
         }
@@ -512,10 +533,19 @@ impl Election {
         }
         let ballot = Ballot { vote, state, versioned: version > 0 };
         match state {
-            ServerState::Looking => self.vote_of_looking(now, from, ballot, effects),
+            ServerState::Looking => self.vote_of_looking(now, from, ballot, was_settled, effects),
             ServerState::Following | ServerState::Leading => self.vote_of_settled(now, from, ballot, effects),
             ServerState::Observing => {}
         }
+    }
+
+    /// Whether the vote of a looking server may be a late one from the election that has given this server its role.
+    fn is_of_last_election(&self, from: ServerId, vote: Vote) -> bool {
+        if self.state == ServerState::Leading {
+            return (vote.leader, vote.round) == (self.current.leader, self.current.round);
+        }
+        // After LEADING, a leader has no votes in flight. Its round then says nothing, because a restart resets it.
+        from == self.current.leader && !self.has_joined && vote.round <= self.current.round
     }
 
     /// An observer or a joining server asks for the result. It gets an answer at once, and another when there is a
@@ -541,8 +571,16 @@ impl Election {
         effects.push(self.answer(from, vote));
     }
 
-    /// Handles a vote of this round or a later one.
-    fn vote_of_looking(&mut self, now: Instant, from: ServerId, ballot: Ballot, effects: &mut Vec<Effect>) {
+    /// Handles a vote of this round or a later one. `was_told_too_early`: the sender has answered in its old role, so
+    /// it ignored the vote that it got then.
+    fn vote_of_looking(
+        &mut self,
+        now: Instant,
+        from: ServerId,
+        ballot: Ballot,
+        was_told_too_early: bool,
+        effects: &mut Vec<Effect>,
+    ) {
         let Some(looking) = &mut self.looking else { return };
         if looking.own.zxid == IN_DOUBT_ZXID {
             return;
@@ -568,8 +606,6 @@ impl Election {
         if !planted::is(Bug::StaleVoteKept) || !looking.received.contains_key(&from) {
             looking.received.insert(from, ballot);
         }
-        // The sender answered in its old role, so it ignored the vote that it got then.
-        let was_told_too_early = looking.settled.remove(&from).is_some();
         if news {
             looking.decision = None;
             self.announce(now, effects);
@@ -602,6 +638,7 @@ impl Election {
                 && !is_kept_away
                 && Candidate::of(&vote).reaches(self.floor)
             {
+                self.has_joined = true;
                 return self.elect(now, vote, supporters, effects);
             }
         }
@@ -612,6 +649,7 @@ impl Election {
         let is_ensemble = self.view.contains_quorum_of_either(&supporters);
         if is_ensemble && leads(&looking.settled, self.my_id, self.round, &vote) && !is_kept_away {
             self.round = vote.round;
+            self.has_joined = true;
             return self.elect(now, vote, supporters, effects);
         }
         self.count(now, effects);

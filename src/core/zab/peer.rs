@@ -224,6 +224,9 @@ struct Dialing {
     master: Master,
     /// When to connect. `None` once the connection was requested.
     at: Option<Instant>,
+    /// The leader has begun another election. The role ends with the running attempt to connect, whose result would
+    /// otherwise reach the next role.
+    is_obsolete: bool,
 }
 
 struct Leading {
@@ -398,7 +401,10 @@ impl Peer {
             Event::Request(OrderingRequest::Lease(request)) => self.request_lease(request),
             Event::Request(ask) => self.on_ask(now, wall, ask),
             Event::Elected(leader, supporters) => self.on_elected(now, wall, leader, supporters),
-            Event::VoterLooks(voter, epoch, lost) => self.on_voter_looks(voter, epoch, &lost),
+            Event::VoterLooks(voter, epoch, lost) => {
+                self.on_voter_looks(voter, epoch, &lost);
+                self.leave_if_leader(voter);
+            }
             Event::LeaderSuspected(leader) => self.on_leader_suspected(leader),
             Event::Verdict(verdict) => self.guard.verdict = verdict,
             Event::LeaderSilent => self.probe_leader(),
@@ -810,7 +816,7 @@ impl Peer {
             };
             self.others = supporters.into_iter().filter(|voter| *voter != elected).collect();
             self.redials = Redials::new(self.integrity.gap_of());
-            return self.dial(now, replica, Dialing { leader: elected, master, at: None });
+            return self.dial(now, replica, Dialing { leader: elected, master, at: None, is_obsolete: false });
         }
         self.output.effects.push(Effect::Listen(MasterPort::Quorum));
         let mut out = leader::LeaderOutput::default();

@@ -46,7 +46,8 @@ impl Peer {
             return self.on_leader_lost(now, why);
         }
         if let Role::Following(following) = std::mem::replace(&mut self.role, Role::Changing) {
-            let dialing = Dialing { leader, master: Master { server, port, pause_ms: 0 }, at: None };
+            let master = Master { server, port, pause_ms: 0 };
+            let dialing = Dialing { leader, master, at: None, is_obsolete: false };
             self.role = Role::Dialing(following.replica, dialing);
         }
         match pause_ms {

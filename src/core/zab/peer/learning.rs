@@ -1,6 +1,7 @@
 //! The learner's part of a peer: connects to the leader or an observer master, and runs its [`Learner`].
 
 use super::{Dialing, Following, Peer, RESTORE_RETRY_MS, Renewals, Role};
+use crate::planted::{self, Bug};
 use crate::request::messages::Unlogged;
 use crate::request::replica::Replica;
 use crate::types::{Instant, ServerId, WallMs, Zxid};
@@ -8,6 +9,8 @@ use crate::zab::effect::{Effect, LearnerLinkId, Mode};
 use crate::zab::learner::{self, Learner, State};
 use crate::zab::masters::{Master, MasterPort};
 use crate::zab::observer_master::ObserverMaster;
+
+const LEADER_LOOKS: &str = "the elected leader has begun another election";
 
 impl Peer {
     /// Connects to the server to learn from, at once or after a pause.
@@ -47,10 +50,30 @@ impl Peer {
         }
     }
 
+    /// This voter has begun another election. A follower that has not synchronized with it yet gives it up as its
+    /// leader, because it may need this server's vote to lead again. A synchronized follower relies on its link.
+    pub(super) fn leave_if_leader(&mut self, voter: ServerId) {
+        if self.is_observer() || planted::is(Bug::StoppedLeaderFollowed) {
+            return;
+        }
+        match &mut self.role {
+            Role::Dialing(_, dialing) if dialing.leader == voter => dialing.is_obsolete = true,
+            Role::Following(it) if it.learner.leader() == voter && !it.learner.is_established() => {
+                self.end_role(LEADER_LOOKS);
+            }
+            _ => {}
+        }
+    }
+
     /// Tries other observer masters before it looks for the leader again.
     pub(super) fn on_master_unreachable(&mut self, now: Instant, why: &str) {
         let Role::Dialing(_, dialing) = &self.role else { return };
-        let (dialing, leader, port) = (*dialing, dialing.leader, dialing.master.port);
+        let dialing = *dialing;
+        if dialing.is_obsolete {
+            return self.end_role(LEADER_LOOKS);
+        }
+        let leader = dialing.leader;
+        let port = dialing.master.port;
         if self.succession.expects_back(now, leader) && self.leaving.is_none() {
             let master = Master { server: leader, port, pause_ms: RESTORE_RETRY_MS };
             if let Role::Dialing(replica, _) = std::mem::replace(&mut self.role, Role::Changing) {
@@ -89,6 +112,10 @@ impl Peer {
     }
 
     pub(super) fn on_leader_connected(&mut self, now: Instant, wall: WallMs, link: LearnerLinkId) {
+        if matches!(&self.role, Role::Dialing(_, dialing) if dialing.is_obsolete) {
+            self.output.effects.push(Effect::Close(link, LEADER_LOOKS.to_owned()));
+            return self.end_role(LEADER_LOOKS);
+        }
         let (mut replica, Dialing { leader, master, .. }) = match std::mem::replace(&mut self.role, Role::Changing) {
             Role::Dialing(replica, dialing) if self.leaving.is_none() => (replica, dialing),
             role => {

@@ -32,8 +32,8 @@ impl Peer {
                 let reads_until = leader.reads_until(self.at.0);
                 let unconfirmed = leader.take_own_answers();
                 tracing::info!("Shutdown Leader! reason: {why}");
-                if self.durable < self.appended && self.leaving.is_none() && leader.appointed().is_none() {
-                    // Otherwise its followers would choose it again, for as long as its disk is full or hangs.
+                // Before its followers notice. They would choose it again while it stops, or waits for its disk.
+                if self.leaving.is_none() || !planted::is(Bug::StoppedLeaderFollowed) {
                     self.output.effects.push(Effect::Resign);
                 }
                 for link in leader.links() {

@@ -103,6 +103,34 @@ fn a_successor_with_a_full_disk_gives_up_at_once() {
     assert_eq!(c.modes()[1], (2, Some(Mode::Following)));
 }
 
+/// It must not answer a vote with LEADING in the moment before its process ends.
+#[test]
+fn a_leader_that_stops_resigns() {
+    let mut c = Cluster::three();
+    c.run(2);
+    c.event(3, Event::Leave);
+    c.run(1);
+    assert_eq!(c.servers[&3].resignations, 1);
+}
+
+#[test]
+fn only_a_follower_that_is_not_synchronized_leaves_a_leader_that_looks_again() {
+    for is_synchronized in [false, true] {
+        let mut c = Cluster::three();
+        c.run(2);
+        if !is_synchronized {
+            c.kill(1);
+            c.start(1);
+            c.cut.insert((3, 1));
+            c.elect();
+        }
+        c.event(1, Event::VoterLooks(ServerId(2), None, BTreeSet::new()));
+        assert!(c.server(1).looking.is_none(), "that is not its leader");
+        c.event(1, Event::VoterLooks(ServerId(3), None, BTreeSet::new()));
+        assert_eq!(c.server(1).looking.is_none(), is_synchronized);
+    }
+}
+
 /// Each waited for the other, and clients for both.
 #[test]
 fn a_leader_and_its_followers_save_epochs_at_the_same_time() {

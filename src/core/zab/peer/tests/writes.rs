@@ -92,7 +92,7 @@ fn a_leader_with_a_hanging_disk_steps_down() {
 
 /// Its next election waits for its disk. If it answered votes as the leader until then, it would be chosen again.
 #[test]
-fn a_leader_that_steps_down_resigns_at_once_unless_its_log_is_durable() {
+fn a_leader_that_steps_down_resigns_at_once() {
     for is_stuck in [true, false] {
         let mut c = Cluster::three();
         c.run(2);
@@ -111,7 +111,7 @@ fn a_leader_that_steps_down_resigns_at_once_unless_its_log_is_durable() {
             assert_eq!(c.servers[&3].resignations, 0, "it resigns while it leads; stuck: {is_stuck}");
             c.run(1);
         }
-        assert_eq!(c.servers[&3].resignations, usize::from(is_stuck), "stuck: {is_stuck}");
+        assert_eq!(c.servers[&3].resignations, 1, "stuck: {is_stuck}");
         assert_eq!(c.servers[&3].looking.is_none(), is_stuck, "only a stuck log delays its election");
     }
 }
