@@ -1,4 +1,4 @@
-//! One server's part in elections: drives [`Election`], [`Guard`], [`Detector`] and [`Links`] together.
+//! One server's part in elections: drives [`Election`], [`Guard`], `Detector` and [`Links`] together.
 //!
 //! ```text
 //! sockets <--bytes--> Links <--notifications--> Election <--events, reports--> the role that this server plays
@@ -64,7 +64,7 @@ pub enum Action {
     Report(Report),
 }
 
-/// Reports to the server. They come from [`election::Effect`] and [`detector::Effect`].
+/// Reports to the server. They come from [`election::Effect`] and `detector::Effect`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
     Elected(Elected),
@@ -172,7 +172,7 @@ impl Elections {
         &self.links
     }
 
-    /// See [`Detector::active_timeout_ms`].
+    /// See `Detector::active_timeout_ms`.
     pub fn leader_timeout_ms(&self) -> Option<u64> {
         self.detector.as_ref()?.active_timeout_ms()
     }

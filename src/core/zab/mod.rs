@@ -2,19 +2,19 @@
 //!
 //! Each takes events with the time at which they happen, and returns effects for a driver to carry out in order.
 
-pub mod detector;
+pub(crate) mod detector;
 pub mod effect;
 pub mod election;
-pub mod flush_lag;
+pub(crate) mod flush_lag;
 pub mod guard;
 pub mod history;
 pub mod identity;
 pub mod leader;
-pub mod learner;
+pub(crate) mod learner;
 pub mod links;
 pub mod masters;
 pub mod member;
-pub mod observer_master;
+pub(crate) mod observer_master;
 pub mod peer;
 pub mod problem;
 pub mod quorum;
