@@ -7,7 +7,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener};
 use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt as _;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -26,12 +26,12 @@ use super::transfer::{ADMIN, admin_of};
 
 #[track_caller]
 fn tool(arguments: &[&str], code: i32) -> String {
-    run(Command::new(program_path("ringkeeper-snapshot")).args(arguments), code)
+    run(isolated_command(program_path("ringkeeper-snapshot")).args(arguments), code)
 }
 
 #[track_caller]
 fn run(command: &mut Command, code: i32) -> String {
-    let Output { status, stdout, stderr } = command.stdin(Stdio::null()).output().expect("it can be run");
+    let Output { status, stdout, stderr } = command.output().expect("it can be run");
     let said = String::from_utf8_lossy(&stdout).into_owned() + &String::from_utf8_lossy(&stderr);
     assert_eq!(status.code(), Some(code), "{command:?}\n{said}");
     said
@@ -218,6 +218,8 @@ fn has_writes_after_the_snapshot(server: &Server) -> bool {
         }
         last.expect("it has written")
     });
+    let mut reader = server.client();
+    wait_for("two writes", || (reader.call(&exists("/a", false)).stat().version > 1).then_some(()));
     let restore = ["restore", "--server", &url, "--login-file", &login];
     tool(&[&restore[..], &[&backup]].concat(), 0);
     let (zxid, last) = writer.join().expect("it ends with its session");
@@ -288,8 +290,7 @@ fn all_tools_understand_a_time_alike_and_a_restore_refuses_the_future() {
     let second = Timestamp::now().as_second() + 1;
     wait_for("the next second", || (Timestamp::now().as_second() > second).then_some(()));
     client.call(&delete("/app", -1)).ok();
-    let program =
-        |name: &str, words: &[&str], code| run(Command::new(program_path(name)).env("TZ", "UTC").args(words), code);
+    let program = |name: &str, words: &[&str], code| run(isolated_command(program_path(name)).args(words), code);
     let events = |words: &[&str], code| {
         program("ringkeeper-cli", &[&["-server", &server.address(), "events"], words].concat(), code)
     };
@@ -495,7 +496,7 @@ fn a_backup_finds_the_log_in_another_directory() {
             .contains("of a server")
     );
     // The other tool finds it too.
-    let verified = run(Command::new(program_path("ringkeeper-log")).args(["verify", data_dir]), 0);
+    let verified = run(isolated_command(program_path("ringkeeper-log")).args(["verify", data_dir]), 0);
     assert!(verified.contains("ok: 2 transactions"), "{verified}");
 }
 
@@ -507,7 +508,7 @@ fn compare(a: &Server, b: &Server, code: i32) -> String {
 #[track_caller]
 fn compare_at([a, b]: [String; 2], code: i32) -> String {
     let arguments = ["compare", &a, &b];
-    run(Command::new(program_path("ringkeeper-cli")).args(arguments), code)
+    run(isolated_command(program_path("ringkeeper-cli")).args(arguments), code)
 }
 
 /// Passes the requests of a client on to the server. Before each `sync`, `parent` gets and loses a child.
@@ -571,21 +572,21 @@ fn a_subtree_goes_from_a_backup_into_the_live_tree() {
     tool(&["backup", "-o", backup, data_dir], 0);
     client.call(&delete("/app/b", -1)).ok();
     let export = dir.path().join("app.json");
-    let written = Command::new(program_path("ringkeeper-snapshot"))
+    let written = isolated_command(program_path("ringkeeper-snapshot"))
         .args(["export", "--path", "/app", backup])
         .output()
         .expect("it can be run");
     assert!(written.status.success(), "{written:?}");
     fs::write(&export, written.stdout).expect("it can be written");
     let cli = |arguments: &[&str]| {
-        run(Command::new(program_path("ringkeeper-cli")).args(["-server", &server.address()]).args(arguments), 0)
+        run(isolated_command(program_path("ringkeeper-cli")).args(["-server", &server.address()]).args(arguments), 0)
     };
     let said = cli(&["import", export.to_str().expect("UTF-8"), "/again"]);
     assert!(said.contains("Created 5 znodes from /again down"), "{said}");
     assert_eq!([data(&server, "/again"), data(&server, "/again/b")], [Some(b"text".to_vec()), Some(b"\xff".to_vec())]);
     let plain = Server::run("");
     let import = ["-server", &plain.address(), "import", export.to_str().expect("UTF-8")];
-    let refused = run(Command::new(program_path("ringkeeper-cli")).args(import), 1);
+    let refused = run(isolated_command(program_path("ringkeeper-cli")).args(import), 1);
     assert!(refused.contains("need a server with extendedTypesEnabled=true"), "{refused}");
     // Times to live and containers are restored too.
     let again = tool(&["export", "--path", "/again", data_dir], 0);
@@ -673,7 +674,7 @@ fn backups_and_copied_subtrees_disturb_no_client_of_an_ensemble() {
                 break;
             }
         }
-        let written = Command::new(program_path("ringkeeper-snapshot"))
+        let written = isolated_command(program_path("ringkeeper-snapshot"))
             .args(["export", "--path", "/app", &own])
             .output()
             .expect("it can be run");
@@ -681,7 +682,7 @@ fn backups_and_copied_subtrees_disturb_no_client_of_an_ensemble() {
         let export = dir.path().join("app.json");
         fs::write(&export, written.stdout).expect("it can be written");
         let copy = format!("/copy{round}");
-        let mut import = Command::new(program_path("ringkeeper-cli"));
+        let mut import = isolated_command(program_path("ringkeeper-cli"));
         import.args(["-server", &server.address(), "import", export.to_str().expect("UTF-8"), &copy]);
         run(&mut import, 0);
         ensemble.assert_everywhere(&format!("{copy}/b"), Some(b"/app/b"));

@@ -1,7 +1,6 @@
 //! The scripts of the Helm chart for backup and restore: on a volume that fills up, and across days.
 
 use std::fs;
-use std::process::Command;
 
 use ringkeeper_testkit::*;
 
@@ -43,7 +42,7 @@ fn backups_resume_on_a_full_volume_and_keep_the_last_good_one() {
         ),
     ] {
         let check = "for day in 2027-*; do ringkeeper-snapshot export --path /a $day >/dev/null || exit; done";
-        let mut command = Command::new("unshare");
+        let mut command = isolated_command("unshare");
         command.args(["--map-root-user", "--mount", "bash", "-c", &format!("{PRELUDE}\n{steps}\n{check}")]);
         command.env("SCRIPT", repository().join("packaging/chart/files/backup.sh")).env("PATH", search_path());
         command.env("BACKUP_DIR", volume.path()).env("DATA_DIR", server.log_dir().parent().unwrap());
@@ -62,7 +61,7 @@ fn a_backup_without_room_for_the_restore_window_has_the_newest_state() {
     let steps = r#"head -c 15M /dev/zero >other
         ringkeeper-snapshot backup -o own "$DATA_DIR" >&2; echo $?
         ringkeeper-snapshot at 0x15 own >&2 && job 01"#;
-    let mut command = Command::new("unshare");
+    let mut command = isolated_command("unshare");
     command.args(["--map-root-user", "--mount", "bash", "-c", &format!("{PRELUDE}\n{steps}")]);
     command.env("SCRIPT", repository().join("packaging/chart/files/backup.sh")).env("PATH", search_path());
     command.env("BACKUP_DIR", volume.path()).env("DATA_DIR", server.log_dir().parent().unwrap()).env("KEEP_DAYS", "3");
@@ -86,7 +85,7 @@ impl Jobs {
             text = text.replace(mount, &format!("${{ROOT}}{mount}"));
         }
         self.dir.write("secrets/password", "admin");
-        let mut command = Command::new("bash");
+        let mut command = isolated_command("bash");
         command.args(["-c", &format!("date() {{ echo 2027-03-{day:02}; }}\n{text}")]).envs(variables.iter().copied());
         command.env("ROOT", self.dir.path()).env("PATH", search_path()).env("KEEP_DAYS", "7");
         command.env("DATA_DIR", server.dir.path().join("data")).env("SERVERS", admin_of(server));

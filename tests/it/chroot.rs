@@ -163,7 +163,7 @@ fn a_quota_above_the_chroot_is_named_and_zkcli_stays_like_apaches() {
 #[test]
 fn the_benchmark_stays_below_the_chroot() {
     let help = |program: &str, words: &[&str]| {
-        let output = Command::new(program_path(program)).args(words).output().unwrap();
+        let output = isolated_command(program_path(program)).args(words).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     };
     for program in ["ringkeeper", "ringkeeper-log", "ringkeeper-snapshot", "ringkeeper-latency"] {

@@ -133,7 +133,7 @@ pub fn base64(text: &str) -> String {
 /// Health checks use the same port.
 #[test]
 fn many_browsers_keep_no_probe_from_its_answer() {
-    let (_server, admin) = with_console("admin.idleTimeout=30000\n");
+    let (_server, admin) = with_console("admin.idleTimeout=600000\n");
     // More than the limit of connections. Browsers keep theirs open.
     let mut browsers = Vec::new();
     for _ in 0..100 {

@@ -4,7 +4,6 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::thread;
-use std::time::Duration;
 
 use ringkeeper_core::proto::client::ConnectRequest;
 use ringkeeper_core::proto::txn::{Txn, TxnHeader};
@@ -15,18 +14,18 @@ use ringkeeper_testkit::*;
 use rustix::process::{Signal, kill_process};
 
 use super::observers::metric;
+use crate::log_replay::has_logged;
 
-/// A `Client` sends no pings, so its session must outlast a long step on a busy machine.
-const LONG_SESSIONS: &str = "minSessionTimeout=300000\nmaxSessionTimeout=300000\n";
-
-/// Kills the two followers of three servers, and sends a write to the leader, which steps down. Returns the leader and
-/// the others.
+/// Makes the leader of three servers log a write that no other server has. Then it kills the followers, so that the
+/// leader steps down. Returns the leader and the others.
 fn log_at_the_leader_alone(ensemble: &mut Ensemble, path: &str) -> (usize, Vec<usize>) {
     let leader = ensemble.leader();
     let rest = ensemble.others(leader);
     let mut client = ensemble.servers[leader].client();
-    rest.iter().for_each(|index| ensemble.servers[*index].kill());
+    rest.iter().for_each(|index| ensemble.servers[*index].freeze());
     client.send(&create(path, Some(b"x")));
+    wait_for("the write in the log", || has_logged(&ensemble.servers[leader], path).then_some(()));
+    rest.iter().for_each(|index| ensemble.servers[*index].kill());
     let address = ensemble.servers[leader].address();
     wait_for("the leader to step down", || {
         try_ask(&address, "srvr").filter(|answer| answer.contains("not currently serving"))
@@ -173,7 +172,7 @@ fn a_server_that_was_away_for_long_comes_back_with_everything() {
 /// for one learner.
 #[test]
 fn a_follower_gets_all_missing_transactions() {
-    let mut ensemble = Ensemble::run(3, 0, "jute.maxbuffer=9000000\ninitLimit=300\nsyncLimit=100\n").with_long_waits();
+    let mut ensemble = Ensemble::run(3, 0, "jute.maxbuffer=9000000\ninitLimit=600\nsyncLimit=600\n").with_long_waits();
     let leader = ensemble.leader();
     let away = (leader + 1) % 3;
     let mut client = ensemble.servers[leader].client();
@@ -254,8 +253,8 @@ fn a_follower_that_lacks_more_than_the_log_may_send_gets_a_snapshot() {
 #[test]
 fn a_follower_drops_its_tree_before_it_receives_a_snapshot() {
     const TREE_BYTES: u64 = 100_000_000;
-    let settings = "ringkeeper.committedLogBytes=0\nsnapshotSizeFactor=-1\ninitLimit=300\nsyncLimit=100\n";
-    let mut ensemble = Ensemble::run(3, 0, &format!("{LONG_SESSIONS}{settings}")).with_long_waits();
+    let settings = "ringkeeper.committedLogBytes=0\nsnapshotSizeFactor=-1\ninitLimit=600\nsyncLimit=600\n";
+    let mut ensemble = Ensemble::run(3, 0, settings).with_long_waits();
     let leader = ensemble.leader();
     let (away, mut client) = ((leader + 1) % 3, ensemble.servers[leader].client());
     for number in 0..1000 {
@@ -371,8 +370,10 @@ fn a_server_that_has_lost_its_data_does_not_vote_before_it_has_it_again() {
         let looks = |index: usize| ensemble.servers[index].printed().contains("New election");
         (looks(behind) && looks(emptied)).then_some(())
     });
-    // Much longer than an election takes.
-    thread::sleep(Duration::from_secs(1));
+    // An election ends within one of its timeouts.
+    let timeouts = || ensemble.servers[behind].printed().matches("Notification time out").count();
+    let before = timeouts();
+    wait_for("an election in vain", || (timeouts() >= before + 2).then_some(()));
     assert_eq!((ensemble.mode(behind), ensemble.mode(emptied)), (None, None));
     assert!(ensemble.servers[emptied].printed().contains("Unexpected empty data tree"));
     ensemble.servers[leader].spawn();
@@ -449,110 +450,86 @@ fn a_whole_ensemble_that_is_killed_comes_back_with_everything() {
 #[test]
 fn a_lost_leaders_own_transaction_is_cut() {
     let mut ensemble = Ensemble::run(3, 0, "");
-    for round in 0..5 {
-        let path = format!("/nobody_knows_{round}");
-        let (leader, rest) = log_at_the_leader_alone(&mut ensemble, &path);
-        ensemble.servers[leader].kill();
-        rest.iter().for_each(|index| ensemble.servers[*index].spawn());
-        ensemble.wait_for_leader_among(&rest);
-        // Start it before the new epoch has a transaction. Afterwards it would get a SNAP.
-        ensemble.servers[leader].spawn();
-        ensemble.wait_until_all_serve();
-        let known = format!("/known_{round}");
-        ensemble.servers[rest[0]].client().call(&create(&known, Some(b"x"))).ok();
-        ensemble.assert_everywhere(&path, None);
-        ensemble.assert_everywhere(&known, Some(b"x"));
-        // Sometimes the leader has stepped down before the write arrived.
-        if ensemble.servers[leader].printed().contains("Truncating log to get in sync with the leader") {
-            ensemble.servers.iter_mut().for_each(Server::kill);
-            ensemble.servers.iter_mut().for_each(Server::spawn);
-            ensemble.wait_until_all_serve();
-            ensemble.assert_everywhere(&path, None);
-            return;
-        }
-    }
-    panic!("nothing was ever cut");
+    let path = "/nobody_knows";
+    let (leader, rest) = log_at_the_leader_alone(&mut ensemble, path);
+    ensemble.servers[leader].kill();
+    rest.iter().for_each(|index| ensemble.servers[*index].spawn());
+    ensemble.wait_for_leader_among(&rest);
+    // Start it before the new epoch has a transaction. Afterwards it would get a SNAP.
+    ensemble.servers[leader].spawn();
+    ensemble.wait_until_all_serve();
+    ensemble.servers[rest[0]].client().call(&create("/known", Some(b"x"))).ok();
+    ensemble.assert_everywhere(path, None);
+    ensemble.assert_everywhere("/known", Some(b"x"));
+    assert!(ensemble.servers[leader].printed().contains("Truncating log to get in sync with the leader"));
+    ensemble.servers.iter_mut().for_each(Server::kill);
+    ensemble.servers.iter_mut().for_each(Server::spawn);
+    ensemble.wait_until_all_serve();
+    ensemble.assert_everywhere(path, None);
 }
 
 #[test]
 fn a_replaced_leader_rolls_back_without_reading_or_writing_a_snapshot() {
     let mut ensemble = Ensemble::run(3, 0, "");
-    for round in 0..5 {
-        let (lost, known) = (format!("/nobody_knows_{round}"), format!("/known_{round}"));
-        let (leader, rest) = log_at_the_leader_alone(&mut ensemble, &lost);
-        let dir = ensemble.servers[leader].log_dir();
-        let work = |server: &Server| {
-            (server.printed().matches("Snapshot loaded").count(), snapshot::list(&dir).expect("it can be read"))
-        };
-        let before = work(&ensemble.servers[leader]);
-        wait_for("its clients to go", || ensemble.servers[leader].printed().find("Closing the connections of all"));
-        ensemble.servers[leader].freeze();
-        rest.iter().for_each(|index| ensemble.servers[*index].spawn());
-        ensemble.wait_for_leader_among(&rest);
-        ensemble.servers[leader].thaw();
-        ensemble.wait_for_mode(leader, "following", |mode| mode == "follower");
-        // Sometimes the leader has stepped down before the write arrived.
-        if !ensemble.servers[leader].printed().contains("Keeping the transactions after") {
-            continue;
-        }
-        assert_eq!(work(&ensemble.servers[leader]), before);
-        ensemble.servers[leader].client().call(&create(&known, Some(b"x"))).ok();
-        ensemble.assert_everywhere(&lost, None);
-        ensemble.servers[leader].kill();
-        ensemble.servers[leader].spawn();
-        ensemble.wait_until_all_serve();
-        ensemble.assert_everywhere(&lost, None);
-        ensemble.assert_everywhere(&known, Some(b"x"));
-        return assert!(!ensemble.servers[leader].printed().contains("is set aside in"));
-    }
-    panic!("nothing was ever cut");
+    let (lost, known) = ("/nobody_knows", "/known");
+    let (leader, rest) = log_at_the_leader_alone(&mut ensemble, lost);
+    let dir = ensemble.servers[leader].log_dir();
+    let work = |server: &Server| {
+        (server.printed().matches("Snapshot loaded").count(), snapshot::list(&dir).expect("it can be read"))
+    };
+    let before = work(&ensemble.servers[leader]);
+    wait_for("its clients to go", || ensemble.servers[leader].printed().find("Closing the connections of all"));
+    ensemble.servers[leader].freeze();
+    rest.iter().for_each(|index| ensemble.servers[*index].spawn());
+    ensemble.wait_for_leader_among(&rest);
+    ensemble.servers[leader].thaw();
+    ensemble.wait_for_mode(leader, "following", |mode| mode == "follower");
+    assert!(ensemble.servers[leader].printed().contains("Keeping the transactions after"));
+    assert_eq!(work(&ensemble.servers[leader]), before);
+    ensemble.servers[leader].client().call(&create(known, Some(b"x"))).ok();
+    ensemble.assert_everywhere(lost, None);
+    ensemble.servers[leader].kill();
+    ensemble.servers[leader].spawn();
+    ensemble.wait_until_all_serve();
+    ensemble.assert_everywhere(lost, None);
+    ensemble.assert_everywhere(known, Some(b"x"));
+    assert!(!ensemble.servers[leader].printed().contains("is set aside in"));
 }
 
 /// A restarted server reads its log back to truncate it (TRUNC), and finds an obstacle that does not mean damage.
 #[test]
 fn a_history_that_cannot_be_read_at_the_moment_is_kept() {
     let mut ensemble = Ensemble::run(3, 0, "");
-    for round in 0..5 {
-        let path = format!("/nobody_knows_{round}");
-        let (leader, rest) = log_at_the_leader_alone(&mut ensemble, &path);
-        // A running leader would roll back in memory.
-        ensemble.servers[leader].kill();
-        ensemble.servers[leader].spawn();
-        wait_for("its recovery", || try_ask(&ensemble.servers[leader].address(), "srvr").filter(|it| !it.is_empty()));
-        // The others elect a new leader.
-        kill_process(ensemble.servers[leader].pid(), Signal::STOP).expect("it runs");
-        rest.iter().for_each(|index| ensemble.servers[*index].spawn());
-        ensemble.wait_for_leader_among(&rest);
-        // It has the name of a segment, but cannot be mapped.
-        let obstacle = ensemble.servers[leader].log_dir().join("ringlog.00000000000000ff");
-        fs::create_dir(&obstacle).expect("it can be made");
-        let server = &mut ensemble.servers[leader];
-        let address = server.address();
-        kill_process(server.pid(), Signal::CONT).expect("it runs");
-        let ended = wait_for("it to end or to follow", || {
-            let mode = || try_ask(&address, "srvr").filter(|answer| answer.contains("Mode: follower"));
-            server.exit_code().or_else(|| mode().map(|_| None))
-        });
-        let printed = server.printed();
-        assert!(!printed.contains("is set aside in"), "{printed}");
-        fs::remove_dir(&obstacle).expect("it is there still");
-        // Sometimes the leader has stepped down before the write arrived.
-        let Some(code) = ended else { continue };
-        assert!(code != 0 && printed.contains("the state could not be read back from disk: cannot map"), "{printed}");
-        server.wait_for_end();
-        server.spawn();
-        ensemble.wait_until_all_serve();
-        ensemble.assert_everywhere(&path, None);
-        return;
-    }
-    panic!("nothing was ever read back");
+    let path = "/nobody_knows";
+    let (leader, rest) = log_at_the_leader_alone(&mut ensemble, path);
+    // A running leader would roll back in memory.
+    ensemble.servers[leader].kill();
+    ensemble.servers[leader].spawn();
+    wait_for("its recovery", || try_ask(&ensemble.servers[leader].address(), "srvr").filter(|it| !it.is_empty()));
+    // The others elect a new leader.
+    ensemble.servers[leader].freeze();
+    rest.iter().for_each(|index| ensemble.servers[*index].spawn());
+    ensemble.wait_for_leader_among(&rest);
+    // It has the name of a segment, but cannot be mapped.
+    let obstacle = ensemble.servers[leader].log_dir().join("ringlog.00000000000000ff");
+    fs::create_dir(&obstacle).expect("it can be made");
+    let server = &mut ensemble.servers[leader];
+    server.thaw();
+    let code = server.wait_for_end().expect("no signal ends it");
+    let printed = server.printed();
+    assert!(!printed.contains("is set aside in"), "{printed}");
+    fs::remove_dir(&obstacle).expect("it is there still");
+
+    assert!(code != 0 && printed.contains("the state could not be read back from disk: cannot map"), "{printed}");
+    server.spawn();
+    ensemble.wait_until_all_serve();
+    ensemble.assert_everywhere(path, None);
 }
 
 /// See `docs/internals/decisions/0006-next-epoch.md`. Epochs have 1,000 transactions here, and there is an observer.
 #[test]
 fn clients_do_not_notice_a_new_epoch() {
-    let mut ensemble =
-        Ensemble::run(3, 1, &format!("{LONG_SESSIONS}ringkeeper.epochTransactions=1000\n4lw.commands.whitelist=*\n"));
+    let mut ensemble = Ensemble::run(3, 1, "ringkeeper.epochTransactions=1000\n4lw.commands.whitelist=*\n");
     let leader = ensemble.leader();
     let looked = |ensemble: &Ensemble| -> Vec<Option<i64>> {
         ensemble.servers.iter().map(|server| metric(server, "looking_count")).collect()

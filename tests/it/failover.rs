@@ -1,6 +1,7 @@
 //! What clients feel when servers come and go: see `docs/failover.md`.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -16,39 +17,74 @@ const CLIENTS: usize = 6;
 /// Ends the leader while clients of the others write, and checks that they neither lose their connection nor a write.
 #[track_caller]
 fn nobody_notices(end: impl Fn(&mut Server)) {
-    let mut ensemble = Ensemble::run(3, 0, PATIENT);
-    let leader = ensemble.leader();
-    let rest: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
-    let clients: Vec<Client> = (0..CLIENTS).map(|number| ensemble.servers[rest[number % 2]].client()).collect();
-    let (is_over, writers) = (AtomicBool::new(false), AtomicUsize::new(0));
-    thread::scope(|scope| {
-        for (number, mut client) in clients.into_iter().enumerate() {
-            let (is_over, writers) = (&is_over, &writers);
-            scope.spawn(move || {
-                let path = format!("/n{number}");
-                client.call(&create(&path, None)).ok();
-                let mut writes = 0;
-                while !is_over.load(Ordering::Relaxed) || writes <= 10 {
-                    writes += 1;
-                    // Several at a time, so that some are on their way to the leader, and some on the way back.
-                    let xids = client.pipeline(&[set(&path, None), sync(&path), get(&path, false)]);
-                    let replies: Vec<Reply> = xids.iter().map(|_| client.next_reply()).collect();
-                    let answered: Vec<(i32, i32)> = replies.iter().map(|reply| (reply.xid, reply.err)).collect();
-                    assert_eq!(answered, xids.iter().map(|xid| (*xid, 0)).collect::<Vec<_>>());
-                    assert_eq!(replies[2].data().1.version, writes, "each write is done once");
-                    writers.fetch_add(usize::from(writes == 1), Ordering::Relaxed);
-                }
-            });
-        }
-        wait_for("all clients to write", || (writers.load(Ordering::Relaxed) == CLIENTS).then_some(()));
+    repeat("an election within the time for which clients are held", || {
+        let mut ensemble = Ensemble::run(3, 0, PATIENT);
+        let leader = ensemble.leader();
+        let rest = ensemble.others(leader);
+        let writers: Vec<Writer> =
+            (0..CLIENTS).map(|number| Writer::start(&ensemble.servers[rest[number % 2]])).collect();
+        writers.iter().for_each(Writer::wait_for_progress);
         end(&mut ensemble.servers[leader]);
         ensemble.wait_for_leader_among(&rest);
-        rest.iter().for_each(|index| ensemble.wait_for_mode(*index, "serving", |_| true));
-        thread::sleep(Duration::from_millis(300));
-        is_over.store(true, Ordering::Relaxed);
+        writers.iter().for_each(Writer::wait_for_progress);
+        let connected = writers.into_iter().map(Writer::stop).filter(|is_connected| *is_connected).count();
+        if connected < CLIENTS {
+            let is_late = rest.iter().any(|index| ensemble.servers[*index].printed().contains("no leader in time"));
+            assert!(is_late, "only {connected} clients have kept their connection");
+            return None;
+        }
+        wait_for("the servers to count the kept clients", || {
+            let kept = rest.iter().filter_map(|index| metric(&ensemble.servers[*index], "ringkeeper_clients_kept"));
+            (kept.sum::<i64>() == CLIENTS as i64).then_some(())
+        });
+        Some(())
     });
-    let kept = rest.iter().filter_map(|index| metric(&ensemble.servers[*index], "ringkeeper_clients_kept"));
-    assert_eq!(kept.sum::<i64>(), CLIENTS as i64);
+}
+
+/// A client that writes its own znode, and checks that each write is applied exactly once.
+struct Writer {
+    writes: Arc<AtomicI32>,
+    is_stopped: Arc<AtomicBool>,
+    /// Returns `None` if the connection was closed.
+    thread: thread::JoinHandle<Option<()>>,
+}
+
+impl Writer {
+    fn start(server: &Server) -> Writer {
+        let mut client = server.client();
+        let path = client.call(&create_sequential("/n")).path();
+        let writes = Arc::new(AtomicI32::new(0));
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let (count, stop) = (Arc::clone(&writes), Arc::clone(&is_stopped));
+        let thread = thread::spawn(move || {
+            while !stop.load(Ordering::Relaxed) {
+                // Several at a time, so that some are on their way to the leader, and some on the way back.
+                let mut replies = Vec::new();
+                for xid in client.pipeline(&[set(&path, None), sync(&path), get(&path, false)]) {
+                    let Frame::Reply(reply) = client.try_next()? else { panic!("nothing is watched") };
+                    assert_eq!((reply.xid, reply.err), (xid, 0));
+                    replies.push(reply);
+                }
+                let before = count.fetch_add(1, Ordering::Relaxed);
+                assert_eq!(replies[2].data().1.version, before + 1, "each write is applied once");
+            }
+            Some(())
+        });
+        Writer { writes, is_stopped, thread }
+    }
+
+    /// Waits for some further writes, or for the end of the connection.
+    fn wait_for_progress(&self) {
+        let wanted = self.writes.load(Ordering::Relaxed) + 10;
+        let is_done = || self.writes.load(Ordering::Relaxed) >= wanted || self.thread.is_finished();
+        wait_for("further writes", || is_done().then_some(()));
+    }
+
+    /// Returns whether the client has kept its connection.
+    fn stop(self) -> bool {
+        self.is_stopped.store(true, Ordering::Relaxed);
+        self.thread.join().expect("its replies are right").is_some()
+    }
 }
 
 #[test]
@@ -93,7 +129,9 @@ fn a_server_without_a_majority_lets_its_clients_go() {
     assert!(client.try_next().is_none(), "nothing was committed");
     ensemble.servers[dies].spawn();
     ensemble.wait_for_mode(stays, "serving", |_| true);
-    assert_eq!(metric(&ensemble.servers[stays], "ringkeeper_clients_let_go"), Some(1));
+    wait_for("the metric", || {
+        metric(&ensemble.servers[stays], "ringkeeper_clients_let_go").filter(|count| *count == 1)
+    });
 }
 
 /// The others may have expired the session, long before `syncLimit` is over.
@@ -102,14 +140,18 @@ fn a_server_that_is_cut_off_answers_no_ping_after_the_session_timeout() {
     for leads in [false, true] {
         let mut ensemble = Ensemble::run(3, 0, &format!("{PATIENT}syncLimit=1000\n"));
         let home = (ensemble.leader() + usize::from(!leads)) % 3;
-        let mut client = Client::connect_for(&ensemble.servers[home].address(), 4000);
-        let mut is_answered_after = |ms| {
-            thread::sleep(Duration::from_millis(ms));
-            client.send_as(-2, &PING);
-            client.try_next().is_some()
+        let answers_pings = |client: &mut Client, count: usize| {
+            (0..count).all(|_| {
+                thread::sleep(Duration::from_millis(500));
+                client.send_as(-2, &PING);
+                client.try_next().is_some()
+            })
         };
-        assert!((0..10).all(|_| is_answered_after(500)), "the lease is renewed");
+        let mut client = repeat("a lease that is renewed", || {
+            let mut client = Client::connect_for(&ensemble.servers[home].address(), 4000);
+            answers_pings(&mut client, 10).then_some(client)
+        });
         (1..3).for_each(|other| ensemble.servers[(home + other) % 3].freeze());
-        assert!(!(0..9).all(|_| is_answered_after(500)), "leader: {leads}");
+        assert!(!answers_pings(&mut client, 9), "leader: {leads}");
     }
 }

@@ -93,41 +93,51 @@ fn a_flush_writes_its_records_in_whole_blocks_and_at_most_one_block_more() {
         for size in [0, 100, 1000, 4096, 5000, 70_000] {
             const WRITES: usize = 40;
             let data = vec![7; size];
-            let (kernel, told, flushes, records) = counted(&server, || {
-                // This test has just read the log, and its readahead may have cached it in large pieces.
-                if is_cached {
-                    let log = fs::File::open(segments::path(&server.log_dir(), 1)).expect("it is there");
-                    rustix::fs::fadvise(log, 0, None, rustix::fs::Advice::DontNeed).expect("it is a file");
-                }
-                for _ in 0..WRITES {
-                    client.call(&set("/a", Some(&data))).ok();
-                }
+            // The kernel also counts the occasional writes to other files, so a round may have too many bytes.
+            repeat(&format!("few bytes for {WRITES} writes of {size} with {engine}"), || {
+                let (kernel, told, flushes, records) = counted(&server, || {
+                    // This test has just read the log, and its readahead may have cached it in large pieces.
+                    if is_cached {
+                        let log = fs::File::open(segments::path(&server.log_dir(), 1)).expect("it is there");
+                        rustix::fs::fadvise(log, 0, None, rustix::fs::Advice::DontNeed).expect("it is a file");
+                    }
+                    for _ in 0..WRITES {
+                        client.call(&set("/a", Some(&data))).ok();
+                    }
+                });
+                assert_eq!(
+                    (flushes, records.len()),
+                    (WRITES as u64, WRITES),
+                    "{engine}: one flush for each lone write"
+                );
+                let bound: u64 = records.iter().map(|bytes| blocks(*bytes) + BLOCK_BYTES as u64).sum();
+                let least: u64 = records.iter().sum();
+                let has_large_pieces = is_cached && size as u64 > CACHED_PIECE_BYTES;
+                let most = bound + if has_large_pieces { flushes * CACHED_PIECE_BYTES } else { 0 };
+                println!("{engine}: {kernel} bytes for {WRITES} writes of {size}, expected {least} to {most}");
+                assert!(kernel >= least);
+                assert!((least..=bound).contains(&told), "{engine}: the server has counted {told} bytes");
+                (kernel <= most).then_some(())
             });
-            assert_eq!((flushes, records.len()), (WRITES as u64, WRITES), "{engine}: one flush for each lone write");
-            let bound: u64 = records.iter().map(|bytes| blocks(*bytes) + BLOCK_BYTES as u64).sum();
-            let least: u64 = records.iter().sum();
-            let has_large_pieces = is_cached && size as u64 > CACHED_PIECE_BYTES;
-            let most = bound + if has_large_pieces { flushes * CACHED_PIECE_BYTES } else { 0 };
-            assert!((least..=most).contains(&kernel), "{engine}: {kernel} bytes for {WRITES} of {size}, not {most}");
-            assert!((least..=bound).contains(&told), "{engine}: {told} bytes are told of, {kernel} were written");
         }
         // Many writes at once. How they share flushes depends on the disk.
         let data = vec![7; 1000];
         let requests: Vec<Request> = (0..2000).map(|_| set("/a", Some(&data))).collect();
-        let (kernel, told, flushes, records) = counted(&server, || {
-            let count = client.pipeline(&requests).len();
-            for _ in 0..count {
-                client.next_reply().ok();
-            }
+        repeat(&format!("few bytes for shared flushes with {engine}"), || {
+            let (kernel, told, flushes, records) = counted(&server, || {
+                let count = client.pipeline(&requests).len();
+                for _ in 0..count {
+                    client.next_reply().ok();
+                }
+            });
+            assert_eq!(records.len(), requests.len());
+            assert!(flushes < requests.len() as u64 / 4, "{engine}: {flushes} flushes are not shared");
+            let bound = records.iter().sum::<u64>() + flushes * 2 * BLOCK_BYTES as u64;
+            let counted_again = if is_cached { flushes * CACHED_PIECE_BYTES } else { 0 };
+            println!("{engine}: {kernel} bytes in {flushes} flushes");
+            assert!(told <= bound, "{engine}: the server has counted {told} bytes");
+            (kernel <= bound + counted_again).then_some(())
         });
-        assert_eq!(records.len(), requests.len());
-        assert!(flushes < requests.len() as u64 / 4, "{engine}: {flushes} flushes are not shared");
-        let bound = records.iter().sum::<u64>() + flushes * 2 * BLOCK_BYTES as u64;
-        let counted_again = if is_cached { flushes * CACHED_PIECE_BYTES } else { 0 };
-        assert!(
-            kernel <= bound + counted_again && told <= bound,
-            "{engine}: {kernel} bytes in {flushes} flushes, {told} told of"
-        );
     }
 }
 

@@ -490,12 +490,12 @@ fn three_connections_and_no_more(settings: &str) {
     let mut clients: Vec<Client> = Vec::new();
     wait_for("room", || {
         // The connection that checked whether the server serves may still count.
-        clients.extend(Client::connect_with(&server.address(), &new_session(30_000)));
+        clients.extend(Client::connect_with(&server.address(), &new_session(SESSION_TIMEOUT_MS)));
         (clients.len() == 3).then_some(())
     });
     Wire::dial(&server.address()).assert_closed();
     clients.pop().expect("three").wire.hang_up();
-    wait_for("a place that came free", || Client::connect_with(&server.address(), &new_session(30_000)));
+    wait_for("a place that came free", || Client::connect_with(&server.address(), &new_session(SESSION_TIMEOUT_MS)));
     for client in &mut clients {
         client.assert_alive();
     }

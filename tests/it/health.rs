@@ -43,6 +43,7 @@ fn a_server_is_ready_once_there_is_a_leader() {
     let leader = ensemble.leader();
     for (index, server) in ensemble.servers.iter().enumerate() {
         let role = if index == leader { "leader" } else { "follower" };
+        wait_for("the server to be ready", || (by_exit_code(server, "ready").0 == Some(0)).then_some(()));
         assert_eq!(health(server, "ready"), (true, format!("ready: {role}")));
     }
     let server = &ensemble.servers[0];

@@ -102,8 +102,8 @@ fn http_requests_are_answered() {
 
 #[test]
 fn silent_connections_do_not_block_http() {
-    // Without this, they would keep their places for 30 s.
-    let (server, admin) = with_admin("");
+    // They would keep their places for longer than the test waits.
+    let (server, admin) = with_admin("admin.idleTimeout=600000\n");
     // More than the limit of connections.
     let idle: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect(&admin).expect("it listens")).collect();
     assert_eq!(status(&asked(&admin, "GET /commands/ruok").0), "200");
@@ -282,7 +282,7 @@ fn http_has_ipv4_wherever_clients_have_it() {
         kill %1 && wait %1"#;
     let mut command = isolated_command("unshare");
     command
-        .args(["--map-root-user", "--net", "timeout", "60", "bash", "-c", script])
+        .args(["--map-root-user", "--net", "timeout", "600", "bash", "-c", script])
         .arg(program().get_program())
         .arg(&config);
     let output = command.output().expect("unshare runs");

@@ -130,7 +130,7 @@ fn a_certificate_is_required_if_configured() {
 
 #[test]
 fn silent_connections_do_not_block_https() {
-    let (_server, admin) = run("admin.forceHttps=true\nadmin.idleTimeout=1000");
+    let (_server, admin) = run("admin.forceHttps=true\nadmin.idleTimeout=600000");
     // More than the limit of connections.
     let idle: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect(&admin).expect("it listens")).collect();
     assert!(asked_by_tls(&admin, client(None, ""), "GET /commands/ruok").is_some());

@@ -18,12 +18,14 @@ use super::transfer::{ADMIN, admin_of};
 /// Waits until `events` with these options prints a line with all of the texts. Returns that line.
 #[track_caller]
 fn wait_for_line(server: &Server, options: &[&str], texts: &[&str]) -> String {
-    wait_for(&format!("{texts:?} in events {options:?}"), || {
-        // The exit code is 1 while a member is down.
-        let output = shell(&server.address()).arg("events").args(options).output().expect("it can be run");
-        let printed = String::from_utf8_lossy(&output.stdout);
-        printed.lines().find(|line| texts.iter().all(|text| line.contains(text))).map(str::to_owned)
-    })
+    wait_for(&format!("{texts:?} in events {options:?}"), || find_line(server, options, texts))
+}
+
+fn find_line(server: &Server, options: &[&str], texts: &[&str]) -> Option<String> {
+    // The exit code is 1 while a member is down.
+    let output = shell(&server.address()).arg("events").args(options).output().expect("it can be run");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    printed.lines().find(|line| texts.iter().all(|text| line.contains(text))).map(str::to_owned)
 }
 
 fn get_json(admin: &str, path: &str, headers: &[&str]) -> (u16, Value) {
@@ -55,14 +57,14 @@ fn a_lost_lock_a_deleted_subtree_and_a_member_that_left_are_explained() {
     let mut first = at_leader.client();
     first.call(&create("/lock", None)).ok();
     let released = take_turn(&mut first);
-    let mut paused = Client::connect_for(&ensemble.servers[here].address(), 2000);
+    let mut paused = Client::connect_for(&ensemble.servers[here].address(), 10_000);
     paused.call(&auth("digest", b"alice:wonderland")).ok();
     let lost = take_turn(&mut paused);
     first.call(&delete(&released, -1)).ok();
     let abandoned = take_turn(&mut first);
     first.call(&delete(&abandoned, -1)).ok();
     let session = paused.session.to_string();
-    let texts = [&session, "(127.0.0.1:", "digest:alice) expired ", "after its last packet (timeout 2.0 s)", &lost];
+    let texts = [&session, "(127.0.0.1:", "digest:alice) expired ", "after its last packet (timeout 10.0 s)", &lost];
     wait_for_line(at_other, &["--path", "/lock"], &texts);
     let (told, _) = json_of(&at_other.address(), &["events", "--session", &session]);
     let kinds = told["events"].as_array().expect("a list").iter().filter_map(|event| event["kind"].as_str());
@@ -103,14 +105,14 @@ fn a_lost_lock_a_deleted_subtree_and_a_member_that_left_are_explained() {
     ensemble.servers[other].start();
     ensemble.servers[leader].kill();
     ensemble.wait_for_leader_among(&[here, other]);
-    let (since, at_here) = (["--incidents", "--since", "5m"], &ensemble.servers[here]);
+    let (since, at_here) = (["--incidents", "--since", "1h"], &ensemble.servers[here]);
     let lost = wait_for_line(at_here, &since, &[&format!("server {}  role", here + 1), "stopped following"]);
     wait_for_line(at_here, &since, &["  election  ", "Cause: ", lost.split_once("because: ").expect("a reason").1]);
 }
 
 #[test]
 fn slow_requests_say_where_their_time_went() {
-    let mut ensemble = Ensemble::run(2, 0, &format!("{ADMIN}syncLimit=60\n"));
+    let mut ensemble = Ensemble::run(2, 0, ADMIN);
     let leader = ensemble.leader();
     let (at_leader, follower) = (&ensemble.servers[leader], &ensemble.servers[1 - leader]);
     let mut client = at_leader.client();
@@ -122,15 +124,17 @@ fn slow_requests_say_where_their_time_went() {
     follower.thaw();
     client.next_reply().ok();
     let session = client.session.to_string();
-    wait_for_line(at_leader, &["--since", "1m", "--incidents"], &["Create /slow took ", "quorum ", &session]);
+    wait_for_line(at_leader, &["--since", "1h", "--incidents"], &["Create /slow took ", "quorum ", &session]);
     wait_for_line(at_leader, &["--member", &(2 - leader).to_string()], &["The server stalled for ", " s: "]);
 
     let mut client = at_leader.client();
     let session = client.session.to_string();
-    client.pipeline(&(0..40).map(|_| get("/large", false)).collect::<Vec<_>>());
-    std::thread::sleep(Duration::from_millis(600));
-    (0..40).for_each(|_| drop(client.next_reply()));
-    wait_for_line(at_leader, &["--session", &session], &["did not read its replies for "]);
+    wait_for("a report of unread replies", || {
+        client.pipeline(&vec![get("/large", false); 40]);
+        std::thread::sleep(Duration::from_millis(600));
+        (0..40).for_each(|_| drop(client.next_reply()));
+        find_line(at_leader, &["--session", &session], &["did not read its replies for "])
+    });
 }
 
 #[test]

@@ -24,7 +24,7 @@ fn connects_beyond_the_bucket_are_closed_without_a_word() {
     let mut clients: Vec<Client> = (0..3).map(|_| server.client()).collect();
     for _ in 0..3 {
         let mut wire = Wire::dial(&server.address());
-        wire.send(&encoded(&new_session(30_000)));
+        wire.send(&encoded(&new_session(SESSION_TIMEOUT_MS)));
         wire.assert_closed();
     }
     // An old session costs as much as a new one; four-letter words cost nothing.
@@ -76,7 +76,7 @@ fn clients_do_not_take_the_files_that_the_log_needs() {
     let mut clients: Vec<Client> = Vec::new();
     wait_for("room for the last", || {
         // The connection that checked whether the server serves may still count.
-        clients.extend(Client::connect_with(&server.address(), &new_session(30_000)));
+        clients.extend(Client::connect_with(&server.address(), &new_session(SESSION_TIMEOUT_MS)));
         (clients.len() == ROOM).then_some(())
     });
     for _ in 0..200 {
@@ -89,7 +89,7 @@ fn clients_do_not_take_the_files_that_the_log_needs() {
         client.call(&set("/a", Some(&[b'x'; 200_000]))).ok();
     }
     drop(clients.pop());
-    wait_for("room again", || Client::connect_with(&server.address(), &new_session(30_000)));
+    wait_for("room again", || Client::connect_with(&server.address(), &new_session(SESSION_TIMEOUT_MS)));
 }
 
 /// Response times of a normal client in ms: median, 99th percentile, maximum.

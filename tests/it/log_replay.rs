@@ -1,15 +1,64 @@
 //! `ringkeeper-latency replay`, with directories of ringkeeper and of Apache.
 
 use std::fs;
-use std::time::Duration;
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::Mutex;
 
 use ringkeeper_core::proto::client::{Acl, AclList, Id, perms};
 use ringkeeper_core::proto::op::OpCode;
+use ringkeeper_core::proto::txn::{CreateKind, LoggedTxn, Txn, TxnHeader};
+use ringkeeper_core::types::{SessionId, WallMs, Zxid};
+use ringkeeper_storage::apache::convert::ApacheLogsWriter;
 use ringkeeper_testkit::*;
 use serde_json::Value;
 
 use crate::latency::{interrupted, latency, znodes};
 use crate::tools::{flip, golden, segments};
+
+/// A directory with two transactions, an hour apart.
+fn two_transactions(first: &Txn<'_>, second: &Txn<'_>) -> Dir {
+    let dir = Dir::new();
+    fs::copy(golden("apache-3.9/snapshot.0"), dir.path().join("snapshot.0")).unwrap();
+    let mut log = ApacheLogsWriter::new(dir.path());
+    for (txn, number) in [first, second].into_iter().zip(1..) {
+        let header = TxnHeader { session: SessionId(1), cxid: 0, zxid: Zxid(number), time: WallMs(number * 3_600_000) };
+        let mut payload = Vec::new();
+        LoggedTxn::encode_parts(&mut payload, &header, txn, None);
+        log.append(header.zxid, &payload).unwrap();
+    }
+    log.finish().unwrap();
+    dir
+}
+
+fn creation<'a>(path: &'a str, data: &'a [u8], parent_cversion: i32) -> Txn<'a> {
+    let kind = CreateKind::Plain { ephemeral: false };
+    Txn::Create {
+        path: path.into(),
+        data: Some(data.into()),
+        acl: AclList::OPEN,
+        kind,
+        with_stat: false,
+        parent_cversion,
+    }
+}
+
+fn early_and_late() -> Dir {
+    two_transactions(&creation("/early", b"", 1), &creation("/late", b"", 2))
+}
+
+/// Replays [`early_and_late`] through a proxy, which holds the create of `/late` back until `act` has returned.
+#[track_caller]
+fn replay_disturbed(source: &Dir, target: &Server, exit_code: i32, act: impl FnOnce() + Send + 'static) -> String {
+    let act = Mutex::new(Some(act));
+    let proxy = Proxy::inspecting(&target.address(), move |toward, payload| {
+        if toward == Toward::Server && payload.windows(5).any(|bytes| bytes == b"/late") {
+            act.lock().unwrap().take().into_iter().for_each(|act| act());
+        }
+        ControlFlow::Continue(())
+    });
+    latency(&format!("replay '{}' --servers {} --speed 10000", source.path().display(), proxy.address()), exit_code)
+}
 
 /// A stopped server. The session of `/app/old` begins before its first snapshot, and its log has several segments.
 fn recorded() -> Server {
@@ -92,12 +141,10 @@ fn a_corrupt_or_incomplete_log_is_refused_before_any_write() {
 
 #[test]
 fn an_interrupted_replay_is_compared_and_cleaned_up() {
-    let (source, target) = (Server::run(""), Server::run(""));
-    let (mut client, before) = (source.client(), znodes(&target.address()));
-    client.call(&create("/early", None)).ok();
-    std::thread::sleep(Duration::from_secs(3));
-    client.call(&create("/late", None)).ok();
-    let replay = format!("replay '{}' --servers {} --speed 0.1", source.log_dir().display(), target.address());
+    let source = early_and_late();
+    let target = Server::run("");
+    let before = znodes(&target.address());
+    let replay = format!("replay '{}' --servers {}", source.path().display(), target.address());
     // The prefix, the root, the copy and the first znode.
     let said = interrupted(&replay, || znodes(&target.address()) == before + 4);
     assert!(said.contains("replay of 1 writes") && said.contains("paths and data of 2 znodes"), "{said}");
@@ -106,20 +153,13 @@ fn an_interrupted_replay_is_compared_and_cleaned_up() {
 
 #[test]
 fn a_foreign_write_in_a_copy_is_a_fault() {
-    let (source, target) = (Server::run(""), Server::run(""));
-    let mut client = source.client();
-    client.call(&create("/early", None)).ok();
-    std::thread::sleep(Duration::from_secs(2));
-    client.call(&create("/late", None)).ok();
-    let replay = format!("replay '{}' --servers {}", source.log_dir().display(), target.address());
-    let replay = std::thread::spawn(move || latency(&replay, 1));
+    let target = Server::run("");
     let mut client = target.client();
-    wait_for("the first write", || {
-        let runs = Some(client.call(&children("/ringkeeper-latency", false))).filter(|reply| reply.err == 0)?;
-        let path = format!("/ringkeeper-latency/{}/copy-1/early", runs.children().0.first()?);
-        (client.call(&set(&path, Some(b"other"))).err == 0).then_some(())
+    let said = replay_disturbed(&early_and_late(), &target, 1, move || {
+        let (runs, _) = client.call(&children("/ringkeeper-latency", false)).children();
+        let write = set(&format!("/ringkeeper-latency/{}/copy-1/early", runs[0]), Some(b"other"));
+        wait_for("the first write", || (client.call(&write).err == 0).then_some(()));
     });
-    let said = replay.join().unwrap();
     assert!(said.contains("GetData of /early") && said.contains("other data"), "{said}");
 }
 
@@ -129,14 +169,14 @@ fn unreadable() -> AclList {
 }
 
 /// Replays a source, and returns the target with the root of the kept copy.
-fn replayed(source: &Server, options: &str) -> (Server, String) {
+fn replayed(source: &Path, options: &str) -> (Server, String) {
     let target = Server::run("");
-    latency(&format!("replay '{}' --servers {} --keep {options}", source.log_dir().display(), target.address()), 0);
+    latency(&format!("replay '{}' --servers {} --keep {options}", source.display(), target.address()), 0);
     let (runs, _) = target.client().call(&children("/ringkeeper-latency", false)).children();
     (target, format!("/ringkeeper-latency/{}/copy-1", runs[0]))
 }
 
-fn has_logged(server: &Server, text: &str) -> bool {
+pub fn has_logged(server: &Server, text: &str) -> bool {
     segments(&server.log_dir()).iter().any(|file| String::from_utf8_lossy(&fs::read(file).unwrap()).contains(text))
 }
 
@@ -164,7 +204,7 @@ fn no_protected_value_reaches_the_target() {
     let mut client = source.client();
     writes.iter().for_each(|write| assert_eq!(client.call(write).err, 0));
 
-    let (target, root) = replayed(&source, "--speed max");
+    let (target, root) = replayed(&source.log_dir(), "--speed max");
     assert!(has_logged(&target, "public") && !has_logged(&target, "secret"));
     let value = |path| target.client().call(&get(&format!("{root}{path}"), false)).data().0.unwrap();
     assert_eq!(["/old", "/old-open", "/later"].map(|path| value(path).len()), [6; 3]);
@@ -173,28 +213,20 @@ fn no_protected_value_reaches_the_target() {
 
 #[test]
 fn an_acl_on_the_root_protects_values_also_if_the_replay_ends_before_it() {
-    let source = Server::run("");
-    let mut client = source.client();
-    client.call(&multi(&[set("/", Some(b"secret")), create("/early", Some(b"secret"))])).ok();
-    std::thread::sleep(Duration::from_secs(3));
-    client.call(&set_acl("/", &unreadable())).ok();
-    let (target, _) = replayed(&source, "--duration 2");
+    let of_root = Txn::SetData { path: "/".into(), data: Some(b"secret"[..].into()), version: 1 };
+    let writes = Txn::Multi(vec![of_root, creation("/early", b"secret", 1)]);
+    let source = two_transactions(&writes, &Txn::SetAcl { path: "/".into(), acl: unreadable(), version: 1 });
+    let (target, _) = replayed(source.path(), "--duration 2");
     assert!(has_logged(&target, "/early") && !has_logged(&target, "secret"));
 }
 
 #[test]
 fn a_purge_during_the_replay_is_a_fault_of_the_source() {
-    let (mut source, target) = (Server::run(""), Server::run(""));
-    let (mut client, before) = (source.client(), znodes(&target.address()));
-    client.call(&create("/early", None)).ok();
-    std::thread::sleep(Duration::from_secs(3));
-    client.call(&create("/late", None)).ok();
-    source.kill();
-    let replay = format!("replay '{}' --servers {}", source.log_dir().display(), target.address());
-    let replay = std::thread::spawn(move || latency(&replay, 2));
-    wait_for("the first write", || (znodes(&target.address()) == before + 4).then_some(()));
-    fs::remove_dir_all(source.log_dir()).unwrap();
-    let said = replay.join().unwrap();
+    let source = early_and_late();
+    let target = Server::run("");
+    let before = znodes(&target.address());
+    let dir = source.path().to_owned();
+    let said = replay_disturbed(&source, &target, 2, move || fs::remove_dir_all(dir).unwrap());
     assert!(said.contains("replay of 2 writes") && said.contains("the source has changed"), "{said}");
     assert!(!said.contains("replies were wrong"), "{said}");
     assert_eq!(znodes(&target.address()), before);

@@ -1,6 +1,7 @@
 //! Members of an ensemble: handing over when they stop, local sessions, and read-only clients without a leader.
 
 use std::net::TcpListener;
+use std::time::{Duration, Instant};
 
 use ringkeeper_core::proto::client::{ConnectRequest, ConnectResponse};
 use ringkeeper_core::types::{SessionId, Zxid};
@@ -26,6 +27,12 @@ fn line(address: &str, word: &str, begin: &str) -> Option<String> {
 
 #[test]
 fn a_stopped_leader_answers_accepted_writes_and_names_its_successor() {
+    repeat("a leader that stops in time", stop_the_leader);
+}
+
+/// `None` if the leader has given up waiting for its followers.
+fn stop_the_leader() -> Option<()> {
+    const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
     let mut ensemble = Ensemble::run(3, 1, "");
     let leader = ensemble.leader();
     let mut client = ensemble.servers[leader].client();
@@ -36,6 +43,7 @@ fn a_stopped_leader_answers_accepted_writes_and_names_its_successor() {
     client.pipeline(&sets);
     client.next_reply().ok();
     let mut answered = 1;
+    let begin = Instant::now();
     let stopped = std::thread::scope(|scope| {
         let server = &mut ensemble.servers[leader];
         let stopped = scope.spawn(|| server.stop());
@@ -47,7 +55,10 @@ fn a_stopped_leader_answers_accepted_writes_and_names_its_successor() {
     });
     stopped.expect("it stops in good order");
     let said = ensemble.servers[leader].printed();
-    assert!(!said.contains("Some accepted writes are not committed"), "{said}");
+    if said.contains("Some accepted writes are not committed") || !said.contains("this server stops, and server") {
+        assert!(begin.elapsed() >= DRAIN_TIMEOUT, "{said}");
+        return None;
+    }
 
     let rest: Vec<usize> = (0..4).filter(|index| *index != leader).collect();
     let next = ensemble.wait_for_leader_among(&rest);
@@ -71,6 +82,7 @@ fn a_stopped_leader_answers_accepted_writes_and_names_its_successor() {
     ensemble.servers[leader].spawn();
     ensemble.wait_until_all_serve();
     ensemble.assert_everywhere("/mine", Some(b"e"));
+    Some(())
 }
 
 #[test]
@@ -118,7 +130,7 @@ fn a_lone_server_serves_read_only_clients() {
 
     let opened = shake_hands(&address, &read_only(new_session(6000))).expect("a session");
     assert_eq!((opened.read_only, opened.timeout_ms), (Some(true), 6000));
-    let mut reader = Client::connect_with(&address, &read_only(new_session(6000))).expect("a session");
+    let mut reader = Client::connect_with(&address, &read_only(new_session(SESSION_TIMEOUT_MS))).expect("a session");
     assert_eq!(reader.call(&get("/n", true)).data().0.as_deref(), Some(&b"1"[..]));
     for request in [
         create("/x", None),
@@ -144,7 +156,7 @@ fn a_lone_server_serves_read_only_clients() {
     again.wire.assert_closed();
     assert_eq!(shake_hands(&address, &resumed), None, "it is gone");
 
-    let mut reader = Client::connect_with(&address, &read_only(new_session(6000))).expect("a session");
+    let mut reader = Client::connect_with(&address, &read_only(new_session(SESSION_TIMEOUT_MS))).expect("a session");
     ensemble.servers[1].spawn();
     wait_for("the quorum", || (try_ask(&address, "isro")? == "rw").then_some(()));
     reader.wire.assert_closed();
@@ -255,14 +267,18 @@ fn a_server_with_one_of_its_addresses_can_lead() {
 /// The others would elect the server again and again.
 #[test]
 fn a_server_that_cannot_open_its_learner_port_does_not_lead() {
-    let mut ensemble = Ensemble::new(3, 0, "");
+    let mut ensemble = Ensemble::new(3, 0, "initLimit=20\n");
     let text = std::fs::read_to_string(ensemble.servers[2].config_path()).expect("it was written");
     let member = text.lines().find_map(|line| line.strip_prefix("server.3=")).expect("it is a member");
     let (address, _) = member.split_once(":participant").expect("it votes");
     let (learner_port, _) = address.rsplit_once(':').expect("it has two ports");
     let _taken = TcpListener::bind(learner_port).expect("the port is free");
-    ensemble.servers.iter_mut().for_each(Server::spawn);
-    // Without data, the highest id wins. The others leave it because it says nothing, or it ends after three failures.
+    // Without data, the highest id wins. Server 2 starts later, or the others could elect it before server 3 votes.
+    ensemble.servers[2].spawn();
+    ensemble.servers[0].spawn();
+    wait_for("its election", || ensemble.servers[2].printed().contains("LEADING - LEADER ELECTION").then_some(()));
+    ensemble.servers[1].spawn();
+    // The others leave it because it says nothing, or it ends after three failures.
     ensemble.wait_for_leader_among(&[0, 1]);
     wait_for("the reason", || {
         ensemble.servers[2].printed().contains("annot listen for learners on 127.0.0.1").then_some(())

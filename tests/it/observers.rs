@@ -30,8 +30,8 @@ pub fn start_observers_last(ensemble: &mut Ensemble) {
 #[test]
 fn observers_learn_from_followers_and_no_session_is_lost_when_theirs_dies() {
     let port = Port::free();
-    // Sessions end only with a lost server, because this machine may be slow.
-    let settings = format!("observerMasterPort={}\nmaxSessionTimeout=60000\n4lw.commands.whitelist=*\n", port.number);
+
+    let settings = format!("observerMasterPort={}\n4lw.commands.whitelist=*\n", port.number);
     let mut ensemble = Ensemble::at(host, 3, 2, &settings);
     start_observers_last(&mut ensemble);
     let leader = ensemble.leader();
@@ -101,7 +101,7 @@ fn conf_lists_the_members() {
         let lines: Vec<&str> = config.lines().filter(|line| line.starts_with("server.")).collect();
         let ports: Vec<&str> = lines[index].split(':').skip(1).collect();
         let told = format!(
-            "serverId={}\ninitLimit=20\nsyncLimit=10\nelectionAlg=3\nelectionPort={}\nquorumPort={}\npeerType={}\n\
+            "serverId={}\ninitLimit=60\nsyncLimit=60\nelectionAlg=3\nelectionPort={}\nquorumPort={}\npeerType={}\n\
              membership: \n",
             index + 1,
             ports[1],

@@ -226,10 +226,11 @@ fn point_11_moved_and_expired_sessions_lose_their_connection_without_a_word() {
         second.assert_alive();
 
         let mut watcher = place.client();
-        let mut idle = Client::connect_for(&place.address, 1);
         let e = place.path("e");
-        idle.call(&create_ephemeral(&e)).ok();
-        watcher.call(&exists(&e, true)).ok();
+        let mut idle = wait_for("a watch on the ephemeral", || {
+            let idle = open_session_with_ephemeral(&place.address, 1, &e);
+            (watcher.call(&get(&e, true)).err == 0).then_some(idle)
+        });
         idle.wire.assert_closed();
         let event = watcher.next_event();
         assert_eq!((event.kind, event.path.as_str()), (DELETED, e.as_str()));

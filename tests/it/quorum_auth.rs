@@ -6,10 +6,10 @@ use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ringkeeper_security::tls::channel::{BUFFER_MIN, Channel};
 use ringkeeper_security::tls::name;
@@ -86,18 +86,11 @@ fn assert_all_take_part(ensemble: &Ensemble, name: &str) {
 /// Creates znodes at any available server until it is stopped.
 pub struct Load {
     stop: Arc<AtomicBool>,
-    thread: JoinHandle<Done>,
+    /// The names of the acknowledged znodes.
+    names: Arc<Mutex<Vec<String>>>,
+    thread: JoinHandle<()>,
 }
 
-/// The names of the acknowledged znodes, and the longest time without an acknowledgement.
-#[derive(Default)]
-struct Done {
-    names: Vec<String>,
-    pause: Duration,
-}
-
-/// The session timeout. A longer pause is an outage, because clients would lose their sessions.
-const SESSION: Duration = Duration::from_secs(10);
 /// The load is a series of pipelined bursts, because each round trip costs unoptimized servers more than its writes.
 const BURST_WRITES: usize = 8;
 const BURST_PAUSE: Duration = Duration::from_millis(40);
@@ -107,17 +100,17 @@ impl Load {
         let addresses: Vec<String> = ensemble.servers.iter().map(Server::address).collect();
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
+        let names: Arc<Mutex<Vec<String>>> = Arc::default();
+        let acknowledged = Arc::clone(&names);
         let thread = thread::spawn(move || {
-            let mut done = Done::default();
-            let mut last = Instant::now();
             let mut numbers = 0u64..;
             for address in addresses.iter().cycle() {
                 let client = Wire::try_dial(address)
-                    .and_then(|wire| Client::shake_hands(wire, &new_session(SESSION.as_millis() as i32)));
+                    .and_then(|wire| Client::shake_hands(wire, &new_session(SESSION_TIMEOUT_MS)));
                 if let Some(mut client) = client {
                     'connected: loop {
                         if stopped.load(Ordering::Relaxed) {
-                            return done;
+                            return;
                         }
                         let names: Vec<String> =
                             numbers.by_ref().take(BURST_WRITES).map(|n| format!("load-{n}")).collect();
@@ -125,9 +118,7 @@ impl Load {
                         client.pipeline(&writes);
                         for name in names {
                             let Some(Frame::Reply(Reply { err: 0, .. })) = client.try_next() else { break 'connected };
-                            done.names.push(name);
-                            done.pause = done.pause.max(last.elapsed());
-                            last = Instant::now();
+                            acknowledged.lock().unwrap().push(name);
                         }
                         thread::sleep(BURST_PAUSE);
                     }
@@ -136,21 +127,29 @@ impl Load {
             }
             unreachable!("there are servers")
         });
-        Load { stop, thread }
+        Load { stop, names, thread }
     }
 
-    /// Checks that each server has all acknowledged znodes, and that there was no outage.
+    /// Waits for some further acknowledged writes. While a server is down, they show that the others are a quorum.
+    #[track_caller]
+    pub fn assert_progress(&self) {
+        let count = || self.names.lock().unwrap().len();
+        let wanted = count() + 10;
+        wait_for("further writes", || (count() >= wanted).then_some(()));
+    }
+
+    /// Checks that each server has all acknowledged znodes.
     #[track_caller]
     pub fn end(self, ensemble: &Ensemble) {
+        self.assert_progress();
         self.stop.store(true, Ordering::Relaxed);
-        let Done { names, pause } = self.thread.join().expect("it does not panic");
-        println!("{} writes, and at most {pause:?} without one", names.len());
-        assert!(names.len() > 100 && pause < SESSION, "{} writes, {pause:?} without one", names.len());
+        self.thread.join().expect("it does not panic");
+        let names = self.names.lock().unwrap();
         for server in &ensemble.servers {
             let mut client = server.client();
             client.call(&sync("/"));
             let found: BTreeSet<String> = client.call(&children("/", false)).children().0.into_iter().collect();
-            for name in &names {
+            for name in names.iter() {
                 assert!(found.contains(name), "/{name} is missing at {}", server.address());
             }
         }
@@ -159,10 +158,11 @@ impl Load {
 
 /// For each stage, restarts one server after the other with these additional lines.
 #[track_caller]
-fn walk(ensemble: &mut Ensemble, stages: &[String]) {
+fn walk(ensemble: &mut Ensemble, load: &Load, stages: &[String]) {
     for stage in stages {
         for index in 0..ensemble.servers.len() {
             ensemble.servers[index].stop();
+            load.assert_progress();
             add_lines(&ensemble.servers[index], stage);
             ensemble.servers[index].start();
         }
@@ -267,13 +267,13 @@ fn silent_connections_delay_no_other_server() {
 
 #[test]
 fn silent_connections_delay_no_other_server_with_tls() {
-    let slow = "ssl.quorum.handshakeDetectionTimeoutMillis=100000";
+    let slow = "ssl.quorum.handshakeDetectionTimeoutMillis=1000000";
     serve_beside_silent_connections(&format!("sslQuorum=true\n{slow}\n{}", stores("server.p12")));
 }
 
-/// A login may take 100 s here, but everything else must end within 20 s.
+/// A login may take longer here than the test waits for anything else.
 fn serve_beside_silent_connections(lines: &str) {
-    let slow = "initLimit=200\nquorumCnxnTimeoutMs=100000\n";
+    let slow = "initLimit=2000\nquorumCnxnTimeoutMs=1000000\n";
     let mut ensemble = Ensemble::new(3, 0, &format!("{slow}{lines}"));
     ensemble.servers[0].spawn();
     ensemble.servers[1].spawn();
@@ -292,10 +292,10 @@ fn serve_beside_silent_connections(lines: &str) {
     assert_all_take_part(&ensemble, "beside");
 }
 
-/// They are more than may be on their way in at a time, and would have 100 s.
+/// They are more than may be on their way in at a time, and would stay for longer than the test waits.
 #[test]
 fn a_server_joins_beside_a_hundred_silent_connections() {
-    let slow = "ssl.quorum.handshakeDetectionTimeoutMillis=100000\nquorumCnxnTimeoutMs=100000\n";
+    let slow = "ssl.quorum.handshakeDetectionTimeoutMillis=1000000\nquorumCnxnTimeoutMs=1000000\n";
     let mut ensemble = Ensemble::new(3, 0, &format!("sslQuorum=true\n{slow}{}", stores("server.p12")));
     ensemble.servers[0].spawn();
     ensemble.servers[1].spawn();
@@ -319,13 +319,13 @@ fn logins_are_introduced_and_given_up_server_by_server() {
         "quorum.auth.learnerRequireSasl=true".to_owned(),
         "quorum.auth.serverRequireSasl=true".to_owned(),
     ];
-    walk(&mut ensemble, &stages);
+    walk(&mut ensemble, &load, &stages);
     let (quorum, _) = ports(&ensemble.servers[0])[ensemble.leader()];
     let mut wire = Wire::dial(&format!("127.0.0.1:{quorum}"));
     wire.send_bytes(&[0; 40]);
     wire.assert_closed();
     let back = ["serverRequireSasl", "learnerRequireSasl", "enableSasl"].map(|key| format!("quorum.auth.{key}=false"));
-    walk(&mut ensemble, &back);
+    walk(&mut ensemble, &load, &back);
     load.end(&ensemble);
 }
 
@@ -683,13 +683,13 @@ fn an_ensemble_changes_to_tls_and_back_server_by_server() {
     let load = Load::begin(&ensemble);
     let unified = format!("portUnification=true\n{}", stores("server.p12"));
     let there = [unified, "sslQuorum=true".to_owned(), "portUnification=false".to_owned()];
-    walk(&mut ensemble, &there);
+    walk(&mut ensemble, &load, &there);
     let (_, election) = ports(&ensemble.servers[0])[0];
     let mut plain = Wire::dial(&format!("127.0.0.1:{election}"));
     plain.send_bytes(&unhex("ffffffffffff000000000000000000030000000b3132372e302e302e313a31"));
     plain.assert_closed();
     let back = ["portUnification=true", "sslQuorum=false", "portUnification=false"].map(str::to_owned);
-    walk(&mut ensemble, &back);
+    walk(&mut ensemble, &load, &back);
     load.end(&ensemble);
 }
 

@@ -187,7 +187,8 @@ fn servers_at_ipv6_addresses_elect_and_serve() {
         server.dir.write(
             "zoo.cfg",
             &format!(
-                "tickTime=500\ninitLimit=20\nsyncLimit=10\nmaxSessionTimeout=60000\ndataDir={}\nringkeeper.segmentBytes=1048576\n\
+                "tickTime=500\ninitLimit=60\nsyncLimit=60\nmaxSessionTimeout={SESSION_TIMEOUT_MS}\ndataDir={}\n\
+                 ringkeeper.segmentBytes=1048576\n\
                  admin.enableServer=false\n4lw.commands.whitelist=*\n{client}{lines}",
                 data.display()
             ),

@@ -1,12 +1,11 @@
 //! A stream of small writes, each in a packet of its own, is read in batches. On a busy machine a client may be too
-//! slow for that, so each test repeats its stream until it shows the effect.
+//! slow for that, so the test repeats its stream until it shows the effect. The unit tests in
+//! `src/server/shard/client/read_pacing.rs` check with a simulated clock that a lone request is not delayed.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ringkeeper_testkit::*;
 
-/// The server's longest pause between two reads.
-const PAUSE_MAX: Duration = Duration::from_millis(2);
 /// The requests of a stream, and the time between two of them.
 const STREAM_REQUESTS: usize = 600;
 const INTERVAL: Duration = Duration::from_micros(100);
@@ -59,7 +58,7 @@ fn turns_after(server: &Server, requests: u64) -> (u64, u64) {
 
 #[test]
 fn a_stream_of_writes_is_read_in_batches_and_keeps_its_order() {
-    let mut ensemble = Ensemble::run(3, 0, "4lw.commands.whitelist=srvr,mntr\n");
+    let mut ensemble = Ensemble::run(3, 0, "4lw.commands.whitelist=srvr,mntr\nsyncLimit=1000\n");
     let leader = ensemble.leader();
     let (server, followers) = (&ensemble.servers[leader], ensemble.others(leader));
     server.client().call(&create("/paced", None)).ok();
@@ -77,21 +76,5 @@ fn a_stream_of_writes_is_read_in_batches_and_keeps_its_order() {
         (after, ordered) = turns_after(server, counted + writes);
         println!("{} turns for {writes} writes", after - before);
         (after - before < writes / 3).then_some(())
-    });
-}
-
-#[test]
-fn a_lone_request_after_a_stream_does_not_wait_for_a_pause() {
-    let server = Server::run("forceSync=no\n");
-    server.client().call(&create("/paced", None)).ok();
-    wait_for("a write and a read in less than a pause", || {
-        let (mut client, version) = with_large_window(&server);
-        let versions = send_stream(&mut client, version);
-        check_replies(&mut client, &versions);
-        // The write begins a pause, which its reply must end.
-        let start = Instant::now();
-        client.call(&set("/paced", None)).ok();
-        client.call(&exists("/paced", false)).ok();
-        (start.elapsed() < PAUSE_MAX).then_some(())
     });
 }

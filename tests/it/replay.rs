@@ -99,14 +99,9 @@ fn replay_works_from_the_log_also_before_the_snapshot() {
     assert!(!server.printed().contains("may miss events"));
 }
 
-/// Sessions must outlive the restarts, also on a busy machine.
-fn three() -> Ensemble {
-    Ensemble::run(3, 0, &format!("{WORDS}maxSessionTimeout=60000\n"))
-}
-
 #[test]
 fn replay_works_at_a_restarted_follower() {
-    let mut ensemble = three();
+    let mut ensemble = Ensemble::run(3, 0, WORDS);
     let leader = ensemble.leader();
     let home = (leader + 1) % 3;
     let away = Away::from(&ensemble.servers[home]);
@@ -140,7 +135,7 @@ fn a_gap_after_a_snapshot_from_the_leader_is_reported() {
     /// More than the leader keeps for a DIFF.
     const WRITES: usize = 1000;
     let no_diff = "ringkeeper.committedLogBytes=0\nsnapshotSizeFactor=-1\n";
-    let mut ensemble = Ensemble::run(3, 0, &format!("{WORDS}maxSessionTimeout=60000\n{no_diff}"));
+    let mut ensemble = Ensemble::run(3, 0, &format!("{WORDS}{no_diff}"));
     let leader = ensemble.leader();
     let home = (leader + 1) % 3;
     let away = Away::from(&ensemble.servers[home]);
@@ -159,7 +154,7 @@ fn a_gap_after_a_snapshot_from_the_leader_is_reported() {
 
 /// A leader loses its quorum and closes its connections. It misses a write, and returns. Returns its index too.
 fn replace_the_leader(has_uncommitted_write: bool) -> (Ensemble, Away, usize) {
-    let mut ensemble = three();
+    let mut ensemble = Ensemble::run(3, 0, &format!("{WORDS}syncLimit=16\n"));
     let home = ensemble.leader();
     let rest = [(home + 1) % 3, (home + 2) % 3];
     let away = Away::from(&ensemble.servers[home]);

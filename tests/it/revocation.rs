@@ -8,7 +8,6 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
-use std::time::{Duration, Instant};
 
 use futures_lite::future;
 use ringkeeper_security::tls::revocation::{self, Revocation};
@@ -264,8 +263,7 @@ fn lists_are_read_where_certificates_say() {
     let waiting = tunnel(place.port.number, client(Some(&silent), ""));
     let waiting = thread::spawn(move || is_served(&waiting));
     wait_for("the silent server to be asked", || (web.asked() == 2).then_some(()));
-    let begin = Instant::now();
-    assert!(place.serves(&alice) && begin.elapsed() < Duration::from_secs(2), "{:?}", begin.elapsed());
+    assert!(place.serves(&alice) && !waiting.is_finished(), "Alice is served first");
     assert!(!waiting.join().expect("it does not panic"));
     place.assert_refused(&silent, "/silent: it did not answer within 4s");
     assert_eq!(web.asked(), 2);

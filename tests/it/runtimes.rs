@@ -51,6 +51,7 @@ fn check_config_shows_the_flush_engine_of_epoll_in_such_a_container() {
 #[test]
 fn too_little_locked_memory_for_buffers_is_explained() {
     let mut server = undecided();
+    server.reserve_io_uring();
     // Root has no limit.
     server.prelude = r#"ulimit -l 4096; [ "$(id -u)" != 0 ] || set -- setpriv --bounding-set=-ipc_lock "$@""#;
     server.start();
@@ -64,6 +65,7 @@ fn too_little_locked_memory_for_buffers_is_explained() {
 fn a_low_limit_on_locked_memory_leaves_epoll() {
     require!(Need::IoUring);
     let mut server = undecided();
+    server.reserve_io_uring();
     server.prelude = "ulimit -l 64";
     server.start();
     server.client().call(&create("/made", None)).ok();
@@ -91,6 +93,7 @@ fn a_server_without_a_readable_cpu_topology_uses_io_uring_and_pins_its_shards() 
     ] {
         let mut server =
             Server::new("ringkeeper.runtime=io_uring\nringkeeper.spinBeforeParkUs=1\nringkeeper.clientShards=1\n");
+        server.reserve_io_uring();
         server.prelude = prelude;
         server.start();
         server.client().call(&create("/made", None)).ok();

@@ -41,6 +41,7 @@ fn the_steps_of_the_page_secure_an_ensemble() {
                 let block = block.replace("2281", &port.number.to_string());
                 let block = block.replace("/etc/zookeeper/conf", &dir.path().display().to_string());
                 server.stop();
+                load.assert_progress();
                 add_lines(server, &block.replace("zk1", &format!("zk{}", index + 1)));
                 server.start();
                 ensemble.wait_for_mode(index, "serving", |_| true);

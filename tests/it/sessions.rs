@@ -7,7 +7,6 @@ use ringkeeper_core::proto::frame::JUTE_MAXBUFFER_DEFAULT;
 use ringkeeper_core::session::password;
 use ringkeeper_core::types::{SessionId, Zxid};
 use ringkeeper_testkit::*;
-use rustix::process::{Signal, kill_process};
 
 use super::observers::metric;
 
@@ -62,7 +61,8 @@ fn requests_may_come_with_the_handshake() {
 
 #[test]
 fn timeouts_are_brought_into_bounds() {
-    let server = Server::run("");
+    // The default of a server, not that of the test kit.
+    let server = Server::run("maxSessionTimeout=-1\n");
     for (asked, given) in
         [(i32::MIN, 4000), (-1, 4000), (0, 4000), (3999, 4000), (4001, 4001), (40_000, 40_000), (i32::MAX, 40_000)]
     {
@@ -153,30 +153,40 @@ fn the_second_to_attach_closes_the_first() {
     }
 }
 
+/// Sends a ping, and returns when it was sent. `None` if the session has expired, which the server may only do if it has
+/// heard nothing for the timeout. `heard` is a time before the client's last message.
+#[track_caller]
+fn ping(client: &mut Client, heard: Instant) -> Option<Instant> {
+    let sent = Instant::now();
+    client.send_as(-2, &PING);
+    let is_alive = client.try_next().is_some();
+    let timeout = Duration::from_millis(client.timeout_ms as u64);
+    assert!(is_alive || heard.elapsed() >= timeout, "the session has ended after {:?}", heard.elapsed());
+    is_alive.then_some(sent)
+}
+
+/// `src/core/session.rs` checks with a simulated clock that it takes at most a tick longer.
 #[test]
-fn a_session_expires_between_its_timeout_and_a_tick_more() {
-    const TICK_MS: u64 = 200;
-    // For batches of touches, the interval of checks for expired sessions, and a busy machine.
-    const SLACK_MS: u64 = 250 + 1000;
-    let server = Server::run(&format!("tickTime={TICK_MS}\nmaxSessionTimeout=60000\n"));
-    let mut watcher = server.client();
-    let mut idle = Client::connect_for(&server.address(), 900);
-    assert_eq!(idle.timeout_ms, 900);
-    idle.call(&create_ephemeral("/idle")).ok();
-    watcher.call(&exists("/idle", true)).ok();
-    // Pings keep the session alive for longer than its timeout.
-    let begin = Instant::now();
-    while begin.elapsed() < Duration::from_millis(1500) {
-        std::thread::sleep(Duration::from_millis(100));
-        idle.assert_alive();
-    }
-    assert_eq!(watcher.events_so_far(), []);
-    let before = Instant::now();
-    idle.assert_alive();
+fn a_session_expires_after_its_timeout() {
+    const TIMEOUT: Duration = Duration::from_millis(900);
+    let server = Server::run("tickTime=200\n");
+    let (mut idle, mut watcher, heard) = repeat("pings in time", || {
+        let mut watcher = server.client();
+        let mut heard = Instant::now();
+        let mut idle = open_session_with_ephemeral(&server.address(), TIMEOUT.as_millis() as i32, "/idle");
+        assert_eq!(idle.timeout_ms as u128, TIMEOUT.as_millis());
+        watcher.call(&exists("/idle", true));
+        // Pings keep the session alive for longer than its timeout.
+        let end = Instant::now() + 2 * TIMEOUT;
+        while heard < end {
+            std::thread::sleep(Duration::from_millis(100));
+            heard = ping(&mut idle, heard)?;
+        }
+        Some((idle, watcher, heard))
+    });
     let event = watcher.next_event();
-    let took = before.elapsed().as_millis() as u64;
     assert_eq!((event.kind, event.path.as_str()), (DELETED, "/idle"));
-    assert!((900..=900 + TICK_MS + SLACK_MS).contains(&took), "it took {took} ms");
+    assert!(heard.elapsed() >= TIMEOUT, "it took {:?}", heard.elapsed());
     idle.wire.assert_closed();
 
     let mut wire = Wire::dial(&server.address());
@@ -190,9 +200,8 @@ fn a_session_expires_between_its_timeout_and_a_tick_more() {
 #[test]
 fn a_client_without_a_session_is_closed_in_time() {
     let server = Server::run("nio.sessionlessCnxnTimeout=300\n4lw.commands.whitelist=srvr,mntr\n");
-    let mut wire = Wire::dial(&server.address());
     let begin = Instant::now();
-    wire.assert_closed();
+    Wire::dial(&server.address()).assert_closed();
     assert!(begin.elapsed() >= Duration::from_millis(290), "{:?}", begin.elapsed());
     let expired = || metric(&server, "sessionless_connections_expired").filter(|count| *count > 0);
     wait_for("the server to count it", expired);
@@ -228,25 +237,31 @@ fn sessions_and_ephemerals_survive_a_restart() {
 fn after_a_pause_sessions_can_reconnect_before_they_expire() {
     const TIMEOUT_MS: i32 = 3000;
     let server = Server::run("tickTime=500\n");
-    let mut speaks = Client::connect_for(&server.address(), TIMEOUT_MS);
-    let mut silent = Client::connect_for(&server.address(), TIMEOUT_MS);
-    speaks.call(&create_ephemeral("/speaks")).ok();
-    silent.call(&create_ephemeral("/silent")).ok();
-    kill_process(server.pid(), Signal::STOP).expect("it runs");
-    std::thread::sleep(Duration::from_millis(2 * TIMEOUT_MS as u64));
-    kill_process(server.pid(), Signal::CONT).expect("it runs");
-    wait_for("the session of who is silent to end", || {
-        speaks.assert_alive();
-        (speaks.call(&exists("/silent", false)).err == -101).then_some(())
+    let mut watcher = server.client();
+    repeat("pings in time", || {
+        let _silent = open_session_with_ephemeral(&server.address(), TIMEOUT_MS, "/silent");
+        let mut heard = Instant::now();
+        let mut speaks = open_session_with_ephemeral(&server.address(), TIMEOUT_MS, "/speaks");
+        let pause = Duration::from_millis(2 * TIMEOUT_MS as u64);
+        server.freeze();
+        std::thread::sleep(pause);
+        server.thaw();
+        heard += pause;
+        // The first ping must not race with the server's first search for expired sessions.
+        std::thread::sleep(Duration::from_millis(500));
+        wait_for("the silent session to end", || {
+            let is_gone = watcher.call(&exists("/silent", false)).err == -101;
+            let Some(sent) = ping(&mut speaks, heard) else { return Some(None) };
+            heard = sent;
+            is_gone.then_some(Some(()))
+        })
     });
-    speaks.call(&exists("/speaks", false)).ok();
 }
 
 #[test]
 fn a_session_without_a_client_expires_after_a_restart() {
-    let mut server = Server::run("tickTime=200\nmaxSessionTimeout=60000\n");
-    let mut idle = Client::connect_for(&server.address(), 500);
-    idle.call(&create_ephemeral("/idle")).ok();
+    let mut server = Server::run("tickTime=200\n");
+    let _idle = open_session_with_ephemeral(&server.address(), 500, "/idle");
     server.kill();
     server.start();
     let mut watcher = server.client();

@@ -11,7 +11,7 @@ use ringkeeper_testkit::*;
 const WRITES: usize = 50;
 /// The pause of each client between its writes while servers fail, so that the clients leave the cores to the servers.
 const PAUSE: Duration = Duration::from_millis(20);
-const SESSION_MS: i32 = 60_000;
+
 const NODE_EXISTS: i32 = -110;
 
 /// Writes through one server in one session, while other servers may fail.
@@ -24,7 +24,7 @@ struct Writer {
 
 impl Writer {
     fn begin(server: &Server, id: usize) -> Writer {
-        let mut client = Client::connect_for(&server.address(), SESSION_MS);
+        let mut client = server.client();
         client.call(&create(&format!("/by_{id}"), None)).ok();
         Writer { address: server.address(), client, id, written: 0 }
     }
@@ -47,7 +47,7 @@ impl Writer {
 
     fn come_back(&mut self) {
         let (session, password) = (self.client.session, self.client.password.to_vec());
-        let request = ConnectRequest { session, password, ..new_session(SESSION_MS) };
+        let request = ConnectRequest { session, password, ..new_session(SESSION_TIMEOUT_MS) };
         self.client = wait_for("the session to go on", || {
             // Without a leader, the server closes the connection.
             Client::shake_hands(Wire::try_dial(&self.address)?, &request)
@@ -67,8 +67,7 @@ impl Drop for Over<'_> {
 
 #[test]
 fn five_servers_and_two_observers_lose_their_leader_and_a_follower_and_agree() {
-    // Sessions end only with a lost server, because this machine may be slow.
-    let mut ensemble = Ensemble::run(5, 2, "maxSessionTimeout=60000\n");
+    let mut ensemble = Ensemble::run(5, 2, "");
     let leader = ensemble.leader();
     let follower = (leader + 1) % 5;
     let rest: Vec<usize> = (0..7).filter(|index| ![leader, follower].contains(index)).collect();

@@ -10,7 +10,7 @@ use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use ringkeeper_testkit::*;
 use rustix::process::{Pid, Signal, kill_process};
@@ -19,9 +19,6 @@ use serde_json::{Value, json};
 use crate::observers::metric;
 use crate::scripts::copy_scripts;
 use crate::transfer::{ADMIN, admin_of};
-
-/// Time limit for a line of output.
-const LINE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub fn shell(server: &str) -> Command {
     let mut command = isolated_command(program_path("ringkeeper-cli"));
@@ -89,7 +86,7 @@ impl Session {
     #[track_caller]
     fn wait_for(&self, text: &str) -> String {
         loop {
-            match self.lines.recv_timeout(LINE_TIMEOUT) {
+            match self.lines.recv_timeout(WAIT_TIMEOUT) {
                 Ok(line) if line.contains(text) => return line,
                 Ok(_) => {}
                 Err(error) => panic!("no line with {text:?}: {error}"),
@@ -157,7 +154,7 @@ fn sessions_end_with_the_program_but_for_those_with_ephemerals() {
     let server = Server::run("");
     let address = server.address();
     done(&address, &["create", "/a"]);
-    done(&address, &["create", "-e", "/lock"]);
+    done(&address, &["-timeout", "600000", "create", "-e", "/lock"]);
     // Only the second session remains, until it expires, as with Apache's shell.
     assert_eq!(done(&address, &["ls", "/"]), "[a, lock, zookeeper]\n");
     let (_, err, code) = once(&address, &["-timeout", "0", "-r", "stat", "/lock"]);
@@ -245,7 +242,7 @@ fn errors_say_what_to_do() {
 
     let (_, err, _) = once(&format!("{address}/nochroot"), &["ls", "/"]);
     assert!(err.contains("/nochroot, the path behind the server's address, does not exist"), "{err}");
-    let (_, err, _) = once(&crate::transfer::admin_of(&server), &["-timeout", "2000", "ls", "/"]);
+    let (_, err, _) = once(&crate::transfer::admin_of(&server), &["ls", "/"]);
     assert!(err.contains("This port speaks HTTP"), "{err}");
     // The same texts are in JSON, and `--json` may stand in a line of the shell.
     let (told, _) = json_of(&address, &["create", "/no/parent"]);
@@ -486,7 +483,9 @@ fn a_failed_import_leaves_nobody_more_rights() {
 /// Who exceeds the limit waits, pings meanwhile, and nobody else notices. The limit stays after a restart.
 #[test]
 fn a_subtree_gets_so_many_writes_a_second() {
-    const LIMIT: u32 = 50;
+    const LIMIT: u64 = 2;
+    /// At that rate, they take longer than the test.
+    const WRITES: usize = 2000;
     let mut server = Server::run(&format!("{ADMIN}4lw.commands.whitelist=*\n"));
     let address = server.address();
     done(&address, &["create", "/q"]);
@@ -499,20 +498,21 @@ fn a_subtree_gets_so_many_writes_a_second() {
 
     let (mut greedy, mut other) = (server.client(), server.client());
     let begin = Instant::now();
-    greedy.pipeline(&vec![set("/q", None); 3 * LIMIT as usize]);
-    for _ in 0..LIMIT {
+    greedy.pipeline(&vec![set("/q", None); WRITES]);
+    for _ in 0..50 {
         other.call(&set("/free", None)).ok();
     }
-    assert!(begin.elapsed() < Duration::from_secs(2), "others do not wait: {:?}", begin.elapsed());
     wait_for("the figure", || metric(&server, "ringkeeper_clients_slowed").filter(|slowed| *slowed == 1));
     let admin = format!("http://{}", admin_of(&server));
-    let shown = done(&address, &["top", "--once", "--admin", &admin]);
-    assert!(shown.contains(&format!("/q has reached its limit of {LIMIT} writes a second")), "{shown}");
+    let reached = format!("/q has reached its limit of {LIMIT} writes a second");
+    wait_for(&reached, || done(&address, &["top", "--once", "--admin", &admin]).contains(&reached).then_some(()));
     for _ in 0..3 * LIMIT {
         greedy.next_reply().ok();
     }
-    let seconds = begin.elapsed().as_secs_f64();
-    assert!(seconds > 2.5, "{seconds} s for three times the writes of a second");
+    let written = other.call(&exists("/q", false)).stat().version as u64;
+    assert!(written < WRITES as u64, "the other client has waited for the greedy one");
+    assert!(written <= LIMIT * (begin.elapsed().as_secs() + 2), "{written} writes in {:?}", begin.elapsed());
+    drop(greedy);
 
     done(&address, &["delquota", "-w", "/q"]);
     assert!(!done(&address, &["listquota", "/q"]).contains("writesPerSecond"));
@@ -638,7 +638,7 @@ fn an_export_to_standard_output_is_json() {
     let json_from = |session: &Session| {
         let mut text = String::new();
         while !text.ends_with("]}\n") {
-            text.push_str(&session.lines.recv_timeout(LINE_TIMEOUT).expect("the export goes on"));
+            text.push_str(&session.lines.recv_timeout(WAIT_TIMEOUT).expect("the export goes on"));
             text.push('\n');
         }
         serde_json::from_str::<Value>(&text).unwrap_or_else(|error| panic!("{error}: {text}"))

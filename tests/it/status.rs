@@ -26,7 +26,7 @@ pub fn wait_for_status(server: &Server, code: i32, texts: &[&str]) {
 #[test]
 fn a_follower_reports_a_lagging_and_a_dead_member() {
     require!(Need::FreeSpace);
-    let mut ensemble = Ensemble::run(3, 0, "syncLimit=120\n4lw.commands.whitelist=*\n");
+    let mut ensemble = Ensemble::run(3, 0, "syncLimit=1000\n4lw.commands.whitelist=*\n");
     let leader = ensemble.leader();
     let (here, other) = ((leader + 1) % 3, (leader + 2) % 3);
     wait_for_status(&ensemble.servers[here], 0, &["survives the loss of 1.", "0.0 s  ringkeeper"]);

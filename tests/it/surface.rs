@@ -11,7 +11,7 @@ use ringkeeper_testkit::*;
 ///
 /// `--cfg enforceQuota=true --cfg reconfigEnabled=true --java -Dzookeeper.extendedTypesEnabled=true
 /// --java -Dznode.container.checkIntervalMs=200`
-const SETTINGS: &str = "tickTime=200\nmaxSessionTimeout=60000\nenforceQuota=true\nreconfigEnabled=true\n\
+const SETTINGS: &str = "tickTime=200\nenforceQuota=true\nreconfigEnabled=true\n\
                         extendedTypesEnabled=true\nznode.container.checkIntervalMs=200\n";
 
 fn surface_of_apache(check: impl Fn(&Place)) {
@@ -125,10 +125,11 @@ fn expired_znodes_are_removed_after_their_children() {
         let (mut watcher, mut client) = (place.client(), place.client());
         let (plain, parent) = (place.path("plain"), place.path("parent"));
         let child = format!("{parent}/child");
-        client.call(&create_ttl(&parent, WITH_TTL, 1)).ok();
-        client.call(&create_ttl(&child, WITH_TTL, 1 << 39)).ok();
+        // Together, or the parent could expire before it has its child.
+        client.call(&multi(&[create_ttl(&parent, WITH_TTL, 1), create_ttl(&child, WITH_TTL, 1 << 39)])).ok();
+        watcher.call(&add_watch(&plain, 0)).ok();
         let made = client.call(&create_ttl(&plain, WITH_TTL, 1)).zxid;
-        watcher.call(&exists(&plain, true)).ok();
+        assert_eq!(watcher.next_event().kind, CREATED);
         let event = watcher.next_event();
         assert_eq!((event.kind, event.path.as_str()), (DELETED, plain.as_str()));
         assert!(event.zxid > made);

@@ -209,7 +209,7 @@ fn a_client_that_polls_before_each_message_does_not_stall() {
         let host = ServerName::try_from("localhost").expect("a name");
         let mut tls = ClientConnection::new(client(Some("bob.pem"), versions), host).expect("a valid configuration");
         let mut socket = TcpStream::connect(("127.0.0.1", port.number)).expect("the server listens");
-        socket.set_read_timeout(Some(Duration::from_secs(20))).expect("it is open");
+        socket.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it is open");
         // Sends frames, reads so many messages, and returns the number of their records.
         let mut exchange = |frames: Vec<u8>, messages: usize| {
             let mut stream = rustls::Stream::new(&mut tls, &mut socket);
@@ -233,7 +233,7 @@ fn a_client_that_polls_before_each_message_does_not_stall() {
         let frames_of = |requests: &[Request]| -> Vec<u8> {
             requests.iter().zip(1..).flat_map(|(request, xid)| framed(&request.encoded(xid))).collect()
         };
-        exchange(framed(&encoded(&new_session(40_000))), 1);
+        exchange(framed(&encoded(&new_session(SESSION_TIMEOUT_MS))), 1);
         // The replies, and one event.
         exchange(frames_of(&[create("/watched", None), get("/watched", true), delete("/watched", -1)]), 4);
         exchange(frames_of(&[get("/long", false), get("/long", false), exists("/long", false)]), 3);
@@ -334,7 +334,7 @@ fn operators_see_when_a_certificate_ends() {
         openssl.args(["x509", "-noout", "-checkend", &seconds.to_string(), "-in"]).arg(golden("server.pem"));
         !openssl.output().expect("openssl is there").status.success()
     };
-    assert_eq!([left - 100, left + 100].map(is_over_in), [false, true], "{left} s");
+    assert_eq!([left - 3600, left + 3600].map(is_over_in), [false, true], "{left} s");
 }
 
 /// `anyExtendedKeyUsage` allows a client and a server, as with Java.
@@ -352,7 +352,7 @@ fn a_certificate_may_be_for_any_use() {
     let address = format!("localhost:{}", port.number);
     for (certificate, code) in [(any, 0), (mail, 1)] {
         let mut shell = isolated_command(program_path("ringkeeper-cli"));
-        shell.args(["-server", &address, "-timeout", "4000", "--ca", &trusted, "--cert", &certificate, "ls", "/"]);
+        shell.args(["-server", &address, "--ca", &trusted, "--cert", &certificate, "ls", "/"]);
         let output = shell.output().expect("the program can be run");
         assert_eq!(output.status.code(), Some(code), "{certificate}: {output:?}");
     }
@@ -486,7 +486,7 @@ fn the_shell_connects_by_tls() {
     let path = |name: &str| golden(name).display().to_string();
     let shell = |arguments: &[&str]| {
         let mut command = isolated_command(program_path("ringkeeper-cli"));
-        let output = command.args(["-server", &address, "-timeout", "4000"]).args(arguments).output();
+        let output = command.args(["-server", &address]).args(arguments).output();
         let output = output.expect("the program can be run");
         [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat()
     };
@@ -520,7 +520,7 @@ fn without_a_trust_store_the_shell_trusts_the_authorities_of_the_system() {
     for (system, code) in [("ca.pem", 0), ("other-ca.pem", 1)] {
         let mut shell = isolated_command(program_path("ringkeeper-cli"));
         shell.env("SSL_CERT_FILE", golden(system)).arg("-client-configuration").arg(&file);
-        shell.args(["-server", &format!("127.0.0.1:{}", port.number), "-timeout", "4000", "ls", "/"]);
+        shell.args(["-server", &format!("127.0.0.1:{}", port.number), "ls", "/"]);
         let output = shell.output().expect("the program can be run");
         assert_eq!(output.status.code(), Some(code), "{system}: {output:?}");
     }

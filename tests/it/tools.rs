@@ -596,7 +596,14 @@ fn only_one_log_can_be_followed() {
     let log = golden("apache-3.9/log.1");
     let mut command = isolated_command("timeout");
     // Without the limit, a dump that follows the first log would not end.
-    command.args(["10", &program_path("ringkeeper-log"), "dump", "-f", text(&log), text(&log)]);
+    command.args([
+        &WAIT_TIMEOUT.as_secs().to_string(),
+        &program_path("ringkeeper-log"),
+        "dump",
+        "-f",
+        text(&log),
+        text(&log),
+    ]);
     let said = run(command);
     assert_eq!((said.code, said.out.as_str()), (Some(2), ""), "{}", said.err);
     assert!(said.err.contains("-f follows one PATH"), "{}", said.err);

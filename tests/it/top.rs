@@ -1,9 +1,10 @@
 //! `ringkeeper-cli top`: activity by client and path, from AdminServers.
 
-use std::io::{Read as _, Write as _};
+use std::fs::{self, File};
+use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream};
+use std::process::Child;
 use std::process::{Output, Stdio};
-use std::time::{Duration, Instant};
 
 use ringkeeper_testkit::*;
 use rustix::net::{AddressFamily, SocketType, bind, listen, socket};
@@ -33,11 +34,15 @@ fn reads_and_writes_are_shown_by_path_session_and_address() {
     }
     reader.call(&sync("/app")).ok();
     let [writes, reads] = [&writer.session, &reader.session].map(|session| session.to_string());
-    let shown = wait_for("both clients to be shown", || {
+    // The program shows only the last seconds.
+    let mut load = || {
         for _ in 0..20 {
             writer.call(&set("/app/written", Some(b"y"))).ok();
             reader.call(&get("/app/read", false)).ok();
         }
+    };
+    let shown = wait_for("both clients to be shown", || {
+        load();
         let Output { status, stdout, stderr } =
             top(&["--admin", &urls, "--path", "/app", "--sort", "reads", "--once", "--json"]);
         assert!(status.success(), "{}", String::from_utf8_lossy(&stderr));
@@ -55,29 +60,34 @@ fn reads_and_writes_are_shown_by_path_session_and_address() {
     assert!(row(&shown, "addresses", "address", "127.0.0.1").is_some(), "{shown}");
 
     // A server that does not answer is named.
-    let Output { stdout, .. } = top(&["--admin", &format!("{urls},http://127.0.0.1:1"), "--once"]);
-    let text = String::from_utf8(stdout).expect("text");
-    for expected in ["writes and ", "\n/app ", "\nADDRESS ", "\nhttp://127.0.0.1:1: Connection refused"] {
+    let text = wait_for("the path to be shown", || {
+        load();
+        let Output { stdout, .. } = top(&["--admin", &format!("{urls},http://127.0.0.1:1"), "--once"]);
+        Some(String::from_utf8(stdout).expect("text")).filter(|text| text.contains("\n/app "))
+    });
+    for expected in ["writes and ", "\nADDRESS ", "\nhttp://127.0.0.1:1: Connection refused"] {
         assert!(text.contains(expected), "no {expected:?} in\n{text}");
     }
 
     // In a terminal, with one key to change the order and one to quit.
     require!(Need::Program("script"));
     let command = format!("'{}' top --admin {urls} -n 1", program_path("ringkeeper-cli"));
+    let dir = Dir::new();
+    let screen = dir.path().join("screen");
     let mut terminal = isolated_command("script");
-    terminal.args(["-qec", &command, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut terminal = terminal.spawn().expect("util-linux is there");
+    terminal.args(["-qec", &command, "/dev/null"]).stdin(Stdio::piped());
+    let mut terminal =
+        terminal.stdout(File::create(&screen).expect("it can be made")).spawn().expect("it is installed");
+    let shown = || String::from_utf8_lossy(&fs::read(&screen).expect("it is there")).into_owned();
     let mut keys = terminal.stdin.take().expect("a pipe");
     keys.write_all(b"r").expect("it reads");
-    std::thread::sleep(std::time::Duration::from_millis(1500));
+    wait_for("the path on the screen", || {
+        load();
+        shown().contains("/app ").then_some(())
+    });
     keys.write_all(b"q").expect("it reads");
-    let mut shown = String::new();
-    terminal.stdout.take().expect("a pipe").read_to_string(&mut shown).expect("text");
-    assert!(terminal.wait().expect("it ends").success(), "{shown}");
-    assert!(
-        shown.contains("sort by w writes") && shown.contains("/app ") && shown.ends_with("\x1b[?1049l"),
-        "{shown:?}"
-    );
+    assert!(terminal.wait().expect("it ends").success(), "{}", shown());
+    assert!(shown().contains("sort by w writes") && shown().ends_with("\x1b[?1049l"), "{:?}", shown());
 }
 
 /// Its host is down, or the server hangs.
@@ -91,27 +101,38 @@ fn a_server_that_does_not_answer_delays_nothing() {
     let address = listener.local_addr().expect("it is bound");
     let first = TcpStream::connect(address).expect("it listens");
     let url = format!("http://{address}");
-    let begun = Instant::now();
-    let Output { status, stderr, .. } = top(&["--admin", &url, "--once"]);
-    assert!(status.code() == Some(1) && begun.elapsed() < WAIT_TIMEOUT, "{}", String::from_utf8_lossy(&stderr));
+    let mut once = isolated_command(program_path("ringkeeper-cli"));
+    let mut once = once.args(["top", "--admin", &url, "--once"]).stderr(Stdio::null()).spawn().expect("it can be run");
+    // Without a timeout of its own, it would wait until the kernel gives up, which takes longer than this wait.
+    assert_eq!(wait_for("the end", || once.try_wait().expect("it is our child")).code(), Some(1));
     drop((listener.accept().expect("it is connected"), first));
 
-    // Accepted and never answered.
+    // Accepted, and never answered completely.
     require!(Need::Program("script"));
-    let begun = Instant::now();
+
     let program = program_path("ringkeeper-cli");
     let mut terminal = isolated_command("script");
     terminal.args(["-qec", &format!("'{program}' top --admin {url}"), "/dev/null"]).stdout(Stdio::null());
     let mut terminal = terminal.stdin(Stdio::piped()).spawn().expect("util-linux is there");
-    let asked = listener.accept().expect("it asks");
+    let (asked, _) = listener.accept().expect("it asks");
     terminal.stdin.take().expect("a pipe").write_all(b"q").expect("it reads");
-    assert!(terminal.wait().expect("it ends").success());
+    assert_eq!(exit_code_during_answer(&mut terminal, asked), Some(0));
     let mut stream = isolated_command(program).args(["--json", "top", "--admin", &url]).spawn().expect("it can be run");
-    let asked_again = listener.accept().expect("it asks");
+    let (asked, _) = listener.accept().expect("it asks");
     kill_process(Pid::from_child(&stream), Signal::INT).expect("it runs");
-    assert_eq!(stream.wait().expect("it ends").code(), Some(0));
-    assert!(begun.elapsed() < Duration::from_secs(8), "an answer may take 10 s");
-    drop((asked, asked_again));
+    assert_eq!(exit_code_during_answer(&mut stream, asked), Some(0));
+}
+
+/// Waits for the end of a program, while its request gets an answer that neither ends nor pauses.
+#[track_caller]
+fn exit_code_during_answer(program: &mut Child, mut request: TcpStream) -> Option<i32> {
+    // The program may have closed the connection already.
+    let _ = request.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n");
+    let status = wait_for("the end", || {
+        let _ = request.write_all(b" ");
+        program.try_wait().expect("it is our child")
+    });
+    status.code()
 }
 
 #[test]

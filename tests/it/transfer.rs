@@ -7,7 +7,6 @@ use std::thread;
 
 use ringkeeper_core::proto::client::{Acl, AclList, Id, perms};
 use ringkeeper_testkit::*;
-use rustix::process::{Signal, kill_process};
 
 use super::http::port_in;
 
@@ -335,7 +334,7 @@ fn a_leader_that_is_killed_in_a_restore_leaves_one_state_whole_on_all() {
                 (is_now || asking.is_finished()).then_some(())
             });
             // Suspended while the test looks at its disk.
-            kill_process(ensemble.servers[leader].pid(), Signal::STOP).expect("it runs");
+            ensemble.servers[leader].freeze();
             let reached = stage(&ensemble.servers[leader], &before[leader]);
             ensemble.servers[leader].kill();
             (reached, asking.join().expect("it does not panic").map(|(status, ..)| status))

@@ -6,7 +6,7 @@ use ringkeeper_testkit::*;
 
 use super::observers::metric;
 
-const SETTINGS: &str = "tickTime=200\nmaxSessionTimeout=60000\n4lw.commands.whitelist=*\n";
+const SETTINGS: &str = "tickTime=200\n4lw.commands.whitelist=*\n";
 
 fn everywhere_with_words(check: impl Fn(&Place)) {
     everywhere_with(SETTINGS, "RINGKEEPER_TEST_APACHE", check);
@@ -58,7 +58,8 @@ fn cons_lists_each_connection_and_crst_resets_the_metrics() {
         let path = place.path("a");
         let zxid = client.call(&create(&path, None)).zxid;
         let created = cons_of(place, &client, "lop=CREA");
-        assert!(created.contains(&format!(",to=30000,lcxid=0x1,lzxid=0x{zxid:x},lresp=")), "{created}");
+        let timeout_ms = client.timeout_ms;
+        assert!(created.contains(&format!(",to={timeout_ms},lcxid=0x1,lzxid=0x{zxid:x},lresp=")), "{created}");
         assert_eq!(
             shape(&created),
             " /N.N.N.N:N[N](queued=N,recved=N,sent=N,sid=0xN,lop=CREA,est=N,to=N,lcxid=0xN,lzxid=0xN,lresp=N,llat=N,\
@@ -89,7 +90,7 @@ fn cons_lists_each_connection_and_crst_resets_the_metrics() {
         assert_eq!(told(place, "crst"), "Connection stats reset.\n");
         let reset = cons_of(place, &client, "lop=NA");
         assert_eq!(counts(&reset).as_deref(), Some("0,recved=0,sent=0"));
-        assert!(reset.contains(",to=30000,lzxid=0xffffffffffffffff,lresp=0,llat=0,"), "{reset}");
+        assert!(reset.contains(&format!(",to={timeout_ms},lzxid=0xffffffffffffffff,lresp=0,llat=0,")), "{reset}");
         // `stat` shows the short form.
         let stat = told(place, "stat");
         let short = reset.split(",sid").next().expect("a part").to_owned() + ")";
@@ -414,7 +415,7 @@ fn mntr_and_srvr_have_every_metric_of_apache_in_each_role() {
 
 #[test]
 fn srst_resets_the_metrics_of_an_ensemble_and_dump_lists_its_sessions() {
-    let mut ensemble = Ensemble::run(2, 0, "maxSessionTimeout=60000\n4lw.commands.whitelist=*\n");
+    let mut ensemble = Ensemble::run(2, 0, "4lw.commands.whitelist=*\n");
     let leader = ensemble.leader();
     let addresses = [leader, 1 - leader].map(|index| ensemble.servers[index].address());
     let mut client = ensemble.servers[1 - leader].client();
@@ -432,7 +433,7 @@ fn srst_resets_the_metrics_of_an_ensemble_and_dump_lists_its_sessions() {
         names().for_each(|name| assert!(is_none(&after[*name]), "{name}: {}", after[*name]));
     }
     let dump = ask(&addresses[1], "dump");
-    let sessions = format!("SessionTracker dump:\nGlobal Sessions(1):\n{}\t30000ms\n", client.session);
+    let sessions = format!("SessionTracker dump:\nGlobal Sessions(1):\n{}\t{}ms\n", client.session, client.timeout_ms);
     assert!(dump.starts_with(&format!("{sessions}ephemeral nodes dump:\n")), "{dump}");
     assert!(ask(&addresses[0], "dump").starts_with("SessionTracker dump:\nSession Sets (1)/(1):\n"));
 }

@@ -122,7 +122,7 @@ fn only_tls_takes_random_numbers_from_aws_lc() {
 
 #[test]
 fn unsafe_stands_where_it_is_allowed_and_says_why() {
-    const ALLOWED: [&str; 18] = [
+    const ALLOWED: [&str; 19] = [
         "src/server/main.rs",
         "src/server/barrier.rs",
         "src/core/jute/ascii.rs",
@@ -140,6 +140,7 @@ fn unsafe_stands_where_it_is_allowed_and_says_why() {
         "src/core/tree/body.rs",
         "src/core/tree/store.rs",
         "tests/scan/callgrind.rs",
+        "tests/testkit/isolation.rs",
         "tools/cli/unbuffered.rs",
     ];
     let mut found = Vec::new();
@@ -156,6 +157,17 @@ fn unsafe_stands_where_it_is_allowed_and_says_why() {
         }
     }
     assert_none(&found, "unsafe outside of its files, or without a reason");
+}
+
+/// Otherwise a program would inherit the user's variables and ignored signals.
+#[test]
+fn tests_start_programs_through_the_kit() {
+    let mut found = Vec::new();
+    for source in &sources("tests/it") {
+        let lines = source.text.lines().zip(1..).filter(|(line, _)| line.contains("Command::new("));
+        found.extend(lines.map(|(_, number)| format!("{}:{number}", source.path)));
+    }
+    assert_none(&found, "use `isolated_command` instead of `Command::new`");
 }
 
 /// The order of modules in the core and in the server; Cargo keeps that of the crates.

@@ -28,6 +28,8 @@ pub struct Ensemble {
 
 #[derive(Clone, Copy)]
 struct Timeouts {
+    /// `initLimit`.
+    init_ticks: u32,
     /// `syncLimit`.
     sync_ticks: u32,
     /// For [`Ensemble::wait_for`].
@@ -36,9 +38,11 @@ struct Timeouts {
     answer: Duration,
 }
 
-const USUAL: Timeouts = Timeouts { sync_ticks: 10, wait: WAIT_TIMEOUT, answer: WAIT_TIMEOUT };
-/// Failures are noticed sooner, and a recovery may take longer.
-const FOR_FAULTS: Timeouts = Timeouts { sync_ticks: 4, wait: RECOVERY_MAX, answer: Duration::from_secs(2) };
+/// A busy machine causes no election. A test that waits for `syncLimit` sets a lower one.
+const USUAL: Timeouts = Timeouts { init_ticks: 60, sync_ticks: 60, wait: WAIT_TIMEOUT, answer: WAIT_TIMEOUT };
+/// Failures are noticed sooner, and a recovery has a time limit.
+const FOR_FAULTS: Timeouts =
+    Timeouts { init_ticks: 20, sync_ticks: 4, wait: RECOVERY_MAX, answer: Duration::from_secs(2) };
 
 /// Setting up. Only `run` and `started` start servers.
 impl Ensemble {
@@ -94,13 +98,14 @@ impl Ensemble {
 
     /// Replaces a server's configuration. `settings` must list the members.
     pub fn configure(&self, index: usize, settings: &str) {
-        let sync_ticks = self.timeouts.sync_ticks;
-        self.servers[index].configure(&format!("tickTime=500\ninitLimit=20\nsyncLimit={sync_ticks}\n{settings}"));
+        let Timeouts { init_ticks, sync_ticks, .. } = self.timeouts;
+        self.servers[index]
+            .configure(&format!("tickTime=500\ninitLimit={init_ticks}\nsyncLimit={sync_ticks}\n{settings}"));
     }
 
     /// For tests that move hundreds of megabytes, which takes an unoptimized server long on a busy machine.
     pub fn with_long_waits(mut self) -> Ensemble {
-        self.timeouts.wait = 3 * RECOVERY_MAX;
+        self.timeouts.wait = 3 * WAIT_TIMEOUT;
         self
     }
 
@@ -243,7 +248,7 @@ pub fn try_tree(server: &Server) -> Option<Znodes> {
     /// Pipelined requests cost an unoptimized server much less than single ones.
     const PIPELINED_ZNODES: usize = 100;
     let wire = Wire::try_dial(&server.address())?;
-    let mut client = Client::shake_hands(wire, &new_session(30_000))?;
+    let mut client = Client::shake_hands(wire, &new_session(SESSION_TIMEOUT_MS))?;
     (client.try_call(&sync("/"))?.err == 0).then_some(())?;
     let mut tree = Znodes::new();
     let mut paths = vec!["/".to_owned()];

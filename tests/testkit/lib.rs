@@ -1,8 +1,10 @@
 //! What the tests share: real servers and ensembles, a client that sends raw bytes, temporary directories, and waits.
 
+mod busy_machine;
 mod client;
 mod ensemble;
 mod isolation;
+mod locked_memory;
 mod network;
 mod programs;
 mod proxy;
@@ -13,6 +15,7 @@ mod skip;
 mod temp_dir;
 mod wait;
 
+pub use busy_machine::*;
 pub use client::*;
 pub use ensemble::*;
 pub use isolation::*;

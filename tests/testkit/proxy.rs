@@ -112,6 +112,12 @@ impl Shared {
         let mut buffer = [0; 4096];
         loop {
             let (bytes, is_last) = if let Some(inspect) = &self.inspect {
+                // A four-letter word is no frame.
+                let mut first = [0];
+                from.peek(&mut first)?;
+                if first[0].is_ascii_lowercase() {
+                    return Ok(());
+                }
                 let frame = read_frame(from)?;
                 let is_last = inspect(toward, &frame[4..]).is_break();
                 (frame, is_last)

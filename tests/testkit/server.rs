@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::Child;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -16,7 +16,11 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, soc
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
-use super::{Client, Need, WAIT_TIMEOUT, built_programs_dir, create, isolated_command, program, wait_for};
+use super::isolation::isolate;
+use super::locked_memory::{RingPermit, is_locked_memory_scarce};
+use super::{
+    Client, Need, SESSION_TIMEOUT_MS, WAIT_TIMEOUT, built_programs_dir, create, open_session, program_path, wait_for,
+};
 
 /// A directory below the build directory, on a real disk. It is deleted when the value is dropped, unless the test
 /// fails.
@@ -122,9 +126,10 @@ pub struct Server {
     namespace: Option<String>,
     process: Option<Child>,
     starts: u32,
+    ring_permit: Option<RingPermit>,
     /// Commands that a shell runs before it starts the server in its own process. If empty, no shell is used.
     pub prelude: &'static str,
-    /// Environment variables of the server, in addition to those of the test.
+    /// Environment variables of the server, in addition to those of [`isolated_command`](crate::isolated_command).
     pub environment: Vec<(&'static str, PathBuf)>,
 }
 
@@ -146,6 +151,7 @@ impl Server {
             namespace,
             process: None,
             starts: 0,
+            ring_permit: None,
             prelude: "",
             environment: Vec::new(),
         };
@@ -191,7 +197,8 @@ impl Server {
         }
         let usual = format!(
             "{usual}tickTime=2000\ndataDir={}\nclientPort={}\nclientPortAddress={}\nmaxClientCnxns=0\n\
-             ringkeeper.segmentBytes=1048576\nringkeeper.logRetentionBytes=0\nadmin.enableServer=false\n",
+             ringkeeper.segmentBytes=1048576\nringkeeper.logRetentionBytes=0\nadmin.enableServer=false\n\
+             maxSessionTimeout={SESSION_TIMEOUT_MS}\n",
             self.dir.path().join("data").display(),
             self.port.number,
             self.host
@@ -254,6 +261,14 @@ impl Server {
         self.dir.path().join("data/version-2")
     }
 
+    /// For a test that needs io_uring. If locked memory is scarce, waits until no server of another test uses it.
+    pub fn reserve_io_uring(&mut self) {
+        while is_locked_memory_scarce() && self.ring_permit.is_none() {
+            thread::sleep(Duration::from_millis(1));
+            self.ring_permit = RingPermit::try_take();
+        }
+    }
+
     /// Starts the server and waits until it serves clients.
     #[track_caller]
     pub fn start(&mut self) {
@@ -273,21 +288,26 @@ impl Server {
         self.starts += 1;
         let out = File::create(self.out_path()).expect("its output can be kept");
         let err = out.try_clone().expect("a descriptor can be had");
+        if is_locked_memory_scarce() && self.ring_permit.is_none() {
+            self.ring_permit = RingPermit::try_take();
+        }
+        let may_lock_memory = !is_locked_memory_scarce() || self.ring_permit.is_some();
+        let program = program_path("ringkeeper");
         let mut command = if !self.prelude.is_empty() {
-            let mut shell = isolated_command("sh");
-            shell.args(["-c", &format!("{}; exec \"$@\"", self.prelude), "sh"]).arg(program().get_program());
+            let mut shell = isolate("sh", may_lock_memory);
+            shell.args(["-c", &format!("{}; exec \"$@\"", self.prelude), "sh", &program]);
             shell
         } else if let Some(namespace) = &self.namespace {
             // `ip` replaces itself with the program, so our child process is the server.
-            let mut ip = isolated_command("ip");
-            ip.args(["netns", "exec", namespace]).arg(program().get_program());
+            let mut ip = isolate("ip", may_lock_memory);
+            ip.args(["netns", "exec", namespace, &program]);
             ip
         } else {
-            program()
+            isolate(program, may_lock_memory)
         };
         command.arg("start-foreground").arg(self.config_path()).current_dir(self.dir.path());
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
-        command.stdin(Stdio::null()).stdout(out).stderr(err);
+        command.stdout(out).stderr(err);
         self.process = Some(command.spawn().expect("the program can be run"));
     }
 
@@ -363,7 +383,7 @@ impl Server {
     }
 
     pub fn client(&self) -> Client {
-        Client::connect(&self.address())
+        open_session(&self.address(), SESSION_TIMEOUT_MS)
     }
 
     /// The server's own memory in bytes, without mapped files.
@@ -460,7 +480,7 @@ impl Place {
     }
 
     pub fn client(&self) -> Client {
-        Client::connect(&self.address)
+        open_session(&self.address, SESSION_TIMEOUT_MS)
     }
 
     /// A path below the root.
@@ -473,7 +493,7 @@ impl Place {
 ///
 /// The shortest session timeout is 400 ms on ringkeeper, and two ticks on Apache.
 pub fn everywhere(check: impl Fn(&Place)) {
-    everywhere_with("tickTime=200\nmaxSessionTimeout=60000\n", "RINGKEEPER_TEST_APACHE", check);
+    everywhere_with("tickTime=200\n", "RINGKEEPER_TEST_APACHE", check);
 }
 
 /// Like [`everywhere`], with these settings for ringkeeper. `variable` contains the address of the Apache server.
@@ -503,6 +523,8 @@ pub fn without_system_calls<T: Send>(
     let refused = calls.into_iter().map(|call| (call, Vec::new())).collect();
     let filter = SeccompFilter::new(refused, SeccompAction::Allow, SeccompAction::Errno(errno as u32), arch);
     let filter: BpfProgram = filter.and_then(TryInto::try_into).expect("it is a filter");
+    // The result is kept for all tests, so the first check must not run under the filter.
+    is_locked_memory_scarce();
     // A thread cannot remove its filter, so `work` runs in a new thread.
     thread::scope(|scope| {
         let thread = scope.spawn(|| {

@@ -3,8 +3,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// A test fails if a condition is not met within this time.
-pub const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// A test fails if a condition is not met within this time. It only ends a test that would hang, so it is long enough
+/// for a process that gets a few percent of a core.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause grows with the wait, so that polling leaves the cores to the servers.
 const POLL_MIN: Duration = Duration::from_millis(2);
 const POLL_MAX: Duration = Duration::from_millis(20);

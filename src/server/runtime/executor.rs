@@ -176,8 +176,8 @@ impl<S: tracing::Subscriber> Layer<S> for MessageSender {
 pub fn run<T>(task: impl Future<Output = T>) -> T {
     match chosen() {
         Runtime::IoUring => {
-            let builder = LocalExecutorBuilder::new(Placement::Unbound).io_memory(64 << 10).ring_depth(128);
-            builder.make().expect("a ring can be had").run(task)
+            let builder = || LocalExecutorBuilder::new(Placement::Unbound).io_memory(64 << 10).ring_depth(128);
+            ring_check::retry(|| Ok(builder().make()?)).expect("a ring can be had").run(task)
         }
         Runtime::Epoll => LocalRuntime::new().expect("threads can be had").block_on(task),
     }

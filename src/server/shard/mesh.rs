@@ -165,7 +165,7 @@ mod tests {
         let (tell, told) = std::sync::mpsc::channel();
         let other = Executor {
             name: "other".into(),
-            core: Some(0),
+            core: None,
             ring_bytes: 64 << 10,
             helpers: 1,
             spin_before_park: None,

@@ -1,7 +1,7 @@
 //! What a backup covers: its record, its end, and the next directory. The history model tests random cases.
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const COVERED_MS: i64 = 1_799_037_006_644;
 
 #[track_caller]
 fn verify(dir: &str, code: i32) -> String {
-    run(Command::new(program_path("ringkeeper-log")).args(["verify", dir]), code)
+    run(isolated_command(program_path("ringkeeper-log")).args(["verify", dir]), code)
 }
 
 fn copy_of_golden(name: &str) -> Dir {
@@ -141,7 +141,7 @@ fn a_run_holds_one_tree() {
     }
     for _ in 0..2 {
         client.call(&set("/", None)).ok();
-        let mut command = Command::new(program_path("ringkeeper-snapshot"));
+        let mut command = isolated_command(program_path("ringkeeper-snapshot"));
         command.args(["backup", "-o", &path_in(&dir, "backup"), &path_in(&server.dir, "data")]);
         let mut backup = command.stdout(Stdio::null()).spawn().unwrap();
         let mut peak_bytes = 0;

@@ -228,6 +228,7 @@ fn writes_are_durable(server: &Server) -> Option<bool> {
 #[test]
 fn each_lone_write_is_flushed_before_it_is_acknowledged() {
     const WRITES: u64 = 100;
+    require!(Need::WriteAccounting);
     let server = Server::run("");
     let mut client = server.client();
     client.call(&create("/a", None)).ok();

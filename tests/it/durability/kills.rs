@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;
-use std::sync::Barrier;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -158,8 +158,8 @@ impl Worker {
         }
     }
 
-    /// Writes until the connection ends.
-    fn load(&mut self, address: &str) {
+    /// Writes until the connection ends. Adds the acknowledged writes to `total`.
+    fn load(&mut self, address: &str, total: &AtomicU64) {
         if self.open_side(address).is_none() {
             return;
         }
@@ -187,6 +187,7 @@ impl Worker {
                 }
                 self.acknowledged.apply(op);
                 self.acknowledgements += 1;
+                total.fetch_add(1, Ordering::Relaxed);
             }
         }
     }
@@ -194,7 +195,7 @@ impl Worker {
     /// Opens a session, creates an ephemeral in it, and closes or abandons it. `None` if the server is gone.
     fn open_side(&mut self, address: &str) -> Option<()> {
         // The server may already be gone, so connecting or reading can fail.
-        let mut client = Client::shake_hands(Wire::try_dial(address)?, &new_session(40_000))?;
+        let mut client = Client::shake_hands(Wire::try_dial(address)?, &new_session(SESSION_TIMEOUT_MS))?;
         let path = format!("{}/side-{}", self.root, self.next);
         let (session, password) = (client.session, client.password);
         self.sides.push(Side { session, password, path: path.clone(), created: false, closed: Known::No });
@@ -300,7 +301,7 @@ fn kill_under_load(kills_min: u64) {
     let begin = Instant::now();
     let mut starting = Duration::ZERO;
     let mut kills = 0;
-    // Every start begins a segment, so there must be more of them than starts. On a slow machine this takes more kills.
+    // Every start begins a segment, so there must be more of them than starts. That may take more kills.
     let is_enough = |server: &Server, kills: u64| {
         let last = segments::list(&server.log_dir()).expect("it can be read").pop().expect("there is a log").0;
         let snapshots = snapshot::list(&server.log_dir()).expect("it can be read").len();
@@ -309,19 +310,15 @@ fn kill_under_load(kills_min: u64) {
     while kills < kills_min || !is_enough(&server, kills) {
         assert!(kills < 5 * kills_min, "no further segments or snapshots: the load cannot have been one");
         let address = server.address();
-        // A busy machine needs longer to fill a segment.
-        let load = Duration::from_micros(random.below(60_000 << (kills / kills_min)));
-        let ready = Barrier::new(WORKERS + 1);
+        // About 200 writes fill a segment.
+        let writes = random.below(400);
+        let total = AtomicU64::new(0);
         thread::scope(|scope| {
-            for worker in &mut workers {
-                scope.spawn(|| {
-                    ready.wait();
-                    worker.load(&address);
-                });
+            let loads: Vec<_> =
+                workers.iter_mut().map(|worker| scope.spawn(|| worker.load(&address, &total))).collect();
+            while total.load(Ordering::Relaxed) < writes && !loads.iter().any(|load| load.is_finished()) {
+                thread::sleep(Duration::from_millis(1));
             }
-            ready.wait();
-            // The seed alone determines the moment of the kill.
-            thread::sleep(load);
             server.kill();
         });
         if random.below(10) == 0 {

@@ -3,8 +3,9 @@
 use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::{env, thread};
+
+use ringkeeper_testkit::isolated_command;
 
 /// Set for a test that runs in its own mount namespace.
 const INSIDE: &str = "RINGKEEPER_TEST_HAS_MOUNT_NAMESPACE";
@@ -16,7 +17,7 @@ impl SmallDisk {
     pub fn mount(dir: &Path) -> SmallDisk {
         assert!(env::var_os(INSIDE).is_some(), "the mount would be visible to other processes");
         fs::create_dir_all(dir).expect("it can be made");
-        let status = Command::new("mount").args(["-t", "tmpfs", "-o", "size=48m", "none"]).arg(dir).status();
+        let status = isolated_command("mount").args(["-t", "tmpfs", "-o", "size=48m", "none"]).arg(dir).status();
         assert!(status.expect("mount runs").success());
         SmallDisk(dir.to_owned())
     }
@@ -37,7 +38,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+        let _ = isolated_command("umount").arg("--lazy").arg(&self.0).status();
     }
 }
 
@@ -46,9 +47,11 @@ pub fn with_own_mounts(work: impl FnOnce()) {
     if env::var_os(INSIDE).is_some() {
         return work();
     }
-    let mut command = Command::new("unshare");
+    let mut command = isolated_command("unshare");
     command.args(["--map-root-user", "--mount"]).arg(env::current_exe().expect("it is running"));
     command.args(["--include-ignored", "--exact", thread::current().name().expect("a test has a name")]);
+    // The variables that configure tests must reach it.
+    command.envs(env::vars_os());
     let output = command.env(INSIDE, "1").output().expect("unshare runs");
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && said.contains("1 passed"), "{said}{}", String::from_utf8_lossy(&output.stderr));
