@@ -11,8 +11,6 @@
 //! A waiting ping is in `Cnxn::pending`, or in the input buffer (`look_ahead.rs`). Pings do not differ, so each reply
 //! belongs to the oldest one that has none.
 
-use std::collections::VecDeque;
-
 use super::state::{Cnxn, Pending};
 use super::{Cnxns, Counters};
 use crate::planted::{self, Bug};
@@ -28,17 +26,6 @@ const WAIT_FRACTION: u64 = 6;
 const TICK_MS: u64 = 100;
 /// If more pings of a connection wait, the oldest is answered early.
 pub(super) const WAITING_MAX: usize = 10_000;
-
-/// The pings of a connection that have arrived, and have not reached their place in the order of replies.
-#[derive(Default)]
-pub(super) struct WaitingPings {
-    /// How many have their reply already. These are the oldest ones.
-    answered_early: usize,
-    /// For each other one, oldest first, the time from which its wait counts.
-    unanswered: VecDeque<Instant>,
-    /// How many of both kinds are still in the input buffer. These are the newest ones.
-    in_buffer: usize,
-}
 
 impl Cnxn {
     /// From when the wait of the newest pending request counts, if that is recorded.

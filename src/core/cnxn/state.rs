@@ -9,7 +9,6 @@ use bytes::Bytes;
 use super::close_reason::CloseReason;
 use super::counters::{Counters, Summary};
 use super::listing::Listing;
-use super::pings::WaitingPings;
 use super::rate_limits::Charge;
 use super::wait::Wait;
 use crate::auth::digest_md5::Challenge;
@@ -102,6 +101,17 @@ pub(super) struct Cnxn {
     pub(super) secured: bool,
     /// The last limit that a read has exceeded. It is logged only once.
     exceeded: Option<ReadLimit>,
+}
+
+/// The pings of a connection that have arrived, and have not reached their place in the order of replies.
+#[derive(Default)]
+pub(super) struct WaitingPings {
+    /// How many have their reply already. These are the oldest ones.
+    pub(super) answered_early: usize,
+    /// For each other one, oldest first, the time from which its wait counts.
+    pub(super) unanswered: VecDeque<Instant>,
+    /// How many of both kinds are still in the input buffer. These are the newest ones.
+    pub(super) in_buffer: usize,
 }
 
 /// Where a connection stands at a limit on requests: see `request_limit.rs`.
