@@ -27,8 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Builds the server for production, and returns its path.
 ///
-/// This needs a run of cargo of its own: `cargo bench` enables dev-dependencies, and with them the test hooks. Both runs
-/// have the same profile, so they share most dependencies.
+/// This needs a run of cargo of its own: `cargo bench` enables dev-dependencies, and with them the test hooks. Both
+/// runs have the same profile, so they share most dependencies.
 pub fn build(target_dir: &Path) -> Result<PathBuf, Box<dyn Error>> {
     let mut cargo = Command::new(env::var_os("CARGO").ok_or("run this program with `cargo bench`")?);
     cargo.args(["build-server", "--message-format=json-render-diagnostics", "--target-dir"]).arg(target_dir);

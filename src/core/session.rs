@@ -48,8 +48,8 @@ struct Session {
 
 /// A server opens far fewer sessions per millisecond than this mask allows.
 const MS_IDS_MASK: i64 = 0xffff;
-/// If more than this time passes between two calls of [`Sessions::advance_to`], the server was stopped. Calls come every
-/// 50 ms.
+/// If more than this time passes between two calls of [`Sessions::advance_to`], the server was stopped. Calls come
+/// every 50 ms.
 pub const PAUSE_THRESHOLD_MS: u64 = 1000;
 /// After so many outages without a touch, further ones count against a session. So a dead client's session ends even if
 /// outages never stop.

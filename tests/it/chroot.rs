@@ -13,7 +13,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::shell::{done, json_of, shell, zk_cli};
 use crate::transfer::ADMIN;
 
-/// Each command that takes or prints a path: lines for the shell, and a part of what they print. They run in this order.
+/// Each command that takes or prints a path: lines for the shell, and a part of what they print. They run in this
+/// order.
 const WITH_PATHS: &[(&str, &str, &str)] = &[
     ("ls", "ls -R /jobs", "/jobs/ours"),
     ("get", "get /jobs", "ours"),

@@ -49,8 +49,8 @@ fn tools_name_the_limit_after_a_close_and_after_a_reset() {
     }
 }
 
-/// These commands ask the client port for the AdminServer, and then try the usual port. So the test has a network of its
-/// own, where nothing listens there.
+/// These commands ask the client port for the AdminServer, and then try the usual port. So the test has a network of
+/// its own, where nothing listens there.
 #[test]
 fn commands_that_need_the_admin_server_name_the_limit() {
     require!(Need::Program("bash"), Need::Shell("unshare --map-root-user --net ip link set lo up"));

@@ -153,8 +153,8 @@ fn the_second_to_attach_closes_the_first() {
     }
 }
 
-/// Sends a ping, and returns when it was sent. `None` if the session has expired, which the server may only do if it has
-/// heard nothing for the timeout. `heard` is a time before the client's last message.
+/// Sends a ping, and returns when it was sent. `None` if the session has expired, which the server may only do if it
+/// has heard nothing for the timeout. `heard` is a time before the client's last message.
 #[track_caller]
 fn ping(client: &mut Client, heard: Instant) -> Option<Instant> {
     let sent = Instant::now();

@@ -31,7 +31,8 @@
 //! | `Protocol` | servers of one kind accept all messages of each other |
 //! | `AnswerOrder` | a learner gets answers in the order of its requests, as Apache's learners need it (`strict.rs`) |
 //! | `Liveness` | after the last fault, all clients are served again within a time limit |
-//! | `Availability` | a healthy majority has a leader soon, although other servers stay broken (`final_fault.rs`), or restart (`rolling_restart.rs`) |
+//! | `Availability` | a healthy majority has a leader soon, although other servers stay broken (`final_fault.rs`), or
+//! restart (`rolling_restart.rs`) |
 //! | `DiskOrder` | a server saves an epoch only after the history that belongs to it |
 //! | `FlushOrder` | a server acknowledges, answers and writes to snapshots only what its log has flushed |
 //! | `Majority` | clients see only transactions that a quorum has flushed |

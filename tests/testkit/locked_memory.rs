@@ -1,9 +1,9 @@
 //! Shares the user's locked memory among the servers of the tests.
 //!
 //! Some kernels count the rings of io_uring as locked memory, for all processes of a user together. The usual limit of
-//! 8 MiB is enough for one server. A further one may find room for its rings when it checks, lose it to a third one, and
-//! fail to start. So under such a limit, only the holder of the [`RingPermit`] may lock memory. All other servers get a
-//! limit of zero, and fall back to epoll.
+//! 8 MiB is enough for one server. A further one may find room for its rings when it checks, lose it to a third one,
+//! and fail to start. So under such a limit, only the holder of the [`RingPermit`] may lock memory. All other servers
+//! get a limit of zero, and fall back to epoll.
 
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};

@@ -64,8 +64,8 @@ pub fn inside<'a>(chroot: Option<&str>, path: &'a str) -> Option<&'a str> {
     }
 }
 
-/// Like [`inside`], for a path that stands for its whole subtree. An ancestor of the chroot concerns the client too. The
-/// client has no name for it, so it keeps the server's path, with a remark.
+/// Like [`inside`], for a path that stands for its whole subtree. An ancestor of the chroot concerns the client too.
+/// The client has no name for it, so it keeps the server's path, with a remark.
 pub fn subtree_to_client(chroot: Option<&str>, path: &str) -> Option<String> {
     if let Some(path) = inside(chroot, path) {
         return Some(path.to_owned());

@@ -303,8 +303,8 @@ impl Cnxns {
         }
     }
 
-    /// Lists data watches from a place on, with their place, session and path, and returns the place to continue. Looks at no more
-    /// than `max` of them.
+    /// Lists data watches from a place on, with their place, session and path, and returns the place to continue. Looks
+    /// at no more than `max` of them.
     pub fn data_watches(
         &self,
         from: WatchCursor,

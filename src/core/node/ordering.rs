@@ -394,7 +394,8 @@ impl OrderingState {
         }
     }
 
-    /// Orders a request, or leaves it to a later turn. A leader decides that by itself, also for its learners' requests.
+    /// Orders a request, or leaves it to a later turn. A leader decides that by itself, also for its learners'
+    /// requests.
     #[inline(always)]
     fn admit(&mut self, now: Instant, wall: WallMs, is_stalled: bool, mut ask: OrderingRequest) {
         if let Some(session) = closes::closed_by(&ask) {

@@ -246,8 +246,8 @@ impl Watches {
         (self.data.by_slot.len(), self.data.index.len(), self.data.total)
     }
 
-    /// Lists watches of the data table from a place on, each with its place and path, and returns the place to continue.
-    /// Looks at no more than `max` of them.
+    /// Lists watches of the data table from a place on, each with its place and path, and returns the place to
+    /// continue. Looks at no more than `max` of them.
     pub fn data_watches(&self, from: WatchCursor, max: usize) -> (Vec<(WatchCursor, &str)>, Option<WatchCursor>) {
         let mut found = Vec::new();
         let mut left = max;

@@ -152,8 +152,8 @@ impl Monitor {
         Ok(())
     }
 
-    /// The number of sessions comes first. So exactly these `owners` are listed, also if they have lost their ephemerals
-    /// meanwhile.
+    /// The number of sessions comes first. So exactly these `owners` are listed, also if they have lost their
+    /// ephemerals meanwhile.
     fn write_ephemerals(&self, owners: &[SessionId], out: &mut dyn Write) -> Result<(), ReplyError> {
         writeln!(out, "ephemeral nodes dump:\nSessions with Ephemerals ({}):", owners.len())?;
         let mut owners = owners.iter().copied().peekable();

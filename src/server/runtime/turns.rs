@@ -1,8 +1,9 @@
 //! Measures the turns of a shard: for how much CPU time one task has kept all others waiting.
 //!
-//! The thread's CPU time costs a system call. So after each poll of a task, only the kernel's coarse clock is read, which
-//! advances every 1 to 10 ms. When it has advanced, the CPU time since its last advance counts as one turn. That is the
-//! long poll, if there was one, plus less than one such interval. Time in which the thread has no core does not count.
+//! The thread's CPU time costs a system call. So after each poll of a task, only the kernel's coarse clock is read,
+//! which advances every 1 to 10 ms. When it has advanced, the CPU time since its last advance counts as one turn. That
+//! is the long poll, if there was one, plus less than one such interval. Time in which the thread has no core does not
+//! count.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;

@@ -120,7 +120,8 @@ fn check_full_disk(server: Server, disk: &impl Disk) {
     let (mut server, mut client, mut reader) = server_on_full_disk(server, disk);
     let waiting = [client.send(&large_set()), client.send(&get("/a", false))];
     wait_until_noticed(&server);
-    // After a sixth of the session timeout, pings overtake the waiting write. Later requests on its connection wait too.
+    // After a sixth of the session timeout, pings overtake the waiting write. Later requests on its connection wait
+    // too.
     for _ in 0..3 {
         client.send_as(-2, &PING);
         assert_eq!(client.next_reply().xid, -2);

@@ -45,8 +45,8 @@ pub struct Sizes {
     pub sessions: usize,
     pub ephemerals_per_session: usize,
     pub watches_per_session: usize,
-    /// Whether the allocator returns freed memory at once. Otherwise it would hide the peak of a small job in the memory
-    /// that an earlier one has freed.
+    /// Whether the allocator returns freed memory at once. Otherwise it would hide the peak of a small job in the
+    /// memory that an earlier one has freed.
     returns_memory: bool,
 }
 
@@ -226,7 +226,8 @@ impl<'a> Site<'a> {
         measurement
     }
 
-    /// Runs a job that may close any connection. All clients then reconnect, or are replaced if their sessions have ended.
+    /// Runs a job that may close any connection. All clients then reconnect, or are replaced if their sessions have
+    /// ended.
     pub fn measure_disruption(&mut self, job: impl FnOnce() + Send) -> Measurement {
         let (measurement, _) = bystanders::measure(&mut self.bystanders, &self.shards, &self.memory, job);
         self.end_sessions();

@@ -658,7 +658,8 @@ fn takes_writes(server: &Server, tls: Option<&Arc<ClientConfig>>) -> io::Result<
 }
 
 /// Sends a four-letter word, and returns the answer. `patience` is the longest time without progress.
-/// If the server closes the connection without a byte, the error is `UnexpectedEof`, and names the limit on connections.
+/// If the server closes the connection without a byte, the error is `UnexpectedEof`, and names the limit on
+/// connections.
 pub fn ask(server: &Server, tls: Option<&Arc<ClientConfig>>, word: &str, patience: Duration) -> io::Result<Vec<u8>> {
     let mut connected = Err(io::ErrorKind::AddrNotAvailable.into());
     for address in server.resolve()? {

@@ -5,7 +5,7 @@
 //! | --- | --- | --- | --- |
 //! | the history is lost | only if the guard lets it | yes | a SNAP from the leader |
 //! | the log contradicts its digests | yes, but avoids leading | no | a SNAP from the leader, or leading |
-//! | the tree has diverged from the log | after the repair | no | a later digest that matches, or reading the tree back from disk |
+//! | the tree has diverged from the log | after the repair | no | a matching digest, or reading the tree from disk |
 
 use super::status::Counts;
 use crate::proto::digest_check::DigestCheck;

@@ -1,5 +1,5 @@
-//! The commands whose replies can be long, and `monitor`, which has many callers. Waiting callers share one reply, which
-//! is [streamed](crate::monitoring::replies).
+//! The commands whose replies can be long, and `monitor`, which has many callers. Waiting callers share one reply,
+//! which is [streamed](crate::monitoring::replies).
 
 use std::io::Write;
 use std::sync::Arc;
