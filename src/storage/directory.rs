@@ -67,7 +67,7 @@ pub const COVERAGE: &str = "coverage";
 
 // Beside the directories.
 pub const INITIALIZE: &str = "initialize";
-pub(crate) const MY_ID: &str = "myid";
+pub const MY_ID: &str = "myid";
 
 // Directories that the server never reads.
 pub(crate) const OLDER_HISTORY: &str = "older-history";

@@ -107,6 +107,20 @@ fn a_member_that_runs_but_lacks_writes_proves_no_later_time() {
 }
 
 #[test]
+fn a_server_that_may_be_a_new_member_proves_no_later_time() {
+    let server = Server::run("");
+    server.client().call(&create("/a", None)).ok();
+    let dir = Dir::new();
+    let backup = &path_in(&dir, "backup");
+    for code in [0, 2] {
+        let at = moment();
+        tool(&["backup", "-o", backup, &path_in(&server.dir, "data")], 0);
+        tool(&["export", "--at", &at, backup], code);
+        server.dir.write("data/myid", "1\n");
+    }
+}
+
+#[test]
 fn a_new_directory_begins_with_the_last_state_of_the_one_before() {
     let mut server = Server::run("");
     let (dir, data_dir) = (Dir::new(), &path_in(&server.dir, "data"));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::directory::DataDirs;
+use ringkeeper_storage::directory::{DataDirs, MY_ID};
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::log::segments;
 use ringkeeper_storage::open::{Flaw, Verdict};
@@ -68,7 +68,9 @@ impl ServerData {
         let is_running = has_open_segment(&dirs.log);
         let timeline = Timeline::open(dirs)?;
         let plan = timeline.plan(&mut progress::of_snapshot())?;
-        let is_standalone = !plan.evidence().has_joined && plan.evidence().identity.owner.is_none();
+        // Before a member's first join, only its `myid` tells its files from those of a standalone server.
+        let may_be_member = dirs.snapshots.with_file_name(MY_ID).exists();
+        let is_standalone = !may_be_member && !plan.evidence().has_joined && plan.evidence().identity.owner.is_none();
         let is_current = is_running && is_standalone && plan.verdict.at_least(Flaw::Suspect).is_none();
         Ok(ServerData {
             timeline,
