@@ -110,13 +110,16 @@ fn the_restore_job_finds_the_day_that_covers_a_time() {
     }
     let restore = |variables: &[(&str, &str)], code| jobs.run("restore.sh", 3, &server, variables, code);
     let value = || server.client().call(&get("/", false)).data().0;
-    assert!(restore(&[("AT", &moment())], 1).contains("use --at 0x"));
+    let refused = restore(&[("AT", &moment())], 2);
+    assert!(refused.contains("use DAY=2027-03-03 AT=0x") && refused.matches("use ").count() == 1, "{refused}");
+    // Only the first day has this zxid.
+    restore(&[("AT", "0x2")], 2);
     restore(&[("AT", &times[0]), ("DAY", "2027-03-03")], 2);
     assert_eq!(value(), None);
     restore(&[("AT", &times[0])], 0);
     assert_eq!(value(), Some(vec![1]));
-    restore(&[("AT", &times[1]), ("DAY", "2027-03-01")], 0);
-    assert_eq!(value(), Some(vec![2]));
+    restore(&[("AT", &times[2]), ("DAY", "2027-03-01")], 0);
+    assert_eq!(value(), Some(vec![3]));
 }
 
 #[test]

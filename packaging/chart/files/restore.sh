@@ -1,5 +1,7 @@
 #!/bin/bash
-# Gives all servers the state of a backup: that AT a time or a zxid, or else the last one. DAY limits the search to a day.
+# Gives all servers the state of a backup: that AT a time or a zxid, or else the last one.
+# The state is that of DAY, or of the newest day. Only a time is also searched in other days, because a zxid can occur
+# again after a loss of all data.
 set -euo pipefail
 shopt -s nullglob
 
@@ -20,31 +22,29 @@ fi
 day=${DAY:+/backup/$DAY}
 day=${day:-${days[-1]}}
 
-# Sets `day` to the first of these directories that has the state AT.
+# Sets `day` to the first of these directories that covers the time AT.
 find_day() {
-    local said refusals=()
+    local said advice='' refusals=()
     for day in "$@"; do
         said=$(ringkeeper-snapshot export --at "$AT" -o /dev/null "$day" 2>&1) && return
-        refusals+=("$day: ${said##*$'\n'}")
+        said=${said##*$'\n'}
+        if [[ -z $advice && $said =~ "To get that state, use --at "(.*)$ ]]; then
+            advice=". For the last state before that time, use DAY=${day##*/} AT=${BASH_REMATCH[1]}"
+        fi
+        refusals+=("$day: ${said%. To get that state*}")
     done
-    printf '%s\n' "${refusals[@]}" "no backup has the state at $AT, so nothing was restored" >&2
-    return 1
+    printf '%s\n' "${refusals[@]}" "no backup covers $AT, so nothing was restored$advice" >&2
+    return 2
 }
 
-if [ "${AT:-last}" != last ]; then
+if [[ ! ${AT:-last} =~ ^(last|0x.*|[0-9]+)$ ]]; then
+    if [[ -n ${DAY:-} && $AT =~ ^[0-9]{1,2}:[0-9:.]+$ ]]; then AT="$DAY $AT"; fi
+    # Newest first. The writes after the last backup of a day are in a later directory.
     candidates=()
-    if [ -z "${DAY:-}" ]; then
-        for other in "${days[@]}"; do candidates=("$other" "${candidates[@]}"); done
-    else
-        if [[ $AT =~ ^[0-9]{1,2}:[0-9:.]+$ ]]; then AT="$DAY $AT"; fi
-        # The writes after the last backup of a day are in the next directory.
-        candidates=("$day")
-        for other in "${days[@]}"; do
-            if [[ $other > $day ]] && ((${#candidates[@]} == 1)); then candidates+=("$other"); fi
-        done
-    fi
-    # With one candidate, the restore itself says what is missing.
-    ((${#candidates[@]} == 1)) || find_day "${candidates[@]}"
+    for other in "${days[@]}"; do
+        [[ $other < /backup/${DAY:-} ]] || candidates=("$other" "${candidates[@]}")
+    done
+    find_day "${candidates[@]}"
 fi
 umask 077
 printf 'super:%s' "$(</secrets/password)" >/tmp/login
