@@ -1,8 +1,9 @@
-//! What fills the log, what is large in a snapshot, and when did this ephemeral end.
+//! What fills the log, what is large in a snapshot, when did this ephemeral end, and which path keeps failing.
 
 use ringkeeper_testkit::*;
 use serde_json::{Value, json};
 
+use crate::shell::{done, json_of};
 use crate::tools::{ends_with, lines, log_tool, run, snapshot_tool, text};
 use crate::transfer::{ADMIN, admin_of, snapshot};
 
@@ -88,4 +89,46 @@ fn dump_says_that_a_list_of_ephemerals_may_be_incomplete() {
         // The log may have lost the create of an ephemeral, so a list near the default limit is always suspect.
         assert_eq!(dump(&["--path", "/never"]), (0, usize::from(settings.is_empty())));
     }
+}
+
+#[test]
+fn failed_writes_are_shown_by_path_and_error() {
+    let mut ensemble = Ensemble::run(3, 0, ADMIN);
+    let leader = ensemble.leader();
+    let urls: Vec<String> = ensemble.servers.iter().map(|server| format!("http://{}", admin_of(server))).collect();
+    let urls = urls.join(",");
+    let address = ensemble.servers[0].address();
+    let mut clients = [leader, (leader + 1) % 3].map(|index| ensemble.servers[index].client());
+    let mut expected = Vec::new();
+    for (client, top) in clients.iter_mut().zip(["/leader", "/follower"]) {
+        client.call(&multi(&[create(top, None), create(&format!("{top}/lock"), None)])).ok();
+        let session = client.session.to_string();
+        expected.push([format!("{top}/lock"), "NODEEXISTS".to_owned(), session.clone()]);
+        expected.push([format!("{top}/gone"), "NONODE".to_owned(), session]);
+    }
+    expected.sort();
+    let failures = |words: &[&str]| {
+        let (shown, _) = json_of(&address, &[&["top", "--admin", &urls, "--once", "-n", "10"], words].concat());
+        let fields = |row: &Value| ["path", "name", "session"].map(|key| row[key].as_str().unwrap().to_owned());
+        let mut rows: Vec<_> = shown["failures"].as_array().expect("a list").iter().map(fields).collect();
+        rows.sort();
+        rows
+    };
+    wait_for("the failures of both clients", || {
+        for (client, top) in clients.iter_mut().zip(["/leader", "/follower"]) {
+            client.call(&create(&format!("{top}/lock"), None));
+            client.call(&multi(&[set(top, None), delete(&format!("{top}/gone"), -1), set(top, None)]));
+        }
+        (failures(&[]) == expected).then_some(())
+    });
+    assert_eq!(failures(&["--path", "/follower"]), expected[..2]);
+    let text = done(&address, &["top", "--admin", &urls, "--once", "-n", "10"]);
+    let table = text.split_once("\nFAILED WRITES ").unwrap_or_else(|| panic!("{text}")).1;
+    assert!(table.lines().any(|line| line.starts_with("/leader/lock ") && line.contains(" NodeExists ")), "{text}");
+
+    // An invalid path, whose names do not begin where those of a valid one would.
+    wait_for("the invalid path", || {
+        clients[0].call(&set("xé/a/b", None));
+        (failures(&[]).len() > expected.len()).then_some(())
+    });
 }

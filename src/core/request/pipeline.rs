@@ -28,6 +28,7 @@ use self::admission::DeferredRequests;
 use self::expiry::Expiring;
 pub use self::expiry::UncommittedEnds;
 use super::containers::{self, ContainerManager};
+use super::failures::FailedWrite;
 use super::fence;
 use super::keeper::{self, KeeperSupport};
 use super::local::{self, Admission, LocalSessions};
@@ -707,6 +708,7 @@ impl Pipeline {
                 });
                 self.work.spend_on(cost::MULTI_PART * steps, || Job::Multi(session));
                 self.accept(header, &txn, &outcome, asker, SessionChange::None);
+                self.results.failures.extend(FailedWrite::of(cnxn, &header, &txn, sent.op, sent.body));
                 if rules.is_too_long(bytes) {
                     rules.warn_of_length(session);
                 }
@@ -723,7 +725,12 @@ impl Pipeline {
                         rules.warn_of_length(session);
                         self.refuse(session, xid, wall, asker, code);
                     }
-                    Err(&code) => self.refuse(session, xid, wall, asker, code),
+                    Err(&code) => {
+                        let header = self.next_header(session, xid, wall);
+                        let error = Txn::Error { err: code.code() };
+                        self.results.failures.extend(FailedWrite::of(cnxn, &header, &error, sent.op, sent.body));
+                        self.refuse(session, xid, wall, asker, code);
+                    }
                 }
             }
         }

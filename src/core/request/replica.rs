@@ -26,6 +26,7 @@ use std::sync::Arc;
 use self::failover::FailoverState;
 pub use self::failover::PromotedState;
 use self::owners::Owners;
+use super::failures::FailedWrite;
 use super::fence;
 use super::keeper::{self, KeeperSupport};
 use super::local::{Admission, LocalSessions};
@@ -707,6 +708,10 @@ impl Replica {
             self.waiting.remove(&session);
         }
         let answered = (!waiting.is_fence).then_some((waiting.cnxn, waiting.capture));
+        if answered.is_some() {
+            let request = &waiting.request;
+            self.results.failures.extend(FailedWrite::of(waiting.cnxn, header, txn, request.op, &request.body));
+        }
         self.settled(zxid, waiting);
         answered
     }
