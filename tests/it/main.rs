@@ -65,6 +65,7 @@ mod status;
 mod surface;
 mod tls;
 mod tools;
+mod tools_page;
 mod top;
 mod transfer;
 mod words;
