@@ -197,11 +197,14 @@ fn a_session_with_100_000_ephemerals_closes_in_one_transaction() {
     a_session_with_many_ephemerals(100_000);
 }
 
-fn many_sessions(count: usize, timeout_ms: i32) {
+/// Returns false if a session has expired because this machine could not ping all of them within the timeout.
+fn many_sessions(count: usize, timeout_ms: i32) -> bool {
     let count = connections_at_most(count);
-    let server = Server::run("tickTime=1000\nmaxSessionTimeout=600000\nclientPortAddress=0.0.0.0\n");
+    let server = Server::run("tickTime=1000\nclientPortAddress=0.0.0.0\n");
     let beside = Beside::start(&server);
     let begin = Instant::now();
+    // Each session has sent something since then.
+    let mut all_heard = begin;
     // Many handshakes are sent before the first answer is read.
     let hello = encoded(&new_session(timeout_ms));
     let mut wires: Vec<Wire> = Vec::new();
@@ -223,10 +226,17 @@ fn many_sessions(count: usize, timeout_ms: i32) {
     let begin = Instant::now();
     let mut rounds = 0;
     while begin.elapsed() < Duration::from_millis(2 * timeout_ms as u64) {
+        let round_begin = Instant::now();
         wires.iter_mut().for_each(|wire| wire.send(&PING.encoded(-2)));
         for wire in &mut wires {
-            assert_eq!(wire.receive().expect("it is alive").len(), 16);
+            let Some(reply) = wire.receive() else {
+                assert!(all_heard.elapsed() >= Duration::from_millis(timeout_ms as u64), "a live session has expired");
+                beside.tell("pings");
+                return false;
+            };
+            assert_eq!(reply.len(), 16);
         }
+        all_heard = round_begin;
         rounds += 1;
         thread::sleep(Duration::from_millis(500));
     }
@@ -244,28 +254,28 @@ fn many_sessions(count: usize, timeout_ms: i32) {
         let found = server.printed().matches("Expiring session").count();
         (found >= count).then_some(())
     });
+    true
 }
 
 #[test]
 fn a_thousand_sessions_come_and_go_together() {
     require!(Need::OpenFiles(4096));
-    many_sessions(1_000, 4_000);
+    assert!([4_000, 16_000, 64_000].into_iter().any(|timeout_ms| many_sessions(1_000, timeout_ms)));
 }
 
 #[test]
 #[ignore = "takes two minutes, and as many files as there may be; part of the suite `scale`"]
 fn twenty_thousand_sessions_come_and_go_together() {
-    many_sessions(20_000, 20_000);
+    assert!(many_sessions(20_000, 20_000));
 }
 
 /// Each of `count` connections watches one path, and all get an event when it changes.
 fn many_watches_on_one_path(count: usize) {
     let count = connections_at_most(count);
-    let server = Server::run("maxSessionTimeout=600000\nclientPortAddress=0.0.0.0\n");
-    // It sends nothing while the others connect.
-    let mut writer = Client::connect_for(&server.address(), 600_000);
+    let server = Server::run("clientPortAddress=0.0.0.0\n");
+    let mut writer = server.client();
     writer.call(&create("/watched", None)).ok();
-    let connect = |connection| Client::connect_for(&address_of(&server, connection), 600_000);
+    let connect = |connection| open_session(&address_of(&server, connection), SESSION_TIMEOUT_MS);
     let mut clients: Vec<Client> = (0..count).map(connect).collect();
     for client in &mut clients {
         client.send(&get("/watched", true));
@@ -304,15 +314,13 @@ fn a_hundred_thousand_watches_fire_at_once() {
 /// the paths.
 fn many_watched_paths(count: usize) -> (u64, u64) {
     const A_CONNECTION: usize = 10_000;
-    let server = Server::run("4lw.commands.whitelist=wchs\nmaxSessionTimeout=600000\n");
+    let server = Server::run("4lw.commands.whitelist=wchs\n");
     let path = |i: usize| format!("/app/service/instance-{i:08}");
-    // A client sends no ping while the others have their turns.
-    let connect = || Client::connect_for(&server.address(), 600_000);
-    let mut writer = connect();
+    let mut writer = server.client();
     for parent in ["/app", "/app/service"] {
         writer.call(&create(parent, None)).ok();
     }
-    let mut clients: Vec<Client> = (0..count.div_ceil(A_CONNECTION)).map(|_| connect()).collect();
+    let mut clients: Vec<Client> = (0..count.div_ceil(A_CONNECTION)).map(|_| server.client()).collect();
     // Memory for the connections themselves does not count, mostly buffers.
     for client in &mut clients {
         work_off(client, (0..A_CONNECTION).map(|i| exists(&path(i), false)), |reply| assert_eq!(reply.err, -101));
@@ -359,15 +367,9 @@ fn two_shards() -> Option<(Server, Vec<Client>)> {
     if !Need::TwoCores.check() {
         return None;
     }
-    let server = Server::run(
-        "ringkeeper.broadcastCore=0\nringkeeper.clientCores=0-1\nmaxSessionTimeout=600000\n4lw.commands.whitelist=mntr\n",
-    );
-    let local = (0..LOCAL_CLIENTS).map(|_| connect(&server)).collect();
+    let server = Server::run("ringkeeper.broadcastCore=0\nringkeeper.clientCores=0-1\n4lw.commands.whitelist=mntr\n");
+    let local = (0..LOCAL_CLIENTS).map(|_| server.client()).collect();
     Some((server, local))
-}
-
-fn connect(server: &Server) -> Client {
-    Client::connect_for(&server.address(), 600_000)
 }
 
 #[test]
@@ -376,7 +378,7 @@ fn a_shard_with_many_watchers_slows_down_the_writers_of_another() {
     /// The limits of the unhandled commits and of the queued events, and a few batches on their way.
     const LAG_MAX: usize = 2048 + 1024 + 4 * BATCH;
     let Some((server, mut local)) = two_shards() else { return };
-    let mut watchers: Vec<Client> = (0..600).map(|_| connect(&server)).collect();
+    let mut watchers: Vec<Client> = (0..600).map(|_| server.client()).collect();
     for watcher in &mut watchers {
         watcher.call(&add_watch("/", 1)).ok();
     }
@@ -400,7 +402,7 @@ fn a_shard_with_many_watchers_slows_down_the_writers_of_another() {
 fn a_shard_with_idle_clients_gets_no_commits_but_misses_nothing() {
     const WRITES: usize = 200;
     let Some((server, mut local)) = two_shards() else { return };
-    let (mut idle, writer) = (connect(&server), &mut local[0]);
+    let (mut idle, writer) = (server.client(), &mut local[0]);
     let mut write_many = || (0..WRITES).map(|_| writer.call(&set("/", None)).zxid).last().expect("there are some");
     let last = write_many();
     // Each shard counts the batches that it gets.

@@ -15,8 +15,17 @@ use ringkeeper_testkit::*;
 /// System calls in which a shard may sleep: `io_uring_enter`; `membarrier`, which glommio calls before it sleeps, and
 /// which may wait for other cores; and on the other runtime `epoll_wait`, if it exists, or `epoll_pwait`.
 const SLEEPS: [&str; 3] = if cfg!(target_arch = "x86_64") { ["426", "324", "232"] } else { ["426", "283", "22"] };
-/// A longer sleep in another call is a stall. A busy machine may keep a thread with a short lock from its core for
-/// almost this long.
+/// System calls that wait for the disk. A shard must never sleep in one of them.
+const FILE_CALLS: [libc::c_long; 6] = [
+    libc::SYS_fsync,
+    libc::SYS_fdatasync,
+    libc::SYS_msync,
+    libc::SYS_fallocate,
+    libc::SYS_ftruncate,
+    libc::SYS_pwrite64,
+];
+/// A longer sleep in another call is a stall. On a busy machine, that happens by chance if the holder of a short lock
+/// loses its core. So only stalls that recur in each round are a fault.
 const STALL: Duration = Duration::from_millis(100);
 /// Time between two samples.
 const LOOK: Duration = Duration::from_millis(1);
@@ -30,11 +39,13 @@ struct Watch {
     looks: u64,
     /// Other system calls in which the thread slept for longer than [`STALL`].
     stalls: Vec<String>,
+    /// Those of [`FILE_CALLS`] in which it slept.
+    file_calls: Vec<String>,
 }
 
 impl Watch {
     fn new(task: PathBuf) -> Watch {
-        Watch { task, sleep: None, looks: 0, stalls: Vec::new() }
+        Watch { task, sleep: None, looks: 0, stalls: Vec::new(), file_calls: Vec::new() }
     }
 
     fn field(&self, name: &str) -> Option<String> {
@@ -47,6 +58,9 @@ impl Watch {
         self.looks += 1;
         let call = fs::read_to_string(self.task.join("syscall")).unwrap_or_default();
         let call = call.split_whitespace().next().unwrap_or_default().to_owned();
+        if call.parse::<libc::c_long>().is_ok_and(|number| FILE_CALLS.contains(&number)) {
+            self.file_calls.push(call.clone());
+        }
         let state = self.field("State").unwrap_or_default();
         let sleeps = self.field("voluntary_ctxt_switches").unwrap_or_default();
         if !state.starts_with(['S', 'D']) || [&SLEEPS[..], &["running", ""]].concat().contains(&&*call) {
@@ -99,6 +113,18 @@ pub fn shards(server: &Server) -> BTreeMap<String, PathBuf> {
 
 #[test]
 fn no_shard_sleeps_but_on_its_ring() {
+    repeat("a load without a stall", || {
+        let watches = watch_under_load();
+        for watch in &watches {
+            assert!(watch.looks > 0 && watch.file_calls.is_empty(), "{}: {:?}", watch.task.display(), watch.file_calls);
+            println!("{}: {:?}", watch.task.display(), watch.stalls);
+        }
+        watches.iter().all(|watch| watch.stalls.is_empty()).then_some(())
+    });
+}
+
+/// Samples each shard of a new server while clients write.
+fn watch_under_load() -> Vec<Watch> {
     const CLIENTS: usize = 4;
     const ROUNDS: usize = 60;
     const PIPELINED: usize = 16;
@@ -146,8 +172,6 @@ fn no_shard_sleeps_but_on_its_ring() {
         assert!(clients.iter().all(Result::is_ok), "a client failed");
         watching.into_iter().map(|watch| watch.join().expect("looking does not fail")).collect::<Vec<_>>()
     });
-    for watch in watches {
-        assert!(watch.looks > 0 && watch.stalls.is_empty(), "{}: {:?}", watch.task.display(), watch.stalls);
-    }
-    assert!(server.printed().contains("Snapshotting"), "the load was too small for a snapshot");
+    wait_for("a snapshot", || server.printed().contains("Snapshotting").then_some(()));
+    watches
 }

@@ -9,7 +9,7 @@ use ringkeeper_core::jute::Reader;
 use ringkeeper_core::proto::client::{ConnectRequest, ConnectResponse, Password, ReplyHeader, Stat};
 use ringkeeper_core::types::SessionId;
 
-use super::{PING, Request, WAIT_TIMEOUT, create, delete, read_frame, wait_for};
+use super::{PING, Request, SESSION_TIMEOUT_MS, WAIT_TIMEOUT, create, delete, read_frame, wait_for};
 
 /// A connection that sends and receives bytes and frames.
 pub struct Wire(TcpStream);
@@ -177,11 +177,9 @@ pub struct Reply {
 }
 
 impl Client {
-    const TIMEOUT_MS: i32 = 30_000;
-
     #[track_caller]
     pub fn connect(address: &str) -> Client {
-        Client::connect_with(address, &new_session(Client::TIMEOUT_MS)).expect("the server gives a session")
+        Client::connect_with(address, &new_session(SESSION_TIMEOUT_MS)).expect("the server gives a session")
     }
 
     #[track_caller]
@@ -192,7 +190,7 @@ impl Client {
     /// Resumes a session. `None` if the server refuses the session, or ends before it answers.
     #[track_caller]
     pub fn attach(address: &str, session: SessionId, password: &[u8]) -> Option<Client> {
-        let request = ConnectRequest { session, password: password.to_vec(), ..new_session(Client::TIMEOUT_MS) };
+        let request = ConnectRequest { session, password: password.to_vec(), ..new_session(SESSION_TIMEOUT_MS) };
         Client::connect_with(address, &request)
     }
 
