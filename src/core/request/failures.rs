@@ -39,8 +39,8 @@ impl FailedWrite {
     #[inline]
     pub fn of(cnxn: CnxnId, header: &TxnHeader, txn: &Txn<'_>, op: i32, body: &[u8]) -> Option<FailedWrite> {
         let parts = if let Txn::Multi(parts) = txn { parts } else { std::slice::from_ref(txn) };
-        // All parts of a failed multi are errors.
-        let has_failed = matches!(parts.first(), Some(Txn::Error { .. }));
+        // In a failed multi, all parts from the failed one on are errors.
+        let has_failed = matches!(parts.last(), Some(Txn::Error { .. }));
         if has_failed && !cnxn.is_learner() { FailedWrite::find(cnxn, header, parts, op, body) } else { None }
     }
 
