@@ -107,17 +107,31 @@ fn a_member_that_runs_but_lacks_writes_proves_no_later_time() {
 }
 
 #[test]
-fn a_server_that_may_be_a_new_member_proves_no_later_time() {
-    let server = Server::run("");
-    server.client().call(&create("/a", None)).ok();
+fn a_former_standalone_server_that_has_not_joined_yet_proves_no_later_time() {
+    let mut server = Server::new("");
+    fs::create_dir_all(server.dir.path().join("data")).unwrap();
+    server.dir.write("data/myid", "1\n");
     let dir = Dir::new();
     let backup = &path_in(&dir, "backup");
-    for code in [0, 2] {
+    let check = |server: &Server, start: &str, code| {
+        let journal = server.log_dir().join("journal");
+        wait_for("the event of the start", || fs::read_to_string(&journal).ok()?.contains(start).then_some(()));
         let at = moment();
         tool(&["backup", "-o", backup, &path_in(&server.dir, "data")], 0);
         tool(&["export", "--at", &at, backup], code);
-        server.dir.write("data/myid", "1\n");
-    }
+    };
+    server.start();
+    server.client().call(&create("/a", None)).ok();
+    check(&server, "\"start\"", 0);
+    server.stop();
+    // The other members never start.
+    let ensemble = Ensemble::new(3, 0, "");
+    let config = fs::read_to_string(ensemble.servers[0].config_path()).unwrap();
+    let members = config.lines().filter(|line| line.starts_with("server.") || line.contains("Limit="));
+    server.configure(&members.map(|line| format!("{}\n", line.split(';').next().unwrap())).collect::<String>());
+    server.spawn();
+    wait_for("an election", || server.printed().contains("LOOKING").then_some(()));
+    check(&server, "\"server\":1", 2);
 }
 
 #[test]

@@ -10,6 +10,7 @@ use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::directory::{DataDirs, MY_ID};
 use ringkeeper_storage::error::StorageError;
+use ringkeeper_storage::journal;
 use ringkeeper_storage::log::segments;
 use ringkeeper_storage::open::{Flaw, Verdict};
 use ringkeeper_storage::timeline::Timeline;
@@ -68,9 +69,8 @@ impl ServerData {
         let is_running = has_open_segment(&dirs.log);
         let timeline = Timeline::open(dirs)?;
         let plan = timeline.plan(&mut progress::of_snapshot())?;
-        // Before a member's first join, only its `myid` tells its files from those of a standalone server.
-        let may_be_member = dirs.snapshots.with_file_name(MY_ID).exists();
-        let is_standalone = !may_be_member && !plan.evidence().has_joined && plan.evidence().identity.owner.is_none();
+        let has_joined = plan.evidence().has_joined || plan.evidence().identity.owner.is_some();
+        let is_standalone = !has_joined && !may_run_as_member(dirs);
         let is_current = is_running && is_standalone && plan.verdict.at_least(Flaw::Suspect).is_none();
         Ok(ServerData {
             timeline,
@@ -100,6 +100,14 @@ impl ServerData {
         }
         Ok(state)
     }
+}
+
+/// Before its first join, a member has the files of a standalone server. But it needs a `myid`, and the events of its
+/// journal have that number.
+fn may_run_as_member(dirs: &DataDirs) -> bool {
+    let filter = journal::Filter { incidents: true, limit: 1, ..journal::Filter::default() };
+    let newest = journal::read(&dirs.snapshots, &filter, |_| {}).events.into_iter().max_by_key(|event| event.time);
+    dirs.snapshots.with_file_name(MY_ID).exists() && newest.is_none_or(|event| event.server.is_some())
 }
 
 /// Whether a process of ringkeeper writes this log. It locks each segment from the current one on.
