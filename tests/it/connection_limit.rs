@@ -80,7 +80,9 @@ fn status_asks_the_local_socket_at_the_limit() {
         let wire = Wire::open(server.address().parse().unwrap(), &new_session(40_000), WAIT_TIMEOUT);
         wire.and_then(Wire::into_client).ok()
     });
-    let Said { code, out, err } = tool("ringkeeper", &["status", &server.config_path().display().to_string()]);
+    let config = server.config_path().display().to_string();
+    wait_for("readiness", || (tool("ringkeeper", &["health", "ready", &config]).code == Some(0)).then_some(()));
+    let Said { code, out, err } = tool("ringkeeper", &["status", &config]);
     assert!(code == Some(0) && out.ends_with("Mode: standalone\n") && err.contains("maxClientCnxns"), "{out}{err}");
     only.assert_alive();
 }

@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 
 use ringkeeper_core::log::format::BLOCK_BYTES;
+use ringkeeper_core::proto::client::ConnectRequest;
 use ringkeeper_core::proto::error::ErrorCode;
 use ringkeeper_testkit::*;
 use rustix::process::{Resource, Rlimit, prlimit};
@@ -117,7 +118,10 @@ fn wait_until_noticed(server: &Server) {
 }
 
 fn check_full_disk(server: Server, disk: &impl Disk) {
-    let (mut server, mut client, mut reader) = server_on_full_disk(server, disk);
+    let (mut server, client, mut reader) = server_on_full_disk(server, disk);
+    // A sixth of this timeout passes long before the server gives up a waiting write.
+    let shorter = ConnectRequest { session: client.session, password: client.password.to_vec(), ..new_session(12_000) };
+    let mut client = Client::connect_with(&server.address(), &shorter).expect("it has a session");
     let waiting = [client.send(&large_set()), client.send(&get("/a", false))];
     wait_until_noticed(&server);
     // After a sixth of the session timeout, pings overtake the waiting write. Later requests on its connection wait
