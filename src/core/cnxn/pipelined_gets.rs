@@ -13,8 +13,9 @@ use crate::jute::{Reader, Write as _};
 use crate::planted::{self, Bug};
 use crate::proto::client::perms;
 use crate::proto::frame::Request;
-use crate::proto::op::{OpCode, Target};
+use crate::proto::op::OpCode;
 use crate::request::reply;
+use crate::tree::LookupHint;
 use crate::types::{CnxnId, Instant};
 
 /// Longer data takes the general path, which records large replies.
@@ -38,14 +39,17 @@ impl Cnxns {
             return (0, 0);
         }
         let length_max = settings.frame_bytes_max.min(settings.large_request_bytes);
-        let gets = Request::all(frames).take(count_max);
-        let gets = gets.map_while(|request| Some((request, path_of_plain_get(request, length_max)?)));
-        tree.fetch(gets.clone().map(|(_, path)| Target { path: path.as_bytes(), is_new: false }));
+        let mut gets = Vec::with_capacity(count_max.min(frames.len() / Request::HEAD_BYTES));
+        for request in Request::all(frames).take(count_max) {
+            let Some(path) = path_of_plain_get(request, length_max) else { break };
+            gets.push((request, path, tree.hash(path.as_bytes())));
+        }
+        tree.fetch_hinted(gets.iter().map(|(_, _, hash)| LookupHint::Hashed(*hash)));
 
         let _guard = tree.read_guard();
         let (mut count, mut taken) = (0, 0);
-        for (request, path) in gets {
-            let Some(znode) = tree.get_hashed(path, tree.hash(path.as_bytes())) else { break };
+        for (request, path, hash) in gets {
+            let Some(znode) = tree.get_hashed(path, hash) else { break };
             let is_refused = settings.rules.check_acl(znode, perms::READ, &cnxn.ids).is_err();
             if is_refused || znode.data_len() > DATA_BYTES_MAX || cnxn.queued() > OUTPUT_PAUSE_BYTES {
                 break;
