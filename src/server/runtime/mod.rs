@@ -15,6 +15,7 @@ pub mod ring_check;
 #[cfg(any(test, feature = "sim"))]
 pub mod simulated;
 mod stalls;
+mod stopwatch;
 mod time_slice;
 mod turns;
 
@@ -34,6 +35,7 @@ pub use executor::{Executor, TURN_MAX, run};
 pub use glommio::sync::Semaphore;
 pub use net::{AcceptedTcpStream, Closer, ListeningSocket, TcpListener, TcpStream, listen_at};
 pub use stalls::TURN_MAX_OF_DETECTOR;
+pub use stopwatch::Stopwatch;
 pub use turns::{longest_recent_turn, name_long_turns};
 
 use crate::config::Runtime;

@@ -1,6 +1,6 @@
 //! The monotonic clock and the wall clock, whose times are passed to the core.
 
-use std::time::{self, SystemTime};
+use std::time::SystemTime;
 
 use ringkeeper_core::types::{Instant, WallMs};
 
@@ -9,17 +9,17 @@ use crate::runtime;
 /// Reads both clocks. All shards share one, so their instants are comparable.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    start: time::Instant,
+    start: runtime::Stopwatch,
 }
 
 impl Clock {
     pub fn start() -> Clock {
-        Clock { start: runtime::now() }
+        Clock { start: runtime::Stopwatch::start() }
     }
 
     /// The monotonic clock. Begins at 1, so that 0 is before every event.
     pub fn now(&self) -> Instant {
-        Instant((runtime::now() - self.start).as_millis() as u64 + 1)
+        Instant(self.start.elapsed_ms() + 1)
     }
 
     /// Milliseconds since 1970.

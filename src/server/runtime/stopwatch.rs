@@ -1,0 +1,39 @@
+//! The time since a start, by the monotonic clock.
+//!
+//! A lone write reads it about ten times, and arithmetic on the standard library's `Instant` costs more than the
+//! reading itself.
+
+use rustix::time::{ClockId, clock_gettime};
+
+/// See the module.
+#[derive(Clone, Copy, Debug)]
+pub struct Stopwatch {
+    start_ns: u64,
+    #[cfg(any(test, feature = "sim"))]
+    simulated_start: std::time::Instant,
+}
+
+impl Stopwatch {
+    pub fn start() -> Stopwatch {
+        Stopwatch {
+            start_ns: monotonic_ns(),
+            #[cfg(any(test, feature = "sim"))]
+            simulated_start: super::now(),
+        }
+    }
+
+    #[inline]
+    pub fn elapsed_ms(&self) -> u64 {
+        #[cfg(any(test, feature = "sim"))]
+        if super::simulated::is_running() {
+            return (super::now() - self.simulated_start).as_millis() as u64;
+        }
+        monotonic_ns().saturating_sub(self.start_ns) / 1_000_000
+    }
+}
+
+#[inline]
+fn monotonic_ns() -> u64 {
+    let now = clock_gettime(ClockId::Monotonic);
+    now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
+}
