@@ -137,6 +137,8 @@ impl Cnxns {
                 let resumes = matches!(cnxn.phase, Phase::Handshake(Handshake { resumes: Some(_), .. }));
                 if resumes && self.needs_leases() && bytes.is_empty() { Progress::Need(1) } else { Progress::Paused }
             }
+            // A handshake is no request. In epoch 11, its bytes would read as a ping.
+            Some(Wait::Leader | Wait::Tree) if matches!(cnxn.phase, Phase::New) => Progress::Paused,
             Some(Wait::Login | Wait::Fence | Wait::RateLimit) => self.look_ahead(now, id.slot, bytes),
             // Silence ends this wait, so the server must also listen while the requests make progress.
             Some(Wait::Throttle) if now.since_ms(cnxn.heard) >= STALLED_MS => self.look_ahead(now, id.slot, bytes),
