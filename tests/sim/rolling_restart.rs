@@ -33,6 +33,10 @@ impl World {
             return;
         }
         self.repair();
+        // A slow disk can outlast the time of faults. A server on it needs its whole shutdown timeout.
+        while self.checker.violation.is_none() && self.servers.iter().any(|host| host.disk.is_slow(self.now_us)) {
+            self.run_for(1_000_000);
+        }
         let mut voters: Vec<usize> = self.members().into_iter().filter(|(_, votes)| *votes).map(|(it, _)| it).collect();
         for at in 1..voters.len() {
             voters.swap(at, self.chance.below(at + 1));
