@@ -80,7 +80,7 @@ fn check_peaks(load: impl Fn(&Server)) {
 }
 
 #[test]
-#[ignore = "needs root and much memory; part of the suite `many-cores`"]
+#[ignore = "needs root and much memory; part of the suite `scale`"]
 fn peak_with_clients_that_read_nothing() {
     check_peaks(|server| {
         server.client().call(&create("/large", Some(&[1; 50_000]))).ok();
@@ -94,7 +94,7 @@ fn peak_with_clients_that_read_nothing() {
 
 /// The client comes back on another shard each time, while a small one on each shard keeps its table of watches in use.
 #[test]
-#[ignore = "needs root and much memory; part of the suite `many-cores`"]
+#[ignore = "needs root and much memory; part of the suite `scale`"]
 fn peak_with_a_client_that_leaks_watches() {
     check_peaks(|server| {
         let mut modest: Vec<Client> = (0..32).map(|_| server.client()).collect();
