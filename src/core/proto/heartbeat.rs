@@ -1,4 +1,4 @@
-//! ringkeeper's own messages on the election port: those of the [failure detector](crate::zab::detector), grants of
+//! ringkeeper's own messages on the election port: those of the failure detector, grants of
 //! leases, and the [`Standing`] for the data guard.
 //!
 //! ```text

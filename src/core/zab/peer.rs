@@ -74,7 +74,7 @@ pub enum Event {
     ///
     /// [`election::Effect::VoterLooks`]: super::election::Effect::VoterLooks
     VoterLooks(ServerId, Option<Epoch>, BTreeSet<ServerId>),
-    /// The [failure detector](super::detector) reports that a quorum suspects this leader.
+    /// The failure detector reports that a quorum suspects this leader.
     LeaderSuspected(ServerId),
     /// The leader does not reply to heartbeats. If it replies on the link, [`Effect::LeaderReplied`] says so.
     LeaderSilent,
