@@ -441,7 +441,7 @@ impl Command {
 }
 
 impl Latency {
-    /// In the order of [`crate::numbers::STATISTICS`].
+    /// In the order of `crate::numbers::STATISTICS`.
     pub fn statistics(&self) -> [f64; 7] {
         [self.p50, self.p90, self.p99, self.p99_9, self.p99_99, self.max, self.mean]
     }
