@@ -521,7 +521,7 @@ fn a_busy_log_is_whole_30_times() {
     read_a_busy_log(30);
 }
 
-/// The tools read a log that is being written, and find no damage.
+/// The tools read a log that is being written, and find no corruption.
 fn read_a_busy_log(rounds: usize) {
     let server = Server::run("snapCount=2000\n");
     let is_over = Arc::new(AtomicBool::new(false));

@@ -247,7 +247,7 @@ fn corrupt_logs(stride: usize) {
         let bytes = fs::read(golden(version).join(name)).unwrap();
         let whole = replay_with(name, &bytes).unwrap();
         // The version and the dbid in the header are left out, because neither ringkeeper nor Apache checks them. Of
-        // the other bits, at most every 37th is damaged, to save time.
+        // the other bits, at most every 37th is flipped, to save time.
         for bit in (0..8 * bytes.len()).step_by(37 * stride).filter(|bit| !(4..16).contains(&(bit / 8))) {
             let mut corrupt = bytes.clone();
             corrupt[bit / 8] ^= 1 << (bit % 8);

@@ -53,7 +53,7 @@ impl Upkeep {
         }
     }
 
-    /// Removes surplus segments, one after the other. Never returns.
+    /// Removes surplus segments sequentially. Never returns.
     pub(super) async fn remove_surplus(self: Rc<Self>) {
         loop {
             self.released.notified().await;
