@@ -603,6 +603,13 @@ impl Learner {
                 self.replaced = CommittedTree::of(state.replica.tree(), self.epochs.current);
                 self.drop_tree(state, out);
             }),
+            // The COMMIT of a batch also covers the earlier proposals, which a stopping server waits for.
+            (Stage::Serving, Commit)
+                if self.leaving && self.in_batches && !self.observer && packet.zxid > self.logged =>
+            {
+                self.commit_up_to(self.logged, state);
+                Ok(())
+            }
             // This server keeps no further transactions. If it accepted the epoch without them, its vote would claim
             // too much.
             (Stage::Serving, Proposal | Commit | Inform | CommitAndActivate | InformAndActivate | NewLeader)
