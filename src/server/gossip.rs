@@ -8,10 +8,11 @@
 //! takes up to a tick to the leader, and as long again to another learner.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use ringkeeper_core::lock::Mutex;
 use ringkeeper_core::proto::client::Id;
 use ringkeeper_core::proto::gossip::{HEAD_BYTES, Notice};
 use ringkeeper_core::proto::quorum::{Packet, PacketKind};
@@ -19,7 +20,6 @@ use ringkeeper_core::types::ServerId;
 use ringkeeper_core::zab::effect::LearnerLinkId;
 
 use crate::telemetry::journal::wall_ms;
-use crate::telemetry::locked;
 
 /// More notices are ignored.
 const NOTICES_MAX: usize = 64;
@@ -97,20 +97,20 @@ impl Gossip {
     /// Replaces this server's own notice, unless the text is too long.
     pub fn publish(&self, server: ServerId, stamp: i64, text: &str) {
         if text.len() <= self.text_bytes_max() {
-            locked(&self.table).mine = Some(Notice { server, stamp, text: text.into() });
+            self.table.lock().mine = Some(Notice { server, stamp, text: text.into() });
         }
     }
 
     /// The current notices of the other servers.
     pub fn current(&self) -> BTreeMap<ServerId, Arc<str>> {
-        let table = locked(&self.table);
+        let table = self.table.lock();
         let current = table.others.iter().filter(|(_, known)| known.at.elapsed() < self.age_max);
         current.map(|(id, known)| (*id, Arc::clone(&known.notice.text))).collect()
     }
 
     /// The last notice of each other server, however old.
     pub fn last_known(&self) -> BTreeMap<ServerId, Arc<str>> {
-        locked(&self.table).last.clone()
+        self.table.lock().last.clone()
     }
 
     /// The servers whose clocks are ahead of this one's, and by how many ms at least. A notice that is delayed only
@@ -120,18 +120,18 @@ impl Gossip {
             let recent = known.stamps_ahead.iter().filter(|(at, _)| at.elapsed() < STAMPS_MAX.1);
             Some((*id, recent.map(|(_, ms)| *ms).max().filter(|ms| *ms > 0)?))
         };
-        locked(&self.table).others.iter().filter_map(ahead).collect()
+        self.table.lock().others.iter().filter_map(ahead).collect()
     }
 
     /// How long the learner of this link has owed a reply to a PING.
     pub fn silence(&self, link: LearnerLinkId) -> Duration {
-        let since = locked(&self.table).links.get(&link).and_then(|link| link.unanswered_since);
+        let since = self.table.lock().links.get(&link).and_then(|link| link.unanswered_since);
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// On a learner: how long the next PING of its leader or observer master is overdue.
     pub fn leader_silence(&self) -> Duration {
-        let pinged = locked(&self.table).links.values().filter(|link| !link.leads).filter_map(|link| link.pinged).max();
+        let pinged = self.table.lock().links.values().filter(|link| !link.leads).filter_map(|link| link.pinged).max();
         pinged.map_or(Duration::ZERO, |pinged| pinged.elapsed().saturating_sub(self.ping_interval))
     }
 
@@ -140,7 +140,7 @@ impl Gossip {
         if !message.starts_with(&(PacketKind::Ping as i32).to_be_bytes()) {
             return message;
         }
-        let table = &mut *locked(&self.table);
+        let table = &mut *self.table.lock();
         // A learner has had a PING before it sends one.
         let known = table.links.entry(link).or_insert(Link { leads: true, gossips: true, ..Link::default() });
         if known.leads {
@@ -165,7 +165,7 @@ impl Gossip {
     /// Takes the notices out of a packet from another server.
     pub fn take_from(&self, link: LearnerLinkId, packet: &mut Packet) {
         if packet.is_from_apaches_learner() {
-            locked(&self.table).links.insert(link, Link { leads: true, ..Link::default() });
+            self.table.lock().links.insert(link, Link { leads: true, ..Link::default() });
         }
         if packet.kind != PacketKind::Ping {
             return;
@@ -173,7 +173,7 @@ impl Gossip {
         let ids = std::mem::take(&mut packet.auth);
         let notices: Vec<_> =
             ids.iter().filter(|id| id.id.len() <= self.bytes_max).filter_map(Notice::decode).collect();
-        let table = &mut *locked(&self.table);
+        let table = &mut *self.table.lock();
         // A server never sends a notice back.
         let is_echo = |notice: &Notice| table.mine.as_ref().is_some_and(|mine| mine.server == notice.server);
         let counts = !notices.is_empty() && !notices.iter().any(is_echo);
@@ -187,7 +187,7 @@ impl Gossip {
 
     /// A link has ended, and with it the news of the servers behind it.
     pub fn forget(&self, link: LearnerLinkId) {
-        let table = &mut *locked(&self.table);
+        let table = &mut *self.table.lock();
         table.links.remove(&link);
         table.others.retain(|_, known| known.from != link);
     }

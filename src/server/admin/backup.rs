@@ -5,9 +5,9 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::sync::Mutex;
 use std::time::Duration;
 
+use ringkeeper_core::lock::Mutex;
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::types::{Instant, Zxid};
 use ringkeeper_storage::snapshot::SnapshotFile;
@@ -19,7 +19,6 @@ use super::commands::finished;
 use crate::admin::Routes;
 use crate::admin::http::{Content, HttpRequest as Request, HttpResponse};
 use crate::control::backups::{BACKUP_TIMEOUT, BackupRequest};
-use crate::telemetry::locked;
 
 /// Pause between two checks whether clients are served again.
 const SERVING_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -39,7 +38,7 @@ struct LimiterState {
 impl CommandLimiter {
     /// Begins a turn. `None` if the request comes too soon.
     fn begin(&self, now: Instant, interval: Duration) -> Option<CommandPermit<'_>> {
-        let mut turn = locked(&self.state);
+        let mut turn = self.state.lock();
         let is_soon = turn.last.is_some_and(|last| u128::from(now.since_ms(last)) < interval.as_millis());
         if turn.is_busy || is_soon {
             return None;
@@ -59,13 +58,13 @@ impl CommandPermit<'_> {
     /// The command has succeeded, and the interval counts from its begin. A failed command starts no interval, so that
     /// it can be repeated at once.
     fn is_done(&self) {
-        locked(&self.turns.state).last = Some(self.began);
+        self.turns.state.lock().last = Some(self.began);
     }
 }
 
 impl Drop for CommandPermit<'_> {
     fn drop(&mut self) {
-        locked(&self.turns.state).is_busy = false;
+        self.turns.state.lock().is_busy = false;
     }
 }
 
@@ -88,7 +87,7 @@ impl Routes {
             if is_restore { (admin.restore, &self.restores) } else { (admin.snapshot, &self.snapshots) };
         let Some(interval) = interval else { return refused(503, None) };
         let Some(turn) = turns.begin(now, interval) else {
-            let counts = &mut *locked(&self.telemetry.backups);
+            let counts = &mut *self.telemetry.backups.lock();
             *(if is_restore { &mut counts.restores_limited } else { &mut counts.snapshots_limited }) += 1;
             return refused(429, None);
         };
@@ -129,12 +128,12 @@ impl Routes {
         let restored = load(upload).and_then(|(data_tree, last)| {
             self.control.run_backup(|reply| BackupRequest::Restore(Box::new(data_tree), last, reply))
         });
-        let zxid = restored.inspect_err(|_| locked(&self.telemetry.backups).restore_errors += 1)?;
+        let zxid = restored.inspect_err(|_| self.telemetry.backups.lock().restore_errors += 1)?;
         // The next command would be refused until the shards report that they serve clients again.
         while self.telemetry.total(0).role.is_none() && begin.elapsed() < BACKUP_TIMEOUT {
             std::thread::sleep(SERVING_POLL_INTERVAL);
         }
-        locked(&self.telemetry.backups).restore_ms.add(begin.elapsed().as_millis() as u64);
+        self.telemetry.backups.lock().restore_ms.add(begin.elapsed().as_millis() as u64);
         let data = Map::from_iter([("last_zxid".to_owned(), json!(zxid.0))]);
         Ok(finished(200, "restore", data, Ok(())))
     }

@@ -23,7 +23,7 @@ use crate::monitoring::health::Probe;
 use crate::monitoring::mntr::rounded;
 use crate::monitoring::words::{NOT_SERVING, environment};
 use crate::shard::machine_defaults;
-use crate::telemetry::{Report, VERSION, locked};
+use crate::telemetry::{Report, VERSION};
 
 pub(super) mod streamed;
 
@@ -192,7 +192,7 @@ impl Routes {
                 let observers = self.control.ordering_report()?.status.and_then(|status| status.observers);
                 let observers = observers.unwrap_or_default();
                 put("synced_observers", json!(observers.len()));
-                let links = locked(&self.telemetry.learner_links);
+                let links = self.telemetry.learner_links.lock();
                 let known = observers.iter().filter_map(|(sid, link)| Some((sid, links.get(link)?)));
                 put(
                     "observers",

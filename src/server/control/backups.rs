@@ -8,7 +8,6 @@ use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::snapshot::SnapshotFile;
 
 use super::Control;
-use crate::telemetry::locked;
 
 /// How long a command waits for the ordering shard, which goes on with the work after that.
 pub const BACKUP_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -28,12 +27,12 @@ impl Control {
     /// Sends a request, and waits for its reply.
     pub(crate) fn run_backup<T>(&self, request: impl FnOnce(Reply<T>) -> BackupRequest) -> Result<T, String> {
         let (sender, reply) = mpsc::channel();
-        locked(&self.backup_requests).push_back(request(sender));
+        self.backup_requests.lock().push_back(request(sender));
         reply.recv_timeout(BACKUP_TIMEOUT).map_err(|error| error.to_string())?
     }
 
     /// The next request for the ordering shard.
     pub fn take_backup_request(&self) -> Option<BackupRequest> {
-        locked(&self.backup_requests).pop_front()
+        self.backup_requests.lock().pop_front()
     }
 }

@@ -17,7 +17,6 @@ use ringkeeper_core::proto::frame::{self, Next};
 use ringkeeper_core::proto::op::{MultiHeader, OpCode};
 
 use super::Control;
-use crate::telemetry::locked;
 
 /// How long a write may take. Its session times out after the same time.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -142,7 +141,7 @@ impl Control {
         let requests = BytesMut::from(&*requests(logins, write));
         // The list has at most one client for each answer of the console that is computed: see
         // `http::CONSOLE_HANDLERS_MAX`.
-        locked(&self.inner_clients).push(InProcessClient { ip, requests, replies });
+        self.inner_clients.lock().push(InProcessClient { ip, requests, replies });
         let deadline = std::time::Instant::now() + WRITE_TIMEOUT;
         let left = || deadline.saturating_duration_since(std::time::Instant::now());
         let mut received = BytesMut::new();
@@ -154,7 +153,7 @@ impl Control {
 
     /// Clients that wait for a connection.
     pub(crate) fn take_inner_clients(&self) -> Vec<InProcessClient> {
-        std::mem::take(&mut locked(&self.inner_clients))
+        std::mem::take(&mut self.inner_clients.lock())
     }
 }
 

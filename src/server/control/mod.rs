@@ -7,10 +7,11 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use ringkeeper_core::cnxn::Cnxns;
+use ringkeeper_core::lock::Mutex;
 use ringkeeper_core::node::ordering::Engine;
 use ringkeeper_core::request::pipeline::Pipeline;
 use ringkeeper_core::tree::DataTree;
@@ -20,7 +21,7 @@ use ringkeeper_core::zab::peer::Peer;
 pub use self::backups::BackupRequest;
 pub use self::inner_client::InProcessClient;
 use crate::process::limits::Limits;
-use crate::telemetry::{BEAT_INTERVAL, Shard, Telemetry, locked};
+use crate::telemetry::{BEAT_INTERVAL, Shard, Telemetry};
 
 pub(crate) mod backups;
 pub(crate) mod inner_client;
@@ -126,13 +127,13 @@ impl Control {
 
     /// Runs the queries to the ordering shard, which calls this at each tick.
     pub fn serve_ordering(&self, view: &OrderingView<'_>) {
-        let queries = std::mem::take(&mut *locked(&self.ordering_queries));
+        let queries = std::mem::take(&mut *self.ordering_queries.lock());
         queries.into_iter().for_each(|query| query(view));
     }
 
     /// Runs the queries to a client shard, which calls this at each tick. Returns the unfinished ones.
     pub fn serve_clients(&self, shard: usize, cnxns: &mut Cnxns) -> VecDeque<ClientQuery> {
-        let mut queries = std::mem::take(&mut *locked(&self.client_queries[shard]));
+        let mut queries = std::mem::take(&mut *self.client_queries[shard].lock());
         queries.retain_mut(|query| !query(cnxns));
         queries
     }
@@ -147,8 +148,8 @@ impl Control {
     #[cfg(feature = "sim")]
     pub fn has_queries(&self, shard: Shard) -> bool {
         match shard {
-            Shard::Clients(shard) => !locked(&self.client_queries[shard]).is_empty(),
-            Shard::Ordering => !locked(&self.ordering_queries).is_empty(),
+            Shard::Clients(shard) => !self.client_queries[shard].lock().is_empty(),
+            Shard::Ordering => !self.ordering_queries.lock().is_empty(),
             Shard::Broadcast | Shard::Election => false,
         }
     }
@@ -228,7 +229,7 @@ impl Control {
     }
 
     fn post<Q, T>(&self, shard: Shard, mailbox: &Mutex<VecDeque<Q>>, query: Q, reply: mpsc::Receiver<T>) -> Pending<T> {
-        let mailbox = &mut *locked(mailbox);
+        let mailbox = &mut *mailbox.lock();
         mailbox.drain(..(mailbox.len() + 1).saturating_sub(MAILBOX_MAX));
         mailbox.push_back(query);
         let (timeout, error) = match self.telemetry.silence(shard) {

@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 use super::finding::{self, Concern, Finding};
 use super::members::{ConsoleAddress, LeaderView, MemberStatus, Progress};
 use super::{Monitor, Sample, agreement};
-use crate::telemetry::locked;
 
 /// A member that is further behind is not in sync.
 const LAG_MAX_MS: u64 = 1000;
@@ -95,7 +94,7 @@ impl Monitor {
         let members = view.members.iter().map(|member| {
             let mut told = view.member(member);
             let link = order.learners.iter().find(|(sid, _)| *sid == member.id).map(|(_, link)| link);
-            if let Some(link) = link.and_then(|link| locked(&self.telemetry.learner_links).get(link).cloned()) {
+            if let Some(link) = link.and_then(|link| self.telemetry.learner_links.lock().get(link).cloned()) {
                 told["since"] = link.since.0.into();
                 told["remote"] = link.remote.into();
             }
@@ -139,7 +138,7 @@ impl Monitor {
         let led = self.known_to_leader(sample, &statuses);
         statuses.insert(ensemble.my_id, self.own_status(sample));
         let membership = self.membership_in(&sample.order)?;
-        let is_leader_status_due = locked(&self.telemetry.learner_links).values().any(|link| self.is_status_due(link));
+        let is_leader_status_due = self.telemetry.learner_links.lock().values().any(|link| self.is_status_due(link));
         let mut view = MembersView {
             me: ensemble.my_id,
             leader: ServerId(self.telemetry.leader.load(Relaxed)),

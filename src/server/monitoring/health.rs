@@ -88,7 +88,6 @@ mod tests {
 
     use super::*;
     use crate::config::Config;
-    use crate::telemetry::locked;
 
     #[test]
     fn a_thread_that_hangs_is_named() {
@@ -137,7 +136,7 @@ mod tests {
         assert!(monitor.metrics(Vec::new(), false).unwrap().contains("ringkeeper_serving 0.0"));
 
         [Shard::Clients(0), Shard::Ordering].into_iter().for_each(|shard| monitor.telemetry.beat(shard));
-        locked(&monitor.telemetry.reports[0]).role = Some("standalone");
+        monitor.telemetry.reports[0].lock().role = Some("standalone");
         assert_eq!(monitor.health(Probe::Started), Ok("started".to_owned()));
         assert_eq!(monitor.health(Probe::Ready), Err("the thread that orders writes does not answer".to_owned()));
         assert_eq!(monitor.metrics(Vec::new(), false), Err(QueryError::Timeout(Shard::Ordering)));

@@ -18,7 +18,7 @@ use super::{Monitor, Sample, shared_settings};
 use crate::config::PortKind;
 use crate::control::QueryError;
 use crate::telemetry::journal::wall_ms;
-use crate::telemetry::{LearnerLink, VERSION, locked};
+use crate::telemetry::{LearnerLink, VERSION};
 
 /// Time between two notices.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
@@ -155,7 +155,7 @@ impl Monitor {
                 if sample.error.is_none() {
                     let mut findings = replies.run(&monitor.config, &monitor.control, &sample.total);
                     findings.extend(monitor.watches(&sample));
-                    *locked(&monitor.client_findings) = findings;
+                    *monitor.client_findings.lock() = findings;
                 }
                 monitor.publish_status(&sample);
                 std::thread::sleep(if monitor.config.ensemble.is_some() { NOTICE_INTERVAL } else { CHECK_INTERVAL });
@@ -207,7 +207,7 @@ impl Monitor {
         own.problems.truncate(PROBLEMS_MAX);
         own.remarks.truncate(PROBLEMS_MAX);
         let asked: BTreeSet<i64> = {
-            let lookups = &mut *locked(&self.lookups);
+            let lookups = &mut *self.lookups.lock();
             lookups.retain(|_, since| since.elapsed() < LOOKUP_AGE_MAX);
             lookups.keys().map(|id| id.0).collect()
         };
@@ -296,7 +296,10 @@ impl Monitor {
             Progress {
                 behind: behind.map(|(acked, last)| last.0.saturating_sub(acked.0).max(0)),
                 lag_ms: order.lags_ms.get(sid).copied().max(silence_ms),
-                is_status_due: locked(&self.telemetry.learner_links)
+                is_status_due: self
+                    .telemetry
+                    .learner_links
+                    .lock()
                     .get(link)
                     .is_some_and(|link| self.is_status_due(link)),
                 ack_p50_ms: times.map(|[p50, _]| p50),
@@ -347,7 +350,7 @@ impl Monitor {
             });
             found.extend(told.filter(|(id, _)| missing.contains(id)));
         }
-        let lookups = &mut *locked(&self.lookups);
+        let lookups = &mut *self.lookups.lock();
         for session in missing {
             if lookups.len() < LOOKUPS_MAX || lookups.contains_key(&session) {
                 lookups.insert(session, std::time::Instant::now());

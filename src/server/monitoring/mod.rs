@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU16;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 
 use ringkeeper_common::open_files::open_files_max;
+use ringkeeper_core::lock::Mutex;
 use ringkeeper_core::types::SessionId;
 use ringkeeper_core::zab::effect::LearnerLinkId;
 use ringkeeper_core::zab::quorum::QuorumVerifier;
@@ -26,7 +27,7 @@ use crate::gossip::Gossip;
 use crate::process::limits::Limits;
 use crate::telemetry::journal::wall_ms;
 use crate::telemetry::metrics::LogMetrics;
-use crate::telemetry::{Report, Telemetry, VERSION, cloned, locked};
+use crate::telemetry::{Report, Telemetry, VERSION, cloned};
 
 mod agreement;
 pub mod ensemble;
@@ -133,7 +134,7 @@ impl Monitor {
         };
         let (order, total) = (&sample.order, telemetry.total(shard));
         let queued = |link: &LearnerLinkId| {
-            locked(&telemetry.learner_links).get(link).map(|link| (link.queued, link.waited_ms.clone()))
+            telemetry.learner_links.lock().get(link).map(|link| (link.queued, link.waited_ms.clone()))
         };
         let queues = order.learners.iter().filter_map(|(sid, link)| Some((*sid, queued(link)?))).collect();
         Ok(read(&MetricsSnapshot {

@@ -12,15 +12,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
 use bytes::Bytes;
+use ringkeeper_core::lock::Mutex;
 
 use crate::control::QueryError;
-use crate::telemetry::locked;
 
 /// Bytes of a reply that wait for one caller. The thread then waits until that caller has read some.
 const BACKLOG_BYTES_MAX: usize = 2 << 20;
@@ -144,7 +144,7 @@ impl Replies {
         command: &'static str,
         job: impl FnOnce(&mut dyn Write) -> Result<(), ReplyError> + Send + 'static,
     ) -> Result<(Reply, Option<Worker>), ReplyError> {
-        let mut queues = locked(&self.queues);
+        let mut queues = self.queues.lock();
         if Arc::strong_count(&self.callers) > self.callers_max {
             return Err(ReplyError::TooManyCallers);
         }
@@ -163,7 +163,7 @@ impl Replies {
 impl Reply {
     /// Takes the next piece. If there is none yet, `waker` is woken when that changes.
     pub fn poll_piece(&self, waker: Option<&Waker>) -> Poll<Result<Piece, ReplyError>> {
-        let mut inbox = locked(&self.inbox);
+        let mut inbox = self.inbox.lock();
         let Some(piece) = inbox.pieces.pop_front() else {
             inbox.waker = waker.cloned();
             return inbox.error.map_or(Poll::Pending, |error| Poll::Ready(Err(error)));
@@ -203,7 +203,7 @@ impl Worker {
             let mut batch =
                 Batch { worker: &mut self, callers, buffer: Vec::new(), waited: Duration::ZERO, aside: None };
             if let Err(error) = job(&mut batch).and_then(|()| Ok(batch.finish()?)) {
-                batch.callers.iter().filter_map(Weak::upgrade).for_each(|inbox| locked(&inbox).fail(error));
+                batch.callers.iter().filter_map(Weak::upgrade).for_each(|inbox| inbox.lock().fail(error));
             }
         }
     }
@@ -213,7 +213,7 @@ impl Worker {
         if !self.has_queue {
             return None;
         }
-        let mut queues = locked(&self.replies.queues);
+        let mut queues = self.replies.queues.lock();
         let Queue { mut waiting, job } = std::mem::take(queues.entry(self.command).or_default());
         waiting.retain(|inbox| inbox.strong_count() > 0);
         if waiting.is_empty() {
@@ -226,7 +226,7 @@ impl Worker {
 
     fn has_waiting(&self) -> bool {
         let is_there = |inbox: &Caller| inbox.strong_count() > 0;
-        let queues = locked(&self.replies.queues);
+        let queues = self.replies.queues.lock();
         self.has_queue && queues.get(self.command).is_some_and(|queue| queue.waiting.iter().any(is_there))
     }
 
@@ -234,7 +234,7 @@ impl Worker {
     fn step_aside(&mut self) -> Option<Arc<()>> {
         let place = {
             // The lock keeps two batches from taking the last place.
-            let _queues = locked(&self.replies.queues);
+            let _queues = self.replies.queues.lock();
             (Arc::strong_count(&self.replies.aside) <= ASIDE_MAX).then(|| Arc::clone(&self.replies.aside))?
         };
         self.has_queue = false;
@@ -245,9 +245,9 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        let queue = self.has_queue.then(|| locked(&self.replies.queues).remove(self.command)).flatten();
+        let queue = self.has_queue.then(|| self.replies.queues.lock().remove(self.command)).flatten();
         for inbox in queue.iter().flat_map(|queue| &queue.waiting).filter_map(Weak::upgrade) {
-            locked(&inbox).fail(ReplyError::NoThread);
+            inbox.lock().fail(ReplyError::NoThread);
         }
     }
 }
@@ -272,7 +272,7 @@ impl Batch<'_> {
 
     fn send(&mut self, is_last: bool) {
         let piece = Piece { bytes: std::mem::take(&mut self.buffer).into(), is_last };
-        self.callers.iter().filter_map(Weak::upgrade).for_each(|inbox| locked(&inbox).add(piece.clone()));
+        self.callers.iter().filter_map(Weak::upgrade).for_each(|inbox| inbox.lock().add(piece.clone()));
     }
 
     /// Waits until at most so many pieces wait for each caller. Fails if no caller is left.
@@ -280,15 +280,15 @@ impl Batch<'_> {
         let mut paused = Duration::ZERO;
         loop {
             let callers: Vec<_> = self.callers.iter().filter_map(Weak::upgrade).collect();
-            let (slow, others): (Vec<_>, Vec<_>) = callers.iter().partition(|it| locked(it).pieces.len() > pieces_max);
+            let (slow, others): (Vec<_>, Vec<_>) = callers.iter().partition(|it| it.lock().pieces.len() > pieces_max);
             if slow.is_empty() {
                 return if others.is_empty() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) };
             }
             let is_writing = pieces_max > 1;
-            let delays_batch = is_writing && others.iter().any(|inbox| locked(inbox).pieces.is_empty());
+            let delays_batch = is_writing && others.iter().any(|inbox| inbox.lock().pieces.is_empty());
             let blocks_queue = self.blocks_queue(paused);
             for inbox in slow {
-                let mut caller = locked(inbox);
+                let mut caller = inbox.lock();
                 caller.delay += if delays_batch { paused } else { Duration::ZERO };
                 if blocks_queue || caller.delay >= DELAY_MAX {
                     caller.fail(ReplyError::TooSlow);
@@ -380,7 +380,7 @@ mod tests {
     }
 
     fn wait_for_first_piece(reply: &Reply) {
-        wait_for("the batch to begin", || locked(&reply.inbox).pieces.front().map(drop));
+        wait_for("the batch to begin", || reply.inbox.lock().pieces.front().map(drop));
     }
 
     #[test]

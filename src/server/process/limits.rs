@@ -7,11 +7,12 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use ringkeeper_common::open_files::open_files_max;
+use ringkeeper_core::lock::Mutex;
 
 use crate::config::Config;
 
@@ -90,7 +91,7 @@ impl Limits {
 
     /// Logs a refused connection. After that, only counts further ones for `REFUSAL_INTERVAL`.
     pub fn log_refusal(&self, refusal: &str) {
-        let mut told = self.told.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut told = self.told.lock();
         let (at, silent) = &mut *told;
         if at.is_some_and(|at: Instant| at.elapsed() < REFUSAL_INTERVAL) {
             *silent += 1;
@@ -106,7 +107,7 @@ impl Limits {
 
     /// Admits a connection from that address, or says in Apache's words why not.
     pub fn admit(self: &Arc<Self>, address: IpAddr) -> Result<ConnectionPermit, String> {
-        let mut open = self.open.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut open = self.open.lock();
         let (total, by_address) = &mut *open;
         if let Some(max) = self.total_max.filter(|max| *total >= *max) {
             self.rejected.fetch_add(1, Relaxed);
@@ -147,7 +148,7 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut open = self.limits.open.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut open = self.limits.open.lock();
         let (total, by_address) = &mut *open;
         *total -= 1;
         if let Some(count) = by_address.get_mut(&self.address) {

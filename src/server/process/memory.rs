@@ -6,9 +6,10 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
+
+use ringkeeper_core::lock::Mutex;
 
 /// From this much memory on, new pages are huge.
 const HUGE_PAGES_FROM_BYTES: u64 = 128 << 20;
@@ -31,7 +32,7 @@ struct PageSize {
 impl PageSize {
     /// Changes the state, and tells the kernel if that changes the size of new pages.
     fn update<T>(change: impl FnOnce(&mut PageSize) -> T) -> T {
-        let pages = &mut *PAGES.lock().unwrap_or_else(PoisonError::into_inner);
+        let pages = &mut *PAGES.lock();
         let before = pages.is_huge();
         let result = change(pages);
         if pages.is_huge() != before {

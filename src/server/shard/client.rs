@@ -17,7 +17,7 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ use bytes::BytesMut;
 use ringkeeper_core::auth::{AuthError, gssapi};
 use ringkeeper_core::cnxn::logins::Ticket;
 use ringkeeper_core::cnxn::{CloseReason, Cnxns, OUTPUT_PAUSE_BYTES, Progress};
+use ringkeeper_core::lock::Mutex;
 use ringkeeper_core::node::actions::Serving;
 use ringkeeper_core::planted::{self, Bug};
 use ringkeeper_core::request::messages::{OrderingReply, OrderingRequest};
@@ -274,7 +275,7 @@ impl ClientShard {
         if let Some(before) = port.take() {
             before.close();
         }
-        if let Some(socket) = socket.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(socket) = socket.lock().take() {
             let takes_tls = self.monitor.config.client_tls.as_ref().is_some_and(|tls| tls.on_client_port);
             let protocol = match kind {
                 PortKind::Secure => Protocol::Tls,

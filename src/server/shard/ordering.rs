@@ -17,11 +17,12 @@ use std::cell::{Cell, LazyCell, OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use ringkeeper_core::lock::Mutex;
 use ringkeeper_core::log::SpareSegment;
 use ringkeeper_core::log::format::SegmentLink;
 use ringkeeper_core::log::group_commit::Batch;

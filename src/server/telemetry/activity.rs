@@ -41,17 +41,17 @@ mod failures;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use ringkeeper_core::cnxn::ReadSamples;
 use ringkeeper_core::jute::{DecodeError, Reader};
+use ringkeeper_core::lock::Mutex;
 use ringkeeper_core::log::format::{Kind as RecordKind, RECORD_HEADER_BYTES, RecordHeader, record_bytes};
 use ringkeeper_core::proto::txn::TxnHeader;
 use ringkeeper_core::types::{SessionId, WallMs, Zxid};
 use serde_json::{Map, Value, json};
 
 use self::failures::Failures;
-use super::locked;
 
 /// Bytes of the log that are copied between two ticks of the ordering shard (50 ms). They are enough for about 6,000
 /// small writes a second.
@@ -251,7 +251,7 @@ pub fn session_id(text: &str) -> Option<SessionId> {
 impl Activity {
     /// Copies the records of a flush while there is room. `records` is their number. Called by the ordering shard.
     pub fn logged(&self, bytes: &[u8], records: u32) {
-        let copied = &mut *locked(&self.copied);
+        let copied = &mut *self.copied.lock();
         copied.records += u64::from(records);
         let taken = bytes.len().min(copied.room);
         if taken > 0 {
@@ -263,19 +263,19 @@ impl Activity {
 
     /// A tick of the ordering shard has passed.
     pub fn tick(&self) {
-        let copied = &mut *locked(&self.copied);
+        let copied = &mut *self.copied.lock();
         let has_room = copied.is_counted && copied.bytes.len() < COPIED_PER_TICK * TICKS_MAX;
         copied.room = if has_room { COPIED_PER_TICK } else { 0 };
     }
 
     /// Whether another thread counts reads.
     pub fn is_counted(&self) -> bool {
-        locked(&self.copied).is_counted
+        self.copied.lock().is_counted
     }
 
     /// Takes the notes of a client shard about the reads since its last tick.
     pub fn read(&self, reads: ReadSamples) {
-        let mut waiting = locked(&self.reads);
+        let mut waiting = self.reads.lock();
         if waiting.len() < READ_SAMPLES_MAX {
             waiting.push(reads);
         }
@@ -283,12 +283,12 @@ impl Activity {
 
     /// Counts the reads and writes since the last call. To be called once a second.
     pub fn count(&self) {
-        let usual = locked(&self.copied).bytes.len();
+        let usual = self.copied.lock().bytes.len();
         // This thread allocates the memory for the next second, so that the shard does not have to.
         let mut next =
             SampledRecords { bytes: Vec::with_capacity(usual), is_counted: true, ..SampledRecords::default() };
         let copied = {
-            let copied = &mut *locked(&self.copied);
+            let copied = &mut *self.copied.lock();
             next.room = copied.room;
             std::mem::replace(copied, next)
         };
@@ -298,8 +298,8 @@ impl Activity {
             seen += read_piece(&copied.bytes[start..end], &mut writes);
             start = end;
         }
-        let reads = std::mem::take(&mut *locked(&self.reads));
-        locked(&self.counted).take_in(writes, (seen, copied.records), &reads);
+        let reads = std::mem::take(&mut *self.reads.lock());
+        self.counted.lock().take_in(writes, (seen, copied.records), &reads);
     }
 
     /// The answer to a request. `visible` gives the part of a path that the viewer may see. `addresses` gives the
@@ -311,7 +311,7 @@ impl Activity {
         addresses: impl Fn(Vec<SessionId>) -> BTreeMap<SessionId, IpAddr>,
     ) -> Map<String, Value> {
         let (slice, seconds, latest) = {
-            let counted = locked(&self.counted);
+            let counted = self.counted.lock();
             let (slice, seconds) = counted.last(query.seconds);
             (slice, seconds, counted.latest(query, &visible))
         };
@@ -637,7 +637,7 @@ mod tests {
     fn counting() -> Activity {
         let activity = Activity::default();
         activity.count();
-        *locked(&activity.counted) = ActivityCounts::default();
+        *activity.counted.lock() = ActivityCounts::default();
         activity
     }
 
@@ -776,7 +776,7 @@ mod tests {
             activity.logged(&bytes, 450);
             activity.count();
         }
-        let counted = locked(&activity.counted);
+        let counted = activity.counted.lock();
         assert!(counted.seconds.iter().chain(&counted.minutes).all(|slice| slice.pairs.len() <= PAIRS_MAX));
         assert_eq!((counted.seconds.len(), counted.minutes.len(), counted.latest["set"].len()), (60, 1, LATEST_MAX));
         drop(counted);

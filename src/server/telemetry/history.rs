@@ -2,13 +2,12 @@
 //! across restarts ([`super::charts`]). Also the changes of the server's role.
 
 use std::collections::VecDeque;
-use std::sync::Mutex;
 
 use ringkeeper_core::cnxn::{Counters, Latency};
+use ringkeeper_core::lock::Mutex;
 use ringkeeper_core::types::{ServerId, WallMs};
 use serde_json::{Value, json};
 
-use super::locked;
 use super::metrics::LogReading;
 
 /// Seconds that are kept.
@@ -97,7 +96,7 @@ pub struct RoleChange {
 impl MetricsHistory {
     /// Takes in a reading, a second after the last one.
     pub fn take_in(&self, now: WallMs, reading: Reading) {
-        let rows = &mut *locked(&self.rows);
+        let rows = &mut *self.rows.lock();
         rows.newest = now;
         if let Some(before) = rows.before.replace(reading)
             && let Some(now) = &rows.before
@@ -117,13 +116,13 @@ impl MetricsHistory {
 
     /// Begins with the rows of earlier runs, the newest first.
     pub fn resume(&self, seconds: Vec<Row>, minutes: Vec<Row>) {
-        let rows = &mut *locked(&self.rows);
+        let rows = &mut *self.rows.lock();
         (rows.seconds, rows.minutes) = (seconds.into(), minutes.into());
     }
 
     /// The newest rows: so many seconds, and the last whole minute.
     pub fn newest(&self, seconds: usize) -> (Vec<TimedRow>, Option<TimedRow>) {
-        let rows = locked(&self.rows);
+        let rows = self.rows.lock();
         let second = rows.newest.0 / 1000;
         let seconds = rows.seconds.iter().take(seconds).enumerate().map(|(age, row)| (second - age as i64, *row));
         let minute = rows.minutes.front().filter(|_| rows.has_minute);
@@ -132,7 +131,7 @@ impl MetricsHistory {
 
     /// Notes the role and the leader, if one of them has changed.
     pub fn note(&self, now: WallMs, role: Option<&'static str>, leader: Option<ServerId>) {
-        let changes = &mut *locked(&self.changes);
+        let changes = &mut *self.changes.lock();
         if changes.back().is_none_or(|last| (last.role, last.leader) != (role, leader)) {
             changes.push_back(RoleChange { at: now, role, leader });
             changes.drain(..changes.len().saturating_sub(CHANGES_MAX));
@@ -141,12 +140,12 @@ impl MetricsHistory {
 
     /// The changes of the role and of the leader, the newest first.
     pub fn changes(&self) -> Vec<RoleChange> {
-        locked(&self.changes).iter().rev().cloned().collect()
+        self.changes.lock().iter().rev().cloned().collect()
     }
 
     /// The last seconds, the oldest first: columns, the time from one row to the next, and the rows.
     pub fn told(&self, seconds: usize) -> Value {
-        let rows = locked(&self.rows);
+        let rows = self.rows.lock();
         let (kept, each) = if seconds > SECONDS_MAX { (&rows.minutes, 60) } else { (&rows.seconds, 1) };
         let wanted = seconds.div_ceil(each).min(kept.len());
         let joined = seconds.div_ceil(each).div_ceil(POINTS_MAX).max(1);
@@ -238,7 +237,7 @@ mod tests {
     fn longer_times_have_fewer_rows() {
         let history = MetricsHistory::default();
         for second in 0..7200 {
-            let rows = &mut *locked(&history.rows);
+            let rows = &mut *history.rows.lock();
             let mut row = Row::default();
             (row[0], row[4]) = (10.0, if second % 60 == 0 { 50.0 } else { 1.0 });
             rows.seconds.push_front(row);

@@ -15,10 +15,11 @@ pub(crate) mod restarts;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, UNIX_EPOCH};
 
 use ringkeeper_core::cnxn::journal::{ClientEvents, SLOW_MS};
+use ringkeeper_core::lock::{Mutex, level};
 use ringkeeper_core::types::{ServerId, Zxid};
 use ringkeeper_core::zab::effect::LearnerLinkId;
 use ringkeeper_storage::journal::{self, Event, Filter, Found, Kind};
@@ -27,7 +28,7 @@ use self::latency::Span;
 use self::log_tap::LogTap;
 use self::recorder::{Inbox, Recorder};
 use self::restarts::{RESTARTS_MS, Restart};
-use super::{Telemetry, locked};
+use super::Telemetry;
 use crate::config::Config;
 
 /// Time between two writes. After a crash of the process, as much is missing.
@@ -50,12 +51,12 @@ pub struct Journal {
     tap: OnceLock<LogTap>,
     inbox: Mutex<Inbox>,
     /// On a leader: the learners that serve.
-    learners: Mutex<BTreeMap<LearnerLinkId, ServerId>>,
-    recorder: Mutex<Recorder>,
+    learners: Mutex<BTreeMap<LearnerLinkId, ServerId>, { level::OUTER }>,
+    recorder: Mutex<Recorder, { level::OUTER }>,
     /// Set once the events of earlier runs have been read.
     restarts: OnceLock<Vec<Restart>>,
     /// Held by a query, which has a whole file in memory.
-    reading: Mutex<()>,
+    reading: Mutex<(), { level::JOURNAL_SEARCH }>,
 }
 
 pub(crate) fn wall_ms() -> i64 {
@@ -112,7 +113,7 @@ impl Journal {
 
     /// The learners that serve now. `None` if this server does not lead.
     pub(super) fn learners(&self, serving: Option<Vec<(ServerId, LearnerLinkId)>>) {
-        let known = &mut *locked(&self.learners);
+        let known = &mut *self.learners.lock();
         let Some(serving) = serving else { return known.clear() };
         for (id, link) in serving {
             if known.insert(link, id).is_none() {
@@ -123,7 +124,7 @@ impl Journal {
 
     /// A link of the learner port has ended for this reason.
     pub fn link_ended(&self, link: LearnerLinkId, why: &str) {
-        let Some(id) = locked(&self.learners).remove(&link) else { return };
+        let Some(id) = self.learners.lock().remove(&link) else { return };
         let text = why.strip_prefix(&format!("learner {id}: ")).unwrap_or(why).to_owned();
         self.record(Event { member: Some(id.0), text, ..Event::new(wall_ms(), Kind::MemberLeft) });
     }
@@ -131,13 +132,13 @@ impl Journal {
     /// Records the problems that have begun or ended. Only a leader knows the `common` ones.
     pub(crate) fn problems(&self, own: Vec<String>, common: Option<Vec<String>>) {
         if self.tap.get().is_some() {
-            locked(&self.recorder).problems(wall_ms(), own, common);
+            self.recorder.lock().problems(wall_ms(), own, common);
         }
     }
 
     /// Notes which members are not connected, to explain the expiry of their clients' sessions.
     pub(crate) fn absent(&self, members: impl Iterator<Item = ServerId>) {
-        locked(&self.recorder).absent(wall_ms(), members.map(|id| id.0));
+        self.recorder.lock().absent(wall_ms(), members.map(|id| id.0));
     }
 
     /// The recent restarts of this server, oldest first.
@@ -151,7 +152,7 @@ impl Journal {
             return Vec::new();
         }
         self.collect();
-        let recorder = &mut *locked(&self.recorder);
+        let recorder = &mut *self.recorder.lock();
         received.into_iter().for_each(|(from, events)| recorder.copy(from.0, events));
         recorder.news(wall_ms(), serves, bytes_max)
     }
@@ -159,11 +160,11 @@ impl Journal {
     /// The newest matching events in the order of time. `redact` removes what the viewer may not see, before the filter
     /// applies. Blocks.
     pub(crate) fn find(&self, filter: &Filter, redact: impl Fn(&mut Event)) -> Found {
-        let _reading = locked(&self.reading);
+        let _reading = self.reading.lock();
         self.collect();
         // Before the files, so that no event is missed while it is written.
         let (mut unwritten, pending, me) = {
-            let recorder = locked(&self.recorder);
+            let recorder = self.recorder.lock();
             (recorder.unwritten().concat(), recorder.pending_reports(wall_ms()), recorder.me())
         };
         unwritten.iter_mut().for_each(&redact);
@@ -187,13 +188,13 @@ impl Journal {
 
     fn note(&self, add: impl FnOnce(&mut Inbox)) {
         if self.tap.get().is_some() {
-            add(&mut locked(&self.inbox));
+            add(&mut self.inbox.lock());
         }
     }
 
     fn collect(&self) {
-        let recorder = &mut *locked(&self.recorder);
-        let mut inbox = std::mem::take(&mut *locked(&self.inbox));
+        let recorder = &mut *self.recorder.lock();
+        let mut inbox = std::mem::take(&mut *self.inbox.lock());
         // Within one ms, the end of a role comes before the election that it causes.
         inbox.events.splice(..0, self.tap.get().map(LogTap::take_events).unwrap_or_default());
         recorder.take_in(wall_ms(), inbox);
@@ -202,10 +203,10 @@ impl Journal {
     /// What cannot be written stays in memory for the next attempt.
     fn write(&self) {
         self.collect();
-        let unwritten = locked(&self.recorder).unwritten();
+        let unwritten = self.recorder.lock().unwritten();
         for (is_routine, events) in [false, true].into_iter().zip(unwritten) {
             match journal::append(&self.dir, is_routine, &events) {
-                Ok(()) => locked(&self.recorder).written(is_routine, events.len()),
+                Ok(()) => self.recorder.lock().written(is_routine, events.len()),
                 Err(error) => tracing::debug!("The journal of events cannot be written: {error}"),
             }
         }
@@ -233,9 +234,9 @@ impl Telemetry {
         let work = move || {
             let journal = &shared.journal;
             let earlier = earlier_events(&journal.dir);
-            locked(&journal.recorder).start(started, &earlier);
+            journal.recorder.lock().start(started, &earlier);
             drop(earlier);
-            let me = locked(&journal.recorder).me();
+            let me = journal.recorder.lock().me();
             let recent = Filter {
                 since: Some(started - RESTARTS_MS),
                 incidents: true,
@@ -260,9 +261,9 @@ impl Telemetry {
     fn check_for_journal(&self) {
         let mut waits = [0; 2];
         for report in &self.reports {
-            let counters = &locked(report).counters;
+            let counters = &report.lock().counters;
             waits = [waits[0] + counters.slowed, waits[1] + counters.throttle_waits];
         }
-        locked(&self.journal.recorder).waits(wall_ms(), waits);
+        self.journal.recorder.lock().waits(wall_ms(), waits);
     }
 }

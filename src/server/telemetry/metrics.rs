@@ -2,16 +2,16 @@
 //! them.
 
 use std::collections::VecDeque;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use ringkeeper_core::cnxn::{Latency, Summary};
+use ringkeeper_core::lock::Mutex;
 use ringkeeper_core::request::results::CommitBatch;
 use ringkeeper_core::types::{Instant, WallMs};
 use ringkeeper_storage::open::RecoveryTimes;
 
-use super::{cloned, locked};
+use super::cloned;
 
 /// A flush that takes this long is slow.
 pub const FLUSH_SLOW: Duration = Duration::from_millis(100);
@@ -180,22 +180,22 @@ impl LogMetrics {
 
     /// A flush begins. `time` is how long its first transaction has waited.
     pub fn waited(&self, time: Duration) {
-        locked(&self.wait_us).add(us(time));
+        self.wait_us.lock().add(us(time));
     }
 
     /// A flush has ended. `time` has passed since its first transaction arrived.
     pub fn durable_after(&self, time: Duration) {
-        locked(&self.durable_us).add(us(time));
+        self.durable_us.lock().add(us(time));
     }
 
     /// Clients see a batch of commits.
     pub fn published(&self, took: Duration) {
-        locked(&self.publish_us).add(took.as_micros() as u64);
+        self.publish_us.lock().add(took.as_micros() as u64);
     }
 
     /// Publishes the counters of batches. To be called now and then.
     pub fn tell_turns(&self, turns: &mut BatchCounters, now: Instant) {
-        let mut told = locked(&self.turns);
+        let mut told = self.turns.lock();
         // The copy takes longer than the rest, and an idle server needs none.
         if told.requests != turns.requests {
             told.clone_from(turns);
@@ -211,19 +211,19 @@ impl LogMetrics {
     pub fn flushed(&self, records: u32, bytes: u64, took: Duration) {
         let before = self.flushes.fetch_add(1, Relaxed);
         if took >= FLUSH_SLOW {
-            let slow = &mut *locked(&self.last_slow);
+            let slow = &mut *self.last_slow.lock();
             slow.drain(..(slow.len() + 1).saturating_sub(SLOW_FLUSHES_MAX));
             slow.push_back((std::time::Instant::now(), took, before));
         }
         self.records.fetch_add(records.into(), Relaxed);
         self.bytes.fetch_add(bytes, Relaxed);
         self.last_flush_us.store(us(took), Relaxed);
-        locked(&self.flush_us).add(us(took));
-        locked(&self.txns_per_flush).add(records.into());
+        self.flush_us.lock().add(us(took));
+        self.txns_per_flush.lock().add(records.into());
     }
 
     pub fn slow_flushes_within(&self, window: Duration) -> SlowFlushes {
-        let slow = locked(&self.last_slow);
+        let slow = self.last_slow.lock();
         let recent: Vec<_> = slow.iter().filter(|(end, ..)| end.elapsed() < window).collect();
         recent.first().zip(recent.last()).map_or_else(SlowFlushes::default, |((first, _, before), (last, ..))| {
             SlowFlushes {
@@ -237,7 +237,7 @@ impl LogMetrics {
 
     /// A snapshot was written.
     pub fn snapshot_written(&self, took: Duration) {
-        locked(&self.snapshot_ms).add(took.as_millis() as u64);
+        self.snapshot_ms.lock().add(took.as_millis() as u64);
     }
 
     /// A snapshot could not be written.
@@ -277,7 +277,7 @@ impl LogMetrics {
     /// Writes become visible. `wall` is the time now.
     pub fn committed(&self, batch: &CommitBatch, wall: WallMs) {
         self.commits.fetch_add(batch.results.len() as u64, Relaxed);
-        locked(&self.propagation_ms).add_since(batch.results.times(), wall);
+        self.propagation_ms.lock().add_since(batch.results.times(), wall);
     }
 
     /// A session has ended because its client was silent.
@@ -297,14 +297,14 @@ impl LogMetrics {
 
     /// The data has been read from disk.
     pub fn loaded(&self, took: RecoveryTimes) {
-        *locked(&self.loading) = Some(took);
+        *self.loading.lock() = Some(took);
     }
 
     /// To be called now and then: see [`Latency::turn`].
     pub fn turn(&self, now: Instant) {
         let own = [&self.flush_us, &self.wait_us, &self.durable_us, &self.publish_us];
         for latency in own.into_iter().chain([&self.propagation_ms, &self.txns_per_flush, &self.snapshot_ms]) {
-            locked(latency).turn(now);
+            latency.lock().turn(now);
         }
     }
 
@@ -316,13 +316,13 @@ impl LogMetrics {
             counter.store(0, Relaxed);
         }
         for latency in [&self.snapshot_ms, &self.txns_per_flush, &self.propagation_ms] {
-            *locked(latency) = Latency::default();
+            *latency.lock() = Latency::default();
         }
         for latency in [&self.flush_us, &self.wait_us, &self.durable_us, &self.publish_us] {
-            *locked(latency) = Latency::in_us();
+            *latency.lock() = Latency::in_us();
         }
-        *locked(&self.loading) = None;
-        locked(&self.last_slow).clear();
+        *self.loading.lock() = None;
+        self.last_slow.lock().clear();
     }
 
     /// The current values.

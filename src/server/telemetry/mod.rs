@@ -6,11 +6,12 @@ use std::fmt;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use ringkeeper_core::cnxn::large_replies::LargeReply;
 use ringkeeper_core::cnxn::{Cnxns, Counters, Latency, Summary, audit};
+use ringkeeper_core::lock::Mutex;
 use ringkeeper_core::request::pipeline::Pipeline;
 use ringkeeper_core::types::{Instant, ServerId, WallMs, Zxid};
 use ringkeeper_core::zab::effect::LearnerLinkId;
@@ -184,21 +185,21 @@ impl Telemetry {
             znodes: cnxns.tree().node_count(),
             data_bytes: cnxns.tree().approximate_data_bytes(),
         };
-        *locked(&self.reports[shard]) = report;
+        *self.reports[shard].lock() = report;
     }
 
     /// Records a tick of the ordering shard.
     pub fn ordering_ticked(&self, now: Instant, pipeline: Option<&Pipeline>, peer: Option<&Peer>) {
         let leader = peer.and_then(Peer::leader);
-        *locked(&self.proposal_bytes) = leader.and_then(Leader::proposal_bytes);
-        locked(&self.proposal_times).sample(now, leader.map(Leader::last_proposed));
+        *self.proposal_bytes.lock() = leader.and_then(Leader::proposal_bytes);
+        self.proposal_times.lock().sample(now, leader.map(Leader::last_proposed));
         self.journal.learners(leader.map(Leader::learners));
         self.log.turn(now);
         self.activity.tick();
-        locked(&self.elections).turn(now);
+        self.elections.lock().turn(now);
         let throttle = peer.map(Peer::connect_throttle).or(pipeline.map(Pipeline::connect_throttle));
-        locked(&self.token_deficits).add(throttle.unwrap_or_default().1);
-        let (last, pauses) = &mut *locked(&self.pauses);
+        self.token_deficits.lock().add(throttle.unwrap_or_default().1);
+        let (last, pauses) = &mut *self.pauses.lock();
         pauses.turn(now);
         pauses.add(now.since_ms(std::mem::replace(last, now)).saturating_sub(ORDER_TICK_MS));
     }
@@ -258,12 +259,12 @@ impl Telemetry {
 
     /// On a leader: the replication lag of a server that has acknowledged this transaction.
     pub(crate) fn lag_ms(&self, now: Instant, acked: Zxid) -> u64 {
-        locked(&self.proposal_times).lag_ms(now, acked)
+        self.proposal_times.lock().lag_ms(now, acked)
     }
 
     /// Bytes of the last, the smallest and the largest proposal, or -1 if there was none.
     pub(crate) fn proposal_sizes(&self) -> [i64; 3] {
-        locked(&self.proposal_bytes).map_or([-1; 3], |bytes| bytes.map(|bytes| bytes as i64))
+        self.proposal_bytes.lock().map_or([-1; 3], |bytes| bytes.map(|bytes| bytes as i64))
     }
 
     /// Starts threads that record activity and metrics once a second, until the process ends. `each_second` runs with
@@ -320,34 +321,35 @@ impl Telemetry {
 
     /// A connection of the learner port was made.
     pub fn learner_connected(&self, link: LearnerLinkId, remote: String, since: WallMs) {
-        locked(&self.learner_links)
+        self.learner_links
+            .lock()
             .insert(link, LearnerLink { remote, since, queued: Summary::default(), waited_ms: Latency::default() });
     }
 
     /// Notes how many packets wait to be sent over a connection of the learner port.
     pub fn learner_queue(&self, link: LearnerLinkId, packets: usize) {
-        if let Some(link) = locked(&self.learner_links).get_mut(&link) {
+        if let Some(link) = self.learner_links.lock().get_mut(&link) {
             link.queued.add(packets as u64);
         }
     }
 
     /// Notes how long a packet waited until it was sent over a connection of the learner port.
     pub fn learner_waited(&self, link: LearnerLinkId, waited: Duration) {
-        if let Some(link) = locked(&self.learner_links).get_mut(&link) {
+        if let Some(link) = self.learner_links.lock().get_mut(&link) {
             link.waited_ms.add(waited.as_millis() as u64);
         }
     }
 
     /// A connection of the learner port has ended.
     pub fn learner_gone(&self, link: LearnerLinkId) {
-        locked(&self.learner_links).remove(&link);
+        self.learner_links.lock().remove(&link);
     }
 
     /// An election has ended. `took_ms` is `None` if this server is an observer, which takes no part in elections.
     pub fn elected(&self, leader: ServerId, took_ms: Option<u64>) {
         self.leader.store(leader.0, Relaxed);
         if let Some(ms) = took_ms {
-            locked(&self.elections).add(ms);
+            self.elections.lock().add(ms);
             self.journal.elected(leader, ms);
         }
     }
@@ -356,12 +358,12 @@ impl Telemetry {
     pub(crate) fn reset(&self) {
         self.log.reset();
         self.insecure_connections.store(0, Relaxed);
-        *locked(&self.backups) = BackupCounts::default();
-        *locked(&self.elections) = Latency::default();
-        *locked(&self.proposal_bytes) = None;
-        locked(&self.pauses).1 = Latency::default();
-        *locked(&self.token_deficits) = Summary::default();
-        for link in locked(&self.learner_links).values_mut() {
+        *self.backups.lock() = BackupCounts::default();
+        *self.elections.lock() = Latency::default();
+        *self.proposal_bytes.lock() = None;
+        self.pauses.lock().1 = Latency::default();
+        *self.token_deficits.lock() = Summary::default();
+        for link in self.learner_links.lock().values_mut() {
             (link.queued, link.waited_ms) = (Summary::default(), Latency::default());
         }
     }
@@ -369,21 +371,16 @@ impl Telemetry {
     pub(crate) fn total(&self, newest: usize) -> Report {
         let mut total = Report::default();
         for (i, report) in self.reports.iter().enumerate() {
-            total.add(&locked(report), i == newest);
+            total.add(&report.lock(), i == newest);
         }
         total
     }
 }
 
-/// Never waits long: whoever has the lock only counts or copies.
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Releases the lock at once. `locked(..).clone()` would hold it until the end of the whole statement, which may take
+/// Releases the lock at once. `lock().clone()` would hold it until the end of the whole statement, which may take
 /// other locks, or wait for the disk.
 pub(crate) fn cloned<T: Clone>(mutex: &Mutex<T>) -> T {
-    locked(mutex).clone()
+    mutex.lock().clone()
 }
 
 impl Report {

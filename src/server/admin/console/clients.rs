@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringkeeper_core::cnxn::Summary;
 use ringkeeper_core::cnxn::Wait;
+use ringkeeper_core::lock::Mutex;
 use ringkeeper_core::types::{Instant, SessionId};
 use serde_json::{Value, json};
 
@@ -21,7 +22,6 @@ use crate::control::QueryError;
 use crate::control::lists::{DETAILS_MAX, LISTED_MAX, ListedConnection};
 use crate::monitoring::mntr::rounded;
 use crate::telemetry::activity::session_id;
-use crate::telemetry::locked;
 
 /// Sessions on a page.
 const PAGE: usize = 100;
@@ -35,7 +35,7 @@ pub struct List(Mutex<Option<(std::time::Instant, Arc<Vec<Row>>)>>);
 impl List {
     /// Frees an old list.
     pub fn tidy(&self) {
-        let mut list = locked(&self.0);
+        let mut list = self.0.lock();
         if list.as_ref().is_some_and(|(made, _)| made.elapsed() > LIST_AGE_MAX) {
             *list = None;
         }
@@ -72,7 +72,7 @@ impl Console {
     /// All sessions of the ensemble.
     fn all_sessions(&self, now: Instant) -> Result<Arc<Vec<Row>>, QueryError> {
         let list = &self.sessions.0;
-        if let Some((made, rows)) = &*locked(list)
+        if let Some((made, rows)) = &*list.lock()
             && made.elapsed() < LIST_AGE_MAX
         {
             return Ok(Arc::clone(rows));
@@ -92,7 +92,7 @@ impl Console {
             connection: connections.get(&session).map(|named| connection(named, now)),
         };
         let rows = Arc::new(sessions.into_iter().map(row).collect::<Vec<_>>());
-        *locked(list) = Some((std::time::Instant::now(), Arc::clone(&rows)));
+        *list.lock() = Some((std::time::Instant::now(), Arc::clone(&rows)));
         Ok(rows)
     }
 

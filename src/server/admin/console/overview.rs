@@ -1,10 +1,10 @@
 //! The state of the server: the line on top of each page, the members of the ensemble, and the configuration in effect.
 
-use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ringkeeper_common::open_files::open_files;
+use ringkeeper_core::lock::{Mutex, level};
 use ringkeeper_core::types::WallMs;
 use serde_json::{Map, Value, json};
 
@@ -13,19 +13,19 @@ use crate::admin::commands::object;
 use crate::config::PortKind;
 use crate::monitoring::mntr::rounded;
 use crate::shard::machine_defaults;
-use crate::telemetry::{VERSION, locked};
+use crate::telemetry::VERSION;
 
 /// All viewers share the overview. It is computed again after this time.
 const AGE_MAX: Duration = Duration::from_millis(900);
 
 /// The newest overview, and when it was made.
 #[derive(Default)]
-pub struct Overview(Mutex<Option<(std::time::Instant, Map<String, Value>)>>);
+pub struct Overview(Mutex<Option<(std::time::Instant, Map<String, Value>)>, { level::CONSOLE }>);
 
 impl Console {
     /// The figures that every page shows.
     pub(super) fn told_overview(&self, wall: WallMs) -> ApiResult {
-        let kept = &mut *locked(&self.overview.0);
+        let kept = &mut *self.overview.0.lock();
         match kept {
             Some((made, told)) if made.elapsed() < AGE_MAX => Ok(told.clone()),
             _ => {
@@ -76,7 +76,7 @@ impl Console {
         let changes = self.telemetry.history.changes().into_iter().map(
             |change| json!({"time": change.at.0, "role": change.role, "leader": change.leader.map(|leader| leader.0)}),
         );
-        let elections = locked(&self.telemetry.elections).summary;
+        let elections = self.telemetry.elections.lock().summary;
         let mut told = object(self.monitor.ensemble_now());
         told.extend(object(json!({
             "elections": {"count": elections.count, "mean_ms": rounded(elections.average()), "max_ms": elections.max},

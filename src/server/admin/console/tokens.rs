@@ -3,12 +3,10 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Read as _};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use ringkeeper_core::lock::Mutex;
 use ringkeeper_core::proto::client::Id;
-
-use crate::telemetry::locked;
 
 /// Random bytes of a token.
 const TOKEN_BYTES: usize = 16;
@@ -34,7 +32,7 @@ impl Tokens {
         let mut random = [0; TOKEN_BYTES];
         std::fs::File::open("/dev/urandom")?.read_exact(&mut random)?;
         let text = format!("{:032x}", u128::from_le_bytes(random));
-        let mut tokens = locked(&self.0);
+        let mut tokens = self.0.lock();
         if tokens.len() == TOKENS_MAX {
             tokens.pop_front();
         }
@@ -45,7 +43,7 @@ impl Tokens {
 
     /// Uses a token up. False if it does not allow this change.
     pub fn take(&self, text: &str, ids: &[Id], path: &str) -> bool {
-        let mut tokens = locked(&self.0);
+        let mut tokens = self.0.lock();
         let place = tokens.iter().position(|token| token.text == text);
         let token = place.and_then(|place| tokens.remove(place));
         token.is_some_and(|token| {

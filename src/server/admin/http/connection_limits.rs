@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use ringkeeper_core::lock::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 pub(super) struct ConnectionLimits {
@@ -35,7 +36,7 @@ impl ConnectionLimits {
     /// Adds a connection. The list has no more entries than there are connections.
     pub fn add(&self) -> Arc<AwaitingRequest> {
         let silence = Arc::new(AwaitingRequest::default());
-        let mut silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silent = self.silent.lock();
         silent.retain(|other| other.upgrade().is_some_and(|other| !other.is_over.load(Relaxed)));
         silent.push_back(Arc::downgrade(&silence));
         silence
@@ -47,7 +48,7 @@ impl ConnectionLimits {
         if self.places.available_permits() > 0 {
             return;
         }
-        let mut silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silent = self.silent.lock();
         while let Some(oldest) = silent.pop_front() {
             if let Some(oldest) = oldest.upgrade().filter(|oldest| !oldest.is_over.load(Relaxed)) {
                 return oldest.end.notify_one();

@@ -8,9 +8,10 @@
 //! all messages, so versions arrive in order.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use ringkeeper_core::lock::Mutex;
 use ringkeeper_core::tree::Tree;
 use ringkeeper_core::types::Zxid;
 
@@ -108,7 +109,7 @@ impl ShardLoad {
             return false;
         }
         // A shard that wakes up says so before it takes the lock: either it finds the state, or that is seen here.
-        let mut newest = self.locked();
+        let mut newest = self.newest.lock();
         let is_left = is_dormant();
         if is_left {
             *newest = Some(tree.clone());
@@ -127,11 +128,7 @@ impl ShardLoad {
 
     /// Takes the stored state. The shard stays dormant.
     pub fn take_newest(&self) -> Option<Tree> {
-        self.locked().take()
-    }
-
-    fn locked(&self) -> MutexGuard<'_, Option<Tree>> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.newest.lock().take()
     }
 }
 

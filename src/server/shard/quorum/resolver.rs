@@ -11,10 +11,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_lite::future;
+use ringkeeper_core::lock::{Mutex, MutexGuard};
 use ringkeeper_core::planted::{self, Bug};
 use ringkeeper_core::types::ServerId;
 use ringkeeper_core::zab::quorum::{Host, HostPort, PeerAddress, QuorumVerifier};
@@ -49,7 +50,7 @@ struct HostTable {
 
 impl KnownHosts {
     fn lock(&self) -> MutexGuard<'_, HostTable> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -3,16 +3,16 @@
 
 use std::collections::VecDeque;
 use std::fmt::{self, Write as _};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use ringkeeper_core::lock::{Mutex, level};
 use ringkeeper_storage::journal::{Event, Kind, ZnodeEntry};
 use tracing::field::Field;
 use tracing::{Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
 
 use super::wall_ms;
-use crate::telemetry::locked;
 
 /// Lines that are kept.
 const TAIL_LINES: usize = 2000;
@@ -30,7 +30,7 @@ pub(super) const LOST_ROLE: &str = ", because: ";
 
 /// A layer for the process's subscriber. Clones share their state.
 #[derive(Clone, Default)]
-pub struct LogTap(Arc<Mutex<Tapped>>);
+pub struct LogTap(Arc<Mutex<Tapped, { level::LOG }>>);
 
 #[derive(Default)]
 struct Tapped {
@@ -44,7 +44,7 @@ impl LogTap {
     /// Waits until the journal is written, but not for a disk that hangs.
     pub fn flush(&self) {
         let (request, done) = mpsc::channel();
-        let flushes = locked(&self.0).flushes.clone();
+        let flushes = self.0.lock().flushes.clone();
         if flushes.is_some_and(|flushes| flushes.send(request).is_ok()) {
             let _ = done.recv_timeout(FLUSH_TIMEOUT);
         }
@@ -57,16 +57,16 @@ impl LogTap {
 
     pub(super) fn flush_requests(&self) -> mpsc::Receiver<mpsc::Sender<()>> {
         let (sender, receiver) = mpsc::channel();
-        locked(&self.0).flushes = Some(sender);
+        self.0.lock().flushes = Some(sender);
         receiver
     }
 
     pub(super) fn take_events(&self) -> Vec<Event> {
-        std::mem::take(&mut locked(&self.0).events)
+        std::mem::take(&mut self.0.lock().events)
     }
 
     pub(super) fn tail(&self) -> Vec<String> {
-        let tail = locked(&self.0).tail.clone();
+        let tail = self.0.lock().tail.clone();
         let time = |ms| jiff::Timestamp::from_millisecond(ms).unwrap_or_default();
         tail.into_iter().map(|(ms, level, line)| format!("{:.3} {level:>5} {line}", time(ms))).collect()
     }
@@ -84,7 +84,7 @@ impl<S: Subscriber> Layer<S> for LogTap {
             znodes: znode.into_iter().collect(),
             ..Event::new(time, kind)
         });
-        let tapped = &mut *locked(&self.0);
+        let tapped = &mut *self.0.lock();
         let room = |event: &Event| if event.kind == Kind::Warning { EVENTS_MAX / 2 } else { EVENTS_MAX };
         let event = event.filter(|event| tapped.events.len() < room(event));
         tapped.events.extend(event);

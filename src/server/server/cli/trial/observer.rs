@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -11,6 +11,7 @@ use ringkeeper_common::counted::counted;
 use ringkeeper_common::signals;
 use ringkeeper_common::size::human_bytes;
 use ringkeeper_core::cnxn::Summary;
+use ringkeeper_core::lock::{Mutex, level};
 use ringkeeper_core::tree::Tree;
 use ringkeeper_storage::history::purge::{self, Purger};
 use ringkeeper_storage::readers::Tail;
@@ -24,7 +25,6 @@ use crate::monitoring::Monitor;
 use crate::process::log_output::LogOutput;
 use crate::process::memory;
 use crate::server::run::{self, RunError};
-use crate::telemetry::locked;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time between two lines of progress.
@@ -254,7 +254,7 @@ impl RunningObserver {
 
     /// A reason with the last warnings of the observer.
     fn explained(&self, reason: &str) -> String {
-        let warnings = locked(&self.warnings.0);
+        let warnings = self.warnings.0.lock();
         let lines: String = warnings.iter().map(|line| format!("\n    {line}")).collect();
         if lines.is_empty() { reason.to_owned() } else { format!("{reason}. The observer's last warnings:{lines}") }
     }
@@ -262,11 +262,11 @@ impl RunningObserver {
 
 /// The last different lines of the log.
 #[derive(Default)]
-struct Warnings(Mutex<VecDeque<String>>);
+struct Warnings(Mutex<VecDeque<String>, { level::LOG }>);
 
 impl io::Write for &Warnings {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let (line, mut lines) = (String::from_utf8_lossy(bytes).trim().to_owned(), locked(&self.0));
+        let (line, mut lines) = (String::from_utf8_lossy(bytes).trim().to_owned(), self.0.lock());
         // These are about the observer's own settings.
         let is_expected = ["forceSync=no", "Every machine that can reach"].iter().any(|text| line.contains(text));
         if !is_expected && !lines.contains(&line) {
