@@ -26,6 +26,7 @@ use std::collections::BTreeSet;
 use self::backoff::Backoff;
 use self::commit_guard::CommitGuard;
 use self::dialing::Redials;
+use self::disk_work::DiskWork;
 use self::epoch_rollover::Rollover;
 pub use self::integrity::DataCondition;
 use self::integrity::Integrity;
@@ -282,8 +283,7 @@ pub struct Peer {
     /// The last transaction handed over to the log, and the last durable one: `durable <= appended`.
     appended: Zxid,
     durable: Zxid,
-    /// Whether an effect that changes the disk is under way.
-    disk_at_work: bool,
+    disk_work: DiskWork,
     integrity: Integrity,
     guard: CommitGuard,
     succession: Succession,
@@ -354,7 +354,7 @@ impl Peer {
             stored: None,
             appended: last,
             durable: last,
-            disk_at_work: false,
+            disk_work: DiskWork::default(),
             integrity,
             guard: CommitGuard::default(),
             succession: Succession::default(),
@@ -457,12 +457,13 @@ impl Peer {
                 self.on_reloaded(now, *data_tree, differs);
             }
             Event::HistoryLost => {
-                // The tree of this role is useless too. `disk_at_work` delays the next election.
+                // The tree of this role is useless too. `disk_work` delays the next election.
                 if matches!(self.role, Role::Following(_)) {
                     self.end_role("the history on disk is unusable");
                 }
                 self.let_clients_go("the history on disk is unusable");
-                (self.disk_at_work, self.appended, self.durable) = (false, Zxid::ZERO, Zxid::ZERO);
+                self.disk_work.end();
+                (self.appended, self.durable) = (Zxid::ZERO, Zxid::ZERO);
                 self.integrity.reset(DataCondition::Lost);
                 self.guard.forget();
                 // As on disk.
@@ -902,7 +903,7 @@ impl Peer {
     }
 
     fn on_epochs_saved(&mut self, now: Instant, wall: WallMs) {
-        self.disk_at_work = false;
+        self.disk_work.end();
         self.recognize_lost_leader();
         match &self.role {
             Role::Leading(_) => self.as_leader(now, wall, |leader, past, out| leader.epochs_saved(now, past, out)),
@@ -937,7 +938,8 @@ impl Peer {
     /// The tree has exactly the transactions on disk again.
     fn on_rolled_back(&mut self, now: Instant) {
         let last = self.replica().expect("a leader rolls nothing back").committed();
-        (self.disk_at_work, self.appended, self.durable) = (false, last, last);
+        self.disk_work.end();
+        (self.appended, self.durable) = (last, last);
         self.history.truncate(last);
         self.log_begins_again();
         match &self.role {
@@ -966,7 +968,7 @@ impl Peer {
     }
 
     fn on_installed(&mut self) {
-        self.disk_at_work = false;
+        self.disk_work.end();
         self.integrity.reset(DataCondition::Good);
         if let Some((data_tree, _)) = self.state() {
             self.appended = data_tree.tree().zxid();
@@ -1029,6 +1031,7 @@ impl Peer {
 mod backoff;
 mod commit_guard;
 mod dialing;
+mod disk_work;
 mod epoch_rollover;
 mod failover;
 mod integrity;

@@ -83,9 +83,8 @@ impl Peer {
             }
             if let Effect::SaveEpochs(epochs) = &effect {
                 self.epochs = *epochs;
-                self.disk_at_work = true;
             }
-            self.output.effects.push(effect);
+            self.disk_work.emit(effect, &mut self.output.effects);
         }
         if let Some(view) = view {
             self.configure(view);

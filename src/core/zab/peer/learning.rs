@@ -198,23 +198,19 @@ impl Peer {
         }
         for effect in effects {
             match &effect {
-                Effect::SaveEpochs(epochs) => {
-                    self.epochs = *epochs;
-                    self.disk_at_work = true;
-                }
+                Effect::SaveEpochs(epochs) => self.epochs = *epochs,
                 Effect::Truncate { .. } if self.held_until.is_some() => {
-                    self.disk_at_work = true;
                     // Another leader has continued, so reads would be stale. They wait too.
                     self.output.effects.push(Effect::Hold(Instant::default()));
                 }
-                Effect::Truncate { .. } | Effect::Install(_) | Effect::InstallAndKeep(_) => self.disk_at_work = true,
                 Effect::DropTree => self.mind_held_clients(),
                 _ => {}
             }
-            self.output.effects.push(match effect {
+            let effect = match effect {
                 Effect::Install(source) if self.integrity.differs() => Effect::InstallAndKeep(source),
                 effect => effect,
-            });
+            };
+            self.disk_work.emit(effect, &mut self.output.effects);
         }
         if established {
             self.mind_held_clients();

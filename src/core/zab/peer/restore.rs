@@ -60,8 +60,7 @@ impl Peer {
         }
         self.succeed_itself();
         self.epochs.accepted = self.epochs.accepted.max(Epoch(epoch.0 - 1));
-        self.output.effects.push(Effect::SaveEpochs(self.epochs));
-        self.disk_at_work = true;
+        self.disk_work.emit(Effect::SaveEpochs(self.epochs), &mut self.output.effects);
         self.end_role(SKIPS_EPOCHS);
     }
 
@@ -92,8 +91,7 @@ impl Peer {
     pub(super) fn install(&mut self, data_tree: DataTree) {
         self.history = History::new(data_tree.tree().zxid(), self.settings.history);
         let source = SnapshotSource::of(&data_tree, self.ordering.digests);
-        self.output.effects.push(Effect::Install(Box::new(source)));
-        self.disk_at_work = true;
+        self.disk_work.emit(Effect::Install(Box::new(source)), &mut self.output.effects);
         self.role = Role::Settling(Box::new(Replica::new(data_tree, self.ordering.digests)));
     }
 }

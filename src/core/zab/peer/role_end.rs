@@ -109,9 +109,8 @@ impl Peer {
         if self.integrity.is_tree_wrong() {
             self.let_clients_go("the tree is wrong");
         }
-        if reload && !self.disk_at_work {
-            self.disk_at_work = true;
-            self.output.effects.push(Effect::Reload);
+        if reload && !self.disk_work.is_under_way() {
+            self.disk_work.emit(Effect::Reload, &mut self.output.effects);
         }
         self.look_when_settled();
     }
@@ -120,7 +119,7 @@ impl Peer {
         if let Some(zxid) = self.output.log.last().and_then(Unlogged::last_zxid) {
             self.appended = zxid;
         }
-        if self.disk_at_work || self.durable < self.appended {
+        if self.disk_work.is_under_way() || self.durable < self.appended {
             return;
         }
         if self.leaving.is_some() {
@@ -131,8 +130,7 @@ impl Peer {
         }
         if self.integrity.is_tree_wrong() {
             // A leader's tree must be the one that its log leads to.
-            self.disk_at_work = true;
-            return self.output.effects.push(Effect::Reload);
+            return self.disk_work.emit(Effect::Reload, &mut self.output.effects);
         }
         if self.backoff.is_waiting() {
             return;
