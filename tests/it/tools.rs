@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
+use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -12,6 +13,7 @@ use std::thread;
 use ringkeeper_core::proto::txn::{LoggedTxn, Txn, TxnHeader};
 use ringkeeper_core::types::{SessionId, WallMs, Zxid};
 use ringkeeper_storage::apache::convert::ApacheLogsWriter;
+use ringkeeper_storage::readers::{Survey, find_logs};
 use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::{
     self, Client, Dir, Server, WAIT_TIMEOUT, create, create_ephemeral, delete, isolated_command, multi, program_path,
@@ -519,6 +521,21 @@ fn a_busy_log_is_whole() {
 #[ignore = "slow; part of the suite `more-cases`"]
 fn a_busy_log_is_whole_30_times() {
     read_a_busy_log(30);
+}
+
+#[test]
+fn a_segment_that_the_server_fills_after_it_was_read_is_not_corrupt() {
+    let server = Server::run("");
+    let mut client = server.client();
+    client.call(&create("/n", None)).ok();
+    let files = wait_for("a spare segment", || find_logs(&server.log_dir()).ok().filter(|files| files.len() > 1));
+    let mut survey = Survey::default();
+    let mut read = |file| survey.file(file, &mut |_, _| Ok(ControlFlow::Continue(()))).unwrap();
+    read(&files[0]);
+    // Together, they exceed one segment.
+    (0..3).for_each(|_| drop(client.call(&set("/n", Some(&vec![1; 400_000]))).ok()));
+    assert!(read(&files[1]).unwrap().transactions > 0);
+    assert!(!survey.is_corrupt, "{:?}", survey.findings);
 }
 
 /// The tools read a log that is being written, and find no corruption.

@@ -5,7 +5,7 @@
 //! earlier, leaves it as it was. So a backup may have more than its record says, but must not have less.
 
 use std::fmt::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ringkeeper_core::types::Zxid;
 
@@ -50,6 +50,18 @@ pub fn is_backup(dirs: &DataDirs) -> Result<bool, StorageError> {
         return Ok(has_record && logs.last().is_some_and(is_copied));
     }
     Ok(has_record || logs.iter().any(is_copied) && !snapshot::list_by_name(dir)?.is_empty())
+}
+
+/// If these directories are a backup with a record, notes that `files` are about to be pruned. Their loss would look
+/// like an accident if the oldest log stays.
+pub fn note_pruning(dirs: &DataDirs, files: &[PathBuf]) -> Result<(), StorageError> {
+    if files.is_empty() || !is_backup(dirs)? {
+        return Ok(());
+    }
+    let oldest = snapshot::list_by_name(&dirs.snapshots)?.into_iter().rfind(|file| !files.contains(&file.path));
+    let (Ok(Some(mut record)), Some(oldest)) = (Coverage::load(&dirs.log), oldest) else { return Ok(()) };
+    record.forget_before(oldest.zxid);
+    record.save(&dirs.log)
 }
 
 impl Coverage {
@@ -99,11 +111,15 @@ impl Coverage {
         let Some(oldest) = snapshot::list_by_name(dir)?.pop() else { return Ok(()) };
         let is_pruned = self.oldest_log.is_some_and(|noted| oldest_log.is_none_or(|log| log > noted));
         if is_pruned && self.ranges.first().is_some_and(|range| range.first < oldest.zxid) {
-            self.ranges.retain(|range| range.last >= oldest.zxid);
-            self.ranges.iter_mut().for_each(|range| range.first = range.first.max(oldest.zxid));
+            self.forget_before(oldest.zxid);
             self.oldest_log = oldest_log;
         }
         Ok(())
+    }
+
+    fn forget_before(&mut self, oldest: Zxid) {
+        self.ranges.retain(|range| range.last >= oldest);
+        self.ranges.iter_mut().for_each(|range| range.first = range.first.max(oldest));
     }
 
     /// Ignores unknown keys, and further words of a range.

@@ -86,6 +86,8 @@ pub struct Survey {
     open: Option<(PathBuf, Break)>,
     /// The end of the previous segment.
     link: Option<(PathBuf, SegmentLink)>,
+    /// The segment that was read last, also an unused one.
+    segment: Option<PathBuf>,
     pub last: Option<Zxid>,
     pub findings: Vec<Finding>,
     /// Number of further findings.
@@ -173,6 +175,7 @@ impl Survey {
         if let Some(link) = reader.previous() {
             self.check_link(file, link)?;
         }
+        self.segment = file.sequence.map(|_| file.path.clone());
         loop {
             match (item, &mut *reader) {
                 (Item::Txn(entry), _) => {
@@ -239,6 +242,10 @@ impl Survey {
     }
 
     fn check_link(&mut self, file: &LogFile, link: SegmentLink) -> Result<(), StorageError> {
+        if let Some(path) = self.grown_segment(link) {
+            (self.link, self.last) = (None, self.last.max(Some(link.zxid)));
+            return self.add(&path, link.end, Severity::Note, "the server has filled the file meanwhile".to_owned());
+        }
         // A conversion skips the segments whose transactions it has from Apache's log.
         let known = if self.purpose == Purpose::Convert { self.last } else { self.start };
         match (self.link.take(), self.last) {
@@ -256,6 +263,17 @@ impl Survey {
             }
             _ => Ok(()),
         }
+    }
+
+    /// The previous segment, if it ends at `link` now, but did not when it was read. A running server has continued.
+    fn grown_segment(&self, link: SegmentLink) -> Option<PathBuf> {
+        if self.purpose != Purpose::Verify || self.link.as_ref().is_some_and(|(_, end)| *end == link) {
+            return None;
+        }
+        let path = self.segment.clone()?;
+        let mut reader = NativeReader::open(&path).ok()?;
+        while reader.next_written().ok()?.is_some() {}
+        (reader.end() == link).then_some(path)
     }
 
     /// Otherwise a snapshot may have the transactions between two files.

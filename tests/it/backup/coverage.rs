@@ -6,6 +6,11 @@ use std::thread;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use ringkeeper_core::tree::snapshot_format::SnapshotSource;
+use ringkeeper_core::types::Zxid;
+use ringkeeper_storage::directory::DataDirs;
+use ringkeeper_storage::snapshot;
+use ringkeeper_storage::timeline::{PointInTime, Timeline};
 use ringkeeper_testkit::*;
 
 use super::{path_in, run, tool};
@@ -71,6 +76,21 @@ fn verify_tells_a_loss_from_pruning() {
     let dir = copy_of_golden("backup-1");
     flip(&dir.path().join("coverage"), 20);
     assert!(verify(&path_in(&dir, ""), 1).contains("coverage at byte 0"));
+}
+
+#[test]
+fn a_purge_that_leaves_the_oldest_log_is_no_loss() {
+    let (copy, dir) = (copy_of_golden("backup-1"), Dir::new());
+    let backup = dir.path().join("version-2");
+    fs::rename(copy.path(), &backup).unwrap();
+    let timeline = Timeline::open(&DataDirs::same(&backup)).unwrap();
+    for zxid in [4, 5] {
+        let state = timeline.state(PointInTime::After(Zxid(zxid)), &mut |_, _| {}).unwrap();
+        snapshot::write(&backup, &SnapshotSource::of(&state.data_tree, true), |_| {}).unwrap();
+    }
+    run(isolated_command(program_path("ringkeeper")).arg("purge").arg(dir.path()).args(["-n", "3"]), 0);
+    assert!(backup.join("log.2").exists() && !backup.join("snapshot.2").exists());
+    assert!(verify(backup.to_str().unwrap(), 0).contains("restorable: 0x4 to 0xc"));
 }
 
 #[test]

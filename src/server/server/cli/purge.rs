@@ -8,6 +8,7 @@ use ringkeeper_common::time::format_local;
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::fs::files::modified_ms;
 use ringkeeper_storage::history::purge::{self, Purgeable, Purger};
+use ringkeeper_storage::meta::coverage;
 
 use super::{Console, EXIT_FAILURE, EXIT_OK};
 
@@ -84,6 +85,7 @@ fn purge_once(dirs: &DataDirs, keep: usize, console: &mut Console<'_>) -> Result
     for path in &files {
         writeln!(console.out, "Removing file: {}\t{}", modified(path), path.display())?;
     }
+    coverage::note_pruning(dirs, &files)?;
     purge::remove(&files)?;
     Ok(())
 }
