@@ -6,6 +6,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use super::actions::Outgoing;
 use crate::planted::{self, Bug};
 use crate::proto::frame::Request;
+use crate::proto::keeper::Dialect;
 use crate::proto::quorum::{Packet, PacketKind, WritesPacket};
 use crate::request::precompute::Precomputed;
 use crate::tree::snapshot_format::{Decoder, Framing};
@@ -145,7 +146,9 @@ impl Incoming {
                 Ok(Some(packet)) if packet.kind == PacketKind::Writes => {
                     // The leader refuses a packet that cannot be read.
                     let writes = packet.data.as_ref().and_then(|data| WritesPacket::decode(data).ok());
-                    let of_all = |(_, frames): (_, Bytes)| Precomputed::of_all(&frames, Request::all(&frames).count());
+                    let of_all = |(_, frames): (_, Bytes)| {
+                        Precomputed::of_all(&frames, Request::all(&frames).count(), Dialect::Keeper)
+                    };
                     events.push(Event::Writes(self.link, packet, writes.map(of_all).unwrap_or_default()));
                 }
                 Ok(Some(packet)) => {

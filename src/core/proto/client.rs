@@ -340,15 +340,6 @@ impl AclList {
         Ok(r.vector(Acl::decode)?.map(AclList::new))
     }
 
-    /// Skips what [`AclList::decode`] would read.
-    #[inline]
-    pub fn skip(r: &mut Reader<'_>) -> Result<(), DecodeError> {
-        if AclList::skip_open(r) {
-            return Ok(());
-        }
-        r.vector(|r| r.int().and_then(|_| r.buffer()).and_then(|_| r.buffer()).map(drop)).map(drop)
-    }
-
     /// Skips the open list. Returns `false` if something else is next.
     #[inline(always)]
     pub fn skip_open(r: &mut Reader<'_>) -> bool {

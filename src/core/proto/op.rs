@@ -379,6 +379,22 @@ impl WriteOp<'_> {
             }
     }
 
+    /// The path as the client sent it, if the write is about one znode or subtree.
+    pub fn path(&self) -> Option<&str> {
+        match self {
+            WriteOp::Create { path, .. }
+            | WriteOp::Delete { path, .. }
+            | WriteOp::SetData { path, .. }
+            | WriteOp::SetAcl { path, .. }
+            | WriteOp::Check { path, .. }
+            | WriteOp::CheckMissing { path, .. }
+            | WriteOp::CheckStat { path, .. }
+            | WriteOp::TryDelete { path, .. }
+            | WriteOp::DeleteTree { path, .. } => Some(path),
+            _ => None,
+        }
+    }
+
     /// Whether only a leader that knows ClickHouse's Keeper can order this.
     pub fn is_keepers(&self) -> bool {
         match self {

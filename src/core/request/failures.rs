@@ -53,31 +53,9 @@ impl FailedWrite {
         let op = OpCode::from_wire(op).filter(|op| op.writes_znodes())?;
         // This dialect has the operations of the other one too.
         let request = WriteOp::decode_as(Dialect::Keeper, op, body);
-        let path = path_of(if let WriteOp::Multi(parts) = &request { parts.get(index)? } else { &request })?;
+        let path = if let WriteOp::Multi(parts) = &request { parts.get(index)?.path()? } else { request.path()? };
         let path = path[..path.floor_char_boundary(PATH_BYTES_MAX)].into();
         Some(FailedWrite { zxid: header.zxid, shard: cnxn.shard, session: header.session, code, path })
-    }
-}
-
-fn path_of<'a>(op: &'a WriteOp<'_>) -> Option<&'a str> {
-    use WriteOp::*;
-    match op {
-        Create { path, .. }
-        | Delete { path, .. }
-        | SetData { path, .. }
-        | SetAcl { path, .. }
-        | Check { path, .. }
-        | CheckMissing { path, .. }
-        | CheckStat { path, .. }
-        | TryDelete { path, .. }
-        | DeleteTree { path, .. } => Some(path),
-        Multi(_)
-        | Reconfig(_)
-        | Configure(_)
-        | KeeperFeatures(_)
-        | GetEphemerals { .. }
-        | CloseSession
-        | Refused(_) => None,
     }
 }
 

@@ -17,6 +17,7 @@
 mod admission;
 mod expiry;
 mod fast_path;
+mod multi;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -33,8 +34,8 @@ use super::fence;
 use super::keeper::{self, KeeperSupport};
 use super::local::{self, Admission, LocalSessions};
 use super::messages::{OrderingReply, OrderingRequest, Place, Proposals, SharedProposals};
-use super::precompute::Precomputed;
-use super::prepare::{self, Rules};
+use super::precompute::{Precomputed, PrecomputedParts};
+use super::prepare::{self, Checked, Rules};
 use super::quota_log::QuotaLog;
 use super::results::{CommitBatch, EndedBy, Requester, Results, SessionChange};
 use super::throttle::{self, ConnectionThrottle};
@@ -47,7 +48,7 @@ use crate::proto::quorum::{self, Revalidation};
 use crate::proto::txn::{LoggedTxn, Txn, TxnHeader};
 use crate::session::{self, SessionError, Sessions};
 use crate::tree::snapshot_format::SnapshotSource;
-use crate::tree::{DataTree, EXPECTED_AT_ONCE, LookupHint, Outcome, Owner, Tree};
+use crate::tree::{DataTree, LookupHint, Outcome, Owner, Tree};
 use crate::types::{CnxnId, Epoch, Instant, SessionId, WallMs, Zxid};
 use crate::work::{Job, WorkBudget, cost};
 
@@ -605,10 +606,13 @@ impl Pipeline {
         let first = self.next_zxid();
         let (precomputed, mut capture) = (writes.take_precomputed(), writes.capture);
         for (sent, precomputed) in writes.requests().zip(precomputed) {
-            if let Precomputed::Multi(hints) = precomputed {
-                self.decode_and_write(now, wall, &writes.writer, sent, capture, &hints);
-            } else if !self.try_fast_path(wall, &writes.writer, sent, precomputed, capture) {
-                self.decode_and_write(now, wall, &writes.writer, sent, capture, &[]);
+            let writer = &writes.writer;
+            if let Precomputed::Multi(multi) = precomputed {
+                multi.consume(|op, parts| {
+                    self.write_with(now, wall, WriteRequest { writer, sent, op, capture }, Some(parts));
+                });
+            } else if !self.try_fast_path(wall, writer, sent, &precomputed, capture) {
+                self.decode_and_write(now, wall, writer, sent, capture);
             }
             capture = false;
         }
@@ -619,25 +623,17 @@ impl Pipeline {
     }
 
     #[inline(never)]
-    fn decode_and_write(
-        &mut self,
-        now: Instant,
-        wall: WallMs,
-        writer: &Writer,
-        sent: Request<'_>,
-        capture: bool,
-        hints: &[LookupHint],
-    ) {
-        self.write_hinted(now, wall, writer.request(sent, capture), hints);
+    fn decode_and_write(&mut self, now: Instant, wall: WallMs, writer: &Writer, sent: Request<'_>, capture: bool) {
+        self.write_with(now, wall, writer.request(sent, capture), None);
     }
 
     /// Orders one write.
     pub fn write(&mut self, now: Instant, wall: WallMs, request: WriteRequest<'_>) {
-        self.write_hinted(now, wall, request, &[]);
+        self.write_with(now, wall, request, None);
     }
 
-    /// `hints` are for the first parts of a multi.
-    fn write_hinted(&mut self, now: Instant, wall: WallMs, request: WriteRequest<'_>, hints: &[LookupHint]) {
+    /// `known` is for the parts of a multi, if another shard has precomputed them.
+    fn write_with(&mut self, now: Instant, wall: WallMs, request: WriteRequest<'_>, known: Option<&PrecomputedParts>) {
         let WriteRequest { writer: &Writer { cnxn, session, ref ids, .. }, sent, op, capture } = request;
         let (xid, asker) = (sent.xid, Requester::new(cnxn, sent.xid, capture, self.head.tree()));
         let checked = self.check_session(session, cnxn, || local::makes_ephemeral(&op));
@@ -691,31 +687,13 @@ impl Pipeline {
             }
             WriteOp::Multi(parts) => {
                 let header = self.next_header(session, xid, wall);
-                let changes = &mut self.results.changes;
-                let mut steps = parts.len();
-                let mut bytes = 0;
-                let parts = parts.into_iter().enumerate();
-                let (txn, outcome) = self.head.apply_multi(&header, parts, changes, |head, (at, part), txns| {
-                    // The first group was fetched together with other requests.
-                    if at > 0 && at.is_multiple_of(EXPECTED_AT_ONCE) {
-                        head.tree().fetch_hinted(hints.iter().skip(at).take(EXPECTED_AT_ONCE).copied());
-                    }
-                    let hint = hints.get(at).copied().unwrap_or_default();
-                    let found = prepare::prepare_part(head, (part, hint), ids, &rules, &mut exceeded, &mut bytes, txns);
-                    // A recursive delete has many changes, which take their time also if the multi fails.
-                    steps = steps.max(txns.len());
-                    found
-                });
-                self.work.spend_on(cost::MULTI_PART * steps, || Job::Multi(session));
+                let (txn, outcome) = self.apply_multi(&header, parts, known, ids, &mut exceeded);
                 self.accept(header, &txn, &outcome, asker, SessionChange::None);
                 self.results.failures.extend(FailedWrite::of(cnxn, &header, &txn, sent.op, sent.body));
-                if rules.is_too_long(bytes) {
-                    rules.warn_of_length(session);
-                }
             }
             op => {
                 let mut found = LookupHint::Unknown;
-                let txn = &prepare::prepare(&self.head, op, ids, &rules, &mut exceeded, &mut found);
+                let txn = &prepare::prepare(&self.head, op, Checked::default(), ids, &rules, &mut exceeded, &mut found);
                 match txn.as_ref().map(|txn| (txn, rules.check_length_of_one(txn))) {
                     Ok((txn, Ok(()))) => {
                         let header = self.next_header(session, xid, wall);

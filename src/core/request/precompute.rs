@@ -1,17 +1,27 @@
 //! The work on a write that needs no order. The shard that received the write does it, so that the ordering shard has
 //! less to do: a client shard, or the broadcast shard for the writes of a learner's clients.
 //!
-//! Every write of one znode, and every part of a multi, gets the hash of its path. The two most frequent kinds of
-//! writes, [`PlainSet`] and [`PlainCreate`], also get the checks of their form and the digest of their path and data.
-//! The pipeline has a fast path for those.
+//! Every write of one znode gets the hash of its path. The two most frequent kinds of writes, [`PlainSet`] and
+//! [`PlainCreate`], also get the checks of their form and the digest of their path and data. The pipeline has a fast
+//! path for those. A multi is [decoded](DecodedMulti), and each of its parts gets all of that.
 
+mod multi;
+
+use bytes::Bytes;
+
+pub use self::multi::{DecodedMulti, PrecomputedPart, PrecomputedParts};
 use crate::jute::Reader;
-use crate::proto::client::{AclList, Stat};
+use crate::proto::client::AclList;
 use crate::proto::frame::Request;
-use crate::proto::op::{CreateMode, MultiHeader, OpCode, Target};
+use crate::proto::keeper::Dialect;
+use crate::proto::op::{CreateMode, OpCode, Target, WriteOp};
 use crate::tree::{
     EXPECTED_AT_ONCE, LookupHint, PartialDigest, PartialDigester, PathHash, PathHasher, Prefetch, QUOTA, path,
 };
+
+/// A longer multi is decoded again when it is ordered. Decoded, a multi can take seven times its bytes. This limit
+/// keeps that below the longest request, so that waiting multis take no more memory than other writes can.
+const DECODED_BYTES_MAX: usize = 128 << 10;
 
 /// What is known about a write before it is ordered.
 #[derive(Clone, Debug)]
@@ -20,8 +30,11 @@ pub enum Precomputed {
     Set(PathHash, PartialDigest),
     /// The same for a [`PlainCreate`]. Its path is valid.
     Create(LookupHint, PartialDigest),
-    /// One for each part, as far as they can be read. A create has hashes only if its path is valid and complete.
-    Multi(Box<[LookupHint]>),
+    Multi(DecodedMulti),
+    /// One that is longer than [`DECODED_BYTES_MAX`].
+    LongMulti {
+        parts: usize,
+    },
     /// Another write of one znode.
     Target {
         hash: PathHash,
@@ -53,11 +66,15 @@ pub struct PlainCreate<'a> {
 
 impl Precomputed {
     /// One for each of the `count` requests in `frames`.
-    pub fn of_all(frames: &[u8], count: usize) -> Vec<Precomputed> {
+    pub fn of_all(frames: &Bytes, count: usize, dialect: Dialect) -> Vec<Precomputed> {
         let (hasher, digester) = (PathHasher::default(), PartialDigester::default());
         let mut all = Vec::with_capacity(count);
         for request in Request::all(frames) {
-            all.push(Precomputed::of(request, hasher, &digester));
+            all.push(if request.op == OpCode::Multi as i32 {
+                Precomputed::of_multi(frames.slice_ref(request.body), dialect)
+            } else {
+                Precomputed::of(request, hasher, &digester)
+            });
         }
         all
     }
@@ -77,9 +94,6 @@ impl Precomputed {
         {
             return Precomputed::Create(LookupHint::of(hasher, path, true), digest);
         }
-        if request.op == OpCode::Multi as i32 {
-            return Precomputed::of_multi(request.body, hasher);
-        }
         match Target::of(request.op, request.body) {
             Some(Target { path, is_new: true }) if path.starts_with(QUOTA.as_bytes()) => Precomputed::InQuotas,
             Some(Target { path, is_new }) => Precomputed::Target { hash: hasher.hash(path), is_new },
@@ -88,24 +102,23 @@ impl Precomputed {
     }
 
     #[inline(never)]
-    fn of_multi(body: &[u8], hasher: PathHasher) -> Precomputed {
-        let mut r = Reader::new(body);
-        let mut is_in_quotas = false;
-        let mut next = || hint_for_part(&mut r, hasher, &mut is_in_quotas);
-        // A short list is copied once, to memory of its final size.
-        let (mut first, mut count) = ([LookupHint::Unknown; EXPECTED_AT_ONCE], 0);
-        while count < first.len()
-            && let Some(hint) = next()
-        {
-            first[count] = hint;
-            count += 1;
+    fn of_multi(body: Bytes, dialect: Dialect) -> Precomputed {
+        if body.len() > DECODED_BYTES_MAX {
+            let op = WriteOp::decode_as(dialect, OpCode::Multi, &body);
+            let parts = if let WriteOp::Multi(parts) = &op { parts.len() } else { 0 };
+            return if creates_in_quotas(&op) { Precomputed::InQuotas } else { Precomputed::LongMulti { parts } };
         }
-        let hints = if count < first.len() {
-            first[..count].into()
-        } else {
-            first.into_iter().chain(std::iter::from_fn(next)).collect()
-        };
-        if is_in_quotas { Precomputed::InQuotas } else { Precomputed::Multi(hints) }
+        let multi = DecodedMulti::of(dialect, body);
+        if creates_in_quotas(multi.op()) { Precomputed::InQuotas } else { Precomputed::Multi(multi) }
+    }
+
+    /// Number of parts of a multi, or 0.
+    pub fn parts(&self) -> usize {
+        match self {
+            Precomputed::Multi(multi) => multi.parts().len(),
+            Precomputed::LongMulti { parts } => *parts,
+            _ => 0,
+        }
     }
 
     /// Adds the znodes that the write will look up first.
@@ -114,37 +127,18 @@ impl Precomputed {
         match self {
             Precomputed::Set(hash, ..) => prefetch.add(*hash, false),
             Precomputed::Create(hint, _) => hint.prefetch(prefetch),
-            Precomputed::Multi(hints) => hints.iter().take(EXPECTED_AT_ONCE).for_each(|hint| hint.prefetch(prefetch)),
+            Precomputed::Multi(multi) => {
+                multi.parts().iter().take(EXPECTED_AT_ONCE).for_each(|part| part.hint.lookup.prefetch(prefetch))
+            }
             Precomputed::Target { hash, is_new } => prefetch.add(*hash, *is_new),
-            Precomputed::InQuotas | Precomputed::Nothing => {}
+            Precomputed::LongMulti { .. } | Precomputed::InQuotas | Precomputed::Nothing => {}
         }
     }
 }
 
-/// Passes over the next part of a multi, which has the fields that `WriteOp::decode` reads. `None` at the end, and for
-/// anything that is no such part. Sets `is_in_quotas` at a create below `/zookeeper/quota`.
-#[inline(always)]
-fn hint_for_part(r: &mut Reader<'_>, hasher: PathHasher, is_in_quotas: &mut bool) -> Option<LookupHint> {
-    use OpCode::*;
-    let op = OpCode::from_wire(MultiHeader::decode(r).ok().filter(|header| !header.done)?.op)?;
-    // Decoding may change other paths.
-    let path = r.ascii_string()?;
-    let rest_bytes = match op {
-        Create | Create2 | CreateContainer | CreateTtl | CreateIfMissing => {
-            *is_in_quotas |= path.starts_with(QUOTA);
-            r.buffer().ok()?;
-            AclList::skip(r).ok()?;
-            let mode = CreateMode::from_wire(r.int().ok()?)?;
-            r.skip(if op == CreateTtl { size_of::<i64>() } else { 0 }).ok()?;
-            let is_final = !mode.is_sequential() && path::validate(path).is_ok();
-            return Some(if is_final { LookupHint::of(hasher, path, true) } else { LookupHint::Unknown });
-        }
-        SetData => r.buffer().ok().map(|_| size_of::<i32>())?,
-        Delete | Check | CheckMissing | TryDelete | DeleteTree => size_of::<i32>(),
-        CheckStat => size_of::<i32>() + Stat::LEN,
-        _ => return None,
-    };
-    r.skip(rest_bytes).ok().map(|()| LookupHint::of(hasher, path, false))
+fn creates_in_quotas(multi: &WriteOp<'_>) -> bool {
+    let is_in_quotas = |part: &WriteOp<'_>| matches!(part, WriteOp::Create { path, .. } if path.starts_with(QUOTA));
+    matches!(multi, WriteOp::Multi(parts) if parts.iter().any(is_in_quotas))
 }
 
 impl<'a> PlainSet<'a> {

@@ -5,7 +5,6 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 
 use crate::auth::{distinguished_name, principal};
 use crate::proto::ErrorCode;
@@ -14,7 +13,7 @@ use crate::proto::frame::JUTE_MAXBUFFER_DEFAULT;
 use crate::proto::op::{CreateMode, DELETED_TREE_BYTES_MAX, NO_PATH, OpCode, WriteOp};
 use crate::proto::txn::{CreateKind, Txn};
 use crate::tree::quota::{self, QuotaExceeded};
-use crate::tree::{self, DataTree, ExtendedTypes, LookupHint, Owner, PathHash, Znode, acl, path};
+use crate::tree::{self, DataTree, ExtendedTypes, LookupHint, Owner, PathHash, Vacancy, Znode, acl, path};
 use crate::types::SessionId;
 
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +45,16 @@ pub(super) enum Caller<'a> {
     General(&'a mut Vec<QuotaExceeded>),
     /// It gets no znode below `/zookeeper`, and gives up at a soft limit too.
     Fast,
+}
+
+/// The checks that a write has passed before it was ordered. If one has failed, [`prepare`] repeats it, because an
+/// earlier check may decide the error.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Checked {
+    /// The path has the form that its operation needs.
+    pub path: bool,
+    /// The write has no ACL, or one that is valid as it stands wherever the scheme `digest` is allowed.
+    pub acl: bool,
 }
 
 /// Bytes before each part of a multi: type and length.
@@ -154,6 +163,21 @@ impl Rules {
     }
 }
 
+/// Does the checks of a part of a multi that need neither the tree nor the client's identities.
+#[inline]
+pub fn check_form(part: &WriteOp<'_>) -> Checked {
+    match part {
+        WriteOp::Create { path, acl, .. } => {
+            let fixed = fix_up_acl(acl.as_ref(), &[], &Rules::default()).ok();
+            Checked { path: path::validate(path).is_ok(), acl: fixed.is_some() && fixed == *acl }
+        }
+        WriteOp::Delete { path, .. } | WriteOp::TryDelete { path, .. } => {
+            Checked { path: check_path_shape(path).is_ok(), acl: true }
+        }
+        _ => Checked { path: false, acl: true },
+    }
+}
+
 /// Turns one write into its transaction. The caller splits multis, and handles closes itself.
 ///
 /// `exceeded` gets the hard and soft limits of quotas that the write exceeds. `found` may have precomputed hashes,
@@ -164,6 +188,7 @@ impl Rules {
 pub fn prepare<'a>(
     head: &DataTree,
     op: WriteOp<'a>,
+    checked: Checked,
     ids: &[Id],
     rules: &Rules,
     exceeded: &mut Vec<QuotaExceeded>,
@@ -173,13 +198,13 @@ pub fn prepare<'a>(
         WriteOp::Create { op, path, data, acl, flags, ttl_ms } => {
             let mode = CreateMode::from_wire(flags).ok_or(ErrorCode::BadArguments)?;
             check_ttl(head.extended_types(), mode, ttl_ms)?;
-            let (path, acl, parent) = prepare_create(head, path, *found, acl.as_ref(), mode, ids, rules)?;
+            let (path, acl, parent) = prepare_create(head, path, (*found, checked), acl, mode, ids, rules)?;
             let hash = found.hash(head.tree(), &path);
-            check_child(head, parent, (&path, hash), data.as_deref(), rules, Caller::General(exceeded))?;
+            let vacancy = check_child(head, parent, (&path, hash), data.as_deref(), rules, Caller::General(exceeded))?;
             if has_no_time_to_live(op, flags) || quota::is_unreadable_limit(&path, data.as_deref()) {
                 return Err(ErrorCode::BadArguments);
             }
-            *found = LookupHint::Parent(parent.id(), hash);
+            *found = LookupHint::Vacant(vacancy);
             Txn::Create {
                 path,
                 data,
@@ -195,7 +220,9 @@ pub fn prepare<'a>(
             }
         }
         WriteOp::Delete { path, version } => {
-            check_path_shape(&path)?;
+            if !checked.path {
+                check_path_shape(&path)?;
+            }
             let hash = found.hash(head.tree(), &path);
             let (parent, node) = parent_and_node(head, &path, hash)?;
             rules.check_acl(parent, perms::DELETE, ids)?;
@@ -251,11 +278,11 @@ pub fn prepare<'a>(
         }
         WriteOp::CheckStat { path, version, stat } => {
             let check = WriteOp::Check { path: path.clone(), version };
-            let checked = prepare_outlined(head, check, ids, rules, exceeded, found)?;
+            let txn = prepare_outlined(head, check, checked, ids, rules, exceeded, found)?;
             if !is_as_expected(&stat, &valid_node(head, &path, found.hash(head.tree(), &path))?.stat()) {
                 return Err(ErrorCode::BadVersion);
             }
-            checked
+            txn
         }
         WriteOp::Multi(_)
         | WriteOp::TryDelete { .. }
@@ -266,43 +293,46 @@ pub fn prepare<'a>(
     })
 }
 
-/// The one copy of [`prepare`] for all parts of multis.
+/// The one copy of [`prepare`] for the requests of ClickHouse's Keeper.
 #[inline(never)]
 fn prepare_outlined<'a>(
     head: &DataTree,
     op: WriteOp<'a>,
+    checked: Checked,
     ids: &[Id],
     rules: &Rules,
     exceeded: &mut Vec<QuotaExceeded>,
     found: &mut LookupHint,
 ) -> Result<Txn<'a>, ErrorCode> {
-    prepare(head, op, ids, rules, exceeded, found)
+    prepare(head, op, checked, ids, rules, exceeded, found)
 }
 
 /// Turns a part of a multi into its changes, and adds them to `txns`. `bytes` is the length of the whole transaction so
-/// far. Returns the hint for the first change.
+/// far, or `None` if it cannot reach the limit. Returns the hint for the first change.
 ///
 /// Each part becomes one change, except for those that delete: they may find nothing to do, or a whole subtree.
+#[inline(always)]
 pub fn prepare_part<'a>(
     head: &DataTree,
-    (part, mut found): (WriteOp<'a>, LookupHint),
+    part: WriteOp<'a>,
+    (mut found, checked, bytes): (LookupHint, Checked, Option<&mut usize>),
     ids: &[Id],
     rules: &Rules,
     exceeded: &mut Vec<QuotaExceeded>,
-    bytes: &mut usize,
     txns: &mut Vec<Txn<'a>>,
 ) -> Result<LookupHint, ErrorCode> {
     let txn = match part {
         WriteOp::DeleteTree { path, znodes_max } => {
             let before = txns.len();
             prepare_delete_tree(head, &path, znodes_max, ids, rules, txns)?;
+            let Some(bytes) = bytes else { return Ok(LookupHint::Unknown) };
             *bytes += txns[before..].iter().map(|txn| PART_HEAD_BYTES + txn.record_bytes()).sum::<usize>();
             // Clients know what to do if there are too many znodes.
             return if rules.is_too_long(*bytes) { Err(ErrorCode::NotEmpty) } else { Ok(LookupHint::Unknown) };
         }
         WriteOp::TryDelete { path, version } => {
             let delete = WriteOp::Delete { path, version };
-            match prepare_outlined(head, delete, ids, rules, exceeded, &mut found) {
+            match prepare_outlined(head, delete, checked, ids, rules, exceeded, &mut found) {
                 Err(ErrorCode::NoNode | ErrorCode::BadVersion | ErrorCode::NotEmpty) => return Ok(found),
                 txn => txn?,
             }
@@ -311,7 +341,7 @@ pub fn prepare_part<'a>(
             if !matches!(CreateMode::from_wire(flags), Some(CreateMode::Persistent | CreateMode::Ephemeral)) {
                 return Err(ErrorCode::BadArguments);
             }
-            match prepare_outlined(head, part.clone(), ids, rules, exceeded, &mut found) {
+            match prepare_outlined(head, part.clone(), checked, ids, rules, exceeded, &mut found) {
                 // Each part needs a change for its result, and this one changes nothing.
                 Err(ErrorCode::NodeExists) => Txn::Check { path: path.clone(), version: -1 },
                 // ClickHouse sends this for every ancestor, also below a protected root. `exists` reveals as much.
@@ -319,9 +349,11 @@ pub fn prepare_part<'a>(
                 txn => txn?,
             }
         }
-        part => prepare_outlined(head, part, ids, rules, exceeded, &mut found)?,
+        part => prepare(head, part, checked, ids, rules, exceeded, &mut found)?,
     };
-    rules.check_length(&txn, bytes)?;
+    if let Some(bytes) = bytes {
+        rules.check_length(&txn, bytes)?;
+    }
     txns.push(txn);
     Ok(found)
 }
@@ -408,36 +440,45 @@ pub fn prepare_delete_container<'a>(head: &DataTree, path: &'a str) -> Result<Tx
 fn prepare_create<'a, 'head>(
     head: &'head DataTree,
     asked: Cow<'a, str>,
-    hint: LookupHint,
-    acl: Option<&AclList>,
+    (hint, checked): (LookupHint, Checked),
+    acl: Option<AclList>,
     mode: CreateMode,
     ids: &[Id],
     rules: &Rules,
 ) -> Result<(Cow<'a, str>, AclList, Znode<'head>), ErrorCode> {
     let no_parent = || if asked == NO_PATH { ErrorCode::MarshallingError } else { ErrorCode::BadArguments };
     let (parent_path, _) = path::split(&asked).ok_or_else(no_parent)?;
-    // See `Precomputed::Multi`.
-    let is_hashed = matches!(hint, LookupHint::HashedNew { .. });
-    assert!(!is_hashed || !mode.is_sequential(), "a sequence number would change the hash");
-    let is_valid = is_hashed || path::validate(&asked).is_ok();
+    let is_valid = checked.path || path::validate(&asked).is_ok();
     if !is_valid && asked.contains('\0') {
         return Err(ErrorCode::BadArguments);
     }
-    let acl = fix_up_acl(acl, ids, rules)?;
-    let parent = check_parent(head, parent_path, hint, ids, rules)?;
-    let path = if mode.is_sequential() {
-        // A minus sign counts as one of the ten characters, as with Java's %010d.
-        let mut path = String::with_capacity(asked.len() + 10);
-        write!(path, "{asked}{:010}", parent.children_meta().cversion).expect("a string takes any text");
-        path.into()
-    } else {
-        asked
+    let acl = match acl {
+        Some(acl) if checked.acl && rules.digest_scheme => acl,
+        acl => fix_up_acl(acl.as_ref(), ids, rules)?,
     };
+    let parent = check_parent(head, parent_path, hint, ids, rules)?;
+    let path = if mode.is_sequential() { with_sequence(&asked, parent.children_meta().cversion).into() } else { asked };
     // A sequence number keeps a path valid, and may make it so.
     if !is_valid && path::validate(&path).is_err() || is_limit_of_nothing(&path) {
         return Err(ErrorCode::BadArguments);
     }
     Ok((path, acl, parent))
+}
+
+/// Appends the number like Java's `%010d`, for which a minus sign is one of the ten characters. The formatter of the
+/// standard library would take as long as a lookup of two znodes.
+fn with_sequence(prefix: &str, number: i32) -> String {
+    let mut text = *b"-0000000000";
+    let mut rest = number.unsigned_abs();
+    for digit in text[1..].iter_mut().rev() {
+        *digit += (rest % 10) as u8;
+        rest /= 10;
+    }
+    let has_eleven = number < 0 && text[1] != b'0';
+    if number < 0 && !has_eleven {
+        text[1] = b'-';
+    }
+    [prefix, str::from_utf8(&text[usize::from(!has_eleven)..]).expect("it is ASCII")].concat()
 }
 
 /// The checks of a create before its sequence number is known.
@@ -462,14 +503,12 @@ pub(super) fn check_child(
     data: Option<&[u8]>,
     rules: &Rules,
     caller: Caller<'_>,
-) -> Result<(), ErrorCode> {
-    if head.tree().lookup(path, hash).is_some() {
-        return Err(ErrorCode::NodeExists);
-    }
+) -> Result<Vacancy, ErrorCode> {
+    let vacancy = head.tree().vacancy(parent, path, hash).ok_or(ErrorCode::NodeExists)?;
     if parent.is_ephemeral() {
         return Err(ErrorCode::NoChildrenForEphemerals);
     }
-    rules.check_quota(head, path, None, data, caller)
+    rules.check_quota(head, path, None, data, caller).map(|()| vacancy)
 }
 
 /// The checks of a setData before that of its version.
@@ -632,10 +671,17 @@ mod tests {
     }
 
     #[test]
+    fn sequence_numbers_have_ten_characters_or_more() {
+        for number in [0, 7, 1_234_567_890, i32::MAX, -1, -999_999_999, -1_000_000_000, i32::MIN] {
+            assert_eq!(with_sequence("/a-", number), format!("/a-{number:010}"));
+        }
+    }
+
+    #[test]
     fn limits_of_an_empty_path_are_refused() {
         let create = |head: &DataTree, path: &str| {
             let mode = CreateMode::Persistent;
-            prepare_create(head, path.into(), LookupHint::Unknown, Some(&AclList::OPEN), mode, &[], &Rules::default())
+            prepare_create(head, path.into(), Default::default(), Some(AclList::OPEN), mode, &[], &Rules::default())
                 .map(drop)
         };
         let mut head = DataTree::new();
@@ -681,7 +727,8 @@ mod tests {
         }
         let refused = |op: WriteOp<'_>| {
             let rules = Rules::default();
-            let result = prepare(&head, op.clone(), &[], &rules, &mut Vec::new(), &mut LookupHint::Unknown);
+            let result =
+                prepare(&head, op.clone(), Checked::default(), &[], &rules, &mut Vec::new(), &mut LookupHint::Unknown);
             let is_refused = result == Err(ErrorCode::BadArguments);
             assert_eq!(ends_apaches_server(&WriteOp::Multi(vec![op])), is_refused);
             is_refused
@@ -705,7 +752,15 @@ mod tests {
             for op in [op.clone(), set(stats, Some(limits))] {
                 assert_eq!(ends_apache_before_3_7(&WriteOp::Multi(vec![op])), !is_readable_before_3_7, "{limits}");
             }
-            let result = prepare(&head, op, &[], &Rules::default(), &mut Vec::new(), &mut LookupHint::Unknown);
+            let result = prepare(
+                &head,
+                op,
+                Checked::default(),
+                &[],
+                &Rules::default(),
+                &mut Vec::new(),
+                &mut LookupHint::Unknown,
+            );
             assert_eq!(result.is_ok(), is_readable, "{limits}");
         }
         for parent in ["/zookeeper", "/zookeeper2", "/zookeeper/a", "/zookeeper/quota", "/zookeeper/quota/ "] {

@@ -96,7 +96,7 @@ pub fn encode_header(out: &mut Vec<u8>, xid: i32, zxid: Zxid, err: i32) {
     out.put_raw(&head);
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn encode_body(out: &mut Vec<u8>, outcome: &Outcome<'_>) {
     match outcome {
         Outcome::Created { path, stat, with_stat } => {
@@ -121,6 +121,7 @@ pub(super) fn encode_body(out: &mut Vec<u8>, outcome: &Outcome<'_>) {
 }
 
 /// A part of a multi: its type, then its body. In a failed multi, every part is an error; 0 is possible.
+#[inline(always)]
 fn encode_part(out: &mut Vec<u8>, part: &Outcome<'_>) {
     let (op, err) = match part {
         Outcome::Created { with_stat: false, .. } => (OpCode::Create as i32, 0),

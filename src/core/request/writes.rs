@@ -1,8 +1,8 @@
 //! Writes on their way from a client's connection to the shard that orders them.
 //!
 //! Many clients send several writes at once. These travel together, in the bytes that the client has sent: the client's
-//! shard adds what it can [precompute](super::precompute), and the ordering shard reads them in place. So a write needs
-//! no allocation of its own, and no reference count that two cores change.
+//! shard adds what it can [precompute](super::precompute), and the ordering shard reads them in place. So only a multi
+//! needs allocations of its own, and a reference count that two cores change.
 
 use std::sync::Arc;
 
@@ -86,8 +86,7 @@ impl Writes {
     /// Number of parts in the multis that were precomputed and have at most `parts_max`. A learner only forwards them,
     /// and so has none.
     pub fn multi_parts(&self, parts_max: usize) -> usize {
-        let parts = |it: &Precomputed| if let Precomputed::Multi(hints) = it { hints.len() } else { 0 };
-        self.precomputed.iter().map(parts).filter(|parts| *parts <= parts_max).sum()
+        self.precomputed.iter().map(Precomputed::parts).filter(|parts| *parts <= parts_max).sum()
     }
 
     /// Whether one of the requests may create a quota.
@@ -121,7 +120,7 @@ impl Writes {
     /// Does the work that needs no order, unless it is done.
     pub fn precompute(&mut self) {
         if self.precomputed.is_empty() {
-            self.precomputed = Precomputed::of_all(&self.frames, self.count);
+            self.precomputed = Precomputed::of_all(&self.frames, self.count, self.writer.dialect);
         }
     }
 

@@ -378,9 +378,13 @@ impl OwnedBody {
                 memory.add(OPTIONAL_AT).cast::<Descendants>().write(Descendants::new(counts.descendants));
             }
             let mut at = memory.add(start);
-            for part in [label, meta, data] {
+            for part in [label, meta] {
                 at.copy_from_nonoverlapping(part.as_ptr(), part.len());
                 at = at.add(part.len());
+            }
+            // Most parents have no data.
+            if !data.is_empty() {
+                at.copy_from_nonoverlapping(data.as_ptr(), data.len());
             }
         }
         OwnedBody(head)

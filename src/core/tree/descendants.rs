@@ -90,18 +90,20 @@ impl DescendantLog {
     }
 
     /// Adds to the numbers in the newest bodies of these znodes, until the log is full. Every pinned version that shows
-    /// one of the bodies must [reach](DescendantLog::end) beyond the position.
+    /// one of the bodies must [reach](DescendantLog::end) beyond the position. Returns how many it has changed.
     #[inline(always)]
-    pub(super) fn add<'a>(&mut self, mut znodes: impl Iterator<Item = (Id, &'a Descendants)>, more: i32) {
+    pub(super) fn add<'a>(&mut self, mut znodes: impl Iterator<Item = (Id, &'a Descendants, i32)>) -> usize {
         let mut position = self.position();
         for entry in &self.parts[0][self.len..] {
-            let Some((id, of_body)) = znodes.next() else { break };
+            let Some((id, of_body, more)) = znodes.next() else { break };
             let old = of_body.last();
             entry.store(pair(id, old), Relaxed);
             of_body.0.store(pair(position as u32, old.wrapping_add_signed(more)), Release);
             position += 1;
         }
-        self.len = (position - self.start) as usize;
+        let changed = (position - self.position()) as usize;
+        self.len += changed;
+        changed
     }
 
     /// Number of all earlier entries.

@@ -15,17 +15,44 @@ pub enum LookupHint {
     Hashed(PathHash),
     /// The hashes of a path to create, and of its parent's.
     HashedNew { own: PathHash, parent: PathHash },
+    /// The hash of the parent's path, for a path that will get a sequence number.
+    HashedParent(PathHash),
     /// The znode at the path, and the hash of the path.
     Znode(Id, PathHash),
-    /// There is none, and this is the parent. The hash is that of the path itself.
-    Parent(Id, PathHash),
+    /// There is none.
+    Vacant(Vacancy),
+}
+
+/// The place for a new znode.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Vacancy {
+    pub(super) parent: Id,
+    /// Of the new path.
+    pub(super) hash: PathHash,
+    /// Whether the path may still have the cell of a deleted znode.
+    pub(super) has_cell: bool,
+}
+
+impl Tree {
+    /// The place for a child of `parent` at this path, which has this hash. `None` if a znode is there.
+    #[inline]
+    pub fn vacancy(&self, parent: Znode<'_>, path: &str, hash: PathHash) -> Option<Vacancy> {
+        // The root is not in the index.
+        let cell = if path.len() <= 1 {
+            self.view.find(path.as_bytes())
+        } else {
+            self.view.find_hashed(path.as_bytes(), hash.0)
+        };
+        let is_vacant = cell.is_none_or(|id| self.view.body(id).is_none());
+        is_vacant.then_some(Vacancy { parent: parent.id, hash, has_cell: cell.is_some() })
+    }
 }
 
 /// What is known about a part of a transaction before it is applied.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct PartHint {
-    pub(super) lookup: LookupHint,
-    pub(super) partial: Option<PartialDigest>,
+    pub lookup: LookupHint,
+    pub partial: Option<PartialDigest>,
 }
 
 /// The work on logged transactions that needs no tree, so that another thread can do it.
@@ -91,11 +118,17 @@ impl LookupHint {
         }
     }
 
+    /// Like [`LookupHint::of`], for a sequential create.
+    pub fn of_parent(hasher: PathHasher, path: &str) -> LookupHint {
+        path::split(path)
+            .map_or(LookupHint::Unknown, |(parent, _)| LookupHint::HashedParent(hasher.hash(parent.as_bytes())))
+    }
+
     /// The hash of `path`, which the hint must be about.
     #[inline]
     pub fn hash(self, tree: &Tree, path: &str) -> PathHash {
         use LookupHint::*;
-        let (Hashed(hash) | HashedNew { own: hash, .. } | Znode(_, hash) | Parent(_, hash)) = self else {
+        let (Hashed(hash) | HashedNew { own: hash, .. } | Znode(_, hash) | Vacant(Vacancy { hash, .. })) = self else {
             return tree.hash(path.as_bytes());
         };
         debug_assert_eq!(hash, tree.hash(path.as_bytes()), "the hint is about another path than {path}");
@@ -103,11 +136,11 @@ impl LookupHint {
     }
 
     /// The znode at `parent_path`, which must be the parent of the hint's path.
-    #[inline]
+    #[inline(always)]
     pub fn parent<'a>(self, tree: &'a Tree, parent_path: &str) -> Option<Znode<'a>> {
         match self {
-            LookupHint::HashedNew { parent, .. } => tree.lookup(parent_path, parent),
-            LookupHint::Parent(id, _) => Some(tree.znode(id)),
+            LookupHint::HashedNew { parent, .. } | LookupHint::HashedParent(parent) => tree.lookup(parent_path, parent),
+            LookupHint::Vacant(vacancy) => Some(tree.znode(vacancy.parent)),
             _ => tree.get(parent_path),
         }
     }
@@ -116,12 +149,12 @@ impl LookupHint {
     #[inline(always)]
     pub fn prefetch(self, prefetch: &mut Prefetch<'_>) {
         match self {
-            LookupHint::Hashed(hash) => prefetch.add(hash, false),
+            LookupHint::Hashed(hash) | LookupHint::HashedParent(hash) => prefetch.add(hash, false),
             LookupHint::HashedNew { own, parent } => {
                 prefetch.add(own, true);
                 prefetch.add(parent, false);
             }
-            LookupHint::Unknown | LookupHint::Znode(..) | LookupHint::Parent(..) => {}
+            LookupHint::Unknown | LookupHint::Znode(..) | LookupHint::Vacant(_) => {}
         }
     }
 }

@@ -16,8 +16,8 @@ pub type Id = u32;
 /// A piece with more entries is divided. Building one takes about 0.1 ms.
 const ENTRIES_MAX: usize = 1 << 14;
 const EMPTY: u64 = 0;
-/// Was removed. Searches go on behind it.
-const REMOVED: u64 = u64::MAX;
+/// Was removed. Searches go on behind it. Its cell is that of no znode, so they need not tell it from other entries.
+const REMOVED: u64 = 1 << 32;
 
 /// The first number of a piece counts the others that are not empty.
 type Piece = Arc<[AtomicU64]>;
@@ -167,7 +167,7 @@ impl Index {
         &piece[start(piece, hash)]
     }
 
-    /// The cells whose paths may have this hash.
+    /// The cells whose paths may have this hash. The cell 0 may be among them.
     #[inline(always)]
     pub(super) fn candidates(&self, hash: u32) -> impl Iterator<Item = Id> {
         let piece = &self.pieces[self.place(hash)][..];
@@ -182,7 +182,6 @@ impl Index {
                 match found {
                     EMPTY => return None,
                     _ if hash_of(found) != hash => {}
-                    REMOVED => {}
                     _ => return Some(found as Id),
                 }
             }

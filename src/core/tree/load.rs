@@ -147,9 +147,10 @@ impl Loader {
             meta.aversion = -1;
             let acl = acls.intern(&AclList::read_only());
             let digest = newest.next_digest(None, CONFIG, Some(b""), &meta, None);
-            let (unchanged, hash) = (newest.tree.znode(parent).children_meta(), newest.tree.hash(CONFIG.as_bytes()));
+            let unchanged = newest.tree.znode(parent).children_meta();
+            let vacancy = newest.tree.vacancy(newest.tree.znode(parent), CONFIG, newest.tree.hash(CONFIG.as_bytes()));
             newest.count_child(ZOOKEEPER, parent, 1, unchanged);
-            newest.create(parent, (CONFIG, name, hash), Some(b""), &acl, &meta, digest);
+            newest.create(vacancy.expect("it is missing"), (CONFIG, name), Some(b""), &acl, &meta, digest);
         }
         let mut quotas = Quotas::default();
         quotas.rebuild(&mut newest);

@@ -39,7 +39,7 @@ use std::sync::Arc;
 pub use changes::{Change, ChangeKind, Changes, ChangesIter};
 pub use charset_digests::CharsetDigests;
 pub use children::{LongList, child_order};
-pub use hint::{LookupHint, PartHint, TxnHints};
+pub use hint::{LookupHint, PartHint, TxnHints, Vacancy};
 pub use index::{Id as ZnodeId, PathHash, PathHasher};
 pub use load::{LoadError, Loader};
 pub use newest::NewZnode;
@@ -152,6 +152,7 @@ impl Tree {
     }
 
     /// The znode with this id, which must be in this version.
+    #[inline]
     fn znode(&self, id: Id) -> Znode<'_> {
         Znode { tree: self, id, body: self.view.known_body(id) }
     }
@@ -552,20 +553,19 @@ impl DataTree {
         stat
     }
 
-    /// Like [`DataTree::apply_found`], for a `Txn::Create` with the open ACL, of a znode that `parent` lacks.
-    /// `hash` is that of the new path.
+    /// Like [`DataTree::apply_found`], for a `Txn::Create` with the open ACL, at this place.
     #[inline(always)]
     pub fn apply_create(
         &mut self,
         header: &TxnHeader,
-        (parent, hash): (ZnodeId, PathHash),
+        vacancy: Vacancy,
         new: NewData<'_>,
         owner: Owner,
         parent_cversion: i32,
         changes: &mut Changes,
     ) -> Stat {
         self.newest.begin();
-        let (acl, found) = (&AclList::OPEN, LookupHint::Parent(parent, hash));
+        let (acl, found) = (&AclList::OPEN, LookupHint::Vacant(vacancy));
         let stat = self.create(header, new, acl, owner, parent_cversion, false, found, changes);
         self.passed(header.zxid);
         stat.expect("its parent was found")
@@ -668,21 +668,24 @@ impl DataTree {
         let parent = parent.ok_or(ErrorCode::NoNode)?;
         let (parent_id, parent_acl, before) = (parent.id, parent.acl().clone(), parent.children_meta());
         let is_parent_owned = parent.owner() != Owner::NONE;
+        let vacancy = match found {
+            LookupHint::Vacant(vacancy) => Some(vacancy),
+            _ => self.tree().vacancy(parent, path, hash),
+        };
         // A snapshot that Apache took during writes may already have later changes of the parent. Its count and pzxid
         // must not go back.
         let cversion = if parent_cversion == -1 { before.cversion.wrapping_add(1) } else { parent_cversion };
         let after = if cversion > before.cversion { ChildrenMeta { cversion, pzxid: header.zxid } } else { before };
         let acl = self.acls.intern(acl);
-        if !matches!(found, LookupHint::Parent(..))
-            && let Some(there) = self.tree().lookup(path, hash)
-        {
+        let Some(vacancy) = vacancy else {
+            let there = self.tree().lookup(path, hash).expect("its place is taken");
             let (id, meta) = (there.id, there.meta());
             if fix_parent_if_exists && after != before {
                 self.newest.count_child(parent_path, parent_id, 0, after);
             }
             self.newest.set_acl(path, id, &acl, &meta);
             return Err(ErrorCode::NodeExists);
-        }
+        };
         let is_ttl = matches!(owner.kind(self.types), OwnerKind::Ttl(_));
         let meta = Meta::created(header.zxid, header.time, owner);
         if is_parent_owned {
@@ -690,7 +693,7 @@ impl DataTree {
         }
         let digest = self.newest.next_digest(None, path, data, &meta, partial);
         self.newest.count_child(parent_path, parent_id, 1, after);
-        let id = self.newest.create(parent_id, (path, name, hash), data, &acl, &meta, digest);
+        let id = self.newest.create(vacancy, (path, name), data, &acl, &meta, digest);
         if is_ttl {
             self.newest.mark_ttl(id);
         }
@@ -888,12 +891,12 @@ impl DataTree {
     /// Applies the parts of a multi one by one, so that each sees the earlier ones. `next` adds the changes of a part
     /// to the list, usually one, and returns the hint for the first. If a part fails, undoes all of them. Returns the
     /// transaction to log and its result.
-    pub fn apply_multi<'a, Part>(
+    pub fn apply_multi<'a, Part, Hint: Into<PartHint>>(
         &mut self,
         header: &TxnHeader,
         parts: impl IntoIterator<Item = Part, IntoIter: ExactSizeIterator>,
         changes: &mut Changes,
-        mut next: impl FnMut(&DataTree, Part, &mut Vec<Txn<'a>>) -> Result<LookupHint, ErrorCode>,
+        mut next: impl FnMut(&DataTree, Part, &mut Vec<Txn<'a>>) -> Result<Hint, ErrorCode>,
     ) -> (Txn<'a>, Outcome<'a>) {
         self.newest.begin();
         let before = self.newest.record();
@@ -903,9 +906,10 @@ impl DataTree {
         for (index, part) in parts.enumerate() {
             let applied = txns.len();
             match next(self, part, &mut txns) {
-                Ok(mut found) => {
+                Ok(found) => {
+                    let mut found = found.into();
                     for txn in &txns[applied..] {
-                        outcomes.push(self.apply_part(header, txn, std::mem::take(&mut found).into(), changes));
+                        outcomes.push(self.apply_part(header, txn, std::mem::take(&mut found), changes));
                     }
                 }
                 Err(code) => {

@@ -8,7 +8,7 @@ use super::node::{self, ChildrenMeta, Digester, PartialDigest};
 use super::packed::{self, Packed};
 use super::rate_limit::RateLimits;
 use super::store::{ROOT, Store};
-use super::{CharsetDigests, Meta, Tree, path};
+use super::{CharsetDigests, Meta, Tree, Vacancy, path};
 use crate::jute::Charset;
 use crate::proto::client::AclList;
 use crate::types::Zxid;
@@ -182,8 +182,8 @@ impl Newest {
     #[inline]
     pub(super) fn create(
         &mut self,
-        parent: Id,
-        (path, name, PathHash(hash)): (&str, &str, PathHash),
+        Vacancy { parent, hash: PathHash(hash), has_cell }: Vacancy,
+        (path, name): (&str, &str),
         data: Option<&[u8]>,
         acl: &AclList,
         meta: &Meta,
@@ -193,7 +193,7 @@ impl Newest {
         self.sum_up(path, &znode);
         let view = &mut self.tree.view;
         // A znode that was deleted a short time ago still has its cell.
-        let id = match self.store.has_deleted().then(|| view.find_hashed(path.as_bytes(), hash)).flatten() {
+        let id = match has_cell.then(|| view.find_hashed(path.as_bytes(), hash)).flatten() {
             Some(deleted) => {
                 self.store.replace(view, deleted, znode.0);
                 deleted
@@ -221,12 +221,13 @@ impl Newest {
         let body = self.tree.view.newest_body(id);
         let (packed, before) = Packed::with_children(body.meta(), meta);
         let digest = node::digest_with_children(path, body.digest(), before, meta);
-        self.sum_up_meta(path, id, digest);
-        let body = self.tree.view.newest_body(id);
         let children = body.children().wrapping_add_signed(more);
         let needs_path = children >= WHOLE_PATH_CHILDREN_MIN && body.label().len() < path.len() && id != ROOT;
-        if needs_path || body.data_len() > COPIED_BYTES_MAX && body.shared().is_none() {
-            self.make_parent(path, id, Counts { children, ..body.counts() });
+        let needs_sharing = body.data_len() > COPIED_BYTES_MAX && body.shared().is_none();
+        let counts = (needs_path || needs_sharing).then(|| Counts { children, ..body.counts() });
+        self.sum_up_meta(path, (body.digest(), digest), body.data_len());
+        if let Some(counts) = counts {
+            self.make_parent(path, id, counts);
         }
         self.store.change(&mut self.tree.view, id, digest, packed.as_bytes(), children, None);
     }
@@ -254,20 +255,18 @@ impl Newest {
         let body = self.tree.view.newest_body(id);
         let digest = self.digester.with_meta(path, body.digest(), &packed::meta(body.meta()), meta);
         let packed = Packed::new(meta, packed::data_is_null(body.meta()));
-        self.sum_up_meta(path, id, digest);
+        self.sum_up_meta(path, (body.digest(), digest), body.data_len());
         let old = self.tree.view.newest_body(id).content();
         let body = OwnedBody::new(&Content { acl, digest, meta: packed.as_bytes(), ..old });
         self.store.replace(&mut self.tree.view, id, body);
     }
 
-    /// Counts a znode in the digest of the tree, whose own digest becomes this one because of new metadata.
+    /// Updates the digest of the tree for a znode whose own digest changes because of new metadata.
     #[inline(always)]
-    fn sum_up_meta(&mut self, path: &str, id: Id, digest: u32) {
-        let body = self.tree.view.newest_body(id);
-        let before = body.digest();
-        self.tree.digest = self.tree.digest.wrapping_sub(before.into()).wrapping_add(digest.into());
+    fn sum_up_meta(&mut self, path: &str, (before, after): (u32, u32), data_len: usize) {
+        self.tree.digest = self.tree.digest.wrapping_sub(before.into()).wrapping_add(after.into());
         if !self.tree.charsets.is_empty() {
-            self.tree.charsets.change(path, Some((before, body.data_len())), Some((digest, body.data_len())));
+            self.tree.charsets.change(path, Some((before, data_len)), Some((after, data_len)));
         }
     }
 
@@ -301,7 +300,7 @@ impl Newest {
     }
 
     pub(super) fn keep(&mut self) {
-        self.store.keep(&self.tree.view);
+        self.store.keep(&mut self.tree.view);
     }
 
     /// Undoes all changes since [`Newest::record`] has returned `before`.

@@ -136,6 +136,18 @@ impl Packed {
         packed
     }
 
+    #[inline(always)]
+    pub(super) fn copy_of(packed: &[u8]) -> Packed {
+        let mut copy = Packed { bytes: [0; PACKED_MAX], len: packed.len() };
+        // Two overlapping copies of a fixed length need no call of `memcpy`.
+        const HALF: usize = 32;
+        const { assert!(size_of::<CommonMeta>() >= HALF && PACKED_MAX <= 2 * HALF) };
+        for at in [0, packed.len() - HALF] {
+            copy.bytes[at..][..HALF].copy_from_slice(&packed[at..][..HALF]);
+        }
+        copy
+    }
+
     /// `packed` after a change of the children. Also returns the fields before.
     #[inline(always)]
     pub(super) fn with_children(packed: &[u8], new: ChildrenMeta) -> (Packed, ChildrenMeta) {
@@ -144,8 +156,7 @@ impl Packed {
             let changed = Meta { cversion: new.cversion, pzxid: new.pzxid, ..old };
             return (Packed::new(&changed, data_is_null(packed)), old.children());
         }
-        let mut copy = Packed { bytes: [0; PACKED_MAX], len: packed.len() };
-        copy.bytes[..packed.len()].copy_from_slice(packed);
+        let mut copy = Packed::copy_of(packed);
         let group = Children { cversion: new.cversion.into(), pzxid: new.pzxid.0.into() };
         copy.bytes[size_of::<CommonMeta>()..][..size_of::<Children>()].copy_from_slice(group.as_bytes());
         (copy, children(packed))

@@ -85,8 +85,11 @@ impl Quotas {
     }
 
     /// Updates the set of quotas after a change of the znode at `changed`.
+    #[inline]
     pub(super) fn changed(&mut self, changed: &str, tree: &Tree) {
-        if let Some((quota_path, LIMITS)) = quota_node(changed) {
+        if changed.starts_with(QUOTA)
+            && let Some((quota_path, LIMITS)) = quota_node(changed)
+        {
             if tree.get(changed).is_some() {
                 self.paths.insert(quota_path.into());
             } else {

@@ -29,6 +29,7 @@
 
 #![allow(unsafe_code)]
 
+mod ancestors;
 mod queue;
 mod undo;
 
@@ -41,6 +42,7 @@ use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32};
 
 use crossbeam_epoch::{self as epoch, Guard};
 
+use self::ancestors::Uncounted;
 use self::queue::{Part, Queue, Replaced};
 use self::undo::UndoLog;
 use super::body::{Body, Content, Counts, Head, OwnedBody};
@@ -159,6 +161,8 @@ pub(super) struct View {
     cells: Arc<Cells>,
     index: Arc<Index>,
     descendants: DescendantLog,
+    /// Empty except during a multi.
+    uncounted: Vec<Uncounted>,
     pin: triomphe::Arc<Pin>,
     hasher: PathHasher,
     /// The owner frees nothing while it reads, so its view needs no guards.
@@ -178,6 +182,7 @@ impl Clone for View {
             cells: Arc::clone(cells),
             index: Arc::clone(index),
             descendants: descendants.clone(),
+            uncounted: Vec::new(),
             pin: triomphe::Arc::clone(pin),
             hasher: *hasher,
             is_owners: false,
@@ -238,7 +243,8 @@ impl View {
 
     /// Number of znodes below a znode, of which this version shows `body`.
     pub(super) fn descendants(&self, id: Id, body: Body<'_>) -> u32 {
-        body.descendants().map_or(0, |of_body| self.descendants.count(id, of_body))
+        let counted = body.descendants().map_or(0, |of_body| self.descendants.count(id, of_body));
+        counted.wrapping_add_signed(self.uncounted_below(id))
     }
 
     /// The znode at a path, if this version has it. The empty path is the root's too.
@@ -499,8 +505,6 @@ pub(super) struct Store {
     free: Id,
     /// Number of cells, used or free.
     cells: u32,
-    /// How many of them have a deleted znode.
-    deleted: u32,
     undo: UndoLog,
     left: Arc<Mutex<Vec<OwnedBody>>>,
 }
@@ -534,7 +538,7 @@ impl Store {
         let left = Arc::<Mutex<Vec<OwnedBody>>>::default();
         let pin = triomphe::Arc::new(Pin { version: 1, _left: Arc::clone(&left) });
         let (cells, index, descendants, hasher) = Default::default();
-        let view = View { cells, index, descendants, pin, hasher, is_owners: true };
+        let view = View { cells, index, descendants, uncounted: Vec::new(), pin, hasher, is_owners: true };
         let store = Store {
             pins: VecDeque::new(),
             newest_pinned: 0,
@@ -552,7 +556,6 @@ impl Store {
             transactions: 0,
             free: NONE,
             cells: ROOT,
-            deleted: 0,
             undo: UndoLog::default(),
             left,
         };
@@ -889,7 +892,6 @@ impl Store {
     /// Removes a cell from the list of its siblings. Readers that stand on it still get from there to the next ones.
     /// Returns the parent.
     fn unlink(&mut self, view: &View, id: Id) -> Id {
-        self.deleted -= 1;
         let cell = view.cell(id);
         let [next, previous, parent_id] = [&cell.next, &cell.previous, &cell.parent].map(|it| it.load(Relaxed));
         cell.parent.store(NONE, Relaxed);
@@ -920,7 +922,6 @@ impl Store {
         let cell = view.cell(id);
         let last = cell.newest();
         self.undo.note(id, Some(last), self.newest_pinned);
-        self.deleted = self.deleted + u32::from(body.body().is_deleted()) - u32::from(last.is_deleted());
         let (is_unseen, head) = (self.is_unseen(last), last.head());
         let lines = lines_of(last) as u8;
         let older = if is_unseen { last.older().load(Relaxed) } else { head };
@@ -954,55 +955,18 @@ impl Store {
             let new = OwnedBody::new(&Content { digest, meta, counts, data, shared, ..old });
             return self.replace_unpinned(view, id, new);
         }
-        self.undo.note(id, Some(body), self.newest_pinned);
+        match data {
+            Some(_) => self.undo.note(id, Some(body), self.newest_pinned),
+            None => self.undo.note_metadata(id, body),
+        }
         // SAFETY: it fits, and nobody else reads these parts: no pinned version shows the body, `view` is borrowed as
         // `&mut`, and who passes the body on the way to an older one reads only version, label and pointer.
         unsafe { body.overwrite(digest, meta, children, data) };
     }
 
-    /// Adds to the number of descendants of all znodes above this one. Its parent must count it as a child already if
-    /// it is new. Nothing else may change that number while a version is pinned.
-    pub(super) fn count_in_ancestors(&mut self, view: &mut View, mut id: Id, more: i32) {
-        self.own(view);
-        id = view.parent(id);
-        loop {
-            let (cells, newest_behind_log) = (&view.cells[..], self.newest_behind_log);
-            let ancestors = std::iter::from_fn(|| {
-                // The cell of `NONE` has no body.
-                let cell = &cells[id as usize / GROUP_CELLS][id as usize % GROUP_CELLS];
-                let body = load(&cell.body).filter(|body| body.version() > newest_behind_log)?;
-                let of_body = body.descendants().expect("an ancestor has counts");
-                Some((std::mem::replace(&mut id, cell.parent.load(Relaxed)), of_body))
-            });
-            view.descendants.add(ancestors, more);
-            match id {
-                NONE => return,
-                _ if view.descendants.is_full() => self.begin_log_part(view),
-                _ => self.copy_body(view, id),
-            }
-        }
-    }
-
-    #[cold]
-    fn begin_log_part(&mut self, view: &mut View) {
-        view.descendants.begin_part();
-        let behind = self.pins.partition_point(|ended| ended.log_end <= view.descendants.position());
-        self.newest_behind_log = behind.checked_sub(1).map_or(0, |at| self.pins[at].version);
-    }
-
-    #[cold]
-    fn copy_body(&mut self, view: &mut View, id: Id) {
-        let copy = OwnedBody::new(&view.newest_body(id).content());
-        self.replace(view, id, copy);
-    }
-
-    /// Whether a new znode may get the cell of a deleted one.
-    pub(super) fn has_deleted(&self) -> bool {
-        self.deleted > 0
-    }
-
     /// Deletes a znode, whose path has this hash. Those below it must be deleted already.
     pub(super) fn delete(&mut self, view: &mut View, id: Id, hash: u32) {
+        self.count_before_deletion(view, id);
         self.count_in_ancestors(view, id, -1);
         let deleted = OwnedBody::deleted(view.newest_body(id).name(), hash);
         self.replace(view, id, deleted);

@@ -208,6 +208,12 @@ fn write(steps: Vec<Step>, given_up: mpsc::SyncSender<(Tree, Model)>) -> (DataTr
                 let (mut changed, before) = (model.clone(), state(&data_tree));
                 let (result, _) =
                     data_tree.apply_multi(&header(&data_tree), &parts, &mut Changes::default(), |head, part, txns| {
+                        // A recursive delete reads these numbers before the multi has ended.
+                        for top in head.tree().root().children() {
+                            let below = format!("/{}/", str::from_utf8(top.name()).unwrap());
+                            let expected = changed.keys().filter(|path| path.starts_with(&below)).count();
+                            assert_eq!(top.descendant_count(), expected, "{below}");
+                        }
                         let part = part.as_ref().ok_or(ErrorCode::BadVersion)?;
                         let txn = txn(head.tree(), part).unwrap_or(Txn::Check { path: "/".into(), version: 0 });
                         apply_to_model(&mut changed, &txn);
@@ -526,7 +532,8 @@ fn a_new_znode_takes_few_bytes_beside_its_name_and_data() {
     data_tree.newest.count_child("/", store::ROOT, 1, unchanged);
     let before = body::BODY_BYTES.get();
     let created = Meta::created(Zxid(3 << 32 | 1_000_000), WallMs(1_795_323_840_140), Owner::NONE);
-    data_tree.newest.create(store::ROOT, ("/name", "name", hash), Some(&[7; 100]), &AclList::OPEN, &created, 0);
+    let vacancy = data_tree.tree().vacancy(data_tree.tree().root(), "/name", hash).unwrap();
+    data_tree.newest.create(vacancy, ("/name", "name"), Some(&[7; 100]), &AclList::OPEN, &created, 0);
     assert_eq!(body::BODY_BYTES.get() - before, 4 + 100 + 61);
 }
 

@@ -24,13 +24,13 @@ impl Pipeline {
         wall: WallMs,
         writer: &Writer,
         sent: Request<'_>,
-        precomputed: Precomputed,
+        precomputed: &Precomputed,
         capture: bool,
     ) -> bool {
-        match precomputed {
+        match *precomputed {
             Precomputed::Set(hash, digest) => self.try_set(wall, writer, sent, (hash, digest), capture).is_some(),
             Precomputed::Create(hint, digest) => self.try_create(wall, writer, sent, (hint, digest), capture).is_some(),
-            Precomputed::Multi(_) | Precomputed::Target { .. } | Precomputed::InQuotas | Precomputed::Nothing => false,
+            _ => false,
         }
     }
 
@@ -86,14 +86,14 @@ impl Pipeline {
         }
         let parent = prepare::check_parent(&self.head, path::split(path)?.0, hint, ids, &self.rules).ok()?;
         let hash = hint.hash(self.head.tree(), path);
-        prepare::check_child(&self.head, parent, (path, hash), data, &self.rules, Caller::Fast).ok()?;
+        let vacancy = prepare::check_child(&self.head, parent, (path, hash), data, &self.rules, Caller::Fast).ok()?;
 
-        let (parent, cversion) = (parent.id(), parent.children_meta().cversion.wrapping_add(1));
+        let cversion = parent.children_meta().cversion.wrapping_add(1);
         let header = self.next_header(session, sent.xid, wall);
         let asker = Requester::new(cnxn, sent.xid, capture, self.head.tree());
         let new = NewData { path, data, partial: Some(digest) };
         let owner = if is_ephemeral { Owner(session.0) } else { Owner::NONE };
-        let stat = self.head.apply_create(&header, (parent, hash), new, owner, cversion, &mut self.results.changes);
+        let stat = self.head.apply_create(&header, vacancy, new, owner, cversion, &mut self.results.changes);
         self.add_proposal(header.zxid, |out, digest| {
             // The transaction has the number of its operation.
             LoggedTxn::encode_head(out, &header, sent.op);
@@ -124,6 +124,7 @@ mod tests {
     use crate::request::containers;
     use crate::request::local::{self, LocalSessions};
     use crate::request::messages::{OrderingRequest, Proposals};
+    use crate::request::precompute::PrecomputedParts;
     use crate::request::prepare::Rules;
     use crate::request::writes::Writes;
     use crate::session::Sessions;
@@ -205,11 +206,14 @@ mod tests {
             body.put_buffer(Some(pick(random, &[&b"/a"[..], b"/a", b"/b", b"/a/b", b"/a/c", b"/a/b/c", odd])));
             let creates = matches!(op, Create | Create2 | CreateIfMissing | CreateContainer | CreateTtl);
             if creates || op == SetData {
-                body.put_buffer(pick(random, &[None, Some(&[7; 9][..])]));
+                body.put_buffer(pick(random, &[None, None, Some(&[7; 9][..]), Some(&[7; 1150])]));
             }
             if creates {
-                let entry = Acl { perms: pick(random, &[perms::ALL, 15]), id: Id::new("world", "anyone") };
-                AclList::new(vec![entry]).encode(&mut body);
+                let others = [("digest", "a:b"), ("digest", "a"), ("auth", ""), ("ip", "::1"), ("sasl", "a")];
+                let other = pick(random, &others);
+                let (scheme, id) = pick(random, &[("world", "anyone"), ("world", "anyone"), other]);
+                let entry = Acl { perms: pick(random, &[perms::ALL, 15]), id: Id::new(scheme, id) };
+                AclList::new(vec![entry; pick(random, &[1, 1, 1, 2])]).encode(&mut body);
             }
             body.put_int(if creates { pick(random, &[0, 0, 0, 0, 1, 2, 4]) } else { -1 });
             body.put_raw(
@@ -217,21 +221,26 @@ mod tests {
             );
         }
         MultiHeader::END.encode(&mut body);
-        let writer = Writer { cnxn: OWN, session: GLOBAL, ids: Arc::default(), dialect: Dialect::Keeper };
+        let ids = Arc::new(vec![Id::new("digest", "a:b")]);
+        let writer = Writer { cnxn: OWN, session: GLOBAL, ids, dialect: Dialect::Keeper };
         Writes::one(writer, Request { xid, op: Multi as i32, body: &body })
     }
 
     #[test]
-    fn precomputed_hashes_do_not_change_the_effects_of_a_multi() {
+    fn precomputation_does_not_change_the_effects_of_a_multi() {
         let (mut hinted, mut changed) = (0, 0);
         for seed in 0..32 {
             let (mut with, mut without, mut random) = (pipeline(2), pipeline(2), SplitMix64(seed));
+            for pipeline in [&mut with, &mut without] {
+                pipeline.rules = Rules { digest_scheme: seed % 4 > 0, sasl_scheme: seed % 3 > 0, ..pipeline.rules };
+            }
             for xid in 1..200 {
                 let (now, wall, writes) = (Instant(0), WallMs(xid.into()), any_multi(&mut random, xid));
-                let Precomputed::Multi(hints) = writes.clone().take_precomputed().remove(0) else { panic!() };
-                hinted += hints.iter().filter(|hint| **hint != LookupHint::Unknown).count();
+                let Precomputed::Multi(multi) = writes.clone().take_precomputed().remove(0) else { panic!() };
+                hinted += multi.parts().iter().filter(|part| part.hint.lookup != LookupHint::Unknown).count();
                 let before = without.head.tree().digest();
-                without.write(now, wall, writes.first());
+                let nothing = PrecomputedParts { each: vec![Default::default(); multi.parts().len()], bytes_max: None };
+                without.write_with(now, wall, writes.first(), Some(&nothing));
                 with.handle(now, wall, OrderingRequest::Writes(writes));
                 assert_eq!(effects(&mut with), effects(&mut without), "seed {seed}, xid {xid}");
                 changed += usize::from(without.head.tree().digest() != before);
@@ -265,8 +274,7 @@ mod tests {
             for xid in 1..300 {
                 let (now, wall, mut writes) = (Instant(0), WallMs(xid.into()), any_write(&mut random, xid));
                 let (precomputed, sent) = (writes.take_precomputed().remove(0), writes.requests().next().unwrap());
-                match (fast.try_fast_path(wall, &writes.writer, sent, precomputed.clone(), writes.capture), precomputed)
-                {
+                match (fast.try_fast_path(wall, &writes.writer, sent, &precomputed, writes.capture), precomputed) {
                     (false, _) => fast.write(now, wall, writes.first()),
                     (true, Precomputed::Set(..)) => sets += 1,
                     (true, _) => creates += 1,

@@ -7,6 +7,7 @@
 use super::{Replaced, Store, View, load};
 use crate::tree::body::{Body, Content, Counts, OwnedBody};
 use crate::tree::index::Id;
+use crate::tree::packed::Packed;
 
 /// Most entries whose memory is kept for the next multi.
 const ENTRIES_KEPT: usize = 256;
@@ -25,6 +26,35 @@ enum Before {
     /// The body of this version, which stays in the cell, because a pinned version shows it.
     Shown(u64),
     Copy(OwnedBody),
+    /// Only these fields were changed. The cell's next other entry has the rest, or else its newest body.
+    Metadata {
+        digest: u32,
+        children: u32,
+        meta: Packed,
+    },
+}
+
+impl Before {
+    /// `later` are the further entries of the cell. `None` if the znode did not exist.
+    fn content<'a>(&'a self, later: &'a [(Id, Before)], newest: Body<'a>) -> Option<Content<'a>> {
+        match self {
+            Before::Missing => None,
+            Before::Shown(version) => {
+                let mut bodies = std::iter::successors(Some(newest), |body| load(body.older()));
+                Some(bodies.find(|body| body.version() == *version).expect("nothing was freed").content())
+            }
+            Before::Copy(copy) => Some(copy.body().content()),
+            Before::Metadata { digest, children, meta } => {
+                let whole = later.iter().find(|(_, before)| !matches!(before, Before::Metadata { .. }));
+                let rest = match whole {
+                    Some((_, whole)) => whole.content(&[], newest).expect("the znode has existed since"),
+                    None => newest.content(),
+                };
+                let counts = Counts { children: *children, ..rest.counts };
+                Some(Content { digest: *digest, counts, meta: meta.as_bytes(), ..rest })
+            }
+        }
+    }
 }
 
 impl UndoLog {
@@ -33,6 +63,16 @@ impl UndoLog {
     pub(super) fn note(&mut self, id: Id, body: Option<Body<'_>>, newest_pinned: u64) {
         if self.is_open {
             self.push(id, body, newest_pinned);
+        }
+    }
+
+    /// Like [`UndoLog::note`], before a change in place that keeps the data. A parent has one for each of its new or
+    /// deleted children, so this copies no body.
+    #[inline(always)]
+    pub(super) fn note_metadata(&mut self, id: Id, body: Body<'_>) {
+        if self.is_open {
+            let meta = Packed::copy_of(body.meta());
+            self.entries.push((id, Before::Metadata { digest: body.digest(), children: body.children(), meta }));
         }
     }
 
@@ -53,8 +93,9 @@ impl Store {
     }
 
     /// Closes the undo log.
-    pub(in crate::tree) fn keep(&mut self, view: &View) {
+    pub(in crate::tree) fn keep(&mut self, view: &mut View) {
         self.undo.is_open = false;
+        self.count_all(view);
         self.undo.entries.clear();
         self.undo.entries.shrink_to(ENTRIES_KEPT);
         let mut deleted = std::mem::take(&mut self.undo.deleted);
@@ -66,20 +107,13 @@ impl Store {
     /// Undoes all changes since [`Store::record`], and closes the undo log.
     pub(in crate::tree) fn undo(&mut self, view: &mut View) {
         self.undo.is_open = false;
+        self.count_all(view);
         let mut entries = std::mem::take(&mut self.undo.entries);
-        // The sort is stable, so the first entry of each cell remains.
+        // The sort is stable, so the entries of each cell keep their order.
         entries.sort_by_key(|(id, _)| *id);
-        entries.dedup_by_key(|(id, _)| *id);
-        let earlier = entries.into_iter().map(|(id, before)| {
-            let body = match &before {
-                Before::Missing => None,
-                Before::Shown(version) => {
-                    let mut bodies = std::iter::successors(Some(view.newest_body(id)), |body| load(body.older()));
-                    Some(bodies.find(|body| body.version() == *version).expect("nothing was freed"))
-                }
-                Before::Copy(copy) => Some(copy.body()),
-            };
-            Earlier::new(view, id, body)
+        let earlier = entries.chunk_by(|(one, _), (next, _)| one == next).map(|of_cell| {
+            let ((id, first), later) = of_cell.split_first().expect("a chunk is not empty");
+            Earlier::new(view, *id, first.content(later, view.newest_body(*id)))
         });
         let earlier = earlier.collect();
         self.restore(view, earlier);
@@ -89,7 +123,7 @@ impl Store {
     /// Puts the content of a pinned version back into these cells, each of which may occur once.
     pub(in crate::tree) fn revert(&mut self, view: &mut View, before: &View, cells: impl Iterator<Item = Id>) {
         self.assert_is_mine(before);
-        let earlier = cells.map(|id| Earlier::new(view, id, before.body(id))).collect();
+        let earlier = cells.map(|id| Earlier::new(view, id, before.body(id).map(Body::content))).collect();
         self.restore(view, earlier);
     }
 
@@ -138,8 +172,8 @@ struct Earlier {
 
 impl Earlier {
     /// The number of descendants stays, because only [`Store::count_in_ancestors`] may change it.
-    fn new(view: &View, id: Id, body: Option<Body<'_>>) -> Earlier {
-        let body = body.map(Body::content).map(|content| {
+    fn new(view: &View, id: Id, content: Option<Content<'_>>) -> Earlier {
+        let body = content.map(|content| {
             let counts = Counts { descendants: view.newest_body(id).counts().descendants, ..content.counts };
             // A client may repeat its failed multi, and each copy would stay for a grace period.
             OwnedBody::sharing_long_data(&Content { counts, ..content })
