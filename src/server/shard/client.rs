@@ -275,7 +275,8 @@ impl ClientShard {
         if let Some(before) = port.take() {
             before.close();
         }
-        if let Some(socket) = socket.lock().take() {
+        let socket = socket.lock().take();
+        if let Some(socket) = socket {
             let takes_tls = self.monitor.config.client_tls.as_ref().is_some_and(|tls| tls.on_client_port);
             let protocol = match kind {
                 PortKind::Secure => Protocol::Tls,
