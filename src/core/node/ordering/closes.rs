@@ -13,6 +13,9 @@ use crate::request::pipeline::UncommittedEnds;
 use crate::tree::DataTree;
 use crate::types::{CnxnId, Instant, SessionId};
 
+/// The work of uncommitted closes is limited to this many turns: about 8,000 ephemerals. Expiries get more, because
+/// they are proposed between other requests, whereas the next write waits for all closes that were passed on.
+const UNCOMMITTED_TURNS_MAX: usize = 8;
 /// After this time, a close no longer counts as uncommitted. It may have been lost with its connection or its leader.
 const COMMIT_TIMEOUT_MS: u64 = 1000;
 
@@ -30,7 +33,7 @@ impl Closes {
     /// Whether a request may be passed on now. Otherwise it must go to [`Closes::defer`].
     #[inline]
     pub(super) fn admits(&self, ask: &OrderingRequest) -> bool {
-        if self.waiting.is_empty() && self.uncommitted.has_room() {
+        if self.waiting.is_empty() && self.uncommitted.has_room(UNCOMMITTED_TURNS_MAX) {
             return true;
         }
         let OrderingRequest::Writes(writes) = ask else { return true };
@@ -57,12 +60,12 @@ impl Closes {
     /// Whether [`Closes::next_admitted`] has a request.
     #[inline]
     pub(super) fn has_admitted(&self) -> bool {
-        !self.waiting.is_empty() && self.uncommitted.has_room()
+        !self.waiting.is_empty() && self.uncommitted.has_room(UNCOMMITTED_TURNS_MAX)
     }
 
     /// The oldest waiting request, if it may be passed on now.
     pub(super) fn next_admitted(&mut self) -> Option<OrderingRequest> {
-        let ask = self.waiting.pop_front_if(|_| self.uncommitted.has_room())?;
+        let ask = self.waiting.pop_front_if(|_| self.uncommitted.has_room(UNCOMMITTED_TURNS_MAX))?;
         let cnxn = ask.cnxn().expect("only writes wait");
         let waiting = self.cnxns.get_mut(&cnxn).expect("it was counted");
         *waiting -= 1;

@@ -16,9 +16,10 @@ use crate::tree::LookupHint;
 use crate::types::{Instant, SessionId, WallMs, Zxid};
 use crate::work;
 
-/// The work of uncommitted ends of sessions is limited to this many turns: about 2 MiB, or a few thousand ephemerals.
-/// Further ends wait for a commit.
-const UNCOMMITTED_END_TURNS: usize = 8;
+/// The work of uncommitted expiries is limited to this many turns: about 16 MiB, or 60,000 ephemerals. Further
+/// ends wait for a commit. The work takes about 100 ms, so only a slower commit delays the ends. With more, another
+/// client's write would wait for a lagging follower that much longer.
+const UNCOMMITTED_END_TURNS: usize = 64;
 
 /// Ends of sessions that are not committed, oldest first, each with a key of the caller's choice.
 pub struct UncommittedEnds<Key> {
@@ -34,9 +35,9 @@ impl<Key> Default for UncommittedEnds<Key> {
 }
 
 impl<Key> UncommittedEnds<Key> {
-    /// Whether another end may be proposed.
-    pub fn has_room(&self) -> bool {
-        self.units < UNCOMMITTED_END_TURNS * work::turn_units()
+    /// Whether another end may be proposed, if the uncommitted ones may have the work of so many turns.
+    pub fn has_room(&self, turns_max: usize) -> bool {
+        self.units < turns_max * work::turn_units()
     }
 
     pub fn add(&mut self, key: Key, units: usize) {
@@ -88,7 +89,7 @@ impl Pipeline {
     /// Whether [`Pipeline::expire_some`] has work.
     #[inline]
     pub fn has_expired(&self) -> bool {
-        self.sessions.has_expired() && self.expiring.has_room() && !self.is_counting()
+        self.sessions.has_expired() && self.expiring.has_room(UNCOMMITTED_END_TURNS) && !self.is_counting()
     }
 
     /// Ends further sessions that were expired at the last tick. See [`Pipeline::tick`].

@@ -1,7 +1,7 @@
 //! Work that a standalone server spreads over turns.
 
 use super::*;
-use crate::work::turn_units;
+use crate::work::{shorten_turns, turn_units};
 
 const SESSIONS: u32 = 100;
 const EPHEMERALS_EACH: usize = 200;
@@ -97,10 +97,15 @@ impl Server {
 #[test]
 fn sessions_that_expire_together_end_in_turns_and_wait_for_commits() {
     let (mut server, fleet) = Server::with_a_fleet();
+    shorten_turns(Some(256));
     server.wait_for_expiry();
     assert!(server.deleted() < turn_units(), "{} in one turn", server.deleted());
     server.work();
-    assert!((turn_units()..3 * turn_units()).contains(&server.deleted()), "{} without a commit", server.deleted());
+    assert!(
+        (12 * turn_units()..20 * turn_units()).contains(&server.deleted()),
+        "{} without a commit",
+        server.deleted()
+    );
 
     server.ask(write(server.bystander, 1, create("/between", 0)));
     assert!(has(&server.ordering, "/between"));
