@@ -25,6 +25,8 @@ pub struct Range {
     pub transactions: u64,
     /// The first state that is certainly not [fuzzy](Continuity::Fuzzy).
     pub exact_from: Option<Zxid>,
+    /// The first and the last state of each passing digest mismatch. These states cannot be restored.
+    pub mismatches: Vec<(Zxid, Zxid)>,
     /// Why the range ends before the files do, as a sentence without its end.
     pub gap: Option<String>,
 }
@@ -121,8 +123,8 @@ impl Walk<'_> {
                 (true, Continuity::Mismatch { before, .. }) => {
                     unconfirmed.push((zxid, payload.to_vec()));
                     bytes += payload.len();
-                    // Histories part at a restore or an election, and their trees may become equal again.
-                    before == base || before.epoch() != zxid.epoch() || bytes > UNCONFIRMED_BYTES_MAX
+                    // Histories part at an election, and their trees may become equal again.
+                    before.epoch() != zxid.epoch() || bytes > UNCONFIRMED_BYTES_MAX
                 }
                 // Only the snapshot that is named after this epoch shows whether its leader has sent more.
                 (true, _) if logged.digest.is_none() && zxid != before.next() && part.snapshot_after(before) < zxid => {
@@ -130,6 +132,8 @@ impl Walk<'_> {
                 }
                 (true, _) => {
                     bytes = 0;
+                    let mismatch = unconfirmed.first().map(|(first, _)| (*first, before));
+                    self.ranges.last_mut().expect("one has begun").mismatches.extend(mismatch);
                     unconfirmed.drain(..).try_for_each(|(zxid, payload)| self.visit(Step::Txn(zxid, &payload)))?;
                     return self.visit(Step::Txn(zxid, payload)).map(|()| self.reach(part, replay));
                 }

@@ -6,8 +6,12 @@ use std::thread;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use ringkeeper_core::proto::client::AclList;
+use ringkeeper_core::proto::txn::{CreateKind, LoggedTxn, Txn, TxnHeader};
+use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
-use ringkeeper_core::types::Zxid;
+use ringkeeper_core::types::{SessionId, WallMs, Zxid};
+use ringkeeper_storage::apache::convert::ApacheLogsWriter;
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::snapshot;
 use ringkeeper_storage::timeline::{PointInTime, Timeline};
@@ -91,6 +95,41 @@ fn a_purge_that_leaves_the_oldest_log_is_no_loss() {
     run(isolated_command(program_path("ringkeeper")).arg("purge").arg(dir.path()).args(["-n", "3"]), 0);
     assert!(backup.join("log.2").exists() && !backup.join("snapshot.2").exists());
     assert!(verify(backup.to_str().unwrap(), 0).contains("restorable: 0x4 to 0xc"));
+}
+
+/// The directory of an Apache server with so many creates. The third has a wrong digest, as after the container flag.
+fn with_a_passing_mismatch(creates: i64) -> Dir {
+    let dir = Dir::new();
+    let files = dir.path().join("version-2");
+    fs::create_dir(&files).unwrap();
+    let mut data_tree = DataTree::new();
+    snapshot::write(&files, &SnapshotSource::of(&data_tree, true), |_| {}).unwrap();
+    let mut writer = ApacheLogsWriter::new(&files);
+    for number in 1..=creates {
+        let header = TxnHeader { session: SessionId(1), cxid: 1, zxid: Zxid(number), time: WallMs(number) };
+        let kind = CreateKind::Plain { ephemeral: false };
+        let path = format!("/{number}").into();
+        let txn = Txn::Create { path, data: None, acl: AclList::OPEN, kind, with_stat: false, parent_cversion: -1 };
+        data_tree.apply(&header, &txn);
+        let mut payload = Vec::new();
+        LoggedTxn::encode_parts(&mut payload, &header, &txn, Some(data_tree.txn_digest() + u64::from(number == 3)));
+        writer.append(header.zxid, &payload).unwrap();
+    }
+    writer.finish().unwrap();
+    dir
+}
+
+#[test]
+fn a_passing_mismatch_after_the_end_of_a_run_costs_only_its_own_state() {
+    let dir = Dir::new();
+    let backup = &path_in(&dir, "backup");
+    for creates in [2, 5] {
+        tool(&["backup", "-o", backup, &path_in(&with_a_passing_mismatch(creates), "")], 0);
+    }
+    tool(&["export", "--at", "0x3", backup], 2);
+    tool(&["export", "--at", "0x4", backup], 0);
+    let said = verify(backup, 0);
+    assert!(said.contains("restorable: 0x0 to 0x5") && said.contains("from 0x3 to 0x3 differ"), "{said}");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use ringkeeper_storage::fs::files;
 use ringkeeper_storage::meta::coverage::{Coverage, CoveredRange};
 use ringkeeper_storage::readers::{FileSurvey, LogFile, Severity, Survey, Window, check_snapshot};
 use ringkeeper_storage::snapshot;
-use ringkeeper_storage::timeline::{Range, Timeline};
+use ringkeeper_storage::timeline::{PointInTime, Range, Timeline};
 use ringkeeper_tools::offline::times;
 use serde_json::{Value, json};
 
@@ -60,10 +60,14 @@ pub fn check(
     };
     let timeline = Timeline::open(dirs)?;
     let mut ranges = timeline.all_ranges()?;
+    let mut refused = Vec::new();
     for file in &snapshots {
         let is_intact = note_corruption(&file.path, check_snapshot(file), survey)?.is_some();
         if is_intact && !contains(&ranges, file.zxid) {
-            ranges.push(Range { first: file.zxid, last: file.zxid, ..Range::default() });
+            let is_refused = timeline.state(PointInTime::After(file.zxid), &mut |_, _| {}).is_err();
+            let mismatches = is_refused.then_some((file.zxid, file.zxid)).into_iter().collect();
+            ranges.push(Range { first: file.zxid, last: file.zxid, mismatches, ..Range::default() });
+            refused.extend(is_refused.then_some(file.zxid));
         }
     }
     ranges.sort_by_key(|range| range.first);
@@ -89,6 +93,11 @@ pub fn check(
             survey.add(dir, 0, Severity::Note, what)?;
         }
     }
+    for (first, last) in ranges.iter().flat_map(|range| &range.mismatches) {
+        let what = format!("the states from {first} to {last} differ from their logged digests, so --at refuses them");
+        survey.add(dir, 0, Severity::Note, what)?;
+    }
+    ranges.retain(|range| !refused.contains(&range.first));
     let file_time = |zxid| files::modified_ms(&snapshots.iter().find(|file| file.zxid == zxid)?.path);
     let with_times = |&Range { first, last, .. }: &Range| Restorable {
         first,
