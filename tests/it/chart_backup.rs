@@ -82,12 +82,12 @@ impl Jobs {
         for mount in ["/tmp", "/secrets", "/backup"] {
             let place = self.dir.path().join(&mount[1..]);
             fs::create_dir_all(&place).unwrap();
-            text = text.replace(mount, &format!("${{ROOT}}{mount}"));
+            text = text.replace(mount, &format!(".{mount}"));
         }
         self.dir.write("secrets/password", "admin");
         let mut command = isolated_command("bash");
         command.args(["-c", &format!("date() {{ echo 2027-03-{day:02}; }}\n{text}")]).envs(variables.iter().copied());
-        command.env("ROOT", self.dir.path()).env("PATH", search_path()).env("KEEP_DAYS", "7");
+        command.current_dir(self.dir.path()).env("PATH", search_path()).env("KEEP_DAYS", "7");
         command.env("DATA_DIR", server.dir.path().join("data")).env("SERVERS", admin_of(server));
         let said = run(command);
         assert_eq!(said.code, Some(code), "{}{}", said.out, said.err);

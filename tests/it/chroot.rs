@@ -108,7 +108,7 @@ fn each_command_of_the_shell_is_checked() {
 fn the_shell_stays_below_the_chroot() {
     let (server, mut client) = two_applications();
     let tenant = format!("{}/tenant", server.address());
-    let file = server.dir.path().join("export.json").display().to_string();
+    let file = format!("'{}'", server.dir.path().join("export.json").display());
     let others = || ["/jobs", "/jobs/theirs"].map(|path| done(&server.address(), &["get", "-s", path]));
     for (name, lines, expected) in WITH_PATHS {
         let lines = lines.replace("FILE", &file).replace("SERVER", &tenant);
@@ -133,7 +133,7 @@ fn the_shell_stays_below_the_chroot() {
     assert_eq!(done(&tenant, &["ls", "/"]), "[jobs]\n", "no quota was written below the chroot");
 
     let bundle = server.dir.path().join("bundle.tar.gz");
-    let text = printed(shell(&tenant), &format!("bundle {}", bundle.display()));
+    let text = printed(shell(&tenant), &format!("bundle '{}'", bundle.display()));
     assert!(text.contains("also names paths outside the chroot /tenant"), "{text}");
 
     let mut watch =
@@ -174,19 +174,19 @@ fn the_benchmark_stays_below_the_chroot() {
     }
     let (server, mut client) = two_applications();
     let tenant = format!("{}/tenant", server.address());
-    let kept = |words: &str| {
-        let words: Vec<&str> = words.split(' ').chain(["--servers", &tenant]).collect();
+    let kept = |words: &str, file: Option<&str>| {
+        let words: Vec<&str> = words.split(' ').chain(["--servers", &tenant]).chain(file).collect();
         let text = help("ringkeeper-latency", &words);
         let kept = text.lines().find_map(|line| line.trim().strip_prefix("kept"));
         kept.unwrap_or_else(|| panic!("{words:?}:\n{text}")).trim().to_owned()
     };
-    let tree = kept("--op parts --keys 10 --count 5 --connections 1 --prefix /bench --keep");
+    let tree = kept("--op parts --keys 10 --count 5 --connections 1 --prefix /bench --keep", None);
     assert!(tree.starts_with("/bench/run-"), "{tree}");
-    assert_eq!(kept(&format!("--op parts --count 5 --connections 1 --reuse {tree}")), tree);
+    assert_eq!(kept(&format!("--op parts --count 5 --connections 1 --reuse {tree}"), None), tree);
     let mut source = Server::run("");
     source.client().call(&create("/a", None)).ok();
     source.stop();
-    let copy = kept(&format!("replay {} --prefix /bench --keep", source.dir.path().join("data").display()));
+    let copy = kept("replay --prefix /bench --keep", source.dir.path().join("data").to_str());
     for path in [tree, copy] {
         client.call(&exists(&format!("/tenant{path}"), false)).ok();
     }

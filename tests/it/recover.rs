@@ -104,7 +104,7 @@ fn a_dump_mentions_a_later_snapshot_and_a_compressed_log() {
     std::fs::copy(repository().join("tests/golden/apache-3.9/log.1"), dir.path().join("log.1")).unwrap();
     dir.write("snapshot.fff", "");
     dir.write("log.3c.gz", "");
-    let done = log_tool(&["dump", "--to", "0xff", text(dir.path())]).output().unwrap();
+    let done = log_tool(&["dump", "--to", "0xff", "."]).current_dir(dir.path()).output().unwrap();
     assert_eq!(done.status.code(), Some(1));
     let said = String::from_utf8(done.stderr).unwrap();
     assert!(said.contains("before the snapshot of 0xfff") && said.contains("log.3c.gz is skipped"), "{said}");

@@ -533,7 +533,9 @@ fn a_segment_that_the_server_fills_after_it_was_read_is_not_corrupt() {
     let mut read = |file| survey.file(file, &mut |_, _| Ok(ControlFlow::Continue(()))).unwrap();
     read(&files[0]);
     // Together, they exceed one segment.
-    (0..3).for_each(|_| drop(client.call(&set("/n", Some(&vec![1; 400_000]))).ok()));
+    for _ in 0..3 {
+        client.call(&set("/n", Some(&vec![1; 400_000]))).ok();
+    }
     assert!(read(&files[1]).unwrap().transactions > 0);
     assert!(!survey.is_corrupt, "{:?}", survey.findings);
 }

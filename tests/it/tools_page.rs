@@ -103,8 +103,10 @@ fn the_examples_print_what_the_page_shows() {
 
 /// What a successful command prints, with the names of the page.
 fn run_example(command: &str, address: &str, data_dir: &Path) -> String {
-    let data_dir = data_dir.display().to_string();
     let mut bash = isolated_command("bash");
+    // The whole path may need quotes.
+    bash.current_dir(data_dir.parent().unwrap());
+    let data_dir = format!("./{}", data_dir.file_name().unwrap().display());
     bash.args(["-o", "pipefail", "-c", &command.replace(SERVER, address).replace(DATA_DIR, &data_dir)]);
     bash.env("PATH", search_path()).env("TZ", "UTC");
     let Said { code, out, err } = run(bash);
