@@ -40,6 +40,12 @@ small_disk() {
         "$harness/filtered.sh" it full_disk::a_small_file_system -- --ignored
 }
 
+# with_cores CORES COMMAND: runs a command of a suite as if the machine had so many cores. Servers use all of them.
+with_cores() {
+    cc -O1 -o "$directory/fake_cores" "$harness/fake_cores.c"
+    RINGKEEPER_TEST_PLACEMENT=default "$directory/fake_cores" "$1" "$harness/suite.sh" "unset JAVA_OPTS; $2"
+}
+
 # Servers that start after this cannot use io_uring, as in most containers.
 refuse_io_uring() {
     printf '#!/bin/sh\nexec /usr/bin/python3 "%s" "%s" "$@"\n' "$harness/container.py" "$RINGKEEPER" >"$directory/ringkeeper"
