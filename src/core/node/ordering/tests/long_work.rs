@@ -98,6 +98,7 @@ impl Server {
 fn sessions_that_expire_together_end_in_turns_and_wait_for_commits() {
     let (mut server, fleet) = Server::with_a_fleet();
     shorten_turns(Some(256));
+    server.end_turn();
     server.wait_for_expiry();
     assert!(server.deleted() < turn_units(), "{} in one turn", server.deleted());
     server.work();
