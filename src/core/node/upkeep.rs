@@ -156,7 +156,7 @@ enum Snapshot {
     None,
     /// The captured state, which is written once it is committed and durable. Also the count of serving changes and the
     /// logged amount at that time.
-    Waiting(SnapshotSource, u64, LogVolume),
+    Waiting(Box<SnapshotSource>, u64, LogVolume),
     /// The driver is writing it, or pauses after a failure.
     Writing(LogVolume),
 }
@@ -424,7 +424,7 @@ impl Upkeep {
         if let (Snapshot::None, Some((data_tree, _))) = (&self.snapshot, state)
             && self.is_due(data_tree.tree().zxid(), logged)
         {
-            self.snapshot = Snapshot::Waiting(self.source_of(data_tree), serving_changes, logged);
+            self.snapshot = Snapshot::Waiting(Box::new(self.source_of(data_tree)), serving_changes, logged);
         }
         match std::mem::replace(&mut self.snapshot, Snapshot::None) {
             Snapshot::Waiting(_, since, _) if since != serving_changes && !planted::is(Bug::LostLeadersSnapshot) => {
@@ -435,7 +435,7 @@ impl Upkeep {
                     || planted::is(Bug::SnapshotBeforeSafe) =>
             {
                 self.snapshot = Snapshot::Writing(logged);
-                Some(source)
+                Some(*source)
             }
             other => {
                 self.snapshot = other;
