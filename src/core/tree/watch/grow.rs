@@ -81,6 +81,10 @@ impl<T> Chunks<T> {
         self.len
     }
 
+    pub(super) fn values(&self) -> impl Iterator<Item = &T> {
+        self.chunks.iter().flat_map(|chunk| chunk.values.iter().flatten())
+    }
+
     /// Whether no value was ever added.
     pub(super) fn is_unused(&self) -> bool {
         self.chunks.is_empty()

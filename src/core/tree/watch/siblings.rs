@@ -7,7 +7,7 @@ use super::{Watches, path};
 
 /// Filters the changes of one transaction. No watch may be added meanwhile.
 pub struct SiblingFilter {
-    /// Changes that still pass without a check. As many as there are watches, which pays for `watched_parents`.
+    /// Changes that still pass without a check. As many as there are watched paths, which pays for `watched_parents`.
     unchecked: usize,
     /// The parents of all watched paths.
     watched_parents: Option<BTreeSet<Box<str>>>,
@@ -19,7 +19,7 @@ pub struct SiblingFilter {
 
 impl SiblingFilter {
     pub fn new(watches: &Watches) -> SiblingFilter {
-        let unchecked = watches.data.total + watches.child.total;
+        let unchecked = watches.data.entries.len() + watches.child.entries.len();
         SiblingFilter { unchecked, watched_parents: None, parent: String::new(), is_watched: None }
     }
 
@@ -45,9 +45,8 @@ impl SiblingFilter {
 }
 
 fn watched_parents(watches: &Watches) -> BTreeSet<Box<str>> {
-    let paths = [&watches.data, &watches.child]
-        .into_iter()
-        .flat_map(|table| table.by_slot.values().flat_map(|watched| &watched.ids).map(|id| &*table.entries[*id].path));
+    let entries = watches.data.entries.values().chain(watches.child.entries.values());
+    let paths = entries.map(|entry| &*entry.path);
     let parents: BTreeSet<&str> = paths.filter_map(path::split).map(|(parent, _)| parent).collect();
     parents.into_iter().map(Box::from).collect()
 }
@@ -103,7 +102,7 @@ mod tests {
     #[test]
     fn unwatched_siblings_cost_one_lookup() {
         let mut watches = Watches::default();
-        watches.watch_data("/other/znode", 1);
+        (0..100).for_each(|slot| watches.watch_data("/other/znode", slot));
         watches.watch_persistently("/other/tree", 1, true);
         let (events, lookups) = delete_all(watches, true);
         assert_eq!((events.len(), lookups), (0, 2 + PARENTS.len()));
