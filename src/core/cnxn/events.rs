@@ -26,6 +26,10 @@ pub(super) const EVENTS_AT_ONCE_MAX: usize = 256;
 pub(super) const EVENTS_DEFERRED_MAX: u8 = 64;
 /// Appending an event to so many connections is one unit of work.
 const DELIVERIES_PER_UNIT: usize = 2;
+/// So many bytes of output are one more unit, when they are sent or their buffer grows.
+const OUTPUT_BYTES_PER_UNIT: usize = 256;
+/// To skip so many watchers that have got an event out of turn costs as much as one delivery.
+const SKIPS_PER_DELIVERY: usize = 8;
 /// With more queued events than this fraction of a turn's units, the server commits no further writes (backpressure).
 const BACKLOG_FRACTION: usize = 4;
 
@@ -167,6 +171,7 @@ impl Cnxns {
             let Some(id) = self.deferred_sends.pop_front() else { return };
             self.work.spend(cost::SEND);
             let Some(cnxn) = self.slots.get_mut(id) else { continue };
+            self.work.spend(cnxn.queued() / OUTPUT_BYTES_PER_UNIT);
             cnxn.awaits_turn = false;
             cnxn.deferred_events = 0;
             if cnxn.queued() > 0 {
@@ -213,7 +218,7 @@ impl Cnxns {
         self.deliver_oldest(foreign);
     }
 
-    /// Delivers the oldest events to at most `max` watchers in all. Returns their number.
+    /// Delivers the oldest events, until that has cost as much as `max` deliveries. Returns the cost.
     fn deliver_oldest(&mut self, max: usize) -> usize {
         let Cnxns { events: queue, slots, settings, counters, ready, deferred_sends, .. } = self;
         let mut left = max;
@@ -224,9 +229,25 @@ impl Cnxns {
             // While more events follow, a send out of turn would have only a few of them.
             let is_newest = queue.events.len() == 1;
             let sends_at_once = is_newest && event.recipients.count_max() <= EVENTS_AT_ONCE_MAX;
+            let mut is_complete = watchers.len() < left;
+            let (mut deliveries, mut skips) = (0, 0_usize);
             for slot in &watchers {
-                let Some(cnxn) = slots.at_mut(*slot).filter(|cnxn| cnxn.next_event <= queue.first) else { continue };
+                if deliveries >= left {
+                    is_complete = false;
+                    break;
+                }
+                queue.reached += 1;
+                queue.next_slot = slot + 1;
+                let Some(cnxn) = slots.at_mut(*slot).filter(|cnxn| cnxn.next_event <= queue.first) else {
+                    skips += 1;
+                    continue;
+                };
                 cnxn.next_event = queue.first + 1;
+                deliveries += 1;
+                // The buffers of watchers with the same events all grow at the same event.
+                if cnxn.out.capacity() - cnxn.out.len() < event.frame.len() {
+                    deliveries += DELIVERIES_PER_UNIT * cnxn.out.len() / OUTPUT_BYTES_PER_UNIT;
+                }
                 if !event.append_to(cnxn, settings, counters) {
                     continue;
                 }
@@ -240,12 +261,10 @@ impl Cnxns {
                     deferred_sends.push_back(cnxn.id);
                 }
             }
-            queue.reached += watchers.len() as u64;
-            if watchers.len() == left {
-                queue.next_slot = watchers[left - 1] + 1;
-                return max;
+            left = left.saturating_sub(deliveries + skips.div_ceil(SKIPS_PER_DELIVERY));
+            if !is_complete {
+                continue;
             }
-            left -= watchers.len();
             event.count(std::mem::take(&mut queue.reached), counters);
             queue.events.pop_front();
             queue.first += 1;
