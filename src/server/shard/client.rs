@@ -39,7 +39,7 @@ use self::distributor::{ConnectionGuard, Distributor, NewCnxn, Protocol, ShardLo
 use self::handshakes::{Failure, Security};
 use self::inbox::Inbox;
 use self::read_pacing::ReadPacer;
-use self::read_quota::{COUNTED_PARTS_MAX, ReadQuota, ReadTicket};
+use self::read_quota::{COUNTED_PARTS_MAX, ReadQuota, ReadTicket, SHORT_READ_BYTES};
 use self::stream::ClientStream;
 use self::words::Words;
 use crate::config::PortKind;
@@ -114,6 +114,8 @@ pub struct ClientShard {
     asked: Notify,
     rounds: Rounds,
     read_quota: ReadQuota,
+    /// For the rest of requests that are longer than [`SHORT_READ_BYTES`].
+    long_read_quota: ReadQuota,
     security: Option<Rc<Security>>,
     accepting: RefCell<Option<Accepting>>,
 }
@@ -154,6 +156,7 @@ impl ClientShard {
             asked: Notify::default(),
             rounds: Rounds::default(),
             read_quota: ReadQuota::default(),
+            long_read_quota: ReadQuota::default(),
             security,
             accepting: RefCell::default(),
         }
@@ -169,6 +172,8 @@ impl ClientShard {
         runtime::spawn(Rc::clone(self).do_in_steps());
         let shard = Rc::clone(self);
         runtime::spawn(async move { shard.read_quota.renew_forever(&shard.rounds).await });
+        let shard = Rc::clone(self);
+        runtime::spawn(async move { shard.long_read_quota.renew_forever(&shard.rounds).await });
         if self.budget_wakers.shards() > 1 {
             runtime::spawn(Rc::clone(self).follow_budgets());
         }
@@ -598,8 +603,9 @@ struct ClientBuffers {
     is_in_inbox: bool,
     output: Vec<u8>,
     sent: usize,
-    /// Set while the connection waits for the [`ReadQuota`].
+    /// Set while the connection waits for one of the shard's two [`ReadQuota`]s.
     ticket: Option<ReadTicket>,
+    long_ticket: Option<ReadTicket>,
     pacer: ReadPacer,
 }
 
@@ -652,18 +658,24 @@ impl ClientBuffers {
                     }
                     return Poll::Pending;
                 }
-                Progress::Need(_) => {
+                Progress::Need(frame_bytes) => {
                     if !blocked && let ClientSendResult::Closed(reason) = self.write(shard, stream, id, cx)? {
                         return Poll::Ready(Ok(Some(reason)));
                     }
                     let counts = shard.cnxns.borrow().request_counts(id);
                     ready!(self.pacer.poll_resume(counts, cx));
-                    if !std::mem::replace(&mut has_read, true) {
-                        ready!(shard.read_quota.poll_acquire(&mut self.ticket, cx));
+                    let is_long = frame_bytes > SHORT_READ_BYTES;
+                    let (quota, ticket) = if is_long {
+                        (&shard.long_read_quota, &mut self.long_ticket)
+                    } else {
+                        (&shard.read_quota, &mut self.ticket)
+                    };
+                    let bytes_max = if ticket.is_some() && !is_long { stream.short_read_bytes() } else { usize::MAX };
+                    if is_long || !has_read {
+                        ready!(quota.poll_acquire(ticket, cx));
                     }
-                    if self.read(shard, stream, cx)?.is_pending() {
-                        return Poll::Pending;
-                    }
+                    has_read = true;
+                    quota.charge_bytes(ready!(self.read(shard, stream, bytes_max, cx))?);
                     let shown = shard.presence.shown();
                     if shown > Zxid::ZERO {
                         shard.cnxns.borrow_mut().must_see(id, shown);
@@ -713,20 +725,29 @@ impl ClientBuffers {
         }
     }
 
-    /// Reads once, as much as the socket has. An error also ends the stream.
-    fn read(&mut self, shard: &ClientShard, stream: &mut ClientStream, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
+    /// Reads once, and returns the number of bytes. An error also ends the stream.
+    fn read(
+        &mut self,
+        shard: &ClientShard,
+        stream: &mut ClientStream,
+        bytes_max: usize,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
         self.leave_inbox();
         let mut inbox = shard.inbox.borrow_mut();
         let room = inbox.room();
-        match stream.poll_read(cx, room) {
+        let wanted = room.len().min(bytes_max);
+        match stream.poll_read(cx, &mut room[..wanted]) {
             Poll::Pending => {
                 if self.input.is_empty() {
                     self.input = BytesMut::new();
                 }
-                Ok(Poll::Pending)
+                Poll::Pending
             }
-            Poll::Ready(Err(error)) => Err(error),
-            Poll::Ready(Ok(0)) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the client closed the connection")),
+            Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
+            Poll::Ready(Ok(0)) => {
+                Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the client closed the connection")))
+            }
             Poll::Ready(Ok(got)) => {
                 self.pacer.has_read(got);
                 if self.input.is_empty() {
@@ -738,7 +759,7 @@ impl ClientBuffers {
                     }
                     self.input.extend_from_slice(&room[..got]);
                 }
-                Ok(Poll::Ready(()))
+                Poll::Ready(Ok(got))
             }
         }
     }

@@ -6,6 +6,9 @@
 //! wait for their read in a FIFO queue, and flushes and replies pass them after each round.
 //!
 //! Plain writes are not counted. They are so cheap that the smaller flushes would cost more than they save.
+//!
+//! A connection that has waited reads only [`SHORT_READ_BYTES`] at first. The rest of a longer request waits for a
+//! second quota. So a small request does not wait until the long requests of a thousand clients are read.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -18,8 +21,13 @@ use crate::shard::mesh::Notify;
 
 /// The cost of a read. That of a part of a multi is 1.
 const READ_COST: usize = 6;
+/// So many bytes of input add 1 to it.
+const BYTES_PER_COST: usize = 4 << 10;
 /// The cost of one round, which then takes 1 to 2 ms. Further connections wait for a later one.
 const ROUND_COST_MAX: usize = 128 * READ_COST;
+
+/// To read so much costs about as much as the system call.
+pub(super) const SHORT_READ_BYTES: usize = 8 << 10;
 
 /// A longer multi is not counted, because each small request of another client would then wait here for all of them.
 /// The ordering shard's [budget](ringkeeper_core::work) limits those.
@@ -63,6 +71,14 @@ impl ReadQuota {
         self.used.set(self.used.get() + cost);
         if self.used.get() >= ROUND_COST_MAX / 2 {
             self.running_low.notify();
+        }
+    }
+
+    /// Adds the cost of the bytes of a read.
+    #[inline]
+    pub(super) fn charge_bytes(&self, bytes: usize) {
+        if bytes >= BYTES_PER_COST {
+            self.charge(bytes / BYTES_PER_COST);
         }
     }
 

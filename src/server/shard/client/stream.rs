@@ -5,7 +5,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_lite::AsyncRead as _;
+use ringkeeper_security::tls::channel::BUFFER_MIN;
 
+use super::read_quota::SHORT_READ_BYTES;
 use crate::control::InProcessClient;
 use crate::shard::secured::Stream;
 
@@ -26,6 +28,11 @@ impl ClientStream {
                 bytes => Poll::Ready(Ok(bytes)),
             },
         }
+    }
+
+    /// The buffer for a short read. TLS needs room for whole records.
+    pub fn short_read_bytes(&self) -> usize {
+        if matches!(self, ClientStream::Socket(Stream::Secured(_))) { BUFFER_MIN } else { SHORT_READ_BYTES }
     }
 
     /// Whether the client has closed the connection, and nothing is left to read.
