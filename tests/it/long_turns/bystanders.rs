@@ -110,10 +110,13 @@ pub fn shard_of(client: &mut Client, shards: &[Shard]) -> usize {
     }
     wait_until("the shards to sleep", || shards.iter().all(Shard::is_asleep));
     let reads = vec![exists(ZNODE, false); 500];
-    let before: Vec<f64> = shards.iter().map(Shard::cpu_ms).collect();
     let mut busiest = 0;
+    let mut rounds = 0;
     wait_until("one shard to be the busiest", || {
-        call_all(client, &reads);
+        // The other shards have periodic work, which grows with their connections.
+        rounds += 1;
+        let before: Vec<f64> = shards.iter().map(Shard::cpu_ms).collect();
+        (0..rounds).for_each(|_| call_all(client, &reads));
         let mut spent: Vec<(f64, usize)> = (0..shards.len()).map(|at| (shards[at].cpu_ms() - before[at], at)).collect();
         spent.sort_by(|a, b| b.0.total_cmp(&a.0));
         busiest = spent[0].1;

@@ -64,9 +64,9 @@ impl Sizes {
         znodes: 10_000_000,
         children: 1_000_000,
         due: 200_000,
-        sessions: 2500,
-        ephemerals_per_session: 400,
-        watches_per_session: 4000,
+        sessions: 1000,
+        ephemerals_per_session: 1000,
+        watches_per_session: 10_000,
         returns_memory: false,
     };
 
