@@ -31,7 +31,7 @@ pub enum Precomputed {
     /// The same for a [`PlainCreate`]. Its path is valid.
     Create(LookupHint, PartialDigest),
     Multi(DecodedMulti),
-    /// One that is longer than [`DECODED_BYTES_MAX`].
+    /// One that is longer than `DECODED_BYTES_MAX`.
     LongMulti {
         parts: usize,
     },
