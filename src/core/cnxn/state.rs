@@ -363,6 +363,7 @@ impl Cnxn {
     }
 
     /// Whether the first request in the buffer must wait for a rate limit.
+    #[inline(always)]
     pub(super) fn exceeds_rate(&self, now: Instant) -> bool {
         self.charge.as_ref().is_some_and(|charge| !charge.is_granted(now, self.pending.is_empty()))
     }

@@ -20,11 +20,13 @@ pub struct BatchLimit {
     /// Of the current [`FLUSHES`], and of those before.
     quickest: [Duration; 2],
     flushes: u32,
+    /// Follows from `quickest`. Each request reads it several times.
+    bytes: usize,
 }
 
 impl Default for BatchLimit {
     fn default() -> BatchLimit {
-        BatchLimit { quickest: [Duration::MAX; 2], flushes: 0 }
+        BatchLimit { quickest: [Duration::MAX; 2], flushes: 0, bytes: BYTES_MAX }
     }
 }
 
@@ -32,16 +34,18 @@ impl BatchLimit {
     /// A flush has ended.
     pub fn flushed(&mut self, took: Duration) {
         if self.flushes == FLUSHES {
-            (self.quickest, self.flushes) = ([Duration::MAX, self.quickest[0]], 0);
+            self.quickest = [Duration::MAX, self.quickest[0]];
+            self.flushes = 0;
         }
         self.quickest[0] = self.quickest[0].min(took);
         self.flushes += 1;
+        let bytes = self.quickest().as_micros() * BYTES_PER_US;
+        self.bytes = usize::try_from(bytes).unwrap_or(usize::MAX).clamp(BYTES_MIN, BYTES_MAX);
     }
 
     /// A batch with this many bytes is full.
     pub fn bytes(&self) -> usize {
-        let bytes = self.quickest().as_micros() * BYTES_PER_US;
-        usize::try_from(bytes).unwrap_or(usize::MAX).clamp(BYTES_MIN, BYTES_MAX)
+        self.bytes
     }
 
     /// The duration of the quickest of the last flushes.

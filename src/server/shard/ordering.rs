@@ -484,8 +484,9 @@ impl OrderingShard {
         self.metrics.flushed(batch.records, written as u64, took);
         self.telemetry.journal.flushed(batch.last_zxid, batch.records, took);
         if let Some(since) = since {
-            self.metrics.durable_after(end - since);
-            self.metrics.set_log_lagging(end - since > self.log_lag_max && self.is_committed_after(batch.last_zxid));
+            let lag = end - since;
+            self.metrics.durable_after(lag);
+            self.metrics.set_log_lagging(lag > self.log_lag_max && self.is_committed_after(batch.last_zxid));
         }
         if took > self.flush_warning {
             self.metrics.slow_flush();
