@@ -10,7 +10,7 @@ use crate::proto::op::OpCode;
 use crate::request::messages::OrderingReply;
 use crate::request::results::{CommitBatch, Committed, Results, SessionChange};
 use crate::tree::watch::Slot;
-use crate::tree::{Change, Tree};
+use crate::tree::{Change, Changes, Tree};
 use crate::types::{CnxnId, Instant, Zxid};
 use crate::work::{Job, cost};
 
@@ -151,19 +151,20 @@ impl Cnxns {
             if let Some(audit) = &mut self.recorder.audit {
                 audit.committed(&commit, commit.changes(&mut audited));
             }
-            self.commit(now, &commit, commit.changes(&mut watched), replied);
+            self.commit(now, &commit, commit.changes(&mut watched), &results.changes, replied);
         }
         replied.count(&mut self.counters);
         self.recorder.reads.failures.note(&results.failures, self.settings.shard);
         self.recorder.journal.replied(results, &self.tree);
     }
 
-    /// Sends the events of a commit, then its reply.
+    /// Sends the events of a commit, then its reply. `changes` are its part of `batch`.
     fn commit<'a>(
         &mut self,
         now: Instant,
         commit: &Committed<'_>,
         changes: impl Iterator<Item = Change<'a>>,
+        batch: &Changes,
         replied: &mut ReplyCounts,
     ) {
         let mut own = commit.to.filter(|(cnxn, _)| cnxn.shard == self.settings.shard);
@@ -188,7 +189,7 @@ impl Cnxns {
         }
         if !self.watches.is_empty() {
             match commit.session {
-                SessionChange::Closed(..) => self.fire_deletions(changes),
+                SessionChange::Closed(..) => self.fire_deletions(changes, batch.count_of(commit.zxid)),
                 _ => changes.for_each(|change| self.fire(change)),
             }
         }

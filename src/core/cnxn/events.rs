@@ -140,10 +140,10 @@ impl Cnxns {
         }
     }
 
-    /// Sends the events for the ephemerals of a session, which may be very many.
+    /// Sends the events for the `count` ephemerals of a session, which may be very many.
     #[cold]
-    pub(super) fn fire_deletions<'a>(&mut self, changes: impl Iterator<Item = Change<'a>>) {
-        let mut filter = SiblingFilter::new(&self.watches);
+    pub(super) fn fire_deletions<'a>(&mut self, changes: impl Iterator<Item = Change<'a>>, count: usize) {
+        let mut filter = SiblingFilter::new(&self.watches, count);
         for change in changes {
             if filter.passes(&self.watches, change.path) {
                 self.fire(change);

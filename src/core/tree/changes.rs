@@ -129,6 +129,11 @@ impl Changes {
         self.entries.partition_point(|entry| entry.zxid <= last)
     }
 
+    /// Number of changes of this transaction.
+    pub fn count_of(&self, zxid: Zxid) -> usize {
+        self.count_through(zxid) - self.entries.partition_point(|entry| entry.zxid < zxid)
+    }
+
     /// Its memory, without the ACLs, which it shares with the tree.
     pub fn memory_bytes(&self) -> usize {
         let acl_bytes = self.acls.capacity() * size_of::<(AclList, AclList)>();

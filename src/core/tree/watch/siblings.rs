@@ -5,10 +5,13 @@ use std::collections::BTreeSet;
 
 use super::{Watches, path};
 
+/// To collect the parents of so many watched paths costs about as much as the lookups for one change.
+const PATHS_PER_CHANGE: usize = 4;
+
 /// Filters the changes of one transaction. No watch may be added meanwhile.
 pub struct SiblingFilter {
-    /// Changes that still pass without a check. As many as there are watched paths, which pays for `watched_parents`.
-    unchecked: usize,
+    /// Whether the transaction has enough changes to pay for `watched_parents`. Otherwise all pass.
+    is_active: bool,
     /// The parents of all watched paths.
     watched_parents: Option<BTreeSet<Box<str>>>,
     /// Of the last change.
@@ -18,16 +21,15 @@ pub struct SiblingFilter {
 }
 
 impl SiblingFilter {
-    pub fn new(watches: &Watches) -> SiblingFilter {
-        let unchecked = watches.data.entries.len() + watches.child.entries.len();
-        SiblingFilter { unchecked, watched_parents: None, parent: String::new(), is_watched: None }
+    pub fn new(watches: &Watches, changes: usize) -> SiblingFilter {
+        let is_active = changes * PATHS_PER_CHANGE >= watches.data.entries.len() + watches.child.entries.len();
+        SiblingFilter { is_active, watched_parents: None, parent: String::new(), is_watched: None }
     }
 
     /// Whether the next creation or deletion may trigger a watch. If so, the caller must trigger it before the next
     /// call.
     pub fn passes(&mut self, watches: &Watches, path: &str) -> bool {
-        if let Some(rest) = self.unchecked.checked_sub(1) {
-            self.unchecked = rest;
+        if !self.is_active {
             return true;
         }
         let Some((parent, _)) = path::split(path) else { return true };
@@ -46,8 +48,17 @@ impl SiblingFilter {
 
 fn watched_parents(watches: &Watches) -> BTreeSet<Box<str>> {
     let entries = watches.data.entries.values().chain(watches.child.entries.values());
-    let paths = entries.map(|entry| &*entry.path);
-    let parents: BTreeSet<&str> = paths.filter_map(path::split).map(|(parent, _)| parent).collect();
+    let mut parents = BTreeSet::new();
+    let mut last = "";
+    for entry in entries {
+        // Siblings are usually neighbours here.
+        if let Some((parent, _)) = path::split(&entry.path)
+            && parent != last
+        {
+            parents.insert(parent);
+            last = parent;
+        }
+    }
     parents.into_iter().map(Box::from).collect()
 }
 
@@ -63,7 +74,9 @@ mod tests {
 
     /// Deletes all children of all parents. Returns the events, and the number of lookups.
     fn delete_all(mut watches: Watches, is_filtered: bool) -> (Vec<String>, usize) {
-        let (mut filter, mut events, mut lookups) = (SiblingFilter::new(&watches), Vec::new(), 0);
+        let mut filter = SiblingFilter::new(&watches, PARENTS.len() * SIBLINGS as usize);
+        let mut events = Vec::new();
+        let mut lookups = 0;
         for path in PARENTS.iter().flat_map(|parent| (0..SIBLINGS).map(move |n| format!("{parent}/{n}"))) {
             if !is_filtered || filter.passes(&watches, &path) {
                 lookups += 1;
@@ -105,6 +118,15 @@ mod tests {
         (0..100).for_each(|slot| watches.watch_data("/other/znode", slot));
         watches.watch_persistently("/other/tree", 1, true);
         let (events, lookups) = delete_all(watches, true);
-        assert_eq!((events.len(), lookups), (0, 2 + PARENTS.len()));
+        assert_eq!((events.len(), lookups), (0, PARENTS.len()));
+    }
+
+    #[test]
+    fn few_changes_do_not_visit_many_watched_paths() {
+        let mut watches = Watches::default();
+        (0..100).for_each(|number| watches.watch_data(&format!("/other/{number}"), 1));
+        let mut filter = SiblingFilter::new(&watches, 3);
+        assert!(["/a/1", "/a/2", "/a/3"].iter().all(|path| filter.passes(&watches, path)));
+        assert!(filter.watched_parents.is_none());
     }
 }
