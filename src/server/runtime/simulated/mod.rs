@@ -79,6 +79,8 @@ struct Clocks {
 struct State {
     now_us: u64,
     random: SplitMix64,
+    /// How often a thread needs milliseconds to continue.
+    stall_percent: u64,
     agenda: BTreeMap<EventTime, SimEvent>,
     planned: u64,
     tasks: BTreeMap<TaskId, Task>,
@@ -141,6 +143,7 @@ impl Simulation {
         let state = State {
             now_us: 0,
             random: SplitMix64(seed),
+            stall_percent: 5,
             agenda: BTreeMap::new(),
             planned: 0,
             tasks: BTreeMap::new(),
@@ -152,6 +155,13 @@ impl Simulation {
         let before = STATE.replace(Some(state));
         assert!(before.is_none(), "this thread has a simulation already");
         Simulation(PhantomData)
+    }
+
+    /// Lets each thread continue within microseconds, for tests of short timers.
+    #[cfg(test)]
+    pub fn without_stalls(self) -> Simulation {
+        self.with(|state| state.stall_percent = 0);
+        self
     }
 
     fn with<T>(&self, look: impl FnOnce(&mut State) -> T) -> T {
@@ -312,7 +322,7 @@ impl State {
 
     /// The time that a thread needs to continue, or to do a little work.
     fn soon_us(&mut self) -> u64 {
-        let most = if self.random.chance(5) { 3_000 } else { 40 };
+        let most = if self.random.chance(self.stall_percent) { 3_000 } else { 40 };
         1 + self.random.below(most)
     }
 

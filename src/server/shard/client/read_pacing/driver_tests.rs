@@ -28,7 +28,7 @@ use crate::shard::mesh::Outbox;
 
 /// The usual delay of a packet.
 const PACKET_US: u64 = 5;
-/// The time between two requests of a stream. It is also enough for a request to reach the shard.
+/// The time between two requests of a stream. A request is ordered within twice this time.
 const INTERVAL: Duration = Duration::from_micros(100);
 
 /// A shard with one client.
@@ -102,9 +102,13 @@ impl Setup {
 
 #[test]
 fn a_lone_request_after_a_stream_does_not_wait_for_a_pause() {
+    (1..=10).for_each(check_lone_requests_after_a_stream);
+}
+
+fn check_lone_requests_after_a_stream(seed: u64) {
     const WINDOW: usize = 400;
     const STREAM: usize = 300;
-    let simulation = Simulation::new(1, PACKET_US);
+    let simulation = Simulation::new(seed, PACKET_US).without_stalls();
     simulation.complete(simulation.start(0), async {
         let mut setup = Setup::new().await;
         let write = set("/", None).encoded(1);
@@ -128,6 +132,7 @@ fn a_lone_request_after_a_stream_does_not_wait_for_a_pause() {
         runtime::sleep(PAUSE_MAX).await;
         let begin = runtime::now();
         setup.send(&write, 1).await;
+        runtime::sleep(INTERVAL).await;
         setup.commit();
         setup.receive(1).await;
         setup.send(&exists("/", false).encoded(2), 1).await;
