@@ -39,8 +39,8 @@ EOF
     for principal in client zookeeper/127.0.0.1 zookeeper/localhost; do
         kadmin.local -q "addprinc -randkey $principal"
     done >>"$1/setup.log" 2>&1
-    kadmin.local -q "ktadd -k $1/client.keytab client" >>"$1/setup.log" 2>&1
-    kadmin.local -q "ktadd -k $1/server.keytab zookeeper/127.0.0.1 zookeeper/localhost" >>"$1/setup.log" 2>&1
+    kadmin.local -q "ktadd -k \"$1/client.keytab\" client" >>"$1/setup.log" 2>&1
+    kadmin.local -q "ktadd -k \"$1/server.keytab\" zookeeper/127.0.0.1 zookeeper/localhost" >>"$1/setup.log" 2>&1
     krb5kdc -n >>"$1/setup.log" 2>&1 &
     kdc_pid=$!
     local deadline=$((SECONDS + 10))
@@ -60,6 +60,6 @@ add_principals() {
     shift 2
     for principal in "$@"; do
         kadmin.local -q "addprinc -randkey -maxlife \"$life\" $principal"
-        kadmin.local -q "ktadd -k $directory/servers.keytab $principal"
+        kadmin.local -q "ktadd -k \"$directory/servers.keytab\" $principal"
     done >>"$directory/setup.log" 2>&1
 }
