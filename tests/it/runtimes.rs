@@ -47,13 +47,32 @@ fn check_config_shows_the_flush_engine_of_epoll_in_such_a_container() {
     assert!(engine.is_some_and(|line| line.contains("thread")), "{shown}");
 }
 
+/// Root has no limit on locked memory without this.
+macro_rules! with_locked_kib {
+    ($kib:literal) => {
+        concat!("ulimit -l ", $kib, r#"; [ "$(id -u)" != 0 ] || set -- setpriv --bounding-set=-ipc_lock "$@""#)
+    };
+}
+
+/// The limit has room for the rings of all shards, but not for their buffers too.
+#[test]
+fn the_buffers_of_early_shards_leave_locked_memory_for_later_ones() {
+    require!(Need::IoUring);
+    let mut server = undecided();
+    let config = fs::read_to_string(server.config_path()).expect("written by new");
+    server.dir.write("zoo.cfg", &format!("{config}ringkeeper.clientShards=16\n"));
+    server.reserve_io_uring();
+    server.prelude = with_locked_kib!(6144);
+    server.start();
+    server.client().call(&create("/made", None)).ok();
+}
+
 /// As for the second server of a user. Other processes may leave so little that it runs on epoll.
 #[test]
 fn too_little_locked_memory_for_buffers_is_explained() {
     let mut server = undecided();
     server.reserve_io_uring();
-    // Root has no limit.
-    server.prelude = r#"ulimit -l 4096; [ "$(id -u)" != 0 ] || set -- setpriv --bounding-set=-ipc_lock "$@""#;
+    server.prelude = with_locked_kib!(4096);
     server.start();
     let printed = wait_for("a warning", || {
         Some(server.printed()).filter(|log| log.contains("limit on locked memory") || log.contains("on epoll"))

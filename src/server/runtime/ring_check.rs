@@ -98,11 +98,23 @@ impl fmt::Display for RingUnavailable {
 
 impl std::error::Error for RingUnavailable {}
 
-/// Creates as many rings as this number of shards needs. First raises the soft limit on locked memory to the hard
+/// Rings that keep the locked memory for shards that have not started yet. Since Linux 6.14, rings count against that
+/// limit. Optional buffers, of earlier shards or of another server of the user, would otherwise use it up.
+#[derive(Default)]
+pub struct ReservedRings(Vec<IoUring>);
+
+impl ReservedRings {
+    /// Frees the locked memory for the shard that starts next.
+    pub fn release_one_shard(&mut self) {
+        self.0.truncate(self.0.len().saturating_sub(RINGS_OF_SHARD));
+    }
+}
+
+/// Reserves as many rings as this number of shards needs. First raises the soft limit on locked memory to the hard
 /// limit, because shards need locked memory.
 ///
 /// Errors: every variant of [`RingUnavailable`].
-pub fn check(shards: usize) -> Result<(), RingUnavailable> {
+pub fn check(shards: usize) -> Result<ReservedRings, RingUnavailable> {
     let Rlimit { maximum, .. } = getrlimit(Resource::Memlock);
     // If that fails, the limit stays as it is, and is checked below.
     let _ = setrlimit(Resource::Memlock, Rlimit { current: maximum, maximum });
@@ -110,17 +122,17 @@ pub fn check(shards: usize) -> Result<(), RingUnavailable> {
     if around.open_files < OPEN_FILES_MIN {
         return Err(RingUnavailable::OpenFiles { limit: around.open_files });
     }
-    match has_all_operations(shards) {
-        Ok(true) if around.memlock_bytes < MEMLOCK_BYTES_MIN => {
+    match reserve(shards) {
+        Ok(Some(_)) if around.memlock_bytes < MEMLOCK_BYTES_MIN => {
             Err(RingUnavailable::LockedMemory { limit_bytes: around.memlock_bytes })
         }
-        Ok(true) => {
+        Ok(Some(rings)) => {
             // glommio opens an eventfd when the first channel is dropped unconnected, and panics if it cannot. That
             // would happen when a shard fails to start for lack of file descriptors.
             drop(shared_channel::new_bounded::<()>(1));
-            Ok(())
+            Ok(rings)
         }
-        Ok(false) => Err(RingUnavailable::Kernel { release: around.release }),
+        Ok(None) => Err(RingUnavailable::Kernel { release: around.release }),
         Err(error) => Err(reason(error, around)),
     }
 }
@@ -142,19 +154,18 @@ pub fn explain(error: io::Error) -> RingUnavailable {
     reason(error, HostFacts::find())
 }
 
-/// Whether the kernel supports all operations that glommio needs. Calls each of the three system calls.
-fn has_all_operations(shards: usize) -> io::Result<bool> {
+/// `None` if the kernel lacks an operation that glommio needs. Calls each of the three system calls.
+fn reserve(shards: usize) -> io::Result<Option<ReservedRings>> {
     let ring = IoUring::new(8)?;
-    // Some versions of Linux count rings as locked memory.
     let all = || (0..shards * RINGS_OF_SHARD).map(|_| IoUring::new(RING_DEPTH as u32)).collect::<io::Result<Vec<_>>>();
-    drop(retry(all)?);
+    let rings = ReservedRings(retry(all)?);
     ring.submitter().submit()?;
     let mut probe = Probe::new();
     match ring.submitter().register_probe(&mut probe) {
         // The newest operation that glommio uses.
-        Ok(()) => Ok(probe.is_supported(opcode::Recv::CODE)),
+        Ok(()) => Ok(probe.is_supported(opcode::Recv::CODE).then_some(rings)),
         // A kernel without this query is older than that.
-        Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => Ok(false),
+        Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -34,7 +34,7 @@ use self::sockets::{Sockets, bind};
 use crate::config::placement::{self, CoreId, Plan};
 use crate::config::{self, AdminServer, Config, Runtime};
 use crate::monitoring::{Monitor, health};
-use crate::runtime::ring_check::{self, RingUnavailable};
+use crate::runtime::ring_check::{self, ReservedRings, RingUnavailable};
 use crate::runtime::{self, Executor};
 use crate::shard::clock::Clock;
 use crate::shard::ordering::shutdown::{self, GracefulShutdown};
@@ -132,8 +132,9 @@ const ADMIN_EXIT_CODE: u8 = 4;
 /// it.
 const UNUSABLE_DATA_EXIT_CODE: u8 = 3;
 /// Memory for flushes that is registered with the rings of the ordering shard; larger flushes use other memory. It
-/// counts three times against the limit on locked memory, which is 8 MiB on most systems.
-const FLUSH_RING_BYTES: usize = 2 << 20;
+/// counts three times against the limit on locked memory, which is 8 MiB on most systems. The rest has room for the
+/// rings of two more servers of the same user.
+const FLUSH_RING_BYTES: usize = 1536 << 10;
 /// The same memory of a shard that flushes nothing. This is the least that glommio accepts.
 const CLIENT_RING_BYTES: usize = 64 << 10;
 /// Flushes that run at the same time while many clients write. With two, the disk is idle between them: a single client
@@ -163,7 +164,7 @@ pub(super) fn run_observed(
     serving: &AtomicBool,
     observe: impl FnOnce(Arc<Monitor>),
 ) -> Result<(), RunError> {
-    let Prepared { config, plan, clock, metrics, monitor, sockets, lock: _lock } = prepare(config)
+    let Prepared { config, plan, rings, clock, metrics, monitor, sockets, lock: _lock } = prepare(config)
         .inspect_err(|_| config.audit_file.iter().for_each(|file| audit_log::tell_of_failed_start(file)))?;
     observe(Arc::clone(&monitor));
     let config = &config;
@@ -174,7 +175,7 @@ pub(super) fn run_observed(
         audit.map_err(|source| RunError::Audit { path: config.audit_file.clone().unwrap_or_default(), source })?;
     let settings = audit.as_ref().map(|audit| audit.settings().clone());
     settings.iter().for_each(|audit| drop(monitor.telemetry.audit.set(audit.clone())));
-    let parts = Parts { clock, metrics, monitor, audit: settings };
+    let parts = Parts { rings, clock, metrics, monitor, audit: settings };
     let ended = load_and_serve(config, &plan, sockets, parts, (stop, stopper), serving);
     if let Some(log) = &audit {
         let was_serving = serving.load(atomic::Ordering::Acquire);
@@ -197,6 +198,7 @@ struct Prepared {
     /// With the numbers of the ports that the kernel has chosen.
     config: Config,
     plan: Plan,
+    rings: ReservedRings,
     clock: Clock,
     metrics: Arc<LogMetrics>,
     monitor: Arc<Monitor>,
@@ -216,7 +218,8 @@ fn prepare(config: &Config) -> Result<Prepared, RunError> {
         tracing::info!("ringkeeper.clientShards exceeds the number of cores. The server is faster without this key");
     }
     config::check_data_dirs(config).map_err(RunError::Start)?;
-    runtime::choose(choose_runtime(config, plan.executors())?);
+    let (runtime, rings) = choose_runtime(config, plan.executors())?;
+    runtime::choose(runtime);
     let open_files_max = raise_open_files_max();
     tracing::debug!("{open_files_max} files may be open");
     let clock = Clock::start();
@@ -242,7 +245,7 @@ fn prepare(config: &Config) -> Result<Prepared, RunError> {
     if let Err(error) = config::dynamic::back_up(&config) {
         tracing::warn!("Cannot back up zoo.cfg: {error}. A reconfiguration cannot be saved here either");
     }
-    Ok(Prepared { config, plan, clock, metrics, monitor, sockets, lock })
+    Ok(Prepared { config, plan, rings, clock, metrics, monitor, sockets, lock })
 }
 
 /// Says so if this is no production build.
@@ -312,24 +315,25 @@ fn warn_of_lost_voters(config: &Config, recovery: &Recovery) {
 }
 
 /// io_uring, unless the configuration names epoll or the kernel refuses io_uring.
-pub(super) fn choose_runtime(config: &Config, shards: usize) -> Result<Runtime, RunError> {
+pub(super) fn choose_runtime(config: &Config, shards: usize) -> Result<(Runtime, ReservedRings), RunError> {
     if config.runtime == Some(Runtime::Epoll) {
-        return Ok(Runtime::Epoll);
+        return Ok((Runtime::Epoll, ReservedRings::default()));
     }
     match ring_check::check(shards) {
-        Ok(()) => Ok(Runtime::IoUring),
+        Ok(rings) => Ok((Runtime::IoUring, rings)),
         // Epoll needs these files too.
         Err(refusal @ RingUnavailable::OpenFiles { .. }) => Err(RunError::Ring(refusal)),
         Err(refusal) if config.runtime.is_none() => {
             tracing::warn!("{} {refusal}", ring_check::ON_EPOLL);
-            Ok(Runtime::Epoll)
+            Ok((Runtime::Epoll, ReservedRings::default()))
         }
         Err(refusal) => Err(RunError::Ring(refusal)),
     }
 }
 
-/// The parts that all shards share.
+/// The parts that all shards need.
 struct Parts {
+    rings: ReservedRings,
     clock: Clock,
     metrics: Arc<LogMetrics>,
     monitor: Arc<Monitor>,
@@ -370,7 +374,7 @@ fn serve(
     plan: &Plan,
     Sockets { clients, secured, elections }: Sockets,
     mut recovery: Recovery,
-    Parts { clock, metrics, monitor, audit }: Parts,
+    Parts { mut rings, clock, metrics, monitor, audit }: Parts,
     (stop, stopper): (&mpsc::Receiver<StopReason>, &mpsc::Sender<StopReason>),
 ) -> Result<(), RunError> {
     let closing = Arc::new(GracefulShutdown::default());
@@ -390,15 +394,16 @@ fn serve(
         let executor = executor(plan.clients[number], name, CLIENT_RING_BYTES, CLIENTS_HELPER_THREADS, config);
         let (config, settings, tree, monitor) =
             (config.clone(), settings_of(number), tree.clone(), Arc::clone(&monitor));
-        start(executor, &plan.cores_if_unpinned, move || async move {
+        start(executor, plan, &mut rings, move || async move {
             let _shard = ends.start(cnxns(&config, settings, tree), &monitor, clock).await;
             std::future::pending::<()>().await;
         })?;
     }
     // Otherwise, the tree would keep all its content of this moment as long as the server runs.
     drop(tree);
-    let start_member =
-        |ensemble| member::start_shards((config, ensemble), plan, elections, login, (Arc::clone(&monitor), clock));
+    let start_member = |ensemble| {
+        member::start_shards((config, ensemble), plan, &mut rings, elections, login, (Arc::clone(&monitor), clock))
+    };
     let member = config.ensemble.as_ref().map(start_member).transpose()?;
     let ordering = OrderingThread {
         config: config.clone(),
@@ -416,7 +421,7 @@ fn serve(
     // Also with the direct engine, which the file system may refuse.
     let helpers = HELPER_THREADS + flushes_in_flight(config) + port_threads;
     let executor = executor(plan.ordering, "ordering".to_owned(), FLUSH_RING_BYTES, helpers, config);
-    start(executor, &plan.cores_if_unpinned, move || ordering.run())?;
+    start(executor, plan, &mut rings, move || ordering.run())?;
     match stop.recv() {
         Ok(StopReason::Fatal(what)) => Err(RunError::Fatal(what)),
         Ok(StopReason::Storage(error)) => Err(RunError::Storage(error)),
@@ -442,13 +447,14 @@ fn close(closing: &GracefulShutdown, stop: &mpsc::Receiver<StopReason>) -> Resul
     Ok(())
 }
 
-/// Starts a shard, and waits until it runs. The kernel can refuse its rings. With `cores`, it is not pinned.
+/// Starts a shard, and waits until it runs. The kernel can refuse its rings.
 fn start<F: Future<Output = ()> + 'static>(
     executor: Executor,
-    cores: &[CoreId],
+    plan: &Plan,
+    rings: &mut ReservedRings,
     shard: impl FnOnce() -> F + Send + 'static,
 ) -> Result<(), RunError> {
-    let cores: Vec<usize> = cores.iter().map(|core| core.0).collect();
+    let cores: Vec<usize> = plan.cores_if_unpinned.iter().map(|core| core.0).collect();
     let shard = move || {
         if !cores.is_empty()
             && let Err(error) = runtime::allow_cores(&cores)
@@ -457,6 +463,7 @@ fn start<F: Future<Output = ()> + 'static>(
         }
         shard()
     };
+    rings.release_one_shard();
     executor.start(shard).map_err(|error| match runtime::chosen() {
         Runtime::IoUring => RunError::Ring(ring_check::explain(error)),
         Runtime::Epoll => RunError::Shard(error.to_string()),

@@ -7,6 +7,7 @@ use super::{CLIENT_RING_BYTES, RunError, executor, start};
 use crate::config::placement::Plan;
 use crate::config::{Config, EnsembleConfig};
 use crate::monitoring::Monitor;
+use crate::runtime::ring_check::ReservedRings;
 use crate::runtime::{self, Executor};
 use crate::shard::clock::Clock;
 use crate::shard::quorum::Member;
@@ -42,6 +43,7 @@ impl MemberEnds {
 pub(super) fn start_shards(
     (config, ensemble): (&Config, &EnsembleConfig),
     plan: &Plan,
+    rings: &mut ReservedRings,
     sockets: election_links::Sockets,
     login: Option<QuorumAuth>,
     (monitor, clock): (Arc<Monitor>, Clock),
@@ -61,7 +63,7 @@ pub(super) fn start_shards(
     };
     let (own, reconfig_enabled) = ((ensemble.clone(), known.clone()), config.reconfig_enabled);
     let telemetry = Arc::clone(&monitor.telemetry);
-    start(election_executor, &plan.cores_if_unpinned, move || async move {
+    start(election_executor, plan, rings, move || async move {
         runtime::spawn(beat_forever(Shard::Election, telemetry));
         let (ensemble, known) = own;
         let _peers = shard.start(&ensemble, reconfig_enabled, Resolver::sharing(known, look_up_threads), clock).await;
@@ -74,7 +76,7 @@ pub(super) fn start_shards(
         let helpers = port_threads + TRANSFER_THREADS;
         let executor = executor(core, "broadcast".to_owned(), CLIENT_RING_BYTES, helpers, config);
         let own = (config.clone(), ensemble.clone(), login.clone(), known.clone());
-        start(executor, &plan.cores_if_unpinned, move || async move {
+        start(executor, plan, rings, move || async move {
             runtime::spawn(beat_forever(Shard::Broadcast, Arc::clone(&monitor.telemetry)));
             let (config, ensemble, login, known) = own;
             shard.run((&config, &ensemble), login, Resolver::sharing(known, look_up_threads), (monitor, clock)).await;
