@@ -368,12 +368,14 @@ const ID_BITS: u32 = 56;
 
 /// The first session id for a server that begins to serve at `wall`. As with Apache, the top byte is the server's id,
 /// so that no two servers use the same ids, and the time follows. `used` is the end of the ids used before, without the
-/// top byte. If the clock went back, the ids continue there, so that no client gets the id of a closed session.
+/// top byte. If the clock went back, the ids continue behind it, so that no client gets the id of a closed session.
+/// The time still decides where exactly, because an earlier role has begun with the `used` of a restored directory.
 pub fn first_id(server_id: u8, wall: WallMs, used: u64) -> SessionId {
     let time = (wall.0 << 24) as u64 >> 8;
     // After the last id they start again, like the time.
-    let used = if used + IDS_RESERVED < 1 << ID_BITS { used } else { 0 };
-    let first = if planted::is(Bug::SessionIdReused) { 0 } else { time.max(used) };
+    let used = if used + 2 * IDS_RESERVED < 1 << ID_BITS { used } else { 0 };
+    let first = if time >= used { time } else { used + time % IDS_RESERVED };
+    let first = if planted::is(Bug::SessionIdReused) { 0 } else { first };
     SessionId(first as i64 | i64::from(server_id) << ID_BITS)
 }
 
@@ -569,7 +571,8 @@ mod tests {
         assert_eq!((first.0 >> 56, first), (7, first_id(7, late, ids_used(first_id(7, early, 0)))));
         let used = ids_used(first);
         let next = first_id(7, early, used);
-        assert_eq!(next.0 - first.0, IDS_RESERVED as i64);
+        assert_eq!((next.0 - first.0) / IDS_RESERVED as i64, 1);
+        assert_ne!(next, first_id(7, WallMs(early.0 + 1), used), "after a restore of an older `used`");
         // The time in the ids starts again in 2039.
         let last = (1 << 56) - 10;
         assert_eq!(first_id(7, early, last), first_id(7, early, 0));
