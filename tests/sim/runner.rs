@@ -327,8 +327,8 @@ mod tests {
     #[test]
     #[ignore = "slow without optimization; `cargo test-sim` runs it, in the suite `sim`"]
     fn waiting_clients_keep_their_locks_and_dead_ones_lose_them() {
-        let standalone = ten_runs("waits=2 alone=1 voters=1 observers=0 masters=0 shards=3").waits;
-        let ensemble = ten_runs("waits=2 alone=0 voters=3 observers=1 shards=3").waits;
+        let standalone = ten_runs("waits=2 alone=1 voters=1 observers=0 masters=0 shards=3 turn=3").waits;
+        let ensemble = ten_runs("waits=2 alone=0 voters=3 observers=1 shards=3 turn=3").waits;
         for (wait, (alone, in_ensemble)) in standalone.into_iter().zip(ensemble).enumerate() {
             if wait == Wait::Login as usize {
                 // Kerberos is not simulated.
