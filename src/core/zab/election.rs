@@ -544,8 +544,8 @@ impl Election {
         if self.state == ServerState::Leading {
             return (vote.leader, vote.round) == (self.current.leader, self.current.round);
         }
-        // After LEADING, a leader has no votes in flight. Its round then says nothing, because a restart resets it.
-        from == self.current.leader && !self.has_joined && vote.round <= self.current.round
+        // After LEADING, a leader has no votes in flight. Before that, an earlier round also shows a restart.
+        from == self.current.leader && !self.has_joined && vote.round == self.current.round
     }
 
     /// An observer or a joining server asks for the result. It gets an answer at once, and another when there is a
