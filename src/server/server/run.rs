@@ -134,7 +134,7 @@ const UNUSABLE_DATA_EXIT_CODE: u8 = 3;
 /// Memory for flushes that is registered with the rings of the ordering shard; larger flushes use other memory. It
 /// counts three times against the limit on locked memory, which is 8 MiB on most systems. The rest has room for the
 /// rings of two more servers of the same user.
-const FLUSH_RING_BYTES: usize = 1536 << 10;
+const FLUSH_RING_BYTES: usize = 1280 << 10;
 /// The same memory of a shard that flushes nothing. This is the least that glommio accepts.
 const CLIENT_RING_BYTES: usize = 64 << 10;
 /// Flushes that run at the same time while many clients write. With two, the disk is idle between them: a single client
