@@ -22,6 +22,7 @@ use crate::sockets::CLIENT_PORT;
 const STEP: Duration = Duration::from_millis(20);
 /// With so many bytes that the socket has not taken, it makes no further request.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
+const PING_BYTES: usize = 12;
 const DATA: [u8; 8 << 10] = [7; _];
 const XID_AUTH: i32 = -4;
 
@@ -116,6 +117,8 @@ struct Connection {
     sent: Instant,
     /// Without pings.
     unanswered: usize,
+    /// The time of the first ping since the last reply.
+    pinged: Option<Instant>,
 }
 
 impl Holder {
@@ -174,9 +177,13 @@ impl Holder {
                     self.log_in(&reply, &mut connection, session)?;
                 } else {
                     connection.unanswered -= usize::from(Reader::new(&reply).int() != Ok(XID_PING));
+                    connection.pinged = None;
                     session.heard = now;
                 }
                 replies += 1;
+            }
+            if connection.pinged.is_some_and(|pinged| now - pinged > timeout / 3) && !self.looks_dead() {
+                self.complaint.set(Some("hears nothing for a third of its timeout after a ping"));
             }
             let silence_max = if replies == 0 { timeout } else { timeout * 2 / 3 };
             if self.library == Library::Java && now - session.heard.max(began) > silence_max {
@@ -189,6 +196,10 @@ impl Holder {
             let is_blocked = self.library == Library::Blocking && connection.unanswered > 0;
             if is_logged_in && !is_blocked && now - connection.sent > timeout / 3 {
                 connection.request(XID_PING, OpCode::Ping, |_| {});
+                // Otherwise the ping is behind requests that the server does not read.
+                if connection.unsent.len() == PING_BYTES {
+                    connection.pinged.get_or_insert(now);
+                }
             }
         }
     }
@@ -265,7 +276,14 @@ impl Connection {
     async fn open(server: usize) -> io::Result<Connection> {
         let address = runtime::addresses_of(&format!("h{}", server + 1), CLIENT_PORT)?[0];
         let stream = TcpStream::connect_timeout(address, Duration::from_secs(1)).await?;
-        Ok(Connection { stream, unsent: Vec::new(), input: BytesMut::new(), sent: runtime::now(), unanswered: 0 })
+        Ok(Connection {
+            stream,
+            unsent: Vec::new(),
+            input: BytesMut::new(),
+            sent: runtime::now(),
+            unanswered: 0,
+            pinged: None,
+        })
     }
 
     fn request(&mut self, xid: i32, op: OpCode, body: impl FnOnce(&mut Vec<u8>)) {
