@@ -1,6 +1,6 @@
 //! A rolling restart at the end of a run. Each voter stops in good order, and is back within milliseconds, while its
-//! last messages are still in flight. After each restart, the property `Availability` demands a leader long before
-//! `initLimit` has passed.
+//! last messages are still in flight. After each restart, the property `Availability` demands a leader, and that no
+//! elected server waits for its followers until `initLimit`.
 //!
 //! The operator may also shrink the ensemble this way: some voters stop for good, and the others restart with a shorter
 //! list. Until all have restarted, they count different quorums, and the data guard lets some abstain.
@@ -23,8 +23,11 @@ pub const FEWER_VOTERS: u64 = 2;
 const DOWN_US_MAX: u64 = 100_000;
 /// The longest delay of a stopping server's last messages to another server.
 const DELAY_US_MAX: u64 = 50_000;
-/// The limit for each wait, besides the time of packets and flushes. It covers one election that fails at once.
-const WAIT_US_MAX: u64 = 4_000_000;
+/// The limit for each wait, besides the time of packets and flushes. It covers two elections that fail: their voters
+/// try to connect for up to 2 s, and then avoid the elected server for 2.5 s.
+const WAIT_US_MAX: u64 = 10_000_000;
+/// The same for an elected leader that does not serve. A voter that has chosen another server returns within this time.
+const ELECTED_US_MAX: u64 = 4_000_000;
 const STEP_US: u64 = 200;
 
 impl World {
@@ -103,12 +106,24 @@ impl World {
         self.servers[server].process.as_ref().is_some_and(|it| it.elections.state() != ServerState::Looking)
     }
 
+    fn waits_for_followers(&self, server: usize) -> bool {
+        let host = &self.servers[server];
+        host.process.as_ref().is_some_and(|it| it.elections.state() == ServerState::Leading) && !host.serves()
+    }
+
     fn wait_for(&mut self, what: &str, is_done: impl Fn(&World) -> bool) {
-        let limit_us = WAIT_US_MAX + self.travel_us();
-        let until_us = self.now_us + limit_us;
+        let began_us = self.now_us;
+        let mut elected_us = vec![began_us; self.servers.len()];
         while self.checker.violation.is_none() && !is_done(self) {
-            if self.now_us > until_us {
-                let (ms, servers) = (limit_us / 1000, self.describe_servers());
+            for (server, since_us) in elected_us.iter_mut().enumerate() {
+                if !self.waits_for_followers(server) {
+                    *since_us = self.now_us;
+                }
+            }
+            let exceeds = |since_us: u64, limit_us: u64| self.now_us - since_us > limit_us + self.travel_us();
+            if exceeds(began_us, WAIT_US_MAX) || elected_us.iter().any(|since_us| exceeds(*since_us, ELECTED_US_MAX)) {
+                let ms = (self.now_us - began_us) / 1000;
+                let servers = self.describe_servers();
                 self.checker.violated("Availability", format!("a rolling restart waits {ms} ms for {what}: {servers}"));
             }
             self.checker.disturbed_us = self.now_us;
