@@ -120,7 +120,8 @@ pub enum Effect {
     Adopt(QuorumVerifier),
     /// A participant looks for a leader, and this server has found one. If this server leads, that one looks for
     /// another leader: if it had voted for this server, it has left it. Otherwise it may also have voted late.
-    /// If it is this server's leader, it has stepped down or restarted since it was elected.
+    /// If it is this server's leader, it has stepped down or restarted since it was elected. A leader also
+    /// reports a participant that has found another leader.
     ///
     /// With the current epoch of its data, if it votes for itself.
     VoterLooks(ServerId, Option<Epoch>),
@@ -170,6 +171,8 @@ pub struct Election {
     current: Vote,
     /// Whether the last election joined a leader that said that it leads.
     has_joined: bool,
+    /// Whether this server has told its leader, which looks again, that it still follows it.
+    has_reassured_leader: bool,
     /// Counts elections. A higher count from another server replaces it.
     round: i64,
     looking: Option<Looking>,
@@ -271,6 +274,7 @@ impl Election {
             state,
             current,
             has_joined: false,
+            has_reassured_leader: false,
             round: 0,
             looking: None,
             floor: None,
@@ -353,10 +357,14 @@ impl Election {
                 // All servers that got the message vote the same. The epoch stays the old one until the new leader is
                 // established.
                 let vote = Vote { leader, zxid, round: self.round, peer_epoch: self.current.peer_epoch };
-                self.current = vote;
+                let old_leader = std::mem::replace(&mut self.current, vote).leader;
                 self.state = self.state_under(leader);
                 self.has_joined = false;
                 self.looking = None;
+                // The old leader has restarted before its last packet arrived, and may count on the earlier answer.
+                if std::mem::take(&mut self.has_reassured_leader) {
+                    effects.push(self.answer(old_leader, vote));
+                }
                 effects.push(Effect::Elected(Elected { state: self.state, vote, supporters, took_ms: 0 }));
             }
             Event::View(view) => {
@@ -395,6 +403,7 @@ impl Election {
         }
         self.state = ServerState::Looking;
         self.has_joined = false;
+        self.has_reassured_leader = false;
         self.round = self.round.wrapping_add(1);
         tracing::info!("LOOKING");
         tracing::info!("New election. My id = {}, proposed zxid={}", self.my_id, own.zxid);
@@ -492,7 +501,10 @@ impl Election {
                     let own_epoch = own_epoch.map(|epoch| Epoch(u32::try_from(epoch).unwrap_or(0)));
                     effects.push(Effect::VoterLooks(from, own_epoch));
                 }
+                self.has_reassured_leader |= from == self.current.leader;
                 effects.push(self.answer(from, self.current));
+            } else if self.state == ServerState::Leading && vote.leader != self.my_id {
+                effects.push(Effect::VoterLooks(from, None));
             }
             return;
         };
