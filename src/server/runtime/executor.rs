@@ -20,6 +20,10 @@ use crate::process::memory;
 /// On epoll, an idle helper thread ends after this time. glommio's helper threads stay.
 const HELPER_IDLE: Duration = Duration::from_secs(3600);
 
+/// On epoll, a shard polls its sockets when no task is ready, and otherwise after so many polls of tasks. A large job
+/// takes a step each time. With tokio's default of 61, it would take many steps while one round of reads is served.
+const POLLS_PER_ROUND_MAX: u32 = 1024;
+
 /// On io_uring, a shard runs its tasks for at most this long before it serves its rings. This is glommio's default.
 pub const TURN_MAX: Duration = Duration::from_millis(100);
 
@@ -121,6 +125,7 @@ impl Executor {
         builder
             .enable_io()
             .enable_time()
+            .event_interval(POLLS_PER_ROUND_MAX)
             .max_blocking_threads(self.helpers)
             .thread_keep_alive(HELPER_IDLE)
             .thread_name(&self.name)
