@@ -86,7 +86,12 @@ pub fn jobs() -> Vec<Job> {
 
 fn job(op: OpCode, subject: Subject) -> Job {
     let job = Job::new(format!("{op:?} {}", subject.name()), move |site| run(site, op, subject));
-    job.with_requests_per_session(usize::from(subject == Subject::Sessions))
+    job.with_requests_per_session(match (subject, op) {
+        // A multi of 500 parts is read and decoded before it waits for its turn.
+        (Subject::Sessions, OpCode::Multi) => 2,
+        (Subject::Sessions, _) => 1,
+        _ => 0,
+    })
 }
 
 fn send_once(site: &mut Site<'_>, op: OpCode) -> Measurement {
