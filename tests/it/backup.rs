@@ -322,6 +322,14 @@ fn all_tools_understand_a_time_alike_and_a_restore_refuses_the_future() {
     assert!(program("ringkeeper-log", &["stats", "--until", "10", data_dir], 2).contains("--until '10' has no unit"));
 }
 
+/// A time that has another millisecond than all earlier and all later transactions.
+fn time_between_writes() -> String {
+    std::thread::sleep(Duration::from_millis(5));
+    let time = Timestamp::now().to_string();
+    std::thread::sleep(Duration::from_millis(5));
+    time
+}
+
 /// A restore replaces the log, so the transactions since the last backup are only in `before-restore`.
 #[test]
 fn a_backup_has_the_transactions_that_a_restore_has_removed() {
@@ -331,8 +339,7 @@ fn a_backup_has_the_transactions_that_a_restore_has_removed() {
     server.client().call(&create("/a", Some(b"saved"))).ok();
     tool(&["backup", "-o", backup, data_dir], 0);
     let late = format!("{:#x}", server.client().call(&set("/a", Some(b"not saved"))).zxid);
-    let now = Timestamp::now().to_string();
-    std::thread::sleep(Duration::from_millis(5));
+    let now = time_between_writes();
     let url = format!("http://{}", admin_of(&server));
     tool(&["restore", "--server", &url, "--login-file", &login(&dir), backup], 0);
     server.client().call(&create("/b", None)).ok();
@@ -461,8 +468,7 @@ fn the_state_of_an_idle_server_comes_back_by_time() {
     let dir = Dir::new();
     let (backup, data_dir) = (&path_in(&dir, "backup"), &path_in(&server.dir, "data"));
     tool(&["backup", "-o", backup, data_dir], 0);
-    let now = Timestamp::now().to_string();
-    std::thread::sleep(Duration::from_millis(5));
+    let now = time_between_writes();
     server.client().call(&delete("/a", -1)).ok();
     tool(&["backup", "-o", backup, data_dir], 0);
     let mut restored = Server::new("");
