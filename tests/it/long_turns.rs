@@ -30,13 +30,16 @@ struct Job {
     name: String,
     /// If all sessions act at once: how many small requests each is worth. A bystander has its turn after those.
     requests_per_session: usize,
+    /// At the small sizes, the leader may propose the whole job before it waits for a commit. A follower applies all of
+    /// that before a later write. So only the large sizes show that this wait has a limit.
+    fits_before_a_commit: bool,
     /// Prepares the job, measures it, and checks that it has had its effect. It can run repeatedly.
     run: Box<dyn Fn(&mut Site<'_>) -> Measurement>,
 }
 
 impl Job {
     fn new(name: impl Into<String>, run: impl Fn(&mut Site<'_>) -> Measurement + 'static) -> Job {
-        Job { name: name.into(), requests_per_session: 0, run: Box::new(run) }
+        Job { name: name.into(), requests_per_session: 0, fits_before_a_commit: false, run: Box::new(run) }
     }
 
     fn with_requests_per_session(self, requests_per_session: usize) -> Job {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::bystanders::Measurement;
 use super::bystanders::Quantity::{self, *};
-use super::site::Site;
+use super::site::{Role, Site};
 use super::{Job, exceptions};
 
 const ATTEMPTS: usize = 4;
@@ -34,7 +34,11 @@ const PLANNED_EXTRA_MIB: f64 = 400.0;
 pub fn of_growth(job: &Job, site: &mut Site<'_>, mut at_tenth: impl FnMut() -> Measurement) -> Vec<String> {
     let slowness = (site.small_request_ms / SMALL_REQUEST_MS).max(1.0);
     let others_ms = SMALL_REQUEST_MS * (job.requests_per_session * site.sizes.sessions) as f64;
-    judge(job, site, &[Read, OrderingRead, Write, CpuTime, ExtraMemory], |suspects, measured| {
+    let mut quantities = vec![Read, OrderingRead, Write, CpuTime, ExtraMemory];
+    if job.fits_before_a_commit && site.role == Role::Follower {
+        quantities.retain(|quantity| *quantity != Write);
+    }
+    judge(job, site, &quantities, |suspects, measured| {
         let mut of_tenth = None;
         let mut exceeded = Vec::new();
         for (quantity, bounds) in measured.iter().filter(|(quantity, _)| suspects.contains(quantity)) {
