@@ -106,7 +106,8 @@ pub fn reach(pid: u32, path: &Path) -> PathBuf {
         Err(_) => Path::new(&format!("/proc/{pid}/cwd")).join(path),
     };
     let plain = inside.canonicalize().ok().filter(|plain| identity(plain) == identity(&inside));
-    plain.unwrap_or_else(|| if inside.exists() { inside } else { path.to_owned() })
+    // A relative path would name a file in the working directory of this process.
+    plain.unwrap_or_else(|| if inside.exists() || path.is_relative() { inside } else { path.to_owned() })
 }
 
 fn identity(path: &Path) -> Option<(u64, u64)> {
@@ -222,6 +223,12 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
+
+    #[test]
+    fn a_relative_path_of_a_hidden_process_is_not_one_of_this_process() {
+        assert!(Path::new("Cargo.toml").exists());
+        assert!(!reach(u32::MAX, Path::new("Cargo.toml")).exists());
+    }
 
     #[track_caller]
     fn check(file: &str, flags: &str, running: &[(&str, &str)], expected: &[&str]) {
