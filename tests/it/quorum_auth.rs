@@ -556,7 +556,7 @@ fn a_login_begins_in_one_write() {
     let text = text.replace(&format!("server.2=127.0.0.1:{quorum}:"), &format!("server.2=127.0.0.1:{here}:"));
     fs::write(ensemble.servers[2].config_path(), text).expect("it can be written");
     ensemble.servers[2].spawn();
-    let (mut stream, _) = listener.accept().expect("server 3 connects");
+    let mut stream = next_connection(&listener);
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("not zero");
     let mut buffer = [0; 64];
     let got = stream.read(&mut buffer).expect("a packet");
@@ -569,7 +569,7 @@ fn first_words(lines: &str) -> Vec<u8> {
     let (_, election) = ports(&ensemble.servers[2])[0];
     let listener = TcpListener::bind(("127.0.0.1", election)).expect("the port is ours");
     ensemble.servers[2].spawn();
-    let (mut stream, _) = listener.accept().expect("server 3 connects");
+    let mut stream = next_connection(&listener);
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("not zero");
     let mut buffer = vec![0; 64 << 10];
     let got = stream.read(&mut buffer).expect("a greeting");

@@ -386,7 +386,7 @@ fn a_server_whose_connection_ends_while_it_is_checked_is_dialled_again() {
     });
     let certificate = authority.certificate("peer", &format!("crlDistributionPoints=URI:{}/ca.crl", web.address));
     let (_ensemble, listener) = first_server_replaced(&authority, "ssl.quorum.crl=true");
-    let (mut socket, _) = listener.accept().expect("server 3 connects");
+    let mut socket = next_connection(&listener);
     let mut connection = posing(&certificate, b"");
     while connection.is_handshaking() {
         connection.complete_io(&mut socket).expect("a handshake");
@@ -394,8 +394,7 @@ fn a_server_whose_connection_ends_while_it_is_checked_is_dialled_again() {
     wait_for("the check to begin", || (web.asked() == 1).then_some(()));
     drop(socket);
     go_on.send(()).expect("the web server waits");
-    listener.set_nonblocking(true).expect("it is a socket");
-    wait_for("another connection", || listener.accept().ok());
+    next_connection(&listener);
 }
 
 /// Java's servers can be configured to staple.
@@ -420,7 +419,7 @@ fn a_stapled_answer_replaces_the_request_to_the_responder() {
     let server = &ensemble.servers[2];
     let is_believed = |stapled: &[u8]| {
         let mut connection = posing(&certificate, stapled);
-        let (mut socket, _) = listener.accept().expect("server 3 connects");
+        let mut socket = next_connection(&listener);
         socket.set_read_timeout(Some(WAIT_TIMEOUT)).expect("not zero");
         let mut hello = [0; 6];
         rustls::Stream::new(&mut connection, &mut socket).read_exact(&mut hello).is_ok_and(|()| hello == [0xff; 6])

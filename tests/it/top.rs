@@ -105,7 +105,7 @@ fn a_server_that_does_not_answer_delays_nothing() {
     let mut once = once.args(["top", "--admin", &url, "--once"]).stderr(Stdio::null()).spawn().expect("it can be run");
     // Without a timeout of its own, it would wait until the kernel gives up, which takes longer than this wait.
     assert_eq!(wait_for("the end", || once.try_wait().expect("it is our child")).code(), Some(1));
-    drop((listener.accept().expect("it is connected"), first));
+    drop((next_connection(&listener), first));
 
     // Accepted, and never answered completely.
     require!(Need::Program("script"));
@@ -114,11 +114,11 @@ fn a_server_that_does_not_answer_delays_nothing() {
     let mut terminal = isolated_command("script");
     terminal.args(["-qec", &format!("'{program}' top --admin {url}"), "/dev/null"]).stdout(Stdio::null());
     let mut terminal = terminal.stdin(Stdio::piped()).spawn().expect("util-linux is there");
-    let (asked, _) = listener.accept().expect("it asks");
+    let asked = next_connection(&listener);
     terminal.stdin.take().expect("a pipe").write_all(b"q").expect("it reads");
     assert_eq!(exit_code_during_answer(&mut terminal, asked), Some(0));
     let mut stream = isolated_command(program).args(["--json", "top", "--admin", &url]).spawn().expect("it can be run");
-    let (asked, _) = listener.accept().expect("it asks");
+    let asked = next_connection(&listener);
     kill_process(Pid::from_child(&stream), Signal::INT).expect("it runs");
     assert_eq!(exit_code_during_answer(&mut stream, asked), Some(0));
 }

@@ -19,6 +19,7 @@ pub use busy_machine::*;
 pub use client::*;
 pub use ensemble::*;
 pub use isolation::*;
+pub use locked_memory::is_locked_memory_scarce;
 pub use network::*;
 pub use programs::*;
 pub use proxy::*;

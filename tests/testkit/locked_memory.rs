@@ -27,7 +27,7 @@ impl RingPermit {
 }
 
 /// Whether the limit on locked memory is too low for the rings of all servers that may run at the same time.
-pub(crate) fn is_locked_memory_scarce() -> bool {
+pub fn is_locked_memory_scarce() -> bool {
     static IS_SCARCE: LazyLock<bool> = LazyLock::new(|| {
         let is_demanded = std::env::var("RINGKEEPER_TEST_RUNTIME").is_ok_and(|runtime| runtime == "io_uring");
         !is_demanded && crate::Need::IoUring.is_met() && has_low_limit()

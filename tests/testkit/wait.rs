@@ -1,5 +1,6 @@
 //! Functions that wait for a condition.
 
+use std::net::{TcpListener, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -9,6 +10,13 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause grows with the wait, so that polling leaves the cores to the servers.
 const POLL_MIN: Duration = Duration::from_millis(2);
 const POLL_MAX: Duration = Duration::from_millis(20);
+
+/// Waits for a connection. Unlike `accept`, it fails if none comes.
+#[track_caller]
+pub fn next_connection(listener: &TcpListener) -> TcpStream {
+    listener.set_nonblocking(true).expect("it is a socket");
+    wait_for("a connection", || listener.accept().ok()).0
+}
 
 /// Waits until `look` finds something.
 #[track_caller]

@@ -17,7 +17,7 @@ use ringkeeper_core::node::elections::{Event, Report};
 use ringkeeper_core::proto::election::ServerState;
 use ringkeeper_core::types::{ServerId, Zxid};
 use ringkeeper_core::zab::election::{self, Elected};
-use ringkeeper_testkit::{Ensemble, Need, WAIT_TIMEOUT};
+use ringkeeper_testkit::{Ensemble, Need, WAIT_TIMEOUT, is_locked_memory_scarce};
 
 /// The time between two checks for new events.
 const INTERVAL: Duration = Duration::from_millis(2);
@@ -50,7 +50,8 @@ impl Member {
         let (events, event_receiver) = mpsc::channel();
         let (report_sender, reports) = mpsc::channel();
         let thread = thread::spawn(move || {
-            runtime::choose(if Need::IoUring.is_met() { Runtime::IoUring } else { Runtime::Epoll });
+            let has_ring = Need::IoUring.is_met() && !is_locked_memory_scarce();
+            runtime::choose(if has_ring { Runtime::IoUring } else { Runtime::Epoll });
             runtime::run(serve(config, sockets, event_receiver, report_sender));
         });
         Member { id, events, reports, thread: Some(thread) }

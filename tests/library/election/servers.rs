@@ -10,7 +10,7 @@ use ringkeeper_core::proto::election::{Hello, HelloVersion, ServerState, Vote};
 use ringkeeper_core::types::ServerId;
 use ringkeeper_core::zab::election;
 use ringkeeper_core::zab::quorum::{QuorumVerifier, QuorumView};
-use ringkeeper_testkit::{Ensemble, Port, wait_for};
+use ringkeeper_testkit::{Ensemble, Port, next_connection, wait_for};
 
 use super::member::{Member, config};
 use super::raw::{RawPeer, nobody};
@@ -70,7 +70,7 @@ fn the_bytes_of_a_dialling_server() {
     let listener = TcpListener::bind(("127.0.0.1", ensemble.election_port(0))).expect("it was free");
     let two = Member::start(&ensemble, 2);
     two.look(0x1_0000_0002, 1);
-    let mut peer = RawPeer::over(listener.accept().expect("it dials").0);
+    let mut peer = RawPeer::over(next_connection(&listener));
     let mut hello = vec![0; 20 + format!("127.0.0.1:{}", ensemble.election_port(1)).len()];
     let mut seen = [0; 1000];
     let first = peer.stream.peek(&mut seen).expect("it says who it is");
@@ -95,7 +95,7 @@ fn the_bytes_of_a_dialling_server() {
     // When the connection breaks, server 2 connects again. It sends no old messages, and answers the test's vote with
     // its current vote.
     drop(peer);
-    let mut peer = RawPeer::over(listener.accept().expect("it dials again").0);
+    let mut peer = RawPeer::over(next_connection(&listener));
     peer.stream.read_exact(&mut hello).expect("it says who it is");
     peer.say(ServerState::Looking, Vote { leader: ServerId(1), ..vote.vote });
     let answer = peer.hear().expect("an answer");
@@ -110,7 +110,7 @@ fn a_server_with_the_smaller_id_nudges() {
     let listener = TcpListener::bind(("127.0.0.1", ensemble.election_port(1))).expect("it was free");
     let one = Member::start(&ensemble, 1);
     one.look(0, 0);
-    let mut nudge = RawPeer::over(listener.accept().expect("it nudges").0);
+    let mut nudge = RawPeer::over(next_connection(&listener));
     let mut hello = Vec::new();
     nudge.stream.read_to_end(&mut hello).expect("it hangs up in good order");
     let (hello, len) = Hello::decode(&hello).expect("it is a hello").expect("it is whole");
