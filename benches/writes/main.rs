@@ -65,7 +65,7 @@ fn run(options: Options) -> Result<(), Box<dyn Error>> {
     let program = server::build(temporary_dir.parent().expect("it is in the build directory"))?;
     let mut scratch = Scratch::create(temporary_dir)?;
     let address = server::start(&program, &mut scratch)?;
-    measure(&address, scratch.path(), true)
+    measure(&address, scratch.path(), true).inspect_err(|_| server::print_problems(&scratch))
 }
 
 /// Prints each row as soon as it is measured. `has_data`: the server keeps its log in `dir`.
@@ -75,11 +75,17 @@ fn measure(servers: &str, dir: &Path, has_data: bool) -> Result<(), Box<dyn Erro
     writeln!(out, "\nServer: {servers}, {version}")?;
     writeln!(out, "Load:   values of {VALUE_BYTES} bytes, {LOAD_SECONDS} s for each row")?;
     write!(out, "Disk:   that of {}", dir.parent().unwrap_or(dir).display())?;
-    writeln!(out, "{}\n", if has_data { "" } else { ", which may not be the server's disk" })?;
+    writeln!(out, "{}", if has_data { "" } else { ", which may not be the server's disk" })?;
+    let is_in_memory = embedded::is_in_memory(dir)?;
+    if is_in_memory {
+        writeln!(out, "        That directory is in memory (tmpfs), where flushes cost nothing and are not durable.")?;
+        writeln!(out, "        To measure a disk, set CARGO_TARGET_DIR to a directory on it.")?;
+    }
+    writeln!(out)?;
     write_row(out, "", ["requests/s", "p50", "p99", "p99.9", "max", "writes/flush"].map(str::to_owned))?;
 
     // The disk comes first, because a server still writes snapshots and prepares segments after a full load.
-    let disk = if embedded::is_in_memory(dir)? { None } else { Some(embedded::flush_latency(dir, DISK_DURATION)?) };
+    let disk = if is_in_memory { None } else { Some(embedded::flush_latency(dir, DISK_DURATION)?) };
     if let Some(disk) = &disk {
         write_result(out, "disk: 4 KiB, fdatasync", 1e6 / disk.mean, disk, None)?;
     }
@@ -94,15 +100,9 @@ fn measure(servers: &str, dir: &Path, has_data: bool) -> Result<(), Box<dyn Erro
         medians_us.push(result.latency.p50);
     }
 
-    match disk {
-        Some(disk) => {
-            let ratio = medians_us[0] / disk.p50;
-            writeln!(out, "\nAt the median, a lone write takes {ratio:.1} times as long as a flush of this disk.")?;
-        }
-        None => {
-            writeln!(out, "\nThis directory is in memory (tmpfs), where flushes cost nothing and are not durable.")?;
-            writeln!(out, "To measure a disk, set CARGO_TARGET_DIR to a directory on it.")?;
-        }
+    if let Some(disk) = disk {
+        let ratio = medians_us[0] / disk.p50;
+        writeln!(out, "\nAt the median, a lone write takes {ratio:.1} times as long as a flush of this disk.")?;
     }
     Ok(())
 }

@@ -12,13 +12,16 @@ use serde_json::Value;
 
 use crate::scratch::Scratch;
 
-/// Everything else has its default. The kernel chooses the port, and the server logs it.
+/// Everything else has its default. The kernel chooses the port, and the server logs it. Without a restore window, the
+/// server reuses its segments, as one does that has run for a while.
 const CONFIG: &str = "dataDir=./data
 clientPort=0
 clientPortAddress=127.0.0.1
 admin.enableServer=false
 4lw.commands.whitelist=srvr,mntr
+ringkeeper.logRetentionBytes=0
 ";
+const LOG_FILE: &str = "server.log";
 /// The server's log has this before its address, and then the other text once it accepts writes.
 const BINDS: &str = "binding to port /";
 const SERVES: &str = "PrepRequestProcessor";
@@ -58,7 +61,7 @@ pub fn build(target_dir: &Path) -> Result<PathBuf, Box<dyn Error>> {
 pub fn start(program: &Path, scratch: &mut Scratch) -> Result<String, Box<dyn Error>> {
     let config = scratch.path().join("zoo.cfg");
     fs::write(&config, CONFIG)?;
-    let log_path = scratch.path().join("server.log");
+    let log_path = scratch.path().join(LOG_FILE);
     let log = File::create(&log_path)?;
     let mut command = Command::new(program);
     // Variables such as JVMFLAGS would change its settings.
@@ -75,12 +78,20 @@ pub fn start(program: &Path, scratch: &mut Scratch) -> Result<String, Box<dyn Er
         }
         if log.contains(SERVES) {
             // They may explain the results: for example, that the server runs without io_uring.
-            log.lines().filter(|line| line.contains(" WARN ")).for_each(|line| eprintln!("{line}"));
+            print_problems(scratch);
             let address = log.lines().find_map(|line| line.split_once(BINDS)).ok_or("the server has no port")?.1;
             return Ok(address.to_owned());
         }
         thread::sleep(POLL_INTERVAL);
     }
+}
+
+/// Prints the last warnings and errors of the server, such as that its disk is full.
+pub fn print_problems(scratch: &Scratch) {
+    const LINES_MAX: usize = 5;
+    let log = fs::read_to_string(scratch.path().join(LOG_FILE)).unwrap_or_default();
+    let lines: Vec<&str> = log.lines().filter(|line| line.contains(" WARN ") || line.contains(" ERROR ")).collect();
+    lines[lines.len().saturating_sub(LINES_MAX)..].iter().for_each(|line| eprintln!("{line}"));
 }
 
 /// Does not reap the process, because [`Scratch`] still needs its id.
