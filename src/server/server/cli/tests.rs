@@ -226,6 +226,8 @@ fn status_prints_the_mode() {
             assert_eq!(&word, b"srvr");
             client.write_all(answer.as_bytes()).unwrap();
         }
+        // To close it is not enough, because the new child of another test may still have a copy.
+        rustix::net::shutdown(&listener, rustix::net::Shutdown::Read).unwrap();
     });
     let not_running = format!("{found}Error contacting service. It is probably not running.\nexit 1");
     setup.check("status", &format!("{found}Mode: standalone\nexit 0"));
