@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -159,18 +159,19 @@ impl Disk {
     }
 
     fn end(&mut self) {
+        if let Some(session) = self.session.take() {
+            self.set_delay(Duration::ZERO);
+            // The kernel closes the files of a killed server's ring after its exit. Until then, the disk is busy.
+            wait_for("the disk to be unmounted", || {
+                let status = Command::new("umount").arg(&self.path).stderr(Stdio::null()).status();
+                status.expect("umount is installed").success().then_some(())
+            });
+            drop(session);
+        }
         self.shared.lock().is_over = true;
         self.shared.changed.notify_all();
         if let Some(device) = self.device.take() {
             device.join().expect("it does not panic");
-        }
-        if let Some(session) = self.session.take() {
-            drop(session);
-            let path = self.path.display().to_string();
-            wait_for("the disk to be unmounted", || {
-                let mounts = std::fs::read_to_string("/proc/mounts").expect("Linux has it");
-                (!mounts.split_whitespace().any(|word| word == path)).then_some(())
-            });
         }
     }
 }
