@@ -203,9 +203,9 @@ thread_local! {
             link: None,
             guarded: false,
             #[cfg(test)]
-calls: 0,
-#[cfg(test)]
-shortest_timeout: None,
+            calls: 0,
+            #[cfg(test)]
+            shortest_timeout: None,
             stays_awake: false,
         })
     };
