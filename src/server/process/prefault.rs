@@ -257,6 +257,8 @@ mod tests {
             }
         }
         wait_for("the helper", || (HANDLED_STEPS.load(Relaxed) == NEW_BYTES.load(Relaxed) / STEP_BYTES).then_some(()));
+        let new_bytes = NEW_BYTES.load(Relaxed);
+        assert!(new_bytes < 2 * PIECES * PIECE, "later rounds count as new memory too: {new_bytes} bytes");
         let left = resident_bytes().saturating_sub(before);
         assert!(left < 2 * AHEAD_BYTES, "{left} of {} bytes are still resident", PIECES * PIECE);
     }
