@@ -31,11 +31,14 @@ pub use affinity::{AdaptiveAffinity, allow as allow_cores};
 pub use background::in_background;
 pub use channel::{ConnectedReceiver, ConnectedSender, Receiver, Sender, channel};
 pub use executor::{Executor, TURN_MAX, run};
-/// Grants permits in order. It needs no executor, so both runtimes share it.
+/// It needs no executor, so both runtimes share it. Waiting tasks get permits in order, but a task that releases one
+/// and asks again without yielding overtakes them. Such a task needs a [`FairMutex`].
 pub use glommio::sync::Semaphore;
 pub use net::{AcceptedTcpStream, Closer, ListeningSocket, TcpListener, TcpStream, listen_at};
 pub use stalls::TURN_MAX_OF_DETECTOR;
 pub use stopwatch::Stopwatch;
+/// A lock for the tasks of one shard, which get it in the order in which they ask. It works on each runtime.
+pub use tokio::sync::Mutex as FairMutex;
 pub use turns::{longest_recent_turn, name_long_turns};
 
 use crate::config::Runtime;

@@ -35,7 +35,7 @@ use ringkeeper_storage::snapshot::compression::Compression;
 use self::late_zeros::QuietChecks;
 use self::segment_note::SegmentNote;
 use crate::config::Config;
-use crate::runtime::{self, Semaphore};
+use crate::runtime::{self, FairMutex};
 use crate::shard::machine_defaults;
 use crate::shard::mesh::Notify;
 use crate::shard::ordering::OrderingShard;
@@ -48,8 +48,6 @@ const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// file system's journal, which delays flushes of the log: by 280 ms after removing 30 segments of 64 MiB at once, on a
 /// disk with `discard`, and by up to 80 ms with pauses.
 const REMOVAL_PAUSE_PER_MIB: Duration = Duration::from_millis(12);
-
-const NEVER_CLOSED: &str = "it is never closed";
 
 pub struct Upkeep {
     ordering_shard: Rc<OrderingShard>,
@@ -81,11 +79,11 @@ pub struct Upkeep {
     /// Cleared to make the helper thread finish the segment that it prepares.
     has_time_for_zeros: Arc<AtomicBool>,
     /// Locked to write, remove or replace snapshots. The three locks are taken in this order.
-    snapshot_files: Semaphore,
+    snapshot_files: FairMutex<()>,
     /// Locked to create or expire kept histories. That may be slow, so new segments do not wait for it.
-    kept_files: Semaphore,
+    kept_files: FairMutex<()>,
     /// Locked to create, remove or replace segments.
-    segment_files: Semaphore,
+    segment_files: FairMutex<()>,
 }
 
 impl Upkeep {
@@ -128,9 +126,9 @@ impl Upkeep {
             deleted: RefCell::default(),
             released: Notify::default(),
             has_time_for_zeros: Arc::default(),
-            snapshot_files: Semaphore::new(1),
-            kept_files: Semaphore::new(1),
-            segment_files: Semaphore::new(1),
+            snapshot_files: FairMutex::default(),
+            kept_files: FairMutex::default(),
+            segment_files: FairMutex::default(),
         }
     }
 
@@ -206,7 +204,7 @@ impl Upkeep {
     }
 
     async fn guard_against_apache(&self) -> Result<(), StorageError> {
-        let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        let _nobody_else = self.segment_files.lock().await;
         let (dir, to_look_at) = (self.dirs.log.clone(), self.dirs.log.clone());
         if self.is_stopped.get() || runtime::blocking(move || apache_guard::is_set(&to_look_at)).await {
             return Ok(());
@@ -237,7 +235,7 @@ mod tests {
     use ringkeeper_core::session::Sessions;
     use ringkeeper_core::tree::DataTree;
     use ringkeeper_core::types::SessionId;
-    use ringkeeper_testkit::TempDir;
+    use ringkeeper_testkit::{TempDir, WAIT_TIMEOUT};
 
     use super::*;
     use crate::monitoring::Monitor;
@@ -318,6 +316,30 @@ mod tests {
         });
     }
 
+    /// Under a load that saturates the disk, one segment is prepared right after the other. A snapshot ends with the
+    /// release of segments, so there would be no further snapshot.
+    #[test]
+    fn segments_are_released_between_two_preparations() {
+        let dir = TempDir::named("upkeep-release");
+        runtime::run(async {
+            let upkeep = Rc::new(upkeep(dir.path()));
+            let is_released = Cell::new(false);
+            let prepare = async {
+                let begin = runtime::now();
+                while !is_released.get() {
+                    assert!(runtime::now() - begin < WAIT_TIMEOUT, "the release never gets the lock");
+                    let _preparing = upkeep.segment_files.lock().await;
+                    runtime::sleep(Duration::from_millis(1)).await;
+                }
+            };
+            let release = async {
+                upkeep.release_covered().await;
+                is_released.set(true);
+            };
+            futures_lite::future::zip(prepare, release).await;
+        });
+    }
+
     /// Reading the state back removes unfinished snapshots, as after a crash.
     #[test]
     fn reading_the_state_back_waits_for_a_running_snapshot() {
@@ -326,7 +348,7 @@ mod tests {
             let upkeep = Rc::new(upkeep(dir.path()));
             let unfinished = upkeep.dirs.snapshots.join("ringkeeper-snapshot-1.tmp");
             fs::write(&unfinished, "ZKSN").unwrap();
-            let writing = upkeep.snapshot_files.acquire_permit(1).await.unwrap();
+            let writing = upkeep.snapshot_files.lock().await;
             let reader = Rc::clone(&upkeep);
             let reading = runtime::spawn(async move { reader.read_back(None).await });
             // Much longer than it would take without the lock.

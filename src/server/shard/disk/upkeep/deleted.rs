@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use ringkeeper_storage::log::segments;
 
-use super::{NEVER_CLOSED, Upkeep};
+use super::Upkeep;
 use crate::runtime;
 
 impl Upkeep {
     /// The transactions of deleted log files are still in memory. So takes a snapshot of them, and continues the log in
     /// new files. Also notes the free space.
     pub(super) async fn look_for_deleted(&self) {
-        let alone = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        let alone = self.segment_files.lock().await;
         let mut in_use: BTreeMap<u64, Option<Arc<File>>> =
             self.rules.borrow().needed_segments().map(|sequence| (sequence, None)).collect();
         in_use.extend(self.ordering_shard.disk().open_segments().into_iter().map(|(open, file)| (open, Some(file))));

@@ -10,7 +10,7 @@ use ringkeeper_storage::history::{kept, replace, truncate};
 use ringkeeper_storage::meta::snapshot_marker::{self, SnapshotId};
 use ringkeeper_storage::{open, snapshot};
 
-use super::{NEVER_CLOSED, Upkeep, newest_bytes, salt};
+use super::{Upkeep, newest_bytes, salt};
 use crate::runtime;
 
 impl Upkeep {
@@ -83,7 +83,7 @@ impl Upkeep {
 
     /// Writes the snapshot for the next [`Upkeep::replace`] in advance, so that replacing is fast.
     pub async fn prepare(&self, source: SnapshotSource) -> Result<(), StorageError> {
-        let _nobody_else = self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        let _nobody_else = self.snapshot_files.lock().await;
         // First remove one that was abandoned.
         drop(self.prepared.take());
         let (dir, compression) = (self.dirs.snapshots.clone(), self.compression);
@@ -132,7 +132,7 @@ impl Upkeep {
 
     /// Returns whether it has removed files.
     pub(super) async fn expire_kept(&self, is_space_low: bool) -> bool {
-        let _nobody_else = self.kept_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        let _nobody_else = self.kept_files.lock().await;
         let is_due = self.is_expiry_due.take();
         let (dirs, retained) = (self.dirs.clone(), self.snapshots_kept);
         let bytes = self.rules.borrow().unused_retention_bytes();
@@ -149,13 +149,13 @@ impl Upkeep {
     }
 
     async fn lock_files(&self) -> impl Sized {
-        (self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED), self.lock_log().await)
+        (self.snapshot_files.lock().await, self.lock_log().await)
     }
 
     async fn lock_log(&self) -> impl Sized {
-        let kept = self.kept_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        let kept = self.kept_files.lock().await;
         // A quorum may wait for this server.
         self.has_time_for_zeros.store(false, Relaxed);
-        (kept, self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED))
+        (kept, self.segment_files.lock().await)
     }
 }

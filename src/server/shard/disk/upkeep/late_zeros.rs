@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{NEVER_CLOSED, Upkeep};
+use super::Upkeep;
 use crate::runtime;
 
 /// A log that grows faster than this in a second uses up three segments of the default size within a minute anyway.
@@ -33,7 +33,7 @@ impl Upkeep {
         let (disk, end) = (self.ordering_shard.disk(), runtime::now() + TURN);
         while disk.unwritten_segment().is_some() && runtime::now() < end {
             // The file must not be reused while zeros are in flight.
-            let alone = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+            let alone = self.segment_files.lock().await;
             let Some(segment) = disk.unwritten_segment().filter(|_| !self.is_stopped.get()) else { return };
             let begin = runtime::now();
             if let Err(error) = segment.write_zeros().await {

@@ -11,7 +11,7 @@ use ringkeeper_core::node::upkeep::{self, SEGMENT_RETRY_MS};
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::log::segments;
 
-use super::{NEVER_CLOSED, Upkeep, salt};
+use super::{Upkeep, salt};
 use crate::runtime;
 use crate::shard::disk::pacing::spread_zeros;
 
@@ -83,7 +83,7 @@ impl Upkeep {
 
     /// Prepares one segment. Returns false if there are enough.
     pub(super) async fn prepare_one(&self) -> Result<bool, StorageError> {
-        let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        let _nobody_else = self.segment_files.lock().await;
         let wanted = {
             let ordering = self.ordering_shard.ordering().borrow();
             self.rules.borrow_mut().next_segment(&ordering.log, ordering.wanted_segment_bytes())

@@ -6,7 +6,7 @@ use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::history::purge;
 
-use super::{NEVER_CLOSED, Upkeep};
+use super::Upkeep;
 use crate::runtime;
 
 impl Upkeep {
@@ -21,7 +21,7 @@ impl Upkeep {
 
     /// Returns whether it has removed files.
     pub(super) async fn purge_now(&self) -> bool {
-        let _nobody_else = self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        let _nobody_else = self.snapshot_files.lock().await;
         let (dirs, keep) = (self.dirs.clone(), self.snapshots_kept);
         let purged = runtime::at_files(move || purge_once(&dirs, keep)).await;
         purged.inspect_err(|error| tracing::warn!("Could not purge old snapshots: {error}")).unwrap_or(false)

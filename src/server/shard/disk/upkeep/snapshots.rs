@@ -14,7 +14,7 @@ use ringkeeper_storage::log::{apache_log, segments};
 use ringkeeper_storage::meta::snapshot_marker::{self, SnapshotId};
 use ringkeeper_storage::snapshot::{self, SnapshotFile};
 
-use super::{DISK_CHECK_INTERVAL, NEVER_CLOSED, Upkeep, salt};
+use super::{DISK_CHECK_INTERVAL, Upkeep, salt};
 use crate::runtime;
 use crate::shard::disk::pacing::leave_disk_to_flushes;
 use crate::shard::test_hook::DriverEvent;
@@ -121,7 +121,7 @@ impl Upkeep {
     /// do not look old, because clean-up jobs would remove them. Never returns.
     pub(super) async fn stay_fresh(self: Rc<Self>) {
         loop {
-            let alone = self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+            let alone = self.snapshot_files.lock().await;
             self.find_snapshots().await;
             let dirs = self.dirs.clone();
             let newest =
@@ -183,7 +183,7 @@ impl Upkeep {
     }
 
     async fn snapshot(&self, source: SnapshotSource) -> Result<(), StorageError> {
-        let _nobody_else = self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        let _nobody_else = self.snapshot_files.lock().await;
         let dir = self.dirs.snapshots.clone();
         let metrics = Arc::clone(self.ordering_shard.metrics());
         let compression = self.compression;

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::log::{released, segments};
 
-use super::{NEVER_CLOSED, Upkeep};
+use super::Upkeep;
 use crate::runtime;
 use crate::shard::test_hook::DriverEvent;
 
@@ -13,7 +13,7 @@ impl Upkeep {
     /// Releases segments that no covered snapshot needs.
     pub(super) async fn release_covered(&self) {
         let snapshots = self.list_snapshots().await;
-        let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        let _nobody_else = self.segment_files.lock().await;
         self.release(&snapshots).await;
     }
 
@@ -58,7 +58,7 @@ impl Upkeep {
         loop {
             self.released.notified().await;
             loop {
-                let alone = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+                let alone = self.segment_files.lock().await;
                 let Some(oldest) = self.rules.borrow_mut().next_surplus() else { break };
                 self.remove_segments(vec![oldest]).await;
                 drop(alone);
@@ -80,7 +80,7 @@ impl Upkeep {
     /// Frees space by removing old segments. Returns whether there were any. `is_full`: the disk has refused a file.
     pub(super) async fn make_room(&self, is_full: bool) -> bool {
         let snapshots = self.list_snapshots().await;
-        let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        let _nobody_else = self.segment_files.lock().await;
         // The free space does not show a quota.
         if is_full {
             self.rules.borrow_mut().set_free_bytes(0);

@@ -7,13 +7,13 @@ use ringkeeper_storage::meta::identity;
 use ringkeeper_storage::meta::snapshot_marker::{self, SnapshotId};
 use ringkeeper_storage::snapshot;
 
-use super::{NEVER_CLOSED, Upkeep};
+use super::Upkeep;
 use crate::runtime;
 
 impl Upkeep {
     /// Takes a snapshot of the committed state, unless there is one already. Runs when the log needs the disk no more.
     pub async fn snapshot_at_stop(&self) -> Result<(), StorageError> {
-        let _nobody_else = self.snapshot_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        let _nobody_else = self.snapshot_files.lock().await;
         self.find_snapshots().await;
         let source = {
             let ordering = self.ordering_shard.ordering().borrow();
@@ -45,7 +45,7 @@ impl Upkeep {
     /// At the end of a stop: lets Apache start here, if a snapshot has all transactions.
     pub async fn admit_apache(&self) {
         self.is_stopped.set(true);
-        let _nobody_else = self.segment_files.acquire_permit(1).await.expect(NEVER_CLOSED);
+        let _nobody_else = self.segment_files.lock().await;
         let (dirs, last) = (self.dirs.clone(), self.ordering_shard.ordering().borrow().log.last_zxid());
         if let Err(error) = runtime::at_files(move || apache_guard::remove_if_covered(&dirs, last)).await {
             tracing::warn!("{error}. Before you start Apache here, run `ringkeeper prepare-apache`");
