@@ -124,14 +124,15 @@ fn only_tls_takes_random_numbers_from_aws_lc() {
 #[test]
 fn locks_are_those_of_the_core() {
     // The queue of log lines needs condition variables, and its holder takes no other lock. The checker of revocations
-    // has an asynchronous lock between the tasks of one thread.
+    // has an asynchronous lock between the tasks of one thread, and `runtime::FairMutex` is another such lock.
+    const FAIR_MUTEX: &str = "pub use tokio::sync::Mutex as FairMutex;";
     const OTHERS: [&str; 3] =
         ["src/core/lock.rs", "src/server/process/log_output.rs", "src/security/tls/revocation/checker.rs"];
     let mut found = Vec::new();
     for source in sources("src").iter().filter(|source| !OTHERS.contains(&source.path.as_str())) {
         let is_other_lock =
             |line: &str| line.contains("sync::") && (has_word(line, "Mutex") || has_word(line, "RwLock"));
-        let lines = source.code().filter(|(_, line)| is_other_lock(line));
+        let lines = source.code().filter(|(_, line)| is_other_lock(line) && *line != FAIR_MUTEX);
         found.extend(lines.map(|(number, line)| format!("{}:{number}: {}", source.path, line.trim())));
     }
     assert_none(&found, "use `ringkeeper_core::lock::Mutex`");
