@@ -8,6 +8,7 @@ use ringkeeper_testkit::*;
 const SHARD_COUNTS: [usize; 3] = [1, 4, 16];
 /// See "Limits on clients" in `docs/running.md`.
 const BYTES_PER_SHARD: u64 = 8 << 20;
+const UNSENT_BYTES_MAX: u64 = 128 << 20;
 
 fn server_with(shards: usize, settings: &str) -> Server {
     Server::new(&format!("ringkeeper.clientShards={shards}\n{settings}"))
@@ -89,6 +90,13 @@ fn peak_with_clients_that_read_nothing() {
             client.pipeline(&vec![get("/large", false); 200]);
         }
         wait_for("a reply to each", || deaf.iter().all(|client| client.wire.has_input()).then_some(()));
+        // The server is still adding replies. Each round trip lets a shard take another turn.
+        let mut bystander = server.client();
+        wait_for("the end of the growth", || {
+            let before = server.peak_bytes();
+            (0..100).for_each(|_| bystander.assert_alive());
+            (before >= UNSENT_BYTES_MAX && server.peak_bytes() == before).then_some(())
+        });
     });
 }
 
