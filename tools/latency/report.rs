@@ -35,7 +35,7 @@ impl Units {
     /// The cells below [`latency_columns`].
     pub fn row(self, latency: &Latency) -> String {
         let cell = |us: f64| match self {
-            Units::Microseconds => format!("{us:>10.1}"),
+            Units::Microseconds => format!(" {us:>9.1}"),
             Units::Readable => format!("{:>10}", readable(us)),
         };
         latency.statistics().map(cell).concat()
