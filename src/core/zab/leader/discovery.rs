@@ -199,6 +199,7 @@ impl Leader {
                     acked.insert(sid);
                 }
                 self.end_epoch_acks_with_quorum(now, past, out);
+                self.give_up_if_quorum_is_impossible(out);
             }
             Phase::Discovery { .. } | Phase::SavingNext => {
                 unreachable!("the epoch is not announced yet")
@@ -206,6 +207,17 @@ impl Leader {
             _ => self.synchronize(now, link, past, out),
         }
         Ok(())
+    }
+
+    /// A learner counts at most with its first ACKEPOCH of an epoch. That one is lost if it restarts at the wrong
+    /// moment. If no quorum is left without such learners, only a later epoch helps.
+    fn give_up_if_quorum_is_impossible(&self, out: &mut LeaderOutput) {
+        let Phase::EpochAcks { acked } = &self.phase else { return };
+        let answered = self.learners.values().filter(|it| matches!(it.stage, Stage::WaitsForHistory { .. }));
+        let abstaining: BTreeSet<ServerId> = answered.map(|it| it.sid).filter(|sid| !acked.contains(sid)).collect();
+        if !self.view.contains_quorum(&(&self.view.voters() - &abstaining)) {
+            out.failed = Some(format!("too many servers abstain from acknowledging epoch {}", self.epoch));
+        }
     }
 
     pub(super) fn end_epoch_acks_with_quorum(&mut self, now: Instant, past: SyncSources<'_>, out: &mut LeaderOutput) {

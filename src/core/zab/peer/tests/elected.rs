@@ -59,6 +59,30 @@ fn a_winner_whose_voter_has_died_steps_down_when_another_one_looks() {
     }
 }
 
+/// After their restart, they have accepted the epoch already, and do not count. All would wait for `initLimit`.
+#[test]
+fn a_winner_steps_down_when_the_acknowledgements_of_every_quorum_are_lost() {
+    let mut c = Cluster::new(THREE);
+    (1..=3).for_each(|id| c.start(id));
+    [1, 2].iter().for_each(|id| c.server(*id).epochs_stuck = true);
+    c.run(1);
+    c.cut.extend([(1, 3), (2, 3)]);
+    for id in [1, 2] {
+        c.save_epochs(id);
+        c.kill(id);
+    }
+    c.cut.clear();
+    for (id, steps_down) in [(1, false), (2, true)] {
+        c.start(id);
+        c.server(id).looking = None;
+        c.event(id, Event::Elected(ServerId(3), c.view.voters()));
+        c.deliver_all();
+        assert_eq!(c.server(3).looking.is_some(), steps_down);
+    }
+    c.run(2);
+    assert!(c.servers.values().all(|server| server.serving.is_some()), "{:?}", c.modes());
+}
+
 /// The others need it, because only its log has the newest transaction. They try again, after growing pauses.
 #[test]
 fn a_server_with_the_newest_data_leads_once_it_is_reached() {
