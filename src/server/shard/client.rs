@@ -670,7 +670,7 @@ impl ClientBuffers {
                     } else {
                         (&shard.read_quota, &mut self.ticket)
                     };
-                    let bytes_max = if ticket.is_some() && !is_long { stream.short_read_bytes() } else { usize::MAX };
+                    let bytes_max = if ticket.is_some() && !is_long { quota.first_read_bytes() } else { usize::MAX };
                     if is_long || !has_read {
                         ready!(quota.poll_acquire(ticket, cx));
                     }
@@ -736,7 +736,7 @@ impl ClientBuffers {
         self.leave_inbox();
         let mut inbox = shard.inbox.borrow_mut();
         let room = inbox.room();
-        let wanted = room.len().min(bytes_max);
+        let wanted = room.len().min(bytes_max.max(stream.read_bytes_min()));
         match stream.poll_read(cx, &mut room[..wanted]) {
             Poll::Pending => {
                 if self.input.is_empty() {

@@ -7,8 +7,8 @@
 //!
 //! Plain writes are not counted. They are so cheap that the smaller flushes would cost more than they save.
 //!
-//! A connection that has waited reads only [`SHORT_READ_BYTES`] at first. The rest of a longer request waits for a
-//! second quota. So a small request does not wait until the long requests of a thousand clients are read.
+//! The more connections wait, the less each reads at first, down to [`SHORT_READ_BYTES`]. The rest of a longer request
+//! waits for a second quota. So a small request does not wait until the long requests of a thousand clients are read.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -28,6 +28,9 @@ const ROUND_COST_MAX: usize = 128 * READ_COST;
 
 /// To read so much costs about as much as the system call.
 pub(super) const SHORT_READ_BYTES: usize = 8 << 10;
+/// The waiting connections share this for their first reads. A read that ends within a pipelined request costs a copy
+/// and a further system call, which a short queue avoids.
+const SHARED_READ_BYTES: usize = 1 << 20;
 
 /// A longer multi is not counted, because each small request of another client would then wait here for all of them.
 /// The ordering shard's [budget](ringkeeper_core::work) limits those.
@@ -63,6 +66,11 @@ impl ReadQuota {
             Some(_) => return Poll::Pending,
         }
         Poll::Ready(())
+    }
+
+    /// How much a connection that has waited may read at first.
+    pub(super) fn first_read_bytes(&self) -> usize {
+        (SHARED_READ_BYTES / (self.waiting.borrow().len() + 1)).max(SHORT_READ_BYTES)
     }
 
     /// Adds to the cost of this round.
@@ -111,6 +119,18 @@ mod tests {
 
     use super::*;
     use crate::runtime;
+
+    #[test]
+    fn first_reads_get_shorter_as_more_connections_wait() {
+        let (quota, cx) = (ReadQuota::default(), Context::from_waker(Waker::noop()));
+        quota.charge(ROUND_COST_MAX);
+        let after_another = |_| {
+            assert!(quota.poll_acquire(&mut None, &cx).is_pending());
+            quota.first_read_bytes()
+        };
+        let bytes: Vec<usize> = (0..1000).map(after_another).collect();
+        assert_eq!([bytes[30], bytes[126], bytes[999]], [32 << 10, SHORT_READ_BYTES, SHORT_READ_BYTES]);
+    }
 
     #[test]
     fn a_burst_reads_in_order_and_other_work_passes_it() {

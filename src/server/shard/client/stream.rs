@@ -7,7 +7,6 @@ use std::task::{Context, Poll};
 use futures_lite::AsyncRead as _;
 use ringkeeper_security::tls::channel::BUFFER_MIN;
 
-use super::read_quota::SHORT_READ_BYTES;
 use crate::control::InProcessClient;
 use crate::shard::secured::Stream;
 
@@ -30,9 +29,9 @@ impl ClientStream {
         }
     }
 
-    /// The buffer for a short read. TLS needs room for whole records.
-    pub fn short_read_bytes(&self) -> usize {
-        if matches!(self, ClientStream::Socket(Stream::Secured(_))) { BUFFER_MIN } else { SHORT_READ_BYTES }
+    /// The smallest buffer for a read. TLS needs room for whole records.
+    pub fn read_bytes_min(&self) -> usize {
+        if matches!(self, ClientStream::Socket(Stream::Secured(_))) { BUFFER_MIN } else { 1 }
     }
 
     /// Whether the client has closed the connection, and nothing is left to read.
