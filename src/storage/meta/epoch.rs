@@ -17,7 +17,7 @@ use ringkeeper_core::types::{Epoch, Zxid};
 use ringkeeper_core::zab::effect::Epochs;
 
 use crate::directory::{ACCEPTED_EPOCH, CURRENT_EPOCH, SESSION_IDS};
-use crate::error::StorageError;
+use crate::error::{StorageError, if_there};
 use crate::fs::files;
 
 /// Reads the three files. `last` is the last transaction on disk. Neither epoch is less than its epoch.
@@ -53,6 +53,16 @@ pub fn load(dir: &Path, last: Zxid) -> Result<Epochs, StorageError> {
         return Err(corrupt(&dir.join(ACCEPTED_EPOCH), what));
     }
     Ok(Epochs { accepted, current, session_ids: load_session_ids(dir) })
+}
+
+/// Makes the epochs durable that a start has loaded. An earlier process may have been killed between a write and its
+/// flush. This one does not save that epoch again before it takes the leader's data. After a power loss, the accepted
+/// epoch would then be behind the data, which [`load`] refuses.
+pub(crate) fn settle(dir: &Path) -> Result<(), StorageError> {
+    for path in [ACCEPTED_EPOCH, CURRENT_EPOCH].map(|name| dir.join(name)) {
+        if_there(files::settle(&path).map_err(StorageError::io("fsync", &path)))?;
+    }
+    files::sync_dir(dir)
 }
 
 /// The current epoch as its file has it, or 0.

@@ -33,6 +33,7 @@ impl Plan {
             }
             Role::Member { has_guard, .. } => {
                 epoch::load(dir, state.last())?;
+                epoch::settle(dir)?;
                 if !has_guard {
                     identity::remove(dir)?;
                 }

@@ -35,6 +35,26 @@ fn h10_h10b_truncated_transactions_do_not_come_back() {
     assert_eq!(recover(&DataDirs::same(dir.path()), &up_to(None)).unwrap().data_tree.tree().zxid(), Zxid(105));
 }
 
+/// The last process may have been killed before it flushed them.
+#[test]
+fn a_member_makes_its_epochs_durable_at_the_start() {
+    let dir = directory_of("recovery-epochs", 1..=20, &[20]);
+    let epochs = ["acceptedEpoch", "currentEpoch"].map(|name| dir.path().join(name));
+    epochs.iter().for_each(|path| fs::write(path, "5").unwrap());
+    let plan = inspect(&DataDirs::same(dir.path()), &Options { is_locked: true, ..Options::default() }).unwrap();
+    let (note, flushed) = std::sync::mpsc::channel();
+    let note_flush = move |step: files::Step<'_>| {
+        if let files::Step::Sync(path) = step {
+            note.send(path.to_owned()).unwrap();
+        }
+        Ok(())
+    };
+    let member = Role::Member { id: ServerId(1), has_guard: false, may_begin_empty: false };
+    files::observe(Box::new(note_flush), || plan.apply(member, true).unwrap());
+    let flushed: Vec<_> = flushed.iter().collect();
+    assert!(epochs.iter().all(|path| flushed.contains(path)), "{flushed:?}");
+}
+
 /// A directory that contains only the state after transaction 20, in the file `name`.
 fn snapshot_alone(test: &str, name: &str) -> TempDir {
     let dir = directory_of(test, 1..=20, &[20]);
