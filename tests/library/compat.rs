@@ -157,7 +157,7 @@ fn tested_in(text: &str) -> Vec<String> {
 #[test]
 fn every_hazard_names_existing_tests() {
     let hazards =
-        (1..=10).map(|n| format!("H{n}")).chain(["H10b".to_owned()]).chain((11..=29).map(|n| format!("H{n}")));
+        (1..=10).map(|n| format!("H{n}")).chain(["H10b".to_owned()]).chain((11..=30).map(|n| format!("H{n}")));
     let (security, protocol) =
         (tested("docs/internals/security-hazards.md"), tested("docs/internals/protocol-hazards.md"));
     assert_eq!(protocol, hazards.chain((1..=14).map(|n| n.to_string())).collect::<Vec<_>>());
