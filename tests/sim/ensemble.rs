@@ -115,6 +115,8 @@ impl World {
             DiskStep::Replaces(zxid) => {
                 note!(self, "{id} replaces its files by a snapshot at {zxid}");
                 self.servers[server].history_after = self.servers[server].history_after.max(zxid);
+                let is_beyond_log = self.process(server).is_some_and(|process| process.appended < zxid);
+                self.servers[server].replacing = is_beyond_log.then_some(zxid);
                 self.log_ends(server, zxid);
             }
             DiskStep::Cuts(zxid) => {
@@ -135,6 +137,7 @@ impl World {
         let Some(process) = self.process(server) else { return };
         process.ensemble.is_at_work = false;
         if let Some(zxid) = process.ensemble.replaced_at.take() {
+            self.servers[server].replacing = None;
             self.servers[server].disk.health().begins_again();
             self.check_old_log_is_gone(server, zxid);
         }
@@ -150,6 +153,15 @@ impl World {
         self.servers[server].disk.health().log_ends();
         if let Some(process) = self.process(server) {
             process.ensemble.replaced_at = Some(zxid);
+        }
+    }
+
+    /// Once the new snapshot has its final name, no start continues the replacement. So the old log must be gone.
+    pub fn check_interrupted_replacement(&mut self, server: usize) {
+        let Some(zxid) = self.servers[server].replacing.take() else { return };
+        let snapshots = snapshot::list_by_name(&self.servers[server].disk.dirs.snapshots);
+        if snapshots.is_ok_and(|snapshots| snapshots.iter().any(|file| file.zxid == zxid)) {
+            self.check_old_log_is_gone(server, zxid);
         }
     }
 

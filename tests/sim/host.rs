@@ -115,6 +115,8 @@ pub struct Server {
     pub held: Option<Zxid>,
     /// It must be able to replay the events of all transactions after this one.
     pub history_after: Zxid,
+    /// The zxid of a snapshot beyond its log, while that is replacing its files.
+    pub replacing: Option<Zxid>,
     /// The successful writes of its clients.
     pub applied_writes: u64,
 }
@@ -137,6 +139,7 @@ impl Server {
             flushed: Zxid::ZERO,
             held: None,
             history_after: Zxid::ZERO,
+            replacing: None,
             applied_writes: 0,
         }
     }
@@ -179,6 +182,7 @@ impl World {
             return;
         }
         let id = server + 1;
+        self.check_interrupted_replacement(server);
         let converts = self.options.converts() as usize;
         if converts > 0 && self.chance.chance(converts) {
             self.convert(server);
