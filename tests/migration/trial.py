@@ -73,7 +73,7 @@ class Trial:
     def __init__(self, server, *options):
         self.scratch = pathlib.Path(server.root, "scratch")
         self.scratch.mkdir(exist_ok=True)
-        command = [RINGKEEPER, "trial", "--dir", self.scratch, *options, server.file("zoo.cfg")]
+        command = [RINGKEEPER, "trial", "--dir", self.scratch, *options, server.data / "zoo.cfg"]
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         self.said = ""
         for line in self.process.stderr:
