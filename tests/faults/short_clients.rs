@@ -31,7 +31,9 @@ pub struct ShortClients {
 impl ShortClients {
     /// Starts threads that serve one short client after the other, with a pause in between.
     pub fn start(cluster: &Ensemble, threads: u64, pause: Duration, random: &mut Random) -> ShortClients {
-        cluster.servers[0].client().call(&create(PLACE, None));
+        let mut first = cluster.servers[0].client();
+        first.call(&create(PLACE, None));
+        close(first).expect("no fault has begun");
         let (stop, visits) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let workers = (0..threads).map(|number| {
             let mut host = Host::new(cluster, random.fork(number));
