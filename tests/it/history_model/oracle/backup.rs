@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use ringkeeper_core::proto::txn::Txn;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::readers::find_logs;
 use ringkeeper_testkit::*;
@@ -42,6 +43,7 @@ impl Oracle {
         let files = [numbered_files(&dir, "snapshot."), numbered_files(&dir, "log.")].concat();
         let (named, file) = &files[self.random.below(files.len())];
         let probes = probes(&dir, Zxid(*named), file);
+        let is_without_writes = is_log_without_writes(&dir, file);
         let harm = self.random.pick(&[Harm::Lost, Harm::Lost, Harm::BitFlipped, Harm::Truncated]);
         trace!("    {harm:?}: {}", file.display());
         let middle = file.metadata().expect("it was listed").len() / 2;
@@ -51,6 +53,10 @@ impl Oracle {
             Harm::Truncated => fs::write(file, &fs::read(file).expect("it is there")[..middle as usize]).expect("room"),
         }
         let answer = verify(&dir);
+        // No digest shows such a loss, and at an election no zxid does. docs/backup.md names this limit.
+        if harm == Harm::Lost && is_without_writes && Zxid(*named).counter() == 1 && answer.is_success() {
+            return;
+        }
         let mut is_lost = snapshots(&dir).is_empty();
         for zxid in probes.into_iter().filter(|zxid| has_state(&backup.dir, *zxid)) {
             let is_there = has_state(&dir, zxid);
@@ -136,4 +142,11 @@ fn bytes_read_by_backup(source: &Path, output: &Path) -> (u64, Answer) {
     let answer = tool::answer_of(command, format!("ringkeeper-snapshot backup -o {} {}", text(output), text(source)));
     // Some kernels do not count.
     (answer.out.trim().strip_prefix("rchar: ").map_or(0, |bytes| bytes.parse().expect("a number")), answer)
+}
+
+/// Whether the file is a log in which only sessions begin and end.
+fn is_log_without_writes(dir: &Path, file: &Path) -> bool {
+    let is_of_session = |txn: &Txn<'_>| matches!(txn, Txn::CreateSession { .. } | Txn::CloseSession { .. });
+    let log = find_logs(dir).unwrap_or_default().into_iter().find(|log| log.path == file);
+    log.is_some_and(|log| log.all_entries().all(|entry| entry.logged().is_ok_and(|it| is_of_session(&it.txn))))
 }
