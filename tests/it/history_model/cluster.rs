@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::meta::identity;
@@ -15,6 +16,8 @@ use crate::transfer::{self, ADMIN, admin_of};
 
 /// No session expires, because the model would not know the zxid of that.
 const SESSION_TIMEOUT_MS: i32 = 3_600_000;
+/// A status query is repeated after this time. While Apache starts, it may accept one and never answer it.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A [`Server::prelude`] that runs Apache's server instead. `$3` is the configuration file.
 const EXEC_APACHE: &str = "exec java -Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 \
     -Dorg.slf4j.simpleLogger.log.org.apache.zookeeper.server.quorum.Learner=info \
@@ -174,9 +177,9 @@ impl Cluster {
         self.ensemble.wait_for("the running servers to serve", |ensemble| {
             let mut leaders = Vec::new();
             for member in &running {
-                let status = try_ask(&ensemble.servers[*member].address(), "srvr");
-                leaders.extend((ensemble.mode(*member)? != "follower").then_some(*member));
+                let status = try_ask_for(&ensemble.servers[*member].address(), "srvr", STATUS_TIMEOUT);
                 hex_after(&status?, "Zxid: 0x").filter(|last| *last >= zxid.0)?;
+                leaders.extend((ensemble.mode(*member)? != "follower").then_some(*member));
             }
             leaders.pop().filter(|_| leaders.is_empty())
         })
