@@ -43,7 +43,7 @@ impl Oracle {
         let files = [numbered_files(&dir, "snapshot."), numbered_files(&dir, "log.")].concat();
         let (named, file) = &files[self.random.below(files.len())];
         let probes = probes(&dir, Zxid(*named), file);
-        let is_without_writes = is_log_without_writes(&dir, file);
+        let is_untraceable = is_log_without_writes(&dir, file) && is_between_elections(&dir, Zxid(*named));
         let harm = self.random.pick(&[Harm::Lost, Harm::Lost, Harm::BitFlipped, Harm::Truncated]);
         trace!("    {harm:?}: {}", file.display());
         let middle = file.metadata().expect("it was listed").len() / 2;
@@ -54,7 +54,7 @@ impl Oracle {
         }
         let answer = verify(&dir);
         // No digest shows such a loss, and at an election no zxid does. docs/backup.md names this limit.
-        if harm == Harm::Lost && is_without_writes && Zxid(*named).counter() == 1 && answer.is_success() {
+        if harm == Harm::Lost && is_untraceable && answer.is_success() {
             return;
         }
         let mut is_lost = snapshots(&dir).is_empty();
@@ -142,6 +142,12 @@ fn bytes_read_by_backup(source: &Path, output: &Path) -> (u64, Answer) {
     let answer = tool::answer_of(command, format!("ringkeeper-snapshot backup -o {} {}", text(output), text(source)));
     // Some kernels do not count.
     (answer.out.trim().strip_prefix("rchar: ").map_or(0, |bytes| bytes.parse().expect("a number")), answer)
+}
+
+/// Whether both the log with this first zxid and the next one begin an epoch.
+fn is_between_elections(dir: &Path, first: Zxid) -> bool {
+    let next = numbered_files(dir, "log.").into_iter().map(|(named, _)| Zxid(named)).find(|named| *named > first);
+    first.counter() == 1 && next.is_some_and(|next| next.counter() == 1)
 }
 
 /// Whether the file is a log in which only sessions begin and end.
