@@ -51,6 +51,8 @@ NAMES = pathlib.Path(__file__).with_name("board_names.txt")
 STORES = pathlib.Path(__file__).parents[1].resolve() / "golden/tls"
 # The length of the sections after the znodes in a snapshot: see docs/internals/format.md.
 SNAPSHOT_END_BYTES = 67
+# The data of a znode that the load never overwrites. A write would end the digest mismatch that its corruption causes.
+CONSTANT_DATA = b"written only once"
 # From the kernel's headers.
 SYS_PROCESS_MADVISE, MADV_PAGEOUT = 440, 21
 # Replacements in the rules: shorter times, and limits for a small delay, a small disk and a new certificate.
@@ -358,9 +360,9 @@ def change_snapshot(server):
     """Changes data in the newest snapshot of a stopped server, and removes the digest, which is optional."""
     newest = max((server.data / "version-2").glob("snapshot.*"), key=lambda path: int(path.suffix[1:], 16))
     tree = newest.read_bytes()[:-SNAPSHOT_END_BYTES]
-    if b"x" * 1000 not in tree:
+    if CONSTANT_DATA not in tree:
         fail(f"{newest} has none of the data that was written")
-    tree = tree.replace(b"x" * 1000, b"y" * 1000)
+    tree = tree.replace(CONSTANT_DATA, CONSTANT_DATA.upper())
     newest.write_bytes(tree + struct.pack(">qi", zlib.adler32(tree), 1) + b"/")
 
 
@@ -436,6 +438,11 @@ def make_faults(prometheus, servers, load, disk):
 
     wait_for("RingkeeperMemoryShort: the server's memory is taken away", memory_is_short)
 
+    client = KazooClient(other.address())
+    client.start()
+    client.create("/constant", CONSTANT_DATA)
+    client.stop()
+    client.close()
     # Without load, all writes are committed, so the stopped server's snapshot contains all data.
     with load.resting():
         other.stop(signal.SIGTERM)
