@@ -19,13 +19,11 @@ import re
 import shutil
 import signal
 import socket
-import struct
 import subprocess
 import sys
 import threading
 import time
 import urllib.request
-import zlib
 
 from kazoo.client import KazooClient
 from kazoo.exceptions import KazooException
@@ -49,10 +47,7 @@ NAMESPACES_MAX = 100
 # The figures that public boards and alerts use.
 NAMES = pathlib.Path(__file__).with_name("board_names.txt")
 STORES = pathlib.Path(__file__).parents[1].resolve() / "golden/tls"
-# The length of the sections after the znodes in a snapshot: see docs/internals/format.md.
-SNAPSHOT_END_BYTES = 67
-# The data of a znode that the load never overwrites. A write would end the digest mismatch that its corruption causes.
-CONSTANT_DATA = b"written only once"
+CORRUPTED_DATA = b"changed by the proxy"
 # From the kernel's headers.
 SYS_PROCESS_MADVISE, MADV_PAGEOUT = 440, 21
 # Replacements in the rules: shorter times, and limits for a small delay, a small disk and a new certificate.
@@ -80,6 +75,13 @@ def wait_for(what, look):
     return None
 
 
+class CorruptingProxy(Proxy):
+    """Changes `CORRUPTED_DATA` in the leader's packets, which have no checksum."""
+
+    def replies(self, server):
+        return (data.replace(CORRUPTED_DATA, CORRUPTED_DATA.upper()) for data in super().replies(server))
+
+
 class Monitored(Server):
     """A server with a port for Prometheus."""
 
@@ -103,9 +105,9 @@ class Monitored(Server):
             f"ssl.trustStore.location={STORES}/trust.jks", "ssl.trustStore.password=changeit",
         ], []
 
-    def detour_to(self, leader):
+    def detour_to(self, leader, kind=Proxy):
         """After its next start, this server reaches the leader only through the returned proxy."""
-        detour = Proxy(f"127.0.0.1:{leader.quorum_port}")
+        detour = kind(f"127.0.0.1:{leader.quorum_port}")
         self.lines = [line.replace(f":{leader.quorum_port}:", f":{detour.port}:") for line in self.lines]
         return detour
 
@@ -356,14 +358,26 @@ def replace_certificate(server, days):
     store.rename(server.key_store)
 
 
-def change_snapshot(server):
-    """Changes data in the newest snapshot of a stopped server, and removes the digest, which is optional."""
-    newest = max((server.data / "version-2").glob("snapshot.*"), key=lambda path: int(path.suffix[1:], 16))
-    tree = newest.read_bytes()[:-SNAPSHOT_END_BYTES]
-    if CONSTANT_DATA not in tree:
-        fail(f"{newest} has none of the data that was written")
-    tree = tree.replace(CONSTANT_DATA, CONSTANT_DATA.upper())
-    newest.write_bytes(tree + struct.pack(">qi", zlib.adler32(tree), 1) + b"/")
+@contextlib.contextmanager
+def wrong_tree(follower, leader, servers):
+    """Gives a follower other data than its leader during the `with` block.
+
+    A follower that starts with wrong data repairs itself before it serves. So the data changes on its way from the leader.
+    """
+    lines = follower.lines
+    follower.stop(signal.SIGTERM)
+    follower.detour_to(leader, CorruptingProxy)
+    follower.restart()
+    roles(servers)
+    client = KazooClient(hosts=leader.address())
+    client.start()
+    client.create("/corrupted", CORRUPTED_DATA)
+    client.stop()
+    client.close()
+    yield
+    follower.stop(signal.SIGTERM)
+    follower.lines = lines
+    follower.restart()
 
 
 def take_memory(server):
@@ -438,19 +452,9 @@ def make_faults(prometheus, servers, load, disk):
 
     wait_for("RingkeeperMemoryShort: the server's memory is taken away", memory_is_short)
 
-    client = KazooClient(other.address())
-    client.start()
-    client.create("/constant", CONSTANT_DATA)
-    client.stop()
-    client.close()
-    # Without load, all writes are committed, so the stopped server's snapshot contains all data.
-    with load.resting():
-        other.stop(signal.SIGTERM)
-        change_snapshot(other)
-        other.restart()
-    expect("a follower has other data", "RingkeeperDigestMismatch", instance=other.metrics_address)
-    other.stop(signal.SIGTERM)
-    other.restart()
+    leader, (_, other) = roles(servers)
+    with wrong_tree(other, leader, servers):
+        expect("a follower has other data", "RingkeeperDigestMismatch", instance=other.metrics_address)
 
     for _ in range(12):
         if fires("RingkeeperElections"):
