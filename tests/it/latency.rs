@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use ringkeeper_core::proto::ErrorCode;
-use ringkeeper_testkit::{Dir, Port, Server, children, create, get, isolated_command, program_path, wait_for};
+use ringkeeper_testkit::{Dir, Port, Server, children, create, get, isolated_command, program_path, repeat, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::sasl::CLIENT_JAAS;
@@ -20,6 +20,20 @@ pub fn latency(arguments: &str, exit_code: i32) -> String {
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert_eq!(output.status.code(), Some(exit_code), "{arguments}\n{out}{err}");
     format!("{out}{err}")
+}
+
+/// Runs a short sweep. On a busy machine a step may measure nothing, and then the sweep is repeated.
+#[track_caller]
+fn short_sweep(arguments: &str) -> String {
+    repeat("a sweep without an empty step", || {
+        let Output { status, stdout, stderr } = output(arguments);
+        let said = String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned();
+        if said.contains("nothing was measured") {
+            return None;
+        }
+        assert_eq!(status.code(), Some(0), "{arguments}\n{said}");
+        Some(said)
+    })
 }
 
 /// Runs the program, and presses Ctrl-C once `is_time`.
@@ -97,6 +111,27 @@ fn thresholds_and_comparisons_set_the_exit_code() {
     assert!(latency(&format!("{compare} --max-regression 60"), 3).contains("new has no set p50"));
     std::fs::write(&second, "7").expect("it can be written");
     assert!(latency(&compare, 2).contains("expected the JSON object that --json writes"));
+}
+
+#[test]
+fn a_run_that_measures_nothing_fails() {
+    let server = Server::run("");
+    let dir = Dir::new();
+    let json = dir.path().join("run.json");
+    let load =
+        format!("--servers {} --connections 2 --keys 40 --size 10 --json '{}'", server.address(), json.display());
+    let plain = ["set", "set --rate 1000", "set --threads 2", "create", "get", "delete", "mixed", "multi", "parts"];
+    let others = ["watch", "session", "resume", "lock", "queue", "discovery", "poll", "cache"];
+    for op in plain.into_iter().chain(others) {
+        let said = latency(&format!("{load} --op {op} --warmup 3600 --count 4"), 2);
+        assert!(said.contains("nothing was measured: the load ended in the warm-up"), "{op}: {said}");
+    }
+    let said = latency(&format!("compare '{0}' '{0}'", json.display()), 2);
+    assert!(said.contains("run.json: nothing was measured"), "{said}");
+
+    let too_short = format!("{load} --warmup 0 --duration 0.000000001");
+    assert!(latency(&too_short, 2).contains("nothing was measured: no operation was completed in time"));
+    assert!(latency(&format!("{too_short} --sweep concurrency"), 2).contains("step 1: nothing was measured"));
 }
 
 #[test]
@@ -303,10 +338,10 @@ fn results_are_kept_in_every_form_and_drawn() {
     let sweep = |by: &str| format!("--servers {address} --sweep {by} {pace} --json '{}'", shown("sweep.json"));
     // On a busy machine, the server may fall behind in the first step, which ends the sweep.
     let printed = wait_for("a whole sweep", || {
-        Some(latency(&sweep("rate --steps 200,400"), 0)).filter(|printed| !printed.contains("Not tried"))
+        Some(short_sweep(&sweep("rate --steps 200,400"))).filter(|printed| !printed.contains("Not tried"))
     });
     assert!(printed.contains("200 /s ") && printed.contains("400 /s "), "{printed}");
-    let printed = latency(&sweep("concurrency --outstanding 2"), 0);
+    let printed = short_sweep(&sweep("concurrency --outstanding 2"));
     assert!(printed.contains("1 x 1 ") && printed.contains("2 x 1 "), "{printed}");
 
     // As saved by an editor of Windows.
@@ -383,7 +418,7 @@ fn a_server_that_does_not_answer_is_given_up_after_the_session_timeout() {
 fn a_sweep_names_the_steps_that_it_leaves_out() {
     let server = Server::run("");
     let sweep = format!("--servers {} --sweep rate --steps 3000000,4000000 --duration 1", server.address());
-    let printed = latency(&sweep, 0);
+    let printed = short_sweep(&sweep);
     let said = "Not tried: 4,000,000 /s, because the server did not keep up with 3,000,000 /s";
     assert!(printed.contains(said), "{printed}");
 }

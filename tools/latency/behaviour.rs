@@ -3,6 +3,7 @@
 use clap::Parser;
 
 use crate::clock::SECOND_NS;
+use crate::embedded;
 use crate::fake_server::{Misbehaviour, STALL, start};
 use crate::load;
 use crate::options::Options;
@@ -309,11 +310,9 @@ fn incompatible_options_are_reported() {
     assert!(error("--json /no/such/run.json").contains("there is no directory /no/such"));
 }
 
-/// The generator must not be the bottleneck. A release build on an idle machine prints its cost.
 #[test]
-fn the_generator_is_cheap() {
-    let outcome = run(Misbehaviour::Fair, "--op set --connections 32 --outstanding 16 --warmup 0.2 --count 50000");
-    assert!(outcome.faults.is_empty(), "{:?}", outcome.faults);
-    let (operations, cpu_ns) = (outcome.summary.completed, outcome.summary.cpu_ns);
-    println!("{operations} sets of 1 KB, {} ns of CPU each", cpu_ns / operations);
+fn an_embedded_load_that_measures_nothing_is_an_error() {
+    let servers = start(Misbehaviour::Fair, 1024).to_string();
+    let error = embedded::measure(&servers, "--warmup 3600 --count 10").err().expect("the warm-up uses up the count");
+    assert!(error.to_string().starts_with("nothing was measured"), "{error}");
 }

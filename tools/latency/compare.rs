@@ -76,7 +76,10 @@ pub fn run(options: &CompareOptions) -> Result<Comparison, String> {
 fn read(argument: &str) -> Result<(String, Run), String> {
     let (name, file) = name_and_file(argument);
     match Results::read(file)? {
-        Results::Run(run) => Ok((name, *run)),
+        Results::Run(run) => {
+            run.check_measured().map_err(|error| format!("{}: {error}", file.display()))?;
+            Ok((name, *run))
+        }
         Results::Sweep(_) => Err(format!("{} is a sweep: use plot to compare sweeps", file.display())),
     }
 }

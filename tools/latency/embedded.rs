@@ -37,6 +37,7 @@ pub fn measure(servers: &str, arguments: &str) -> Result<Measurement, Box<dyn Er
         let table = report::text(&run, report::Units::Readable);
         return Err(format!("replies were wrong or connections were lost:\n{}", table.trim_end()).into());
     }
+    run.check_measured()?;
     Ok(Measurement {
         operations_per_second: run.operations_per_second,
         latency: Latency::new(&outcome.summary.total()),

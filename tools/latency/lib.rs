@@ -157,8 +157,13 @@ fn finish(
             .and(write(reporting.timeseries.as_deref(), || report::timeseries(run)));
     }
     written?;
+    let is_clean = results.runs().iter().all(Run::is_clean);
+    if let Err(error) = results.check_measured() {
+        eprintln!("ringkeeper-latency: {error}");
+        return Ok(ExitCode::from(if is_clean { EXIT_ERROR } else { EXIT_FAULTS }));
+    }
     let missed: Vec<String> = results.runs().iter().flat_map(|run| run.missed(&reporting.thresholds)).collect();
-    Ok(verdict(results.runs().iter().all(Run::is_clean), &missed))
+    Ok(verdict(is_clean, &missed))
 }
 
 fn compare(options: &CompareOptions) -> Result<ExitCode, Box<dyn Error>> {

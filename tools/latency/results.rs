@@ -309,6 +309,19 @@ impl Results {
         }
     }
 
+    /// Fails if the run, or a step of the sweep, has measured nothing.
+    pub fn check_measured(&self) -> Result<(), String> {
+        match self {
+            Results::Run(run) => run.check_measured(),
+            Results::Sweep(sweep) => {
+                for (number, step) in (1..).zip(&sweep.steps) {
+                    step.check_measured().map_err(|error| format!("step {number}: {error}"))?;
+                }
+                Ok(())
+            }
+        }
+    }
+
     /// Reads a file with the output of [`to_json`].
     pub fn read(file: &Path) -> Result<Results, String> {
         let text = File::open(file).and_then(text::read).map_err(|error| format!("{}: {error}", file.display()))?;
@@ -406,6 +419,21 @@ impl Run {
 }
 
 impl Run {
+    /// Fails if the run has neither a throughput nor a latency.
+    pub fn check_measured(&self) -> Result<(), String> {
+        if self.operations > 0 || !self.latency_us.is_empty() {
+            return Ok(());
+        }
+        let cause = if !self.is_clean() {
+            "see faults"
+        } else if self.seconds == 0.0 && self.warmup_seconds > 0.0 {
+            "the load ended in the warm-up; raise --count or --keys, or lower --warmup"
+        } else {
+            "no operation was completed in time; raise --duration"
+        };
+        Err(format!("nothing was measured: {cause}"))
+    }
+
     /// Whether there were no faults. If a command was to disturb the server, lost connections are expected.
     pub fn is_clean(&self) -> bool {
         let FaultCounts { error_replies, wrong_replies, connections_lost, unanswered, .. } = self.faults;
