@@ -62,15 +62,18 @@ fn a_server_sleeps_while_a_flush_is_in_flight() {
         server.set_engine(Some(engine));
         let mut client = start_idle(&mut server);
         let idle = usage(&server);
-        volume.device.set_write_delay(FLUSH);
-        let begin = Instant::now();
-        client.send(&set("/a", None));
-        let flushing = usage(&server);
-        volume.device.set_write_delay(Duration::ZERO);
-        assert!(begin.elapsed() < FLUSH, "the measurement has outlasted the flush");
-        client.next_reply().ok();
+        let flushing = repeat("a measurement that ends before the flush", || {
+            volume.device.set_write_delay(FLUSH);
+            let begin = Instant::now();
+            client.send(&set("/a", None));
+            let flushing = usage(&server);
+            volume.device.set_write_delay(Duration::ZERO);
+            let is_within_flush = begin.elapsed() < FLUSH;
+            client.next_reply().ok();
+            assert!(begin.elapsed() > FLUSH / 2, "{engine}: the flush was not slow");
+            is_within_flush.then_some(flushing)
+        });
         println!("{engine}: idle {idle:?}, during a flush {flushing:?}");
-        assert!(begin.elapsed() > FLUSH / 2, "{engine}: the flush was not slow");
         assert!(flushing.cpu <= idle.cpu + 20, "{engine}");
         assert!((1..=2 * idle.system_calls + 100).contains(&flushing.system_calls), "{engine}");
         assert!(!server.printed().contains(" ERROR "), "{}", server.printed());

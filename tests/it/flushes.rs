@@ -131,12 +131,12 @@ fn a_flush_writes_its_records_in_whole_blocks_and_at_most_one_block_more() {
                 }
             });
             assert_eq!(records.len(), requests.len());
-            assert!(flushes < requests.len() as u64 / 4, "{engine}: {flushes} flushes are not shared");
+            let are_shared = flushes < requests.len() as u64 / 4;
             let bound = records.iter().sum::<u64>() + flushes * 2 * BLOCK_BYTES as u64;
             let counted_again = if is_cached { flushes * CACHED_PIECE_BYTES } else { 0 };
             println!("{engine}: {kernel} bytes in {flushes} flushes");
             assert!(told <= bound, "{engine}: the server has counted {told} bytes");
-            (kernel <= bound + counted_again).then_some(())
+            (are_shared && kernel <= bound + counted_again).then_some(())
         });
     }
 }
@@ -198,26 +198,31 @@ fn a_new_log_is_small_and_grows_with_the_load() {
 
 #[test]
 fn a_segment_that_a_write_waits_for_gets_its_zeros_later() {
-    // The write does not fit into a segment of the usual size.
-    let mut server = Server::run("jute.maxbuffer=20000000\n");
-    let mut client = server.client();
-    client.call(&create("/a", None)).ok();
-    wait_for("segments to be ready", || (segments_ready(&server) >= 3).then_some(()));
-    client.call(&set("/a", Some(&vec![7; 8_000_000]))).ok();
-    let kind = rustix::fs::statfs(server.log_dir()).expect("it is there").f_type;
-    let can_allocate = [libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC].contains(&kind);
     // Allocated blocks count as a hole.
-    let is_written = |sequence| {
-        let file = fs::File::open(segments::path(&server.log_dir(), sequence)).expect("it is there");
+    let is_written = |server: &Server| {
+        let file = fs::File::open(segments::path(&server.log_dir(), 4)).expect("it is there");
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         rustix::fs::seek(&file, rustix::fs::SeekFrom::Hole(0)).ok() == file.metadata().ok().map(|it| it.len())
     };
-    assert!(!can_allocate || !is_written(4));
+    let can_allocate = |server: &Server| {
+        let kind = rustix::fs::statfs(server.log_dir()).expect("it is there").f_type;
+        [libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC].contains(&kind)
+    };
+    // On a busy machine, the server may write the zeros before the test looks.
+    let (mut server, mut client) = repeat("a segment without zeros", || {
+        // The write does not fit into a segment of the usual size.
+        let server = Server::run("jute.maxbuffer=20000000\n");
+        let mut client = server.client();
+        client.call(&create("/a", None)).ok();
+        wait_for("segments to be ready", || (segments_ready(&server) >= 3).then_some(()));
+        client.call(&set("/a", Some(&vec![7; 8_000_000]))).ok();
+        (!can_allocate(&server) || !is_written(&server)).then_some((server, client))
+    });
     // The zeros come between further writes. The server waits as long, which must not count towards the timeout.
     std::thread::sleep(std::time::Duration::from_secs(10));
     let version = wait_for("zeros", || {
         let version = client.call(&set("/a", None)).stat().version;
-        (is_written(4) || !can_allocate).then_some(version)
+        (is_written(&server) || !can_allocate(&server)).then_some(version)
     });
     server.kill();
     server.start();

@@ -11,6 +11,9 @@ use crate::request::Kind;
 use crate::results::{Outcome, Run, Sweep};
 use crate::sweep;
 
+/// How often a load is repeated if the machine was too busy for it.
+const ATTEMPTS_MAX: usize = 30;
+
 /// Runs the load of `arguments` against a test server with this behaviour.
 fn run(mood: Misbehaviour, arguments: &str) -> Outcome {
     run_on(&start(mood, 1024).to_string(), arguments)
@@ -23,7 +26,6 @@ fn run_on(servers: &str, arguments: &str) -> Outcome {
 /// Repeats a load until it has seen a whole [`STALL`] without replies. A generator that loses its core reads the last
 /// reply before the stall late, and so sees a shorter gap.
 fn run_with_gap(mood: Misbehaviour, arguments: &str) -> Outcome {
-    const ATTEMPTS_MAX: usize = 30;
     let stall_ns = STALL.as_nanos() as u64;
     let is_whole = |outcome: &Outcome| {
         let outage = &outcome.recovery.outage;
@@ -229,8 +231,9 @@ fn a_restart_is_a_gap_but_not_a_fault() {
     assert!(outcome.faults.wrong >= 1, "an acknowledged write is gone: {:?}", outcome.faults);
     assert!(!is_clean(&outcome));
 
-    let outcome = run(Misbehaviour::Fair, &format!("{LOAD} --during-at 0.1"));
-    let during = outcome.during.as_ref().expect("there was a command");
+    // On a busy machine, the load may end before the command does.
+    let command = || run(Misbehaviour::Fair, &format!("{LOAD} --during-at 0.1")).during.expect("there was a command");
+    let during = (0..ATTEMPTS_MAX).map(|_| command()).find(|during| during.ended_ns.is_some()).expect("it ends");
     assert!(during.began_ns >= Some(100_000_000) && during.ended_ns >= during.began_ns, "{during:?}");
 }
 

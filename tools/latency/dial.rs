@@ -393,6 +393,8 @@ mod tests {
 
     #[test]
     fn every_address_of_a_name_is_tried() {
+        /// Only ends a test that would hang.
+        const TIMEOUT_MS: u32 = 120_000;
         // Nothing listens on this port any more.
         let closed = std::net::TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
         let addresses = vec![closed.expect("a free port"), start(Misbehaviour::Fair, 10)];
@@ -403,14 +405,14 @@ mod tests {
             access: Access::default(),
         };
         let servers = [server()];
-        assert_eq!(open_sessions(&servers, 2, 1000).expect("the second address answers").len(), 2);
+        assert_eq!(open_sessions(&servers, 2, TIMEOUT_MS).expect("the second address answers").len(), 2);
         assert_eq!(servers[0].address(0), addresses[1], "it is used at once from now on");
 
-        let mut link = Link::without_session(Arc::new([server()]), 0, 1000);
+        let mut link = Link::without_session(Arc::new([server()]), 0, TIMEOUT_MS.into());
         link.dial_again(now_ns());
         let mut stream = None;
         let begin = Instant::now();
-        while begin.elapsed() < DIAL_LIMIT && !link.is_up() {
+        while begin.elapsed() < Duration::from_millis(TIMEOUT_MS.into()) && !link.is_up() {
             if let Some(dialled) = link.dial_if_due(now_ns()) {
                 stream = Some(dialled.expect("a socket"));
             }

@@ -2,8 +2,6 @@
 
 use std::io::Read as _;
 use std::net::{TcpListener, TcpStream};
-use std::thread;
-use std::time::{Duration, Instant};
 
 use ringkeeper::shard::quorum::election_links::bind;
 use ringkeeper_core::proto::election::{Hello, HelloVersion, ServerState, Vote};
@@ -135,11 +133,7 @@ fn an_election_port_moves_with_the_configuration_and_is_found_there() {
     let moved = QuorumVerifier::parse(&lines).expect("lines of members").with_version(7);
     members.iter().for_each(|member| member.tell(election::Event::View(QuorumView::new(moved.clone()))));
     let there = |port: u16| TcpStream::connect(("127.0.0.1", port)).is_ok();
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while there(old) || !there(new) {
-        assert!(Instant::now() < deadline, "server 1 still listens at {old}, or not at {new}");
-        thread::sleep(Duration::from_millis(10));
-    }
+    wait_for("server 1 to listen only at the new port", || (!there(old) && there(new)).then_some(()));
     // Server 3 only knows the new port, and finds server 1 there.
     let [one, two] = members;
     drop(two);
