@@ -68,6 +68,8 @@ pub enum CloseReason {
     TooManyWatches,
     /// An operator has asked for it (`shed_connections`).
     Shed,
+    /// The server has dropped changes whose events it was replaying. Another server may still have them.
+    HistoryLost,
 }
 
 impl CloseReason {
@@ -124,6 +126,7 @@ impl fmt::Display for CloseReason {
                  has timed out (\"Limits and quotas\" in docs/compat.md)"
             ),
             CloseReason::Shed => write!(f, "the AdminServer's command shed_connections has chosen it"),
+            CloseReason::HistoryLost => write!(f, "the changes for the replay of its persistent watches are gone"),
             CloseReason::NotServing => write!(f, "ZooKeeperServer not running"),
             CloseReason::Throttled => write!(f, "too many new connections (connection_throttle_tokens)"),
             CloseReason::Stale => {

@@ -200,7 +200,11 @@ impl Cnxns {
             && let Some(slot) = self.slots.by_session.remove(&session)
             && let Some(cnxn) = self.slots.at_mut(slot)
         {
-            cnxn.close(CloseReason::SessionClosed);
+            if own.is_some_and(|(requester, _)| requester == cnxn.id) {
+                cnxn.close_in_order(CloseReason::SessionClosed);
+            } else {
+                cnxn.close(CloseReason::SessionClosed);
+            }
             self.ready.push(slot);
         }
     }

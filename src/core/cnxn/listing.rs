@@ -2,6 +2,9 @@
 //!
 //! Later messages on the connection wait behind the reply, and the connection's next requests wait until it is
 //! complete.
+//!
+//! Such a job belongs to one open connection, and to one generation of the tree. The server closes all connections
+//! before it replaces the tree, and `Cnxn::close` ends their jobs. So no kind of job has to check either.
 
 use crate::proto::ErrorCode;
 use crate::proto::client::{Id, ReplyHeader};
@@ -11,7 +14,7 @@ use crate::request::list_cache::{ListCache, ListKey};
 use crate::request::lists::{List, ListFormat};
 use crate::request::long_read::{LongRead, ShardState};
 use crate::request::prepare::Rules;
-use crate::request::recent_changes::Replay;
+use crate::request::recent_changes::{HistoryLost, Replay};
 use crate::request::reply;
 use crate::request::set_watches::LongRestore;
 use crate::tree::LongList;
@@ -68,19 +71,31 @@ impl Listing {
         Listing { at, op, header, since, bytes: 0, is_parked: false, content, subject: None }
     }
 
+    /// Whether the reply will show later versions of the tree than that of its request.
+    pub(super) fn follows_newest_version(&self) -> bool {
+        match self.content {
+            Content::Restore(_) => true,
+            Content::List(_) | Content::Read(_) | Content::Replay(_) => false,
+        }
+    }
+
     /// Returns the next bytes, which may be none, and whether the reply is complete.
-    pub(super) fn step(&mut self, shard: ShardState<'_>, budget: &mut WorkBudget) -> (Vec<u8>, bool) {
+    pub(super) fn step(
+        &mut self,
+        shard: ShardState<'_>,
+        budget: &mut WorkBudget,
+    ) -> Result<(Vec<u8>, bool), HistoryLost> {
         let mut out = Vec::new();
         let is_complete = match &mut self.content {
-            Content::Replay(replay) => replay.step(shard.recent, budget, &mut out),
+            Content::Replay(replay) => replay.step(shard.recent, budget, &mut out)?,
             Content::Restore(restore) => restore.step(shard, budget, &mut out),
             Content::Read(read) => read.step(shard, budget, &mut out),
             Content::List(list) => match list.take_if(|list| list.step(budget)) {
-                Some(complete) => return (complete.into_frame(self.header, shard.lists), true),
+                Some(complete) => return Ok((complete.into_frame(self.header, shard.lists), true)),
                 None => false,
             },
         };
-        (out, is_complete)
+        Ok((out, is_complete))
     }
 }
 

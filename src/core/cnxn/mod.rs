@@ -234,8 +234,11 @@ impl Cnxns {
         }
     }
 
-    /// Releases the tree, while no clients are served.
+    /// Releases the tree, which the server replaces. No session, watch or job outlives it.
     pub fn drop_tree(&mut self) {
+        if self.admission.role.is_some() {
+            self.unserve();
+        }
         self.tree = DataTree::new().tree().clone();
         self.lists.clear();
     }
@@ -395,7 +398,7 @@ impl Cnxns {
         }
     }
 
-    /// Closes a connection after its output is sent.
+    /// Closes a connection after its complete replies are sent.
     pub fn close(&mut self, id: CnxnId, reason: CloseReason) {
         if let Some(cnxn) = self.slots.get_mut(id) {
             cnxn.close(reason);

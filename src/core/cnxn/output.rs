@@ -195,7 +195,7 @@ impl Cnxns {
     pub(super) fn list_some(&mut self, id: CnxnId) {
         self.deliver_events_to(id.slot);
         let now = self.now;
-        let Some(cnxn) = self.slots.get_mut(id).filter(|cnxn| !cnxn.abort) else { return };
+        let Some(cnxn) = self.slots.get_mut(id) else { return };
         let Some(listing) = cnxn.listings.front_mut() else { return };
         if matches!(listing.content, Content::Read(_) | Content::Replay(_)) {
             listing.is_parked = listing.at >= BYTES_PER_STEP;
@@ -205,13 +205,15 @@ impl Cnxns {
             // The client keeps up, and its pings are not read meanwhile.
             cnxn.heard = now;
         }
-        if let Content::Restore(_) = listing.content {
+        if listing.follows_newest_version() {
             // Its connection has no other request. So all later output is events, which must come first.
             listing.at = cnxn.out.len();
         }
         let shard =
             ShardState { tree: &self.tree, watches: &mut self.watches, lists: &mut self.lists, recent: &self.recent };
-        let (mut next, is_complete) = listing.step(shard, &mut self.work);
+        let Ok((mut next, is_complete)) = listing.step(shard, &mut self.work) else {
+            return self.close(id, CloseReason::HistoryLost);
+        };
         let added = next.len();
         listing.bytes += added;
         if added > 0 {

@@ -12,6 +12,7 @@ use crate::proto::client::{Id, ReplyHeader};
 use crate::proto::keeper::Dialect;
 use crate::proto::op::{OpCode, ReadOp};
 use crate::request::long_read::LongRead;
+use crate::request::recent_changes::HistoryLost;
 use crate::request::set_watches::LongRestore;
 use crate::request::{read, reply};
 use crate::tree::Tree;
@@ -54,7 +55,7 @@ impl Cnxns {
                 Pending::Unknown { xid, op } => {
                     cnxn.put_header(xid, Zxid(-1), ErrorCode::Unimplemented.code(), &mut self.counters);
                     self.ready.push(slot);
-                    return cnxn.close(CloseReason::UnknownOperation(op));
+                    return cnxn.close_in_order(CloseReason::UnknownOperation(op));
                 }
                 Pending::Write { .. } => unreachable!("it is not ready"),
             };
@@ -96,11 +97,16 @@ impl Cnxns {
                     && settings.watch_replay
                 {
                     let mut replay = reader.replay(now, xid, restored, cnxn.timeout_ms());
-                    if replay.step(recent, &mut WorkBudget::of(REPLAY_UNITS_AT_ONCE), &mut cnxn.out) {
-                        cnxn.report_gap(&replay, counters);
-                        None
-                    } else {
-                        Some(Content::Replay(Box::new(replay)))
+                    match replay.step(recent, &mut WorkBudget::of(REPLAY_UNITS_AT_ONCE), &mut cnxn.out) {
+                        Ok(true) => {
+                            cnxn.report_gap(&replay, counters);
+                            None
+                        }
+                        Ok(false) => Some(Content::Replay(Box::new(replay))),
+                        Err(HistoryLost) => {
+                            ready.push(slot);
+                            return cnxn.close(CloseReason::HistoryLost);
+                        }
                     }
                 } else if let ReadOp::SetWatches(restored) = &asked
                     // Later requests of the connection must find all these watches.

@@ -377,9 +377,28 @@ impl Cnxn {
         }
     }
 
-    /// Only the first reason counts.
+    /// Closes the connection once its complete replies are sent. Only the first reason counts.
+    ///
+    /// Its jobs end here, without a reply. A closing connection gets no events, and the server may be about to replace
+    /// its tree. So a later reply could show a state whose events the client never gets. The output behind the first
+    /// missing reply is dropped too, because replies keep their order.
     pub(super) fn close(&mut self, reason: CloseReason) {
         self.close.get_or_insert(reason);
+        if let Some(first) = self.listings.front() {
+            self.out.truncate(first.at);
+            self.out_largest = self.out_largest.min(self.out.len());
+            self.listings.clear();
+        }
+    }
+
+    /// Closes the connection because of a request, such as `closeSession`. Earlier requests still get their replies,
+    /// unless [`Cnxn::close`] follows.
+    pub(super) fn close_in_order(&mut self, reason: CloseReason) {
+        if self.listings.iter().any(Listing::follows_newest_version) {
+            self.close(reason);
+        } else {
+            self.close.get_or_insert(reason);
+        }
     }
 
     /// Closes the connection even if the client does not read its output.
@@ -390,7 +409,7 @@ impl Cnxn {
 
     /// Whether a reply is being built in steps that must still be sent. Nothing after it is sent.
     pub(super) fn is_listing(&self) -> bool {
-        !self.listings.is_empty() && !self.abort
+        !self.listings.is_empty()
     }
 
     /// Whether its output waits for the client to read.

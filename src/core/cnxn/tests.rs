@@ -30,6 +30,7 @@ use crate::tree::{DataTree, Outcome};
 use crate::types::{WallMs, Zxid};
 use crate::work::{self, cost};
 
+mod ended_jobs;
 mod large_reads;
 mod leases;
 mod liveness;

@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 pub use self::before_snapshot::BeforeSnapshot;
 use self::index::SharedIndex;
-pub use self::replay::{Replay, ReplayRequest, WatchKind};
+pub use self::replay::{HistoryLost, Replay, ReplayRequest, WatchKind};
 pub use self::timeline::AWAY_MAX_TIMEOUTS;
 use self::timeline::Timeline;
 use crate::lock::{Mutex, MutexGuard};

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn restore(world: &mut World, id: CnxnId, seen: Zxid, paths: &[String]) {
+pub(super) fn restore(world: &mut World, id: CnxnId, seen: Zxid, paths: &[String]) {
     world.request(id, -8, OpCode::SetWatches, |body| {
         body.put_long(seen.0);
         for list in [paths, &[], &[]] {
@@ -12,7 +12,7 @@ fn restore(world: &mut World, id: CnxnId, seen: Zxid, paths: &[String]) {
 }
 
 /// Creates so many znodes, and returns their paths.
-fn create_many(world: &mut World, id: CnxnId, count: usize) -> Vec<String> {
+pub(super) fn create_many(world: &mut World, id: CnxnId, count: usize) -> Vec<String> {
     let paths: Vec<String> = (0..count).map(|number| format!("/a-setting-of-the-service-{number:08}")).collect();
     for some in paths.chunks(500) {
         some.iter().for_each(|path| world.create(id, 1, path));

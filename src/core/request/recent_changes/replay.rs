@@ -45,6 +45,11 @@ pub struct ReplayRequest<'a> {
     pub ids: Option<&'a [Id]>,
 }
 
+/// The history has dropped changes that a replay has yet to send. The client must get no reply, which would tell the
+/// next server that it has seen them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct HistoryLost;
+
 pub struct Replay {
     reply: ReplyHeader,
     seen: Zxid,
@@ -64,6 +69,9 @@ pub struct Replay {
     searched: u64,
     blocks: BTreeSet<u64>,
     has_gap: bool,
+    /// Whether the history had all changes since `seen` at the start. Otherwise the client gets what is left, because
+    /// each further attempt could lose the oldest changes again.
+    was_known: bool,
 }
 
 impl Replay {
@@ -88,6 +96,7 @@ impl Replay {
             searched: 0,
             blocks: BTreeSet::new(),
             has_gap: !is_known && !is_unchanged(tree, &paths, seen),
+            was_known: is_known,
         };
         replay.keys.sort_unstable();
         replay.keys.dedup();
@@ -104,15 +113,20 @@ impl Replay {
     }
 
     /// Appends the next frames, while the budget lasts. Returns whether the last of them is the reply.
-    pub fn step(&mut self, recent: &SharedRecent, budget: &mut WorkBudget, out: &mut Vec<u8>) -> bool {
+    pub fn step(
+        &mut self,
+        recent: &SharedRecent,
+        budget: &mut WorkBudget,
+        out: &mut Vec<u8>,
+    ) -> Result<bool, HistoryLost> {
         while !self.left.is_empty() {
             if budget.is_spent() {
-                return false;
+                return Ok(false);
             }
             let done = if self.left.start >= self.searched {
-                self.search(recent)
+                self.search(recent)?
             } else if let Some(block) = self.blocks.pop_first().filter(|block| *block < self.searched) {
-                self.send(recent, block.max(self.left.start)..(block + BLOCK).min(self.searched), out)
+                self.send(recent, block.max(self.left.start)..(block + BLOCK).min(self.searched), out)?
             } else {
                 self.left.start = self.searched;
                 0
@@ -128,35 +142,35 @@ impl Replay {
         let start = frame::begin(out);
         self.reply.encode(out);
         frame::end(out, start);
-        true
+        Ok(true)
     }
 
     /// Finds the blocks in the next volume, or indexes one more of its blocks. Returns the work.
-    fn search(&mut self, recent: &SharedRecent) -> usize {
+    fn search(&mut self, recent: &SharedRecent) -> Result<usize, HistoryLost> {
         let first = self.left.start - self.left.start % VOLUME;
         let (index, end) = (self.index.clone(), self.left.end.min(first + VOLUME));
         let mut volumes = index.lock();
         let volume = volumes.entry(first).or_default();
-        let Some(oldest) = self.oldest(recent) else { return 1 };
+        let Some(oldest) = self.oldest(recent)? else { return Ok(1) };
         if volume.end >= end {
             (self.blocks, self.searched) = (volume.blocks(&self.keys, self.left.start), end);
-            return 1 + (self.keys.len() + self.blocks.len()) / KEYS_PER_UNIT;
+            return Ok(1 + (self.keys.len() + self.blocks.len()) / KEYS_PER_UNIT);
         }
         let from = volume.end.max(first).max(oldest);
         let numbers = from..(from - from % BLOCK + BLOCK).min(end);
-        let Some(excerpt) = self.excerpt(recent, numbers.clone()) else { return 1 };
+        let Some(excerpt) = self.excerpt(recent, numbers.clone()) else { return Ok(1) };
         volume.add(numbers, excerpt.changes());
-        excerpt.changes().map(work_of).sum()
+        Ok(excerpt.changes().map(work_of).sum())
     }
 
     /// Appends the events of these changes. Returns the work.
-    fn send(&mut self, recent: &SharedRecent, numbers: Range<u64>, out: &mut Vec<u8>) -> usize {
-        if numbers.is_empty() || self.oldest(recent).is_none() {
-            return 1;
+    fn send(&mut self, recent: &SharedRecent, numbers: Range<u64>, out: &mut Vec<u8>) -> Result<usize, HistoryLost> {
+        if numbers.is_empty() || self.oldest(recent)?.is_none() {
+            return Ok(1);
         }
         let Some(excerpt) = self.excerpt(recent, numbers.clone()) else {
             self.searched = 0;
-            return 1;
+            return Ok(1);
         };
         let Replay { watches, ids, one_shots, has_gap, first_sent, .. } = self;
         for (number, change) in numbers.clone().zip(excerpt.changes()) {
@@ -174,19 +188,26 @@ impl Replay {
         }
         // One gap is enough to report.
         self.left.start = if self.has_gap { numbers.end.max(self.first_sent) } else { numbers.end };
-        excerpt.changes().map(work_of).sum()
+        Ok(excerpt.changes().map(work_of).sum())
     }
 
     /// The number of the oldest change in the history. If the history has lost the next change of this replay, skips
-    /// what is lost, and returns `None`.
-    fn oldest(&mut self, recent: &SharedRecent) -> Option<u64> {
+    /// what is lost and returns `None`, or fails.
+    fn oldest(&mut self, recent: &SharedRecent) -> Result<Option<u64>, HistoryLost> {
         let recent = recent.lock();
-        let oldest = if recent.index.is(&self.index) { recent.first } else { self.left.end };
-        if oldest <= self.left.start {
-            return Some(oldest);
+        if !recent.index.is(&self.index) {
+            return Err(HistoryLost);
         }
-        (self.left.start, self.searched, self.has_gap) = (oldest.max(self.first_sent), 0, true);
-        None
+        if recent.first <= self.left.start {
+            return Ok(Some(recent.first));
+        }
+        if self.was_known && recent.first > self.first_sent {
+            return Err(HistoryLost);
+        }
+        self.left.start = recent.first.max(self.first_sent);
+        self.searched = 0;
+        self.has_gap = true;
+        Ok(None)
     }
 
     /// `None` if the ordering shard has just removed some of these changes.

@@ -52,7 +52,7 @@ type Events = Vec<(i64, i32, String)>;
 fn finish(recent: &SharedRecent, mut replay: Replay) -> (Events, bool, usize) {
     let (mut out, mut events) = (Vec::new(), Vec::new());
     let mut budget = crate::work::WorkBudget::unlimited();
-    assert!(replay.step(recent, &mut budget, &mut out));
+    assert_eq!(replay.step(recent, &mut budget, &mut out), Ok(true));
     let mut r = Reader::new(&out);
     while let (_length, ReplyHeader { xid: -1, zxid, .. }) = (r.int(), ReplyHeader::decode(&mut r).unwrap()) {
         let (kind, _state) = (r.int().unwrap(), r.int());
@@ -152,13 +152,16 @@ fn the_history_covers_the_time_that_a_client_can_be_away() {
 }
 
 #[test]
-fn the_memory_limit_ends_the_history_also_for_a_replay_in_progress() {
+fn a_replay_that_loses_changes_to_the_memory_limit_fails_once() {
     let (recent, path) = (SharedRecent::default(), format!("/a/{}", "x".repeat(PATHS_BYTES_MAX)));
     let add = |zxid| recent.lock().add(Instant(1), Zxid(zxid), &changes(zxid, &[(ChangeKind::Data, &path)]));
     (1..=20).for_each(add);
-    let replay = begin(&recent, &changed_tree(), 1, [0, 20], WATCHES);
-    (21..=40).for_each(add);
-    let (events, has_gap, _) = finish(&recent, replay);
+    let mut first = begin(&recent, &changed_tree(), 1, [0, 20], WATCHES);
+    (21..=38).for_each(add);
+    assert_eq!(first.step(&recent, &mut crate::work::WorkBudget::unlimited(), &mut Vec::new()), Err(HistoryLost));
+    let second = begin(&recent, &changed_tree(), 1, [0, 20], WATCHES);
+    (39..=40).for_each(add);
+    let (events, has_gap, _) = finish(&recent, second);
     let RecentChanges { bytes, forgotten, .. } = *recent.lock();
     assert!(bytes <= HISTORY_BYTES_MIN && has_gap && (1..20).contains(&forgotten.0));
     assert!(events.into_iter().map(|(zxid, ..)| zxid).eq(forgotten.0 + 1..=20));
