@@ -44,7 +44,8 @@ fn generate(mut command: Command, what: &str) -> io::Result<Vec<u8>> {
             }
             if shell == Shell::Bash {
                 // clap_complete spells a hyphen in the program's name in two ways, so no subcommand would match.
-                let (wrong, right) = (name.replace('-', "__subcmd__"), name.replace('-', "__"));
+                let wrong = name.replace('-', "__subcmd__");
+                let right = name.replace('-', "__");
                 text = String::from_utf8_lossy(&text).replace(&wrong, &right).into_bytes();
             }
         }

@@ -132,7 +132,8 @@ fn unix_time(text: &str) -> Result<Moment, Reason> {
 fn time_of_day(text: &str, now: &Zoned, start: Option<i64>) -> Result<Moment, Reason> {
     let padded = if text.find(':') == Some(1) { format!("0{text}") } else { text.to_owned() };
     let time: Time = padded.parse().ok().filter(|_| text.contains(':')).ok_or(Reason::UnknownForm)?;
-    let (zone, length_ms) = (now.time_zone(), length_ms(text));
+    let zone = now.time_zone();
+    let length_ms = length_ms(text);
     let day = match start.and_then(|ms| Timestamp::from_millisecond(ms).ok()).map(|start| zone.to_datetime(start)) {
         // A range may end within the minute or second in which it starts.
         Some(start) if start.time().duration_since(time).as_millis() < length_ms.into() => Ok(start.date()),

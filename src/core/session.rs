@@ -517,7 +517,9 @@ mod tests {
 
     #[test]
     fn repeated_outages_end_only_a_session_without_touches() {
-        let (mut s, live, dead) = (sessions(), SessionId(1), SessionId(2));
+        let mut s = sessions();
+        let live = SessionId(1);
+        let dead = SessionId(2);
         [live, dead].into_iter().for_each(|id| s.insert(id, 5000, None, Instant(0)));
         for outage in 1..=10 * OUTAGES_MAX {
             let now = Instant(60_000 * u64::from(outage));
@@ -566,7 +568,8 @@ mod tests {
 
     #[test]
     fn ids_continue_when_the_clock_goes_back() {
-        let (early, late) = (WallMs(1_700_000_000_000), WallMs(1_700_000_100_000));
+        let early = WallMs(1_700_000_000_000);
+        let late = WallMs(1_700_000_100_000);
         let first = first_id(7, late, 0);
         assert_eq!((first.0 >> 56, first), (7, first_id(7, late, ids_used(first_id(7, early, 0)))));
         let used = ids_used(first);

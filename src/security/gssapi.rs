@@ -284,7 +284,9 @@ impl Library {
         let store = Store { count: entries.len() as u32, entries: entries.as_ptr() };
         // The library refuses an empty store.
         let store = if entries.is_empty() { null() } else { &raw const store };
-        let (mut minor, mut credential, mut left_s) = (0, null_mut(), 0);
+        let mut minor = 0;
+        let mut credential = null_mut();
+        let mut left_s = 0;
         let name = name.map_or(null_mut(), |name| name.handle);
         // SAFETY: all pointers are to variables that live until it returns, and texts end in a zero byte. The name is
         // the library's own; null stands for what we do not ask for.
@@ -297,7 +299,8 @@ impl Library {
     }
 
     fn name(self: &Arc<Library>, text: &str, kind: &'static [u8]) -> Result<Name, String> {
-        let (mut minor, mut name) = (0, null_mut());
+        let mut minor = 0;
+        let mut name = null_mut();
         // SAFETY: all pointers are to variables that live until it returns.
         let status = unsafe { (self.import_name)(&mut minor, &Buffer::of(text.as_bytes()), &Oid::of(kind), &mut name) };
         self.check(status, minor)?;
@@ -313,7 +316,9 @@ impl Library {
             return Ok(status);
         }
         let text = |status, kind| {
-            let (mut ignored, mut more, mut text) = (0, 0, Buffer::EMPTY);
+            let mut ignored = 0;
+            let mut more = 0;
+            let mut text = Buffer::EMPTY;
             // SAFETY: all pointers are to variables that live until it returns; no mechanism is named.
             unsafe { (self.display_status)(&mut ignored, status, kind, null_mut(), &mut more, &mut text) };
             String::from_utf8_lossy(&self.take(text)).into_owned()
@@ -370,7 +375,8 @@ struct Name {
 
 impl Name {
     fn text(&self) -> Result<String, String> {
-        let (mut minor, mut text) = (0, Buffer::EMPTY);
+        let mut minor = 0;
+        let mut text = Buffer::EMPTY;
         // SAFETY: the name is the library's own; the others live until it returns.
         let status = unsafe { (self.library.display_name)(&mut minor, self.handle, &mut text, null_mut()) };
         let text = self.library.take(text);
@@ -445,7 +451,8 @@ impl Context {
 
     /// Handles a token of the connecting end. Returns whether the context is complete, and the token to send.
     fn accept_token(&mut self, keys: Handle, token: &[u8]) -> Result<(bool, Vec<u8>), String> {
-        let (mut minor, mut output) = (0, Buffer::EMPTY);
+        let mut minor = 0;
+        let mut output = Buffer::EMPTY;
         // SAFETY: all pointers are to variables that live until it returns. The context is null or the library's own,
         // and so are the keys; null stands for what we do not ask for.
         let status = unsafe {
@@ -471,7 +478,8 @@ impl Context {
     fn initiate_token(&mut self, tickets: &Credential, target: &Name, token: &[u8]) -> Result<(bool, Vec<u8>), String> {
         /// Requests sealed messages.
         const INTEGRITY: u32 = 32;
-        let (mut minor, mut output) = (0, Buffer::EMPTY);
+        let mut minor = 0;
+        let mut output = Buffer::EMPTY;
         // SAFETY: as for `accept_token`.
         let status = unsafe {
             (self.library.initiate)(
@@ -496,7 +504,8 @@ impl Context {
 
     /// The principal of the client's ticket. The context must be complete.
     fn client(&self) -> Result<String, String> {
-        let (mut minor, mut client) = (0, null_mut());
+        let mut minor = 0;
+        let mut client = null_mut();
         // SAFETY: the context is complete, and so the library's own; null stands for what we do not ask for.
         let status = unsafe {
             (self.library.inquire)(
@@ -534,7 +543,8 @@ impl gssapi::Library for Context {
 
     fn seal(&mut self, message: &[u8]) -> Result<Vec<u8>, String> {
         const READABLE: c_int = 0;
-        let (mut minor, mut output) = (0, Buffer::EMPTY);
+        let mut minor = 0;
+        let mut output = Buffer::EMPTY;
         // SAFETY: the context is complete, because this follows the ticket; all else lives until it returns.
         let status = unsafe {
             (self.library.wrap)(&mut minor, self.handle, READABLE, 0, &Buffer::of(message), null_mut(), &mut output)
@@ -544,7 +554,8 @@ impl gssapi::Library for Context {
     }
 
     fn open(&mut self, message: &[u8]) -> Result<Vec<u8>, String> {
-        let (mut minor, mut output) = (0, Buffer::EMPTY);
+        let mut minor = 0;
+        let mut output = Buffer::EMPTY;
         // SAFETY: as for `seal`.
         let status = unsafe {
             (self.library.unwrap)(&mut minor, self.handle, &Buffer::of(message), &mut output, null_mut(), null_mut())

@@ -70,7 +70,8 @@ impl Client {
         stream.set_nonblocking(true)?;
         stream.set_nodelay(true)?;
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-            let (timeout, stream) = (self.idle_timeout, tokio::net::TcpStream::from_std(stream)?);
+            let timeout = self.idle_timeout;
+            let stream = tokio::net::TcpStream::from_std(stream)?;
             let socket = Socket { stream, timeout, deadline: Box::pin(tokio::time::sleep(timeout)) };
             let Some(tls) = &self.tls else { return self.exchange(socket, request).await };
             let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
@@ -98,7 +99,8 @@ impl Client {
     ) -> Result<Response<Bytes>, Error> {
         let handshake = http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake?;
-        let ((head, chunks), (mut queue, body)) = (request.into_parts(), Channel::<Bytes>::new(1));
+        let (head, chunks) = request.into_parts();
+        let (mut queue, body) = Channel::<Bytes>::new(1);
         let upload = async move {
             for chunk in chunks {
                 if queue.send_data(chunk.into()).await.is_err() {

@@ -41,7 +41,8 @@ pub fn default_realm(file: &Path) -> Result<Option<String>, String> {
             _ => Ok(None),
         };
     };
-    let (realm, place) = (first.value, &first.line.place);
+    let realm = first.value;
+    let place = &first.line.place;
     if realm.is_empty() || realm == "{" || realm.contains(['/', '\0']) {
         return Err(format!("{place}: {realm:?} is not a realm"));
     }

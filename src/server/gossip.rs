@@ -179,7 +179,8 @@ impl Gossip {
         let counts = !notices.is_empty() && !notices.iter().any(is_echo);
         let known = table.links.entry(link).or_default();
         known.gossips |= counts;
-        (known.unanswered_since, known.pinged) = (None, Some(Instant::now()));
+        known.unanswered_since = None;
+        known.pinged = Some(Instant::now());
         if counts {
             notices.into_iter().for_each(|notice| table.take(notice, link, self.age_max));
         }
@@ -208,7 +209,8 @@ impl Table {
             if self.last.len() < NOTICES_MAX || self.last.contains_key(&server) {
                 self.last.insert(server, Arc::clone(&notice.text));
             }
-            let (at, known) = (Instant::now(), self.others.remove(&server));
+            let at = Instant::now();
+            let known = self.others.remove(&server);
             let mut stamps_ahead = known.map(|known| known.stamps_ahead).unwrap_or_default();
             stamps_ahead.push_front((at, notice.stamp.saturating_sub(wall_ms())));
             stamps_ahead.truncate(STAMPS_MAX.0);
@@ -267,7 +269,8 @@ mod tests {
 
     #[test]
     fn all_servers_know_each_other_after_two_rounds() {
-        let (leader, followers) = (server(1), [server(2), server(3)]);
+        let leader = server(1);
+        let followers = [server(2), server(3)];
         let touches = encode_touches([(SessionId(5), 4000)]);
         for _ in 0..2 {
             for (link, follower) in (1..).zip(&followers) {
@@ -285,7 +288,8 @@ mod tests {
 
     #[test]
     fn apaches_servers_get_no_notices() {
-        let (leader, data) = (server(1), Bytes::new());
+        let leader = server(1);
+        let data = Bytes::new();
         for (link, kind) in [(1, PacketKind::FollowerInfo), (2, PacketKind::ObserverInfo)] {
             // Apache's LearnerInfo has 20 bytes.
             leader.take_from(link, &mut Packet::with(kind, Zxid(7), vec![0; 20]));
@@ -301,7 +305,9 @@ mod tests {
 
     #[test]
     fn an_echo_does_not_bring_back_a_server_that_has_gone() {
-        let (leader, follower, data) = (server(1), server(3), Bytes::new());
+        let leader = server(1);
+        let follower = server(3);
+        let data = Bytes::new();
         send(&leader, &follower, 1, &data);
         send(&follower, &leader, 1, &data);
         assert_eq!(known(&leader), [(3, "I am 3".to_owned())]);
@@ -313,7 +319,8 @@ mod tests {
 
     #[test]
     fn only_a_stamp_from_the_future_proves_clock_skew() {
-        let (leader, data) = (server(1), Bytes::new());
+        let leader = server(1);
+        let data = Bytes::new();
         for (id, stamp) in [(2, wall_ms() + 600_000), (3, wall_ms() - 600_000)] {
             let other = server(id);
             other.publish(ServerId(id), stamp, "");

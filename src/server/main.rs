@@ -71,7 +71,8 @@ fn start(cli: &Cli) -> Result<u8, Box<dyn std::error::Error>> {
         }
         Err(_) => inherited.clone(),
     };
-    let (mut out, mut err) = (std::io::stdout(), std::io::stderr());
+    let mut out = std::io::stdout();
+    let mut err = std::io::stderr();
     let mut console = Console { is_terminal: std::io::IsTerminal::is_terminal(&out), out: &mut out, err: &mut err };
     let path = match cli::run(cli, &inherited, &mut console)? {
         Outcome::Exit(code) => return Ok(code),
@@ -151,7 +152,9 @@ fn serve(config: &Config, mut signals: Signals, log: &Arc<LogOutput>) -> Result<
         signals.add_signal(SIGHUP)?;
     }
     let serving = Arc::new(AtomicBool::new(false));
-    let (on_signal, serves, log) = (stopper.clone(), Arc::clone(&serving), Arc::clone(log));
+    let on_signal = stopper.clone();
+    let serves = Arc::clone(&serving);
+    let log = Arc::clone(log);
     std::thread::Builder::new().name("signals".into()).spawn(move || {
         let mut counted: Option<Instant> = None;
         for signal in signals.forever() {

@@ -252,7 +252,8 @@ impl RingState {
                     return Some(1);
                 }
                 self.guarded = true;
-                (request.user_data, request.addr) = (GUARD, &raw const GUARD_TIME as u64);
+                request.user_data = GUARD;
+                request.addr = &raw const GUARD_TIME as u64;
                 None
             }
             OP_ASYNC_CANCEL => {
@@ -326,8 +327,12 @@ unsafe extern "C" fn __wrap_io_uring_queue_exit(ring: *mut Ring) {
             kept.rings.retain(|one| *one != fd);
             kept.timers.retain(|one| one.ring != fd);
             kept.made_up.retain(|one| one.0 != fd);
-            (kept.linked, kept.links, kept.link, kept.guarded) = (false, false, None, false);
-            (kept.main, kept.delayed) = (std::ptr::null_mut(), 0);
+            kept.linked = false;
+            kept.links = false;
+            kept.link = None;
+            kept.guarded = false;
+            kept.main = std::ptr::null_mut();
+            kept.delayed = 0;
         });
         queue_exit(ring);
     }
@@ -346,7 +351,8 @@ unsafe extern "C" fn __wrap_io_uring_submit(ring: *mut Ring) -> c_int {
         RING_STATE.with_borrow_mut(|kept| {
             let is_main = std::ptr::eq(kept.main, ring);
             let delayed = if is_main { kept.delayed } else { 0 };
-            let (mask, mut expected) = (*(*ring).sq_mask, 0);
+            let mask = *(*ring).sq_mask;
+            let mut expected = 0;
             let mut at = (*ring).sqe_head.wrapping_add(delayed);
             let mut to = at;
             while at != (*ring).sqe_tail {
@@ -424,7 +430,8 @@ unsafe extern "C" fn __wrap_io_uring_wait_cqes(
             left.map(|left| Timespec { seconds: left.as_secs() as i64, nanoseconds: left.subsec_nanos().into() });
         let timeout = time.as_ref().map_or(0, |time| std::ptr::from_ref(time) as u64);
         let argument = WaitArgument { sigmask: 0, sigmask_bytes: 8, min_wait_us: 0, timeout };
-        let (fd, bytes) = ((*ring).fd, size_of::<WaitArgument>());
+        let fd = (*ring).fd;
+        let bytes = size_of::<WaitArgument>();
         let enter = |wanted: c_uint, flags: c_uint| {
             let flags = flags | ENTER_GETEVENTS | ENTER_EXT_ARG;
             let done = libc::syscall(libc::SYS_io_uring_enter, fd, requests, wanted, flags, &raw const argument, bytes);
@@ -500,7 +507,10 @@ unsafe extern "C" fn __wrap_rust_io_uring_peek_cqe(ring: *mut Ring, cqe: *mut *m
                             kept.complete(fd, user_data, res);
                         }
                     }
-                    GUARD => (kept.guarded, kept.stays_awake) = (false, true),
+                    GUARD => {
+                        kept.guarded = false;
+                        kept.stays_awake = true;
+                    }
                     _ => return found,
                 }
                 seen(ring, *cqe);
@@ -539,7 +549,8 @@ unsafe extern "C" fn __wrap_rust_io_uring_cq_ready(ring: *mut Ring) -> c_uint {
 // SAFETY: as glommio's function of that name.
 unsafe extern "C" fn __wrap_rust_io_uring_prep_poll_add(request: *mut Sqe, fd: c_int, events: c_short) {
     const { assert!(cfg!(target_endian = "little")) };
-    let (opcode, op_flags) = (OP_POLL_ADD, events.cast_unsigned().into());
+    let opcode = OP_POLL_ADD;
+    let op_flags = events.cast_unsigned().into();
     let poll = Sqe { opcode, flags: 0, ioprio: 0, fd, off: 0, addr: 0, len: 0, op_flags, user_data: 0, rest: [0; 3] };
     // SAFETY: the caller's request, which is to be filled in.
     unsafe { request.write(poll) }

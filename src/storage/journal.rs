@@ -86,7 +86,8 @@ fn append_lines(path: &Path, old: &Path, lines: &[u8]) -> io::Result<()> {
     let is_known = file.read_exact_at(&mut header, 0).is_ok() && header == HEADER;
     if length > 0 && (!is_known || length + lines.len() as u64 > FILE_BYTES_MAX) {
         crate::fs::files::rename(path, old).map_err(io::Error::other)?;
-        (file, length) = (open()?, 0);
+        file = open()?;
+        length = 0;
     }
     let mut last = [0];
     let before: &[u8] = match length.checked_sub(1) {
@@ -134,7 +135,9 @@ fn read_file(
     }
     // A corrupt header counts as a corrupt line.
     let lines = bytes.strip_prefix(HEADER).unwrap_or(&bytes);
-    let (text, needle, mut corrupt) = (String::from_utf8_lossy(lines), filter.needle(), 0);
+    let text = String::from_utf8_lossy(lines);
+    let needle = filter.needle();
+    let mut corrupt = 0;
     if path.extension().is_some_and(|extension| extension == "old")
         && let Some(first) = text.lines().find_map(time_of)
         && filter.since.is_none_or(|since| since < first)
@@ -216,7 +219,8 @@ mod tests {
         let dropped = |time, routine| Event { routine, count: 5, ..Event::new(time, Kind::Dropped) };
         append(dir.path(), true, &[dropped(100_000, true), dropped(200_000, true)]).unwrap();
         append(dir.path(), false, &[dropped(100_000, false)]).unwrap();
-        let (all, text) = (Filter::default, Some("/a".to_owned()));
+        let all = Filter::default;
+        let text = Some("/a".to_owned());
         let of_path = || Filter { path: text.clone(), ..all() };
         for filter in [of_path(), Filter { session: text.clone(), ..all() }, Filter { member: Some(1), ..all() }] {
             assert_eq!(gaps(&dir, filter), [(GapCause::Dropped, 10)]);

@@ -176,7 +176,8 @@ impl Plan {
 
     /// The log files that the start reads, in its order, also after a fault. A snapshot covers the others.
     pub fn needed_logs(&self) -> Result<Vec<LogFile>, StorageError> {
-        let (mut logs, last) = (list_logs(&self.dirs.log)?, self.state.last());
+        let mut logs = list_logs(&self.dirs.log)?;
+        let last = self.state.last();
         let covered = segments::covered_by(&self.dirs.log, last)?.last().map(|segment| segment.sequence);
         let turn = |file: &LogFile| self.state.files.iter().position(|path| *path == file.path);
         logs.retain(|file| match file.sequence {

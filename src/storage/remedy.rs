@@ -82,7 +82,8 @@ mod tests {
 
     #[test]
     fn a_missing_segment_is_named_with_the_command_for_both_directories() {
-        let (log, snapshots) = (directory_of("remedy-log", 1..=120, &[]), TempDir::named("remedy-snapshots"));
+        let log = directory_of("remedy-log", 1..=120, &[]);
+        let snapshots = TempDir::named("remedy-snapshots");
         let missing = segments::path(log.path(), 2);
         fs::remove_file(&missing).unwrap();
         let said = refusal(&DataDirs { snapshots: snapshots.path().to_owned(), log: log.path().to_owned() });

@@ -103,7 +103,8 @@ pub(crate) fn write_named(
     let mut writer = Writer::new(compression, file);
     let mut encoder = Encoder::new(source.borrow(), Framing::File);
     let mut chunk = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 4);
-    let (mut bytes, mut flushed) = (0, 0);
+    let mut bytes = 0;
+    let mut flushed = 0;
     while encoder.next_chunk(&mut chunk) {
         writer.write_all(&chunk).map_err(StorageError::io("write", &temp.path))?;
         bytes += chunk.len() as u64;
@@ -294,7 +295,8 @@ pub(crate) fn load_newest(
     skipped: &mut Vec<StorageError>,
 ) -> Result<Option<Loaded>, StorageError> {
     let is_early = |zxid: Zxid| until.is_none_or(|until| zxid <= until);
-    let (mut at, mut tried) = (files.partition_point(|file| !is_early(file.zxid)), 0);
+    let mut at = files.partition_point(|file| !is_early(file.zxid));
+    let mut tried = 0;
     while let Some(file) = files.get(at).filter(|_| tried < CANDIDATES_MAX) {
         let loaded = match looks_whole(file).map_err(StorageError::io("open", &file.path)) {
             Ok(Some(why)) => {
@@ -428,7 +430,8 @@ mod tests {
     fn the_tree_is_let_go_before_the_file_is_read_back() {
         let dir = TempDir::named("snapshot-let-go");
         let source = Rc::new(SnapshotSource::of(&state(10), true));
-        let (watched, mut held) = (Rc::downgrade(&source), Vec::new());
+        let watched = Rc::downgrade(&source);
+        let mut held = Vec::new();
         let note = |progress| held.push((matches!(progress, Progress::Written(_)), watched.strong_count()));
         write_as(dir.path(), source, Compression::None, note).unwrap();
         assert_eq!(held, [(true, 1), (false, 0)]);

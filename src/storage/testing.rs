@@ -59,11 +59,13 @@ pub(crate) fn directory_of(name: &str, zxids: impl IntoIterator<Item = i64>, sna
 
 /// Continues the native log of a directory with these transactions, as a server does after its start.
 pub(crate) fn continue_log(dir: &Path, txns: impl IntoIterator<Item = (Zxid, Vec<u8>)>) {
-    let (mut sequence, mut end) = (0, SegmentLink::default());
+    let mut sequence = 0;
+    let mut end = SegmentLink::default();
     if let Some((last, path)) = segments::list(dir).unwrap().pop() {
         let mut reader = NativeReader::open(&path).unwrap();
         while let Item::Txn(_) = reader.read().unwrap() {}
-        (sequence, end) = (last, reader.end());
+        sequence = last;
+        end = reader.end();
     }
     let mut log = Log::new(end, 1);
     for (zxid, payload) in txns {

@@ -70,7 +70,9 @@ impl Timeline {
             let what = "it is no data directory, because it has no snapshots and no log of a server";
             return Err(StorageError::unsupported(&dirs.snapshots, what, "Name its dataDir"));
         }
-        let (mut parts, mut catch_ups, mut restores) = (vec![present], kept::predecessors(dirs)?, kept::list(dirs)?);
+        let mut parts = vec![present];
+        let mut catch_ups = kept::predecessors(dirs)?;
+        let mut restores = kept::list(dirs)?;
         restores.retain(|kept| kept.note.is_some_and(|note| note.reason == Reason::Restore));
         while let Some(begin) = parts[0].sources.snapshots.last().map(|oldest| oldest.zxid.min(parts[0].through)) {
             // Only restored states have the last zxid of an epoch.
@@ -146,11 +148,13 @@ impl Timeline {
         let logs: Vec<_> = self.logs().collect();
         let has_begun = |file: &LogFile| file.first().is_some_and(|first| first.time_ms() <= ms);
         let from = logs.iter().rposition(|(file, _)| has_begun(file)).unwrap_or(0);
-        let (mut last, mut next) = (None, None);
+        let mut last = None;
+        let mut next = None;
         for (file, through) in &logs[from..] {
             for entry in file.all_entries().take_while(|entry| entry.zxid <= *through) {
                 if entry.time_ms() <= ms {
-                    (last, next) = (Some(entry.zxid), None);
+                    last = Some(entry.zxid);
+                    next = None;
                 } else {
                     next.get_or_insert(entry.zxid);
                 }
@@ -215,7 +219,9 @@ impl Timeline {
         take: &mut dyn FnMut(&LoggedTxn<'_>) -> ControlFlow<()>,
     ) -> Result<(), StorageError> {
         while after < through {
-            let (part, mut replay, mut is_over) = (self.part_after(after), Replay::on(DataTree::new()), false);
+            let part = self.part_after(after);
+            let mut replay = Replay::on(DataTree::new());
+            let mut is_over = false;
             replay.skimmed = Some(after);
             let end = part.replay(replay, through, &mut |_, logged, _| {
                 is_over = take(logged).is_break();

@@ -125,7 +125,8 @@ impl Members {
 
     /// Sends a command to the known servers, and then to the other members that these name.
     pub fn ask(&self, command: &str) -> Answers {
-        let (mut all, mut failed) = (Answers::default(), Vec::new());
+        let mut all = Answers::default();
+        let mut failed = Vec::new();
         for (known, answer) in self.known.iter().zip(in_parallel(&self.known, |known| self.ask_one(known, command))) {
             match answer {
                 Ok(Answer { body, .. }) if all.has(&body["server"]) && !body["server"].is_null() => {}

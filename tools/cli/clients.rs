@@ -87,7 +87,8 @@ pub fn sessions(
     let mut rows = vec![["SESSION", "CLIENT", "TIMEOUT", "EPHEMERALS", "PACKETS", "SERVER"].map(str::to_owned)];
     out.put("sessions", json!([]));
     for (id, Session { connection, ephemerals }) in sessions {
-        let (id, connection) = (SessionId(id).to_string(), connection.as_ref());
+        let id = SessionId(id).to_string();
+        let connection = connection.as_ref();
         let cell = |text: fn(&Connection) -> String| connection.map_or_else(|| "-".to_owned(), text);
         rows.push([
             id.clone(),

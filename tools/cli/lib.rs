@@ -100,7 +100,8 @@ pub fn main(version_line: &'static str) -> ExitCode {
         Ok(connector) => connector,
         Err(why) => return invalid(&why, options.json),
     };
-    let (form, colors) = (OutputStyle::of_this_process(), Colors::of_this_process());
+    let form = OutputStyle::of_this_process();
+    let colors = Colors::of_this_process();
     let is_terminal = options.command.is_empty() && io::stdin().is_terminal() && io::stdout().is_terminal();
     let screen = Arc::new(Screen::new(form, colors, talk(form, is_terminal), options.json));
     let out = Output::new(options.json, colors, form);

@@ -131,7 +131,8 @@ impl Screen {
     /// Forgets the state of the last connection, because a new one begins.
     pub fn forget_connection(&self) {
         let mut state = self.state();
-        (state.is_connected, state.is_lost) = (false, false);
+        state.is_connected = false;
+        state.is_lost = false;
     }
 
     /// Waits for a connection that accepts writes. Returns whether there is one.

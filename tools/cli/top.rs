@@ -141,7 +141,8 @@ pub fn top(
         return Ok(());
     }
     let (sender, inputs) = mpsc::channel();
-    let (events, interrupts) = (screen.follow("/"), sender.clone());
+    let events = screen.follow("/");
+    let interrupts = sender.clone();
     let shown = in_background("interrupts", move || {
         if events.iter().any(|event| matches!(event, Follow::Interrupt)) {
             // The command may have just ended.

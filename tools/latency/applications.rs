@@ -34,7 +34,8 @@ use crate::results::Outcome;
 pub fn run(options: &LoadOptions, servers: &[Server], base: &str) -> Result<Outcome, Box<dyn Error>> {
     let prepare_start_ns = now_ns();
     let sessions = open_sessions(servers, options.connections as usize, options.target.session_timeout)?;
-    let (all, writer) = (0..sessions.len(), WRITER..WRITER + 1);
+    let all = 0..sessions.len();
+    let writer = WRITER..WRITER + 1;
     let recipe = Recipe::new(options, base);
     let clients: Vec<Client> = all.clone().map(|_| Client::default()).collect();
     let io = &mut EventLoop::new(servers, sessions)?;

@@ -63,12 +63,14 @@ pub enum Disconnect {
 
 impl<R> Connection<R> {
     pub fn new(link: Link, now_ns: u64) -> Connection<R> {
-        let (pending, traffic) = (VecDeque::new(), Traffic::default());
+        let pending = VecDeque::new();
+        let traffic = Traffic::default();
         Connection { link, stream: None, pending, zxid: Zxid::ZERO, heard_ns: now_ns, sent_ns: now_ns, traffic }
     }
 
     pub fn close_stream(&mut self) {
-        (self.stream, self.traffic) = (None, Traffic::default());
+        self.stream = None;
+        self.traffic = Traffic::default();
     }
 
     /// Lets `encode` append a frame with the next xid. Returns whether it is the only unsent one. If so, it is in the
@@ -102,7 +104,10 @@ impl<R> Connection<R> {
         while *unsent_at < unsent.len() && write_error.is_none() {
             match stream.write(&unsent[*unsent_at..]) {
                 Ok(0) => *write_error = Some(io::ErrorKind::WriteZero.into()),
-                Ok(n) => (*unsent_at, self.sent_ns) = (*unsent_at + n, now_ns),
+                Ok(n) => {
+                    *unsent_at += n;
+                    self.sent_ns = now_ns;
+                }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => *write_error = Some(error),
@@ -219,7 +224,8 @@ mod tests {
     fn frames_are_complete_however_they_arrive() {
         let bytes = b"\0\0\0\x02ab\0\0\0\x01c\0\0\0\0\0\0";
         for read_bytes in 1..=bytes.len() {
-            let (mut partial, mut frames) = (Vec::new(), Vec::new());
+            let mut partial = Vec::new();
+            let mut frames = Vec::new();
             for read in bytes.chunks(read_bytes) {
                 let keep = |frame: &[u8]| {
                     frames.push(frame.to_vec());

@@ -218,7 +218,9 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
             })
             .collect();
         let deadline = (Instant::now() + answer_wait).min(progress + limit);
-        let (mut failed, mut closed, mut late) = (None, false, false);
+        let mut failed = None;
+        let mut closed = false;
+        let mut late = false;
         for (i, server, begun) in dialled {
             match begun.and_then(|(stream, handshake)| receive_handshake(stream, handshake, server, deadline)) {
                 Ok(session) => {
@@ -227,7 +229,8 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
                     }
                     sessions[i] = Some(session);
                     progress = Instant::now();
-                    (is_anyone_there, limit) = (true, DIAL_LIMIT);
+                    is_anyone_there = true;
+                    limit = DIAL_LIMIT;
                 }
                 Err(last) => {
                     is_anyone_there |= !is_absence(last.kind());

@@ -108,7 +108,9 @@ pub struct EventLoop<R> {
 impl<R> EventLoop<R> {
     /// With a connection for each open session.
     pub fn new(servers: &[Server], sessions: Vec<Session>) -> io::Result<EventLoop<R>> {
-        let (servers, poll, now_ns) = (Arc::from(servers), Poll::new()?, now_ns());
+        let servers = Arc::from(servers);
+        let poll = Poll::new()?;
+        let now_ns = now_ns();
         let connection = |session| Connection::new(Link::new(Arc::clone(&servers), session), now_ns);
         let mut io = EventLoop {
             connections: sessions.iter().map(connection).collect(),
@@ -152,7 +154,8 @@ impl<R> EventLoop<R> {
             self.unflushed.push_back(i);
         }
         if connection.pending.is_empty() {
-            (connection.heard_ns, self.progress_ns) = (self.now_ns, self.now_ns);
+            connection.heard_ns = self.now_ns;
+            self.progress_ns = self.now_ns;
         }
         connection.pending.push_back(request);
         self.outstanding += 1;
@@ -272,8 +275,10 @@ impl<R> EventLoop<R> {
             let connection = &mut self.connections[i];
             connection.heard_ns = now;
             self.wire.received_bytes += received as u64;
-            let (inbox, mut partial) = (mem::take(&mut self.inbox), mem::take(&mut connection.traffic.partial));
-            let (mut completions, mut operations) = (0, 0);
+            let inbox = mem::take(&mut self.inbox);
+            let mut partial = mem::take(&mut connection.traffic.partial);
+            let mut completions = 0;
+            let mut operations = 0;
             let handled = each_frame(&mut partial, &inbox[..received], self.reply_bytes_max, |frame| {
                 if let Some((kind, due_ns)) = self.on_frame(load, i, frame)? {
                     recorder.complete(kind, due_ns, now);
@@ -282,7 +287,8 @@ impl<R> EventLoop<R> {
                 }
                 Ok(())
             });
-            (self.inbox, self.connections[i].traffic.partial) = (inbox, partial);
+            self.inbox = inbox;
+            self.connections[i].traffic.partial = partial;
             if completions > 0 {
                 recorder.batch(operations, now);
             }
@@ -296,7 +302,9 @@ impl<R> EventLoop<R> {
         let mut body = Reader::new(frame);
         let header = ReplyHeader::decode(&mut body)?;
         if header.xid == XID_NOTIFICATION {
-            let (kind, _state, path) = (body.int()?, body.int()?, body.required_string()?);
+            let kind = body.int()?;
+            let _state = body.int()?;
+            let path = body.required_string()?;
             self.progress_ns = self.now_ns;
             return load.on_event(self, i, kind, &path);
         }

@@ -111,7 +111,8 @@ fn serve(mut stream: TcpStream, world: &World) -> io::Result<()> {
     let writer = Arc::new(Mutex::new(stream.try_clone()?));
     world.open.lock().expect("no panics").push(Arc::clone(&writer));
     let mut inbox = vec![0; 256 << 10];
-    let (mut filled, mut requests) = (0, 0u64);
+    let mut filled = 0;
+    let mut requests = 0u64;
     let mut out = Vec::new();
     let mut ends = false;
     loop {

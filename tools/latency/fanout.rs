@@ -57,7 +57,8 @@ pub fn run(
     sessions: Vec<Session>,
     root: &str,
 ) -> Result<Outcome, Box<dyn Error>> {
-    let (keys, payload_bytes) = (options.keys(), options.size as usize);
+    let keys = options.keys();
+    let payload_bytes = options.size as usize;
     let below = ParentContext { root, parent: 0, payload_bytes, multi_parts: 1, has_acl: false };
     let mut fanout = Fanout {
         // The first round of each key only sets the watches.

@@ -41,7 +41,8 @@ impl Lane {
 
     /// `operations` operations of one kind, each on the next child.
     pub fn growing(parent: u32, kind: Kind, first: u32, operations: u64) -> Lane {
-        let (mix, spread) = (Mix::Only(kind), Spread::Turns);
+        let mix = Mix::Only(kind);
+        let spread = Spread::Turns;
         Lane { parent, mix, first, around: None, spread, is_exclusive: false, operations }
     }
 }
@@ -96,7 +97,8 @@ pub struct Cursor {
 
 impl Cursor {
     pub fn idle() -> Cursor {
-        let (lane, versions) = (Lane::idle(), Versions::default());
+        let lane = Lane::idle();
+        let versions = Versions::default();
         Cursor { lane, next_sequence: 0, versions, templates: Vec::new(), random: Random(1) }
     }
 
@@ -160,7 +162,8 @@ impl Cursor {
         body: &[u8],
         payloads: &Payloads,
     ) {
-        let (Pending { kind, sequence, is_repeated, .. }, zxid) = (pending, header.zxid.0);
+        let Pending { kind, sequence, is_repeated, .. } = pending;
+        let zxid = header.zxid.0;
         let is_done_before =
             is_repeated && matches!((kind, header.err), (Kind::Create, NODE_EXISTS) | (Kind::Delete, NO_NODE));
         if header.err != 0 && !is_done_before {
@@ -175,7 +178,9 @@ impl Cursor {
         let template = &self.templates[place(kind)];
         let asked = RepliedRequest { sequence, around: self.lane.around, zxid };
         if !is_done_before && let Err(what) = template.check(body, asked, payloads, &mut self.versions) {
-            let (server, kind, parent) = (connection.link.server(), kind.name(), self.lane.parent);
+            let server = connection.link.server();
+            let kind = kind.name();
+            let parent = self.lane.parent;
             io.faults.wrong(|| format!("{server}: {kind} of p{parent:05}/n{sequence:010}: {what}"));
         }
     }

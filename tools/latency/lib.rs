@@ -101,7 +101,8 @@ fn load(options: &mut LoadOptions) -> Result<ExitCode, Box<dyn Error>> {
     if let Some(root) = &options.reuse {
         options.keys = Some(parts::keys_of(root, options)?);
     }
-    let (target, reporting) = (&options.target, &options.reporting);
+    let target = &options.target;
+    let reporting = &options.reporting;
     match options.sweep {
         Some(by) => finish(Results::Sweep(sweep::run(options, by)?), None, (target, reporting), &date),
         None => {
@@ -142,7 +143,8 @@ fn finish(
     let versions: BTreeSet<String> = servers.iter().filter_map(Server::version).collect();
     for run in results.runs_mut() {
         run.server_versions = versions.iter().cloned().collect();
-        (run.date, run.interrupted) = (Some(date.to_owned()), interrupt::is_requested());
+        run.date = Some(date.to_owned());
+        run.interrupted = interrupt::is_requested();
     }
     // An error is reported after the table, which may be all that is left of the measurement.
     let mut written = write(reporting.json.as_deref(), || results::to_json(&results));

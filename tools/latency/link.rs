@@ -90,7 +90,9 @@ impl Link {
     /// Dials the server again, with the session if there is one. From now on, it waits long for each answer, because
     /// the caller keeps the server busy with handshakes.
     pub fn dial_again(&mut self, now_ns: u64) {
-        (self.state, self.dials, self.lost_ns) = (State::Waiting(now_ns), 0, None);
+        self.state = State::Waiting(now_ns);
+        self.dials = 0;
+        self.lost_ns = None;
         self.dial_ns = DIAL_NS_MAX;
     }
 

@@ -343,7 +343,8 @@ impl Op {
 impl LoadOptions {
     /// Checks combinations of options that the parser does not know.
     pub fn check(&self) -> Result<(), String> {
-        let (multi, connections) = (u64::from(self.multi), u64::from(self.connections));
+        let multi = u64::from(self.multi);
+        let connections = u64::from(self.connections);
         let is_plain = matches!(self.op, Op::Set | Op::Create | Op::Get | Op::Mixed | Op::Multi);
         let op = self.op.name();
         if self.op == Op::Multi && u64::from(self.keys()) / connections < multi {

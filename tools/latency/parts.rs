@@ -93,7 +93,8 @@ struct Writer {
 impl Parts<'_> {
     fn make_tree(&self) -> Result<(), Box<dyn Error>> {
         let mut pipeline = Pipeline::open(self.servers, &self.options.target, std::slice::from_ref(&self.root))?;
-        let (live, keys) = (Arc::default(), self.options.keys());
+        let live = Arc::default();
+        let keys = self.options.keys();
         pipeline.recorder = Recorder::idle(Arc::clone(&live));
         let _progress = Progress::of_bulk("making the keys", live, self.replicas().into());
         for replica in (0..self.replicas()).take_while(|_| !interrupt::is_requested()) {
@@ -206,7 +207,8 @@ impl Paths {
 
     /// The parent of the keys of a replica, followed by `rest`. Replicas are numbered over all tables.
     fn below(&self, replica: u32, rest: &str) -> String {
-        let (table, replica) = (replica / REPLICAS_PER_TABLE, replica % REPLICAS_PER_TABLE);
+        let table = replica / REPLICAS_PER_TABLE;
+        let replica = replica % REPLICAS_PER_TABLE;
         [self.tables[table as usize].as_str(), &self.replicas[replica as usize], rest].concat()
     }
 

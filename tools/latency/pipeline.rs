@@ -86,7 +86,8 @@ impl Pipeline {
             has_waited = true;
             self.wait(u64::MAX)?;
         }
-        let (request, now) = (Rc::new(request), self.io.read_clock());
+        let request = Rc::new(request);
+        let now = self.io.read_clock();
         all.for_each(|i| self.requests.send(&mut self.io, i, &request, due_ns.unwrap_or(now)));
         self.outstanding_peak = self.outstanding_peak.max(self.io.outstanding);
         // A caller that always has room must not keep requests and replies waiting.
@@ -98,7 +99,9 @@ impl Pipeline {
 
     /// Runs a benchmark of the requests that `next` makes for a connection. A lost connection becomes a fault.
     pub fn measure(&mut self, options: &LoadOptions, mut next: impl FnMut(usize) -> Request) -> Phase {
-        let (connections, is_open, mut turn) = (self.io.connections.len(), options.rate.is_some(), 0);
+        let connections = self.io.connections.len();
+        let is_open = options.rate.is_some();
+        let mut turn = 0;
         let outstanding = if is_open { BACKLOG_MAX.div_ceil(connections) } else { options.outstanding as usize };
         let begin = |requests: &mut Requests, io: &mut Io, due_ns| {
             // An open loop uses the connections in turn. A closed loop fills each that has room.
@@ -203,7 +206,9 @@ impl Requests {
 
 impl Workload<Pending> for Requests {
     fn on_reply(&mut self, io: &mut Io, i: usize, pending: Pending, header: ReplyHeader, body: &[u8]) -> Completed {
-        let ((request, due_ns), root, seen) = (pending, &self.roots[i], &mut io.connections[i].zxid);
+        let (request, due_ns) = pending;
+        let root = &self.roots[i];
+        let seen = &mut io.connections[i].zxid;
         self.unanswered_bytes -= request.bytes(root.len());
         let checked = match header.err {
             0 if header.zxid < *seen => Err(Mismatch::Wrong(format!("zxid {} after {seen}", header.zxid))),

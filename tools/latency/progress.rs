@@ -65,12 +65,14 @@ impl Progress {
             bar.set_style(style);
             bar.set_prefix(label);
             let begin = Instant::now();
-            let (mut before, mut last) = (begin, 0);
+            let mut before = begin;
+            let mut last = 0;
             while stopped.recv_timeout(DRAW_EVERY) == Err(RecvTimeoutError::Timeout) {
                 let (completed, slowest_ns) = live.look();
                 let now = Instant::now();
                 let rate = (completed - last) as f64 / (now - before).as_secs_f64();
-                (before, last) = (now, completed);
+                before = now;
+                last = completed;
                 let elapsed_ms = begin.elapsed().as_millis() as u64;
                 let warming = match goal {
                     ProgressKind::Time { warmup_ms, whole_ms } => {

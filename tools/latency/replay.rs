@@ -45,7 +45,8 @@ const NOT_REPRODUCED: &str =
 
 /// Errors mean that nothing was measured.
 pub fn run(options: &ReplayOptions) -> Result<(Run, Outcome), Box<dyn Error>> {
-    let (target, servers) = (&options.target, Server::resolve_all(&options.target)?);
+    let target = &options.target;
+    let servers = Server::resolve_all(&options.target)?;
     // Reading the directory may take long, so check first whether there is a server.
     Control::open(&servers, target.session_timeout)?.close()?;
     let (recording, base) = Recording::open(options)?;
@@ -117,7 +118,8 @@ impl Replay<'_> {
         let prepare_ns = now_ns() - prepare_start_ns;
 
         let (mut sender, progress) = self.begin()?;
-        let (mut sent, mut invalid) = (Ok(()), Ok(()));
+        let mut sent = Ok(());
+        let mut invalid = Ok(());
         let read = self.recording.each(|logged| {
             let flow = writes.of(logged).map_err(|why| invalid = Err(why));
             let flow = flow.and_then(|requests| sender.send(logged, requests).map_err(|lost| sent = Err(lost)));
@@ -153,7 +155,8 @@ impl Replay<'_> {
             source_error,
             not_reproduced: NOT_REPRODUCED.to_owned(),
         };
-        let (backlog, recovery) = (speed.map(|_| backlog), Recovery::default());
+        let backlog = speed.map(|_| backlog);
+        let recovery = Recovery::default();
         Ok((
             Outcome { summary, backlog, faults, recovery, during: None, kept: None, prepare_ns, clean_up_ns: 0 },
             replayed,
@@ -163,13 +166,14 @@ impl Replay<'_> {
     fn begin(&self) -> Result<(Sender<'_>, Progress), Box<dyn Error>> {
         let Replay { options, recording, .. } = self;
         let mut pipeline = Pipeline::open(self.servers, &options.target, &self.roots)?;
-        let (live, start_ns) = (Arc::<Live>::default(), now_ns());
+        let live = Arc::<Live>::default();
+        let start_ns = now_ns();
         let until_ns = options.duration.map_or(u64::MAX, |seconds| start_ns + (seconds * SECOND_NS as f64) as u64);
         let window = Window { from_ns: start_ns, until_ns, by_due_time: options.speed != Speed::Max };
         pipeline.recorder = Recorder::new(window, Arc::clone(&live), &options.target.server_pid);
         let progress = Progress::of_bulk("replay", live, recording.transactions * u64::from(options.copies));
-        let (last, backlog) =
-            ((recording.begin, recording.first.time_ms), Backlog { limit: BACKLOG_MAX, ..Backlog::default() });
+        let last = (recording.begin, recording.first.time_ms);
+        let backlog = Backlog { limit: BACKLOG_MAX, ..Backlog::default() };
         Ok((Sender { options, pipeline, start_ns, last, recorded_ms: 0, writes: 0, left_out: 0, backlog }, progress))
     }
 
@@ -203,12 +207,14 @@ impl Replay<'_> {
         request: impl Fn(String, Option<Vec<u8>>, Znode<'_>) -> Request,
         goes_on: impl Fn() -> bool,
     ) -> Result<(u64, Faults), Box<dyn Error>> {
-        let (live, mut pipeline) = (Arc::default(), Pipeline::open(self.servers, &self.options.target, &self.roots)?);
+        let live = Arc::default();
+        let mut pipeline = Pipeline::open(self.servers, &self.options.target, &self.roots)?;
         pipeline.recorder = Recorder::idle(Arc::clone(&live));
         let _progress = Progress::of_bulk(label, live, (tree.node_count() as u64) * self.roots.len() as u64);
         // Another server of an ensemble may be behind.
         pipeline.send_to_all(Request::Sync, 1, None)?;
-        let (mut walk, mut znodes) = (tree.walk(), 0);
+        let mut walk = tree.walk();
+        let mut znodes = 0;
         while let Some((path, znode)) = walk.next().filter(|_| goes_on()) {
             let path = String::from_utf8_lossy(path);
             if !is_internal(&path) {
@@ -225,7 +231,8 @@ impl Replay<'_> {
 impl Sender<'_> {
     /// Sends the requests of a transaction when it is due. Breaks if the benchmark ends before that.
     fn send(&mut self, logged: &LoggedTxn<'_>, requests: Vec<Request>) -> Result<ControlFlow<()>, Lost> {
-        let (zxid, time_ms) = (logged.header.zxid, logged.header.time.0);
+        let zxid = logged.header.zxid;
+        let time_ms = logged.header.time.0;
         let recorded_ms = self.recorded_ms.saturating_add(time_ms.saturating_sub(self.last.1).max(0) as u64);
         let (due_ns, outstanding) = match self.options.speed {
             Speed::Times(factor) => {
@@ -253,7 +260,8 @@ impl Sender<'_> {
             }
             self.writes += 1;
         }
-        (self.last, self.recorded_ms) = ((zxid, time_ms), recorded_ms);
+        self.last = (zxid, time_ms);
+        self.recorded_ms = recorded_ms;
         Ok(ControlFlow::Continue(()))
     }
 }

@@ -238,7 +238,8 @@ impl Template {
         if has_payload {
             part.put_int(payload_bytes as i32);
         }
-        let (mut tail, mut end) = (Vec::new(), Vec::new());
+        let mut tail = Vec::new();
+        let mut end = Vec::new();
         match kind {
             Kind::Set | Kind::Multi => tail.put_int(-1),
             Kind::Create => {
@@ -257,7 +258,8 @@ impl Template {
         let parts_bytes = parts as usize * (part.len() + payload_bytes + tail.len());
         let frame_bytes = head.len() - start + parts_bytes + end.len();
         head[..start].copy_from_slice(&(frame_bytes as i32).to_be_bytes());
-        let (parent, path_bytes) = (below.parent, path.len());
+        let parent = below.parent;
+        let path_bytes = path.len();
         Template { kind, parent, head, parts, part, digits_at, payload_bytes, tail, end, path_bytes }
     }
 
@@ -364,7 +366,8 @@ pub struct RepliedRequest {
 fn check_stat(stat: &[u8], payloads: &Payloads, zxid: i64) -> Result<i32, String> {
     let int = |at: usize| i32::from_be_bytes([stat[at], stat[at + 1], stat[at + 2], stat[at + 3]]);
     let mzxid = i64::from(int(8)) << 32 | i64::from(int(12) as u32);
-    let (version, data_length) = (int(32), int(52));
+    let version = int(32);
+    let data_length = int(52);
     if mzxid > zxid {
         return Err(format!("a znode changed by 0x{mzxid:x} in a reply of 0x{zxid:x}"));
     }

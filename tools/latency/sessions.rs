@@ -70,8 +70,9 @@ pub fn run(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
     // A run waits for a slow server, so check first whether there is one at all.
     Control::open(&servers, options.target.session_timeout)?.close()?;
     let begin_ns = now_ns();
-    let (resumes, count, timeout_ms) =
-        (options.op == Op::Resume, options.connections as usize, options.target.session_timeout);
+    let resumes = options.op == Op::Resume;
+    let count = options.connections as usize;
+    let timeout_ms = options.target.session_timeout;
     let sessions = if resumes { open_sessions(&servers, count, timeout_ms)? } else { Vec::new() };
     let mut storm = Storm {
         slots: vec![Slot { state: State::Free, due_ns: 0, until_ns: 0 }; count],
@@ -98,7 +99,8 @@ pub fn run(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
     let clean_up_start_ns = io.read_clock();
     if resumes {
         // Each session is resumed once more, and then closed.
-        (storm.resumes, storm.is_cleaning_up) = (false, true);
+        storm.resumes = false;
+        storm.is_cleaning_up = true;
         storm.open.clear();
         while storm.begin(&mut io, clean_up_start_ns) {}
         io.drain(&mut storm, &mut Recorder::idle(Arc::default()))?;
@@ -130,7 +132,8 @@ impl Storm {
 
 impl Workload<u64> for Storm {
     fn on_dialled(&mut self, io: &mut Io, i: usize, has_session: bool) -> Completed {
-        let (server, id) = (io.connections[i].link.server(), io.connections[i].link.session());
+        let server = io.connections[i].link.server();
+        let id = io.connections[i].link.session();
         if !has_session {
             if !self.is_cleaning_up {
                 io.faults.wrong(|| format!("{server}: a session was refused"));
@@ -156,7 +159,8 @@ impl Workload<u64> for Storm {
     fn on_reply(&mut self, io: &mut Io, i: usize, due_ns: u64, header: ReplyHeader, body: &[u8]) -> Completed {
         self.slots[i] = Slot { state: State::Ending, due_ns, until_ns: io.now_ns + ENDING_NS_MAX };
         if header.err != 0 || !body.is_empty() {
-            let (server, frame) = (io.connections[i].link.server(), [&header.to_bytes(), body].concat());
+            let server = io.connections[i].link.server();
+            let frame = [&header.to_bytes(), body].concat();
             io.faults.wrong(|| format!("{server}: not the answer to closeSession: {frame:02x?}"));
             return None;
         }

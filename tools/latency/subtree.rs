@@ -63,7 +63,8 @@ impl SubtreeRoot {
     /// Removes the subtree, whichever znodes it has. It must have been made without parents.
     fn remove_with_content(&self, servers: &[Server], target: &Target) -> Result<(), Box<dyn Error>> {
         let delete_all = || -> Result<(), Box<dyn Error>> {
-            let (live, mut pipeline) = (Arc::default(), Pipeline::open(servers, target, slice::from_ref(&self.root))?);
+            let live = Arc::default();
+            let mut pipeline = Pipeline::open(servers, target, slice::from_ref(&self.root))?;
             pipeline.recorder = Recorder::idle(Arc::clone(&live));
             let _progress = Progress::of_bulk("cleaning up", live, u64::MAX);
             pipeline.delete_all()?;

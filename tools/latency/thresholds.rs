@@ -41,7 +41,8 @@ impl Thresholds {
     pub fn missed_by(&self, operations_per_second: f64, latencies_us: &[(&str, [f64; 7])]) -> Vec<String> {
         let mut missed = Vec::new();
         if let Some(least) = self.min_throughput.filter(|least| operations_per_second.round() < *least as f64) {
-            let (found, least) = (thousands(operations_per_second), thousands(least as f64));
+            let found = thousands(operations_per_second);
+            let least = thousands(least as f64);
             missed.push(format!("the throughput is {found} /s, below {least} /s"));
         }
         if !self.max_latency.is_empty() && latencies_us.is_empty() {
@@ -49,7 +50,8 @@ impl Thresholds {
         }
         for (operation, statistics) in latencies_us {
             for LatencyLimit { statistic, us } in &self.max_latency {
-                let (name, found) = (STATISTICS[*statistic], statistics[*statistic]);
+                let name = STATISTICS[*statistic];
+                let found = statistics[*statistic];
                 if found > *us {
                     missed.push(format!("{name} of {operation} is {}, above {}", readable(found), readable(*us)));
                 }

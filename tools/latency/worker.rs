@@ -81,7 +81,8 @@ impl Recovery {
 impl Worker {
     /// The part of a thread in the load on the subtree at `root`.
     pub fn new(options: &LoadOptions, servers: &[Server], sessions: Vec<Session>, root: &str) -> io::Result<Worker> {
-        let (payload_bytes, multi_parts) = (options.size as usize, options.multi);
+        let payload_bytes = options.size as usize;
+        let multi_parts = options.multi;
         let below = ParentContext { root, parent: 0, payload_bytes, multi_parts, has_acl: false };
         let request_bytes = [Kind::Create, Kind::Multi].map(|kind| Template::new(kind, below).request_bytes());
         let backlog_max = (BACKLOG_BYTES_MAX / request_bytes[0].max(request_bytes[1])).clamp(1, BACKLOG_MAX);
@@ -113,7 +114,8 @@ impl Worker {
         lanes.is_closed_loop = phase.schedule.is_none();
         phase.drain_ns_max = DRAIN_NS_MAX;
         let all = 0..lanes.cursors.len();
-        let (mut unfilled, mut in_turn) = (all.clone(), all.clone().cycle());
+        let mut unfilled = all.clone();
+        let mut in_turn = all.clone().cycle();
         phase.run(io, lanes, Room::Requests(*backlog_max), |lanes, io, due_ns| {
             if lanes.is_closed_loop {
                 unfilled.next().inspect(|i| lanes.fill(io, *i, outstanding)).is_some()
@@ -124,7 +126,8 @@ impl Worker {
         })?;
         for i in all {
             if !io.connections[i].pending.is_empty() {
-                let (server, ms) = (io.connections[i].link.server(), DRAIN_NS_MAX / MS_NS);
+                let server = io.connections[i].link.server();
+                let ms = DRAIN_NS_MAX / MS_NS;
                 io.faults.lost(|| format!("{server}: requests without an answer {ms} ms after the end of the load"));
                 lanes.give_up(io, i);
             }
@@ -158,7 +161,8 @@ impl Lanes {
 
     /// Stops using a connection for good.
     fn give_up(&mut self, io: &mut Io, i: usize) {
-        let (cursor, unanswered) = (&mut self.cursors[i], io.hang_up(i));
+        let cursor = &mut self.cursors[i];
+        let unanswered = io.hang_up(i);
         if !cursor.is_closing() {
             io.faults.unanswered += unanswered as u64;
         }

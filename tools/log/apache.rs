@@ -31,7 +31,8 @@ pub fn text(logged: &LoggedTxn<'_>, payload: &[u8]) -> String {
 fn body(txn: &Txn) -> String {
     match txn {
         Txn::Create { path, data, acl, kind, parent_cversion, .. } => {
-            let (data, acl) = (data_text(data), acl_list(acl));
+            let data = data_text(data);
+            let acl = acl_list(acl);
             match kind {
                 CreateKind::Plain { ephemeral } => format!("{path},{data},{acl},{ephemeral},{parent_cversion}"),
                 CreateKind::Container => format!("{path},{data},{acl},{parent_cversion}"),

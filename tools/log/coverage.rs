@@ -53,7 +53,8 @@ impl Coverage<'_> {
     }
 
     pub fn add(&mut self, file: &LogFile, entry: &Entry) {
-        let (point, is_native) = (Point { zxid: entry.zxid, time_ms: entry.time_ms() }, file.sequence.is_some());
+        let point = Point { zxid: entry.zxid, time_ms: entry.time_ms() };
+        let is_native = file.sequence.is_some();
         self.is_overtaken = false;
         match self.spans.last_mut() {
             Some(span) if point.zxid == span.last.zxid.next() => span.last = point,
@@ -73,7 +74,9 @@ impl Coverage<'_> {
 
     /// What is missing before the last transaction, the oldest first.
     pub fn gaps(&self) -> Vec<Omission> {
-        let (mut spans, mut gaps, mut last) = (self.spans.clone(), Vec::new(), None);
+        let mut spans = self.spans.clone();
+        let mut gaps = Vec::new();
+        let mut last = None;
         spans.sort_by_key(|span| span.first.zxid);
         for span in spans {
             if self.wants_before(&span) {
@@ -178,10 +181,12 @@ mod tests {
 
     /// Each file has the link of a segment, if it is one, and its transactions.
     fn gaps(snapshots: &[i64], files: &[(Option<i64>, RangeInclusive<i64>)]) -> Vec<(i64, i64)> {
-        let (filter, snapshots) = (FilterOptions::default(), snapshots.iter().copied().map(Zxid).collect());
+        let filter = FilterOptions::default();
+        let snapshots = snapshots.iter().copied().map(Zxid).collect();
         let mut coverage = Coverage { snapshots, ..Coverage::new("".as_ref(), &filter) };
         for (link, zxids) in files.iter().cloned() {
-            let (after, sequence) = (Zxid(link.unwrap_or(zxids.start() - 1)), link.map(|_| 1));
+            let after = Zxid(link.unwrap_or(zxids.start() - 1));
+            let sequence = link.map(|_| 1);
             let file = LogFile { path: "".into(), kind: FileKind::Empty, after, sequence };
             let entry = |zxid| Entry { position: 0, end: 0, zxid, payload: Default::default(), durable: None };
             zxids.for_each(|zxid| coverage.add(&file, &entry(Zxid(zxid))));

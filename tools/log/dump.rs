@@ -17,7 +17,8 @@ pub fn run(options: &DumpOptions) -> Result<Verdict, Box<dyn Error>> {
     let is_terminal = io::stdout().is_terminal();
     let mut visit = |step: Step<'_>, out: &mut Out| print(options, options.human || is_terminal, step, out);
     let mut reading = Reading::new(&options.filter, &mut visit);
-    (reading.goes_beyond, reading.trusts_bytes) = (options.beyond, options.apache);
+    reading.goes_beyond = options.beyond;
+    reading.trusts_bytes = options.apache;
     match &options.paths[..] {
         [path] if options.follow => {
             reading.verdict = report_doubts(options);

@@ -160,7 +160,8 @@ impl FilterOptions {
     /// clap parses each option alone, but the day of `--until 00:10` depends on `--since`.
     pub fn parse_times(&mut self) -> Result<(), String> {
         let (since, until) = time::parse_range(self.since.as_deref(), self.until.as_deref(), &Zoned::now())?;
-        (self.since_ms, self.until_ms) = (since.map(|since| since.ms), until.map(|until| until.ms));
+        self.since_ms = since.map(|since| since.ms);
+        self.until_ms = until.map(|until| until.ms);
         Ok(())
     }
 }

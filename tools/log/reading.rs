@@ -92,7 +92,9 @@ impl<'a> Reading<'a> {
     pub fn follow(&mut self, path: &Path) -> Result<(), Box<dyn Error>> {
         let mut tail = Tail::new(DataDirs::at(path, None).log, Zxid::ZERO);
         let mut coverage = Coverage::new(path, self.filter);
-        let (mut current, mut reported, mut pauses) = (None, 0, 0);
+        let mut current = None;
+        let mut reported = 0;
+        let mut pauses = 0;
         while !self.out.is_closed() {
             let Some((file, entry)) = tail.read()? else {
                 self.out.flush()?;
@@ -127,7 +129,9 @@ impl<'a> Reading<'a> {
         progress: &mut Progress,
     ) -> Result<(), Box<dyn Error>> {
         (self.visit)(Step::FileBegins(&reader), &mut self.out)?;
-        let (mut broken, mut before, mut beyond) = (None, 0, 0);
+        let mut broken = None;
+        let mut before = 0;
+        let mut beyond = 0;
         while !self.out.is_closed() {
             let (entry, is_checksum_wrong) = match (reader.read()?, &mut reader) {
                 (Item::Txn(entry), _) if entry.zxid <= through => (entry, false),

@@ -154,7 +154,8 @@ fn plan(path: &Path, trust_bytes: bool, start: Option<&open::Plan>) -> Result<Op
     let corruption = || end.findings.iter().filter(|finding| finding.severity == Severity::Corruption);
     let Some(first) = corruption().next() else { return Ok(None) };
     let at = files.iter().position(|file| file.path == first.path).expect("the finding is about one of them");
-    let (file, findings) = (&files[at], corruption().map(finding_line).collect());
+    let file = &files[at];
+    let findings = corruption().map(finding_line).collect();
     let plan = |action, later, loss| Ok(Some(Plan { findings, file: file.path.clone(), action, later, loss }));
 
     let corrections = if trust_bytes { corrections(file)? } else { Vec::new() };
@@ -186,7 +187,8 @@ fn plan(path: &Path, trust_bytes: bool, start: Option<&open::Plan>) -> Result<Op
 
 /// The corrections for records with only a wrong checksum, as long as each contains the expected transaction.
 fn corrections(file: &LogFile) -> Result<Vec<Correction>, Box<dyn Error>> {
-    let (mut found, mut last) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut last = None;
     let Some(LogReader::Apache(mut reader)) = LogReader::open(file)? else { return Ok(found) };
     loop {
         match reader.read()? {
@@ -241,7 +243,8 @@ impl Plan {
             Action::TakeAway => take_away(&self.file, kept)?,
             Action::CutAt(offset) => {
                 // Logs of both kinds end where only zeros follow, and the file keeps its size.
-                let (end, zeros) = (Window::open(&self.file)?.data_end()?, vec![0; 1 << 20]);
+                let end = Window::open(&self.file)?.data_end()?;
+                let zeros = vec![0; 1 << 20];
                 let piece = |at| (at, &zeros[..zeros.len().min((end - at) as usize)]);
                 overwrite(&self.file, kept, (*offset..end).step_by(zeros.len()).map(piece))?;
             }

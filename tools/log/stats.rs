@@ -110,7 +110,8 @@ impl Stats {
         if !options.filter.wants(logged) {
             return;
         }
-        let (header, bytes) = (logged.header, entry.payload.len() as u64);
+        let header = logged.header;
+        let bytes = entry.payload.len() as u64;
         self.all.add(bytes);
         self.first.get_or_insert((entry.zxid, header.time.0));
         self.last = Some((entry.zxid, header.time.0));
@@ -268,7 +269,8 @@ struct Rate {
 impl Rate {
     fn add(&mut self, time: i64) {
         if self.counts.is_empty() {
-            (self.start, self.span_ms) = (time, 1000);
+            self.start = time;
+            self.span_ms = 1000;
         }
         // The clock may have gone back. Such a transaction counts in the current span.
         let at = |rate: &Rate| time.saturating_sub(rate.start).max(0) / rate.span_ms;

@@ -43,7 +43,8 @@ const ERRORS: [(ErrorCode, &str); 20] = [
 pub fn line(logged: &LoggedTxn<'_>, data_bytes: usize, is_human: bool) -> String {
     let header = &logged.header;
     let name = type_name(logged.txn.type_code());
-    let (time, zxid) = (times::rfc3339(header.time.0), header.zxid);
+    let time = times::rfc3339(header.time.0);
+    let zxid = header.zxid;
     let mut text = format!("{time} {zxid} session {} cxid {} {name}", header.session, header.cxid);
     put_body(&mut text, &logged.txn, data_bytes, is_human);
     text

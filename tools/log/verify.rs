@@ -123,7 +123,8 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
 fn check_as_a_start(dirs: &DataDirs, first: Survey) -> Result<Survey, Box<dyn Error>> {
     let plan = open::inspect_without_tree(dirs)?;
     let Some(start) = plan.snapshot() else { return Ok(Survey::of(&find_logs(&dirs.log)?, None)?) };
-    let (needed, name) = (plan.needed_logs()?, start.path.file_name().unwrap_or_default().display());
+    let needed = plan.needed_logs()?;
+    let name = start.path.file_name().unwrap_or_default().display();
     let mut harmless = first.findings;
     harmless.retain(|finding| needed.iter().all(|file| file.path != finding.path));
     for finding in harmless.iter_mut().filter(|finding| finding.severity == Severity::Corruption) {
@@ -146,7 +147,8 @@ fn file_line(file: &LogFile, found: &FileSurvey) -> String {
         (Some(first), Some(last)) => format!("{}, {first} to {last}", counted(found.transactions, "transaction")),
         _ => "no transaction".to_owned(),
     };
-    let (end, bytes) = (found.end, human_bytes(file.bytes()));
+    let end = found.end;
+    let bytes = human_bytes(file.bytes());
     format!("{}: {kind}, {range}, up to byte {end} of {bytes}", file.path.display())
 }
 

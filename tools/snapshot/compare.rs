@@ -33,11 +33,13 @@ struct Counts {
 
 pub fn run(options: &CompareOptions) -> Result<Verdict, Box<dyn Error>> {
     let mut out = Out::stdout();
-    let (mut counts, mut known) = (Counts::default(), HashMap::new());
+    let mut counts = Counts::default();
+    let mut known = HashMap::new();
     let size = |file| std::fs::metadata(file).map_or(0, |metadata| metadata.len());
     let mut progress = Progress::new(2 * size(&options.a) + size(&options.b), false);
     each(options, &options.a, &mut progress, |znode| {
-        let (data, data_bytes) = (hash(znode.data.as_deref()), len(znode));
+        let data = hash(znode.data.as_deref());
+        let data_bytes = len(znode);
         let acl = hash(znode.acl.as_ref());
         known.insert(hash(&znode.path), ZnodeSummary { data, data_bytes, acl, meta: znode.meta, is_in_b: false });
         Ok(())
@@ -115,7 +117,8 @@ fn differences(before: &ZnodeSummary, znode: &SnapshotZnode) -> Vec<String> {
     if before.acl != hash(znode.acl.as_ref()) {
         found.push("acl".to_owned());
     }
-    let (a, b) = (&before.meta, &znode.meta);
+    let a = &before.meta;
+    let b = &znode.meta;
     let mut field = |name: &str, a: String, b: String| {
         if a != b {
             found.push(format!("{name} {a} -> {b}"));

@@ -170,7 +170,8 @@ impl Comparer<'_> {
     }
 
     fn put_thresholds(&mut self) -> io::Result<()> {
-        let (bytes, znodes) = (self.options.bytes, self.options.nodes.unwrap_or_default());
+        let bytes = self.options.bytes;
+        let znodes = self.options.nodes.unwrap_or_default();
         self.out.line(&format!(
             "Printing analysis for nodes difference larger than {bytes} bytes or node count difference larger than {znodes}."
         ))
@@ -179,7 +180,8 @@ impl Comparer<'_> {
     fn layer(&mut self, depth: usize) -> io::Result<()> {
         self.out.line(&format!("Analysis for depth {depth}"))?;
         let of = |tree: &Tree| tree.get(depth).cloned().unwrap_or_default();
-        let (left, right) = (of(&self.left), of(&self.right));
+        let left = of(&self.left);
+        let right = of(&self.right);
         self.znodes(&left, &right)
     }
 
@@ -196,12 +198,14 @@ impl Comparer<'_> {
             let below = below.take_while(|(path, _)| path.starts_with(&prefix));
             below.map(|(path, subtree)| (path.clone(), *subtree)).collect()
         };
-        let (left, right) = (of(&self.left), of(&self.right));
+        let left = of(&self.left);
+        let right = of(&self.right);
         self.znodes(&left, &right)
     }
 
     fn znodes(&mut self, left: &BTreeMap<String, Subtree>, right: &BTreeMap<String, Subtree>) -> io::Result<()> {
-        let (mut lefts, mut rights) = (left.iter().peekable(), right.iter().peekable());
+        let mut lefts = left.iter().peekable();
+        let mut rights = right.iter().peekable();
         loop {
             let order = match (lefts.peek(), rights.peek()) {
                 (None, None) => return Ok(()),
@@ -243,7 +247,8 @@ impl Comparer<'_> {
     }
 
     fn both(&mut self, path: &str, a: Subtree, b: Subtree) -> io::Result<()> {
-        let (bytes, znodes) = (b.bytes - a.bytes, b.znodes - a.znodes);
+        let bytes = b.bytes - a.bytes;
+        let znodes = b.znodes - a.znodes;
         self.differs |= (bytes, znodes) != (0, 0);
         if self.is_above(bytes.abs(), znodes.abs()) {
             self.out.line(&format!("Node {path} found in both trees. Delta: {bytes} bytes, {znodes} descendants"))

@@ -85,7 +85,8 @@ impl Line<'_> {
         let path = shown(self.path);
         let data = self.data.map_or("null".to_owned(), |data| quoted(data, data_bytes));
         let Meta { czxid, mzxid, pzxid, ctime, mtime, owner, version, cversion, aversion } = self.meta;
-        let (ctime, mtime) = (times::rfc3339(ctime.0), times::rfc3339(mtime.0));
+        let ctime = times::rfc3339(ctime.0);
+        let mtime = times::rfc3339(mtime.0);
         let owner = if owner.0 == 0 { String::new() } else { format!(" owner 0x{:x}", owner.0) };
         format!(
             "{path} data {data} acl {} version {version} cversion {cversion} aversion {aversion} created {czxid} {ctime} \

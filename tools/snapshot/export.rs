@@ -26,7 +26,8 @@ pub fn run(options: &ExportOptions) -> Result<Verdict, Box<dyn Error>> {
         Some(path) => Out::to(Box::new(File::create(path).map_err(|error| format!("{}: {error}", path.display()))?)),
         None => Out::stdout(),
     };
-    let (mut znodes, mut ephemerals) = (0, 0);
+    let mut znodes = 0;
+    let mut ephemerals = 0;
     for (path, znode) in walk_by_name(data_tree.tree()) {
         let Some(below) = path.strip_prefix(root).filter(|below| below.is_empty() || below.starts_with('/')) else {
             continue;

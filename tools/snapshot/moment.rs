@@ -40,7 +40,8 @@ pub enum Purpose {
 
 impl Moment {
     pub fn parse(text: &str) -> Result<Moment, String> {
-        let (text, now) = (text.trim(), Zoned::now());
+        let text = text.trim();
+        let now = Zoned::now();
         let zxid = match text.strip_prefix("0x") {
             Some(hex) => u64::from_str_radix(hex, 16).ok().map(|number| Zxid(number as i64)),
             None => text.parse().ok().filter(|number| *number >= 0).map(Zxid),
@@ -98,7 +99,8 @@ impl Moment {
             eprintln!("'{text}' is the transaction {zxid}");
         }
         let Some(time) = self.time else { return Ok(self.zxid.map_or(PointInTime::Last, PointInTime::After)) };
-        let (shown, age_ms) = (times::zoned(time.ms), now.timestamp().as_millisecond() - time.ms);
+        let shown = times::zoned(time.ms);
+        let age_ms = now.timestamp().as_millisecond() - time.ms;
         let exists = |zxid: &Zxid| timeline.snapshots().any(|it| it.zxid == *zxid) || timeline.time_of(*zxid).is_some();
         if let Some(zxid) = self.zxid.filter(exists) {
             eprintln!("'{text}' is the transaction {zxid}. For the time {shown}, write @{text}");
@@ -112,7 +114,8 @@ impl Moment {
             && age_ms > YESTERDAY_MS_MAX
             && time.ms < now.start_of_day()?.timestamp().as_millisecond()
         {
-            let (clock, day) = (now.strftime("%H:%M:%S %Z"), times::local(time.ms, "%Y-%m-%d"));
+            let clock = now.strftime("%H:%M:%S %Z");
+            let day = times::local(time.ms, "%Y-%m-%d");
             let why = format!("'{text}' is in the future, because it is {clock}. For yesterday, write '{day} {text}'");
             return Err(why.into());
         }

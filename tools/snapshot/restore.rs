@@ -98,7 +98,8 @@ fn check_empty(data_dir: &Path) -> Result<(), Box<dyn Error>> {
 
 /// The AdminServer of the leader, or of a standalone server.
 fn leader(connector: &Connector, servers: &[String]) -> Result<String, Box<dyn Error>> {
-    let (mut found, mut failed) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut failed = Vec::new();
     for server in servers {
         match connector.get(server, "leader") {
             Ok(Reply { body, .. }) if body["is_leader"] == Value::Bool(false) => {

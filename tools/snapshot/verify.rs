@@ -64,7 +64,8 @@ pub fn run(options: &FileOptions) -> Result<Verdict, Box<dyn Error>> {
         }))?;
     } else {
         let file = options.file.display();
-        let (znodes, sessions) = (counted(znodes, "znode"), counted(sessions, "session"));
+        let znodes = counted(znodes, "znode");
+        let sessions = counted(sessions, "session");
         out.line(&format!("{file}: {znodes}, {} of data, {sessions}", human_bytes(data_bytes)))?;
         if unknown_acls > 0 {
             out.line(&format!("note: {unknown_acls} znodes have no ACL until the log is replayed"))?;

@@ -92,7 +92,8 @@ impl Nonces {
         let part = |part: u8| {
             Sha1::new().chain_update(self.seed.0).chain_update(self.count.to_be_bytes()).chain_update([part])
         };
-        let (first, second) = (part(1).finalize(), part(2).finalize());
+        let first = part(1).finalize();
+        let second = part(2).finalize();
         std::array::from_fn(|i| *first.iter().chain(&second).nth(i).expect("both together are longer"))
     }
 }
@@ -154,7 +155,8 @@ impl Challenge {
             let uri = uri.escape_ascii();
             return refused(format!("Mismatched URI: {uri}; expecting: {}", self.service.uri()));
         }
-        let (cnonce, response) = (sent.required("cnonce")?, sent.required("response")?);
+        let cnonce = sent.required("cnonce")?;
+        let response = sent.required("response")?;
         let authorization = sent.get("authzid");
 
         let Ok(user) = String::from_utf8(user.to_vec()) else {
@@ -381,7 +383,8 @@ fn value(text: &[u8]) -> Result<(Vec<u8>, &[u8]), AuthError> {
         let end = text.iter().position(ends).unwrap_or(text.len());
         return Ok((text[..end].to_vec(), &text[end..]));
     };
-    let (mut value, mut bytes) = (Vec::new(), quoted.iter());
+    let mut value = Vec::new();
+    let mut bytes = quoted.iter();
     while let Some(byte) = bytes.next() {
         match byte {
             b'"' => {

@@ -106,7 +106,8 @@ mod tests {
     #[test]
     fn where_tickets_come_from() {
         let of = |options: &str| Tickets::of(&module(options));
-        let (keytab, principal) = (Some("/k".to_owned()), Some("a/h@R".to_owned()));
+        let keytab = Some("/k".to_owned());
+        let principal = Some("a/h@R".to_owned());
         assert_eq!(
             of("useKeyTab=true keyTab=\"FILE:/k\" principal=\"a/h@R\""),
             Ok(Tickets { principal, keytab: keytab.clone(), cache: Cache::Own })

@@ -118,7 +118,8 @@ mod tests {
             ("RULE:[1:$3] DEFAULT", "alice@R.COM", Some("alice@R.COM")),
             ("RULE:[1:$2]", "alice@R.COM", None),
         ] {
-            let (auth_to_local, default_realm) = (rules.parse().unwrap(), "R.COM".to_owned());
+            let auth_to_local = rules.parse().unwrap();
+            let default_realm = "R.COM".to_owned();
             let names = NameRules { remove_host: true, remove_realm: true, auth_to_local, default_realm };
             assert_eq!(names.identity(name).ok().as_deref(), expected, "{rules} {name}");
         }

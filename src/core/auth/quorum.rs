@@ -157,7 +157,8 @@ impl Exchange {
     /// stay.
     pub fn step(&mut self, received: &mut BytesMut) -> Result<Step, Failure> {
         let is_accepted = matches!(self.state, State::Accepted(_) | State::AwaitsResponse(_) | State::JudgesTicket(_));
-        let (is_optional, logs_in) = (self.is_optional(), begins_login(received));
+        let is_optional = self.is_optional();
+        let logs_in = begins_login(received);
         match self.advance(received) {
             Ok(step) => Ok(step),
             // The other server begins with the protocol at once.
@@ -332,7 +333,8 @@ fn take_packet(received: &mut BytesMut, token_bytes_max: usize) -> Result<Option
         return refused("it sent something other than a login");
     }
     let Some(mut header) = received.get(MAGIC.len()..HEADER_BYTES) else { return Ok(None) };
-    let (status, len) = (header.get_i32(), header.get_i32());
+    let status = header.get_i32();
+    let len = header.get_i32();
     if len == -1 {
         received.advance(HEADER_BYTES);
         return Ok(Some((status, None)));

@@ -235,7 +235,8 @@ impl Audit {
         let is_create = matches!(result.op, Some(Create | Create2 | CreateContainer | CreateTtl));
         let created = is_create.then(|| Reader::new(result.body).required_string().ok()).flatten();
         let path = created.as_deref().unwrap_or(&part.path);
-        let (znode_type, acl) = (mode.map(mode_name), part.acl.as_deref());
+        let znode_type = mode.map(mode_name);
+        let acl = part.acl.as_deref();
         self.tell(&Fields { operation: part.operation, znode: Some(path), znode_type, acl, ..fields });
     }
 

@@ -244,7 +244,8 @@ mod tests {
             let packet = AuthPacket { scheme: "ensemble".to_owned(), auth: name.map(str::as_bytes) };
             packet.judge(&Rules::default(), &Settings { ensemble_names: names, ..Settings::default() }, &[])
         };
-        let (known, skipped) = (Verdict::SameEnsemble { was_named: true }, Verdict::SameEnsemble { was_named: false });
+        let known = Verdict::SameEnsemble { was_named: true };
+        let skipped = Verdict::SameEnsemble { was_named: false };
         let two: Option<&[&str]> = Some(&["prod", "blue"]);
         assert_eq!([judge(two, Some("prod")), judge(two, Some("blue"))], [known.clone(), known]);
         assert_eq!(judge(two, Some(" prod")), Verdict::OtherEnsemble(" prod".to_owned()));

@@ -76,7 +76,8 @@ impl Cnxns {
         }
         self.counters.queues.batch(results.len(), &self.flow.queued);
         let mut replied = std::mem::take(&mut self.recorder.replied);
-        let (has_watches, sent_before) = (!self.watches.is_empty(), self.counters.sent);
+        let has_watches = !self.watches.is_empty();
+        let sent_before = self.counters.sent;
         self.hand_out(now, results, &mut replied);
         if has_watches {
             let steps = results.changes.len() + (self.counters.sent - sent_before) as usize;
@@ -87,7 +88,8 @@ impl Cnxns {
         self.counters.namespaces.confirm(|path| self.tree.get(path).is_some());
         replied.slots.sort_unstable();
         replied.slots.dedup();
-        let (cnxns, mut released) = (replied.slots.len(), 0);
+        let cnxns = replied.slots.len();
+        let mut released = 0;
         for slot in replied.slots.drain(..) {
             let behind = self.waiting_at(slot);
             self.answer_reads(now, slot, None);
@@ -146,7 +148,8 @@ impl Cnxns {
 
     /// Sends the events and the replies of writes.
     fn hand_out(&mut self, now: Instant, results: &Results, replied: &mut ReplyCounts) {
-        let (mut watched, mut audited) = (results.changes.iter().peekable(), results.changes.iter().peekable());
+        let mut watched = results.changes.iter().peekable();
+        let mut audited = results.changes.iter().peekable();
         for commit in results.iter() {
             if let Some(audit) = &mut self.recorder.audit {
                 audit.committed(&commit, commit.changes(&mut audited));

@@ -359,7 +359,9 @@ mod tests {
 
     #[test]
     fn two_shards_together_are_as_one() {
-        let (mut one, mut other, mut both) = (Latency::default(), Latency::default(), Latency::default());
+        let mut one = Latency::default();
+        let mut other = Latency::default();
+        let mut both = Latency::default();
         for ms in [3, 1, 2, 100, 0, 7, 7] {
             if ms % 2 == 0 {
                 one.add(ms)

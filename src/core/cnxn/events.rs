@@ -200,7 +200,8 @@ impl Cnxns {
     #[inline(never)]
     fn deliver_out_of_turn(&mut self, slot: Slot) {
         let Some(cnxn) = self.slots.at_mut(slot) else { return };
-        let (mut own, mut foreign) = (0, 0);
+        let mut own = 0;
+        let mut foreign = 0;
         for event in self.events.unseen_by(cnxn) {
             if event.recipients.contains(slot) {
                 own += usize::from(event.append_to(cnxn, &self.settings, &mut self.counters));
@@ -230,7 +231,8 @@ impl Cnxns {
             let is_newest = queue.events.len() == 1;
             let sends_at_once = is_newest && event.recipients.count_max() <= EVENTS_AT_ONCE_MAX;
             let mut is_complete = watchers.len() < left;
-            let (mut deliveries, mut skips) = (0, 0_usize);
+            let mut deliveries = 0;
+            let mut skips = 0_usize;
             for slot in &watchers {
                 if deliveries >= left {
                     is_complete = false;

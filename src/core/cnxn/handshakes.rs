@@ -52,7 +52,8 @@ impl Cnxns {
         let resumes = (session != SessionId::NONE && password == session::password(session)).then_some(session);
         let read_only = request.read_only.map(|_| self.admission.read_only);
         cnxn.phase = Phase::Handshake(Handshake { resumes, is_valid: false, read_only });
-        (cnxn.timeout_ms, cnxn.lease) = (timeout_ms, Lease::starting(now));
+        cnxn.timeout_ms = timeout_ms;
+        cnxn.lease = Lease::starting(now);
         self.counters.connects += 1;
         self.counters.renewals += u64::from(session != SessionId::NONE);
         self.asks.push(match session {
@@ -102,8 +103,11 @@ impl Cnxns {
     pub(super) fn establish(&mut self, now: Instant, id: CnxnId, session: SessionId) {
         let cnxn = &mut self.slots[id.slot];
         let Phase::Handshake(Handshake { resumes, read_only, .. }) = cnxn.phase else { return };
-        (cnxn.phase, cnxn.wait, cnxn.heard) = (Phase::Established(session), None, now);
-        let (timeout_ms, password) = (cnxn.timeout_ms, session::password(session));
+        cnxn.phase = Phase::Established(session);
+        cnxn.wait = None;
+        cnxn.heard = now;
+        let timeout_ms = cnxn.timeout_ms;
+        let password = session::password(session);
         cnxn.put_frame(|out| ConnectResponse { timeout_ms, session, password, read_only }.encode(out));
         cnxn.counts.sent += 1;
         self.counters.sent += 1;

@@ -179,7 +179,8 @@ impl EventCollector {
 
     /// A connection has got a new session, or an existing one.
     pub(super) fn established(&mut self, now: Instant, cnxn: &Cnxn, is_new: bool) {
-        let (slot, timeout_ms) = (cnxn.id.slot as usize, cnxn.timeout_ms());
+        let slot = cnxn.id.slot as usize;
+        let timeout_ms = cnxn.timeout_ms();
         self.reported.resize(self.reported.len().max(slot + 1), Reported::default());
         self.reported[slot] = Reported { identities: cnxn.ids.len(), unread_ms: 0 };
         let kind = if is_new { ClientEventKind::Opened { timeout_ms } } else { ClientEventKind::Moved { timeout_ms } };
@@ -189,10 +190,12 @@ impl EventCollector {
     /// A connection is about to be removed.
     pub(super) fn disconnected(&mut self, now: Instant, cnxn: &Cnxn, slots: &Slots) {
         let Some(session) = cnxn.session() else { return };
-        let (id, now) = (cnxn.id, now.max(cnxn.heard));
+        let id = cnxn.id;
+        let now = now.max(cnxn.heard);
         self.flush_deletes(id);
         if !cnxn.pending.is_empty() && self.deletes.len() < EVENTS_PER_TICK_MAX {
-            let (client, due) = (ClientInfo::of(cnxn), now.after_ms(DEPARTED_MS));
+            let client = ClientInfo::of(cnxn);
+            let due = now.after_ms(DEPARTED_MS);
             self.deletes.insert(id, PendingDeletes { session, client, due, deletes: Deletes::default() });
         }
         if let Some(&Reported { unread_ms: ms @ SLOW_MS.., .. }) = self.reported.get(id.slot as usize) {
@@ -239,7 +242,8 @@ impl EventCollector {
             self.events.push(ClientEvent { at, session, client: Some(client), kind });
         }
         self.weight = 0;
-        let (events, dropped) = (std::mem::take(&mut self.events), std::mem::take(&mut self.dropped));
+        let events = std::mem::take(&mut self.events);
+        let dropped = std::mem::take(&mut self.dropped);
         self.ready = (!events.is_empty()).then_some(ClientEvents { now, events, dropped });
     }
 }

@@ -92,7 +92,8 @@ impl Logins {
                 counters.ensemble_auth_fail += 1;
                 if self.wrong_ensemble_logged.is_none_or(|at| now.since_ms(at) >= WRONG_ENSEMBLE_LOG_INTERVAL_MS) {
                     self.wrong_ensemble_logged = Some(now);
-                    let (name, ip) = (types::for_log(&name), cnxn.peer.ip());
+                    let name = types::for_log(&name);
+                    let ip = cnxn.peer.ip();
                     tracing::warn!("Unexpected ensemble name: ensemble name: {name} client ip: {ip}");
                 }
                 // Without a reply, the client tries its next server.

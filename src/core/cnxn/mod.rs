@@ -223,7 +223,8 @@ impl Cnxns {
 
     /// Stops serving clients. Closes all their connections, so that they look for another server.
     pub fn unserve(&mut self) {
-        (self.admission.role, self.admission.reads_until) = (None, None);
+        self.admission.role = None;
+        self.admission.reads_until = None;
         if let Some(audit) = &mut self.recorder.audit {
             audit.forget();
         }

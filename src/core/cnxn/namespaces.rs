@@ -215,7 +215,8 @@ mod tests {
     #[test]
     fn a_name_that_is_no_znode_gets_no_namespace() {
         let mut namespaces = Namespaces::default();
-        let (create, others) = (OpCode::Create, [(OpCode::SetData, "/b"), (OpCode::Delete, "/old/x")]);
+        let create = OpCode::Create;
+        let others = [(OpCode::SetData, "/b"), (OpCode::Delete, "/old/x")];
         for (op, path) in [(create, "/a/x"), (create, "/refused"), (create, "/new")].into_iter().chain(others) {
             namespaces.write(op, &body(path), |path| path == "/old");
         }

@@ -53,7 +53,8 @@ impl Cnxn {
     pub(super) fn spill_if_full(&mut self) {
         if self.out.len() - self.out_largest > OUTPUT_PAUSE_BYTES && self.listings.is_empty() {
             self.out.shrink_to_fit();
-            (self.spilled_bytes, self.out_largest) = (self.queued(), 0);
+            self.spilled_bytes = self.queued();
+            self.out_largest = 0;
             self.spilled.push_back(std::mem::take(&mut self.out));
         }
     }
@@ -84,7 +85,9 @@ impl Cnxns {
         if let Some(mut oldest) = cnxn.spilled.pop_front() {
             cnxn.spilled_bytes -= oldest.len();
             // The client reads, and its pings wait until it has caught up.
-            (cnxn.in_flight, cnxn.output_read_at, cnxn.heard) = (oldest.len(), now, now);
+            cnxn.in_flight = oldest.len();
+            cnxn.output_read_at = now;
+            cnxn.heard = now;
             out.append(&mut oldest);
             return None;
         }
@@ -95,13 +98,15 @@ impl Cnxns {
             cnxn.listings.iter_mut().for_each(|listing| listing.at -= at);
             out.extend_from_slice(&cnxn.out[..at]);
             cnxn.out.drain(..at);
-            (cnxn.in_flight, cnxn.output_read_at) = (at, now);
+            cnxn.in_flight = at;
+            cnxn.output_read_at = now;
             if std::mem::take(&mut cnxn.listings[0].is_parked) {
                 self.listings.push_back(id);
             }
             return None;
         }
-        (cnxn.in_flight, cnxn.output_read_at) = (cnxn.out.len(), now);
+        cnxn.in_flight = cnxn.out.len();
+        cnxn.output_read_at = now;
         if !out.is_empty() {
             out.append(&mut cnxn.out);
         } else if !cnxn.out.is_empty() || out.capacity() > cnxn.out.capacity() {

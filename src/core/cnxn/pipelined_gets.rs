@@ -47,7 +47,8 @@ impl Cnxns {
         tree.fetch_hinted(gets.iter().map(|(_, _, hash)| LookupHint::Hashed(*hash)));
 
         let _guard = tree.read_guard();
-        let (mut count, mut taken) = (0, 0);
+        let mut count = 0;
+        let mut taken = 0;
         for (request, path, hash) in gets {
             let Some(znode) = tree.get_hashed(path, hash) else { break };
             let is_refused = settings.rules.check_acl(znode, perms::READ, &cnxn.ids).is_err();
@@ -67,7 +68,8 @@ impl Cnxns {
             counters.replied(bytes);
             counters.namespaces.read(OpCode::GetData, request.body, bytes, |path| tree.get(path).is_some());
             self.recorder.reads.note(ReadSample { session, path: path.as_bytes(), bytes: bytes as u32 });
-            (count, taken) = (count + 1, taken + request.frame_bytes());
+            count += 1;
+            taken += request.frame_bytes();
         }
         if count > 0 {
             cnxn.counts.sent += count as u64;

@@ -197,7 +197,8 @@ impl Cnxns {
             FrameOutcome::Get if count_max > 1 && bytes_max > length && !turn.has_pipelined => {
                 let (count, taken) = self.answer_further_gets(now, id, &bytes[length..bytes_max], count_max - 1);
                 bytes.advance(length + taken);
-                (turn.frames, turn.has_pipelined) = (turn.frames - 1 - count, true);
+                turn.frames = turn.frames - 1 - count;
+                turn.has_pipelined = true;
             }
             FrameOutcome::Get | FrameOutcome::Handled => {
                 bytes.advance(length);
@@ -284,7 +285,8 @@ impl Cnxns {
             self.close(id, CloseReason::BadRequest);
             return None;
         };
-        let (cnxn, schemes) = (&mut self.slots[id.slot], &self.settings.auth.enforced_schemes);
+        let cnxn = &mut self.slots[id.slot];
+        let schemes = &self.settings.auth.enforced_schemes;
         let is_authenticated = schemes.is_empty() || cnxn.ids.iter().any(|id| schemes.contains(&id.scheme));
         if !is_authenticated && !matches!(OpCode::from_wire(header.op), Some(OpCode::Auth | OpCode::Sasl)) {
             cnxn.put_header(header.xid, Zxid::ZERO, ErrorCode::SessionClosedRequireSaslAuth.code(), &mut self.counters);

@@ -174,7 +174,8 @@ impl World {
 
     /// Reads the payloads of this many frames, while the shard continues long replies.
     fn frames(&mut self, id: CnxnId, count: usize) -> Vec<Vec<u8>> {
-        let (mut frames, mut bytes) = (Vec::new(), Vec::new());
+        let mut frames = Vec::new();
+        let mut bytes = Vec::new();
         for _ in 0..100_000 {
             self.look();
             self.cnxns.do_some();
@@ -204,7 +205,8 @@ const THROTTLED: i32 = ErrorCode::ThrottledOp as i32;
 fn a_throttle_limits_the_number_of_pending_requests() {
     let throttle = RequestThrottle { requests_max: 2, stall_ms: 100, stale_dropped: false, wait_ms_max: None };
     let mut world = World::new(Settings { throttle, ..Settings::default() });
-    let (a, b) = (world.client(), world.client());
+    let a = world.client();
+    let b = world.client();
     for xid in 1..=3 {
         world.create(a, xid, &format!("/a{xid}"));
         world.create(b, xid, &format!("/b{xid}"));
@@ -223,7 +225,8 @@ fn a_throttle_limits_the_number_of_pending_requests() {
 #[test]
 fn a_client_with_large_requests_leaves_others_their_turn() {
     let mut world = World::new(Settings::default());
-    let (greedy, quiet) = (world.client(), world.client());
+    let greedy = world.client();
+    let quiet = world.client();
     let mut handled_at_once = |data: &[u8]| {
         for xid in 1..=FRAMES_PER_TURN_MAX as i32 {
             world.request(greedy, xid, OpCode::SetData, |body| {
@@ -268,7 +271,8 @@ fn a_client_that_sends_one_write_at_a_time_is_recognised() {
 #[test]
 fn at_the_limit_only_connections_without_pending_requests_are_read() {
     let mut world = World::new(Settings { outstanding_max: 2, ..Settings::default() });
-    let (a, b) = (world.client(), world.client());
+    let a = world.client();
+    let b = world.client();
     for xid in 1..=5 {
         world.create(a, xid, &format!("/a{xid}"));
         world.create(b, xid, &format!("/b{xid}"));
@@ -290,7 +294,8 @@ fn at_the_limit_only_connections_without_pending_requests_are_read() {
 fn writes_behind_reads_pin_a_limited_number_of_versions() {
     const PAIRS: usize = 3 * PINNING_WRITES_MAX;
     let mut world = World::new(Settings { outstanding_max: usize::MAX, ..Settings::default() });
-    let (mixed, writer) = (world.client(), world.client());
+    let mixed = world.client();
+    let writer = world.client();
     for xid in 1..=PAIRS as i32 {
         world.create(mixed, xid, &format!("/mixed{xid}"));
         get(&mut world, mixed, xid, false);
@@ -306,7 +311,8 @@ fn writes_behind_reads_pin_a_limited_number_of_versions() {
 fn a_full_batch_takes_no_more_of_a_greedy_client_but_one_write_of_another() {
     const SENT: i32 = 3 * SHARE_REQUESTS as i32;
     let mut world = World::new(Settings::default());
-    let (greedy, other) = (world.client(), world.client());
+    let greedy = world.client();
+    let other = world.client();
     (1..=SENT).for_each(|xid| world.create(greedy, xid, &format!("/greedy{xid}")));
     world.cnxns.batch_is_full(true);
     world.look();
@@ -327,7 +333,8 @@ fn a_full_batch_takes_no_more_of_a_greedy_client_but_one_write_of_another() {
 fn a_request_that_waited_too_long_is_refused_in_its_turn() {
     let throttle = RequestThrottle { requests_max: 1, stall_ms: 100, stale_dropped: false, wait_ms_max: Some(50) };
     let mut world = World::new(Settings { throttle, ..Settings::default() });
-    let (a, b) = (world.client(), world.client());
+    let a = world.client();
+    let b = world.client();
     world.create(a, 1, "/first");
     world.look();
     world.create(b, 1, "/late");
@@ -354,7 +361,8 @@ fn a_request_that_waited_too_long_is_refused_in_its_turn() {
 fn a_stale_request_ends_its_connection() {
     let throttle = RequestThrottle { requests_max: 1, stall_ms: 100, stale_dropped: true, wait_ms_max: None };
     let mut world = World::new(Settings { throttle, ..Settings::default() });
-    let (a, b) = (world.client(), world.client());
+    let a = world.client();
+    let b = world.client();
     world.create(a, 1, "/first");
     world.look();
     world.create(b, 1, "/late");
@@ -371,7 +379,9 @@ fn a_stale_request_ends_its_connection() {
 fn large_requests_share_a_budget_until_they_are_answered() {
     let mut world =
         World::new(Settings { large_request_bytes: 1000, large_requests_bytes_max: 5000, ..Settings::default() });
-    let (a, b, c) = (world.client(), world.client(), world.client());
+    let a = world.client();
+    let b = world.client();
+    let c = world.client();
     let set = |world: &mut World, id, xid, bytes| {
         world.request(id, xid, OpCode::SetData, |body| {
             body.put_string("/");
@@ -404,7 +414,8 @@ fn large_requests_share_a_budget_until_they_are_answered() {
 #[test]
 fn the_connection_with_the_most_watches_is_closed_at_the_limit() {
     let mut world = World::new(Settings { watches_max: 100, ..Settings::default() });
-    let (a, b) = (world.client(), world.client());
+    let a = world.client();
+    let b = world.client();
     let watch = |world: &mut World, id, xid, path: &str| {
         world.request(id, xid, OpCode::AddWatch, |body| {
             body.put_string(path);
@@ -475,7 +486,8 @@ const EVENT: (i32, i32) = (-1, 0);
 #[test]
 fn a_client_that_returns_gets_the_events_of_its_persistent_watches() {
     let mut world = World::new(Settings::default());
-    let (writer, watcher) = (world.client(), world.client());
+    let writer = world.client();
+    let watcher = world.client();
     let restore = |world: &mut World, seen: Zxid| {
         world.request(watcher, -8, OpCode::SetWatches2, |body| {
             body.put_long(seen.0);
@@ -549,7 +561,8 @@ fn many_watchers_get_an_event_in_batches_and_before_the_change() {
     let newcomer = world.cnxns.accept(world.now, "127.0.0.1:2".parse().unwrap());
     assert_eq!(newcomer.slot, clients[1].slot);
     world.cnxns.take_ready();
-    let (mut steps, mut woken) = (0, Vec::new());
+    let mut steps = 0;
+    let mut woken = Vec::new();
     while world.cnxns.has_more() {
         world.cnxns.do_some();
         steps += 1;
@@ -570,7 +583,8 @@ fn many_watchers_get_an_event_in_batches_and_before_the_change() {
 fn many_watchers_send_their_events_together_and_never_fall_far_behind() {
     const CROWD: usize = EVENTS_AT_ONCE_MAX + 1;
     let mut world = World::new(Settings::default());
-    let (clients, writer): (Vec<CnxnId>, _) = ((0..CROWD).map(|_| world.client()).collect(), world.client());
+    let clients: Vec<CnxnId> = (0..CROWD).map(|_| world.client()).collect();
+    let writer = world.client();
     clients.iter().for_each(|id| world.cnxns.watches.watch_persistently("/", id.slot, true));
     let write = |world: &mut World, names: std::ops::Range<u8>| {
         for name in names {
@@ -630,7 +644,8 @@ fn an_idle_connection_keeps_only_small_buffers() {
 fn many_children_are_listed_in_steps_before_later_messages() {
     const MANY: usize = LISTED_AT_ONCE_MAX + 3;
     let mut world = World::new(Settings::default());
-    let (lister, other) = (world.client(), world.client());
+    let lister = world.client();
+    let other = world.client();
     for i in 0..MANY {
         world.create(other, i as i32 + 1, &format!("/n{i}"));
         if i % 500 == 0 || i + 1 == MANY {
@@ -682,7 +697,8 @@ fn many_children_are_listed_in_steps_before_later_messages() {
 /// A world whose root has too many children to list at once, with a client.
 fn with_a_long_list() -> (World, CnxnId) {
     let mut world = World::new(Settings::default());
-    let (lister, other) = (world.client(), world.client());
+    let lister = world.client();
+    let other = world.client();
     for i in 0..=LISTED_AT_ONCE_MAX {
         world.create(other, i as i32 + 1, &format!("/n{i}"));
         if i % 500 == 0 || i == LISTED_AT_ONCE_MAX {
@@ -709,7 +725,8 @@ fn a_long_list_is_built_once_for_each_history_and_checked_for_each_request() {
         }
         (world.taken(lister), is_built)
     };
-    let (built, cached) = (list(&mut world), list(&mut world));
+    let built = list(&mut world);
+    let cached = list(&mut world);
     assert!(built.1 && !cached.1 && built.0 == cached.0);
     world.create(lister, 2, "/more");
     world.settle();
@@ -750,7 +767,8 @@ fn a_write_after_the_session_has_moved_closes_the_connection_without_a_reply() {
     // Apache's leader refuses each part of a multi.
     for outcome in [moved.clone(), Outcome::Multi(vec![moved])] {
         let mut world = World::new(Settings::default());
-        let (a, b) = (world.client(), world.client());
+        let a = world.client();
+        let b = world.client();
         for id in [a, b] {
             world.create(id, 1, "/x");
         }
@@ -951,9 +969,11 @@ fn a_path_with_two_slashes_deletes_nothing() {
 #[test]
 fn a_large_reply_and_an_event_reach_the_client() {
     let mut settings = Settings::default();
-    (settings.frame_bytes_max, settings.rules.txn_bytes_max) = (2 * OUTPUT_MAX_BYTES, 2 * OUTPUT_MAX_BYTES);
+    settings.frame_bytes_max = 2 * OUTPUT_MAX_BYTES;
+    settings.rules.txn_bytes_max = 2 * OUTPUT_MAX_BYTES;
     let mut world = World::new(settings);
-    let (reader, writer) = (world.client(), world.client());
+    let reader = world.client();
+    let writer = world.client();
     let set = |world: &mut World, xid, bytes| {
         world.request(writer, xid, OpCode::SetData, |body| {
             body.put_string("/");
@@ -1040,7 +1060,8 @@ fn half_a_second(world: &mut World) {
 fn writes_beyond_the_limit_of_a_subtree_wait_and_nobody_else_does() {
     let mut world = World::new(Settings::default());
     limit_a(&mut world, 10);
-    let (greedy, other) = (world.client(), world.client());
+    let greedy = world.client();
+    let other = world.client();
     (1..=20).for_each(|xid| world.create(greedy, xid, &format!("/a/{xid}")));
     world.create(greedy, 21, "/last");
     world.request(greedy, -2, OpCode::Ping, |_| {});
@@ -1160,7 +1181,8 @@ fn clients_with_a_limit_of_their_own_share_it() {
 fn a_slowed_client_is_read_only_up_to_a_limit_and_closed_if_it_is_silent() {
     let mut world = World::new(Settings::default());
     limit_a(&mut world, 1);
-    let (greedy, dead) = (world.client(), world.client());
+    let greedy = world.client();
+    let dead = world.client();
     for client in [greedy, dead] {
         (1..=10).for_each(|xid| world.create(client, xid, &format!("/a/{}-{xid}", client.slot)));
     }
@@ -1219,7 +1241,8 @@ fn guard_a(world: &mut World, id: CnxnId, xid: i32, is_open: bool) {
 fn a_client_without_permission_delays_nobody_in_a_rate_limit() {
     let mut world = World::new(Settings::default());
     limit_a(&mut world, 10);
-    let (stranger, owner) = (world.client(), world.client());
+    let stranger = world.client();
+    let owner = world.client();
     guard_a(&mut world, owner, 1, false);
     world.settle();
     for xid in 2..10 {
@@ -1270,7 +1293,8 @@ fn a_refused_write_is_refunded() {
 fn clients_that_leave_the_queue_of_a_rate_limit_delay_nobody() {
     let mut world = World::new(Settings::default());
     limit_a(&mut world, 10);
-    let (impatient, last): (Vec<CnxnId>, _) = ((0..50).map(|_| world.client()).collect(), world.client());
+    let impatient: Vec<CnxnId> = (0..50).map(|_| world.client()).collect();
+    let last = world.client();
     impatient.iter().chain([&last]).for_each(|id| world.create(*id, 1, &format!("/a/{}", id.slot)));
     world.settle();
     assert_eq!(world.cnxns.slowed(), 48);

@@ -32,11 +32,13 @@ impl Cnxns {
         let Cnxns { slots, settings, counters, flow, limits, tree, .. } = self;
         let cnxn = &mut slots[id.slot];
         let count_max = limits.room_for_writes(flow.queued.outstanding(), count_max.min(flow.room_for(cnxn)), bytes);
-        let (before, dialect) = (cnxn.pending.len(), cnxn.dialect);
+        let before = cnxn.pending.len();
+        let dialect = cnxn.dialect;
         let capture = flow.queued.begin_writes(cnxn);
         // Larger requests have their own checks.
         let usual_bytes_max = settings.frame_bytes_max.min(settings.large_request_bytes);
-        let (mut count, mut taken) = (0, 0);
+        let mut count = 0;
+        let mut taken = 0;
         for request in Request::all(bytes) {
             let Request { xid, body, .. } = request;
             let Some(op) = OpCode::from_client(request.op, dialect) else { break };
@@ -54,7 +56,8 @@ impl Cnxns {
             if op.is_write() {
                 counters.namespaces.write(op, body, |path| tree.get(path).is_some());
             }
-            (count, taken) = (count + 1, taken + request.frame_bytes());
+            count += 1;
+            taken += request.frame_bytes();
             if !op.writes_znodes() {
                 break;
             }
@@ -70,7 +73,8 @@ impl Cnxns {
         let session = cnxn.session().expect("only connections with a session send requests");
         let writer = Writer { cnxn: id, session, ids: Arc::clone(&cnxn.ids), dialect };
         let mut writes = Writes::new(writer, bytes.split_to(taken).freeze(), count);
-        (writes.capture, writes.is_single) = (capture, cnxn.single_writes >= SINGLE_WRITES_MIN);
+        writes.capture = capture;
+        writes.is_single = cnxn.single_writes >= SINGLE_WRITES_MIN;
         if self.admission.orders_writes() {
             writes.precompute();
         }

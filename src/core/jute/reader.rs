@@ -155,7 +155,8 @@ pub fn from_utf8_as_java(bytes: &[u8]) -> Cow<'_, str> {
         Ok(text) => return Cow::Borrowed(text),
         Err(error) => error,
     };
-    let (mut text, mut rest) = (String::new(), bytes);
+    let mut text = String::new();
+    let mut rest = bytes;
     loop {
         let (good, bad) = rest.split_at(error.valid_up_to());
         text.push_str(str::from_utf8(good).expect("valid up to there"));

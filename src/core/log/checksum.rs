@@ -36,7 +36,9 @@ mod x86 {
 
     /// By a number of chunks: x^(their bits - 33) modulo the polynomial. The two instructions of `shift` add the 33.
     const SHIFTS: [u32; 2 * LANE_CHUNKS_MAX + 1] = {
-        let (mut shifts, mut power, mut exponent) = ([0; 2 * LANE_CHUNKS_MAX + 1], 1_u32 << 31, 33);
+        let mut shifts = [0; 2 * LANE_CHUNKS_MAX + 1];
+        let mut power = 1_u32 << 31;
+        let mut exponent = 33;
         while exponent < shifts.len() * 8 * CHUNK_BYTES {
             if exponent.is_multiple_of(8 * CHUNK_BYTES) {
                 shifts[exponent / (8 * CHUNK_BYTES)] = power;
@@ -69,7 +71,9 @@ mod x86 {
     fn add_chunks(mut sum: u64, mut chunks: &[[u8; CHUNK_BYTES]]) -> u64 {
         while chunks.len() >= LANES {
             let count = (chunks.len() / LANES).min(LANE_CHUNKS_MAX);
-            let (first, second, third) = (&chunks[..count], &chunks[count..2 * count], &chunks[2 * count..3 * count]);
+            let first = &chunks[..count];
+            let second = &chunks[count..2 * count];
+            let third = &chunks[2 * count..3 * count];
             let mut sums = [sum, 0, 0];
             for at in 0..count {
                 sums = [add(sums[0], &first[at]), add(sums[1], &second[at]), add(sums[2], &third[at])];
@@ -91,7 +95,8 @@ mod x86 {
         sum = add_next::<16>(sum, &mut rest);
         let mut sum = add_next::<8>(sum, &mut rest) as u32;
         if let Some((word, after)) = rest.split_first_chunk() {
-            (sum, rest) = (_mm_crc32_u32(sum, u32::from_le_bytes(*word)), after);
+            sum = _mm_crc32_u32(sum, u32::from_le_bytes(*word));
+            rest = after;
         }
         for byte in rest.iter().take(size_of::<u32>() - 1) {
             sum = _mm_crc32_u8(sum, *byte);
@@ -122,7 +127,8 @@ mod x86 {
     #[inline]
     #[target_feature(enable = "sse4.2,pclmulqdq")]
     fn shift(sum: u64, chunks: usize) -> u64 {
-        let (sum, factor) = (_mm_cvtsi64_si128(sum as i64), _mm_cvtsi64_si128(SHIFTS[chunks].into()));
+        let sum = _mm_cvtsi64_si128(sum as i64);
+        let factor = _mm_cvtsi64_si128(SHIFTS[chunks].into());
         _mm_crc32_u64(0, _mm_cvtsi128_si64(_mm_clmulepi64_si128::<0>(sum, factor)) as u64)
     }
 }
@@ -137,7 +143,8 @@ mod tests {
         let mut random = SplitMix64(1);
         let all: Vec<u8> = (0..6500).map(|_| random.next_u64() as u8).collect();
         for bytes in (0..=all.len()).map(|start| &all[start..]) {
-            let (salt, position) = (random.next_u64(), random.next_u64());
+            let salt = random.next_u64();
+            let position = random.next_u64();
             let expected = crc32c::crc32c_append(of_place(salt, position), bytes);
             assert_eq!(of_record(salt, position, bytes), expected);
         }

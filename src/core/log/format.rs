@@ -397,7 +397,8 @@ fn record_behind_corruption(
 
 /// The first intact record after `end` that was written when at least `durable_min` bytes were durable.
 fn later_record(segment: &[u8], salt: u64, end: u64, durable_min: u64) -> Option<(u64, Zxid)> {
-    let (mut at, mut left) = (end as usize, 2 * segment.len());
+    let mut at = end as usize;
+    let mut left = 2 * segment.len();
     while at < segment.len() {
         if at.is_multiple_of(BLOCK_BYTES) && segment[at..].starts_with(&[0; BLOCK_BYTES]) {
             at += BLOCK_BYTES;
@@ -614,7 +615,8 @@ mod tests {
         let reused = SegmentHeader::new(4, SALT + 1);
         assert_eq!(zxids(&bytes, &reused).0, [0i64; 0]);
         let mut misplaced = bytes.clone();
-        let (from, to) = (starts[0] as usize, starts[1] as usize);
+        let from = starts[0] as usize;
+        let to = starts[1] as usize;
         misplaced.copy_within(to.., from);
         assert_eq!(zxids(&misplaced, &header).0, [0i64; 0]);
     }

@@ -97,7 +97,8 @@ impl GroupCommit {
     /// `flushes_max` limits the number of parallel flushes.
     pub fn new(flushes_max: usize) -> GroupCommit {
         assert!(flushes_max > 0);
-        let (waiting, flushing) = (VecDeque::new(), VecDeque::new());
+        let waiting = VecDeque::new();
+        let flushing = VecDeque::new();
         GroupCommit { flushes_max, small_flushes_max: 1, waiting, flushing, allocate: ordinary_memory, usual_bytes: 0 }
     }
 

@@ -109,7 +109,8 @@ impl Log {
     /// The files were cut, and end here now. The next record begins a prepared segment. Returns the number of that.
     pub fn cut(&mut self, end: SegmentLink) -> Option<u64> {
         assert!(self.group.oldest_segment().is_none(), "only a durable log is cut");
-        (self.current, self.end) = (None, end);
+        self.current = None;
+        self.end = end;
         self.spares.front().map(|spare| spare.sequence)
     }
 

@@ -78,7 +78,12 @@ mod tests {
         (1..=2).for_each(|sequence| log.add_spare(SpareSegment { sequence, salt: 1, bytes: file.len() as u64 }));
         // With the times of their beginning and their end.
         let mut running: VecDeque<(u64, u64, Batch)> = VecDeque::new();
-        let (mut now, mut disk_free, mut sent, mut durable, mut flushes, mut waited) = (0, 0, 0, 0, 0, 0);
+        let mut now = 0;
+        let mut disk_free = 0;
+        let mut sent = 0;
+        let mut durable = 0;
+        let mut flushes = 0;
+        let mut waited = 0;
         while durable < WRITES {
             let next_write = if sent < WRITES { (sent + 1) * interval_us } else { u64::MAX };
             if running.front().is_some_and(|(_, end, _)| *end <= next_write) {
@@ -90,14 +95,16 @@ mod tests {
                 waited += (durable + 1..=last).map(|write| now - write * interval_us).sum::<u64>();
                 durable = last;
             } else {
-                (now, sent) = (next_write, sent + 1);
+                now = next_write;
+                sent += 1;
                 log.append(Zxid(sent as i64), &[7; 100]);
             }
             if let Some(batch) = log.start_flush() {
                 let block = batch.position - batch.position % BLOCK_BYTES as u64;
                 assert!(running.iter().all(|(_, _, other)| other.end() <= block), "two flushes write one block");
                 let begin = disk_free.max(now);
-                (disk_free, flushes) = (begin + gap_us, flushes + 1);
+                disk_free = begin + gap_us;
+                flushes += 1;
                 running.push_back((now, begin + flush_us, batch));
             }
         }

@@ -82,8 +82,10 @@ impl Records {
     /// Completes the first and the last block, and gives up the memory. If the records begin inside a block, `tail`
     /// must be the bytes before them. Afterwards, it has the bytes of the last block, unless that is full.
     pub fn take_blocks(&mut self, tail: &mut Vec<u8>) -> Blocks {
-        let (start, end) = (self.start, self.start + self.len);
-        let (memory, bytes) = (self.memory_mut(), end.next_multiple_of(BLOCK_BYTES));
+        let start = self.start;
+        let end = self.start + self.len;
+        let memory = self.memory_mut();
+        let bytes = end.next_multiple_of(BLOCK_BYTES);
         if start > 0 {
             memory[..start].copy_from_slice(tail);
         }
@@ -130,7 +132,9 @@ mod tests {
 
     #[test]
     fn blocks_have_the_batch_before_the_records_and_zeros() {
-        let (mut file, mut expected, mut tail) = (vec![0; 8 * BLOCK_BYTES], Vec::new(), Vec::new());
+        let mut file = vec![0; 8 * BLOCK_BYTES];
+        let mut expected = Vec::new();
+        let mut tail = Vec::new();
         // The second batch outgrows its memory, and the third one ends with its block.
         for (value, pieces) in [(1, vec![100]), (2, vec![3000, 3000, 9000]), (3, vec![1284]), (4, vec![8])] {
             let position = expected.len();

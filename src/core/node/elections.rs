@@ -208,7 +208,8 @@ impl Elections {
             Event::Port(event) => self.drive(now, Input::Links(event), actions),
             Event::Timer => {
                 let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
-                let (election, links) = (is_due(self.election.wake_at()), is_due(self.links.wake_at()));
+                let election = is_due(self.election.wake_at());
+                let links = is_due(self.links.wake_at());
                 if election {
                     self.drive(now, Input::Election(election::Event::Timer), actions);
                 }
@@ -238,7 +239,9 @@ impl Elections {
                 self.drive(now, Input::Detector(detector::Event::Follow(leadership)), actions);
             }
             election::Event::Look { .. } | election::Event::Appointed { .. } | election::Event::Succeed { .. } => {
-                (suspected, self.has_resigned, self.is_election_slow) = (self.suspected.take(), false, false);
+                suspected = self.suspected.take();
+                self.has_resigned = false;
+                self.is_election_slow = false;
                 self.drive(now, Input::Detector(detector::Event::Unfollow), actions);
             }
             _ => {}

@@ -188,7 +188,8 @@ mod tests {
         Packet::bare(PacketKind::Ping, Zxid(1)).encode(&mut sent);
         Packet::bare(PacketKind::Snap, Zxid(7)).encode(&mut sent);
         let source = SnapshotSource::of(&DataTree::new(), true);
-        let (mut encoder, mut chunk) = (Encoder::new(&source, Framing::Stream), Vec::new());
+        let mut encoder = Encoder::new(&source, Framing::Stream);
+        let mut chunk = Vec::new();
         while encoder.next_chunk(&mut chunk) {
             sent.extend_from_slice(&chunk);
         }
@@ -219,7 +220,8 @@ mod tests {
     #[test]
     fn a_learner_is_given_up_that_is_too_far_behind_and_not_for_the_history_that_it_lacks() {
         let piece = |bytes: usize| Bytes::from(vec![0; bytes]);
-        let (history, proposal) = (piece(COUNTED_BYTES_MAX + 1), piece(COUNTED_BYTES_MAX));
+        let history = piece(COUNTED_BYTES_MAX + 1);
+        let proposal = piece(COUNTED_BYTES_MAX);
         let mut backlog = Backlog::default();
         for bytes in [&history, &proposal, &history, &proposal, &proposal, &proposal] {
             assert_eq!(backlog.add(&Outgoing::Bytes(bytes.clone())), Ok(()));
@@ -236,8 +238,10 @@ mod tests {
         let data = Bytes::from(vec![0; COUNTED_BYTES_MAX]);
         for number in 1..=5 {
             let header = TxnHeader { session: SessionId(1), cxid: 0, zxid: Zxid(number), time: WallMs(0) };
-            let (path, kind) = (format!("/{number}").into(), CreateKind::Plain { ephemeral: false });
-            let (data, acl) = (Some(data[..].into()), AclList::OPEN);
+            let path = format!("/{number}").into();
+            let kind = CreateKind::Plain { ephemeral: false };
+            let data = Some(data[..].into());
+            let acl = AclList::OPEN;
             data_tree.apply(&header, &Txn::Create { path, data, acl, kind, with_stat: false, parent_cversion: -1 });
         }
         let bytes = 5 * data.len() as u64;

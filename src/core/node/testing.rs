@@ -60,7 +60,9 @@ impl Disk {
 
     /// Loses everything but the epochs and the fact that data was lost.
     pub fn lose_history(&mut self) {
-        (self.base, self.log, self.condition) = (DataTree::new(), Vec::new(), DataCondition::Lost);
+        self.base = DataTree::new();
+        self.log = Vec::new();
+        self.condition = DataCondition::Lost;
     }
 }
 
@@ -172,7 +174,8 @@ impl Node {
                 }
                 Step::Replace(source) => {
                     self.ordering.restart_log(source.tree.zxid());
-                    (disk.base, disk.log) = (received(&source, source.tree.zxid()), Vec::new());
+                    disk.base = received(&source, source.tree.zxid());
+                    disk.log = Vec::new();
                     disk.condition = DataCondition::Good;
                     StepResult::Written
                 }

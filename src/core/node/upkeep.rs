@@ -321,7 +321,8 @@ impl Upkeep {
         }
         // The older log gives way before space is low.
         let room = self.log_bytes.saturating_add(self.free_bytes).saturating_sub(2 * self.work_bytes());
-        let (budget, mut bytes) = (self.settings.retention_bytes.min(room), 0);
+        let budget = self.settings.retention_bytes.min(room);
+        let mut bytes = 0;
         let first_over_budget = self.filled.iter().rev().find(|segment| {
             bytes += self.weight(segment);
             bytes > budget
@@ -355,7 +356,8 @@ impl Upkeep {
     /// Handles low space or a failed segment. Returns the released segments to remove, in this order: surplus ones, old
     /// ones whose size does not fit the next one, and more until space is no longer low. The last one stays for reuse.
     pub fn make_room(&mut self, bytes_min: u64) -> Vec<u64> {
-        let (mut gone, usual) = (Vec::new(), self.next_bytes.max(bytes_min));
+        let mut gone = Vec::new();
+        let usual = self.next_bytes.max(bytes_min);
         loop {
             let kept = if self.is_space_low() { 1 } else { RECYCLED_MIN };
             let next = self.recyclable.take_surplus(kept).or_else(|| self.recyclable.take_unfit(usual));
@@ -395,7 +397,8 @@ impl Upkeep {
     pub fn found_snapshots(&mut self, on_disk: &[Zxid]) {
         let is_gone = self.newest_snapshot.is_some_and(|newest| !on_disk.contains(&newest));
         if is_gone {
-            (self.newest_snapshot, self.is_snapshot_due) = (None, true);
+            self.newest_snapshot = None;
+            self.is_snapshot_due = true;
         }
     }
 
@@ -487,10 +490,13 @@ impl Upkeep {
     /// The snapshot is on disk, with a file of this size. `chance` as for [`Upkeep::new`].
     pub fn snapshot_written(&mut self, zxid: Zxid, bytes: u64, chance: u64) {
         if let Snapshot::Writing(logged) = std::mem::replace(&mut self.snapshot, Snapshot::None) {
-            (self.covered, self.replayed) = (logged, 0);
+            self.covered = logged;
+            self.replayed = 0;
         }
-        (self.newest_snapshot, self.stored.snapshot_bytes) = (Some(zxid), bytes);
-        (self.is_snapshot_due, self.is_stale) = (false, false);
+        self.newest_snapshot = Some(zxid);
+        self.stored.snapshot_bytes = bytes;
+        self.is_snapshot_due = false;
+        self.is_stale = false;
         self.retry_ms = SNAPSHOT_RETRY_MIN_MS;
         self.threshold = self.settings.threshold(chance);
     }
@@ -537,7 +543,8 @@ impl Upkeep {
 
     /// All files were replaced by this snapshot and its size, or were moved and nothing is left.
     pub fn replaced(&mut self, snapshot: Option<(Zxid, u64)>) {
-        (self.newest_snapshot, self.is_snapshot_due) = (snapshot.map(|(zxid, _)| zxid), snapshot.is_none());
+        self.newest_snapshot = snapshot.map(|(zxid, _)| zxid);
+        self.is_snapshot_due = snapshot.is_none();
         let (after, snapshot_bytes) = snapshot.unwrap_or((Zxid::ZERO, 0));
         self.stored = Stored { after, snapshot_bytes };
     }
@@ -656,7 +663,9 @@ mod tests {
             retention_bytes: 0,
             digests: true,
         };
-        let (end, last, snapshot) = (Zxid::ZERO, Zxid::ZERO, None);
+        let end = Zxid::ZERO;
+        let last = Zxid::ZERO;
+        let snapshot = None;
         let found = RecoveredFiles { next_sequence: 1, filled, end, last, snapshot, snapshot_bytes, replayed: 0 };
         // Half of 100, and 50 more.
         Upkeep::new(settings, found, 50)
@@ -791,7 +800,8 @@ mod tests {
     fn low_space_releases_the_log_of_older_snapshots_and_then_takes_a_new_one() {
         let log = Log::new(crate::log::format::SegmentLink::default(), 1);
         let mut upkeep = growing(1 << 16, (1..=8).map(segment).collect(), 4096);
-        let (snapshots, data_tree) = ([500, 200, 0].map(Zxid), state(800));
+        let snapshots = [500, 200, 0].map(Zxid);
+        let data_tree = state(800);
         upkeep.snapshot_written(Zxid(500), 4096, 50);
         let is_due = |upkeep: &Upkeep| upkeep.is_due(data_tree.tree().zxid(), logged(0));
         assert_eq!((upkeep.release(&log, &snapshots), upkeep.filled.len(), is_due(&upkeep)), (None, 8, false));
@@ -903,7 +913,8 @@ mod tests {
         let data_tree = state(900);
         let mut is_due = |segments: u64, snapshot: i64, snapshot_bytes: u64| {
             upkeep.filled = (1..=segments).map(segment).collect();
-            (upkeep.newest_snapshot, upkeep.stored.snapshot_bytes) = (Some(Zxid(snapshot)), snapshot_bytes);
+            upkeep.newest_snapshot = Some(Zxid(snapshot));
+            upkeep.stored.snapshot_bytes = snapshot_bytes;
             let source = upkeep.next_snapshot(Some((&data_tree, Zxid(900))), logged(0), 1);
             upkeep.retry_snapshot();
             source.is_some()
@@ -916,7 +927,8 @@ mod tests {
     #[test]
     fn a_snapshot_waits_until_all_in_it_is_safe() {
         let mut upkeep = upkeep(4096);
-        let (early, late) = (state(101), state(150));
+        let early = state(101);
+        let late = state(150);
         assert!(upkeep.next_snapshot(Some((&early, Zxid(101))), logged(100), 1).is_none(), "not due");
         assert!(upkeep.next_snapshot(Some((&early, Zxid(100))), logged(101), 1).is_none(), "not safe");
         assert!(upkeep.next_snapshot(None, logged(101), 1).is_none());
@@ -933,7 +945,8 @@ mod tests {
     #[test]
     fn a_snapshot_with_uncommitted_transactions_is_abandoned() {
         let mut upkeep = upkeep(4096);
-        let (proposed, committed) = (state(101), state(60));
+        let proposed = state(101);
+        let committed = state(60);
         assert!(upkeep.next_snapshot(Some((&proposed, Zxid(60))), logged(101), 1).is_none());
         assert!(upkeep.next_snapshot(Some((&committed, Zxid(200))), logged(101), 2).is_none());
         let source = upkeep.next_snapshot(Some((&committed, Zxid(60))), logged(101), 2).expect("it is still due");

@@ -18,7 +18,8 @@ pub fn replace_in_txn(txn: &[u8]) -> Cow<'_, [u8]> {
 
 /// The same for the transactions in these complete packets.
 pub fn replace_in_packets(packets: &[u8]) -> Cow<'_, [u8]> {
-    let (mut found, mut start) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut start = 0;
     while let Ok(Some(len)) = whole_len(&packets[start..], usize::MAX) {
         let kind = Reader::new(&packets[start..]).int().ok().and_then(PacketKind::from_wire);
         if let Some(PacketKind::Proposal | PacketKind::Inform) = kind {
@@ -63,14 +64,16 @@ mod tests {
     use crate::types::{SessionId, WallMs, Zxid};
 
     fn create(with_stat: bool) -> Txn<'static> {
-        let (data, kind) = (Some(15_i32.to_be_bytes().to_vec().into()), CreateKind::Plain { ephemeral: true });
+        let data = Some(15_i32.to_be_bytes().to_vec().into());
+        let kind = CreateKind::Plain { ephemeral: true };
         Txn::Create { path: "/a".into(), data, acl: AclList::OPEN, kind, with_stat, parent_cversion: 15 }
     }
 
     /// Packets of several kinds, in whose multis the creates return a `Stat` or not.
     fn packets(with_stat: bool) -> Vec<u8> {
         let encoded = |txn: Txn<'_>| {
-            let (mut bytes, zxid) = (Vec::new(), Zxid(9));
+            let mut bytes = Vec::new();
+            let zxid = Zxid(9);
             let header = TxnHeader { session: SessionId(7), cxid: 15, zxid, time: WallMs(3) };
             LoggedTxn::encode_parts(&mut bytes, &header, &txn, Some(15));
             bytes

@@ -185,7 +185,9 @@ impl Notification {
     pub fn decode_with_trailer(frame: &[u8]) -> Result<(Notification, &[u8]), DecodeError> {
         let mut reader = Reader::new(frame);
         let code = reader.int()?;
-        let (leader, zxid, round) = (ServerId(reader.long()?), Zxid(reader.long()?), reader.long()?);
+        let leader = ServerId(reader.long()?);
+        let zxid = Zxid(reader.long()?);
+        let round = reader.long()?;
         let mut version = 0;
         let peer_epoch = match frame.len() {
             BYTES_WITHOUT_EPOCH => Epoch(zxid.epoch()).0.into(),

@@ -26,7 +26,8 @@ impl Notice {
     /// `None` if the identity is no notice.
     pub fn decode(id: &Id) -> Option<Notice> {
         let mut parts = (&*id.scheme == SCHEME).then(|| id.id.splitn(3, ' '))?;
-        let (server, stamp) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let server = parts.next()?.parse().ok()?;
+        let stamp = parts.next()?.parse().ok()?;
         Some(Notice { server: ServerId(server), stamp, text: parts.next()?.into() })
     }
 }

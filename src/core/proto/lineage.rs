@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn two_leaders_of_one_epoch_are_a_fork() {
-        let (one, other) = (lineage(&[(1, Zxid::ZERO, 7)]), lineage(&[(1, Zxid::ZERO, 7), (1, zxid(1, 20), 8)]));
+        let one = lineage(&[(1, Zxid::ZERO, 7)]);
+        let other = lineage(&[(1, Zxid::ZERO, 7), (1, zxid(1, 20), 8)]);
         assert_eq!([20, 21].map(|at| one.fork(&other, zxid(1, at))), [None, Some(zxid(1, 20))]);
         assert_eq!(other.fork(&one, zxid(1, 21)), Some(zxid(1, 20)));
         assert_eq!(one.fork(&Lineage::default(), zxid(1, 21)), None);

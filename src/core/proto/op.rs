@@ -499,7 +499,9 @@ fn decode_prefix(r: &mut Reader<'_>) -> Result<String, DecodeError> {
 
 fn decode_reconfig(r: &mut Reader<'_>) -> Result<WriteOp<'static>, DecodeError> {
     let mut text = || Ok(r.string()?.map(|text| text.into_owned()));
-    let (joining, leaving, new_members) = (text()?, text()?, text()?);
+    let joining = text()?;
+    let leaving = text()?;
+    let new_members = text()?;
     Ok(WriteOp::Reconfig(Box::new(ReconfigRequest { joining, leaving, new_members, config_id: r.long()? })))
 }
 
@@ -525,7 +527,8 @@ impl MultiHeader {
 
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let ([a, b, c, d], [e, f, g, h]) = (self.op.to_be_bytes(), self.err.to_be_bytes());
+        let [a, b, c, d] = self.op.to_be_bytes();
+        let [e, f, g, h] = self.err.to_be_bytes();
         out.put_raw(&[a, b, c, d, self.done.into(), e, f, g, h]);
     }
 }
@@ -739,8 +742,10 @@ impl<'a> ReadOp<'a> {
                 watch: r.bool()?,
             }),
             OpCode::ListFiltered | OpCode::ListDetailed => {
-                let (path, watch) = (r.required_string()?, r.bool()?);
-                let (position, code) = (r.position(), r.byte()?);
+                let path = r.required_string()?;
+                let watch = r.bool()?;
+                let position = r.position();
+                let code = r.byte()?;
                 let unknown = DecodeError { position, expected: "a kind of children from 0 to 2", got: code.into() };
                 let kind = ListRequestType::from_wire(code).ok_or(unknown)?;
                 let details = match op {
@@ -754,7 +759,9 @@ impl<'a> ReadOp<'a> {
             OpCode::SetWatches | OpCode::SetWatches2 => {
                 let relative_zxid = Zxid(r.long()?);
                 let mut paths = || r.vector(|r| r.string());
-                let (data, exist, child) = (paths()?, paths()?, paths()?);
+                let data = paths()?;
+                let exist = paths()?;
+                let child = paths()?;
                 let none = || Some(Vec::new());
                 let (persistent, recursive) =
                     if op == OpCode::SetWatches2 { (paths()?, paths()?) } else { (none(), none()) };
@@ -804,7 +811,9 @@ pub struct ReadParts<'a> {
 
 impl<'a> ReadParts<'a> {
     fn decode(dialect: Dialect, body: &'a [u8]) -> Result<ReadParts<'a>, DecodeError> {
-        let (mut r, mut count, mut watches) = (Reader::new(body), 0, 0);
+        let mut r = Reader::new(body);
+        let mut count = 0;
+        let mut watches = 0;
         while let Some((_, mut op)) = ReadParts::decode_next(dialect, &mut r)? {
             count += 1;
             watches += usize::from(op.watch_flag().is_some_and(|watch| *watch));
@@ -814,7 +823,8 @@ impl<'a> ReadParts<'a> {
 
     /// Each part with its opcode.
     pub fn iter(&self) -> impl Iterator<Item = (OpCode, ReadOp<'a>)> {
-        let (dialect, mut r) = (self.dialect, Reader::new(self.body));
+        let dialect = self.dialect;
+        let mut r = Reader::new(self.body);
         std::iter::from_fn(move || ReadParts::decode_next(dialect, &mut r).expect("all were decoded before"))
     }
 

@@ -154,7 +154,8 @@ impl Packet {
         let zxid = Zxid(r.long()?);
         let data_bytes = r.buffer()?.map(<[u8]>::len);
         let auth = r.vector(|r| {
-            let (scheme, id) = (r.string()?, r.string()?);
+            let scheme = r.string()?;
+            let id = r.string()?;
             Ok(Id::new(scheme.unwrap_or_default(), id.unwrap_or_default()))
         })?;
         bytes.advance(HEAD_BYTES);
@@ -340,7 +341,8 @@ impl LearnerInfo {
             _ if knows(FEATURE_LEADER_TRANSFER) && knows(FEATURE_EPOCH_ROLLOVER) => PeerKind::Ringkeeper,
             _ => PeerKind::Apache,
         };
-        let (knows_keeper, knows_batches) = (knows(FEATURE_KEEPER), knows(FEATURE_BATCHES | FEATURE_SAFE_BATCHES));
+        let knows_keeper = knows(FEATURE_KEEPER);
+        let knows_batches = knows(FEATURE_BATCHES | FEATURE_SAFE_BATCHES);
         Ok(LearnerInfo { sid, protocol_version, config_version, kind, knows_keeper, knows_batches })
     }
 }
@@ -412,7 +414,8 @@ impl TreeDigest {
         let mut r = Reader::new(bytes?);
         let is_ringkeeper = r.int().ok()? == RINGKEEPER;
         let _features = r.int().ok()?;
-        let (zxid, digest) = (Zxid(r.long().ok()?), r.long().ok()? as u64);
+        let zxid = Zxid(r.long().ok()?);
+        let digest = r.long().ok()? as u64;
         is_ringkeeper.then_some(TreeDigest { zxid, digest })
     }
 
@@ -490,7 +493,9 @@ impl ForwardedRequest {
 
     pub fn decode(data: &Bytes) -> Result<ForwardedRequest, DecodeError> {
         let mut r = Reader::new(data);
-        let (session, cxid, op) = (SessionId(r.long()?), r.int()?, r.int()?);
+        let session = SessionId(r.long()?);
+        let cxid = r.int()?;
+        let op = r.int()?;
         Ok(ForwardedRequest { session, cxid, op, body: data.slice(r.position()..) })
     }
 }
@@ -581,7 +586,8 @@ impl Revalidation {
 
     pub fn decode(data: &[u8]) -> Result<Revalidation, DecodeError> {
         let mut r = Reader::new(data);
-        let (session, timeout_ms) = (SessionId(r.long()?), r.int()?);
+        let session = SessionId(r.long()?);
+        let timeout_ms = r.int()?;
         Ok(Revalidation { session, timeout_ms, sends_fence: r.rest() == RINGKEEPER.to_be_bytes() })
     }
 }

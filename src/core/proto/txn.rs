@@ -286,7 +286,9 @@ impl<'a> Txn<'a> {
             }
             2 | 20 => Txn::Delete { path: r.required_string()?, by_server: code == 20 },
             5 | 16 => {
-                let (path, data, version) = (r.required_string()?, r.buffer()?.map(Cow::Borrowed), r.int()?);
+                let path = r.required_string()?;
+                let data = r.buffer()?.map(Cow::Borrowed);
+                let version = r.int()?;
                 match code {
                     5 => Txn::SetData { path, data, version },
                     _ => Txn::Reconfig { path, data, version },

@@ -119,7 +119,8 @@ mod tests {
     }
 
     fn hex(op: OpCode, asked: &WriteOp<'_>, outcome: &Outcome<'_>) -> String {
-        let (mut apaches, mut out) = (Vec::new(), Vec::new());
+        let mut apaches = Vec::new();
+        let mut out = Vec::new();
         reply::encode(&mut apaches, 5, Zxid(9), outcome);
         KeeperReplyFormat::of(op, asked).expect("only Keeper has it").encode(&mut out, Reply(&apaches));
         out[16..].iter().map(|byte| format!("{byte:02x}")).collect()

@@ -185,7 +185,8 @@ impl ListCache {
         let mut evicted_until = 0;
         for (last_use, bytes) in lists {
             if self.bytes > kept_bytes_max {
-                (evicted_until, self.bytes) = (last_use, self.bytes - bytes);
+                evicted_until = last_use;
+                self.bytes -= bytes;
             }
         }
         self.lists.retain(|_, list| list.last_use > evicted_until);
@@ -236,7 +237,8 @@ impl CachedList {
 impl EncodedNames {
     /// The first `count` names.
     fn parse(encoded: &[u8], count: usize) -> EncodedNames {
-        let (mut starts, mut end) = (Vec::with_capacity(count), 0);
+        let mut starts = Vec::with_capacity(count);
+        let mut end = 0;
         for _ in 0..count {
             starts.push(end as u32);
             end += LENGTH_BYTES + name_at(encoded, end).len();
@@ -271,7 +273,8 @@ impl EncodedNames {
     /// Appends these names of another list.
     fn extend(&mut self, other: &EncodedNames, names: std::ops::Range<usize>) {
         let start_of = |name: usize| other.starts.get(name).map_or(other.bytes.len(), |start| *start as usize);
-        let (from, to) = (start_of(names.start), start_of(names.end));
+        let from = start_of(names.start);
+        let to = start_of(names.end);
         let shift = (self.bytes.len() as u32).wrapping_sub(from as u32);
         self.starts.extend(other.starts[names].iter().map(|start| start.wrapping_add(shift)));
         self.bytes.extend_from_slice(&other.bytes[from..to]);
@@ -312,14 +315,16 @@ mod tests {
         }
 
         fn apply(&mut self, txn: &Txn<'_>) {
-            let (zxid, mut changes) = (self.data_tree.tree().zxid().next(), Changes::default());
+            let zxid = self.data_tree.tree().zxid().next();
+            let mut changes = Changes::default();
             let header = TxnHeader { session: SessionId(1), cxid: 0, zxid, time: WallMs(1) };
             self.data_tree.apply_found(&header, txn, &[], &mut changes);
             self.recent.lock().add(Instant(0), zxid, &changes);
         }
 
         fn create(&mut self, path: &str, parent_cversion: i32) {
-            let (kind, acl) = (CreateKind::Plain { ephemeral: false }, AclList::OPEN);
+            let kind = CreateKind::Plain { ephemeral: false };
+            let acl = AclList::OPEN;
             self.apply(&Txn::Create { path: path.into(), data: None, acl, kind, with_stat: false, parent_cversion });
         }
 
@@ -329,7 +334,8 @@ mod tests {
 
         /// Lists like a request, and checks a hit against the tree. Returns whether it was one.
         fn is_hit_in(&mut self, tree: &Tree, path: &str) -> bool {
-            let (parent, mut expected) = (tree.get(path).unwrap(), Vec::new());
+            let parent = tree.get(path).unwrap();
+            let mut expected = Vec::new();
             parent.children().for_each(|child| expected.put_buffer(Some(child.name())));
             if let Some(cached) = self.cache.get(path, parent, tree.zxid(), &self.recent) {
                 assert_eq!(cached, expected);
@@ -348,7 +354,8 @@ mod tests {
     #[test]
     fn a_changing_list_is_patched() {
         for (parent, path) in [("/q", "/q"), ("", "/"), ("", "")] {
-            let (mut shard, mut random) = (Shard::new(parent), 7u64);
+            let mut shard = Shard::new(parent);
+            let mut random = 7u64;
             shard.fill("/qq", "other");
             assert!(!shard.is_hit(path));
             for step in 0..600 {

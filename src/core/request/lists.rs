@@ -248,7 +248,8 @@ mod tests {
             (Rules::default(), 4, vec!["zookeeper x b c", "d a"]),
             (short, i32::MAX, vec!["zookeeper x", "b c d a"]),
         ] {
-            let (mut pages, mut place) = (Vec::new(), (0, 0));
+            let mut pages = Vec::new();
+            let mut place = (0, 0);
             while place != (-1, -1) {
                 let request =
                     PageRequest { path: "/".into(), names_max, from: place.0, skipped: place.1, watch: false };
@@ -273,7 +274,8 @@ mod tests {
         let mut expected = names;
         expected.push((0, "zookeeper".into()));
         expected.sort();
-        let (mut found, mut place) = (Vec::new(), (0, 0));
+        let mut found = Vec::new();
+        let mut place = (0, 0);
         while place != (-1, -1) {
             let page = Page { names_max: 9_000, from: place.0, skipped: place.1 as usize };
             let bytes = list(&tree, ListFormat::Page(page), &Rules::default(), 1000);
@@ -289,7 +291,9 @@ mod tests {
     fn further_pages_reuse_the_index_while_the_parent_changes() {
         let names: Vec<(i64, String)> = (1..=1000).map(|zxid| (zxid, format!("n{zxid}"))).collect();
         let mut tree = tree(&names.iter().map(|(zxid, name)| (*zxid, name.as_str())).collect::<Vec<_>>());
-        let (mut index, mut from, mut passes) = (None, 1, 0);
+        let mut index = None;
+        let mut from = 1;
+        let mut passes = 0;
         for round in 0.. {
             let form = ListFormat::Page(Page { names_max: 30, from, skipped: 0 });
             let mut paged = List::new(Vec::new(), tree.tree().root().long_list(), form);

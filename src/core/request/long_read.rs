@@ -112,7 +112,8 @@ impl LongRead {
                 if dropped == 0 {
                     out.append(&mut kept);
                 }
-                (self.next, self.children) = (0, 0);
+                self.next = 0;
+                self.children = 0;
                 dropped == 0
             }
             Ok(false) => {
@@ -134,9 +135,11 @@ impl LongRead {
         out: &mut Vec<u8>,
     ) -> Result<bool, ErrorCode> {
         let LongRead { tree, ids, rules, body, .. } = self;
-        let (dialect, is_multi) = (self.dialect, self.op == OpCode::MultiRead);
+        let dialect = self.dialect;
+        let is_multi = self.op == OpCode::MultiRead;
         let ShardState { watches, lists, recent, .. } = shard;
-        let (slot, request_bytes_max) = (self.slot, self.request_bytes_max);
+        let slot = self.slot;
+        let request_bytes_max = self.request_bytes_max;
         let mut reader = Reader { tree, watches, lists, recent, slot, ids, rules, request_bytes_max, exceeded: None };
         let fail = |code, error, out: &mut Vec<u8>| match is_multi {
             true => {

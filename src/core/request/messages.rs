@@ -254,7 +254,8 @@ impl OrderingReply {
 
     /// The reply to a request without a place in the order. Panics if no connection waits for it.
     pub fn replied(zxid: Zxid, asker: Requester, outcome: &Outcome<'_>, session: SessionChange) -> OrderingReply {
-        let ((cnxn, _), mut results) = (asker.to.expect("a request comes over a connection"), Results::default());
+        let (cnxn, _) = asker.to.expect("a request comes over a connection");
+        let mut results = Results::default();
         results.push(zxid, None, asker, outcome, session);
         OrderingReply::Replied(cnxn, Arc::new(results))
     }

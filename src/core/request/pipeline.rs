@@ -352,7 +352,8 @@ impl Pipeline {
     /// Counts from here on.
     pub fn reset_metrics(&mut self) {
         self.quota_log.reset_metrics();
-        (self.accepted, self.settled) = (self.accepted - self.settled, 0);
+        self.accepted -= self.settled;
+        self.settled = 0;
     }
 
     /// Prepares for these requests: [`Pipeline::handle`] then finds their znodes sooner.
@@ -604,7 +605,8 @@ impl Pipeline {
         let Writer { cnxn, session, .. } = writes.writer;
         let is_own = self.shares && !cnxn.is_learner() && !self.is_local(session);
         let first = self.next_zxid();
-        let (precomputed, mut capture) = (writes.take_precomputed(), writes.capture);
+        let precomputed = writes.take_precomputed();
+        let mut capture = writes.capture;
         for (sent, precomputed) in writes.requests().zip(precomputed) {
             let writer = &writes.writer;
             if let Precomputed::Multi(multi) = precomputed {
@@ -635,7 +637,8 @@ impl Pipeline {
     /// `known` is for the parts of a multi, if another shard has precomputed them.
     fn write_with(&mut self, now: Instant, wall: WallMs, request: WriteRequest<'_>, known: Option<&PrecomputedParts>) {
         let WriteRequest { writer: &Writer { cnxn, session, ref ids, .. }, sent, op, capture } = request;
-        let (xid, asker) = (sent.xid, Requester::new(cnxn, sent.xid, capture, self.head.tree()));
+        let xid = sent.xid;
+        let asker = Requester::new(cnxn, sent.xid, capture, self.head.tree());
         let checked = self.check_session(session, cnxn, || local::makes_ephemeral(&op));
         match checked {
             // The client ends its session, whichever server the leader takes for its own. A local session ends at once,
@@ -673,7 +676,8 @@ impl Pipeline {
                 );
             }
         }
-        let (rules, mut exceeded) = (self.rules, Vec::new());
+        let rules = self.rules;
+        let mut exceeded = Vec::new();
         match op {
             WriteOp::CloseSession if self.is_local(session) => {
                 self.local.as_mut().expect("it has this session").close(session);
@@ -803,7 +807,8 @@ impl Pipeline {
     /// session before its client has given up a silent server.
     fn log_longer_timeout(&mut self, session: SessionId, timeout_ms: i32, wall: WallMs) {
         if self.head.sessions().get(&session).is_some_and(|logged_ms| *logged_ms < timeout_ms) {
-            let (header, txn) = (self.next_header(session, fence::ANONYMOUS, wall), Txn::CreateSession { timeout_ms });
+            let header = self.next_header(session, fence::ANONYMOUS, wall);
+            let txn = Txn::CreateSession { timeout_ms };
             self.propose(header, &txn, LookupHint::Unknown, Requester::default(), SessionChange::None);
         }
     }
@@ -980,7 +985,8 @@ mod tests {
         let revalidation = Revalidation { session, timeout_ms: TIMEOUT_MS, sends_fence: true };
         pipeline.handle(now, WallMs(0), OrderingRequest::Revalidate { cnxn: learner, revalidation });
         assert!(pipeline.take_answers().is_empty(), "the end of the session is not committed yet");
-        let (end, answers) = (pipeline.head().tree().zxid(), pipeline.take_answers_to_learners());
+        let end = pipeline.head().tree().zxid();
+        let answers = pipeline.take_answers_to_learners();
         assert!(
             matches!(answers[..], [(behind, OrderingReply::Revalidated { valid: false, .. })] if behind == end),
             "{answers:?}"
@@ -1003,7 +1009,8 @@ mod tests {
         let learner = CnxnId::of_learner(2);
         let revalidation = Revalidation { session, timeout_ms: TIMEOUT_MS, sends_fence: false };
         pipeline.handle(now, WallMs(0), OrderingRequest::Revalidate { cnxn: learner, revalidation });
-        let (end, answers) = (pipeline.head().tree().zxid(), pipeline.take_answers_to_learners());
+        let end = pipeline.head().tree().zxid();
+        let answers = pipeline.take_answers_to_learners();
         assert!(matches!(answers[..], [(behind, OrderingReply::Revalidated { valid: true, .. })] if behind == end));
         commit_all(&mut pipeline);
         let answers = pipeline.take_answers();

@@ -67,7 +67,8 @@ pub struct PlainCreate<'a> {
 impl Precomputed {
     /// One for each of the `count` requests in `frames`.
     pub fn of_all(frames: &Bytes, count: usize, dialect: Dialect) -> Vec<Precomputed> {
-        let (hasher, digester) = (PathHasher::default(), PartialDigester::default());
+        let hasher = PathHasher::default();
+        let digester = PartialDigester::default();
         let mut all = Vec::with_capacity(count);
         for request in Request::all(frames) {
             all.push(if request.op == OpCode::Multi as i32 {
@@ -146,7 +147,8 @@ impl<'a> PlainSet<'a> {
     #[inline(always)]
     pub fn decode(body: &'a [u8]) -> Option<PlainSet<'a>> {
         let mut r = Reader::new(body);
-        let (path, data) = (r.ascii_string()?, r.buffer().ok()?);
+        let path = r.ascii_string()?;
+        let data = r.buffer().ok()?;
         let fields = &body[..r.position()];
         Some(PlainSet { path, data, version: r.int().ok()?, fields })
     }
@@ -157,7 +159,8 @@ impl<'a> PlainCreate<'a> {
     #[inline(always)]
     pub fn decode(body: &'a [u8]) -> Option<PlainCreate<'a>> {
         let mut r = Reader::new(body);
-        let (path, data) = (r.ascii_string()?, r.buffer().ok()?);
+        let path = r.ascii_string()?;
+        let data = r.buffer().ok()?;
         let fields = AclList::skip_open(&mut r).then(|| &body[..r.position()])?;
         let is_ephemeral = match CreateMode::from_wire(r.int().ok()?)? {
             CreateMode::Persistent => false,

@@ -380,7 +380,8 @@ fn prepare_delete_tree(
         return Err(ErrorCode::NotEmpty);
     }
     let first = txns.len();
-    let (mut open, mut bytes) = (vec![(path.to_owned(), top)], 0);
+    let mut open = vec![(path.to_owned(), top)];
+    let mut bytes = 0;
     while let Some((path, node)) = open.pop() {
         if node.child_count() > 0 {
             rules.check_acl(node, perms::DELETE, ids)?;
@@ -721,7 +722,8 @@ mod tests {
         let header = |zxid| TxnHeader { session: SessionId(1), cxid: 0, zxid: Zxid(zxid), time: WallMs(1) };
         let stats = "/zookeeper/quota/q/zookeeper_stats";
         for (zxid, path) in (1..).zip(["/zookeeper/quota/q".into(), stats.into()]) {
-            let (acl, kind) = (AclList::OPEN, CreateKind::Plain { ephemeral: false });
+            let acl = AclList::OPEN;
+            let kind = CreateKind::Plain { ephemeral: false };
             let txn = Txn::Create { path, data: None, acl, kind, with_stat: false, parent_cversion: -1 };
             head.apply(&header(zxid), &txn);
         }
@@ -747,7 +749,8 @@ mod tests {
             ("count=1,bytes=1,writesPerSecond=1", true, false),
             ("count=x,bytes=1", false, false),
         ] {
-            let (path, data) = ("/zookeeper/quota/q/zookeeper_limits".into(), Some(limits.as_bytes().into()));
+            let path = "/zookeeper/quota/q/zookeeper_limits".into();
+            let data = Some(limits.as_bytes().into());
             let op = WriteOp::Create { op: OpCode::Create, path, data, acl: Some(AclList::OPEN), flags: 0, ttl_ms: -1 };
             for op in [op.clone(), set(stats, Some(limits))] {
                 assert_eq!(ends_apache_before_3_7(&WriteOp::Multi(vec![op])), !is_readable_before_3_7, "{limits}");

@@ -130,7 +130,8 @@ impl Reader<'_> {
             self.exceeded = Some(if has_too_many { ReadLimit::Reads } else { ReadLimit::Watches });
             return Err(ErrorCode::BadArguments);
         }
-        let (begin, mut znodes) = (out.len(), parts.count);
+        let begin = out.len();
+        let mut znodes = parts.count;
         for (code, op) in parts.iter() {
             if let ReadOp::GetChildren { path, .. } | ReadOp::ListChildren { path, .. } = &op {
                 znodes += self.tree.get(path).map_or(0, Znode::child_count);

@@ -268,7 +268,8 @@ impl RecentChanges {
 
     fn forget_oldest(&mut self) {
         let oldest = self.parts.pop_front().expect("the caller has looked");
-        (self.first, self.bytes) = (oldest.end(), self.bytes - oldest.bytes);
+        self.first = oldest.end();
+        self.bytes -= oldest.bytes;
         self.distrust(oldest.changes.last_zxid().expect("a full part has changes"));
     }
 
@@ -286,7 +287,8 @@ impl RecentChanges {
                 self.parts.pop_back();
             }
         }
-        (self.forgotten, self.newest) = (self.forgotten.min(last), last);
+        self.forgotten = self.forgotten.min(last);
+        self.newest = last;
         self.timeline.truncate(last);
     }
 }

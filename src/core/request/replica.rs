@@ -202,7 +202,8 @@ impl Replica {
     /// A learner's role begins at `wall`. Its first session gets the id `first`: see [`session::first_id`]. With
     /// `local`, all further sessions are local.
     pub fn begin(&mut self, first: SessionId, wall: WallMs, local: Option<LocalSessions>) {
-        (self.next_session, self.began) = (first.0, wall);
+        self.next_session = first.0;
+        self.began = wall;
         self.owners.seed(wall.0 as u32);
         if !self.holds_clients() {
             self.local = local;
@@ -254,7 +255,9 @@ impl Replica {
             self.data_tree = data_tree;
             return;
         }
-        let (began, next_session, local) = (self.began, self.next_session, self.local.take());
+        let began = self.began;
+        let next_session = self.next_session;
+        let local = self.local.take();
         *self = Replica { began, next_session, local, ..Replica::new(data_tree, self.digests) };
     }
 
@@ -782,7 +785,8 @@ mod tests {
     /// Apache's leader expires sessions by the timeouts in the answers to its pings.
     #[test]
     fn the_leader_gets_the_last_negotiated_timeout() {
-        let (session, cnxn) = (SessionId(7), CnxnId { shard: 0, slot: 1, generation: 0 });
+        let session = SessionId(7);
+        let cnxn = CnxnId { shard: 0, slot: 1, generation: 0 };
         let mut replica = serving(None);
         let header = TxnHeader { session, cxid: 0, zxid: Zxid(1), time: WallMs(1) };
         replica.commit(&LoggedTxn { header, txn: Txn::CreateSession { timeout_ms: 5_000 }, digest: None });
@@ -803,7 +807,8 @@ mod tests {
 
     /// A local session on the first of two connections.
     fn with_a_local_session() -> (Replica, SessionId, [CnxnId; 2]) {
-        let (session, first) = (SessionId(7), CnxnId { shard: 0, slot: 1, generation: 0 });
+        let session = SessionId(7);
+        let first = CnxnId { shard: 0, slot: 1, generation: 0 };
         let local = LocalSessions::new(Sessions::new(2_000, 0, session), Rules { upgrading: false });
         let mut replica = serving(Some(local));
         replica.handle(Instant(1), OrderingRequest::OpenSession { cnxn: first, timeout_ms: 30_000, session: None });
@@ -853,7 +858,8 @@ mod tests {
     /// The answer of the leader and the end of the session may arrive together, in any order.
     #[test]
     fn a_client_learns_that_its_session_has_just_ended() {
-        let (session, cnxn) = (SessionId(7), CnxnId { shard: 0, slot: 1, generation: 0 });
+        let session = SessionId(7);
+        let cnxn = CnxnId { shard: 0, slot: 1, generation: 0 };
         for is_answered_first in [true, false] {
             let mut replica = serving(None);
             let password = session::password(session).to_vec();
@@ -873,7 +879,8 @@ mod tests {
     /// The answer must be at least as new as the SYNC.
     #[test]
     fn a_learners_own_answer_waits_for_earlier_syncs() {
-        let (session, cnxn) = (SessionId(7), CnxnId { shard: 0, slot: 1, generation: 0 });
+        let session = SessionId(7);
+        let cnxn = CnxnId { shard: 0, slot: 1, generation: 0 };
         let mut replica = serving(None);
         replica.owners.insert(session, cnxn);
         let write = |replica: &mut Replica, xid, op| {

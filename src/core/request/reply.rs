@@ -40,7 +40,8 @@ impl<'a> Reply<'a> {
         let mut r = Reader::new(&self.0[Reply::HEAD_BYTES..]);
         std::iter::from_fn(move || {
             let MultiHeader { op, err, .. } = MultiHeader::decode(&mut r).ok().filter(|header| !header.done)?;
-            let (op, rest) = (OpCode::from_wire(op), r.rest());
+            let op = OpCode::from_wire(op);
+            let rest = r.rest();
             if matches!(op, Some(OpCode::Create | OpCode::Create2)) {
                 r.buffer().ok()?;
             }
@@ -63,7 +64,8 @@ impl<'a> Reply<'a> {
 /// Appends the complete reply to `out`, with its frame. `zxid` is that of the write.
 #[inline]
 pub fn encode(out: &mut Vec<u8>, xid: i32, zxid: Zxid, outcome: &Outcome<'_>) {
-    let (start, err) = (out.len() + 4, if let Outcome::Failed(err) = outcome { *err } else { 0 });
+    let start = out.len() + 4;
+    let err = if let Outcome::Failed(err) = outcome { *err } else { 0 };
     encode_header(out, xid, zxid, err);
     match outcome {
         Outcome::Multi(parts) => {

@@ -190,7 +190,8 @@ impl Results {
         session: SessionChange,
         encode: impl FnOnce(&mut Vec<u8>, i32),
     ) {
-        let (Requester { to, before }, start) = (asker, self.replies.len());
+        let Requester { to, before } = asker;
+        let start = self.replies.len();
         // A learner makes the replies for its clients from the transactions.
         if let Some((_, xid)) = to.filter(|(cnxn, _)| !cnxn.is_learner()) {
             encode(&mut self.replies, xid);
@@ -253,7 +254,8 @@ impl Results {
 
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = Committed<'_>> {
-        let (mut replies, mut extras) = (&self.replies[..], self.extras.iter());
+        let mut replies = &self.replies[..];
+        let mut extras = self.extras.iter();
         self.records.iter().map(
             move |&Record { zxid, to, reply_bytes, is_transaction, has_moved, has_extra, .. }| {
                 let reply;
@@ -269,7 +271,8 @@ impl Results {
     /// Joins neighbouring results for the same connection. One that ends a session stays by itself.
     #[inline]
     pub fn runs(&self) -> impl Iterator<Item = ResultRun<'_>> {
-        let (cnxn, mut extras) = (|record: &Record| record.to.map(|(cnxn, _)| cnxn), self.extras.iter());
+        let cnxn = |record: &Record| record.to.map(|(cnxn, _)| cnxn);
+        let mut extras = self.extras.iter();
         let runs = self.records.chunk_by(move |a, b| !a.has_extra && !b.has_extra && cnxn(a) == cnxn(b));
         runs.filter_map(<[Record]>::last).map(move |last| {
             let extra = if last.has_extra { extras.next() } else { None };
@@ -346,7 +349,8 @@ mod tests {
 
     /// A delete by a client, by a learner's client, and by a client with waiting reads that ends its session.
     fn three(first: i64) -> Results {
-        let (mut results, tree) = (Results::default(), DataTree::new().tree().clone());
+        let mut results = Results::default();
+        let tree = DataTree::new().tree().clone();
         let client = CnxnId { shard: 0, slot: 0, generation: 0 };
         let writes = [(client, false), (CnxnId::of_learner(1), false), (client, true)];
         for (zxid, (cnxn, is_last)) in (first..).zip(writes) {
@@ -373,7 +377,8 @@ mod tests {
     #[test]
     fn results_keep_their_parts_when_lists_are_joined_and_split() {
         for last in 0..=6 {
-            let (mut results, mut later) = (three(1), three(4));
+            let mut results = three(1);
+            let mut later = three(4);
             results.append(&mut later);
             check(&later, 0..0);
             check(&results.split_after(Zxid(last)), last + 1..7);

@@ -72,7 +72,8 @@ impl LongRestore {
             persistent: own(&asked.persistent),
             recursive: own(&asked.recursive),
         };
-        let (slot, rules) = (reader.slot, *reader.rules);
+        let slot = reader.slot;
+        let rules = *reader.rules;
         Some(LongRestore { asked, next: Position::default(), xid, slot, ids: reader.ids.to_vec(), rules })
     }
 
@@ -103,7 +104,8 @@ impl Reader<'_> {
     /// Restores the watches of a client that has persistent ones. They are all set on one version, up to which the
     /// result replays their events. It then sends the reply.
     pub fn replay(&mut self, now: Instant, xid: i32, asked: &SetWatches<'_>, timeout_ms: u64) -> Replay {
-        let (mut watches, mut one_shots) = (Vec::new(), Vec::new());
+        let mut watches = Vec::new();
+        let mut one_shots = Vec::new();
         let collect = |restored| match restored {
             Restored::Missed(watch, event, path) => one_shots.push((watch, event, path)),
             Restored::Persistent(path, is_recursive) => watches.push((path, is_recursive)),

@@ -68,7 +68,9 @@ impl ConnectionThrottle {
     pub fn new(settings: Settings, now: Instant, seed: u64) -> ConnectionThrottle {
         let weight = settings.weights.map_or(1, |weights| weights.global);
         let tokens_max = u64::from(settings.tokens_max) * u64::from(weight);
-        let (tokens, filled, frozen) = (tokens_max, now, now);
+        let tokens = tokens_max;
+        let filled = now;
+        let frozen = now;
         ConnectionThrottle { settings, tokens_max, tokens, filled, frozen, drop_chance: 0.0, random: SplitMix64(seed) }
     }
 

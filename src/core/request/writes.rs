@@ -113,7 +113,8 @@ impl Writes {
     /// Decodes the requests.
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = WriteRequest<'_>> {
-        let (writer, mut capture) = (&self.writer, self.capture);
+        let writer = &self.writer;
+        let mut capture = self.capture;
         Request::all(&self.frames).map(move |sent| writer.request(sent, std::mem::take(&mut capture)))
     }
 
@@ -164,7 +165,8 @@ impl Writes {
 
     /// Each request alone.
     pub fn split(&self) -> impl Iterator<Item = Writes> {
-        let (mut rest, mut capture) = (self.frames.clone(), self.capture);
+        let mut rest = self.frames.clone();
+        let mut capture = self.capture;
         Request::all(&self.frames).map(move |request| Writes {
             capture: std::mem::take(&mut capture),
             is_single: self.is_single,

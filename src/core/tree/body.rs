@@ -331,7 +331,11 @@ impl OwnedBody {
 
     /// For a znode that is deleted. `hash` is that of its path.
     pub(super) fn deleted(name: &[u8], hash: u32) -> OwnedBody {
-        let (label, acl, counts, meta, data) = (name, &OPEN, Counts::default(), packed::NOTHING, &[][..]);
+        let label = name;
+        let acl = &OPEN;
+        let counts = Counts::default();
+        let meta = packed::NOTHING;
+        let data = &[][..];
         OwnedBody::with(&Content { label, acl, is_ttl: false, digest: hash, counts, meta, data, shared: None }, DELETED)
     }
 
@@ -357,7 +361,8 @@ impl OwnedBody {
         let memory = unsafe { alloc(layout) };
         let Some(head) = NonNull::new(memory.cast::<Head>()) else { handle_alloc_error(layout) };
         let length = |bytes: usize| u32::try_from(bytes).expect("a packet is shorter");
-        let (label_len, data_len) = (length(label.len()), length(data_len));
+        let label_len = length(label.len());
+        let data_len = length(data_len);
         // SAFETY: every write is within the allocation of `layout`, which adds up the same parts, and nobody else has
         // it. The fields of the head and the pointers are aligned, because the allocation is.
         unsafe {

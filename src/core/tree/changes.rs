@@ -190,7 +190,10 @@ impl<'a> ChangesIter<'a> {
     /// number, and the last one's transaction. It is much cheaper than looking at each change.
     pub fn skip_deletes_below(&mut self, ancestor: &str, last: Zxid) -> Option<(u64, Zxid)> {
         let prefix = if ancestor == "/" { &[] } else { ancestor.as_bytes() };
-        let (paths, mut at, mut guarded, mut count) = (self.paths.as_bytes(), 0, 0, 0);
+        let paths = self.paths.as_bytes();
+        let mut at = 0;
+        let mut guarded = 0;
+        let mut count = 0;
         for entry in self.entries {
             let is_below = || {
                 entry.path_bytes as usize > prefix.len() && matches!(paths[at..].strip_prefix(prefix), Some([b'/', ..]))
@@ -198,7 +201,9 @@ impl<'a> ChangesIter<'a> {
             if entry.zxid > last || entry.kind != ChangeKind::Deleted || !is_below() {
                 break;
             }
-            (at, guarded, count) = (at + entry.path_bytes as usize, guarded + usize::from(entry.is_guarded), count + 1);
+            at += entry.path_bytes as usize;
+            guarded += usize::from(entry.is_guarded);
+            count += 1;
         }
         let (skipped, entries) = self.entries.split_at(count);
         *self = ChangesIter { entries, paths: &self.paths[at..], acls: &self.acls[guarded..] };
@@ -228,8 +233,8 @@ mod tests {
 
     #[test]
     fn skipping_deletes_stops_at_another_znode_kind_or_transaction() {
-        let (guarded, deleted) =
-            (AclList::read_only(), |zxid, path| Change::open(Zxid(zxid), ChangeKind::Deleted, path));
+        let guarded = AclList::read_only();
+        let deleted = |zxid, path| Change::open(Zxid(zxid), ChangeKind::Deleted, path);
         let stoppers = [
             deleted(3, "/ab/c"),
             deleted(3, "/a"),
@@ -257,7 +262,8 @@ mod tests {
             Change { parent_acl: &guarded, ..Change::open(Zxid(3), ChangeKind::Deleted, "/b/c") },
             Change::open(Zxid(3), ChangeKind::Deleted, "/b"),
         ];
-        let (mut first, mut second) = (Changes::default(), Changes::default());
+        let mut first = Changes::default();
+        let mut second = Changes::default();
         first.push(all[0]);
         all[1..].iter().for_each(|change| second.push(*change));
         first.append(&second);

@@ -87,7 +87,8 @@ mod tests {
 
     /// Sums all znodes from scratch, as `DigestCalculator` does.
     fn of_apache(tree: &Tree, charset: Charset) -> u64 {
-        let (mut walk, mut sum) = (tree.walk(), 0);
+        let mut walk = tree.walk();
+        let mut sum = 0;
         while let Some((path, znode)) = walk.next() {
             let bytes = [&charset.encode(str::from_utf8(path).unwrap()), znode.data().unwrap_or_default()].concat();
             if !bytes.starts_with(NOT_SUMMED.as_bytes()) {

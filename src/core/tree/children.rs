@@ -83,8 +83,10 @@ impl<'a> Znode<'a> {
     /// Also returns how many znodes that has visited. Deleted children count while an older version shows them, and
     /// until they are reclaimed.
     pub fn children_and_cost(self) -> (impl Iterator<Item = Znode<'a>>, usize) {
-        let (guard, count) = (self.tree.view.guard(), self.child_count());
-        let (mut children, mut skipped) = (Vec::<OrderedChild>::with_capacity(count), 0);
+        let guard = self.tree.view.guard();
+        let count = self.child_count();
+        let mut children = Vec::<OrderedChild>::with_capacity(count);
+        let mut skipped = 0;
         while children.len() < count
             && let Some((id, body)) = self.tree.view.next_child(self.id, children.last().map(|it| it.id), &mut skipped)
         {
@@ -100,7 +102,8 @@ impl<'a> Znode<'a> {
 
     /// The children in the order of this server. Needs no memory.
     pub fn unsorted_children(self) -> impl Iterator<Item = Znode<'a>> {
-        let (mut last, guard) = (None, self.tree.view.guard());
+        let mut last = None;
+        let guard = self.tree.view.guard();
         std::iter::from_fn(move || {
             let _within = &guard;
             let next = self.tree.child_after(self.id, last)?;
@@ -114,7 +117,8 @@ impl<'a> Znode<'a> {
     pub fn long_list(self) -> LongList {
         // Two parts of the usual length, so that few become much longer.
         let parts = (2 * self.child_count() / PART).next_power_of_two();
-        let (tree, parts) = (self.tree.clone(), vec![Vec::new(); parts]);
+        let tree = self.tree.clone();
+        let parts = vec![Vec::new(); parts];
         LongList { tree, parent: self.id, last: None, uncollected: self.child_count(), parts, shown: None }
     }
 }
@@ -206,7 +210,8 @@ impl LongList {
             at = end;
             if at == children.len() {
                 *children = Vec::new();
-                (part, at) = (part + 1, 0);
+                part += 1;
+                at = 0;
             }
         }
         self.shown = Some((part, at));
@@ -247,7 +252,8 @@ mod tests {
             numbers.for_each(|n| loader.znode(&format!("/{n}"), None, AclList::OPEN, meta).unwrap());
             loader.finish(Zxid(1)).unwrap()
         };
-        let (up, down) = (tree(&mut (0..count)), tree(&mut (0..count).rev()));
+        let up = tree(&mut (0..count));
+        let down = tree(&mut (0..count).rev());
         let names = |znodes: &mut dyn Iterator<Item = Znode<'_>>| -> Vec<Vec<u8>> {
             znodes.map(|znode| znode.name().to_vec()).collect()
         };
@@ -256,7 +262,9 @@ mod tests {
         assert_eq!(names(&mut down.tree().root().children()), expected, "the order of creation does not count");
         assert_ne!(names(&mut down.tree().root().unsorted_children()), expected);
         for max in [7, 3000, 100_000] {
-            let (mut list, mut found, mut steps) = (down.tree().root().long_list(), Vec::new(), 1);
+            let mut list = down.tree().root().long_list();
+            let mut found = Vec::new();
+            let mut steps = 1;
             while list.step(max, |child| found.push(child.name().to_vec())) {
                 steps += 1;
             }

@@ -78,7 +78,9 @@ mod tests {
         let path: String = (0..=random.below(3)).map(|_| format!("/{}", random.below(2))).collect();
         let plain = |ephemeral| CreateKind::Plain { ephemeral };
         let kinds = [CreateKind::Container, CreateKind::Ttl(50), plain(false), plain(path.len() == 6)];
-        let (path, kind, acl) = (path.into(), kinds[random.below(4) as usize], AclList::OPEN);
+        let path = path.into();
+        let kind = kinds[random.below(4) as usize];
+        let acl = AclList::OPEN;
         match random.below(8) {
             0..4 => Txn::Create { path, data: None, acl, kind, with_stat: false, parent_cversion: -1 },
             4 => Txn::SetData { path, data: None, version: 1 },
@@ -88,7 +90,9 @@ mod tests {
 
     #[test]
     fn the_index_follows_every_change_and_its_undoing() {
-        let (mut tree, mut random, mut entries) = (DataTree::with_types(ExtendedTypes::On), SplitMix64(1), 0);
+        let mut tree = DataTree::with_types(ExtendedTypes::On);
+        let mut random = SplitMix64(1);
+        let mut entries = 0;
         for zxid in 1..5000 {
             let header = TxnHeader { session: SessionId(1), cxid: 0, zxid: Zxid(zxid), time: WallMs(zxid) };
             match random.below(10) {
@@ -105,7 +109,8 @@ mod tests {
                 }
                 _ => drop(tree.apply(&header, &random_txn(&mut random))),
             }
-            let (mut expected, mut walk) = (Expiries::default(), tree.tree().walk());
+            let mut expected = Expiries::default();
+            let mut walk = tree.tree().walk();
             while let Some((path, znode)) = walk.next() {
                 expected.insert(str::from_utf8(path).unwrap(), Some(znode));
             }

@@ -98,7 +98,8 @@ impl TxnHints {
     /// The hints for the transaction with this index, which is the next one for `tree`. Fetches the znodes of its
     /// parts, in whole groups.
     pub fn fetch(&self, index: usize, tree: &Tree) -> &[PartHint] {
-        let (start, end) = (index.checked_sub(1).map_or(0, |before| self.ends[before]), self.ends[index]);
+        let start = index.checked_sub(1).map_or(0, |before| self.ends[before]);
+        let end = self.ends[index];
         let [from, to] = [start, end].map(|at| at.next_multiple_of(FETCHED_AT_ONCE).min(self.parts.len()));
         if from < to {
             tree.fetch_hinted(self.parts[from..to].iter().map(|part| part.lookup));

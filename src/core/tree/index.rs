@@ -244,7 +244,8 @@ impl Index {
         }
         if to - from == 1 {
             index.pieces = index.pieces.iter().flat_map(|piece| [Arc::clone(piece), Arc::clone(piece)]).collect();
-            (from, to) = (2 * from, 2 * to);
+            from = 2 * from;
+            to = 2 * to;
         }
         let middle = (from + to) / 2;
         let is_left = |entry: &u64| index.place(hash_of(*entry)) < middle;
@@ -263,7 +264,8 @@ mod tests {
     fn check(hashes: impl Fn(u32) -> u32, count: u32) {
         let mut index = Arc::new(Index::default());
         let mut there: BTreeSet<Id> = BTreeSet::new();
-        let (mut old, mut old_ids) = (Arc::clone(&index), there.clone());
+        let mut old = Arc::clone(&index);
+        let mut old_ids = there.clone();
         for id in 1..=count {
             Index::insert(&mut index, hashes(id), id, id as usize);
             there.insert(id);
@@ -273,7 +275,8 @@ mod tests {
                 old_ids.remove(&(id / 3));
             }
             if id == count / 2 {
-                (old, old_ids) = (Arc::clone(&index), there.clone());
+                old = Arc::clone(&index);
+                old_ids = there.clone();
             }
         }
         for id in 1..=count {

@@ -156,7 +156,9 @@ impl Loader {
         quotas.rebuild(&mut newest);
         let mut expiries = Expiries::default();
         containers.iter().for_each(|path| expiries.insert(path, newest.tree.get(path)));
-        let (types, digest_log, unwanted) = (ExtendedTypes::Off, VecDeque::new(), Default::default());
+        let types = ExtendedTypes::Off;
+        let digest_log = VecDeque::new();
+        let unwanted = Default::default();
         let ephemeral_count = ephemerals.values().map(BTreeSet::len).sum();
         Ok(DataTree {
             newest,

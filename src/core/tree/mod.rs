@@ -565,7 +565,8 @@ impl DataTree {
         changes: &mut Changes,
     ) -> Stat {
         self.newest.begin();
-        let (acl, found) = (&AclList::OPEN, LookupHint::Vacant(vacancy));
+        let acl = &AclList::OPEN;
+        let found = LookupHint::Vacant(vacancy);
         let stat = self.create(header, new, acl, owner, parent_cversion, false, found, changes);
         self.passed(header.zxid);
         stat.expect("its parent was found")
@@ -593,7 +594,8 @@ impl DataTree {
         mut known: &[PartHint],
         changes: &mut Changes,
     ) -> Vec<Outcome<'a>> {
-        let (mut outcomes, hasher) = (Vec::with_capacity(parts.len()), PathHasher::default());
+        let mut outcomes = Vec::with_capacity(parts.len());
+        let hasher = PathHasher::default();
         let mut hashed = [PartHint::default(); EXPECTED_AT_ONCE];
         for group in parts.chunks(EXPECTED_AT_ONCE) {
             let hints = match known.split_off(..group.len()) {
@@ -664,9 +666,12 @@ impl DataTree {
         changes: &mut Changes,
     ) -> Result<Stat, ErrorCode> {
         let (parent_path, name) = path::split(path).ok_or(ErrorCode::NoNode)?;
-        let (parent, hash) = (found.parent(self.tree(), parent_path), found.hash(self.tree(), path));
+        let parent = found.parent(self.tree(), parent_path);
+        let hash = found.hash(self.tree(), path);
         let parent = parent.ok_or(ErrorCode::NoNode)?;
-        let (parent_id, parent_acl, before) = (parent.id, parent.acl().clone(), parent.children_meta());
+        let parent_id = parent.id;
+        let parent_acl = parent.acl().clone();
+        let before = parent.children_meta();
         let is_parent_owned = parent.owner() != Owner::NONE;
         let vacancy = match found {
             LookupHint::Vacant(vacancy) => Some(vacancy),
@@ -679,7 +684,8 @@ impl DataTree {
         let acl = self.acls.intern(acl);
         let Some(vacancy) = vacancy else {
             let there = self.tree().lookup(path, hash).expect("its place is taken");
-            let (id, meta) = (there.id, there.meta());
+            let id = there.id;
+            let meta = there.meta();
             if fix_parent_if_exists && after != before {
                 self.newest.count_child(parent_path, parent_id, 0, after);
             }
@@ -716,14 +722,18 @@ impl DataTree {
             None => self.get(parent_path).ok_or(ErrorCode::NoNode)?,
         };
         // The pzxid rises even if the child is gone already (see `create`).
-        let (parent_id, parent_acl, before) = (parent.id, parent.acl().clone(), parent.children_meta());
+        let parent_id = parent.id;
+        let parent_acl = parent.acl().clone();
+        let before = parent.children_meta();
         let after = ChildrenMeta { pzxid: before.pzxid.max(zxid), ..before };
         if id.is_some() || after != before {
             self.newest.count_child(parent_path, parent_id, -i32::from(id.is_some()), after);
         }
         let id = id.ok_or(ErrorCode::NoNode)?;
         let znode = self.znode(id);
-        let (owner, acl, data_len) = (znode.owner(), znode.acl().clone(), znode.data_len());
+        let owner = znode.owner();
+        let acl = znode.acl().clone();
+        let data_len = znode.data_len();
         let has_children = znode.child_count() > 0;
         if owner != Owner::NONE {
             self.unindex_expiry(path, id);
@@ -750,10 +760,13 @@ impl DataTree {
     /// then begins with the earlier deletion.
     #[cold]
     fn remove_below(&mut self, path: &str, id: Id) -> Vec<Removed> {
-        let (mut walk, mut found) = (Walk::from(self.newest.tree.znode(id), path), Vec::new());
+        let mut walk = Walk::from(self.newest.tree.znode(id), path);
+        let mut found = Vec::new();
         walk.next();
         while let Some((path, znode)) = walk.next() {
-            let (path, owner, data_len) = (String::from_utf8_lossy(path), znode.owner(), znode.data_len());
+            let path = String::from_utf8_lossy(path);
+            let owner = znode.owner();
+            let data_len = znode.data_len();
             self.expiries.remove(&path, Some(znode));
             found.push((znode.id, Removed { path: path.into(), owner, data_len }));
         }
@@ -775,7 +788,8 @@ impl DataTree {
     ) -> Result<Stat, ErrorCode> {
         let znode = self.found(path, found).ok_or(ErrorCode::NoNode)?;
         changes.push(Change { acl: znode.acl(), ..Change::open(header.zxid, ChangeKind::Data, path) });
-        let (id, before) = (znode.id, znode.data_len());
+        let id = znode.id;
+        let before = znode.data_len();
         let meta = Meta { version, mzxid: header.zxid, mtime: header.time, ..znode.meta() };
         let data_len = data.map_or(0, <[u8]>::len);
         let stat = Stat { data_length: data_len as i32, ..znode.stat_of(&meta) };
@@ -866,9 +880,12 @@ impl DataTree {
     pub fn look_ahead<R>(&mut self, look: impl FnOnce(&mut DataTree) -> R) -> R {
         let before = self.tree().clone();
         let sessions = self.sessions.clone();
-        let (ephemerals, ephemeral_count, expiries) =
-            (self.ephemerals.clone(), self.ephemeral_count, self.expiries.clone());
-        let (acls, quotas, digest_log) = (self.acls.clone(), self.quotas.clone(), self.digest_log.clone());
+        let ephemerals = self.ephemerals.clone();
+        let ephemeral_count = self.ephemeral_count;
+        let expiries = self.expiries.clone();
+        let acls = self.acls.clone();
+        let quotas = self.quotas.clone();
+        let digest_log = self.digest_log.clone();
         let seen = look(self);
         self.newest.revert(&before, self.newest.all_changed_since(&before));
         let DataTree { newest, types, unwanted, checkpoint, .. } = std::mem::take(self);
@@ -902,7 +919,8 @@ impl DataTree {
         let before = self.newest.record();
         let parts = parts.into_iter();
         let count = parts.len();
-        let (mut txns, mut outcomes) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        let mut txns = Vec::with_capacity(count);
+        let mut outcomes = Vec::with_capacity(count);
         for (index, part) in parts.enumerate() {
             let applied = txns.len();
             match next(self, part, &mut txns) {

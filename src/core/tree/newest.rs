@@ -246,7 +246,8 @@ impl Newest {
         let data_bytes = data.map_or(0, <[u8]>::len) as u64;
         self.tree.data_bytes = self.tree.data_bytes - body.data_len() as u64 + data_bytes;
         self.tree.digest = self.tree.digest.wrapping_sub(body.digest().into()).wrapping_add(digest.into());
-        let (children, packed) = (body.children(), Packed::new(meta, data.is_none()));
+        let children = body.children();
+        let packed = Packed::new(meta, data.is_none());
         let data = Some(data.unwrap_or_default());
         self.store.change(&mut self.tree.view, id, digest, packed.as_bytes(), children, data);
     }
@@ -279,7 +280,8 @@ impl Newest {
     /// Replaces the data of a znode, if it exists.
     pub(super) fn set_text(&mut self, path: &str, text: &str, meta: impl FnOnce(Meta) -> Meta) {
         if let Some(znode) = self.tree.get(path) {
-            let (id, meta) = (znode.id, meta(znode.meta()));
+            let id = znode.id;
+            let meta = meta(znode.meta());
             let digest = self.digester.digest(path, Some(text.as_bytes()), &meta);
             self.set_data(id, Some(text.as_bytes()), &meta, digest);
         }
@@ -327,7 +329,11 @@ impl Newest {
 
     fn set_totals(&mut self, Totals { zxid, znodes, data_bytes, digest, charsets, rates }: Totals) {
         let tree = &mut self.tree;
-        (tree.zxid, tree.znodes, tree.data_bytes, tree.digest) = (zxid, znodes, data_bytes, digest);
-        (tree.charsets, tree.rates) = (charsets, rates);
+        tree.zxid = zxid;
+        tree.znodes = znodes;
+        tree.data_bytes = data_bytes;
+        tree.digest = digest;
+        tree.charsets = charsets;
+        tree.rates = rates;
     }
 }

@@ -334,7 +334,8 @@ impl Digester {
         if path.starts_with(NOT_SUMMED) {
             return 0;
         }
-        let (path, data) = (if path == "/" { b"" } else { path.as_bytes() }, data.unwrap_or_default());
+        let path = if path == "/" { b"" } else { path.as_bytes() };
+        let data = data.unwrap_or_default();
         let mut sum = self.fresh.clone();
         if let Some(joined) = self.joined.get_mut(..path.len() + data.len() + size_of::<DigestedMeta>()) {
             joined[..path.len()].copy_from_slice(path);
@@ -370,7 +371,8 @@ impl Digester {
             return 0;
         }
         let mut differences = [0; size_of::<DigestedMeta>().next_multiple_of(16)];
-        let (before, after) = (DigestedMeta::from(before), DigestedMeta::from(after));
+        let before = DigestedMeta::from(before);
+        let after = DigestedMeta::from(after);
         let (inverted, changed) =
             differences.split_last_chunk_mut::<{ size_of::<DigestedMeta>() }>().expect("it is longer");
         *changed = std::array::from_fn(|at| before.as_bytes()[at] ^ after.as_bytes()[at]);
@@ -400,14 +402,17 @@ pub(super) fn digest_with_children(path: &str, digest: u32, before: ChildrenMeta
 const fn effects<const BYTES: usize>(offset: usize) -> [[u32; 256]; BYTES] {
     /// That of CRC-32, reflected.
     const POLYNOMIAL: u32 = 0xedb8_8320;
-    let (mut effects, mut byte) = ([[0; 256]; BYTES], 0);
+    let mut effects = [[0; 256]; BYTES];
+    let mut byte = 0;
     while byte < 256 {
         // Each round appends a zero, so it gives the effect of the byte at one place further from the end.
-        let (mut sum, mut at) = (byte as u32, DIGESTED_META_BYTES);
+        let mut sum = byte as u32;
+        let mut at = DIGESTED_META_BYTES;
         while at > offset {
             let mut bits = 0;
             while bits < 8 {
-                (sum, bits) = ((sum >> 1) ^ ((sum & 1) * POLYNOMIAL), bits + 1);
+                sum = (sum >> 1) ^ ((sum & 1) * POLYNOMIAL);
+                bits += 1;
             }
             at -= 1;
             if at - offset < BYTES {

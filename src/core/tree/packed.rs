@@ -29,7 +29,8 @@ const NULL_DATA: u8 = 1 << 3;
 
 /// The length of packed metadata, by its groups.
 const LENGTHS: [u8; NULL_DATA as usize] = {
-    let (mut lengths, mut form) = ([0; NULL_DATA as usize], 0);
+    let mut lengths = [0; NULL_DATA as usize];
+    let mut form = 0;
     while form < NULL_DATA {
         lengths[form as usize] = (size_of::<CommonMeta>()
             + if form & CHILDREN != 0 { size_of::<Children>() } else { 0 }
@@ -203,10 +204,13 @@ pub(super) fn version(mut packed: &[u8]) -> i32 {
 pub(super) fn meta(mut packed: &[u8]) -> Meta {
     let CommonMeta { form, czxid, ctime, version, mzxid, mtime } = take(&mut packed);
     let mut meta = Meta::created(Zxid(czxid.get()), ctime.get(), Owner::NONE);
-    (meta.version, meta.mzxid, meta.mtime) = (version.get(), Zxid(mzxid.get()), mtime.get());
+    meta.version = version.get();
+    meta.mzxid = Zxid(mzxid.get());
+    meta.mtime = mtime.get();
     if form & CHILDREN != 0 {
         let Children { cversion, pzxid } = take(&mut packed);
-        (meta.cversion, meta.pzxid) = (cversion.get(), Zxid(pzxid.get()));
+        meta.cversion = cversion.get();
+        meta.pzxid = Zxid(pzxid.get());
     }
     if form & OWNED != 0 {
         meta.owner = Owner(take::<I64>(&mut packed).get());

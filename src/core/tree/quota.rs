@@ -181,7 +181,8 @@ impl Quotas {
     /// Apache's servers cannot read.
     pub(super) fn rebuild(&mut self, newest: &mut Newest) {
         self.paths.clear();
-        let (mut unreadable, mut limited) = (BTreeSet::new(), Vec::new());
+        let mut unreadable = BTreeSet::new();
+        let mut limited = Vec::new();
         let mut below: Vec<(String, Znode<'_>)> =
             newest.tree.get(QUOTA).map(|node| (QUOTA.to_owned(), node)).into_iter().collect();
         while let Some((path, node)) = below.pop() {
@@ -269,7 +270,8 @@ fn recount(newest: &mut Newest, quota_path: &str, begun: Option<Census>) {
 fn add(newest: &mut Newest, quota_path: &str, znodes: i64, bytes: i64) {
     let Some(stats) = newest.tree.get(&stats_path(quota_path)) else { return };
     let text = String::from_utf8_lossy(stats.data().unwrap_or_default());
-    let (znodes, bytes) = (field(&text, "count") + znodes, field(&text, "bytes") + bytes);
+    let znodes = field(&text, "count") + znodes;
+    let bytes = field(&text, "bytes") + bytes;
     write(newest, quota_path, znodes, bytes);
 }
 

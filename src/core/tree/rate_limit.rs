@@ -77,7 +77,8 @@ impl RateLimit {
 
     /// Queues a request with so many writes.
     pub fn enqueue(self: &Arc<RateLimit>, writes: u32) -> Permit {
-        let (cost_ns, mut bucket) = (self.cost_ns(writes), self.bucket());
+        let cost_ns = self.cost_ns(writes);
+        let mut bucket = self.bucket();
         bucket.requests += 1;
         let number = bucket.requests;
         bucket.queue.insert(number, cost_ns);
@@ -252,7 +253,8 @@ mod tests {
         assert!(granted.is_granted(NOW));
         drop(granted);
         let refused = proceed(&rate, NOW, 30).unwrap();
-        let (abandoned, next) = (rate.enqueue(30), rate.enqueue(1));
+        let abandoned = rate.enqueue(30);
+        let next = rate.enqueue(1);
         assert!(!next.is_granted(NOW));
         drop(abandoned);
         refused.settle(NOW, 0);

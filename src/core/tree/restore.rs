@@ -7,7 +7,8 @@ use crate::types::{SessionId, WallMs, Zxid};
 impl Tree {
     /// The last transaction that any znode shows. It may be later than the zxid under which the tree was loaded.
     pub fn last_shown(&self) -> Zxid {
-        let (mut walk, mut last) = (self.walk(), self.zxid);
+        let mut walk = self.walk();
+        let mut last = self.zxid;
         while let Some((_, znode)) = walk.next() {
             let meta = znode.meta();
             last = last.max(meta.czxid).max(meta.mzxid).max(meta.pzxid);

@@ -482,7 +482,9 @@ impl Decoder {
     fn step(&mut self, fields: &mut Fields<'_>) -> Result<(), Stop> {
         self.stage = match self.stage {
             DecoderStage::FileHeader => {
-                let (magic, version, _dbid) = (fields.int()?, fields.int()?, fields.long()?);
+                let magic = fields.int()?;
+                let version = fields.int()?;
+                let _dbid = fields.long()?;
                 if magic != FILE_MAGIC {
                     return Err(Stop::Bad(format!(
                         "a snapshot begins with \"ZKSN\", but this file with {magic:#010x}"
@@ -502,7 +504,8 @@ impl Decoder {
             DecoderStage::AclCount => DecoderStage::Acls { left: fields.count()? },
             DecoderStage::Acls { left: 0 } => DecoderStage::Znodes,
             DecoderStage::Acls { left } => {
-                let (id, list) = (fields.long()?, fields.acl_list()?);
+                let id = fields.long()?;
+                let list = fields.acl_list()?;
                 let list = self.loader.intern(&list);
                 Arc::make_mut(&mut self.parser.acls).insert(id, list);
                 DecoderStage::Acls { left: left - 1 }
@@ -519,12 +522,14 @@ impl Decoder {
     }
 
     fn read_sections(&mut self, fields: &mut Fields<'_>) -> Result<Sections, Stop> {
-        let (mut sections, mut recorded) = (Sections::default(), None);
+        let mut sections = Sections::default();
+        let mut recorded = None;
         sections.seals.push(self.check_seal(fields)?);
         // Without digests, Apache 3.9 writes the last section without the previous one.
         if !matches!(fields.left(), 0 | LAST_SECTION_BYTES) {
             let offset = self.offset;
-            let (zxid, version) = (Zxid(fields.long()?), fields.int()?);
+            let zxid = Zxid(fields.long()?);
+            let version = fields.int()?;
             let digest = match version >= DIGEST_VERSION {
                 true => fields.long()?,
                 // An old digest in hex, which is no longer used.
@@ -537,7 +542,8 @@ impl Decoder {
         if fields.left() > 0 {
             let zxid = Zxid(fields.long()?);
             sections.seals.push(self.check_seal(fields)?);
-            (sections.last, sections.last_recorded) = (Some(zxid), Some(zxid));
+            sections.last = Some(zxid);
+            sections.last_recorded = Some(zxid);
             sections.renamed = Some(zxid).filter(|zxid| *zxid < self.zxid);
         }
         let state = sections.renamed.unwrap_or(self.zxid);
@@ -556,7 +562,8 @@ impl Decoder {
     /// Consumes the bytes since the last seal, and then the seal. Returns its end.
     fn check_seal(&mut self, fields: &mut Fields<'_>) -> Result<u64, Stop> {
         self.consume(fields.read_since_last_asked());
-        let (recorded, end) = (fields.long()?, fields.string()?);
+        let recorded = fields.long()?;
+        let end = fields.string()?;
         let found = i64::from(self.checksum.finish());
         if recorded != found {
             // The first two words are Apache's.
@@ -643,7 +650,9 @@ impl ZnodeParser {
     #[inline]
     fn record<'a>(&self, fields: &mut Fields<'a>) -> Result<ZnodeRecord<'a>, Stop> {
         let path = fields.string()?;
-        let (data, acl_id, meta) = (fields.buffer()?, fields.long()?, decode_stat(fields.take()?));
+        let data = fields.buffer()?;
+        let acl_id = fields.long()?;
+        let meta = decode_stat(fields.take()?);
         let acl = if acl_id == OPEN_ACL_ID { Some(AclList::OPEN) } else { self.acls.get(&acl_id).cloned() };
         Ok(ZnodeRecord { path, data, acl, meta })
     }

@@ -419,7 +419,8 @@ impl Prefetch<'_> {
     /// Fetches the cells and bodies of the znodes that were added.
     pub fn finish(&mut self) {
         // Each hash is replaced by its first cell.
-        let (view, ids) = (self.view, &mut self.hashes[..std::mem::take(&mut self.count)]);
+        let view = self.view;
+        let ids = &mut self.hashes[..std::mem::take(&mut self.count)];
         for id in ids.iter_mut() {
             *id = view.index.candidates(*id).next().unwrap_or(NONE);
             view.known(*id).inspect(|cell| prefetch(*cell, 1));
@@ -696,7 +697,9 @@ impl Store {
     /// Returns how many others it has passed, and gives up when these are `passed_max`.
     #[inline(always)]
     fn take_out<'a>(&self, view: &View, id: Id, bodies: impl Iterator<Item = Body<'a>>, passed_max: usize) -> usize {
-        let (oldest, mut next, mut passed) = (self.oldest(), load(&view.cell(id).body), 0);
+        let oldest = self.oldest();
+        let mut next = load(&view.cell(id).body);
+        let mut passed = 0;
         for body in bodies {
             // Nobody gets past a body that is as old as the oldest version, so those behind it may be freed already.
             while let Some(newer) = next.filter(|newer| newer.version() > oldest.max(body.version())) {
@@ -800,7 +803,8 @@ impl Store {
         let next = Pin { version: view.pin.version + 1, _left: Arc::clone(&self.left) };
         let pin = std::mem::replace(&mut view.pin, triomphe::Arc::new(next));
         self.newest_pinned = pin.version;
-        let (shown, log_end) = (Queue::default(), view.descendants.end());
+        let shown = Queue::default();
+        let log_end = view.descendants.end();
         self.pins.push_back(RetiredVersion { version: pin.version, pin, shown, log_end });
         self.ended += 1;
     }
@@ -922,7 +926,8 @@ impl Store {
         let cell = view.cell(id);
         let last = cell.newest();
         self.undo.note(id, Some(last), self.newest_pinned);
-        let (is_unseen, head) = (self.is_unseen(last), last.head());
+        let is_unseen = self.is_unseen(last);
+        let head = last.head();
         let lines = lines_of(last) as u8;
         let older = if is_unseen { last.older().load(Relaxed) } else { head };
         cell.body.store(body.date(view.pin.version, older), Release);

@@ -118,7 +118,9 @@ fn apply_to_model(model: &mut Model, txn: &Txn) {
 
 /// Checks that the sums of a version fit its znodes.
 fn check_sums(tree: &Tree) {
-    let (mut znodes, mut bytes, mut digest_sum) = (0, 0, 0u64);
+    let mut znodes = 0;
+    let mut bytes = 0;
+    let mut digest_sum = 0u64;
     let mut walk = tree.walk();
     while let Some((path, znode)) = walk.next() {
         let path = std::str::from_utf8(path).unwrap();
@@ -167,7 +169,8 @@ fn new_tree() -> (DataTree, Model) {
 
 /// Everything about the znodes that a client can see, and the ephemerals.
 fn state(data_tree: &DataTree) -> String {
-    let (mut walk, mut znodes) = (data_tree.tree().walk(), BTreeMap::new());
+    let mut walk = data_tree.tree().walk();
+    let mut znodes = BTreeMap::new();
     while let Some((path, znode)) = walk.next() {
         znodes.insert(path.to_vec(), (znode.stat(), znode.data(), znode.acl(), znode.descendant_count()));
     }
@@ -205,7 +208,8 @@ fn write(steps: Vec<Step>, given_up: mpsc::SyncSender<(Tree, Model)>) -> (DataTr
             Step::Multi(parts, fails) => {
                 let mut parts: Vec<Option<Step>> = parts.into_iter().map(Some).collect();
                 parts.extend(fails.then_some(None));
-                let (mut changed, before) = (model.clone(), state(&data_tree));
+                let mut changed = model.clone();
+                let before = state(&data_tree);
                 let (result, _) =
                     data_tree.apply_multi(&header(&data_tree), &parts, &mut Changes::default(), |head, part, txns| {
                         // A recursive delete reads these numbers before the multi has ended.
@@ -289,7 +293,8 @@ fn a_write_copies_no_ancestor_above_the_parent() {
     apply(&mut data_tree, &["/a", "/a/b", "/a/b/c", "/a/b/c/first"].map(create));
     let ancestors = ["/", "/a", "/a/b"].map(|path| body(&data_tree, path));
     for number in 1..100 {
-        let (before, new) = (data_tree.tree().clone(), create(&format!("/a/b/c/{number}")));
+        let before = data_tree.tree().clone();
+        let new = create(&format!("/a/b/c/{number}"));
         apply(&mut data_tree, &[new, create("/a/b/c/brief"), Step::Delete("/a/b/c/brief".to_owned())]);
         assert_eq!(["/", "/a", "/a/b"].map(|path| body(&data_tree, path)), ancestors);
         let counts = [&before, data_tree.tree()].map(|tree| tree.get("/a").unwrap().descendant_count());
@@ -460,7 +465,8 @@ fn check_memory_beside_an_old_version(newer: usize, data_len: impl Fn(usize) -> 
         data_tree.tree().clone()
     };
     for i in 0..ZNODES {
-        let (path, data) = (format!("/n{i}"), vec![7; DATA_BYTES_MAX]);
+        let path = format!("/n{i}");
+        let data = vec![7; DATA_BYTES_MAX];
         model.insert(path.clone(), (Some(data.clone()), 0));
         apply(Step::Create(path, Some(data), false));
     }
@@ -528,7 +534,8 @@ fn a_change_below_a_znode_does_not_copy_its_data() {
 #[test]
 fn a_new_znode_takes_few_bytes_beside_its_name_and_data() {
     let (mut data_tree, _) = new_tree();
-    let (unchanged, hash) = (data_tree.tree().root().children_meta(), data_tree.tree().hash(b"/name"));
+    let unchanged = data_tree.tree().root().children_meta();
+    let hash = data_tree.tree().hash(b"/name");
     data_tree.newest.count_child("/", store::ROOT, 1, unchanged);
     let before = body::BODY_BYTES.get();
     let created = Meta::created(Zxid(3 << 32 | 1_000_000), WallMs(1_795_323_840_140), Owner::NONE);

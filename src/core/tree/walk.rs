@@ -49,7 +49,8 @@ impl<'a> Walk<'a> {
                     if visited.is_multiple_of(FETCHED_AT_ONCE) {
                         self.tree.view.fetch_siblings(child.id);
                     }
-                    (*last, *visited) = (Some(child.id), *visited + 1);
+                    *last = Some(child.id);
+                    *visited += 1;
                     self.path.truncate(*path_len);
                     self.path.push(b'/');
                     self.path.extend_from_slice(child.name());

@@ -346,7 +346,8 @@ fn hash(path: &str) -> u32 {
 
 /// The root, the further ancestors of a path, and the path itself, each with its hash. Reads each byte only once.
 pub fn hashed_prefixes(path: &str) -> impl Iterator<Item = (&str, u32)> {
-    let (mut hasher, mut hashed) = (SipHasher13::new(), None);
+    let mut hasher = SipHasher13::new();
+    let mut hashed = None;
     std::iter::from_fn(move || {
         let (start, end) = match hashed {
             None => (0, usize::from(path.starts_with('/'))),
@@ -698,7 +699,8 @@ mod tests {
 
     #[test]
     fn the_table_matches_a_simple_implementation() {
-        let (mut table, mut naive) = (Table::default(), Naive::default());
+        let mut table = Table::default();
+        let mut naive = Naive::default();
         let mut undelivered = VecDeque::new();
         // Three watchers of a path are many.
         crate::work::shorten_turns(Some(128));
@@ -820,7 +822,8 @@ mod tests {
 
     #[test]
     fn the_watches_of_many_connections_are_removed_in_batches() {
-        let (mut w, slots) = (Watches::default(), 0..AT_ONCE_MAX as Slot);
+        let mut w = Watches::default();
+        let slots = 0..AT_ONCE_MAX as Slot;
         slots.clone().for_each(|slot| ["/a", "/b", "/c", "/d"].into_iter().for_each(|path| w.watch_data(path, slot)));
         let deferred: Vec<Slot> = slots.filter(|slot| !w.remove_all(*slot)).collect();
         assert_eq!((deferred.len(), w.count()), (AT_ONCE_MAX / 4 * 3, 0));
@@ -851,7 +854,8 @@ mod tests {
         }
         w.watch_children("/a0", 3);
         for max in [1, 7, 20, 1000] {
-            let (mut listed, mut place) = (Vec::new(), Some(WatchCursor::default()));
+            let mut listed = Vec::new();
+            let mut place = Some(WatchCursor::default());
             while let Some(from) = place {
                 let (some, next) = w.data_watches(from, max);
                 assert!(some.len() <= max);

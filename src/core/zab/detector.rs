@@ -171,9 +171,11 @@ impl Detector {
 
     fn on_timer(&mut self, now: Instant, view: &QuorumView, effects: &mut Vec<Effect>) {
         if self.doublings > 0 && now >= self.halve_at {
-            (self.doublings, self.halve_at) = (self.doublings - 1, now.after_ms(DOUBLING_MS));
+            self.doublings -= 1;
+            self.halve_at = now.after_ms(DOUBLING_MS);
         }
-        let (pings_max, timeout_ms) = (self.pings_max(), self.timeout_ms());
+        let pings_max = self.pings_max();
+        let timeout_ms = self.timeout_ms();
         let Some(monitor) = &mut self.monitor else { return };
         monitor.ping_at = now.after_ms(self.interval_ms);
         if !view.is_voter(self.my_id) {
@@ -255,7 +257,8 @@ impl Detector {
                 self.doublings += 1;
             }
             self.halve_at = now.after_ms(DOUBLING_MS);
-            let (leader, timeout_ms) = (leadership.leader, self.timeout_ms());
+            let leader = leadership.leader;
+            let timeout_ms = self.timeout_ms();
             tracing::warn!("Server {leader} was only slow. The timeout for heartbeats is now {timeout_ms} ms");
         }
     }

@@ -515,7 +515,8 @@ impl Election {
             looking.curious.insert(from);
         }
         if state == ServerState::Looking && vote.round < self.round {
-            let (candidate, own) = (Candidate::of(&vote), looking.own);
+            let candidate = Candidate::of(&vote);
+            let own = looking.own;
             let may_vote = own.zxid != IN_DOUBT_ZXID && own.zxid != Zxid(NOTHING);
             let is_electable = vote.zxid != IN_DOUBT_ZXID && may_win(&self.view, looking, candidate.leader);
             let is_better = candidate > looking.proposal && candidate.reaches(self.floor);

@@ -125,13 +125,16 @@ pub struct Guard {
 impl Guard {
     /// `random` must differ between processes. `data_dir` is for messages, as a word for a shell.
     pub fn new(me: ServerId, random: u64, data_dir: &str, identity: Identity, positions: Positions) -> Guard {
-        let (process, data_dir, saved) = (random.max(1), data_dir.into(), (identity.clone(), positions.clone()));
+        let process = random.max(1);
+        let data_dir = data_dir.into();
+        let saved = (identity.clone(), positions.clone());
         Guard { me, process, data_dir, identity, positions, saved, position: Position::UNKNOWN, ..Guard::default() }
     }
 
     pub fn standing_for(&self, peer: ServerId) -> Standing {
         let process = |id| if id == self.me { self.process } else { self.standing_of(id).map_or(0, |it| it.process) };
-        let (trust, own) = (self.identity.trust, self.positions.own);
+        let trust = self.identity.trust;
+        let own = self.positions.own;
         Standing {
             process: self.process,
             ensemble: self.saved.0.ensemble.clone(),
@@ -159,7 +162,9 @@ impl Guard {
 
     /// Handles an event, and appends the resulting effects.
     pub fn handle(&mut self, now: Instant, event: Event, election: &Election, effects: &mut Vec<Effect>) {
-        let (view, before, voting_before) = (election.view(), self.standing_for(self.me), self.voting);
+        let view = election.view();
+        let before = self.standing_for(self.me);
+        let voting_before = self.voting;
         let is_tick = matches!(event, Event::Tick { .. });
         let is_new_peer = matches!(&event, Event::Received(from, _) if self.standing_of(*from).is_none());
         let begins = matches!(event, Event::Election(election::Event::Look { .. }));
@@ -175,7 +180,8 @@ impl Guard {
             // A floor stays valid while this server looks, because it acknowledges nothing meanwhile.
             let keeps_floor = was_in_doubt && !begins && matches!(self.voting, Voting::AtLeast { .. });
             let is_kept = keeps_floor && poll.former.is_none() && !poll.awaited().is_empty();
-            (self.voting, self.needs_doubted) = (if is_kept { self.voting } else { voting }, needs_doubted);
+            self.voting = if is_kept { self.voting } else { voting };
+            self.needs_doubted = needs_doubted;
         }
         self.share_identity(election);
         self.note_positions(view);
@@ -207,10 +213,13 @@ impl Guard {
                     self.end_doubt(election);
                 }
                 if last_zxid == IN_DOUBT_ZXID && self.identity.trust.is_trusted() {
-                    (self.identity.trust, self.has_caught_up) = (Trust::Incomplete, false);
+                    self.identity.trust = Trust::Incomplete;
+                    self.has_caught_up = false;
                 }
                 self.candidate_ids.clear();
-                (self.position, self.look, self.leader) = (position, (avoided, now), None);
+                self.position = position;
+                self.look = (avoided, now);
+                self.leader = None;
             }
             Event::Election(event) => {
                 self.observe(&event, election);
@@ -221,7 +230,8 @@ impl Guard {
                 self.end_doubt(election);
                 let own = &mut self.positions.own;
                 // Apache names a snapshot after the beginning of an epoch, which is no transaction.
-                (self.had, own.zxid) = (own.zxid, if zxid.counter() > 0 { zxid } else { zxid.min(own.zxid) });
+                self.had = own.zxid;
+                own.zxid = if zxid.counter() > 0 { zxid } else { zxid.min(own.zxid) };
                 if self.leader == Some(self.me) {
                     self.identity.lineage.push(EpochStart { epoch: own.epoch, after: zxid, leader: self.process });
                 }
@@ -250,10 +260,12 @@ impl Guard {
     fn observe(&mut self, event: &election::Event, election: &Election) {
         match event {
             election::Event::Established { epoch } => {
-                (self.leader, self.positions.own.epoch) = (Some(election.vote().leader), Epoch(*epoch as u32));
+                self.leader = Some(election.vote().leader);
+                self.positions.own.epoch = Epoch(*epoch as u32);
             }
             election::Event::Appointed { .. } | election::Event::Succeed { .. } => {
-                (self.leader, self.position) = (None, Position::UNKNOWN);
+                self.leader = None;
+                self.position = Position::UNKNOWN;
             }
             election::Event::LinkUp(peer) => drop(self.heard.remove(peer)),
             election::Event::Received { from, notification } => {
@@ -313,9 +325,11 @@ impl Guard {
         if let Some(id) = self.candidate_ids.get(&election.vote().leader).filter(|_| !self.identity.has_id()) {
             self.identity.ensemble.merge(id);
         }
-        (self.has_caught_up, self.voting) = (true, Voting::Free);
+        self.has_caught_up = true;
+        self.voting = Voting::Free;
         self.identity.members = Some(self.acknowledging_members(election));
-        (self.identity.trust, self.identity.owner) = (Trust::Intact, Some(self.me));
+        self.identity.trust = Trust::Intact;
+        self.identity.owner = Some(self.me);
     }
 
     /// The configuration whose quorums may acknowledge writes. During an edit of the voters, that is the leader's, or
@@ -337,8 +351,10 @@ impl Guard {
         let is_unused = own.position.zxid == Zxid::ZERO && self.positions.own.zxid == Zxid::ZERO;
         let only_others_have_data = with_data().map(|(_, it)| it.ensemble.is_same(&own.ensemble)).max() == Some(false);
         if is_unused && own.ensemble.is_bound && only_others_have_data {
-            (self.identity, self.positions) = (Identity::unknown(Trust::New), Positions::default());
-            (self.has_caught_up, self.has_met_member) = (false, true);
+            self.identity = Identity::unknown(Trust::New);
+            self.positions = Positions::default();
+            self.has_caught_up = false;
+            self.has_met_member = true;
         } else if self.standings().any(|(_, other)| !conflict(&own, other) && may_have_forgotten(&own, other)) {
             match self.identity.trust {
                 Trust::New => self.has_met_member = true,
@@ -425,7 +441,8 @@ impl Guard {
     /// Servers under the same leader have one history, so they merge their ids, and copy its lineage. A leader draws an
     /// id if a quorum has none, and no voter may still bring one.
     fn share_identity(&mut self, election: &Election) {
-        let (own, view) = (self.standing_for(self.me), election.view());
+        let own = self.standing_for(self.me);
+        let view = election.view();
         // The others record a server that announces their id. If a crash then left it new, it would count as wiped.
         let Some((leader, process)) = own.leader.filter(|_| own.trust != Trust::New) else { return };
         self.identity.members = Some(self.acknowledging_members(election));
@@ -442,7 +459,8 @@ impl Guard {
         stored.iter().for_each(|(_, other)| ensemble.merge(&other.ensemble));
         let may_draw = leader == self.me && !self.unguarded.iter().any(|id| view.is_voter(*id));
         if ensemble.numbers.is_empty() && may_draw && is_quorum(&|_| true) {
-            let (is_bound, origin) = (planted::is(Bug::IdBoundWithoutQuorum), election.vote().zxid.max(Zxid::ZERO));
+            let is_bound = planted::is(Bug::IdBoundWithoutQuorum);
+            let origin = election.vote().zxid.max(Zxid::ZERO);
             *ensemble = EnsembleId { numbers: BTreeSet::from([self.process]), is_bound, origin };
         }
         ensemble.is_bound |= ensemble.numbers.iter().any(|number| is_quorum(&|it| it.numbers.contains(number)));
@@ -450,7 +468,8 @@ impl Guard {
 
     /// The events that begin a round of the election. `repeats`: it also gets the votes again that it has ignored.
     fn new_round(&self, repeats: bool) -> Vec<election::Event> {
-        let (position, mut avoided) = (self.position, self.look.0.clone());
+        let position = self.position;
+        let mut avoided = self.look.0.clone();
         let is_trusted = self.identity.trust.is_trusted();
         let may_replace = |it: &Standing| (it.trust.is_trusted() || !is_trusted) && it.position >= position;
         let has_doubted = self.standings().any(|(_, it)| !it.trust.is_trusted());

@@ -381,7 +381,8 @@ mod tests {
         (1..=101).for_each(|counter| h.push(z(0, counter), bytes.clone()));
         assert_eq!((h.forgotten, h.marks.len()), (25 << 20, 26));
         for last in 1..=100 {
-            let (told, lacks) = (h.bytes_after(z(0, last)), (101 - last as u64) << 18);
+            let told = h.bytes_after(z(0, last));
+            let lacks = (101 - last as u64) << 18;
             assert!((lacks..lacks + MARK_BYTES).contains(&told), "{told} for {lacks}");
         }
         (1..=2 * EPOCHS_MAX as i64).for_each(|epoch| h.push(z(epoch, 1), Bytes::new()));

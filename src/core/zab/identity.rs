@@ -55,7 +55,8 @@ impl Identity {
             let all = it.members().flat_map(|member| member.addresses.clone());
             all.filter(|address| !address.host.is_wildcard()).collect::<Vec<_>>()
         };
-        let (former, now) = (self.members.as_deref().map(addresses).unwrap_or_default(), addresses(now));
+        let former = self.members.as_deref().map(addresses).unwrap_or_default();
+        let now = addresses(now);
         !former.is_empty() && !now.is_empty() && !former.iter().any(|address| now.contains(address))
     }
 }

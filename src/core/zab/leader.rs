@@ -477,7 +477,8 @@ impl Leader {
         let deadline = now.after_ms(self.settings.init_ms() + learner.install_ms);
         learner.deadline = deadline;
         // If the followers that are still here would be a quorum, the phase gets more time too.
-        let (sid, observer) = (learner.sid, learner.observer);
+        let sid = learner.sid;
+        let observer = learner.observer;
         if self.phase == Phase::NewLeaderAcks && self.counts(sid, observer) {
             let is_here = |learner: &&Learner| {
                 self.counts(learner.sid, learner.observer) && matches!(learner.stage, Stage::Syncing | Stage::Synced)
@@ -579,7 +580,8 @@ impl Leader {
         let [_, mut least, mut most] = self.proposal_bytes.unwrap_or([first.range.len(); 3]);
         for (expected, place) in (first.zxid.0..).zip(&proposals.places) {
             assert!(place.zxid.0 == expected, "proposals have no gaps");
-            (least, most) = (least.min(place.range.len()), most.max(place.range.len()));
+            least = least.min(place.range.len());
+            most = most.max(place.range.len());
         }
         self.proposal_bytes = Some([last.range.len(), least, most]);
         self.outstanding.extend(proposals.transactions());
@@ -642,7 +644,8 @@ impl Leader {
     /// Tells followers with waiting clients which transactions are durable here, if that makes a quorum with their own
     /// logs. Then they need not wait until their acknowledgement has led to a COMMIT.
     fn share_durable(&mut self, out: &mut LeaderOutput) {
-        let (me, committed) = (self.settings.id, self.committed);
+        let me = self.settings.id;
+        let committed = self.committed;
         let durable = self.acked.get(&me).copied().unwrap_or_default();
         if durable <= committed || self.view.pending().is_some() || self.has_resigned() {
             return;
@@ -715,11 +718,13 @@ impl Leader {
         }
         self.release_answers(zxid, out);
         let any = |wanted| self.learners.values().any(|it| it.is_forwarded_to() && it.wants() == wanted);
-        let (some_want_each, some_want_informs) = (any(CommitStyle::Each), any(CommitStyle::Informs));
+        let some_want_each = any(CommitStyle::Each);
+        let some_want_informs = any(CommitStyle::Informs);
         while self.outstanding.front().is_some_and(|(next, _)| *next <= zxid) {
             let last = self.next_break().map_or(zxid, |after| after.min(zxid));
             let count = self.outstanding.partition_point(|(it, _)| *it <= last).max(1);
-            let (mut commits, piece) = (Commits::default(), || self.outstanding.range(..count));
+            let mut commits = Commits::default();
+            let piece = || self.outstanding.range(..count);
             if some_want_each {
                 piece().for_each(|(it, _)| quorum::put(&mut commits.each, PacketKind::Commit, *it, None, &[]));
             }
@@ -776,7 +781,8 @@ impl Leader {
 
     /// Whether a quorum was heard within the last tick, or within a second if that is longer.
     pub fn hears_quorum(&self, now: Instant) -> bool {
-        let (silence_ms_max, renewed) = (self.settings.tick_ms.max(1000), now.after_ms(self.settings.sync_ms()));
+        let silence_ms_max = self.settings.tick_ms.max(1000);
+        let renewed = now.after_ms(self.settings.sync_ms());
         let followers = self.learners.values().filter(|it| !it.observer && it.stage == Stage::Serving);
         let heard = followers.filter(|it| it.deadline.after_ms(silence_ms_max) >= renewed).map(|it| it.sid);
         self.view.current().contains_quorum(&heard.chain([self.settings.id]).collect())
@@ -826,7 +832,8 @@ impl Leader {
 
     /// Panics unless the state is consistent. Packets are validated before they change any of it.
     pub fn assert_invariants(&self) {
-        let (committed, last_proposed) = (self.committed, self.last_proposed);
+        let committed = self.committed;
+        let last_proposed = self.last_proposed;
         let end = self.outstanding.back().map_or(committed, |(zxid, _)| *zxid);
         assert_eq!(end, last_proposed, "each proposal is outstanding or committed");
         assert!(self.outstanding.front().is_none_or(|(zxid, _)| zxid.follows(committed)), "a gap after {committed}");
@@ -894,9 +901,13 @@ impl Leader {
     }
 
     fn on_ack(&mut self, now: Instant, link: LearnerLinkId, packet: &Packet, out: &mut LeaderOutput) {
-        let (zxid, last_proposed, epoch) = (packet.zxid, self.last_proposed, self.epoch);
-        let (sync_ms, establishing) = (self.settings.sync_ms(), self.phase == Phase::NewLeaderAcks);
-        let (sid, observer) = (self.learner(link).sid, self.learner(link).observer);
+        let zxid = packet.zxid;
+        let last_proposed = self.last_proposed;
+        let epoch = self.epoch;
+        let sync_ms = self.settings.sync_ms();
+        let establishing = self.phase == Phase::NewLeaderAcks;
+        let sid = self.learner(link).sid;
+        let observer = self.learner(link).observer;
         let counts = self.counts(sid, observer);
         let learner = self.learner(link);
         if zxid.counter() == 0 {

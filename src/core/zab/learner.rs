@@ -406,7 +406,8 @@ impl Learner {
         if self.defers() && !is_sign_of_life {
             self.deferred_bytes += data_bytes(&packet);
             if self.deferred.len() >= DEFERRED_MAX || self.deferred_bytes > DEFERRED_BYTES_MAX {
-                let (packets, bytes) = (self.deferred.len(), self.deferred_bytes);
+                let packets = self.deferred.len();
+                let bytes = self.deferred_bytes;
                 return self.fail(out, format!("{packets} packets of {bytes} bytes arrived while the disk was busy"));
             }
             return self.deferred.push_back(packet);
@@ -537,7 +538,8 @@ impl Learner {
 
     /// Panics unless the state of an established learner is consistent. Packets are validated before they change it.
     pub fn assert_invariants(&self, replica: &Replica, history: &History) {
-        let (applied, logged) = (replica.committed(), self.logged);
+        let applied = replica.committed();
+        let logged = self.logged;
         assert!(applied <= logged, "{applied} is applied, but the log ends at {logged}");
         assert_eq!(history.newest(), applied, "the history ends where the tree does");
         assert!(self.pending.front().is_none_or(|oldest| oldest.zxid > applied), "{applied} is applied and pending");
@@ -593,7 +595,8 @@ impl Learner {
             }
             (Stage::AwaitsHistory, Trunc) => {
                 self.stage = Stage::Truncating;
-                let (zxid, digests) = (packet.zxid, state.replica.digests());
+                let zxid = packet.zxid;
+                let digests = state.replica.digests();
                 let is_rolled_back = state.replica.roll_back_to(zxid, |from| state.history.after(from));
                 out.effects.push(Effect::Truncate { zxid, digests, is_rolled_back });
                 Ok(())
@@ -766,7 +769,8 @@ impl Learner {
 
     /// Keeps a proposal until its commit. A serving learner also logs it at once.
     fn on_proposal(&mut self, packet: Packet, out: &mut LearnerOutput) -> Result<(), Reason> {
-        let (zxid, payload) = (packet.zxid, packet.data.ok_or("a proposal without a transaction")?);
+        let zxid = packet.zxid;
+        let payload = packet.data.ok_or("a proposal without a transaction")?;
         let last = self.pending.back().map_or(self.logged, |proposal| proposal.zxid);
         if zxid <= last {
             // The leader sent it twice: in the history, and again as an outstanding proposal.
@@ -974,7 +978,8 @@ impl Learner {
 
     fn save_current(&mut self, out: &mut LearnerOutput) {
         self.stage = Stage::SavingCurrent;
-        (self.epochs.accepted, self.epochs.current) = (self.epoch.max(self.epochs.accepted), self.epoch);
+        self.epochs.accepted = self.epoch.max(self.epochs.accepted);
+        self.epochs.current = self.epoch;
         out.effects.push(Effect::SaveEpochs(self.epochs));
     }
 
@@ -1021,7 +1026,8 @@ impl Learner {
             && (self.durable >= self.logged || planted::is(Bug::EpochBeforeHistory))
         {
             self.stage = Stage::SavingNext;
-            (self.epochs.accepted, self.epochs.current) = (next.max(self.epochs.accepted), next);
+            self.epochs.accepted = next.max(self.epochs.accepted);
+            self.epochs.current = next;
             out.effects.push(Effect::SaveEpochs(self.epochs));
         }
     }

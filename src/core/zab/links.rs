@@ -206,7 +206,8 @@ impl Links {
     /// that.
     pub fn new(my_id: ServerId, view: QuorumView, multi_address: bool, hello_timeout_ms: u64) -> Links {
         let hello = hello(my_id, &view, multi_address);
-        let (silent, owners) = (BTreeMap::new(), BTreeMap::new());
+        let silent = BTreeMap::new();
+        let owners = BTreeMap::new();
         let mut links = Links {
             my_id,
             hello,
@@ -421,7 +422,8 @@ impl Links {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         peer.has_spoken = true;
         if let Some(heartbeat) = Heartbeat::decode(payload) {
-            (peer.takes_heartbeats, peer.lacks_detector) = (true, false);
+            peer.takes_heartbeats = true;
+            peer.lacks_detector = false;
             return effects.push(Effect::ReceivedHeartbeat(from, heartbeat));
         }
         if let Some(standing) = heartbeat::decode_standing(payload) {
@@ -438,7 +440,8 @@ impl Links {
         match Notification::decode_with_trailer(payload) {
             Ok((notification, trailer)) => {
                 let has_detector = heartbeat::is_announced(trailer);
-                (peer.takes_heartbeats, peer.lacks_detector) = (has_detector, !has_detector);
+                peer.takes_heartbeats = has_detector;
+                peer.lacks_detector = !has_detector;
                 peer.relays = heartbeat::relays(trailer);
                 let standing = heartbeat::announced_standing(trailer);
                 peer.takes_standings = standing.is_some();
@@ -515,8 +518,12 @@ impl Links {
     fn keep(&mut self, now: Instant, id: ServerId, link: ElectionLinkId, effects: &mut Vec<Effect>) {
         self.drop_link(id, effects);
         let peer = self.peers.entry(id).or_default();
-        (peer.link, peer.up_at, peer.eager, peer.failures) = (Some(link), now, false, 0);
-        (peer.has_spoken, peer.is_lost) = (false, false);
+        peer.link = Some(link);
+        peer.up_at = now;
+        peer.eager = false;
+        peer.failures = 0;
+        peer.has_spoken = false;
+        peer.is_lost = false;
         self.owners.insert(link, id);
         effects.push(Effect::Up(id));
     }
@@ -530,7 +537,10 @@ impl Links {
     fn release(&mut self, id: ServerId) -> Option<ElectionLinkId> {
         let peer = self.peers.get_mut(&id)?;
         let link = peer.link.take()?;
-        (peer.writing, peer.next, peer.takes_heartbeats, peer.relays) = (false, None, false, false);
+        peer.writing = false;
+        peer.next = None;
+        peer.takes_heartbeats = false;
+        peer.relays = false;
         (peer.heartbeats, peer.grants, peer.takes_standings, peer.is_standing_due) = Default::default();
         self.owners.remove(&link);
         Some(link)

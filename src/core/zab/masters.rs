@@ -100,7 +100,9 @@ impl Masters {
 
     /// A server serves this observer, while `leader` leads.
     pub fn found(&mut self, leader: ServerId) {
-        (self.alone_since, self.is_late, self.last_leader) = (None, false, Some(leader));
+        self.alone_since = None;
+        self.is_late = false;
+        self.last_leader = Some(leader);
     }
 
     /// The next server to try. `leader` leads, and `config` is in force.
@@ -229,7 +231,9 @@ mod tests {
 
     #[test]
     fn a_replaced_leader_is_no_master_until_another_one_has_served() {
-        let (config, former, leader) = (config(FOUR), ServerId(3), ServerId(2));
+        let config = config(FOUR);
+        let former = ServerId(3);
+        let leader = ServerId(2);
         for seed in 0..20 {
             let mut masters = masters(seed);
             let two_choices =
@@ -251,13 +255,15 @@ mod tests {
 
     #[test]
     fn an_observer_that_no_follower_serves_tries_the_leader() {
-        let (config, leader) = (config(FOUR), ServerId(2));
+        let config = config(FOUR);
+        let leader = ServerId(2);
         let mut masters = masters(1);
         let mut port_at = |ms| {
             let master = masters.next(Instant(ms), &config, leader);
             (master.port, masters.failed(Instant(ms), leader))
         };
-        let (followers, leaders) = (MasterPort::ObserverMaster, MasterPort::Quorum);
+        let followers = MasterPort::ObserverMaster;
+        let leaders = MasterPort::Quorum;
         assert_eq!([port_at(1), port_at(2)], [(followers, false), (followers, true)]);
         assert_eq!([port_at(900), port_at(1001)], [(followers, false), (followers, true)]);
         assert_eq!(port_at(1002).0, leaders);

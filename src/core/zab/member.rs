@@ -188,7 +188,8 @@ impl Member {
                 _ => Err(wrong_form()),
             }
         };
-        let (client, secure_client) = (next_client()?, next_client()?);
+        let client = next_client()?;
+        let secure_client = next_client()?;
         if parts.any(|text| !text.is_empty()) {
             return Err(wrong_form());
         }
@@ -208,7 +209,8 @@ impl Member {
                 Err(_) => Err(error(format!("Address unresolved: {host}:{text}"))),
                 Ok(_) => port(key, text),
             };
-            let (quorum_port, election_port) = (peer_port(quorum)?, peer_port(election)?);
+            let quorum_port = peer_port(quorum)?;
+            let election_port = peer_port(election)?;
             if quorum_port == election_port {
                 return Err(error(format!(
                     "Client and election port must be different! Please update the configuration file on server.{id}"

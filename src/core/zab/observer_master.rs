@@ -95,7 +95,9 @@ impl ObserverMaster {
 
     pub fn connected(&mut self, now: Instant, link: LearnerLinkId) {
         let deadline = now.after_ms(self.settings.init_ms());
-        let (sid, stage, kind) = (ServerId::NOBODY, Stage::Connected, PeerKind::Apache);
+        let sid = ServerId::NOBODY;
+        let stage = Stage::Connected;
+        let kind = PeerKind::Apache;
         self.observers.insert(link, Observer { sid, stage, deadline, kind });
     }
 
@@ -270,7 +272,9 @@ impl ObserverMaster {
             self.refuse(old, "the same server has connected again", effects);
         }
         let observer = self.observers.get_mut(&link).expect("looked up by the caller");
-        (observer.sid, observer.stage, observer.kind) = (sid, Stage::Asked, info.kind);
+        observer.sid = sid;
+        observer.stage = Stage::Asked;
+        observer.kind = info.kind;
         let mut version = Vec::with_capacity(4);
         version.put_int(quorum::PROTOCOL_VERSION);
         send(link, &Packet::with(PacketKind::LeaderInfo, self.epoch.zxid(), version), effects);
@@ -290,8 +294,10 @@ impl ObserverMaster {
         self.tell(source.replica.take_answers_to_learners(), source.history, effects);
         let deadline = now.after_ms(self.settings.init_ms());
         let observer = self.observers.get_mut(&link).expect("looked up by the caller");
-        (observer.stage, observer.deadline) = (Stage::Syncing, deadline);
-        let (newest, plan) = (source.history.newest(), source.history.plan(last));
+        observer.stage = Stage::Syncing;
+        observer.deadline = deadline;
+        let newest = source.history.newest();
+        let plan = source.history.plan(last);
         let sid = observer.sid;
         tracing::info!("Synchronizing with Learner sid: {sid} peerLastZxid={last} lastProcessedZxid={newest}: {plan}");
         let mut packets = Vec::new();

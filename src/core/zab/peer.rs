@@ -463,7 +463,8 @@ impl Peer {
                 }
                 self.let_clients_go("the history on disk is unusable");
                 self.disk_work.end();
-                (self.appended, self.durable) = (Zxid::ZERO, Zxid::ZERO);
+                self.appended = Zxid::ZERO;
+                self.durable = Zxid::ZERO;
                 self.integrity.reset(DataCondition::Lost);
                 self.guard.forget();
                 // As on disk.
@@ -767,7 +768,9 @@ impl Peer {
             Some(OpCode::Reconfig) if self.settings.reconfig => {}
             _ => return pipeline.handle(now, wall, ask),
         }
-        let (zxid, mut request, mut next) = (pipeline.next_zxid(), writes.first(), None);
+        let zxid = pipeline.next_zxid();
+        let mut request = writes.first();
+        let mut next = None;
         if let WriteOp::Reconfig(asked) = &request.op {
             let connected = connected.unwrap_or_else(|| leader.heard());
             request.op = match leader.next_config(asked, zxid, &connected) {
@@ -939,7 +942,8 @@ impl Peer {
     fn on_rolled_back(&mut self, now: Instant) {
         let last = self.replica().expect("a leader rolls nothing back").committed();
         self.disk_work.end();
-        (self.appended, self.durable) = (last, last);
+        self.appended = last;
+        self.durable = last;
         self.history.truncate(last);
         self.log_begins_again();
         match &self.role {

@@ -73,7 +73,8 @@ impl QuorumVerifier {
     /// Source: `QuorumPeerConfig.parseDynamicConfig`.
     pub fn from_pairs<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<QuorumVerifier, QuorumError> {
         let mut members = BTreeMap::new();
-        let (mut groups, mut weights) = (Vec::new(), Vec::new());
+        let mut groups = Vec::new();
+        let mut weights = Vec::new();
         let mut version = 0;
         for (key, value) in pairs {
             if key.starts_with("server.") {
@@ -220,7 +221,8 @@ impl Hierarchy {
         let behind_dot = |key| str::split_once(key, '.').map_or("", |(_, number)| number);
         let mut hierarchy = Hierarchy::default();
         for (key, value) in weights {
-            let (id, weight) = (number(key, behind_dot(key))?, number(key, value)?);
+            let id = number(key, behind_dot(key))?;
+            let weight = number(key, value)?;
             if !(0..=WEIGHT_MAX).contains(&weight) {
                 return Err(QuorumError::new(key, format!("{weight} is out of range"), "0 to 2147483647"));
             }

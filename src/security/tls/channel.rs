@@ -136,7 +136,8 @@ impl Channel {
     pub fn open(&mut self, buffer: &mut [u8], new: usize) -> Result<usize, Error> {
         let end = self.place() + new;
         buffer[RECORD_BYTES..self.place()].copy_from_slice(&self.kept);
-        let (mut at, mut filled) = (RECORD_BYTES, 0);
+        let mut at = RECORD_BYTES;
+        let mut filled = 0;
         loop {
             // The text of a record is shorter than the record, and the buffer has room for one before the first.
             let (before, records) = buffer.split_at_mut(at);
@@ -342,7 +343,8 @@ mod tests {
         // A greeting that says that it has 16 MiB, in records of 16 KiB.
         let mut record = [&[HANDSHAKE_CONTENT_TYPE, 3, 1, 0x40, 0][..], &[0; RECORD_BYTES]].concat();
         record[5..9].copy_from_slice(&[1, 0xff, 0xff, 0xff]);
-        let (mut channel, mut buffer) = (server(), vec![0; BUFFER_MIN]);
+        let mut channel = server();
+        let mut buffer = vec![0; BUFFER_MIN];
         let refused = (0..=KEPT_MAX / RECORD_BYTES).any(|_| {
             buffer[channel.place()..][..record.len()].copy_from_slice(&record);
             channel.open(&mut buffer, record.len()).is_err()

@@ -227,7 +227,8 @@ impl StoreFile {
         let certificate = key.end_entity_cert().expect("it was read before").clone().into_owned();
         let validity =
             x509_parser::parse_x509_certificate(&certificate).expect("it was read before").1.validity().clone();
-        let (end, lifetime) = (validity.not_after, validity.not_after.timestamp() - validity.not_before.timestamp());
+        let end = validity.not_after;
+        let lifetime = validity.not_after.timestamp() - validity.not_before.timestamp();
         Identity {
             key: self.key,
             file: self.path.clone(),
@@ -428,7 +429,8 @@ pub struct PeerSource {
 impl PeerSource {
     /// Reads the stores. Asserts a keystore and a truststore for each direction.
     pub fn new(accepting: Settings, connecting: Settings) -> Result<PeerSource, Problem> {
-        let (stamps, context) = (Mutex::new(connecting.stamps()), Mutex::new(connecting.client_context(false)?));
+        let stamps = Mutex::new(connecting.stamps());
+        let context = Mutex::new(connecting.client_context(false)?);
         Ok(PeerSource { accepting: Source::new(accepting)?, settings: connecting, stamps, connecting: context })
     }
 
@@ -491,7 +493,8 @@ pub struct Connecting {
 impl Connecting {
     /// The certificates that the other server has sent.
     pub fn shown(&self, channel: &Channel) -> Option<PresentedChain> {
-        let (trust, stapled) = (Arc::clone(&self.check.trust), self.check.stapled());
+        let trust = Arc::clone(&self.check.trust);
+        let stapled = self.check.stapled();
         Some(PresentedChain { trust, certificates: channel.peer_certificates()?.to_vec(), stapled })
     }
 }

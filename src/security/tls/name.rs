@@ -121,7 +121,8 @@ fn canonical(name: &[u8], is_folded: fn(Attribute<'_>) -> bool) -> Option<Vec<Pa
 /// The RDNs of a name. `None` unless each byte belongs to one, so that no difference between two names is lost.
 fn parse(name: &[u8]) -> Option<Vec<Vec<Attribute<'_>>>> {
     fn attribute(mut rest: &[u8]) -> Option<Attribute<'_>> {
-        let (kind, value) = (der::expect(&mut rest, der::OID)?, der::next(&mut rest)?);
+        let kind = der::expect(&mut rest, der::OID)?;
+        let value = der::next(&mut rest)?;
         (rest.is_empty() && is_oid(kind)).then_some((kind, value))
     }
     let rdn = |set| der::list(set, der::SEQUENCE).filter(|it| !it.is_empty())?.into_iter().map(attribute).collect();

@@ -27,7 +27,8 @@ pub fn sections(text: &[u8]) -> Result<Vec<Section>, String> {
         let label = line.strip_prefix("-----BEGIN ").and_then(|rest| rest.strip_suffix("-----"));
         let Some(label) = label else { continue };
         let end = format!("-----END {label}-----");
-        let (mut old_cipher, mut digits) = (false, String::new());
+        let mut old_cipher = false;
+        let mut digits = String::new();
         loop {
             match lines.next() {
                 None => return Err(format!("it ends before {end}")),

@@ -412,7 +412,8 @@ pub fn is_for_client(certificate: &CertificateDer<'_>, address: IpAddr) -> bool 
 
 /// Whether a host name has the form of a name that may contain a `*` for any text without a dot.
 fn has_form(host: &str, form: &str) -> bool {
-    let (host, form) = (host.to_ascii_lowercase(), form.to_ascii_lowercase());
+    let host = host.to_ascii_lowercase();
+    let form = form.to_ascii_lowercase();
     let Some((begin, end)) = form.split_once('*') else { return host == form };
     let rest = host.strip_prefix(begin).and_then(|rest| rest.strip_suffix(end));
     rest.is_some_and(|rest| !rest.contains('.'))

@@ -65,7 +65,8 @@ impl Routes {
     pub(super) fn tell_audit(&self, operation: &str, ids: &[Id], asked: &Request, is_done: bool) {
         let Some(audit) = self.telemetry.audit.get() else { return };
         let result = if is_done { "success" } else { "failure" };
-        let (user, ip) = (audit::users(ids), Some(asked.client.ip));
+        let user = audit::users(ids);
+        let ip = Some(asked.client.ip);
         (audit.sink.0)(audit::Fields { user: &user, ip, operation, result, ..audit::Fields::default() }.event());
     }
 }

@@ -170,7 +170,8 @@ mod tests {
     /// Apache's limiter counts every request.
     #[test]
     fn one_that_failed_or_came_too_soon_takes_no_turn() {
-        let (turns, interval) = (CommandLimiter::default(), Duration::from_millis(100));
+        let turns = CommandLimiter::default();
+        let interval = Duration::from_millis(100);
         let failed = turns.begin(Instant(1000), interval);
         assert!(failed.is_some() && turns.begin(Instant(1000), Duration::ZERO).is_none(), "one at a time");
         drop(failed);

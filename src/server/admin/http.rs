@@ -214,7 +214,9 @@ async fn accept(port: Port) -> io::Result<()> {
         };
         crowd.make_place();
         let place = Arc::clone(&crowd.places).acquire_owned().await.expect("it is never closed");
-        let (handler, tls, insecure) = (Arc::clone(&handler), tls.clone(), Arc::clone(&insecure));
+        let handler = Arc::clone(&handler);
+        let tls = tls.clone();
+        let insecure = Arc::clone(&insecure);
         let crowd = Arc::clone(&crowd);
         let silence = crowd.add();
         tokio::spawn(async move {
@@ -249,7 +251,9 @@ async fn serve_one(
     let client = Client { ip, certificates: connection.certificates() };
     let service = service_fn(move |request| {
         silence.is_over.store(true, Relaxed);
-        let (handler, client, crowd) = (Arc::clone(&handler), client.clone(), Arc::clone(&crowd));
+        let handler = Arc::clone(&handler);
+        let client = client.clone();
+        let crowd = Arc::clone(&crowd);
         async move {
             let is_of_console = request.uri().path().starts_with(CONSOLE);
             let turns = is_of_console.then(|| Arc::clone(&crowd.console_answers));

@@ -103,7 +103,9 @@ pub(super) fn read(
     let told = ClientAddr { ip, port: address.port };
     // For Apache, an address for every interface equals any other address with the same port.
     if let Some(own) = own.filter(|own| own.port != told.port || own.ip.is_some_and(|ip| Some(ip) != told.ip)) {
-        let (host, port, word) = (host.as_deref().unwrap_or("0.0.0.0"), own.port, kind.word());
+        let host = host.as_deref().unwrap_or("0.0.0.0");
+        let port = own.port;
+        let word = kind.word();
         let invalid = InvalidValue {
             key: key.clone(),
             value: format!("…;{address}"),

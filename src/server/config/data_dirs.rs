@@ -29,7 +29,8 @@ use super::error::{DirKind, StartError};
 /// contents. Only this server also finds a log in the previous `dataLogDir`, and a member's data under a standalone
 /// configuration.
 pub fn check_data_dirs(config: &Config) -> Result<(), StartError> {
-    let (log, snapshot) = (config.log_dir(), config.snapshot_dir());
+    let log = config.log_dir();
+    let snapshot = config.snapshot_dir();
     check_dir(DirKind::Log, &log, config.data_dir_autocreate)?;
     check_dir(DirKind::Snapshot, &snapshot, config.data_dir_autocreate)?;
     if config.ensemble.is_none()
@@ -79,10 +80,12 @@ pub fn is_same_dir(one: &Path, other: &Path) -> bool {
 ///
 /// Errors: [`StartError::CannotWrite`].
 pub fn note_log_dir(config: &Config) -> Result<(), StartError> {
-    let (log, dir) = (config.log_dir(), config.snapshot_dir());
+    let log = config.log_dir();
+    let dir = config.snapshot_dir();
     let is_apart = !is_same_dir(&log, &dir);
     let find = || -> io::Result<_> {
-        let (of_log, of_snapshots) = (mount_point(&log)?, mount_point(&dir)?);
+        let of_log = mount_point(&log)?;
+        let of_snapshots = mount_point(&dir)?;
         let has_own_mount = of_log != of_snapshots && of_log != Path::new("/");
         Ok((is_apart.then(|| absolute(&log)).transpose()?, has_own_mount.then_some(of_log)))
     };

@@ -242,7 +242,8 @@ pub(super) fn config(
     tick_time: Duration,
 ) -> Result<(EnsembleConfig, Option<OwnLine>), ConfigError> {
     let Lines { lines, verifier, dynamic_file } = lines;
-    let (init_limit, sync_limit) = (ticks(settings, "initLimit")?, ticks(settings, "syncLimit")?);
+    let init_limit = ticks(settings, "initLimit")?;
+    let sync_limit = ticks(settings, "syncLimit")?;
     let my_id = my_id(data_dir, &verifier)?;
     let me = verifier.member(my_id).expect("it was looked up");
     let my_line = lines.iter().find(|line| Member::parse(&line.key, &line.value).as_ref() == Ok(me));
@@ -417,7 +418,8 @@ fn warn_of_odd_members(settings: &mut Settings, lines: &[Line], verifier: &Quoru
         }
         _ => {}
     }
-    let (mut by_low_byte, mut by_address) = (BTreeMap::new(), BTreeMap::new());
+    let mut by_low_byte = BTreeMap::new();
+    let mut by_address = BTreeMap::new();
     for member in verifier.members() {
         let id = member.id;
         if let Some(other) = by_low_byte.insert(id.0 & 0xff, id) {

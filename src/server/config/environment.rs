@@ -206,7 +206,8 @@ mod tests {
             let environment = Environment::new(&[("ZOOCFGDIR", dir)], scratch.path(), Path::new("/p"));
             environment.locate(argument).unwrap_err().to_string()
         };
-        let (dir, file) = (scratch.path(), scratch.path().join("here.cfg"));
+        let dir = scratch.path();
+        let file = scratch.path().join("here.cfg");
         assert!(error(dir.to_str(), "").ends_with("is a directory, so name the file in it"));
         assert!(error(None, file.to_str().unwrap()).ends_with("here.cfg is a file, so name its directory"));
     }

@@ -132,8 +132,10 @@ impl fmt::Display for ConfigError {
 impl fmt::Display for InvalidValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let InvalidValue { place, key, value, what, allowed } = self;
-        let (value, what) = (secrets::redacted(value), secrets::redacted(what));
-        let (key, what) = (one_line(key), one_line(&what));
+        let value = secrets::redacted(value);
+        let what = secrets::redacted(what);
+        let key = one_line(key);
+        let what = one_line(&what);
         match has_comment(&value) {
             true if what.starts_with("For input string") => {
                 write!(f, "{place}: {key} = {}: {COMMENT_HINT}", one_line(&as_utf_8(&value)))

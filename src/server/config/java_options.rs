@@ -431,8 +431,8 @@ mod tests {
     #[test]
     fn a_value_that_a_shell_would_cut_causes_a_warning() {
         let warning = "! @:1: a shell loses options of this line: put the value in quotes…";
-        let (inherited, kept) =
-            ([("JVMFLAGS", "-Djute.maxbuffer=9")], "environment variable JVMFLAGS: jute.maxbuffer=9");
+        let inherited = [("JVMFLAGS", "-Djute.maxbuffer=9")];
+        let kept = "environment variable JVMFLAGS: jute.maxbuffer=9";
         check(&inherited, &[(FILE, "JVMFLAGS=-Xmx1g -Djute.maxbuffer=9")], &[kept, warning]);
         check(&inherited, &[(FILE, "export JVMFLAGS=-Djute.maxbuffer=8 -server")], &["@:1: jute.maxbuffer=8", warning]);
         let skipped = "! @:1: this line has a command, which only zkServer.sh runs";

@@ -156,7 +156,9 @@ fn begins(option: &str, beginnings: &str) -> bool {
 
 /// The options in a variable or an argument file, without quotes. A file also has comments, and escapes within quotes.
 fn split_like_java(text: &str, is_file: bool) -> Vec<String> {
-    let (mut options, mut option, mut quote) = (Vec::new(), String::new(), None);
+    let mut options = Vec::new();
+    let mut option = String::new();
+    let mut quote = None;
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         match (quote, c) {

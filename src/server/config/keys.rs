@@ -121,7 +121,8 @@ pub fn reference_tables() -> String {
     let used = |support| -> String {
         let keys = all().filter(|key| key.support == support);
         let row = |key: &Key| {
-            let (value, default) = (allowed_values(key), without_packages(key.default));
+            let value = allowed_values(key);
+            let default = without_packages(key.default);
             format!("| {} | {} | {value} | {default} |\n", names(key), key.description)
         };
         "| key | effect | value | default |\n| --- | --- | --- | --- |\n".to_owned()
@@ -209,7 +210,8 @@ pub(super) const NOT_ENFORCED: &str = "NOT ENFORCED: this key is about TLS, SASL
 /// Whether the name suggests that the key is about TLS, SASL or ACLs. A word begins after a separator, or with a
 /// capital letter after a small one.
 pub(super) fn is_about_security(name: &str) -> bool {
-    let (bytes, lower) = (name.as_bytes(), name.to_ascii_lowercase());
+    let bytes = name.as_bytes();
+    let lower = name.to_ascii_lowercase();
     let begins_word = |at: &usize| {
         let before = at.checked_sub(1).map_or(b'.', |before| bytes[before]);
         !before.is_ascii_alphabetic() || before.is_ascii_lowercase() && bytes[*at].is_ascii_uppercase()

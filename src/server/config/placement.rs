@@ -287,7 +287,8 @@ fn share(machine: &Cores, overrides: &Overrides) -> Vec<CoreId> {
         overrides.ordering == Some(*core) || overrides.clients.as_ref().is_some_and(|clients| clients.contains(core))
     };
     let first = overrides.ordering.unwrap_or(cores[0]);
-    let (home, mut in_use) = (machine.location(first), BTreeSet::new());
+    let home = machine.location(first);
+    let mut in_use = BTreeSet::new();
     cores.sort_by_key(|core| (!named(core), *core != first));
     let mut ranked: Vec<_> = cores
         .into_iter()

@@ -43,7 +43,8 @@ pub(super) fn read(
     if !names.needs_default_realm() {
         return Ok(names);
     }
-    let (place, file) = (settings.place(FILE), file_of_java(settings, properties));
+    let place = settings.place(FILE);
+    let file = file_of_java(settings, properties);
     let unknown = |why: String| ConfigError::Missing {
         place: place.clone(),
         what: format!("identities depend on the default realm of Kerberos, which cannot be determined: {why}"),

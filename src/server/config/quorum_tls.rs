@@ -45,7 +45,8 @@ const DETECTION_TIMEOUT_KEY: &str = "ssl.quorum.handshakeDetectionTimeoutMillis"
 
 /// `None` without TLS between servers. Reads the stores.
 pub(super) fn read(settings: &mut Settings) -> Result<Option<QuorumTls>, ConfigError> {
-    let (connects, unified) = (settings.is_on(SECURED), settings.is_on(UNIFIED));
+    let connects = settings.is_on(SECURED);
+    let unified = settings.is_on(UNIFIED);
     let asked_by = match (connects, unified) {
         (true, _) => SECURED,
         (false, true) => UNIFIED,
@@ -57,14 +58,16 @@ pub(super) fn read(settings: &mut Settings) -> Result<Option<QuorumTls>, ConfigE
             asked.invalid(format!("{key}.location is not set"), format!("{key}.location=<file>, or {asked_by}=false"))
         })
     };
-    let (key_store, trust_store) = (store("ssl.quorum.keyStore")?, store("ssl.quorum.trustStore")?);
+    let key_store = store("ssl.quorum.keyStore")?;
+    let trust_store = store("ssl.quorum.trustStore")?;
     let Some(client_auth) = ClientAuth::parse(settings.text("ssl.quorum.clientAuth")) else {
         return Err(tls::invalid(settings, "ssl.quorum.clientAuth", "it is not known", "none, want, need"));
     };
     let (versions, suites) = tls::protocols(settings, "ssl.quorum")?;
     let of_incoming = tls::store(settings, "ssl.quorum.server.trustStore").unwrap_or_else(|| trust_store.clone());
     let for_outgoing = tls::store(settings, "ssl.quorum.client.keyStore").unwrap_or_else(|| key_store.clone());
-    let (incoming_key, outgoing_key) = (of_incoming.key, trust_store.key);
+    let incoming_key = of_incoming.key;
+    let outgoing_key = trust_store.key;
     let accepting =
         context::Settings { key_store: Some(key_store), trust_store: Some(of_incoming), client_auth, versions, suites };
     let connecting =
@@ -115,7 +118,8 @@ fn check_names(settings: &mut Settings, identity: &Identity, me: &Member) {
         return;
     }
     let place = tls::place_of(settings, identity.key);
-    let (file, id) = (identity.file.display(), me.id.0);
+    let file = identity.file.display();
+    let id = me.id.0;
     let remedy = format!("Use a certificate with that name, or set {NAMES_KEY}=false on all servers");
     match hosts.first() {
         Some(host) if hosts.iter().any(|host| has_address_of(host)) => settings.warn(

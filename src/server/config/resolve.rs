@@ -71,7 +71,8 @@ pub(super) fn resolve(text: &[u8], path: &Path, options: JavaOptions) -> Result<
     };
     let client_host = client_ports::client_host(&settings, own_line.as_ref());
     let mut read_port = |kind| client_ports::read(&mut settings, kind, own_line.as_ref(), ensemble.is_some());
-    let (client_addr, secure_addr) = (read_port(PortKind::Plain)?, read_port(PortKind::Secure)?);
+    let client_addr = read_port(PortKind::Plain)?;
+    let secure_addr = read_port(PortKind::Secure)?;
     if client_addr.is_none() && secure_addr.is_none() {
         settings.warn(KeyLocation::File(path.to_path_buf()), "clientPort is not set: no client can reach this server");
     }

@@ -59,7 +59,8 @@ pub(super) fn redacted(message: &str) -> Cow<'_, str> {
 pub fn without_secrets(text: &[u8]) -> String {
     let Ok(lines) = properties::lines(text) else { return HIDDEN.to_owned() };
     let mut shown_text = String::new();
-    let (mut from, mut follows_secret) = (0, false);
+    let mut from = 0;
+    let mut follows_secret = false;
     for line in lines {
         put_comments(&mut shown_text, &text[from..line.span.start], follows_secret);
         let hidden = hidden(&line);
@@ -81,7 +82,8 @@ fn put_comments(shown_text: &mut String, text: &[u8], follows_secret: bool) {
     // A line ends with LF, CRLF or CR.
     for line in text.chunk_by(|byte, next| *byte != b'\n' && (*byte != b'\r' || *next == b'\n')) {
         let start = line.iter().position(|byte| !b"#! \t".contains(byte)).unwrap_or(line.len());
-        let (marks, comment) = (String::from_utf8_lossy(&line[..start]), String::from_utf8_lossy(&line[start..]));
+        let marks = String::from_utf8_lossy(&line[..start]);
+        let comment = String::from_utf8_lossy(&line[start..]);
         let setting = properties::lines(&line[start..]).ok().and_then(|lines| lines.into_iter().next());
         let is_known = |name: &str| keys::find(name).is_some() || keys::nearest(name).is_some();
         let replacement = match setting.as_ref().filter(|setting| comment.contains('=') && is_known(&setting.key)) {

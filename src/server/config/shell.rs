@@ -118,7 +118,8 @@ impl Evaluator {
     /// Adds a variable of the environment.
     pub fn inherit(&mut self, name: &str, value: &str) {
         let last_known = value.to_owned();
-        let (value, place) = (Some(value.into()), KeyLocation::Variable(name.to_owned()));
+        let value = Some(value.into());
+        let place = KeyLocation::Variable(name.to_owned());
         self.variables.insert(
             name.to_owned(),
             ShellVariable { value, last_known, place, is_exported: Ok(true), is_read_only: false },
@@ -170,7 +171,8 @@ impl Evaluator {
             if self.frame.has_returned || runs == Some(false) {
                 continue;
             }
-            (self.frame.line, self.statements) = (statement.line, self.statements + 1);
+            self.frame.line = statement.line;
+            self.statements += 1;
             if self.frame.depth > DEPTH_MAX || self.statements > STATEMENTS_MAX {
                 return Err(self.unreadable(TOO_LARGE));
             }
@@ -259,7 +261,8 @@ impl Evaluator {
             }
             ("exit" | "ulimit" | "umask", _) => Ok(self.warn(SKIPPED)),
             ("return", _) => {
-                (self.frame.has_returned, self.frame.may_have_returned) = (self.is_certain(), true);
+                self.frame.has_returned = self.is_certain();
+                self.frame.may_have_returned = true;
                 Ok(None)
             }
             _ if name.starts_with('-') && !assignments.is_empty() => Ok(self.warn(UNQUOTED)),

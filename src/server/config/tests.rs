@@ -656,7 +656,8 @@ fn the_sample_holds_also_with_everything_it_suggests() {
 fn names_between_servers_are_compared_in_fips_mode_and_checked_beforehand() {
     let scratch = TempDir::new();
     scratch.write("data/myid", "1");
-    let (dir, stores) = (scratch.path().display(), concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/tls"));
+    let dir = scratch.path().display();
+    let stores = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/tls");
     // The certificate of `server` is for localhost and 127.0.0.1, that of `bob` for 127.0.0.2.
     for (owner, host, more, expected) in [
         ("server", "127.0.0.1", "", None),

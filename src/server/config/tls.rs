@@ -147,7 +147,8 @@ pub(super) fn protocols(settings: &mut Settings, prefix: &str) -> Result<Protoco
         Some(list) => (&enabled, list),
         None => (&protocol, settings.set_text(&protocol).unwrap_or_default()),
     };
-    let (versions, list) = (options::versions(list), list.to_string());
+    let versions = options::versions(list);
+    let list = list.to_string();
     let versions = picked(settings, key, versions, "TLSv1.2, TLSv1.3")?;
     if key == "ssl.protocol" && versions.len() == 1 {
         let what = format!(
@@ -213,12 +214,14 @@ pub(super) fn fault_of_own(
     revocation: Option<&Revocation>,
     role: Role,
 ) -> Option<String> {
-    let (Identity { certificate, chain, end, .. }, now) = (identity, UnixTime::now());
+    let Identity { certificate, chain, end, .. } = identity;
+    let now = UnixTime::now();
     if *end <= now.as_secs() as i64 {
         return None;
     }
     trust.fault_of_own(certificate, chain, now, role).or_else(|| {
-        let (revocation, path) = (revocation?, trust.path(certificate, chain, now).ok()?);
+        let revocation = revocation?;
+        let path = trust.path(certificate, chain, now).ok()?;
         let address = path.iter().find_map(|link| revocation.unsupported_addresses(&link.certificate).pop())?;
         Some(format!("its revocation status is at {address:?}, but only http: and file: are supported"))
     })

@@ -69,7 +69,8 @@ impl Control {
 
     fn each_connection<T: Send + 'static>(&self, listed: fn(&Cnxns, CnxnInfo) -> T) -> Result<Vec<T>, QueryError> {
         let parts = self.query_clients(|_| {
-            let (mut from, mut steps) = (0, Vec::new());
+            let mut from = 0;
+            let mut steps = Vec::new();
             move |cnxns| {
                 let (infos, next) = cnxns.infos_from(from, LISTED_PER_STEP);
                 steps.push(infos.map(|info| listed(cnxns, info)).collect::<Vec<T>>());

@@ -47,7 +47,8 @@ pub(super) fn skewed_clocks(me: ServerId, statuses: &Statuses<'_>) -> Vec<Findin
     offsets.sort_unstable();
     let Some(&(median_ms, _)) = offsets.get(offsets.len() / 2) else { return Vec::new() };
     let problem = |(ms, id): (i64, ServerId)| {
-        let (skew, side) = (span(ms.abs_diff(median_ms) / 1000), if ms > median_ms { "ahead of" } else { "behind" });
+        let skew = span(ms.abs_diff(median_ms) / 1000);
+        let side = if ms > median_ms { "ahead of" } else { "behind" };
         let what = format!("Server {id} has a clock that is {skew} {side} the others.");
         let remedy = "Check NTP. The times of znodes and events, and the expiry of TTL znodes, depend on the clocks.";
         Finding::problem(Concern::ClockSkew, what, remedy).common()

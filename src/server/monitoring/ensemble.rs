@@ -76,7 +76,8 @@ impl Monitor {
     /// The members of the ensemble and their health. The same on each of them, except for what only the leader
     /// measures.
     pub(crate) fn ensemble_now(&self) -> Value {
-        let (sample, admin) = (self.sample(), self.admin_place());
+        let sample = self.sample();
+        let admin = self.admin_place();
         let Sample { order, total, .. } = &sample;
         let Some(view) = self.members_view(&sample) else {
             let Assessment { problems, remarks, .. } = self.assess(&sample);
@@ -123,7 +124,8 @@ impl Monitor {
     /// its host with the port of this server.
     pub(crate) fn admin_servers(&self) -> Vec<Value> {
         let Some(membership) = self.membership_in(&self.sample().order) else { return Vec::new() };
-        let (news, own) = (self.last_statuses(), self.admin_place());
+        let news = self.last_statuses();
+        let own = self.admin_place();
         let member = |member: &Member| {
             let place = news.get(&member.id).and_then(MemberStatus::admin_or_console).or(own.as_ref());
             json!({"id": member.id.0, "url": place.map(|place| admin_url(member, place))})
@@ -186,7 +188,9 @@ impl MembersView {
     fn note_leader_silence(&mut self, ms: u64) {
         if ms > LAG_MAX_MS && self.has_leader && self.leader != self.me {
             self.statuses.retain(|id, _| *id == self.me);
-            (self.led, self.is_leader_status_due, self.leader_silence_ms) = (None, false, Some(ms));
+            self.led = None;
+            self.is_leader_status_due = false;
+            self.leader_silence_ms = Some(ms);
         }
     }
 
@@ -529,7 +533,8 @@ mod tests {
     fn a_disk_is_full_by_the_segments_of_its_own_server() {
         let shrink = |view: &mut MembersView| {
             let status = view.statuses.get_mut(&ServerId(2)).unwrap();
-            (status.disks[0].free, status.segment_bytes) = (9, Some(1));
+            status.disks[0].free = 9;
+            status.segment_bytes = Some(1);
         };
         check(shrink, Some(1), None);
     }
@@ -538,7 +543,8 @@ mod tests {
     fn the_full_disk_of_a_member_that_has_left_is_remembered() {
         let leave = |view: &mut MembersView| {
             let mut last = view.statuses.remove(&ServerId(2)).unwrap();
-            (last.disks[0].free, last.client_port) = (0, 2182);
+            last.disks[0].free = 0;
+            last.client_port = 2182;
             view.last_statuses.insert(ServerId(2), last);
             view.led.as_mut().unwrap().present.remove(&2);
         };

@@ -57,7 +57,8 @@ impl Concern {
 
 impl Finding {
     pub(super) fn problem(kind: Concern, what: impl Into<String>, remedy: &str) -> Finding {
-        let (what, remedy) = (what.into(), remedy.to_owned());
+        let what = what.into();
+        let remedy = remedy.to_owned();
         Finding { is_problem: true, kind, what, remedy, is_common: false, is_unknown: false }
     }
 

@@ -115,7 +115,8 @@ mod tests {
     fn the_ordering_shard_does_not_wait_for_a_reader_of_metrics() {
         let config = Config::parse(b"dataDir=/d", "zoo.cfg".as_ref()).unwrap().config;
         let monitor = Monitor::new(&config, 1, Arc::default());
-        let (telemetry, (sender, ticked)) = (Arc::clone(&monitor.telemetry), std::sync::mpsc::channel());
+        let telemetry = Arc::clone(&monitor.telemetry);
+        let (sender, ticked) = std::sync::mpsc::channel();
         let tick = move || {
             telemetry.ordering_ticked(ringkeeper_core::types::Instant(1), None, None);
             sender.send(())

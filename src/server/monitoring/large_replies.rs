@@ -61,7 +61,8 @@ impl ReplyCheck {
             return Vec::new();
         };
         if is_due {
-            (self.scanned, self.long_lists) = (Some((Instant::now(), tree.zxid())), long_lists(&tree));
+            self.scanned = Some((Instant::now(), tree.zxid()));
+            self.long_lists = long_lists(&tree);
         }
         let sent = total.large_replies.iter();
         let sent =
@@ -71,12 +72,14 @@ impl ReplyCheck {
         let mut replies: Vec<Reply> =
             sent.chain(self.long_lists.iter().cloned()).filter(|it| it.is_notable(limit)).collect();
         replies.sort_by_key(|reply| std::cmp::Reverse((reply.client.is_some(), reply.bytes)));
-        let (before, mut paths) = (std::mem::take(&mut self.logged), BTreeSet::new());
+        let before = std::mem::take(&mut self.logged);
+        let mut paths = BTreeSet::new();
         let finding = |reply: &Reply| {
             let key = (reply.path.clone(), reply.is_problem(limit), reply.bytes > CLIENT_REPLY_BYTES_MAX);
             if !before.contains(&key) {
                 let client = reply.client.map_or("an estimate".to_owned(), |client| format!("sent to {client}"));
-                let (path, bytes) = (reply.path.escape_debug(), reply.bytes);
+                let path = reply.path.escape_debug();
+                let bytes = reply.bytes;
                 tracing::warn!(
                     "{LARGE_REPLY}{path} [{bytes} bytes, {client}. A client with the default jute.maxbuffer \
                      disconnects above {CLIENT_REPLY_BYTES_MAX}]"
@@ -122,7 +125,9 @@ impl Reply {
 
 /// The znodes whose list of children is a large reply.
 fn long_lists(tree: &Tree) -> Vec<Reply> {
-    let (mut found, mut left, mut parents) = (Vec::new(), SCANNED_MAX, vec![(String::new(), tree.root())]);
+    let mut found = Vec::new();
+    let mut left = SCANNED_MAX;
+    let mut parents = vec![(String::new(), tree.root())];
     let mut names_left = SCANNED_MAX;
     while let Some((path, znode)) = parents.pop() {
         let count = znode.child_count();
@@ -130,7 +135,8 @@ fn long_lists(tree: &Tree) -> Vec<Reply> {
             let names = names_left.clamp(NAMES_SAMPLED, count);
             names_left = names_left.saturating_sub(names);
             let sample: usize = znode.unsorted_children().take(names).map(|it| 4 + it.name().len()).sum();
-            let (path, bytes) = (if path.is_empty() { "/" } else { &path }.to_owned(), sample * count / names);
+            let path = if path.is_empty() { "/" } else { &path }.to_owned();
+            let bytes = sample * count / names;
             found.extend((bytes >= LARGE_REPLY_BYTES).then_some(Reply {
                 path,
                 kind: ReplyKind::Children,
@@ -152,13 +158,15 @@ fn long_lists(tree: &Tree) -> Vec<Reply> {
 
 /// The part of a path whose names everybody may list, because everybody can read a finding.
 fn public_path(tree: &Tree, path: &str) -> String {
-    let (mut shown, mut parent) = (String::new(), Some(tree.root()));
+    let mut shown = String::new();
+    let mut parent = Some(tree.root());
     for name in path.split('/').skip(1) {
         let is_public = |parent: &Znode<'_>| acl::check(parent.acl(), perms::READ, &[]).is_ok();
         let Some(listed) = parent.filter(is_public).filter(|_| shown.len() + name.len() < PATH_BYTES_MAX) else {
             return shown + "/…";
         };
-        (shown, parent) = (format!("{shown}/{name}"), listed.child(name));
+        shown = format!("{shown}/{name}");
+        parent = listed.child(name);
     }
     shown
 }

@@ -229,7 +229,8 @@ impl Monitor {
     /// The status of this server, without the lookups of sessions.
     pub(super) fn own_status(&self, sample: &Sample) -> MemberStatus {
         let Sample { order, total, .. } = sample;
-        let (disks, membership) = (self.disks(), self.membership_in(order));
+        let disks = self.disks();
+        let membership = self.membership_in(order);
         let (problems, remarks) = finding::split(self.own_findings(sample, &disks));
         let of_log = self.config.ensemble.as_ref().and_then(|ensemble| order.lags_ms.get(&ensemble.my_id));
         let certificates = self.config.ensemble.iter().flat_map(|it| &it.tls).flat_map(|tls| tls.source.identities());

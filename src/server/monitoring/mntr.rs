@@ -496,7 +496,8 @@ impl MetricsSnapshot<'_> {
         sink.summary("node_changed_watch_count", &c.changed_watches);
         sink.summary("node_children_watch_count", &c.children_watches);
         sink.summary("restore_time", &backups.restore_ms);
-        let (flush_ms, wait_ms) = (Latency::of_us(&self.log.flush_us), Latency::of_us(&self.log.wait_us));
+        let flush_ms = Latency::of_us(&self.log.flush_us);
+        let wait_ms = Latency::of_us(&self.log.wait_us);
         sink.median("fsynctime", &flush_ms);
         // The log takes all waiting transactions at once.
         sink.median("sync_process_time", &flush_ms);
@@ -524,7 +525,8 @@ impl MetricsSnapshot<'_> {
             latency: Some(latency),
         });
         sink.by_key("ack_latency", &acks.collect::<Vec<_>>());
-        let (mut sizes, mut times) = (Vec::new(), Vec::new());
+        let mut sizes = Vec::new();
+        let mut times = Vec::new();
         for (sid, (size, time)) in self.queues {
             sizes.push(Part { key: sid.to_string().into(), summary: *size, latency: None });
             times.push(Part { key: sid.to_string().into(), summary: time.summary, latency: Some(time) });
@@ -545,7 +547,8 @@ impl MetricsSnapshot<'_> {
         sink.latency("propagation_latency", &self.log.propagation);
         sink.latency("sync_processor_queue_time_ms", &wait_ms);
         sink.latency("sync_processor_queue_flush_time_ms", &flush_ms);
-        let (durable_ms, none) = (Latency::of_us(&self.log.durable_us), Latency::default());
+        let durable_ms = Latency::of_us(&self.log.durable_us);
+        let none = Latency::default();
         sink.latency("sync_processor_queue_and_flush_time_ms", &durable_ms);
         // A member acknowledges a proposal as soon as it is flushed.
         sink.latency("proposal_ack_creation_latency", if self.times.is_some() { &durable_ms } else { &none });

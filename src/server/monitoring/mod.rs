@@ -114,7 +114,8 @@ impl Monitor {
                 out.process(&process);
                 if has_jmx_names {
                     // The name of `jvm_memory_bytes_used` since version 1.0 of the exporter.
-                    let (help, bytes) = ("Resident memory of the process", process.resident_bytes as f64);
+                    let help = "Resident memory of the process";
+                    let bytes = process.resident_bytes as f64;
                     out.series("jvm_memory_used_bytes", "gauge", help, "{area=\"heap\",}", bytes);
                 }
             }
@@ -127,12 +128,14 @@ impl Monitor {
         shard: usize,
         read: impl FnOnce(&MetricsSnapshot<'_>) -> T,
     ) -> Result<T, QueryError> {
-        let (sample, telemetry) = (self.sample(), &self.telemetry);
+        let sample = self.sample();
+        let telemetry = &self.telemetry;
         let quotas = match sample.error.map_or_else(|| self.control.tree(), Err) {
             Err(QueryError::Loading) => Quotas::default(),
             tree => Quotas::of(&tree?),
         };
-        let (order, total) = (&sample.order, telemetry.total(shard));
+        let order = &sample.order;
+        let total = telemetry.total(shard);
         let queued = |link: &LearnerLinkId| {
             telemetry.learner_links.lock().get(link).map(|link| (link.queued, link.waited_ms.clone()))
         };

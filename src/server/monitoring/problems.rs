@@ -46,7 +46,8 @@ impl Disk {
 
 impl Monitor {
     pub(super) fn own_findings(&self, sample: &Sample, disks: &[Disk]) -> Vec<Finding> {
-        let (telemetry, now) = (&self.telemetry, wall_ms() / 1000);
+        let telemetry = &self.telemetry;
+        let now = wall_ms() / 1000;
         let hang = sample.error.map(|error| {
             let remedy = "Check its disk and its CPU. Restart it if that lasts.";
             Finding::problem(Concern::Hang, format!("This server hangs: {error}."), remedy)
@@ -84,7 +85,8 @@ impl Monitor {
     }
 
     fn lost_writes(&self) -> Option<Finding> {
-        let (id, dir) = (self.config.ensemble.as_ref()?.my_id, self.config.snapshot_dir());
+        let id = self.config.ensemble.as_ref()?.my_id;
+        let dir = self.config.snapshot_dir();
         let zxid = identity::noted_loss(&dir)?;
         let what = format!("The ensemble has lost acknowledged writes: server {id} had committed up to {zxid}.");
         let file = std::path::absolute(&dir).unwrap_or(dir).join(LOST_WRITES);
@@ -132,14 +134,16 @@ impl Monitor {
         };
         let bytes = |files: &[PathBuf]| files.iter().flat_map(|it| it.metadata()).map(|it| it.len()).sum::<u64>();
         let keep = self.config.snapshot.retain as usize;
-        let (purged, all) = (old_files(keep), old_files(1));
+        let purged = old_files(keep);
+        let all = old_files(1);
         match all.iter().max_by_key(|file| file.metadata().map_or(0, |it| it.len())) {
             None => "The server has no old snapshots there. Remove other files".to_owned(),
             Some(largest) if bytes(&purged) < bytes(&all) / 4 => {
                 format!("Move the old file {} to another disk", word(largest))
             }
             Some(_) => {
-                let (log, data) = (word(&self.config.data_log_dir), word(&self.config.data_dir));
+                let log = word(&self.config.data_log_dir);
+                let data = word(&self.config.data_dir);
                 format!("Run `ringkeeper purge {log} {data} -n {keep}` on that machine")
             }
         }
@@ -214,7 +218,8 @@ fn crash_loop(restarts: &[Restart], uptime: Duration) -> Option<Finding> {
         _ => return None,
     };
     let age = |restart: &Restart| Duration::from_millis(restart.age_ms as u64) + uptime;
-    let (first, last) = (age(&counted[0]), age(&counted[counted.len() - 1]));
+    let first = age(&counted[0]);
+    let last = age(&counted[counted.len() - 1]);
     let two_periods = age(&counted[counted.len() - 3]) - last;
     let what = format!("This server {verb} {} times within {} min.", counted.len(), (first - last).as_secs() / 60 + 1);
     let remedy = "Read `ringkeeper-cli events --incidents`, its log, and the kernel's log for a lack of memory.";
@@ -225,7 +230,8 @@ fn crash_loop(restarts: &[Restart], uptime: Duration) -> Option<Finding> {
 /// A disk is a problem if most of its flushes have been slow for a while.
 fn slow_disk(slow: &SlowFlushes) -> Option<Finding> {
     let SlowFlushes { count, of, .. } = *slow;
-    let (limit, longest) = (FLUSH_SLOW.as_millis(), slow.longest.as_millis());
+    let limit = FLUSH_SLOW.as_millis();
+    let longest = slow.longest.as_millis();
     let window = span(FLUSH_WINDOW.as_secs());
     let what = format!("{count} flushes of the last {window} took over {limit} ms, and up to {longest} ms.");
     let remedy = "Writes wait if a quorum has slow disks. Look who else uses the disk.";

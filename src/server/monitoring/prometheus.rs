@@ -148,7 +148,8 @@ impl Sink for Exposition {
     }
 
     fn by_key(&mut self, name: &str, parts: &[Part<'_>]) {
-        let (count, sum) = (format!("{name}_count"), format!("{name}_sum"));
+        let count = format!("{name}_count");
+        let sum = format!("{name}_sum");
         if parts.is_empty() || ![name, &count, &sum].into_iter().any(|series| self.is_wanted(series)) {
             return;
         }

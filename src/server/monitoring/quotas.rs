@@ -28,7 +28,8 @@ impl Quotas {
         let mut quotas = Quotas::default();
         let mut looked_at = 0;
         for top in tree.get(QUOTA).into_iter().flat_map(Znode::children).take(SCANNED_MAX) {
-            let (mut limits, mut usage) = (None, None);
+            let mut limits = None;
+            let mut usage = None;
             let mut below = vec![top];
             while let Some(znode) = below.pop() {
                 looked_at += znode.child_count();

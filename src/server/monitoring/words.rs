@@ -288,7 +288,9 @@ pub(crate) fn remote(info: &CnxnInfo) -> HostPort {
 /// word is answered, and else 1, which means reading.
 fn connection_in_brief(info: &CnxnInfo) -> String {
     let ops = if info.wait == Some(Wait::Command) { 0 } else { 1 };
-    let (queued, received, sent) = (info.queued, info.counts.received, info.counts.sent);
+    let queued = info.queued;
+    let received = info.counts.received;
+    let sent = info.counts.sent;
     format!("/{}[{ops}](queued={queued},recved={received},sent={sent}", remote(info))
 }
 
@@ -339,7 +341,8 @@ fn date_text(at: WallMs) -> String {
     const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
     const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
     let seconds = at.0.div_euclid(1000);
-    let (days, second) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
+    let days = seconds.div_euclid(86_400);
+    let second = seconds.rem_euclid(86_400);
     // Years are counted from March, so that a leap day is a year's last.
     let from_march = days + 719_468;
     let era = from_march.div_euclid(146_097);

@@ -24,7 +24,8 @@ where
     N: for<'a> FormatFields<'a> + 'static,
 {
     fn format_event(&self, context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
-        let (metadata, thread) = (event.metadata(), std::thread::current());
+        let metadata = event.metadata();
+        let thread = std::thread::current();
         write!(
             writer,
             "{} [myid:{}] - {:<5} [{}:{}@{}] - ",

@@ -108,14 +108,17 @@ mod tests {
         const LINES: usize = 3 * QUEUE_BYTES_MAX / "line 00000\n".len();
         let output = Arc::new(LogOutput::default());
         let (reader, writer) = io::pipe().unwrap();
-        let (written, logged) = (Arc::clone(&output), Arc::clone(&output));
+        let written = Arc::clone(&output);
+        let logged = Arc::clone(&output);
         thread::spawn(move || {
             let subscriber = tracing_subscriber::fmt().with_writer(logged).finish();
             tracing::subscriber::with_default(subscriber, || written.write_to(writer));
         });
         let log = |number: usize| (&*output).write_all(format!("line {number:06}\n").as_bytes()).unwrap();
         (0..LINES).for_each(log);
-        let (mut seen, mut lost, mut last) = (0, 0, None);
+        let mut seen = 0;
+        let mut lost = 0;
+        let mut last = None;
         let mut lines = BufReader::new(reader).lines().map(Result::unwrap);
         while seen + lost < LINES {
             let line = lines.next().unwrap();
@@ -124,7 +127,8 @@ mod tests {
             } else {
                 let number = line.strip_prefix("line ").and_then(|number| number.parse::<usize>().ok());
                 assert!(number > last, "{line} after {last:?}");
-                (seen, last) = (seen + 1, number);
+                seen += 1;
+                last = number;
             }
         }
         assert!(lost > 0 && seen > 0, "{seen} lines seen, {lost} lost");

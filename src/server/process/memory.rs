@@ -153,7 +153,8 @@ pub fn release_unused() {
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         let _turn = ONE_AT_A_TIME.lock();
         // The number stands for all arenas.
-        let (name, none) = (c"arena.4096.purge", std::ptr::null_mut());
+        let name = c"arena.4096.purge";
+        let none = std::ptr::null_mut();
         // SAFETY: the name is a C string, and this command neither reads nor writes a value.
         unsafe { tikv_jemalloc_sys::mallctl(name.as_ptr(), none, none.cast(), none, 0) };
     }

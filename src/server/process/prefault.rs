@@ -112,7 +112,8 @@ unsafe extern "C" fn split(
     _committed: c_bool,
     _arena: c_uint,
 ) -> c_bool {
-    let (to, used_to) = (range as usize + taken, USED_TO.load(Relaxed));
+    let to = range as usize + taken;
+    let used_to = USED_TO.load(Relaxed);
     if (used_to + 1..=REGION_END.load(Relaxed)).contains(&to) {
         USED_TO.store(to, Relaxed);
         let before = NEW_BYTES.fetch_add(to - used_to, Relaxed);

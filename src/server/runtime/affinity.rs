@@ -114,7 +114,8 @@ mod tests {
     fn work_counts_as_busy_time_and_sleep_does_not() {
         let account = File::open(SCHEDSTAT).expect("the kernel has one");
         let busy = || busy_time(&account).expect("the kernel tells");
-        let (before, deadline) = (busy(), Instant::now() + TIMEOUT);
+        let before = busy();
+        let deadline = Instant::now() + TIMEOUT;
         while busy() < before + PERIOD {
             assert!(Instant::now() < deadline, "the time does not grow");
         }

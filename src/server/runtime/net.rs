@@ -123,7 +123,8 @@ impl TcpStream {
             return;
         }
         let set = |option, value: libc::c_int| {
-            let (socket, bytes) = (self.descriptor().as_raw_fd(), size_of_val(&value) as libc::socklen_t);
+            let socket = self.descriptor().as_raw_fd();
+            let bytes = size_of_val(&value) as libc::socklen_t;
             // SAFETY: the kernel only reads `value`, which has this size.
             unsafe { libc::setsockopt(socket, libc::IPPROTO_TCP, option, (&raw const value).cast(), bytes) == 0 }
         };

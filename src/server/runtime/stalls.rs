@@ -57,7 +57,8 @@ struct Stalls {
 
 impl Stalls {
     fn new(report: impl Fn(Duration) + Send + Sync + 'static) -> Stalls {
-        let (begin_ns, stalled) = (AtomicU64::new(u64::MAX), AtomicBool::new(false));
+        let begin_ns = AtomicU64::new(u64::MAX);
+        let stalled = AtomicBool::new(false);
         Stalls { begin_ns, stalled, report: Box::new(report) }
     }
 

@@ -110,7 +110,8 @@ mod tests {
 
     #[test]
     fn a_long_turn_is_logged_at_intervals_and_stays_in_the_metric_for_a_minute() {
-        let (secs, ms) = (Duration::from_secs, Duration::from_millis);
+        let secs = Duration::from_secs;
+        let ms = Duration::from_millis;
         let job = Job::SessionEnd(SessionId(7));
         let mut turns = Turns::default();
         turns.jobs.push(Box::new(|| Some(Job::SessionEnd(SessionId(7)))));

@@ -280,7 +280,9 @@ impl<'a> ServerPaths<'a> {
         let assignment = |(name, value): (&str, String)| format!("{name}={} ", shell_word(&value));
         let assignments: String = self.variables.for_command_line().into_iter().map(assignment).collect();
         let env = if assignments.is_empty() { "" } else { "env " };
-        let (program, config, log) = (word(&self.environment.program), word(&self.path), word(&self.console_log));
+        let program = word(&self.environment.program);
+        let config = word(&self.path);
+        let log = word(&self.console_log);
         format!("nohup {env}{assignments}{program} start-foreground {config} >>{log} 2>&1 </dev/null")
     }
 }

@@ -49,6 +49,7 @@ pub(super) const HAS_MOVED: &str = "The data is from servers at other addresses.
 /// A digest mismatch is no corruption in an ensemble: if a leader's tree was wrong, all other servers have one, and the
 /// ensemble needs their votes.
 fn options(config: &Config) -> Options {
-    let (trust_empty, ignores_digests) = (config.snapshot.trust_empty, config.ensemble.is_some());
+    let trust_empty = config.snapshot.trust_empty;
+    let ignores_digests = config.ensemble.is_some();
     Options { trust_empty, ignores_digests, ..Options::default() }
 }

@@ -384,16 +384,21 @@ fn serve(
         nonce_seed().map_err(|error| RunError::Shard(format!("the system gives no random numbers: {error}")))?;
     recovery.data_tree.set_extended_types(config.extended_types);
     let tree = recovery.data_tree.tree().clone();
-    let (shards, local) = (plan.clients.len(), plan.clients.iter().position(|core| *core == plan.ordering));
-    let (is_audited, recent) = (audit.is_some(), SharedRecent::new(std::mem::take(&mut recovery.recent)));
+    let shards = plan.clients.len();
+    let local = plan.clients.iter().position(|core| *core == plan.ordering);
+    let is_audited = audit.is_some();
+    let recent = SharedRecent::new(std::mem::take(&mut recovery.recent));
     let layout = Layout { shards, local, favours_local: true, socket: clients, secured, is_audited, keys, recent };
     let wiring = Wiring::new(layout);
     let settings_of = |number| Settings { audit: audit.clone(), ..settings(config, number, nonce_seed) };
     for ends in wiring.remote {
-        let (number, name) = (ends.number(), format!("clients-{}", ends.number()));
+        let number = ends.number();
+        let name = format!("clients-{}", ends.number());
         let executor = executor(plan.clients[number], name, CLIENT_RING_BYTES, CLIENTS_HELPER_THREADS, config);
-        let (config, settings, tree, monitor) =
-            (config.clone(), settings_of(number), tree.clone(), Arc::clone(&monitor));
+        let config = config.clone();
+        let settings = settings_of(number);
+        let tree = tree.clone();
+        let monitor = Arc::clone(&monitor);
         start(executor, plan, &mut rings, move || async move {
             let _shard = ends.start(cnxns(&config, settings, tree), &monitor, clock).await;
             std::future::pending::<()>().await;

@@ -76,7 +76,8 @@ impl Assembly {
         if let Some((ensemble, member)) = config.ensemble.as_ref().zip(member) {
             join(&server, config, ensemble, member).await;
         }
-        let (ordering_shard, upkeep) = (Rc::clone(&server.ordering_shard), Rc::clone(&server.upkeep));
+        let ordering_shard = Rc::clone(&server.ordering_shard);
+        let upkeep = Rc::clone(&server.upkeep);
         runtime::spawn(async move { shutdown::close_when_asked(&closing, ordering_shard, upkeep).await });
         if let Some(local) = local {
             local.start().await;

@@ -751,7 +751,8 @@ impl ClientBuffers {
             Poll::Ready(Ok(got)) => {
                 self.pacer.has_read(got);
                 if self.input.is_empty() {
-                    (self.input, self.is_in_inbox) = (inbox.take(got), true);
+                    self.input = inbox.take(got);
+                    self.is_in_inbox = true;
                 } else {
                     // A buffer that unanswered writes share does not double by itself, so each read would copy it.
                     if self.input.capacity() - self.input.len() < got {
@@ -814,7 +815,8 @@ mod tests {
     fn shard_with(presence: Arc<ShardLoad>, outbox: Option<Rc<Outbox<Vec<OrderingRequest>>>>) -> Rc<ClientShard> {
         let config = Config::parse(b"dataDir=/nowhere\nclientPort=2181\n", Path::new("zoo.cfg")).unwrap().config;
         let clock = Clock::start();
-        let (sessions, data_tree) = (Sessions::new(2000, 0, SessionId(1)), DataTree::new());
+        let sessions = Sessions::new(2000, 0, SessionId(1));
+        let data_tree = DataTree::new();
         let cnxns = Cnxns::new(Settings::default(), data_tree.tree().clone());
         let pipeline = Pipeline::new(data_tree, sessions, Rules::default(), config.containers, true, clock.now());
         let ordering = OrderingState::new(Engine::Standalone(Box::new(pipeline)), Log::new(SegmentLink::default(), 1));

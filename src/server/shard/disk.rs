@@ -90,7 +90,8 @@ impl Disk {
         self.engine.set(Some(engine));
         // One more write at a time has zeros.
         let file = SegmentFile::open(&path, engine, self.force_sync, self.flushes_max + 1).await?;
-        let (watched, syncs) = (path.clone(), self.force_sync && file.is_real());
+        let watched = path.clone();
+        let syncs = self.force_sync && file.is_real();
         let look = move || {
             let file = File::open(&watched)?;
             let unwritten = if syncs { unwritten(&watched, &file)? } else { 0..0 };

@@ -140,7 +140,8 @@ const SLOW_MESSAGE: Duration = Duration::from_millis(1);
 
 /// Passes messages from another core to `take`, until the other end is gone.
 pub async fn pump_in<T: Send + 'static>(mut receiver: ConnectedReceiver<T>, mut take: impl FnMut(T)) {
-    let (rounds, mut taken) = (Rounds::default(), 0);
+    let rounds = Rounds::default();
+    let mut taken = 0;
     while let Some(item) = receiver.recv().await {
         let begin = runtime::now();
         take(item);

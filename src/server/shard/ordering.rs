@@ -286,7 +286,8 @@ impl OrderingShard {
                 self.telemetry.ordering_ticked(now, view.pipeline, view.peer);
                 self.control.serve_ordering(&view);
             }
-            let (now, wall) = (self.clock.now(), self.clock.wall());
+            let now = self.clock.now();
+            let wall = self.clock.wall();
             let Some(expired) = self.ordering.borrow_mut().tick(now, wall) else { continue };
             (0..expired).for_each(|_| self.metrics.session_expired());
             self.hand_on();

@@ -71,7 +71,8 @@ pub async fn join<S: LinkOwner>(
     Member { owner, elections, broadcast, login, names }: Member<S>,
 ) {
     let saves = Rc::new(Queue::default());
-    let (hears, to_save) = (Rc::clone(ordering_shard), Rc::clone(&saves));
+    let hears = Rc::clone(ordering_shard);
+    let to_save = Rc::clone(&saves);
     let take = move |report| match report {
         elections::Report::Save(save) => to_save.push(save),
         report => hears.hear_election(report),

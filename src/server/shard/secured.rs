@@ -171,16 +171,19 @@ impl SecuredStream {
     fn poll_write_frames(&mut self, cx: &mut Context<'_>, frames: &[u8]) -> Poll<io::Result<usize>> {
         if self.sealed == 0 {
             let end = frames.len().min(SEAL_BYTES_MAX);
-            let (mut last, mut next) = (0, self.frame_left);
+            let mut last = 0;
+            let mut next = self.frame_left;
             while next < end {
-                (last, next) = (next, next + frame_bytes(&frames[next..]));
+                last = next;
+                next = next + frame_bytes(&frames[next..]);
             }
             for text in [&frames[..last], &frames[last..end]] {
                 if !text.is_empty() {
                     self.channel.seal(text).map_err(io_error)?;
                 }
             }
-            (self.sealed, self.frame_left) = (end, next - end);
+            self.sealed = end;
+            self.frame_left = next - end;
         }
         self.poll_send_sealed(cx)
     }

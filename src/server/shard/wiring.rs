@@ -97,7 +97,8 @@ pub struct UnstartedShard {
 
 impl Wiring {
     pub fn new(Layout { shards, local, favours_local, socket, secured, is_audited, keys, recent }: Layout) -> Wiring {
-        let (mut accesses, mut recipients) = (Vec::new(), Vec::new());
+        let mut accesses = Vec::new();
+        let mut recipients = Vec::new();
         let budgets = Budgets::new(shards);
         let budget_wakers = BudgetWakers::new(shards);
         for number in 0..shards {
@@ -116,7 +117,8 @@ impl Wiring {
             });
         }
         accesses[0].sockets = Some(ClientSockets { socket, secured, recipients });
-        let (mut ordering, mut remote) = (OrderingEnds { to_clients: Vec::new(), local: None, recent }, Vec::new());
+        let mut ordering = OrderingEnds { to_clients: Vec::new(), local: None, recent };
+        let mut remote = Vec::new();
         for access in accesses {
             if local == Some(access.number) {
                 ordering.to_clients.push(None);
@@ -152,7 +154,8 @@ impl OrderingEnds {
                 downlinks.push(Downlink::Local(Rc::clone(&local.shard)));
                 continue;
             };
-            let (asked, requests) = (asked.connect().await, Rc::clone(requests));
+            let asked = asked.connect().await;
+            let requests = Rc::clone(requests);
             downlinks.push(Downlink::Remote(RemoteShard::new(outbox(to_shard).await, presence)));
             runtime::spawn(mesh::pump_in(asked, move |mut asks: Vec<OrderingRequest>| requests.order(asks.drain(..))));
         }
@@ -170,7 +173,8 @@ impl RemoteEnds {
     pub async fn start(self, cnxns: Cnxns, monitor: &Arc<Monitor>, clock: Clock) -> Rc<ClientShard> {
         let uplink = Uplink::Remote(outbox(self.asks).await);
         let unstarted = UnstartedShard::new(cnxns, uplink, self.access, monitor, clock);
-        let (shard, taker) = (Rc::clone(&unstarted.shard), Rc::clone(&unstarted.shard));
+        let shard = Rc::clone(&unstarted.shard);
+        let taker = Rc::clone(&unstarted.shard);
         runtime::spawn(mesh::pump_in(self.messages.connect().await, move |message| taker.take_remote(&message)));
         unstarted.start().await;
         shard

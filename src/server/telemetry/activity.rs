@@ -293,7 +293,8 @@ impl Activity {
             std::mem::replace(copied, next)
         };
         let mut writes = Vec::new();
-        let (mut start, mut seen) = (0, 0);
+        let mut start = 0;
+        let mut seen = 0;
         for end in copied.ends {
             seen += read_piece(&copied.bytes[start..end], &mut writes);
             start = end;
@@ -324,7 +325,8 @@ impl Activity {
 
 /// Finds the writes in a run of records, the last of which may be cut off. Returns how many records it has read.
 fn read_piece(piece: &[u8], writes: &mut Vec<Write>) -> u64 {
-    let (mut at, mut records) = (0, 0);
+    let mut at = 0;
+    let mut records = 0;
     while let Some(header) = piece.get(at..).and_then(|rest| RecordHeader::read(rest, u64::MAX)) {
         let payload = at + RECORD_HEADER_BYTES;
         let end = (payload + header.payload_bytes() as usize).min(piece.len());
@@ -564,7 +566,8 @@ impl TimeBucket {
             // A session's path is its busiest one by the sorted figure, and else by all reads and writes.
             let busy = |count: &Count| (count.at(query.sort), count.writes + count.reads);
             if busy(count) > busy(most) {
-                (*most, *busiest) = (*count, path);
+                *most = *count;
+                *busiest = path;
             }
             addresses.entry(address(*session)).or_default().add(*count);
             if !path.is_empty() {

@@ -50,7 +50,8 @@ impl AuditLog {
         let file = LogFile::open(path, FILE_BYTES_MAX)?;
         let (queue, events) = sync_channel(QUEUE_MAX);
         let server_user = principal.map_or_else(user, str::to_owned);
-        let (user, lost) = (server_user.clone(), Arc::clone(&metrics));
+        let user = server_user.clone();
+        let lost = Arc::clone(&metrics);
         std::thread::Builder::new().name("audit".to_owned()).spawn(move || write(file, &events, &user, &metrics))?;
         let sender = queue.clone();
         let sink = move |event| {
@@ -96,9 +97,12 @@ pub fn tell_of_failed_start(path: &Path) {
 /// Writes the queued events until the queue is closed.
 fn write(mut file: LogFile, queue: &Receiver<Message>, user: &str, metrics: &LogMetrics) {
     let zone = TimeZone::system();
-    let (mut told, mut is_broken) = (0, false);
+    let mut told = 0;
+    let mut is_broken = false;
     while let Ok(first) = queue.recv() {
-        let (mut text, mut count, mut done) = (String::new(), 0, Vec::new());
+        let mut text = String::new();
+        let mut count = 0;
+        let mut done = Vec::new();
         for message in std::iter::once(first).chain(queue.try_iter()).take(BATCH_MAX) {
             match message {
                 Message::Event(at, event) => {
@@ -115,7 +119,10 @@ fn write(mut file: LogFile, queue: &Receiver<Message>, user: &str, metrics: &Log
             put_line(&mut text, &zone, SystemTime::now(), &Event { text: text_of_missing, ..missing });
         }
         match file.append(text.as_bytes()) {
-            Ok(()) => (told, is_broken) = (lost, false),
+            Ok(()) => {
+                told = lost;
+                is_broken = false;
+            }
             Err(error) => {
                 metrics.lose_audit_events(count);
                 if !std::mem::replace(&mut is_broken, true) {
@@ -136,7 +143,8 @@ fn write(mut file: LogFile, queue: &Receiver<Message>, user: &str, metrics: &Log
 fn put_line(text: &mut String, zone: &TimeZone, at: SystemTime, event: &Event) {
     let at: Zoned = Timestamp::try_from(at).unwrap_or_default().to_zoned(zone.clone());
     let level = if event.is_failure { "ERROR" } else { "INFO" };
-    let (time, ms) = (at.strftime("%Y-%m-%d %H:%M:%S"), at.millisecond());
+    let time = at.strftime("%Y-%m-%d %H:%M:%S");
+    let ms = at.millisecond();
     let _ = writeln!(text, "{time},{ms:03} {level} audit.Slf4jAuditLogger: {}", event.text);
 }
 
@@ -269,7 +277,8 @@ mod tests {
     fn lines_that_do_not_fit_into_the_queue_are_counted_and_missing() {
         let scratch = TempDir::new();
         let path = scratch.path().join("audit.log");
-        let (metrics, (queue, events)) = (LogMetrics::default(), sync_channel(8));
+        let metrics = LogMetrics::default();
+        let (queue, events) = sync_channel(8);
         metrics.lose_audit_events(12);
         let event =
             |text: &str, is_failure| Message::Event(SystemTime::now(), Event { is_failure, text: text.to_owned() });

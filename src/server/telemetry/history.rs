@@ -106,7 +106,8 @@ impl MetricsHistory {
             rows.seconds.truncate(SECONDS_MAX);
             rows.young += 1;
             if rows.young == 60 {
-                (rows.young, rows.has_minute) = (0, true);
+                rows.young = 0;
+                rows.has_minute = true;
                 let minute = together(rows.seconds.iter().take(60));
                 rows.minutes.push_front(minute);
                 rows.minutes.truncate(MINUTES_MAX);
@@ -117,7 +118,8 @@ impl MetricsHistory {
     /// Begins with the rows of earlier runs, the newest first.
     pub fn resume(&self, seconds: Vec<Row>, minutes: Vec<Row>) {
         let rows = &mut *self.rows.lock();
-        (rows.seconds, rows.minutes) = (seconds.into(), minutes.into());
+        rows.seconds = seconds.into();
+        rows.minutes = minutes.into();
     }
 
     /// The newest rows: so many seconds, and the last whole minute.
@@ -173,7 +175,8 @@ fn together<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> Row {
 
 impl Reading {
     fn since(&self, before: &Reading) -> Row {
-        let (new, old) = (&self.counters, &before.counters);
+        let new = &self.counters;
+        let old = &before.counters;
         let count = |new: &Latency, old: &Latency| new.summary.count.saturating_sub(old.summary.count) as f32;
         let [connections, outstanding, watches, znodes, data_bytes] = self.sizes.map(|size| size as f32);
         [
@@ -203,7 +206,8 @@ fn quantile_since(new: &Latency, old: &Latency, part: f64) -> f32 {
     }
     let wanted = (added as f64 * part).ceil() as u64;
     let is_reached = |time: u64| new.count_within(time).saturating_sub(old.count_within(time)) >= wanted;
-    let (mut low, mut high) = (0, new.summary.max);
+    let mut low = 0;
+    let mut high = new.summary.max;
     while low < high {
         let middle = low + (high - low) / 2;
         if is_reached(middle) { high = middle } else { low = middle + 1 }

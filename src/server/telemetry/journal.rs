@@ -228,7 +228,8 @@ impl Telemetry {
     /// trial, keeps no journal.
     pub(crate) fn keep_journal(self: &Arc<Telemetry>) -> io::Result<()> {
         let Some(tap) = LogTap::of_this_process() else { return Ok(()) };
-        let (flushes, started) = (tap.flush_requests(), wall_ms());
+        let flushes = tap.flush_requests();
+        let started = wall_ms();
         drop(self.journal.tap.set(tap));
         let shared = Arc::clone(self);
         let work = move || {

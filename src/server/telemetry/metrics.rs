@@ -73,7 +73,8 @@ pub struct BatchCounters {
 
 impl Default for BatchCounters {
     fn default() -> BatchCounters {
-        let (wait_us, order_us) = (Latency::in_us(), Latency::in_us());
+        let wait_us = Latency::in_us();
+        let order_us = Latency::in_us();
         BatchCounters { requests: 0, per_turn: Latency::default(), wait_us, order_us }
     }
 }

@@ -364,7 +364,8 @@ impl Telemetry {
         self.pauses.lock().1 = Latency::default();
         *self.token_deficits.lock() = Summary::default();
         for link in self.learner_links.lock().values_mut() {
-            (link.queued, link.waited_ms) = (Summary::default(), Latency::default());
+            link.queued = Summary::default();
+            link.waited_ms = Latency::default();
         }
     }
 
@@ -397,7 +398,9 @@ impl Report {
         self.data_watches.1 += other.data_watches.1;
         self.data_watches.2 += other.data_watches.2;
         if newest {
-            (self.zxid, self.znodes, self.data_bytes) = (other.zxid, other.znodes, other.data_bytes);
+            self.zxid = other.zxid;
+            self.znodes = other.znodes;
+            self.data_bytes = other.data_bytes;
         }
     }
 }

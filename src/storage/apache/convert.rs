@@ -80,7 +80,8 @@ impl ApacheLogsWriter {
             self.current = Some(UnfinishedLog::create(path, zxid, &header)?);
         }
         let payload = &*create2::replace_in_txn(payload);
-        let (checksum, length) = (i64::from(simd_adler32::adler32(&payload)), payload.len() as i32);
+        let checksum = i64::from(simd_adler32::adler32(&payload));
+        let length = payload.len() as i32;
         let record = [&checksum.to_be_bytes()[..], &length.to_be_bytes(), payload, &[RECORD_END]].concat();
         self.current.as_mut().expect("there is one now").append(zxid, &record)
     }
@@ -113,7 +114,9 @@ impl NativeLogWriter {
     /// Writes to `dir`. The first segment has the number `sequence`, and every one has `segment_bytes`. `salt` returns
     /// a random number for each segment.
     pub fn new(dir: &Path, sequence: u64, segment_bytes: u64, salt: fn() -> u64) -> NativeLogWriter {
-        let (dir, segment_bytes, end) = (dir.to_owned(), segments::file_bytes(segment_bytes), SegmentLink::default());
+        let dir = dir.to_owned();
+        let segment_bytes = segments::file_bytes(segment_bytes);
+        let end = SegmentLink::default();
         NativeLogWriter { dir, segment_bytes, salt, first_sequence: sequence, end, current: None, written: Vec::new() }
     }
 
@@ -166,7 +169,8 @@ impl NativeLogWriter {
     }
 
     fn begin_segment(&mut self, first: Zxid, payload_bytes: usize) -> Result<(), StorageError> {
-        let (sequence, salt) = (self.first_sequence + self.written.len() as u64, (self.salt)());
+        let sequence = self.first_sequence + self.written.len() as u64;
+        let salt = (self.salt)();
         let mut head = SegmentHeader::new(sequence, salt).to_block().to_vec();
         let crc = format::encode_link(&mut head, salt, self.end);
         let file = UnfinishedLog::create(segments::path(&self.dir, sequence), first, &head)?;
@@ -211,7 +215,8 @@ impl UnfinishedLog {
 
     /// Appends so many zeros, makes the file durable, and gives it its final name.
     fn finish(mut self, zeros: u64) -> Result<WrittenLog, StorageError> {
-        let (temp, path) = (&self.temp.path, &self.written.path);
+        let temp = &self.temp.path;
+        let path = &self.written.path;
         let filled = io::copy(&mut io::repeat(0).take(zeros), &mut self.file).and_then(|_| self.file.flush());
         filled.and_then(|()| files::sync(self.file.get_ref(), temp)).map_err(StorageError::io("write", temp))?;
         check_absent(path)?;
@@ -253,7 +258,8 @@ mod tests {
 
     #[test]
     fn logs_in_both_formats_round_trip() {
-        let (native, apache) = (TempDir::named("convert-native"), TempDir::named("convert-apache"));
+        let native = TempDir::named("convert-native");
+        let apache = TempDir::named("convert-apache");
         // Two epochs, in more than one segment of 64 KiB.
         let zxids: Vec<i64> = (1..=1000).chain((1 << 32) + 1..=(1 << 32) + 500).collect();
         let mut to_native = NativeLogWriter::new(native.path(), 5, 0, || 42);

@@ -27,7 +27,8 @@ pub(crate) fn replace(dir: &Path, name: &str, body: &str) -> Result<(), StorageE
 
 /// Overwrites the file in place. That is atomic for up to a sector.
 pub(crate) fn overwrite(dir: &Path, name: &str, body: &str, is_durable: bool) -> Result<(), StorageError> {
-    let (path, mut bytes) = (dir.join(name), checked(body).into_bytes());
+    let path = dir.join(name);
+    let mut bytes = checked(body).into_bytes();
     let before = path.metadata().map_or(0, |file| file.len() as usize);
     bytes.resize(bytes.len().max(before).next_multiple_of(SECTOR_BYTES), b' ');
     files::overwrite(&path, &bytes, before == 0, is_durable)?;

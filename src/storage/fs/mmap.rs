@@ -78,7 +78,8 @@ impl MappedWriter {
     ///
     /// Errors: they are not within the file, or cannot be written. The content of the file is then unknown.
     pub fn write(&mut self, at: u64, bytes: &[u8], sync: bool) -> io::Result<()> {
-        let (offset, len) = (usize::try_from(at).unwrap_or(usize::MAX), bytes.len());
+        let offset = usize::try_from(at).unwrap_or(usize::MAX);
+        let len = bytes.len();
         if offset.checked_add(len).is_none_or(|end| end > self.map.raw().len()) {
             let why = format!("the file ends before the {len} bytes at byte {at}");
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, why));
@@ -130,7 +131,8 @@ mod tests {
         let dir = TempDir::named("mmap-failed");
         let file = file_of(&dir.path().join("file"), &[1; 4 * PIECE]);
         let writer = || MappedWriter::new(file.try_clone().unwrap()).unwrap();
-        let (mut failing, mut other) = (writer(), writer());
+        let mut failing = writer();
+        let mut other = writer();
         file.set_len(2 * PIECE as u64).unwrap();
         for at in [PIECE as u64, 0] {
             assert!(failing.write(at, &[2; 2 * PIECE], true).is_err());

@@ -66,7 +66,8 @@ mod tests {
             let bytes: Vec<u8> = (0..len).map(|at| (at / 7) as u8).collect();
             std::fs::write(&path, &bytes).unwrap();
             let mut reader = Reader::new(File::open(&path).unwrap()).unwrap();
-            let (mut found, mut asked) = (Vec::new(), 0);
+            let mut found = Vec::new();
+            let mut asked = 0;
             let mut piece = vec![0; 1 << 20];
             loop {
                 let before = (reader.at, reader.asked);

@@ -316,7 +316,9 @@ mod tests {
     #[test]
     fn a_converted_create2_inside_a_multi_is_a_create_and_no_other_history() {
         let multi = |with_stat| {
-            let (acl, kind, mut payload) = (AclList::OPEN, CreateKind::Plain { ephemeral: false }, Vec::new());
+            let acl = AclList::OPEN;
+            let kind = CreateKind::Plain { ephemeral: false };
+            let mut payload = Vec::new();
             let create = Txn::Create { path: "/a".into(), data: None, acl, kind, with_stat, parent_cversion: 1 };
             LoggedTxn::encode_parts(&mut payload, &txn(1, 1).0, &Txn::Multi(vec![create]), None);
             payload

@@ -203,7 +203,8 @@ pub(crate) fn is_kept(dir: &Path) -> bool {
 
 /// Keeps the history that `replacement` is about to replace. Its log ends with `last`.
 pub fn before_replacement(dirs: &DataDirs, last: Zxid, replacement: &Tree) -> Result<(), StorageError> {
-    let (base, is_restore) = (base(dirs)?, is_restored(replacement.zxid()));
+    let base = base(dirs)?;
+    let is_restore = is_restored(replacement.zxid());
     // Scripts that undo a restore expect one snapshot.
     let all = files_from(dirs, base.filter(|_| is_restore))?;
     if all.is_empty() || last == Zxid::ZERO && !is_restore {
@@ -255,7 +256,8 @@ fn is_restored(zxid: Zxid) -> bool {
 
 /// Scripts that undo a restore know this name, so it is a symbolic link.
 fn name_as_before_restore(kept: &Path) -> Result<(), StorageError> {
-    let (link, older) = (kept.with_file_name(BEFORE_RESTORE), kept.with_file_name(BEFORE_RESTORE_OLD));
+    let link = kept.with_file_name(BEFORE_RESTORE);
+    let older = kept.with_file_name(BEFORE_RESTORE_OLD);
     if link.symlink_metadata().is_ok() {
         if_there(files::remove_all(&older))?;
         files::rename(&link, &older)?;
@@ -300,7 +302,8 @@ fn files_from(dirs: &DataDirs, snapshot: Option<Zxid>) -> Result<Vec<PathBuf>, S
     let from = snapshot.unwrap_or(Zxid(-1));
     let snapshots = snapshot::list_by_name(&dirs.snapshots)?.into_iter().filter(|file| file.zxid >= from);
     let logs = apache_log::later_than(&dirs.log, from)?.into_iter().map(|file| file.path);
-    let (covered, last) = (segments::covered_by(&dirs.log, from)?.len(), segments::last_used(&dirs.log)?);
+    let covered = segments::covered_by(&dirs.log, from)?.len();
+    let last = segments::last_used(&dirs.log)?;
     let segments = segments::list(&dirs.log)?.into_iter().skip(covered).map(|(_, path)| path);
     let used = segments.filter(|path| Some(path) <= last.as_ref());
     Ok(snapshots.map(|file| file.path).chain(logs).chain(used).collect())

@@ -49,7 +49,8 @@ mod tests {
     #[test]
     fn files_that_a_start_needs_do_not_look_old() {
         let dir = TempDir::named("age-needed");
-        let (now, day) = (SystemTime::now(), Duration::from_secs(24 * 3600));
+        let now = SystemTime::now();
+        let day = Duration::from_secs(24 * 3600);
         let names = ["currentEpoch", "log.1", "ringlog.0000000000000001", "snapshot.1", "snapshot.2"];
         for name in names {
             let file = File::create(dir.path().join(name)).unwrap();

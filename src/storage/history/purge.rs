@@ -36,8 +36,9 @@ pub enum Purger {
 /// The files that can be deleted if the newest `keep` valid snapshots remain, at least one, with all logs after them.
 /// The snapshots before a catch-up count too.
 pub fn superfluous(dirs: &DataDirs, keep: usize, by: Purger) -> Result<Purgeable, StorageError> {
-    let (snapshots, mut found, mut staying) =
-        (snapshot::list_by_name(&dirs.snapshots)?, Purgeable::default(), Vec::new());
+    let snapshots = snapshot::list_by_name(&dirs.snapshots)?;
+    let mut found = Purgeable::default();
+    let mut staying = Vec::new();
     let mut candidates = snapshots.iter().filter(|file| snapshot::looks_complete(file));
     while staying.len() < keep.max(1) {
         let Some(file) = candidates.next() else { break };

@@ -73,7 +73,9 @@ pub fn cut(dirs: &DataDirs, zxid: Zxid, salt: fn() -> u64) -> Result<Option<Cut>
 
 /// The result of a cut, and the transactions that it discards.
 fn plan(dir: &Path, zxid: Zxid) -> Result<Option<(Cut, Vec<Entry>)>, StorageError> {
-    let (mut changed, mut discarded, mut end) = (Vec::new(), Vec::new(), None);
+    let mut changed = Vec::new();
+    let mut discarded = Vec::new();
+    let mut end = None;
     for (sequence, path) in segments::list(dir)?.into_iter().skip(segments::covered_by(dir, zxid)?.len()) {
         let Some(link) = segments::link_of(sequence, &path)? else { continue };
         let mut reader = NativeReader::open(&path)?;
@@ -87,7 +89,8 @@ fn plan(dir: &Path, zxid: Zxid) -> Result<Option<(Cut, Vec<Entry>)>, StorageErro
             if last.zxid != zxid {
                 return Ok(None);
             }
-            (segment.before, segment.bytes) = (link.zxid, last.end.next_multiple_of(BLOCK_BYTES as u64));
+            segment.before = link.zxid;
+            segment.bytes = last.end.next_multiple_of(BLOCK_BYTES as u64);
             end = Some(last);
         }
         while let Some(entry) = reader.next_written()? {
@@ -144,7 +147,8 @@ fn shorten(path: &Path, end: u64, bytes: u64) -> io::Result<()> {
     let sync = || if planted::is(Bug::CutNotDurable) { Ok(()) } else { files::sync_data(&file, path) };
     file.set_len(bytes)?;
     sync()?;
-    let (mut rest, mut at) = (vec![0; (bytes - end) as usize], bytes);
+    let mut rest = vec![0; (bytes - end) as usize];
+    let mut at = bytes;
     file.read_exact_at(&mut rest, end)?;
     for sector in rest.rchunks(SECTOR_BYTES) {
         at -= sector.len() as u64;
@@ -165,7 +169,8 @@ mod tests {
     fn a_crash_leaves_a_prefix_of_the_log_and_the_next_cut_finishes() {
         for steps in 0.. {
             let dir = directory_of("truncate-crash", 1..=100, &[10]);
-            let (dirs, mut left) = (DataDirs::same(dir.path()), steps);
+            let dirs = DataDirs::same(dir.path());
+            let mut left = steps;
             let crash = move |_: files::Step<'_>| {
                 left = usize::checked_sub(left, 1).ok_or(io::ErrorKind::Interrupted)?;
                 Ok(())
@@ -185,12 +190,14 @@ mod tests {
     #[test]
     fn the_log_continues_after_any_cut_and_the_old_history_stays_whole() {
         let dir = directory_of("truncate-any", 1..=62, &[]);
-        let (dirs, mut lasts) = (DataDirs::same(dir.path()), vec![62]);
+        let dirs = DataDirs::same(dir.path());
+        let mut lasts = vec![62];
         // The first segment ends with 29.
         for (zxid, epoch) in [61, 31, 30, 29, 28, 0].into_iter().zip(1..) {
             let end = cut(&dirs, Zxid(zxid), || 9).unwrap().unwrap().end;
             assert_eq!(last_of(&dirs), zxid);
-            let (next, sequence) = (epoch << 32 | 1, segments::list(dir.path()).unwrap().len() as u64 + 1);
+            let next = epoch << 32 | 1;
+            let sequence = segments::list(dir.path()).unwrap().len() as u64 + 1;
             let mut log = NativeLogWriter::new(dir.path(), sequence, 0, || 13).after(end);
             log.append(Zxid(next), &payload(next)).unwrap();
             log.finish().unwrap();

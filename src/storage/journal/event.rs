@@ -159,9 +159,12 @@ impl Event {
 
     /// Says what happened. May contain control characters from clients.
     pub fn message(&self) -> String {
-        let (text, member, count) = (&self.text, self.member.unwrap_or(-1), self.count);
+        let text = &self.text;
+        let member = self.member.unwrap_or(-1);
+        let count = self.count;
         let path = self.znodes.first().map_or("", |znode| &znode.path);
-        let (session, took) = (self.client(), duration(self.ms.unwrap_or(0)));
+        let session = self.client();
+        let took = duration(self.ms.unwrap_or(0));
         let timeout = duration(self.timeout_ms.unwrap_or(0));
         let slowest =
             |of: &str| if count > 1 { format!(" It was the slowest of {count} slow {of}.") } else { String::new() };
@@ -183,7 +186,8 @@ impl Event {
                     let parts = parts.iter().filter(|(_, ms)| *ms > 0);
                     let parts: Vec<String> = parts.map(|(name, ms)| format!("{name} {}", duration(*ms))).collect();
                     let request = format!("{text} {path}");
-                    let (request, parts) = (request.trim_end(), parts.join(", "));
+                    let request = request.trim_end();
+                    let parts = parts.join(", ");
                     format!("{request} took {took} ({parts}) for session {session}.{}", slowest("requests"))
                 }
             },

@@ -75,7 +75,8 @@ impl Filter {
     /// Like [`Filter::finish`], for all that was found in the journal of `server`. Also sums up its gaps.
     pub fn conclude(&self, found: Found, server: Option<i64>) -> Found {
         let (events, is_cut) = self.finish(found.events);
-        let (mut gaps, is_cut) = (found.gaps, is_cut || found.is_cut);
+        let mut gaps = found.gaps;
+        let is_cut = is_cut || found.is_cut;
         // Then the limit ends the answer, and not the journal.
         gaps.retain(|gap| !(is_cut && gap.cause == GapCause::Rotated));
         for gap in gaps.iter_mut().filter(|gap| matches!(gap.cause, GapCause::Rotated | GapCause::Corrupt)) {

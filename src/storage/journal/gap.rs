@@ -61,7 +61,8 @@ impl Gap {
         gaps.dedup_by(|later, first| {
             let is_same = (later.cause, later.server) == (first.cause, first.server);
             if is_same {
-                (first.count, first.until) = (first.count.saturating_add(later.count), later.until);
+                first.count = first.count.saturating_add(later.count);
+                first.until = later.until;
             }
             is_same
         });
@@ -107,8 +108,8 @@ impl Gap {
             ),
             GapCause::ClockSkew => {
                 let ahead_ms = self.ahead_ms.unwrap_or(0);
-                let (seconds, way) =
-                    (ahead_ms.abs_diff(0).div_ceil(1000), if ahead_ms > 0 { "ahead of" } else { "behind" });
+                let seconds = ahead_ms.abs_diff(0).div_ceil(1000);
+                let way = if ahead_ms > 0 { "ahead of" } else { "behind" };
                 format!(
                     "the clock of {server} is {seconds} s {way} this machine's. Its events have skewed times, so they \
                      may be out of order or missing."

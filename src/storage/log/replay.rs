@@ -84,7 +84,8 @@ impl Replay<'_> {
     /// Applies the next transaction, and checks its digest. `payload` contains its original bytes. Errors: those of the
     /// observer.
     pub fn apply(&mut self, logged: &LoggedTxn<'_>, payload: &[u8], hints: &[PartHint]) -> Result<(), StorageError> {
-        let (before, zxid) = (self.last(), logged.header.zxid);
+        let before = self.last();
+        let zxid = logged.header.zxid;
         match (&mut self.skimmed, &mut self.recent) {
             (Some(last), _) => *last = zxid,
             (None, Some(recent)) => recent.apply(&mut self.data_tree, logged, hints),

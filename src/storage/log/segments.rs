@@ -229,7 +229,8 @@ pub(crate) fn trim(dir: &Path, recovered: &mut Recovered) {
 /// write: it finishes the last flush of a process that has ended. Without this wait, the log might lack a record that
 /// appears later, or the flush might overwrite new records.
 pub fn wait_for_writes(dir: &Path) -> Result<(), StorageError> {
-    let (begin, mut is_told) = (Instant::now(), false);
+    let begin = Instant::now();
+    let mut is_told = false;
     for (_, path) in list(dir)? {
         // NFS locks only files that are open for writing.
         let file = OpenOptions::new().read(true).write(true).open(&path).map_err(StorageError::io("open", &path))?;
@@ -290,7 +291,8 @@ fn fill(path: &Path, file: &File, bytes: u64, has_time: &mut dyn FnMut() -> bool
     file.set_len(bytes)?;
     let is_allocated = allocate(file, bytes);
     let direct = direct::open(path, OpenOptions::new().write(true));
-    let (file, zeros) = (direct.as_ref().unwrap_or(file), Aligned::new(ZEROS_BYTES));
+    let file = direct.as_ref().unwrap_or(file);
+    let zeros = Aligned::new(ZEROS_BYTES);
     for at in (0..bytes).step_by(ZEROS_BYTES).take_while(|_| has_time() || !is_allocated) {
         file.write_all_at(&zeros.bytes()[..ZEROS_BYTES.min((bytes - at) as usize)], at)?;
     }
@@ -336,7 +338,8 @@ fn replay_segments(dir: &Path, replay: &mut Replay<'_>, through: Zxid) -> Result
     let mut last_used: Option<(u64, PathBuf, SegmentLink)> = None;
     let mut ahead: Option<(PathBuf, io::Result<MappedFile>)> = None;
     for (index, (sequence, path)) in needed.iter().enumerate() {
-        let (sequence, path) = (*sequence, path.clone());
+        let sequence = *sequence;
+        let path = path.clone();
         let (link, bytes) = read_head(sequence, &path)?;
         if link.is_some() && Some(&path) > last_at_first.as_ref() {
             // A running server has begun it meanwhile.
@@ -379,7 +382,8 @@ fn replay_segments(dir: &Path, replay: &mut Replay<'_>, through: Zxid) -> Result
                 return Err(corrupt(&path, 0, "it does not fit the segments beside it".to_owned()));
             }
         }
-        let (begin, reads_ahead) = (replay.last(), replay.is_locked && next.is_some_and(|link| link.zxid < through));
+        let begin = replay.last();
+        let reads_ahead = replay.is_locked && next.is_some_and(|link| link.zxid < through);
         let Replayed { walk, first, applied } = thread::scope(|scope| {
             // Flushes bypass the page cache, so the replay would wait for the disk at each segment.
             if let Some(next) = next_path.as_ref().filter(|_| reads_ahead) {
@@ -512,7 +516,9 @@ fn decode<'a>(
     start: Zxid,
     give: &SyncSender<(Vec<Decoded<'a>>, TxnHints)>,
 ) -> Result<(Walk, Option<Zxid>), StorageError> {
-    let (mut first, mut batch, mut hints) = (None, Vec::new(), TxnHints::default());
+    let mut first = None;
+    let mut batch = Vec::new();
+    let mut hints = TxnHints::default();
     let walk = format::walk_with_context(segment, header, WalkContext { next, known: start }, |record| {
         first.get_or_insert(record.zxid);
         if record.zxid <= start {
@@ -536,7 +542,8 @@ fn decode<'a>(
 
 fn apply(path: &Path, decoded: &Decoded<'_>, hints: &[PartHint], replay: &mut Replay<'_>) -> Result<(), StorageError> {
     let Decoded { position, logged, payload } = decoded;
-    let (zxid, last) = (logged.header.zxid, replay.last());
+    let zxid = logged.header.zxid;
+    let last = replay.last();
     if !zxid.follows(last) {
         let what = format!("{zxid} comes after {last}: the transactions between them are missing");
         return Err(corrupt(path, *position, what));
@@ -776,7 +783,9 @@ mod tests {
             digests: true,
         };
         let next_sequence = filled.last().map_or(1, |segment| segment.sequence + 1);
-        let (snapshot, snapshot_bytes, replayed) = (None, 0, 0);
+        let snapshot = None;
+        let snapshot_bytes = 0;
+        let replayed = 0;
         Upkeep::new(
             settings,
             RecoveredFiles { next_sequence, filled, end, last, snapshot, snapshot_bytes, replayed },
@@ -929,10 +938,12 @@ mod tests {
     /// `/dev/shm` promises nothing about allocated blocks.
     #[test]
     fn a_segment_has_all_its_blocks_when_its_zeros_end_early() {
-        let (dir, bytes) = (TempDir::named("segments-zeros"), 8 * ZEROS_BYTES as u64);
+        let dir = TempDir::named("segments-zeros");
+        let bytes = 8 * ZEROS_BYTES as u64;
         for dir in [dir.path(), Path::new("/dev/shm")] {
             let temp = files::Temp { path: dir.join(format!("ringkeeper-zeros-{}", std::process::id())) };
-            let (file, mut calls) = (File::create(&temp.path).unwrap(), 1..);
+            let file = File::create(&temp.path).unwrap();
+            let mut calls = 1..;
             fill(&temp.path, &file, bytes, &mut || calls.next() < Some(3)).unwrap();
             assert!(512 * file.metadata().unwrap().blocks() >= bytes || calls.start == 9);
             assert_eq!(calls.start - 1, if allocate(&file, bytes) { 3 } else { 8 }, "{dir:?}");

@@ -111,7 +111,8 @@ pub fn raise(dir: &Path, epoch: Epoch) -> Result<(), StorageError> {
 /// this directory would otherwise win elections against servers with data. Keeps the accepted epoch, which is a promise
 /// to other servers.
 pub(crate) fn lower_current(dir: &Path, epoch: Epoch) -> Result<(), StorageError> {
-    let (accepted, current) = (dir.join(ACCEPTED_EPOCH), dir.join(CURRENT_EPOCH));
+    let accepted = dir.join(ACCEPTED_EPOCH);
+    let current = dir.join(CURRENT_EPOCH);
     if !current.exists() {
         return Ok(());
     }
@@ -150,7 +151,8 @@ fn read(path: &Path) -> Result<Option<Epoch>, StorageError> {
 
 /// Makes a file with this number durable. `saved` is the number that this process has made durable there.
 fn write(dir: &Path, name: &str, number: u64, saved: Option<u64>) -> Result<(), StorageError> {
-    let (path, digits) = (dir.join(name), number.to_string());
+    let path = dir.join(name);
+    let digits = number.to_string();
     match files::read_text(&path).ok().flatten() {
         Some(text) if text == digits && saved == Some(number) => Ok(()),
         Some(text) if text.len() == digits.len() => {

@@ -38,7 +38,8 @@ pub fn save(dir: &Path, identity: &Identity) -> Result<(), StorageError> {
 
 /// Nothing is known if the file is missing or torn.
 pub fn load_positions(dir: &Path) -> Result<Positions, StorageError> {
-    let (body, mut positions) = (checked_text::read(&dir.join(POSITIONS))?.unwrap_or_default(), Positions::default());
+    let body = checked_text::read(&dir.join(POSITIONS))?.unwrap_or_default();
+    let mut positions = Positions::default();
     let position = |text: &str| {
         let (epoch, zxid) = text.split_once(' ')?;
         Some(Position { epoch: Epoch(epoch.parse().ok()?), zxid: Zxid(hex(zxid)? as i64) })
@@ -97,7 +98,8 @@ pub fn noted_loss(dir: &Path) -> Option<Zxid> {
 pub(crate) fn unbind(dirs: &DataDirs) -> Result<(), StorageError> {
     let dir = &dirs.snapshots;
     let Some(mut identity) = load(dir)? else { return Ok(()) };
-    (identity.ensemble.is_bound, identity.members) = (false, None);
+    identity.ensemble.is_bound = false;
+    identity.members = None;
     open_segments::note(dirs, &[])?;
     save_positions(dir, &Positions::default(), true)?;
     save(dir, &identity)
@@ -114,7 +116,8 @@ fn incomplete() -> Identity {
 
 /// Ignores unknown keys.
 fn parse(body: &str) -> Option<Identity> {
-    let (mut identity, mut config) = (incomplete(), Vec::new());
+    let mut identity = incomplete();
+    let mut config = Vec::new();
     for (key, value) in checked_text::pairs(body) {
         match key {
             "ensemble" => identity.ensemble.numbers.extend([hex(value)?]),
@@ -124,7 +127,8 @@ fn parse(body: &str) -> Option<Identity> {
             "owner" => identity.owner = Some(ServerId(value.parse().ok()?)),
             "epoch" => {
                 let [epoch, after, leader] = value.split(' ').collect::<Vec<_>>()[..] else { return None };
-                let (epoch, after) = (Epoch(epoch.parse().ok()?), Zxid(hex(after)? as i64));
+                let epoch = Epoch(epoch.parse().ok()?);
+                let after = Zxid(hex(after)? as i64);
                 identity.lineage.push(EpochStart { epoch, after, leader: hex(leader)? });
             }
             "config" => config.push(value),

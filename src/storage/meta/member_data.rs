@@ -69,7 +69,8 @@ mod tests {
     #[test]
     fn the_last_server_that_ran_decides() {
         let is_members = |files: &[&str], starts: &[Option<i64>]| mark(&directory(files, starts).1).is_some();
-        let (epoch, apache) = ("version-2/currentEpoch", "version-2/log.1");
+        let epoch = "version-2/currentEpoch";
+        let apache = "version-2/log.1";
         assert!(is_members(&[epoch, MY_ID], &[None, Some(1)]));
         assert!(is_members(&[epoch], &[Some(1)]), "myid is lost too");
         assert!(is_members(&[epoch, MY_ID, apache], &[]), "a member of Apache");

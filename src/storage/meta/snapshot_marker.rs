@@ -57,7 +57,8 @@ fn path(snapshot_dir: &Path) -> PathBuf {
 
 /// Gives the marker its present name, durably, and returns that.
 fn migrate(snapshot_dir: &Path) -> Result<PathBuf, StorageError> {
-    let (found, mark) = (path(snapshot_dir), snapshot_dir.join(RECOVERY_BASE));
+    let found = path(snapshot_dir);
+    let mark = snapshot_dir.join(RECOVERY_BASE);
     if found != mark {
         files::rename(&found, &mark)?;
         files::sync_dir(snapshot_dir)?;
@@ -214,7 +215,8 @@ mod tests {
         let begun = start(&dir).unwrap().begun.expect("there is a snapshot").1;
         assert_eq!(begun.zxid, Zxid(80));
         note(dir.path(), begun).unwrap();
-        let (now, hour) = (SystemTime::now(), Duration::from_secs(3600));
+        let now = SystemTime::now();
+        let hour = Duration::from_secs(3600);
         let mark = File::open(dir.path().join(RECOVERY_BASE)).unwrap();
         mark.set_modified(if later { now - hour } else { now + hour }).unwrap();
         dir

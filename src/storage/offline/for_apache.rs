@@ -56,7 +56,8 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
     if let Some(why) = doubt.or(differs) {
         return Err(incomplete(dirs, &why));
     }
-    let (expected, needed) = ((SnapshotId::of(recovery.data_tree.tree()), recovery.took.txns), recovery.borrowed);
+    let expected = (SnapshotId::of(recovery.data_tree.tree()), recovery.took.txns);
+    let needed = recovery.borrowed;
     let charset = recovery.data_tree.digest_charset();
     // Frees the memory before the second recovery.
     drop(recovery.data_tree);
@@ -127,7 +128,8 @@ fn rewrite_digest(file: &SnapshotFile, dir: &Path, digests: bool, charset: Chars
 /// `is_first`: no log of Apache's precedes them. The last transaction of the snapshot is then written too, because
 /// Apache's truncation keeps the first record at or after its target.
 fn convert_log(log_dir: &Path, plan: &Plan, is_first: bool, to: &Path) -> Result<Vec<WrittenLog>, StorageError> {
-    let (logs, after) = (find_logs(log_dir)?, plan.state.snapshot);
+    let logs = find_logs(log_dir)?;
+    let after = plan.state.snapshot;
     let mut writer = ApacheLogsWriter::new(to);
     let native: Vec<LogFile> = logs.iter().filter(|file| file.sequence.is_some()).cloned().collect();
     if is_first && let Some(entry) = last_until(&native, after)?.filter(|entry| entry.zxid == after) {
@@ -245,7 +247,8 @@ mod tests {
         crate::meta::open_segments::note(&DataDirs::same(dir.path()), &[]).unwrap();
         assert!(error().is_some_and(|error| error.contains("in doubt (incomplete)")), "{:?}", error());
         let mut member = ringkeeper_core::zab::identity::Identity::default();
-        (member.ensemble.numbers, member.ensemble.is_bound) = ([7].into(), true);
+        member.ensemble.numbers = [7].into();
+        member.ensemble.is_bound = true;
         identity::save(dir.path(), &member).unwrap();
         crate::meta::open_segments::note(&DataDirs::same(dir.path()), &[0x99]).unwrap();
         assert!(error().is_some_and(|error| error.contains("99 is missing")));

@@ -97,7 +97,8 @@ impl Summary {
         member: Option<(ServerId, &QuorumVerifier)>,
     ) -> Result<Summary, StorageError> {
         let why = |flaw| plan.verdict.get(flaw).map(str::to_owned);
-        let (lost, fault) = (why(Flaw::Truncated).or(why(Flaw::Incomplete)), plan.verdict.at_least(Flaw::Forked));
+        let lost = why(Flaw::Truncated).or(why(Flaw::Incomplete));
+        let fault = plan.verdict.at_least(Flaw::Forked);
         let identity = identity::load(&dirs.snapshots)?.unwrap_or_default();
         let me = member.map(|(me, _)| me).or(identity.owner).unwrap_or(ServerId::NOBODY);
         let judged = plan.evidence().judge(me).identity;
@@ -226,7 +227,8 @@ impl Summary {
     }
 
     fn read_tree(&mut self, tree: &Tree) {
-        (self.last, self.znodes) = (tree.zxid().0, tree.node_count());
+        self.last = tree.zxid().0;
+        self.znodes = tree.node_count();
         let names = tree.root().children().map(|child| format!("/{}", String::from_utf8_lossy(child.name())));
         self.top_level = names.take(NAMES_MAX).collect();
         self.top_level.sort();
@@ -304,7 +306,9 @@ mod tests {
 
     #[test]
     fn a_choice_loses_what_only_the_other_history_has() {
-        let (behind, ahead, forked) = (summary(1100, 0), summary(2300, 0), summary(1150, 5));
+        let behind = summary(1100, 0);
+        let ahead = summary(2300, 0);
+        let forked = summary(1150, 5);
         assert_eq!(ahead.marks.len(), 2 * MARKS_AT_EACH_END);
         assert_eq!([behind.loss(&ahead), behind.loss(&forked), summary(0, 0).loss(&ahead)], [Loss::Nothing; 3]);
         let fork = Zxid(FIRST + 1150);

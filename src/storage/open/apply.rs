@@ -12,8 +12,11 @@ use crate::open::empty_dir;
 impl Plan {
     /// Does what [`Plan::outcome`] says. `digests` is `digest.enabled`.
     pub fn apply(self, role: Role, digests: bool) -> Result<Recovery, StorageError> {
-        let (outcome, dirs, options) = (self.outcome(role), self.dirs.clone(), self.options);
-        let (dir, before) = (&dirs.snapshots, self.evidence.clone());
+        let outcome = self.outcome(role);
+        let dirs = self.dirs.clone();
+        let options = self.options;
+        let dir = &dirs.snapshots;
+        let before = self.evidence.clone();
         let mut state = match (self.repair(), &outcome) {
             (Err(error), Outcome::SetsAside(why)) if error.is_corruption() => {
                 let aside = replace::set_aside(&dirs)?;

@@ -80,7 +80,8 @@ fn replay_apache(dir: &Path, snapshots: Option<&[SnapshotFile]>, replay: &mut Re
 
 /// Applies the part of ringkeeper's log that comes before a file of Apache's.
 fn fill(snapshots: &[SnapshotFile], dir: &Path, replay: &mut Replay<'_>, file: &LogFile) -> Result<(), StorageError> {
-    let (last, first) = (replay.last(), Zxid(file.after.0 + 1));
+    let last = replay.last();
+    let first = Zxid(file.after.0 + 1);
     if let Some(through) = apache_log::begins_after(snapshots, last, first) {
         segments::apply_through(dir, replay, through)?;
         let found = replay.last();
@@ -211,7 +212,9 @@ mod tests {
 
     #[test]
     fn each_snapshot_leads_to_the_transactions_of_both_logs() {
-        let (first, second, third) = (1..=100, EPOCH + 1..=EPOCH + 50, 2 * EPOCH + 1..=2 * EPOCH + 40);
+        let first = 1..=100;
+        let second = EPOCH + 1..=EPOCH + 50;
+        let third = 2 * EPOCH + 1..=2 * EPOCH + 40;
         check("last", &[(Native, first.clone()), (Apache, second.clone())], &[40, 80, 100]);
         check("same", &[(Native, first.clone()), (Apache, 101..=150), (Native, 151..=190)], &[40, 80, 100]);
         // ringkeeper was killed before its next snapshot.

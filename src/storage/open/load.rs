@@ -100,7 +100,9 @@ pub(super) fn load(
     options: &Options,
     watch: &mut dyn FnMut(&SnapshotFile, u64),
 ) -> Result<Attempt, StorageError> {
-    let (begin, mut skipped, mut borrowed) = (Instant::now(), Vec::new(), Vec::new());
+    let begin = Instant::now();
+    let mut skipped = Vec::new();
+    let mut borrowed = Vec::new();
     let Options { is_locked, trust_empty, until, keep_history, ignores_digests, reads_before_snapshot, skips_tree } =
         *options;
     let settled = if is_locked { settle_logs(&dirs.log) } else { Ok(()) };
@@ -144,8 +146,11 @@ pub(super) fn load(
         false => RecentChanges::new(from),
     });
     let mut replay = Replay::on(data_tree);
-    (replay.history, replay.until) = (keep_history.map(|limits| History::new(from, limits)), until);
-    (replay.ignores_digests, replay.is_locked, replay.recent) = (ignores_digests, is_locked, recent);
+    replay.history = keep_history.map(|limits| History::new(from, limits));
+    replay.until = until;
+    replay.ignores_digests = ignores_digests;
+    replay.is_locked = is_locked;
+    replay.recent = recent;
     replay.skimmed = skips_tree.then_some(from);
     let logs_begin = Instant::now();
     let mut log = Recovered::nothing(from);
@@ -175,7 +180,8 @@ pub(super) fn load(
     if let Some(last) = skimmed {
         data_tree = data_tree.begin_at(last);
     }
-    let (zxid, mut recent) = (data_tree.tree().zxid(), recent.unwrap_or_else(|| RecentChanges::new(from)));
+    let zxid = data_tree.tree().zxid();
+    let mut recent = recent.unwrap_or_else(|| RecentChanges::new(from));
     // The replay skips changes that a snapshot of Apache's already contains.
     fuzzy.iter().filter(|(last, _)| *last > from).for_each(|(last, _)| recent.distrust(*last));
     data_tree.forget_digests();
@@ -207,7 +213,8 @@ pub(super) fn load(
 
 /// Checks a snapshot, and returns an empty tree with its zxid.
 fn without_tree(file: &SnapshotFile) -> Result<Loaded, StorageError> {
-    let (digest, data_tree) = (check_snapshot(file)?, DataTree::new().begin_at(file.zxid));
+    let digest = check_snapshot(file)?;
+    let data_tree = DataTree::new().begin_at(file.zxid);
     Ok(Loaded { data_tree, file: file.clone(), last_recorded: None, digest, has_digest: false, unknown_acls: 0 })
 }
 
@@ -220,7 +227,8 @@ pub(crate) fn check_against_log(replay: &mut Replay<'_>, logs: &[LogFile]) {
 
 /// Logs what was loaded.
 fn tell(dirs: &DataDirs, state: &Recovery) -> Result<(), StorageError> {
-    let (Recovery { log, snapshot: from, took, .. }, zxid) = (state, state.last());
+    let Recovery { log, snapshot: from, took, .. } = state;
+    let zxid = state.last();
     if let Some((path, byte, zxid)) = &log.torn {
         tracing::warn!(
             "{} ends with an incomplete transaction, {zxid} at byte {byte}. The server stopped while it was written, so it was \

@@ -31,7 +31,8 @@ fn read(snapshot: &mut DataTree, log_dir: &Path) -> Option<RecentChanges> {
             after = begin;
         }
     }
-    let (mut log, mut changes) = (CatchUp::open(log_dir, after, last).ok()?, BeforeSnapshot::new(after));
+    let mut log = CatchUp::open(log_dir, after, last).ok()?;
+    let mut changes = BeforeSnapshot::new(after);
     let mut digest = None;
     while let Some(entry) = log.next_entry().ok()? {
         let logged = LoggedTxn::decode(&entry.payload).ok()?;

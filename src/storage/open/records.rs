@@ -46,7 +46,8 @@ impl Records {
     }
 
     pub(super) fn evidence(self, dirs: &DataDirs, from: &Sources, state: &Recovery) -> Result<Evidence, StorageError> {
-        let (Records(mut evidence), zxid) = (self, state.last().max(state.log.end.zxid));
+        let Records(mut evidence) = self;
+        let zxid = state.last().max(state.log.end.zxid);
         evidence.position = Position { epoch: evidence.position.epoch.max(Epoch(zxid.epoch())), zxid };
         // A shorter log may be the beginning of the server's own, and cannot outrank the writes that it lacks.
         evidence.foreign_file.take_if(|_| zxid < evidence.positions.own.zxid);

@@ -24,7 +24,8 @@ fn h10_h10b_truncated_transactions_do_not_come_back() {
     let dir = directory_of("recovery-cut", 1..=120, &[50, 100, 110]);
     for (until, snapshot) in [(None, 110), (Some(105), 100), (Some(100), 100), (Some(99), 50)] {
         let recovery = recover(&DataDirs::same(dir.path()), &up_to(until)).unwrap();
-        let (last, tree) = (until.unwrap_or(120), recovery.data_tree.tree());
+        let last = until.unwrap_or(120);
+        let tree = recovery.data_tree.tree();
         assert_eq!((tree.zxid().0, recovery.snapshot.0), (last, snapshot));
         assert!(tree.get(&format!("/n{last}")).is_some() && tree.get(&format!("/n{}", last + 1)).is_none());
     }
@@ -110,7 +111,8 @@ fn a_snapshot_without_its_log_needs_trust_empty() {
     let dir = snapshot_alone("recovery-unreached", "snapshot.14");
     let path = dir.path().join("snapshot.14");
     let data_tree = snapshot::load(&snapshot::list(dir.path()).unwrap()[0]).unwrap().data_tree;
-    let (mut bytes, mut chunk) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut chunk = Vec::new();
     let source = SnapshotSource::of(&data_tree, false);
     let mut encoder = Encoder::new(&source, Framing::File);
     while encoder.next_chunk(&mut chunk) {

@@ -72,7 +72,8 @@ impl Verdict {
         evidence: &Evidence,
         marked: Option<Zxid>,
     ) -> Result<Verdict, StorageError> {
-        let (mut verdict, last) = (Verdict::default(), state.last());
+        let mut verdict = Verdict::default();
+        let last = state.last();
         verdict.add(Flaw::Broken, failure.as_ref().map(StorageError::without_remedy));
         verdict.add(Flaw::Refused, refusal.as_ref().map(StorageError::without_remedy));
         verdict.add(Flaw::Forked, sources.fork().map(|fork| format!("In {}, {fork}", dirs.log.display())));
@@ -144,7 +145,8 @@ fn end_of_log(
     evidence: &Evidence,
     marked: Option<Zxid>,
 ) -> Result<Option<(Flaw, String)>, StorageError> {
-    let (log, dir) = (&state.log, dirs.log.display());
+    let log = &state.log;
+    let dir = dirs.log.display();
     let unknown = format!("so the files cannot show whether writes have followed {}", state.last());
     let is_apaches = !apache_log::list(&dirs.log)?.is_empty() && !apache_guard::is_set(&dirs.log);
     let is_ours = snapshot_marker::is_noted(&dirs.snapshots);

@@ -62,7 +62,8 @@ impl ApacheReader {
         // A new file may end inside its header.
         let lacks_magic = window.at(0, MAGIC.len())? != MAGIC && window.data_end()? >= MAGIC.len() as u64;
         let mut header = Reader::new(window.at(MAGIC.len() as u64, FILE_HEADER_BYTES - MAGIC.len())?);
-        let (version, dbid) = (header.int().unwrap_or_default(), header.long().unwrap_or_default());
+        let version = header.int().unwrap_or_default();
+        let dbid = header.long().unwrap_or_default();
         Ok(ApacheReader { window, dbid, version, at: FILE_HEADER_BYTES as u64, is_broken: false, lacks_magic })
     }
 
@@ -111,7 +112,8 @@ impl ApacheReader {
     pub fn take_broken(&mut self) -> Result<Option<Entry>, StorageError> {
         let Err(BreakKind::Checksum(len)) = self.record_at(self.at)? else { return Ok(None) };
         let entry = self.copy(self.at, len)?;
-        (self.at, self.is_broken) = (entry.end, false);
+        self.at = entry.end;
+        self.is_broken = false;
         Ok(Some(entry))
     }
 

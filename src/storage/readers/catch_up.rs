@@ -133,7 +133,9 @@ impl CatchUp {
         if reader.previous() != Some(end) {
             return Err(self.corrupt(format!("after {}, segment {sequence:x} does not continue the log", self.last)));
         }
-        (self.reader, self.path, self.sequence) = (reader, path, sequence);
+        self.reader = reader;
+        self.path = path;
+        self.sequence = sequence;
         Ok(())
     }
 
@@ -165,7 +167,9 @@ mod tests {
     /// The zxids that a learner gets, and the number of pieces.
     fn sent(dir: &TempDir, after: i64, through: i64) -> Result<(Vec<i64>, usize), String> {
         let mut catch_up = CatchUp::open(dir.path(), Zxid(after), Zxid(through)).map_err(|error| error.to_string())?;
-        let (mut zxids, mut pieces, mut more) = (Vec::new(), 0, true);
+        let mut zxids = Vec::new();
+        let mut pieces = 0;
+        let mut more = true;
         while more {
             let mut packets = Vec::new();
             more = catch_up.next_piece(&mut packets).map_err(|error| format!("{error} after {zxids:?}"))?;

@@ -81,7 +81,8 @@ pub struct LogFile {
 
 impl LogFile {
     pub(crate) fn of_apache(file: &apache_log::LogFile) -> Result<LogFile, StorageError> {
-        let (kind, after) = (kind_of(&file.path)?, Zxid(file.zxid.0.saturating_sub(1)));
+        let kind = kind_of(&file.path)?;
+        let after = Zxid(file.zxid.0.saturating_sub(1));
         Ok(LogFile { path: file.path.clone(), kind, after, sequence: None })
     }
 
@@ -157,12 +158,14 @@ pub(crate) fn list_logs(dir: &Path) -> Result<Vec<LogFile>, StorageError> {
     for file in apache_log::list(dir)? {
         found.extend(if_there(LogFile::of_apache(&file))?.map(|file| (file.after, file)));
     }
-    let (mut after, mut before) = (Zxid::ZERO, Zxid::ZERO);
+    let mut after = Zxid::ZERO;
+    let mut before = Zxid::ZERO;
     for (sequence, path) in segments::list(dir)? {
         let Some(kind) = if_there(kind_of(&path))? else { continue };
         // An unreadable file is sorted by its number. Reading it reports the error.
         let (file, begin) = look_at(&path).unwrap_or((LogFile { path, kind, after, sequence: Some(sequence) }, before));
-        (after, before) = (after.max(file.after), before.max(begin));
+        after = after.max(file.after);
+        before = before.max(begin);
         found.push((before, LogFile { after, ..file }));
     }
     found.sort_by_key(|(before, file)| (*before, file.sequence));

@@ -142,7 +142,8 @@ impl NativeReader {
                 return Ok(Item::End);
             }
         }
-        (self.is_done, self.found) = (found.is_none(), found);
+        self.is_done = found.is_none();
+        self.found = found;
         let (position, what) = match (&self.found, torn) {
             (Some(_), _) => (position, "no record here continues the previous one".to_owned()),
             (None, Some((position, zxid))) => (position, format!("an incomplete record of {zxid} begins here")),

@@ -43,7 +43,8 @@ impl SnapshotZnode {
 /// Errors: `Corrupt`, or `Io`.
 pub fn check_snapshot(file: &SnapshotFile) -> Result<u64, StorageError> {
     let mut reader = SnapshotReader::open(&file.path)?;
-    let (mut digest, mut charsets) = (0, CharsetDigests::default());
+    let mut digest = 0;
+    let mut charsets = CharsetDigests::default();
     while let Some(znode) = reader.read()? {
         znode.add_to(&mut digest, &mut charsets);
     }

@@ -122,7 +122,8 @@ impl Survey {
     /// Continues after this transaction, because the ones up to it are in another log.
     pub(crate) fn skip_to(&mut self, zxid: Zxid) {
         if Some(zxid) > self.last {
-            (self.last, self.open) = (Some(zxid), None);
+            self.last = Some(zxid);
+            self.open = None;
         }
     }
 
@@ -210,7 +211,8 @@ impl Survey {
 
     /// Checks the place of a transaction. Returns whether it is later than all before it.
     fn check_place(&mut self, file: &LogFile, entry: &Entry) -> Result<bool, StorageError> {
-        let (zxid, before) = (entry.zxid, Zxid(entry.zxid.0.saturating_sub(1)));
+        let zxid = entry.zxid;
+        let before = Zxid(entry.zxid.0.saturating_sub(1));
         // A break before the first transaction may hide another one.
         let last = self.last.unwrap_or(if self.open.is_some() { file.after } else { before });
         self.last = Some(zxid.max(last));
@@ -243,7 +245,8 @@ impl Survey {
 
     fn check_link(&mut self, file: &LogFile, link: SegmentLink) -> Result<(), StorageError> {
         if let Some(path) = self.grown_segment(link) {
-            (self.link, self.last) = (None, self.last.max(Some(link.zxid)));
+            self.link = None;
+            self.last = self.last.max(Some(link.zxid));
             return self.add(&path, link.end, Severity::Note, "the server has filled the file meanwhile".to_owned());
         }
         // A conversion skips the segments whose transactions it has from Apache's log.
@@ -349,7 +352,8 @@ impl FileSurvey {
         } else {
             self.transactions += 1;
             self.first.get_or_insert(zxid);
-            (self.last, self.end) = (Some(zxid), end);
+            self.last = Some(zxid);
+            self.end = end;
         }
     }
 }

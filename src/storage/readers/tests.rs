@@ -235,7 +235,8 @@ fn a_gap_between_apaches_log_and_the_first_segment_is_not_corruption() {
 }
 
 fn zxids_for_conversion(files: &[LogFile]) -> Result<Vec<i64>, StorageError> {
-    let (mut survey, mut zxids) = (Survey::new(Purpose::Convert, None), Vec::new());
+    let mut survey = Survey::new(Purpose::Convert, None);
+    let mut zxids = Vec::new();
     for file in files {
         survey.file(file, &mut |entry, _| {
             zxids.push(entry.zxid.0);

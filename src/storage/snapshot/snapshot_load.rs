@@ -55,7 +55,9 @@ pub fn load(mut from: impl Read, zxid: Zxid, mut progress: impl FnMut(u64)) -> R
     let mut decoder = Decoder::new(Framing::File, zxid);
     let rest = thread::scope(|scope| {
         let mut pool: Option<WorkerPool> = None;
-        let (mut buffer, mut filled, mut bytes) = (vec![0; BATCH_BYTES], 0, 0);
+        let mut buffer = vec![0; BATCH_BYTES];
+        let mut filled = 0;
+        let mut bytes = 0;
         loop {
             let is_end = fill(&mut from, &mut buffer, &mut filled, &mut bytes)?;
             progress(bytes);
@@ -70,7 +72,8 @@ pub fn load(mut from: impl Read, zxid: Zxid, mut progress: impl FnMut(u64)) -> R
                         return Err(error.into());
                     }
                 };
-                let (start, end) = (consumed, consumed + taken.records);
+                let start = consumed;
+                let end = consumed + taken.records;
                 consumed += taken.consumed;
                 let mut next = pool.spare.pop().unwrap_or_default();
                 // A reused buffer has the right length, and need not be cleared.
@@ -242,7 +245,8 @@ mod tests {
     fn encode(data_tree: &DataTree) -> Vec<u8> {
         let source = SnapshotSource::of(data_tree, true);
         let mut encoder = Encoder::new(&source, Framing::File);
-        let (mut bytes, mut chunk) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut chunk = Vec::new();
         while encoder.next_chunk(&mut chunk) {
             bytes.extend_from_slice(&chunk);
         }

@@ -44,7 +44,8 @@ pub(super) struct End {
 
 impl Part {
     pub fn open(dirs: DataDirs, through: Zxid) -> Result<Part, StorageError> {
-        let (mut sources, mut logs) = (Sources::find(&dirs)?, list_logs(&dirs.log)?);
+        let mut sources = Sources::find(&dirs)?;
+        let mut logs = list_logs(&dirs.log)?;
         // Snapshots may belong to either history too.
         fork::refuse(&logs)?;
         sources.snapshots.retain(|file| file.zxid <= through);
@@ -86,7 +87,8 @@ impl Part {
         if load::is_without_log(&loaded, &self.dirs.log, &self.sources)? {
             loaded = load::at_its_word(loaded, false)?;
         }
-        let (mut replay, mut first) = (Replay::on(loaded.data_tree), loaded.last_recorded.unwrap_or(file.zxid));
+        let mut replay = Replay::on(loaded.data_tree);
+        let mut first = loaded.last_recorded.unwrap_or(file.zxid);
         if !loaded.has_digest && file.zxid > Zxid::ZERO && self.logs.iter().any(|log| log.sequence.is_none()) {
             // Apache records the end of a snapshot only since 3.6, and not that of one from its leader.
             first = first.max(last_change(&replay.data_tree));
@@ -98,7 +100,8 @@ impl Part {
 
     /// Continues a replay up to `until`. Corruption after that does not matter.
     pub fn replay(&self, from: Replay<'static>, until: Zxid, observer: &mut Observer<'_>) -> End {
-        let (mut last, until) = (from.last(), until.min(self.through));
+        let mut last = from.last();
+        let until = until.min(self.through);
         let mut checked = |replay: &Replay<'_>, logged: &LoggedTxn<'_>, payload: &[u8]| {
             let zxid = logged.header.zxid;
             if zxid != last.next()
@@ -109,8 +112,11 @@ impl Part {
             observer(replay, logged, payload).map(|()| last = zxid)
         };
         let mut replay = Replay::on(from.data_tree);
-        (replay.continuity, replay.skimmed) = (from.continuity, from.skimmed);
-        (replay.until, replay.ignores_digests, replay.is_locked) = (Some(until), true, false);
+        replay.continuity = from.continuity;
+        replay.skimmed = from.skimmed;
+        replay.until = Some(until);
+        replay.ignores_digests = true;
+        replay.is_locked = false;
         replay.observer = Some(&mut checked);
         let error = match self.logs.first().filter(|first| first.sequence.is_some() && first.after > replay.last()) {
             _ if replay.last() >= until => None,
@@ -188,7 +194,8 @@ impl Part {
 
 /// The last transaction that shows in the tree.
 fn last_change(data_tree: &DataTree) -> Zxid {
-    let (mut walk, mut last) = (data_tree.tree().walk(), Zxid::ZERO);
+    let mut walk = data_tree.tree().walk();
+    let mut last = Zxid::ZERO;
     while let Some((path, znode)) = walk.next() {
         // A new configuration is not a transaction if an ensemble has no dynamic one.
         if !path.starts_with(b"/zookeeper/") {

@@ -105,15 +105,19 @@ struct Walk<'a> {
 impl Walk<'_> {
     /// Follows the log from a base. Its range begins with the first state that has existed.
     fn follow(&mut self, part: &Part, Base { replay, first }: Base) -> Result<(), StorageError> {
-        let (base, next_base) = (replay.last(), part.snapshot_after(first));
+        let base = replay.last();
+        let next_base = part.snapshot_after(first);
         let has_existed = |replay: &Replay<'_>| replay.last() >= first && !replay.differs();
         let mut has_begun = has_existed(&replay);
         if has_begun {
             self.begin(part, &replay)?;
         }
-        let (mut unconfirmed, mut bytes, mut last) = (Vec::new(), 0, base);
+        let mut unconfirmed = Vec::new();
+        let mut bytes = 0;
+        let mut last = base;
         let end = part.replay(replay, self.through, &mut |replay, logged, payload| {
-            let (zxid, before) = (logged.header.zxid, std::mem::replace(&mut last, logged.header.zxid));
+            let zxid = logged.header.zxid;
+            let before = std::mem::replace(&mut last, logged.header.zxid);
             let gives_up = match (has_begun, replay.continuity) {
                 (false, _) if has_existed(replay) => {
                     has_begun = true;
@@ -150,7 +154,8 @@ impl Walk<'_> {
     }
 
     fn begin(&mut self, part: &Part, replay: &Replay<'_>) -> Result<(), StorageError> {
-        let (first, digest) = (replay.last(), replay.data_tree.tree().digest());
+        let first = replay.last();
+        let digest = replay.data_tree.tree().digest();
         if let Some(range) = self.ranges.last_mut() {
             // Apache names a snapshot at the beginning of an epoch after that epoch.
             if range.digest == digest && (range.last == first || first.counter() == 0) {
@@ -167,7 +172,8 @@ impl Walk<'_> {
     /// Extends the last range to the state of the replay.
     fn reach(&mut self, part: &Part, replay: &Replay<'_>) {
         let range = self.ranges.last_mut().expect("one has begun");
-        (range.last, range.digest) = (replay.last(), replay.data_tree.tree().digest());
+        range.last = replay.last();
+        range.digest = replay.data_tree.tree().digest();
         if range.exact_from.is_none() && !matches!(part.settle(replay.continuity, range.last), Continuity::Fuzzy(_)) {
             range.exact_from = Some(range.last);
         }

@@ -113,7 +113,8 @@ fn distinct(mut endpoints: Vec<Endpoint>) -> Vec<Endpoint> {
 }
 
 fn url(server: &Server, port: i64, is_secured: bool) -> String {
-    let (scheme, host) = (if is_secured { "https" } else { "http" }, &server.host);
+    let scheme = if is_secured { "https" } else { "http" };
+    let host = &server.host;
     if host.contains(':') { format!("{scheme}://[{host}]:{port}") } else { format!("{scheme}://{host}:{port}") }
 }
 

@@ -388,7 +388,8 @@ impl Link {
         if self.untried.is_empty() {
             let server = self.servers.next();
             self.server = server.to_string();
-            (self.host, self.port) = (server.host.clone(), server.port);
+            self.host = server.host.clone();
+            self.port = server.port;
             self.untried = server.resolve()?.into();
             self.addresses = self.untried.len();
         }
@@ -555,7 +556,8 @@ impl Link {
         };
         if !self.is_closing {
             self.shared.set_contact(format!("{}:{}", self.host, self.port), Some(why.clone()));
-            let (session, server) = (self.session, &self.server);
+            let session = self.session;
+            let server = &self.server;
             let next = if is_over || is_expired { "" } else { " Attempting reconnect." };
             self.sink
                 .log(level, &format!("Session {session} for server {server}, Closing socket connection.{next} {why}"));

@@ -74,7 +74,8 @@ impl Listing<'_> {
         let mut found = BTreeSet::new();
         // The first transaction of the page, and the child of it that must come again. Otherwise one before that child
         // was deleted, and the next one would be missing.
-        let (mut from, mut repeated) = (0, None);
+        let mut from = 0;
+        let mut repeated = None;
         loop {
             let Page { names, stat, next } = asked.wait()?;
             if repeated.take().is_some_and(|name| names.first() != Some(&name)) {
@@ -84,7 +85,8 @@ impl Listing<'_> {
             let last = names.last().cloned();
             found.extend(names);
             let Some((next, known)) = next else { return Ok((found.into_iter().collect(), stat)) };
-            (from, repeated) = (next, last.filter(|_| known > 0));
+            from = next;
+            repeated = last.filter(|_| known > 0);
             asked = page(client, &path, watch, from, (known - 1).max(0))?;
         }
     }
@@ -121,7 +123,8 @@ fn page<'a>(
     body.put_bool(watch);
     let change = watch.then(|| Change::Children(path.to_owned()));
     let decode = |_: &Client, r: &mut Reader<'_>| {
-        let (names, stat) = (strings(r)?, Stat::decode(r)?);
+        let names = strings(r)?;
+        let stat = Stat::decode(r)?;
         let next = (r.long()?, r.int()?);
         Ok(Page { names, stat, next: Some(next).filter(|(from, _)| *from >= 0) })
     };

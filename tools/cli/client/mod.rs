@@ -136,7 +136,8 @@ impl Client {
     pub fn connect(address: Address, options: Options, sink: Arc<dyn Sink>) -> std::io::Result<Client> {
         let (inbox, messages) = mpsc::channel();
         let shared = Arc::new(Shared::new());
-        let (chroot, request_timeout) = (address.chroot.clone(), options.request_timeout);
+        let chroot = address.chroot.clone();
+        let request_timeout = options.request_timeout;
         let (link, waker) = Link::new(address, options, Arc::clone(&shared), sink, messages)?;
         let thread = thread::Builder::new().name("link".to_owned()).spawn(move || link.run())?;
         let waker = Arc::new(waker);

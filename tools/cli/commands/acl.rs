@@ -47,7 +47,8 @@ pub fn open() -> Vec<Acl> {
 /// Reads `scheme:id:perms[,…]`. Like Apache's shell, prints errors and skips the invalid entries. The server refuses an
 /// empty list. Ringkeeper's own form refuses the whole list, also with a password in the place of a digest.
 pub fn parse(text: &str, out: &Output) -> Result<Vec<Acl>, Failure> {
-    let (mut list, mut errors) = (Vec::new(), Vec::new());
+    let mut list = Vec::new();
+    let mut errors = Vec::new();
     // Java drops empty parts at the end.
     for entry in text.trim_end_matches(',').split(',') {
         let (acl, complaints) = parse_entry(entry);
@@ -129,8 +130,10 @@ fn set_acl(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure>
         return Ok(());
     }
     let client = context.client;
-    let (mut progress, mut visited) = (own_progress_of(context, path), 0);
-    let (mut under_way, mut first_failure) = (VecDeque::new(), None);
+    let mut progress = own_progress_of(context, path);
+    let mut visited = 0;
+    let mut under_way = VecDeque::new();
+    let mut first_failure = None;
     let mut finish = |ticket: Result<PendingReply<'_, Stat>, Error>, progress: &Progress| {
         if let Err(error) = ticket.and_then(PendingReply::wait) {
             progress.aside(|| context.out.line(&error));
@@ -158,7 +161,8 @@ fn add_auth(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure
     let data = given.arguments.get(2).map(String::as_bytes);
     if !context.out.is_apaches() {
         // The server accepts these, and nobody would be logged in.
-        let (scheme, login) = (&given.arguments[1], given.arguments.get(2));
+        let scheme = &given.arguments[1];
+        let login = given.arguments.get(2);
         match login {
             None if scheme.contains(':') => {
                 return Err(Failure::malformed(format!("The scheme is missing: addauth digest {scheme}")));

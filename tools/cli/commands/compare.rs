@@ -147,7 +147,8 @@ fn compare_batch(
     let mut open: Vec<Unsettled> =
         batch.iter().map(|path| Unsettled { path: path.clone(), readings: [const { None }; 2] }).collect();
     for number in 0..READINGS_MAX {
-        let (this, other) = (number % 2, 1 - number % 2);
+        let this = number % 2;
+        let other = 1 - number % 2;
         servers[this].sync("/")?;
         let readings = read(servers[this], &open)?;
         found.zxids.1 = servers[this].last_zxid();

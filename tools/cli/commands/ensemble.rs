@@ -95,7 +95,8 @@ fn reconfig(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure
         Some(file) => Some(members_of(file)?),
         None => lower("members").as_deref().map(with_prefix),
     };
-    let (joining, leaving) = (lower("add"), lower("remove"));
+    let joining = lower("add");
+    let leaving = lower("remove");
     let (config, stat) =
         context.client.reconfigure(joining.as_deref(), leaving.as_deref(), members.as_deref(), from_version)?;
     let text = String::from_utf8_lossy(config.as_deref().unwrap_or_default()).into_owned();

@@ -161,8 +161,10 @@ fn ls(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
 }
 
 fn create(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let (is_ephemeral, is_sequential) = (given.has("e"), given.has("s"));
-    let (is_container, has_ttl) = (given.has("c"), given.has("t"));
+    let is_ephemeral = given.has("e");
+    let is_sequential = given.has("s");
+    let is_container = given.has("c");
+    let has_ttl = given.has("t");
     if is_container && (is_ephemeral || is_sequential) {
         return Err(Failure::malformed(
             "-c cannot be combined with -s or -e. Containers cannot be ephemeral or sequential.",
@@ -403,7 +405,9 @@ fn delete_in_batches(
     progress: &mut Progress,
     deleted: &mut usize,
 ) -> Result<(), Error> {
-    let (mut under_way, mut rest, mut result) = (VecDeque::new(), tree, Ok(()));
+    let mut under_way = VecDeque::new();
+    let mut rest = tree;
+    let mut result = Ok(());
     loop {
         if !rest.is_empty() && under_way.len() < BATCHES_IN_FLIGHT_MAX {
             let mut bytes = 0;

@@ -214,7 +214,8 @@ fn set_quota(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failur
     check_below(&quotas, target)?;
     check_above(&quotas, target)?;
     let place = make_place(client, target)?;
-    let (limits_path, stats_path) = (format!("{place}/{LIMITS}"), format!("{place}/{STATS}"));
+    let limits_path = format!("{place}/{LIMITS}");
+    let stats_path = format!("{place}/{STATS}");
     let limits = if client.exists(&limits_path, false)?.is_none() {
         let none = KINDS
             .iter()
@@ -327,7 +328,8 @@ fn list_quota(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failu
         }
         tracks => tracks?,
     };
-    let (limits, stats) = (StatsTrack::parse(limits.as_deref())?, StatsTrack::parse(stats.as_deref())?);
+    let limits = StatsTrack::parse(limits.as_deref())?;
+    let stats = StatsTrack::parse(stats.as_deref())?;
     if !context.out.is_apaches() && io::stdout().is_terminal() {
         context.out.line(table(&limits, &stats));
     } else {

@@ -37,7 +37,8 @@ fn raise(client: &Client, parent: &str, wanted: u32, budget: &mut u32) -> Result
     let mut missing = wanted.saturating_sub(counter(&stat));
     let too_many = || Failure::malformed(format!("An import advances counters by at most {FILLERS_MAX} in total"));
     *budget = budget.checked_sub(missing).ok_or_else(too_many)?;
-    let (path, acl) = (path::join(parent, FILLER), acl::open());
+    let path = path::join(parent, FILLER);
+    let acl = acl::open();
     let pairs_max = (BATCH_BYTES_MAX / (PAIR_BYTES + 2 * path.len())).max(1) as u32;
     while missing > 0 {
         let pairs = missing.min(pairs_max);

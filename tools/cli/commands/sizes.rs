@@ -39,8 +39,10 @@ struct Subtree {
 
 fn du(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
     let root = given.arguments.get(1).map_or("/", String::as_str);
-    let (depth_max, shown): (usize, usize) = (number(given, "L", 1, "a whole")?, number(given, "n", 20, "a whole")?);
-    let (mut subtrees, mut refused) = (Vec::new(), None);
+    let depth_max: usize = number(given, "L", 1, "a whole")?;
+    let shown: usize = number(given, "n", 20, "a whole")?;
+    let mut subtrees = Vec::new();
+    let mut refused = None;
     // The indexes of the subtrees that contain the current znode.
     let mut open: Vec<usize> = Vec::new();
     let mut progress = progress_of(context.client, root);

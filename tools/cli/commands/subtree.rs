@@ -132,7 +132,8 @@ impl Iterator for Walk<'_> {
                 }
                 continue;
             };
-            let (is_last, mut has_sequence) = (level.paths.is_empty(), false);
+            let is_last = level.paths.is_empty();
+            let mut has_sequence = false;
             let stat = match listing.and_then(Listing::wait) {
                 Err(error) if error.is(code::NO_NODE) && depth > 0 => continue,
                 Err(error) => Err(error),
@@ -226,7 +227,8 @@ fn find(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
     let pattern = Pattern::new(text).map_err(|error| Failure::malformed(format!("{text}: {error}")))?;
     let options = MatchOptions { require_literal_separator: true, ..MatchOptions::new() };
     let is_whole = text.contains('/');
-    let (mut refused, mut found) = (None, 0);
+    let mut refused = None;
+    let mut found = 0;
     context.out.put("paths", json!([]));
     let mut progress = progress_of(context.client, root);
     for (visited, visit) in (0..).zip(Walk::new(context.client, root, usize::MAX)) {

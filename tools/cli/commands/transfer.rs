@@ -148,7 +148,8 @@ fn write_export(client: &Client, root: &str, with_acl: bool, out: &mut impl Writ
     let reserved = if client.chroot().is_none() { RESERVED } else { &[] };
     let mut progress = progress_of(client, root);
     let mut walk = Walk::new(client, root, usize::MAX).without(reserved).fuse();
-    let (mut under_way, mut bytes_under_way) = (VecDeque::new(), 0);
+    let mut under_way = VecDeque::new();
+    let mut bytes_under_way = 0;
     loop {
         if under_way.len() < READ_AHEAD_MAX
             && bytes_under_way < READ_AHEAD_BYTES_MAX

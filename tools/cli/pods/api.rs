@@ -41,7 +41,8 @@ impl Api {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         let tls = Some(Arc::new(tls.with_root_certificates(roots).with_no_client_auth()));
-        let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
+        let host = variable("KUBERNETES_SERVICE_HOST")?;
+        let port = variable("KUBERNETES_SERVICE_PORT")?;
         Ok(Api {
             address: if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") },
             client: Client { connect_timeout: TIMEOUT, idle_timeout: TIMEOUT, body_bytes_max: ANSWER_BYTES_MAX, tls },

@@ -54,7 +54,8 @@ impl Survey {
         let wanted = survey.members.iter().filter(is_wanted);
         let others = wanted.filter_map(|member| Some((member, likely_client_port_of(member, named)?)));
         let found = in_parallel(&others.collect::<Vec<_>>(), |(member, server)| {
-            let (report, id) = (Report::ask(server, tls), member["id"].as_i64());
+            let report = Report::ask(server, tls);
+            let id = member["id"].as_i64();
             let is_it = report.id == id || report.id.is_none() && (client_port_of(member).is_some() || report.hangs());
             is_it.then_some(Report { is_named: false, id, ..report })
         });
@@ -110,7 +111,8 @@ impl Survey {
         problems.extend(self.reports.iter().filter_map(Report::hang));
         let mut members = self.members.clone();
         for member in &mut members {
-            let (report, id) = (self.report_of(member), member["id"].clone());
+            let report = self.report_of(member);
+            let id = member["id"].clone();
             let hangs = report.is_some_and(Report::hangs);
             if member["in_sync"].is_null() || hangs && member["in_sync"] == true && member["role"] == "leader" {
                 let in_sync = if hangs { Some(false) } else { self.is_in_sync(member) };
@@ -218,7 +220,8 @@ impl Survey {
     pub fn summary(&self) -> Option<String> {
         let voters = || self.members.iter().filter(|member| member["votes"] == true);
         let of_server = self.by_authority().find_map(|report| {
-            let (in_sync, all) = (report.own("voters_in_sync")?, metric(&report.mntr, "quorum_size")?);
+            let in_sync = report.own("voters_in_sync")?;
+            let all = metric(&report.mntr, "quorum_size")?;
             Some((in_sync as usize, all as usize, report.own("failures_tolerated")))
         });
         let (in_sync, all, spare) = of_server.or_else(|| {
@@ -452,7 +455,8 @@ mod tests {
     fn apache(id: i64, mode: &str, mntr: &str, conf: &str) -> Report {
         let srvr = format!("Zookeeper version: 3.9.5-abc, built on then\nMode: {mode}\n");
         let server = Server { host: format!("zk{id}"), port: 2181 };
-        let (mntr, conf) = (mntr.to_owned(), conf.to_owned());
+        let mntr = mntr.to_owned();
+        let conf = conf.to_owned();
         Report { server, is_named: true, id: None, error: None, is_slow: false, srvr, mntr, conf, memb: Value::Null }
     }
 
@@ -495,7 +499,8 @@ mod tests {
     #[test]
     fn members_on_one_host_get_one_row_each() {
         let member = |id: i64, role: &str| {
-            let (in_sync, release) = ((!role.is_empty()).then_some(true), (id == 1).then_some("ringkeeper"));
+            let in_sync = (!role.is_empty()).then_some(true);
+            let release = (id == 1).then_some("ringkeeper");
             json!({"id": id, "votes": true, "addresses": ["zk:1"], "role": role, "in_sync": in_sync, "release": release})
         };
         let at = |port, mode| Report { server: Server { host: "zk".to_owned(), port }, ..apache(0, mode, "", "") };

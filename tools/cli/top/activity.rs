@@ -185,7 +185,8 @@ impl Activity {
             let mine = self.sessions.entry(name).or_default();
             mine.rates.take_in(&theirs.rates);
             if mine.address.is_empty() {
-                (mine.address, mine.path) = (theirs.address, theirs.path);
+                mine.address = theirs.address;
+                mine.path = theirs.path;
             }
         }
         for (key, theirs) in other.failures {
@@ -205,7 +206,8 @@ impl Activity {
             let mine = self.addresses.entry(address).or_default();
             let Rates { writes, written_bytes, .. } = *mine;
             mine.take_in(&rates);
-            (mine.writes, mine.written_bytes) = (writes + rates.writes, written_bytes + rates.written_bytes);
+            mine.writes = writes + rates.writes;
+            mine.written_bytes = written_bytes + rates.written_bytes;
         }
         // Each server counts the writes of the others' clients without an address.
         let known = self.addresses.iter().filter(|(address, _)| !address.is_empty());

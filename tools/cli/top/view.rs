@@ -93,7 +93,8 @@ fn shortened(name: &str) -> String {
         return name.into_iter().collect();
     }
     let kept = NAME_WIDTH - 1;
-    let (head, tail) = (kept / 2, kept - kept / 2);
+    let head = kept / 2;
+    let tail = kept - kept / 2;
     name[..head].iter().chain(['…'].iter()).chain(&name[name.len() - tail..]).collect()
 }
 

@@ -145,7 +145,8 @@ impl Recipe {
     }
 
     async fn discover(&self, number: u64, session: usize, client: &Client) -> Result<(), Failure> {
-        let (member, joins) = (self.member(u64::from(self.keys) + number / 2), number.is_multiple_of(2));
+        let member = self.member(u64::from(self.keys) + number / 2);
+        let joins = number.is_multiple_of(2);
         if session == WRITER {
             let join = Request::Create(&member, self.data(0), CreateMode::Ephemeral);
             client.call(if joins { join } else { Request::Delete(&member) }).await?;

@@ -42,7 +42,8 @@ pub enum Mismatch {
 impl Request {
     /// One multi, or several if a server with the default `jute.maxbuffer` would refuse it. None without parts.
     pub fn multis(parts: impl IntoIterator<Item = Request>, root_bytes: usize) -> Vec<Request> {
-        let (mut multis, mut bytes): (Vec<Vec<Request>>, _) = (Vec::new(), 0);
+        let mut multis: Vec<Vec<Request>> = Vec::new();
+        let mut bytes = 0;
         for part in parts {
             bytes += part.bytes(root_bytes);
             match multis.last_mut() {
@@ -202,7 +203,8 @@ mod tests {
     fn a_multi_is_split_only_if_its_root_makes_it_too_long() {
         let deletes = || (0..5000).map(|n| Request::Delete(format!("/{n:0100}")));
         assert_eq!(Request::multis(deletes(), 10), [Request::Multi(deletes().collect())]);
-        let (root, mut parts) = ("/r".repeat(150), Vec::new());
+        let root = "/r".repeat(150);
+        let mut parts = Vec::new();
         for multi in Request::multis(deletes(), root.len()) {
             let mut bytes = Vec::new();
             multi.encode(&root, &mut bytes);

@@ -99,7 +99,8 @@ pub fn colour(number: usize) -> RGBColor {
 pub fn save(file: &Path, frame: &Frame, picture: &impl Picture) -> Result<(), String> {
     let at = |error: &dyn std::fmt::Display| format!("{}: {error}", file.display());
     if file.extension().is_some_and(|extension| extension == "png") {
-        let (width, height) = (SIZE.0 * PNG_SCALE, SIZE.1 * PNG_SCALE);
+        let width = SIZE.0 * PNG_SCALE;
+        let height = SIZE.1 * PNG_SCALE;
         let mut pixels = vec![255; (width * height * 3) as usize];
         let backend = Lettered(BitMapBackend::with_buffer(&mut pixels, (width, height)));
         draw(backend, frame, picture, Scale { scale: PNG_SCALE }).map_err(|error| at(&error))?;

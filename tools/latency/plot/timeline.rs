@@ -60,7 +60,8 @@ impl Timelines {
     /// An entry for each run, and one for the kinds of lines.
     pub fn legend(&self) -> Vec<Entry> {
         let text = |LabelledResults { name, results }: &LabelledResults<Line>| {
-            let (per_second, gap) = (thousands(results.per_second), with_unit(results.longest_gap_us));
+            let per_second = thousands(results.per_second);
+            let gap = with_unit(results.longest_gap_us);
             format!("{name}:  {per_second} operations a second,  longest time without a completion {gap}")
         };
         let mut legend: Vec<_> =

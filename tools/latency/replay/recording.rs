@@ -69,7 +69,8 @@ fn complete_range(timeline: &Timeline, snapshot: Option<&Path>) -> Result<Range,
     let from = snapshot.map(|name| zxid_of_snapshot(timeline, name)).transpose()?;
     let goes_on = &mut |_| if interrupt::is_requested() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
     let mut ranges = timeline.ranges(from.unwrap_or_default(), goes_on)?;
-    let (range, verdict) = (ranges.pop(), timeline.verdict()?);
+    let range = ranges.pop();
+    let verdict = timeline.verdict()?;
     if let Some(why) = range.as_ref().and_then(|range| range.gap.as_deref()).or(verdict.at_least(Flaw::Incomplete)) {
         return Err(format!("the log is corrupt or incomplete: {why}").into());
     }
@@ -92,7 +93,9 @@ fn zxid_of_snapshot(timeline: &Timeline, name: &Path) -> Result<Zxid, String> {
 /// Apache writes a snapshot while znodes are deleted, and before 3.6 does not record its end. So `tree`, the first
 /// state of the range, may lack znodes that later transactions use. Returns the last of those, and its number.
 fn end_of_fuzzy_snapshot(timeline: &Timeline, range: &Range, tree: &Tree) -> Result<(Zxid, u64), StorageError> {
-    let (mut end, mut count, mut created) = ((range.first, 0), 0, HashSet::new());
+    let mut end = (range.first, 0);
+    let mut count = 0;
+    let mut created = HashSet::new();
     timeline.transactions(range.first, range.exact_from.unwrap_or(range.last), &mut |logged| {
         count += 1;
         for part in logged.txn.applied_parts() {

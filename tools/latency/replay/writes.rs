@@ -31,7 +31,8 @@ impl<'a> Writes<'a> {
         let mut writes = Writes { redaction, root_bytes, ephemerals: HashMap::new(), owners: HashMap::new() };
         let mut walk = tree.walk();
         while let Some((path, znode)) = walk.next() {
-            let (path, owner) = (String::from_utf8_lossy(path), znode.meta().owner.0);
+            let path = String::from_utf8_lossy(path);
+            let owner = znode.meta().owner.0;
             // The owners of containers and TTL znodes are no sessions, so they never end.
             if owner != 0 && !is_internal(&path) {
                 writes.add_ephemeral(&path, SessionId(owner));

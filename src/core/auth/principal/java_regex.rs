@@ -45,13 +45,15 @@ impl JavaRegex {
     pub fn replace(&self, text: &str, replacement: &str, all: bool) -> Result<String, String> {
         check_text(text)?;
         let mut result = String::new();
-        let (mut copied, mut from) = (0, 0);
+        let mut copied = 0;
+        let mut from = 0;
         // Unlike `Regex::replace_all`, Java also finds an empty match directly after another match.
         while let Some(groups) = self.part.captures_at(text, from) {
             let found = groups.get(0).expect("group 0 is the match");
             result.push_str(&text[copied..found.start()]);
             expand(replacement, &groups, &mut result)?;
-            (copied, from) = (found.end(), found.end());
+            copied = found.end();
+            from = found.end();
             match text[from..].chars().next() {
                 _ if !all => break,
                 _ if !found.is_empty() => {}
@@ -299,7 +301,8 @@ impl Parser {
                     if ahead.next() == Some(Token::Plain('-'))
                         && let Some(end) = ahead.next().filter(|end| *end != Token::Plain(']'))
                     {
-                        (self.tokens, last) = (ahead, end);
+                        self.tokens = ahead;
+                        last = end;
                     }
                     self.put_range(member(token)?, member(last)?);
                 }

@@ -40,7 +40,9 @@ impl ZnodeRecord {
     pub(super) fn of(before: &Tree, change: &Change<'_>) -> ZnodeRecord {
         let is_public = |list: &AclList| acl::check(list, perms::READ, &[]).is_ok();
         let mut descent = before.descent(change.path).into_iter();
-        let (mut znode, mut end, mut public_bytes) = (descent.next(), 0, 0);
+        let mut znode = descent.next();
+        let mut end = 0;
+        let mut public_bytes = 0;
         for name in change.path.split('/').skip(1) {
             let next = end + 1 + name.len();
             let is_listed = match znode {
@@ -51,7 +53,8 @@ impl ZnodeRecord {
             if is_listed && public_bytes == end {
                 public_bytes = next;
             }
-            (znode, end) = (if name.is_empty() { znode } else { descent.next() }, next);
+            znode = if name.is_empty() { znode } else { descent.next() };
+            end = next;
         }
         ZnodeRecord { path: change.path.to_owned(), public_bytes, meta: znode.map(Znode::meta) }
     }
@@ -75,7 +78,9 @@ impl Deletes {
             match self.0.iter_mut().find(covers) {
                 Some(sum) => {
                     let (more, zxid) = later.skip_deletes_below(&sum.znode.path, last).unwrap_or((0, change.zxid));
-                    (sum.count, sum.at, sum.zxid) = (sum.count + 1 + more, now, zxid);
+                    sum.count = sum.count + 1 + more;
+                    sum.at = now;
+                    sum.zxid = zxid;
                 }
                 None => self.add_record(now, before, &change),
             }
@@ -108,7 +113,8 @@ impl Deletes {
         let joined: Vec<Deletion> = self.0.extract_if(.., |it| is_within(it.container(), &path)).collect();
         let Some(last) = joined.iter().max_by_key(|it| it.zxid) else { return };
         let public_bytes = joined.iter().map(|it| it.znode.public_bytes).fold(path.len(), usize::min);
-        let (znode, count) = (ZnodeRecord { path, public_bytes, meta: None }, joined.iter().map(|it| it.count).sum());
+        let znode = ZnodeRecord { path, public_bytes, meta: None };
+        let count = joined.iter().map(|it| it.count).sum();
         self.0.push(Deletion { znode, is_below: true, count, at: last.at, zxid: last.zxid });
     }
 }
@@ -150,7 +156,8 @@ mod tests {
 
     #[track_caller]
     fn check(paths: impl IntoIterator<Item = String>, expected: &[(&str, bool, u64)]) {
-        let (mut deletes, tree) = (Deletes::default(), DataTree::new());
+        let mut deletes = Deletes::default();
+        let tree = DataTree::new();
         let mut changes = Changes::default();
         (1..).zip(paths).for_each(|(zxid, path)| changes.push(Change::open(Zxid(zxid), ChangeKind::Deleted, &path)));
         let mut later = changes.iter();

@@ -71,7 +71,8 @@ fn reads_that_visit_many_znodes_take_turns_although_they_are_short() {
 #[test]
 fn watches_that_are_restored_in_steps_miss_no_change_in_between() {
     let mut world = World::new(Settings::default());
-    let (writer, watcher) = (world.client(), world.client());
+    let writer = world.client();
+    let watcher = world.client();
     let paths = create_many(&mut world, writer, work::turn_units() + 1);
     let seen = world.cnxns.tree().zxid();
     restore(&mut world, watcher, seen, &paths);

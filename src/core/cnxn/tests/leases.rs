@@ -139,7 +139,8 @@ fn unconfirmed_touches_are_sent_again_after_a_failover() {
     let (mut world, client) = member();
     world.run(3_000, None);
     world.ping(client);
-    let (heard, lost) = (world.now, world.run(100, None)[0]);
+    let heard = world.now;
+    let lost = world.run(100, None)[0];
     world.cnxns.hold(world.now);
     assert_eq!(world.run(1_000, None), []);
     world.cnxns.serve("follower", world.cnxns.tree().clone(), Epoch(2));

@@ -13,7 +13,8 @@ impl World {
     pub(super) fn reconnect(&mut self, session: SessionId) -> CnxnId {
         let id = self.cnxns.accept(self.now, "127.0.0.1:1".parse().unwrap());
         self.sockets.insert(id.slot, Socket::default());
-        let (password, mut payload) = (session::password(session).to_vec(), Vec::new());
+        let password = session::password(session).to_vec();
+        let mut payload = Vec::new();
         ConnectRequest { session, password, ..ConnectRequest::new_session(10_000) }.encode(&mut payload);
         self.send(id, &payload);
         id

@@ -33,14 +33,16 @@ fn event(frame: &[u8]) -> (i32, String) {
     if ReplyHeader::decode(&mut r).unwrap().xid != EVENT.0 {
         return (0, String::new());
     }
-    let (kind, _state) = (r.int().unwrap(), r.int().unwrap());
+    let kind = r.int().unwrap();
+    let _state = r.int().unwrap();
     (kind, r.required_string().unwrap().into_owned())
 }
 
 #[test]
 fn a_change_that_two_watches_have_missed_gives_one_event() {
     let mut world = World::new(Settings::default());
-    let (writer, watcher) = (world.client(), world.client());
+    let writer = world.client();
+    let watcher = world.client();
     ["/app", "/app/a", "/other"].into_iter().for_each(|path| world.create(writer, 1, path));
     world.settle();
     let seen = world.cnxns.tree().zxid();
@@ -63,7 +65,8 @@ fn a_change_that_two_watches_have_missed_gives_one_event() {
 fn a_long_replay_takes_steps_waits_for_its_client_and_precedes_later_events() {
     const MISSED: usize = 40_000;
     let mut world = World::new(Settings::default());
-    let (writer, watcher) = (world.client(), world.client());
+    let writer = world.client();
+    let watcher = world.client();
     world.create(writer, 1, "/a");
     world.settle();
     let seen = world.cnxns.tree().zxid();

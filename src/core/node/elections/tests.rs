@@ -55,7 +55,8 @@ impl Ensemble {
                 leader_timeout_ms: (without != Some(id)).then_some(TIMEOUT_MS),
                 hang_timeout_ms: HANG_TIMEOUT_MS,
             };
-            let (elections, links) = (Elections::new(settings, &view), BTreeMap::new());
+            let elections = Elections::new(settings, &view);
+            let links = BTreeMap::new();
             Server {
                 elections,
                 links,
@@ -136,7 +137,8 @@ impl Ensemble {
     }
 
     fn handle(&mut self, id: i64, event: Event) {
-        let (now, mut actions) = (self.now, Vec::new());
+        let now = self.now;
+        let mut actions = Vec::new();
         self.server(id).elections.handle(now, event, &mut actions);
         let mut written = Vec::new();
         for action in actions {
@@ -189,12 +191,14 @@ impl Ensemble {
 #[test]
 fn a_leader_hears_of_broken_connections_when_a_voter_looks() {
     let mut ensemble = Ensemble::new(3, None);
-    let (now, mut actions) = (ensemble.now, Vec::new());
+    let now = ensemble.now;
+    let mut actions = Vec::new();
     let leader = &mut ensemble.server(3).elections;
     let (link, _) = leader.links().owners().find(|(_, peer)| *peer == ServerId(1)).unwrap();
     leader.handle(now, Event::Port(links::Event::Closed { link, why: "reset".to_owned() }), &mut actions);
     let mut notification = leader.election().result().unwrap();
-    (notification.state, notification.vote.leader) = (ServerState::Looking, ServerId(2));
+    notification.state = ServerState::Looking;
+    notification.vote.leader = ServerId(2);
     leader.drive(now, Input::Election(election::Event::Received { from: ServerId(2), notification }), &mut actions);
     let expected = Report::VoterLooks(ServerId(2), Some(Epoch(1)), [ServerId(1)].into());
     assert!(actions.iter().any(|it| matches!(it, Action::Report(report) if *report == expected)), "{actions:?}");

@@ -52,7 +52,8 @@ impl Pipeline {
             return None;
         }
 
-        let (id, header) = (znode.id(), self.next_header(session, sent.xid, wall));
+        let id = znode.id();
+        let header = self.next_header(session, sent.xid, wall);
         let asker = Requester::new(cnxn, sent.xid, capture, self.head.tree());
         let new = NewData { path, data, partial: Some(digest) };
         let stat = self.head.apply_set_data(&header, (id, hash), new, version, &mut self.results.changes);
@@ -141,7 +142,8 @@ mod tests {
     fn pipeline(options: u64) -> Pipeline {
         let has = |bit: u32| options & 1 << bit != 0;
         let rules = Rules { enforce_quota: has(0), txn_bytes_max: 2400, ..Rules::default() };
-        let (sessions, settings) = (Sessions::new(500, 0, SessionId(1 << 56)), containers::Settings::default());
+        let sessions = Sessions::new(500, 0, SessionId(1 << 56));
+        let settings = containers::Settings::default();
         let mut pipeline = Pipeline::new(DataTree::new(), sessions, rules, settings, has(1), Instant(0));
         pipeline.shares = has(2);
         pipeline.set_serves_3_4(has(3));
@@ -228,14 +230,19 @@ mod tests {
 
     #[test]
     fn precomputation_does_not_change_the_effects_of_a_multi() {
-        let (mut hinted, mut changed) = (0, 0);
+        let mut hinted = 0;
+        let mut changed = 0;
         for seed in 0..32 {
-            let (mut with, mut without, mut random) = (pipeline(2), pipeline(2), SplitMix64(seed));
+            let mut with = pipeline(2);
+            let mut without = pipeline(2);
+            let mut random = SplitMix64(seed);
             for pipeline in [&mut with, &mut without] {
                 pipeline.rules = Rules { digest_scheme: seed % 4 > 0, sasl_scheme: seed % 3 > 0, ..pipeline.rules };
             }
             for xid in 1..200 {
-                let (now, wall, writes) = (Instant(0), WallMs(xid.into()), any_multi(&mut random, xid));
+                let now = Instant(0);
+                let wall = WallMs(xid.into());
+                let writes = any_multi(&mut random, xid);
                 let Precomputed::Multi(multi) = writes.clone().take_precomputed().remove(0) else { panic!() };
                 hinted += multi.parts().iter().filter(|part| part.hint.lookup != LookupHint::Unknown).count();
                 let before = without.head.tree().digest();
@@ -253,7 +260,8 @@ mod tests {
     fn effects(pipeline: &mut Pipeline) -> String {
         let Proposals { bytes, places } = pipeline.take_proposals(Proposals::default());
         let batch = pipeline.commit(pipeline.head.tree().zxid());
-        let (mut walk, mut znodes) = (pipeline.head.tree().walk(), String::new());
+        let mut walk = pipeline.head.tree().walk();
+        let mut znodes = String::new();
         while let Some((path, znode)) = walk.next() {
             let data = znode.data().map(crc32fast::hash);
             znodes += &format!("{path:?} {data:?} {:?} {:?}", znode.stat(), znode.acl());
@@ -268,12 +276,18 @@ mod tests {
 
     #[test]
     fn the_fast_path_has_the_effects_of_the_general_one() {
-        let (mut sets, mut creates) = (0, 0);
+        let mut sets = 0;
+        let mut creates = 0;
         for seed in 0..64 {
-            let (mut fast, mut general, mut random) = (pipeline(seed), pipeline(seed), SplitMix64(seed));
+            let mut fast = pipeline(seed);
+            let mut general = pipeline(seed);
+            let mut random = SplitMix64(seed);
             for xid in 1..300 {
-                let (now, wall, mut writes) = (Instant(0), WallMs(xid.into()), any_write(&mut random, xid));
-                let (precomputed, sent) = (writes.take_precomputed().remove(0), writes.requests().next().unwrap());
+                let now = Instant(0);
+                let wall = WallMs(xid.into());
+                let mut writes = any_write(&mut random, xid);
+                let precomputed = writes.take_precomputed().remove(0);
+                let sent = writes.requests().next().unwrap();
                 match (fast.try_fast_path(wall, &writes.writer, sent, &precomputed, writes.capture), precomputed) {
                     (false, _) => fast.write(now, wall, writes.first()),
                     (true, Precomputed::Set(..)) => sets += 1,

@@ -91,13 +91,15 @@ impl BeforeSnapshot {
             }
             let Some(kind) = *kind else { continue };
             let acl_of = |path| acls.get(path).copied().unwrap_or_else(|| snapshot.get(path).map(|znode| znode.acl()));
-            let (acl, parent_acl) = (acl_of(path.as_str()), path::split(path).and_then(|(parent, _)| acl_of(parent)));
+            let acl = acl_of(path.as_str());
+            let parent_acl = path::split(path).and_then(|(parent, _)| acl_of(parent));
             let shown = acl.or(parent_acl.filter(|_| kind == ChangeKind::Deleted));
             let is_complete = acl.is_some() || shown.is_some_and(AclList::is_open);
             if !is_complete || (parent_acl.is_none() && kind != ChangeKind::Data) {
                 recent.distrust(*zxid);
             }
-            let (acl, parent_acl) = (shown.unwrap_or(&nobody), parent_acl.unwrap_or(&nobody));
+            let acl = shown.unwrap_or(&nobody);
+            let parent_acl = parent_acl.unwrap_or(&nobody);
             recent.open_part().push(Change { zxid: *zxid, kind, path, acl, parent_acl });
         }
         recent
@@ -126,7 +128,8 @@ mod tests {
 
     /// The true history, and the one reconstructed from all but the first `lost` transactions.
     fn histories(txns: Vec<Txn<'_>>, lost: i64) -> (RecentChanges, RecentChanges) {
-        let (mut tree, mut actual) = (DataTree::new(), RecentChanges::default());
+        let mut tree = DataTree::new();
+        let mut actual = RecentChanges::default();
         let mut before = BeforeSnapshot::new(Zxid(lost));
         for (txn, zxid) in txns.into_iter().zip(1..) {
             let header = TxnHeader { session: SessionId(1), cxid: 1, zxid: Zxid(zxid), time: WallMs(zxid) };

@@ -62,10 +62,12 @@ impl Volume {
         let mut keys = Vec::with_capacity(8 * BLOCK as usize);
         for change in changes {
             let mut prefixes = hashed_prefixes(change.path).map(|(_, hash)| hash);
-            let (mut parent, mut own) = (None, prefixes.next().expect("a path is its own last prefix"));
+            let mut parent = None;
+            let mut own = prefixes.next().expect("a path is its own last prefix");
             for (level, next) in prefixes.enumerate() {
                 keys.extend((level < SUBTREE_LEVELS_MAX).then_some(own.wrapping_add(SUBTREE)));
-                (parent, own) = (Some(own), next);
+                parent = Some(own);
+                own = next;
             }
             keys.push(own);
             keys.extend(parent.filter(|_| change.kind != ChangeKind::Data).map(|hash| hash.wrapping_add(CHILDREN)));
@@ -89,9 +91,11 @@ fn block_of(number: u64) -> u16 {
 
 /// Each change that triggers such a watch has one of these keys.
 pub(super) fn keys_of_watch(path: &str, is_recursive: bool) -> [u32; 2] {
-    let (mut own, mut subtree) = (0, 0);
+    let mut own = 0;
+    let mut subtree = 0;
     for (level, (_, hash)) in hashed_prefixes(path).enumerate() {
-        (own, subtree) = (hash, if level < SUBTREE_LEVELS_MAX { hash } else { subtree });
+        own = hash;
+        subtree = if level < SUBTREE_LEVELS_MAX { hash } else { subtree };
     }
     [own, if is_recursive { subtree.wrapping_add(SUBTREE) } else { own.wrapping_add(CHILDREN) }]
 }

@@ -148,12 +148,14 @@ impl Replay {
     /// Finds the blocks in the next volume, or indexes one more of its blocks. Returns the work.
     fn search(&mut self, recent: &SharedRecent) -> Result<usize, HistoryLost> {
         let first = self.left.start - self.left.start % VOLUME;
-        let (index, end) = (self.index.clone(), self.left.end.min(first + VOLUME));
+        let index = self.index.clone();
+        let end = self.left.end.min(first + VOLUME);
         let mut volumes = index.lock();
         let volume = volumes.entry(first).or_default();
         let Some(oldest) = self.oldest(recent)? else { return Ok(1) };
         if volume.end >= end {
-            (self.blocks, self.searched) = (volume.blocks(&self.keys, self.left.start), end);
+            self.blocks = volume.blocks(&self.keys, self.left.start);
+            self.searched = end;
             return Ok(1 + (self.keys.len() + self.blocks.len()) / KEYS_PER_UNIT);
         }
         let from = volume.end.max(first).max(oldest);

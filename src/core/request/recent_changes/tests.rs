@@ -40,7 +40,8 @@ fn changed_tree() -> Tree {
 }
 
 fn begin(recent: &SharedRecent, tree: &Tree, now_ms: u64, zxids: [i64; 2], watches: &[(&str, bool)]) -> Replay {
-    let ([seen, zxid], watches) = (zxids.map(Zxid), watches.to_vec());
+    let [seen, zxid] = zxids.map(Zxid);
+    let watches = watches.to_vec();
     let reply = ReplyHeader { xid: -8, zxid, err: 0 };
     let request = ReplayRequest { reply, seen, timeout_ms: TIMEOUT_MS, watches, one_shots: Vec::new(), ids: None };
     Replay::new(Instant(now_ms), recent, tree, request)
@@ -50,12 +51,14 @@ type Events = Vec<(i64, i32, String)>;
 
 /// The remaining events, whether there is a gap, and the work.
 fn finish(recent: &SharedRecent, mut replay: Replay) -> (Events, bool, usize) {
-    let (mut out, mut events) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut events = Vec::new();
     let mut budget = crate::work::WorkBudget::unlimited();
     assert_eq!(replay.step(recent, &mut budget, &mut out), Ok(true));
     let mut r = Reader::new(&out);
     while let (_length, ReplyHeader { xid: -1, zxid, .. }) = (r.int(), ReplyHeader::decode(&mut r).unwrap()) {
-        let (kind, _state) = (r.int().unwrap(), r.int());
+        let kind = r.int().unwrap();
+        let _state = r.int();
         events.push((zxid.0, kind, r.required_string().unwrap().into_owned()));
     }
     (events, replay.gap().is_some(), (usize::MAX - budget.left()) / crate::work::cost::WATCH)
@@ -63,7 +66,8 @@ fn finish(recent: &SharedRecent, mut replay: Replay) -> (Events, bool, usize) {
 
 /// The transactions whose events a client gets, and whether there is a gap.
 fn replayed(recent: &mut RecentChanges, now_ms: u64, seen: i64) -> (Vec<i64>, bool) {
-    let (last, shared) = (recent.newest.0, SharedRecent::new(std::mem::take(recent)));
+    let last = recent.newest.0;
+    let shared = SharedRecent::new(std::mem::take(recent));
     let (events, has_gap, _) = finish(&shared, begin(&shared, &changed_tree(), now_ms, [seen, last], WATCHES));
     *recent = std::mem::take(&mut shared.lock());
     (events.into_iter().map(|(zxid, ..)| zxid).collect(), has_gap)
@@ -94,7 +98,9 @@ fn events_come_in_order_up_to_the_tree_of_the_shard() {
 /// Transactions have up to 10,000 changes, and paths up to 15 levels. Some replays come before the last change.
 #[test]
 fn a_replay_has_the_events_that_the_watches_would_have_had() {
-    let (recent, mut random, mut all) = (SharedRecent::default(), SplitMix64(1), Changes::default());
+    let recent = SharedRecent::default();
+    let mut random = SplitMix64(1);
+    let mut all = Changes::default();
     let path = |random: &mut SplitMix64| {
         let top = "/deep".repeat(if random.chance(20) { 11 } else { 0 });
         let below: String = (0..random.below(5)).map(|_| format!("/{}", random.below(6))).collect();
@@ -103,7 +109,8 @@ fn a_replay_has_the_events_that_the_watches_would_have_had() {
     for zxid in 1..=200 {
         let mut made = Changes::default();
         for _ in 0..if zxid % 100 == 50 { 10_000 } else { random.below(40) } {
-            let (path, kind) = (path(&mut random), random.below(3) as usize);
+            let path = path(&mut random);
+            let kind = random.below(3) as usize;
             let kind = if path == "/" {
                 ChangeKind::Data
             } else {
@@ -113,10 +120,12 @@ fn a_replay_has_the_events_that_the_watches_would_have_had() {
         }
         recent.lock().add(Instant(1), Zxid(zxid), &made);
         all.append(&made);
-        let (seen, last) = (random.below(zxid as u64) as i64, zxid - random.below(2) as i64);
+        let seen = random.below(zxid as u64) as i64;
+        let last = zxid - random.below(2) as i64;
         let paths = [(); 2].map(|()| path(&mut random));
         let watched = [(paths[0].as_str(), true), (paths[1].as_str(), false)];
-        let (mut watches, mut expected) = (Watches::default(), Events::new());
+        let mut watches = Watches::default();
+        let mut expected = Events::new();
         watched.iter().for_each(|(path, is_recursive)| watches.watch_persistently(path, 0, *is_recursive));
         for change in all.iter().filter(|change| (seen + 1..=last).contains(&change.zxid.0)) {
             watches.trigger(change, |_, kind, path, _| expected.push((change.zxid.0, kind as i32, path.to_owned())));
@@ -153,7 +162,8 @@ fn the_history_covers_the_time_that_a_client_can_be_away() {
 
 #[test]
 fn a_replay_that_loses_changes_to_the_memory_limit_fails_once() {
-    let (recent, path) = (SharedRecent::default(), format!("/a/{}", "x".repeat(PATHS_BYTES_MAX)));
+    let recent = SharedRecent::default();
+    let path = format!("/a/{}", "x".repeat(PATHS_BYTES_MAX));
     let add = |zxid| recent.lock().add(Instant(1), Zxid(zxid), &changes(zxid, &[(ChangeKind::Data, &path)]));
     (1..=20).for_each(add);
     let mut first = begin(&recent, &changed_tree(), 1, [0, 20], WATCHES);
@@ -181,9 +191,11 @@ fn an_old_change_that_is_left_out_is_a_gap_if_it_has_an_event() {
 
 #[test]
 fn unknown_changes_are_no_gap_if_the_watched_znodes_are_older() {
-    let (recent, mut data_tree) = (SharedRecent::new(RecentChanges::new(Zxid(9))), DataTree::new());
+    let recent = SharedRecent::new(RecentChanges::new(Zxid(9)));
+    let mut data_tree = DataTree::new();
     for (zxid, path) in (1..).zip(["/a", "/b", "/a/x", "/a/x/y"]) {
-        let (acl, kind) = (AclList::OPEN, CreateKind::Plain { ephemeral: false });
+        let acl = AclList::OPEN;
+        let kind = CreateKind::Plain { ephemeral: false };
         let create = Txn::Create { path: path.into(), data: None, acl, kind, with_stat: false, parent_cversion: -1 };
         data_tree.apply(&logged(zxid, 0).header, &create);
     }
@@ -216,7 +228,8 @@ fn counted_time_without_a_leader_is_detected() {
 
 #[test]
 fn logged_changes_are_old_after_enough_time_of_their_epoch() {
-    let (mut recent, mut data_tree) = (RecentChanges::new(Zxid(0)), DataTree::new());
+    let mut recent = RecentChanges::new(Zxid(0));
+    let mut data_tree = DataTree::new();
     let next_epoch = 1 << 32 | 1;
     // The server may have been down before 5.
     for (zxid, time_ms) in [(1, 0), (2, 1000), (3, 2000), (4, 2500), (5, 900_000), (next_epoch, 990_000)] {

@@ -44,7 +44,8 @@ impl Timeline {
     /// The server begins to serve the state after `zxid`.
     pub(super) fn begin_term(&mut self, now: Instant, zxid: Zxid) {
         self.push(Mark { zxid, at_ms: now.0, begins_term: true });
-        (self.is_live, self.logged_at) = (true, None);
+        self.is_live = true;
+        self.logged_at = None;
     }
 
     /// The server has no leader any more. The term lasted at least until `until`.
@@ -75,7 +76,8 @@ impl Timeline {
     /// Adds later terms.
     pub(super) fn append(&mut self, later: Timeline) {
         later.marks.into_iter().for_each(|mark| self.push(mark));
-        (self.is_live, self.logged_at) = (false, None);
+        self.is_live = false;
+        self.logged_at = None;
     }
 
     /// Removes the marks of transactions after `last`.

@@ -102,7 +102,8 @@ impl Replica {
             demoted;
         let held = FailoverState { led_until: data_tree.tree().zxid(), ..FailoverState::after(shown) };
         let mut replica = Replica { local, answers, results, ..Replica::new(data_tree, digests) };
-        (replica.audience, replica.next_session) = (ClientsState::Held(held), next_session.0);
+        replica.audience = ClientsState::Held(held);
+        replica.next_session = next_session.0;
         let session_of: BTreeMap<CnxnId, (SessionId, i32)> =
             owners.into_iter().map(|(session, cnxn, timeout_ms)| (cnxn, (session, timeout_ms))).collect();
         for (cnxn, (session, timeout_ms)) in &session_of {
@@ -123,7 +124,8 @@ impl Replica {
             match session_of.get(&cnxn).filter(|_| matches!(answer, OrderingReply::Synced(_))) {
                 // Leaders need no more of it.
                 Some((session, _)) => {
-                    let (op, body) = (OpCode::Sync as i32, Default::default());
+                    let op = OpCode::Sync as i32;
+                    let body = Default::default();
                     replica.sync(cnxn, ForwardedRequest { session: *session, cxid: 0, op, body });
                 }
                 None => replica.answers.push(OrderingReply::Undecided(cnxn)),
@@ -377,8 +379,10 @@ impl Replica {
             queue.retain_mut(|waiting| {
                 let needs_fence = is_local && (waiting.is_forwarded || !waiting.then.is_empty());
                 if is_dropped(&waiting.cnxn) && needs_fence {
-                    (waiting.request, waiting.own) = (fence::refused_request(*session, xid), None);
-                    (waiting.is_forwarded, waiting.is_fence) = (false, true);
+                    waiting.request = fence::refused_request(*session, xid);
+                    waiting.own = None;
+                    waiting.is_forwarded = false;
+                    waiting.is_fence = true;
                 }
                 !is_dropped(&waiting.cnxn) || needs_fence
             });

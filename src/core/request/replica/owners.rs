@@ -263,7 +263,8 @@ impl Replica {
 
     /// Follows the moves of a session through a transaction that answers no request of a client here.
     pub(super) fn note_unrequested(&mut self, logged: &LoggedTxn<'_>) {
-        let (session, cxid) = (logged.header.session, logged.header.cxid);
+        let session = logged.header.session;
+        let cxid = logged.header.cxid;
         let is_granted = fence::is_granted(logged);
         if is_granted && self.data_tree.sessions().contains_key(&session) {
             match fence::server(cxid) {

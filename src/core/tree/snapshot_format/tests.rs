@@ -6,7 +6,8 @@ use crate::proto::txn::{CreateKind, Txn, TxnHeader};
 
 fn encode(source: &SnapshotSource, form: Framing) -> Vec<u8> {
     let mut encoder = Encoder::new(source, form);
-    let (mut bytes, mut chunk) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut chunk = Vec::new();
     while encoder.next_chunk(&mut chunk) {
         bytes.extend_from_slice(&chunk);
     }
@@ -103,7 +104,8 @@ fn a_stream_ends_before_the_next_packet() {
     bytes.extend(b"next packet");
     let mut decoder = Decoder::new(Framing::Stream, data_tree.tree().zxid());
     // One more byte each time, as from a slow socket.
-    let (mut consumed, mut arrived) = (0, 0);
+    let mut consumed = 0;
+    let mut arrived = 0;
     while !decoder.stream_ended() {
         arrived += 1;
         consumed += decoder.feed(&bytes[consumed..arrived]).unwrap();
@@ -129,7 +131,8 @@ fn older_servers_leave_sections_out() {
     let data_tree = small();
     let zxid = data_tree.tree().zxid();
     let bytes = encode(&SnapshotSource::of(&data_tree, true), Framing::File);
-    let (digest_section, last_section) = (20 + SEAL_BYTES, 8 + SEAL_BYTES);
+    let digest_section = 20 + SEAL_BYTES;
+    let last_section = 8 + SEAL_BYTES;
     for cut in [last_section, digest_section + last_section] {
         assert_same(&decode(&bytes[..bytes.len() - cut], zxid).unwrap().data_tree, &data_tree);
     }

@@ -74,7 +74,8 @@ impl Store {
     fn count_one_level(&mut self, view: &mut View, mut changes: &mut [Uncounted]) {
         self.own(view);
         loop {
-            let (cells, behind) = (&*view.cells, self.newest_behind_log);
+            let cells = &*view.cells;
+            let behind = self.newest_behind_log;
             let counted = view.descendants.add(changes.iter_mut().map_while(|change| change.step(cells, behind)));
             changes = &mut changes[counted..];
             let Some(next) = changes.first() else { return };
@@ -85,7 +86,8 @@ impl Store {
     fn count_upwards(&mut self, view: &mut View, mut change: Uncounted) {
         self.own(view);
         loop {
-            let (cells, behind) = (&*view.cells, self.newest_behind_log);
+            let cells = &*view.cells;
+            let behind = self.newest_behind_log;
             view.descendants.add(std::iter::from_fn(|| change.step(cells, behind)));
             if change.id == NONE {
                 return;

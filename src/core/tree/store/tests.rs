@@ -65,7 +65,8 @@ fn a_body_is_freed_without_a_search_behind_each_pinned_version() {
     const WRITES: usize = 5000;
     let mut data_tree = DataTree::new();
     apply(&mut data_tree, &create("/hot", 0));
-    let (snapshot, mut waiting) = (data_tree.tree().clone(), VecDeque::new());
+    let snapshot = data_tree.tree().clone();
+    let mut waiting = VecDeque::new();
     let before = PASSED_BODIES.get();
     for version in 1..=WRITES as i32 {
         apply(&mut data_tree, &Txn::SetData { path: "/hot".into(), data: None, version });
@@ -178,7 +179,8 @@ fn stress() {
     let published = Mutex::new(Published { tree: data_tree.tree().clone(), tail: 0 });
     let checked = AtomicUsize::new(0);
     let read = |seed| {
-        let (mut random, mut old) = (SplitMix64(seed), None);
+        let mut random = SplitMix64(seed);
+        let mut old = None;
         while checked.fetch_add(1, Relaxed) < VERSIONS {
             let version = published.lock().unwrap().clone();
             for _ in 0..1 << random.below(6) {
@@ -195,7 +197,8 @@ fn stress() {
     };
     thread::scope(|scope| {
         let readers: Vec<_> = (1..=READERS).map(|seed| scope.spawn(move || read(seed))).collect();
-        let (mut random, mut tail) = (SplitMix64(0), 0u64);
+        let mut random = SplitMix64(0);
+        let mut tail = 0u64;
         while !readers.iter().all(|reader| reader.is_finished()) {
             for _ in 0..=random.below(4) {
                 apply(&mut data_tree, &create(&format!("/queue/{tail}"), 8));
@@ -258,7 +261,9 @@ fn check_queue(Published { tree, tail }: &Published) {
 
 /// Reads every part of every znode.
 fn check_all(tree: &Tree) {
-    let (mut walk, mut znodes, mut digest_sum) = (tree.walk(), 0, 0u64);
+    let mut walk = tree.walk();
+    let mut znodes = 0;
+    let mut digest_sum = 0u64;
     assert_eq!(tree.root().descendant_count() + 1, tree.znodes);
     while let Some((path, znode)) = walk.next() {
         let path = str::from_utf8(path).unwrap();

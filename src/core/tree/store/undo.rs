@@ -145,7 +145,8 @@ impl Store {
 
     /// These are new changes, which no pinned version sees.
     fn restore(&mut self, view: &mut View, earlier: Vec<Earlier>) {
-        let (mut revived, mut created) = (Vec::new(), Vec::new());
+        let mut revived = Vec::new();
+        let mut created = Vec::new();
         for Earlier { id, body } in earlier {
             let exists = !view.newest_body(id).is_deleted();
             match body {

@@ -166,7 +166,8 @@ mod tests {
     fn values_stay_where_they_are_and_numbers_are_found() {
         const COUNT: u32 = 10 * CHUNK as u32 + 1;
         let hash_of = |number: u32| u64::from(number / 3).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let (mut chunks, mut numbers) = (Chunks::default(), Numbers::default());
+        let mut chunks = Chunks::default();
+        let mut numbers = Numbers::default();
         let mut place = None;
         for number in 0..COUNT {
             assert_eq!(chunks.insert(number.to_string()), number);

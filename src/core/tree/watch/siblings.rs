@@ -89,7 +89,8 @@ mod tests {
     }
 
     fn random_watches(seed: u64) -> Watches {
-        let (mut watches, mut random) = (Watches::default(), SplitMix64(seed));
+        let mut watches = Watches::default();
+        let mut random = SplitMix64(seed);
         for slot in 0..3 {
             let parent = PARENTS[random.below(PARENTS.len() as u64) as usize];
             let path = match random.below(2) {

@@ -55,7 +55,8 @@ pub(super) struct Poll<'a> {
 
 impl Poll<'_> {
     pub fn decide(&self) -> Voting {
-        let (own, floor) = (self.present[&self.me], self.floor());
+        let own = self.present[&self.me];
+        let floor = self.floor();
         if !self.awaited().is_empty() || !own.is_intact && !self.may_vote_in_doubt(floor) {
             return Voting::Abstains;
         }
@@ -118,7 +119,8 @@ impl Poll<'_> {
     }
 
     fn candidates(&self) -> impl Iterator<Item = (ServerId, Present)> {
-        let (config, all) = (self.view.current(), self.present.iter().map(|(id, it)| (*id, *it)));
+        let config = self.view.current();
+        let all = self.present.iter().map(|(id, it)| (*id, *it));
         all.filter(|(id, _)| config.is_voter(*id) && config.weight(*id) > 0)
     }
 

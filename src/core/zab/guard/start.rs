@@ -42,7 +42,8 @@ pub struct Judgement {
 impl Evidence {
     /// Why the data lacks something that its server may have acknowledged.
     pub fn shortfall(&self) -> Option<String> {
-        let (now, was) = (self.position, self.positions.own);
+        let now = self.position;
+        let was = self.positions.own;
         let shorter = now.has_lost(was).then(|| {
             let ends = format!("The data ends at {} in epoch {}", now.zxid, now.epoch);
             format!("{ends}, but had reached {} in epoch {}", was.zxid, was.epoch)
@@ -53,8 +54,11 @@ impl Evidence {
     }
 
     pub fn judge(&self, me: ServerId) -> Judgement {
-        let (mut identity, mut positions, mut why) = (self.identity.clone(), self.positions.clone(), None);
-        let (before, Position { mut epoch, zxid: last }) = (identity.trust, self.position);
+        let mut identity = self.identity.clone();
+        let mut positions = self.positions.clone();
+        let mut why = None;
+        let before = identity.trust;
+        let Position { mut epoch, zxid: last } = self.position;
         // The znodes of a standalone server or of a backup are committed. Those of an interrupted DIFF may not be.
         let is_alone = !self.has_joined && identity.owner.is_none() && positions.own.epoch == Epoch::default();
         if is_alone && self.has_znodes && (before == Trust::Intact || last.epoch() == 0) {
@@ -65,9 +69,11 @@ impl Evidence {
         } else if self.awaits_copy {
             // The guard learns that from the server's first vote.
         } else if !self.has_files && !planted::is(Bug::LostFilesIgnored) {
-            (identity, positions) = (Identity::unknown(Trust::Incomplete), Positions::default());
+            identity = Identity::unknown(Trust::Incomplete);
+            positions = Positions::default();
         } else if let Some(shortfall) = self.shortfall() {
-            (identity.trust, why) = (Trust::Incomplete, Some(shortfall));
+            identity.trust = Trust::Incomplete;
+            why = Some(shortfall);
         } else if before == Trust::New && positions.own.zxid == Zxid::ZERO && epoch.0 > last.epoch() {
             // A leader gives an empty server this epoch only after all that it may have acknowledged.
             identity.trust = Trust::Intact;
@@ -83,15 +89,19 @@ impl Evidence {
             _ => other_owner.map(|owner| format!("The data is that of server {owner}")),
         };
         if misplaced.is_some() && identity.trust.is_trusted() {
-            (identity.trust, why) = (Trust::Misplaced, misplaced);
+            identity.trust = Trust::Misplaced;
+            why = misplaced;
         }
         if identity.trust == Trust::Incomplete {
             // With the epoch of data that is gone, its vote would outrank servers that have that data.
             epoch = Epoch(last.epoch());
         }
         if self.is_confirmed {
-            (identity.trust, identity.members, identity.owner) = (Trust::Confirmed, None, identity.owner.and(Some(me)));
-            (positions.own, why) = (positions.own.within(Position { epoch, zxid: last }), None);
+            identity.trust = Trust::Confirmed;
+            identity.members = None;
+            identity.owner = identity.owner.and(Some(me));
+            positions.own = positions.own.within(Position { epoch, zxid: last });
+            why = None;
         }
         assert!(epoch <= self.position.epoch, "a start never raises the epoch");
         assert!(why.is_none() || !identity.trust.is_trusted(), "a finding leads to doubt");

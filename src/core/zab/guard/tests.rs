@@ -60,7 +60,9 @@ impl Site {
         let election = Election::new(me, self.view.clone(), Timing::default(), false);
         self.queue.extend(self.servers.keys().map(|other| (*other, Event::Election(election::Event::LinkUp(me)))));
         self.servers.insert(me, (guard, election));
-        let (last_zxid, current_epoch, avoided) = (own.zxid, own.epoch.0.into(), Avoided::new());
+        let last_zxid = own.zxid;
+        let current_epoch = own.epoch.0.into();
+        let avoided = Avoided::new();
         self.queue.push_front((me, Event::Election(election::Event::Look { last_zxid, current_epoch, avoided })));
         self.wait(3);
         self.servers.keys().find_map(|id| self.leader_of(id.0))
@@ -82,7 +84,8 @@ impl Site {
     fn deliver(&mut self, me: ServerId, event: Event) {
         let others: Vec<ServerId> = self.servers.keys().copied().filter(|id| *id != me).collect();
         let Some((guard, election)) = self.servers.get_mut(&me) else { return };
-        let (mut effects, mut sent) = (Vec::new(), Vec::new());
+        let mut effects = Vec::new();
+        let mut sent = Vec::new();
         guard.handle(self.now, event, election, &mut effects);
         let standing = |to| (to, Event::Received(me, Box::new(guard.standing_for(to))));
         for effect in effects {
@@ -256,7 +259,8 @@ fn a_wiped_server_waits_and_both_say_for_whom() {
 
 #[test]
 fn a_new_server_votes_only_if_reliable_records_lack_it() {
-    let (own, empty) = (at(1, 5), at(0, 0));
+    let own = at(1, 5);
+    let empty = at(0, 0);
     let mut unbound = member_of(7);
     unbound.ensemble.is_bound = false;
     let elsewhere = Some(Arc::new(QuorumVerifier::parse("server.1=other:1:2").unwrap()));
@@ -360,8 +364,8 @@ fn foreign_data_and_that_of_a_standalone_server_stay_out() {
 
 #[test]
 fn edited_voters_wait_until_the_absent_ones_are_no_former_quorum() {
-    let (mut site, five) =
-        (Site::of(3), |id| Identity { members: Some(Arc::new(members(5))), owner: Some(ServerId(id)), ..member_of(7) });
+    let mut site = Site::of(3);
+    let five = |id| Identity { members: Some(Arc::new(members(5))), owner: Some(ServerId(id)), ..member_of(7) };
     site.start(3, five(3), at(1, 5));
     assert_eq!(site.start(2, five(2), at(1, 5)), None);
     assert!(site.problems(2).contains("waits for servers 1, 4, 5,"));

@@ -46,7 +46,8 @@ impl Leader {
     /// Whether the learner may have the same tree as this server.
     pub(super) fn compares_trees(&mut self, now: Instant, link: LearnerLinkId, told: Option<TreeDigest>) -> bool {
         let learner = self.learner(link);
-        let (sid, observer) = (learner.sid, learner.observer);
+        let sid = learner.sid;
+        let observer = learner.observer;
         let Some((told, mine)) = told.zip(learner.tree) else { return true };
         if !told.contradicts(&mine) {
             if told == mine {

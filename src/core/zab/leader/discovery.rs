@@ -79,9 +79,12 @@ impl Leader {
             self.refuse(old, "the same server has connected again".to_owned(), out);
         }
         let learner = self.learners.get_mut(&link).expect("looked up by the caller");
-        (learner.sid, learner.observer, learner.stage) = (sid, observer, Stage::WaitsForEpoch);
-        (learner.kind, learner.knows_keeper, learner.knows_batches) =
-            (info.kind, info.knows_keeper, info.knows_batches);
+        learner.sid = sid;
+        learner.observer = observer;
+        learner.stage = Stage::WaitsForEpoch;
+        learner.kind = info.kind;
+        learner.knows_keeper = info.knows_keeper;
+        learner.knows_batches = info.knows_batches;
         self.note_keeper(sid, info.knows_keeper);
         self.note_release(sid, info.kind == PeerKind::Apache3_4);
         let accepted = Epoch(packet.zxid.epoch());
@@ -189,7 +192,8 @@ impl Leader {
             return Err(format!("follower is ahead of the leader: epoch {current:x}, {last}; mine {epoch}, {zxid}"));
         }
         let learner = self.learner(link);
-        let (sid, observer) = (learner.sid, learner.observer);
+        let sid = learner.sid;
+        let observer = learner.observer;
         self.check_history(sid, last)?;
         self.learner(link).stage = Stage::WaitsForHistory { last };
         let counts = self.counts(sid, observer);

@@ -55,7 +55,8 @@ impl Leader {
             self.refuse(link, "the epoch ended before it could follow: it must connect again".to_owned(), out);
         }
         self.epoch = self.epoch.next();
-        (self.epochs.accepted, self.epochs.current) = (self.epoch, self.epoch);
+        self.epochs.accepted = self.epoch;
+        self.epochs.current = self.epoch;
         self.phase = Phase::SavingNext;
         self.deadline = now.after_ms(self.settings.sync_ms());
         out.effects.push(Effect::SaveEpochs(self.epochs));

@@ -53,13 +53,15 @@ impl Leader {
     /// A learner requests a lease for the touches that it has reported.
     pub(super) fn on_lease_request(&mut self, link: LearnerLinkId, token: Option<Token>, out: &mut LeaderOutput) {
         // The request proves as much about its sender as the reply to a PING.
-        let (me, learner) = (self.settings.id, &self.learners[&link]);
+        let me = self.settings.id;
+        let learner = &self.learners[&link];
         let is_quorum = !learner.observer && self.view.contains_quorum(&BTreeSet::from([me, learner.sid]));
         if is_quorum || planted::is(Bug::LeaseWithoutQuorum) {
             return self.send_grants(link, 1, token, out);
         }
         let (count, last) = self.next_requesters().learners.entry(link).or_default();
-        (*count, *last) = (*count + 1, token);
+        *count += 1;
+        *last = token;
     }
 
     /// Grants the requests that waited for this question or an earlier one.

@@ -75,7 +75,8 @@ impl Leader {
         let deadline = now.after_ms(self.settings.init_ms());
         let learner = self.learner(link);
         let Stage::WaitsForHistory { last } = learner.stage else { unreachable!("at {:?}", learner.stage) };
-        let (sid, observer) = (learner.sid, learner.observer);
+        let sid = learner.sid;
+        let observer = learner.observer;
         learner.stage = Stage::Syncing;
         learner.deadline = deadline;
         // A follower keeps every proposal of this epoch, also a pending reconfiguration. It may have replied to a
@@ -183,7 +184,8 @@ impl Leader {
 
     pub(super) fn establish(&mut self, now: Instant, out: &mut LeaderOutput) {
         // Followers get one more tick to connect before the first check for a quorum.
-        (self.is_tick, self.next_ping) = (true, now.after_ms(self.settings.tick_ms / 2));
+        self.is_tick = true;
+        self.next_ping = now.after_ms(self.settings.tick_ms / 2);
         self.broadcast(now, out);
     }
 

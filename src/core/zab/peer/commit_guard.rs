@@ -27,7 +27,9 @@ pub(super) struct CommitGuard {
 impl CommitGuard {
     /// The history is lost, so there is nothing to protect.
     pub(super) fn forget(&mut self) {
-        (self.committed, self.refusals, self.catching_up) = (Zxid::ZERO, 0, None);
+        self.committed = Zxid::ZERO;
+        self.refusals = 0;
+        self.catching_up = None;
     }
 }
 
@@ -78,14 +80,16 @@ impl Peer {
     /// Must precede the end of a role, which applies uncommitted transactions.
     pub(super) fn note_committed(&mut self) {
         if self.mode().is_some() {
-            (self.guard.committed, self.guard.refusals) = (self.known_committed(), 0);
+            self.guard.committed = self.known_committed();
+            self.guard.refusals = 0;
         }
     }
 
     /// Checks a packet of a leader that this server does not follow yet. Returns whether that has ended the role.
     pub(super) fn refuses_history(&mut self, now: Instant, packet: &Packet) -> bool {
         let Role::Following(following) = &self.role else { return false };
-        let (learner, committed) = (&following.learner, self.guard.committed);
+        let learner = &following.learner;
+        let committed = self.guard.committed;
         if !self.guard.is_enabled || committed == Zxid::ZERO || planted::is(Bug::CommittedWritesDiscarded) {
             return false;
         }

@@ -35,7 +35,8 @@ impl Peer {
         if !learner.awaits_epoch() || self.leaving.is_some() {
             return self.on_leader_lost(now, why);
         }
-        let (leader, server) = (learner.leader(), *master);
+        let leader = learner.leader();
+        let server = *master;
         let port = if server == leader { MasterPort::Quorum } else { MasterPort::ObserverMaster };
         let Redials { count, silent_ms, gap_of } = self.redials;
         let silent_ms = silent_ms + learner.silent_ms(now);

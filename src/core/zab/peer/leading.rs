@@ -112,7 +112,8 @@ impl Peer {
         let first_session = leading.first_session;
         let local = self.ordering.local_sessions.map(|rules| self.new_local_sessions(rules, first_session));
         self.mind_held_clients();
-        (self.held_until, self.is_after_suspicion) = (None, false);
+        self.held_until = None;
+        self.is_after_suspicion = false;
         let Role::Leading(leading) = &mut self.role else { return };
         let LeaderState::Waiting(replica) = &mut leading.state else { return };
         self.integrity.become_authoritative();
@@ -122,7 +123,8 @@ impl Peer {
         self.output.effects.extend(missed.map(Box::new).map(Effect::Publish));
         self.output.answers.extend(answers);
         set_config(&mut data_tree, &self.view, wall);
-        let (epoch, last) = (leading.leader.epoch(), data_tree.tree().zxid());
+        let epoch = leading.leader.epoch();
+        let last = data_tree.tree().zxid();
         self.output.effects.push(Effect::Serve(Mode::Leading, data_tree.tree().clone(), epoch));
         self.times.serves(now, Mode::Leading);
         let OrderingSettings { rules, containers, digests, grace_ms, .. } = self.ordering;

@@ -129,7 +129,8 @@ impl Peer {
         let mut out = learner::LearnerOutput::default();
         let observer = self.is_observer();
         let last = replica.committed();
-        let (settings, view) = (self.settings, self.view.clone());
+        let settings = self.settings;
+        let view = self.view.clone();
         let last = if self.integrity.begin_sync(master.server) { None } else { Some(last) };
         let in_doubt = self.abstains();
         let first_session = self.first_session(wall);
@@ -222,7 +223,8 @@ impl Peer {
             self.backoff.leader_found();
             let Following { learner, replica, observers, master, .. } = following.as_mut();
             self.masters.found(learner.leader());
-            (self.held_until, self.is_after_suspicion) = (None, false);
+            self.held_until = None;
+            self.is_after_suspicion = false;
             self.output.effects.extend(replica.take_backlog().map(Effect::Backfill));
             self.output.effects.extend(replica.serve().map(Box::new).map(Effect::Publish));
             let goes_on = self.lost_leader == Some((learner.leader(), learner.epoch()));

@@ -86,7 +86,8 @@ impl Peer {
         if let Role::Following(following) = &mut self.role
             && following.learner.is_established()
         {
-            (following.renewals.next.is_probe, following.renewals.is_due) = (true, true);
+            following.renewals.next.is_probe = true;
+            following.renewals.is_due = true;
         }
     }
 
@@ -102,7 +103,8 @@ impl Peer {
             let Some(touches) = lease::decode_request(packet).filter(|_| is_observer(link)) else { return false };
             replica.relay_touches(touches);
             let (count, last) = renewals.next.observers.entry(link).or_default();
-            (*count, *last) = (*count + 1, lease::token(packet));
+            *count += 1;
+            *last = lease::token(packet);
             renewals.is_due = true;
             return true;
         }

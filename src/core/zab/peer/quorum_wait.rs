@@ -51,7 +51,8 @@ impl Peer {
             return Some(ask);
         }
         let Ok(config) = leader.next_config(&request, pipeline.next_zxid(), &leader.heard()) else { return Some(ask) };
-        let (question, until) = (leader.need_answer(), now.after_ms(QUORUM_CHECK_TIMEOUT_MS));
+        let question = leader.need_answer();
+        let until = now.after_ms(QUORUM_CHECK_TIMEOUT_MS);
         *wait = Some(QuorumWait { config, question, until, waiting: VecDeque::from([ask]) });
         None
     }

@@ -87,7 +87,8 @@ impl Peer {
                     self.output.batches.extend(replica.take_batch());
                     self.output.answers.extend(replica.take_answers());
                     replica.lose_leader();
-                    let (id, epoch) = (learner.leader(), learner.epoch());
+                    let id = learner.leader();
+                    let epoch = learner.epoch();
                     self.forwarded_to = Some(LostLeader { id, epoch, was_relayed: master != id });
                     self.hold_clients(&mut replica, learner.reads_until());
                 }

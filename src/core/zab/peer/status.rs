@@ -106,7 +106,8 @@ impl Times {
     }
 
     pub(super) fn role_ended(&mut self) {
-        (self.sync_since, self.awaited) = (None, None);
+        self.sync_since = None;
+        self.awaited = None;
     }
 
     /// The server started serving clients at `now`.

@@ -307,8 +307,10 @@ impl Cluster {
             throttle: self.throttle,
             extended_types: self.extended_types,
         };
-        let (view, last) = (server.view.clone(), data_tree.tree().zxid());
-        let (epochs, condition) = (server.disk.epochs, server.disk.condition);
+        let view = server.view.clone();
+        let last = data_tree.tree().zxid();
+        let epochs = server.disk.epochs;
+        let condition = server.disk.condition;
         let peer = Peer::new(settings, ordering, view, epochs, data_tree, history, condition);
         server.node = Some(Node::new(Engine::Ensemble(Box::new(peer)), last));
         self.events(id, []);
@@ -319,8 +321,12 @@ impl Cluster {
         let server = self.servers.get_mut(&id).unwrap();
         server.node = None;
         server.unsaved = None;
-        (server.looking, server.named, server.listening) = (None, None, None);
-        (server.serving, server.held, server.appointed) = (None, None, None);
+        server.looking = None;
+        server.named = None;
+        server.listening = None;
+        server.serving = None;
+        server.held = None;
+        server.appointed = None;
         for link in self.links.values_mut().filter(|link| link.learner == id || link.leader == id) {
             link.open = false;
         }

@@ -89,8 +89,10 @@ impl CachedCrl {
         }
         let Some(Fetched { body, conditions }) = fetch(address, None, &self.conditions).await? else { return Ok(()) };
         // A list that cannot be read may revoke any certificate.
-        (self.list, self.conditions) = (None, HeaderMap::new());
-        (self.list, self.conditions) = (Some(files::parse(body)?.into()), conditions);
+        self.list = None;
+        self.conditions = HeaderMap::new();
+        self.list = Some(files::parse(body)?.into());
+        self.conditions = conditions;
         Ok(())
     }
 }
@@ -270,7 +272,8 @@ mod tests {
     fn an_unchanged_list_is_not_downloaded_again_until_it_expires() {
         let list = std::fs::read(ringkeeper_testkit::repository().join("fuzz/corpus/certificates/list")).unwrap();
         let both = "if-none-match: \"a\"|if-modified-since: Monday";
-        let (valid, expired) = (0, i64::MAX);
+        let valid = 0;
+        let expired = i64::MAX;
         // The time, the expected conditions, the response, and whether there is a list afterwards.
         let steps = [
             (valid, "", "200 OK\r\nETag: \"a\"\r\nLast-Modified: Monday\r\nDate: Friday", list.clone(), true),

@@ -87,7 +87,8 @@ impl Crl {
         check_structure(&list, &whole[..whole.len() - rest.len()])?;
         let mut serials = list.iter_revoked_certificates().map(serial_of).collect::<Result<Vec<_>, _>>()?;
         serials.sort_unstable();
-        let (issuer, begin) = (list.issuer().as_raw().to_vec(), list.last_update());
+        let issuer = list.issuer().as_raw().to_vec();
+        let begin = list.last_update();
         Ok(Crl { issuer, begin, end, serials, scope, signer: OnceLock::new(), whole })
     }
 

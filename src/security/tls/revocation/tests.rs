@@ -25,8 +25,12 @@ fn parse(certificate: &[u8]) -> X509Certificate<'_> {
 #[test]
 fn a_revocation_list_has_a_scope_and_an_expiry() {
     let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
-    let (revoked, authority, stranger) = (input("with-addresses"), input("authority"), input("server"));
-    let (revoked, authority, stranger) = (parse(&revoked), parse(&authority), parse(&stranger));
+    let revoked = input("with-addresses");
+    let authority = input("authority");
+    let stranger = input("server");
+    let revoked = parse(&revoked);
+    let authority = parse(&authority);
+    let stranger = parse(&stranger);
     let key = authority.public_key().raw;
     for name in ["list", "list-for-users"] {
         let list = Crl::read(input(name)).unwrap();
@@ -70,8 +74,12 @@ fn a_list_in_a_file_may_not_be_too_long() {
 #[test]
 fn an_ocsp_answer_needs_a_signature_of_the_authority() {
     let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
-    let (revoked, authority, stranger) = (input("with-addresses"), input("authority"), input("server"));
-    let (revoked, authority, stranger) = (parse(&revoked), parse(&authority), parse(&stranger));
+    let revoked = input("with-addresses");
+    let authority = input("authority");
+    let stranger = input("server");
+    let revoked = parse(&revoked);
+    let authority = parse(&authority);
+    let stranger = parse(&stranger);
     let key = authority.public_key().raw;
     let begin = revoked.validity().not_before.timestamp();
     let id = CertificateId::new(&revoked, key).unwrap();

@@ -92,7 +92,8 @@ impl<'a> Reader<'a> {
         let mut entries = Vec::new();
         for _ in 0..count {
             let kind = self.int()?;
-            let (_alias, _date) = (self.text()?, self.take(8)?);
+            let _alias = self.text()?;
+            let _date = self.take(8)?;
             entries.push(match kind {
                 KEY => {
                     let sealed = self.buffer()?;

@@ -22,7 +22,8 @@ pub(super) fn validate(path: &[&Certificate<'_>], anchor: &Certificate<'_>, now:
         anchor.check_authority().map_err(|why| format!("its signer is in the trust store, but {why}"))?;
     }
     if !path[path.len() - 1].identifies_issuer(anchor) {
-        let (it, anchor) = (path[path.len() - 1].in_path(path.len() - 1), anchor.name());
+        let it = path[path.len() - 1].in_path(path.len() - 1);
+        let anchor = anchor.name();
         return Err(format!("{it} has the authority key identifier of another certificate of {anchor:?}"));
     }
     for (at, certificate) in path.iter().enumerate() {
@@ -49,12 +50,17 @@ fn check_policies(path: &[&Certificate<'_>]) -> Result<(), String> {
     // `None`: all policies.
     let mut common: Option<BTreeSet<String>> = None;
     // How many more certificates need no common policy, may use the one that stands for all, and may map policies.
-    let (mut free, mut any, mut mapping) = (u32::MAX, u32::MAX, u32::MAX);
+    let mut free = u32::MAX;
+    let mut any = u32::MAX;
+    let mut mapping = u32::MAX;
     for (at, certificate) in path.iter().enumerate().rev() {
         let refused = |why: &str| Err(format!("{} {why}", certificate.in_path(at)));
         let is_empty = |common: &Option<BTreeSet<String>>| common.as_ref().is_some_and(BTreeSet::is_empty);
-        let (mut own, mut mappings) = (BTreeSet::new(), Vec::new());
-        let (mut free_below, mut any_below, mut mapping_below) = (u32::MAX, u32::MAX, u32::MAX);
+        let mut own = BTreeSet::new();
+        let mut mappings = Vec::new();
+        let mut free_below = u32::MAX;
+        let mut any_below = u32::MAX;
+        let mut mapping_below = u32::MAX;
         for extension in certificate.extensions() {
             match extension.parsed_extension() {
                 ParsedExtension::CertificatePolicies(policies) => {
@@ -96,7 +102,9 @@ fn check_policies(path: &[&Certificate<'_>]) -> Result<(), String> {
         if is_required && is_empty(&common) {
             return refused("has none of the policies that its CAs require");
         }
-        (free, any, mapping) = (free.min(free_below), any.min(any_below), mapping.min(mapping_below));
+        free = free.min(free_below);
+        any = any.min(any_below);
+        mapping = mapping.min(mapping_below);
     }
     Ok(())
 }

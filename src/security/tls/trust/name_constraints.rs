@@ -72,7 +72,8 @@ impl<'a> Constraints<'a> {
             let subtrees = der::list(der::expect(&mut rest, tag)?, der::SEQUENCE);
             subtrees.filter(|it| !it.is_empty())?.into_iter().map(base).collect()
         };
-        let (permitted, excluded) = (subtrees(0xa0)?, subtrees(0xa1)?);
+        let permitted = subtrees(0xa0)?;
+        let excluded = subtrees(0xa1)?;
         rest.is_empty().then_some(Constraints { der, permitted, excluded })
     }
 
@@ -132,7 +133,8 @@ fn overlaps(name: &GeneralName<'_>, base: &GeneralName<'_>) -> Option<bool> {
         is_within(name, base)?
             || match (name, base) {
                 (GeneralName::DNSName(pattern), GeneralName::DNSName(base)) => {
-                    let (pattern, base) = (pattern.to_ascii_lowercase(), base.to_ascii_lowercase());
+                    let pattern = pattern.to_ascii_lowercase();
+                    let base = base.to_ascii_lowercase();
                     let covers =
                         |pattern: &str, label: &str| match pattern.split_once('*').zip(pattern.rsplit_once('*')) {
                             Some(((begin, _), (_, end))) => label.starts_with(begin) && label.ends_with(end),

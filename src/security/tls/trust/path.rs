@@ -70,7 +70,8 @@ pub(super) fn find(trust: &Trust, presented: &[Certificate<'_>], now: UnixTime) 
 /// The certificates below the first trusted one, if each is followed by its issuer.
 fn ordered_path<'a, 'b>(trust: &Trust, presented: &'a [Certificate<'b>]) -> Option<&'a [Certificate<'b>]> {
     for (at, pair) in presented.windows(2).enumerate() {
-        let (below, above) = (&pair[0], &pair[1]);
+        let below = &pair[0];
+        let above = &pair[1];
         if !name::is_same(below.issuer().as_raw(), above.subject().as_raw()) {
             return None;
         }
@@ -143,7 +144,8 @@ impl Search<'_> {
 
     fn verify(&mut self, certificate: &Certificate<'_>, at: usize, issuer: &Certificate<'_>) -> Result<(), PathError> {
         let wrong = || {
-            let (it, issuer) = (certificate.in_path(at), issuer.name());
+            let it = certificate.in_path(at);
+            let issuer = issuer.name();
             PathError::Untrusted(format!("{it} is not signed with the key of its issuer, {issuer:?}"))
         };
         self.steps_left = self.steps_left.checked_sub(1).ok_or_else(wrong)?;

@@ -60,7 +60,8 @@ impl Console {
             let number = parameter(asked, key).map_or(Ok(usual), str::parse);
             number.map_err(|_| Refusal::bad(format!("{key} must be a number")))
         };
-        let (count, order) = (number("count", PAGE)?.clamp(1, PAGE_MAX), Order::of(asked)?);
+        let count = number("count", PAGE)?.clamp(1, PAGE_MAX);
+        let order = Order::of(asked)?;
         let by_name = order == Order::Name;
         let skipped = if by_name { 0 } else { number("from", 0)? };
         let name = |key: &str| parameter(asked, key).filter(|_| by_name).map(str::as_bytes);
@@ -73,11 +74,13 @@ impl Console {
             return Err(may_not(path));
         }
         // Up to a page on each side of the border, the nearest first.
-        let (mut left, mut right) = (Vec::new(), Vec::new());
+        let mut left = Vec::new();
+        let mut right = Vec::new();
         let wanted = skipped.saturating_add(count);
         let backwards = |a: &Znode<'_>, b: &Znode<'_>| order.compare(viewer, b, a);
         let forwards = |a: &Znode<'_>, b: &Znode<'_>| order.compare(viewer, a, b);
-        let (mut matching, mut earlier) = (0, 0);
+        let mut matching = 0;
+        let mut earlier = 0;
         for child in znode.unsorted_children().filter(|child| filter.find(child.name()).is_some()) {
             matching += 1;
             if child.name() < border || (child.name() == border && after.is_some()) {

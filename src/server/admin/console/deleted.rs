@@ -69,7 +69,8 @@ impl<'a> Subtree<'a> {
     }
 
     fn change(&mut self) {
-        (self.has_changed, self.run) = (true, None);
+        self.has_changed = true;
+        self.run = None;
     }
 
     fn apply(&mut self, header: &TxnHeader, txn: &Txn<'_>) {
@@ -171,7 +172,8 @@ fn deleted_since(
                     };
                     // As in recovery, an ACL that the snapshot lacks permits nothing.
                     let nobody = || AclList::new(vec![Acl { perms: 0, id: Id::new("world", "anyone") }]);
-                    let (acl, counter) = (znode.acl.unwrap_or_else(nobody), znode.meta.cversion);
+                    let acl = znode.acl.unwrap_or_else(nobody);
+                    let counter = znode.meta.cversion;
                     subtree.put(&znode.path, SavedZnode { data: znode.data, acl, kind, counter });
                 }
                 Some(_) => {}
@@ -297,7 +299,8 @@ mod tests {
     }
 
     fn create(path: &str, ephemeral: bool) -> Txn<'_> {
-        let (data, kind) = (Some(path.as_bytes().into()), CreateKind::Plain { ephemeral });
+        let data = Some(path.as_bytes().into());
+        let kind = CreateKind::Plain { ephemeral };
         Txn::Create { path: path.into(), data, acl: AclList::OPEN, kind, with_stat: false, parent_cversion: -1 }
     }
 

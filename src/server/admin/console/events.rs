@@ -28,7 +28,8 @@ impl Console {
     /// Answers `events` or `diagnostics`. Both name users and contain log lines, so they are for operators only.
     pub(in crate::admin) fn journal_command(&self, name: &str, asked: &Request) -> HttpResponse {
         let answer = || {
-            let (viewer, tree) = (self.program(asked), self.tree()?);
+            let viewer = self.program(asked);
+            let tree = self.tree()?;
             if self.admit(asked).is_err() && !self.is_administrator(&viewer, &tree) {
                 return Err(Refusal(403, format!("{name} needs the permission ADMIN on /, or the console's login")));
             }
@@ -53,7 +54,8 @@ impl Console {
 
     /// The clients that have held the lock of this znode, the last one first.
     pub(super) fn told_holders(&self, viewer: &Viewer, asked: &Request) -> ApiResult {
-        let (lock, tree) = (path_of(asked)?, self.tree()?);
+        let lock = path_of(asked)?;
+        let tree = self.tree()?;
         let filter = Filter { path: Some(lock.to_owned()), limit: HOLDERS_MAX.0, ..Filter::default() };
         let events = self.find(viewer, &tree, &filter).events;
         let ends = events.iter().filter(|event| event.kind == Kind::Deleted || event.kind.ends_session());

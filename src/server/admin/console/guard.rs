@@ -161,7 +161,8 @@ impl Console {
         let began = std::time::Instant::now();
         let tree = self.tree()?;
         let mut walk = tree.walk();
-        let (mut seen, mut is_cut) = (0, false);
+        let mut seen = 0;
+        let mut is_cut = false;
         while let Some((_, znode)) = walk.next() {
             seen += 1;
             if seen % CHECKED_AT_ONCE == 0 && began.elapsed() > LOGIN_TIME {

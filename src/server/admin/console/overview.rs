@@ -39,11 +39,13 @@ impl Console {
     fn overview(&self, wall: WallMs) -> ApiResult {
         let sample = self.monitor.sample();
         sample.error.map_or(Ok(()), Err)?;
-        let (order, total) = (&sample.order, &sample.total);
+        let order = &sample.order;
+        let total = &sample.total;
         let ensemble = self.config.ensemble.as_ref();
         let leader = self.telemetry.leader.load(Relaxed);
         let disks = self.monitor.disks();
-        let (files, health) = (open_files(), self.monitor.assess(&sample));
+        let files = open_files();
+        let health = self.monitor.assess(&sample);
         Ok(object(json!({
             "version": VERSION,
             "host": rustix::system::uname().nodename().to_string_lossy(),

@@ -164,7 +164,8 @@ fn too_large(path: &str) -> Refusal {
 }
 
 fn found(viewer: &Viewer, path: &str, znode: Znode<'_>) -> Result<SubtreeCopy, Refusal> {
-    let (mut znodes, mut bytes) = (BTreeMap::new(), 0);
+    let mut znodes = BTreeMap::new();
+    let mut bytes = 0;
     let ephemerals = each_below(viewer, path, znode, |below, znode| {
         bytes += below.len() + znode.data_len();
         if znodes.len() == ZNODES_MAX || bytes > BYTES_MAX {
@@ -192,10 +193,12 @@ impl Console {
         znodes: impl Iterator<Item = (String, &'a SavedZnode)>,
     ) -> Result<Zxid, PartialCreate> {
         let bytes_max = self.config.max_buffer_bytes as usize;
-        let (mut created, mut last) = (0, Zxid::ZERO);
+        let mut created = 0;
+        let mut last = Zxid::ZERO;
         let mut rest = znodes.peekable();
         while rest.peek().is_some() {
-            let (mut body, mut count) = (Vec::new(), 0);
+            let mut body = Vec::new();
+            let mut count = 0;
             while let Some((path, saved)) = rest.peek() {
                 let mut part = Vec::new();
                 put_create(&mut part, path, saved);
@@ -208,7 +211,10 @@ impl Console {
                 rest.next();
             }
             match self.control.write(asked.client.ip, viewer.logins(), &multi(body)) {
-                Ok(reply) if reply.err == ErrorCode::Ok.code() => (created, last) = (created + count, reply.zxid),
+                Ok(reply) if reply.err == ErrorCode::Ok.code() => {
+                    created += count;
+                    last = reply.zxid;
+                }
                 failed => return Err(PartialCreate { code: failed.ok().map(|reply| reply.err), created }),
             }
         }
@@ -316,7 +322,8 @@ impl Console {
             put_create(&mut whole, &format!("{to}{below}"), saved);
         }
         let bytes_max = self.config.max_buffer_bytes as usize;
-        let (whole, deletes) = (multi(whole), multi(deletes));
+        let whole = multi(whole);
+        let deletes = multi(deletes);
         if deletes.bytes() > bytes_max {
             return Err(too_large(path));
         }
@@ -355,7 +362,8 @@ impl Console {
             }
         };
         let notes = self.restore_counters(viewer, asked, created());
-        let (zxid, count) = (zxid.to_string(), znodes.len());
+        let zxid = zxid.to_string();
+        let count = znodes.len();
         Ok(object(json!({"path": to, "zxid": zxid, "znodes": count, "ephemerals": ephemerals, "notes": notes})))
     }
 

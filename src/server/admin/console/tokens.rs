@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn a_token_serves_once_for_one_login_and_znode() {
-        let (ops, app) = ([Id::new("digest", "ops:x")], [Id::new("digest", "app:x")]);
+        let ops = [Id::new("digest", "ops:x")];
+        let app = [Id::new("digest", "app:x")];
         let tokens = Tokens::default();
         let give = || tokens.give(&ops, "/a").unwrap();
         assert!(!tokens.take("", &ops, "/a"));

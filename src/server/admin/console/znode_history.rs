@@ -25,7 +25,9 @@ impl Console {
         let path = path_of(asked)?;
         let tree = self.tree()?;
         viewer.check_known(&tree, path)?;
-        let (mut found, mut oldest, mut ended_by) = (Vec::new(), None, Value::Null);
+        let mut found = Vec::new();
+        let mut oldest = None;
+        let mut ended_by = Value::Null;
         let began = Timer::now();
         let failed = |error: StorageError| Refusal(500, format!("The log cannot be read: {error}"));
         for (sequence, file) in segments::list(&self.config.log_dir()).map_err(failed)?.into_iter().rev() {
@@ -42,7 +44,8 @@ impl Console {
                 Err(error) if error.is_absence() => continue,
                 reader => reader.map_err(failed)?,
             };
-            let (mut of_file, mut first) = (VecDeque::new(), None);
+            let mut of_file = VecDeque::new();
+            let mut first = None;
             while let Some(entry) = reader.next_written().map_err(failed)? {
                 // Later transactions are not committed yet, and may never be.
                 if entry.zxid > tree.zxid() {

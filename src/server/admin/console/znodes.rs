@@ -115,7 +115,8 @@ impl Console {
         let path = path_of(asked)?;
         let tree = self.tree()?;
         let znode = find(&tree, path)?;
-        let (stat, meta) = (znode.stat(), znode.meta());
+        let stat = znode.stat();
+        let meta = znode.meta();
         let may_read = viewer.may_read(znode);
         let data = znode.data().unwrap_or_default();
         let hex = |zxid: i64| Zxid(zxid).to_string();
@@ -189,7 +190,8 @@ impl Console {
             Some("data") => true,
             Some(_) => return Err(Refusal::bad("in must be names or data")),
         };
-        let (needle, wanted) = (Needle::new(text), SearchPattern::new(text));
+        let needle = Needle::new(text);
+        let wanted = SearchPattern::new(text);
         let tree = self.tree()?;
         let start = find(&tree, below)?;
         if !viewer.may_read(start) {
@@ -198,7 +200,9 @@ impl Console {
         let began = Timer::now();
         let mut path = below.trim_end_matches('/').to_owned();
         let mut found = Vec::new();
-        let (mut searched, mut hidden, mut ended_by) = (0, 0, Value::Null);
+        let mut searched = 0;
+        let mut hidden = 0;
+        let mut ended_by = Value::Null;
         // Znodes on the way down, each with the length of its path.
         let mut open = vec![(start.children(), path.len())];
         while let Some((children, length)) = open.last_mut() {

@@ -109,7 +109,8 @@ impl FileBody {
         let reading = self.reading.as_mut().expect("there is a file, or it is being read");
         let read = ready!(Pin::new(reading).poll(cx)).unwrap_or_else(|failed| Err(io::Error::other(failed)));
         Poll::Ready(Some(read.map(|(file, chunk)| {
-            (self.file, self.reading) = (Some(file), None);
+            self.file = Some(file);
+            self.reading = None;
             self.left -= chunk.len() as u64;
             Frame::data(chunk)
         })))

@@ -151,7 +151,8 @@ impl ShellParser<'_> {
         let line = self.line;
         let outer = std::mem::replace(&mut self.statement_line, line);
         let compound = self.compound()?;
-        let (mut words, mut opens_file) = (Vec::new(), false);
+        let mut words = Vec::new();
+        let mut opens_file = false;
         loop {
             if let Some(opens) = self.redirection()? {
                 opens_file |= opens;
@@ -195,7 +196,9 @@ impl ShellParser<'_> {
     }
 
     fn conditional(&mut self) -> Parsed<Construct> {
-        let (condition, then, line) = (self.list_until("then")?, self.list()?, self.line);
+        let condition = self.list_until("then")?;
+        let then = self.list()?;
+        let line = self.line;
         let otherwise = match ["elif", "else", "fi"].into_iter().find(|next| !then.is_empty() && self.keyword(next)) {
             Some("elif") => {
                 let construct = self.nested(Self::conditional)?;
@@ -220,7 +223,8 @@ impl ShellParser<'_> {
     }
 
     fn case(&mut self) -> Parsed<Construct> {
-        let (mut words, mut body) = (vec![self.word()?], Vec::new());
+        let mut words = vec![self.word()?];
+        let mut body = Vec::new();
         self.expect("in")?;
         while self.expect("esac").is_err() {
             self.operator("(");
@@ -454,7 +458,8 @@ impl ShellParser<'_> {
     /// The next character after any line continuations.
     fn peek(&mut self) -> Option<char> {
         while let Some(rest) = self.rest.strip_prefix("\\\n") {
-            (self.rest, self.line) = (rest, self.line + 1);
+            self.rest = rest;
+            self.line += 1;
         }
         self.rest.chars().next()
     }

@@ -50,7 +50,8 @@ fn each_known_value_is_that_of_bash() {
     let dir = TempDir::new();
     dir.write("site", "C=\"$C site\"\n");
     let report = r#". ./script >/dev/null; for n in A B C E; do printf '%s\0' "${!n-unset}" "$(declare -p $n)"; done"#;
-    let (mut compared, mut wrong) = (0, Vec::new());
+    let mut compared = 0;
+    let mut wrong = Vec::new();
     for seed in 0..scripts {
         let random = &mut SplitMix64(seed);
         let script: String = (0..4).map(|_| generate(STATEMENTS, 4, random) + "\n").collect();

@@ -51,7 +51,8 @@ pub fn serve(data_dir: &Path, monitor: Arc<Monitor>) -> io::Result<()> {
                 thread::sleep(ACCEPT_PAUSE);
                 continue;
             };
-            let (monitor, running) = (Arc::clone(&monitor), Arc::clone(&answers));
+            let monitor = Arc::clone(&monitor);
+            let running = Arc::clone(&answers);
             let work = move || {
                 // The client may have given up.
                 let _ = answer(stream, &monitor);

@@ -55,7 +55,8 @@ pub async fn at_files<T: 'static>(work: impl FnOnce() -> T + 'static) -> Option<
     let Some(disk) = disk() else { return blocking(work).await };
     let run = async move {
         let mut done = None;
-        let (mut work, at) = (Some(work), Rc::clone(&disk));
+        let mut work = Some(work);
+        let at = Rc::clone(&disk);
         let unfinished = PendingIo(Some(|is_cut| {
             at.work(is_cut, &mut || {
                 let result = work.take().map(measured);
@@ -88,7 +89,8 @@ impl LogFile {
 
     /// Writes blocks, and waits until they are durable. Returns the number of bytes.
     pub async fn write_durably(&self, blocks: Vec<u8>, at: u64) -> io::Result<usize> {
-        let (bytes, mut written) = (blocks.len(), Ok(()));
+        let bytes = blocks.len();
+        let mut written = Ok(());
         let unfinished =
             PendingIo(Some(|is_cut| written = self.disk.write((&self.path, &self.file), at, &blocks, is_cut)));
         wait_for(&*self.disk, true).await;

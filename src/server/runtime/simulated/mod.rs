@@ -449,7 +449,8 @@ impl<T> Future for JoinHandle<T> {
 
 pub fn spawn<T: 'static>(task: impl Future<Output = T> + 'static) -> JoinHandle<T> {
     let outcome = Rc::new(RefCell::new(Outcome::Awaited(None)));
-    let (id, ending) = (TaskId(next_number()), TaskCompletion(Rc::clone(&outcome)));
+    let id = TaskId(next_number());
+    let ending = TaskCompletion(Rc::clone(&outcome));
     let work = Box::pin(async move { ending.end(Some(task.await)) });
     let waker = Waker::from(Arc::new(TaskWaker(id)));
     let task = Task { process: running(), work: Some(work), waker, is_due: true, is_cancelled: false };

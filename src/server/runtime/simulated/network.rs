@@ -308,7 +308,8 @@ impl State {
                 listener.backlog.push_back(id);
                 listener.waiting.take().into_iter().for_each(Waker::wake);
                 let callee = &mut self.network.connections.get_mut(&id).expect("found above").ends[1];
-                (callee.owner, callee.is_connected) = (Some(listener.process), true);
+                callee.owner = Some(listener.process);
+                callee.is_connected = true;
                 Piece::Connected
             }
         };
@@ -433,7 +434,8 @@ pub struct ListeningSocket(Id);
 impl ListeningSocket {
     pub fn open(address: SocketAddr) -> io::Result<ListeningSocket> {
         let opened = with(|state| {
-            let (process, host) = (running(), state.host_of(running()));
+            let process = running();
+            let host = state.host_of(running());
             if !address.ip().is_unspecified() && host_at(address) != Some(host) {
                 return Err(io::ErrorKind::AddrNotAvailable);
             }
@@ -526,7 +528,8 @@ pub struct TcpStream {
 impl TcpStream {
     pub async fn connect_timeout(address: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
         let stream = with(|state| {
-            let (process, from) = (running(), state.host_of(running()));
+            let process = running();
+            let from = state.host_of(running());
             let to = host_at(address).unwrap_or(from);
             if let Some(tap) = &state.network.tap {
                 tap.borrow_mut().dials(from, address);
@@ -665,7 +668,8 @@ impl AsyncWrite for TcpStream {
             let Some(Connection { ends, port }) = state.network.connections.get_mut(&self.id) else {
                 return Poll::Ready(Err(io::ErrorKind::NotConnected.into()));
             };
-            let (to, port) = (ends[1 - self.side].host, *port);
+            let to = ends[1 - self.side].host;
+            let port = *port;
             let end = &mut ends[self.side];
             if end.failure.is_some() || end.is_shut {
                 return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
@@ -675,10 +679,12 @@ impl AsyncWrite for TcpStream {
                 end.writer = Some(cx.waker().clone());
                 return Poll::Pending;
             }
-            let (from, is_first) = (end.host, !std::mem::replace(&mut end.has_written, true));
+            let from = end.host;
+            let is_first = !std::mem::replace(&mut end.has_written, true);
             let mut sent = bytes[..got].to_vec();
             if let Some(tap) = &state.network.tap {
-                let (has_dialled, bytes) = (self.side == 0, &mut sent);
+                let has_dialled = self.side == 0;
+                let bytes = &mut sent;
                 tap.borrow_mut().writes(TappedWrite { from, to, port, has_dialled, is_first, bytes });
             }
             state.network.end(self.id, self.side).expect("found above").unread += sent.len();

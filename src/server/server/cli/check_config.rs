@@ -39,7 +39,8 @@ pub(super) fn check(
         writeln!(console.err, "WARN {warning}")?;
     }
     // This is only a warning, because the file may be for another machine.
-    let (mut refusal, mut of_data) = (None, Vec::new());
+    let mut refusal = None;
+    let mut of_data = Vec::new();
     match check_data_dirs(&config) {
         Err(error @ StartError::MemberData { .. }) => refusal = Some(error.to_string()),
         Err(error) => writeln!(console.err, "WARN {error}")?,
@@ -133,7 +134,8 @@ fn print_lost_options(
         writeln!(err, "WARN the running Apache server's {note}")?;
     }
     if !important.is_empty() {
-        let (pid, count) = (apache.pid, counted(important.len(), "Java option"));
+        let pid = apache.pid;
+        let count = counted(important.len(), "Java option");
         writeln!(err, "The running Apache server, process {pid}, has {count} that this configuration lacks:")?;
     }
     important.iter().try_for_each(|option| writeln!(err, "WARN {}", option.advice()))?;

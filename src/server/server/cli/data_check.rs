@@ -11,7 +11,8 @@ use crate::server::data;
 
 /// Returns warnings, and why the server would not start. Loads the tree, unless a server has it in memory already.
 pub(super) fn check(config: &Config) -> (Vec<String>, Option<String>) {
-    let (dirs, mut warnings) = (config.data_dirs(), Vec::new());
+    let dirs = config.data_dirs();
+    let mut warnings = Vec::new();
     let identity = identity::load(&dirs.snapshots).ok().flatten().unwrap_or_default();
     if let Some(ensemble) = config.ensemble.as_ref().filter(|ensemble| ensemble.data_guard) {
         let members = ensemble.view.current();

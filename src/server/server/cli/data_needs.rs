@@ -25,7 +25,8 @@ pub(super) struct DataNeeds {
 
 impl DataNeeds {
     pub(super) fn of(tree: &Tree) -> DataNeeds {
-        let (mut needs, mut walk) = (DataNeeds::default(), tree.walk());
+        let mut needs = DataNeeds::default();
+        let mut walk = tree.walk();
         while let Some((path, znode)) = walk.next() {
             needs.add_size(path, znode.data_len());
             needs.add_acl(path, znode.acl());

@@ -27,7 +27,8 @@ pub(super) fn prepare_apache(config: &Config, console: &mut Console<'_>) -> io::
             return Ok(EXIT_FAILURE);
         }
     };
-    let (tree, out) = (data_tree.tree(), &mut console.out);
+    let tree = data_tree.tree();
+    let out = &mut console.out;
     writeln!(out, "Apache will start from {}.", snapshot.display())?;
     if converted > 0 {
         writeln!(out, "Converted {} after it into Apache's log.", counted(converted, "transaction"))?;

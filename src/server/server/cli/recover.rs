@@ -123,7 +123,8 @@ fn read(dirs: &DataDirs, config: Option<&Config>) -> Result<Vec<Found>, Box<dyn 
     let path = config.map(|config| path::absolute(&config.path)).transpose()?;
     let member = config.and_then(|config| config.ensemble.as_ref()).map(|it| (it.my_id, &**it.view.current()));
     let trust_empty = config.is_some_and(|config| config.snapshot.trust_empty);
-    let (snapshots, log) = (path::absolute(&dirs.snapshots)?, path::absolute(&dirs.log)?);
+    let snapshots = path::absolute(&dirs.snapshots)?;
+    let log = path::absolute(&dirs.log)?;
     let version_dir = snapshots.ancestors().take(2).find(|dir| dir.ends_with("version-2"));
     let data_dir = version_dir.and_then(Path::parent);
     let found = |dirs: DataDirs, kept, summary| Found {

@@ -34,7 +34,8 @@ impl Setup {
     fn run(&self, words: &str) -> String {
         let words = std::iter::once("ringkeeper").chain(words.split_ascii_whitespace());
         let cli = Cli::try_parse_from(words).unwrap();
-        let (mut out, mut err) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut err = Vec::new();
         let mut console = Console { out: &mut out, err: &mut err, is_terminal: false };
         let outcome = run(&cli, &self.environment, &mut console).unwrap();
         let outcome = match outcome {

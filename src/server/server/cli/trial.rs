@@ -159,7 +159,8 @@ fn moved_config(
 
 fn free_ports() -> io::Result<[u16; 2]> {
     let bind = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
-    let (one, other) = (bind()?, bind()?);
+    let one = bind()?;
+    let other = bind()?;
     Ok([one.local_addr()?.port(), other.local_addr()?.port()])
 }
 

@@ -21,7 +21,8 @@ pub(super) fn serve_http(config: &Config, monitor: &Arc<Monitor>, clock: Clock) 
     if let Some(admin) = &config.admin_server {
         let insecure = Arc::clone(&monitor.telemetry.insecure_connections);
         let recorded = Arc::new(Routes::new(Arc::clone(monitor)));
-        let (routes, place) = (Arc::clone(&recorded), admin.command_url.clone());
+        let routes = Arc::clone(&recorded);
+        let place = admin.command_url.clone();
         let handler =
             Arc::new(move |asked: http::HttpRequest| routes.answer_http(&place, clock.now(), clock.wall(), asked));
         let (addr, socket) = admin_socket(config, admin.addr);
@@ -53,7 +54,8 @@ pub(super) fn serve_http(config: &Config, monitor: &Arc<Monitor>, clock: Clock) 
         .start(ports.first().map_or(0, http::Port::number))
         .map_err(|error| RunError::Admin(format!("no thread for the status of members: {error}")))?;
     if let Some(metrics) = &config.metrics_port {
-        let (monitor, of_process) = (Arc::clone(monitor), metrics.of_process);
+        let monitor = Arc::clone(monitor);
+        let of_process = metrics.of_process;
         let tell = move |wanted| monitor.metrics(wanted, of_process);
         let handler = Arc::new(move |asked: http::HttpRequest| http::HttpResponse::metrics(&asked, &tell));
         let bound = http_socket(&metrics.addr)
@@ -75,7 +77,8 @@ fn admin_socket(config: &Config, addr: ClientAddr) -> (ClientAddr, std::io::Resu
     let has_loopback = addr.ip.is_none_or(|ip| ip.is_unspecified() || ip.is_loopback());
     match http_socket(&addr) {
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse && config.ensemble.is_some() && has_loopback => {
-            let (host, port) = (host(&addr), addr.port);
+            let host = host(&addr);
+            let port = addr.port;
             tracing::warn!(
                 "Problem starting AdminServer on address {host}, port {port}: {error}. It takes a free port"
             );

@@ -48,8 +48,10 @@ pub(super) fn start_shards(
     login: Option<QuorumAuth>,
     (monitor, clock): (Arc<Monitor>, Clock),
 ) -> Result<MemberEnds, RunError> {
-    let (cores, known) = (plan.member.unwrap_or_default(), KnownHosts::default());
-    let (look_up_threads, port_threads) = (look_up_threads(ensemble), port_threads(ensemble, login.as_ref()));
+    let cores = plan.member.unwrap_or_default();
+    let known = KnownHosts::default();
+    let look_up_threads = look_up_threads(ensemble);
+    let port_threads = port_threads(ensemble, login.as_ref());
 
     let (shard, elections) = ElectionShard::new(ElectionPort { sockets, login: login.clone() });
     let election_executor = Executor {
@@ -61,7 +63,8 @@ pub(super) fn start_shards(
         spin_before_park: None,
         stall_detector: config.stall_detector,
     };
-    let (own, reconfig_enabled) = ((ensemble.clone(), known.clone()), config.reconfig_enabled);
+    let own = (ensemble.clone(), known.clone());
+    let reconfig_enabled = config.reconfig_enabled;
     let telemetry = Arc::clone(&monitor.telemetry);
     start(election_executor, plan, rings, move || async move {
         runtime::spawn(beat_forever(Shard::Election, telemetry));

@@ -64,7 +64,8 @@ impl OrderingThread {
                 Err(error) => return drop(fatal.send(StopReason::Storage(error))),
             },
         };
-        let (flushes, force_sync) = (flushes_in_flight(&config), config.log.force_sync);
+        let flushes = flushes_in_flight(&config);
+        let force_sync = config.log.force_sync;
         let parts = Parts {
             ordering: OrderingState::new(
                 engine,
@@ -107,7 +108,8 @@ async fn prepare_thread(plan: &Plan, ordering_shard: &OrderingShard) {
 
 /// Starts the tasks for backups, restores and renewed certificates.
 fn serve_operators(config: &Config, server: &LinkedServer, monitor: &Monitor, clock: Clock) {
-    let (ordering_shard, upkeep) = (Rc::clone(&server.ordering_shard), Rc::clone(&server.upkeep));
+    let ordering_shard = Rc::clone(&server.ordering_shard);
+    let upkeep = Rc::clone(&server.upkeep);
     let begins = config.clone();
     let begin_alone = Box::new(move |data_tree| engine::standalone(&begins, data_tree, clock));
     runtime::spawn(Backups::new(ordering_shard, upkeep, monitor.control.clone(), config.clone(), begin_alone).run());

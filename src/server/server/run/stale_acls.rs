@@ -13,14 +13,15 @@ const NAMED_MAX: usize = 20;
 pub(super) fn warnings(data_tree: &DataTree) -> Vec<String> {
     let entries = data_tree.acls().iter().flat_map(|list| list.entries().unwrap_or_default());
     let mut stale: BTreeSet<&Id> = entries.map(|entry| &entry.id).filter(|id| is_stale(id)).collect();
-    let (mut walk, mut warnings) = (data_tree.tree().walk(), Vec::new());
+    let mut walk = data_tree.tree().walk();
+    let mut warnings = Vec::new();
     while !stale.is_empty()
         && warnings.len() < NAMED_MAX
         && let Some((path, znode)) = walk.next()
     {
         for entry in znode.acl().entries().unwrap_or_default().iter().filter(|entry| stale.remove(&entry.id)) {
-            let (Id { scheme, id }, path) =
-                (&entry.id, String::from_utf8_lossy(if path.is_empty() { b"/" } else { path }));
+            let Id { scheme, id } = &entry.id;
+            let path = String::from_utf8_lossy(if path.is_empty() { b"/" } else { path });
             warnings.push(format!(
                 "Znodes such as {path:?} have an ACL entry for the {scheme} identity {id:?}, which is empty or was \
                  decoded wrongly. Replace these entries (docs/security.md, \"Changed identities\")"
@@ -49,7 +50,8 @@ mod tests {
     use super::*;
 
     fn warnings_for(ids: impl IntoIterator<Item = Id>) -> Vec<String> {
-        let (mut loader, meta) = (Loader::default(), Meta::created(Zxid(1), WallMs(1), Owner::NONE));
+        let mut loader = Loader::default();
+        let meta = Meta::created(Zxid(1), WallMs(1), Owner::NONE);
         loader.znode("", None, AclList::OPEN, meta).unwrap();
         for (number, id) in ids.into_iter().enumerate() {
             let acl = loader.intern(&AclList::new(vec![Acl { perms: 1, id }]));

@@ -260,7 +260,8 @@ mod tests {
 
     #[test]
     fn a_dormant_shard_finds_the_newest_state_later() {
-        let (presence, tree) = (ShardLoad::new(false), DataTree::new().tree().clone());
+        let presence = ShardLoad::new(false);
+        let tree = DataTree::new().tree().clone();
         assert!(presence.leave(&tree, 0) && presence.take_newest().is_some());
         assert!(!presence.leave(&tree, 1), "the state would overtake a message");
         assert!(presence.leave(&tree, 0) && presence.wake().is_some());

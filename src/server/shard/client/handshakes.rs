@@ -136,7 +136,8 @@ mod tests {
     /// How long the server waits for a client that sends only this.
     fn timeout_with(sent: &'static [u8]) -> Duration {
         let simulation = Simulation::new(1, 100);
-        let (server, client) = (simulation.start(0), simulation.start(1));
+        let server = simulation.start(0);
+        let client = simulation.start(1);
         let port = || simulated::addresses_of("h1", 1).expect("it is a host")[0];
         let open = async move { TcpListener::adopt(ListeningSocket::open(port(), None).expect("the port is free")) };
         let listener = simulation.complete(server, open);
@@ -147,7 +148,8 @@ mod tests {
         };
         let mut stream = simulation.complete(client, connect);
         let serve = async move {
-            let (accepted, begin) = (listener.accept().await.expect("a client has connected"), runtime::now());
+            let accepted = listener.accept().await.expect("a client has connected");
+            let begin = runtime::now();
             let peer = accepted.peer_addr().expect("it is connected");
             match security().secure(accepted, peer, Protocol::Tls, || true).await {
                 Err(Failure::Reason(why)) => assert!(why.contains("took longer"), "{why}"),

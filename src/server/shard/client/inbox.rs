@@ -90,7 +90,8 @@ mod tests {
     fn a_read_gets_the_place_of_the_last_one_only_if_that_is_free() {
         let mut inbox = Inbox::default();
         let (first, is_in_place) = read(&mut inbox, 1, 100);
-        let (place, kept) = (first.as_ptr(), first.freeze());
+        let place = first.as_ptr();
+        let kept = first.freeze();
         let (second, _) = read(&mut inbox, 2, 100);
         assert!(is_in_place && kept == [1; 100][..] && second == [2; 100][..]);
         drop((kept, second));

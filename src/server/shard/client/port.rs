@@ -56,7 +56,8 @@ impl ClientPort {
 
     /// Moves the port to the address in the current configuration.
     pub fn follow(self: &Rc<Self>, me: &Member) {
-        let (wanted, word) = (self.kind.in_line(me).cloned(), self.kind.word());
+        let wanted = self.kind.in_line(me).cloned();
+        let word = self.kind.word();
         if wanted.is_none() && self.is_static {
             return;
         }

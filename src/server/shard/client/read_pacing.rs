@@ -93,7 +93,8 @@ struct StreamStatistics {
 
 impl StreamStatistics {
     fn new(since: Instant, counts: RequestCounts) -> StreamStatistics {
-        let (window, pause) = (counts.unanswered as f64, Duration::ZERO);
+        let window = counts.unanswered as f64;
+        let pause = Duration::ZERO;
         StreamStatistics { window, pause, since, received_before: counts.received, reads: 0, bytes: 0, unanswered: 0 }
     }
 
@@ -172,7 +173,8 @@ mod tests {
                 let polled = poll_once(poll_fn(|cx| pacer.poll_resume(counts(unanswered), cx))).await;
                 assert_eq!(polled.is_some(), resumes, "with {unanswered} unanswered");
             }
-            let (mut pacer, start) = (paused(PAUSE_MAX), runtime::now());
+            let mut pacer = paused(PAUSE_MAX);
+            let start = runtime::now();
             poll_fn(|cx| pacer.poll_resume(counts(2), cx)).await;
             assert!(runtime::now() - start >= PAUSE_MAX);
         });

@@ -122,7 +122,8 @@ mod tests {
 
     #[test]
     fn first_reads_get_shorter_as_more_connections_wait() {
-        let (quota, cx) = (ReadQuota::default(), Context::from_waker(Waker::noop()));
+        let quota = ReadQuota::default();
+        let cx = Context::from_waker(Waker::noop());
         quota.charge(ROUND_COST_MAX);
         let after_another = |_| {
             assert!(quota.poll_acquire(&mut None, &cx).is_pending());
@@ -138,11 +139,14 @@ mod tests {
             let burst = (20 * ROUND_COST_MAX / (READ_COST + cost)) as u64;
             runtime::choose(runtime);
             let (order, passed_after) = runtime::run(async {
-                let (quota, order) = (Rc::<ReadQuota>::default(), Rc::<RefCell<Vec<u64>>>::default());
+                let quota = Rc::<ReadQuota>::default();
+                let order = Rc::<RefCell<Vec<u64>>>::default();
                 let renewed = Rc::clone(&quota);
                 let renewing = runtime::spawn(async move { renewed.renew_forever(&Rounds::default()).await });
                 let read = |number| {
-                    let (quota, order, mut ticket) = (Rc::clone(&quota), Rc::clone(&order), None);
+                    let quota = Rc::clone(&quota);
+                    let order = Rc::clone(&order);
+                    let mut ticket = None;
                     runtime::spawn(async move {
                         poll_fn(|cx| quota.poll_acquire(&mut ticket, cx)).await;
                         quota.charge(cost);

@@ -65,7 +65,8 @@ impl ClientShard {
         self.monitor.telemetry.publish(self.number, &self.cnxns.borrow());
         let monitor = Arc::clone(&self.monitor);
         let number = self.number;
-        let (now, wall) = (self.clock.now(), self.clock.wall());
+        let now = self.clock.now();
+        let wall = self.clock.wall();
         match self.monitor.words.ask(word.word(), move |out| monitor.write_word(word, number, now, wall, out)) {
             Ok((reply, worker)) => {
                 if let Some(worker) = worker {

@@ -34,10 +34,14 @@ fn chunk_time(flush: Duration, done_bytes: u64, backlog_bytes: u64) -> Duration 
 
 /// Returns a function to call after each chunk of a snapshot is written or verified. It pauses while the log is busy.
 pub(super) fn leave_disk_to_flushes(metrics: &LogMetrics, pause: impl Fn(Duration)) -> impl FnMut(snapshot::Progress) {
-    let (mut flushed, mut done_bytes, mut backlog_bytes) = (metrics.flushed_bytes(), 0, 0);
-    let (mut chunk_begin, mut busy_until) = (runtime::now(), runtime::now());
+    let mut flushed = metrics.flushed_bytes();
+    let mut done_bytes = 0;
+    let mut backlog_bytes = 0;
+    let mut chunk_begin = runtime::now();
+    let mut busy_until = runtime::now();
     move |_| {
-        let (now, flush) = (runtime::now(), metrics.last_flush());
+        let now = runtime::now();
+        let flush = metrics.last_flush();
         let before = std::mem::replace(&mut flushed, metrics.flushed_bytes());
         if flushed != before {
             busy_until = now + flush + LOG_TIMEOUT;
@@ -91,7 +95,8 @@ mod tests {
 
     /// The pauses between writes of zeros, if the log grows by so many bytes during each write and each pause.
     fn pauses(growth: usize) -> usize {
-        let (metrics, pauses) = (LogMetrics::default(), Cell::new(0));
+        let metrics = LogMetrics::default();
+        let pauses = Cell::new(0);
         let grow = || metrics.flushed(1, growth as u64, Duration::ZERO);
         let mut between = spread_zeros(
             &metrics,
@@ -111,7 +116,8 @@ mod tests {
     #[test]
     fn zeros_wait_for_the_end_of_a_backlog_within_a_limit() {
         for length in [0, BACKLOG_PAUSES_MAX - 1, BACKLOG_PAUSES_MAX + 1, 10 * BACKLOG_PAUSES_MAX] {
-            let (metrics, pauses) = (LogMetrics::default(), Cell::new(0));
+            let metrics = LogMetrics::default();
+            let pauses = Cell::new(0);
             spread_zeros(&metrics, || pauses.get() < length, |_| pauses.set(pauses.get() + 1))();
             assert_eq!(pauses.get(), length.min(BACKLOG_PAUSES_MAX));
         }
@@ -120,7 +126,8 @@ mod tests {
     #[test]
     fn a_snapshot_waits_for_a_lagging_log_but_not_for_ever() {
         let pauses_with = |lagging_pauses: usize| {
-            let (metrics, pauses) = (LogMetrics::default(), Cell::new(0));
+            let metrics = LogMetrics::default();
+            let pauses = Cell::new(0);
             let mut after_chunk = leave_disk_to_flushes(&metrics, |_| {
                 pauses.set(pauses.get() + 1);
                 metrics.flushed(1, CHUNK_BYTES as u64, Duration::ZERO);

@@ -79,7 +79,8 @@ impl<F: Send + 'static> Opened<F> {
         write: impl FnOnce(&mut F, &[u8]) -> io::Result<()> + Send + 'static,
     ) -> io::Result<usize> {
         let mut file = self.free.borrow_mut().pop().expect("no more flushes run than were announced");
-        let (bytes, buffer) = (blocks.bytes, unpack::<Vec<u8>>(blocks, |_, _| {}));
+        let bytes = blocks.bytes;
+        let buffer = unpack::<Vec<u8>>(blocks, |_, _| {});
         let (file, buffer) =
             runtime::blocking(move || write(&mut file, &buffer[..bytes]).map(|()| (file, buffer))).await?;
         self.free.borrow_mut().push(file);

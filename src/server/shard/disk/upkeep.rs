@@ -205,7 +205,8 @@ impl Upkeep {
 
     async fn guard_against_apache(&self) -> Result<(), StorageError> {
         let _nobody_else = self.segment_files.lock().await;
-        let (dir, to_look_at) = (self.dirs.log.clone(), self.dirs.log.clone());
+        let dir = self.dirs.log.clone();
+        let to_look_at = self.dirs.log.clone();
         if self.is_stopped.get() || runtime::blocking(move || apache_guard::is_set(&to_look_at)).await {
             return Ok(());
         }
@@ -265,7 +266,9 @@ mod tests {
             &Monitor::new(&config, 0, metrics),
             Box::new(|why| panic!("{why}")),
         );
-        let (end, last, snapshot) = (Zxid::ZERO, Zxid::ZERO, None);
+        let end = Zxid::ZERO;
+        let last = Zxid::ZERO;
+        let snapshot = None;
         let found = RecoveredFiles {
             next_sequence: 1,
             filled: Vec::new(),
@@ -302,7 +305,8 @@ mod tests {
         let dir = TempDir::named("upkeep-zeros");
         runtime::run(async {
             let upkeep = upkeep(dir.path());
-            let (ordering, disk) = (upkeep.ordering_shard.ordering(), upkeep.ordering_shard.disk());
+            let ordering = upkeep.ordering_shard.ordering();
+            let disk = upkeep.ordering_shard.disk();
             upkeep.prepare_one().await.unwrap();
             assert!(disk.unwritten_segment().is_none());
             ordering.borrow_mut().log.append(Zxid(1), &vec![0; 1 << 20]);

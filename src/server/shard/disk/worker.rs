@@ -57,7 +57,8 @@ impl DiskWorker {
     }
 
     async fn save_epochs(&self, epochs: Epochs) -> Result<StepResult, StorageError> {
-        let (dir, saved) = (self.snapshot_dir.clone(), self.saved_epochs.take());
+        let dir = self.snapshot_dir.clone();
+        let saved = self.saved_epochs.take();
         runtime::at_files(move || epoch::save(&dir, epochs, saved)).await?;
         self.saved_epochs.set(Some(epochs));
         Ok(StepResult::Written)

@@ -82,7 +82,8 @@ impl Backups {
         }
         let is_alone = !self.ordering_shard.is_of_ensemble();
         let zxid = if is_alone { self.end_alone(last)? } else { self.end_of_epoch(last).await? };
-        let (types, digests) = (self.config.extended_types, self.config.digest_enabled);
+        let types = self.config.extended_types;
+        let digests = self.config.digest_enabled;
         let (data_tree, source) = runtime::blocking(move || {
             let mut data_tree = data_tree;
             data_tree.set_extended_types(types);
@@ -125,7 +126,8 @@ impl Backups {
                 }
             }
         }
-        let (dir, next) = (self.config.snapshot_dir(), Epoch(source.tree.zxid().epoch()).next());
+        let dir = self.config.snapshot_dir();
+        let next = Epoch(source.tree.zxid().epoch()).next();
         if let Err(error) = runtime::at_files(move || epoch::raise(&dir, next)).await {
             self.ordering_shard.serve_again(None);
             return Err(error.to_string());
@@ -148,7 +150,8 @@ impl Backups {
 
     /// The last zxid of an epoch of this leader that is later than `last`.
     async fn end_of_epoch(&self, last: Zxid) -> Result<Zxid, String> {
-        let (least, begin) = (epoch_beyond(last), runtime::now());
+        let least = epoch_beyond(last);
+        let begin = runtime::now();
         let mut epoch = self.peer(Peer::may_begin_again)?;
         if epoch < least {
             self.ordering_shard.happened([Event::SkipEpochs(least)]);

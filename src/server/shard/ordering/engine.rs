@@ -148,7 +148,8 @@ mod tests {
         std::fs::create_dir(config.snapshot_dir()).expect("it is new");
         let simulation = Simulation::new(1, 100);
         simulation.complete(simulation.start(0), async move {
-            let (ensemble, clock) = (config.ensemble.as_ref().expect("it has server lines"), Clock::start());
+            let ensemble = config.ensemble.as_ref().expect("it has server lines");
+            let clock = Clock::start();
             let past = (Some(History::new(Zxid::ZERO, ensemble.history)), None);
             let Ok(Engine::Ensemble(mut peer)) = member(&config, ensemble, DataTree::new(), past, clock) else {
                 panic!("it is a member");

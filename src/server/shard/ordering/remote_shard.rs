@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn a_shard_is_behind_by_the_age_or_the_number_of_unhandled_transactions() {
-        let (mut lag, begin) = (ShardLag::default(), Instant::now());
+        let mut lag = ShardLag::default();
+        let begin = Instant::now();
         let late = begin + 2 * LAG_MAX;
         lag.push(1, begin, 1);
         assert!(!lag.is_excessive(begin + LAG_MAX, || unreachable!("no limit is reached")));

@@ -76,7 +76,8 @@ impl Admission {
         names: Rc<Resolver>,
         timeout: Duration,
     ) -> Admission {
-        let (login, tls) = (login.map(Logins::new), ensemble.tls.clone());
+        let login = login.map(Logins::new);
+        let tls = ensemble.tls.clone();
         Admission { login, tls, names, timeout, entering: RefCell::default(), turns: Rc::new(Semaphore::new(1)) }
     }
 

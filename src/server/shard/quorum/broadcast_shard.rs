@@ -88,7 +88,8 @@ impl BroadcastShard {
     pub fn new() -> (BroadcastShard, BroadcastChannels) {
         let (command_sender, commands) = runtime::channel(CHANNEL_MESSAGES_MAX);
         let (reports, report_receiver) = runtime::channel(CHANNEL_MESSAGES_MAX);
-        let (backlogs, link_ids) = (Backlogs::default(), LinkIds::default());
+        let backlogs = Backlogs::default();
+        let link_ids = LinkIds::default();
         let shard = BroadcastShard { commands, reports, backlogs: backlogs.clone(), link_ids: link_ids.clone() };
         (shard, BroadcastChannels { commands: command_sender, reports: report_receiver, backlogs, link_ids })
     }
@@ -102,10 +103,12 @@ impl BroadcastShard {
         (monitor, clock): (Arc<Monitor>, Clock),
     ) {
         let BroadcastShard { commands, reports, backlogs: Backlogs { commanded, reported }, link_ids } = self;
-        let (commands, reports) = (commands.connect().await, Rc::new(Outbox::new(reports.connect().await)));
+        let commands = commands.connect().await;
+        let reports = Rc::new(Outbox::new(reports.connect().await));
         runtime::spawn(Rc::clone(&reports).deliver());
         let (events, arrived) = Default::default();
-        let (telemetry, gossip) = (Arc::clone(&monitor.telemetry), Arc::clone(&monitor.gossip));
+        let telemetry = Arc::clone(&monitor.telemetry);
+        let gossip = Arc::clone(&monitor.gossip);
         let owner = Rc::new(RemoteOwner { reports, reported, events, arrived, telemetry, gossip, clock });
         runtime::spawn(Rc::clone(&owner).report_events());
         let links = LearnerLinks::start(owner, config.log_dir(), ensemble.sends_create2_in_multi, link_ids);

@@ -73,8 +73,11 @@ pub fn is_closed_early(error: &io::Error) -> bool {
 /// The first successful attempt. The others run to their end, and their results are dropped.
 async fn first_of(attempts: Vec<Attempt>) -> Result<TcpStream, Unreachable> {
     let ends = Rc::new(Queue::default());
-    let (mut waiting, mut under_way) = (attempts.into_iter(), 0);
-    let (mut refused, mut one_refused, mut failures) = (true, false, Vec::new());
+    let mut waiting = attempts.into_iter();
+    let mut under_way = 0;
+    let mut refused = true;
+    let mut one_refused = false;
+    let mut failures = Vec::new();
     loop {
         if let Some(attempt) = waiting.next() {
             let ends = Rc::clone(&ends);

@@ -266,7 +266,8 @@ impl Peers {
 
     /// A server whose connection has ended without the elections knowing it. There should never be one.
     pub fn lost_peer(&self) -> Option<ServerId> {
-        let (elections, wires) = (self.elections.borrow(), self.wires.borrow());
+        let elections = self.elections.borrow();
+        let wires = self.wires.borrow();
         let mut open = elections.links().owners().filter(|_| !elections.has_left());
         open.find(|(link, _)| !wires.contains_key(link)).map(|(_, peer)| peer)
     }
@@ -290,7 +291,8 @@ impl Peers {
                     if let Ok(peer) = stream.peer_addr() {
                         tracing::info!("Received connection request from {peer}");
                     }
-                    let ((link, wire), peers) = (self.new_link(), Rc::clone(&self));
+                    let (link, wire) = self.new_link();
+                    let peers = Rc::clone(&self);
                     keep_alive(&stream);
                     // The hello may have arrived already, and is read at once.
                     self.handle(Event::Port(links::Event::Accepted { link }));
@@ -353,7 +355,8 @@ impl Peers {
     /// A number for a new connection. Its output waits in the wire until it is served.
     fn new_link(&self) -> (ElectionLinkId, Rc<Wire>) {
         self.next_link.set(self.next_link.get() + 1);
-        let (link, wire) = (ElectionLinkId(self.next_link.get()), Rc::default());
+        let link = ElectionLinkId(self.next_link.get());
+        let wire = Rc::default();
         self.wires.borrow_mut().insert(link, Rc::clone(&wire));
         (link, wire)
     }
@@ -466,7 +469,8 @@ impl ElectionBuffers {
         mut stream: Stream,
         dialled: Option<Vec<HostPort>>,
     ) -> io::Result<()> {
-        let (input, inbox) = (Incoming::new(dialled.is_none()), Rc::clone(&peers.inbox));
+        let input = Incoming::new(dialled.is_none());
+        let inbox = Rc::clone(&peers.inbox);
         let mut conversation = ElectionBuffers { input, inbox, ..ElectionBuffers::default() };
         let begun = match dialled {
             None => conversation.welcome(peers, link, wire, &mut stream).await,

@@ -51,9 +51,12 @@ impl ElectionShard {
         names: Resolver,
         clock: Clock,
     ) -> Rc<Peers> {
-        let (receiver, sender) = (self.events.connect().await, self.reports.connect().await);
-        let (events, reports) = (Rc::new(Queue::default()), Rc::new(Queue::default()));
-        let (received, reported) = (Rc::clone(&events), Rc::clone(&reports));
+        let receiver = self.events.connect().await;
+        let sender = self.reports.connect().await;
+        let events = Rc::new(Queue::default());
+        let reports = Rc::new(Queue::default());
+        let received = Rc::clone(&events);
+        let reported = Rc::clone(&reports);
         runtime::spawn(pump_in(receiver, move |event| received.push(event)));
         runtime::spawn(async move { while sender.send(reported.next().await).await {} });
         Peers::start(ensemble, reconfig_enabled, self.port, events, reports, Rc::new(names), clock)

@@ -26,7 +26,8 @@ pub fn start(
     saves: Rc<Queue<Save>>,
 ) -> Result<(), StorageError> {
     let dir = &dirs.snapshots;
-    let (identity, positions) = (identity::load(dir)?.unwrap_or_default(), identity::load_positions(dir)?);
+    let identity = identity::load(dir)?.unwrap_or_default();
+    let positions = identity::load_positions(dir)?;
     let committed = positions.own.zxid;
     if let Engine::Ensemble(peer) = &mut ordering_shard.ordering().borrow_mut().engine {
         peer.guard_commits(committed, identity.trust);
@@ -51,9 +52,12 @@ async fn tick(ordering_shard: Rc<OrderingShard>, events: Rc<Outbox<Event>>) {
 }
 
 async fn save(dirs: DataDirs, saved: (Identity, Zxid), saves: Rc<Queue<Save>>, events: Rc<Outbox<Event>>) {
-    let ((mut identity, mut committed), mut is_written) = (saved, true);
+    let (mut identity, mut committed) = saved;
+    let mut is_written = true;
     loop {
-        let (save, dirs, before) = (saves.next().await, dirs.clone(), committed);
+        let save = saves.next().await;
+        let dirs = dirs.clone();
+        let before = committed;
         match &save {
             Save::Loss(zxid) => tracing::error!(
                 "The ensemble has lost acknowledged writes: this server had committed up to {zxid}. See \"Lost writes\" \

@@ -426,7 +426,8 @@ async fn send_committed<S: LinkOwner>(
     transactions: Vec<(Zxid, Bytes)>,
     mut transfer: Transfer<'_, S>,
 ) -> Result<(), SendError> {
-    let (mut transactions, mut packets) = (transactions.into_iter().peekable(), Vec::new());
+    let mut transactions = transactions.into_iter().peekable();
+    let mut packets = Vec::new();
     while transactions.peek().is_some() {
         packets.clear();
         while let Some((zxid, payload)) = transactions.next_if(|_| packets.len() < CHUNK_BYTES) {

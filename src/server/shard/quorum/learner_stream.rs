@@ -113,8 +113,11 @@ mod tests {
                 });
                 let stream = TcpStream::connect_timeout(addr, ringkeeper_testkit::WAIT_TIMEOUT).await.unwrap();
                 let stream = LearnerStream::new(Stream::Plain(stream));
-                let (rounds, mut room, mut left) = (Rounds::default(), BytesMut::new(), SNAPSHOT_BYTES);
-                let (mut reads_alone, mut reads_alone_max) = (0, 0);
+                let rounds = Rounds::default();
+                let mut room = BytesMut::new();
+                let mut left = SNAPSHOT_BYTES;
+                let mut reads_alone = 0;
+                let mut reads_alone_max = 0;
                 while left > 0 {
                     let before = others.get();
                     let mut bytes = BytesMut::new();

@@ -78,7 +78,8 @@ impl Resolver {
 
     /// A resolver that shares its results with those of other shards.
     pub fn sharing(known: KnownHosts, threads: usize) -> Resolver {
-        let (pending, threads) = (RefCell::default(), Semaphore::new(threads as u64));
+        let pending = RefCell::default();
+        let threads = Semaphore::new(threads as u64);
         Resolver { resolve: runtime::addresses_of, known, pending, threads }
     }
 
@@ -146,9 +147,12 @@ impl Resolver {
         let lookup = Lookup { begin: runtime::now(), result: OnceCell::new(), ended: Semaphore::new(0) };
         let lookup = Rc::new(lookup);
         self.pending.borrow_mut().insert(host.clone(), Rc::clone(&lookup));
-        let (names, host, running) = (Rc::clone(self), host.clone(), Rc::clone(&lookup));
+        let names = Rc::clone(self);
+        let host = host.clone();
+        let running = Rc::clone(&lookup);
         runtime::spawn(async move {
-            let (name, resolve) = (host.as_str().to_owned(), names.resolve);
+            let name = host.as_str().to_owned();
+            let resolve = names.resolve;
             let thread = names.threads.acquire_permit(is_shared.into()).await;
             let found = runtime::blocking(move || resolve(&name, 0)).await;
             drop(thread);
@@ -207,7 +211,8 @@ mod tests {
                     WAITING.store(0, Ordering::Relaxed);
                     let tasks: Vec<_> = (1..=3)
                         .map(|port| {
-                            let (names, address) = (Rc::clone(&names), HostPort { host: Host::new("a.invalid"), port });
+                            let names = Rc::clone(&names);
+                            let address = HostPort { host: Host::new("a.invalid"), port };
                             runtime::spawn(async move {
                                 let count = async { WAITING.fetch_add(1, Ordering::Relaxed) };
                                 future::zip(names.look_up(&address), count).await.0

@@ -83,8 +83,10 @@ impl Clients {
         };
         event.timeout_ms = known.timeout_ms;
         if event.address.is_none() {
-            (event.address, event.identity) = (known.address.clone(), known.identity.clone());
-            (event.last_packet, event.text) = (known.last_packet, known.disconnected.clone());
+            event.address = known.address.clone();
+            event.identity = known.identity.clone();
+            event.last_packet = known.last_packet;
+            event.text = known.disconnected.clone();
             let silent_since = event.time - known.timeout_ms.unwrap_or(0) as i64;
             if let Some(server) = known.server.filter(|server| self.absent_at.get(server) >= Some(&silent_since))
                 && event.text.is_empty()
@@ -145,7 +147,8 @@ pub fn event(zero: i64, noted: &ClientEvent) -> Event {
             Event { zxid: Some(it.zxid.0), count: it.count, znodes: entries([&it.znode]), ..event }
         }
         ClientEventKind::Slow { request, .. } => {
-            let (text, znodes) = (format!("{:?}", request.op), entries(&request.znode));
+            let text = format!("{:?}", request.op);
+            let znodes = entries(&request.znode);
             Event { ms: Some(request.ms), zxid: Some(request.zxid.0), text, znodes, ..event }
         }
         ClientEventKind::Unread { ms } => {

@@ -76,7 +76,8 @@ impl<S: Subscriber> Layer<S> for LogTap {
     fn on_event(&self, logged: &tracing::Event<'_>, _: Context<'_, S>) {
         let mut line = String::new();
         logged.record(&mut |_: &Field, value: &dyn fmt::Debug| write!(line, "{value:?}").unwrap_or_default());
-        let (time, level) = (wall_ms(), *logged.metadata().level());
+        let time = wall_ms();
+        let level = *logged.metadata().level();
         let (mut line, znode) = redacted(line);
         line.truncate(line.floor_char_boundary(LINE_BYTES_MAX));
         let event = event_of(level, &line).map(|(kind, text)| Event {

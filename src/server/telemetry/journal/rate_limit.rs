@@ -50,7 +50,8 @@ impl RateLimit {
         }
         let reports = self.reports(now);
         if !reports.is_empty() {
-            (self.reported_at, self.dropped) = (now, Default::default());
+            self.reported_at = now;
+            self.dropped = Default::default();
         }
         reports
     }
@@ -62,7 +63,8 @@ impl RateLimit {
             Source::Queue(name) => format!("{count} {name} events"),
         };
         let report = |(dropped, routine): (&BTreeMap<Source, u64>, bool)| {
-            let (count, text) = (dropped.values().sum(), dropped.iter().map(part).collect::<Vec<_>>().join(", "));
+            let count = dropped.values().sum();
+            let text = dropped.iter().map(part).collect::<Vec<_>>().join(", ");
             (count > 0).then(|| Event { routine, count, text, ..Event::new(now, Kind::Dropped) })
         };
         self.dropped.iter().zip([false, true]).filter_map(report).collect()
@@ -87,7 +89,8 @@ mod tests {
 
     #[test]
     fn a_flood_is_counted_and_hides_no_other_kind() {
-        let (mut rates, now) = (RateLimit::default(), 1_000_000);
+        let mut rates = RateLimit::default();
+        let now = 1_000_000;
         let admitted: Vec<_> = (0..3000).map(|_| rates.admit(now, Kind::Warning, true)).collect();
         let count = |wanted| admitted.iter().filter(|it| **it == wanted).count();
         assert_eq!([Some(false), Some(true), None].map(count), [200, 2000, 800]);

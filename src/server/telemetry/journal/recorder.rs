@@ -220,7 +220,8 @@ impl Recorder {
     }
 
     fn add_of_client(&mut self, zero: i64, noted: &ClientEvent) {
-        let (time, (kind, is_incident)) = (zero + noted.at.0 as i64, clients::kind(noted));
+        let time = zero + noted.at.0 as i64;
+        let (kind, is_incident) = clients::kind(noted);
         let admitted = self.rates.admit(time, kind, is_incident);
         if admitted.is_none() && matches!(kind, Kind::Deleted | Kind::DeletedBelow) {
             return;

@@ -16,7 +16,8 @@ pub struct Restart {
 /// The restarts, oldest first, up to that of this run at `started`. `earlier` has this server's events before it.
 pub fn restarts<'a>(earlier: impl Iterator<Item = &'a Event>, started: i64) -> Vec<Restart> {
     // `None` before the first known run.
-    let (mut restarts, mut has_stopped) = (Vec::new(), None);
+    let mut restarts = Vec::new();
+    let mut has_stopped = None;
     let earlier = earlier.map(|event| (event.time, event.kind, event.text.as_str()));
     for (time, kind, text) in earlier.filter(|(time, ..)| *time <= started).chain([(started, Kind::Start, "")]) {
         match kind {

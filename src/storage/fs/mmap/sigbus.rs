@@ -104,7 +104,8 @@ extern "C" fn on_sigbus(signal: c_int, info: *mut libc::siginfo_t, _: *mut c_voi
 impl Access {
     /// Replaces the mapping by anonymous memory if it contains this address. Returns whether the access can continue.
     fn replace_mapping_at(&self, address: usize) -> bool {
-        let (start, len) = (self.start.load(Relaxed), self.len.load(Relaxed));
+        let start = self.start.load(Relaxed);
+        let len = self.len.load(Relaxed);
         if address.wrapping_sub(start.addr()) >= len {
             return false;
         }

@@ -53,7 +53,8 @@ fn count_max(reason: Reason) -> usize {
 /// Removes the kept histories, or their parts, that exceed a limit. Returns whether there were any.
 pub fn expire(dirs: &DataDirs, allowance: Allowance, is_space_low: bool) -> Result<bool, StorageError> {
     let mut expired = surplus(dirs, if is_space_low { Allowance::default() } else { allowance })?;
-    let (mut newer, mut tail_bytes) = (Vec::new(), 0);
+    let mut newer = Vec::new();
+    let mut tail_bytes = 0;
     let tail_bytes_max = if is_space_low { LOW_SPACE_TAIL_BYTES_MAX } else { TAIL_BYTES_MAX };
     for mut kept in list(dirs)?.into_iter().rev() {
         let Some(noted) = kept.note else { continue };

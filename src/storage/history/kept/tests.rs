@@ -117,7 +117,8 @@ fn routine_histories_are_limited_and_evict_no_others() {
 
 #[test]
 fn a_history_of_two_directories_has_two_parts_and_old_kinds_never_expire() {
-    let (log, data) = (directory_of("kept-log", 1..=120, &[50]), TempDir::named("kept-data"));
+    let log = directory_of("kept-log", 1..=120, &[50]);
+    let data = TempDir::named("kept-data");
     fs::rename(log.path().join("snapshot.32"), data.path().join("snapshot.32")).unwrap();
     let dirs = DataDirs { snapshots: data.path().to_owned(), log: log.path().to_owned() };
     for name in ["set-aside", "before-truncation.1", "before-restore.old", "older-history.9"] {

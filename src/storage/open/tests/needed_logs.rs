@@ -67,7 +67,8 @@ fn corruption_that_the_newest_intact_snapshot_covers_is_harmless() {
 #[test]
 fn corruption_in_apaches_log_counts_if_it_prevents_a_start() {
     let dir = directory_of("start-apache", 1..=300, &[40, 200]);
-    let (mut ends, mut written) = (Vec::new(), Vec::new());
+    let mut ends = Vec::new();
+    let mut written = Vec::new();
     for file in find_logs(dir.path()).unwrap() {
         let mut reader = LogReader::open(&file).unwrap().unwrap();
         while let Item::Txn(entry) = reader.read().unwrap() {

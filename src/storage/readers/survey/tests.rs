@@ -56,7 +56,8 @@ fn read(test: &str, after: i64, files: &[(i64, Log)]) -> String {
     for (zxid, log) in files {
         fs::write(dir.path().join(format!("log.{zxid:x}")), &log.0).unwrap();
     }
-    let (mut survey, mut zxids) = (Survey::new(Purpose::Start, Some(Zxid(after))), Vec::new());
+    let mut survey = Survey::new(Purpose::Start, Some(Zxid(after)));
+    let mut zxids = Vec::new();
     let mut visit = |entry: &Entry, _: &LoggedTxn<'_>| {
         zxids.push(format!("{:x}", entry.zxid.0));
         Ok(Continue(()))

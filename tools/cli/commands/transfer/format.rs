@@ -84,7 +84,8 @@ fn parse<const WITH_ACL: bool>(text: &str) -> Result<(String, Vec<Node>), String
     let mut faults: Vec<String> = unknown.keys().map(|name| format!("the field {name:?} is unknown")).collect();
     faults.extend((!path.is_string()).then(|| "there is no path".to_owned()));
     faults.extend(znodes.is_none().then(|| "there are no znodes".to_owned()));
-    let (mut nodes, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut nodes = Vec::new();
+    let mut seen = BTreeSet::new();
     for (Checked(node), number) in znodes.into_iter().flatten().zip(1..) {
         match node {
             Ok(node) => nodes.push(node),
@@ -153,7 +154,8 @@ impl Node {
             ttl_ms: 0,
             sequence: None,
         };
-        let (mut faults, mut names) = (Vec::new(), BTreeSet::new());
+        let mut faults = Vec::new();
+        let mut names = BTreeSet::new();
         for (name, value) in fields {
             if !names.insert(name.as_str()) {
                 faults.push(format!("the field {name:?} appears twice"));
@@ -281,7 +283,8 @@ mod tests {
         for data in [None, Some(vec![]), Some(b"text \"q\"".to_vec()), Some(vec![0xff, 0])] {
             let entries = ["digest:bob:hash=:cr", "world:anyone:r", "x509:CN=bob,O=keepers:r"];
             let acl = entries.iter().map(|text| acl::parse_entry(text).0).collect();
-            let (data, mode) = (Some(data), CreateMode::Persistent);
+            let data = Some(data);
+            let mode = CreateMode::Persistent;
             let node = Node { path: "/a b".into(), data, acl, mode, ttl_ms: 0, sequence: Some(7) };
             let text = file(node.json());
             assert_eq!(parse::<false>(&text).unwrap().1[0].acl, None);

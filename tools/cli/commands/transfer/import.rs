@@ -227,8 +227,10 @@ fn create_all(client: &Client, znodes: &[Target<'_>], then: impl FnOnce()) -> Re
 /// come first. Also returns the znodes that were created, and the first error. After that, begins no further batch.
 fn create_batches<'a, 'b>(client: &Client, znodes: &'a [Target<'b>]) -> (Vec<&'a Target<'b>>, Result<(), Error>) {
     let mut progress = Progress::of_znodes(znodes.len() as u64);
-    let (mut created, mut result) = (Vec::with_capacity(znodes.len()), Ok(()));
-    let (mut under_way, mut rest) = (VecDeque::new(), znodes);
+    let mut created = Vec::with_capacity(znodes.len());
+    let mut result = Ok(());
+    let mut under_way = VecDeque::new();
+    let mut rest = znodes;
     while !(rest.is_empty() && under_way.is_empty()) {
         if !rest.is_empty() && under_way.len() < BATCHES_IN_FLIGHT_MAX {
             let (batch, later) = rest.split_at(batch_len(rest));
@@ -268,8 +270,11 @@ fn batch_len(znodes: &[Target<'_>]) -> usize {
 /// Creates missing znodes, and sets what the file has for existing ones. If this client may not change one of them,
 /// and it is not as in the export, continues with the others and fails at the end. `then`: see [`create_all`].
 fn write_over(client: &Client, znodes: &[Target<'_>], then: impl FnOnce()) -> Result<(usize, usize), Failure> {
-    let (mut created, mut set) = (0, 0);
-    let (mut written, mut refusal, mut result) = (Vec::new(), None, Ok(()));
+    let mut created = 0;
+    let mut set = 0;
+    let mut written = Vec::new();
+    let mut refusal = None;
+    let mut result = Ok(());
     let mut progress = Progress::of_znodes(znodes.len() as u64);
     for some in znodes.chunks(OVERWRITTEN_AT_ONCE_MAX) {
         progress.at((created + set) as u64);

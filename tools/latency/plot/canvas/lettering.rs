@@ -43,8 +43,10 @@ impl<DB: DrawingBackend> DrawingBackend for Lettered<DB> {
     fn draw_text<S: BackendTextStyle>(&mut self, text: &str, style: &S, (left, top): BackendCoord) -> Drawn<DB> {
         let font = FontRef::new(epaint_default_fonts::UBUNTU_LIGHT).expect("the built-in font is valid");
         let em = style.size() as f32 * EM_PER_SIZE;
-        let (size, location) = (Size::new(em), LocationRef::default());
-        let (characters, metrics) = (font.charmap(), font.glyph_metrics(size, location));
+        let size = Size::new(em);
+        let location = LocationRef::default();
+        let characters = font.charmap();
+        let metrics = font.glyph_metrics(size, location);
         let glyphs = text.chars().map(|character| characters.map(character).unwrap_or_default());
         let glyphs: Vec<_> = glyphs.map(|glyph| (glyph, metrics.advance_width(glyph).unwrap_or(0.0))).collect();
         let width: f32 = glyphs.iter().map(|(_, advance)| advance).sum();
@@ -70,8 +72,10 @@ impl<DB: DrawingBackend> DrawingBackend for Lettered<DB> {
             VPos::Center => CAPITAL_EMS * em / 2.0,
             VPos::Bottom => 0.0,
         };
-        let (shift_x, shift_y) = ((shift_x - origin.x).round() as i32, (shift_y - origin.y).round() as i32);
-        let (color, transform) = (style.color(), style.transform());
+        let shift_x = (shift_x - origin.x).round() as i32;
+        let shift_y = (shift_y - origin.y).round() as i32;
+        let color = style.color();
+        let transform = style.transform();
         let mut result = Ok(());
         pen.rasterizer.for_each_pixel_2d(|x, y, coverage| {
             if coverage > 0.0 && result.is_ok() {
@@ -144,7 +148,8 @@ mod tests {
         Lettered(BitMapBackend::with_buffer(&mut pixels, (100, 100))).draw_text("HH", &style, (50, 50)).unwrap();
         let dark: Vec<usize> = (0..100 * 100).filter(|at| pixels[3 * at] < 128).collect();
         for coordinate in [|at: &usize| at % 100, |at: &usize| at / 100] {
-            let (low, high) = (dark.iter().map(coordinate).min().unwrap(), dark.iter().map(coordinate).max().unwrap());
+            let low = dark.iter().map(coordinate).min().unwrap();
+            let high = dark.iter().map(coordinate).max().unwrap();
             assert!(high - low > 15 && (low + high).abs_diff(100) <= 2, "{low} to {high}");
         }
     }

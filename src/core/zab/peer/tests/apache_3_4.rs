@@ -7,7 +7,8 @@ use crate::proto::txn::LoggedTxn;
 
 /// Returns whether the create with a Stat has succeeded.
 fn create2(c: &mut Cluster, at: i64, path: &str) -> bool {
-    let (session, mut body) = (c.open_session(at), Vec::new());
+    let session = c.open_session(at);
+    let mut body = Vec::new();
     body.put_string(path);
     body.put_buffer(None);
     AclList::OPEN.encode(&mut body);
@@ -53,7 +54,8 @@ fn an_old_member_gets_no_transaction_above_its_limit() {
         (2..=3).for_each(|id| c.start(id));
         c.run(2);
         start_as(&mut c, 1, is_3_4);
-        let (session, mut body) = (c.open_session(2), Vec::new());
+        let session = c.open_session(2);
+        let mut body = Vec::new();
         for _ in 0..190 {
             body.put_raw(&[0, 0, 0, OpCode::Create as u8, 0, 0xff, 0xff, 0xff, 0xff]);
             body.put_string("/n");

@@ -106,7 +106,8 @@ fn a_follower_keeps_a_reconfiguration_that_the_leader_is_saving() {
         reconnect(&mut c);
         assert_eq!(c.servers[&2].view.last_seen(), saving.current());
         assert_eq!(c.servers[&2].disk.state().tree().zxid().0, saving.current().version());
-        (c.server(3).config_stuck, c.server(3).view) = (false, saving);
+        c.server(3).config_stuck = false;
+        c.server(3).view = saving;
         c.event(3, Event::Configured);
         c.cut.clear();
         c.run(2);

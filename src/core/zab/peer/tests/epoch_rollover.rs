@@ -36,7 +36,8 @@ fn almost_full(at: i64) -> (Cluster, SessionId) {
 fn clients_do_not_notice_a_new_epoch() {
     let mut c = Cluster::three_with(5);
     c.run(2);
-    let (elections, before) = (c.elections, links(&c));
+    let elections = c.elections;
+    let before = links(&c);
     let sessions = [1, 2, 3].map(|id| c.open_session(id));
     for xid in 1..=20 {
         for (id, session) in (1..).zip(sessions) {
@@ -279,7 +280,8 @@ fn observers_of_a_follower_get_an_epoch_before_its_transactions() {
     let observing = ObserverSettings { masters: true, ..ObserverSettings::default() };
     let mut c = started(Cluster { observing, last_counter: 4, ..Cluster::new(FIVE) });
     let session = c.open_session(4);
-    let (before, master) = (links(&c), master(&c, 4));
+    let before = links(&c);
+    let master = master(&c, 4);
     for xid in 1..=20 {
         // It saves the epoch later than the others, and then gets many transactions at once.
         c.server(master).epochs_stuck = xid % 5 != 0;
@@ -308,7 +310,8 @@ fn an_observer_that_cannot_change_epochs_reconnects() {
     c.strangers.insert(4);
     let mut c = started(c);
     let link = |c: &Cluster, id: i64| c.links.iter().find(|(_, link)| link.learner == id).map(|(id, _)| *id);
-    let (before, other) = (link(&c, 4), link(&c, 5));
+    let before = link(&c, 4);
+    let other = link(&c, 5);
     let session = c.open_session(3);
     for xid in 1..=4 {
         c.create(3, session, xid, &format!("/{xid}"));
@@ -362,7 +365,8 @@ fn a_full_epoch_with_too_many_apache_servers_ends_in_an_election() {
         c.start(id);
     }
     c.run(4);
-    let (leader, elections) = (c.leader(), c.elections);
+    let leader = c.leader();
+    let elections = c.elections;
     let session = c.open_session(leader);
     for xid in 1..=2 {
         c.create(leader, session, xid, &format!("/n{xid}"));

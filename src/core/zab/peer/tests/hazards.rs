@@ -17,7 +17,8 @@ impl Cluster {
     /// Removes the log, as if a snapshot had been taken.
     fn purge_log(&mut self, id: i64) {
         let disk = &mut self.server(id).disk;
-        (disk.base, disk.log) = (disk.state(), Vec::new());
+        disk.base = disk.state();
+        disk.log = Vec::new();
     }
 
     /// Finishes one flush, or delivers one message.
@@ -304,7 +305,8 @@ fn creation(before: &DataTree, path: &str) -> (DataTree, Packet) {
     let mut after = before.clone();
     let header = TxnHeader { session: SessionId(77), cxid: 1, zxid: before.tree().zxid().next(), time: WallMs(1) };
     let kind = CreateKind::Plain { ephemeral: false };
-    let (data, acl) = (Some(b"x".into()), AclList::OPEN);
+    let data = Some(b"x".into());
+    let acl = AclList::OPEN;
     let parent_cversion = before.tree().get("/").expect("there is a root").meta().cversion + 1;
     let txn = Txn::Create { path: path.into(), data, acl, kind, with_stat: false, parent_cversion };
     after.apply(&header, &txn);
@@ -620,7 +622,8 @@ fn a_server_with_data_of_a_later_epoch_stays_out() {
     c.write(2, "/a");
     c.kill(1);
     let disk = &mut c.server(1).disk;
-    (disk.epochs.accepted, disk.epochs.current) = (Epoch(9), Epoch(9));
+    disk.epochs.accepted = Epoch(9);
+    disk.epochs.current = Epoch(9);
     let epochs = disk.epochs;
     c.start(1);
     c.run(40);

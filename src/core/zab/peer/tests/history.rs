@@ -163,7 +163,8 @@ fn a_follower_far_behind_gets_transactions_from_the_log() {
 #[test]
 fn times_to_live_work_after_a_snapshot() {
     let mut c = Cluster::new(THREE);
-    (c.history, c.extended_types) = (Limits { count_min: 2, bytes_max: 0 }, ExtendedTypes::On);
+    c.history = Limits { count_min: 2, bytes_max: 0 };
+    c.extended_types = ExtendedTypes::On;
     (1..=2).for_each(|id| c.start(id));
     c.run(3);
     (0..5).for_each(|number| c.write(2, &format!("/n{number}")));

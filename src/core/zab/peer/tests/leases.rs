@@ -193,7 +193,8 @@ fn apaches_leader_gets_touches_without_its_ping() {
     c.run(2);
     let session = c.open_session(1);
     c.run(10);
-    let (now, legacy) = (c.renew(1, session), Grantor::Legacy { tick_ms: TICK_MS, doubt_ms: 0 });
+    let now = c.renew(1, session);
+    let legacy = Grantor::Legacy { tick_ms: TICK_MS, doubt_ms: 0 };
     assert_eq!(c.granted(1), Some((now, legacy)));
     assert!(c.deadline(session) >= now.after_ms(30_000));
 }
@@ -226,7 +227,8 @@ fn a_connection_learns_of_a_shorter_first_timeout() {
     for (timeout_ms, revalidated_ms, is_told) in
         [(40_000, Some(30_000), true), (40_000, None, false), (20_000, None, false)]
     {
-        let (mut c, at) = (Cluster { revalidated_ms, ..Cluster::three() }, 1);
+        let mut c = Cluster { revalidated_ms, ..Cluster::three() };
+        let at = 1;
         c.run(2);
         let session = c.open_session(2);
         let password = session::password(session).to_vec();

@@ -99,7 +99,8 @@ fn observers_get_large_batches_of_commits() {
     let session = c.open_session(3);
     c.deliver_all();
     let link = |c: &Cluster| c.links.iter().find(|(_, link)| link.learner == 4).map(|(id, _)| *id);
-    let (before, master) = (link(&c), master(&c, 4));
+    let before = link(&c);
+    let master = master(&c, 4);
     [1, 2, 3].into_iter().filter(|id| *id != master).for_each(|id| c.server(id).disk_stuck = true);
     for n in 0..10 {
         c.create(3, session, n + 1, &format!("/n{n}"));
@@ -120,7 +121,8 @@ fn observers_get_large_batches_of_commits() {
 fn a_sync_is_answered_after_earlier_commits() {
     let mut c = five();
     let session = c.open_session(4);
-    let (leader, master) = (3, master(&c, 4));
+    let leader = 3;
+    let master = master(&c, 4);
     c.create(4, session, 1, "/before");
     c.deliver_all();
     let other = c.open_session(leader);

@@ -139,7 +139,8 @@ fn shortfall(chosen: &Summary, all: &[Numbered<'_>]) -> Option<String> {
     let lacks_own = |it: &Summary| it.committed > it.last.max(chosen.last) && !it.is_foreign(chosen);
     let (number, found) =
         all.iter().filter(|(_, it)| lacks_own(&it.summary)).max_by_key(|(_, it)| it.summary.committed)?;
-    let (last, committed) = (Zxid(chosen.last), Zxid(found.summary.committed));
+    let last = Zxid(chosen.last);
+    let committed = Zxid(found.summary.committed);
     Some(format!("  Loses the writes after {last}: the server of [{number}] had committed up to {committed}."))
 }
 

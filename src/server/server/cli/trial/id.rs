@@ -90,7 +90,8 @@ mod tests {
         // Each reservation ends at once, as another machine would not see it.
         assert_eq!([1, 2, 3].map(|machine| on(Some(machine)).id.0), [100, 101, 102]);
         assert!((103..119).contains(&on(None).id.0));
-        let (first, second) = (on(Some(1)), on(Some(1)));
+        let first = on(Some(1));
+        let second = on(Some(1));
         assert_eq!((first.id.0, second.id.0), (100, 119));
         assert!(reserve(&members, None, Some(100)).is_err());
     }

@@ -82,7 +82,8 @@ pub(super) fn observe(
 ) -> Result<Observation, String> {
     let mut observer = RunningObserver::start(config, is_verbose).map_err(|error| error.to_string())?;
     let tree = observer.join()?;
-    let (znodes, bytes) = (counted(tree.node_count(), "znode"), human_bytes(tree.approximate_data_bytes()));
+    let znodes = counted(tree.node_count(), "znode");
+    let bytes = human_bytes(tree.approximate_data_bytes());
     let _ = writeln!(remarks, "Joined at {}, with {znodes} and {bytes}.", tree.zxid());
     let mut tail = Tail::new(observer.config.log_dir(), tree.zxid());
     // Otherwise it would keep the old content of each znode that changes.
@@ -135,7 +136,8 @@ struct RunningObserver {
 
 impl RunningObserver {
     fn start(config: Config, is_verbose: bool) -> io::Result<RunningObserver> {
-        let (warnings, interrupted) = (Arc::new(Warnings::default()), Arc::new(AtomicBool::new(false)));
+        let warnings = Arc::new(Warnings::default());
+        let interrupted = Arc::new(AtomicBool::new(false));
         // Ctrl-Z ends the trial too, because Apache's leader would queue all writes for a suspended observer.
         for signal in
             [SIGINT, SIGTERM, SIGTSTP, SIGHUP].into_iter().filter(|it| *it != SIGHUP || !signals::is_ignored(SIGHUP))
@@ -157,12 +159,14 @@ impl RunningObserver {
         let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
         memory::choose_page_size()?;
         let monitor = Arc::new(OnceLock::new());
-        let (own, started) = (config.clone(), Arc::clone(&monitor));
+        let own = config.clone();
+        let started = Arc::clone(&monitor);
         let thread = thread::Builder::new().name("observer".to_owned()).spawn(move || {
             let (stopper, stop) = mpsc::channel();
             run::run_observed(&own, &stop, &stopper, &AtomicBool::new(false), |monitor| drop(started.set(monitor)))
         })?;
-        let (thread, led_at) = (Some(thread), Instant::now());
+        let thread = Some(thread);
+        let led_at = Instant::now();
         Ok(RunningObserver { config, thread, monitor, warnings, interrupted, led_at, lag_ms_min: u64::MAX })
     }
 
@@ -195,7 +199,8 @@ impl RunningObserver {
         seen.digest_mismatches = order.counts.digest_mismatches;
         seen.lasting_mismatches = order.counts.lasting_digest_mismatches();
         seen.mismatch_since = (seen.lasting_mismatches > 0).then_some(since);
-        let (before, now) = (std::mem::replace(&mut seen.lag_ms, times.commits.summary), times.commits.summary);
+        let before = std::mem::replace(&mut seen.lag_ms, times.commits.summary);
+        let now = times.commits.summary;
         if let Some(mean_ms) = now.sum.saturating_sub(before.sum).checked_div(now.count.saturating_sub(before.count)) {
             self.lag_ms_min = self.lag_ms_min.min(mean_ms);
             if mean_ms - self.lag_ms_min > LAG_GROWTH_MAX_MS {
@@ -239,7 +244,9 @@ impl RunningObserver {
         let free = rustix::fs::statvfs(dir).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
         let reserve = DISK_RESERVE_BYTES + 2 * data_bytes;
         if free < reserve {
-            let (dir, free, reserve) = (dir.parent().unwrap_or(dir).display(), human_bytes(free), human_bytes(reserve));
+            let dir = dir.parent().unwrap_or(dir).display();
+            let free = human_bytes(free);
+            let reserve = human_bytes(reserve);
             return Err(format!(
                 "{dir} has {free} free, and the trial leaves {reserve}. Choose another disk with --dir"
             ));
@@ -266,7 +273,8 @@ struct Warnings(Mutex<VecDeque<String>, { level::LOG }>);
 
 impl io::Write for &Warnings {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let (line, mut lines) = (String::from_utf8_lossy(bytes).trim().to_owned(), self.0.lock());
+        let line = String::from_utf8_lossy(bytes).trim().to_owned();
+        let mut lines = self.0.lock();
         // These are about the observer's own settings.
         let is_expected = ["forceSync=no", "Every machine that can reach"].iter().any(|text| line.contains(text));
         if !is_expected && !lines.contains(&line) {

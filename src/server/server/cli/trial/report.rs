@@ -212,8 +212,10 @@ mod tests {
     #[test]
     fn an_admin_server_that_apache_does_not_open_is_noted() {
         let is_noted = |versions: &[&str], line: &str| {
-            let (path, text) = (Path::new("zoo.cfg"), format!("dataDir=/d\nclientPort=1\n{line}"));
-            let (mut report, mut servers) = (Report::new(path), Servers::default());
+            let path = Path::new("zoo.cfg");
+            let text = format!("dataDir=/d\nclientPort=1\n{line}");
+            let mut report = Report::new(path);
+            let mut servers = Servers::default();
             servers.versions.extend(versions.iter().map(ToString::to_string));
             report.add_servers(&servers, Some(&Config::parse(text.as_bytes(), path).unwrap().config));
             report.to_text().contains("would open the AdminServer")

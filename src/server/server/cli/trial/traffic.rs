@@ -77,7 +77,8 @@ impl Traffic {
     /// A benchmark of the most frequent operation, with its mean size, at the peak rate of all.
     pub(super) fn latency_command(&self) -> Option<String> {
         let (name, Operation { count, parts, data_bytes }) = self.operations.iter().max_by_key(|(_, it)| it.count)?;
-        let (connections, rate) = (self.sessions.len() as u64, self.peak_per_second);
+        let connections = self.sessions.len() as u64;
+        let rate = self.peak_per_second;
         let mut command = format!("ringkeeper-latency --servers TEST-SERVER:2181 --op {name}");
         if *name == "multi" {
             let parts = (parts / count).clamp(1, 1000);

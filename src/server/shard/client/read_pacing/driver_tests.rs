@@ -53,7 +53,8 @@ impl Setup {
 
         let (sender, receiver) = runtime::channel(1000);
         let messages = Rc::new(Cell::new(0));
-        let (ordering, count) = (Rc::clone(&pipeline), Rc::clone(&messages));
+        let ordering = Rc::clone(&pipeline);
+        let count = Rc::clone(&messages);
         let outbox = Rc::new(Outbox::new(sender.connect().await));
         runtime::spawn(async move {
             let mut receiver = receiver.connect().await;

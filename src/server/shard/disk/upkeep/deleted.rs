@@ -49,7 +49,8 @@ impl Upkeep {
     /// Whether transactions in deleted files are in no snapshot yet. Some may have been on their way to the disk when
     /// the last snapshot began.
     fn needs_deleted(&self) -> bool {
-        let (deleted, rules) = (self.deleted.borrow(), self.rules.borrow());
+        let deleted = self.deleted.borrow();
+        let rules = self.rules.borrow();
         let ordering = self.ordering_shard.ordering().borrow();
         let is_current = ordering.log.current_sequence().is_some_and(|current| deleted.contains(&current));
         let newest = ordering.safe_state().map(|(data_tree, _)| data_tree.tree().zxid());

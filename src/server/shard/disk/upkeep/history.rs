@@ -18,7 +18,8 @@ impl Upkeep {
     pub async fn cut(&self, zxid: Zxid, is_own_tail: bool) -> Result<bool, StorageError> {
         // Otherwise a running snapshot cannot have later transactions, and the wait for it would depend on the tree.
         if !is_own_tail {
-            let (_nobody_else, dirs) = (self.lock_files().await, self.dirs.clone());
+            let _nobody_else = self.lock_files().await;
+            let dirs = self.dirs.clone();
             if !runtime::blocking(move || truncate::is_only_in_segments(&dirs, zxid)).await? {
                 return Ok(false);
             }
@@ -60,8 +61,10 @@ impl Upkeep {
             note.finished().await;
         }
         self.rules.borrow_mut().forget_files();
-        let (dirs, compression) = (self.dirs.clone(), self.compression);
-        let (prepared, is_kept) = (self.prepared.take(), self.is_history_kept.take());
+        let dirs = self.dirs.clone();
+        let compression = self.compression;
+        let prepared = self.prepared.take();
+        let is_kept = self.is_history_kept.take();
         let replace = move || {
             if !is_kept {
                 kept::before_replacement(&dirs, last, &source.tree)?;
@@ -86,7 +89,8 @@ impl Upkeep {
         let _nobody_else = self.snapshot_files.lock().await;
         // First remove one that was abandoned.
         drop(self.prepared.take());
-        let (dir, compression) = (self.dirs.snapshots.clone(), self.compression);
+        let dir = self.dirs.snapshots.clone();
+        let compression = self.compression;
         let write = move || replace::prepare(&dir, &source, compression);
         let written = runtime::in_background(write)
             .await
@@ -134,7 +138,8 @@ impl Upkeep {
     pub(super) async fn expire_kept(&self, is_space_low: bool) -> bool {
         let _nobody_else = self.kept_files.lock().await;
         let is_due = self.is_expiry_due.take();
-        let (dirs, retained) = (self.dirs.clone(), self.snapshots_kept);
+        let dirs = self.dirs.clone();
+        let retained = self.snapshots_kept;
         let bytes = self.rules.borrow().unused_retention_bytes();
         let expire = move || {
             let snapshots = retained.saturating_sub(snapshot::list_by_name(&dirs.snapshots)?.len());

@@ -30,7 +30,8 @@ impl QuietChecks {
 impl Upkeep {
     /// Writes missing zeros for one [`TURN`].
     pub(super) async fn write_late_zeros(&self) {
-        let (disk, end) = (self.ordering_shard.disk(), runtime::now() + TURN);
+        let disk = self.ordering_shard.disk();
+        let end = runtime::now() + TURN;
         while disk.unwritten_segment().is_some() && runtime::now() < end {
             // The file must not be reused while zeros are in flight.
             let alone = self.segment_files.lock().await;

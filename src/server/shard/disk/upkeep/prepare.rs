@@ -89,8 +89,10 @@ impl Upkeep {
             self.rules.borrow_mut().next_segment(&ordering.log, ordering.wanted_segment_bytes())
         };
         let Some(segment) = wanted else { return Ok(false) };
-        let (dirs, salt) = (self.dirs.clone(), salt());
-        let (metrics, has_time) = (Arc::clone(self.ordering_shard.metrics()), Arc::clone(&self.has_time_for_zeros));
+        let dirs = self.dirs.clone();
+        let salt = salt();
+        let metrics = Arc::clone(self.ordering_shard.metrics());
+        let has_time = Arc::clone(&self.has_time_for_zeros);
         has_time.store(true, Relaxed);
         let has_backlog = Arc::<AtomicBool>::default();
         let control = self.control_zeros(Arc::clone(&has_backlog));

@@ -22,7 +22,8 @@ impl Upkeep {
     /// Returns whether it has removed files.
     pub(super) async fn purge_now(&self) -> bool {
         let _nobody_else = self.snapshot_files.lock().await;
-        let (dirs, keep) = (self.dirs.clone(), self.snapshots_kept);
+        let dirs = self.dirs.clone();
+        let keep = self.snapshots_kept;
         let purged = runtime::at_files(move || purge_once(&dirs, keep)).await;
         purged.inspect_err(|error| tracing::warn!("Could not purge old snapshots: {error}")).unwrap_or(false)
     }

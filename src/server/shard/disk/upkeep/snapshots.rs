@@ -56,7 +56,8 @@ impl Upkeep {
         loop {
             self.ordering_shard.safe_some.notified().await;
             let Some(source) = self.next_snapshot() else { continue };
-            let (last, tree_bytes) = (source.tree.zxid(), source.tree.approximate_snapshot_bytes());
+            let last = source.tree.zxid();
+            let tree_bytes = source.tree.approximate_snapshot_bytes();
             if self.purge_interval.is_some() && self.rules.borrow().is_space_low() {
                 self.purge_now().await;
             }
@@ -100,7 +101,8 @@ impl Upkeep {
             let ordering = self.ordering_shard.ordering().borrow();
             ordering.safe_state().is_some_and(|(it, _)| it.tree().approximate_snapshot_bytes() < tree_bytes / 2)
         };
-        let (begin, enough) = (runtime::now(), free_bytes.saturating_mul(2).saturating_add(FREED_BYTES_MIN));
+        let begin = runtime::now();
+        let enough = free_bytes.saturating_mul(2).saturating_add(FREED_BYTES_MIN);
         while runtime::now() - begin < timeout && self.free_for_snapshots().await <= enough && !has_shrunk() {
             runtime::sleep(DISK_CHECK_INTERVAL).await;
         }

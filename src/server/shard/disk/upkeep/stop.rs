@@ -46,7 +46,8 @@ impl Upkeep {
     pub async fn admit_apache(&self) {
         self.is_stopped.set(true);
         let _nobody_else = self.segment_files.lock().await;
-        let (dirs, last) = (self.dirs.clone(), self.ordering_shard.ordering().borrow().log.last_zxid());
+        let dirs = self.dirs.clone();
+        let last = self.ordering_shard.ordering().borrow().log.last_zxid();
         if let Err(error) = runtime::at_files(move || apache_guard::remove_if_covered(&dirs, last)).await {
             tracing::warn!("{error}. Before you start Apache here, run `ringkeeper prepare-apache`");
         }

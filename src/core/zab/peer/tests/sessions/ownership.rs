@@ -157,7 +157,8 @@ fn a_new_leader_knows_where_a_session_has_moved() {
 #[test]
 fn the_refusal_of_a_late_write_is_no_result_for_the_new_connection() {
     let mut c = with_masters(true);
-    let (session, master) = (c.open_session(4), master(&c, 4));
+    let session = c.open_session(4);
+    let master = master(&c, 4);
     c.cut.insert((master, 4));
     move_to(&mut c, 5, session);
     c.cut.insert((master, 5));
@@ -177,7 +178,8 @@ fn the_refusal_of_a_late_write_is_no_result_for_the_new_connection() {
 fn a_delayed_fence_does_not_take_back_a_session_that_has_moved_on() {
     for is_shared in [true, false] {
         let mut c = with_masters(is_shared);
-        let (session, master) = (c.open_session(3), master(&c, 4));
+        let session = c.open_session(3);
+        let master = master(&c, 4);
         shake_hands(&mut c, 4, CNXN, session, 30_000);
         let link = *c.links.iter().find(|(_, link)| link.learner == 4).unwrap().0;
         while c.deliver_one(link, true) {}
