@@ -253,7 +253,9 @@ impl Sessions {
     pub fn transfer(&mut self, is_from: impl Fn(CnxnId) -> bool, to: Option<CnxnId>) {
         self.allowed = None;
         let owned = self.live.values_mut().filter(|session| session.owner.is_some_and(&is_from));
-        owned.for_each(|session| session.owner = to);
+        for session in owned {
+            session.owner = to;
+        }
     }
 
     /// Refuses further requests, because the session is being closed.
@@ -520,7 +522,9 @@ mod tests {
         let mut s = sessions();
         let live = SessionId(1);
         let dead = SessionId(2);
-        [live, dead].into_iter().for_each(|id| s.insert(id, 5000, None, Instant(0)));
+        for id in [live, dead] {
+            s.insert(id, 5000, None, Instant(0));
+        }
         for outage in 1..=10 * OUTAGES_MAX {
             let now = Instant(60_000 * u64::from(outage));
             assert_eq!(expire(&mut s, now), Vec::from_iter((outage == OUTAGES_MAX + 1).then_some((dead, 5000))));
@@ -531,7 +535,9 @@ mod tests {
     #[test]
     fn a_session_lives_until_its_end_is_taken() {
         let mut s = sessions();
-        (1..=3).for_each(|id| s.insert(SessionId(id), 5000, None, Instant(1000)));
+        for id in 1..=3 {
+            s.insert(SessionId(id), 5000, None, Instant(1000));
+        }
         run_until(&mut s, 8099);
         s.advance_to(Instant(8100));
         assert_eq!(s.next_expired(), Some((SessionId(1), 5000)));

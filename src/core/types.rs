@@ -99,7 +99,9 @@ pub struct SessionHasher(u64);
 
 impl Hasher for SessionHasher {
     fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|byte| self.write_i64((*byte).into()));
+        for byte in bytes {
+            self.write_i64((*byte).into());
+        }
     }
 
     fn write_i64(&mut self, id: i64) {

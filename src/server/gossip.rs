@@ -182,7 +182,9 @@ impl Gossip {
         known.unanswered_since = None;
         known.pinged = Some(Instant::now());
         if counts {
-            notices.into_iter().for_each(|notice| table.take(notice, link, self.age_max));
+            for notice in notices {
+                table.take(notice, link, self.age_max);
+            }
         }
     }
 

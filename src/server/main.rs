@@ -91,7 +91,9 @@ fn start(cli: &Cli) -> Result<u8, Box<dyn std::error::Error>> {
         Ok(loaded) => loaded,
         Err(error) => {
             let audit_file = Config::audit_file_of_refused(&path, &environment);
-            audit_file.iter().for_each(|file| audit_log::tell_of_failed_start(file));
+            if let Some(file) = &audit_file {
+                audit_log::tell_of_failed_start(file);
+            }
             cli::config_failure(&error, &mut console)?;
             return Ok(error.exit_code_of_server());
         }

@@ -552,9 +552,15 @@ mod tests {
     fn snapshots_can_be_listed_during_a_purge() {
         let dir = TempDir::named("snapshot-purged");
         let paths: Vec<PathBuf> = (0..2000).map(|i| dir.path().join(format!("{SNAPSHOT}{i:x}"))).collect();
-        paths.iter().for_each(|path| fs::write(path, b"").unwrap());
+        for path in &paths {
+            fs::write(path, b"").unwrap();
+        }
         std::thread::scope(|scope| {
-            scope.spawn(|| paths.iter().for_each(|path| fs::remove_file(path).unwrap()));
+            scope.spawn(|| {
+                for path in &paths {
+                    fs::remove_file(path).unwrap();
+                }
+            });
             while !list_by_name(dir.path()).unwrap().is_empty() {}
         });
     }

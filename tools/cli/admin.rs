@@ -159,7 +159,9 @@ impl Members {
         if unknown.len() > unnamed.len() {
             all.missing.append(&mut unknown);
         }
-        unnamed.iter().for_each(|(known, why)| all.add_failure(known, format!("{known}: {why}"), why));
+        for (known, why) in &unnamed {
+            all.add_failure(known, format!("{known}: {why}"), why);
+        }
         all
     }
 

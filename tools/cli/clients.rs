@@ -201,7 +201,9 @@ fn print_table<const N: usize>(out: &Output, rows: &[[String; N]]) -> Result<(),
 }
 
 fn finish(out: &mut Output, missing: Vec<String>) -> Result<(), Failure> {
-    missing.iter().for_each(|why| out.note(one_line(why)));
+    for why in &missing {
+        out.note(one_line(why));
+    }
     let is_complete = missing.is_empty();
     out.put("missing", missing);
     if is_complete { Ok(()) } else { Err(Failure::malformed("The list is incomplete: not every member has answered.")) }

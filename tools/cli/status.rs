@@ -149,7 +149,9 @@ fn of_ensemble(out: &mut Output, ensemble: &Value, views: &[Value], servers: &[S
         out.put("members", survey.members);
     }
     // The server does not page for what it cannot know, but this command must not report success then.
-    problems.iter_mut().filter(|it| it["unknown"] == true).for_each(|unknown| unknown["urgent"] = true.into());
+    for unknown in problems.iter_mut().filter(|it| it["unknown"] == true) {
+        unknown["urgent"] = true.into();
+    }
     Status {
         rows: members.iter().map(row).collect(),
         summary: Some(summary),

@@ -136,7 +136,9 @@ pub fn top(
         let activity = ask(&connector, &options)?;
         out.line(view::text(&activity, options.sort, None).trim_end());
         if let Value::Object(fields) = activity.json(options.sort) {
-            fields.into_iter().for_each(|(name, value)| out.put(&name, value));
+            for (name, value) in fields {
+                out.put(&name, value);
+            }
         }
         return Ok(());
     }

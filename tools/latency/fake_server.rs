@@ -187,7 +187,9 @@ impl World {
                 let _ = stream.lock().expect("no panics").shutdown(std::net::Shutdown::Both);
             }
             if self.mood == Misbehaviour::Forgets {
-                self.versions.lock().expect("no panics").values_mut().for_each(|version| *version -= 1);
+                for version in self.versions.lock().expect("no panics").values_mut() {
+                    *version -= 1;
+                }
             }
             return true;
         }

@@ -73,7 +73,9 @@ pub fn run(
     };
     let mut io = EventLoop::new(servers, sessions)?;
     for watcher in WRITER + 1..io.connections.len() {
-        (0..keys).for_each(|key| fanout.send(&mut io, watcher, key, 0));
+        for key in 0..keys {
+            fanout.send(&mut io, watcher, key, 0);
+        }
         io.flush(watcher);
     }
     let watched = io.drain(&mut fanout, &mut Recorder::idle(Arc::default()));

@@ -176,7 +176,9 @@ fn compare(options: &CompareOptions) -> Result<ExitCode, Box<dyn Error>> {
 
 /// Reports faults and missed thresholds. Returns the exit code.
 fn verdict(is_clean: bool, missed: &[String]) -> ExitCode {
-    missed.iter().for_each(|line| eprintln!("ringkeeper-latency: threshold missed: {line}"));
+    for line in missed {
+        eprintln!("ringkeeper-latency: threshold missed: {line}");
+    }
     if !is_clean {
         eprintln!("ringkeeper-latency: replies were wrong or connections were lost: see faults");
         return ExitCode::from(EXIT_FAULTS);

@@ -88,7 +88,9 @@ impl Pipeline {
         }
         let request = Rc::new(request);
         let now = self.io.read_clock();
-        all.for_each(|i| self.requests.send(&mut self.io, i, &request, due_ns.unwrap_or(now)));
+        for i in all {
+            self.requests.send(&mut self.io, i, &request, due_ns.unwrap_or(now));
+        }
         self.outstanding_peak = self.outstanding_peak.max(self.io.outstanding);
         // A caller that always has room must not keep requests and replies waiting.
         if now - self.polled_ns >= Timer::NS_MIN {

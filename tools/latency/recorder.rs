@@ -298,7 +298,9 @@ mod tests {
                 threads[thread].complete(Kind::Set, at_ns, at_ns);
                 threads[thread].batch(1, at_ns);
             }
-            threads.iter_mut().for_each(|recorder| recorder.finish(Wire::default()));
+            for recorder in &mut threads {
+                recorder.finish(Wire::default());
+            }
             let gap = Recorder::summarize(threads.into()).longest_gap;
             (gap.began_ns, gap.length_ns)
         };

@@ -189,7 +189,9 @@ mod tests {
             let sequence = link.map(|_| 1);
             let file = LogFile { path: "".into(), kind: FileKind::Empty, after, sequence };
             let entry = |zxid| Entry { position: 0, end: 0, zxid, payload: Default::default(), durable: None };
-            zxids.for_each(|zxid| coverage.add(&file, &entry(Zxid(zxid))));
+            for zxid in zxids {
+                coverage.add(&file, &entry(Zxid(zxid)));
+            }
         }
         let zxid = |what: &str, at| {
             i64::from_str_radix(what.split(' ').filter_map(|word| word.strip_prefix("0x")).nth(at).unwrap(), 16)

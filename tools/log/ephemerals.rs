@@ -38,7 +38,9 @@ impl Ephemerals {
         let Txn::CloseSession { paths } = txn else {
             return txn.applied_parts().iter().for_each(|part| self.track(header.session, part, subtrees));
         };
-        paths.iter().flatten().for_each(|path| self.forget(path));
+        for path in paths.iter().flatten() {
+            self.forget(path);
+        }
         let lacks_some = self.forget_session(header.session);
         match paths {
             _ if !is_in_range => {}
@@ -96,7 +98,9 @@ impl Ephemerals {
     fn forget_session(&mut self, session: SessionId) -> bool {
         let owned = self.by_session.range((session, String::new())..).take_while(|(owner, _)| *owner == session);
         let paths: Vec<String> = owned.map(|(_, path)| path.clone()).collect();
-        paths.iter().for_each(|path| self.forget(path));
+        for path in &paths {
+            self.forget(path);
+        }
         !paths.is_empty()
     }
 }

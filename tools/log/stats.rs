@@ -134,7 +134,9 @@ impl Stats {
             Txn::CloseSession { paths } => {
                 let paths = paths.as_deref().unwrap_or_default();
                 let share = bytes / paths.len().max(1) as u64;
-                paths.iter().for_each(|path| add(&mut self.paths, prefix(path, depth), share));
+                for path in paths {
+                    add(&mut self.paths, prefix(path, depth), share);
+                }
             }
             txn => {
                 if let Some(path) = txn.path() {
@@ -317,7 +319,9 @@ mod tests {
     #[test]
     fn spans_grow_with_the_log() {
         let mut rate = Rate::default();
-        (0..1000).for_each(|i| rate.add(i * 500));
+        for i in 0..1000 {
+            rate.add(i * 500);
+        }
         rate.add(-5);
         assert_eq!((rate.counts.iter().sum::<u64>(), rate.span_ms), (1001, 16_000));
         assert!(rate.counts.len() <= SPANS_MAX);

@@ -58,7 +58,11 @@ fn put_body(text: &mut String, txn: &Txn, data_bytes: usize, is_human: bool) {
     };
     match txn {
         Txn::CreateSession { timeout_ms } => put(format_args!(" timeout {timeout_ms} ms")),
-        Txn::CloseSession { paths } => paths.iter().flatten().for_each(|path| put(format_args!(" {}", shown(path)))),
+        Txn::CloseSession { paths } => {
+            for path in paths.iter().flatten() {
+                put(format_args!(" {}", shown(path)));
+            }
+        }
         Txn::Create { path, data, acl, kind, with_stat: _, parent_cversion } => {
             put(format_args!(" {} data {} acl {}", shown(path), data_of(data), acl_line(acl)));
             match kind {

@@ -260,7 +260,9 @@ impl Share {
         let free = ledger.serve_queue(self.limit, self.step, &self.wakeups);
         if !had_queue && !ledger.queue.is_empty() {
             let holders = ledger.accounts.iter().enumerate().filter(|(_, account)| account.held > 0);
-            holders.for_each(|(shard, _)| self.wakeups.add(shard));
+            for (shard, _) in holders {
+                self.wakeups.add(shard);
+            }
         }
         let borrowed = spare.min(free);
         let account = &mut ledger.accounts[own];
@@ -349,7 +351,9 @@ mod tests {
         let budget = Arc::clone(&share.budget);
         // Another call of `lock` on this thread would never return.
         let _locked = budget.ledger.lock();
-        (0..=64).chain((0..64).rev()).for_each(|used| share.update(used));
+        for used in (0..=64).chain((0..64).rev()) {
+            share.update(used);
+        }
         assert_eq!(share.held(), 64);
     }
 
@@ -425,7 +429,9 @@ mod tests {
                     share.request(used[shard], 0);
                 }
                 share.update(used[shard]);
-                woken_by(share).into_iter().for_each(|other| is_woken[other] = true);
+                for other in woken_by(share) {
+                    is_woken[other] = true;
+                }
                 let total: usize = used.iter().sum();
                 assert!(total <= limit, "seed {seed}: {used:?}");
                 let is_quiet = !is_woken.contains(&true);

@@ -126,7 +126,9 @@ impl Cnxns {
                 let mut replied = ReplyCounts::default();
                 self.journal_commits(now, results);
                 self.hand_out(now, results, &mut replied);
-                replied.slots.into_iter().for_each(|slot| self.answer_reads(now, slot, None));
+                for slot in replied.slots {
+                    self.answer_reads(now, slot, None);
+                }
             }
             OrderingReply::Throttled(cnxn) => self.close(*cnxn, CloseReason::Throttled),
             OrderingReply::Close(cnxn) => self.close(*cnxn, CloseReason::SessionMoved),
@@ -138,7 +140,9 @@ impl Cnxns {
             OrderingReply::Lease(grant) => self.lease_granted(now, *grant),
             OrderingReply::FirstTimeout(cnxn, timeout_ms) => {
                 let timeout_ms = u32::try_from(*timeout_ms).ok();
-                self.slots.get_mut(*cnxn).into_iter().for_each(|cnxn| cnxn.lease.first_timeout_ms = timeout_ms);
+                if let Some(cnxn) = self.slots.get_mut(*cnxn) {
+                    cnxn.lease.first_timeout_ms = timeout_ms;
+                }
             }
             OrderingReply::Revalidated { cnxn, valid: true, .. } => self.revalidated(*cnxn),
             OrderingReply::Revalidated { .. } => {}
@@ -193,7 +197,11 @@ impl Cnxns {
         if !self.watches.is_empty() {
             match commit.session {
                 SessionChange::Closed(..) => self.fire_deletions(changes, batch.count_of(commit.zxid)),
-                _ => changes.for_each(|change| self.fire(change)),
+                _ => {
+                    for change in changes {
+                        self.fire(change);
+                    }
+                }
             }
         }
         if let Some((cnxn, xid)) = own {

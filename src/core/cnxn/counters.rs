@@ -98,9 +98,9 @@ impl Latency {
     pub fn of_us(us: &Latency) -> Latency {
         let in_ms = |us: &Histogram<u64>| {
             let mut ms = Latency::default().recent;
-            us.iter_recorded().for_each(|step| {
+            for step in us.iter_recorded() {
                 ms.saturating_record_n(step.value_iterated_to() / 1000, step.count_at_value());
-            });
+            }
             ms
         };
         let Summary { count, sum, min, max } = us.summary;
@@ -394,7 +394,9 @@ mod tests {
     fn times_in_us_are_read_in_ms() {
         let mut us = Latency::in_us();
         assert_eq!(Latency::of_us(&us).summary, Summary::default());
-        [400, 1_600, 20_000].into_iter().for_each(|time| us.add(time));
+        for time in [400, 1_600, 20_000] {
+            us.add(time);
+        }
         let latency = Latency::of_us(&us);
         assert_eq!(latency.summary, Summary { count: 3, sum: 22, min: 0, max: 20 });
         assert_eq!(latency.quantiles([0.3, 0.6, 1.0]), Some([0, 1, 20]));
@@ -405,10 +407,14 @@ mod tests {
     fn quantiles_tell_of_the_last_minutes() {
         let mut latency = Latency::default();
         let minute = |minute: u64| Instant(minute * 60_000);
-        (0..1_000_000).for_each(|_| latency.add(1));
+        for _ in 0..1_000_000 {
+            latency.add(1);
+        }
         for (now, expected) in [(4, 1), (5, 1), (9, 1), (10, 100), (14, 100)] {
             latency.turn(minute(now));
-            (0..10).for_each(|_| latency.add(100));
+            for _ in 0..10 {
+                latency.add(100);
+            }
             assert_eq!(latency.quantiles([0.99]), Some([expected]), "after {now} minutes");
         }
         let mut shards = Latency::default();

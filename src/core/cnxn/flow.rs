@@ -112,7 +112,9 @@ impl Cnxns {
     pub(super) fn set_tree(&mut self, tree: Tree) {
         if self.tree.rates().map(Arc::as_ptr) != tree.rates().map(Arc::as_ptr) {
             // A rate limit may be gone. Each write is queued again in those that apply now.
-            self.slots.iter_mut().for_each(|cnxn| cnxn.charge = None);
+            for cnxn in self.slots.iter_mut() {
+                cnxn.charge = None;
+            }
         }
         self.tree = tree;
         self.ready.extend(self.flow.for_tree.wake(&mut self.slots));

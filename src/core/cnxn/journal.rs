@@ -223,7 +223,9 @@ impl EventCollector {
 
     pub(super) fn tick(&mut self, now: Instant, slots: &Slots) {
         let due: Vec<CnxnId> = self.deletes.iter().filter(|(_, it)| it.due <= now).map(|(id, _)| *id).collect();
-        due.into_iter().for_each(|id| self.flush_deletes(id));
+        for id in due {
+            self.flush_deletes(id);
+        }
         for cnxn in slots.iter().filter(|cnxn| cnxn.session().is_some()) {
             let Some(reported) = self.reported.get_mut(cnxn.id.slot as usize) else { continue };
             let unread_ms = if cnxn.in_flight > 0 { now.since_ms(cnxn.output_read_at) } else { 0 };
@@ -297,7 +299,9 @@ impl Cnxns {
             return;
         }
         let journal = &mut self.recorder.journal;
-        cnxn.into_iter().for_each(|cnxn| journal.flush_deletes(cnxn.id));
+        if let Some(cnxn) = cnxn {
+            journal.flush_deletes(cnxn.id);
+        }
         let room = EPHEMERALS_MAX.min(EVENTS_PER_TICK_MAX.saturating_sub(journal.weight + 1));
         let ephemerals: Vec<_> =
             changes.by_ref().take(room).map(|change| ZnodeRecord::of(&self.tree, &change)).collect();

@@ -170,7 +170,9 @@ impl Cnxns {
     }
 
     fn check_leases(&mut self, now: Instant) {
-        (0..self.slots.end() as Slot).for_each(|slot| self.check_lease(now, slot));
+        for slot in 0..self.slots.end() as Slot {
+            self.check_lease(now, slot);
+        }
     }
 
     /// A standalone or read-only server expires its sessions itself.

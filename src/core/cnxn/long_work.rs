@@ -110,7 +110,9 @@ impl Cnxns {
             self.work.spend(self.work.left());
         }
         self.counters.dead_watchers_cleared += tidied.len() as u64;
-        tidied.into_iter().for_each(|slot| self.slots.release(slot));
+        for slot in tidied {
+            self.slots.release(slot);
+        }
     }
 
     /// Wakes the connections whose large reads fit into this turn.

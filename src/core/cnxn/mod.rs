@@ -411,7 +411,9 @@ impl Cnxns {
     pub fn shed(&mut self, percent: u64, random: &mut SplitMix64) -> usize {
         let clients = self.slots.iter().filter(|cnxn| cnxn.session().is_some() && cnxn.close.is_none());
         let ids: Vec<CnxnId> = clients.filter(|_| random.chance(percent)).map(|cnxn| cnxn.id).collect();
-        ids.iter().for_each(|id| self.close(*id, CloseReason::Shed));
+        for id in &ids {
+            self.close(*id, CloseReason::Shed);
+        }
         ids.len()
     }
 

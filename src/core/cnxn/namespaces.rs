@@ -99,7 +99,9 @@ impl Namespaces {
     /// Must be called every tenth of a second.
     pub(super) fn tick(&mut self) {
         self.since_tick = 0;
-        self.unconfirmed.iter_mut().for_each(|create| create.ticks_left -= 1);
+        for create in &mut self.unconfirmed {
+            create.ticks_left -= 1;
+        }
         self.unconfirmed.retain(|create| create.ticks_left > 0);
     }
 
@@ -225,14 +227,18 @@ mod tests {
         namespaces.remove_deleted(|name| name == "new");
         namespaces.write(OpCode::SetData, &body("/new"), |_| true);
         assert_eq!(told(&namespaces), [("new", [0, 0, 2, 24])]);
-        (0..UNCONFIRMED_TICKS).for_each(|_| namespaces.tick());
+        for _ in 0..UNCONFIRMED_TICKS {
+            namespaces.tick();
+        }
         assert!(namespaces.unconfirmed.is_empty());
     }
 
     #[test]
     fn the_number_of_namespaces_is_limited() {
         let mut namespaces = Namespaces::default();
-        (0..1000).for_each(|number| namespaces.read(OpCode::GetData, &body(&format!("/{number}")), 1, |_| true));
+        for number in 0..1000 {
+            namespaces.read(OpCode::GetData, &body(&format!("/{number}")), 1, |_| true);
+        }
         let told = told(&namespaces);
         assert_eq!((told.len(), told[NAMESPACES_MAX]), (NAMESPACES_MAX + 1, (OTHERS, [900, 900, 0, 0])));
     }
@@ -241,7 +247,9 @@ mod tests {
     fn some_of_many_requests_count_for_all() {
         let mut namespaces = Namespaces::default();
         for _ in 0..2 {
-            (0..100_000).for_each(|_| namespaces.read(OpCode::GetData, &body("/app"), 10, |_| true));
+            for _ in 0..100_000 {
+                namespaces.read(OpCode::GetData, &body("/app"), 10, |_| true);
+            }
             namespaces.tick();
         }
         let [count, bytes, ..] = told(&namespaces)[0].1;

@@ -52,7 +52,9 @@ impl OpCounts {
     }
 
     pub(super) fn merge(&mut self, other: &OpCounts) {
-        self.0.iter_mut().zip(other.0).for_each(|(mine, theirs)| *mine += theirs);
+        for (mine, theirs) in self.0.iter_mut().zip(other.0) {
+            *mine += theirs;
+        }
     }
 }
 

@@ -95,7 +95,9 @@ impl Cnxns {
         // While a reply is incomplete, nothing after it is sent, and the connection is not closed.
         if cnxn.is_listing() {
             let at = cnxn.listings[0].at;
-            cnxn.listings.iter_mut().for_each(|listing| listing.at -= at);
+            for listing in &mut cnxn.listings {
+                listing.at -= at;
+            }
             out.extend_from_slice(&cnxn.out[..at]);
             cnxn.out.drain(..at);
             cnxn.in_flight = at;
@@ -226,7 +228,9 @@ impl Cnxns {
             cnxn.out.append(&mut next);
             cnxn.out.append(&mut behind);
             cnxn.out_largest = cnxn.out_largest.max(added);
-            cnxn.listings.iter_mut().for_each(|listing| listing.at += added);
+            for listing in &mut cnxn.listings {
+                listing.at += added;
+            }
             self.ready.push(id.slot);
         }
         let complete = cnxn.listings.pop_front_if(|_| is_complete);

@@ -72,7 +72,9 @@ impl Charge {
 
     /// The request goes to the ordering shard.
     pub(super) fn spend(&mut self) {
-        self.permits.iter_mut().for_each(|(permit, _)| permit.spend());
+        for (permit, _) in &mut self.permits {
+            permit.spend();
+        }
     }
 
     /// The request has this result.
@@ -129,7 +131,11 @@ struct WriteUsage<'a> {
 impl WriteUsage<'_> {
     fn add(&mut self, op: &WriteOp<'_>) {
         match op {
-            WriteOp::Multi(parts) => parts.iter().for_each(|part| self.add(part)),
+            WriteOp::Multi(parts) => {
+                for part in parts {
+                    self.add(part);
+                }
+            }
             WriteOp::Create { path, .. } => self.add_write(path, parent(path), perms::CREATE),
             WriteOp::Delete { path, .. } => self.add_write(path, parent(path), perms::DELETE),
             WriteOp::SetData { path, .. } => self.add_write(path, path, perms::WRITE),

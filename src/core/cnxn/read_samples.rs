@@ -86,7 +86,9 @@ mod tests {
         reads.note(read(0));
         assert_eq!((reads.count(), reads.iter().count()), (1, 0), "nobody has asked for them");
         reads.take();
-        (0..5000).for_each(|number| reads.note(read(number)));
+        for number in 0..5000 {
+            reads.note(read(number));
+        }
         let taken = reads.take();
         assert_eq!(taken.count(), 5000);
         let noted: Vec<ReadSample> = taken.iter().collect();

@@ -100,7 +100,9 @@ impl RequestLimit {
     pub(super) fn forget_closed(&mut self, slots: &mut Slots) {
         self.queue.retain(|id| slots.get(*id).is_some());
         if self.reserved > 0 {
-            slots.iter_mut().filter(|cnxn| cnxn.close.is_some()).for_each(|cnxn| self.begin_turn(0, cnxn));
+            for cnxn in slots.iter_mut().filter(|cnxn| cnxn.close.is_some()) {
+                self.begin_turn(0, cnxn);
+            }
         }
     }
 

@@ -79,7 +79,9 @@ impl SharedLimits {
     /// Lets a connection use the room that is reserved for it. `used` is the number of unanswered requests.
     #[cold]
     pub(super) fn begin_granted_turn(&mut self, used: usize, cnxn: &mut Cnxn) {
-        self.of_requests().for_each(|limit| limit.begin_turn(used, cnxn));
+        for limit in self.of_requests() {
+            limit.begin_turn(used, cnxn);
+        }
         self.is_unbalanced = true;
     }
 
@@ -138,7 +140,9 @@ impl Cnxns {
     /// Another shard has granted room to this one, needs its unused room, or has found a limit exceeded.
     pub fn woken(&mut self) {
         let used = self.flow.queued.outstanding();
-        self.limits.of_requests().for_each(|limit| limit.report(used, &mut self.slots, &mut self.ready));
+        for limit in self.limits.of_requests() {
+            limit.report(used, &mut self.slots, &mut self.ready);
+        }
         self.close_largest_watchers();
         self.evict_lists();
         let SharedLimits { unsent_output, unsent_bytes, .. } = &mut self.limits;
@@ -153,7 +157,9 @@ impl Cnxns {
     pub(super) fn balance(&mut self) {
         let Cnxns { limits, flow, slots, ready, .. } = self;
         limits.is_unbalanced = false;
-        limits.of_requests().for_each(|limit| limit.balance(flow.queued.outstanding(), slots, ready));
+        for limit in limits.of_requests() {
+            limit.balance(flow.queued.outstanding(), slots, ready);
+        }
         limits.large_requests.update(flow.queued.large_bytes());
         if limits.watches.held() > 0 {
             self.count_watches();
@@ -163,7 +169,9 @@ impl Cnxns {
     /// Returns what the shard does not use, and checks the limits on memory besides that on output.
     pub(super) fn tick_limits(&mut self) {
         let Cnxns { limits, flow, slots, ready, settings, now, .. } = self;
-        limits.of_requests().for_each(|limit| limit.forget_closed(slots));
+        for limit in limits.of_requests() {
+            limit.forget_closed(slots);
+        }
         limits.outstanding.report(flow.queued.outstanding(), slots, ready);
         if let Some(throttle) = &mut limits.throttle
             && now.since_ms(flow.throttle_checked) >= settings.throttle.stall_ms

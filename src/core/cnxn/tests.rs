@@ -255,7 +255,9 @@ fn a_client_that_sends_one_write_at_a_time_is_recognised() {
         let client = world.client();
         let mut single = 0;
         for round in 1..=2 * i32::from(SINGLE_WRITES_MIN) {
-            (0..at_once).for_each(|part| world.create(client, round, &format!("/{round}-{part}")));
+            for part in 0..at_once {
+                world.create(client, round, &format!("/{round}-{part}"));
+            }
             let socket = world.sockets.get_mut(&client.slot).unwrap();
             world.cnxns.received(world.now, client, &mut socket.input);
             for ask in world.cnxns.take_asks() {
@@ -303,7 +305,9 @@ fn writes_behind_reads_pin_a_limited_number_of_versions() {
     }
     world.look();
     assert_eq!(world.cnxns.outstanding(), 2 * (1 + PINNING_WRITES_MAX) + PAIRS);
-    (0..3).for_each(|_| world.settle());
+    for _ in 0..3 {
+        world.settle();
+    }
     assert_eq!((world.replies(mixed).len(), world.cnxns.flow.queued), (2 * PAIRS, QueuedTotals::default()));
 }
 
@@ -313,7 +317,9 @@ fn a_full_batch_takes_no_more_of_a_greedy_client_but_one_write_of_another() {
     let mut world = World::new(Settings::default());
     let greedy = world.client();
     let other = world.client();
-    (1..=SENT).for_each(|xid| world.create(greedy, xid, &format!("/greedy{xid}")));
+    for xid in 1..=SENT {
+        world.create(greedy, xid, &format!("/greedy{xid}"));
+    }
     world.cnxns.batch_is_full(true);
     world.look();
     assert_eq!(world.cnxns.outstanding(), SHARE_REQUESTS);
@@ -393,7 +399,9 @@ fn large_requests_share_a_budget_until_they_are_answered() {
     world.look();
     set(&mut world, b, 1, 3000);
     // Small requests do not count.
-    (1..=10).for_each(|xid| set(&mut world, c, xid, 900));
+    for xid in 1..=10 {
+        set(&mut world, c, xid, 900);
+    }
     world.look();
     assert_eq!(world.sockets[&b.slot].closed, Some(CloseReason::LargeRequest));
     assert_eq!(world.cnxns.flow.queued.large_bytes() / 1000, 3);
@@ -422,8 +430,12 @@ fn the_connection_with_the_most_watches_is_closed_at_the_limit() {
             body.put_int(1);
         });
     };
-    (0..70).for_each(|i| watch(&mut world, a, i, &format!("/a{i}")));
-    (0..30).for_each(|i| watch(&mut world, b, i, &format!("/b{i}")));
+    for i in 0..70 {
+        watch(&mut world, a, i, &format!("/a{i}"));
+    }
+    for i in 0..30 {
+        watch(&mut world, b, i, &format!("/b{i}"));
+    }
     world.settle();
     assert_eq!((world.replies(a).len(), world.replies(b).len(), world.cnxns.watches().count()), (70, 30, 100));
     watch(&mut world, b, 30, "/b30");
@@ -535,9 +547,13 @@ fn many_watchers_get_an_event_in_batches_and_before_the_change() {
         });
         world.settle();
     };
-    clients.iter().for_each(|id| get(&mut world, *id, 1, true));
+    for id in &clients {
+        get(&mut world, *id, 1, true);
+    }
     world.settle();
-    clients.iter().for_each(|id| assert_eq!(world.replies(*id), [(1, 0)]));
+    for id in &clients {
+        assert_eq!(world.replies(*id), [(1, 0)]);
+    }
     world.cnxns.take_ready();
     change(&mut world, 2);
     // The client that requested the change gets its event before the reply. The others get it later.
@@ -585,7 +601,9 @@ fn many_watchers_send_their_events_together_and_never_fall_far_behind() {
     let mut world = World::new(Settings::default());
     let clients: Vec<CnxnId> = (0..CROWD).map(|_| world.client()).collect();
     let writer = world.client();
-    clients.iter().for_each(|id| world.cnxns.watches.watch_persistently("/", id.slot, true));
+    for id in &clients {
+        world.cnxns.watches.watch_persistently("/", id.slot, true);
+    }
     let write = |world: &mut World, names: std::ops::Range<u8>| {
         for name in names {
             world.cnxns.work.renew();
@@ -600,7 +618,9 @@ fn many_watchers_send_their_events_together_and_never_fall_far_behind() {
         world.cnxns.do_some();
     }
     assert_eq!(sends(&mut world), CROWD);
-    clients.iter().for_each(|id| assert_eq!(world.replies(*id), [EVENT; 10]));
+    for id in &clients {
+        assert_eq!(world.replies(*id), [EVENT; 10]);
+    }
     // The writer leaves no time for turns.
     write(&mut world, 100..100 + EVENTS_DEFERRED_MAX);
     assert_eq!(sends(&mut world), 0);
@@ -626,7 +646,9 @@ fn an_idle_connection_keeps_only_small_buffers() {
         world.cnxns.take_output(client, &mut sending);
         assert!(sending.len() > 500_000);
     }
-    (4..500).for_each(|xid| world.create(client, xid, "/a"));
+    for xid in 4..500 {
+        world.create(client, xid, "/a");
+    }
     world.settle();
     while !sending.is_empty() {
         sending.clear();
@@ -796,7 +818,9 @@ fn a_client_whose_session_cannot_be_opened_is_closed_in_time() {
     world.send(id, &payload);
     // The disk accepts no writes.
     world.look();
-    (0..100).for_each(|_| world.pass(100));
+    for _ in 0..100 {
+        world.pass(100);
+    }
     assert_eq!(world.cnxns.aborted(id), None);
     world.pass(100);
     assert_eq!(world.cnxns.aborted(id), Some(CloseReason::NoAnswer));
@@ -858,10 +882,14 @@ fn reads_after_a_write_are_limited_by_the_size_of_their_replies() {
     world.settle();
     world.replies(a);
     world.create(a, 2, "/a");
-    (3..103).for_each(|xid| read(&mut world, a, xid));
+    for xid in 3..103 {
+        read(&mut world, a, xid);
+    }
     world.look();
     // Its pings are behind requests that are not read.
-    (0..200).for_each(|_| world.pass(100));
+    for _ in 0..200 {
+        world.pass(100);
+    }
     assert_eq!(world.cnxns.aborted(a), None);
     let mut replies = Vec::new();
     for _ in 0..100 {
@@ -876,7 +904,9 @@ fn reads_after_a_write_are_limited_by_the_size_of_their_replies() {
     set(&mut world, b, 1, 0);
     world.settle();
     world.create(a, 103, "/b");
-    (104..204).for_each(|xid| read(&mut world, a, xid));
+    for xid in 104..204 {
+        read(&mut world, a, xid);
+    }
     world.look();
     set(&mut world, b, 2, DATA_BYTES);
     world.settle();
@@ -945,7 +975,9 @@ fn a_client_that_reads_slowly_keeps_its_session() {
         world.cnxns.progressed(client);
     }
     assert_eq!(world.cnxns.aborted(client), None);
-    (0..21).for_each(|_| world.pass(500));
+    for _ in 0..21 {
+        world.pass(500);
+    }
     assert_eq!(world.cnxns.aborted(client), Some(CloseReason::Silent));
 }
 
@@ -1062,7 +1094,9 @@ fn writes_beyond_the_limit_of_a_subtree_wait_and_nobody_else_does() {
     limit_a(&mut world, 10);
     let greedy = world.client();
     let other = world.client();
-    (1..=20).for_each(|xid| world.create(greedy, xid, &format!("/a/{xid}")));
+    for xid in 1..=20 {
+        world.create(greedy, xid, &format!("/a/{xid}"));
+    }
     world.create(greedy, 21, "/last");
     world.request(greedy, -2, OpCode::Ping, |_| {});
     world.settle();
@@ -1097,11 +1131,17 @@ fn clients_share_the_turns_of_a_subtree() {
     limit_a(&mut world, 10);
     let clients: Vec<CnxnId> = (0..5).map(|_| world.client()).collect();
     for xid in 1..=100 {
-        clients.iter().for_each(|client| world.create(*client, xid, &format!("/a/{}-{xid}", client.slot)));
+        for client in &clients {
+            world.create(*client, xid, &format!("/a/{}-{xid}", client.slot));
+        }
     }
     world.settle();
-    clients.iter().for_each(|client| drop(world.replies(*client)));
-    (0..10).for_each(|_| half_a_second(&mut world));
+    for client in &clients {
+        drop(world.replies(*client));
+    }
+    for _ in 0..10 {
+        half_a_second(&mut world);
+    }
     let writes: Vec<usize> = clients.iter().map(|client| world.replies(*client).len()).collect();
     assert_eq!(writes, [10; 5]);
 }
@@ -1137,7 +1177,9 @@ fn a_limit_that_is_removed_lets_all_writes_go() {
     let mut world = World::new(Settings::default());
     limit_a(&mut world, 1);
     let clients: Vec<CnxnId> = (0..20).map(|_| world.client()).collect();
-    clients.iter().for_each(|client| world.create(*client, 1, &format!("/a/{}", client.slot)));
+    for client in &clients {
+        world.create(*client, 1, &format!("/a/{}", client.slot));
+    }
     world.settle();
     assert_eq!(world.cnxns.slowed(), 19);
     let admin = world.client();
@@ -1164,7 +1206,9 @@ fn clients_with_a_limit_of_their_own_share_it() {
                 body.put_string("digest");
                 body.put_buffer(Some(b"bob:secret"));
             });
-            (1..=10).for_each(|xid| world.create(client, xid, &format!("/{}-{xid}", client.slot)));
+            for xid in 1..=10 {
+                world.create(client, xid, &format!("/{}-{xid}", client.slot));
+            }
         }
         world.settle();
         clients.map(|client| world.replies(client).len() - 1)
@@ -1184,7 +1228,9 @@ fn a_slowed_client_is_read_only_up_to_a_limit_and_closed_if_it_is_silent() {
     let greedy = world.client();
     let dead = world.client();
     for client in [greedy, dead] {
-        (1..=10).for_each(|xid| world.create(client, xid, &format!("/a/{}-{xid}", client.slot)));
+        for xid in 1..=10 {
+            world.create(client, xid, &format!("/a/{}-{xid}", client.slot));
+        }
     }
     world.look();
     let received = |world: &mut World, id: CnxnId| {
@@ -1271,7 +1317,9 @@ fn changes_of_an_acl_do_not_evade_a_rate_limit() {
     guard_a(&mut world, client, 1, false);
     world.settle();
     guard_a(&mut world, client, 2, true);
-    (3..50).for_each(|xid| set_a(&mut world, client, xid, 1, -1));
+    for xid in 3..50 {
+        set_a(&mut world, client, xid, 1, -1);
+    }
     half_a_second(&mut world);
     let applied = world.cnxns.tree().get("/a").unwrap().version();
     assert!((1..=8).contains(&applied), "{applied}");
@@ -1295,10 +1343,14 @@ fn clients_that_leave_the_queue_of_a_rate_limit_delay_nobody() {
     limit_a(&mut world, 10);
     let impatient: Vec<CnxnId> = (0..50).map(|_| world.client()).collect();
     let last = world.client();
-    impatient.iter().chain([&last]).for_each(|id| world.create(*id, 1, &format!("/a/{}", id.slot)));
+    for id in impatient.iter().chain([&last]) {
+        world.create(*id, 1, &format!("/a/{}", id.slot));
+    }
     world.settle();
     assert_eq!(world.cnxns.slowed(), 48);
-    impatient.iter().for_each(|id| world.cnxns.disconnected(*id));
+    for id in &impatient {
+        world.cnxns.disconnected(*id);
+    }
     world.cnxns.take_ready();
     world.pass(100);
     assert!(world.cnxns.take_ready().eq([last.slot]));
@@ -1310,7 +1362,9 @@ fn clients_that_leave_the_queue_of_a_rate_limit_delay_nobody() {
 fn the_look_ahead_for_pings_is_bounded() {
     let mut world = World::new(Settings { outstanding_max: 2, ..Settings::default() });
     let client = world.client();
-    (1..=4).for_each(|xid| set_a(&mut world, client, xid, 1, -1));
+    for xid in 1..=4 {
+        set_a(&mut world, client, xid, 1, -1);
+    }
     world.look();
     world.pass(look_ahead::STALLED_MS);
     let reads_on = |world: &mut World| {

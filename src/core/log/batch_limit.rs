@@ -62,8 +62,11 @@ mod tests {
     fn batches_are_small_on_a_fast_disk_and_large_on_a_slow_one() {
         let mut limit = BatchLimit::default();
         assert_eq!(limit.bytes(), BYTES_MAX, "nothing is known yet");
-        let flush =
-            |limit: &mut BatchLimit, us, times| (0..times).for_each(|_| limit.flushed(Duration::from_micros(us)));
+        let flush = |limit: &mut BatchLimit, us, times| {
+            for _ in 0..times {
+                limit.flushed(Duration::from_micros(us));
+            }
+        };
         flush(&mut limit, 5000, FLUSHES);
         flush(&mut limit, 120, 1);
         assert_eq!(limit.bytes(), BYTES_MIN);

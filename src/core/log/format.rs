@@ -566,7 +566,9 @@ mod tests {
             let place = RecordPosition { salt: SALT, position: bytes.len() as u64, previous_crc, durable };
             previous_crc = encode_record(bytes, place, Kind::Txn, Zxid(zxid), &vec![1; 1 << 20]);
         };
-        (11..51).for_each(|zxid| append(&mut bytes, zxid, corrupt as u64));
+        for zxid in 11..51 {
+            append(&mut bytes, zxid, corrupt as u64);
+        }
         let durable = bytes.len() as u64;
         append(&mut bytes, 51, durable);
         bytes[corrupt + RECORD_HEADER_BYTES] ^= 1;

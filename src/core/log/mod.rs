@@ -382,7 +382,9 @@ mod tests {
     fn the_log_goes_on_behind_a_deleted_segment() {
         let spare = |sequence| SpareSegment { sequence, salt: 1, bytes: 64 * BLOCK_BYTES as u64 };
         let mut log = Log::new(SegmentLink::default(), 1);
-        (1..=2).for_each(|sequence| log.add_spare(spare(sequence)));
+        for sequence in 1..=2 {
+            log.add_spare(spare(sequence));
+        }
         log.append(Zxid(1), &[7; 500]);
         assert_eq!(log.abandon(&[1, 2]), [2]);
         assert!(!log.fits(0));

@@ -75,7 +75,9 @@ mod tests {
         let header = SegmentHeader::new(1, 1);
         let mut file = header.to_block().to_vec();
         file.resize((WRITES as usize + 2) * BLOCK_BYTES, 0);
-        (1..=2).for_each(|sequence| log.add_spare(SpareSegment { sequence, salt: 1, bytes: file.len() as u64 }));
+        for sequence in 1..=2 {
+            log.add_spare(SpareSegment { sequence, salt: 1, bytes: file.len() as u64 });
+        }
         // With the times of their beginning and their end.
         let mut running: VecDeque<(u64, u64, Batch)> = VecDeque::new();
         let mut now = 0;

@@ -139,7 +139,9 @@ mod tests {
         for (value, pieces) in [(1, vec![100]), (2, vec![3000, 3000, 9000]), (3, vec![1284]), (4, vec![8])] {
             let position = expected.len();
             let mut records = Records::new(used_memory, position as u64, 100);
-            pieces.iter().for_each(|bytes| records.add(*bytes).fill(value));
+            for bytes in &pieces {
+                records.add(*bytes).fill(value);
+            }
             expected.resize(position + pieces.iter().sum::<usize>(), value);
             assert_eq!(*records, expected[position..]);
             let Blocks { memory, bytes } = records.take_blocks(&mut tail);

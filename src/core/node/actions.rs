@@ -164,8 +164,12 @@ fn elect(event: election::Event) -> Action {
 /// Passes on the answers, and the committed transactions up to `until`.
 fn each_outcome(output: &mut Output, until: Zxid, act: &mut impl FnMut(Action)) {
     let visible = output.batches.extract_if(.., |batch| batch.tree.zxid() <= until);
-    visible.for_each(|batch| act(Action::Publish(Box::new(batch))));
-    output.answers.drain(..).for_each(|answer| act(Action::Answer(answer.to(), answer)));
+    for batch in visible {
+        act(Action::Publish(Box::new(batch)));
+    }
+    for answer in output.answers.drain(..) {
+        act(Action::Answer(answer.to(), answer));
+    }
 }
 
 #[cfg(test)]

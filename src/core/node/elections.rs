@@ -278,7 +278,9 @@ impl Elections {
                     }
                     let mut effects = Vec::new();
                     self.links.handle(now, event, &mut effects);
-                    effects.into_iter().for_each(|effect| self.act_for_links(now, effect, &mut inputs, actions));
+                    for effect in effects {
+                        self.act_for_links(now, effect, &mut inputs, actions);
+                    }
                 }
                 Input::Detector(event) => {
                     let Some(detector) = &mut self.detector else { continue };
@@ -290,7 +292,9 @@ impl Elections {
                     };
                     let mut effects = Vec::new();
                     detector.handle(now, event, context, &mut effects);
-                    effects.into_iter().for_each(|effect| self.act_for_detector(effect, &mut inputs, actions));
+                    for effect in effects {
+                        self.act_for_detector(effect, &mut inputs, actions);
+                    }
                 }
             }
         }
@@ -305,7 +309,9 @@ impl Elections {
     ) {
         let mut effects = Vec::new();
         self.election.handle(now, event, &mut effects);
-        effects.into_iter().for_each(|effect| self.act_for_election(effect, inputs, actions));
+        for effect in effects {
+            self.act_for_election(effect, inputs, actions);
+        }
     }
 
     fn drive_guard(

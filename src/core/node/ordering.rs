@@ -346,7 +346,9 @@ impl OrderingState {
                 (_, OrderingRequest::Writes(writes), Engine::Standalone(pipeline))
                     if is_late(&since) && writes.first_op() != Some(OpCode::CloseSession) =>
                 {
-                    writes.iter().for_each(|request| pipeline.decline(&request));
+                    for request in writes.iter() {
+                        pipeline.decline(&request);
+                    }
                 }
                 // The client tries again.
                 (_, OrderingRequest::OpenSession { cnxn, .. }, Engine::Standalone(pipeline)) if is_late(&since) => {
@@ -385,7 +387,11 @@ impl OrderingState {
             let next = &asks.as_slice()[..enough(asks.as_slice(), EXPECTED_AT_ONCE)];
             match &self.engine {
                 Engine::Standalone(pipeline) => pipeline.expect(next),
-                Engine::Ensemble(peer) => peer.pipeline().into_iter().for_each(|pipeline| pipeline.expect(next)),
+                Engine::Ensemble(peer) => {
+                    if let Some(pipeline) = peer.pipeline() {
+                        pipeline.expect(next);
+                    }
+                }
             }
             let expected = next.len();
             for ask in asks.by_ref().take(expected) {
@@ -526,7 +532,9 @@ impl OrderingState {
             }
             Engine::Ensemble(peer) => {
                 output = peer.pump(now);
-                output.log.drain(..).for_each(|unlogged| self.unlogged.push_back((unlogged, 0)));
+                for unlogged in output.log.drain(..) {
+                    self.unlogged.push_back((unlogged, 0));
+                }
             }
         }
         self.closes.settle(now, |session| match &self.engine {
@@ -583,7 +591,9 @@ impl OrderingState {
             Engine::Ensemble(_) if self.stopped_at.is_some() => {}
             Engine::Ensemble(_) => {
                 let wall = wall();
-                asks.into_iter().for_each(|ask| self.order_one(now, wall, false, ask));
+                for ask in asks {
+                    self.order_one(now, wall, false, ask);
+                }
             }
         }
         true

@@ -529,7 +529,9 @@ impl Upkeep {
         self.filled.retain(|segment| is_unchanged(segment.sequence));
         self.filled.extend(changed);
         self.filled.make_contiguous().sort_by_key(|segment| segment.sequence);
-        self.filled.iter_mut().for_each(|segment| segment.last = segment.last.min(last));
+        for segment in &mut self.filled {
+            segment.last = segment.last.min(last);
+        }
         self.log_bytes = self.filled.iter().map(|segment| segment.bytes).sum();
     }
 
@@ -896,7 +898,9 @@ mod tests {
         for payload_bytes in [1000, 300_000] {
             let mut log = Log::new(crate::log::format::SegmentLink::default(), 1);
             assert_eq!([false, true].map(|is_awaited| has_time_for_zeros(&log, is_awaited)), [true, false]);
-            (1..=2).for_each(|sequence| log.add_spare(SpareSegment { sequence, salt: 1, bytes: 4 << 20 }));
+            for sequence in 1..=2 {
+                log.add_spare(SpareSegment { sequence, salt: 1, bytes: 4 << 20 });
+            }
             while has_time_for_zeros(&log, false) {
                 log.append(log.last_zxid().next(), &vec![0; payload_bytes]);
                 let batch = log.start_flush().unwrap();

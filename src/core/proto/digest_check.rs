@@ -52,7 +52,9 @@ mod tests {
 
     fn of(results: &[bool]) -> DigestCheck {
         let mut check = DigestCheck::default();
-        results.iter().for_each(|matches| check.record(*matches));
+        for matches in results {
+            check.record(*matches);
+        }
         check
     }
 

@@ -114,7 +114,9 @@ pub fn announce(has_detector: bool, standing: Option<&Standing>, out: &mut Vec<u
     if features != 0 {
         out.put_int(RINGKEEPER);
         out.put_int(features);
-        standing.iter().for_each(|standing| standing.encode(out));
+        if let Some(standing) = &standing {
+            standing.encode(out);
+        }
     }
 }
 

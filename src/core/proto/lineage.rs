@@ -70,7 +70,9 @@ impl Lineage {
 impl FromIterator<EpochStart> for Lineage {
     fn from_iter<T: IntoIterator<Item = EpochStart>>(starts: T) -> Lineage {
         let mut lineage = Lineage::default();
-        starts.into_iter().for_each(|start| lineage.push(start));
+        for start in starts {
+            lineage.push(start);
+        }
         lineage
     }
 }

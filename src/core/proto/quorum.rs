@@ -442,7 +442,9 @@ impl LeaderTransfer {
         let mut out = Vec::with_capacity(12 + 8 * self.supporters.len());
         out.put_long(self.successor.0);
         out.put_int(self.supporters.len() as i32);
-        self.supporters.iter().for_each(|supporter| out.put_long(supporter.0));
+        for supporter in &self.supporters {
+            out.put_long(supporter.0);
+        }
         out.into()
     }
 

@@ -170,7 +170,9 @@ impl Standing {
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_long(self.process as i64);
         out.put_int(self.ensemble.numbers.len() as i32);
-        self.ensemble.numbers.iter().for_each(|number| out.put_long(*number as i64));
+        for number in &self.ensemble.numbers {
+            out.put_long(*number as i64);
+        }
         out.put_bool(self.ensemble.is_bound);
         out.put_long(self.ensemble.origin.0);
         out.put_int(self.trust as i32);

@@ -49,7 +49,9 @@ pub fn refused_request(session: SessionId, cxid: i32) -> ForwardedRequest {
 pub fn denied_request(session: SessionId, cxid: i32) -> ForwardedRequest {
     let mut body = Vec::new();
     body.put_string("/");
-    [0, -1].into_iter().for_each(|int| body.put_int(int));
+    for int in [0, -1] {
+        body.put_int(int);
+    }
     ForwardedRequest { session, cxid, op: OpCode::SetAcl as i32, body: body.into() }
 }
 

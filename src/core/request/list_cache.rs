@@ -311,7 +311,9 @@ mod tests {
 
         fn fill(&mut self, parent: &str, prefix: &str) {
             (!parent.is_empty()).then(|| self.create(parent, -1));
-            (0..CHILDREN_MIN).for_each(|n| self.create(&format!("{parent}/{prefix}{n}"), -1));
+            for n in 0..CHILDREN_MIN {
+                self.create(&format!("{parent}/{prefix}{n}"), -1);
+            }
         }
 
         fn apply(&mut self, txn: &Txn<'_>) {
@@ -336,7 +338,9 @@ mod tests {
         fn is_hit_in(&mut self, tree: &Tree, path: &str) -> bool {
             let parent = tree.get(path).unwrap();
             let mut expected = Vec::new();
-            parent.children().for_each(|child| expected.put_buffer(Some(child.name())));
+            for child in parent.children() {
+                expected.put_buffer(Some(child.name()));
+            }
             if let Some(cached) = self.cache.get(path, parent, tree.zxid(), &self.recent) {
                 assert_eq!(cached, expected);
                 return true;
@@ -380,7 +384,9 @@ mod tests {
     fn a_short_list_behind_deleted_children_is_cached_and_patched() {
         let mut shard = Shard::new("/q");
         let _snapshot = shard.data_tree.tree().clone();
-        (0..CHILDREN_MIN).for_each(|n| shard.delete(&format!("/q/first{n}")));
+        for n in 0..CHILDREN_MIN {
+            shard.delete(&format!("/q/first{n}"));
+        }
         assert_eq!(shard.data_tree.get("/q").unwrap().children_and_cost().1, 0);
         shard.create("/q/a", -1);
         assert!(!shard.is_hit("/q"));

@@ -297,7 +297,9 @@ mod tests {
         for round in 0.. {
             let form = ListFormat::Page(Page { names_max: 30, from, skipped: 0 });
             let mut paged = List::new(Vec::new(), tree.tree().root().long_list(), form);
-            index.into_iter().for_each(|index| paged.reuse_index(index));
+            if let Some(index) = index {
+                paged.reuse_index(index);
+            }
             let mut budget = WorkBudget::of(10_000);
             assert_eq!(paged.step(&mut budget, &[], &Rules::default()), Ok(true));
             passes += usize::from(budget.left() < 9_500);

@@ -180,7 +180,9 @@ impl LongRead {
                         return Ok(true);
                     };
                     let Some((path, _, form)) = ListFormat::of(&op)? else {
-                        op.watch_flag().into_iter().for_each(|watch| *watch = false);
+                        if let Some(watch) = op.watch_flag() {
+                            *watch = false;
+                        }
                         reader.part(dialect, code, &op, out);
                         budget.spend(cost::VISIT + (out.len() - before) / cost::BYTES_PER_UNIT);
                         continue;

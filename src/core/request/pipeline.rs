@@ -222,7 +222,9 @@ impl Pipeline {
 
     /// Sets the owners that this server knows from before it led. Must be called before the first request.
     pub fn inherit_owners(&mut self, owners: impl IntoIterator<Item = (SessionId, CnxnId)>) {
-        owners.into_iter().for_each(|(session, owner)| self.sessions.set_owner(session, owner));
+        for (session, owner) in owners {
+            self.sessions.set_owner(session, owner);
+        }
     }
 
     /// Puts each further transaction inside a PROPOSAL, for [`Pipeline::take_shared_proposals`].
@@ -249,7 +251,9 @@ impl Pipeline {
             _ => None,
         };
         let mut results = Results::default();
-        self.outstanding.iter_mut().for_each(|batch| results.append(&mut batch.results));
+        for batch in &mut self.outstanding {
+            results.append(&mut batch.results);
+        }
         results.append(&mut self.results);
         DemotedState {
             shown: self.committed,
@@ -402,7 +406,9 @@ impl Pipeline {
             {
                 let local = self.local.as_mut().expect("it has this session");
                 let attached = OrderingReply::attached(cnxn, session, local.attach(now, cnxn, session, timeout_ms));
-                attached.for_each(|answer| self.answer_once_committed(answer));
+                for answer in attached {
+                    self.answer_once_committed(answer);
+                }
             }
             OrderingRequest::Attach { cnxn, session, timeout_ms, password } => {
                 let attached = if password == session::password(session) {
@@ -550,7 +556,9 @@ impl Pipeline {
         self.settled += results.len() as u64;
         for change in results.session_changes() {
             if let SessionChange::Closed(session, _) = change {
-                self.held.iter_mut().for_each(|(_, answer)| answer.end_attached(session));
+                for (_, answer) in &mut self.held {
+                    answer.end_attached(session);
+                }
                 self.sessions.remove(session);
             }
         }

@@ -129,7 +129,9 @@ impl Precomputed {
             Precomputed::Set(hash, ..) => prefetch.add(*hash, false),
             Precomputed::Create(hint, _) => hint.prefetch(prefetch),
             Precomputed::Multi(multi) => {
-                multi.parts().iter().take(EXPECTED_AT_ONCE).for_each(|part| part.hint.lookup.prefetch(prefetch))
+                for part in multi.parts().iter().take(EXPECTED_AT_ONCE) {
+                    part.hint.lookup.prefetch(prefetch);
+                }
             }
             Precomputed::Target { hash, is_new } => prefetch.add(*hash, *is_new),
             Precomputed::LongMulti { .. } | Precomputed::InQuotas | Precomputed::Nothing => {}

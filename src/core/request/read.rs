@@ -138,7 +138,9 @@ impl Reader<'_> {
             }
             if znodes > AT_ONCE_ZNODES_MAX || out.len() - begin > AT_ONCE_BYTES_MAX || self.has_much_data(&op) {
                 if parts.watches > 0 {
-                    parts.iter().for_each(|(_, op)| self.set_watch(&op));
+                    for (_, op) in parts.iter() {
+                        self.set_watch(&op);
+                    }
                 }
                 return Ok(false);
             }

@@ -161,7 +161,9 @@ impl RecentChanges {
             return;
         }
         self.truncate(kept);
-        later.parts.iter().for_each(|part| self.extend(later.newest, &part.changes));
+        for part in &later.parts {
+            self.extend(later.newest, &part.changes);
+        }
         self.newest = later.newest;
         self.timeline.append(later.timeline);
     }
@@ -263,7 +265,9 @@ impl RecentChanges {
         let is_old =
             |part: &&Part| self.end() - part.end() >= CHANGES_MIN as u64 && part.changes.last_zxid() <= *received;
         let old = self.parts.iter().take_while(is_old).count();
-        (0..old).for_each(|_| self.forget_oldest());
+        for _ in 0..old {
+            self.forget_oldest();
+        }
     }
 
     fn forget_oldest(&mut self) {

@@ -293,7 +293,11 @@ impl Replica {
     /// Handles a request of a client shard.
     pub fn handle(&mut self, now: Instant, ask: OrderingRequest) {
         match ask {
-            OrderingRequest::Writes(writes) => writes.iter().for_each(|request| self.write(&writes, request)),
+            OrderingRequest::Writes(writes) => {
+                for request in writes.iter() {
+                    self.write(&writes, request);
+                }
+            }
             OrderingRequest::OpenSession { cnxn, timeout_ms, .. } if self.local.is_some() => {
                 let session = self.local.as_mut().expect("looked at just now").open(now, cnxn, timeout_ms);
                 self.answers.push(OrderingReply::opened(cnxn, session, timeout_ms, self.committed()));
@@ -481,7 +485,9 @@ impl Replica {
                 self.answers.extend(waiting.into_iter().flat_map(|waiting| waiting.then));
                 self.end_attached(session);
                 let asking = self.revalidating.get_mut(&session).into_iter().flatten();
-                asking.for_each(|asking| asking.has_ended = true);
+                for asking in asking {
+                    asking.has_ended = true;
+                }
                 self.forget_owner(session);
                 self.touched.remove(&session);
                 self.renegotiated.remove(&session);
@@ -491,7 +497,9 @@ impl Replica {
 
     /// Clients get the answers after this transaction, and must not believe that the session continues.
     fn end_attached(&mut self, ended: SessionId) {
-        self.answers.iter_mut().for_each(|answer| answer.end_attached(ended));
+        for answer in &mut self.answers {
+            answer.end_attached(ended);
+        }
     }
 
     /// The comparisons of the tree with the leader's digests since the last call.
@@ -560,7 +568,9 @@ impl Replica {
         if self.keeper == KeeperSupport::Nowhere && op.is_keepers() {
             // Another server leads now, which does not know the request. The client asks again for the features.
             // Its later writes must not overtake this one.
-            self.local.iter_mut().for_each(|local| local.disown(&BTreeSet::from([cnxn])));
+            if let Some(local) = &mut self.local {
+                local.disown(&BTreeSet::from([cnxn]));
+            }
             self.disown(cnxn);
             return self.answers.push(OrderingReply::Undecided(cnxn));
         }

@@ -150,7 +150,9 @@ impl Writes {
         if self.precomputed.is_empty() {
             return self.targets().for_each(|target| prefetch.add(tree.hash(target.path), target.is_new));
         }
-        self.precomputed.iter().for_each(|precomputed| precomputed.prefetch(prefetch));
+        for precomputed in &self.precomputed {
+            precomputed.prefetch(prefetch);
+        }
     }
 
     /// The znodes that the requests are about, without decoding them.

@@ -245,7 +245,9 @@ mod tests {
             let stopper = Change { parent_acl: &guarded, ..stopper };
             let mut changes = Changes::default();
             let skipped = [Change { acl: &guarded, ..deleted(1, "/a/b/c") }, deleted(2, "/a/b")];
-            skipped.into_iter().chain([stopper, deleted(4, "/z")]).for_each(|change| changes.push(change));
+            for change in skipped.into_iter().chain([stopper, deleted(4, "/z")]) {
+                changes.push(change);
+            }
             let mut rest = changes.iter();
             assert_eq!(rest.skip_deletes_below("/a", Zxid(3)), Some((2, Zxid(2))));
             assert_eq!(rest.skip_deletes_below("/a", Zxid(3)), None);
@@ -265,7 +267,9 @@ mod tests {
         let mut first = Changes::default();
         let mut second = Changes::default();
         first.push(all[0]);
-        all[1..].iter().for_each(|change| second.push(*change));
+        for change in &all[1..] {
+            second.push(*change);
+        }
         first.append(&second);
         assert_eq!(first.iter().collect::<Vec<_>>(), all);
         let later = first.split_off(Zxid(3));

@@ -205,7 +205,9 @@ impl LongList {
                 sort(&self.tree, children);
             }
             let end = children.len().min(at.saturating_add(left));
-            children[at..end].iter().for_each(|placed| show(self.tree.znode(placed.id)));
+            for placed in &children[at..end] {
+                show(self.tree.znode(placed.id));
+            }
             left -= end - at;
             at = end;
             if at == children.len() {
@@ -249,7 +251,9 @@ mod tests {
             let mut loader = Loader::default();
             let meta = Meta::created(Zxid(1), WallMs(1), Owner::NONE);
             loader.znode("", None, AclList::OPEN, meta).unwrap();
-            numbers.for_each(|n| loader.znode(&format!("/{n}"), None, AclList::OPEN, meta).unwrap());
+            for n in numbers {
+                loader.znode(&format!("/{n}"), None, AclList::OPEN, meta).unwrap();
+            }
             loader.finish(Zxid(1)).unwrap()
         };
         let up = tree(&mut (0..count));

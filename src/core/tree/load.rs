@@ -155,7 +155,9 @@ impl Loader {
         let mut quotas = Quotas::default();
         quotas.rebuild(&mut newest);
         let mut expiries = Expiries::default();
-        containers.iter().for_each(|path| expiries.insert(path, newest.tree.get(path)));
+        for path in &containers {
+            expiries.insert(path, newest.tree.get(path));
+        }
         let types = ExtendedTypes::Off;
         let digest_log = VecDeque::new();
         let unwanted = Default::default();

@@ -109,14 +109,18 @@ impl Tree {
     /// the other.
     pub fn fetch<'a>(&self, targets: impl Iterator<Item = Target<'a>>) {
         let mut prefetch = self.prefetch();
-        targets.for_each(|Target { path, is_new }| prefetch.add(self.hash(path), is_new));
+        for Target { path, is_new } in targets {
+            prefetch.add(self.hash(path), is_new);
+        }
         prefetch.finish();
     }
 
     /// Like [`Tree::fetch`], for what these writes will look up.
     pub fn fetch_hinted(&self, hints: impl Iterator<Item = LookupHint>) {
         let mut prefetch = self.prefetch();
-        hints.for_each(|hint| hint.prefetch(&mut prefetch));
+        for hint in hints {
+            hint.prefetch(&mut prefetch);
+        }
         prefetch.finish();
     }
 
@@ -477,9 +481,13 @@ impl DataTree {
     fn undo(&mut self, before: Totals, session: SessionId, changes: &Changes) {
         let with_parent = |path| [Some(path), path::split(path).map(|(parent, _)| parent)].into_iter().flatten();
         let touched = || changes.iter().flat_map(|change| with_parent(change.path));
-        touched().for_each(|path| self.expiries.remove(path, self.newest.tree.get(path)));
+        for path in touched() {
+            self.expiries.remove(path, self.newest.tree.get(path));
+        }
         self.newest.undo(before);
-        touched().for_each(|path| self.expiries.insert(path, self.newest.tree.get(path)));
+        for path in touched() {
+            self.expiries.insert(path, self.newest.tree.get(path));
+        }
         for Change { path, .. } in changes.iter().filter(|change| change.kind != ChangeKind::Data) {
             self.unindex(path, OwnerKind::Session(session));
             if let Some(owner) = self.get(path).map(|node| node.owner()) {
@@ -601,7 +609,9 @@ impl DataTree {
             let hints = match known.split_off(..group.len()) {
                 Some(hints) => hints,
                 None => {
-                    hashed.iter_mut().zip(group).for_each(|(hint, part)| *hint = PartHint::hashed(hasher, part));
+                    for (hint, part) in hashed.iter_mut().zip(group) {
+                        *hint = PartHint::hashed(hasher, part);
+                    }
                     self.tree().fetch_hinted(hashed[..group.len()].iter().map(|hint| hint.lookup));
                     &hashed
                 }

@@ -343,7 +343,9 @@ impl Digester {
             joined[path.len() + data.len()..].copy_from_slice(DigestedMeta::from(meta).as_bytes());
             sum.update(joined);
         } else {
-            [path, data, DigestedMeta::from(meta).as_bytes()].into_iter().for_each(|part| sum.update(part));
+            for part in [path, data, DigestedMeta::from(meta).as_bytes()] {
+                sum.update(part);
+            }
         }
         sum.finalize()
     }

@@ -107,7 +107,9 @@ mod tests {
             let mut path = vec![other; len];
             for at in 0..=len {
                 assert_eq!(last_slash(&path), path.iter().rposition(|byte| *byte == b'/'), "{path:?}");
-                path.get_mut(at).into_iter().for_each(|byte| *byte = b'/');
+                if let Some(byte) = path.get_mut(at) {
+                    *byte = b'/';
+                }
             }
         }
     }

@@ -202,7 +202,9 @@ impl Quotas {
         for quota_path in self.paths.union(&unreadable) {
             recount(newest, quota_path, None);
         }
-        limited.into_iter().for_each(|(quota_path, per_second)| newest.limit_rate(&quota_path, Some(per_second)));
+        for (quota_path, per_second) in limited {
+            newest.limit_rate(&quota_path, Some(per_second));
+        }
     }
 }
 

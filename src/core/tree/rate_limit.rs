@@ -242,7 +242,9 @@ mod tests {
         }
         let rate = Arc::new(RateLimit::new(10));
         let free: Vec<Permit> = (0..10).filter_map(|_| proceed(&rate, NOW, 0)).collect();
-        free.into_iter().for_each(|permit| permit.settle(NOW, 30));
+        for permit in free {
+            permit.settle(NOW, 30);
+        }
         assert_eq!(wait_ms(&rate.enqueue(1)), Some(DEBT_MS_MAX));
     }
 

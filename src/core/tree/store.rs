@@ -376,10 +376,16 @@ impl View {
         let ids = std::iter::successors(Some(first), |id| Some(self.known(*id)?.next.load(Acquire)));
         let ids = ids.take_while(|id| *id != NONE).take(FETCHED_AT_ONCE);
         let newest = ids.clone().filter_map(|id| load(&self.known(id)?.body));
-        newest.clone().for_each(|body| prefetch(body.head(), HEAD_LINES));
+        for body in newest.clone() {
+            prefetch(body.head(), HEAD_LINES);
+        }
         let later = newest.filter(|body| body.version() > self.pin.version);
-        later.for_each(|body| prefetch(body.older().load(Relaxed), HEAD_LINES));
-        ids.filter_map(|id| self.shown_body(id, &guard)).for_each(|body| prefetch(body.head(), lines_of(body)));
+        for body in later {
+            prefetch(body.older().load(Relaxed), HEAD_LINES);
+        }
+        for body in ids.filter_map(|id| self.shown_body(id, &guard)) {
+            prefetch(body.head(), lines_of(body));
+        }
     }
 
     /// Fetches the body of the next sibling, and the cell behind that. Most of the time of a list is the wait for them.
@@ -431,8 +437,12 @@ impl Prefetch<'_> {
         // A lookup also compares the parent's label.
         if view.cells.len() * GROUP_CELLS > CACHED_CELLS_MAX {
             let parents = ids.iter().filter_map(|id| view.known(view.known(*id)?.parent.load(Relaxed)));
-            parents.clone().for_each(|parent| prefetch(parent, 1));
-            parents.for_each(|parent| prefetch(parent.body.load(Relaxed), PARENT_LINES));
+            for parent in parents.clone() {
+                prefetch(parent, 1);
+            }
+            for parent in parents {
+                prefetch(parent.body.load(Relaxed), PARENT_LINES);
+            }
         }
     }
 }
@@ -771,7 +781,9 @@ impl Store {
     fn look_at_grace(&mut self, view: &View) {
         if self.grace.as_ref().is_some_and(|(is_over, _)| is_over.load(Acquire)) {
             let (_, passed) = self.grace.take().expect("looked at just now");
-            passed.into_iter().for_each(|what| self.free(view, what));
+            for what in passed {
+                self.free(view, what);
+            }
         }
         let guard = epoch::pin();
         if self.grace.is_none() && !self.passed.is_empty() {

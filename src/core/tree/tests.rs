@@ -181,13 +181,25 @@ fn state(data_tree: &DataTree) -> String {
 fn run(steps: Vec<Step>) {
     let (given_up, to_check) = mpsc::sync_channel::<(Tree, Model)>(2);
     let (data_tree, pinned) = std::thread::scope(|scope| {
-        scope.spawn(|| to_check.into_iter().for_each(|(tree, model)| check(&tree, &model)));
+        scope.spawn(|| {
+            for (tree, model) in to_check {
+                check(&tree, &model);
+            }
+        });
         write(steps, given_up)
     });
     // Old versions outlive the writer, on any thread.
     drop(data_tree);
-    std::thread::scope(|scope| scope.spawn(|| pinned.iter().for_each(|(tree, model)| check(tree, model))).join())
-        .unwrap();
+    std::thread::scope(|scope| {
+        scope
+            .spawn(|| {
+                for (tree, model) in &pinned {
+                    check(tree, model);
+                }
+            })
+            .join()
+    })
+    .unwrap();
 }
 
 /// Also returns the versions that are still pinned.
@@ -203,7 +215,9 @@ fn write(steps: Vec<Step>, given_up: mpsc::SyncSender<(Tree, Model)>) -> (DataTr
             Step::Close => {
                 let owned: Vec<String> = data_tree.ephemerals_of(SESSION).map(|path| path.to_string()).collect();
                 data_tree.apply(&header(&data_tree), &Txn::CloseSession { paths: None });
-                owned.iter().for_each(|path| drop(model.remove(path).expect("it was there")));
+                for path in &owned {
+                    drop(model.remove(path).expect("it was there"));
+                }
             }
             Step::Multi(parts, fails) => {
                 let mut parts: Vec<Option<Step>> = parts.into_iter().map(Some).collect();
@@ -391,7 +405,9 @@ fn many_transactions_free_the_ephemerals_of_a_session() {
     };
     apply(&mut data_tree, Step::Create("/set".into(), None, false));
     let before = body::BODY_BYTES.get();
-    (0..EPHEMERALS).for_each(|n| apply(&mut data_tree, Step::Create(format!("/n{n}"), Some(vec![1; 1000]), true)));
+    for n in 0..EPHEMERALS {
+        apply(&mut data_tree, Step::Create(format!("/n{n}"), Some(vec![1; 1000]), true));
+    }
     let committed = data_tree.tree().clone();
     data_tree.apply(&header(&data_tree), &Txn::CloseSession { paths: None });
     assert_eq!((data_tree.tree().znodes, data_tree.ephemeral_count()), (2, 0));

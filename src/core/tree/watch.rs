@@ -590,7 +590,9 @@ impl Table {
             && self.recursive > 0
             && let Some((parent, _)) = path::split(path)
         {
-            self.watchers_above(parent).for_each(|watchers| recipients.add(watchers, true));
+            for watchers in self.watchers_above(parent) {
+                recipients.add(watchers, true);
+            }
         }
     }
 
@@ -689,7 +691,9 @@ mod tests {
                 at == path || (above && **modes & RECURSIVE != 0)
             });
             let mut slots: Vec<Slot> = told.map(|((_, slot), _)| *slot).collect();
-            self.0.iter_mut().filter(|((at, _), _)| at == path).for_each(|(_, modes)| *modes &= !STANDARD);
+            for (_, modes) in self.0.iter_mut().filter(|((at, _), _)| at == path) {
+                *modes &= !STANDARD;
+            }
             self.0.retain(|_, modes| *modes != 0);
             slots.sort_unstable();
             slots.dedup();
@@ -750,7 +754,9 @@ mod tests {
             assert_eq!(table.recursive, naive.0.values().filter(|modes| **modes & RECURSIVE != 0).count());
             assert_eq!(table.by_slot.values().map(|watched| watched.ids.len()).sum::<usize>(), table.total);
             let mut watchers_by_path = BTreeMap::<&str, usize>::new();
-            naive.0.keys().for_each(|(path, _)| *watchers_by_path.entry(path).or_default() += 1);
+            for (path, _) in naive.0.keys() {
+                *watchers_by_path.entry(path).or_default() += 1;
+            }
             let bytes_of = |(path, watchers): (&str, usize)| {
                 PATH_BYTES + path.len() + watchers * WATCH_BYTES + if watchers > 1 { SHARED_PATH_BYTES } else { 0 }
             };
@@ -769,7 +775,9 @@ mod tests {
         for i in 0..MANY {
             w.watch_data(&format!("/a{i}"), 1);
         }
-        (0..10).for_each(|i| w.watch_data(&format!("/a{i}"), 2));
+        for i in 0..10 {
+            w.watch_data(&format!("/a{i}"), 2);
+        }
         w.watch_children("/", 1);
         assert!(!w.remove_all(1), "it takes several batches");
         assert_eq!(w.count(), 10, "closed connections do not count");
@@ -786,10 +794,14 @@ mod tests {
         assert_eq!(events(&mut w, ChangeKind::Data, "/a1"), [(2, 3, "/a1".into())]);
 
         // Many connections watch one path, and some of them watch it again before the removals are finished.
-        (0..MANY).for_each(|slot| w.watch_data("/b", slot as Slot));
+        for slot in 0..MANY {
+            w.watch_data("/b", slot as Slot);
+        }
         assert_eq!(events(&mut w, ChangeKind::Data, "/b").len(), MANY);
         assert_eq!((w.count(), w.is_untidy()), (8, true));
-        (0..5).for_each(|slot| w.watch_data("/b", slot));
+        for slot in 0..5 {
+            w.watch_data("/b", slot);
+        }
         assert!(w.remove_all(3) && w.remove_all(7));
         while w.is_untidy() {
             w.tidy_up(100);
@@ -804,9 +816,13 @@ mod tests {
     #[test]
     fn long_paths_count_more_and_closed_connections_nothing() {
         let mut w = Watches::default();
-        (0..3 * AT_ONCE_MAX).for_each(|i| w.watch_data(&format!("/short/{i}"), 1));
+        for i in 0..3 * AT_ONCE_MAX {
+            w.watch_data(&format!("/short/{i}"), 1);
+        }
         let of_first = w.size(WatchUnit::Bytes);
-        (0..2 * AT_ONCE_MAX).for_each(|i| w.watch_children(&format!("/{i:0299}"), 2));
+        for i in 0..2 * AT_ONCE_MAX {
+            w.watch_children(&format!("/{i:0299}"), 2);
+        }
         let of_second = 2 * AT_ONCE_MAX * (300 + PATH_BYTES + WATCH_BYTES);
         assert_eq!(w.size(WatchUnit::Bytes), of_first + of_second);
         assert_eq!(w.added(WatchUnit::Bytes), of_first + of_second);
@@ -824,7 +840,11 @@ mod tests {
     fn the_watches_of_many_connections_are_removed_in_batches() {
         let mut w = Watches::default();
         let slots = 0..AT_ONCE_MAX as Slot;
-        slots.clone().for_each(|slot| ["/a", "/b", "/c", "/d"].into_iter().for_each(|path| w.watch_data(path, slot)));
+        for slot in slots.clone() {
+            for path in ["/a", "/b", "/c", "/d"] {
+                w.watch_data(path, slot);
+            }
+        }
         let deferred: Vec<Slot> = slots.filter(|slot| !w.remove_all(*slot)).collect();
         assert_eq!((deferred.len(), w.count()), (AT_ONCE_MAX / 4 * 3, 0));
         events(&mut w, ChangeKind::Data, "/a");
@@ -836,7 +856,9 @@ mod tests {
     #[test]
     fn a_slot_is_returned_once_for_both_tables() {
         let mut w = Watches::default();
-        (0..=AT_ONCE_MAX).for_each(|i| w.watch_persistently(&format!("/a{i}"), 1, false));
+        for i in 0..=AT_ONCE_MAX {
+            w.watch_persistently(&format!("/a{i}"), 1, false);
+        }
         assert!(!w.remove_all(1));
         assert_eq!(w.tidy_up(2 * AT_ONCE_MAX), [1]);
         assert!(!w.is_untidy());

@@ -163,7 +163,9 @@ impl Detector {
             Event::Received(from, heartbeat) => self.on_received(now, from, heartbeat, context, effects),
             Event::LinkReplied => {
                 let active = self.monitor.iter_mut().filter(|monitor| monitor.unanswered.is_some());
-                active.for_each(|monitor| monitor.on_reply(HeartbeatKind::Pong));
+                for monitor in active {
+                    monitor.on_reply(HeartbeatKind::Pong);
+                }
             }
             Event::Timer => self.on_timer(now, context.view, effects),
         }
@@ -276,7 +278,9 @@ impl Detector {
     fn leave(&mut self, about: Leadership, effects: &mut Vec<Effect>) {
         self.monitor = None;
         let longest_ms = (PINGS_PER_TIMEOUT << DOUBLINGS_MAX) * self.interval_ms;
-        self.suspected.iter_mut().filter(|it| it.about == about).for_each(|it| it.silent_ms_max = longest_ms);
+        for it in self.suspected.iter_mut().filter(|it| it.about == about) {
+            it.silent_ms_max = longest_ms;
+        }
         effects.push(Effect::Broadcast(Heartbeat { kind: HeartbeatKind::Replace, about }));
         effects.push(Effect::Leave(about.leader));
     }

@@ -456,7 +456,9 @@ impl Guard {
         if let Some((_, leaders)) = stored.iter().find(|(id, it)| *id == leader && !it.lineage.starts().is_empty()) {
             lineage.clone_from(&leaders.lineage);
         }
-        stored.iter().for_each(|(_, other)| ensemble.merge(&other.ensemble));
+        for (_, other) in &stored {
+            ensemble.merge(&other.ensemble);
+        }
         let may_draw = leader == self.me && !self.unguarded.iter().any(|id| view.is_voter(*id));
         if ensemble.numbers.is_empty() && may_draw && is_quorum(&|_| true) {
             let is_bound = planted::is(Bug::IdBoundWithoutQuorum);

@@ -378,14 +378,18 @@ mod tests {
     fn missing_bytes_are_known_to_a_mebibyte() {
         let mut h = History::new(Zxid::ZERO, Limits { count_min: 1, bytes_max: 0 });
         let bytes = Bytes::from(vec![0; (256 << 10) - ENTRY_BYTES]);
-        (1..=101).for_each(|counter| h.push(z(0, counter), bytes.clone()));
+        for counter in 1..=101 {
+            h.push(z(0, counter), bytes.clone());
+        }
         assert_eq!((h.forgotten, h.marks.len()), (25 << 20, 26));
         for last in 1..=100 {
             let told = h.bytes_after(z(0, last));
             let lacks = (101 - last as u64) << 18;
             assert!((lacks..lacks + MARK_BYTES).contains(&told), "{told} for {lacks}");
         }
-        (1..=2 * EPOCHS_MAX as i64).for_each(|epoch| h.push(z(epoch, 1), Bytes::new()));
+        for epoch in 1..=2 * EPOCHS_MAX as i64 {
+            h.push(z(epoch, 1), Bytes::new());
+        }
         assert_eq!(h.epoch_ends.len(), EPOCHS_MAX);
         assert!(!h.knows(z(0, 101)) && !h.knows(z(1, 1)) && h.knows(z(EPOCHS_MAX as i64 + 1, 1)));
     }
@@ -429,7 +433,9 @@ mod tests {
                 h.push(z(0, counter), large.clone());
             }
             let mut untrimmed = h.clone();
-            (601..=610).for_each(|counter| untrimmed.add(z(0, counter), large.clone()));
+            for counter in 601..=610 {
+                untrimmed.add(z(0, counter), large.clone());
+            }
             assert_eq!(untrimmed.from(0).count(), count_min + 10);
             untrimmed.trim();
             assert_eq!(untrimmed.from(0).count(), count_min);

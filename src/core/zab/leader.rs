@@ -726,12 +726,16 @@ impl Leader {
             let mut commits = Commits::default();
             let piece = || self.outstanding.range(..count);
             if some_want_each {
-                piece().for_each(|(it, _)| quorum::put(&mut commits.each, PacketKind::Commit, *it, None, &[]));
+                for (it, _) in piece() {
+                    quorum::put(&mut commits.each, PacketKind::Commit, *it, None, &[]);
+                }
             }
             if some_want_informs {
                 let informs = &mut commits.informs;
                 informs.reserve(piece().map(|(_, payload)| quorum::PACKET_BYTES_MIN + payload.len()).sum());
-                piece().for_each(|(it, payload)| quorum::put(informs, PacketKind::Inform, *it, Some(payload), &[]));
+                for (it, payload) in piece() {
+                    quorum::put(informs, PacketKind::Inform, *it, Some(payload), &[]);
+                }
             }
             self.committed = self.outstanding[count - 1].0;
             history.push_consecutive(self.outstanding.drain(..count));
@@ -850,7 +854,9 @@ impl Leader {
 
     /// Handles timeouts. Must be called several times a tick.
     pub fn tick(&mut self, now: Instant, out: &mut LeaderOutput) {
-        self.ack_times.values_mut().for_each(|times| times.turn(now));
+        for times in self.ack_times.values_mut() {
+            times.turn(now);
+        }
         let is_alone = matches!(self.phase, Phase::Discovery { .. }) && self.alone_until.is_some_and(|at| now > at);
         if is_alone || (self.phase != Phase::Broadcast && now > self.deadline) {
             out.failed = Some(format!("no quorum in time: {:?}", self.phase));

@@ -294,7 +294,11 @@ impl Links {
                     peer.write_next(self.has_detector, effects);
                 }
             }
-            Event::Settled => self.peers.values_mut().for_each(|peer| peer.eager = false),
+            Event::Settled => {
+                for peer in self.peers.values_mut() {
+                    peer.eager = false;
+                }
+            }
             Event::View(view) => {
                 // Others must be able to dial back to a server that joins, although its own line is not in force yet.
                 if view.current().member(self.my_id).or(view.last_seen().member(self.my_id)).is_some() {

@@ -223,7 +223,9 @@ impl ObserverMaster {
             Some(_) => {}
             None => {
                 let why = format!("the transactions after {} are no longer in memory", self.informed);
-                links.into_iter().for_each(|link| self.refuse(link, &why, effects));
+                for link in links {
+                    self.refuse(link, &why, effects);
+                }
             }
         }
         self.informed = until;

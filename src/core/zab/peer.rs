@@ -414,7 +414,9 @@ impl Peer {
             Event::LearnerConnected(link) => match &mut self.role {
                 Role::Leading(leading) => leading.leader.connected(now, link),
                 Role::Following(following) if following.observers.is_some() => {
-                    following.observers.iter_mut().for_each(|observers| observers.connected(now, link));
+                    if let Some(observers) = &mut following.observers {
+                        observers.connected(now, link);
+                    }
                 }
                 _ => self.output.effects.push(Effect::Close(link, "this server does not lead".to_owned())),
             },
@@ -423,7 +425,11 @@ impl Peer {
             Event::Progress(link) => match &mut self.role {
                 Role::Leading(leading) => leading.leader.progressed(now, link),
                 Role::Following(following) if following.learner.link() == link => following.learner.progressed(now),
-                Role::Following(following) => following.observers.iter_mut().for_each(|it| it.progressed(now, link)),
+                Role::Following(following) => {
+                    if let Some(it) = &mut following.observers {
+                        it.progressed(now, link);
+                    }
+                }
                 _ => {}
             },
             Event::SnapshotReceived(link, mut data_tree) => {
@@ -514,7 +520,11 @@ impl Peer {
         match &mut self.role {
             Role::Leading(leading) => leading.leader.lost(link),
             Role::Following(following) if following.learner.link() == link => self.on_master_link_lost(now, why),
-            Role::Following(following) => following.observers.iter_mut().for_each(|it| it.lost(link)),
+            Role::Following(following) => {
+                if let Some(it) = &mut following.observers {
+                    it.lost(link);
+                }
+            }
             _ => {}
         }
     }
@@ -564,7 +574,9 @@ impl Peer {
                     let batch = replica.take_batch();
                     let mode = if learner.is_observer() { Mode::Observing } else { Mode::Following };
                     self.counts.received_commits += batch.iter().flat_map(|batch| batch.results.times()).count() as u64;
-                    batch.iter().for_each(|batch| self.times.committed(self.at.1, batch, mode));
+                    if let Some(batch) = &batch {
+                        self.times.committed(self.at.1, batch, mode);
+                    }
                     self.output.batches.extend(batch);
                     self.output.answers.append(&mut replica.take_answers());
                     let answers = replica.take_answers_to_learners();
@@ -968,7 +980,9 @@ impl Peer {
     /// The next transaction starts a new log: the earlier one is gone or unreliable.
     fn log_begins_again(&mut self) {
         let after = self.appended;
-        self.stored.iter_mut().for_each(|stored| stored.after = after);
+        if let Some(stored) = &mut self.stored {
+            stored.after = after;
+        }
     }
 
     fn on_installed(&mut self) {
@@ -990,7 +1004,9 @@ impl Peer {
 
     fn on_tick(&mut self, now: Instant, wall: WallMs) {
         self.hold_on(now);
-        self.replica_mut().into_iter().for_each(|replica| replica.tick(now));
+        if let Some(replica) = self.replica_mut() {
+            replica.tick(now);
+        }
         match &mut self.role {
             Role::Leading(leading) => {
                 if let LeaderState::Ordering(pipeline) = &mut leading.state

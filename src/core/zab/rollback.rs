@@ -50,7 +50,9 @@ mod tests {
         let mut loader = Loader::default();
         let meta = |zxid| Meta::created(Zxid(zxid), WallMs(1), Owner::NONE);
         loader.znode("", None, AclList::OPEN, meta(0)).unwrap();
-        created.iter().for_each(|at| loader.znode(&format!("/{at}"), None, AclList::OPEN, meta(*at)).unwrap());
+        for at in created {
+            loader.znode(&format!("/{at}"), None, AclList::OPEN, meta(*at)).unwrap();
+        }
         loader.finish(Zxid(zxid)).unwrap().tree().clone()
     }
 

@@ -69,7 +69,9 @@ pub fn wrap(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
         whole.push(0x80 | digits.len() as u8);
         whole.extend_from_slice(digits);
     }
-    parts.iter().for_each(|part| whole.extend_from_slice(part));
+    for part in parts {
+        whole.extend_from_slice(part);
+    }
     whole
 }
 

@@ -114,7 +114,9 @@ fn canonical(name: &[u8], is_folded: fn(Attribute<'_>) -> bool) -> Option<Vec<Pa
         (kind.to_vec(), decode(value).filter(|_| is_folded((kind, value))).map_or_else(|| value.whole.to_vec(), fold))
     };
     let mut parts: Vec<Part> = parse(name)?.into_iter().map(|rdn| rdn.into_iter().map(attribute).collect()).collect();
-    parts.iter_mut().for_each(|part| part.sort_unstable());
+    for part in &mut parts {
+        part.sort_unstable();
+    }
     Some(parts)
 }
 

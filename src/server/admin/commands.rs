@@ -166,7 +166,9 @@ impl Routes {
             "environment" => {
                 let text = environment();
                 let lines = text.lines().skip(1).filter_map(|line| line.split_once('='));
-                lines.for_each(|(key, value)| put(key, json!(value)));
+                for (key, value) in lines {
+                    put(key, json!(value));
+                }
             }
             "get_trace_mask" => put("tracemask", json!(self.control.trace_mask.load(Relaxed))),
             "set_trace_mask" => {

@@ -50,7 +50,9 @@ impl Variables {
     /// zkServer.sh.
     pub fn read(config: &Path, environment: &Environment) -> Variables {
         let mut shell = Evaluator::new(&environment.working_dir);
-        environment.variables().for_each(|(name, value)| shell.inherit(name, value));
+        for (name, value) in environment.variables() {
+            shell.inherit(name, value);
+        }
         let mut variables = Variables { shell, unreadable: None, dir: None };
         let named = environment.get("ZOOCFGDIR").map(|dir| environment.working_dir.join(dir));
         let beside = environment.working_dir.join(config).parent().map(Path::to_owned);

@@ -34,7 +34,9 @@ impl Config {
                  everything, because servers do not authenticate each other. {remedy} (docs/security.md)"
             ));
         }
-        self.identities().iter().for_each(|identity| hazards.extend(of_key(identity)));
+        for identity in &self.identities() {
+            hazards.extend(of_key(identity));
+        }
         hazards
     }
 

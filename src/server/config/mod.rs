@@ -371,7 +371,9 @@ impl Config {
 
     /// Tells the Kerberos library where its files are. The process must have only one thread.
     pub fn set_kerberos_environment(&self) {
-        self.krb5_conf.iter().for_each(|file| gssapi::read_settings_from(file));
+        if let Some(file) = &self.krb5_conf {
+            gssapi::read_settings_from(file);
+        }
         let login = self.ensemble.as_ref().and_then(|ensemble| ensemble.login.as_ref());
         if self.keytab.is_some() || login.is_some_and(|it| matches!(it.accepted, AcceptedCredentials::Tickets(..))) {
             gssapi::ensure_replay_cache(&self.data_dir);

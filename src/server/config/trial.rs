@@ -120,7 +120,9 @@ impl<'a> Original<'a> {
         };
         let mut own = data_dir_line(dir) + OWN_LINES;
         let members = members.to_string();
-        members.lines().filter(|line| !line.starts_with("version=")).for_each(|line| own.extend([line, "\n"]));
+        for line in members.lines().filter(|line| !line.starts_with("version=")) {
+            own.extend([line, "\n"]);
+        }
         let _ = writeln!(own, "server.{id}=127.0.0.1:{quorum}:{election}:observer");
         let _ = match clients {
             Some(address) => writeln!(own, "clientPort={}\nclientPortAddress={}", address.port(), address.ip()),
@@ -146,7 +148,9 @@ impl<'a> Original<'a> {
         })?;
         let mut text = self.text.clone();
         for line in lines.into_iter().filter(|line| is_dropped(&line.key)) {
-            text[line.span].iter_mut().filter(|byte| !b"\r\n".contains(byte)).for_each(|byte| *byte = b' ');
+            for byte in text[line.span].iter_mut().filter(|byte| !b"\r\n".contains(byte)) {
+                *byte = b' ';
+            }
         }
         // The last line may lack its end, or end with a backslash.
         text.extend(b"\n\n");

@@ -128,7 +128,9 @@ impl Control {
     /// Runs the queries to the ordering shard, which calls this at each tick.
     pub fn serve_ordering(&self, view: &OrderingView<'_>) {
         let queries = std::mem::take(&mut *self.ordering_queries.lock());
-        queries.into_iter().for_each(|query| query(view));
+        for query in queries {
+            query(view);
+        }
     }
 
     /// Runs the queries to a client shard, which calls this at each tick. Returns the unfinished ones.

@@ -492,8 +492,15 @@ mod tests {
         check(|view| progress(view).behind = None, Some(0), Some("Server 2 is catching up."));
         let fill = |view: &mut MembersView, id| view.statuses.get_mut(&ServerId(id)).unwrap().disks[0].free = 9;
         check(|view| fill(view, 2), Some(0), Some("Server 2 has little disk space."));
-        let view =
-            check(|view| (1..3).for_each(|id| fill(view, id)), Some(-1), Some("1 of 3 voting servers are in sync."));
+        let view = check(
+            |view| {
+                for id in 1..3 {
+                    fill(view, id);
+                }
+            },
+            Some(-1),
+            Some("1 of 3 voting servers are in sync."),
+        );
         assert_eq!(view.assess().problems[0].kind, Concern::Quorum);
     }
 
@@ -556,7 +563,9 @@ mod tests {
     #[test]
     fn a_voter_with_an_expired_certificate_is_no_spare() {
         let expire = |view: &mut MembersView| {
-            view.statuses.values_mut().for_each(|status| status.is_quorum_certificate_expired = true);
+            for status in view.statuses.values_mut() {
+                status.is_quorum_certificate_expired = true;
+            }
         };
         let summary = check(expire, Some(-2), None).assess().summary;
         assert_eq!(summary, "3 of 3 voting servers are in sync. Writes can stop at any time.");

@@ -136,7 +136,9 @@ mod tests {
         assert_eq!(monitor.health(Probe::Started), Err("the server loads its data".to_owned()));
         assert!(monitor.metrics(Vec::new(), false).unwrap().contains("ringkeeper_serving 0.0"));
 
-        [Shard::Clients(0), Shard::Ordering].into_iter().for_each(|shard| monitor.telemetry.beat(shard));
+        for shard in [Shard::Clients(0), Shard::Ordering] {
+            monitor.telemetry.beat(shard);
+        }
         monitor.telemetry.reports[0].lock().role = Some("standalone");
         assert_eq!(monitor.health(Probe::Started), Ok("started".to_owned()));
         assert_eq!(monitor.health(Probe::Ready), Err("the thread that orders writes does not answer".to_owned()));

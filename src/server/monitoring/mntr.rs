@@ -204,13 +204,17 @@ pub trait Sink {
     fn gauge(&mut self, name: &str, value: Value);
     /// Such a number for each subject.
     fn gauge_by_key(&mut self, name: &str, values: &[(&str, Value)]) {
-        values.iter().for_each(|(key, value)| self.gauge(&format!("{key}_{name}"), *value));
+        for (key, value) in values {
+            self.gauge(&format!("{key}_{name}"), *value);
+        }
     }
     /// A number that only grows.
     fn counter(&mut self, name: &str, value: u64);
     /// Such a number for each subject.
     fn counter_by_key(&mut self, name: &str, values: &BTreeMap<String, u64>) {
-        values.iter().for_each(|(key, value)| self.counter(&format!("{key}_{name}"), *value));
+        for (key, value) in values {
+            self.counter(&format!("{key}_{name}"), *value);
+        }
     }
     /// A summary. Apache keeps no quantiles of it, except the median for Prometheus.
     fn summary(&mut self, name: &str, summary: &Summary);
@@ -233,7 +237,9 @@ pub trait Sink {
     fn own(&mut self, name: &str, value: Value);
     /// Such a metric for each subject.
     fn own_by_key(&mut self, name: &str, values: &[(String, Value)]) {
-        values.iter().for_each(|(key, value)| self.own(&format!("{name}_{key}"), *value));
+        for (key, value) in values {
+            self.own(&format!("{name}_{key}"), *value);
+        }
     }
     /// Such a figure that only grows.
     fn own_counter(&mut self, name: &str, value: u64) {
@@ -372,7 +378,9 @@ fn tell_queues(queues: &QueueMetrics, sink: &mut impl Sink) {
 fn tell_start(took: Option<RecoveryTimes>, sink: &mut impl Sink) {
     let one = |value: Option<u64>| {
         let mut summary = Summary::default();
-        value.into_iter().for_each(|value| summary.add(value));
+        if let Some(value) = value {
+            summary.add(value);
+        }
         summary
     };
     let ms = |time: Duration| time.as_millis() as u64;
@@ -473,7 +481,9 @@ impl MetricsSnapshot<'_> {
         sink.counter("ensemble_auth_fail", c.ensemble_auth_fail);
         sink.counter("connection_drop_count", c.dropped);
         sink.counter("stale_requests", c.stale);
-        c.ops.iter().for_each(|(op, count)| sink.counter(&format!("op_count_{op}"), count));
+        for (op, count) in c.ops.iter() {
+            sink.counter(&format!("op_count_{op}"), count);
+        }
         sink.counter("op_count_total", c.ops.iter().map(|(_, count)| count).sum());
         sink.counter("stale_replies", c.stale_replies);
         sink.counter("dead_watchers_queued", c.dead_watchers);
@@ -490,7 +500,9 @@ impl MetricsSnapshot<'_> {
         sink.counter("restore_error_count", backups.restore_errors);
         sink.counter("stale_sessions_expired", self.counts.expired_sessions + self.log.expired_sessions);
         tell_counts(self.counts, sink);
-        ABSENT_COUNTERS.iter().for_each(|name| sink.counter(name, 0));
+        for name in &ABSENT_COUNTERS {
+            sink.counter(name, 0);
+        }
         sink.summary("node_created_watch_count", &c.created_watches);
         sink.summary("node_deleted_watch_count", &c.deleted_watches);
         sink.summary("node_changed_watch_count", &c.changed_watches);
@@ -533,7 +545,9 @@ impl MetricsSnapshot<'_> {
         }
         sink.by_key("learner_handler_qp_size", &sizes);
         sink.by_key("learner_handler_qp_time_ms", &times);
-        ABSENT_SUMMARIES.iter().for_each(|name| sink.summary(name, &Summary::default()));
+        for name in &ABSENT_SUMMARIES {
+            sink.summary(name, &Summary::default());
+        }
         sink.latency("jvm_pause_time_ms", &self.pauses);
         sink.latency("readlatency", &c.reads);
         sink.latency("updatelatency", &c.writes);
@@ -553,7 +567,9 @@ impl MetricsSnapshot<'_> {
         // A member acknowledges a proposal as soon as it is flushed.
         sink.latency("proposal_ack_creation_latency", if self.times.is_some() { &durable_ms } else { &none });
         tell_times(self.times.unwrap_or(&Times::default()), sink);
-        ABSENT_LATENCIES.iter().for_each(|name| sink.latency(name, &none));
+        for name in &ABSENT_LATENCIES {
+            sink.latency(name, &none);
+        }
         sink.own("serving", u64::from(!matches!(self.role, "" | "read-only")).into());
         tell_health(self.health, sink);
         if let Some(id) = self.server_id {
@@ -571,7 +587,9 @@ impl MetricsSnapshot<'_> {
             sink.own("certificate_seconds_left", Value::Int(seconds.into()));
         }
         for (name, free) in ["snapshot_dir_free_bytes", "log_dir_free_bytes"].into_iter().zip(self.free) {
-            free.into_iter().for_each(|bytes| sink.own(name, bytes.into()));
+            if let Some(bytes) = free {
+                sink.own(name, bytes.into());
+            }
         }
         if let Some(seconds) = self.restore_window_seconds {
             sink.own("restore_window_seconds", seconds.into());
@@ -629,12 +647,16 @@ impl Sink for Lines {
     }
 
     fn summary(&mut self, name: &str, summary: &Summary) {
-        parts_of(name, summary).into_iter().for_each(|(name, value)| self.gauge(&name, value));
+        for (name, value) in parts_of(name, summary) {
+            self.gauge(&name, value);
+        }
     }
 
     fn latency(&mut self, name: &str, latency: &Latency) {
         self.summary(name, &latency.summary);
-        quantiles_of(name, latency).into_iter().for_each(|(name, value)| self.gauge(&name, value));
+        for (name, value) in quantiles_of(name, latency) {
+            self.gauge(&name, value);
+        }
     }
 
     fn own(&mut self, name: &str, value: Value) {
@@ -659,12 +681,16 @@ impl Sink for Object {
     }
 
     fn summary(&mut self, name: &str, summary: &Summary) {
-        parts_of(name, summary).into_iter().for_each(|(name, value)| self.gauge(&name, value));
+        for (name, value) in parts_of(name, summary) {
+            self.gauge(&name, value);
+        }
     }
 
     fn latency(&mut self, name: &str, latency: &Latency) {
         self.summary(name, &latency.summary);
-        quantiles_of(name, latency).into_iter().for_each(|(name, value)| self.gauge(&name, value));
+        for (name, value) in quantiles_of(name, latency) {
+            self.gauge(&name, value);
+        }
     }
 
     fn own(&mut self, name: &str, value: Value) {

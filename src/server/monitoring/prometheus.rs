@@ -318,7 +318,9 @@ mod tests {
             out.gauge_by_key("quota", &[("a", Value::Int(-1)), ("\"", Value::Int(2))]);
             out.counter("diff_count", 1);
             let mut latency = Latency::default();
-            [1, 2, 3].into_iter().for_each(|ms| latency.add(ms));
+            for ms in [1, 2, 3] {
+                latency.add(ms);
+            }
             out.latency("readlatency", &latency);
             out.summary("fsynctime", &Summary::default());
             out.own_histogram("read_seconds", &[(0.001, 1), (0.5, 3)], 4, 2.5);

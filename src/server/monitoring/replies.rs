@@ -203,7 +203,9 @@ impl Worker {
             let mut batch =
                 Batch { worker: &mut self, callers, buffer: Vec::new(), waited: Duration::ZERO, aside: None };
             if let Err(error) = job(&mut batch).and_then(|()| Ok(batch.finish()?)) {
-                batch.callers.iter().filter_map(Weak::upgrade).for_each(|inbox| inbox.lock().fail(error));
+                for inbox in batch.callers.iter().filter_map(Weak::upgrade) {
+                    inbox.lock().fail(error);
+                }
             }
         }
     }
@@ -272,7 +274,9 @@ impl Batch<'_> {
 
     fn send(&mut self, is_last: bool) {
         let piece = Piece { bytes: std::mem::take(&mut self.buffer).into(), is_last };
-        self.callers.iter().filter_map(Weak::upgrade).for_each(|inbox| inbox.lock().add(piece.clone()));
+        for inbox in self.callers.iter().filter_map(Weak::upgrade) {
+            inbox.lock().add(piece.clone());
+        }
     }
 
     /// Waits until at most so many pieces wait for each caller. Fails if no caller is left.

@@ -250,10 +250,14 @@ mod tests {
             // SAFETY: the memory has this size, and is freed once.
             unsafe {
                 let pieces: Vec<_> = (0..PIECES).map(|_| mallocx(PIECE, MALLOCX_TCACHE_NONE)).collect();
-                pieces.iter().for_each(|piece| piece.cast::<u8>().write_bytes(1, PIECE));
+                for piece in &pieces {
+                    piece.cast::<u8>().write_bytes(1, PIECE);
+                }
                 // Every second one first, so that there are gaps.
                 for odd in [0, 1] {
-                    pieces.iter().skip(odd).step_by(2).for_each(|piece| dallocx(*piece, MALLOCX_TCACHE_NONE));
+                    for piece in pieces.iter().skip(odd).step_by(2) {
+                        dallocx(*piece, MALLOCX_TCACHE_NONE);
+                    }
                 }
             }
         }

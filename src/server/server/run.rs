@@ -164,8 +164,12 @@ pub(super) fn run_observed(
     serving: &AtomicBool,
     observe: impl FnOnce(Arc<Monitor>),
 ) -> Result<(), RunError> {
-    let Prepared { config, plan, rings, clock, metrics, monitor, sockets, lock: _lock } = prepare(config)
-        .inspect_err(|_| config.audit_file.iter().for_each(|file| audit_log::tell_of_failed_start(file)))?;
+    let Prepared { config, plan, rings, clock, metrics, monitor, sockets, lock: _lock } =
+        prepare(config).inspect_err(|_| {
+            if let Some(file) = &config.audit_file {
+                audit_log::tell_of_failed_start(file);
+            }
+        })?;
     observe(Arc::clone(&monitor));
     let config = &config;
     let principal = config.keytab.as_ref().and_then(|keytab| keytab.principal.as_deref());
@@ -174,7 +178,9 @@ pub(super) fn run_observed(
     let audit =
         audit.map_err(|source| RunError::Audit { path: config.audit_file.clone().unwrap_or_default(), source })?;
     let settings = audit.as_ref().map(|audit| audit.settings().clone());
-    settings.iter().for_each(|audit| drop(monitor.telemetry.audit.set(audit.clone())));
+    if let Some(audit) = &settings {
+        drop(monitor.telemetry.audit.set(audit.clone()));
+    }
     let parts = Parts { rings, clock, metrics, monitor, audit: settings };
     let ended = load_and_serve(config, &plan, sockets, parts, (stop, stopper), serving);
     if let Some(log) = &audit {
@@ -281,7 +287,9 @@ fn load_and_serve(
     });
     let recovery = recovery.map_err(RunError::Storage)?;
     parts.metrics.loaded(recovery.took);
-    stale_acls::warnings(&recovery.data_tree).iter().for_each(|warning| tracing::warn!("{warning}"));
+    for warning in &stale_acls::warnings(&recovery.data_tree) {
+        tracing::warn!("{warning}");
+    }
     warn_of_lost_voters(config, &recovery);
     let is_open = config.skip_acl || recovery.data_tree.tree().root().acl().is_open();
     if is_open && config.admin_server.as_ref().is_some_and(AdminServer::sends_to_others) {

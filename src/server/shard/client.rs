@@ -329,7 +329,9 @@ impl ClientShard {
             self.report(&mut self.cnxns.borrow_mut());
             self.hand_on(None);
             if self.number == 0 {
-                self.monitor.control.take_inner_clients().into_iter().for_each(|client| self.attend_inner(client));
+                for client in self.monitor.control.take_inner_clients() {
+                    self.attend_inner(client);
+                }
             }
         }
     }
@@ -848,7 +850,9 @@ mod tests {
             };
             let mut lengths = Vec::new();
             for connections in [3, REQUESTS_PER_MESSAGE + 1] {
-                (0..connections).for_each(|_| connect());
+                for _ in 0..connections {
+                    connect();
+                }
                 lengths.push(receiver.recv().await.map(|asks| asks.len()));
             }
             lengths.push(receiver.recv().await.map(|asks| asks.len()));

@@ -260,7 +260,9 @@ impl OrderingShard {
                 runtime::sleep(LAG_POLL_INTERVAL).await;
             }
             let expired = self.ordering.borrow_mut().do_some(self.clock.now(), self.clock.wall());
-            (0..expired).for_each(|_| self.metrics.session_expired());
+            for _ in 0..expired {
+                self.metrics.session_expired();
+            }
             self.hand_on();
         }
     }
@@ -289,7 +291,9 @@ impl OrderingShard {
             let now = self.clock.now();
             let wall = self.clock.wall();
             let Some(expired) = self.ordering.borrow_mut().tick(now, wall) else { continue };
-            (0..expired).for_each(|_| self.metrics.session_expired());
+            for _ in 0..expired {
+                self.metrics.session_expired();
+            }
             self.hand_on();
         }
     }
@@ -559,7 +563,9 @@ impl OrderingShard {
     }
 
     fn show(&self, zxid: Zxid) {
-        self.remote_shards().for_each(|shard| shard.load.show(zxid));
+        for shard in self.remote_shards() {
+            shard.load.show(zxid);
+        }
     }
 
     fn remote_shards(&self) -> impl Iterator<Item = &RemoteShard> {

@@ -221,7 +221,9 @@ impl<S: LinkOwner> EnsembleDriver<S> {
             }
             self.ordering_shard.happened([Event::Configured]);
             if let Some(me) = me {
-                self.client_ports.iter().for_each(|port| port.follow(&me));
+                for port in &self.client_ports {
+                    port.follow(&me);
+                }
             }
         }
     }

@@ -369,7 +369,11 @@ pub fn read_transaction(payload: &[u8], bytes: u32, writes: &mut Vec<Write>) -> 
             // One refused part undoes the others.
             match parts.iter().any(|(code, ..)| kind(*code) == REFUSED) {
                 true => put(ERROR, bytes, ""),
-                false => parts.iter().for_each(|(code, bytes, path)| put(*code, *bytes, path)),
+                false => {
+                    for (code, bytes, path) in &parts {
+                        put(*code, *bytes, path);
+                    }
+                }
             }
         }
         code => put(code, bytes, &path(code, reader.rest())?),
@@ -424,7 +428,9 @@ impl ActivityCounts {
             slice.pairs.entry((path, Some(write.session))).or_default().add(count);
             *slice.kinds.entry(write.kind).or_default() += weight;
         }
-        reads.iter().for_each(|reads| slice.read(reads));
+        for reads in reads {
+            slice.read(reads);
+        }
         slice.shrink();
         for write in writes {
             let latest = self.latest.entry(write.kind).or_default();
@@ -752,7 +758,9 @@ mod tests {
         let activity = counting();
         activity.tick();
         let mut bytes = Vec::new();
-        (0..1000).for_each(|_| logged(&mut bytes, 1, &set("/app/a", 1000)));
+        for _ in 0..1000 {
+            logged(&mut bytes, 1, &set("/app/a", 1000));
+        }
         activity.logged(&bytes, 1000);
         activity.logged(&bytes, 1000);
         activity.count();
@@ -774,8 +782,12 @@ mod tests {
         for second in 0..61 {
             activity.tick();
             let mut bytes = Vec::new();
-            (0..400).for_each(|n| logged(&mut bytes, n, &set(&format!("/app/{second}/{}/x/y", n % 300), 1)));
-            (0..50).for_each(|_| logged(&mut bytes, 9999, &set("/hot/one/znode/here", 1)));
+            for n in 0..400 {
+                logged(&mut bytes, n, &set(&format!("/app/{second}/{}/x/y", n % 300), 1));
+            }
+            for _ in 0..50 {
+                logged(&mut bytes, 9999, &set("/hot/one/znode/here", 1));
+            }
             activity.logged(&bytes, 450);
             activity.count();
         }

@@ -222,9 +222,13 @@ mod tests {
     #[test]
     fn quantiles_match_the_added_values() {
         let mut latency = Latency::in_us();
-        (0..1000).for_each(|_| latency.add(5000));
+        for _ in 0..1000 {
+            latency.add(5000);
+        }
         let before = latency.clone();
-        (1..=100).for_each(|time| latency.add(time));
+        for time in 1..=100 {
+            latency.add(time);
+        }
         assert_eq!(quantile_since(&latency, &before, 0.5), 50.0);
         assert_eq!(quantile_since(&latency, &before, 0.99), 99.0);
         assert!(quantile_since(&latency, &latency, 0.99).is_nan());

@@ -153,7 +153,9 @@ impl Journal {
         }
         self.collect();
         let recorder = &mut *self.recorder.lock();
-        received.into_iter().for_each(|(from, events)| recorder.copy(from.0, events));
+        for (from, events) in received {
+            recorder.copy(from.0, events);
+        }
         recorder.news(wall_ms(), serves, bytes_max)
     }
 

@@ -370,9 +370,15 @@ mod tests {
     #[test]
     fn a_slow_disk_shows_at_once_and_counts_stay() {
         let metrics = LogMetrics::default();
-        let flush = |ms, count| (0..count).for_each(|_| metrics.flushed(1, 4096, Duration::from_millis(ms)));
+        let flush = |ms, count| {
+            for _ in 0..count {
+                metrics.flushed(1, 4096, Duration::from_millis(ms));
+            }
+        };
         flush(1, 10_000);
-        [300_000, 600_000].map(Instant).into_iter().for_each(|now| metrics.turn(now));
+        for now in [300_000, 600_000].map(Instant) {
+            metrics.turn(now);
+        }
         assert_eq!(metrics.read().flush_us.quantiles([0.5]), None);
         flush(80, 10);
         let [p50] = metrics.read().flush_us.quantiles([0.5]).expect("there were some");

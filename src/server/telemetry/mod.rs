@@ -165,7 +165,9 @@ impl Telemetry {
         if self.activity.is_counted() {
             self.activity.read(cnxns.take_reads());
         }
-        cnxns.take_events().into_iter().for_each(|events| self.journal.clients(events));
+        if let Some(events) = cnxns.take_events() {
+            self.journal.clients(events);
+        }
         self.publish(shard, cnxns);
     }
 

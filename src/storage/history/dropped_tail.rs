@@ -96,7 +96,9 @@ mod tests {
 
     fn add_apache_log(dir: &TempDir, zxids: RangeInclusive<i64>) {
         let mut log = ApacheLogsWriter::new(dir.path());
-        zxids.for_each(|zxid| log.append(Zxid(zxid), &payload(zxid)).unwrap());
+        for zxid in zxids {
+            log.append(Zxid(zxid), &payload(zxid)).unwrap();
+        }
         log.finish().unwrap();
     }
 

@@ -254,14 +254,18 @@ mod tests {
 
         fn native(self, txns: impl IntoIterator<Item = (i64, i64)>) -> Directory {
             let mut writer = NativeLogWriter::new(self.0.path(), 1, 0, || 7);
-            txns.into_iter().for_each(|(zxid, time)| writer.append(Zxid(zxid), &payload(zxid, time)).unwrap());
+            for (zxid, time) in txns {
+                writer.append(Zxid(zxid), &payload(zxid, time)).unwrap();
+            }
             writer.finish().unwrap();
             self
         }
 
         fn apache(self, txns: impl IntoIterator<Item = (i64, i64)>) -> Directory {
             let mut writer = ApacheLogsWriter::new(self.0.path());
-            txns.into_iter().for_each(|(zxid, time)| writer.append(Zxid(zxid), &payload(zxid, time)).unwrap());
+            for (zxid, time) in txns {
+                writer.append(Zxid(zxid), &payload(zxid, time)).unwrap();
+            }
             writer.finish().unwrap();
             self
         }
@@ -288,7 +292,9 @@ mod tests {
     fn state_of(dir: &Path) -> (i64, Vec<(i64, usize)>) {
         let recovery = open::recover(&DataDirs::same(dir), &Options::default()).unwrap();
         let mut times = BTreeMap::new();
-        recovery.data_tree.sessions().keys().for_each(|session| *times.entry(session.0 / 1000).or_default() += 1);
+        for session in recovery.data_tree.sessions().keys() {
+            *times.entry(session.0 / 1000).or_default() += 1;
+        }
         (recovery.data_tree.tree().zxid().0, times.into_iter().collect())
     }
 

@@ -119,7 +119,9 @@ impl Coverage {
 
     fn forget_before(&mut self, oldest: Zxid) {
         self.ranges.retain(|range| range.last >= oldest);
-        self.ranges.iter_mut().for_each(|range| range.first = range.first.max(oldest));
+        for range in &mut self.ranges {
+            range.first = range.first.max(oldest);
+        }
     }
 
     /// Ignores unknown keys, and further words of a range.

@@ -298,7 +298,9 @@ mod tests {
         let error = load(dir.path(), LAST).unwrap_err();
         assert!(error.to_string().contains("remove acceptedEpoch and currentEpoch, and keep the rest"), "{error}");
         assert!(!error.is_corruption());
-        [ACCEPTED_EPOCH, CURRENT_EPOCH].iter().for_each(|name| fs::remove_file(dir.path().join(name)).unwrap());
+        for name in &[ACCEPTED_EPOCH, CURRENT_EPOCH] {
+            fs::remove_file(dir.path().join(name)).unwrap();
+        }
         assert_eq!(load(dir.path(), LAST).unwrap().accepted, Epoch(3));
     }
 

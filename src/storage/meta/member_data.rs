@@ -62,7 +62,9 @@ mod tests {
             let start = Event { server: *server, ..Event::new(time, Kind::Start) };
             journal::append(&dirs.snapshots, false, &[start]).unwrap();
         }
-        files.iter().for_each(|file| drop(dir.write(file, "1")));
+        for file in files {
+            drop(dir.write(file, "1"));
+        }
         (dir, dirs)
     }
 

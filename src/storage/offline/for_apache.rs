@@ -209,7 +209,9 @@ mod tests {
 
     /// The last transaction that a server finds without ringkeeper's log.
     fn last_without_native_log(dir: &Path) -> Zxid {
-        segments::list(dir).unwrap().into_iter().for_each(|(_, path)| fs::remove_file(path).unwrap());
+        for (_, path) in segments::list(dir).unwrap() {
+            fs::remove_file(path).unwrap();
+        }
         open::recover(&DataDirs::same(dir), &Options::default()).unwrap().data_tree.tree().zxid()
     }
 

@@ -127,14 +127,18 @@ impl Summary {
         let logs = list_logs(&dirs.log)?;
         summary.read_tree(plan.state.data_tree.tree());
         let newest = plan.state.history.iter().flat_map(|history| history.from(0));
-        newest.for_each(|(_, payload)| summary.mark_logged(payload));
+        for (_, payload) in newest {
+            summary.mark_logged(payload);
+        }
         // Where Apache has run, the segments may have transactions that the tree lacks.
         let has_apache_run =
             logs.iter().any(|log| log.sequence.is_none()) || dropped_tail::snapshot_of_idle_leader(dirs)?.is_some();
         if summary.fault.is_some() || !has_apache_run && plan.sources.has_log(Side::Native) {
             let reads_all = summary.fault.is_some();
             let wanted = (0..logs.len()).filter(|at| reads_all || !is_inside_epoch(&logs, *at));
-            wanted.for_each(|at| summary.read_log(&logs[at]));
+            for at in wanted {
+                summary.read_log(&logs[at]);
+            }
         }
         // The last mark before a missing segment is not the end of an epoch.
         let is_hole =
@@ -320,9 +324,13 @@ mod tests {
 
         // The same zxids, at other times.
         let mut other = behind;
-        other.marks.range_mut(FIRST + 8..).for_each(|(_, time)| *time += 1);
+        for (_, time) in other.marks.range_mut(FIRST + 8..) {
+            *time += 1;
+        }
         assert_eq!(other.loss(&ahead), Loss::After(Zxid(FIRST + 7)));
-        other.marks.values_mut().for_each(|time| *time += 1);
+        for time in other.marks.values_mut() {
+            *time += 1;
+        }
         assert_eq!(other.loss(&ahead), Loss::Everything);
     }
 
@@ -332,7 +340,9 @@ mod tests {
         let logs = list_logs(dir.path()).unwrap();
         let marks = |wanted: &dyn Fn(&usize) -> bool| {
             let mut summary = Summary { last: i64::MAX, ..Summary::default() };
-            (0..logs.len()).filter(wanted).for_each(|at| summary.read_log(&logs[at]));
+            for at in (0..logs.len()).filter(wanted) {
+                summary.read_log(&logs[at]);
+            }
             summary.thin_out();
             summary.marks
         };

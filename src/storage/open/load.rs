@@ -183,7 +183,9 @@ pub(super) fn load(
     let zxid = data_tree.tree().zxid();
     let mut recent = recent.unwrap_or_else(|| RecentChanges::new(from));
     // The replay skips changes that a snapshot of Apache's already contains.
-    fuzzy.iter().filter(|(last, _)| *last > from).for_each(|(last, _)| recent.distrust(*last));
+    for (last, _) in fuzzy.iter().filter(|(last, _)| *last > from) {
+        recent.distrust(*last);
+    }
     data_tree.forget_digests();
     let fuzzy = fuzzy.filter(|(last, _)| *last > zxid && !trust_empty);
     let failure = failure.or(fuzzy.map(|(last, path)| unreached(path, last, zxid)));

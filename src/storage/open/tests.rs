@@ -41,7 +41,9 @@ fn h10_h10b_truncated_transactions_do_not_come_back() {
 fn a_member_makes_its_epochs_durable_at_the_start() {
     let dir = directory_of("recovery-epochs", 1..=20, &[20]);
     let epochs = ["acceptedEpoch", "currentEpoch"].map(|name| dir.path().join(name));
-    epochs.iter().for_each(|path| fs::write(path, "5").unwrap());
+    for path in &epochs {
+        fs::write(path, "5").unwrap();
+    }
     let plan = inspect(&DataDirs::same(dir.path()), &Options { is_locked: true, ..Options::default() }).unwrap();
     let (note, flushed) = std::sync::mpsc::channel();
     let note_flush = move |step: files::Step<'_>| {

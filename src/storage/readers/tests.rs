@@ -27,7 +27,9 @@ fn payload(zxid: i64) -> Vec<u8> {
 /// A segment with five transactions that ends after the last one, and the end of each record.
 fn segment(dir: &TempDir) -> (Vec<u8>, Vec<u64>) {
     let mut writer = NativeLogWriter::new(dir.path(), 1, 0, || 42);
-    (1..=5).for_each(|zxid| writer.append(Zxid(zxid), &payload(zxid)).unwrap());
+    for zxid in 1..=5 {
+        writer.append(Zxid(zxid), &payload(zxid)).unwrap();
+    }
     let path = writer.finish().unwrap().remove(0).path;
     let mut reader = LogReader::open(&find_logs(&path).unwrap()[0]).unwrap().unwrap();
     let mut ends = Vec::new();
@@ -170,7 +172,9 @@ fn noise_and_holes_are_read_to_the_end() {
 fn writes_during_the_reading_of_a_segment_are_not_corruption() {
     let dir = TempDir::named("inspect-written");
     let mut writer = NativeLogWriter::new(dir.path(), 1, 4 << 20, || 42);
-    (1..=500).for_each(|zxid| writer.append(Zxid(zxid), &payload(zxid)).unwrap());
+    for zxid in 1..=500 {
+        writer.append(Zxid(zxid), &payload(zxid)).unwrap();
+    }
     let path = writer.finish().unwrap().remove(0).path;
     let written = fs::read(&path).unwrap();
     assert!(written.iter().rposition(|byte| *byte != 0).unwrap() > 3 * WINDOW_BYTES, "it takes several windows");
@@ -185,7 +189,9 @@ fn writes_during_the_reading_of_a_segment_are_not_corruption() {
         begun[end..].fill(0);
         fs::write(&path, begun).unwrap();
         let mut reader = LogReader::open(&find_logs(&path).unwrap()[0]).unwrap().unwrap();
-        (0..before).for_each(|_| drop(read(&mut reader)));
+        for _ in 0..before {
+            drop(read(&mut reader));
+        }
         fs::write(&path, &written).unwrap();
         let zxids: Vec<i64> = (before..500).map(|_| read(&mut reader).zxid.0).collect();
         assert_eq!(zxids, (before + 1..=500).collect::<Vec<_>>());
@@ -197,7 +203,9 @@ fn writes_during_the_reading_of_a_segment_are_not_corruption() {
 fn a_missing_file_in_the_middle_is_corruption() {
     let dir = TempDir::named("inspect-missing");
     let mut writer = NativeLogWriter::new(dir.path(), 1, 0, || 42);
-    (1..=500).for_each(|zxid| writer.append(Zxid(zxid), &payload(zxid)).unwrap());
+    for zxid in 1..=500 {
+        writer.append(Zxid(zxid), &payload(zxid)).unwrap();
+    }
     let written = writer.finish().unwrap();
     assert!(written.len() > 3);
     let check = || {
@@ -215,10 +223,14 @@ fn a_missing_file_in_the_middle_is_corruption() {
 fn a_gap_between_apaches_log_and_the_first_segment_is_not_corruption() {
     let dir = TempDir::named("inspect-recycled");
     let mut apache = ApacheLogsWriter::new(dir.path());
-    (1..=5).for_each(|zxid| apache.append(Zxid(zxid), &payload(zxid)).unwrap());
+    for zxid in 1..=5 {
+        apache.append(Zxid(zxid), &payload(zxid)).unwrap();
+    }
     apache.finish().unwrap();
     let mut native = NativeLogWriter::new(dir.path(), 7, 0, || 42);
-    (101..=105).for_each(|zxid| native.append(Zxid(zxid), &payload(zxid)).unwrap());
+    for zxid in 101..=105 {
+        native.append(Zxid(zxid), &payload(zxid)).unwrap();
+    }
     native.finish().unwrap();
     let files = find_logs(dir.path()).unwrap();
     let end = Survey::of(&files, None).unwrap();
@@ -228,7 +240,9 @@ fn a_gap_between_apaches_log_and_the_first_segment_is_not_corruption() {
     // A gap inside a log of either kind is damage.
     fs::remove_file(dir.path().join("log.1")).unwrap();
     let mut apache = ApacheLogsWriter::new(dir.path());
-    [1, 2, 4].iter().for_each(|zxid| apache.append(Zxid(*zxid), &payload(*zxid)).unwrap());
+    for zxid in [1, 2, 4] {
+        apache.append(Zxid(zxid), &payload(zxid)).unwrap();
+    }
     apache.finish().unwrap();
     let found = zxids_for_conversion(&files);
     assert!(found.unwrap_err().to_string().contains("0x4 follows 0x2 here"));
@@ -256,7 +270,9 @@ fn logs_of_servers_that_took_turns_are_read_in_the_order_of_their_transactions()
     };
     native(1..=100);
     let mut apache = ApacheLogsWriter::new(dir.path());
-    (epoch + 1..=epoch + 50).for_each(|zxid| apache.append(Zxid(zxid), &testing::payload(zxid)).unwrap());
+    for zxid in epoch + 1..=epoch + 50 {
+        apache.append(Zxid(zxid), &testing::payload(zxid)).unwrap();
+    }
     apache.finish().unwrap();
     native(2 * epoch + 1..=2 * epoch + 50);
     let files = find_logs(dir.path()).unwrap();
@@ -272,7 +288,9 @@ fn a_gap_before_a_converted_log_may_be_in_a_snapshot() {
     let dir = TempDir::named("inspect-converted");
     let write = |zxids: std::ops::RangeInclusive<i64>| {
         let mut apache = ApacheLogsWriter::new(dir.path());
-        zxids.for_each(|zxid| apache.append(Zxid(zxid), &payload(zxid)).unwrap());
+        for zxid in zxids {
+            apache.append(Zxid(zxid), &payload(zxid)).unwrap();
+        }
         apache.finish().unwrap();
     };
     let check = || {

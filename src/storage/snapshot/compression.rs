@@ -228,7 +228,9 @@ mod tests {
         let dir = TempDir::named(&format!("compression-{compression:?}-{}", bytes.len()));
         let path = dir.path().join("file");
         let mut writer = Writer::new(compression, File::create(&path).unwrap());
-        bytes.chunks(10_007).for_each(|piece| writer.write_all(piece).unwrap());
+        for piece in bytes.chunks(10_007) {
+            writer.write_all(piece).unwrap();
+        }
         writer.finish().unwrap();
         std::fs::read(path).unwrap()
     }

@@ -626,11 +626,11 @@ impl Link {
             self.shared.set_state(State::Closed);
         }
         // Later requests find a closed channel.
-        self.inbox.try_iter().for_each(|message| {
+        for message in self.inbox.try_iter() {
             if let Message::Request(request) = message {
                 self.waiting.push_back(request);
             }
-        });
+        }
         self.fail_pending();
         self.fail_waiting();
         if self.is_closing {

@@ -69,7 +69,9 @@ pub fn parse(text: &str, out: &Output) -> Result<Vec<Acl>, Failure> {
         }
         list.extend(acl);
     }
-    errors.iter().for_each(|error| out.note(error));
+    for error in &errors {
+        out.note(error);
+    }
     Ok(list)
 }
 
@@ -147,11 +149,15 @@ fn set_acl(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure>
         visited += 1;
         under_way.push_back(client.set_acl_later(path, &list, version));
         if under_way.len() > IN_FLIGHT_MAX {
-            under_way.pop_front().into_iter().for_each(|ticket| finish(ticket, &progress));
+            if let Some(ticket) = under_way.pop_front() {
+                finish(ticket, &progress);
+            }
         }
         Ok(())
     });
-    under_way.into_iter().for_each(|ticket| finish(ticket, &progress));
+    for ticket in under_way {
+        finish(ticket, &progress);
+    }
     drop(progress);
     result?;
     first_failure.map_or(Ok(()), |failure| context.out.tolerate(failure))

@@ -185,7 +185,9 @@ fn compare_batch(
     }
     found.busy += open.len();
     for znode in open {
-        znode.readings.iter().flatten().for_each(|reading| descend(&znode.path, reading));
+        for reading in znode.readings.iter().flatten() {
+            descend(&znode.path, reading);
+        }
     }
     Ok(())
 }

@@ -97,7 +97,9 @@ pub fn bundle(
     let summary = format!("Made at {} by ringkeeper-cli {}\n{lines}", times::rfc3339(now), crate::version::line());
     entries.insert(0, ("summary.txt".to_owned(), summary));
     write(&file, &name, now, &entries).map_err(|error| Failure::malformed(format!("{}: {error}", file.display())))?;
-    notes.iter().for_each(|note| out.note(note));
+    for note in &notes {
+        out.note(note);
+    }
     if let Ok(Some(chroot)) = place.chroot() {
         out.note(format_args!(
             "The bundle describes whole servers, so it also names paths outside the chroot {chroot}."

@@ -117,8 +117,12 @@ pub fn events(
             events.len()
         ));
     }
-    missing.iter().chain(&found.warnings).for_each(|why| out.note(one_line(why)));
-    found.gaps.iter().for_each(|gap| out.note(gap_line(gap)));
+    for why in missing.iter().chain(&found.warnings) {
+        out.note(one_line(why));
+    }
+    for gap in &found.gaps {
+        out.note(gap_line(gap));
+    }
     let has_read_all = missing.len() == out_of_reach && !found.is_incomplete;
     out.put("events", events.iter().map(Event::json).collect::<Vec<_>>());
     out.put("is_cut", is_cut);

@@ -26,7 +26,9 @@ pub fn text(activity: &Activity, column: Column, height: Option<usize>) -> Strin
     if height.is_some() {
         text += "sort by w writes, r reads, b bytes; + and - for more or fewer levels; q ends\n";
     }
-    missing.iter().for_each(|server| text += &format!("{server}\n"));
+    for server in missing {
+        text += &format!("{server}\n");
+    }
     if *is_too_deep {
         text += &format!(
             "Servers count reads and writes only down to level {DEPTH_MAX}, with the chroot. Use a shorter path\n"

@@ -72,7 +72,9 @@ impl Client {
 
     /// Sends all requests before it waits for their replies.
     pub async fn call_all(&self, requests: impl Iterator<Item = Request<'_>> + Clone) -> Result<(), Failure> {
-        requests.clone().for_each(|request| self.send(request));
+        for request in requests.clone() {
+            self.send(request);
+        }
         for request in requests {
             self.reply(request).await?;
         }
@@ -141,7 +143,9 @@ impl Request<'_> {
     }
 
     fn encode(self, out: &mut Vec<u8>) {
-        self.path().into_iter().for_each(|path| out.put_string(path));
+        if let Some(path) = self.path() {
+            out.put_string(path);
+        }
         match self {
             Request::Create(_, data, mode) => {
                 out.put_buffer(Some(data));

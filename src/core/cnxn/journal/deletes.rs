@@ -159,7 +159,9 @@ mod tests {
         let mut deletes = Deletes::default();
         let tree = DataTree::new();
         let mut changes = Changes::default();
-        (1..).zip(paths).for_each(|(zxid, path)| changes.push(Change::open(Zxid(zxid), ChangeKind::Deleted, &path)));
+        for (zxid, path) in (1..).zip(paths) {
+            changes.push(Change::open(Zxid(zxid), ChangeKind::Deleted, &path));
+        }
         let mut later = changes.iter();
         while let Some(first) = later.next() {
             deletes.add_run(Instant(1), tree.tree(), first, &mut later, Zxid(first.zxid.0 + 15));

@@ -15,7 +15,9 @@ pub(super) fn restore(world: &mut World, id: CnxnId, seen: Zxid, paths: &[String
 pub(super) fn create_many(world: &mut World, id: CnxnId, count: usize) -> Vec<String> {
     let paths: Vec<String> = (0..count).map(|number| format!("/a-setting-of-the-service-{number:08}")).collect();
     for some in paths.chunks(500) {
-        some.iter().for_each(|path| world.create(id, 1, path));
+        for path in some {
+            world.create(id, 1, path);
+        }
         world.settle();
         world.taken(id);
     }
@@ -29,7 +31,9 @@ fn large_reads_take_turns_in_order_and_small_ones_pass_them() {
     let bystander = world.client();
     let paths = create_many(&mut world, bystander, 1000);
     let seen = world.cnxns.tree().zxid();
-    crowd.iter().for_each(|id| restore(&mut world, *id, seen, &paths));
+    for id in &crowd {
+        restore(&mut world, *id, seen, &paths);
+    }
     restore(&mut world, bystander, seen, &paths[..3]);
     world.look_once();
     assert_eq!(world.replies(bystander), [(-8, 0)]);
@@ -56,7 +60,9 @@ fn reads_that_visit_many_znodes_take_turns_although_they_are_short() {
         let mut world = World::new(Settings::default());
         let crowd: Vec<CnxnId> = (0..20).map(|_| world.client()).collect();
         create_many(&mut world, crowd[0], 500);
-        crowd.iter().for_each(|id| world.request(*id, 1, op, body));
+        for id in &crowd {
+            world.request(*id, 1, op, body);
+        }
         let mut answered = 0;
         while answered < crowd.len() {
             world.look_once();

@@ -22,7 +22,9 @@ impl World {
             for ask in self.cnxns.take_asks().collect::<Vec<_>>() {
                 let OrderingRequest::Lease(request) = ask else { continue };
                 requests.push(request);
-                grantor.into_iter().for_each(|grantor| self.grant(request, grantor));
+                if let Some(grantor) = grantor {
+                    self.grant(request, grantor);
+                }
             }
         }
         requests

@@ -50,7 +50,9 @@ fn the_throttle_closes_only_a_silent_connection_while_its_backlog_makes_progress
         let throttle = RequestThrottle { requests_max: 1, ..Settings::default().throttle };
         let mut world = World::new(Settings { throttle, ..Settings::default() });
         let client = world.client();
-        (1..=200).for_each(|xid| world.create(client, xid, &format!("/{xid}")));
+        for xid in 1..=200 {
+            world.create(client, xid, &format!("/{xid}"));
+        }
         world.look();
         // Only the first flush is slow.
         world.pass(look_ahead::STALLED_MS);

@@ -69,7 +69,9 @@ impl Shards {
         {
             for shard in 0..self.0.len() {
                 self.0[shard].serve_ready();
-                self.0[shard].cnxns.take_wakeups().for_each(|other| self.0[other].cnxns.woken());
+                for other in self.0[shard].cnxns.take_wakeups() {
+                    self.0[other].cnxns.woken();
+                }
             }
         }
     }
@@ -81,7 +83,9 @@ impl Shards {
     }
 
     fn pass(&mut self, ms: u64) {
-        self.0.iter_mut().for_each(|world| world.pass(ms));
+        for world in &mut self.0 {
+            world.pass(ms);
+        }
         self.run();
     }
 
@@ -129,7 +133,9 @@ fn one_client_gets_a_whole_limit_although_other_shards_have_borrowed_from_it() {
         for (settings, admitted) in [(throttled(280), 280), (Settings::default(), 1001)] {
             let mut shards = Shards::new(count, &settings);
             let clients = shards.clients(count);
-            clients.iter().for_each(|client| shards.write(*client, 1, 1));
+            for client in &clients {
+                shards.write(*client, 1, 1);
+            }
             shards.commit();
             shards.write(clients[0], 2000, 1);
             assert_eq!(shards.sum(Cnxns::outstanding), admitted, "{count} shards");
@@ -149,7 +155,9 @@ fn many_clients_together_get_no_more_than_a_limit() {
             let writes = WRITES.min(4 * admitted_max);
             let mut shards = Shards::new(count, &settings);
             let clients = shards.clients(CLIENTS);
-            clients.iter().for_each(|client| shards.write(*client, writes, 1));
+            for client in &clients {
+                shards.write(*client, writes, 1);
+            }
             while shards.sum(Cnxns::outstanding) > 0 {
                 assert!(shards.sum(Cnxns::outstanding) <= admitted_max, "{count} shards");
                 shards.commit();
@@ -164,7 +172,9 @@ fn busy_clients_do_not_overtake_a_read_that_waits_for_the_throttle() {
     for count in SHARD_COUNTS {
         let mut shards = Shards::new(count, &throttled(20));
         let clients = shards.clients(3);
-        clients[..2].iter().for_each(|busy| shards.write(*busy, 200, 1));
+        for busy in &clients[..2] {
+            shards.write(*busy, 200, 1);
+        }
         shards.send(clients[2], |world, id| get(world, id, 1, false));
         assert_eq!(shards.replies(clients[2]), 0);
         shards.commit();
@@ -179,7 +189,9 @@ fn busy_clients_take_turns_at_the_limit_and_a_quiet_one_does_not_wait() {
     for count in SHARD_COUNTS {
         let mut shards = Shards::new(count, &Settings { outstanding_max: 255, ..Settings::default() });
         let clients = shards.clients(BUSY + 1);
-        clients[..BUSY].iter().for_each(|busy| shards.write(*busy, 2000, 1));
+        for busy in &clients[..BUSY] {
+            shards.write(*busy, 2000, 1);
+        }
         for _ in 0..COMMITS {
             shards.write(clients[BUSY], 1, 1);
             shards.commit();
@@ -195,7 +207,9 @@ fn the_room_of_a_closed_connection_goes_to_the_next_one() {
     for count in SHARD_COUNTS {
         let mut shards = Shards::new(count, &throttled(1));
         let clients = shards.clients(3);
-        clients.iter().for_each(|client| shards.write(*client, 1, 1));
+        for client in &clients {
+            shards.write(*client, 1, 1);
+        }
         // The second one ends while it waits, or after it has got the room of the first.
         for (shard, id) in &clients[..2] {
             shards.0[*shard].cnxns.disconnected(*id);
@@ -211,7 +225,9 @@ fn a_ping_needs_no_room() {
     let mut shards = Shards::new(4, &Settings { outstanding_max: 1, ..throttled(2) });
     let clients = shards.clients(2);
     shards.write(clients[0], 2, 1);
-    clients.iter().for_each(|client| shards.send(*client, |world, id| world.request(id, -2, OpCode::Ping, |_| {})));
+    for client in &clients {
+        shards.send(*client, |world, id| world.request(id, -2, OpCode::Ping, |_| {}));
+    }
     assert_eq!(shards.replies(clients[1]), 1);
     assert!(shards.0[0].sockets[&clients[0].1.slot].input.is_empty(), "it waits only for its place among the replies");
 }
@@ -222,7 +238,9 @@ fn large_requests_of_all_shards_share_their_limit() {
     for count in SHARD_COUNTS {
         let mut shards = Shards::new(count, &settings);
         let clients = shards.clients(6);
-        clients[..5].iter().for_each(|client| shards.write(*client, 1, 3000));
+        for client in &clients[..5] {
+            shards.write(*client, 1, 3000);
+        }
         assert_eq!(shards.closed(&clients), [3, 4], "{count} shards");
         shards.commit();
         shards.write(clients[5], 3, 3000);
@@ -239,7 +257,9 @@ fn only_the_largest_watcher_is_closed_when_a_small_one_exceeds_the_limit() {
             let mut shards = Shards::new(count, &Settings { watch_unit, watches_max, ..Settings::default() });
             let clients = shards.clients(SMALL + 2);
             let paths = |client: usize, count| (0..count).map(move |at| format!("/{client:02}/{at:096}"));
-            (0..SMALL).for_each(|small| shards.watch(clients[small], paths(small, 100)));
+            for small in 0..SMALL {
+                shards.watch(clients[small], paths(small, 100));
+            }
             shards.watch(clients[SMALL], paths(SMALL, 1000));
             shards.pass(100);
             assert_eq!(shards.closed(&clients), [0; 0], "{count} shards admit the whole limit");
@@ -275,11 +295,17 @@ fn unread_output_causes_backpressure_at_the_same_total() {
     for count in SHARD_COUNTS {
         let mut shards = Shards::new(count, &Settings::default());
         let clients = shards.clients(CLIENTS);
-        clients[..count].iter().for_each(|client| shards.write(*client, 1, REPLY_BYTES));
+        for client in &clients[..count] {
+            shards.write(*client, 1, REPLY_BYTES);
+        }
         shards.commit();
-        clients
-            .iter()
-            .for_each(|client| shards.send(*client, |world, id| (0..60).for_each(|_| get(world, id, 1, false))));
+        for client in &clients {
+            shards.send(*client, |world, id| {
+                for _ in 0..60 {
+                    get(world, id, 1, false);
+                }
+            });
+        }
         let unsent = shards.sum(|cnxns| cnxns.slots.iter().map(Cnxn::unsent).sum());
         // Each shard notices it after the turn of one more connection. From then on, a connection gets one reply.
         let tight = OUTPUT_BUDGET_BYTES_MIN / 2;
@@ -294,17 +320,25 @@ fn the_clients_with_the_most_unread_output_are_closed_first() {
     for count in SHARD_COUNTS {
         let mut shards = Shards::new(count, &Settings { output_bytes_max: 220 * REPLY_BYTES, ..Settings::default() });
         let clients = shards.clients(21);
-        clients[..count].iter().for_each(|client| shards.write(*client, 1, REPLY_BYTES));
+        for client in &clients[..count] {
+            shards.write(*client, 1, REPLY_BYTES);
+        }
         shards.commit();
         for (place, client) in clients[..20].iter().enumerate() {
-            shards.send(*client, |world, id| (0..=place).for_each(|_| get(world, id, 1, false)));
+            shards.send(*client, |world, id| {
+                for _ in 0..=place {
+                    get(world, id, 1, false);
+                }
+            });
         }
         shards.pass(OUTPUT_STUCK_MS);
         assert_eq!(shards.closed(&clients), [0; 0], "210 replies fit");
         // This client has the most, but may still read it.
         shards.send(clients[20], |world, id| {
             world.taken(id);
-            (0..60).for_each(|_| get(world, id, 1, false));
+            for _ in 0..60 {
+                get(world, id, 1, false);
+            }
         });
         shards.pass(100);
         assert_eq!(shards.closed(&clients), [17, 18, 19], "{count} shards");
@@ -318,7 +352,9 @@ fn the_input_that_is_read_ahead_counts_for_all_shards() {
     for count in SHARD_COUNTS {
         let mut shards = Shards::new(count, &Settings { ahead_bytes_max: AHEAD_MAX, ..throttled(1) });
         let clients = shards.clients(16);
-        clients.iter().for_each(|client| shards.write(*client, 2, 1));
+        for client in &clients {
+            shards.write(*client, 2, 1);
+        }
         shards.pass(STALLED_MS);
         for (shard, id) in &clients {
             while !shards.0[*shard].cnxns.slots[id.slot].input_is_full {
@@ -337,7 +373,11 @@ fn the_caches_of_child_lists_share_their_memory() {
     for count in SHARD_COUNTS {
         let mut shards = Shards::new(count, &Settings { lists_bytes_max: LISTS_MAX, ..Settings::default() });
         for client in shards.clients(count) {
-            shards.send(client, |world, id| (0..80).for_each(|child| world.create(id, 1, &format!("/{child:0100}"))));
+            shards.send(client, |world, id| {
+                for child in 0..80 {
+                    world.create(id, 1, &format!("/{child:0100}"));
+                }
+            });
             shards.commit();
             shards.send(client, |world, id| {
                 world.request(id, 1, OpCode::GetChildren, |body| {

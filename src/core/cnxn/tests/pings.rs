@@ -77,7 +77,9 @@ fn a_ping_is_answered_within_a_sixth_of_the_timeout_wherever_it_waits() {
         assert_eq!(world.replies(client), []);
         world.idle(100);
         assert_eq!(world.replies(client), [PING; 2]);
-        (0..WRITES).for_each(|_| world.settle());
+        for _ in 0..WRITES {
+            world.settle();
+        }
         world.create(client, WRITES + 1, "/last");
         world.send_ping(client);
         world.settle();
@@ -111,7 +113,9 @@ fn a_ping_is_answered_at_once_if_the_request_before_it_has_waited_that_long() {
 fn a_ping_does_not_wait_for_a_long_backlog_that_makes_progress() {
     let mut world = World::new(Settings { outstanding_max: 0, ..Settings::default() });
     let client = world.client();
-    (1..=100).for_each(|xid| world.create(client, xid, &format!("/{xid}")));
+    for xid in 1..=100 {
+        world.create(client, xid, &format!("/{xid}"));
+    }
     world.send_ping(client);
     for _ in 0..WAIT_MS / 100 {
         world.settle();
@@ -155,7 +159,9 @@ fn the_number_of_waiting_pings_is_bounded() {
     let mut world = World::new(Settings { outstanding_max: 0, ..Settings::default() });
     let client = world.client();
     world.create(client, 1, "/a");
-    (0..WAITING_MAX + 3).for_each(|_| world.send_ping(client));
+    for _ in 0..WAITING_MAX + 3 {
+        world.send_ping(client);
+    }
     world.look();
     world.idle(look_ahead::STALLED_MS);
     assert_eq!(world.replies(client), [PING; 3]);

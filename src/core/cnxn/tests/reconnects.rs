@@ -71,7 +71,9 @@ fn a_standalone_server_ends_a_slow_handshake_and_reads_wait_for_earlier_writes()
         });
         world.look();
         assert_eq!(world.replies(client), [(1, 0)], "only the login is answered");
-        (0..3).for_each(|_| world.settle());
+        for _ in 0..3 {
+            world.settle();
+        }
         assert_eq!(world.replies(client), [(2, 0)]);
     }
 }

@@ -7,7 +7,9 @@ use crate::proto::client::EventType;
 fn restore(world: &mut World, id: CnxnId, seen: Zxid, lists: [&[&str]; 5]) {
     world.request(id, -8, OpCode::SetWatches2, |body| {
         body.put_long(seen.0);
-        lists.into_iter().for_each(|paths| body.put_vector(paths, |out, path| out.put_string(path)));
+        for paths in lists {
+            body.put_vector(paths, |out, path| out.put_string(path));
+        }
     });
     world.look();
 }
@@ -43,11 +45,15 @@ fn a_change_that_two_watches_have_missed_gives_one_event() {
     let mut world = World::new(Settings::default());
     let writer = world.client();
     let watcher = world.client();
-    ["/app", "/app/a", "/other"].into_iter().for_each(|path| world.create(writer, 1, path));
+    for path in ["/app", "/app/a", "/other"] {
+        world.create(writer, 1, path);
+    }
     world.settle();
     let seen = world.cnxns.tree().zxid();
     world.create(writer, 1, "/app/b");
-    ["/app/a", "/other"].into_iter().for_each(|path| set(&mut world, writer, path, 1));
+    for path in ["/app/a", "/other"] {
+        set(&mut world, writer, path, 1);
+    }
     restore(&mut world, watcher, seen, [&["/app/a", "/other"], &["/app/b"], &["/app"], &[], &["/app"]]);
     let expected = [
         (EventType::NodeCreated as i32, "/app/b"),
@@ -70,7 +76,9 @@ fn a_long_replay_takes_steps_waits_for_its_client_and_precedes_later_events() {
     world.create(writer, 1, "/a");
     world.settle();
     let seen = world.cnxns.tree().zxid();
-    (0..2).for_each(|_| set(&mut world, writer, "/a", MISSED / 2));
+    for _ in 0..2 {
+        set(&mut world, writer, "/a", MISSED / 2);
+    }
     restore(&mut world, watcher, seen, [&[], &[], &[], &[], &["/"]]);
     world.create(writer, 1, "/later");
     world.settle();
@@ -91,7 +99,9 @@ fn with_queued_events() -> (World, Vec<CnxnId>, CnxnId) {
     let writer = world.client();
     world.create(writer, 1, "/a");
     world.settle();
-    crowd.iter().for_each(|id| world.cnxns.watches.watch_persistently("/a", id.slot, false));
+    for id in &crowd {
+        world.cnxns.watches.watch_persistently("/a", id.slot, false);
+    }
     set(&mut world, writer, "/a", QUEUED);
     (world, crowd, writer)
 }
@@ -119,7 +129,9 @@ fn events_for_many_watchers_are_delivered_in_turns_and_others_pass_them() {
     }
     assert!(turns > 10 && !world.cnxns.has_event_backlog());
     assert!(world.replies(writer).is_empty() && world.cnxns.slots.get(newcomer).unwrap().out.is_empty());
-    crowd[1..].iter().for_each(|id| assert_eq!(world.replies(*id), [EVENT; QUEUED]));
+    for id in &crowd[1..] {
+        assert_eq!(world.replies(*id), [EVENT; QUEUED]);
+    }
     assert_eq!(world.cnxns.counters().changed_watches.sum, (QUEUED * crowd.len()) as u64);
 }
 
@@ -150,9 +162,13 @@ fn a_paused_watcher_misses_nothing_while_the_memory_for_output_lasts() {
     let [writer, first, second] = [(); 3].map(|()| world.client());
     world.create(writer, 1, &path);
     world.settle();
-    [first, second].into_iter().for_each(|id| world.cnxns.watches.watch_persistently("/", id.slot, true));
+    for id in [first, second] {
+        world.cnxns.watches.watch_persistently("/", id.slot, true);
+    }
     let write = |world: &mut World, rounds| {
-        (0..rounds).for_each(|_| set(world, writer, &path, EVENTS_EACH));
+        for _ in 0..rounds {
+            set(world, writer, &path, EVENTS_EACH);
+        }
         world.pass(1);
         [first, second].map(|id| world.cnxns.aborted(id))
     };

@@ -71,7 +71,9 @@ impl Ensemble {
         let servers = (1..=voters + 1).map(|id| (id, server(id))).collect();
         let (network, cuts) = Default::default();
         let mut ensemble = Ensemble { now: Instant(1), servers, network, cuts, delay_ms: 0, links: 0 };
-        (1..=voters + 1).for_each(|id| ensemble.look(id));
+        for id in 1..=voters + 1 {
+            ensemble.look(id);
+        }
         ensemble.run(2000);
         assert!((1..=voters + 1).all(|id| ensemble.leader_of(id) == Some(voters)));
         ensemble
@@ -95,9 +97,13 @@ impl Ensemble {
     }
 
     fn pause(&mut self, ids: &[i64], ms: u64) {
-        ids.iter().for_each(|id| self.server(*id).is_paused = true);
+        for id in ids {
+            self.server(*id).is_paused = true;
+        }
         self.run(ms);
-        ids.iter().for_each(|id| self.server(*id).is_paused = false);
+        for id in ids {
+            self.server(*id).is_paused = false;
+        }
     }
 
     fn run(&mut self, ms: u64) {
@@ -166,7 +172,9 @@ impl Ensemble {
                 _ => {}
             }
         }
-        written.into_iter().for_each(|link| self.handle(id, Event::Port(links::Event::Written { link })));
+        for link in written {
+            self.handle(id, Event::Port(links::Event::Written { link }));
+        }
     }
 
     fn connect(&mut self, from: i64, to: i64) {
@@ -355,10 +363,14 @@ fn a_paused_leader_stays_while_an_election_would_be_slow() {
 fn a_leader_stays_if_only_its_election_port_is_cut_off() {
     let mut ensemble = Ensemble::new(3, None);
     ensemble.cuts.extend([(1, 3), (3, 1), (2, 3), (3, 2)]);
-    (1..=2).for_each(|id| ensemble.server(id).has_link = true);
+    for id in 1..=2 {
+        ensemble.server(id).has_link = true;
+    }
     ensemble.run(5000);
     assert_eq!(ensemble.departures(), 0);
-    (1..=2).for_each(|id| ensemble.server(id).has_link = false);
+    for id in 1..=2 {
+        ensemble.server(id).has_link = false;
+    }
     ensemble.run(FAILOVER_MS);
     assert_eq!([1, 2].map(|id| ensemble.leader_of(id)), [Some(2); 2]);
 }

@@ -105,7 +105,9 @@ impl Pipeline {
             // The counts must include the earlier ones of these writes.
             let each_alone: Vec<OrderingRequest> = writes.split().map(OrderingRequest::Writes).collect();
             asks.pop_front();
-            each_alone.into_iter().rev().for_each(|alone| asks.push_front(alone));
+            for alone in each_alone.into_iter().rev() {
+                asks.push_front(alone);
+            }
             return self.count_for_first();
         }
         let request = writes.first();

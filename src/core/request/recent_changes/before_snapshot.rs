@@ -56,12 +56,16 @@ impl BeforeSnapshot {
             }
             Txn::SetAcl { path, acl, .. } => self.push(zxid, path, None, Some(acl)),
             Txn::CloseSession { paths: Some(paths) } => {
-                paths.iter().for_each(|path| self.push(zxid, path, Some(ChangeKind::Deleted), None));
+                for path in paths {
+                    self.push(zxid, path, Some(ChangeKind::Deleted), None);
+                }
             }
             // Only the tree knew the session's ephemerals.
             Txn::CloseSession { paths: None } => self.forgotten = zxid,
             Txn::Multi(parts) if !parts.iter().any(|part| matches!(part, Txn::Error { .. })) => {
-                parts.iter().for_each(|part| self.add_part(zxid, part));
+                for part in parts {
+                    self.add_part(zxid, part);
+                }
             }
             Txn::Multi(_) | Txn::CreateSession { .. } | Txn::Check { .. } | Txn::Error { .. } => {}
         }

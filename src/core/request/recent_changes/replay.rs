@@ -100,7 +100,9 @@ impl Replay {
         };
         replay.keys.sort_unstable();
         replay.keys.dedup();
-        paths.iter().for_each(|(path, is_recursive)| replay.watches.watch_persistently(path, 0, *is_recursive));
+        for (path, is_recursive) in &paths {
+            replay.watches.watch_persistently(path, 0, *is_recursive);
+        }
         for (position, (watch, event, path)) in request.one_shots.into_iter().enumerate() {
             replay.one_shots.entry(path.into()).or_default().push((position, watch, event));
         }
@@ -138,7 +140,9 @@ impl Replay {
         for (path, due) in &one_shots {
             events.extend(due.iter().map(|(position, _, event)| (*position, (*event, path))));
         }
-        events.into_values().for_each(|(event, path)| put_event(out, Zxid(-1), event, path));
+        for (event, path) in events.into_values() {
+            put_event(out, Zxid(-1), event, path);
+        }
         let start = frame::begin(out);
         self.reply.encode(out);
         frame::end(out, start);
@@ -185,7 +189,9 @@ impl Replay {
                     return;
                 }
                 put_event(out, change.zxid, event, path);
-                one_shots.get_mut(path).into_iter().for_each(|due| due.retain(|(_, watch, _)| !watch.ends_with(event)));
+                if let Some(due) = one_shots.get_mut(path) {
+                    due.retain(|(_, watch, _)| !watch.ends_with(event));
+                }
             });
         }
         // One gap is enough to report.

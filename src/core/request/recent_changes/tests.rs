@@ -14,7 +14,9 @@ const AWAY_MS: u64 = AWAY_MAX_TIMEOUTS * TIMEOUT_MS;
 
 fn changes(zxid: i64, made: &[(ChangeKind, &str)]) -> Changes {
     let mut changes = Changes::default();
-    made.iter().for_each(|(kind, path)| changes.push(Change::open(Zxid(zxid), *kind, path)));
+    for (kind, path) in made {
+        changes.push(Change::open(Zxid(zxid), *kind, path));
+    }
     changes
 }
 
@@ -126,7 +128,9 @@ fn a_replay_has_the_events_that_the_watches_would_have_had() {
         let watched = [(paths[0].as_str(), true), (paths[1].as_str(), false)];
         let mut watches = Watches::default();
         let mut expected = Events::new();
-        watched.iter().for_each(|(path, is_recursive)| watches.watch_persistently(path, 0, *is_recursive));
+        for (path, is_recursive) in &watched {
+            watches.watch_persistently(path, 0, *is_recursive);
+        }
         for change in all.iter().filter(|change| (seen + 1..=last).contains(&change.zxid.0)) {
             watches.trigger(change, |_, kind, path, _| expected.push((change.zxid.0, kind as i32, path.to_owned())));
         }
@@ -153,7 +157,9 @@ fn the_history_covers_the_time_that_a_client_can_be_away() {
     recent.begin_term(Instant(1), Zxid(4));
     assert_eq!([3, 4].map(|seen| replayed(&mut recent, 1, seen).1), [true, false]);
     let last = 4 + 3 * CHANGES_MIN as i64;
-    (5..=last).for_each(|zxid| add(&mut recent, 1, zxid));
+    for zxid in 5..=last {
+        add(&mut recent, 1, zxid);
+    }
     recent.expire(Instant(1 + AWAY_MS), TIMEOUT_MS);
     assert_eq!(replayed(&mut recent, 1 + AWAY_MS, 4), ((5..=last).collect(), false));
     recent.expire(Instant(2 + AWAY_MS), TIMEOUT_MS);
@@ -243,7 +249,9 @@ fn logged_changes_are_old_after_enough_time_of_their_epoch() {
 fn a_backlog_continues_the_history_without_truncated_transactions() {
     let with = |mut backlog: Backlog, step: &dyn Fn(&mut Backlog, &mut DataTree)| {
         let mut recent = RecentChanges::new(Zxid(0));
-        (1..=3).for_each(|zxid| add(&mut recent, 1, zxid));
+        for zxid in 1..=3 {
+            add(&mut recent, 1, zxid);
+        }
         let mut data_tree = DataTree::new();
         step(&mut backlog, &mut data_tree);
         backlog.apply(&mut data_tree, &logged(9, 0));

@@ -75,7 +75,9 @@ impl Timeline {
 
     /// Adds later terms.
     pub(super) fn append(&mut self, later: Timeline) {
-        later.marks.into_iter().for_each(|mark| self.push(mark));
+        for mark in later.marks {
+            self.push(mark);
+        }
         self.is_live = false;
         self.logged_at = None;
     }

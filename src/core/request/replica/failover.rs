@@ -112,7 +112,9 @@ impl Replica {
         }
         // Only an owner is closed by a later fence.
         let of_owners = own_writes.iter().filter(|(_, writes)| session_of.contains_key(&writes.writer.cnxn));
-        of_owners.for_each(|(first, writes)| replica.keep_ordered(*first, writes));
+        for (first, writes) in of_owners {
+            replica.keep_ordered(*first, writes);
+        }
         for cnxn in attaching {
             match session_of.get(&cnxn) {
                 Some((session, timeout_ms)) => replica.attach_again(cnxn, *session, *timeout_ms),
@@ -224,7 +226,9 @@ impl Replica {
             }
             _ => {
                 let mut backlog = self.take_backlog();
-                backlog.iter_mut().for_each(|backlog| backlog.roll_back(last));
+                if let Some(backlog) = &mut backlog {
+                    backlog.roll_back(last);
+                }
                 let data_tree = std::mem::take(&mut self.data_tree);
                 self.replace(data_tree);
                 self.continue_backlog(backlog);
@@ -241,7 +245,9 @@ impl Replica {
         };
         self.answers.extend(held.settled.into_iter().flat_map(|(_, waiting)| waiting.then));
         let changes: Vec<SessionChange> = self.results.session_changes().collect();
-        changes.into_iter().for_each(|change| self.session_changed(change));
+        for change in changes {
+            self.session_changed(change);
+        }
         // Clients that have gone on at other servers must not be surprised by old requests.
         let gone = std::mem::take(&mut self.gone);
         self.drop_requests(|cnxn| gone.contains(cnxn));
@@ -364,8 +370,12 @@ impl Replica {
 
     fn close(&mut self, cnxns: &BTreeSet<CnxnId>) {
         self.drop_requests(|cnxn| cnxns.contains(cnxn));
-        self.local.iter_mut().for_each(|local| local.disown(cnxns));
-        cnxns.iter().for_each(|cnxn| self.disown(*cnxn));
+        if let Some(local) = &mut self.local {
+            local.disown(cnxns);
+        }
+        for cnxn in cnxns {
+            self.disown(*cnxn);
+        }
         self.answers.extend(cnxns.iter().copied().map(OrderingReply::Undecided));
     }
 

@@ -286,7 +286,9 @@ fn encode_fuzzy(data_tree: &mut DataTree, txns: &[(TxnHeader, Txn)], pace: usize
             put_znode(&mut bytes, path.as_bytes(), znode, &acl_ids);
             to_write.extend(znode.children().map(|child| format!("{path}/{}", String::from_utf8_lossy(child.name()))));
         }
-        txns.by_ref().take(pace).for_each(|(header, txn)| drop(data_tree.apply(header, txn)));
+        for (header, txn) in txns.by_ref().take(pace) {
+            drop(data_tree.apply(header, txn));
+        }
     }
     bytes.put_string(END);
     bytes.put_long(simd_adler32::adler32(&&bytes[..]).into());
@@ -296,7 +298,9 @@ fn encode_fuzzy(data_tree: &mut DataTree, txns: &[(TxnHeader, Txn)], pace: usize
     bytes.put_long(data_tree.tree().digest() as i64);
     bytes.put_long(simd_adler32::adler32(&&bytes[..]).into());
     bytes.put_string(END);
-    txns.for_each(|(header, txn)| drop(data_tree.apply(header, txn)));
+    for (header, txn) in txns {
+        drop(data_tree.apply(header, txn));
+    }
     bytes
 }
 

@@ -53,7 +53,9 @@ fn a_stale_index_entry_does_not_lead_to_a_body_that_waits_to_be_freed() {
     apply(&mut data_tree, &create("/gone", 0));
     let id = old.view.find(b"/gone").expect("both versions share the index");
     // The owner outgrows that index, and removes the entry only from its new one.
-    (0..100).for_each(|number| apply(&mut data_tree, &create(&format!("/{number}"), 0)));
+    for number in 0..100 {
+        apply(&mut data_tree, &create(&format!("/{number}"), 0));
+    }
     apply(&mut data_tree, &delete("/gone"));
     assert!(old.view.index.candidates(old.view.hash(b"/gone")).any(|stale| stale == id));
     assert_eq!(old.view.find(b"/gone"), None, "the lookup has read the name in a retired body");
@@ -86,9 +88,13 @@ fn large_garbage_does_not_wait_behind_small_garbage() {
     const BYTES: usize = 100_000;
     let mut data_tree = DataTree::new();
     apply(&mut data_tree, &create("/large", BYTES));
-    (0..10_000).for_each(|number| apply(&mut data_tree, &create(&format!("/{number}"), 0)));
+    for number in 0..10_000 {
+        apply(&mut data_tree, &create(&format!("/{number}"), 0));
+    }
     let snapshot = data_tree.tree().clone();
-    (0..10_000).for_each(|number| apply(&mut data_tree, &delete(&format!("/{number}"))));
+    for number in 0..10_000 {
+        apply(&mut data_tree, &delete(&format!("/{number}")));
+    }
     drop(snapshot);
     let before = BODY_BYTES.get();
     for version in 1..=200 {
@@ -191,7 +197,9 @@ fn stress() {
             if random.chance(5) {
                 old = old.xor(Some(version));
             }
-            old.iter().filter(|_| random.chance(10)).for_each(|old| check_all(&old.tree));
+            for old in old.iter().filter(|_| random.chance(10)) {
+                check_all(&old.tree);
+            }
             old.iter().for_each(check_queue);
         }
     };

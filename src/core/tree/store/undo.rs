@@ -99,7 +99,9 @@ impl Store {
         self.undo.entries.clear();
         self.undo.entries.shrink_to(ENTRIES_KEPT);
         let mut deleted = std::mem::take(&mut self.undo.deleted);
-        deleted.drain(..).for_each(|id| self.leave_soon(view, id));
+        for id in deleted.drain(..) {
+            self.leave_soon(view, id);
+        }
         deleted.shrink_to(ENTRIES_KEPT);
         self.undo.deleted = deleted;
     }
@@ -157,10 +159,14 @@ impl Store {
                 None => created.extend(exists.then(|| (view.path(id), id))),
             }
         }
-        revived.into_iter().for_each(|id| self.count_in_ancestors(view, id, 1));
+        for id in revived {
+            self.count_in_ancestors(view, id, 1);
+        }
         // Each znode goes before its parent.
         created.sort_unstable_by_key(|(path, _)| std::cmp::Reverse(path.len()));
-        created.into_iter().for_each(|(path, id)| self.delete(view, id, view.hash(&path)));
+        for (path, id) in created {
+            self.delete(view, id, view.hash(&path));
+        }
     }
 }
 

@@ -199,7 +199,9 @@ mod tests {
         for _ in 0..2 {
             let added: Vec<u32> = (1..COUNT).map(|value| chunks.insert(value)).collect();
             assert!(added.iter().all(|number| *number < COUNT), "numbers are reused");
-            added.iter().for_each(|number| numbers.insert(hash_of(*number), *number, hash_of));
+            for number in &added {
+                numbers.insert(hash_of(*number), *number, hash_of);
+            }
             for (value, number) in (1..).zip(added) {
                 numbers.remove(hash_of(number), number, hash_of);
                 assert_eq!(chunks.remove(number), value);

@@ -41,7 +41,9 @@ impl Recipients {
     /// The first `max` connections from this slot on, in order.
     pub fn list(&self, first: Slot, max: usize) -> Vec<Slot> {
         let mut slots = self.listed[self.listed.partition_point(|slot| *slot < first)..].to_vec();
-        self.shared.iter().for_each(|shared| shared.list(first, max, &mut slots));
+        for shared in &self.shared {
+            shared.list(first, max, &mut slots);
+        }
         slots.sort();
         slots.dedup();
         slots.truncate(max);

@@ -116,7 +116,9 @@ mod tests {
     #[test]
     fn unwatched_siblings_cost_one_lookup() {
         let mut watches = Watches::default();
-        (0..100).for_each(|slot| watches.watch_data("/other/znode", slot));
+        for slot in 0..100 {
+            watches.watch_data("/other/znode", slot);
+        }
         watches.watch_persistently("/other/tree", 1, true);
         let (events, lookups) = delete_all(watches, true);
         assert_eq!((events.len(), lookups), (0, PARENTS.len()));
@@ -125,7 +127,9 @@ mod tests {
     #[test]
     fn few_changes_do_not_visit_many_watched_paths() {
         let mut watches = Watches::default();
-        (0..100).for_each(|number| watches.watch_data(&format!("/other/{number}"), 1));
+        for number in 0..100 {
+            watches.watch_data(&format!("/other/{number}"), 1);
+        }
         let mut filter = SiblingFilter::new(&watches, 3);
         assert!(["/a/1", "/a/2", "/a/3"].iter().all(|path| filter.passes(&watches, path)));
         assert!(filter.watched_parents.is_none());

@@ -129,7 +129,9 @@ fn two_new_servers_of_three_found_an_ensemble_with_one_id() {
     let mut site = Site::of(3);
     site.start(1, new(), at(0, 0));
     assert_eq!(site.start(2, new(), at(0, 0)), Some(2));
-    [1, 2].into_iter().for_each(|id| site.establish(id, 2));
+    for id in [1, 2] {
+        site.establish(id, 2);
+    }
     site.wait(1);
     let [one, two] = [1, 2].map(|id| &site.servers[&ServerId(id)].0.saved.0);
     assert_eq!((one.ensemble.numbers.len(), one.ensemble.is_bound, one.trust), (1, true, Trust::Intact));
@@ -209,7 +211,9 @@ fn a_rolling_upgrade_adopts_the_id_of_an_earlier_one() {
     site.start(2, Identity::default(), at(1, 5));
     let notification = site.servers[&ServerId(1)].1.result().unwrap();
     site.deliver(ServerId(2), Event::Election(election::Event::Received { from: ServerId(3), notification }));
-    [1, 2].into_iter().for_each(|id| site.establish(id, 2));
+    for id in [1, 2] {
+        site.establish(id, 2);
+    }
     site.wait(1);
     site.start(3, member_of(7), at(1, 5));
     site.establish(3, 2);
@@ -338,7 +342,9 @@ fn the_operator_can_confirm_a_wiped_server() {
 fn a_majority_in_doubt_elects_the_newest_once_all_are_there() {
     let mut site = Site::of(5);
     assert_eq!(site.start(1, member_of(7), at(1, 5)), None);
-    (2..5).for_each(|id| assert_eq!(site.start(id, new(), at(0, 0)), None));
+    for id in 2..5 {
+        assert_eq!(site.start(id, new(), at(0, 0)), None);
+    }
     site.start(5, new(), at(0, 0));
     assert_eq!([1, 2, 3, 4, 5].map(|id| site.leader_of(id)), [Some(1); 5]);
 }
@@ -427,8 +433,12 @@ fn the_only_possible_leader_does_not_avoid_itself_beside_a_server_in_doubt() {
 #[test]
 fn a_second_leader_is_named_if_it_lasts() {
     let mut site = Site::of(5);
-    [1, 2].into_iter().for_each(|id| assert_eq!(site.start(id, member_of(7), at(1, 5)), None));
-    [1, 2].into_iter().for_each(|id| site.establish(id, id));
+    for id in [1, 2] {
+        assert_eq!(site.start(id, member_of(7), at(1, 5)), None);
+    }
+    for id in [1, 2] {
+        site.establish(id, id);
+    }
     site.wait(3);
     assert_eq!(site.problems(1), "");
     site.wait(2);
@@ -446,7 +456,9 @@ fn a_replaced_leader_is_no_second_leader() {
         site.start(id, member_of(7), at(1, 5));
     }
     site.establish_in(1, 3, 3);
-    [1, 2].into_iter().for_each(|id| site.establish_in(2, id, 2));
+    for id in [1, 2] {
+        site.establish_in(2, id, 2);
+    }
     site.wait(10);
     assert_eq!([1, 2, 3].map(|id| site.problems(id)), ["", "", ""]);
 }
@@ -465,7 +477,9 @@ fn a_leader_of_an_older_epoch_is_a_second_leader_while_it_has_a_quorum() {
     let received = election::Event::Received { from: ServerId(1), notification };
     site.queue.push_back((ServerId(3), Event::Election(received)));
     site.establish_in(1, 1, 1);
-    [2, 3].into_iter().for_each(|id| site.establish_in(2, id, 3));
+    for id in [2, 3] {
+        site.establish_in(2, id, 3);
+    }
     site.wait(10);
     assert_eq!(site.problems(1), "There are two leaders: servers 1 and 3.");
     assert_eq!(site.problems(3), "There are two leaders: servers 3 and 1.");

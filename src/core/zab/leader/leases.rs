@@ -74,14 +74,18 @@ impl Leader {
                 is_lagging: false,
             };
             out.answers.extend(shards.into_iter().map(grant).map(OrderingReply::Lease));
-            learners.into_iter().for_each(|(link, (count, last))| self.send_grants(link, count, last, out));
+            for (link, (count, last)) in learners {
+                self.send_grants(link, count, last, out);
+            }
         }
     }
 
     /// Replies to so many requests of a learner. The last grant also takes the way that no transaction takes.
     fn send_grants(&self, link: LearnerLinkId, count: usize, last: Option<Token>, out: &mut LeaderOutput) {
         let Some(learner) = self.learners.get(&link) else { return };
-        (0..count).for_each(|_| send(link, &lease::reply(true), out));
+        for _ in 0..count {
+            send(link, &lease::reply(true), out);
+        }
         out.effects.extend(last.map(|token| Effect::SendGrant(learner.sid, token)));
         out.effects
             .extend(last.filter(|_| learner.pings.is_lagging()).map(|token| Effect::RelayGrant(learner.sid, token)));

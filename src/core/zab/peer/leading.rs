@@ -158,7 +158,9 @@ impl Peer {
         let Leading { leader, state: LeaderState::Ordering(pipeline), .. } = leading.as_mut() else { return };
         let mut out = leader::LeaderOutput::default();
         pipeline.end_turn();
-        leader.take_transfers().into_iter().for_each(|(from, to)| pipeline.transfer_sessions(from, to));
+        for (from, to) in leader.take_transfers() {
+            pipeline.transfer_sessions(from, to);
+        }
         if pipeline.has_proposals() {
             let proposals = pipeline.take_shared_proposals();
             self.counts.proposals += proposals.places.len() as u64;
@@ -173,7 +175,9 @@ impl Peer {
         if let Some(zxid) = leader.commit(now, &mut self.history, &mut out) {
             let batch = pipeline.commit(zxid);
             self.counts.commits += batch.as_ref().map_or(0, |batch| batch.results.len() as u64);
-            batch.iter().for_each(|batch| self.times.committed(self.at.1, batch, Mode::Leading));
+            if let Some(batch) = &batch {
+                self.times.committed(self.at.1, batch, Mode::Leading);
+            }
             self.output.batches.extend(batch);
         }
         leader.assert_invariants();

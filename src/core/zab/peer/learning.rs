@@ -180,7 +180,9 @@ impl Peer {
         let learner::LearnerOutput { appointed, leader_transfer, failed, has_gap, differs, look_again_at, .. } = out;
         let master = following.master;
         if let Some(observers) = &mut following.observers {
-            activated.into_iter().for_each(|(zxid, leader)| observers.activated(zxid, leader));
+            for (zxid, leader) in activated {
+                observers.activated(zxid, leader);
+            }
             if went_on {
                 observers.go_on(following.learner.epoch(), &mut self.output.effects);
             }

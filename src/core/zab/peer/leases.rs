@@ -131,7 +131,9 @@ impl Peer {
             renewals.overtaken_since = self.at.0;
         }
         renewals.overtaken += last + 1;
-        (0..=last).for_each(|_| self.on_lease_reply(true));
+        for _ in 0..=last {
+            self.on_lease_reply(true);
+        }
     }
 
     /// Passes on the reply to the oldest request.

@@ -73,6 +73,8 @@ impl Peer {
         if let Role::Leading(leading) = &self.role {
             waiting.retain(|ask| leading.leader.awaits_answer(ask));
         }
-        waiting.into_iter().for_each(|ask| self.order_admitted(now, wall, ask));
+        for ask in waiting {
+            self.order_admitted(now, wall, ask);
+        }
     }
 }

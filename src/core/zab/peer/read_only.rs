@@ -78,7 +78,9 @@ pub(super) fn answer_read_only(
             OrderingReply::attached(cnxn, session, attached).collect()
         }
         OrderingRequest::Touch(touched) => {
-            touched.into_iter().for_each(|(session, heard)| sessions.touch(session, heard));
+            for (session, heard) in touched {
+                sessions.touch(session, heard);
+            }
             Vec::new()
         }
         OrderingRequest::Writes(writes) if sessions.check(writes.writer.session, writes.writer.cnxn).is_err() => {

@@ -56,12 +56,16 @@ impl Peer {
                         let mut deferred = pipeline.take_deferred();
                         if has_resigned {
                             // Earlier requests of their connections may have been turned away.
-                            deferred.drain(..).for_each(|ask| self.turn_away(&ask));
+                            for ask in deferred.drain(..) {
+                                self.turn_away(&ask);
+                            }
                         }
                         let demoted = pipeline.into_demoted();
                         let mut replica = Box::new(Replica::of_leader(demoted, unconfirmed, self.ordering.digests));
                         let waiting = wait.map(|wait| wait.waiting).into_iter().chain(full.map(|full| full.waiting));
-                        waiting.flatten().chain(deferred).for_each(|ask| replica.take_over(self.at.0, ask));
+                        for ask in waiting.flatten().chain(deferred) {
+                            replica.take_over(self.at.0, ask);
+                        }
                         self.output.answers.extend(replica.take_answers());
                         self.forwarded_to = None;
                         self.hold_clients(&mut replica, reads_until);
@@ -174,7 +178,9 @@ impl Peer {
     fn log_unproposed(&mut self, pipeline: &mut Pipeline) {
         if pipeline.has_proposals() {
             let proposals = pipeline.take_shared_proposals();
-            proposals.transactions().for_each(|(zxid, payload)| self.history.push(zxid, payload));
+            for (zxid, payload) in proposals.transactions() {
+                self.history.push(zxid, payload);
+            }
             self.output.log.push(Unlogged::Shared(proposals));
         }
     }

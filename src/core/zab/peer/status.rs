@@ -90,7 +90,9 @@ impl Times {
         let searches = [&mut self.unavailable, &mut self.leader_unavailable];
         let syncs = [&mut self.follower_syncs, &mut self.observer_syncs];
         let txns = [&mut self.proposals, &mut self.commits, &mut self.quorum_acks];
-        searches.into_iter().chain(syncs).chain(txns).for_each(|latency| latency.turn(now));
+        for latency in searches.into_iter().chain(syncs).chain(txns) {
+            latency.turn(now);
+        }
     }
 
     /// The server stopped serving clients at `now`.

@@ -412,7 +412,9 @@ impl Cluster {
             }
             Action::Send(link, Outgoing::Committed(transactions)) => {
                 let mut packets = Vec::new();
-                transactions.iter().for_each(|(zxid, payload)| quorum::put_committed(&mut packets, *zxid, payload));
+                for (zxid, payload) in &transactions {
+                    quorum::put_committed(&mut packets, *zxid, payload);
+                }
                 self.send(id, link, Sent::Bytes(packets.into()));
             }
             Action::Close(link, _) => {
@@ -600,7 +602,9 @@ impl Cluster {
                 voters.iter().partition(|voter| !self.votes_are_late || [id, elected].contains(&voter.0));
             self.event(id, Event::Elected(ServerId(elected), if id == elected { voters.clone() } else { heard }));
             let late = late.into_iter().filter(|_| id != elected);
-            late.for_each(|voter| self.event(id, Event::VoterLooks(voter, None, BTreeSet::new())));
+            for voter in late {
+                self.event(id, Event::VoterLooks(voter, None, BTreeSet::new()));
+            }
         }
     }
 
@@ -611,7 +615,9 @@ impl Cluster {
         let others: Vec<i64> =
             self.servers.iter().filter(|(_, server)| server.looking.is_none()).map(|(id, _)| *id).collect();
         for (voter, epoch) in voters {
-            others.iter().for_each(|id| self.event(*id, Event::VoterLooks(voter, Some(epoch), BTreeSet::new())));
+            for id in &others {
+                self.event(*id, Event::VoterLooks(voter, Some(epoch), BTreeSet::new()));
+            }
         }
     }
 
@@ -662,10 +668,16 @@ impl Cluster {
                 if self.now < *link.busy_until.get_or_insert(self.now.after_ms(self.snapshot_ms)) =>
             {
                 link.down.push_front(Sent::Snapshot(source));
-                [from, to].into_iter().for_each(|end| self.event(end, Event::Progress(id)));
+                for end in [from, to] {
+                    self.event(end, Event::Progress(id));
+                }
                 return false;
             }
-            Sent::Snapshot(source) => encode(&source).iter().for_each(|chunk| incoming.bytes.extend_from_slice(chunk)),
+            Sent::Snapshot(source) => {
+                for chunk in &encode(&source) {
+                    incoming.bytes.extend_from_slice(chunk);
+                }
+            }
         }
         while let Some(link) = self.links.get_mut(&id) {
             let mut events = Vec::new();
@@ -674,7 +686,9 @@ impl Cluster {
                 break;
             }
             // Handles events that arrive together in one batch, like the driver.
-            events.iter_mut().for_each(|event| self.disguise(from, to, event));
+            for event in &mut events {
+                self.disguise(from, to, event);
+            }
             events.retain(|event| !self.is_withheld(from, event));
             self.events(to, events);
         }

@@ -138,7 +138,9 @@ impl Console {
             {
                 json["address"] = client.address.as_str().into();
                 json["server"] = server.0.into();
-                client.watches.into_iter().for_each(|watches| json["watches"] = watches.into());
+                if let Some(watches) = client.watches {
+                    json["watches"] = watches.into();
+                }
             }
             json
         };

@@ -75,7 +75,11 @@ impl<'a> Subtree<'a> {
 
     fn apply(&mut self, header: &TxnHeader, txn: &Txn<'_>) {
         match txn {
-            Txn::Multi(parts) if !Txn::is_failed_multi(parts) => parts.iter().for_each(|part| self.apply(header, part)),
+            Txn::Multi(parts) if !Txn::is_failed_multi(parts) => {
+                for part in parts {
+                    self.apply(header, part);
+                }
+            }
             Txn::Create { path, data, acl, kind, parent_cversion, .. } if self.has(path) => {
                 let (parent, name) = path.rsplit_once('/').unwrap_or_default();
                 if let Some(SavedZnode { counter, .. }) = self.znodes.get_mut(parent) {

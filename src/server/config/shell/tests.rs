@@ -39,7 +39,9 @@ fn generate(templates: &str, depth: u32, random: &mut SplitMix64) -> String {
 
 fn evaluate(dir: &TempDir, script: &str) -> Result<Evaluator, Unreadable> {
     let mut shell = Evaluator::new(dir.path());
-    INHERITED.iter().for_each(|(name, value)| shell.inherit(name, value));
+    for (name, value) in &INHERITED {
+        shell.inherit(name, value);
+    }
     shell.source(&dir.write("script", script)).map(|_| shell)
 }
 

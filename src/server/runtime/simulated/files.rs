@@ -35,7 +35,9 @@ struct PendingIo<F: FnMut(bool)>(Option<F>);
 
 impl<F: FnMut(bool)> PendingIo<F> {
     fn finish(mut self) {
-        self.0.take().into_iter().for_each(|mut finish| finish(false));
+        if let Some(mut finish) = self.0.take() {
+            finish(false);
+        }
     }
 }
 

@@ -223,7 +223,9 @@ impl Simulation {
     pub fn resume(&self, process: Process) {
         self.with(|state| {
             let held = state.processes.get_mut(&process).and_then(|process| process.held.take());
-            held.into_iter().flatten().for_each(|task| state.run_soon(task));
+            for task in held.into_iter().flatten() {
+                state.run_soon(task);
+            }
         });
     }
 

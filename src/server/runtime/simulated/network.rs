@@ -367,7 +367,9 @@ impl State {
 
     fn stop_listening(&mut self, id: Id) {
         let backlog = self.network.listeners.remove(&id).map(|listener| listener.backlog);
-        backlog.into_iter().flatten().for_each(|connection| self.close(connection, 1));
+        for connection in backlog.into_iter().flatten() {
+            self.close(connection, 1);
+        }
     }
 
     /// Closes everything that a process has opened.
@@ -411,7 +413,9 @@ impl State {
                 }
             }
         }
-        planned.into_iter().for_each(|(delay_us, happening)| self.plan_network(delay_us, happening));
+        for (delay_us, happening) in planned {
+            self.plan_network(delay_us, happening);
+        }
     }
 
     fn give_up(&mut self, id: Id) {
@@ -419,7 +423,9 @@ impl State {
         let [one, other] = [0, 1].map(|side| ends[side].host);
         let faults = self.network.faults.borrow();
         if faults.is_blocked(one, other) || faults.is_blocked(other, one) {
-            ends.iter_mut().filter(|end| end.gone_after.is_some()).for_each(|end| end.fail(io::ErrorKind::TimedOut));
+            for end in ends.iter_mut().filter(|end| end.gone_after.is_some()) {
+                end.fail(io::ErrorKind::TimedOut);
+            }
         } else if let Some(gone) = ends.iter().position(|end| end.owner.is_none()) {
             // The restarted host does not know the connection.
             ends[1 - gone].fail(io::ErrorKind::ConnectionReset);

@@ -165,7 +165,9 @@ fn try_start(site: &ServerPaths<'_>) -> Result<PathBuf, StartFailure> {
     let failed = |remarks: String| ("FAILED TO START", remarks);
     let refused = |error: &dyn fmt::Display| {
         let audit_file = Config::audit_file_of_refused(&site.path, site.environment);
-        audit_file.iter().for_each(|file| audit_log::tell_of_failed_start(file));
+        if let Some(file) = &audit_file {
+            audit_log::tell_of_failed_start(file);
+        }
         failed(error.to_string())
     };
     let loaded = Config::load(&site.path, site.environment).map_err(|error| refused(&error))?;

@@ -45,7 +45,9 @@ fn check_data(config: &Config, open: &BTreeSet<PathBuf>) -> Result<(), Box<dyn E
 
 /// Has MIT's library read `krb5.conf` and the keytabs. It asks no key server. The process must have only one thread.
 pub(super) fn check_kerberos(config: &Config) -> Result<(), String> {
-    config.krb5_conf.iter().for_each(|file| gssapi::read_settings_from(file));
+    if let Some(file) = &config.krb5_conf {
+        gssapi::read_settings_from(file);
+    }
     credentials(config).map(drop).map_err(|why| format!("Logins by Kerberos are not possible: {why}"))
 }
 

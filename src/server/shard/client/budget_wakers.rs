@@ -21,7 +21,9 @@ impl BudgetWakers {
     }
 
     pub(super) fn wake(&self, shards: impl Iterator<Item = usize>) {
-        shards.for_each(|shard| self.0[shard].notify_one());
+        for shard in shards {
+            self.0[shard].notify_one();
+        }
     }
 
     /// Waits until this shard is woken.

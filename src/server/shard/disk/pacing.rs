@@ -53,7 +53,9 @@ pub(super) fn leave_disk_to_flushes(metrics: &LogMetrics, pause: impl Fn(Duratio
             pause(chunk_time(flush, done_bytes, backlog_bytes).saturating_sub(now - chunk_begin));
         }
         let lag_pauses = 0..LOG_TIMEOUT.as_millis() / CHUNK_TIME_MAX.as_millis();
-        lag_pauses.take_while(|_| metrics.is_log_lagging()).for_each(|_| pause(CHUNK_TIME_MAX));
+        for _ in lag_pauses.take_while(|_| metrics.is_log_lagging()) {
+            pause(CHUNK_TIME_MAX);
+        }
         chunk_begin = runtime::now();
     }
 }
@@ -70,7 +72,9 @@ pub(super) fn spread_zeros(
     let mut seen = metrics.flushed_bytes();
     let mut expected = seen;
     move || {
-        (0..BACKLOG_PAUSES_MAX).take_while(|_| has_backlog()).for_each(|_| pause(ZEROS_PAUSE));
+        for _ in (0..BACKLOG_PAUSES_MAX).take_while(|_| has_backlog()) {
+            pause(ZEROS_PAUSE);
+        }
         if std::mem::replace(&mut seen, metrics.flushed_bytes()) == seen {
             return;
         }

@@ -117,7 +117,9 @@ impl BroadcastShard {
         let port = Rc::new(LearnerPort::new(Rc::clone(&links), (config, ensemble), names, admission));
         pump_in(commands, move |message| match message {
             ToBroadcast::Commands(commands, bytes) => {
-                commands.into_iter().for_each(|command| port.carry_out(command));
+                for command in commands {
+                    port.carry_out(command);
+                }
                 commanded.fetch_sub(bytes, Relaxed);
             }
             ToBroadcast::Drain => {

@@ -245,7 +245,9 @@ impl Peers {
                 break;
             }
         }
-        sockets.into_iter().for_each(|(address, socket)| self.accept_at(address, socket));
+        for (address, socket) in sockets {
+            self.accept_at(address, socket);
+        }
         // One of several networks may be down.
         moving_port::follow(&self, wanted);
         runtime::spawn(Rc::clone(&self).ring());

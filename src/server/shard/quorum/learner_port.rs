@@ -91,7 +91,9 @@ impl<S: LinkOwner> LearnerPort<S> {
         }
         let mut addresses = addresses_at(at, addresses, self.observer_master_port);
         if self.listen_on_all_ips {
-            addresses.iter_mut().for_each(|address| address.host = Host::new("0.0.0.0"));
+            for address in &mut addresses {
+                address.host = Host::new("0.0.0.0");
+            }
         }
         let addresses = BTreeSet::from_iter(addresses);
         self.at.set(at);
@@ -197,7 +199,9 @@ impl<S: LinkOwner> PortOwner for LearnerPort<S> {
 /// The addresses of one of the two ports of a server, from those of its quorum port.
 pub fn addresses_at(at: MasterPort, mut addresses: Vec<HostPort>, observer_master_port: Option<u16>) -> Vec<HostPort> {
     if let (MasterPort::ObserverMaster, Some(port)) = (at, observer_master_port) {
-        addresses.iter_mut().for_each(|address| address.port = port);
+        for address in &mut addresses {
+            address.port = port;
+        }
     }
     addresses
 }

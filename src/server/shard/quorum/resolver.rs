@@ -108,7 +108,9 @@ impl Resolver {
                 })
             }
         };
-        found.iter_mut().for_each(|addr| addr.set_port(*port));
+        for addr in &mut found {
+            addr.set_port(*port);
+        }
         Ok(found)
     }
 

@@ -218,7 +218,9 @@ mod tests {
         let new = [event(Kind::SessionMoved, 300, 2, None), event(Kind::Disconnected, 900, 2, Some(500))];
         for arrival in 0..=new.len() {
             let mut clients = Clients::default();
-            new[..arrival].iter().chain(&old).chain(&new[arrival..]).for_each(|event| clients.learn(event));
+            for event in new[..arrival].iter().chain(&old).chain(&new[arrival..]) {
+                clients.learn(event);
+            }
             let mut end = Event { session: Some("0x1".to_owned()), ..Event::new(1000, Kind::SessionExpired) };
             assert_eq!(clients.complete(&mut end), Some(Some(2)));
             assert_eq!((end.address.as_deref(), end.last_packet), (Some("10.0.0.1:2"), Some(500)));

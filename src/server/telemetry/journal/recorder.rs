@@ -69,7 +69,9 @@ impl Recorder {
 
     /// Records the start. `earlier` has the last events of earlier runs.
     pub fn start(&mut self, time: i64, earlier: &[Event]) {
-        earlier.iter().for_each(|event| self.clients.learn(event));
+        for event in earlier {
+            self.clients.learn(event);
+        }
         let mut own = earlier.iter().rev().filter(|event| event.server == self.me);
         let mut text = format!("The server started: {}.", VERSION.split(',').next().unwrap_or_default());
         if let Some(last) = own.clone().next()
@@ -84,7 +86,9 @@ impl Recorder {
     pub fn take_in(&mut self, now: i64, Inbox { clients, dropped, flushes, stalls, mut events, .. }: Inbox) {
         let is_stopping = events.iter().any(|event| event.kind == Kind::Stop);
         events.sort_by_key(|event| event.time);
-        events.into_iter().for_each(|event| self.add_of_server(event));
+        for event in events {
+            self.add_of_server(event);
+        }
         let slow_flushes = flushes.iter().map(|(span, _)| *span).filter(|span| span.ms() >= SLOW_MS);
         self.add_longest(Kind::SlowFlush, slow_flushes.collect());
         self.add_longest(Kind::Stall, stalls.clone());
@@ -93,7 +97,9 @@ impl Recorder {
         // Of the slow requests of a second, the slowest stands for all.
         let (slow, mut others): (Vec<_>, Vec<_>) = timed.partition(|(_, event)| slowness(event).is_some());
         others.sort_by_key(|(zero, event)| zero + event.at.0 as i64);
-        others.iter().for_each(|(zero, event)| self.add_of_client(*zero, event));
+        for (zero, event) in &others {
+            self.add_of_client(*zero, event);
+        }
         let count = slow.iter().filter_map(|(_, event)| slowness(event)).map(|(_, count)| count).sum();
         if let Some((zero, slowest)) = slow.iter().max_by_key(|(_, event)| slowness(event))
             && let ClientEventKind::Slow { request, .. } = &slowest.kind
@@ -103,7 +109,9 @@ impl Recorder {
             self.add(Event { spent: Some(spent), count, ..event });
         }
         self.rates.count_dropped("client", dropped);
-        self.rates.take_reports(now, is_stopping).into_iter().for_each(|report| self.keep(report, true));
+        for report in self.rates.take_reports(now, is_stopping) {
+            self.keep(report, true);
+        }
     }
 
     /// Reports of dropped events that are not due yet.

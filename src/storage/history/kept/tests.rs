@@ -23,7 +23,9 @@ const AMPLE: Allowance = Allowance { snapshots: 0, bytes: u64::MAX };
 
 fn tree_of(zxids: impl IntoIterator<Item = i64>) -> DataTree {
     let mut data_tree = DataTree::new();
-    zxids.into_iter().map(create).for_each(|(header, txn)| drop(data_tree.apply(&header, &txn)));
+    for (header, txn) in zxids.into_iter().map(create) {
+        drop(data_tree.apply(&header, &txn));
+    }
     data_tree
 }
 
@@ -64,7 +66,9 @@ fn a_history_survives_its_replacement() {
         before_replacement(&dirs, Zxid(120), replacement.tree()).unwrap();
         replace::replace(&dirs, &SnapshotSource::of(&replacement, true), Compression::None).unwrap();
         assert_eq!(reasons(&dirs), [expected], "{replacement:?}");
-        list(&dirs).unwrap().iter().for_each(|kept| assert_eq!(last_of(&kept.dirs), 120));
+        for kept in &list(&dirs).unwrap() {
+            assert_eq!(last_of(&kept.dirs), 120);
+        }
     }
 }
 

@@ -28,7 +28,9 @@ struct Log(Vec<u8>);
 
 fn log(zxids: impl IntoIterator<Item = i64>) -> Log {
     let mut bytes = b"ZKLG\0\0\0\x02\0\0\0\0\0\0\0\0".to_vec();
-    zxids.into_iter().for_each(|zxid| bytes.extend(record(zxid)));
+    for zxid in zxids {
+        bytes.extend(record(zxid));
+    }
     Log(bytes)
 }
 

@@ -119,7 +119,9 @@ fn sessions_that_expire_together_end_in_turns_and_wait_for_commits() {
 #[test]
 fn other_writes_pass_many_closes_but_not_those_of_their_own_connection() {
     let (mut server, fleet) = Server::with_a_fleet();
-    (1..).zip(&fleet).for_each(|(slot, session)| server.ask(writes(cnxn(slot), *session, 2, vec![close()])));
+    for (slot, session) in (1..).zip(&fleet) {
+        server.ask(writes(cnxn(slot), *session, 2, vec![close()]));
+    }
     server.ask(writes(cnxn(SESSIONS), *fleet.last().unwrap(), 3, vec![create("/too-late", 0)]));
     server.ask(write(server.bystander, 1, create("/between", 0)));
     server.work();

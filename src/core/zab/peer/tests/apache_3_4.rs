@@ -51,7 +51,9 @@ fn newer_requests_are_refused_until_the_old_member_is_replaced() {
 fn an_old_member_gets_no_transaction_above_its_limit() {
     for is_3_4 in [true, false] {
         let mut c = Cluster { txn_bytes_max: 20_000, ..Cluster::new(THREE) };
-        (2..=3).for_each(|id| c.start(id));
+        for id in 2..=3 {
+            c.start(id);
+        }
         c.run(2);
         start_as(&mut c, 1, is_3_4);
         let session = c.open_session(2);
@@ -76,7 +78,9 @@ fn an_old_member_gets_no_transaction_above_its_limit() {
 #[test]
 fn an_old_leader_gets_no_newer_request() {
     let mut c = Cluster { strangers: [3].into(), of_3_4: [3].into(), ..Cluster::new(THREE) };
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(2);
     assert!(!create2(&mut c, 1, "/a"));
 }
@@ -84,7 +88,9 @@ fn an_old_leader_gets_no_newer_request() {
 #[test]
 fn an_old_observer_counts_only_while_it_is_connected() {
     let mut c = Cluster::new(&format!("server.4=h:7:8:observer\n{THREE}"));
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(2);
     start_as(&mut c, 4, true);
     assert!(!create2(&mut c, 2, "/beside"));

@@ -12,7 +12,9 @@ fn packets_about_a_batch(c: &mut Cluster) -> [Vec<Packet>; 2] {
     c.run(3);
     assert_eq!(c.leader(), 3);
     let session = c.open_session(2);
-    (1..=3).for_each(|id| c.server(id).disk_stuck = true);
+    for id in 1..=3 {
+        c.server(id).disk_stuck = true;
+    }
     for xid in 1..=WRITES {
         c.create(2, session, xid, &format!("/{xid}"));
     }
@@ -100,7 +102,9 @@ fn apaches_servers_need_a_packet_for_each_transaction() {
 fn a_follower_that_may_have_observers_needs_a_packet_for_each_transaction() {
     let observing = ObserverSettings { masters: true, ..ObserverSettings::default() };
     let mut c = Cluster { observing, ..Cluster::new(THREE) };
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     let [acks, commits] = packets_about_a_batch(&mut c);
     assert_eq!((acks.len(), commits.len()), (WRITES as usize, WRITES as usize));
 }
@@ -111,7 +115,9 @@ fn an_acknowledgement_covers_only_what_is_flushed() {
     let mut c = Cluster::three();
     c.run(3);
     let session = c.open_session(2);
-    (1..=3).for_each(|id| c.server(id).disk_stuck = true);
+    for id in 1..=3 {
+        c.server(id).disk_stuck = true;
+    }
     c.create(2, session, 1, "/1");
     c.deliver_all();
     let last = c.servers[&1].unflushed().last().expect("it has the write").0;
@@ -166,11 +172,15 @@ fn a_follower_answers_nothing_before_its_own_flush_or_a_commit() {
 #[test]
 fn a_follower_of_a_larger_ensemble_waits_for_the_commit() {
     let mut c = Cluster::new(&THREE.replace("version", "server.4=h:7:8\nserver.5=h:9:10\nversion"));
-    (1..=5).for_each(|id| c.start(id));
+    for id in 1..=5 {
+        c.start(id);
+    }
     c.run(3);
     assert_eq!(c.leader(), 5);
     let session = c.open_session(2);
-    [1, 3, 4].into_iter().for_each(|id| c.server(id).disk_stuck = true);
+    for id in [1, 3, 4] {
+        c.server(id).disk_stuck = true;
+    }
     c.create(2, session, 1, "/a");
     c.deliver_all();
     assert!(c.servers[&2].replies.is_empty());

@@ -7,7 +7,9 @@ use super::*;
 fn a_server_that_nobody_reaches_does_not_stay_elected() {
     let mut c = Cluster::new(THREE);
     c.cut.extend([(1, 3), (2, 3)]);
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(3);
     assert_eq!(c.leader(), 2);
     // This also held back what server 2 sent to it.
@@ -23,7 +25,9 @@ fn a_silent_leader_is_replaced() {
         let mut c = Cluster::new(THREE);
         c.votes_are_late = votes_are_late;
         c.cut.extend([(3, 1), (3, 2)]);
-        (1..=3).for_each(|id| c.start(id));
+        for id in 1..=3 {
+            c.start(id);
+        }
         c.run(7);
         assert_eq!(c.leader(), 2);
         c.cut.clear();
@@ -37,7 +41,9 @@ fn a_silent_leader_is_replaced() {
 fn a_silent_leader_is_kept_if_no_other_can_lead() {
     let mut c = Cluster::new(THREE);
     c.cut.insert((3, 1));
-    [1, 3].iter().for_each(|id| c.start(*id));
+    for id in [1, 3] {
+        c.start(id);
+    }
     c.run(30);
     assert_eq!(c.elections, 2);
     c.cut.clear();
@@ -63,8 +69,12 @@ fn a_winner_whose_voter_has_died_steps_down_when_another_one_looks() {
 #[test]
 fn a_winner_steps_down_when_the_acknowledgements_of_every_quorum_are_lost() {
     let mut c = Cluster::new(THREE);
-    (1..=3).for_each(|id| c.start(id));
-    [1, 2].iter().for_each(|id| c.server(*id).epochs_stuck = true);
+    for id in 1..=3 {
+        c.start(id);
+    }
+    for id in [1, 2] {
+        c.server(id).epochs_stuck = true;
+    }
     c.run(1);
     c.cut.extend([(1, 3), (2, 3)]);
     for id in [1, 2] {
@@ -97,7 +107,9 @@ fn a_server_with_the_newest_data_leads_once_it_is_reached() {
     c.kill(3);
     c.server(1).disk_stuck = false;
     c.cut.insert((1, 3));
-    [1, 3].iter().for_each(|id| c.start(*id));
+    for id in [1, 3] {
+        c.start(id);
+    }
     c.run(4);
     assert!(c.servers.values().all(|server| server.serving.is_none()), "{:?}", c.modes());
     c.cut.clear();
@@ -160,7 +172,9 @@ fn only_a_follower_that_is_not_synchronized_leaves_a_leader_that_looks_again() {
 fn a_leader_and_its_followers_save_epochs_at_the_same_time() {
     let mut c = Cluster::new(THREE);
     c.server(3).epochs_stuck = true;
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(1);
     let epochs = |c: &Cluster| [1, 3].map(|id| (c.epochs(id).0.0, c.epochs(id).1.0));
     assert_eq!(epochs(&c), [(1, 0), (0, 0)]);

@@ -328,7 +328,9 @@ fn a_full_epoch_with_an_apache_follower_ends_in_a_leader_transfer() {
     let mut c = Cluster::new(&FIVE.replace("observer", "participant"));
     c.last_counter = 5;
     c.strangers.insert(1);
-    (1..=5).for_each(|id| c.start(id));
+    for id in 1..=5 {
+        c.start(id);
+    }
     c.run(2);
     let session = c.open_session(2);
     let elections = c.elections;
@@ -443,7 +445,9 @@ fn a_leader_with_too_many_waiting_requests_gives_up() {
 #[test]
 fn a_configuration_that_fills_an_epoch_comes_into_force_before_it_ends() {
     let mut c = Cluster { reconfig: true, last_counter: 2, ..Cluster::new(THREE) };
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(2);
     let session = c.open_session(3);
     c.server(3).config_stuck = true;
@@ -492,7 +496,9 @@ fn an_epoch_known_only_to_its_leader_is_used_again() {
 fn local_sessions_outlast_an_epoch() {
     let rules = local::Rules { upgrading: true };
     let mut c = Cluster { local_sessions: Some(rules), last_counter: 2, ..Cluster::new(THREE) };
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(2);
     for at in [1, 3] {
         c.event(at, Event::Request(OrderingRequest::OpenSession { cnxn: CNXN, timeout_ms: 30_000, session: None }));

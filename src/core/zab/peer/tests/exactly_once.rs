@@ -25,11 +25,15 @@ fn times_applied(masters: bool, rolls_over: bool, leaders: [i64; 2]) -> usize {
     while rolls_over && c.epochs(3).1 == Epoch(1) {
         c.open_session(3);
     }
-    [1, 2].into_iter().for_each(|id| c.server(id).disk_stuck = true);
+    for id in [1, 2] {
+        c.server(id).disk_stuck = true;
+    }
     c.create_as(4, session, 1, "/n-", 2);
     c.deliver_all();
     reconnect(&mut c, leaders[1]);
-    [1, 2].into_iter().for_each(|id| c.server(id).disk_stuck = false);
+    for id in [1, 2] {
+        c.server(id).disk_stuck = false;
+    }
     c.deliver_all();
     c.assert_agreement();
     let (_, tree) = c.servers[&3].serving.as_ref().expect("it leads");

@@ -48,7 +48,9 @@ fn writes_survive(lose: impl Fn(&mut Cluster), restore: impl Fn(&mut Cluster)) {
         c.create(id, session, 3, &format!("/meanwhile_{id}"));
     }
     c.deliver_all();
-    clients.iter().for_each(|(id, _)| assert_eq!(results(&c, *id), [], "nothing is known yet"));
+    for (id, _) in &clients {
+        assert_eq!(results(&c, *id), [], "nothing is known yet");
+    }
     restore(&mut c);
     settle(&mut c);
     assert_eq!(c.leader(), 2);
@@ -69,7 +71,13 @@ fn writes_that_were_lost_with_the_leader_are_done_by_the_next() {
 
 #[test]
 fn writes_that_the_next_leader_has_are_not_repeated() {
-    let disks = |stuck: bool| move |c: &mut Cluster| [1, 2].into_iter().for_each(|id| c.server(id).disk_stuck = stuck);
+    let disks = |stuck: bool| {
+        move |c: &mut Cluster| {
+            for id in [1, 2] {
+                c.server(id).disk_stuck = stuck;
+            }
+        }
+    };
     writes_survive(disks(true), disks(false));
 }
 
@@ -99,7 +107,9 @@ fn writes_that_were_committed_elsewhere_get_their_results() {
 fn a_write_is_cut_from_the_log(client_leaves: bool) -> Cluster {
     let (mut c, [(_, session), _]) = with_clients();
     c.cut.insert((3, 2));
-    [1, 3].into_iter().for_each(|id| c.server(id).disk_stuck = true);
+    for id in [1, 3] {
+        c.server(id).disk_stuck = true;
+    }
     c.create(1, session, 1, "/a");
     c.deliver_all();
     assert_eq!(c.servers[&1].unflushed().len(), 1);
@@ -137,11 +147,15 @@ fn a_write_that_is_cut_from_the_log_is_dropped_if_its_client_has_left() {
 #[test]
 fn writes_survive_two_elections() {
     let (mut c, [(_, session), _]) = with_clients();
-    [1, 2].into_iter().for_each(|id| c.server(id).disk_stuck = true);
+    for id in [1, 2] {
+        c.server(id).disk_stuck = true;
+    }
     c.create(1, session, 1, "/a");
     c.deliver_all();
     c.kill(3);
-    [1, 2].into_iter().for_each(|id| c.server(id).disk_stuck = false);
+    for id in [1, 2] {
+        c.server(id).disk_stuck = false;
+    }
     c.server(1).epochs_stuck = true;
     settle(&mut c);
     c.kill(2);
@@ -203,7 +217,9 @@ fn a_stopping_leader_costs_the_clients_of_others_nothing() {
     c.deliver_all();
     settle(&mut c);
     assert_eq!(c.leader(), 2);
-    clients.iter().for_each(|(id, _)| assert_eq!(results(&c, *id), [(1, true), (2, true)], "server {id}"));
+    for (id, _) in &clients {
+        assert_eq!(results(&c, *id), [(1, true), (2, true)], "server {id}");
+    }
     assert_kept(&c);
 }
 
@@ -280,7 +296,9 @@ fn handshakes_and_syncs_wait_for_the_next_leader() {
 
 /// Server 1 loses its connection to a leader that goes on, and connects again.
 pub(super) fn hang_up_on(c: &mut Cluster, learner: i64) {
-    c.links.values_mut().filter(|link| link.learner == learner).for_each(|link| link.open = false);
+    for link in c.links.values_mut().filter(|link| link.learner == learner) {
+        link.open = false;
+    }
     c.hang_up();
     settle(c);
 }
@@ -289,7 +307,9 @@ pub(super) fn hang_up_on(c: &mut Cluster, learner: i64) {
 #[track_caller]
 fn a_write_is_done_once(hears: bool) {
     let (mut c, [(_, session), _]) = with_clients();
-    [2, 3].into_iter().for_each(|id| c.server(id).disk_stuck = true);
+    for id in [2, 3] {
+        c.server(id).disk_stuck = true;
+    }
     if !hears {
         c.cut.insert((3, 1));
     }
@@ -298,7 +318,9 @@ fn a_write_is_done_once(hears: bool) {
     c.cut.clear();
     hang_up_on(&mut c, 1);
     assert_eq!((c.leader(), results(&c, 1)), (3, vec![]));
-    [2, 3].into_iter().for_each(|id| c.server(id).disk_stuck = false);
+    for id in [2, 3] {
+        c.server(id).disk_stuck = false;
+    }
     c.create(1, session, 2, "/next");
     c.deliver_all();
     assert_eq!(results(&c, 1), [(1, true), (2, true)]);
@@ -317,16 +339,22 @@ fn a_leader_that_goes_on_does_not_repeat_what_it_has_proposed() {
 #[test]
 fn an_observer_that_returns_to_its_leader_repeats_no_write() {
     let mut c = Cluster::new(&THREE.replace("version", "server.4=h:7:8:observer\nversion"));
-    (1..=4).for_each(|id| c.start(id));
+    for id in 1..=4 {
+        c.start(id);
+    }
     c.run(2);
     let session = c.open_session(4);
-    [1, 2].into_iter().for_each(|id| c.server(id).disk_stuck = true);
+    for id in [1, 2] {
+        c.server(id).disk_stuck = true;
+    }
     c.create_as(4, session, 1, "/n-", 2);
     c.deliver_all();
     hang_up_on(&mut c, 4);
     let is_closed = |answer: &OrderingReply| matches!(answer, OrderingReply::Undecided(CNXN));
     assert!(c.servers[&4].answers.iter().any(is_closed), "{:?}", c.servers[&4].answers);
-    [1, 2].into_iter().for_each(|id| c.server(id).disk_stuck = false);
+    for id in [1, 2] {
+        c.server(id).disk_stuck = false;
+    }
     c.deliver_all();
     c.assert_everywhere("/n-0000000000", true);
     c.assert_everywhere("/n-0000000001", false);
@@ -345,11 +373,15 @@ fn apaches_leader_goes_on(arrives: bool) {
     c.event(1, Event::Request(OrderingRequest::OpenSession { cnxn: other, timeout_ms: 30_000, session: None }));
     c.deliver_all();
     c.server(1).answers.clear();
-    [2, 3].into_iter().for_each(|id| c.server(id).disk_stuck = true);
+    for id in [2, 3] {
+        c.server(id).disk_stuck = true;
+    }
     c.cut.insert(if arrives { (3, 1) } else { (1, 3) });
     c.create(1, session, 1, "/a");
     c.deliver_all();
-    c.links.values_mut().filter(|link| link.learner == 1).for_each(|link| link.open = false);
+    for link in c.links.values_mut().filter(|link| link.learner == 1) {
+        link.open = false;
+    }
     c.hang_up();
     c.cut.clear();
     let mut told = 0;
@@ -360,7 +392,9 @@ fn apaches_leader_goes_on(arrives: bool) {
             told = told.max(sent.iter().filter(|packet| packet.kind == PacketKind::Revalidate).count());
         }
     }
-    [2, 3].into_iter().for_each(|id| c.server(id).disk_stuck = false);
+    for id in [2, 3] {
+        c.server(id).disk_stuck = false;
+    }
     c.deliver_all();
     assert_eq!((c.leader(), told), (3, usize::from(arrives)), "the idle connection claims nothing");
     let answers = &c.servers[&1].answers;
@@ -387,7 +421,9 @@ fn a_leader_loses_its_followers() -> (Cluster, SessionId) {
     let other = CnxnId { slot: 8, ..CNXN };
     c.event(3, Event::Request(OrderingRequest::OpenSession { cnxn: other, timeout_ms: 30_000, session: None }));
     c.deliver_all();
-    [1, 2].into_iter().for_each(|id| c.server(id).disk_stuck = true);
+    for id in [1, 2] {
+        c.server(id).disk_stuck = true;
+    }
     c.create(3, session, 1, "/a");
     c.deliver_all();
     for id in [1, 2] {
@@ -412,7 +448,9 @@ fn a_leader_loses_its_followers() -> (Cluster, SessionId) {
 #[test]
 fn a_leader_that_leads_again_keeps_its_clients() {
     let (mut c, session) = a_leader_loses_its_followers();
-    [1, 2].into_iter().for_each(|id| c.start(id));
+    for id in [1, 2] {
+        c.start(id);
+    }
     settle(&mut c);
     assert_eq!(c.leader(), 3);
     c.create(3, session, 4, "/c");
@@ -430,7 +468,9 @@ fn a_leader_that_leads_again_keeps_its_clients() {
 fn a_leader_that_follows_sends_its_lost_writes_to_the_next() {
     let (mut c, _) = a_leader_loses_its_followers();
     c.cut = BTreeSet::from([(1, 3), (2, 3), (3, 1), (3, 2)]);
-    [1, 2].into_iter().for_each(|id| c.start(id));
+    for id in [1, 2] {
+        c.start(id);
+    }
     settle(&mut c);
     c.cut.clear();
     settle(&mut c);
@@ -457,7 +497,9 @@ fn a_leader_is_falsely_suspected(
     ask(&mut c, session);
     c.deliver_all();
     let serving = c.server(3).serving.take();
-    [1, 2].into_iter().for_each(|id| c.event(id, Event::LeaderSuspected(ServerId(3))));
+    for id in [1, 2] {
+        c.event(id, Event::LeaderSuspected(ServerId(3)));
+    }
     c.hang_up();
     c.cut.clear();
     settle(&mut c);

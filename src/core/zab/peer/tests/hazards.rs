@@ -71,8 +71,12 @@ fn interrupt_everywhere(id: i64, prepare: fn() -> Cluster, there: &[&str], gone:
             c.run(60);
             let context = format!("interrupted after {steps} steps, crash: {crash}");
             c.assert_whole(&context);
-            there.iter().for_each(|path| c.assert_everywhere(path, true));
-            gone.iter().for_each(|path| c.assert_everywhere(path, false));
+            for path in there {
+                c.assert_everywhere(path, true);
+            }
+            for path in gone {
+                c.assert_everywhere(path, false);
+            }
             if was_done {
                 assert!(steps > 5, "{context}: there was nothing to interrupt");
                 break;
@@ -217,7 +221,9 @@ fn h5_a_proposal_from_before_newleader_is_committed_after_it() {
         if as_apache {
             sent.swap(new_leader, new_leader + 1);
             let mut bytes = Vec::new();
-            sent.iter().for_each(|packet| packet.encode(&mut bytes));
+            for packet in &sent {
+                packet.encode(&mut bytes);
+            }
             let link = c.links.values_mut().find(|link| link.learner == 1).expect("server 1 follows");
             link.down = [Sent::Bytes(bytes.into())].into();
         }
@@ -289,7 +295,9 @@ fn a_tree_that_differs_stays_suspect_after_an_interrupted_snapshot() {
         c.server(1).disk.condition = DataCondition::Differs;
         c.start(1);
         c.elect();
-        (0..steps).for_each(|_| _ = c.step());
+        for _ in 0..steps {
+            _ = c.step();
+        }
         c.cut.extend([(1, 2), (1, 3)]);
         c.break_links(1);
         while c.step() {}
@@ -407,7 +415,9 @@ fn a_server_with_a_wrong_tree_leads_only_after_it_has_read_its_own_back() {
     assert_eq!(c.leader(), 2);
     c.start(3);
     c.run(4);
-    ["/before", "/late", "/more"].iter().for_each(|path| c.assert_everywhere(path, true));
+    for path in &["/before", "/late", "/more"] {
+        c.assert_everywhere(path, true);
+    }
     c.assert_agreement();
 }
 
@@ -420,11 +430,17 @@ fn a_server_with_another_tree_than_the_others_copies_theirs() {
         c.write(1, "/a");
         let before = c.servers[&3].disk.state();
         c.write(1, "/b");
-        [1, 2, 3].iter().for_each(|id| c.kill(*id));
-        (1..=3).for_each(|id| c.purge_log(id));
+        for id in [1, 2, 3] {
+            c.kill(id);
+        }
+        for id in 1..=3 {
+            c.purge_log(id);
+        }
         let disk = &mut c.server(3).disk;
         disk.base = before.begin_at(disk.base.tree().zxid());
-        running.iter().for_each(|id| c.start(*id));
+        for id in running {
+            c.start(*id);
+        }
         c.run(4);
         if running.len() == 2 {
             // Nobody can tell which of the two is right.
@@ -446,11 +462,17 @@ fn a_follower_with_another_tree_copies_the_leaders_once_a_quorum_has_it() {
     c.write(1, "/a");
     let before = c.servers[&2].disk.state();
     c.write(1, "/b");
-    [1, 2, 3].iter().for_each(|id| c.kill(*id));
-    (1..=3).for_each(|id| c.purge_log(id));
+    for id in [1, 2, 3] {
+        c.kill(id);
+    }
+    for id in 1..=3 {
+        c.purge_log(id);
+    }
     let disk = &mut c.server(2).disk;
     disk.base = before.begin_at(disk.base.tree().zxid());
-    [2, 3].iter().for_each(|id| c.start(*id));
+    for id in [2, 3] {
+        c.start(id);
+    }
     c.run(4);
     assert!(c.servers[&2].serving.is_some() && c.servers[&2].disk.state().get("/b").is_none(), "it is a tie");
     c.start(1);
@@ -467,12 +489,16 @@ fn servers_that_differ_from_the_digests_lead_only_if_they_must() {
         let mut c = Cluster::three();
         c.run(2);
         c.write(1, "/a");
-        [1, 2, 3].iter().for_each(|id| c.kill(*id));
+        for id in [1, 2, 3] {
+            c.kill(id);
+        }
         c.server(3).disk.condition = DataCondition::Differs;
         if running.len() == 2 {
             c.server(1).disk.condition = DataCondition::Differs;
         }
-        running.iter().for_each(|id| c.start(*id));
+        for id in running {
+            c.start(*id);
+        }
         c.run(4);
         assert_eq!(c.servers[&1].serving.is_some(), running.len() == 3);
         // They wait for `initLimit`.
@@ -631,7 +657,9 @@ fn a_server_with_data_of_a_later_epoch_stays_out() {
     assert_eq!((c.epochs(2), c.servers[&1].disk.epochs), ((Epoch(1), Epoch(1)), epochs));
     c.write(3, "/b");
     c.run(2);
-    ["/a", "/b"].iter().for_each(|path| c.assert_everywhere(path, true));
+    for path in &["/a", "/b"] {
+        c.assert_everywhere(path, true);
+    }
 }
 
 #[test]
@@ -675,7 +703,9 @@ fn session_ids_stay_unique_when_the_clock_goes_back() {
     let mut c = Cluster::new(THREE);
     // Both clocks always show the same millisecond.
     c.stopped_clocks = BTreeMap::from([(1, WallMs(1_700_000_000_000)), (3, WallMs(1_700_000_000_000))]);
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(2);
     let mut ids = BTreeSet::new();
     for round in 0..4 {
@@ -796,9 +826,13 @@ fn link_of_server_1(c: &Cluster) -> LearnerLinkId {
 #[test]
 fn a_learner_asks_for_everything_after_a_gap() {
     let mut c = Cluster { history: Limits { count_min: 2, bytes_max: 0 }, ..Cluster::new(THREE) };
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(2);
-    (0..5).for_each(|number| c.write(2, &format!("/n{number}")));
+    for number in 0..5 {
+        c.write(2, &format!("/n{number}"));
+    }
     let link = link_of_server_1(&c);
     let (_, mut proposal) = creation(&c.servers[&3].disk.state(), "/n");
     proposal.zxid = proposal.zxid.next();

@@ -55,7 +55,9 @@ fn an_uncommitted_transaction_of_a_lost_leader_is_truncated() {
 fn a_fresh_server_gets_a_snapshot_and_starts_from_it() {
     let mut c = Cluster::new(THREE);
     c.history = Limits { bytes_max: 1 << 20, ..Limits::default() };
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.kill(1);
     c.run(2);
     let session = c.open_session(2);
@@ -131,7 +133,9 @@ fn a_follower_far_behind_gets_transactions_from_the_log() {
         let mut c = Cluster::new(THREE);
         c.history = Limits { count_min: 2, bytes_max: 0 };
         c.snapshot_size_factor = 0.5;
-        (1..=3).for_each(|id| c.start(id));
+        for id in 1..=3 {
+            c.start(id);
+        }
         c.run(3);
         let leader = c.leader();
         let away = if leader == 1 { 2 } else { 1 };
@@ -143,7 +147,9 @@ fn a_follower_far_behind_gets_transactions_from_the_log() {
             c.write(leader, &format!("/n{number}"));
             c.run(1);
         }
-        told.into_iter().for_each(|stored| c.event(leader, Event::Stored(stored)));
+        if let Some(stored) = told {
+            c.event(leader, Event::Stored(stored));
+        }
         c.start(away);
         c.elect();
         c.write(leader, "/meanwhile");
@@ -165,9 +171,13 @@ fn times_to_live_work_after_a_snapshot() {
     let mut c = Cluster::new(THREE);
     c.history = Limits { count_min: 2, bytes_max: 0 };
     c.extended_types = ExtendedTypes::On;
-    (1..=2).for_each(|id| c.start(id));
+    for id in 1..=2 {
+        c.start(id);
+    }
     c.run(3);
-    (0..5).for_each(|number| c.write(2, &format!("/n{number}")));
+    for number in 0..5 {
+        c.write(2, &format!("/n{number}"));
+    }
     c.start(3);
     c.run(3);
     c.kill(2);
@@ -190,7 +200,9 @@ fn times_to_live_work_after_a_snapshot() {
 fn a_slow_snapshot_does_not_time_out_while_it_progresses() {
     let mut c = Cluster::new(THREE);
     c.history = Limits { count_min: 2, bytes_max: 0 };
-    (2..=3).for_each(|id| c.start(id));
+    for id in 2..=3 {
+        c.start(id);
+    }
     c.run(3);
     for number in 0..5 {
         c.write(3, &format!("/n{number}"));
@@ -203,10 +215,14 @@ fn a_slow_snapshot_does_not_time_out_while_it_progresses() {
     assert_eq!(c.modes()[0], (1, Some(Mode::Following)));
     c.assert_agreement();
     // The same for a transfer without which there is no quorum.
-    (1..=3).for_each(|id| c.kill(id));
+    for id in 1..=3 {
+        c.kill(id);
+    }
     c.server(1).disk.lose_history();
     c.server(1).disk.condition = DataCondition::Good;
-    [1, 3].into_iter().for_each(|id| c.start(id));
+    for id in [1, 3] {
+        c.start(id);
+    }
     c.run(4 * 35);
     assert_eq!(c.modes(), [(1, Some(Mode::Following)), (2, None), (3, Some(Mode::Leading))]);
 }
@@ -229,7 +245,9 @@ fn create_large_znodes(c: &mut Cluster, prefix: &str) {
 fn a_learner_has_more_time_to_save_a_larger_snapshot() {
     let mut c = Cluster::new(THREE);
     c.history = Limits { count_min: 2, bytes_max: 0 };
-    (2..=3).for_each(|id| c.start(id));
+    for id in 2..=3 {
+        c.start(id);
+    }
     c.run(3);
     create_large_znodes(&mut c, "/n");
     c.snapshot_ms = TICK_MS;
@@ -257,7 +275,9 @@ fn a_learner_has_time_to_log_what_was_proposed_while_it_saved_a_snapshot() {
     for (is_own_timeout, steps) in [(true, 4 * 5 + 1), (false, 4 * (10 + 5))] {
         let mut c = Cluster::new(THREE);
         c.history = Limits { count_min: 2, bytes_max: 0 };
-        (1..=3).for_each(|id| c.start(id));
+        for id in 1..=3 {
+            c.start(id);
+        }
         c.run(3);
         c.kill(1);
         create_large_znodes(&mut c, "/n");
@@ -293,17 +313,23 @@ fn a_follower_of_apache_may_wait_for_others() {
     let others = "server.4=h:7:8:participant\nserver.5=h:9:10:participant\nversion=0";
     let mut c = Cluster::new(&THREE.replace("version=0", others));
     c.history = Limits { count_min: 2, bytes_max: 0 };
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(3);
     for number in 0..5 {
         c.write(3, &format!("/n{number}"));
     }
-    (1..=3).for_each(|id| c.kill(id));
+    for id in 1..=3 {
+        c.kill(id);
+    }
     c.server(1).disk.lose_history();
     c.server(1).disk.condition = DataCondition::Good;
     c.strangers.insert(2);
     c.snapshot_ms = 2 * c.settings(1).sync_ms();
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(4 * 12);
     assert_eq!(c.modes()[..3], [(1, Some(Mode::Following)), (2, Some(Mode::Following)), (3, Some(Mode::Leading))]);
     assert_eq!(c.elections, 6, "the first one is enough");

@@ -65,7 +65,9 @@ fn clients_learn_of_the_features_while_every_server_has_them() {
 fn a_server_of_apache_also_counts_while_it_is_away() {
     let mut c = Cluster::new(&format!("server.4=h:7:8:participant\nserver.5=h:9:10:participant\n{THREE}"));
     c.strangers.insert(1);
-    (1..=5).for_each(|id| c.start(id));
+    for id in 1..=5 {
+        c.start(id);
+    }
     c.run(2);
     c.kill(1);
     c.run(3);
@@ -104,7 +106,9 @@ fn the_features_stay_when_a_leader_of_ringkeeper_dies() {
 fn under_a_leader_of_apache_a_client_must_ask_again() {
     let mut c = Cluster::new(THREE);
     c.strangers.insert(3);
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(2);
     assert_eq!(c.leader(), 3);
     assert!(!offers(&mut c, 1));

@@ -37,7 +37,9 @@ fn a_leader_that_is_cut_off_answers_no_sync() {
 fn syncs_that_arrive_together_share_a_question() {
     let mut c = Cluster::three();
     c.run(2);
-    (0..3).for_each(|_| c.sync(3));
+    for _ in 0..3 {
+        c.sync(3);
+    }
     let asked = c.on_the_way(1, false).len();
     assert_eq!(asked, 1, "the second question follows the answers to the first");
     c.deliver_all();
@@ -49,7 +51,9 @@ fn syncs_that_arrive_together_share_a_question() {
 fn apaches_learners_are_asked_too() {
     let mut c = Cluster::new(THREE);
     c.strangers.extend([1, 2]);
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(2);
     for _ in 0..3 {
         c.cut.insert((1, 3));
@@ -70,7 +74,9 @@ fn apaches_learners_are_asked_too() {
 #[test]
 fn a_leader_alone_answers_at_once() {
     let mut c = Cluster::new("server.1=h:1:2:participant\nserver.2=h:3:4:observer\nversion=0");
-    (1..=2).for_each(|id| c.start(id));
+    for id in 1..=2 {
+        c.start(id);
+    }
     c.run(2);
     c.sync(1);
     assert_eq!(c.synced(1), 1);

@@ -126,7 +126,9 @@ fn a_silent_leader_does_not_prolong_sessions() {
     let mut c = Cluster::three();
     c.run(2);
     let session = c.open_session(3);
-    [1, 2].into_iter().for_each(|id| c.event(id, Event::LeaderSuspected(ServerId(3))));
+    for id in [1, 2] {
+        c.event(id, Event::LeaderSuspected(ServerId(3)));
+    }
     c.kill(3);
     super::failover::settle(&mut c);
     assert!(c.deadline(session) <= c.now.after_ms(30_000 + TICK_MS));
@@ -161,7 +163,9 @@ fn the_grant_of_an_observer_master_overtakes_its_transactions() {
 #[test]
 fn a_leader_in_a_minority_grants_nothing() {
     let mut c = Cluster::new(FIVE_VOTERS);
-    (1..=5).for_each(|id| c.start(id));
+    for id in 1..=5 {
+        c.start(id);
+    }
     c.run(2);
     let session = c.open_session(1);
     c.cut.extend([(2, 5), (3, 5), (4, 5)]);
@@ -189,7 +193,9 @@ fn an_observer_and_the_leader_are_no_quorum() {
 fn apaches_leader_gets_touches_without_its_ping() {
     let mut c = Cluster::new(THREE);
     c.strangers.insert(3);
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(2);
     let session = c.open_session(1);
     c.run(10);
@@ -203,7 +209,9 @@ fn apaches_leader_gets_touches_without_its_ping() {
 fn apaches_leader_and_one_of_four_followers_prove_no_quorum() {
     let mut c = Cluster::new(FIVE_VOTERS);
     c.strangers.insert(5);
-    (1..=5).for_each(|id| c.start(id));
+    for id in 1..=5 {
+        c.start(id);
+    }
     c.run(2);
     let session = c.open_session(1);
     c.renew(1, session);

@@ -101,7 +101,9 @@ fn observers_get_large_batches_of_commits() {
     let link = |c: &Cluster| c.links.iter().find(|(_, link)| link.learner == 4).map(|(id, _)| *id);
     let before = link(&c);
     let master = master(&c, 4);
-    [1, 2, 3].into_iter().filter(|id| *id != master).for_each(|id| c.server(id).disk_stuck = true);
+    for id in [1, 2, 3].into_iter().filter(|id| *id != master) {
+        c.server(id).disk_stuck = true;
+    }
     for n in 0..10 {
         c.create(3, session, n + 1, &format!("/n{n}"));
     }
@@ -109,7 +111,9 @@ fn observers_get_large_batches_of_commits() {
     assert!(c.servers[&4].serving.as_ref().unwrap().1.get("/n0").is_none(), "it waits for a quorum");
     c.server(3).disk_stuck = false;
     c.deliver_all();
-    [1, 2].into_iter().for_each(|id| c.server(id).disk_stuck = false);
+    for id in [1, 2] {
+        c.server(id).disk_stuck = false;
+    }
     c.deliver_all();
     c.assert_everywhere("/n9", true);
     assert_eq!(link(&c), before, "it was not sent away");

@@ -14,7 +14,9 @@ impl Cluster {
 /// The leader has died, and server 1 has connected to the next one, which does not know yet that it leads.
 fn a_follower_is_too_early() -> Cluster {
     let mut c = Cluster { has_proxies: true, ..Cluster::new(THREE) };
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(2);
     c.open_session(1);
     c.kill(3);
@@ -26,7 +28,9 @@ fn a_follower_is_too_early() -> Cluster {
 fn a_follower_that_is_too_early_connects_again_without_an_election() {
     let mut c = a_follower_is_too_early();
     let elections = c.elections;
-    (0..3).for_each(|_| c.hang_up());
+    for _ in 0..3 {
+        c.hang_up();
+    }
     c.elect_at(2, 2);
     c.hang_up();
     c.deliver_all();
@@ -51,7 +55,9 @@ fn an_observer_tries_the_next_master_without_an_election() {
     // Its next master is the dead one.
     let alive = master(&c, 4);
     c.kill(3 - alive);
-    c.links.values_mut().filter(|link| link.learner == 4).for_each(|link| link.open = false);
+    for link in c.links.values_mut().filter(|link| link.learner == 4) {
+        link.open = false;
+    }
     c.hang_up();
     let mut looks = 0;
     for _ in 0..20 {

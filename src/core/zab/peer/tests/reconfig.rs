@@ -470,10 +470,14 @@ fn a_leader_is_lost_while_it_gives_an_observer_a_vote() {
     let mut c = Cluster::reconfigurable(&[(1, P), (2, P), (3, P), (4, O)]);
     let session = c.open_session(3);
     // Nothing is committed.
-    (1..=2).for_each(|id| c.server(id).disk_stuck = true);
+    for id in 1..=2 {
+        c.server(id).disk_stuck = true;
+    }
     assert_eq!(c.reconfigure(3, session, 1, &format!("server.4={}", line(4, P)), ""), None);
     c.kill(3);
-    (1..=2).for_each(|id| c.server(id).disk_stuck = false);
+    for id in 1..=2 {
+        c.server(id).disk_stuck = false;
+    }
     c.run(6);
     assert_eq!(c.leader(), 2);
     assert_eq!(c.members(), "1p 2p 3p 4p");

@@ -13,7 +13,9 @@ const SYNC: i32 = 2;
 fn heard(c: &mut Cluster, asker: i64) -> Vec<PacketKind> {
     let [moving, session] = [(); 2].map(|()| c.open_session(asker));
     let leader = c.leader();
-    (1..=3).for_each(|id| c.server(id).disk_stuck = true);
+    for id in 1..=3 {
+        c.server(id).disk_stuck = true;
+    }
     c.create(asker, session, 1, "/before");
     c.event(
         asker,
@@ -62,11 +64,15 @@ fn heard(c: &mut Cluster, asker: i64) -> Vec<PacketKind> {
 fn answers_and_commits_keep_the_order_of_requests() {
     use PacketKind::*;
     let mut c = Cluster::new(&THREE.replace("version", "server.4=h:7:8:observer\nversion"));
-    (1..=4).for_each(|id| c.start(id));
+    for id in 1..=4 {
+        c.start(id);
+    }
     c.run(3);
     assert_eq!(heard(&mut c, 1), [Commit, Sync, Revalidate, Commit]);
     let mut c = Cluster::new(&THREE.replace("version", "server.4=h:7:8:observer\nversion"));
-    (1..=4).for_each(|id| c.start(id));
+    for id in 1..=4 {
+        c.start(id);
+    }
     c.run(3);
     assert_eq!(heard(&mut c, 4), [Inform, Sync, Revalidate, Inform]);
     let mut c = started(Cluster {

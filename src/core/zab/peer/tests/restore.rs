@@ -38,8 +38,12 @@ fn all_servers_get_the_restored_state_without_sessions() {
     c.write(2, "/after");
     c.assert_everywhere("/after", true);
     // After a restart of all servers, the new state is there, and nothing of the old one.
-    (1..=3).for_each(|id| c.kill(id));
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.kill(id);
+    }
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(3);
     c.assert_everywhere("/after", true);
     c.assert_everywhere("/late", false);

@@ -42,7 +42,9 @@ fn each_server_throttles_the_connects_of_its_own_clients() {
         throttle,
         ..Cluster::new("server.1=h:1:2:participant\nserver.2=h:3:4:participant\nserver.3=h:5:6:participant\nversion=0")
     };
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(2);
     for at in 1..=3 {
         let session = c.open_session(at);

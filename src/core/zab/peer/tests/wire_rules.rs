@@ -23,7 +23,9 @@ fn point_05_an_epoch_is_durable_before_it_is_acknowledged() {
     for id in [1, 3] {
         c.server(id).epochs_stuck = true;
     }
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(1);
     assert_eq!(c.epochs(2), (Epoch(1), Epoch(0)), "the leader does not lead before it has accepted the epoch too");
     c.cut.insert((1, 3));
@@ -54,7 +56,9 @@ fn point_05_an_epoch_that_was_accepted_before_is_acknowledged_by_minus_1() {
 fn point_08_observers_get_the_history_as_proposals_and_commits_then_inform() {
     use PacketKind::*;
     let mut c = Cluster::new(&THREE.replace("version", "server.4=h:7:8:observer\nversion"));
-    (1..=4).for_each(|id| c.start(id));
+    for id in 1..=4 {
+        c.start(id);
+    }
     c.run(3);
     c.kill(4);
     c.write(1, "/missed");

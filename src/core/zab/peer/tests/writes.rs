@@ -140,7 +140,9 @@ fn events_of_an_ensemble_are_counted() {
         "server.1=h:1:2:participant\nserver.2=h:3:4:participant\nserver.3=h:5:6:participant\n\
          server.4=h:7:8:observer\nversion=0",
     );
-    (1..=4).for_each(|id| c.start(id));
+    for id in 1..=4 {
+        c.start(id);
+    }
     c.run(3);
     let session = c.open_session(1);
     c.create(1, session, 1, "/a");
@@ -218,7 +220,9 @@ fn a_sync_is_answered_after_pending_writes() {
 fn transactions_too_large_for_learners_are_not_proposed() {
     let mut c = Cluster::new(THREE);
     c.txn_bytes_max = 4096;
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(3);
     let session = c.open_session(1);
     for number in 0..500 {

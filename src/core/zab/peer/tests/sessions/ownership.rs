@@ -107,7 +107,9 @@ fn a_learner_keeps_its_sessions_while_it_has_no_link() {
     let session = c.open_session(1);
     c.cut.insert((3, 1));
     move_to(&mut c, 2, session);
-    c.links.values_mut().filter(|link| link.learner == 2).for_each(|link| link.open = false);
+    for link in c.links.values_mut().filter(|link| link.learner == 2) {
+        link.open = false;
+    }
     c.hang_up();
     c.create(1, session, 1, "/late");
     c.deliver_all();
@@ -133,7 +135,9 @@ fn the_leader_fences_for_a_learner_that_does_not() {
 #[test]
 fn a_new_leader_knows_where_a_session_has_moved() {
     let mut c = Cluster::new(&THREE.replace("version", "server.4=h:7:8:observer\nversion"));
-    (1..=4).for_each(|id| c.start(id));
+    for id in 1..=4 {
+        c.start(id);
+    }
     c.run(2);
     let session = c.open_session(4);
     move_to(&mut c, 1, session);
@@ -244,7 +248,9 @@ fn a_reconnect_hears_of_its_session_without_a_flush() {
     for at in [1, 3] {
         let mut c = three();
         let session = c.open_session(2);
-        (1..=3).for_each(|id| c.server(id).disk_stuck = true);
+        for id in 1..=3 {
+            c.server(id).disk_stuck = true;
+        }
         c.create(2, session, 1, "/a");
         c.deliver_all();
         shake_hands(&mut c, at, CNXN, session, 30_000);
@@ -272,7 +278,9 @@ fn a_move_does_not_close_the_old_connection_at_another_server() {
 fn a_leader_that_is_cut_off_reports_no_expired_session() {
     for at in [1, 3] {
         let mut c = Cluster::new(&THREE.replace("version", "server.4=h:7:8:participant\nversion"));
-        (1..=3).for_each(|id| c.start(id));
+        for id in 1..=3 {
+            c.start(id);
+        }
         c.run(2);
         c.cut.insert((2, 3));
         shake_hands(&mut c, at, CNXN, SessionId(77), 30_000);
@@ -303,7 +311,9 @@ fn a_longer_timeout_is_logged_before_the_handshake_ends() {
 #[test]
 fn a_longer_timeout_is_part_of_a_snapshot() {
     let mut c = Cluster { history: Limits { count_min: 0, bytes_max: 0 }, ..Cluster::new(THREE) };
-    (2..=3).for_each(|id| c.start(id));
+    for id in 2..=3 {
+        c.start(id);
+    }
     c.run(2);
     c.event(3, Event::Request(OrderingRequest::OpenSession { cnxn: CNXN, timeout_ms: 4_000, session: None }));
     c.deliver_all();
@@ -367,7 +377,9 @@ fn lost_owners_are_detected() {
 fn no_write_overtakes_a_request_that_apaches_leader_does_not_know() {
     for local_sessions in [None, Some(local::Rules { upgrading: false })] {
         let mut c = Cluster { local_sessions, strangers: BTreeSet::from([3]), ..Cluster::new(THREE) };
-        (1..=3).for_each(|id| c.start(id));
+        for id in 1..=3 {
+            c.start(id);
+        }
         c.run(2);
         let session = if local_sessions.is_some() { local_sessions::open_local(&mut c, 1) } else { c.open_session(1) };
         c.create(1, session, 1, "/before");
@@ -401,10 +413,14 @@ fn the_expiry_of_a_session_is_no_result_of_a_write() {
 #[test]
 fn a_local_session_continues_after_a_write_of_its_closed_connection() {
     let mut c = Cluster { local_sessions: Some(local::Rules { upgrading: false }), ..Cluster::new(THREE) };
-    (1..=3).for_each(|id| c.start(id));
+    for id in 1..=3 {
+        c.start(id);
+    }
     c.run(2);
     let session = local_sessions::open_local(&mut c, 1);
-    [2, 3].into_iter().for_each(|id| c.server(id).disk_stuck = true);
+    for id in [2, 3] {
+        c.server(id).disk_stuck = true;
+    }
     c.cut.insert((3, 1));
     c.create(1, session, 1, "/a");
     c.deliver_all();
@@ -415,7 +431,9 @@ fn a_local_session_continues_after_a_write_of_its_closed_connection() {
     c.deliver_all();
     let is_attached = |c: &Cluster| c.servers[&1].answers.iter().any(|it| matches!(it, OrderingReply::Attached { .. }));
     assert!(!is_attached(&c), "the client could use the xid again");
-    [2, 3].into_iter().for_each(|id| c.server(id).disk_stuck = false);
+    for id in [2, 3] {
+        c.server(id).disk_stuck = false;
+    }
     c.deliver_all();
     assert!(is_attached(&c));
     c.assert_everywhere("/a", true);
