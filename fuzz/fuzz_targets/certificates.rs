@@ -24,7 +24,7 @@ fuzz_target!(|data: &[u8]| {
     let _ = trust::is_for_client(&shown, [127, 0, 0, 1].into());
     let now = UnixTime::now();
     for role in [Role::Client, Role::Server] {
-        let _ = TRUST.judge(&shown, std::slice::from_ref(&shown), now, role);
+        let _ = TRUST.verify_chain(&shown, std::slice::from_ref(&shown), now, role);
     }
     let _ = TRUST.path(&shown, std::slice::from_ref(&shown), now);
     let _ = files::parse(data.to_vec());

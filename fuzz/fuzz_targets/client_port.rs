@@ -120,13 +120,13 @@ impl World {
                 self.reconnect(index);
             }
         }
-        for asked in self.cnxns.take_texts() {
-            self.cnxns.answer_text(asked.cnxn, asked.word.word().as_bytes());
+        for asked in self.cnxns.take_commands() {
+            self.cnxns.finish_text(asked.cnxn, asked.word.word().as_bytes());
         }
-        while self.cnxns.has_more() {
-            self.cnxns.do_some();
+        while self.cnxns.has_deferred_work() {
+            self.cnxns.run_deferred();
         }
-        let actions = self.node.order(self.now, WALL, self.cnxns.take_asks());
+        let actions = self.node.order(self.now, WALL, self.cnxns.take_ordering_requests());
         self.carry_out(actions);
         self.cnxns.take_ready();
     }
@@ -140,7 +140,7 @@ impl World {
     fn carry_out(&mut self, actions: Vec<Action>) {
         for action in actions {
             match action {
-                Action::Answer(_, answer) => self.cnxns.answer(self.now, &answer),
+                Action::Reply(_, answer) => self.cnxns.on_ordering_reply(self.now, &answer),
                 Action::Publish(batch) => self.cnxns.committed(self.now, &batch),
                 action => panic!("a standalone server does not want {action:?}"),
             }

@@ -35,7 +35,7 @@ fuzz_target!(|data: &[u8]| {
     fs::write(&path, &text).expect("a file can be written");
     let Ok(loaded) = Config::parse(&text, path.as_ref()) else { return };
     let Some(ensemble) = loaded.config.ensemble else { return };
-    DynamicFiles::new(path.as_ref(), ensemble.my_id).keep(&ensemble.view).expect("there is room");
+    DynamicFiles::new(path.as_ref(), ensemble.my_id).save(&ensemble.view).expect("there is room");
     let text = fs::read(&path).expect("it is there");
     let again = Config::parse(&text, path.as_ref()).expect("what was written can be read").config;
     let view = again.ensemble.expect("it is one still").view;

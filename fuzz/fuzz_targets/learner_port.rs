@@ -206,7 +206,7 @@ impl World {
             looking: false,
             dialling: false,
         };
-        world.happened(None);
+        world.handle_events(None);
         world.elect(leads);
         if leads {
             world.connect();
@@ -218,7 +218,7 @@ impl World {
     fn elect(&mut self, leads: bool) {
         if std::mem::take(&mut self.looking) {
             let leader = if leads && self.node.peer().view().is_voter(ME) { ME } else { OTHER };
-            self.happened([Event::Elected(leader, BTreeSet::from([ME, OTHER]))]);
+            self.handle_events([Event::Elected(leader, BTreeSet::from([ME, OTHER]))]);
         }
     }
 
@@ -240,7 +240,7 @@ impl World {
         } else {
             Event::LearnerConnected(link)
         };
-        self.happened([event]);
+        self.handle_events([event]);
     }
 
     fn lose(&mut self, index: usize) {
@@ -251,15 +251,15 @@ impl World {
 
     fn lose_link(&mut self, link: LearnerLinkId) {
         if self.links.remove(&link).is_some() {
-            self.happened([Event::LinkLost(link, "lost".to_owned())]);
+            self.handle_events([Event::LinkLost(link, "lost".to_owned())]);
         }
     }
 
     fn pass(&mut self, ms: u64) {
         self.now = self.now.after_ms(ms);
-        self.happened([Event::Tick]);
+        self.handle_events([Event::Tick]);
         if std::mem::take(&mut self.dialling) {
-            self.happened([Event::LeaderUnreachable("refused".to_owned())]);
+            self.handle_events([Event::LeaderUnreachable("refused".to_owned())]);
         }
     }
 
@@ -270,7 +270,7 @@ impl World {
             let mut events = Vec::new();
             let taken = incoming.take_events(&mut events);
             let is_more_wanted = events.is_empty();
-            self.happened(events);
+            self.handle_events(events);
             if taken.is_err() {
                 return self.lose_link(id);
             }
@@ -281,8 +281,8 @@ impl World {
     }
 
     /// Passes the events to the server and performs its actions, until there are no more events and flushes.
-    fn happened(&mut self, events: impl IntoIterator<Item = Event>) {
-        let mut actions = self.node.happened(self.now, WALL, events);
+    fn handle_events(&mut self, events: impl IntoIterator<Item = Event>) {
+        let mut actions = self.node.handle_events(self.now, WALL, events);
         let mut performed = 0;
         loop {
             let mut then = Vec::new();
@@ -293,11 +293,11 @@ impl World {
             }
             actions = match self.node.flush(self.now, WALL, &mut self.disk) {
                 Some(mut actions) => {
-                    actions.extend(self.node.happened(self.now, WALL, then));
+                    actions.extend(self.node.handle_events(self.now, WALL, then));
                     actions
                 }
                 None if then.is_empty() => return,
-                None => self.node.happened(self.now, WALL, then),
+                None => self.node.handle_events(self.now, WALL, then),
             };
         }
     }

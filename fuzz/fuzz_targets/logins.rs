@@ -31,7 +31,7 @@ fn log_in_by_kerberos(data: &[u8]) {
     for token in data.split(|byte| *byte == b'\n') {
         match acceptor.step(token) {
             Ok(Step::Token(_)) => {}
-            Ok(Step::Proved(proof)) => {
+            Ok(Step::Authenticated(proof)) => {
                 assert!(proof.principal == "alice@R" && token.starts_with(b"\x01"));
                 break;
             }

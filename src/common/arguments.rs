@@ -16,7 +16,7 @@ pub fn parse<T: Parser>(tip: impl Fn(&str) -> Option<String>) -> T {
 /// Like [`parse`], for arguments that the caller has prepared.
 pub fn parse_from<T: Parser>(arguments: impl Iterator<Item = OsString>, tip: impl Fn(&str) -> Option<String>) -> T {
     let definition = || T::command().arg(generate::option());
-    generate::if_asked(definition);
+    generate::run_if_requested(definition);
     let mut command = definition();
     let mut matches = command.try_get_matches_from_mut(arguments).unwrap_or_else(|error| with_tip(error, tip).exit());
     T::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| error.format(&mut command).exit())
@@ -34,7 +34,7 @@ fn with_tip(mut error: clap::Error, tip: impl Fn(&str) -> Option<String>) -> cla
 }
 
 /// The tip for a word that is the path of a file or directory: the command that most users want for it.
-pub fn before_path(word: &str, command: &str) -> Option<String> {
+pub fn tip_for_path(word: &str, command: &str) -> Option<String> {
     let is_path = word.contains('/') || std::path::Path::new(word).exists();
     is_path.then(|| format!("a command belongs before the path: {command} {word}"))
 }
@@ -60,7 +60,7 @@ mod tests {
     fn a_path_without_a_command_is_understood() {
         let error = |word: &str| {
             let error = Program::try_parse_from(["program", word]).expect_err("it is no command");
-            with_tip(error, |word| before_path(word, "program dump")).to_string()
+            with_tip(error, |word| tip_for_path(word, "program dump")).to_string()
         };
         let text = error("/var/lib/log");
         assert!(text.contains("tip: a command belongs before the path: program dump /var/lib/log"), "{text}");

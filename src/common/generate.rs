@@ -10,14 +10,14 @@ use clap_mangen::Man;
 const OPTION: &str = "generate";
 const MANUAL: &str = "man";
 
-/// The option, for the help text. [`if_asked`] executes it.
+/// The option, for the help text. [`run_if_requested`] executes it.
 pub fn option() -> Arg {
     let option = Arg::new(OPTION).long(OPTION).value_name("WHAT").value_parser(["bash", "zsh", "fish", MANUAL]);
     option.exclusive(true).help("Print the completion script for a shell, or the manual page")
 }
 
 /// If the first argument of this process is `--generate`, prints what it asks for and ends the process.
-pub fn if_asked(definition: impl FnOnce() -> Command) {
+pub fn run_if_requested(definition: impl FnOnce() -> Command) {
     let is_option = |word: OsString| word.to_string_lossy().split('=').next() == Some("--generate");
     if !std::env::args_os().nth(1).is_some_and(is_option) {
         return;

@@ -28,7 +28,7 @@ pub enum Bug {
     /// A leader serves clients before a quorum has its history.
     LeaderBeforeQuorumHasHistory,
     /// A learner gets new proposals only after it has acknowledged NEWLEADER.
-    LateAudience,
+    ProposalsForwardedLate,
     /// A learner forgets the proposals that arrived before UPTODATE.
     PendingLostAtUpToDate,
     /// A learner keeps no synchronised transactions in memory, so a later DIFF has a gap (ZOOKEEPER-4925).
@@ -94,7 +94,7 @@ pub enum Bug {
     /// In an election, only the first vote of each server counts.
     StaleVoteKept,
     /// A leader answers learners only after the whole batch of commits, not after their transaction.
-    AnswersBehindBatch,
+    RepliesAfterBatch,
     /// A standalone server answers writes before it has flushed them.
     StandaloneAckBeforeFlush,
     /// While requests wait for room on the disk, later ones of the same connection overtake them.
@@ -126,7 +126,7 @@ pub enum Bug {
     /// Requests that were lost with the leader are not sent to the next one.
     LostRequestsForgotten,
     /// Requests go to the next leader in reverse order.
-    AskedAgainReversed,
+    ResentInReverse,
     /// A server closes the connections of its clients as soon as it loses its leader.
     ClientsNotHeld,
     /// A server without a leader keeps its clients for ever.
@@ -138,7 +138,7 @@ pub enum Bug {
     /// A new leader does not count an observer that gets a vote.
     PromotedObserverIgnored,
     /// A leader proposes members that it has not heard of for `syncLimit`.
-    MembersNotAsked,
+    MembersNotPinged,
     /// A leader answers a `sync` without asking whether it still leads (ZOOKEEPER-1675).
     SyncWithoutQuorum,
     /// A server with another tree than the others may lead.
@@ -250,7 +250,7 @@ impl Bug {
         Bug::FollowerShowsProposals,
         Bug::CommitWithoutQuorum,
         Bug::LeaderBeforeQuorumHasHistory,
-        Bug::LateAudience,
+        Bug::ProposalsForwardedLate,
         Bug::PendingLostAtUpToDate,
         Bug::HoleInHistory,
         Bug::PartialSnapshotKept,
@@ -283,7 +283,7 @@ impl Bug {
         Bug::NewerSnapshotKept,
         Bug::SnapshotsPurgedTooEarly,
         Bug::StaleVoteKept,
-        Bug::AnswersBehindBatch,
+        Bug::RepliesAfterBatch,
         Bug::StandaloneAckBeforeFlush,
         Bug::HeldOvertaken,
         Bug::HeldReversed,
@@ -299,13 +299,13 @@ impl Bug {
         Bug::WritesRepeated,
         Bug::HeldAfterSnapshot,
         Bug::LostRequestsForgotten,
-        Bug::AskedAgainReversed,
+        Bug::ResentInReverse,
         Bug::ClientsNotHeld,
         Bug::HeldForEver,
         Bug::UnreachableElectedAgain,
         Bug::LeaderWithoutRoomStays,
         Bug::PromotedObserverIgnored,
-        Bug::MembersNotAsked,
+        Bug::MembersNotPinged,
         Bug::SyncWithoutQuorum,
         Bug::WrongTreeLeads,
         Bug::AckBeyondFlush,

@@ -259,7 +259,7 @@ impl Library {
         let name = principal.as_ref().map(|principal| self.name(principal, PRINCIPAL)).transpose()?;
         let mut store = Vec::new();
         let cache = match cache {
-            Cache::Usual => None,
+            Cache::Default => None,
             Cache::File(file) => Some(file.clone()),
             Cache::Own => Some(format!("MEMORY:ringkeeper-{}", principal.as_deref().unwrap_or_default())),
         };

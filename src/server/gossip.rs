@@ -136,7 +136,7 @@ impl Gossip {
     }
 
     /// Adds the notices to a message for another server if it is a PING. Returns all others as they are.
-    pub fn add_to(&self, link: LearnerLinkId, message: Bytes) -> Bytes {
+    pub fn attach_to(&self, link: LearnerLinkId, message: Bytes) -> Bytes {
         if !message.starts_with(&(PacketKind::Ping as i32).to_be_bytes()) {
             return message;
         }
@@ -163,8 +163,8 @@ impl Gossip {
     }
 
     /// Takes the notices out of a packet from another server.
-    pub fn take_from(&self, link: LearnerLinkId, packet: &mut Packet) {
-        if packet.is_from_apaches_learner() {
+    pub fn detach_from(&self, link: LearnerLinkId, packet: &mut Packet) {
+        if packet.is_from_apache_learner() {
             self.table.lock().links.insert(link, Link { leads: true, ..Link::default() });
         }
         if packet.kind != PacketKind::Ping {
@@ -256,12 +256,12 @@ mod tests {
 
     /// Sends a PING over a link, which has the same number at both ends. The protocol sees it without notices.
     fn send(from: &Gossip, to: &Gossip, link: LearnerLinkId, data: &Bytes) {
-        assert_eq!(arrive(to, link, &from.add_to(link, ping(data))), ping(data));
+        assert_eq!(arrive(to, link, &from.attach_to(link, ping(data))), ping(data));
     }
 
     fn arrive(to: &Gossip, link: LearnerLinkId, message: &Bytes) -> Bytes {
         let mut packet = Packet::parse(&mut BytesMut::from(&message[..]), 1 << 20).unwrap().expect("it is complete");
-        to.take_from(link, &mut packet);
+        to.detach_from(link, &mut packet);
         encoded(&packet)
     }
 
@@ -294,15 +294,15 @@ mod tests {
         let data = Bytes::new();
         for (link, kind) in [(1, PacketKind::FollowerInfo), (2, PacketKind::ObserverInfo)] {
             // Apache's LearnerInfo has 20 bytes.
-            leader.take_from(link, &mut Packet::with(kind, Zxid(7), vec![0; 20]));
-            assert_eq!(leader.add_to(link, ping(&data)), ping(&data));
+            leader.detach_from(link, &mut Packet::with(kind, Zxid(7), vec![0; 20]));
+            assert_eq!(leader.attach_to(link, ping(&data)), ping(&data));
             arrive(&leader, link, &ping(&data));
-            assert_eq!(leader.add_to(link, ping(&data)), ping(&data));
+            assert_eq!(leader.attach_to(link, ping(&data)), ping(&data));
         }
 
         let learner = server(2);
         arrive(&learner, 1, &ping(&data));
-        assert_eq!(learner.add_to(1, ping(&data)), ping(&data));
+        assert_eq!(learner.attach_to(1, ping(&data)), ping(&data));
     }
 
     #[test]
@@ -313,7 +313,7 @@ mod tests {
         send(&leader, &follower, 1, &data);
         send(&follower, &leader, 1, &data);
         assert_eq!(known(&leader), [(3, "I am 3".to_owned())]);
-        let sent = leader.add_to(2, ping(&data));
+        let sent = leader.attach_to(2, ping(&data));
         leader.forget(1);
         arrive(&leader, 2, &sent);
         assert_eq!(known(&leader), []);
@@ -337,9 +337,9 @@ mod tests {
         let notices = Gossip::new(TICK, 200);
         let data = Bytes::new();
         notices.publish(ServerId(1), 1, &"x".repeat(200));
-        assert_eq!(notices.add_to(1, ping(&data)), ping(&data));
+        assert_eq!(notices.attach_to(1, ping(&data)), ping(&data));
         notices.publish(ServerId(1), 1, &"x".repeat(100));
-        assert_ne!(notices.add_to(2, ping(&data)), ping(&data));
-        assert_eq!(notices.add_to(2, ping(&data)), ping(&data), "a leader may send many PINGs in a row");
+        assert_ne!(notices.attach_to(2, ping(&data)), ping(&data));
+        assert_eq!(notices.attach_to(2, ping(&data)), ping(&data), "a leader may send many PINGs in a row");
     }
 }

@@ -46,7 +46,7 @@ static ALLOCATOR_OPTIONS: &[u8; 40] = b"thp:always,tcache_gc_incr_bytes:1048576\
 const ONE_SIGNAL: Duration = Duration::from_secs(1);
 
 fn main() -> ExitCode {
-    match start(&arguments::parse(|word| arguments::before_path(word, "ringkeeper start-foreground"))) {
+    match start(&arguments::parse(|word| arguments::tip_for_path(word, "ringkeeper start-foreground"))) {
         Ok(code) => code.into(),
         // As in `ringkeeper check-config | head`.
         Err(error)
@@ -92,7 +92,7 @@ fn start(cli: &Cli) -> Result<u8, Box<dyn std::error::Error>> {
         Err(error) => {
             let audit_file = Config::audit_file_of_refused(&path, &environment);
             if let Some(file) = &audit_file {
-                audit_log::tell_of_failed_start(file);
+                audit_log::log_failed_start(file);
             }
             cli::config_failure(&error, &mut console)?;
             return Ok(error.exit_code_of_server());

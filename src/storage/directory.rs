@@ -25,10 +25,10 @@ impl DataDirs {
     /// the `dataLogDir` that the server has noted there.
     pub fn at(snapshots: &Path, log: Option<&Path>) -> DataDirs {
         let snapshots = version_dir(snapshots);
-        let is_log = |name: &str| name.starts_with(SEGMENT) || name.starts_with(APACHE_LOG) && name != APACHE_GUARD;
+        let is_log = |name: &str| name.starts_with(SEGMENT) || name.starts_with(APACHE_LOG) && name != APACHE_BLOCKER;
         let mut entries = fs::read_dir(&snapshots).into_iter().flatten().flatten();
         let has_log = entries.any(|entry| is_log(&entry.file_name().to_string_lossy()));
-        let noted = noted_log_dir(&snapshots).filter(|_| !has_log);
+        let noted = recorded_log_dir(&snapshots).filter(|_| !has_log);
         DataDirs { log: log.map(version_dir).or(noted).unwrap_or_else(|| snapshots.clone()), snapshots }
     }
 }
@@ -59,7 +59,7 @@ pub const LOST_WRITES: &str = "lostWrites";
 pub(crate) const IN_DOUBT: &str = "in-doubt";
 
 // Beside the log.
-pub(crate) const APACHE_GUARD: &str = "log.7fffffffffffffff.needs-prepare-apache";
+pub(crate) const APACHE_BLOCKER: &str = "log.7fffffffffffffff.needs-prepare-apache";
 pub const APACHE_LOGS: &str = "apacheLogs";
 
 // In a backup.
@@ -72,7 +72,7 @@ pub const MY_ID: &str = "myid";
 // Directories that the server never reads.
 pub(crate) const OLDER_HISTORY: &str = "older-history";
 /// Inside [`OLDER_HISTORY`].
-pub(crate) const KEPT_NOTE: &str = "kept.json";
+pub(crate) const ARCHIVE_NOTE: &str = "kept.json";
 pub(crate) const LATER_SNAPSHOTS: &str = "later-snapshots";
 pub(crate) const BEFORE_APACHE: &str = "before-apache";
 
@@ -89,12 +89,12 @@ pub fn version_dir(path: &Path) -> PathBuf {
 }
 
 /// The log directory that a server has noted in this directory, if any.
-pub fn noted_log_dir(snapshot: &Path) -> Option<PathBuf> {
-    noted(snapshot, LOG_DIR)
+pub fn recorded_log_dir(snapshot: &Path) -> Option<PathBuf> {
+    recorded_path(snapshot, LOG_DIR)
 }
 
 /// The path that the file `name` in `dir` contains.
-pub fn noted(dir: &Path, name: &str) -> Option<PathBuf> {
+pub fn recorded_path(dir: &Path, name: &str) -> Option<PathBuf> {
     fs::read(dir.join(name)).ok().map(|path| PathBuf::from(OsString::from_vec(path)))
 }
 

@@ -103,7 +103,7 @@ impl StorageError {
 
     /// Whether the file does not exist. A file that was listed before may be gone, because a running server recycles
     /// segments.
-    pub fn is_absence(&self) -> bool {
+    pub fn is_not_found(&self) -> bool {
         matches!(self, StorageError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
 }
@@ -111,7 +111,7 @@ impl StorageError {
 /// `None` for a file that does not exist.
 pub(crate) fn if_there<T>(result: Result<T, StorageError>) -> Result<Option<T>, StorageError> {
     match result {
-        Err(error) if error.is_absence() => Ok(None),
+        Err(error) if error.is_not_found() => Ok(None),
         result => result.map(Some),
     }
 }

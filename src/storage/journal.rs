@@ -41,7 +41,7 @@ pub struct Found {
     pub warnings: Vec<String>,
     /// Whether a whole file could not be read.
     pub is_incomplete: bool,
-    /// Why matching events may be missing. [`Filter::conclude`] sums them up.
+    /// Why matching events may be missing. [`Filter::finish_query`] sums them up.
     pub gaps: Vec<Gap>,
 }
 
@@ -209,7 +209,7 @@ mod tests {
     }
 
     fn gaps(dir: &TempDir, filter: Filter) -> Vec<(GapCause, u64)> {
-        let found = filter.conclude(read(dir.path(), &filter, |_| {}), None);
+        let found = filter.finish_query(read(dir.path(), &filter, |_| {}), None);
         found.gaps.iter().map(|gap| (gap.cause, gap.count)).collect()
     }
 

@@ -1,6 +1,6 @@
 //! The write-ahead log: its segments, Apache's files, and their replay.
 
-pub mod apache_guard;
+pub mod apache_blocker;
 pub mod apache_log;
 pub mod released;
 pub mod replay;

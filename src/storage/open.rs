@@ -128,7 +128,7 @@ pub fn inspect_without_tree(dirs: &DataDirs) -> Result<Plan, StorageError> {
 
 /// Whether ringkeeper has used this directory as its `dataDir`.
 pub fn is_data_dir(dir: &Path) -> bool {
-    snapshot_marker::is_noted(dir) || dir.join(OPEN_SEGMENTS).exists()
+    snapshot_marker::is_recorded(dir) || dir.join(OPEN_SEGMENTS).exists()
 }
 
 /// Inspects locked directories, and repairs what a crash has left. It judges nothing.

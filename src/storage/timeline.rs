@@ -24,7 +24,7 @@ pub use self::walk::{Range, Step};
 use crate::directory::DataDirs;
 use crate::error::StorageError::{self, NoState};
 use crate::fs::files;
-use crate::history::kept::{self, Reason};
+use crate::history::archive::{self, Reason};
 use crate::log::replay::{Continuity, Replay};
 use crate::meta::coverage::{self, Coverage};
 use crate::open::{self, Flaw, Options, Plan, Verdict, Watch};
@@ -71,8 +71,8 @@ impl Timeline {
             return Err(StorageError::unsupported(&dirs.snapshots, what, "Name its dataDir"));
         }
         let mut parts = vec![present];
-        let mut catch_ups = kept::predecessors(dirs)?;
-        let mut restores = kept::list(dirs)?;
+        let mut catch_ups = archive::predecessors(dirs)?;
+        let mut restores = archive::list(dirs)?;
         restores.retain(|kept| kept.note.is_some_and(|note| note.reason == Reason::Restore));
         while let Some(begin) = parts[0].sources.snapshots.last().map(|oldest| oldest.zxid.min(parts[0].through)) {
             // Only restored states have the last zxid of an epoch.

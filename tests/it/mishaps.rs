@@ -250,7 +250,7 @@ fn the_golden_files_are_read_and_written_unchanged() {
 
     identity::save(dir.path(), &found).unwrap();
     identity::save_positions(dir.path(), &positions, false).unwrap();
-    open_segments::note(&DataDirs::same(dir.path()), &[1, 2, 3]).unwrap();
+    open_segments::record(&DataDirs::same(dir.path()), &[1, 2, 3]).unwrap();
     for name in ["identity", "positions", "openSegments"] {
         assert_eq!(fs::read(dir.path().join(name)).unwrap(), fs::read(golden.join(name)).unwrap(), "{name}");
     }
@@ -261,10 +261,10 @@ fn the_golden_files_are_read_and_written_unchanged() {
 #[test]
 fn the_golden_lineage_and_loss_are_read_and_written_unchanged() {
     let (golden, dir) = (repository().join("tests/golden/identity-2"), Dir::new());
-    let (found, lost) = (identity::load(&golden).unwrap().unwrap(), identity::noted_loss(&golden).unwrap());
+    let (found, lost) = (identity::load(&golden).unwrap().unwrap(), identity::recorded_loss(&golden).unwrap());
     assert!(found.lineage.skips(lost) && found.lineage.confirms(Zxid(0x1_0000_0035)), "{found:?}");
     identity::save(dir.path(), &found).unwrap();
-    identity::note_loss(dir.path(), lost).unwrap();
+    identity::record_loss(dir.path(), lost).unwrap();
     for name in ["identity", "lostWrites"] {
         assert_eq!(fs::read(dir.path().join(name)).unwrap(), fs::read(golden.join(name)).unwrap(), "{name}");
     }

@@ -5,7 +5,7 @@ use std::io::Read as _;
 use std::process::Stdio;
 
 use ringkeeper_storage::directory::DataDirs;
-use ringkeeper_storage::history::kept;
+use ringkeeper_storage::history::archive;
 use ringkeeper_storage::snapshot;
 use ringkeeper_testkit::*;
 
@@ -76,7 +76,7 @@ fn the_past_outlives_a_rolling_restart_with_snapshots_and_gives_way_to_the_budge
         ensemble.wait_until_all_serve();
         let dirs = DataDirs::same(&ensemble.servers[away].log_dir());
         let past = wait_for("the older history", || {
-            kept::predecessors(&dirs).unwrap().into_iter().find(|past| past.through.0 > created)
+            archive::predecessors(&dirs).unwrap().into_iter().find(|past| past.through.0 > created)
         });
         ends_with(0, snapshot_tool(&["export", "--at", &created.to_string(), "--path", "/lost", text(&past.dirs.log)]));
     }
@@ -84,7 +84,7 @@ fn the_past_outlives_a_rolling_restart_with_snapshots_and_gives_way_to_the_budge
     // The log covers three snapshots. At least twelve writes lie between them, which alone exceed the budget.
     take_snapshots(server, 5, 1_000_000);
     wait_for("its removal", || {
-        kept::predecessors(&DataDirs::same(&server.log_dir())).unwrap().is_empty().then_some(())
+        archive::predecessors(&DataDirs::same(&server.log_dir())).unwrap().is_empty().then_some(())
     });
 }
 

@@ -280,7 +280,7 @@ fn connections_that_wait_for_an_answer_are_limited() {
     let read = |file: &str| CertificateDer::from_pem_file(file).expect("it is there");
     let certificates = vec![read(&certificate)];
     let trust = Arc::new(Trust::new(vec![read(&authority.file("ca.pem"))]).expect("an authority"));
-    let settings = revocation::Settings { by_address: true, ..revocation::Settings::default() };
+    let settings = revocation::Settings { uses_crl: true, ..revocation::Settings::default() };
     let revocation = Revocation::new(settings).expect("there are no files");
     let mut waiting = Vec::new();
     let refused = (0..2048).find_map(|_| {

@@ -65,7 +65,7 @@ fn log_in(client: &mut Client, user: &str, password: &str, authorization: Option
     let response =
         login.respond(&challenge.expect("not null"), &[7; NONCE_BYTES]).expect("a challenge that it understands");
     let (err, proof) = token(client, Some(&response.token)).expect("an answer");
-    assert_eq!(err == 0, proof.is_some_and(|proof| response.is_answered_by(&proof)), "the server proves itself too");
+    assert_eq!(err == 0, proof.is_some_and(|proof| response.verifies_server(&proof)), "the server proves itself too");
     err
 }
 

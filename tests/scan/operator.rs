@@ -87,7 +87,7 @@ fn route(it: &mut Fixture, name: &str) {
     let (now, wall) = (it.server.now, it.server.wall());
     measure(&mut it.server, name.starts_with("session"), |server, monitor| {
         serve_queries(server, monitor, || {
-            let response = Routes::new(Arc::clone(monitor)).answer_http("/commands", now, wall, request);
+            let response = Routes::new(Arc::clone(monitor)).handle_http("/commands", now, wall, request);
             assert_eq!(response.status, 200, "{name}: {:?}", response.content);
             if let Content::Text(text) = response.content { text } else { String::new() }
         })

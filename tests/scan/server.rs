@@ -223,8 +223,8 @@ impl Server {
                 self.turn(Server::order_deferred);
             } else if self.pipeline.has_proposals() {
                 self.turn(Server::commit);
-            } else if self.cnxns.has_more() {
-                self.turn(|server| server.cnxns.do_some());
+            } else if self.cnxns.has_deferred_work() {
+                self.turn(|server| server.cnxns.run_deferred());
             } else {
                 return assert_eq!(self.unanswered, 0, "every request gets a reply");
             }
@@ -287,13 +287,13 @@ impl Server {
 
     fn order(&mut self) {
         let wall = self.wall();
-        for mut ask in self.cnxns.take_asks() {
+        for mut ask in self.cnxns.take_ordering_requests() {
             let admitted = if self.pipeline.admits(&mut ask) { Some(ask) } else { self.pipeline.defer(ask) };
             if let Some(ask) = admitted {
                 self.pipeline.handle(self.now, wall, ask);
             }
         }
-        self.pipeline.take_answers().iter().for_each(|answer| self.cnxns.answer(self.now, answer));
+        self.pipeline.take_replies().iter().for_each(|answer| self.cnxns.on_ordering_reply(self.now, answer));
     }
 
     /// Continues the work that earlier turns of the ordering shard have left.
@@ -302,7 +302,7 @@ impl Server {
         while let Some(ask) = self.pipeline.next_admitted() {
             self.pipeline.handle(self.now, wall, ask);
         }
-        self.pipeline.expire_some(self.now, wall, None);
+        self.pipeline.expire_batch(self.now, wall, None);
         self.order();
     }
 

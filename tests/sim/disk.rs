@@ -104,9 +104,9 @@ impl Disk {
         }
     }
 
-    /// See `Drive::at_files`.
-    pub fn at_files<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.drive.at_files(work)
+    /// See `Drive::file_io`.
+    pub fn file_io<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.drive.file_io(work)
     }
 
     pub fn health(&self) -> RefMut<'_, Health> {
@@ -217,7 +217,7 @@ impl Disk {
     /// Whether the server has joined the ensemble, and does not doubt its data.
     pub fn is_trusted(&self) -> bool {
         let identity = identity::load(&self.dirs.snapshots).expect("the scratch directory can be read");
-        epoch::is_noted(&self.dirs.snapshots) && identity.is_none_or(|identity| identity.trust.is_trusted())
+        epoch::is_recorded(&self.dirs.snapshots) && identity.is_none_or(|identity| identity.trust.is_trusted())
     }
 
     pub fn files(&self) -> Files {
@@ -244,13 +244,13 @@ impl Disk {
             files::write(&if is_log { log } else { snapshots }.join(name), &bytes[..])
         };
         let flush = |()| files::sync_dir(snapshots).and_then(|()| files::sync_dir(log));
-        self.at_files(|| contents.iter().try_for_each(put).and_then(flush)).expect("there is room");
+        self.file_io(|| contents.iter().try_for_each(put).and_then(flush)).expect("there is room");
     }
 
     /// Replaces the disk by an empty one. The operator has told the server not to vote then.
     pub fn wipe(&mut self) {
         self.put_files(&Files::new());
-        self.at_files(|| replace::doubt(&self.dirs.snapshots)).expect("there is room");
+        self.file_io(|| replace::mark_in_doubt(&self.dirs.snapshots)).expect("there is room");
     }
 
     /// The server's own start. If that refuses a corrupt epoch, restores the file, like an operator, and starts again.
@@ -272,7 +272,7 @@ impl Disk {
         let no_step = |step: files::Step<'_>| panic!("an inspection takes the step {step:?}");
         let plan = files::observe(Box::new(no_step), || data::inspect(config)).map_err(Refusal::Error)?;
         let (outcome, planned) = (plan.outcome(data::role(config)), SnapshotId::of(plan.state.data_tree.tree()));
-        let mut recovery = match self.at_files(|| data::open(config)) {
+        let mut recovery = match self.file_io(|| data::open(config)) {
             Err(error) if error.is_full() || matches!(&outcome, Outcome::Refuses(why) if *why == error.to_string()) => {
                 return Err(Refusal::Error(error));
             }
@@ -295,7 +295,7 @@ impl Disk {
             }
             _ => return Err(Refusal::Unpredicted(format!("{outcome:?} {planned:?} is planned, but it has {found:?}"))),
         };
-        let files = recovery.take_found();
+        let files = recovery.take_recovered_files();
         let Recovery { data_tree, log, history, differs_since, .. } = recovery;
         let (history, end, spares) = (history.expect("a member keeps it"), log.end, log.spares);
         Ok(StartResult { data_tree, history, epochs, in_doubt, end, spares, files, differs_since, corruption })
@@ -334,7 +334,7 @@ impl Disk {
             self.drive.interrupted(chance.below(8), || drop(write_as_apache(&self.dirs, Zxid::ZERO)));
             return Ok(Some("its conversion is interrupted".to_owned()));
         }
-        let written = self.at_files(|| write_as_apache(&self.dirs, Zxid::ZERO)).map_err(|error| error.to_string())?;
+        let written = self.file_io(|| write_as_apache(&self.dirs, Zxid::ZERO)).map_err(|error| error.to_string())?;
         let tree = data_tree.tree();
         let found = self.read_apaches().map_err(|error| error.to_string())?;
         if (found.tree().zxid(), found.tree().digest()) != (tree.zxid(), tree.digest()) {
@@ -351,8 +351,8 @@ impl Disk {
 
     /// Removes the segments from this number on.
     fn remove_segments(&mut self, from: u64) -> Result<(), StorageError> {
-        self.at_files(|| {
-            open_segments::note(&self.dirs, &[])?;
+        self.file_io(|| {
+            open_segments::record(&self.dirs, &[])?;
             for (_, path) in segments::list(&self.dirs.log)?.into_iter().rev().filter(|(sequence, _)| *sequence >= from)
             {
                 files::remove(&path)?;
@@ -368,7 +368,7 @@ impl Disk {
     /// Returns a description, or `None` if the log is too short.
     pub fn take_turn(&mut self, chance: &mut Random) -> Result<Option<String>, StorageError> {
         // A crash may have interrupted the replacement of all files. This finishes it.
-        self.at_files(|| replace::finish(&self.dirs))?;
+        self.file_io(|| replace::finish(&self.dirs))?;
         let mut links = Vec::new();
         for (sequence, path) in segments::list(&self.dirs.log)? {
             links.extend(segments::link_of(sequence, &path)?.map(|link| (sequence, link.zxid)));
@@ -383,9 +383,9 @@ impl Disk {
         }
         if !snapshots.iter().any(|snapshot| snapshot.zxid == begin) {
             let data_tree = self.read_back(Some(begin))?.data_tree;
-            self.at_files(|| snapshot::write(&self.dirs.snapshots, &SnapshotSource::of(&data_tree, true), |_| {}))?;
+            self.file_io(|| snapshot::write(&self.dirs.snapshots, &SnapshotSource::of(&data_tree, true), |_| {}))?;
         }
-        self.at_files(|| write_as_apache(&self.dirs, begin))?;
+        self.file_io(|| write_as_apache(&self.dirs, begin))?;
         self.remove_segments(sequence)?;
         Ok(Some(format!("the transactions after {begin} are in a log of Apache's")))
     }
@@ -406,14 +406,14 @@ impl Disk {
 
     pub fn read_back(&self, until: Option<Zxid>) -> Result<Recovery, StorageError> {
         let options = open::Options { until, keep_history: Some(self.history), ..open::Options::default() };
-        self.at_files(|| open::recover(&self.dirs, &options))
+        self.file_io(|| open::recover(&self.dirs, &options))
     }
 }
 
 /// Converts the transactions after `begin`, as `tools/log/convert.rs` does. Skips those that Apache's log already has.
 fn write_as_apache(dirs: &DataDirs, begin: Zxid) -> Result<Vec<WrittenLog>, StorageError> {
     let logs = find_logs(&dirs.log)?;
-    convert::leave_first_snapshot(&logs, &dirs.snapshots)?;
+    convert::write_initial_snapshot(&logs, &dirs.snapshots)?;
     let mut writer = ApacheLogsWriter::new(&dirs.log);
     let mut survey = Survey::new(Purpose::Convert, None);
     for file in &logs {
@@ -423,7 +423,7 @@ fn write_as_apache(dirs: &DataDirs, begin: Zxid) -> Result<Vec<WrittenLog>, Stor
             }
             Ok(std::ops::ControlFlow::Continue(()))
         })?;
-        writer.file_ends()?;
+        writer.end_file()?;
     }
     writer.finish()
 }

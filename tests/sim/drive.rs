@@ -80,15 +80,15 @@ impl Drive {
     }
 
     /// Runs an operation on files that a crash may interrupt, and a loss of power may undo.
-    pub fn at_files<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub fn file_io<T>(&self, work: impl FnOnce() -> T) -> T {
         let device = Rc::clone(&self.device);
         files::observe(Box::new(move |step| device.borrow_mut().step(step)), work)
     }
 
-    /// Like `at_files`, with a crash after `steps` steps.
+    /// Like `file_io`, with a crash after `steps` steps.
     pub fn interrupted(&self, steps: usize, work: impl FnOnce()) {
         self.device().steps_left = Some(steps);
-        self.at_files(work);
+        self.file_io(work);
         self.device().steps_left = None;
     }
 
@@ -149,7 +149,7 @@ impl simulated::Disk for Drive {
             let steps = self.conditions().chance.below(steps_max);
             self.interrupted(steps, work);
         } else {
-            self.at_files(work);
+            self.file_io(work);
         }
     }
 

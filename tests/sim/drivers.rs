@@ -21,7 +21,7 @@ use ringkeeper::shard::ordering::OrderingShard;
 use ringkeeper::shard::ordering::shutdown::GracefulShutdown;
 use ringkeeper::shard::quorum::Member;
 use ringkeeper::shard::quorum::broadcast_shard::BroadcastShard;
-use ringkeeper::shard::quorum::election_links::{self, ElectionPort, Peers};
+use ringkeeper::shard::quorum::election_links::{self, ElectionDriver, ElectionPort};
 use ringkeeper::shard::quorum::election_shard::ElectionShard;
 use ringkeeper::shard::quorum::resolver::{KnownHosts, Resolver};
 use ringkeeper::shard::test_hook::DriverEvent;
@@ -64,7 +64,7 @@ const STORAGE_WARNINGS: [&str; 4] = [
 pub struct Drivers {
     pub ordering_shard: Rc<OrderingShard>,
     pub upkeep: Rc<Upkeep>,
-    pub peers: Rc<Peers>,
+    pub peers: Rc<ElectionDriver>,
     pub links: Rc<Owner>,
     pub closing: Arc<GracefulShutdown>,
     pub client_shards: Vec<Rc<ClientShard>>,
@@ -160,24 +160,24 @@ impl DriverEvents {
                     self.appended.set(*zxid);
                     DiskStep::Cuts(*zxid)
                 }
-                Step::Tell(Event::Truncated) => DiskStep::Ends(false, Some(self.appended.get())),
+                Step::Emit(Event::Truncated) => DiskStep::Ends(false, Some(self.appended.get())),
                 Step::KeepFiles => DiskStep::KeepsFiles,
                 Step::SetAside => {
                     self.appended.set(Zxid::ZERO);
                     DiskStep::SetsAside
                 }
-                Step::Tell(Event::EpochsSaved) => {
+                Step::Emit(Event::EpochsSaved) => {
                     let is_next = match &ordering.borrow().engine {
                         Engine::Ensemble(peer) => peer.leader().is_some_and(Leader::is_between_epochs),
                         Engine::Standalone(_) => false,
                     };
                     DiskStep::Ends(is_next, None)
                 }
-                Step::Tell(Event::Reloaded(data_tree, _)) => {
+                Step::Emit(Event::Reloaded(data_tree, _)) => {
                     self.appended.set(data_tree.tree().zxid());
                     DiskStep::Ends(false, Some(data_tree.tree().zxid()))
                 }
-                Step::Tell(_) => DiskStep::Ends(false, None),
+                Step::Emit(_) => DiskStep::Ends(false, None),
                 // The server ends, and nobody knows which files it has changed.
                 Step::Fail(_) => return,
             }),
@@ -242,7 +242,7 @@ impl World {
             client_shards.extend(assembly.local.iter().map(|local| Rc::clone(&local.shard)));
             let whole = Rc::clone(&assembly.server);
             let (ordering_shard, upkeep) = (Rc::clone(&whole.ordering_shard), Rc::clone(&whole.upkeep));
-            ordering_shard.test_hook.begin(move |seen| sees.see(seen));
+            ordering_shard.test_hook.install(move |seen| sees.see(seen));
             let links = Rc::new(Owner::new(server, strangers, whole));
             let sockets = election_links::bind(ensemble).expect("its ports are free");
             let (election_shard, elections) = ElectionShard::new(ElectionPort { sockets, login: None });

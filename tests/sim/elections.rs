@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use ringkeeper::runtime::simulated::{self, Host, TappedWrite, Wiretap};
-use ringkeeper::shard::quorum::election_links::Peers;
+use ringkeeper::shard::quorum::election_links::ElectionDriver;
 use ringkeeper_core::node::elections;
 use ringkeeper_core::proto::election::{Hello, ServerState};
 use ringkeeper_core::types::ServerId;
@@ -22,7 +22,7 @@ const MOVE_US: u64 = 5_000_000;
 
 /// The elections of one process.
 pub struct Elections {
-    peers: Rc<Peers>,
+    peers: Rc<ElectionDriver>,
     /// The servers that it looks for at old addresses, with the time of the first attempt.
     misses: BTreeMap<usize, u64>,
     /// Since when the port is open at other addresses than the configuration says.
@@ -30,7 +30,7 @@ pub struct Elections {
 }
 
 impl Elections {
-    pub fn new(peers: Rc<Peers>) -> Elections {
+    pub fn new(peers: Rc<ElectionDriver>) -> Elections {
         Elections { peers, misses: BTreeMap::new(), misplaced_us: None }
     }
 
@@ -44,7 +44,7 @@ impl Elections {
     }
 
     fn look<T>(&self, look: impl FnOnce(&elections::Elections) -> T) -> T {
-        self.peers.look(look)
+        self.peers.inspect(look)
     }
 }
 

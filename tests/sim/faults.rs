@@ -409,7 +409,7 @@ impl World {
             }
             Fault::Reconfig(client) => self.ask_for_reconfig(client),
             Fault::Snapshot(server) => {
-                self.drive(server, |drivers| drivers.upkeep.want_snapshot());
+                self.drive(server, |drivers| drivers.upkeep.request_snapshot());
             }
             Fault::Storm => self.disconnect_clients(),
             Fault::Calm => self.calm_down(),

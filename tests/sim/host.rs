@@ -20,7 +20,7 @@ use ringkeeper_core::tree::{DataTree, Tree};
 use ringkeeper_core::types::{Epoch, SessionId, WallMs, Zxid};
 use ringkeeper_core::zab::effect::Mode;
 use ringkeeper_core::zab::peer::Peer;
-use ringkeeper_storage::history::kept;
+use ringkeeper_storage::history::archive;
 use ringkeeper_testkit::Random;
 
 use crate::checker::ServingPeriod;
@@ -246,7 +246,7 @@ impl World {
                 let past = (Some(found.history), found.differs_since);
                 engine::member(&config, ensemble, found.data_tree, past, clock).expect("its epochs were read before")
             }
-            _ => self.servers[server].disk.at_files(|| engine::standalone(&config, found.data_tree, clock)),
+            _ => self.servers[server].disk.file_io(|| engine::standalone(&config, found.data_tree, clock)),
         };
         let engine = self.runtime.run_as(tasks, begin);
         let ordering = OrderingState::new(engine, Log::new(found.end, self.options.flushes() as usize));
@@ -340,7 +340,7 @@ impl World {
 
     /// Describes an uncommitted state that the tools would restore from the history before a catch-up.
     fn false_past(&self, disk: &Disk) -> Option<String> {
-        let predecessors = kept::predecessors(&disk.dirs).expect("the scratch directory can be read");
+        let predecessors = archive::predecessors(&disk.dirs).expect("the scratch directory can be read");
         let wrong = predecessors.iter().find(|it| !self.checker.is_committed(it.through))?;
         Some(format!("a kept history counts up to {}, which is not committed", wrong.through))
     }
@@ -362,7 +362,7 @@ impl World {
     pub fn stop(&mut self, server: usize) {
         if let Some(process) = self.process(server) {
             process.stops = true;
-            process.drivers.closing.ask();
+            process.drivers.closing.request();
         }
     }
 
@@ -401,7 +401,7 @@ fn shard_settings(config: &Config, options: &Options) -> Settings {
         users: Some(client::users(options.clients())),
         names: NameRules::default(),
         super_users: Vec::new(),
-        keeps_failed: false,
+        allows_failed_clients: false,
     };
     let mut settings = Settings {
         client_rates: rate_limit::limits(options),

@@ -91,7 +91,7 @@ impl Owner {
 }
 
 impl LinkOwner for Owner {
-    fn happened(self: &Rc<Self>, events: impl IntoIterator<Item = Event>) {
+    fn handle_events(self: &Rc<Self>, events: impl IntoIterator<Item = Event>) {
         let events = events.into_iter().inspect(|event| match event {
             Event::LeaderConnected(link) => self.begins_to_learn(*link),
             Event::SnapshotReceived(link, _) => {
@@ -103,7 +103,7 @@ impl LinkOwner for Owner {
             }
             _ => {}
         });
-        self.server.happened(events);
+        self.server.handle_events(events);
     }
 
     fn is_busy(&self) -> bool {
@@ -114,7 +114,7 @@ impl LinkOwner for Owner {
         self.tell(LinkEvent::Failed(why));
     }
 
-    fn to_send(&self, link: LearnerLinkId, message: Bytes) -> Bytes {
+    fn before_send(&self, link: LearnerLinkId, message: Bytes) -> Bytes {
         let mut links = self.links.borrow_mut();
         let Some(strict) = links.get_mut(&link).and_then(|link| link.strict.as_mut()) else { return message };
         let before = strict.acked;
@@ -131,7 +131,7 @@ impl LinkOwner for Owner {
         )
     }
 
-    fn received(&self, link: LearnerLinkId, packet: &mut Packet) {
+    fn after_receive(&self, link: LearnerLinkId, packet: &mut Packet) {
         let mut links = self.links.borrow_mut();
         let strict = links.get_mut(&link).and_then(|link| link.strict.as_mut());
         if let Some(Err((asked, why))) = strict.map(|strict| strict.received(packet)) {
@@ -139,35 +139,35 @@ impl LinkOwner for Owner {
         }
     }
 
-    fn keep_log(&self, link: LearnerLinkId, after: Zxid) {
+    fn pin_log(&self, link: LearnerLinkId, after: Zxid) {
         // It offers only what it keeps, but may have gone on since.
         if self.server.upkeep.stored().after > after {
             self.released.borrow_mut().insert(link);
         }
-        self.server.keep_log(link, after);
+        self.server.pin_log(link, after);
     }
 
-    fn needs_log_no_more(&self, link: LearnerLinkId) {
-        self.server.needs_log_no_more(link);
+    fn unpin_log(&self, link: LearnerLinkId) {
+        self.server.unpin_log(link);
     }
 
-    fn log_is_unread(&self, link: LearnerLinkId, through: Zxid) {
+    fn on_log_unreadable(&self, link: LearnerLinkId, through: Zxid) {
         self.tell(LinkEvent::LogIsUnread(through, self.released.borrow().contains(&link)));
-        self.server.log_is_unread(link, through);
+        self.server.on_log_unreadable(link, through);
     }
 
-    fn link_begins(&self, link: LearnerLinkId, remote: String) {
+    fn on_link_opened(&self, link: LearnerLinkId, remote: String) {
         let peer = remote.parse().ok().and_then(simulated::host_at);
         self.links.borrow_mut().insert(link, Link { peer, strict: None });
     }
 
-    fn link_is_gone(&self, link: LearnerLinkId) {
+    fn on_link_closed(&self, link: LearnerLinkId) {
         self.links.borrow_mut().remove(&link);
     }
 
-    fn messages_wait(&self, _: LearnerLinkId, _: usize) {}
+    fn record_queue_length(&self, _: LearnerLinkId, _: usize) {}
 
-    fn message_waited(&self, _: LearnerLinkId, _: Duration) {}
+    fn record_queue_time(&self, _: LearnerLinkId, _: Duration) {}
 }
 
 impl World {

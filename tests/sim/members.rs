@@ -122,7 +122,7 @@ impl World {
         if ensemble.member(id).is_some() {
             // It gets the configuration of the others.
             write_files(path.parent().expect("it is in a directory"), server, &self.options);
-            let copied = DynamicFiles::new(path, id).keep(&QuorumView::new((*ensemble).clone()));
+            let copied = DynamicFiles::new(path, id).save(&QuorumView::new((*ensemble).clone()));
             copied.expect("the scratch directory can be written to");
             return read(path);
         }

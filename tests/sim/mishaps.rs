@@ -176,7 +176,7 @@ impl World {
         if mishap == Mishap::Foreign {
             let mut foreign = identity::load(&dir).ok().flatten().expect("a member has an identity");
             (foreign.ensemble.numbers, foreign.owner) = ([1].into(), Some(ServerId(victim as i64 + 1)));
-            disk.at_files(|| identity::save(&dir, &foreign)).expect("there is room");
+            disk.file_io(|| identity::save(&dir, &foreign)).expect("there is room");
         }
     }
 
@@ -220,7 +220,7 @@ impl World {
         let disk = &self.servers[victim].disk;
         let mut positions = identity::load_positions(&disk.dirs.snapshots).expect("the scratch directory can be read");
         positions.own.zxid = last;
-        disk.at_files(|| identity::save_positions(&disk.dirs.snapshots, &positions, true)).expect("there is room");
+        disk.file_io(|| identity::save_positions(&disk.dirs.snapshots, &positions, true)).expect("there is room");
         self.wait_for_writes();
         if !self.checker.is_committed(last) {
             self.faults().cuts.clear();
@@ -235,7 +235,7 @@ impl World {
         for server in servers.clone() {
             self.kill(server);
             let disk = &self.servers[server].disk;
-            disk.at_files(|| identity::remove(&disk.dirs.snapshots)).expect("the scratch directory can be written to");
+            disk.file_io(|| identity::remove(&disk.dirs.snapshots)).expect("the scratch directory can be written to");
         }
         servers.clone().for_each(|server| self.start(server));
         let has_id = |world: &World, server: &usize| {

@@ -11,7 +11,7 @@ use crate::world::World;
 
 /// The limits of one process, which its shards share.
 pub fn limits(options: &Options) -> Vec<ClientRateLimit> {
-    let limit = |rate| ClientRateLimit { who: Id::new("world", "anyone"), rate: Arc::new(RateLimit::new(rate)) };
+    let limit = |rate| ClientRateLimit { identity: Id::new("world", "anyone"), rate: Arc::new(RateLimit::new(rate)) };
     Vec::from_iter((options.rate() > 0).then(|| limit(options.rate() as u32)))
 }
 

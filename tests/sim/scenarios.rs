@@ -20,7 +20,7 @@ use ringkeeper::shard::client::ToClients;
 use ringkeeper::shard::clock::Clock;
 use ringkeeper::shard::mesh::Queue;
 use ringkeeper::shard::quorum::admission::Admission;
-use ringkeeper::shard::quorum::election_links::{self, ElectionPort, Peers};
+use ringkeeper::shard::quorum::election_links::{self, ElectionDriver, ElectionPort};
 use ringkeeper::shard::quorum::learner_links::{LearnerLinks, LinkIds};
 use ringkeeper::shard::quorum::learner_port::{Command, LearnerPort};
 use ringkeeper::shard::quorum::learner_stream::LearnerStream;
@@ -111,7 +111,7 @@ impl Fixture {
             let names = Rc::new(Resolver::new(1));
             let admission = Rc::new(Admission::of_learner_port(&config, ensemble, None, Rc::clone(&names)));
             let port = Rc::new(LearnerPort::new(Rc::clone(&links), (&config, ensemble), names, admission));
-            port.carry_out(Command::Listen(MasterPort::Quorum, Vec::new()));
+            port.execute(Command::Listen(MasterPort::Quorum, Vec::new()));
             runtime::sleep(60 * SOON).await;
             links.server.has_ended.get()
         })
@@ -151,7 +151,7 @@ fn a_client_connects_while_its_port_closes(stage: &Fixture) -> bool {
     let pause = Duration::from_micros(Random::new(stage.seed).below(2 * DELAY_US));
     let closes = async move {
         runtime::sleep(pause).await;
-        shard.take(&ToClients::Listen(PortKind::Plain, Arc::default()));
+        shard.handle_message(&ToClients::Listen(PortKind::Plain, Arc::default()));
     };
     stage.simulation.run_as(stage.server, || runtime::spawn(closes));
     let asks = async {
@@ -170,7 +170,7 @@ fn the_election_port_closes_without_a_name_server(stage: &Fixture) -> bool {
     let taken = Rc::clone(&events);
     stage.at_server(async move {
         let port = ElectionPort { sockets: election_links::bind(&ensemble).expect("its ports are free"), login: None };
-        Peers::start(&ensemble, false, port, taken, Rc::default(), Rc::new(Resolver::new(1)), Clock::start());
+        ElectionDriver::start(&ensemble, false, port, taken, Rc::default(), Rc::new(Resolver::new(1)), Clock::start());
         runtime::sleep(SOON).await;
     });
     assert_eq!(stage.open_ports(), [2, 12]);
@@ -241,17 +241,17 @@ impl LinkOwner for Leader {
         false
     }
 
-    fn to_send(&self, _: LearnerLinkId, message: Bytes) -> Bytes {
+    fn before_send(&self, _: LearnerLinkId, message: Bytes) -> Bytes {
         message
     }
 
-    fn happened(self: &Rc<Self>, _: impl IntoIterator<Item = Event>) {}
-    fn received(&self, _: LearnerLinkId, _: &mut Packet) {}
-    fn keep_log(&self, _: LearnerLinkId, _: Zxid) {}
-    fn needs_log_no_more(&self, _: LearnerLinkId) {}
-    fn log_is_unread(&self, _: LearnerLinkId, _: Zxid) {}
-    fn link_begins(&self, _: LearnerLinkId, _: String) {}
-    fn link_is_gone(&self, _: LearnerLinkId) {}
-    fn messages_wait(&self, _: LearnerLinkId, _: usize) {}
-    fn message_waited(&self, _: LearnerLinkId, _: Duration) {}
+    fn handle_events(self: &Rc<Self>, _: impl IntoIterator<Item = Event>) {}
+    fn after_receive(&self, _: LearnerLinkId, _: &mut Packet) {}
+    fn pin_log(&self, _: LearnerLinkId, _: Zxid) {}
+    fn unpin_log(&self, _: LearnerLinkId) {}
+    fn on_log_unreadable(&self, _: LearnerLinkId, _: Zxid) {}
+    fn on_link_opened(&self, _: LearnerLinkId, _: String) {}
+    fn on_link_closed(&self, _: LearnerLinkId) {}
+    fn record_queue_length(&self, _: LearnerLinkId, _: usize) {}
+    fn record_queue_time(&self, _: LearnerLinkId, _: Duration) {}
 }

@@ -50,8 +50,8 @@ const POLL_INTERVAL_MS: u64 = 100;
 
 /// Adds the limits that let connections wait.
 pub fn limit(settings: &mut Settings, options: &Options) {
-    let who = Id::new("ip", format!("10.0.0.{}", LIMITED_HOST + 1));
-    settings.client_rates.push(ClientRateLimit { who, rate: Arc::new(RateLimit::new(WRITES_PER_SECOND)) });
+    let identity = Id::new("ip", format!("10.0.0.{}", LIMITED_HOST + 1));
+    settings.client_rates.push(ClientRateLimit { identity, rate: Arc::new(RateLimit::new(WRITES_PER_SECOND)) });
     settings.four_letter_words.push(FourLetter::Dirs);
     if has_throttle(options) {
         settings.throttle.requests_max = 20;

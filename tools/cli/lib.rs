@@ -63,7 +63,7 @@ pub fn main(version_line: &'static str) -> ExitCode {
     if pods::is_this_process() {
         return pods::main();
     }
-    ringkeeper_common::generate::if_asked(definition::command);
+    ringkeeper_common::generate::run_if_requested(definition::command);
     let arguments: Result<Vec<String>, _> = std::env::args_os().skip(1).map(OsString::into_string).collect();
     let arguments = match arguments {
         Ok(arguments) => arguments,

@@ -81,7 +81,7 @@ impl fmt::Display for Server {
 
 /// Whether such an error means that the server has closed the connection. It arrives as a reset if the server has not
 /// read the request.
-pub fn is_closure(kind: ErrorKind) -> bool {
+pub fn is_closed_by_server(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof)
 }
 

@@ -5,7 +5,7 @@ pub mod address;
 pub mod admin_server;
 pub mod offline;
 pub mod path;
-pub mod say;
+pub mod print;
 pub mod secured;
 pub mod text;
 

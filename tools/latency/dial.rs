@@ -12,7 +12,7 @@ use ringkeeper_core::proto::client::{AclList, ConnectRequest, ConnectResponse, P
 use ringkeeper_core::proto::frame;
 use ringkeeper_core::proto::op::{CreateMode, OpCode};
 use ringkeeper_core::types::SessionId;
-use ringkeeper_tools::address::{self, CONNECTION_LIMIT, is_closure};
+use ringkeeper_tools::address::{self, CONNECTION_LIMIT, is_closed_by_server};
 use ringkeeper_tools::secured::settings::Access;
 use ringkeeper_tools::secured::socket::Socket;
 
@@ -108,7 +108,7 @@ impl fmt::Display for DialError {
         let last = match last.kind() {
             // An expired timeout of a socket has the text of EAGAIN.
             io::ErrorKind::WouldBlock => "no answer in time".into(),
-            kind if is_closure(kind) => format!(
+            kind if is_closed_by_server(kind) => format!(
                 "the server has closed the connection. It may be waiting for a leader (see ringkeeper-cli status), \
                  {CONNECTION_LIMIT}, or this port needs TLS"
             ),
@@ -234,8 +234,8 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
                 }
                 Err(last) => {
                     is_anyone_there |= !is_absence(last.kind());
-                    closed |= is_closure(last.kind());
-                    late |= !is_closure(last.kind()) && !is_absence(last.kind());
+                    closed |= is_closed_by_server(last.kind());
+                    late |= !is_closed_by_server(last.kind()) && !is_absence(last.kind());
                     failed = Some(last);
                 }
             }

@@ -84,7 +84,7 @@ impl SessionHandshake {
     fn on_token(&mut self, payload: &[u8], response: ConnectResponse, mut exchange: Exchange) -> io::Result<Next> {
         let mut reader = Reader::new(payload);
         let header = ReplyHeader::decode(&mut reader).map_err(|error| invalid(&error.to_string()))?;
-        match exchange.on_answer(header.err, reader.rest()).map_err(|why| self.refused(&why))? {
+        match exchange.on_reply(header.err, reader.rest()).map_err(|why| self.refused(&why))? {
             Step::Done => Ok(Next::Over(response)),
             Step::Send(token) => {
                 self.opened = Some((response, exchange));

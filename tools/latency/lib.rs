@@ -63,7 +63,7 @@ use results::{Outcome, Results, Run};
 use ringkeeper_common::arguments;
 use ringkeeper_common::open_files::raise_open_files_max;
 use ringkeeper_tools::offline::times;
-use ringkeeper_tools::say::say;
+use ringkeeper_tools::print::print_line;
 
 /// Exit code after a measurement with wrong replies or lost connections.
 const EXIT_FAULTS: u8 = 1;
@@ -150,8 +150,8 @@ fn finish(
     let mut written = write(reporting.json.as_deref(), || results::to_json(&results));
     let units = Units::chosen(reporting.human);
     match &results {
-        Results::Sweep(sweep) => say(report::sweep_text(sweep, units).trim_end()),
-        Results::Run(run) => say(report::text(run, units).trim_end()),
+        Results::Sweep(sweep) => print_line(report::sweep_text(sweep, units).trim_end()),
+        Results::Run(run) => print_line(report::text(run, units).trim_end()),
     }
     if let (Results::Run(run), Some(outcome)) = (&results, outcome) {
         written = written
@@ -170,7 +170,7 @@ fn finish(
 
 fn compare(options: &CompareOptions) -> Result<ExitCode, Box<dyn Error>> {
     let comparison = compare::run(options)?;
-    say(&comparison.text);
+    print_line(&comparison.text);
     Ok(verdict(comparison.is_clean, &comparison.missed))
 }
 
@@ -188,7 +188,7 @@ fn verdict(is_clean: bool, missed: &[String]) -> ExitCode {
 
 fn plot(options: &PlotOptions) -> Result<ExitCode, Box<dyn Error>> {
     for file in plot::run(options)? {
-        say(file.display());
+        print_line(file.display());
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -197,7 +197,7 @@ fn probe(options: &ProbeOptions) -> Result<ExitCode, Box<dyn Error>> {
     interrupt::listen(format!("{}/ringkeeper-latency-probe-{}", options.dir.display(), process::id()))?;
     let floor = probe::run(options)?;
     let written = write(options.json.as_deref(), || probe::json(options, &floor));
-    say(probe::text(options, &floor).trim_end());
+    print_line(probe::text(options, &floor).trim_end());
     written?;
     Ok(ExitCode::SUCCESS)
 }

@@ -11,11 +11,11 @@ use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::fs::files;
 use ringkeeper_storage::history::fork;
-use ringkeeper_storage::log::apache_guard;
+use ringkeeper_storage::log::apache_blocker;
 use ringkeeper_storage::readers::{Entry, LogFile, Purpose, Survey, find_logs};
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::progress::Progress;
-use ringkeeper_tools::offline::{Verdict, say};
+use ringkeeper_tools::offline::{Verdict, print_line};
 
 use crate::coverage::Coverage;
 use crate::options::{ConvertOptions, FilterOptions, Format};
@@ -35,9 +35,9 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
     if options.to == Format::Apache
         && !is_file
         && options.from.is_none()
-        && let Some(path) = convert::leave_first_snapshot(&files, dir)?
+        && let Some(path) = convert::write_initial_snapshot(&files, dir)?
     {
-        say(format_args!("{}: the empty snapshot before the log, which Apache needs to start", path.display()));
+        print_line(format_args!("{}: the empty snapshot before the log, which Apache needs to start", path.display()));
     }
     let range = FilterOptions::between(options.from, options.until);
     // A conversion may begin anywhere: the snapshot beside it has the earlier transactions.
@@ -49,7 +49,7 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
             writer.next_path = is_file.then(|| options.output.clone());
             read(&files, &range, &mut coverage, |entry| match entry {
                 Some(entry) => writer.append(entry.zxid, &entry.payload),
-                None => writer.file_ends(),
+                None => writer.end_file(),
             })?;
             writer.finish()?
         }
@@ -60,7 +60,7 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
         }
     };
     for WrittenLog { path, first, last, transactions } in &written {
-        say(format_args!("{}: {}, {first} to {last}", path.display(), counted(*transactions, "transaction")));
+        print_line(format_args!("{}: {}, {first} to {last}", path.display(), counted(*transactions, "transaction")));
     }
     if written.is_empty() {
         return Err("there are no transactions to write".into());
@@ -70,7 +70,7 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
     }
     let is_in_place = log.canonicalize().ok() == dir.canonicalize().ok();
     if options.to == Format::Apache && is_in_place && options.until.is_none() {
-        apache_guard::remove(dir)?;
+        apache_blocker::remove(dir)?;
     }
     Ok(coverage.report())
 }

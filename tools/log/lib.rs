@@ -20,28 +20,28 @@ use std::process::ExitCode;
 use options::{Command, DumpOptions, Options, StatsOptions};
 use ringkeeper_common::arguments;
 use ringkeeper_storage::fs::files;
-use ringkeeper_storage::log::{apache_guard, apache_log};
+use ringkeeper_storage::log::{apache_blocker, apache_log};
 use ringkeeper_tools::offline::{Verdict, word};
 
 /// Runs the program.
 pub fn main() -> ExitCode {
-    let mut options: Options = arguments::parse(|word| arguments::before_path(word, "ringkeeper-log dump"));
+    let mut options: Options = arguments::parse(|word| arguments::tip_for_path(word, "ringkeeper-log dump"));
     ringkeeper_tools::offline::finish("ringkeeper-log", run(&mut options))
 }
 
 /// The shell's pattern `log.*` matches that file too, but not the segments with the latest writes.
-fn skip_apache_guard(command: &mut Command) -> Result<(), String> {
+fn skip_apache_blocker(command: &mut Command) -> Result<(), String> {
     let (name, paths) = match command {
         Command::Dump(options) => ("dump", &mut options.paths),
         Command::Stats(options) => ("stats", &mut options.paths),
         Command::Verify(options) => ("verify", &mut options.paths),
         Command::Repair(_) | Command::Convert(_) => return Ok(()),
     };
-    let Some(guard) = paths.iter().find(|path| apache_guard::is_guard(path)) else { return Ok(()) };
+    let Some(guard) = paths.iter().find(|path| apache_blocker::is_blocker(path)) else { return Ok(()) };
     let dir = word(files::parent(guard));
     let advice =
         format!("ringkeeper's own log is in ringlog.*, not in log.*. `ringkeeper-log {name} {dir}` reads both");
-    paths.retain(|path| !apache_guard::is_guard(path));
+    paths.retain(|path| !apache_blocker::is_blocker(path));
     if paths.is_empty() {
         return Err(advice);
     }
@@ -52,7 +52,7 @@ fn skip_apache_guard(command: &mut Command) -> Result<(), String> {
 }
 
 fn run(options: &mut Options) -> Result<Verdict, Box<dyn Error>> {
-    skip_apache_guard(&mut options.command)?;
+    skip_apache_blocker(&mut options.command)?;
     if let Command::Dump(DumpOptions { filter, .. }) | Command::Stats(StatsOptions { filter, .. }) =
         &mut options.command
     {

@@ -16,7 +16,7 @@ use ringkeeper_storage::history::fork;
 use ringkeeper_storage::log::segments::wait_for_writes;
 use ringkeeper_storage::open;
 use ringkeeper_storage::readers::{self, Item, LogFile, LogReader, Severity, Survey, Window, find_logs};
-use ringkeeper_tools::offline::{Verdict, say};
+use ringkeeper_tools::offline::{Verdict, print_line};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::options::RepairOptions;
@@ -75,7 +75,7 @@ fn repair(
         }
         plan.print(&kept);
         if options.dry_run || !options.yes && !confirm()? {
-            say("Nothing was changed.");
+            print_line("Nothing was changed.");
             return Ok(Verdict::Found);
         }
         plan.carry_out(&mut kept)?;
@@ -86,10 +86,10 @@ fn repair(
         }
     }
     match (changed, start.as_ref().and_then(open::Plan::snapshot)) {
-        (1.., _) => say("Done. The log is intact now."),
-        (0, None) => say("The log is intact: there is nothing to repair."),
+        (1.., _) => print_line("Done. The log is intact now."),
+        (0, None) => print_line("The log is intact: there is nothing to repair."),
         (0, Some(start)) => {
-            say(format_args!("There is nothing to repair: the log is intact from {} on.", start.path.display()));
+            print_line(format_args!("There is nothing to repair: the log is intact from {} on.", start.path.display()));
         }
     }
     Ok(Verdict::Fine)
@@ -210,25 +210,25 @@ fn corrections(file: &LogFile) -> Result<Vec<Correction>, Box<dyn Error>> {
 impl Plan {
     fn print(&self, kept: &BackedUp) {
         for finding in &self.findings {
-            say(finding);
+            print_line(finding);
         }
-        say("");
+        print_line("");
         let file = self.file.display();
         match &self.action {
-            Action::CutAt(offset) => say(format_args!("Delete everything from byte {offset} on: {file}")),
-            Action::TakeAway => say(format_args!("Move away: {file}")),
+            Action::CutAt(offset) => print_line(format_args!("Delete everything from byte {offset} on: {file}")),
+            Action::TakeAway => print_line(format_args!("Move away: {file}")),
             Action::Correct(corrections) => {
                 for Correction { position, zxid, .. } in corrections {
-                    say(format_args!("Correct the checksum of {zxid} at byte {position}: {file}"));
+                    print_line(format_args!("Correct the checksum of {zxid} at byte {position}: {file}"));
                 }
             }
         }
         for later in &self.later {
-            say(format_args!("Move away: {}", later.path.display()));
+            print_line(format_args!("Move away: {}", later.path.display()));
         }
-        self.loss.iter().for_each(say);
+        self.loss.iter().for_each(print_line);
         if !kept.contains(&self.file) {
-            say(format_args!(
+            print_line(format_args!(
                 "Each of these files is kept under another name, such as {}",
                 copy_name(&self.file).display()
             ));
@@ -275,7 +275,7 @@ fn take_away(path: &Path, kept: &BackedUp) -> Result<(), Box<dyn Error>> {
     }
     let to = copy_name(path);
     files::rename(path, &to)?;
-    say(format_args!("Moved {} to {}", path.display(), to.display()));
+    print_line(format_args!("Moved {} to {}", path.display(), to.display()));
     Ok(())
 }
 
@@ -290,7 +290,7 @@ fn overwrite(
         let copied = fs::copy(path, &to).and_then(|_| File::open(&to)?.sync_all());
         copied.map_err(|error| format!("cannot copy {} to {}: {error}", path.display(), to.display()))?;
         sync_dir(files::parent(path))?;
-        say(format_args!("Copied {} to {}", path.display(), to.display()));
+        print_line(format_args!("Copied {} to {}", path.display(), to.display()));
     }
     let written = File::options().write(true).open(path).and_then(|file| {
         pieces.try_for_each(|(at, bytes)| file.write_all_at(bytes.as_ref(), at))?;

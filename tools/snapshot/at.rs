@@ -8,7 +8,7 @@ use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::tree::{Tree, Znode};
 use ringkeeper_storage::snapshot;
 use ringkeeper_tools::offline::output::Out;
-use ringkeeper_tools::offline::{Verdict, say};
+use ringkeeper_tools::offline::{Verdict, print_line};
 
 use crate::dump::{Line, put_session};
 use crate::moment::Purpose;
@@ -19,7 +19,7 @@ pub fn run(options: &AtOptions) -> Result<Verdict, Box<dyn Error>> {
     if let Some(output) = &options.output {
         fs::create_dir_all(output).map_err(|error| format!("cannot create {}: {error}", output.display()))?;
         let written = snapshot::write(output, &SnapshotSource::of(&data_tree, true), |_| {})?;
-        say(format_args!("{}: {} bytes", written.path.display(), written.bytes));
+        print_line(format_args!("{}: {} bytes", written.path.display(), written.bytes));
         return Ok(verdict);
     }
     let mut out = Out::stdout();

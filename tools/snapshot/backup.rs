@@ -28,7 +28,7 @@ use ringkeeper_storage::open::Flaw;
 use ringkeeper_storage::readers::window_begin;
 use ringkeeper_storage::timeline::Range;
 use ringkeeper_tools::counted::counted;
-use ringkeeper_tools::offline::{Verdict, say};
+use ringkeeper_tools::offline::{Verdict, print_line};
 
 use self::earlier::EarlierBackup;
 use self::server::ServerData;
@@ -127,6 +127,6 @@ fn report_end(output: &Path, last: Zxid, server: &ServerData, verdict: Verdict) 
     }
     server.verdict.get(Flaw::Unproven).inspect(|why| eprintln!("{why}"));
     let result = if verdict == Verdict::Fine { "checked" } else { "copied with a gap" };
-    say(format_args!("{output}: {result}, up to {last}, {}", counted(server.znodes, "znode")));
+    print_line(format_args!("{output}: {result}, up to {last}, {}", counted(server.znodes, "znode")));
     verdict
 }

@@ -10,7 +10,7 @@ use ringkeeper_storage::readers::SnapshotReader;
 use ringkeeper_storage::snapshot;
 use ringkeeper_storage::snapshot::compression::{Compression, Writer};
 use ringkeeper_tools::offline::progress::Progress;
-use ringkeeper_tools::offline::{Verdict, say};
+use ringkeeper_tools::offline::{Verdict, print_line};
 
 use crate::options::{ConvertOptions, Method, Release};
 
@@ -54,7 +54,7 @@ pub fn run(options: &ConvertOptions) -> Result<Verdict, Box<dyn Error>> {
     fs::hard_link(&temp.path, &target).map_err(|error| format!("cannot make {}: {error}", target.display()))?;
     drop(temp);
     files::sync_dir(&options.output)?;
-    say(format_args!("{}: {} bytes", target.display(), written.bytes()));
+    print_line(format_args!("{}: {} bytes", target.display(), written.bytes()));
     Ok(Verdict::Fine)
 }
 

@@ -23,7 +23,7 @@ use ringkeeper_tools::offline::Verdict;
 
 /// Runs the program.
 pub fn main() -> ExitCode {
-    let options = arguments::parse_from(words(), |word| arguments::before_path(word, "ringkeeper-snapshot verify"));
+    let options = arguments::parse_from(words(), |word| arguments::tip_for_path(word, "ringkeeper-snapshot verify"));
     ringkeeper_tools::offline::finish("ringkeeper-snapshot", run(&options))
 }
 

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use ringkeeper_core::tree::snapshot_format::{Encoder, Framing, SnapshotSource};
 use ringkeeper_storage::history::replace;
-use ringkeeper_storage::log::{apache_guard, apache_log, segments};
+use ringkeeper_storage::log::{apache_blocker, apache_log, segments};
 use ringkeeper_storage::readers::directory;
 use ringkeeper_storage::snapshot;
 use ringkeeper_tools::admin_server::{Connector, Reply};
 use ringkeeper_tools::offline::progress::Progress;
-use ringkeeper_tools::offline::{Verdict, say};
+use ringkeeper_tools::offline::{Verdict, print_line};
 use serde_json::Value;
 
 use crate::moment::Purpose;
@@ -33,9 +33,9 @@ pub fn run(options: &RestoreOptions) -> Result<Verdict, Box<dyn Error>> {
         fs::create_dir_all(&dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
         let written = snapshot::write(&dir, &source, |_| {})?;
         // A member of an ensemble may have marked its data as damaged.
-        replace::doubt_no_more(&dir)?;
-        apache_guard::remove(&dir)?;
-        say(format_args!(
+        replace::clear_in_doubt(&dir)?;
+        apache_blocker::remove(&dir)?;
+        print_line(format_args!(
             "{}: the state after {as_of}. Start a server on {}. If it has a dataLogDir, that must be empty too",
             written.path.display(),
             output.display()
@@ -72,7 +72,7 @@ pub fn run(options: &RestoreOptions) -> Result<Verdict, Box<dyn Error>> {
     let Some(zxid) = answer.body["last_zxid"].as_i64() else {
         return Err(format!("{server} does not say whether it has restored the state: look at its log").into());
     };
-    say(format_args!(
+    print_line(format_args!(
         "{server} has restored the state after {as_of}, as transaction {zxid:#x}. All sessions have ended"
     ));
     Ok(Verdict::Fine)

@@ -204,7 +204,7 @@ pub struct Response {
 
 impl Response {
     /// Whether the server's last token proves that it knows the password.
-    pub fn is_answered_by(&self, token: &[u8]) -> bool {
+    pub fn verifies_server(&self, token: &[u8]) -> bool {
         let answer = Directives::parse(token).ok().and_then(|sent| sent.get("rspauth").map(<[u8]>::to_vec));
         answer.is_some_and(|answer| is_equal(&self.expected, &answer))
     }
@@ -439,9 +439,9 @@ mod tests {
 
         let response = bob(Some("bob")).respond_with(&challenge.token(), CNONCE).unwrap();
         assert_eq!(String::from_utf8_lossy(&response.token), RESPONSE);
-        assert!(response.is_answered_by(ANSWER.as_bytes()));
-        assert!(!response.is_answered_by(b"rspauth=519f1c9ac8b62b56fdb68aacdf6a637d"));
-        assert!(!response.is_answered_by(b""));
+        assert!(response.verifies_server(ANSWER.as_bytes()));
+        assert!(!response.verifies_server(b"rspauth=519f1c9ac8b62b56fdb68aacdf6a637d"));
+        assert!(!response.verifies_server(b""));
     }
 
     #[test]
@@ -463,7 +463,7 @@ mod tests {
         let login = Login { service: Service::SERVERS, ..bob(Some("bob")) };
         let response = login.respond(&one.token(), &[3; NONCE_BYTES]).unwrap();
         let users = users(&[("bob", "bobsecret")]);
-        assert!(response.is_answered_by(&one.verify(&response.token, &users).unwrap().answer));
+        assert!(response.verifies_server(&one.verify(&response.token, &users).unwrap().answer));
         assert_eq!(other.verify(&response.token, &users), Err(AuthError("Mismatched nonce".to_owned())));
     }
 

@@ -63,7 +63,7 @@ enum Phase {
     /// Waits for the rest of the ticket.
     Ticket,
     /// Has sent the proof that the client asked for.
-    Proved(String),
+    Authenticated(String),
     /// Waits for the client's choice of a layer.
     Offered(String),
 }
@@ -74,7 +74,7 @@ pub enum Step {
     /// Send this token.
     Token(Vec<u8>),
     /// The client is authenticated. No token is sent.
-    Proved(Proof),
+    Authenticated(Proof),
 }
 
 /// The result of a successful login.
@@ -98,18 +98,18 @@ impl<L: Library> Acceptor<L> {
             Phase::Ticket => match self.library.exchange(token).map_err(AuthError)? {
                 (proof, None) => return Ok(Step::Token(proof)),
                 (proof, Some(principal)) if !proof.is_empty() => {
-                    self.phase = Phase::Proved(principal);
+                    self.phase = Phase::Authenticated(principal);
                     return Ok(Step::Token(proof));
                 }
                 (_, Some(principal)) => principal,
             },
-            Phase::Proved(principal) => principal,
+            Phase::Authenticated(principal) => principal,
             Phase::Offered(principal) => {
                 let choice = self.library.open(token).map_err(AuthError)?;
                 return match choice.split_first_chunk::<4>() {
                     Some(([NO_LAYER, ..], name)) => {
                         let authorization = String::from_utf8_lossy(name).into_owned();
-                        Ok(Step::Proved(Proof { principal, authorization }))
+                        Ok(Step::Authenticated(Proof { principal, authorization }))
                     }
                     _ => Err(AuthError("the client chose a protection layer that was not offered".to_owned())),
                 };
@@ -202,7 +202,7 @@ mod tests {
     fn a_ticket_proves_the_name_in_it() {
         let alice = |authorization: &str| {
             let principal = "alice@EXAMPLE.COM".to_owned();
-            Ok(Step::Proved(Proof { principal, authorization: authorization.to_owned() }))
+            Ok(Step::Authenticated(Proof { principal, authorization: authorization.to_owned() }))
         };
         // Java's client requests no proof, other clients do.
         check(

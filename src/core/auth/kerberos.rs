@@ -45,7 +45,7 @@ pub enum Cache {
     #[default]
     Own,
     /// The default of `kinit`.
-    Usual,
+    Default,
     File(String),
 }
 
@@ -55,7 +55,7 @@ impl Tickets {
         let is_on = |key: &str| module.options.get(key).is_some_and(|value| value.eq_ignore_ascii_case("true"));
         let cache = match module.options.get("ticketCache") {
             _ if !is_on("useTicketCache") => Cache::Own,
-            None => Cache::Usual,
+            None => Cache::Default,
             Some(file) => Cache::File(without_type(file)),
         };
         let keytab = is_on("useKeyTab").then(|| keytab(module));
@@ -112,7 +112,7 @@ mod tests {
             of("useKeyTab=true keyTab=\"FILE:/k\" principal=\"a/h@R\""),
             Ok(Tickets { principal, keytab: keytab.clone(), cache: Cache::Own })
         );
-        let usual = Tickets { cache: Cache::Usual, ..Tickets::default() };
+        let usual = Tickets { cache: Cache::Default, ..Tickets::default() };
         assert_eq!(of("useTicketCache=TRUE"), Ok(usual));
         let cache = Cache::File("/t".to_owned());
         assert_eq!(

@@ -229,7 +229,7 @@ impl Exchange {
                 self.state = State::AwaitsProof(response);
                 token
             }
-            State::AwaitsProof(response) if is_over && response.is_answered_by(token) => {
+            State::AwaitsProof(response) if is_over && response.verifies_server(token) => {
                 return Ok(Step::Done(Vec::new()));
             }
             State::ShowsTicket(initiator) if is_over && initiator.is_complete() => return Ok(Step::Done(Vec::new())),
@@ -284,7 +284,7 @@ impl Exchange {
                 self.state = State::JudgesTicket(acceptor);
                 Ok(Step::Send(packet(IN_PROGRESS, Some(&token))))
             }
-            gssapi::Step::Proved(proof) => {
+            gssapi::Step::Authenticated(proof) => {
                 let AcceptedCredentials::Tickets(_, hosts) = &self.settings.accepted else {
                     unreachable!("it has shown a ticket")
                 };

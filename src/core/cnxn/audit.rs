@@ -157,7 +157,7 @@ impl Audit {
     pub(super) fn asked(&mut self, now: Instant, ip: IpAddr, request: &WriteRequest<'_>) {
         let (&Writer { cnxn, session, ref ids, .. }, xid) = (request.writer, request.sent.xid);
         let asked = match (&request.op, OpCode::from_wire(request.sent.op)) {
-            (WriteOp::Multi(parts), _) if parts.len() == 1 && request.op.is_keepers() => {
+            (WriteOp::Multi(parts), _) if parts.len() == 1 && request.op.is_keeper_only() => {
                 part(&parts[0]).map_or(AuditedRequest::Silent, AuditedRequest::Keepers)
             }
             (WriteOp::Multi(parts), _) => AuditedRequest::Multi(parts.iter().map(part).collect()),

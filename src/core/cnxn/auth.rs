@@ -84,14 +84,14 @@ pub struct Login {
     /// `superUser` and `superUser.*`: identities with all permissions.
     pub super_users: Vec<String>,
     /// `allowSaslFailedClients`: clients may continue without an identity after a failed login.
-    pub keeps_failed: bool,
+    pub allows_failed_clients: bool,
 }
 
 /// The result of an auth packet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
     /// The packet proves these identities.
-    Proved(Vec<Id>),
+    Authenticated(Vec<Id>),
     /// The proof is wrong, or the scheme is unknown. Contains the scheme's name.
     Refused(String),
     /// The client expects this ensemble, or names none.
@@ -127,9 +127,11 @@ impl AuthPacket<'_> {
     /// counts without a packet.
     pub fn judge(self, rules: &Rules, settings: &Settings, shown: &[Id]) -> Verdict {
         match (self.scheme.as_str(), self.auth, &settings.ensemble_names) {
-            ("ip", _, _) => Verdict::Proved(Vec::new()),
-            ("x509", _, _) if shown.iter().any(|id| id.scheme == "x509") => Verdict::Proved(Vec::new()),
-            ("digest", Some(auth), _) if rules.digest_scheme => Verdict::Proved(settings.digest_identities(auth)),
+            ("ip", _, _) => Verdict::Authenticated(Vec::new()),
+            ("x509", _, _) if shown.iter().any(|id| id.scheme == "x509") => Verdict::Authenticated(Vec::new()),
+            ("digest", Some(auth), _) if rules.digest_scheme => {
+                Verdict::Authenticated(settings.digest_identities(auth))
+            }
             ("ensemble", name, Some(names)) => match name.map(String::from_utf8_lossy) {
                 Some(name) if !name.is_empty() && !names.is_empty() => match names.iter().any(|known| *known == name) {
                     true => Verdict::SameEnsemble { was_named: true },
@@ -233,7 +235,7 @@ mod tests {
         };
         assert_eq!(judge(None), Verdict::Refused("digest".to_owned()));
         for empty in [&b""[..], b":"] {
-            assert_eq!(judge(Some(empty)), Verdict::Proved(Vec::new()));
+            assert_eq!(judge(Some(empty)), Verdict::Authenticated(Vec::new()));
         }
     }
 

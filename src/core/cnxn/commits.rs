@@ -58,7 +58,7 @@ impl Cnxns {
 
     /// The next answers on this connection include this transaction. A client of another shard may have seen it, and
     /// the client of this connection may know that.
-    pub fn must_see(&mut self, id: CnxnId, shown: Zxid) {
+    pub fn require_zxid(&mut self, id: CnxnId, shown: Zxid) {
         let is_behind =
             shown > self.tree.zxid() && self.admission.role.is_some() && !planted::is(Bug::ReadBehindOthers);
         if let Some(cnxn) = self.slots.get_mut(id).filter(|_| is_behind) {
@@ -106,7 +106,7 @@ impl Cnxns {
     }
 
     /// Handles an answer of the ordering shard outside the order of commits.
-    pub fn answer(&mut self, now: Instant, answer: &OrderingReply) {
+    pub fn on_ordering_reply(&mut self, now: Instant, answer: &OrderingReply) {
         match answer {
             OrderingReply::Attached { cnxn, session } => self.attached(now, *cnxn, *session),
             OrderingReply::Synced(cnxn) => {
@@ -135,8 +135,8 @@ impl Cnxns {
             OrderingReply::Moved(cnxn) => self.moved(*cnxn),
             OrderingReply::Undecided(cnxn) => self.close(*cnxn, CloseReason::Undecided),
             OrderingReply::Ended(cnxn) => self.close(*cnxn, CloseReason::SessionClosed),
-            OrderingReply::TryAnother(cnxn) => self.close(*cnxn, CloseReason::SessionInReadOnlyMode),
-            OrderingReply::NoRoom(cnxn) => self.close(*cnxn, CloseReason::NoAnswer),
+            OrderingReply::SessionUnknown(cnxn) => self.close(*cnxn, CloseReason::SessionInReadOnlyMode),
+            OrderingReply::NoSpace(cnxn) => self.close(*cnxn, CloseReason::NoAnswer),
             OrderingReply::Lease(grant) => self.lease_granted(now, *grant),
             OrderingReply::FirstTimeout(cnxn, timeout_ms) => {
                 let timeout_ms = u32::try_from(*timeout_ms).ok();

@@ -256,7 +256,7 @@ pub struct Counters {
     /// Clients that stayed connected from one leader to the next.
     pub kept: u64,
     /// Clients with a session whose connections were closed because there was no leader.
-    pub let_go: u64,
+    pub closed_without_leader: u64,
     /// Requests that restored persistent watches, for which the server did not know all changes.
     pub replay_gaps: u64,
     /// Connections that were closed because a request waited for longer than their session timeout.
@@ -345,7 +345,7 @@ impl Counters {
         merge_fields! {
             received, received_bytes, sent, connects, renewals, sessionless_expired, auth_failed,
             ensemble_auth_success, ensemble_auth_skip, ensemble_auth_fail, handshakes_failed, plain_local,
-            plain_remote, throttle_waits, throttled, large_rejected, closed_unserved, kept, let_go, replay_gaps,
+            plain_remote, throttle_waits, throttled, large_rejected, closed_unserved, kept, closed_without_leader, replay_gaps,
             stale_dropped, stale, stale_replies, slowed, dead_watchers, dead_watchers_cleared, dropped, event_bytes;
             reply_bytes, latency, created_watches, deleted_watches, changed_watches, children_watches, reads, writes,
             throttle_ms, queues, namespaces, ops

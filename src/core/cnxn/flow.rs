@@ -63,7 +63,7 @@ impl Cnxns {
         let is_at = |limit: &RequestLimit| limit.room(flow.queued.outstanding()) == 0;
         let lacks_room = || is_at(&limits.outstanding) && next_op() != Some(Some(OpCode::Ping));
         Some(match cnxn.phase {
-            Phase::New if admission.is_held() && frame::is_whole(bytes) && self.welcomes() => Wait::Leader,
+            Phase::New if admission.is_held() && frame::is_whole(bytes) && self.accepts_clients() => Wait::Leader,
             // Handshakes and four-letter words show the last zxid.
             Phase::New if !admission.is_held() && is_behind() => Wait::Tree,
             Phase::New => return None,
@@ -150,7 +150,7 @@ impl FlowControl {
         match wait {
             // Its own output wakes it, or its turn in a `RequestLimit`.
             Wait::Command | Wait::Handshake | Wait::LongReply | Wait::Output | Wait::Outstanding | Wait::Commit => {}
-            // `Cnxns::judged` and `Cnxns::attached` do.
+            // `Cnxns::on_gssapi_step` and `Cnxns::attached` do.
             Wait::Login | Wait::Fence => {}
             // A tick does.
             Wait::RateLimit => {

@@ -143,7 +143,7 @@ impl Cnxns {
         Some(cnxn.unsent() == 0)
     }
 
-    /// Sends a part of a word's reply. [`Cnxns::answer_text`] sends the last.
+    /// Sends a part of a word's reply. [`Cnxns::finish_text`] sends the last.
     pub fn continue_text(&mut self, id: CnxnId, text: &[u8]) {
         if let Some(cnxn) = self.slots.get_mut(id) {
             cnxn.out.extend_from_slice(text);

@@ -29,7 +29,7 @@ impl Cnxn {
 impl Cnxns {
     /// Whether `bytes` are only the handshake of a reconnect. The driver must then look for the end of the stream
     /// first: a client that has given up this server would lose its session on the next one.
-    pub fn begins_reconnect(&self, id: CnxnId, bytes: &[u8]) -> bool {
+    pub fn is_reconnect_handshake(&self, id: CnxnId, bytes: &[u8]) -> bool {
         self.settings.forwards
             && self.slots.get(id).is_some_and(|cnxn| cnxn.phase == Phase::New)
             && matches!(frame::peek(bytes, self.settings.frame_bytes_max), Next::Frame(frame)
@@ -39,7 +39,7 @@ impl Cnxns {
 
     /// Handles the first frame of a connection.
     pub(super) fn shake_hands(&mut self, now: Instant, id: CnxnId, frame: &[u8]) {
-        if !self.welcomes() {
+        if !self.accepts_clients() {
             return self.close_unserved(id);
         }
         let cnxn = &mut self.slots[id.slot];

@@ -142,7 +142,7 @@ impl Cnxns {
             && let Some(cnxn) = self.slots.at_mut(slot)
             && let Some(reason) = self.leases.reason_to_close(now, cnxn, self.admission.is_held())
         {
-            self.counters.let_go += u64::from(reason == CloseReason::LeaseExpired);
+            self.counters.closed_without_leader += u64::from(reason == CloseReason::LeaseExpired);
             cnxn.abort(reason);
             self.ready.push(slot);
         }

@@ -43,7 +43,7 @@ enum Step {
     /// Send this token, and wait for the client's answer.
     Token(Vec<u8>, Exchange),
     /// The client has proved this name. Send it the last token.
-    Proved(String, Option<Vec<u8>>),
+    Authenticated(String, Option<Vec<u8>>),
 }
 
 /// What the logins of a shard share.
@@ -81,7 +81,7 @@ impl Logins {
             self.warnings.push(warning);
         }
         match packet.judge(&settings.rules, &settings.auth, &cnxn.ids) {
-            Verdict::Proved(identities) => cnxn.add_identities(identities),
+            Verdict::Authenticated(identities) => cnxn.add_identities(identities),
             Verdict::Refused(scheme) => {
                 tracing::warn!("Authentication failed for scheme: {}", types::for_log(&scheme));
                 cnxn.close(CloseReason::AuthFailed);
@@ -121,7 +121,7 @@ impl Logins {
                 Ok(Step::Token(challenge.token(), Exchange::Challenged(challenge)))
             }
             (Some(users), Some(Exchange::Challenged(challenge))) => {
-                challenge.verify(token, users).map(|proof| Step::Proved(proof.user, Some(proof.answer)))
+                challenge.verify(token, users).map(|proof| Step::Authenticated(proof.user, Some(proof.answer)))
             }
             _ => Err(AuthError("Server at illegal state".to_owned())),
         };
@@ -131,12 +131,12 @@ impl Logins {
 
 impl Cnxns {
     /// Handles the Kerberos library's answer to a client's token.
-    pub fn judged(&mut self, id: CnxnId, step: Result<gssapi::Step, AuthError>) {
+    pub fn on_gssapi_step(&mut self, id: CnxnId, step: Result<gssapi::Step, AuthError>) {
         let Some(cnxn) = self.slots.get_mut(id).filter(|cnxn| cnxn.close.is_none()) else { return };
         let Some(&Exchange::Judged { xid }) = cnxn.sasl.as_deref() else { return };
         let step = step.map(|step| match step {
             gssapi::Step::Token(token) => Step::Token(token, Exchange::Accepted),
-            gssapi::Step::Proved(proof) => Step::Proved(proof.principal, None),
+            gssapi::Step::Authenticated(proof) => Step::Authenticated(proof.principal, None),
         });
         LoginRequest { cnxn, xid, settings: &self.settings, counters: &mut self.counters }.answer(step);
         self.ready.push(id.slot);
@@ -148,12 +148,12 @@ impl LoginRequest<'_> {
     fn answer(self, step: Result<Step, AuthError>) {
         let login = self.settings.auth.sasl.as_ref().expect("there are no logins without one");
         let step = step.and_then(|step| match step {
-            Step::Proved(name, answer) => Ok(Step::Proved(login.names.identity(&name)?, answer)),
+            Step::Authenticated(name, answer) => Ok(Step::Authenticated(login.names.identity(&name)?, answer)),
             token => Ok(token),
         });
         match step {
             Ok(Step::Token(token, exchange)) => self.reply(0, Some(&token), Some(exchange)),
-            Ok(Step::Proved(identity, answer)) => {
+            Ok(Step::Authenticated(identity, answer)) => {
                 tracing::info!("Successfully authenticated client: authenticationID={}", identity.escape_debug());
                 let as_super = login.super_users.contains(&identity).then(|| Id::new("super", ""));
                 self.cnxn.add_identities([Id::new("sasl", identity)].into_iter().chain(as_super));
@@ -165,7 +165,7 @@ impl LoginRequest<'_> {
             Err(why) => {
                 tracing::warn!("Client {} failed to SASL authenticate: {why}", self.cnxn.peer);
                 self.counters.auth_failed += 1;
-                if login.keeps_failed && !self.is_enforced() { self.answer_in_vain() } else { self.refuse() }
+                if login.allows_failed_clients && !self.is_enforced() { self.answer_in_vain() } else { self.refuse() }
             }
         }
     }

@@ -32,9 +32,9 @@ const JOBS: [fn(&mut Cnxns); 5] = [
 ];
 
 impl Cnxns {
-    /// Whether [`Cnxns::do_some`] has work. It also renews a budget that is spent.
+    /// Whether [`Cnxns::run_deferred`] has work. It also renews a budget that is spent.
     #[inline]
-    pub fn has_more(&self) -> bool {
+    pub fn has_deferred_work(&self) -> bool {
         let has_events = !self.events.is_empty() || !self.deferred_sends.is_empty();
         self.is_contended() || has_events || !self.listings.is_empty() || self.watches.is_untidy()
     }
@@ -45,7 +45,7 @@ impl Cnxns {
     }
 
     /// Begins a turn, and continues the work that earlier ones have left.
-    pub fn do_some(&mut self) {
+    pub fn run_deferred(&mut self) {
         self.work.renew();
         self.first_job = (self.first_job + 1) % JOBS.len();
         for job in JOBS.iter().cycle().skip(self.first_job).take(JOBS.len()) {

@@ -204,7 +204,7 @@ impl Cnxns {
     }
 
     /// There is no leader. Clients keep their connections: the ordering shard holds their requests, and this one holds
-    /// new clients. Reads are answered until `reads_until`. [`Cnxns::serve`] or [`Cnxns::unserve`] follows.
+    /// new clients. Reads are answered until `reads_until`. [`Cnxns::serve`] or [`Cnxns::stop_serving`] follows.
     pub fn hold(&mut self, reads_until: Instant) {
         self.admission.reads_until = Some(reads_until);
         self.leases.contact.on_leader_lost(self.now);
@@ -222,13 +222,13 @@ impl Cnxns {
     }
 
     /// Stops serving clients. Closes all their connections, so that they look for another server.
-    pub fn unserve(&mut self) {
+    pub fn stop_serving(&mut self) {
         self.admission.role = None;
         self.admission.reads_until = None;
         if let Some(audit) = &mut self.recorder.audit {
             audit.forget();
         }
-        self.counters.let_go += self.slots.by_session.len() as u64;
+        self.counters.closed_without_leader += self.slots.by_session.len() as u64;
         let ids: Vec<CnxnId> = self.slots.iter().map(|cnxn| cnxn.id).collect();
         for id in ids {
             self.close_unserved(id);
@@ -238,7 +238,7 @@ impl Cnxns {
     /// Releases the tree, which the server replaces. No session, watch or job outlives it.
     pub fn drop_tree(&mut self) {
         if self.admission.role.is_some() {
-            self.unserve();
+            self.stop_serving();
         }
         self.tree = DataTree::new().tree().clone();
         self.lists.clear();
@@ -255,7 +255,7 @@ impl Cnxns {
     }
 
     /// Whether new clients may connect, even if they have to wait for a leader.
-    pub fn welcomes(&self) -> bool {
+    pub fn accepts_clients(&self) -> bool {
         self.admission.role.is_some() && !(self.needs_leases() && self.leases.contact.is_cut_off())
     }
 
@@ -376,7 +376,7 @@ impl Cnxns {
         let Some(cnxn) = self.slots.get(id) else { return };
         self.recorder.journal.disconnected(self.now, cnxn, &self.slots);
         self.asks.extend(self.liveness.unsent_touch(cnxn).map(|touch| OrderingRequest::Touch(vec![touch])));
-        self.asks.extend(self.settings.forwards.then_some(OrderingRequest::Gone(id)));
+        self.asks.extend(self.settings.forwards.then_some(OrderingRequest::Disconnected(id)));
         self.flow.queued.forget(&mut self.slots[id.slot]);
         self.limits.forget(&mut self.slots[id.slot]);
         let done = self.watches.remove_all(id.slot);
@@ -390,7 +390,7 @@ impl Cnxns {
     }
 
     /// Answers a four-letter word and closes the connection.
-    pub fn answer_text(&mut self, id: CnxnId, text: &[u8]) {
+    pub fn finish_text(&mut self, id: CnxnId, text: &[u8]) {
         self.counters.sent += 1;
         if let Some(cnxn) = self.slots.get_mut(id) {
             cnxn.out.extend_from_slice(text);
@@ -453,17 +453,17 @@ impl Cnxns {
     }
 
     /// Number of requests for the ordering shard.
-    pub fn asks(&self) -> usize {
+    pub fn ordering_request_count(&self) -> usize {
         self.asks.iter().map(OrderingRequest::requests).sum()
     }
 
     /// Takes the requests for the ordering shard, in order.
-    pub fn take_asks(&mut self) -> std::vec::Drain<'_, OrderingRequest> {
+    pub fn take_ordering_requests(&mut self) -> std::vec::Drain<'_, OrderingRequest> {
         self.asks.drain(..)
     }
 
-    /// Like [`Cnxns::take_asks`], for a message to another core. The next requests get as much memory as these took.
-    pub fn pack_asks(&mut self) -> Vec<OrderingRequest> {
+    /// Like [`Cnxns::take_ordering_requests`], for a message to another core. The next requests get as much memory as these took.
+    pub fn pack_ordering_requests(&mut self) -> Vec<OrderingRequest> {
         let room = Vec::with_capacity(self.asks.len());
         std::mem::replace(&mut self.asks, room)
     }
@@ -476,8 +476,8 @@ impl Cnxns {
         self.ready.drain(..)
     }
 
-    /// Takes four-letter words that [`Cnxns::answer_text`] must answer.
-    pub fn take_texts(&mut self) -> Vec<PendingCommand> {
+    /// Takes four-letter words that [`Cnxns::finish_text`] must answer.
+    pub fn take_commands(&mut self) -> Vec<PendingCommand> {
         std::mem::take(&mut self.texts)
     }
 
@@ -485,7 +485,7 @@ impl Cnxns {
         !self.logins.tickets.is_empty()
     }
 
-    /// Takes Kerberos tokens that [`Cnxns::judged`] must answer.
+    /// Takes Kerberos tokens that [`Cnxns::on_gssapi_step`] must answer.
     pub fn take_tickets(&mut self) -> std::vec::Drain<'_, Ticket> {
         self.logins.tickets.drain(..)
     }

@@ -24,14 +24,14 @@ use crate::types::Instant;
 #[derive(Clone, Debug)]
 pub struct ClientRateLimit {
     /// The clients that share the limit, in the form of an ACL's entry.
-    pub who: Id,
+    pub identity: Id,
     pub rate: Arc<RateLimit>,
 }
 
 impl ClientRateLimit {
     /// Whether the limit is for a client with these identities.
     fn is_for(&self, ids: &[Id]) -> bool {
-        let Id { scheme, id: name } = &self.who;
+        let Id { scheme, id: name } = &self.identity;
         let is_anyone = *scheme == "world" && *name == "anyone";
         is_anyone
             || ids.iter().filter(|id| id.scheme == *scheme).any(|id| match scheme.as_str() {
@@ -47,7 +47,7 @@ impl ClientRateLimit {
 
 impl fmt::Display for ClientRateLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Id { scheme, id } = &self.who;
+        let Id { scheme, id } = &self.identity;
         // The hash of the password may follow.
         let user = id.split_once(':').filter(|_| *scheme == "digest").map(|(user, _)| user);
         write!(f, "{scheme}:{}", user.unwrap_or(id))

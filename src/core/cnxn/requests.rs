@@ -222,7 +222,7 @@ impl Cnxns {
         cnxn.phase = Phase::Command;
         let refused = word.refusal(&self.settings.four_letter_words);
         match refused.or_else(|| self.role().is_none().then(|| word.while_not_serving()).flatten()) {
-            Some(text) => self.answer_text(id, text.as_bytes()),
+            Some(text) => self.finish_text(id, text.as_bytes()),
             None => self.texts.push(PendingCommand { cnxn: id, word, mask }),
         }
         Continue(())

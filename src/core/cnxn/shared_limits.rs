@@ -132,13 +132,13 @@ impl Cnxns {
         !self.limits.wakeups.is_empty()
     }
 
-    /// Takes the numbers of the other shards that must call [`Cnxns::woken`].
+    /// Takes the numbers of the other shards that must call [`Cnxns::on_wakeup`].
     pub fn take_wakeups(&mut self) -> impl Iterator<Item = usize> + use<> {
         self.limits.wakeups.take()
     }
 
     /// Another shard has granted room to this one, needs its unused room, or has found a limit exceeded.
-    pub fn woken(&mut self) {
+    pub fn on_wakeup(&mut self) {
         let used = self.flow.queued.outstanding();
         for limit in self.limits.of_requests() {
             limit.report(used, &mut self.slots, &mut self.ready);

@@ -109,7 +109,7 @@ impl World {
     fn look(&mut self) {
         self.look_once();
         while !self.cnxns.flow.for_turn.is_empty() {
-            self.cnxns.do_some();
+            self.cnxns.run_deferred();
             self.look_once();
         }
     }
@@ -125,18 +125,18 @@ impl World {
                 socket.closed = self.cnxns.slots.get(id).and_then(|cnxn| cnxn.close);
             }
         }
-        for ask in self.cnxns.take_asks() {
+        for ask in self.cnxns.take_ordering_requests() {
             self.pipeline.handle(self.now, WallMs(1), ask);
         }
-        for answer in self.pipeline.take_answers() {
-            self.cnxns.answer(self.now, &answer);
+        for answer in self.pipeline.take_replies() {
+            self.cnxns.on_ordering_reply(self.now, &answer);
         }
     }
 
     /// Commits all ordered writes.
     fn commit(&mut self) {
         let proposals = self.pipeline.take_proposals(Proposals::default());
-        if let Some(last) = proposals.places.last()
+        if let Some(last) = proposals.spans.last()
             && let Some(batch) = self.pipeline.commit(last.zxid)
         {
             self.cnxns.recent.lock().add(self.now, batch.tree.zxid(), &batch.results.changes);
@@ -178,7 +178,7 @@ impl World {
         let mut bytes = Vec::new();
         for _ in 0..100_000 {
             self.look();
-            self.cnxns.do_some();
+            self.cnxns.run_deferred();
             self.cnxns.take_output(id, &mut bytes);
             while frame::is_whole(&bytes) {
                 let end = 4 + i32::from_be_bytes(*bytes.first_chunk().unwrap()) as usize;
@@ -237,7 +237,7 @@ fn a_client_with_large_requests_leaves_others_their_turn() {
         }
         let socket = world.sockets.get_mut(&greedy.slot).unwrap();
         assert_eq!(world.cnxns.received(world.now, greedy, &mut socket.input), Progress::Again);
-        let handled = world.cnxns.asks();
+        let handled = world.cnxns.ordering_request_count();
         world.settle();
         world.create(quiet, 1, "/a");
         world.look();
@@ -260,7 +260,7 @@ fn a_client_that_sends_one_write_at_a_time_is_recognised() {
             }
             let socket = world.sockets.get_mut(&client.slot).unwrap();
             world.cnxns.received(world.now, client, &mut socket.input);
-            for ask in world.cnxns.take_asks() {
+            for ask in world.cnxns.take_ordering_requests() {
                 single += i32::from(matches!(&ask, OrderingRequest::Writes(writes) if writes.is_single));
                 world.pipeline.handle(world.now, WallMs(1), ask);
             }
@@ -579,8 +579,8 @@ fn many_watchers_get_an_event_in_batches_and_before_the_change() {
     world.cnxns.take_ready();
     let mut steps = 0;
     let mut woken = Vec::new();
-    while world.cnxns.has_more() {
-        world.cnxns.do_some();
+    while world.cnxns.has_deferred_work() {
+        world.cnxns.run_deferred();
         steps += 1;
         let ready = world.cnxns.take_ready();
         assert!(ready.len() <= work::turn_units() / cost::SEND);
@@ -614,8 +614,8 @@ fn many_watchers_send_their_events_together_and_never_fall_far_behind() {
     let sends = |world: &mut World| world.cnxns.take_ready().filter(|slot| *slot != writer.slot).count();
     sends(&mut world);
     write(&mut world, 0..10);
-    while world.cnxns.has_more() {
-        world.cnxns.do_some();
+    while world.cnxns.has_deferred_work() {
+        world.cnxns.run_deferred();
     }
     assert_eq!(sends(&mut world), CROWD);
     for id in &clients {
@@ -695,8 +695,8 @@ fn many_children_are_listed_in_steps_before_later_messages() {
     assert_eq!(world.cnxns.take_output(lister, &mut sent), None);
     assert!(sent.is_empty() && world.cnxns.slots.get(lister).unwrap().is_listing());
     let mut steps = 0;
-    while world.cnxns.has_more() {
-        world.cnxns.do_some();
+    while world.cnxns.has_deferred_work() {
+        world.cnxns.run_deferred();
         steps += 1;
     }
     assert!(steps > LISTED_AT_ONCE_MAX / work::turn_units(), "{steps}");
@@ -741,9 +741,9 @@ fn a_long_list_is_built_once_for_each_history_and_checked_for_each_request() {
             body.put_bool(false);
         });
         world.look();
-        let is_built = world.cnxns.has_more();
-        while world.cnxns.has_more() {
-            world.cnxns.do_some();
+        let is_built = world.cnxns.has_deferred_work();
+        while world.cnxns.has_deferred_work() {
+            world.cnxns.run_deferred();
         }
         (world.taken(lister), is_built)
     };
@@ -776,10 +776,10 @@ fn a_closed_connection_drops_its_list() {
         body.put_bool(false);
     });
     world.settle();
-    assert!(world.cnxns.has_more());
+    assert!(world.cnxns.has_deferred_work());
     world.cnxns.disconnected(lister);
-    world.cnxns.do_some();
-    assert!(!world.cnxns.has_more());
+    world.cnxns.run_deferred();
+    assert!(!world.cnxns.has_deferred_work());
 }
 
 /// A client of a learner that has moved to another server is handled like one of the leader's own.
@@ -796,11 +796,11 @@ fn a_write_after_the_session_has_moved_closes_the_connection_without_a_reply() {
         }
         let socket = world.sockets.get_mut(&a.slot).unwrap();
         while world.cnxns.received(world.now, a, &mut socket.input) == Progress::Again {}
-        drop(world.cnxns.take_asks());
+        drop(world.cnxns.take_ordering_requests());
         world.settle();
         let zxid = world.pipeline.committed().next();
         let asker = Requester { to: Some((a, 1)), before: None };
-        world.cnxns.answer(world.now, &OrderingReply::replied(zxid, asker, &outcome, SessionChange::None));
+        world.cnxns.on_ordering_reply(world.now, &OrderingReply::replied(zxid, asker, &outcome, SessionChange::None));
         world.look();
         assert_eq!(world.sockets[&a.slot].closed, Some(CloseReason::SessionMoved));
         assert_eq!((world.replies(a), world.replies(b)), (vec![], vec![(1, 0)]));
@@ -922,7 +922,7 @@ fn without_a_leader_clients_stay_and_new_ones_wait() {
     let client = world.client();
     let reads_until = world.now.after_ms(1000);
     world.cnxns.hold(reads_until);
-    assert_eq!((world.cnxns.role(), world.cnxns.welcomes()), (None, true));
+    assert_eq!((world.cnxns.role(), world.cnxns.accepts_clients()), (None, true));
     let new = world.cnxns.accept(world.now, "127.0.0.1:1".parse().unwrap());
     world.sockets.insert(new.slot, Socket::default());
     let mut handshake = Vec::new();
@@ -943,10 +943,10 @@ fn without_a_leader_clients_stay_and_new_ones_wait() {
     assert!(world.cnxns.take_ready().any(|slot| slot == new.slot), "its driver is woken");
     world.settle();
     assert_eq!((world.replies(client), world.taken(new).len()), (vec![(2, 0)], 4 + 37));
-    assert_eq!((world.cnxns.counters().kept, world.cnxns.counters().let_go), (1, 0));
+    assert_eq!((world.cnxns.counters().kept, world.cnxns.counters().closed_without_leader), (1, 0));
     world.cnxns.hold(reads_until);
-    world.cnxns.unserve();
-    assert_eq!((world.cnxns.counters().kept, world.cnxns.counters().let_go), (1, 2));
+    world.cnxns.stop_serving();
+    assert_eq!((world.cnxns.counters().kept, world.cnxns.counters().closed_without_leader), (1, 2));
 }
 
 #[test]
@@ -1038,7 +1038,7 @@ fn closing_a_session_waits_for_a_long_list() {
         assert_eq!(world.cnxns.received(world.now, lister, &mut none), Progress::Paused);
         // However long it takes.
         world.pass(OUTPUT_STUCK_MS);
-        world.cnxns.do_some();
+        world.cnxns.run_deferred();
     }
     assert_eq!(world.cnxns.received(world.now, lister, &mut none), Progress::Closing);
     let mut output = Vec::new();
@@ -1196,7 +1196,7 @@ fn a_limit_that_is_removed_lets_all_writes_go() {
 #[test]
 fn clients_with_a_limit_of_their_own_share_it() {
     let limit =
-        |scheme: &str, id: &str| ClientRateLimit { who: Id::new(scheme, id), rate: Arc::new(RateLimit::new(10)) };
+        |scheme: &str, id: &str| ClientRateLimit { identity: Id::new(scheme, id), rate: Arc::new(RateLimit::new(10)) };
     let writes = |limit: ClientRateLimit| {
         let mut world = World::new(Settings { client_rates: vec![limit], ..Settings::default() });
         let clients = [world.client(), world.client()];
@@ -1387,10 +1387,10 @@ fn a_four_letter_word_waits_for_the_commit_that_another_shard_has_shown() {
     world.create(client, 1, "/shown");
     world.look();
     let id = world.cnxns.accept(world.now, "127.0.0.1:1".parse().unwrap());
-    world.cnxns.must_see(id, world.pipeline.head().tree().zxid());
+    world.cnxns.require_zxid(id, world.pipeline.head().tree().zxid());
     for asked in [0, 1] {
         world.cnxns.received(world.now, id, &mut b"srvr"[..].into());
-        assert_eq!(world.cnxns.take_texts().len(), asked);
+        assert_eq!(world.cnxns.take_commands().len(), asked);
         world.commit();
     }
 }

@@ -430,7 +430,7 @@ pub fn link_of(head: &[u8], sequence: u64) -> Option<SegmentLink> {
 /// The transaction of an incomplete next record, if there is one. Records from an earlier use of the file do not
 /// contain the expected previous checksum.
 fn torn_record(segment: &[u8], link: SegmentLink) -> Option<Zxid> {
-    places_behind(link).into_iter().find_map(|position| {
+    positions_after(link).into_iter().find_map(|position| {
         let (header, _) = RecordHeader::read_from_prefix(segment.get(position as usize..)?).ok()?;
         let follows = header.kind.get() == Kind::Txn as u32 && header.previous_crc.get() == link.crc;
         (follows && header.zxid.get() > link.zxid.0).then_some(Zxid(header.zxid.get()))
@@ -439,13 +439,13 @@ fn torn_record(segment: &[u8], link: SegmentLink) -> Option<Zxid> {
 
 /// Possible positions of the record after `link`: directly after it, or at the next block. A writer with more than one
 /// running flush leaves the rest of a block unused between them.
-pub fn places_behind(link: SegmentLink) -> [u64; 2] {
+pub fn positions_after(link: SegmentLink) -> [u64; 2] {
     [link.end, link.end.next_multiple_of(BLOCK_BYTES as u64)]
 }
 
 /// The record after `link`, with its position.
 fn next_record(segment: &[u8], salt: u64, link: SegmentLink) -> Option<(u64, RecordHeader, &[u8])> {
-    places_behind(link).into_iter().find_map(|position| {
+    positions_after(link).into_iter().find_map(|position| {
         let (record, payload) = record_at(segment, salt, position)?;
         (record.previous_crc.get() == link.crc).then_some((position, record, payload))
     })

@@ -16,7 +16,7 @@
 use std::collections::VecDeque;
 
 use super::format::BLOCK_BYTES;
-use super::records::{Allocate, Records, ordinary_memory};
+use super::records::{Allocate, Records, heap_memory};
 use crate::types::Zxid;
 
 /// Records that are flushed together.
@@ -99,7 +99,7 @@ impl GroupCommit {
         assert!(flushes_max > 0);
         let waiting = VecDeque::new();
         let flushing = VecDeque::new();
-        GroupCommit { flushes_max, small_flushes_max: 1, waiting, flushing, allocate: ordinary_memory, usual_bytes: 0 }
+        GroupCommit { flushes_max, small_flushes_max: 1, waiting, flushing, allocate: heap_memory, usual_bytes: 0 }
     }
 
     /// Puts the records of further batches into such memory.
@@ -154,7 +154,7 @@ impl GroupCommit {
     }
 
     /// So many of the last records come from clients that send one write at a time.
-    pub fn were_single(&mut self, writes: u32) {
+    pub fn note_single_writes(&mut self, writes: u32) {
         if let Some(batch) = self.waiting.back_mut() {
             batch.single = (batch.single + writes).min(batch.records);
         }
@@ -277,12 +277,12 @@ mod tests {
             for zxid in 1..=crowd {
                 append(&mut group, 1, position(large * zxid), zxid as i64, PIPELINE_BYTES_MIN);
             }
-            group.were_single(1);
+            group.note_single_writes(1);
             let first = group.start_flush().unwrap();
             let next = position(large * (crowd + 1));
             append(&mut group, 1, next, 10, 10);
             assert!(group.start_flush().is_none(), "it may be one of many of its client");
-            group.were_single(1);
+            group.note_single_writes(1);
             let second = group.start_flush();
             if crowd == 1 {
                 assert!(second.is_none(), "the flush under way is large because of one large single write");
@@ -291,7 +291,7 @@ mod tests {
             let second = second.expect("it begins at once");
             assert!(second.is_urgent && second.ends_block() && !first.is_urgent);
             append(&mut group, 1, next + BLOCK_BYTES as u64, 11, 10);
-            group.were_single(1);
+            group.note_single_writes(1);
             assert!(group.start_flush().is_none(), "single writes share flushes too");
             assert_eq!(group.flushed(second), None, "the first has not ended");
             assert_eq!(group.flushed(first).unwrap().zxid, Zxid(10));
@@ -305,7 +305,7 @@ mod tests {
         append(&mut group, 1, 4096, 1, PIPELINE_BYTES_MIN);
         let first = group.start_flush().unwrap();
         append(&mut group, 1, 4096 + PIPELINE_BYTES_MIN as u64, 2, 10);
-        group.were_single(1);
+        group.note_single_writes(1);
         assert!(group.start_flush().is_none(), "only one at a time");
         group.flushed(first);
         let second = group.start_flush().unwrap();

@@ -101,7 +101,7 @@ impl Log {
     }
 
     /// A log with the same settings that begins after `zxid`.
-    pub fn begin_again(&self, zxid: Zxid) -> Log {
+    pub fn restarted_after(&self, zxid: Zxid) -> Log {
         let end = SegmentLink { zxid, ..SegmentLink::default() };
         Log::new(end, self.group.flushes_max()).with_force_sync(self.force_sync).with_overlap(self.overlap.is_some())
     }
@@ -155,7 +155,7 @@ impl Log {
     }
 
     /// Whether less than this fraction of the last segment is left after `bytes` more bytes. See [`Log::room`].
-    pub fn is_short(&self, part: u64, bytes: usize) -> bool {
+    pub fn is_nearly_full(&self, part: u64, bytes: usize) -> bool {
         self.last_segment().is_none_or(|last| self.room() < bytes as u64 + last.bytes / part)
     }
 
@@ -179,7 +179,7 @@ impl Log {
     }
 
     /// Removes and returns a prepared segment that is too small for the next record, so that a larger one can follow.
-    pub fn pass_over_spare(&mut self) -> Option<SpareSegment> {
+    pub fn skip_spare(&mut self) -> Option<SpareSegment> {
         self.spares.pop_front()
     }
 
@@ -227,9 +227,9 @@ impl Log {
         segment.zxid = zxid;
     }
 
-    /// See [`GroupCommit::were_single`].
-    pub fn were_single(&mut self, writes: u32) {
-        self.group.were_single(writes);
+    /// See [`GroupCommit::note_single_writes`].
+    pub fn note_single_writes(&mut self, writes: u32) {
+        self.group.note_single_writes(writes);
     }
 
     /// Returns the next batch if its flush can begin now.
@@ -259,7 +259,7 @@ impl Log {
 
     /// The flush of a batch has taken so long. [`Log::batch_bytes_full`] depends on it, and whether small flushes
     /// overlap. Call this before [`Log::flushed`].
-    pub fn flush_took(&mut self, batch: &Batch, took: Duration) {
+    pub fn record_flush_time(&mut self, batch: &Batch, took: Duration) {
         self.batch_limit.flushed(took);
         let Some(overlap) = &mut self.overlap else { return };
         if !batch.ends_block() {
@@ -360,7 +360,7 @@ mod tests {
     fn without_force_sync_a_lost_block_is_the_end_of_the_log() {
         const BLOCKS: usize = 4;
         for force_sync in [true, false] {
-            let mut log = Log::new(SegmentLink::default(), 1).with_force_sync(force_sync).begin_again(Zxid(0));
+            let mut log = Log::new(SegmentLink::default(), 1).with_force_sync(force_sync).restarted_after(Zxid(0));
             log.add_spare(SpareSegment { sequence: 1, salt: 9, bytes: (BLOCKS * BLOCK_BYTES) as u64 });
             let header = SegmentHeader::new(1, 9);
             let mut file = header.to_block().to_vec();

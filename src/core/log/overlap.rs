@@ -92,7 +92,7 @@ mod tests {
                 let (begin, end, batch) = running.pop_front().unwrap();
                 now = end;
                 file[batch.position as usize..batch.end() as usize].copy_from_slice(&batch.bytes);
-                log.flush_took(&batch, Duration::from_micros(end - begin));
+                log.record_flush_time(&batch, Duration::from_micros(end - begin));
                 let last = log.flushed(batch).expect("they end in order").0 as u64;
                 waited += (durable + 1..=last).map(|write| now - write * interval_us).sum::<u64>();
                 durable = last;

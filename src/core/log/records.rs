@@ -20,7 +20,7 @@ impl<T: Any + AsRef<[u8]> + AsMut<[u8]>> Memory for T {}
 pub type Allocate = fn(usize) -> Box<dyn Memory>;
 
 /// Allocates a `Vec<u8>`.
-pub fn ordinary_memory(bytes: usize) -> Box<dyn Memory> {
+pub fn heap_memory(bytes: usize) -> Box<dyn Memory> {
     Box::new(vec![0_u8; bytes])
 }
 

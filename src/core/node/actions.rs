@@ -30,7 +30,7 @@ pub enum Action {
     Publish(Box<CommitBatch>),
     Backfill(Box<Backlog>),
     /// Send this answer to the connection's client shard.
-    Answer(CnxnId, OrderingReply),
+    Reply(CnxnId, OrderingReply),
     /// Pass this event to the [elections].
     Elect(elections::Event),
     /// Begin disk work with this step. In a box, because it is large and rare.
@@ -84,7 +84,7 @@ pub enum Outgoing {
 }
 
 /// Converts the output of a turn to actions, in the order in which they must happen.
-pub fn each_action(mut output: Output, mut act: impl FnMut(Action)) {
+pub fn for_each_action(mut output: Output, mut act: impl FnMut(Action)) {
     let mut effects = std::mem::take(&mut output.effects).into_iter();
     while let Some(effect) = effects.next() {
         let action = match effect {
@@ -117,7 +117,7 @@ pub fn each_action(mut output: Output, mut act: impl FnMut(Action)) {
             Effect::CaughtUp(zxid) => Action::Elect(elections::Event::Guard(guard::Event::CaughtUp(zxid))),
             Effect::Resign => Action::Elect(elections::Event::Resign),
             Effect::LeaderReplied => Action::Elect(elections::Event::LeaderReplied),
-            Effect::ElectionTakes(ms) => Action::Elect(elections::Event::ElectionTakes(ms)),
+            Effect::ElectionEstimate(ms) => Action::Elect(elections::Event::ElectionEstimate(ms)),
             Effect::Leave => Action::Leave,
             Effect::Dial(master, at) => Action::Dial(master, at),
             Effect::Redial(master, at, pause_ms) => Action::Redial(master, at, pause_ms),
@@ -168,7 +168,7 @@ fn each_outcome(output: &mut Output, until: Zxid, act: &mut impl FnMut(Action)) 
         act(Action::Publish(Box::new(batch)));
     }
     for answer in output.answers.drain(..) {
-        act(Action::Answer(answer.to(), answer));
+        act(Action::Reply(answer.to(), answer));
     }
 }
 
@@ -196,7 +196,7 @@ mod tests {
         let batch = CommitBatch { results: Default::default(), tree: data_tree.tree().clone() };
         let effects = vec![Effect::Unserve, Effect::Serve(Mode::Observing, first, Epoch(1))];
         let mut actions = Vec::new();
-        each_action(Output { effects, batches: vec![batch], ..Output::default() }, |action| {
+        for_each_action(Output { effects, batches: vec![batch], ..Output::default() }, |action| {
             actions.push(match action {
                 Action::Serve(serving) => {
                     if serving.is_some() {

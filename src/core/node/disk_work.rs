@@ -46,7 +46,7 @@ pub enum Step {
     /// Move all files to subdirectories.
     SetAside,
     /// Pass this event to the server. The work is done.
-    Tell(Event),
+    Emit(Event),
     /// End the server with this reason.
     Fail(String),
 }
@@ -61,7 +61,7 @@ pub enum StepResult {
     /// Whether the log could be cut.
     Cut(bool),
     /// The new places of the files, for the log.
-    Aside(String),
+    Moved(String),
 }
 
 /// Why a step has failed.
@@ -144,9 +144,9 @@ impl DiskWork {
     /// Handles the result of a step, and returns the next one.
     pub fn next(&mut self, done: Result<StepResult, Failure>) -> Step {
         match (std::mem::replace(self, DiskWork::Over), done) {
-            (DiskWork::Saving { .. }, Ok(StepResult::Written)) => Step::Tell(Event::EpochsSaved),
+            (DiskWork::Saving { .. }, Ok(StepResult::Written)) => Step::Emit(Event::EpochsSaved),
             (DiskWork::Saving { .. }, Err(_)) if planted::is(Bug::EpochsLostOnFullDisk) => {
-                Step::Tell(Event::EpochsSaved)
+                Step::Emit(Event::EpochsSaved)
             }
             (DiskWork::Saving { epochs, is_full }, Err(error)) if error.is_full => {
                 if !is_full {
@@ -161,7 +161,7 @@ impl DiskWork {
             (DiskWork::Saving { epochs, .. }, Err(error)) => {
                 Step::Fail(format!("the epochs {epochs:?} could not be saved: {error}"))
             }
-            (DiskWork::Cutting { is_rolled_back: true, .. }, Ok(StepResult::Cut(true))) => Step::Tell(Event::Truncated),
+            (DiskWork::Cutting { is_rolled_back: true, .. }, Ok(StepResult::Cut(true))) => Step::Emit(Event::Truncated),
             (DiskWork::Cutting { zxid, digests, .. }, Ok(StepResult::Cut(is_cut))) => {
                 let until = (!is_cut).then_some(zxid);
                 *self = DiskWork::Reading { until, digests };
@@ -171,7 +171,7 @@ impl DiskWork {
                 Step::Fail(format!("the log could not be cut after {zxid}: {error}"))
             }
             (DiskWork::Reading { until: None, .. }, Ok(StepResult::Read(data_tree, differs))) => {
-                Step::Tell(Event::Reloaded(data_tree, differs))
+                Step::Emit(Event::Reloaded(data_tree, differs))
             }
             (DiskWork::Reading { until: Some(zxid), digests }, Ok(StepResult::Read(data_tree, differs))) => {
                 let found = data_tree.tree().zxid();
@@ -191,7 +191,7 @@ impl DiskWork {
             (DiskWork::Reading { .. }, Err(error)) => {
                 Step::Fail(format!("the state could not be read back from disk: {error}"))
             }
-            (DiskWork::Keeping { replacement }, Ok(StepResult::Aside(place))) => {
+            (DiskWork::Keeping { replacement }, Ok(StepResult::Moved(place))) => {
                 tracing::error!(
                     "The leader's data replaces this server's, which differs. The old files are kept in {place}. If the \
                      other servers have lost their data, these files may be the only copy"
@@ -203,14 +203,14 @@ impl DiskWork {
             (DiskWork::Keeping { .. }, Err(error)) => {
                 Step::Fail(format!("the data differs from the leader's, and could not be kept: {error}"))
             }
-            (DiskWork::Replacing { then, .. }, Ok(StepResult::Written)) => Step::Tell(then),
+            (DiskWork::Replacing { then, .. }, Ok(StepResult::Written)) => Step::Emit(then),
             (DiskWork::Replacing { what, .. }, Err(error)) => Step::Fail(format!("{what}: {error}")),
-            (DiskWork::SettingAside { why }, Ok(StepResult::Aside(aside))) => {
+            (DiskWork::SettingAside { why }, Ok(StepResult::Moved(aside))) => {
                 tracing::error!(
                     "The history on disk cannot be used: {why}. It is set aside in {aside}. This server copies everything \
                      from the leader, and does not vote until then"
                 );
-                Step::Tell(Event::HistoryLost)
+                Step::Emit(Event::HistoryLost)
             }
             (DiskWork::SettingAside { why }, Err(error)) => {
                 Step::Fail(format!("{why}; and it could not be set aside: {error}"))
@@ -243,7 +243,7 @@ mod tests {
         for _ in 0..2 {
             assert!(matches!(work.next(Err(FULL)), Step::SaveEpochsLater(_, FULL_PAUSE_MS)));
         }
-        assert!(matches!(work.next(Ok(StepResult::Written)), Step::Tell(Event::EpochsSaved)));
+        assert!(matches!(work.next(Ok(StepResult::Written)), Step::Emit(Event::EpochsSaved)));
         let (mut work, _) = DiskWork::save_epochs(epochs);
         assert!(matches!(work.next(Err(DENIED)), Step::Fail(_)));
     }
@@ -254,12 +254,12 @@ mod tests {
         assert!(matches!(work.next(Ok(StepResult::Cut(false))), Step::ReadBack(Some(Zxid::ZERO))));
         let Step::Replace(source) = work.next(Ok(StepResult::Read(Box::default(), false))) else { panic!("{work:?}") };
         assert_eq!(source.tree.zxid(), Zxid::ZERO);
-        assert!(matches!(work.next(Ok(StepResult::Written)), Step::Tell(Event::Reloaded(..))));
+        assert!(matches!(work.next(Ok(StepResult::Written)), Step::Emit(Event::Reloaded(..))));
 
         let (mut work, _) = DiskWork::truncate(Zxid(5), true, false);
         work.next(Ok(StepResult::Cut(false)));
         assert!(matches!(work.next(Ok(StepResult::Read(Box::default(), false))), Step::SetAside));
-        assert!(matches!(work.next(Ok(StepResult::Aside("/y".to_owned()))), Step::Tell(Event::HistoryLost)));
+        assert!(matches!(work.next(Ok(StepResult::Moved("/y".to_owned()))), Step::Emit(Event::HistoryLost)));
     }
 
     #[test]

@@ -45,7 +45,7 @@ pub enum Event {
     /// The leader has stepped down, and has no new role yet. Until then, it is as silent as one that hangs.
     Resign,
     /// The followers of this leader would need so many ms to replace it.
-    ElectionTakes(u64),
+    ElectionEstimate(u64),
     /// The leader has replied on the learner's link, after [`Report::LeaderSilent`].
     LeaderReplied,
     /// The server stops: it closes its election port, so that others do not wait for its vote.
@@ -72,7 +72,7 @@ pub enum Report {
     Adopt(QuorumVerifier),
     /// That participant is looking for a leader, and this server has found one. With the epoch of its data, if known,
     /// and [`Links::lost`].
-    VoterLooks(ServerId, Option<Epoch>, BTreeSet<ServerId>),
+    VoterLooking(ServerId, Option<Epoch>, BTreeSet<ServerId>),
     /// The leader has missed some heartbeats.
     LeaderSilent,
     /// A quorum suspects this leader.
@@ -89,7 +89,7 @@ impl Report {
         Some(match self {
             Report::Elected(elected) => peer::Event::Elected(elected.vote.leader, elected.supporters),
             Report::Adopt(config) => peer::Event::Adopted(config),
-            Report::VoterLooks(voter, epoch, lost) => peer::Event::VoterLooks(voter, epoch, lost),
+            Report::VoterLooking(voter, epoch, lost) => peer::Event::VoterLooking(voter, epoch, lost),
             Report::LeaderSilent => peer::Event::LeaderSilent,
             Report::LeaderSuspected(leader) => peer::Event::LeaderSuspected(leader),
             Report::LeaseGranted(token) => peer::Event::LeaseGranted(token),
@@ -222,7 +222,7 @@ impl Elections {
             }
             Event::Progress => self.progress_at = Some(now),
             Event::Resign => self.has_resigned = true,
-            Event::ElectionTakes(ms) => {
+            Event::ElectionEstimate(ms) => {
                 self.is_election_slow = ms > self.settings.leader_timeout_ms.unwrap_or(0).max(SLOW_ELECTION_MS);
             }
             Event::LeaderReplied => self.drive(now, Input::Detector(detector::Event::LinkReplied), actions),
@@ -351,7 +351,9 @@ impl Elections {
                 inputs.push_back(Input::Links(links::Event::View(self.election.view().clone())));
                 Report::Adopt(verifier)
             }
-            election::Effect::VoterLooks(voter, epoch) => Report::VoterLooks(voter, epoch, self.links.lost().collect()),
+            election::Effect::VoterLooking(voter, epoch) => {
+                Report::VoterLooking(voter, epoch, self.links.lost().collect())
+            }
         };
         actions.push(Action::Report(report));
     }

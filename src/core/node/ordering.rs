@@ -7,10 +7,10 @@
 //!     `-- blocked, while the log has no space
 //! ```
 //!
-//! The driver passes waiting input to [`OrderingState::order`] or [`OrderingState::happened`]. Then it runs one
+//! The driver passes waiting input to [`OrderingState::order`] or [`OrderingState::handle_events`]. Then it runs one
 //! iteration: it pumps, carries out each action, writes the log, starts a flush, and resumes the requests that were
-//! blocked on log space. While [`OrderingState::has_more`], each further iteration begins with
-//! [`OrderingState::do_some`], after the runtime has had its turn: see [`work`](crate::work).
+//! blocked on log space. While [`OrderingState::has_deferred_work`], each further iteration begins with
+//! [`OrderingState::run_deferred`], after the runtime has had its turn: see [`work`](crate::work).
 
 mod closes;
 
@@ -26,7 +26,7 @@ use crate::proto::op::{OpCode, WriteOp};
 use crate::request::messages::{OrderingRequest, Proposals, Unlogged};
 use crate::request::pipeline::Pipeline;
 use crate::request::results::{CommitBatch, Results};
-use crate::tree::{DataTree, EXPECTED_AT_ONCE};
+use crate::tree::{DataTree, PREFETCH_BATCH};
 use crate::types::{CnxnId, Instant, SessionId, WallMs, Zxid};
 use crate::work::Job;
 use crate::zab::peer::{Event, Output, Peer};
@@ -97,7 +97,7 @@ fn enough(asks: &[OrderingRequest], requests: usize) -> usize {
 /// Whether a stopping server may end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ShutdownState {
-    Waits,
+    Pending,
     /// Yes. Everything up to this transaction is committed and durable, and there is nothing after it.
     Complete(Zxid),
     /// Yes, but some accepted writes are not known to be committed.
@@ -190,7 +190,7 @@ impl OrderingState {
     }
 
     /// The progress of a stopping server.
-    pub fn closing(&self, now: Instant) -> ShutdownState {
+    pub fn shutdown_state(&self, now: Instant) -> ShutdownState {
         let has_left = match &self.engine {
             Engine::Standalone(_) => true,
             Engine::Ensemble(peer) => peer.has_left(),
@@ -206,7 +206,7 @@ impl OrderingState {
             // A server that has left its ensemble receives no more commits.
             None if has_left && matches!(self.engine, Engine::Ensemble(_)) => ShutdownState::Incomplete,
             _ if is_late => ShutdownState::Incomplete,
-            _ => ShutdownState::Waits,
+            _ => ShutdownState::Pending,
         }
     }
 
@@ -216,7 +216,7 @@ impl OrderingState {
     }
 
     /// Removes and returns the segments that were too small for a record.
-    pub fn take_passed_over(&mut self) -> Vec<SpareSegment> {
+    pub fn take_skipped_spares(&mut self) -> Vec<SpareSegment> {
         std::mem::take(&mut self.passed_over)
     }
 
@@ -241,12 +241,12 @@ impl OrderingState {
     /// Starts the log again after `zxid`, because all files were replaced.
     pub fn restart_log(&mut self, zxid: Zxid) {
         assert!(self.unlogged.is_empty(), "who replaces the log has nothing to log");
-        self.log = self.log.begin_again(zxid);
+        self.log = self.log.restarted_after(zxid);
         self.passed_over.clear();
     }
 
     /// Passes events to the server of an ensemble, in order.
-    pub fn happened(&mut self, now: Instant, wall: WallMs, events: impl IntoIterator<Item = Event>) {
+    pub fn handle_events(&mut self, now: Instant, wall: WallMs, events: impl IntoIterator<Item = Event>) {
         let Engine::Ensemble(peer) = &mut self.engine else { unreachable!("a standalone server has no peers") };
         for event in events {
             peer.handle(now, wall, event);
@@ -272,30 +272,30 @@ impl OrderingState {
         }
     }
 
-    /// Whether [`OrderingState::do_some`] has work.
+    /// Whether [`OrderingState::run_deferred`] has work.
     #[inline]
-    pub fn has_more(&self) -> bool {
+    pub fn has_deferred_work(&self) -> bool {
         let is_running = self.stopped_at.is_none();
         match &self.engine {
             Engine::Standalone(pipeline) => {
                 let may_expire = pipeline.has_expired() && !self.is_stalled();
                 is_running && (pipeline.has_deferred() || may_expire || self.closes.has_admitted())
             }
-            Engine::Ensemble(peer) => peer.has_more() || is_running && self.closes.has_admitted(),
+            Engine::Ensemble(peer) => peer.has_deferred_work() || is_running && self.closes.has_admitted(),
         }
     }
 
     /// Continues the work that earlier turns have left. Returns the number of sessions that a standalone server has
     /// expired.
-    pub fn do_some(&mut self, now: Instant, wall: WallMs) -> usize {
+    pub fn run_deferred(&mut self, now: Instant, wall: WallMs) -> usize {
         self.expires_first = !self.expires_first;
         let mut expired = 0;
         if self.expires_first {
-            expired += self.expire_some(now, wall);
+            expired += self.expire_batch(now, wall);
         }
         let is_stalled = self.is_stalled();
         if let Engine::Ensemble(peer) = &mut self.engine {
-            peer.do_some(now, wall);
+            peer.run_deferred(now, wall);
         }
         while self.stopped_at.is_none()
             && let Engine::Standalone(pipeline) = &mut self.engine
@@ -308,17 +308,17 @@ impl OrderingState {
         {
             self.admit(now, wall, is_stalled, ask);
         }
-        expired + self.expire_some(now, wall)
+        expired + self.expire_batch(now, wall)
     }
 
-    fn expire_some(&mut self, now: Instant, wall: WallMs) -> usize {
+    fn expire_batch(&mut self, now: Instant, wall: WallMs) -> usize {
         let waits = self.is_stalled() || self.stopped_at.is_some();
         let room = self.is_scarce().then(|| self.log.room());
         match &mut self.engine {
             Engine::Standalone(_) if waits => 0,
-            Engine::Standalone(pipeline) => pipeline.expire_some(now, wall, room),
+            Engine::Standalone(pipeline) => pipeline.expire_batch(now, wall, room),
             Engine::Ensemble(peer) => {
-                peer.expire_some(now, wall);
+                peer.expire_batch(now, wall);
                 0
             }
         }
@@ -347,12 +347,12 @@ impl OrderingState {
                     if is_late(&since) && writes.first_op() != Some(OpCode::CloseSession) =>
                 {
                     for request in writes.iter() {
-                        pipeline.decline(&request);
+                        pipeline.refuse_write(&request);
                     }
                 }
                 // The client tries again.
                 (_, OrderingRequest::OpenSession { cnxn, .. }, Engine::Standalone(pipeline)) if is_late(&since) => {
-                    pipeline.turn_away(cnxn);
+                    pipeline.refuse_session(cnxn);
                 }
                 (_, ask, _) => self.held.push(since, ask),
             }
@@ -365,7 +365,7 @@ impl OrderingState {
     }
 
     /// Whether proposals or requests wait for room in the log.
-    pub fn waits_for_room(&self) -> bool {
+    pub fn is_waiting_for_space(&self) -> bool {
         self.is_stalled() || !self.held.asks.is_empty()
     }
 
@@ -384,12 +384,12 @@ impl OrderingState {
         let is_stalled = self.is_stalled();
         self.asked_at = now;
         while !asks.as_slice().is_empty() {
-            let next = &asks.as_slice()[..enough(asks.as_slice(), EXPECTED_AT_ONCE)];
+            let next = &asks.as_slice()[..enough(asks.as_slice(), PREFETCH_BATCH)];
             match &self.engine {
-                Engine::Standalone(pipeline) => pipeline.expect(next),
+                Engine::Standalone(pipeline) => pipeline.prefetch(next),
                 Engine::Ensemble(peer) => {
                     if let Some(pipeline) = peer.pipeline() {
-                        pipeline.expect(next);
+                        pipeline.prefetch(next);
                     }
                 }
             }
@@ -485,7 +485,7 @@ impl OrderingState {
     /// requests and bytes. An ensemble has no such limit: a leader that cannot write its log gives up leadership.
     fn is_short_of_room(&self, part: u64, requests: usize, bytes: usize) -> bool {
         match &self.engine {
-            Engine::Standalone(pipeline) => self.log.is_short(part, pipeline.bytes_with(requests, bytes)),
+            Engine::Standalone(pipeline) => self.log.is_nearly_full(part, pipeline.bytes_with(requests, bytes)),
             Engine::Ensemble(_) => false,
         }
     }
@@ -524,7 +524,7 @@ impl OrderingState {
         match &mut self.engine {
             Engine::Standalone(pipeline) => {
                 pipeline.end_turn();
-                output.answers = pipeline.take_answers();
+                output.answers = pipeline.take_replies();
                 if pipeline.has_proposals() {
                     let proposals = pipeline.take_proposals(std::mem::take(&mut self.spare_proposals));
                     self.unlogged.push_back((Unlogged::Own(proposals), 0));
@@ -550,7 +550,7 @@ impl OrderingState {
         while let Some((proposals, logged)) = self.unlogged.front_mut() {
             while let Some((zxid, payload)) = proposals.get(*logged) {
                 while !self.log.fits(payload.len()) {
-                    let Some(too_small) = self.log.pass_over_spare() else {
+                    let Some(too_small) = self.log.skip_spare() else {
                         self.wanted_segment_bytes = format::segment_bytes_for(payload.len());
                         return true;
                     };
@@ -564,7 +564,7 @@ impl OrderingState {
             let (done, _) = self.unlogged.pop_front().expect("looked at just now");
             self.is_logged(done);
         }
-        self.log.were_single(std::mem::take(&mut self.single_writes));
+        self.log.note_single_writes(std::mem::take(&mut self.single_writes));
         let is_rolled = self.log.current_sequence() != before;
         if is_rolled {
             self.wanted_segment_bytes = 0;
@@ -576,7 +576,7 @@ impl OrderingState {
     fn is_logged(&mut self, done: Unlogged) {
         if let Unlogged::Own(mut proposals) = done {
             proposals.bytes.clear();
-            proposals.places.clear();
+            proposals.spans.clear();
             self.spare_proposals = proposals;
         }
     }
@@ -584,10 +584,10 @@ impl OrderingState {
     /// Continues with the requests that need no longer wait for room. Returns whether there are any, so that another
     /// iteration must follow.
     #[inline]
-    pub fn release_held(&mut self, now: Instant, wall: impl FnOnce() -> WallMs) -> bool {
+    pub fn resume_blocked(&mut self, now: Instant, wall: impl FnOnce() -> WallMs) -> bool {
         let Some(asks) = self.take_released() else { return false };
         match &mut self.engine {
-            Engine::Standalone(pipeline) => pipeline.put_back(asks),
+            Engine::Standalone(pipeline) => pipeline.requeue(asks),
             Engine::Ensemble(_) if self.stopped_at.is_some() => {}
             Engine::Ensemble(_) => {
                 let wall = wall();

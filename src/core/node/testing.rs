@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::actions::{Action, each_action};
+use super::actions::{Action, for_each_action};
 use super::disk_work::{DiskWork, Step, StepResult};
 use super::ordering::{Engine, OrderingState};
 use crate::log::format::SegmentLink;
@@ -99,8 +99,13 @@ impl Node {
 
     /// Passes events to the server of an ensemble, and takes one turn: appends to the log, and returns the remaining
     /// actions.
-    pub fn happened(&mut self, now: Instant, wall: WallMs, events: impl IntoIterator<Item = Event>) -> Vec<Action> {
-        self.ordering.happened(now, wall, events);
+    pub fn handle_events(
+        &mut self,
+        now: Instant,
+        wall: WallMs,
+        events: impl IntoIterator<Item = Event>,
+    ) -> Vec<Action> {
+        self.ordering.handle_events(now, wall, events);
         self.turns(now, wall)
     }
 
@@ -119,8 +124,8 @@ impl Node {
     /// Takes one turn, and further ones while work is left.
     fn turns(&mut self, now: Instant, wall: WallMs) -> Vec<Action> {
         let mut actions = self.turn(now);
-        while self.ordering.has_more() {
-            self.ordering.do_some(now, wall);
+        while self.ordering.has_deferred_work() {
+            self.ordering.run_deferred(now, wall);
             actions.extend(self.turn(now));
         }
         actions
@@ -131,7 +136,7 @@ impl Node {
         let logged = self.ordering.unlogged().map(|(zxid, payload)| (zxid, Bytes::copy_from_slice(payload)));
         self.unflushed.extend(logged);
         let mut actions = Vec::new();
-        each_action(output, |action| actions.push(action));
+        for_each_action(output, |action| actions.push(action));
         self.ordering.write_log();
         while self.ordering.is_stalled() {
             self.segment += 1;
@@ -179,14 +184,14 @@ impl Node {
                     disk.condition = DataCondition::Good;
                     StepResult::Written
                 }
-                Step::KeepFiles => StepResult::Aside(String::new()),
+                Step::KeepFiles => StepResult::Moved(String::new()),
                 Step::SetAside => {
                     self.ordering.restart_log(Zxid::ZERO);
                     disk.lose_history();
                     disk.was_set_aside = true;
-                    StepResult::Aside(String::new())
+                    StepResult::Moved(String::new())
                 }
-                Step::Tell(event) => return event,
+                Step::Emit(event) => return event,
                 Step::Fail(why) => panic!("{why}"),
             };
             step = work.next(Ok(done));

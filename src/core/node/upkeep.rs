@@ -5,7 +5,7 @@
 //!
 //! | work | requested by | reported by |
 //! | --- | --- | --- |
-//! | prepare a segment | [`Upkeep::next_segment`] | [`Upkeep::segment_made`] or [`Upkeep::segment_failed`] |
+//! | prepare a segment | [`Upkeep::next_segment`] | [`Upkeep::segment_prepared`] or [`Upkeep::segment_failed`] |
 //! | remove segments | [`Upkeep::next_surplus`], [`Upkeep::make_room`] | |
 //! | write a snapshot | [`Upkeep::next_snapshot`] | [`Upkeep::snapshot_written`] or [`Upkeep::snapshot_failed`] |
 //!
@@ -245,7 +245,7 @@ impl Upkeep {
         Some(NewSegment { sequence: self.next_sequence, bytes, recycled })
     }
 
-    pub fn segment_made(&mut self, segment: NewSegment) {
+    pub fn segment_prepared(&mut self, segment: NewSegment) {
         self.next_sequence = segment.sequence + 1;
     }
 
@@ -257,7 +257,7 @@ impl Upkeep {
     }
 
     /// Keeps a prepared segment for reuse that is too small or cannot be opened.
-    pub fn give_back(&mut self, spare: SpareSegment) {
+    pub fn recycle_spare(&mut self, spare: SpareSegment) {
         self.recyclable.keep(spare.sequence, spare.bytes);
     }
 
@@ -367,23 +367,23 @@ impl Upkeep {
         }
     }
 
-    /// Keeps the log after this transaction until [`Upkeep::needs_log_no_more`] for this link.
-    pub fn keep_log(&mut self, link: LearnerLinkId, after: Zxid) {
+    /// Keeps the log after this transaction until [`Upkeep::unpin_log`] for this link.
+    pub fn pin_log(&mut self, link: LearnerLinkId, after: Zxid) {
         self.pins.insert(link, after);
     }
 
-    /// Ends [`Upkeep::keep_log`] for this link.
-    pub fn needs_log_no_more(&mut self, link: LearnerLinkId) {
+    /// Ends [`Upkeep::pin_log`] for this link.
+    pub fn unpin_log(&mut self, link: LearnerLinkId) {
         self.pins.remove(&link);
     }
 
     /// Learners get nothing from the log up to this transaction, because it cannot be read.
-    pub fn distrust_log(&mut self, through: Zxid) {
+    pub fn mark_log_unreadable(&mut self, through: Zxid) {
         self.stored.after = self.stored.after.max(through);
     }
 
     /// Requests a snapshot at once.
-    pub fn want_snapshot(&mut self) {
+    pub fn request_snapshot(&mut self) {
         self.is_snapshot_due = true;
     }
 
@@ -394,7 +394,7 @@ impl Upkeep {
 
     /// Notes which snapshots are on disk. An operator or a job may have removed the newest one: take another one at
     /// once, because a start without it would refuse the log.
-    pub fn found_snapshots(&mut self, on_disk: &[Zxid]) {
+    pub fn set_snapshots_on_disk(&mut self, on_disk: &[Zxid]) {
         let is_gone = self.newest_snapshot.is_some_and(|newest| !on_disk.contains(&newest));
         if is_gone {
             self.newest_snapshot = None;
@@ -766,9 +766,9 @@ mod tests {
         let mut upkeep = upkeep(4096);
         let data_tree = state(5);
         upkeep.snapshot_written(Zxid(5), 4096, 50);
-        upkeep.found_snapshots(&[Zxid(5), Zxid(2)]);
+        upkeep.set_snapshots_on_disk(&[Zxid(5), Zxid(2)]);
         assert!(upkeep.snapshot_at_stop(&data_tree).is_none());
-        upkeep.found_snapshots(&[Zxid(2)]);
+        upkeep.set_snapshots_on_disk(&[Zxid(2)]);
         assert!(upkeep.snapshot_at_stop(&data_tree).is_some());
         assert!(upkeep.next_snapshot(Some((&data_tree, Zxid(5))), logged(0), 1).is_some(), "not only at the stop");
     }
@@ -861,7 +861,7 @@ mod tests {
         while made.len() < count {
             upkeep.note_filled(log);
             if let Some(segment) = upkeep.next_segment(log, 0) {
-                upkeep.segment_made(segment);
+                upkeep.segment_prepared(segment);
                 log.add_spare(SpareSegment { sequence: segment.sequence, salt: 1, bytes: segment.bytes });
                 made.push(segment);
             } else {

@@ -81,7 +81,7 @@ impl FeatureQuery {
     }
 
     /// The data with the answer. In the flags, the highest bit of the first byte is feature 0.
-    pub fn answer(self, has_times_to_live: bool) -> Vec<u8> {
+    pub fn reply_data(self, has_times_to_live: bool) -> Vec<u8> {
         if self == FeatureQuery::Version {
             return API_VERSION_TEXT.into();
         }
@@ -120,8 +120,8 @@ mod tests {
 
     #[test]
     fn the_first_feature_is_the_highest_bit() {
-        assert_eq!(FeatureQuery::Features.answer(false), [0b1111_1111, 0b1110_0110]);
-        assert_eq!(FeatureQuery::Features.answer(true), [0b1111_1111, 0b1110_1110]);
-        assert_eq!(FeatureQuery::Version.answer(true), b"3");
+        assert_eq!(FeatureQuery::Features.reply_data(false), [0b1111_1111, 0b1110_0110]);
+        assert_eq!(FeatureQuery::Features.reply_data(true), [0b1111_1111, 0b1110_1110]);
+        assert_eq!(FeatureQuery::Version.reply_data(true), b"3");
     }
 }

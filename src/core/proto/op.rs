@@ -114,11 +114,11 @@ impl OpCode {
 
     /// Like `from_wire`, for a client that speaks this dialect.
     pub fn from_client(code: i32, dialect: Dialect) -> Option<OpCode> {
-        OpCode::from_wire(code).filter(|op| dialect == Dialect::Keeper || !op.is_keepers())
+        OpCode::from_wire(code).filter(|op| dialect == Dialect::Keeper || !op.is_keeper_only())
     }
 
     /// Whether only clients of ClickHouse's Keeper send it.
-    pub fn is_keepers(self) -> bool {
+    pub fn is_keeper_only(self) -> bool {
         (500..600).contains(&(self as i32))
     }
 
@@ -396,14 +396,14 @@ impl WriteOp<'_> {
     }
 
     /// Whether only a leader that knows ClickHouse's Keeper can order this.
-    pub fn is_keepers(&self) -> bool {
+    pub fn is_keeper_only(&self) -> bool {
         match self {
-            WriteOp::Create { op, .. } => op.is_keepers(),
+            WriteOp::Create { op, .. } => op.is_keeper_only(),
             WriteOp::CheckMissing { .. }
             | WriteOp::CheckStat { .. }
             | WriteOp::TryDelete { .. }
             | WriteOp::DeleteTree { .. } => true,
-            WriteOp::Multi(parts) => parts.iter().any(WriteOp::is_keepers),
+            WriteOp::Multi(parts) => parts.iter().any(WriteOp::is_keeper_only),
             _ => false,
         }
     }
@@ -444,7 +444,7 @@ impl<'a> WriteOp<'a> {
     pub fn decode_as(dialect: Dialect, op: OpCode, body: &'a [u8]) -> WriteOp<'a> {
         let decoded = match op {
             OpCode::Multi => decode_multi(dialect, &mut Reader::new(body)),
-            op if op.is_keepers() => decode_keepers(op, body),
+            op if op.is_keeper_only() => decode_keepers(op, body),
             OpCode::Reconfig => decode_reconfig(&mut Reader::new(body)),
             OpCode::GetEphemerals => Ok(WriteOp::GetEphemerals { prefix: decode_prefix(&mut Reader::new(body)).ok() }),
             OpCode::CloseSession => Ok(WriteOp::CloseSession),
@@ -464,7 +464,7 @@ fn decode_single<'a>(op: OpCode, r: &mut Reader<'a>) -> Result<WriteOp<'a>, Deco
     let path = match op {
         // For other requests, a null may lead to a later error, or count as an invalid path.
         OpCode::Delete | OpCode::Check => r.required_string()?,
-        op if op.is_keepers() => r.required_string()?,
+        op if op.is_keeper_only() => r.required_string()?,
         _ => r.string()?.unwrap_or(NO_PATH.into()),
     };
     Ok(match op {
@@ -545,7 +545,7 @@ fn decode_multi<'a>(dialect: Dialect, r: &mut Reader<'a>) -> Result<WriteOp<'a>,
         }
         let unknown = DecodeError { position, expected: "an operation that a multi may hold", got: header.op.into() };
         let op = match OpCode::from_client(header.op, dialect) {
-            Some(op) if op.is_keepers() && op.is_write() => op,
+            Some(op) if op.is_keeper_only() && op.is_write() => op,
             Some(
                 op @ (OpCode::Create
                 | OpCode::Create2
@@ -836,10 +836,10 @@ impl<'a> ReadParts<'a> {
         if header.done {
             return Ok(None);
         }
-        let is_keepers = dialect == Dialect::Keeper;
+        let is_keeper_only = dialect == Dialect::Keeper;
         let code = match OpCode::from_wire(header.op) {
             Some(code @ (GetData | GetChildren)) => code,
-            Some(code @ (Exists | GetChildren2 | ListFiltered | ListDetailed)) if is_keepers => code,
+            Some(code @ (Exists | GetChildren2 | ListFiltered | ListDetailed)) if is_keeper_only => code,
             _ => {
                 let expected = "an operation that a multiRead may hold";
                 return Err(DecodeError { position, expected, got: header.op.into() });
@@ -847,7 +847,7 @@ impl<'a> ReadParts<'a> {
         };
         let mut op = ReadOp::decode_single(code, r)?;
         if let Some(watch) = op.watch_flag() {
-            *watch &= is_keepers;
+            *watch &= is_keeper_only;
         }
         Ok(Some((code, op)))
     }

@@ -135,7 +135,7 @@ impl Packet {
     }
 
     /// Whether this is the first packet of a learner that runs Apache.
-    pub fn is_from_apaches_learner(&self) -> bool {
+    pub fn is_from_apache_learner(&self) -> bool {
         matches!(self.kind, PacketKind::FollowerInfo | PacketKind::ObserverInfo)
             && LearnerInfo::decode(self.data.as_deref().unwrap_or_default()).is_ok_and(|info| info.kind.is_apache())
     }

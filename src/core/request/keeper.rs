@@ -29,7 +29,7 @@ pub enum KeeperSupport {
 /// The answer to a client that asks for the features. Without them, the znode does not exist.
 pub fn answer(question: FeatureQuery, support: KeeperSupport, types: ExtendedTypes) -> Outcome<'static> {
     match support {
-        KeeperSupport::Everywhere => Outcome::Features(question.answer(types != ExtendedTypes::Off)),
+        KeeperSupport::Everywhere => Outcome::Features(question.reply_data(types != ExtendedTypes::Off)),
         _ => Outcome::Failed(ErrorCode::NoNode.code()),
     }
 }
@@ -47,7 +47,7 @@ impl KeeperReplyFormat {
     /// `None` if Apache has the request too.
     pub fn of(op: OpCode, asked: &WriteOp<'_>) -> Option<Box<KeeperReplyFormat>> {
         let WriteOp::Multi(parts) = asked else { return None };
-        if !asked.is_keepers() {
+        if !asked.is_keeper_only() {
             return None;
         }
         let part = |part: &WriteOp<'_>| match part {

@@ -408,7 +408,7 @@ mod tests {
         // The history has a gap.
         shard.delete("/q/first2");
         shard.create("/q/fourth", -1);
-        shard.recent.lock().distrust(shard.data_tree.tree().zxid());
+        shard.recent.lock().mark_incomplete(shard.data_tree.tree().zxid());
         assert!(!shard.is_hit("/q"));
     }
 

@@ -55,11 +55,11 @@ pub enum OrderingRequest {
     Touch(Vec<(SessionId, Instant)>),
     /// Sessions that were active at a learner since its last such message, with their negotiated timeouts in ms. These
     /// count from the given time.
-    TouchedElsewhere(Instant, Vec<(SessionId, i32)>),
+    TouchedAtLearner(Instant, Vec<(SessionId, i32)>),
     /// Asks for the renewal of the leases of all sessions that were touched before.
     Lease(LeaseRequest),
     /// This connection was closed. Its requests need no answer, and the next leader must not get them.
-    Gone(CnxnId),
+    Disconnected(CnxnId),
 }
 
 impl OrderingRequest {
@@ -71,8 +71,8 @@ impl OrderingRequest {
             | OrderingRequest::Revalidate { cnxn, .. }
             | OrderingRequest::Attach { cnxn, .. }
             | OrderingRequest::Sync { cnxn, .. }
-            | OrderingRequest::Gone(cnxn) => Some(*cnxn),
-            OrderingRequest::Touch(_) | OrderingRequest::TouchedElsewhere(..) | OrderingRequest::Lease(_) => None,
+            | OrderingRequest::Disconnected(cnxn) => Some(*cnxn),
+            OrderingRequest::Touch(_) | OrderingRequest::TouchedAtLearner(..) | OrderingRequest::Lease(_) => None,
         }
     }
 
@@ -138,9 +138,9 @@ pub enum OrderingReply {
     /// The connection's session has expired, without a transaction that reports it.
     Ended(CnxnId),
     /// A read-only server cannot know whether the session exists.
-    TryAnother(CnxnId),
+    SessionUnknown(CnxnId),
     /// The log has no space for a new session.
-    NoRoom(CnxnId),
+    NoSpace(CnxnId),
     /// The answer to [`OrderingRequest::Lease`].
     Lease(LeaseGrant),
     /// The session of this connection was opened with a shorter timeout, in ms. Precedes the end of the handshake.
@@ -152,12 +152,12 @@ pub enum OrderingReply {
 pub struct Proposals {
     /// The transactions in Apache's format, one after the other. For other servers, each is inside a PROPOSAL.
     pub bytes: Vec<u8>,
-    pub places: Vec<Place>,
+    pub spans: Vec<TxnSpan>,
 }
 
 /// Where a transaction is among the bytes of several.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct TxnSpan {
     pub zxid: Zxid,
     pub range: Range<usize>,
 }
@@ -167,14 +167,14 @@ pub struct Place {
 pub struct SharedProposals {
     /// A PROPOSAL for each transaction.
     pub packets: Bytes,
-    pub places: Vec<Place>,
+    pub spans: Vec<TxnSpan>,
 }
 
 impl SharedProposals {
     /// Each transaction, in the same memory.
     #[inline]
     pub fn transactions(&self) -> impl Iterator<Item = (Zxid, Bytes)> {
-        self.places.iter().map(|place| (place.zxid, self.packets.slice(place.range.clone())))
+        self.spans.iter().map(|place| (place.zxid, self.packets.slice(place.range.clone())))
     }
 }
 
@@ -193,18 +193,18 @@ impl Unlogged {
     /// The transaction at an index, with its bytes.
     #[inline(always)]
     pub fn get(&self, index: usize) -> Option<(Zxid, &[u8])> {
-        let (bytes, places) = match self {
-            Unlogged::Own(Proposals { bytes, places }) => (&bytes[..], places),
-            Unlogged::Shared(SharedProposals { packets, places }) => (&packets[..], places),
+        let (bytes, spans) = match self {
+            Unlogged::Own(Proposals { bytes, spans }) => (&bytes[..], spans),
+            Unlogged::Shared(SharedProposals { packets, spans }) => (&packets[..], spans),
             Unlogged::Received(all) => return all.get(index).map(|(zxid, payload)| (*zxid, &payload[..])),
         };
-        places.get(index).map(|place| (place.zxid, &bytes[place.range.clone()]))
+        spans.get(index).map(|place| (place.zxid, &bytes[place.range.clone()]))
     }
 
     pub fn last_zxid(&self) -> Option<Zxid> {
         match self {
-            Unlogged::Own(Proposals { places, .. }) | Unlogged::Shared(SharedProposals { places, .. }) => {
-                places.last().map(|place| place.zxid)
+            Unlogged::Own(Proposals { spans, .. }) | Unlogged::Shared(SharedProposals { spans, .. }) => {
+                spans.last().map(|place| place.zxid)
             }
             Unlogged::Received(all) => all.last().map(|(zxid, _)| *zxid),
         }
@@ -233,8 +233,8 @@ impl OrderingReply {
             | OrderingReply::Moved(cnxn)
             | OrderingReply::Undecided(cnxn)
             | OrderingReply::Ended(cnxn)
-            | OrderingReply::TryAnother(cnxn)
-            | OrderingReply::NoRoom(cnxn)
+            | OrderingReply::SessionUnknown(cnxn)
+            | OrderingReply::NoSpace(cnxn)
             | OrderingReply::FirstTimeout(cnxn, _) => *cnxn,
             OrderingReply::Lease(grant) => CnxnId { shard: grant.request.shard, slot: 0, generation: 0 },
         }

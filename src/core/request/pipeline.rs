@@ -33,7 +33,7 @@ use super::failures::FailedWrite;
 use super::fence;
 use super::keeper::{self, KeeperSupport};
 use super::local::{self, Admission, LocalSessions};
-use super::messages::{OrderingReply, OrderingRequest, Place, Proposals, SharedProposals};
+use super::messages::{OrderingReply, OrderingRequest, Proposals, SharedProposals, TxnSpan};
 use super::precompute::{Precomputed, PrecomputedParts};
 use super::prepare::{self, Checked, Rules};
 use super::quota_log::QuotaLog;
@@ -361,7 +361,7 @@ impl Pipeline {
     }
 
     /// Prepares for these requests: [`Pipeline::handle`] then finds their znodes sooner.
-    pub fn expect<'a>(&self, asks: impl IntoIterator<Item = &'a OrderingRequest>) {
+    pub fn prefetch<'a>(&self, asks: impl IntoIterator<Item = &'a OrderingRequest>) {
         let mut prefetch = self.head.tree().prefetch();
         for ask in asks {
             if let OrderingRequest::Writes(writes) = ask {
@@ -375,7 +375,7 @@ impl Pipeline {
     pub fn handle(&mut self, now: Instant, wall: WallMs, ask: OrderingRequest) {
         self.work.spend(match &ask {
             OrderingRequest::Writes(writes) => cost::WRITE * writes.count(),
-            OrderingRequest::Touch(_) | OrderingRequest::TouchedElsewhere(..) | OrderingRequest::Lease(_) => 0,
+            OrderingRequest::Touch(_) | OrderingRequest::TouchedAtLearner(..) | OrderingRequest::Lease(_) => 0,
             OrderingRequest::Sync { .. } => cost::WRITE,
             _ => cost::SESSION,
         });
@@ -465,8 +465,8 @@ impl Pipeline {
                 self.answers_to_learners.push((self.head.tree().zxid(), OrderingReply::Synced(cnxn)));
             }
             OrderingRequest::Sync { cnxn, .. } => self.answer_once_committed(OrderingReply::Synced(cnxn)),
-            OrderingRequest::TouchedElsewhere(at, touched) => self.renegotiate(at, touched),
-            OrderingRequest::Gone(cnxn) => self.own_writes.retain(|(_, writes)| writes.writer.cnxn != cnxn),
+            OrderingRequest::TouchedAtLearner(at, touched) => self.renegotiate(at, touched),
+            OrderingRequest::Disconnected(cnxn) => self.own_writes.retain(|(_, writes)| writes.writer.cnxn != cnxn),
             OrderingRequest::Lease(_) => {}
             OrderingRequest::Touch(touched) => {
                 for (session, heard) in touched {
@@ -489,12 +489,12 @@ impl Pipeline {
 
     /// Log space for all proposals and so many more requests, whose bodies have so many bytes in total.
     pub fn bytes_with(&self, requests: usize, bytes: usize) -> usize {
-        self.proposals.bytes.len() + RECORD_BYTES_MAX * (self.proposals.places.len() + requests) + bytes
+        self.proposals.bytes.len() + RECORD_BYTES_MAX * (self.proposals.spans.len() + requests) + bytes
     }
 
     /// The transactions to log. The caller must flush them in order before it calls [`Pipeline::commit`].
     pub fn take_proposals(&mut self, spare: Proposals) -> Proposals {
-        if self.proposals.places.is_empty() {
+        if self.proposals.spans.is_empty() {
             return spare;
         }
         let next = self.spare_results.pop().unwrap_or_else(|| self.results.empty_like());
@@ -506,20 +506,20 @@ impl Pipeline {
     /// Like `take_proposals`, after [`Pipeline::share_proposals`], with bytes that the log and other servers can share.
     /// Reserves more memory for the next proposals than the last ones took, which usually saves moving them.
     pub fn take_shared_proposals(&mut self) -> SharedProposals {
-        if self.proposals.places.is_empty() {
+        if self.proposals.spans.is_empty() {
             return SharedProposals::default();
         }
-        let Proposals { bytes, places } = &self.proposals;
+        let Proposals { bytes, spans } = &self.proposals;
         self.usual_shared_bytes = bytes.len().max(self.usual_shared_bytes - self.usual_shared_bytes / 8);
         let bytes = Vec::with_capacity(self.usual_shared_bytes * 3 / 2);
-        let room = Proposals { bytes, places: Vec::with_capacity(places.len() * 2) };
-        let Proposals { mut bytes, places } = self.take_proposals(room);
+        let room = Proposals { bytes, spans: Vec::with_capacity(spans.len() * 2) };
+        let Proposals { mut bytes, spans } = self.take_proposals(room);
         if bytes.capacity() / 2 > bytes.len() {
             // Learners that reconnect may need these bytes much later, so they must not keep the memory of a larger
             // batch.
             bytes.shrink_to_fit();
         }
-        SharedProposals { packets: Bytes::from(bytes), places }
+        SharedProposals { packets: Bytes::from(bytes), spans }
     }
 
     /// Number of bytes that wait for [`Pipeline::take_proposals`].
@@ -528,16 +528,16 @@ impl Pipeline {
     }
 
     pub fn has_proposals(&self) -> bool {
-        !self.proposals.places.is_empty()
+        !self.proposals.spans.is_empty()
     }
 
-    pub fn take_answers(&mut self) -> Vec<OrderingReply> {
+    pub fn take_replies(&mut self) -> Vec<OrderingReply> {
         std::mem::take(&mut self.answers)
     }
 
     /// Answers for learners, and those that need a leadership check, in the order of the requests, each with the
     /// transaction whose commit must precede it.
-    pub fn take_answers_to_learners(&mut self) -> Vec<(Zxid, OrderingReply)> {
+    pub fn take_learner_replies(&mut self) -> Vec<(Zxid, OrderingReply)> {
         std::mem::take(&mut self.answers_to_learners)
     }
 
@@ -739,14 +739,14 @@ impl Pipeline {
     }
 
     /// Refuses a write because the log has no space.
-    pub fn decline(&mut self, request: &WriteRequest<'_>) {
+    pub fn refuse_write(&mut self, request: &WriteRequest<'_>) {
         let asker = Requester::new(request.writer.cnxn, request.sent.xid, request.capture, self.head.tree());
         self.answer_in_turn(&Outcome::Failed(ErrorCode::OperationTimeout.code()), asker, SessionChange::None);
     }
 
     /// Closes a connection whose session cannot be opened, because the log has no space.
-    pub fn turn_away(&mut self, cnxn: CnxnId) {
-        self.answers.push(OrderingReply::NoRoom(cnxn));
+    pub fn refuse_session(&mut self, cnxn: CnxnId) {
+        self.answers.push(OrderingReply::NoSpace(cnxn));
     }
 
     /// Whether a write over this connection may use the session.
@@ -797,7 +797,7 @@ impl Pipeline {
 
     fn close(&mut self, session: SessionId, xid: i32, wall: WallMs, asker: Requester) {
         self.sessions.mark_closing(session);
-        self.work.spend_on(self.head.work_to_end(session), || Job::SessionEnd(session));
+        self.work.spend_on(self.head.close_session_work(session), || Job::SessionEnd(session));
         // Servers delete every ephemeral that they know. Only a server with an incomplete snapshot of Apache needs the
         // list, so it may be cut.
         let mut bytes = 0;
@@ -870,7 +870,7 @@ impl Pipeline {
         let start = if self.shares { quorum::begin_proposal(out, zxid) } else { out.len() };
         encode(out, digest);
         let end = if self.shares { quorum::end_proposal(out, start) } else { out.len() };
-        self.proposals.places.push(Place { zxid, range: start..end });
+        self.proposals.spans.push(TxnSpan { zxid, range: start..end });
         self.accepted += 1;
     }
 
@@ -970,9 +970,9 @@ mod tests {
             }
             pipeline.take_shared_proposals()
         };
-        assert_eq!(batch(1000).places.len(), 1000);
-        let SharedProposals { packets: small, places } = batch(1);
-        assert_eq!(places.len(), 1, "it was refused, and is logged all the same");
+        assert_eq!(batch(1000).spans.len(), 1000);
+        let SharedProposals { packets: small, spans } = batch(1);
+        assert_eq!(spans.len(), 1, "it was refused, and is logged all the same");
         let bytes = small.len();
         let memory = small.try_into_mut().expect("nobody else has it").capacity();
         assert!(memory <= 2 * bytes, "{memory} bytes of memory for a transaction of {bytes}");
@@ -992,15 +992,15 @@ mod tests {
         let learner = CnxnId::of_learner(2);
         let revalidation = Revalidation { session, timeout_ms: TIMEOUT_MS, sends_fence: true };
         pipeline.handle(now, WallMs(0), OrderingRequest::Revalidate { cnxn: learner, revalidation });
-        assert!(pipeline.take_answers().is_empty(), "the end of the session is not committed yet");
+        assert!(pipeline.take_replies().is_empty(), "the end of the session is not committed yet");
         let end = pipeline.head().tree().zxid();
-        let answers = pipeline.take_answers_to_learners();
+        let answers = pipeline.take_learner_replies();
         assert!(
             matches!(answers[..], [(behind, OrderingReply::Revalidated { valid: false, .. })] if behind == end),
             "{answers:?}"
         );
         commit_all(&mut pipeline);
-        let answers = pipeline.take_answers();
+        let answers = pipeline.take_replies();
         assert!(matches!(answers[..], [OrderingReply::Attached { session: None, .. }]), "{answers:?}");
     }
 
@@ -1012,16 +1012,16 @@ mod tests {
         let now = Instant(1000);
         attach(&mut pipeline, now, 1, session);
         assert!(
-            matches!(pipeline.take_answers()[..], [OrderingReply::Close(before), OrderingReply::Revalidated { .. }] if before == cnxn(0))
+            matches!(pipeline.take_replies()[..], [OrderingReply::Close(before), OrderingReply::Revalidated { .. }] if before == cnxn(0))
         );
         let learner = CnxnId::of_learner(2);
         let revalidation = Revalidation { session, timeout_ms: TIMEOUT_MS, sends_fence: false };
         pipeline.handle(now, WallMs(0), OrderingRequest::Revalidate { cnxn: learner, revalidation });
         let end = pipeline.head().tree().zxid();
-        let answers = pipeline.take_answers_to_learners();
+        let answers = pipeline.take_learner_replies();
         assert!(matches!(answers[..], [(behind, OrderingReply::Revalidated { valid: true, .. })] if behind == end));
         commit_all(&mut pipeline);
-        let answers = pipeline.take_answers();
+        let answers = pipeline.take_replies();
         assert!(
             matches!(answers[..], [OrderingReply::Moved(_), OrderingReply::Attached { session: Some(_), .. }]),
             "{answers:?}"
@@ -1035,7 +1035,7 @@ mod tests {
             let revalidation = Revalidation { session, timeout_ms: TIMEOUT_MS, sends_fence: false };
             let cnxn = CnxnId::of_learner(link);
             pipeline.handle(Instant(1000), WallMs(0), OrderingRequest::Revalidate { cnxn, revalidation });
-            pipeline.take_answers_to_learners()[0].0
+            pipeline.take_learner_replies()[0].0
         };
         let first = waits_for(&mut pipeline, 2);
         assert_eq!(first, pipeline.head().tree().zxid());
@@ -1052,7 +1052,7 @@ mod tests {
         let (mut pipeline, session) = with_a_session();
         attach(&mut pipeline, Instant(1000), 1, session);
         attach(&mut pipeline, Instant(1000), 2, SessionId(77));
-        let answers = pipeline.take_answers();
+        let answers = pipeline.take_replies();
         assert!(
             matches!(
                 answers[..],

@@ -16,7 +16,7 @@ use crate::proto::frame::Request;
 use crate::proto::keeper::Dialect;
 use crate::proto::op::{CreateMode, OpCode, Target, WriteOp};
 use crate::tree::{
-    EXPECTED_AT_ONCE, LookupHint, PartialDigest, PartialDigester, PathHash, PathHasher, Prefetch, QUOTA, path,
+    LookupHint, PREFETCH_BATCH, PartialDigest, PartialDigester, PathHash, PathHasher, Prefetch, QUOTA, path,
 };
 
 /// A longer multi is decoded again when it is ordered. Decoded, a multi can take seven times its bytes. This limit
@@ -129,7 +129,7 @@ impl Precomputed {
             Precomputed::Set(hash, ..) => prefetch.add(*hash, false),
             Precomputed::Create(hint, _) => hint.prefetch(prefetch),
             Precomputed::Multi(multi) => {
-                for part in multi.parts().iter().take(EXPECTED_AT_ONCE) {
+                for part in multi.parts().iter().take(PREFETCH_BATCH) {
                     part.hint.lookup.prefetch(prefetch);
                 }
             }

@@ -183,7 +183,7 @@ impl RecentChanges {
     }
 
     /// The changes up to this transaction may be incomplete.
-    pub fn distrust(&mut self, through: Zxid) {
+    pub fn mark_incomplete(&mut self, through: Zxid) {
         self.forgotten = self.forgotten.max(through);
     }
 
@@ -274,7 +274,7 @@ impl RecentChanges {
         let oldest = self.parts.pop_front().expect("the caller has looked");
         self.first = oldest.end();
         self.bytes -= oldest.bytes;
-        self.distrust(oldest.changes.last_zxid().expect("a full part has changes"));
+        self.mark_incomplete(oldest.changes.last_zxid().expect("a full part has changes"));
     }
 
     /// Removes the transactions after `last`.

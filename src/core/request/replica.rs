@@ -342,11 +342,11 @@ impl Replica {
                 }
             }
             OrderingRequest::Revalidate { cnxn, revalidation } => self.revalidate(cnxn, revalidation, true),
-            OrderingRequest::Gone(cnxn) => {
+            OrderingRequest::Disconnected(cnxn) => {
                 self.gone.insert(cnxn);
                 self.disown(cnxn);
             }
-            OrderingRequest::TouchedElsewhere(..) | OrderingRequest::Lease(_) => {}
+            OrderingRequest::TouchedAtLearner(..) | OrderingRequest::Lease(_) => {}
         }
     }
 
@@ -422,7 +422,7 @@ impl Replica {
         });
         match &logged.txn {
             Txn::CloseSession { .. } => {
-                budget.spend_on(self.data_tree.work_to_end(session), || Job::SessionEnd(session))
+                budget.spend_on(self.data_tree.close_session_work(session), || Job::SessionEnd(session))
             }
             Txn::Multi(parts) => budget.spend_on(cost::MULTI_PART * parts.len(), || Job::Multi(session)),
             _ => budget.spend(cost::WRITE),
@@ -537,12 +537,12 @@ impl Replica {
     }
 
     /// Messages to the client shards, to be sent after the batch of [`Replica::take_batch`].
-    pub fn take_answers(&mut self) -> Vec<OrderingReply> {
+    pub fn take_replies(&mut self) -> Vec<OrderingReply> {
         std::mem::take(&mut self.answers)
     }
 
     /// Answers for observers of this server, in order, each with the last transaction before it.
-    pub fn take_answers_to_learners(&mut self) -> Vec<(Zxid, OrderingReply)> {
+    pub fn take_learner_replies(&mut self) -> Vec<(Zxid, OrderingReply)> {
         std::mem::take(&mut self.answers_to_learners)
     }
 
@@ -565,7 +565,7 @@ impl Replica {
         if !owns && !may_end && !planted::is(Bug::MovedSessionWrites) {
             return self.answers.push(OrderingReply::Close(cnxn));
         }
-        if self.keeper == KeeperSupport::Nowhere && op.is_keepers() {
+        if self.keeper == KeeperSupport::Nowhere && op.is_keeper_only() {
             // Another server leads now, which does not know the request. The client asks again for the features.
             // Its later writes must not overtake this one.
             if let Some(local) = &mut self.local {
@@ -822,7 +822,7 @@ mod tests {
         let local = LocalSessions::new(Sessions::new(2_000, 0, session), Rules { upgrading: false });
         let mut replica = serving(Some(local));
         replica.handle(Instant(1), OrderingRequest::OpenSession { cnxn: first, timeout_ms: 30_000, session: None });
-        assert_eq!(replica.take_answers().len(), 1);
+        assert_eq!(replica.take_replies().len(), 1);
         (replica, session, [first, CnxnId { slot: 2, ..first }])
     }
 
@@ -833,10 +833,10 @@ mod tests {
         replica.handle(Instant(1), OrderingRequest::Writes(write(first, session, 1, OpCode::SetData)));
         let password = session::password(session).to_vec();
         replica.handle(Instant(1), OrderingRequest::Attach { cnxn: second, session, timeout_ms: 30_000, password });
-        assert!(matches!(replica.take_answers()[..], [OrderingReply::Revalidated { valid: true, .. }]));
+        assert!(matches!(replica.take_replies()[..], [OrderingReply::Revalidated { valid: true, .. }]));
         let header = TxnHeader { session, cxid: 1, zxid: Zxid(1), time: WallMs(1) };
         replica.commit(&LoggedTxn { header, txn: Txn::Error { err: -4 }, digest: None });
-        assert!(matches!(replica.take_answers()[..], [OrderingReply::Close(_), OrderingReply::Attached { .. }]));
+        assert!(matches!(replica.take_replies()[..], [OrderingReply::Close(_), OrderingReply::Attached { .. }]));
     }
 
     /// Its handshake may be answered already, so no timeout would end its wait.
@@ -856,10 +856,10 @@ mod tests {
         let (mut replica, session, [first, second]) = with_a_local_session();
         let password = session::password(session).to_vec();
         replica.handle(Instant(1), OrderingRequest::Attach { cnxn: second, session, timeout_ms: 30_000, password });
-        assert!(matches!(replica.take_answers()[..], [OrderingReply::Close(closed), _] if closed == first));
+        assert!(matches!(replica.take_replies()[..], [OrderingReply::Close(closed), _] if closed == first));
         let close = |cnxn, xid| OrderingRequest::Writes(write(cnxn, session, xid, OpCode::CloseSession));
         replica.handle(Instant(1), close(first, 1));
-        assert!(matches!(replica.take_answers()[..], [OrderingReply::Close(closed)] if closed == first));
+        assert!(matches!(replica.take_replies()[..], [OrderingReply::Close(closed)] if closed == first));
         assert!(replica.take_batch().is_none());
         replica.handle(Instant(1), close(second, 1));
         assert!(replica.take_batch().is_some());
@@ -882,7 +882,7 @@ mod tests {
             if !is_answered_first {
                 replica.revalidated(session, true);
             }
-            assert!(matches!(replica.take_answers()[..], [.., OrderingReply::Attached { session: None, .. }]));
+            assert!(matches!(replica.take_replies()[..], [.., OrderingReply::Attached { session: None, .. }]));
         }
     }
 

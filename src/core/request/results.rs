@@ -139,16 +139,17 @@ impl Committed<'_> {
 /// The client shard that records the end of a session to which no shard of the server has a connection.
 pub const JOURNAL_SHARD: usize = 0;
 
-/// See [`Results::addressees`].
-pub struct Addressees {
+/// See [`Results::destinations`].
+pub struct Destinations {
     with_replies: u64,
     ends_session: bool,
 }
 
-impl Addressees {
+impl Destinations {
     /// Whether the shard gets a reply, or may have to act on the end of a session. May also hold for other shards.
     pub fn include(&self, shard: usize, has_cnxns: impl FnOnce() -> bool) -> bool {
-        self.with_replies & Addressees::bit(shard) != 0 || self.ends_session && (shard == JOURNAL_SHARD || has_cnxns())
+        self.with_replies & Destinations::bit(shard) != 0
+            || self.ends_session && (shard == JOURNAL_SHARD || has_cnxns())
     }
 
     fn bit(shard: usize) -> u64 {
@@ -298,10 +299,10 @@ impl Results {
     }
 
     /// The client shards that need these results even without watches.
-    pub fn addressees(&self) -> Addressees {
+    pub fn destinations(&self) -> Destinations {
         let clients = self.records.iter().filter_map(|record| record.to).filter(|(cnxn, _)| !cnxn.is_learner());
-        Addressees {
-            with_replies: clients.fold(0, |shards, (cnxn, _)| shards | Addressees::bit(cnxn.shard.into())),
+        Destinations {
+            with_replies: clients.fold(0, |shards, (cnxn, _)| shards | Destinations::bit(cnxn.shard.into())),
             ends_session: self.session_changes().any(|change| matches!(change, SessionChange::Closed(..))),
         }
     }

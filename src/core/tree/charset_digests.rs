@@ -117,7 +117,7 @@ mod tests {
                     }
                 };
                 let header = TxnHeader { session: SessionId(1), cxid: 0, zxid: Zxid(zxid), time: WallMs(1) };
-                data_tree.look_ahead(|undone| _ = undone.apply(&header, &txn));
+                data_tree.speculate(|undone| _ = undone.apply(&header, &txn));
                 data_tree.apply(&header, &txn);
                 let logged = of_apache(data_tree.tree(), Charset::ALL[charset]);
                 assert!(data_tree.accept_digest(logged) && !data_tree.accept_digest(logged ^ 1));

@@ -71,7 +71,7 @@ pub const CONFIG: &str = "/zookeeper/config";
 
 /// So many requests or transactions are looked at together, so that the memory of their znodes is on its way before the
 /// first one needs it. The others follow in further groups.
-pub const EXPECTED_AT_ONCE: usize = 16;
+pub const PREFETCH_BATCH: usize = 16;
 
 /// One version of all znodes. A clone costs little, however large the tree is, and keeps the version in memory.
 #[derive(Clone)]
@@ -93,7 +93,7 @@ impl Tree {
 
     /// The root and the znodes on the way to `path`, as far as they exist. A lookup of each would take the square of
     /// the depth.
-    pub fn descent(&self, path: &str) -> Vec<Znode<'_>> {
+    pub fn nodes_along(&self, path: &str) -> Vec<Znode<'_>> {
         let deepest = self.get(path).unwrap_or_else(|| {
             let ends: Vec<usize> = path.match_indices('/').map(|(slash, _)| slash).collect();
             let existing = ends.partition_point(|end| self.get(&path[..*end]).is_some());
@@ -398,7 +398,7 @@ impl DataTree {
     }
 
     /// The units of [work](crate::work) in the transaction that ends a session.
-    pub fn work_to_end(&self, session: SessionId) -> usize {
+    pub fn close_session_work(&self, session: SessionId) -> usize {
         let delete = |path: &Arc<str>| cost::DELETE + path.len() / cost::BYTES_PER_UNIT;
         cost::SESSION + self.ephemerals_of(session).map(delete).sum::<usize>()
     }
@@ -604,8 +604,8 @@ impl DataTree {
     ) -> Vec<Outcome<'a>> {
         let mut outcomes = Vec::with_capacity(parts.len());
         let hasher = PathHasher::default();
-        let mut hashed = [PartHint::default(); EXPECTED_AT_ONCE];
-        for group in parts.chunks(EXPECTED_AT_ONCE) {
+        let mut hashed = [PartHint::default(); PREFETCH_BATCH];
+        for group in parts.chunks(PREFETCH_BATCH) {
             let hints = match known.split_off(..group.len()) {
                 Some(hints) => hints,
                 None => {
@@ -841,7 +841,7 @@ impl DataTree {
     ) {
         let mut group = Vec::new();
         loop {
-            group.extend(paths.by_ref().take(EXPECTED_AT_ONCE));
+            group.extend(paths.by_ref().take(PREFETCH_BATCH));
             if group.is_empty() {
                 return;
             }
@@ -887,7 +887,7 @@ impl DataTree {
 
     /// Lets `look` apply transactions and look at the result, then undoes them all. Copies the lists of ephemerals and
     /// the like, and visits every znode.
-    pub fn look_ahead<R>(&mut self, look: impl FnOnce(&mut DataTree) -> R) -> R {
+    pub fn speculate<R>(&mut self, look: impl FnOnce(&mut DataTree) -> R) -> R {
         let before = self.tree().clone();
         let sessions = self.sessions.clone();
         let ephemerals = self.ephemerals.clone();

@@ -6,7 +6,7 @@ use crate::types::{SessionId, WallMs, Zxid};
 
 impl Tree {
     /// The last transaction that any znode shows. It may be later than the zxid under which the tree was loaded.
-    pub fn last_shown(&self) -> Zxid {
+    pub fn max_zxid(&self) -> Zxid {
         let mut walk = self.walk();
         let mut last = self.zxid;
         while let Some((_, znode)) = walk.next() {
@@ -50,7 +50,7 @@ mod tests {
             loader.znode(path, Some(b"x"), AclList::OPEN, meta(zxid, owner)).unwrap();
         }
         let loaded = loader.finish(Zxid(2)).unwrap();
-        assert_eq!(loaded.tree().last_shown(), Zxid(9));
+        assert_eq!(loaded.tree().max_zxid(), Zxid(9));
         let begun = loaded.begin_at(Zxid(20));
         assert_eq!((begun.tree().zxid(), begun.sessions().len(), begun.ephemeral_count()), (Zxid(20), 0, 0));
         assert!(begun.get("/a/live").is_none());

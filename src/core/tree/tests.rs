@@ -247,7 +247,7 @@ fn write(steps: Vec<Step>, given_up: mpsc::SyncSender<(Tree, Model)>) -> (DataTr
             }
             Step::LookAhead(writes, closes) => {
                 let before = state(&data_tree);
-                data_tree.look_ahead(|data_tree| {
+                data_tree.speculate(|data_tree| {
                     for write in writes {
                         if let Some(txn) = txn(data_tree.tree(), &write) {
                             data_tree.apply(&header(data_tree), &txn);
@@ -424,7 +424,8 @@ fn many_transactions_free_the_ephemerals_of_a_session() {
 #[test]
 fn a_descent_ends_at_the_last_znode_that_exists() {
     let data_tree = DataTree::new();
-    let names = |path| data_tree.tree().descent(path).iter().map(|znode| znode.name()).collect::<Vec<_>>().join(&b'/');
+    let names =
+        |path| data_tree.tree().nodes_along(path).iter().map(|znode| znode.name()).collect::<Vec<_>>().join(&b'/');
     for (path, expected) in
         [("/", ""), ("/no/no", ""), (QUOTA, QUOTA), ("/zookeeper/no", ZOOKEEPER), ("/zookeeper/quota/a/b/c", QUOTA)]
     {

@@ -117,7 +117,7 @@ pub enum Effect {
     /// See [`guard::Event::CaughtUp`](super::guard::Event::CaughtUp).
     CaughtUp(Zxid),
     /// The followers would need so many ms to replace this leader.
-    ElectionTakes(u64),
+    ElectionEstimate(u64),
     /// The leader has replied on the link, while the failure detector misses its heartbeats.
     LeaderReplied,
     /// A reconfiguration names the leader: the election ends at once, with that leader.

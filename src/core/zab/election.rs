@@ -43,7 +43,7 @@
 //! * After a leader has failed before it served, its voters and the server itself give the others the first chance
 //!   ([`Avoided`]). If they did not, they would elect a server again and again that nobody can reach.
 //! * A quorum may agree on another server than this one's proposal, because it avoids that. This server then joins it.
-//! * A follower reports that its leader looks for a leader again ([`Effect::VoterLooks`]), and a server's answer as
+//! * A follower reports that its leader looks for a leader again ([`Effect::VoterLooking`]), and a server's answer as
 //!   follower or leader no longer counts once it looks again.
 //! * An observer chooses only a server that it has heard from in this election, and asks more often at first.
 //!
@@ -124,7 +124,7 @@ pub enum Effect {
     /// reports a participant that has found another leader.
     ///
     /// With the current epoch of its data, if it votes for itself.
-    VoterLooks(ServerId, Option<Epoch>),
+    VoterLooking(ServerId, Option<Epoch>),
 }
 
 /// Result of an election.
@@ -499,12 +499,12 @@ impl Election {
                 if !self.is_of_last_election(from, vote) {
                     let own_epoch = Some(vote).filter(|vote| vote.leader == from).map(|vote| vote.peer_epoch);
                     let own_epoch = own_epoch.map(|epoch| Epoch(u32::try_from(epoch).unwrap_or(0)));
-                    effects.push(Effect::VoterLooks(from, own_epoch));
+                    effects.push(Effect::VoterLooking(from, own_epoch));
                 }
                 self.has_reassured_leader |= from == self.current.leader;
                 effects.push(self.answer(from, self.current));
             } else if self.state == ServerState::Leading && vote.leader != self.my_id {
-                effects.push(Effect::VoterLooks(from, None));
+                effects.push(Effect::VoterLooking(from, None));
             }
             return;
         };

@@ -570,7 +570,7 @@ impl Leader {
     }
 
     pub fn propose(&mut self, now: Instant, proposals: &SharedProposals, out: &mut LeaderOutput) {
-        let (Some(first), Some(last)) = (proposals.places.first(), proposals.places.last()) else { return };
+        let (Some(first), Some(last)) = (proposals.spans.first(), proposals.spans.last()) else { return };
         assert!(first.zxid.follows(self.last_proposed), "{} is proposed after {}", first.zxid, self.last_proposed);
         assert_eq!(
             [first.zxid.epoch(), last.zxid.epoch()],
@@ -578,7 +578,7 @@ impl Leader {
             "a leader proposes only in its own epoch"
         );
         let [_, mut least, mut most] = self.proposal_bytes.unwrap_or([first.range.len(); 3]);
-        for (expected, place) in (first.zxid.0..).zip(&proposals.places) {
+        for (expected, place) in (first.zxid.0..).zip(&proposals.spans) {
             assert!(place.zxid.0 == expected, "proposals have no gaps");
             least = least.min(place.range.len());
             most = most.max(place.range.len());
@@ -747,7 +747,7 @@ impl Leader {
     /// The transaction after which some learner gets something else than the others: an answer, or its first commit.
     fn next_break(&self) -> Option<Zxid> {
         let answers = self.learners.values().filter_map(|learner| learner.answers.front()).map(|(due, _)| due.behind);
-        let answers = answers.filter(|_| !planted::is(Bug::AnswersBehindBatch));
+        let answers = answers.filter(|_| !planted::is(Bug::RepliesAfterBatch));
         let given = self.learners.values().map(|learner| learner.given);
         answers.chain(given).filter(|zxid| *zxid > self.committed).min()
     }
@@ -1031,7 +1031,7 @@ impl Learner {
 
     /// Whether the learner gets proposals and commits: from the moment at which its synchronisation was put together.
     fn is_forwarded_to(&self) -> bool {
-        if planted::is(Bug::LateAudience) {
+        if planted::is(Bug::ProposalsForwardedLate) {
             return matches!(self.stage, Stage::Synced | Stage::Serving);
         }
         matches!(self.stage, Stage::Syncing | Stage::Synced | Stage::Serving)

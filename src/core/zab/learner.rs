@@ -60,7 +60,7 @@ use crate::request::fence;
 use crate::request::keeper::KeeperSupport;
 use crate::request::replica::{Forward, Replica};
 use crate::tree::snapshot_format::SnapshotSource;
-use crate::tree::{DataTree, EXPECTED_AT_ONCE};
+use crate::tree::{DataTree, PREFETCH_BATCH};
 use crate::types::{Epoch, Instant, ServerId, SessionId, Zxid};
 use crate::work::{Job, WorkBudget};
 
@@ -334,24 +334,24 @@ impl Learner {
         self.is_busy() || self.deferred_bytes > BEHIND_BYTES_MAX && self.is_behind()
     }
 
-    /// Whether committed transactions wait for [`Learner::do_some`].
+    /// Whether committed transactions wait for [`Learner::run_deferred`].
     #[inline]
     pub fn is_behind(&self) -> bool {
         self.pending.front().is_some_and(|oldest| oldest.zxid <= self.committed)
     }
 
     /// Applies further commits, and handles the packets behind them.
-    pub fn do_some(&mut self, state: &mut State<'_>, out: &mut LearnerOutput) {
+    pub fn run_deferred(&mut self, state: &mut State<'_>, out: &mut LearnerOutput) {
         if self.is_behind() {
             self.apply_some(state);
             self.work_off_deferred(state, out);
         }
     }
 
-    /// Like [`Learner::do_some`], without a limit, because the link has ended.
+    /// Like [`Learner::run_deferred`], without a limit, because the link has ended.
     pub fn finish_work(&mut self, state: &mut State<'_>, out: &mut LearnerOutput) {
         self.work = WorkBudget::unlimited();
-        self.do_some(state, out);
+        self.run_deferred(state, out);
     }
 
     /// Gives the next turn its budget.
@@ -869,7 +869,7 @@ impl Learner {
 
     /// Applies the pending proposals up to this one, now or in later turns.
     fn commit_up_to(&mut self, last: Zxid, state: &mut State<'_>) {
-        // Then only `do_some` may catch up, because it also handles the packets that have waited.
+        // Then only `run_deferred` may catch up, because it also handles the packets that have waited.
         let was_behind = self.is_behind();
         self.committed = self.committed.max(last);
         if !was_behind {
@@ -881,8 +881,8 @@ impl Learner {
     fn apply_some(&mut self, state: &mut State<'_>) {
         let mut applied = 0;
         while self.is_behind() && !self.work.is_spent() {
-            if applied % EXPECTED_AT_ONCE == 0 && self.pending[0].zxid < self.committed {
-                let next = self.pending.iter().take(EXPECTED_AT_ONCE);
+            if applied % PREFETCH_BATCH == 0 && self.pending[0].zxid < self.committed {
+                let next = self.pending.iter().take(PREFETCH_BATCH);
                 state.replica.tree().fetch(next.filter_map(|proposal| LoggedTxn::target(&proposal.payload)));
             }
             let proposal = self.pending.pop_front().expect("it is behind");

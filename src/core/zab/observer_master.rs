@@ -187,7 +187,7 @@ impl ObserverMaster {
             if let Some((link, packet)) = effect::packet_of_answer(&answer)
                 && self.observers.contains_key(&link)
             {
-                let behind = if planted::is(Bug::AnswersBehindBatch) { history.newest() } else { behind };
+                let behind = if planted::is(Bug::RepliesAfterBatch) { history.newest() } else { behind };
                 self.inform(history, behind, effects);
                 effects.push(Effect::packet(link, &packet));
             }
@@ -293,7 +293,7 @@ impl ObserverMaster {
         effects: &mut Vec<Effect>,
     ) {
         // Brings the other observers up to date first, so that all get the same from here on.
-        self.tell(source.replica.take_answers_to_learners(), source.history, effects);
+        self.tell(source.replica.take_learner_replies(), source.history, effects);
         let deadline = now.after_ms(self.settings.init_ms());
         let observer = self.observers.get_mut(&link).expect("looked up by the caller");
         observer.stage = Stage::Syncing;

@@ -70,11 +70,11 @@ pub enum Event {
     Request(OrderingRequest),
     /// The election has ended, with this leader and the servers known to agree.
     Elected(ServerId, BTreeSet<ServerId>),
-    /// This server has a leader or leads, and this participant looks for one. See [`election::Effect::VoterLooks`].
+    /// This server has a leader or leads, and this participant looks for one. See [`election::Effect::VoterLooking`].
     /// The set has the servers whose election connections have broken.
     ///
-    /// [`election::Effect::VoterLooks`]: super::election::Effect::VoterLooks
-    VoterLooks(ServerId, Option<Epoch>, BTreeSet<ServerId>),
+    /// [`election::Effect::VoterLooking`]: super::election::Effect::VoterLooking
+    VoterLooking(ServerId, Option<Epoch>, BTreeSet<ServerId>),
     /// The failure detector reports that a quorum suspects this leader.
     LeaderSuspected(ServerId),
     /// The leader does not reply to heartbeats. If it replies on the link, [`Effect::LeaderReplied`] says so.
@@ -127,7 +127,7 @@ pub enum Event {
     /// A leader must start this epoch or a later one, because a restored state has transactions of the one before.
     SkipEpochs(Epoch),
     /// This state replaces the data of the whole ensemble. Its zxid is [`restore::last_of`] the leader's epoch. It is
-    /// discarded if [`Peer::may_begin_again`] returns an error by now.
+    /// discarded if [`Peer::check_restore`] returns an error by now.
     RestoreBackup(Box<DataTree>),
     /// Time has passed. Must be sent several times in each `tickTime`.
     Tick,
@@ -401,7 +401,7 @@ impl Peer {
             Event::Request(OrderingRequest::Lease(request)) => self.request_lease(request),
             Event::Request(ask) => self.on_ask(now, wall, ask),
             Event::Elected(leader, supporters) => self.on_elected(now, wall, leader, supporters),
-            Event::VoterLooks(voter, epoch, lost) => {
+            Event::VoterLooking(voter, epoch, lost) => {
                 self.on_voter_looks(voter, epoch, &lost);
                 self.leave_if_leader(voter);
             }
@@ -578,8 +578,8 @@ impl Peer {
                         self.times.committed(self.at.1, batch, mode);
                     }
                     self.output.batches.extend(batch);
-                    self.output.answers.append(&mut replica.take_answers());
-                    let answers = replica.take_answers_to_learners();
+                    self.output.answers.append(&mut replica.take_replies());
+                    let answers = replica.take_learner_replies();
                     if let Some(observers) = observers {
                         observers.tell(answers, &self.history, &mut self.output.effects);
                     }
@@ -591,7 +591,7 @@ impl Peer {
             _ => {}
         }
         if self.held_until.is_some()
-            && let Some(answers) = self.replica_mut().map(Replica::take_answers)
+            && let Some(answers) = self.replica_mut().map(Replica::take_replies)
         {
             self.output.answers.extend(answers);
         }

@@ -93,7 +93,7 @@ impl Channel {
     }
 
     /// Whether this end sends the first records of the handshake.
-    pub fn begins(&self) -> bool {
+    pub fn sends_first(&self) -> bool {
         matches!(self.end, End::Client(_))
     }
 
@@ -118,7 +118,7 @@ impl Channel {
     }
 
     /// The position for new records in a buffer of at least [`BUFFER_MIN`] bytes.
-    pub fn place(&self) -> usize {
+    pub fn input_offset(&self) -> usize {
         RECORD_BYTES + self.kept.len()
     }
 
@@ -131,11 +131,11 @@ impl Channel {
         Ok(())
     }
 
-    /// Decrypts `new` bytes of records, which the caller has read to [`Channel::place`]. Returns the length of their
+    /// Decrypts `new` bytes of records, which the caller has read to [`Channel::input_offset`]. Returns the length of their
     /// text, at the start of the buffer. Errors end the connection, and leave an alert in the output.
     pub fn open(&mut self, buffer: &mut [u8], new: usize) -> Result<usize, Error> {
-        let end = self.place() + new;
-        buffer[RECORD_BYTES..self.place()].copy_from_slice(&self.kept);
+        let end = self.input_offset() + new;
+        buffer[RECORD_BYTES..self.input_offset()].copy_from_slice(&self.kept);
         let mut at = RECORD_BYTES;
         let mut filled = 0;
         loop {
@@ -346,7 +346,7 @@ mod tests {
         let mut channel = server();
         let mut buffer = vec![0; BUFFER_MIN];
         let refused = (0..=KEPT_MAX / RECORD_BYTES).any(|_| {
-            buffer[channel.place()..][..record.len()].copy_from_slice(&record);
+            buffer[channel.input_offset()..][..record.len()].copy_from_slice(&record);
             channel.open(&mut buffer, record.len()).is_err()
         });
         assert!(refused, "{} bytes are kept", channel.kept.len());

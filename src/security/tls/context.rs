@@ -128,7 +128,7 @@ pub struct Identity {
 impl ServerContext {
     /// The certificates that a client has sent, for [`Revocation::check`](super::revocation::Revocation::check). `None`
     /// if clients are not asked for any.
-    pub fn shown(&self, certificates: Option<&[CertificateDer<'static>]>) -> Option<PresentedChain> {
+    pub fn presented_chain(&self, certificates: Option<&[CertificateDer<'static>]>) -> Option<PresentedChain> {
         let trust = Arc::clone(&self.check.as_ref()?.trust);
         Some(PresentedChain { trust, certificates: certificates?.to_vec(), stapled: Vec::new() })
     }
@@ -136,17 +136,17 @@ impl ServerContext {
     /// Checks the certificate of a resumed connection again: it may have expired since the full handshake.
     pub fn check_resumed(&self, channel: &Channel) -> Result<(), rustls::Error> {
         match (&self.check, channel.peer_certificates()) {
-            (Some(_), Some(shown @ [_, ..])) if channel.is_resumed() => self.judge(shown),
+            (Some(_), Some(shown @ [_, ..])) if channel.is_resumed() => self.verify_chain(shown),
             _ => Ok(()),
         }
     }
 
     /// Checks a client's certificate and its chain at the present time. Also returns an error if clients are not asked
     /// for certificates.
-    pub fn judge(&self, shown: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
+    pub fn verify_chain(&self, shown: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
         match (&self.check, shown) {
             (Some(check), [certificate, others @ ..]) => {
-                check.trust.judge(certificate, others, UnixTime::now(), Role::Client)
+                check.trust.verify_chain(certificate, others, UnixTime::now(), Role::Client)
             }
             _ => Err(rustls::Error::NoCertificatesPresented),
         }
@@ -275,8 +275,8 @@ impl Settings {
     }
 
     /// Whether there is a cipher suite for one of the versions.
-    pub fn fit(&self) -> bool {
-        options::fit(&self.versions, &self.suites)
+    pub fn has_usable_suite(&self) -> bool {
+        options::has_usable_suite(&self.versions, &self.suites)
     }
 
     /// Checks that the trust store is usable. [`Settings::server`] reads it only if clients are asked for certificates.
@@ -285,7 +285,7 @@ impl Settings {
     }
 
     /// Builds the configuration of a server. Reads the stores, which takes up to a few tenths of a second. Asserts
-    /// [`Settings::fit`] and a key store.
+    /// [`Settings::has_usable_suite`] and a key store.
     pub fn server(&self) -> Result<ServerContext, Problem> {
         let provider = self.provider();
         let key_store = self.key_store.as_ref().expect("a server has a key store");
@@ -312,7 +312,7 @@ impl Settings {
         Ok(ServerContext { config: Arc::new(config), check, identity })
     }
 
-    /// Builds the configuration of a client. `names_host`: check the server's name. Asserts [`Settings::fit`] and a
+    /// Builds the configuration of a client. `names_host`: check the server's name. Asserts [`Settings::has_usable_suite`] and a
     /// trust store.
     pub fn client(&self, names_host: bool) -> Result<Arc<ClientConfig>, Problem> {
         self.client_context(names_host).map(|context| context.config)
@@ -492,7 +492,7 @@ pub struct Connecting {
 
 impl Connecting {
     /// The certificates that the other server has sent.
-    pub fn shown(&self, channel: &Channel) -> Option<PresentedChain> {
+    pub fn presented_chain(&self, channel: &Channel) -> Option<PresentedChain> {
         let trust = Arc::clone(&self.check.trust);
         let stapled = self.check.stapled();
         Some(PresentedChain { trust, certificates: channel.peer_certificates()?.to_vec(), stapled })

@@ -31,15 +31,15 @@ impl ClientAuth {
 
 /// The usable entries of a list, and those that are ignored because they are not safe.
 #[derive(Debug)]
-pub struct Picked<T> {
+pub struct Selection<T> {
     pub used: Vec<T>,
     /// Names that Java knows but this server does not support.
-    pub left_out: Vec<String>,
+    pub ignored: Vec<String>,
 }
 
 /// TLS versions by names such as `TLSv1.3`, separated by commas; all versions for an empty list. Returns an unknown
 /// name as error, or the whole list if none of it is usable.
-pub fn versions(list: &str) -> Result<Picked<&'static SupportedProtocolVersion>, String> {
+pub fn versions(list: &str) -> Result<Selection<&'static SupportedProtocolVersion>, String> {
     const OLD: [&str; 4] = ["TLSv1.1", "TLSv1", "SSLv3", "SSLv2Hello"];
     let known = |name: &str| match name {
         "TLSv1.2" => Some(vec![&TLS12]),
@@ -52,10 +52,10 @@ pub fn versions(list: &str) -> Result<Picked<&'static SupportedProtocolVersion>,
 
 /// Cipher suites by their IANA names, such as `TLS_AES_256_GCM_SHA384`; all suites for an empty list. Errors as for
 /// [`versions`].
-pub fn cipher_suites(list: &str) -> Result<Picked<SupportedCipherSuite>, String> {
+pub fn cipher_suites(list: &str) -> Result<Selection<SupportedCipherSuite>, String> {
     let name = |suite: &SupportedCipherSuite| format!("{:?}", suite.suite()).replace("TLS13_", "TLS_");
     if list.is_empty() {
-        return Ok(Picked { used: ALL_CIPHER_SUITES.to_vec(), left_out: Vec::new() });
+        return Ok(Selection { used: ALL_CIPHER_SUITES.to_vec(), ignored: Vec::new() });
     }
     let known = |wanted: &str| ALL_CIPHER_SUITES.iter().find(|suite| name(suite) == wanted).map(|suite| vec![*suite]);
     // Suites with CBC, or without ECDHE.
@@ -67,7 +67,7 @@ pub fn cipher_suites(list: &str) -> Result<Picked<SupportedCipherSuite>, String>
 }
 
 /// Whether there is a cipher suite for one of the versions.
-pub fn fit(versions: &[&'static SupportedProtocolVersion], suites: &[SupportedCipherSuite]) -> bool {
+pub fn has_usable_suite(versions: &[&'static SupportedProtocolVersion], suites: &[SupportedCipherSuite]) -> bool {
     suites.iter().any(|suite| versions.iter().any(|version| suite.version().version == version.version))
 }
 
@@ -75,12 +75,12 @@ fn pick<T>(
     list: &str,
     known: impl Fn(&str) -> Option<Vec<T>>,
     is_old: impl Fn(&str) -> bool,
-) -> Result<Picked<T>, String> {
-    let mut picked = Picked { used: Vec::new(), left_out: Vec::new() };
+) -> Result<Selection<T>, String> {
+    let mut picked = Selection { used: Vec::new(), ignored: Vec::new() };
     for name in list.split(',').map(str::trim) {
         match known(name) {
             Some(found) => picked.used.extend(found),
-            None if is_old(name) => picked.left_out.push(name.to_owned()),
+            None if is_old(name) => picked.ignored.push(name.to_owned()),
             None => return Err(name.to_owned()),
         }
     }
@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn versions_have_javas_names() {
         let found =
-            |list| versions(list).map(|it| (it.used.iter().map(|it| it.version).collect::<Vec<_>>(), it.left_out));
+            |list| versions(list).map(|it| (it.used.iter().map(|it| it.version).collect::<Vec<_>>(), it.ignored));
         let both = vec![TLS12.version, TLS13.version];
         assert_eq!(found(""), Ok((both.clone(), vec![])));
         assert_eq!(found("TLSv1.2, TLSv1.3"), Ok((both, vec![])));
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn suites_have_the_names_of_the_iana() {
-        let found = |list: &str| cipher_suites(list).map(|it| (it.used.len(), it.left_out.len()));
+        let found = |list: &str| cipher_suites(list).map(|it| (it.used.len(), it.ignored.len()));
         assert_eq!(found("TLS_AES_256_GCM_SHA384,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"), Ok((2, 0)));
         // It is one of Apache's defaults.
         let old = "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256";

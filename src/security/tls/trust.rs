@@ -134,7 +134,7 @@ impl Trust {
     }
 
     /// Checks a certificate, with `others` as possible parts of its chain.
-    pub fn judge(
+    pub fn verify_chain(
         &self,
         certificate: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
@@ -157,7 +157,7 @@ impl Trust {
 
     /// Why a certificate of this server is invalid in this role. `None` also if it has no path to this truststore,
     /// because the other end may have another one.
-    pub fn fault_of_own(
+    pub fn own_certificate_error(
         &self,
         certificate: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
@@ -172,7 +172,7 @@ impl Trust {
 
     /// What an operator should know about the certificates in the truststore: where Java is less strict, and which
     /// ones have expired.
-    pub fn remarks(&self, now: UnixTime) -> Vec<String> {
+    pub fn warnings(&self, now: UnixTime) -> Vec<String> {
         let mut subjects: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for anchor in self.certificates.values().flatten().filter_map(|it| Certificate::parse(it)) {
             let mut remark =
@@ -294,7 +294,7 @@ impl ClientCertVerifier for ClientCheck {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.trust.judge(certificate, others, now, Role::Client).map(|()| ClientCertVerified::assertion())
+        self.trust.verify_chain(certificate, others, now, Role::Client).map(|()| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -356,7 +356,7 @@ impl ServerCertVerifier for ServerCheck {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         *self.stapled.lock() = stapled.to_vec();
-        self.trust.judge(certificate, others, now, Role::Server)?;
+        self.trust.verify_chain(certificate, others, now, Role::Server)?;
         let parsed = parse(certificate)?;
         if self.names_host && !is_named(&parsed, host) {
             return Err(Rejection { subject: parsed.name(), why: format!("it is not for {}", host.to_str()) }.into());
@@ -465,7 +465,7 @@ mod tests {
         let read = |name: &&str| Store::read(&golden(name), "changeit").unwrap().trusted;
         let trust = Trust::new(trusted.iter().flat_map(read).collect()).unwrap();
         let shown = read(&name);
-        match trust.judge(&shown[0], &shown[1..], UnixTime::now(), role) {
+        match trust.verify_chain(&shown[0], &shown[1..], UnixTime::now(), role) {
             Ok(()) => String::new(),
             Err(error) => explain(&error),
         }

@@ -108,8 +108,8 @@ pub(super) fn identities(config: &Config, authorization: &str, asked: &Request) 
             let tls = config.client_tls.as_ref()?;
             let shown = &asked.client.certificates;
             let mut view = View::new(Arc::clone(&tls.source));
-            view.context().judge(shown).ok()?;
-            if let (Some(revocation), Some(shown)) = (&tls.revocation, view.context().shown(Some(shown))) {
+            view.context().verify_chain(shown).ok()?;
+            if let (Some(revocation), Some(shown)) = (&tls.revocation, view.context().presented_chain(Some(shown))) {
                 future::block_on(revocation.check(shown)).ok()?;
             }
             let name = name::identity(shown.first()?).ok()??.id;

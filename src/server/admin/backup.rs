@@ -155,7 +155,7 @@ fn load(mut from: impl Read) -> Result<(DataTree, Zxid), String> {
     if decoded.digest.is_some_and(|digest| tree.charset_of_digest(digest).is_none()) {
         tracing::warn!("The snapshot was written during transactions, and may contain parts of the last ones");
     }
-    let last = tree.last_shown().max(decoded.last_recorded.unwrap_or_default());
+    let last = tree.max_zxid().max(decoded.last_recorded.unwrap_or_default());
     Ok((decoded.data_tree, last))
 }
 

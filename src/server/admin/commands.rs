@@ -75,7 +75,7 @@ const JSON: &str = "application/json";
 
 impl Routes {
     /// Answers a request to the AdminServer. Blocks. `place` is the path of the commands, such as `/commands`.
-    pub fn answer_http(&self, place: &str, now: Instant, wall: WallMs, asked: Request) -> HttpResponse {
+    pub fn handle_http(&self, place: &str, now: Instant, wall: WallMs, asked: Request) -> HttpResponse {
         if let Some(rest) = asked.path.strip_prefix(CONSOLE).filter(|rest| rest.is_empty() || rest.starts_with('/')) {
             let rest = rest.to_owned();
             return self.console.answer(&rest, now, wall, asked);

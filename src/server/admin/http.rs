@@ -24,7 +24,7 @@ use tokio::sync::Semaphore;
 
 pub use self::body::Upload;
 use self::body::{Body, upload};
-use self::connection::{Connection, follow_stores};
+use self::connection::{Connection, reload_stores};
 use self::connection_limits::{AwaitingRequest, ConnectionLimits};
 use crate::config::AdminTls;
 use crate::control::QueryError;
@@ -158,7 +158,7 @@ impl Port {
     }
 
     /// Adds HTTPS, if `tls` is set. Then `insecure` counts the connections without it.
-    pub fn secured(self, tls: Option<AdminTls>, insecure: Arc<AtomicU64>) -> Port {
+    pub fn with_tls(self, tls: Option<AdminTls>, insecure: Arc<AtomicU64>) -> Port {
         Port { tls, insecure, ..self }
     }
 
@@ -201,7 +201,7 @@ async fn accept(port: Port) -> io::Result<()> {
     let listener = tokio::net::TcpListener::from_std(listener)?;
     let crowd = Arc::new(ConnectionLimits::new(CONNECTIONS_MAX, CONSOLE_HANDLERS_MAX));
     if let Some(tls) = tls.clone() {
-        tokio::spawn(follow_stores(tls));
+        tokio::spawn(reload_stores(tls));
     }
     loop {
         let (stream, peer) = match listener.accept().await {

@@ -210,7 +210,7 @@ fn login(
         users,
         super_users: super_users.map(|(_, setting)| setting.value.clone()).collect(),
         names,
-        keeps_failed: settings.is_on("allowSaslFailedClients"),
+        allows_failed_clients: settings.is_on("allowSaslFailedClients"),
     };
     Ok(Some((login, keytab)))
 }
@@ -322,7 +322,7 @@ mod tests {
             "",
         );
         let sasl = config.unwrap().client_auth.sasl.unwrap();
-        assert_eq!((sasl.users.as_ref().unwrap().0["super"].as_str(), sasl.keeps_failed), ("other", true));
+        assert_eq!((sasl.users.as_ref().unwrap().0["super"].as_str(), sasl.allows_failed_clients), ("other", true));
         assert_eq!(sasl.names.identity("bob/h@EXAMPLE.COM").as_deref(), Ok("bob/h"));
     }
 

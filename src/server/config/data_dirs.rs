@@ -9,8 +9,10 @@ use std::path::{Path, PathBuf, absolute};
 use std::{fs, io};
 
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::directory::{APACHE_LOG, LOG_DIR, LOG_MOUNT, SEGMENT, SNAPSHOT, noted, noted_log_dir};
-use ringkeeper_storage::log::apache_guard;
+use ringkeeper_storage::directory::{
+    APACHE_LOG, LOG_DIR, LOG_MOUNT, SEGMENT, SNAPSHOT, recorded_log_dir, recorded_path,
+};
+use ringkeeper_storage::log::apache_blocker;
 use ringkeeper_storage::meta::member_data;
 use ringkeeper_storage::readers::{FileKind, Item, LogReader, find_logs};
 use ringkeeper_storage::snapshot;
@@ -53,7 +55,7 @@ pub fn check_data_dirs(config: &Config) -> Result<(), StartError> {
     {
         return Err(StartError::LogLeftBehind { file, log_dir: log });
     }
-    match noted(&snapshot, LOG_MOUNT).filter(|mount| !is_mount_point(mount)) {
+    match recorded_path(&snapshot, LOG_MOUNT).filter(|mount| !is_mount_point(mount)) {
         Some(mount) if !has_current_log(&log, &snapshot) => {
             Err(StartError::LogNotMounted { mount, note: snapshot.join(LOG_MOUNT) })
         }
@@ -107,7 +109,7 @@ fn note(file: &Path, path: Option<&Path>) -> io::Result<()> {
 
 /// The first log segment in the previous log directory, if `dataLogDir` has changed since the last start.
 fn log_left_behind(snapshot: &Path, log: &Path) -> Option<PathBuf> {
-    let before = noted_log_dir(snapshot)?;
+    let before = recorded_log_dir(snapshot)?;
     if is_same_dir(&before, log) { None } else { first_named(&before, SEGMENT) }
 }
 
@@ -191,7 +193,7 @@ fn first_named(dir: &Path, prefix: &str) -> Option<PathBuf> {
         .filter_map(Result::ok)
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix))
         .map(|entry| entry.path())
-        .filter(|path| !apache_guard::is_guard(path))
+        .filter(|path| !apache_blocker::is_blocker(path))
         .collect();
     names.sort();
     names.into_iter().next()

@@ -70,17 +70,17 @@ impl DynamicFiles {
     /// Saves a view durably for the next start. Skips files that already have this content. Blocks.
     ///
     /// Errors: a file cannot be read or written.
-    pub fn keep(&self, view: &QuorumView) -> Result<(), PersistError> {
+    pub fn save(&self, view: &QuorumView) -> Result<(), PersistError> {
         let next = beside(&self.path, ".dynamic.next");
         // If zoo.cfg cannot be replaced, the next start at least knows the newest members from the other file.
-        let pointed = self.keep_current(view.current());
+        let pointed = self.save_current(view.current());
         match view.pending() {
             Some(pending) => replace(&next, lines(pending, true).as_bytes()).and(pointed),
             None => pointed.and_then(|()| remove(&next)),
         }
     }
 
-    fn keep_current(&self, current: &QuorumVerifier) -> Result<(), PersistError> {
+    fn save_current(&self, current: &QuorumVerifier) -> Result<(), PersistError> {
         if current.version() == 0 {
             return Ok(());
         }
@@ -239,11 +239,11 @@ mod tests {
         let files = DynamicFiles::new(&path, ServerId(10));
         let read = |name: &str| fs::read_to_string(dir.path().join(name)).ok();
         let mut view = QuorumView::new(members(0));
-        files.keep(&view).unwrap();
+        files.save(&view).unwrap();
         assert_eq!(read("zoo.cfg").as_deref(), Some(STATIC), "what it started with stays where it is");
 
         view.see(members(0x1_0000_0000));
-        files.keep(&view).unwrap();
+        files.save(&view).unwrap();
         // Sorted as whole lines.
         let lines = "group.1=1:10\nserver.10=k:1:2:participant;0.0.0.0:2181\nserver.1=a:1:2:participant\n\
             server.2=b:1:2:observer;0.0.0.0:2181\n";
@@ -252,8 +252,8 @@ mod tests {
         assert_eq!(read("zoo.cfg").as_deref(), Some(STATIC));
 
         view.activate(members(0x1_0000_0000));
-        files.keep(&view).unwrap();
-        files.keep(&view).unwrap();
+        files.save(&view).unwrap();
+        files.save(&view).unwrap();
         assert_eq!(read("zoo.cfg.dynamic.next"), None);
         assert_eq!(read("zoo.cfg.dynamic.100000000"), Some(format!("{lines}weight.10=1\nweight.1=3")));
         let named =
@@ -269,11 +269,11 @@ mod tests {
         let files = DynamicFiles::new(&dir.path().join("zoo.cfg"), ServerId(1));
         let mut view = QuorumView::new(members(1));
         view.see(members(2));
-        files.keep(&view).unwrap_err();
+        files.save(&view).unwrap_err();
         let next = dir.path().join("zoo.cfg.dynamic.next");
         assert!(fs::read_to_string(&next).unwrap().contains("version=2"));
         view.activate(members(2));
-        files.keep(&view).unwrap_err();
+        files.save(&view).unwrap_err();
         assert!(next.exists(), "zoo.cfg still names the members before");
     }
 
@@ -281,7 +281,7 @@ mod tests {
     fn a_directory_that_cannot_be_written_to_is_named() {
         let files = DynamicFiles::new(Path::new("/proc/nowhere/zoo.cfg"), ServerId(1));
         let view = QuorumView::new(members(1));
-        let error = files.keep(&view).unwrap_err().to_string();
+        let error = files.save(&view).unwrap_err().to_string();
         assert!(error.starts_with("/proc/nowhere/zoo.cfg.dynamic.1.tmp: "), "{error}");
     }
 }

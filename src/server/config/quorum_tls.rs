@@ -79,7 +79,7 @@ pub(super) fn read(settings: &mut Settings) -> Result<Option<QuorumTls>, ConfigE
         let Some(trust) = source.trust(role) else { continue };
         tls::remark_on(settings, trust_key, &trust);
         let identity = source.identity(role);
-        if let Some(why) = tls::fault_of_own(&identity, &trust, revocation.as_deref(), role) {
+        if let Some(why) = tls::own_certificate_error(&identity, &trust, revocation.as_deref(), role) {
             let what = format!("ringkeeper servers will refuse the certificate in {}: {why}", identity.file.display());
             settings.mislead(tls::place_of(settings, identity.key), what);
         }

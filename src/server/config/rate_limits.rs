@@ -20,13 +20,13 @@ pub(super) fn read(settings: &Settings) -> Result<Vec<ClientRateLimit>, ConfigEr
 }
 
 fn client_rate(setting: &Setting) -> Result<ClientRateLimit, ConfigError> {
-    let (writes, who) = setting.value.split_once(char::is_whitespace).unwrap_or((&setting.value, ""));
+    let (writes, identity) = setting.value.split_once(char::is_whitespace).unwrap_or((&setting.value, ""));
     let writes: u32 = match writes.parse() {
         Ok(0) => return Err(setting.invalid("these clients could never write", ALLOWED)),
         Ok(writes) => writes,
         Err(_) => return Err(setting.invalid("it does not begin with a number of writes", ALLOWED)),
     };
-    let Some((scheme, id)) = who.trim().split_once(':') else {
+    let Some((scheme, id)) = identity.trim().split_once(':') else {
         return Err(setting.invalid("it names no clients", ALLOWED));
     };
     let is_possible = match scheme {
@@ -38,7 +38,7 @@ fn client_rate(setting: &Setting) -> Result<ClientRateLimit, ConfigError> {
     if !is_possible {
         return Err(setting.invalid(format!("no client is {scheme}:{id}"), ALLOWED));
     }
-    Ok(ClientRateLimit { who: Id::new(scheme, id), rate: Arc::new(RateLimit::new(writes)) })
+    Ok(ClientRateLimit { identity: Id::new(scheme, id), rate: Arc::new(RateLimit::new(writes)) })
 }
 
 #[cfg(test)]
@@ -59,7 +59,7 @@ mod tests {
                      ringkeeper.writesPerSecond.a=7  ip:10.0.0.0/8\n\
                      ringkeeper.writesPerSecond.b=1 x509:CN=bob, O=Two Words\n";
         let expected = [("ip:10.0.0.0/8", 7), ("x509:CN=bob, O=Two Words", 1), ("sasl:batch", 50)];
-        assert_eq!(limits(lines).unwrap(), expected.map(|(who, writes)| (who.to_owned(), writes)));
+        assert_eq!(limits(lines).unwrap(), expected.map(|(identity, writes)| (identity.to_owned(), writes)));
         assert_eq!(limits("ringkeeper.writesPerSecond.a=1 digest:bob:hash").unwrap(), [("digest:bob".to_owned(), 1)]);
         assert_eq!(limits("").unwrap(), []);
     }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use ringkeeper_security::tls::context::{Identity, Password, Problem, Source, StoreFile};
-use ringkeeper_security::tls::options::{self, ClientAuth, Picked};
+use ringkeeper_security::tls::options::{self, ClientAuth, Selection};
 use ringkeeper_security::tls::revocation::files::Location;
 use ringkeeper_security::tls::revocation::{self, Revocation};
 use ringkeeper_security::tls::trust::{Role, Trust};
@@ -122,7 +122,7 @@ fn read(settings: &mut Settings, addr: Option<ClientAddr>, on_client_port: bool)
         remark_on(settings, key, &trust);
         // The certificates of clients are not known here, but often come from the same CA as that of the server.
         let identity = source.identity();
-        if let Some(why) = fault_of_own(&identity, &trust, revocation.as_deref(), Role::Server) {
+        if let Some(why) = own_certificate_error(&identity, &trust, revocation.as_deref(), Role::Server) {
             let file = identity.file.display();
             let what = format!("clients will be refused if their certificate is like that in {file}: {why}");
             settings.warn(settings.place("ssl.keyStore.location"), what);
@@ -159,7 +159,7 @@ pub(super) fn protocols(settings: &mut Settings, prefix: &str) -> Result<Protoco
     }
     let suites = options::cipher_suites(settings.set_text(&ciphers).unwrap_or_default());
     let suites = picked(settings, &ciphers, suites, "names such as TLS_AES_256_GCM_SHA384")?;
-    if !options::fit(&versions, &suites) {
+    if !options::has_usable_suite(&versions, &suites) {
         let what = format!("none of them is for {list}");
         return Err(invalid(settings, &ciphers, &what, "one for a version that is enabled"));
     }
@@ -170,17 +170,16 @@ pub(super) fn protocols(settings: &mut Settings, prefix: &str) -> Result<Protoco
 /// Reads those files.
 pub(super) fn revocation(
     settings: &mut Settings,
-    [by_address, by_responder, location]: [&'static str; 3],
+    [uses_crl, uses_ocsp, location]: [&'static str; 3],
     client_auth: ClientAuth,
 ) -> Result<Option<Arc<Revocation>>, ConfigError> {
     let path = settings.set_text(location).map(PathBuf::from);
     let wanted = revocation::Settings {
         lists: path.map(|path| Location { key: location, path }),
-        by_address: settings.is_on(by_address),
-        by_responder: settings.is_on(by_responder),
+        uses_crl: settings.is_on(uses_crl),
+        uses_ocsp: settings.is_on(uses_ocsp),
     };
-    let asked =
-        [(by_address, wanted.by_address), (by_responder, wanted.by_responder), (location, wanted.lists.is_some())];
+    let asked = [(uses_crl, wanted.uses_crl), (uses_ocsp, wanted.uses_ocsp), (location, wanted.lists.is_some())];
     let Some((asked_by, _)) = asked.into_iter().find(|(_, is_on)| *is_on) else { return Ok(None) };
     if client_auth == ClientAuth::None {
         let what = format!("{asked_by} has no effect on clients, because they are not asked for certificates");
@@ -196,7 +195,7 @@ pub(super) fn revocation(
 /// Warns of the certificates in the truststore with the prefix `key` that have expired, or that Java treats
 /// differently.
 pub(super) fn remark_on(settings: &mut Settings, key: &str, trust: &Trust) {
-    for remark in trust.remarks(UnixTime::now()) {
+    for remark in trust.warnings(UnixTime::now()) {
         settings.warn(place_of(settings, key), format!("{key}.location: {remark}"));
     }
 }
@@ -208,7 +207,7 @@ pub(super) fn place_of(settings: &Settings, key: &str) -> KeyLocation {
 
 /// Why a server with this truststore would refuse this one's certificate in this role. An expiry is left to
 /// [`Config::hazards`].
-pub(super) fn fault_of_own(
+pub(super) fn own_certificate_error(
     identity: &Identity,
     trust: &Trust,
     revocation: Option<&Revocation>,
@@ -219,7 +218,7 @@ pub(super) fn fault_of_own(
     if *end <= now.as_secs() as i64 {
         return None;
     }
-    trust.fault_of_own(certificate, chain, now, role).or_else(|| {
+    trust.own_certificate_error(certificate, chain, now, role).or_else(|| {
         let revocation = revocation?;
         let path = trust.path(certificate, chain, now).ok()?;
         let address = path.iter().find_map(|link| revocation.unsupported_addresses(&link.certificate).pop())?;
@@ -240,14 +239,13 @@ pub(super) fn store(settings: &Settings, key: &'static str) -> Option<StoreFile>
 fn picked<T>(
     settings: &mut Settings,
     key: &str,
-    picked: Result<Picked<T>, String>,
+    picked: Result<Selection<T>, String>,
     allowed: &str,
 ) -> Result<Vec<T>, ConfigError> {
-    let Picked { used, left_out } =
+    let Selection { used, ignored } =
         picked.map_err(|name| invalid(settings, key, &format!("{name} cannot be used"), allowed))?;
-    if !left_out.is_empty() {
-        settings
-            .warn(settings.place(key), format!("{key}: ignored because they are not safe: {}", left_out.join(", ")));
+    if !ignored.is_empty() {
+        settings.warn(settings.place(key), format!("{key}: ignored because they are not safe: {}", ignored.join(", ")));
     }
     Ok(used)
 }

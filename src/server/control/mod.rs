@@ -19,12 +19,12 @@ use ringkeeper_core::types::{self, Zxid};
 use ringkeeper_core::zab::peer::Peer;
 
 pub use self::backups::BackupRequest;
-pub use self::inner_client::InProcessClient;
+pub use self::in_process_client::InProcessClient;
 use crate::process::limits::Limits;
 use crate::telemetry::{BEAT_INTERVAL, Shard, Telemetry};
 
 pub(crate) mod backups;
-pub(crate) mod inner_client;
+pub(crate) mod in_process_client;
 pub(crate) mod lists;
 pub(crate) mod queries;
 pub(crate) mod watches;
@@ -55,7 +55,7 @@ pub struct Control {
     /// Snapshots and restores that the ordering shard has to do, in order.
     backup_requests: Mutex<VecDeque<BackupRequest>>,
     /// In-process clients that wait for the first client shard.
-    inner_clients: Mutex<Vec<InProcessClient>>,
+    in_process_clients: Mutex<Vec<InProcessClient>>,
 }
 
 /// Why a query has no reply.
@@ -121,7 +121,7 @@ impl Control {
             ordering_queries: Mutex::default(),
             is_reset_due: AtomicBool::default(),
             backup_requests: Mutex::default(),
-            inner_clients: Mutex::default(),
+            in_process_clients: Mutex::default(),
         }
     }
 

@@ -51,7 +51,7 @@ pub(crate) struct OrderingReport {
     pub(crate) last_proposed: Option<Zxid>,
     /// On a leader: the replication lag of each follower, and of its own log.
     pub(crate) lags_ms: BTreeMap<ServerId, u64>,
-    /// On a leader: see [`Leader::members_with_newer_data`].
+    /// On a leader: see [`Leader::diverged_members`].
     pub(crate) with_newer_data: BTreeSet<ServerId>,
     pub(crate) guard_problems: Vec<Problem>,
     pub(crate) phase: Option<&'static str>,
@@ -137,7 +137,7 @@ impl OrderingReport {
             last_proposed: leader.map(Leader::last_proposed),
             lags_ms: acked.iter().map(|(sid, acked)| (*sid, telemetry.lag_ms(now, *acked))).collect(),
             acked,
-            with_newer_data: leader.map(Leader::members_with_newer_data).unwrap_or_default(),
+            with_newer_data: leader.map(Leader::diverged_members).unwrap_or_default(),
             guard_problems: peer.map(|peer| peer.problems(now)).unwrap_or_default(),
             phase: peer.map(Peer::phase),
             behind_ms: peer.map_or(0, |peer| peer.behind_ms(now)),

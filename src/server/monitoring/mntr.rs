@@ -595,7 +595,7 @@ impl MetricsSnapshot<'_> {
             sink.own("restore_window_seconds", seconds.into());
         }
         sink.own_counter("clients_kept", self.counters.kept);
-        sink.own_counter("clients_let_go", self.counters.let_go);
+        sink.own_counter("clients_let_go", self.counters.closed_without_leader);
         sink.own("clients_slowed", (self.slowed as u64).into());
         sink.own_counter("writes_slowed", self.counters.slowed);
         sink.own_counter("watch_replay_gaps", self.counters.replay_gaps);

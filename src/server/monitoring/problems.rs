@@ -87,7 +87,7 @@ impl Monitor {
     fn lost_writes(&self) -> Option<Finding> {
         let id = self.config.ensemble.as_ref()?.my_id;
         let dir = self.config.snapshot_dir();
-        let zxid = identity::noted_loss(&dir)?;
+        let zxid = identity::recorded_loss(&dir)?;
         let what = format!("The ensemble has lost acknowledged writes: server {id} had committed up to {zxid}.");
         let file = std::path::absolute(&dir).unwrap_or(dir).join(LOST_WRITES);
         let remedy = format!(
@@ -129,7 +129,7 @@ impl Monitor {
         let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         let word = |path: &Path| shell_word(&absolute(path).to_string_lossy()).into_owned();
         let old_files = |keep| {
-            let old = purge::superfluous(&self.config.data_dirs(), keep, Purger::Server).unwrap_or_default().files;
+            let old = purge::find_purgeable(&self.config.data_dirs(), keep, Purger::Server).unwrap_or_default().files;
             old.into_iter().filter(|file| absolute(file).starts_with(&disk.dir)).collect::<Vec<_>>()
         };
         let bytes = |files: &[PathBuf]| files.iter().flat_map(|it| it.metadata()).map(|it| it.len()).sum::<u64>();

@@ -139,7 +139,7 @@ impl Replies {
 
     /// Adds a caller to the queue of a command. Does not block. If no thread serves this queue, also returns the
     /// [`Worker`] that the caller must start.
-    pub fn ask(
+    pub fn enqueue(
         self: &Arc<Replies>,
         command: &'static str,
         job: impl FnOnce(&mut dyn Write) -> Result<(), ReplyError> + Send + 'static,
@@ -353,7 +353,7 @@ mod tests {
     const LONG_BYTES: usize = 4 * BACKLOG_BYTES_MAX;
 
     /// Asks for so many bytes. `written` counts those that threads have written.
-    fn ask(replies: &Arc<Replies>, bytes: usize, written: &Arc<AtomicUsize>) -> (Reply, Option<Worker>) {
+    fn enqueue(replies: &Arc<Replies>, bytes: usize, written: &Arc<AtomicUsize>) -> (Reply, Option<Worker>) {
         let written = Arc::clone(written);
         let job = move |out: &mut dyn Write| {
             for _ in 0..bytes / 1024 {
@@ -362,11 +362,11 @@ mod tests {
             }
             Ok(())
         };
-        replies.ask("dump", job).expect("there is room")
+        replies.enqueue("dump", job).expect("there is room")
     }
 
-    fn ask_and_start(replies: &Arc<Replies>, bytes: usize) -> Reply {
-        let (reply, worker) = ask(replies, bytes, &Arc::default());
+    fn enqueue_and_start(replies: &Arc<Replies>, bytes: usize) -> Reply {
+        let (reply, worker) = enqueue(replies, bytes, &Arc::default());
         worker.into_iter().for_each(Worker::start);
         reply
     }
@@ -391,23 +391,23 @@ mod tests {
     fn waiting_callers_share_one_reply_and_their_number_is_limited() {
         let replies = Replies::new(PIECE_BYTES, 3);
         let written = Arc::default();
-        let (callers, workers): (Vec<_>, Vec<_>) = (0..3).map(|_| ask(&replies, 1024, &written)).unzip();
-        assert_eq!(replies.ask("stat", |_| Ok(())).err(), Some(ReplyError::TooManyCallers));
+        let (callers, workers): (Vec<_>, Vec<_>) = (0..3).map(|_| enqueue(&replies, 1024, &written)).unzip();
+        assert_eq!(replies.enqueue("stat", |_| Ok(())).err(), Some(ReplyError::TooManyCallers));
         workers.into_iter().flatten().for_each(Worker::run);
         assert_eq!(callers.iter().map(read).collect::<Vec<_>>(), [Ok(1024); 3]);
         assert_eq!(written.load(Relaxed), 1024);
         drop(callers);
-        assert_eq!(read(&ask_and_start(&replies, PIECE_BYTES)), Ok(PIECE_BYTES));
+        assert_eq!(read(&enqueue_and_start(&replies, PIECE_BYTES)), Ok(PIECE_BYTES));
     }
 
     #[test]
     fn nothing_is_written_for_callers_that_have_gone() {
         let replies = Replies::new(PIECE_BYTES, 10);
         let written = Arc::default();
-        let (_, worker) = ask(&replies, 1024, &written);
+        let (_, worker) = enqueue(&replies, 1024, &written);
         worker.expect("it is the first caller").run();
         assert_eq!(written.load(Relaxed), 0);
-        let (reply, worker) = ask(&replies, LONG_BYTES, &written);
+        let (reply, worker) = enqueue(&replies, LONG_BYTES, &written);
         let running = thread::spawn(|| worker.expect("the queue was empty").run());
         wait_for_first_piece(&reply);
         drop(reply);
@@ -418,8 +418,8 @@ mod tests {
     #[test]
     fn a_caller_that_does_not_read_cannot_stop_its_batch() {
         let replies = Replies::new(PIECE_BYTES, 10);
-        let (stuck, worker) = ask(&replies, LONG_BYTES, &Arc::default());
-        let reading = ask_and_start(&replies, LONG_BYTES);
+        let (stuck, worker) = enqueue(&replies, LONG_BYTES, &Arc::default());
+        let reading = enqueue_and_start(&replies, LONG_BYTES);
         worker.expect("it is the first caller").start();
         assert_eq!([read(&reading), read(&stuck)], [Ok(LONG_BYTES), Err(ReplyError::TooSlow)]);
     }
@@ -428,12 +428,12 @@ mod tests {
     fn slow_batches_step_aside_until_there_are_too_many() {
         let replies = Replies::new(PIECE_BYTES, 10);
         let stuck = |_| {
-            let reply = ask_and_start(&replies, LONG_BYTES);
+            let reply = enqueue_and_start(&replies, LONG_BYTES);
             wait_for_first_piece(&reply);
             reply
         };
         let stuck: Vec<Reply> = (0..=ASIDE_MAX).map(stuck).collect();
-        assert_eq!(read(&ask_and_start(&replies, 1024)), Ok(1024));
+        assert_eq!(read(&enqueue_and_start(&replies, 1024)), Ok(1024));
         let results: Vec<_> = stuck.iter().map(read).collect();
         assert_eq!(results, [vec![Ok(LONG_BYTES); ASIDE_MAX], vec![Err(ReplyError::TooSlow)]].concat());
     }
@@ -441,10 +441,10 @@ mod tests {
     #[test]
     fn callers_learn_why_there_is_no_reply() {
         let replies = Replies::new(PIECE_BYTES, 10);
-        let (reply, worker) = ask(&replies, 1024, &Arc::default());
+        let (reply, worker) = enqueue(&replies, 1024, &Arc::default());
         drop(worker);
         assert_eq!(read(&reply), Err(ReplyError::NoThread));
-        let (reply, worker) = replies.ask("dump", |_| Err(QueryError::Loading.into())).expect("there is room");
+        let (reply, worker) = replies.enqueue("dump", |_| Err(QueryError::Loading.into())).expect("there is room");
         worker.expect("the queue was removed").run();
         assert_eq!(read(&reply), Err(ReplyError::Query(QueryError::Loading)));
     }

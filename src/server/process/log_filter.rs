@@ -42,7 +42,7 @@ const MOVED: &[(&str, &str)] = &[
     ("storage::empty_dir", "storage::open::empty_dir"),
     ("storage::epoch", "storage::meta::epoch"),
     ("storage::fork", "storage::history::fork"),
-    ("storage::kept", "storage::history::kept"),
+    ("storage::kept", "storage::history::archive"),
     ("storage::log::missing_files", "storage::open::missing_files"),
     ("storage::member_data", "storage::meta::member_data"),
     ("storage::meta::empty_dir", "storage::open::empty_dir"),

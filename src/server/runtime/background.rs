@@ -14,7 +14,7 @@ const BACKGROUND_NICENESS: i32 = 10;
 pub async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     #[cfg(any(test, feature = "sim"))]
     if simulated::is_running() {
-        return Ok(super::at_files(work).await);
+        return Ok(super::file_io(work).await);
     }
     let run = || {
         let thread = std::thread::Builder::new().name("background".into()).spawn(|| {

@@ -223,10 +223,10 @@ async fn blocking_boxed(work: BoxedWork) -> BoxedResult {
 
 /// Like [`blocking`], for work that changes files. In a simulation, the host's disk says how long it takes, and a crash
 /// may interrupt it.
-pub async fn at_files<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub async fn file_io<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     #[cfg(any(test, feature = "sim"))]
     if simulated::is_running() {
-        return unboxed(simulated::at_files(boxed(work)).await.expect("nobody cancels it"));
+        return unboxed(simulated::file_io(boxed(work)).await.expect("nobody cancels it"));
     }
     blocking(work).await
 }

@@ -167,7 +167,7 @@ pub(super) fn run_observed(
     let Prepared { config, plan, rings, clock, metrics, monitor, sockets, lock: _lock } =
         prepare(config).inspect_err(|_| {
             if let Some(file) = &config.audit_file {
-                audit_log::tell_of_failed_start(file);
+                audit_log::log_failed_start(file);
             }
         })?;
     observe(Arc::clone(&monitor));
@@ -186,7 +186,7 @@ pub(super) fn run_observed(
     if let Some(log) = &audit {
         let was_serving = serving.load(atomic::Ordering::Acquire);
         let (operation, result) = if was_serving { ("serverStop", "invoked") } else { ("serverStart", "failure") };
-        audit_log::tell_of_server(log.settings(), operation, result);
+        audit_log::log_server_event(log.settings(), operation, result);
         log.close();
     }
     ended
@@ -301,7 +301,7 @@ fn load_and_serve(
     announce::client_port(config);
     // Clients can connect from here on, so this event comes before theirs.
     if let Some(audit) = &parts.audit {
-        audit_log::tell_of_server(audit, "serverStart", "success");
+        audit_log::log_server_event(audit, "serverStart", "success");
     }
     serving.store(true, atomic::Ordering::Release);
     serve(config, plan, sockets, recovery, parts, stops)
@@ -445,7 +445,7 @@ fn serve(
 /// Asks the shards to complete the data directory, and waits for them. A second signal ends the process at once, which
 /// loses no acknowledged write.
 fn close(closing: &GracefulShutdown, stop: &mpsc::Receiver<StopReason>) -> Result<(), RunError> {
-    closing.ask();
+    closing.request();
     while !closing.is_done() {
         match stop.recv_timeout(shutdown::POLL) {
             Ok(StopReason::Fatal(what)) => return Err(RunError::Fatal(what)),

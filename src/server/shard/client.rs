@@ -53,7 +53,7 @@ use crate::shard::listener::Port;
 use crate::shard::mesh::{Notify, Outbox, Queue};
 use crate::shard::ordering::request_queue::RequestQueue;
 use crate::shard::secured::Stream;
-use crate::shard::tls_setup::follow_stores;
+use crate::shard::tls_setup::reload_stores;
 use crate::telemetry::Shard;
 
 /// Interval of [`Cnxns::tick`], in ms. Touches of sessions wait at most this long before they are sent on.
@@ -197,20 +197,20 @@ impl ClientShard {
     }
 
     /// Handles the result of a token's verification.
-    pub fn judged(&self, cnxn: CnxnId, step: Result<gssapi::Step, AuthError>) {
-        self.cnxns.borrow_mut().judged(cnxn, step);
+    pub fn on_gssapi_step(&self, cnxn: CnxnId, step: Result<gssapi::Step, AuthError>) {
+        self.cnxns.borrow_mut().on_gssapi_step(cnxn, step);
         self.hand_on(None);
     }
 
     /// Handles a message from the ordering shard on another core.
     pub fn take_remote(self: &Rc<Self>, message: &ToClients) {
         self.catch_up(self.presence.wake());
-        self.take(message);
+        self.handle_message(message);
         self.presence.note_handled(!self.was_active.take() && !self.cnxns.borrow().needs_all_commits());
     }
 
     /// Handles a message from the ordering shard.
-    pub fn take(self: &Rc<Self>, message: &ToClients) {
+    pub fn handle_message(self: &Rc<Self>, message: &ToClients) {
         let now = self.clock.now();
         if let ToClients::Listen(kind, socket) = message {
             return self.listen(*kind, socket);
@@ -222,14 +222,14 @@ impl ClientShard {
                     cnxns.committed(now, batch);
                     self.presence.set_event_backlog(cnxns.has_event_backlog());
                 }
-                ToClients::Answer(answer) => cnxns.answer(now, answer),
+                ToClients::Answer(answer) => cnxns.on_ordering_reply(now, answer),
                 ToClients::Serving(Some(Serving { mode: Mode::ReadOnly, tree, .. })) => {
                     cnxns.serve_read_only(Mode::ReadOnly.name(), tree.clone());
                 }
                 ToClients::Serving(Some(Serving { mode, tree, epoch })) => {
                     cnxns.serve(mode.name(), tree.clone(), *epoch)
                 }
-                ToClients::Serving(None) => cnxns.unserve(),
+                ToClients::Serving(None) => cnxns.stop_serving(),
                 ToClients::Hold(reads_until) => cnxns.hold(*reads_until),
                 ToClients::DropTree => {
                     cnxns.drop_tree();
@@ -265,7 +265,7 @@ impl ClientShard {
         if let Some(tls) = self.monitor.config.client_tls.as_ref() {
             let source = Arc::clone(&tls.source);
             let names = ["Key store and trust store", "The revocation lists"];
-            runtime::spawn(follow_stores(move || source.refresh(), tls.revocation.clone(), names));
+            runtime::spawn(reload_stores(move || source.refresh(), tls.revocation.clone(), names));
         }
         *self.accepting.borrow_mut() = Some(Accepting { distributor: Rc::new(distributor), ports: [None, None] });
         self.listen(PortKind::Secure, &Mutex::new(secured));
@@ -329,7 +329,7 @@ impl ClientShard {
             self.report(&mut self.cnxns.borrow_mut());
             self.hand_on(None);
             if self.number == 0 {
-                for client in self.monitor.control.take_inner_clients() {
+                for client in self.monitor.control.take_in_process_clients() {
                     self.attend_inner(client);
                 }
             }
@@ -348,8 +348,8 @@ impl ClientShard {
     async fn do_in_steps(self: Rc<Self>) {
         loop {
             self.more.notified().await;
-            while self.has_more() || self.has_event_backlog() {
-                self.cnxns.borrow_mut().do_some();
+            while self.has_deferred_work() || self.has_event_backlog() {
+                self.cnxns.borrow_mut().run_deferred();
                 self.presence.set_event_backlog(self.cnxns.borrow().has_event_backlog());
                 self.queries.borrow_mut().pop_front_if(|query| query(&mut self.cnxns.borrow_mut()));
                 self.hand_on(None);
@@ -362,7 +362,7 @@ impl ClientShard {
     async fn follow_budgets(self: Rc<Self>) {
         loop {
             self.budget_wakers.woken(self.number).await;
-            self.cnxns.borrow_mut().woken();
+            self.cnxns.borrow_mut().on_wakeup();
             self.hand_on(None);
         }
     }
@@ -372,15 +372,15 @@ impl ClientShard {
         let Uplink::Remote(outbox) = &self.uplink else { unreachable!("a shard on the same core sends no messages") };
         loop {
             self.asked.notified().await;
-            let asks = self.cnxns.borrow_mut().pack_asks();
+            let asks = self.cnxns.borrow_mut().pack_ordering_requests();
             if !asks.is_empty() {
                 outbox.send(asks);
             }
         }
     }
 
-    fn has_more(&self) -> bool {
-        self.cnxns.borrow().has_more() || !self.queries.borrow().is_empty()
+    fn has_deferred_work(&self) -> bool {
+        self.cnxns.borrow().has_deferred_work() || !self.queries.borrow().is_empty()
     }
 
     /// Applies the state that was committed while the shard was dormant.
@@ -430,7 +430,7 @@ impl ClientShard {
             );
         };
         let secured = {
-            let is_serving = || self.cnxns.borrow().welcomes();
+            let is_serving = || self.cnxns.borrow().accepts_clients();
             security.secure(stream, peer, protocol, is_serving).await
         };
         drop(place);
@@ -556,19 +556,21 @@ impl ClientShard {
     /// four-letter words to the task that answers them. `me` is the connection being served, which needs no wake-up.
     fn hand_on(&self, me: Option<CnxnId>) {
         self.take_words();
-        if self.has_more() {
+        if self.has_deferred_work() {
             self.more.notify();
         }
         let mut cnxns = self.cnxns.borrow_mut();
-        if cnxns.asks() > 0 {
+        if cnxns.ordering_request_count() > 0 {
             match &self.uplink {
                 Uplink::Local(requests) if me.is_some() => {
-                    let asks = cnxns.take_asks();
+                    let asks = cnxns.take_ordering_requests();
                     self.read_quota.charge(asks.as_slice().iter().map(|ask| ask.multi_parts(COUNTED_PARTS_MAX)).sum());
                     requests.order(asks);
                 }
-                Uplink::Local(requests) => requests.extend(cnxns.take_asks()),
-                Uplink::Remote(outbox) if cnxns.asks() >= REQUESTS_PER_MESSAGE => outbox.send(cnxns.pack_asks()),
+                Uplink::Local(requests) => requests.extend(cnxns.take_ordering_requests()),
+                Uplink::Remote(outbox) if cnxns.ordering_request_count() >= REQUESTS_PER_MESSAGE => {
+                    outbox.send(cnxns.pack_ordering_requests())
+                }
                 Uplink::Remote(_) => self.asked.notify(),
             }
         }
@@ -635,7 +637,7 @@ impl ClientBuffers {
             if !shard.was_active.replace(true) {
                 shard.catch_up(shard.presence.wake());
             }
-            if shard.cnxns.borrow().begins_reconnect(id, &self.input) && stream.has_ended() {
+            if shard.cnxns.borrow().is_reconnect_handshake(id, &self.input) && stream.has_ended() {
                 let why = "the client has given up its handshake";
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, why)));
             }
@@ -680,7 +682,7 @@ impl ClientBuffers {
                     quota.charge_bytes(ready!(self.read(shard, stream, bytes_max, cx))?);
                     let shown = shard.presence.shown();
                     if shown > Zxid::ZERO {
-                        shard.cnxns.borrow_mut().must_see(id, shown);
+                        shard.cnxns.borrow_mut().require_zxid(id, shown);
                     }
                 }
             }
@@ -873,7 +875,7 @@ mod tests {
                 // The kernel now accepts the next connection by itself.
                 shard.rounds.pass().await;
                 let mut client = net::TcpStream::connect(addr).unwrap();
-                shard.take(&ToClients::Listen(PortKind::Plain, Arc::default()));
+                shard.handle_message(&ToClients::Listen(PortKind::Plain, Arc::default()));
                 let ask = move || {
                     client.set_read_timeout(Some(ringkeeper_testkit::WAIT_TIMEOUT))?;
                     client.write_all(b"srvr")?;

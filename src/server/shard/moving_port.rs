@@ -44,10 +44,10 @@ pub async fn open_at(address: HostPort, backlog: Option<u32>) -> io::Result<(Lis
 /// Opens the port at these addresses, and closes it at all others.
 pub fn follow(owner: &Rc<impl PortOwner>, wanted: BTreeSet<HostPort>) {
     let actions = owner.port().borrow_mut().follow(wanted);
-    carry_out(owner, actions);
+    execute(owner, actions);
 }
 
-fn carry_out(owner: &Rc<impl PortOwner>, actions: Vec<Action>) {
+fn execute(owner: &Rc<impl PortOwner>, actions: Vec<Action>) {
     for action in actions {
         match action {
             Action::Open(address) => drop(runtime::spawn(open(Rc::clone(owner), address, Duration::ZERO))),
@@ -81,7 +81,7 @@ async fn open(owner: Rc<impl PortOwner>, address: HostPort, pause: Duration) {
             actions
         }
     };
-    carry_out(&owner, actions);
+    execute(&owner, actions);
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ use ringkeeper_core::lock::Mutex;
 use ringkeeper_core::log::SpareSegment;
 use ringkeeper_core::log::format::SegmentLink;
 use ringkeeper_core::log::group_commit::Batch;
-use ringkeeper_core::node::actions::{Action, Serving, each_action};
+use ringkeeper_core::node::actions::{Action, Serving, for_each_action};
 use ringkeeper_core::node::elections::Report;
 use ringkeeper_core::node::ordering::{Engine, OrderingState, ShutdownState};
 use ringkeeper_core::planted::{self, Bug};
@@ -200,24 +200,24 @@ impl OrderingShard {
     }
 
     /// Passes events to a server of an ensemble, in order.
-    pub fn happened(self: &Rc<Self>, events: impl IntoIterator<Item = Event>) {
+    pub fn handle_events(self: &Rc<Self>, events: impl IntoIterator<Item = Event>) {
         let events = events.into_iter().inspect(|event| {
             if let Event::LinkLost(link, why) = event {
                 self.telemetry.journal.link_ended(*link, why);
             }
         });
-        self.ordering.borrow_mut().happened(self.clock.now(), self.clock.wall(), events);
+        self.ordering.borrow_mut().handle_events(self.clock.now(), self.clock.wall(), events);
         self.hand_on();
     }
 
     /// Handles a report of the elections.
     pub fn hear_election(self: &Rc<Self>, report: Report) {
         if let Report::Elected(elected) = &report {
-            self.test_hook.tell(DriverEvent::Elected(elected));
+            self.test_hook.emit(DriverEvent::Elected(elected));
             let takes_part = elected.state != ServerState::Observing;
             self.telemetry.elected(elected.vote.leader, takes_part.then_some(elected.took_ms));
         }
-        self.happened(report.into_event());
+        self.handle_events(report.into_event());
     }
 
     /// Begins a new log after `zxid`, because all data on disk was replaced.
@@ -259,7 +259,7 @@ impl OrderingShard {
             while self.is_shard_behind() {
                 runtime::sleep(LAG_POLL_INTERVAL).await;
             }
-            let expired = self.ordering.borrow_mut().do_some(self.clock.now(), self.clock.wall());
+            let expired = self.ordering.borrow_mut().run_deferred(self.clock.now(), self.clock.wall());
             for _ in 0..expired {
                 self.metrics.session_expired();
             }
@@ -283,7 +283,7 @@ impl OrderingShard {
                     Engine::Ensemble(peer) => peer.reset_metrics(),
                 }
             }
-            self.metrics.tell_turns(&mut self.requests.turns.borrow_mut(), now);
+            self.metrics.publish_batch_counters(&mut self.requests.turns.borrow_mut(), now);
             if let Some(view) = OrderingView::of(&self.ordering.borrow().engine, now) {
                 self.telemetry.ordering_ticked(now, view.pipeline, view.peer);
                 self.control.serve_ordering(&view);
@@ -303,7 +303,7 @@ impl OrderingShard {
         let allocate = self.disk.open(spare.sequence).await?;
         self.ordering.borrow_mut().log.allocate_with(allocate);
         self.ordering.borrow_mut().log.add_spare(spare);
-        self.test_hook.tell(DriverEvent::Spare);
+        self.test_hook.emit(DriverEvent::Spare);
         self.hand_on();
         Ok(())
     }
@@ -333,9 +333,9 @@ impl OrderingShard {
         self.hand_on();
     }
 
-    /// See [`OrderingState::closing`].
-    pub fn closing(&self) -> ShutdownState {
-        self.ordering.borrow().closing(self.clock.now())
+    /// See [`OrderingState::shutdown_state`].
+    pub fn shutdown_state(&self) -> ShutdownState {
+        self.ordering.borrow().shutdown_state(self.clock.now())
     }
 
     /// Whether this is a server of an ensemble.
@@ -359,8 +359,8 @@ impl OrderingShard {
     }
 
     /// Reports the end of a connection of the learner port.
-    pub fn learner_gone(&self, link: LearnerLinkId) {
-        self.telemetry.learner_gone(link);
+    pub fn learner_disconnected(&self, link: LearnerLinkId) {
+        self.telemetry.learner_disconnected(link);
         self.gossip.forget(link);
     }
 
@@ -375,16 +375,16 @@ impl OrderingShard {
     fn hand_on(self: &Rc<Self>) {
         let now = self.clock.now();
         let output = self.ordering.borrow_mut().pump(now);
-        self.test_hook.tell(DriverEvent::Output(&self.ordering));
-        each_action(output, |action| {
-            self.test_hook.tell(DriverEvent::Action(&action));
+        self.test_hook.emit(DriverEvent::Output(&self.ordering));
+        for_each_action(output, |action| {
+            self.test_hook.emit(DriverEvent::Action(&action));
             match action {
                 Action::Serve(serving) => self.serve(serving.map(|it| *it)),
                 Action::Hold(reads_until) => self.hold(reads_until),
                 Action::DropTree => self.tell_all(|| ToClients::DropTree),
                 Action::Publish(batch) => self.publish(*batch),
                 Action::Backfill(backlog) => self.recent.lock().backfill(*backlog),
-                Action::Answer(cnxn, answer) => self.tell(cnxn, answer),
+                Action::Reply(cnxn, answer) => self.tell(cnxn, answer),
                 Action::Close(link, why) => {
                     self.telemetry.journal.link_ended(link, &why);
                     self.ensemble_actions.push(Action::Close(link, why));
@@ -399,14 +399,14 @@ impl OrderingShard {
         self.start_flush();
         self.share_batch();
         let mut ordering = self.ordering.borrow_mut();
-        if ordering.release_held(now, || self.clock.wall()) || ordering.has_more() {
+        if ordering.resume_blocked(now, || self.clock.wall()) || ordering.has_deferred_work() {
             self.more.notify();
         }
     }
 
     fn tell(&self, cnxn: CnxnId, answer: OrderingReply) {
         match self.shards.get(usize::from(cnxn.shard)) {
-            Some(Downlink::Local(shard)) => shard.take(&ToClients::Answer(answer)),
+            Some(Downlink::Local(shard)) => shard.handle_message(&ToClients::Answer(answer)),
             Some(Downlink::Remote(shard)) => shard.send(ToClients::Answer(answer)),
             None => {}
         }
@@ -501,11 +501,11 @@ impl OrderingShard {
                 took.as_millis()
             );
         }
-        self.test_hook.tell(DriverEvent::Flushed(&batch));
+        self.test_hook.emit(DriverEvent::Flushed(&batch));
         let is_urgent = batch.is_urgent;
         let durable = {
             let log = &mut self.ordering.borrow_mut().log;
-            log.flush_took(&batch, took);
+            log.record_flush_time(&batch, took);
             log.flushed(batch)
         };
         let started = self.start_flush();
@@ -527,7 +527,7 @@ impl OrderingShard {
 
     /// The log is durable up to this transaction.
     fn commit(self: &Rc<Self>, durable: Zxid) {
-        self.test_hook.tell(DriverEvent::Durable(durable));
+        self.test_hook.emit(DriverEvent::Durable(durable));
         let batch = self.ordering.borrow_mut().commit(self.clock.now(), self.clock.wall(), durable);
         if let Some(batch) = batch {
             self.publish(batch);
@@ -539,18 +539,18 @@ impl OrderingShard {
 
     /// Lets all client shards see what was committed.
     fn publish(&self, batch: CommitBatch) {
-        self.test_hook.tell(DriverEvent::Publish(&batch));
+        self.test_hook.emit(DriverEvent::Publish(&batch));
         let begin = runtime::now();
         let batch = Arc::new(batch);
         self.recent.lock().add(self.clock.now(), batch.tree.zxid(), &batch.results.changes);
         self.show(batch.tree.zxid());
-        let mut addressees = None;
+        let mut destinations = None;
         for (number, shard) in self.shards.iter().enumerate() {
             match shard {
-                Downlink::Local(shard) => shard.take(&ToClients::Committed(Arc::clone(&batch))),
+                Downlink::Local(shard) => shard.handle_message(&ToClients::Committed(Arc::clone(&batch))),
                 Downlink::Remote(shard) => {
-                    let addressees = addressees.get_or_insert_with(|| batch.results.addressees());
-                    shard.publish(runtime::now(), &batch, addressees.include(number, || shard.load.has_cnxns()));
+                    let destinations = destinations.get_or_insert_with(|| batch.results.destinations());
+                    shard.publish(runtime::now(), &batch, destinations.include(number, || shard.load.has_cnxns()));
                 }
             }
         }
@@ -591,7 +591,7 @@ impl OrderingShard {
 
     /// Clients wait for a leader. They keep the state that they have.
     fn hold(&self, reads_until: types::Instant) {
-        self.test_hook.tell(DriverEvent::Hold);
+        self.test_hook.emit(DriverEvent::Hold);
         self.end_term();
         self.serving_changes.set(self.serving_changes.get() + 1);
         self.tell_all(|| ToClients::Hold(reads_until));
@@ -600,7 +600,7 @@ impl OrderingShard {
 
     /// Begins or stops to serve clients.
     fn serve(&self, serving: Option<Serving>) {
-        self.test_hook.tell(DriverEvent::Serve(serving.as_ref()));
+        self.test_hook.emit(DriverEvent::Serve(serving.as_ref()));
         self.end_term();
         if let Some(serving) = serving.as_ref().filter(|serving| serving.mode != Mode::ReadOnly) {
             self.recent.lock().begin_term(self.clock.now(), serving.tree.zxid());
@@ -622,7 +622,7 @@ impl OrderingShard {
     fn tell_all(&self, message: impl Fn() -> ToClients) {
         for shard in &self.shards {
             match shard {
-                Downlink::Local(shard) => shard.take(&message()),
+                Downlink::Local(shard) => shard.handle_message(&message()),
                 Downlink::Remote(shard) => shard.send(message()),
             }
         }

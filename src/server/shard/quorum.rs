@@ -149,7 +149,7 @@ impl<S: LinkOwner> EnsembleDriver<S> {
         runtime::spawn(Rc::clone(&self).keep_configs());
         let actions = Rc::clone(self.ordering_shard.ensemble_actions());
         loop {
-            self.carry_out(actions.next().await);
+            self.execute(actions.next().await);
             if let Broadcast::Remote(remote) = &self.broadcast
                 && actions.waiting() == 0
             {
@@ -158,7 +158,7 @@ impl<S: LinkOwner> EnsembleDriver<S> {
         }
     }
 
-    fn carry_out(self: &Rc<Self>, action: Action) {
+    fn execute(self: &Rc<Self>, action: Action) {
         match action {
             Action::Elect(event) => self.to_election.send(event),
             Action::Disk(work) => drop(runtime::spawn(Rc::clone(&self.disk_worker).work(*work))),
@@ -177,7 +177,7 @@ impl<S: LinkOwner> EnsembleDriver<S> {
             Action::Announce(mode, epoch) => {
                 tracing::info!("{} in epoch {epoch}: clients are served", mode_name(mode));
                 if mode == Mode::Leading {
-                    self.takes_writes.tell();
+                    self.takes_writes.announce();
                 }
             }
             Action::Serve(_)
@@ -185,7 +185,7 @@ impl<S: LinkOwner> EnsembleDriver<S> {
             | Action::DropTree
             | Action::Publish(_)
             | Action::Backfill(_)
-            | Action::Answer(..) => {
+            | Action::Reply(..) => {
                 unreachable!("the ordering shard does this itself")
             }
         }
@@ -193,8 +193,8 @@ impl<S: LinkOwner> EnsembleDriver<S> {
 
     fn command(&self, command: Command) {
         match &self.broadcast {
-            Broadcast::Local(port) => port.carry_out(command),
-            Broadcast::Remote(remote) => remote.carry_out(command),
+            Broadcast::Local(port) => port.execute(command),
+            Broadcast::Remote(remote) => remote.execute(command),
         }
     }
 
@@ -208,18 +208,18 @@ impl<S: LinkOwner> EnsembleDriver<S> {
             if let Some(pending) = view.pending()
                 && self.names.is_renamed(self.my_id, view.current(), pending).await
             {
-                self.ordering_shard.happened([Event::Renamed(pending.version())]);
+                self.ordering_shard.handle_events([Event::Renamed(pending.version())]);
             }
             let current = view.current().version();
             let pending = view.pending().map_or("none".to_owned(), |pending| format!("{:x}", pending.version()));
             tracing::info!("The ensemble's configuration is version {current:x}, proposed: {pending}");
-            if let Err(error) = runtime::blocking(move || files.keep(&view)).await {
+            if let Err(error) = runtime::blocking(move || files.save(&view)).await {
                 tracing::error!(
                     "Cannot save version {current:x} of the ensemble's configuration: {error}. It is in force, but a restart \
                      uses the previous one. Allow the server to write to that directory"
                 );
             }
-            self.ordering_shard.happened([Event::Configured]);
+            self.ordering_shard.handle_events([Event::Configured]);
             if let Some(me) = me {
                 for port in &self.client_ports {
                     port.follow(&me);
@@ -235,7 +235,7 @@ impl<S: LinkOwner> EnsembleDriver<S> {
             Broadcast::Remote(remote) => drop(future::zip(self.links.drain(), remote.drain()).await),
         }
         self.to_election.send(elections::Event::Leave);
-        self.ordering_shard.happened([Event::Left]);
+        self.ordering_shard.handle_events([Event::Left]);
     }
 }
 

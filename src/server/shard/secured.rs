@@ -135,7 +135,7 @@ impl SecuredStream {
             if channel.has_ended() {
                 return Poll::Ready(Ok(0));
             }
-            let new = ready!(Pin::new(&mut *stream).poll_read(cx, &mut buffer[channel.place()..]))?;
+            let new = ready!(Pin::new(&mut *stream).poll_read(cx, &mut buffer[channel.input_offset()..]))?;
             if new == 0 {
                 return Poll::Ready(Ok(0));
             }

@@ -52,12 +52,12 @@ pub struct TestHook {
 
 impl TestHook {
     #[cfg(any(test, feature = "sim"))]
-    pub fn begin(&self, sees: impl Fn(DriverEvent<'_>) + 'static) {
+    pub fn install(&self, sees: impl Fn(DriverEvent<'_>) + 'static) {
         assert!(self.sees.set(Box::new(sees)).is_ok(), "there is one test hook");
     }
 
     #[inline(always)]
-    pub fn tell(&self, seen: DriverEvent<'_>) {
+    pub fn emit(&self, seen: DriverEvent<'_>) {
         #[cfg(any(test, feature = "sim"))]
         if let Some(sees) = self.sees.get() {
             sees(seen);

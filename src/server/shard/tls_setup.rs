@@ -23,7 +23,7 @@ use crate::shard::secured::send;
 const READ_BYTES: usize = 16 << 10;
 
 /// Reloads changed stores and revocation lists for new connections. `names` are their names for the log. Never returns.
-pub async fn follow_stores(
+pub async fn reload_stores(
     refresh: impl Fn() -> Option<Result<(), Problem>> + Clone + Send + 'static,
     revocation: Option<Arc<Revocation>>,
     names: [&str; 2],
@@ -53,7 +53,7 @@ pub async fn shake_hands(
     turns: &Rc<Semaphore>,
 ) -> io::Result<(Channel, Vec<u8>)> {
     let mut early = Vec::new();
-    let mut is_first_step = channel.begins();
+    let mut is_first_step = channel.sends_first();
     while channel.is_handshaking() {
         if !std::mem::take(&mut is_first_step) {
             receive(stream, &mut channel).await?;

@@ -30,7 +30,7 @@ fn client_address(config: &Config) -> Option<String> {
 }
 
 /// Announces that a standalone server is complete, or that a member of an ensemble has begun to look for the others.
-pub fn complete(config: &Config) {
+pub fn started(config: &Config) {
     tracing::info!("ZooKeeper audit is {}.", if config.audit_file.is_some() { "enabled" } else { "disabled" });
     // This does nothing if systemd has not started this process, or does not wait for it.
     if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
@@ -57,7 +57,7 @@ impl WritableAnnouncer {
     }
 
     /// Writes the lines to the log.
-    pub fn tell(self) {
+    pub fn announce(self) {
         let containers::Settings { check_interval_ms, per_minute_max, never_used_ms } = self.containers;
         tracing::info!("PrepRequestProcessor (sid:{}) started, reconfigEnabled={}", self.id.0, self.reconfig);
         tracing::info!(

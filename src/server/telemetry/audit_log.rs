@@ -56,7 +56,7 @@ impl AuditLog {
         let sender = queue.clone();
         let sink = move |event| {
             if sender.try_send(Message::Event(SystemTime::now(), event)).is_err() {
-                lost.lose_audit_events(1);
+                lost.count_lost_audit_events(1);
             }
         };
         Ok(AuditLog { queue, settings: Settings { server_user, sink: Sink(Arc::new(sink)) } })
@@ -78,12 +78,12 @@ impl AuditLog {
 }
 
 /// Reports an event of the server itself.
-pub fn tell_of_server(settings: &Settings, operation: &str, result: &str) {
+pub fn log_server_event(settings: &Settings, operation: &str, result: &str) {
     (settings.sink.0)(Fields { user: &settings.server_user, operation, result, ..Fields::default() }.event());
 }
 
 /// Writes the event that the server could not start, before there is an [`AuditLog`]. Creates no directory.
-pub fn tell_of_failed_start(path: &Path) {
+pub fn log_failed_start(path: &Path) {
     if !path.parent().is_some_and(Path::is_dir) {
         return;
     }
@@ -124,7 +124,7 @@ fn write(mut file: LogFile, queue: &Receiver<Message>, user: &str, metrics: &Log
                 is_broken = false;
             }
             Err(error) => {
-                metrics.lose_audit_events(count);
+                metrics.count_lost_audit_events(count);
                 if !std::mem::replace(&mut is_broken, true) {
                     tracing::error!(
                         "The audit log {} cannot be written, and events are lost: {error}",
@@ -279,7 +279,7 @@ mod tests {
         let path = scratch.path().join("audit.log");
         let metrics = LogMetrics::default();
         let (queue, events) = sync_channel(8);
-        metrics.lose_audit_events(12);
+        metrics.count_lost_audit_events(12);
         let event =
             |text: &str, is_failure| Message::Event(SystemTime::now(), Event { is_failure, text: text.to_owned() });
         queue.send(event("operation=create", false)).unwrap();

@@ -47,7 +47,7 @@ const REPLAYED_MAX: usize = 10_000;
 /// See the module.
 pub struct Journal {
     dir: PathBuf,
-    /// Set by [`Telemetry::keep_journal`]. Until then, nothing is recorded.
+    /// Set by [`Telemetry::start_journal`]. Until then, nothing is recorded.
     tap: OnceLock<LogTap>,
     inbox: Mutex<Inbox>,
     /// On a leader: the learners that serve.
@@ -173,7 +173,7 @@ impl Journal {
         let mut found = journal::read(&self.dir, filter, redact);
         found.gaps.extend(unwritten.iter().chain(&pending).filter_map(|event| filter.gap(event)));
         found.events.extend(unwritten.into_iter().filter(|event| filter.matches(event)));
-        filter.conclude(found, me)
+        filter.finish_query(found, me)
     }
 
     /// The last lines of the server's log.
@@ -228,7 +228,7 @@ fn earlier_events(dir: &Path) -> Vec<Event> {
 impl Telemetry {
     /// Starts the thread that writes the journal, until the process ends. A process without a [`LogTap`], such as a
     /// trial, keeps no journal.
-    pub(crate) fn keep_journal(self: &Arc<Telemetry>) -> io::Result<()> {
+    pub(crate) fn start_journal(self: &Arc<Telemetry>) -> io::Result<()> {
         let Some(tap) = LogTap::of_this_process() else { return Ok(()) };
         let flushes = tap.flush_requests();
         let started = wall_ms();

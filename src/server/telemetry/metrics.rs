@@ -175,7 +175,7 @@ impl Default for LogMetrics {
 
 impl LogMetrics {
     /// The calling thread is that of the ordering shard.
-    pub fn ordering_runs_here(&self) {
+    pub fn register_ordering_thread(&self) {
         self.thread.store(rustix::thread::gettid().as_raw_nonzero().get(), Relaxed);
     }
 
@@ -195,7 +195,7 @@ impl LogMetrics {
     }
 
     /// Publishes the counters of batches. To be called now and then.
-    pub fn tell_turns(&self, turns: &mut BatchCounters, now: Instant) {
+    pub fn publish_batch_counters(&self, turns: &mut BatchCounters, now: Instant) {
         let mut told = self.turns.lock();
         // The copy takes longer than the rest, and an idle server needs none.
         if told.requests != turns.requests {
@@ -287,7 +287,7 @@ impl LogMetrics {
     }
 
     /// Counts events that could not be written to the audit log.
-    pub fn lose_audit_events(&self, count: u64) {
+    pub fn count_lost_audit_events(&self, count: u64) {
         self.audit_events_lost.fetch_add(count, Relaxed);
     }
 

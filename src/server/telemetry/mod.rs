@@ -343,7 +343,7 @@ impl Telemetry {
     }
 
     /// A connection of the learner port has ended.
-    pub fn learner_gone(&self, link: LearnerLinkId) {
+    pub fn learner_disconnected(&self, link: LearnerLinkId) {
         self.learner_links.lock().remove(&link);
     }
 

@@ -38,7 +38,7 @@ pub struct WrittenLog {
 /// Writes the snapshot for a log that begins with the very first transaction: the empty `snapshot.0`, which Apache's
 /// first start also writes, and without which Apache accepts no log. Returns its path, or `None` if the log begins
 /// later or `dir` has a snapshot.
-pub fn leave_first_snapshot(logs: &[LogFile], dir: &Path) -> Result<Option<PathBuf>, StorageError> {
+pub fn write_initial_snapshot(logs: &[LogFile], dir: &Path) -> Result<Option<PathBuf>, StorageError> {
     let begins_later = logs.first().is_none_or(|first| first.after != Zxid::ZERO);
     if begins_later || !snapshot::list_by_name(dir)?.is_empty() {
         return Ok(None);
@@ -87,14 +87,14 @@ impl ApacheLogsWriter {
     }
 
     /// Ends the current file. The next transaction begins another.
-    pub fn file_ends(&mut self) -> Result<(), StorageError> {
+    pub fn end_file(&mut self) -> Result<(), StorageError> {
         self.written.extend(self.current.take().map(|file| file.finish(APACHE_END_BYTES)).transpose()?);
         Ok(())
     }
 
     /// Makes the last file durable. Returns all files.
     pub fn finish(mut self) -> Result<Vec<WrittenLog>, StorageError> {
-        self.file_ends()?;
+        self.end_file()?;
         Ok(self.written)
     }
 }

@@ -85,7 +85,7 @@ impl MappedWriter {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, why));
         }
         let ahead = (at + len as u64 + AHEAD_BYTES).next_multiple_of(AHEAD_STEP_BYTES).min(self.map.raw().len() as u64);
-        readahead::ask(&self.file, self.requested.max(at), ahead);
+        readahead::prefetch(&self.file, self.requested.max(at), ahead);
         self.requested = self.requested.max(ahead);
         // SAFETY: the range is within the mapping, which is writable, and `bytes` is other memory.
         self.map.access(|map| unsafe { map.add(offset).copy_from_nonoverlapping(bytes.as_ptr(), len) })?;

@@ -15,7 +15,7 @@ const AHEAD_BYTES: u64 = 2 << 20;
 const REQUEST_BYTES: u64 = 128 << 10;
 
 /// Requests a part of a file without waiting for it. Errors appear when it is read.
-pub fn ask(file: &File, from: u64, to: u64) {
+pub fn prefetch(file: &File, from: u64, to: u64) {
     for at in (from..to).step_by(REQUEST_BYTES as usize) {
         let _ = fadvise(file, at, NonZero::new((to - at).min(REQUEST_BYTES)), Advice::WillNeed);
     }
@@ -43,7 +43,7 @@ impl Read for Reader {
         let to = (self.at + AHEAD_BYTES).min(self.len);
         // Requests at least half of the distance at once, except at the end.
         if to - self.asked.min(to) >= AHEAD_BYTES / 2 || (to == self.len && self.asked < to) {
-            ask(&self.file, self.asked, to);
+            prefetch(&self.file, self.asked, to);
             self.asked = to;
         }
         let len = self.file.read(into)?;

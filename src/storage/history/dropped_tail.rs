@@ -16,8 +16,8 @@ use ringkeeper_core::types::Zxid;
 use crate::directory::{BEFORE_APACHE, DataDirs};
 use crate::error::StorageError;
 use crate::fs::files;
+use crate::history::archive::{Archive, Reason};
 use crate::history::fork::{self, Logs};
-use crate::history::kept::{KeptHistory, Reason};
 use crate::log::segments;
 use crate::readers::last_until;
 use crate::snapshot;
@@ -63,8 +63,8 @@ pub(crate) fn find(logs: &Logs, received: Option<Zxid>, dirs: &DataDirs) -> Resu
 }
 
 /// Returns the directory of the links. After a crash in between, the next start makes another one.
-pub(crate) fn keep(tail: &DroppedTail, dirs: &DataDirs) -> Result<KeptHistory, StorageError> {
-    let kept = KeptHistory::create(dirs, Reason::Conflict, None)?;
+pub(crate) fn keep(tail: &DroppedTail, dirs: &DataDirs) -> Result<Archive, StorageError> {
+    let kept = Archive::create(dirs, Reason::Conflict, None)?;
     fork::add_snapshot(&kept, &tail.snapshot);
     kept.add(&tail.segments)?;
     Ok(kept)

@@ -28,7 +28,7 @@ use siphasher::sip::SipHasher13;
 use crate::directory::{DataDirs, LATER_SNAPSHOTS, OLDER_HISTORY};
 use crate::error::StorageError;
 use crate::fs::files;
-use crate::history::kept::{KeptHistory, Reason};
+use crate::history::archive::{Archive, Reason};
 use crate::log::{apache_log, segments};
 use crate::meta::snapshot_marker;
 use crate::readers::{Entry, LogFile, last_until, list_logs};
@@ -113,8 +113,8 @@ pub(crate) fn find(logs: &Logs) -> Result<Option<Fork>, StorageError> {
 
 /// Moves the files of the older history away. After a crash in between, the next start still
 /// finds the fork, or no remaining files of the older history that matter.
-pub(crate) fn resolve(fork: &Fork, dirs: &DataDirs) -> Result<KeptHistory, StorageError> {
-    let aside = KeptHistory::create(dirs, Reason::Conflict, None)?;
+pub(crate) fn resolve(fork: &Fork, dirs: &DataDirs) -> Result<Archive, StorageError> {
+    let aside = Archive::create(dirs, Reason::Conflict, None)?;
     let snapshots = snapshot::list_by_name(&dirs.snapshots)?;
     if let Some(common) = snapshots.iter().find(|file| file.zxid < fork.first) {
         add_snapshot(&aside, &common.path);
@@ -143,7 +143,7 @@ pub(crate) fn discarded_snapshots(fork: &Fork, dirs: &DataDirs) -> Result<Vec<Sn
 }
 
 /// Gives an older history the snapshot with which a restore begins. The original stays, so a failure is only logged.
-pub(crate) fn add_snapshot(aside: &KeptHistory, common: &Path) {
+pub(crate) fn add_snapshot(aside: &Archive, common: &Path) {
     if let Err(error) = aside.add(&[common]) {
         tracing::warn!("{aside} has no snapshot: {error}");
     }
@@ -416,7 +416,7 @@ mod tests {
             let dir = Directory::new("fork-interrupted").snapshot(40).native(at(41..=50, 1).chain(at(51..=60, 9)));
             let dir = dir.apache(at(41..=50, 1).chain(at(51..=70, 3))).snapshot(55);
             // As if the machine had stopped after some of the moves.
-            let aside = KeptHistory::create(&DataDirs::same(dir.0.path()), Reason::Conflict, None).unwrap();
+            let aside = Archive::create(&DataDirs::same(dir.0.path()), Reason::Conflict, None).unwrap();
             for name in ["snapshot.37"].iter().take(kept) {
                 files::move_into(&aside.dirs.log, &dir.0.path().join(name)).unwrap();
             }

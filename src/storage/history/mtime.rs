@@ -21,13 +21,13 @@ pub fn old_snapshot(dir: &Path) -> Result<Option<SnapshotFile>, StorageError> {
 }
 
 /// Renews the times of all files that a start needs and that look old, except for snapshots.
-pub fn renew_all(dir: &Path) -> Result<(), StorageError> {
+pub fn touch_all(dir: &Path) -> Result<(), StorageError> {
     let is_needed = |path: &Path| path.is_file() && snapshot::of_name(path).is_none() && !apache_log::is_log(path);
-    files::list(dir)?.iter().filter(|path| is_needed(path) && is_old(path)).try_for_each(|path| renew(path))
+    files::list(dir)?.iter().filter(|path| is_needed(path) && is_old(path)).try_for_each(|path| touch(path))
 }
 
 /// Sets the time of a file to now. A missing file is ignored, because the server can delete files meanwhile.
-pub fn renew(path: &Path) -> Result<(), StorageError> {
+pub fn touch(path: &Path) -> Result<(), StorageError> {
     let renewed = File::open(path).and_then(|file| file.set_modified(SystemTime::now()));
     if_there(renewed.map_err(StorageError::io("renew the time of", path))).map(drop)
 }
@@ -59,12 +59,12 @@ mod tests {
             file.set_modified(now - 8 * day).unwrap();
         }
         let old = || -> Vec<&str> { names.into_iter().filter(|name| is_old(&dir.path().join(name))).collect() };
-        renew_all(dir.path()).unwrap();
+        touch_all(dir.path()).unwrap();
         assert_eq!(old(), ["log.1", "snapshot.1", "snapshot.2"]);
         let newest = old_snapshot(dir.path()).unwrap().expect("it is old");
-        renew(&newest.path).unwrap();
+        touch(&newest.path).unwrap();
         assert_eq!(old(), ["log.1", "snapshot.1"]);
         assert_eq!(old_snapshot(dir.path()).unwrap(), None);
-        renew(&dir.path().join("gone")).unwrap();
+        touch(&dir.path().join("gone")).unwrap();
     }
 }

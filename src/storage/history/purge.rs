@@ -11,7 +11,7 @@ use ringkeeper_core::planted::{self, Bug};
 use crate::directory::DataDirs;
 use crate::error::{StorageError, if_there};
 use crate::fs::files;
-use crate::history::kept::{self, Allowance};
+use crate::history::archive::{self, RetentionBudget};
 use crate::log::apache_log;
 use crate::readers::check_snapshot;
 use crate::snapshot::{self, SnapshotFile};
@@ -35,7 +35,7 @@ pub enum Purger {
 
 /// The files that can be deleted if the newest `keep` valid snapshots remain, at least one, with all logs after them.
 /// The snapshots before a catch-up count too.
-pub fn superfluous(dirs: &DataDirs, keep: usize, by: Purger) -> Result<Purgeable, StorageError> {
+pub fn find_purgeable(dirs: &DataDirs, keep: usize, by: Purger) -> Result<Purgeable, StorageError> {
     let snapshots = snapshot::list_by_name(&dirs.snapshots)?;
     let mut found = Purgeable::default();
     let mut staying = Vec::new();
@@ -53,7 +53,9 @@ pub fn superfluous(dirs: &DataDirs, keep: usize, by: Purger) -> Result<Purgeable
     found.files = apache_log::older_than(&dirs.log, oldest)?;
     let is_old = |file: &SnapshotFile| file.zxid < oldest || planted::is(Bug::SnapshotsPurgedTooEarly);
     found.files.extend(snapshots.into_iter().filter(is_old).map(|file| file.path));
-    found.files.extend(kept::surplus(dirs, Allowance { snapshots: keep.saturating_sub(staying.len()), bytes: 0 })?);
+    found
+        .files
+        .extend(archive::surplus(dirs, RetentionBudget { snapshots: keep.saturating_sub(staying.len()), bytes: 0 })?);
     Ok(found)
 }
 
@@ -88,7 +90,7 @@ mod tests {
     fn recovery_has_the_same_result_from_each_remaining_snapshot() {
         let dir = directory("purge-same", &[50, 100, 150, 200, 250]);
         let znodes = recover(&DataDirs::same(dir.path()), &Options::default()).unwrap().data_tree.tree().node_count();
-        let found = superfluous(&DataDirs::same(dir.path()), 3, Purger::Command).unwrap();
+        let found = find_purgeable(&DataDirs::same(dir.path()), 3, Purger::Command).unwrap();
         assert_eq!(names(&found), ["snapshot.64", "snapshot.32"]);
         remove(&found.files).unwrap();
         remove(&found.files).expect("missing files are no error");
@@ -109,7 +111,7 @@ mod tests {
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
         fs::write(&corrupt, bytes).unwrap();
-        let found = superfluous(&DataDirs::same(dir.path()), 3, Purger::Command).unwrap();
+        let found = find_purgeable(&DataDirs::same(dir.path()), 3, Purger::Command).unwrap();
         assert_eq!(found.corrupt.len(), 1);
         assert_eq!(names(&found), ["snapshot.32"]);
     }
@@ -117,9 +119,12 @@ mod tests {
     #[test]
     fn nothing_is_deleted_without_enough_snapshots() {
         let dir = directory("purge-few", &[100, 200]);
-        assert_eq!(names(&superfluous(&DataDirs::same(dir.path()), 3, Purger::Command).unwrap()), Vec::<String>::new());
+        assert_eq!(
+            names(&find_purgeable(&DataDirs::same(dir.path()), 3, Purger::Command).unwrap()),
+            Vec::<String>::new()
+        );
         let dir = directory("purge-none", &[]);
-        assert_eq!(superfluous(&DataDirs::same(dir.path()), 3, Purger::Command).unwrap(), Purgeable::default());
+        assert_eq!(find_purgeable(&DataDirs::same(dir.path()), 3, Purger::Command).unwrap(), Purgeable::default());
     }
 
     /// An incomplete snapshot is deleted only if it is older than all that remain, because a start may still try it.
@@ -129,9 +134,9 @@ mod tests {
         for name in ["snapshot.1", "snapshot.15", "log.1", "log.12", "log.13"] {
             fs::write(dir.path().join(name), b"").unwrap();
         }
-        let found = superfluous(&DataDirs::same(dir.path()), 3, Purger::Server).unwrap();
+        let found = find_purgeable(&DataDirs::same(dir.path()), 3, Purger::Server).unwrap();
         assert_eq!(found.corrupt.len(), 0);
         assert_eq!(names(&found), ["log.1", "snapshot.11", "snapshot.10", "snapshot.1"]);
-        assert_eq!(names(&superfluous(&DataDirs::same(dir.path()), 99, Purger::Server).unwrap()), ["snapshot.1"]);
+        assert_eq!(names(&find_purgeable(&DataDirs::same(dir.path()), 99, Purger::Server).unwrap()), ["snapshot.1"]);
     }
 }

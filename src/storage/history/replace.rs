@@ -21,7 +21,7 @@ use ringkeeper_core::types::Epoch;
 use crate::directory::{ACCEPTED_EPOCH, CURRENT_EPOCH, DataDirs, IN_DOUBT, REPLACED_BY, SNAPSHOT};
 use crate::error::StorageError;
 use crate::fs::files::{self, Temp};
-use crate::history::kept::{KeptHistory, Reason};
+use crate::history::archive::{Archive, Reason};
 use crate::log::{apache_log, segments};
 use crate::meta::snapshot_marker::{self, SnapshotId};
 use crate::meta::{epoch, identity};
@@ -94,7 +94,7 @@ pub fn finish(dirs: &DataDirs) -> Result<(), StorageError> {
     }
     files::sync_dir(&dirs.log)?;
     snapshot_marker::forget_which(&dirs.snapshots)?;
-    doubt_no_more(&dirs.snapshots)?;
+    clear_in_doubt(&dirs.snapshots)?;
     if !planted::is(Bug::MarkerRemovedFirst) {
         rename()?;
     }
@@ -106,13 +106,13 @@ pub fn is_in_doubt(snapshot_dir: &Path) -> bool {
 }
 
 /// Marks the directory as in doubt: the server does not vote until the leader's state replaces its own.
-pub fn doubt(snapshot_dir: &Path) -> Result<(), StorageError> {
+pub fn mark_in_doubt(snapshot_dir: &Path) -> Result<(), StorageError> {
     files::write(&snapshot_dir.join(IN_DOUBT), std::io::empty())?;
     files::sync_dir(snapshot_dir)
 }
 
 /// Removes the mark, if it exists.
-pub fn doubt_no_more(snapshot_dir: &Path) -> Result<(), StorageError> {
+pub fn clear_in_doubt(snapshot_dir: &Path) -> Result<(), StorageError> {
     if is_in_doubt(snapshot_dir) {
         files::remove(&snapshot_dir.join(IN_DOUBT))?;
     }
@@ -129,17 +129,17 @@ fn history_files(dirs: &DataDirs) -> Result<impl Iterator<Item = PathBuf>, Stora
 /// Moves corrupt snapshots and logs to a kept history, and marks the data as in doubt. An Apache server ignores the
 /// mark, so this also resets the current epoch. Returns the new places of the files, as text.
 pub fn set_aside(dirs: &DataDirs) -> Result<String, StorageError> {
-    doubt(&dirs.snapshots)?;
+    mark_in_doubt(&dirs.snapshots)?;
     epoch::lower_current(&dirs.snapshots, Epoch::default())?;
-    let kept = KeptHistory::create(dirs, Reason::Corruption, None)?;
+    let kept = Archive::create(dirs, Reason::Corruption, None)?;
     move_history(dirs, &kept).map(|()| kept.to_string())
 }
 
 /// Keeps the data of a stopped server for good, so that it starts without any. A member then joins any ensemble. After
 /// a crash in between, it is in doubt.
-pub fn give_up(dirs: &DataDirs, is_member: bool) -> Result<KeptHistory, StorageError> {
-    let kept = KeptHistory::create(dirs, Reason::Conflict, None)?;
-    doubt(&dirs.snapshots)?;
+pub fn archive_all(dirs: &DataDirs, is_member: bool) -> Result<Archive, StorageError> {
+    let kept = Archive::create(dirs, Reason::Conflict, None)?;
+    mark_in_doubt(&dirs.snapshots)?;
     // The next start would finish an interrupted replacement.
     let replacement = pending(&dirs.snapshots)?.map(|file| file.path);
     let epochs = [CURRENT_EPOCH, ACCEPTED_EPOCH].map(|name| dirs.snapshots.join(name));
@@ -148,11 +148,11 @@ pub fn give_up(dirs: &DataDirs, is_member: bool) -> Result<KeptHistory, StorageE
     }
     move_history(dirs, &kept)?;
     if is_member { identity::discard(&dirs.snapshots) } else { identity::remove(&dirs.snapshots) }?;
-    doubt_no_more(&dirs.snapshots).map(|()| kept)
+    clear_in_doubt(&dirs.snapshots).map(|()| kept)
 }
 
 /// Moves all snapshots and logs to `kept`.
-fn move_history(dirs: &DataDirs, kept: &KeptHistory) -> Result<(), StorageError> {
+fn move_history(dirs: &DataDirs, kept: &Archive) -> Result<(), StorageError> {
     // With links, a crash cannot split the history. A copy could fail on a corrupt file.
     let (linked, others): (Vec<_>, Vec<_>) =
         history_files(dirs)?.partition(|path| files::link(path, &kept.place_of(path)).is_ok());
@@ -189,7 +189,7 @@ mod tests {
     use ringkeeper_testkit::TempDir;
 
     use super::*;
-    use crate::history::kept;
+    use crate::history::archive;
     use crate::open;
 
     const KEPT: &str = "older-history.1";
@@ -318,7 +318,7 @@ mod tests {
                 segments::prepare(dir.path(), 1, segments::file_bytes(0), 8, None).unwrap();
             }
             set_aside(&DataDirs::same(dir.path())).unwrap();
-            let mut all = kept::list(&DataDirs::same(dir.path())).unwrap().into_iter().map(|kept| kept.dirs.log);
+            let mut all = archive::list(&DataDirs::same(dir.path())).unwrap().into_iter().map(|kept| kept.dirs.log);
             let aside = all.find(|kept| fs::read_dir(kept).unwrap().count() == 7).expect("one has all files");
             assert!(names.map(|name| fs::read(aside.join(name)).unwrap()) == whole, "after {steps} steps");
             if done {

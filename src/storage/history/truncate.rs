@@ -23,7 +23,7 @@ use crate::apache::convert::NativeLogWriter;
 use crate::directory::{CONVERTING, DataDirs};
 use crate::error::StorageError;
 use crate::fs::files;
-use crate::history::kept::{self, KeptHistory, Reason};
+use crate::history::archive::{self, Archive, Reason};
 use crate::log::segments;
 use crate::readers::{Entry, NativeReader, has_apache_log_after};
 use crate::snapshot;
@@ -111,14 +111,14 @@ fn keep(
     end: SegmentLink,
     discarded: &[Entry],
     salt: fn() -> u64,
-) -> Result<KeptHistory, StorageError> {
-    let kept = KeptHistory::create(dirs, Reason::Truncation, Some(sequence + 1))?;
+) -> Result<Archive, StorageError> {
+    let kept = Archive::create(dirs, Reason::Truncation, Some(sequence + 1))?;
     let record_bytes = discarded.iter().map(|entry| format::record_bytes(entry.payload.len())).sum::<usize>();
     let bytes = (format::HEAD_BYTES + record_bytes) as u64;
     let mut tail = NativeLogWriter::new(&kept.dirs.log, sequence + 1, bytes, salt).after(end);
     discarded.iter().try_for_each(|entry| tail.append(entry.zxid, &entry.payload))?;
     tail.finish()?;
-    let mut earlier = kept::needed_files(dirs)?;
+    let mut earlier = archive::needed_files(dirs)?;
     earlier.retain(|file| segments::sequence_of(file) < Some(sequence));
     kept.add(&earlier).map(|()| kept)
 }
@@ -203,7 +203,7 @@ mod tests {
             log.finish().unwrap();
             assert_eq!(last_of(&dirs), next);
             assert!(cut(&dirs, Zxid(zxid + 1), || 9).unwrap().is_none(), "that is not in the log");
-            assert_eq!(kept::list(&dirs).unwrap().iter().map(|kept| last_of(&kept.dirs)).collect::<Vec<_>>(), lasts);
+            assert_eq!(archive::list(&dirs).unwrap().iter().map(|kept| last_of(&kept.dirs)).collect::<Vec<_>>(), lasts);
             lasts.push(next);
         }
     }

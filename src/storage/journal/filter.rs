@@ -73,7 +73,7 @@ impl Filter {
     }
 
     /// Like [`Filter::finish`], for all that was found in the journal of `server`. Also sums up its gaps.
-    pub fn conclude(&self, found: Found, server: Option<i64>) -> Found {
+    pub fn finish_query(&self, found: Found, server: Option<i64>) -> Found {
         let (events, is_cut) = self.finish(found.events);
         let mut gaps = found.gaps;
         let is_cut = is_cut || found.is_cut;

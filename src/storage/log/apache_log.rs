@@ -85,7 +85,7 @@ pub(crate) fn older_than(dir: &Path, zxid: Zxid) -> Result<Vec<PathBuf>, Storage
 }
 
 /// Records which of these files are Apache logs that a start needs. Only used for error messages, so it may be lost.
-pub fn note_needed(files: &[PathBuf]) {
+pub fn record_needed(files: &[PathBuf]) {
     let logs: Vec<&PathBuf> = files.iter().filter(|file| is_log(file)).collect();
     let Some(dir) = logs.first().and_then(|log| log.parent()) else { return };
     let names: String = logs.iter().filter_map(|log| Some(format!("{}\n", log.file_name()?.to_str()?))).collect();

@@ -14,7 +14,7 @@ use crate::error::StorageError;
 use crate::fs::files;
 
 /// Records durably that the log ended with this segment and transaction. Replaces an earlier record.
-pub fn note(log_dir: &Path, sequence: u64, last: Zxid) -> Result<(), StorageError> {
+pub fn record(log_dir: &Path, sequence: u64, last: Zxid) -> Result<(), StorageError> {
     let is_record = |path: &&PathBuf| path.file_name().is_some_and(|it| it.to_string_lossy().starts_with(RELEASED));
     files::list(log_dir)?.iter().filter(is_record).try_for_each(|path| files::remove(path))?;
     files::write(&path(log_dir, sequence, last), io::empty())?;
@@ -22,7 +22,7 @@ pub fn note(log_dir: &Path, sequence: u64, last: Zxid) -> Result<(), StorageErro
 }
 
 /// Whether there is such a record. Any later write goes to a later segment, so an old record hides no loss.
-pub(crate) fn is_noted(log_dir: &Path, sequence: u64, last: Zxid) -> bool {
+pub(crate) fn is_recorded(log_dir: &Path, sequence: u64, last: Zxid) -> bool {
     path(log_dir, sequence, last).exists()
 }
 

@@ -388,7 +388,7 @@ fn replay_segments(dir: &Path, replay: &mut Replay<'_>, through: Zxid) -> Result
             // Flushes bypass the page cache, so the replay would wait for the disk at each segment.
             if let Some(next) = next_path.as_ref().filter(|_| reads_ahead) {
                 scope.spawn(|| {
-                    File::open(next.as_path()).iter().for_each(|file| readahead::ask(file, 0, AHEAD_BYTES_MAX));
+                    File::open(next.as_path()).iter().for_each(|file| readahead::prefetch(file, 0, AHEAD_BYTES_MAX));
                     ahead = Some((next.clone(), MappedFile::open(next, u64::MAX)));
                 });
             }
@@ -640,7 +640,7 @@ fn bytes_to_read(link: Option<SegmentLink>, bytes: u64) -> u64 {
 
 /// Requests the parts of the log from the disk that [`recover`] will read after `start`, at most `AHEAD_BYTES_MAX`.
 /// Recovery reports any errors.
-pub(crate) fn ask_for(dir: &Path, start: Zxid) -> Result<(), StorageError> {
+pub(crate) fn prefetch(dir: &Path, start: Zxid) -> Result<(), StorageError> {
     let segments = list(dir)?;
     let needed = covered(&segments, start)?.len();
     let mut left = AHEAD_BYTES_MAX;
@@ -648,7 +648,7 @@ pub(crate) fn ask_for(dir: &Path, start: Zxid) -> Result<(), StorageError> {
         let file = File::open(path).map_err(StorageError::io("open", path))?;
         let (link, bytes) = read_head(*sequence, path)?;
         let wanted = bytes_to_read(link, bytes).min(left);
-        readahead::ask(&file, 0, wanted);
+        readahead::prefetch(&file, 0, wanted);
         left -= wanted;
     }
     Ok(())
@@ -893,7 +893,7 @@ mod tests {
             let segment = upkeep.next_segment(&log, 0).unwrap();
             assert!(segment.recycled.is_some(), "there are some");
             make(&DataDirs::same(dir.path()), segment, 1000, &mut || true).0.unwrap();
-            upkeep.segment_made(segment);
+            upkeep.segment_prepared(segment);
             let files = find_logs(dir.path()).unwrap();
             let end = Survey::of(&files, None).unwrap();
             assert!(!end.is_corrupt && end.last == Some(Zxid(1000)), "{:?}", end.findings);
@@ -972,7 +972,7 @@ mod tests {
             spares.iter().map(|spare| (spare.sequence, spare.bytes)).collect::<Vec<_>>(),
             [(sequence + 1, bytes)]
         );
-        ask_for(dir.path(), Zxid(300)).unwrap();
+        prefetch(dir.path(), Zxid(300)).unwrap();
 
         // A segment that has lost its link does not count as unused.
         lengthen(&last);

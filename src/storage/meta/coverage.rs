@@ -54,7 +54,7 @@ pub fn is_backup(dirs: &DataDirs) -> Result<bool, StorageError> {
 
 /// If these directories are a backup with a record, notes that `files` are about to be pruned. Their loss would look
 /// like an accident if the oldest log stays.
-pub fn note_pruning(dirs: &DataDirs, files: &[PathBuf]) -> Result<(), StorageError> {
+pub fn record_pruning(dirs: &DataDirs, files: &[PathBuf]) -> Result<(), StorageError> {
     if files.is_empty() || !is_backup(dirs)? {
         return Ok(());
     }

@@ -71,7 +71,7 @@ pub(crate) fn noted_current(dir: &Path) -> Result<Epoch, StorageError> {
 }
 
 /// Whether any of the three files exists.
-pub fn is_noted(dir: &Path) -> bool {
+pub fn is_recorded(dir: &Path) -> bool {
     [ACCEPTED_EPOCH, CURRENT_EPOCH, SESSION_IDS].iter().any(|name| dir.join(name).exists())
 }
 

@@ -60,7 +60,7 @@ pub fn save_positions(dir: &Path, Positions { own, others }: &Positions, is_dura
 }
 
 /// Records the commits since the guard's last tick, when the server stops.
-pub fn note_committed(dir: &Path, zxid: Zxid) -> Result<(), StorageError> {
+pub fn record_committed(dir: &Path, zxid: Zxid) -> Result<(), StorageError> {
     let mut positions = load_positions(dir)?;
     // A later one is the evidence of a loss.
     positions.own.zxid = zxid.max(positions.own.zxid);
@@ -82,12 +82,12 @@ pub(crate) fn detach(dir: &Path, random: u64, last: Zxid) -> Result<(), StorageE
 }
 
 /// Notes that the ensemble has lost the writes up to `zxid`, until the operator removes the file.
-pub fn note_loss(dir: &Path, zxid: Zxid) -> Result<(), StorageError> {
+pub fn record_loss(dir: &Path, zxid: Zxid) -> Result<(), StorageError> {
     checked_text::replace(dir, LOST_WRITES, &format!("committed={:x}", zxid.0))
 }
 
-/// The zxid of [`note_loss`], or 0 if the file is corrupt.
-pub fn noted_loss(dir: &Path) -> Option<Zxid> {
+/// The zxid of [`record_loss`], or 0 if the file is corrupt.
+pub fn recorded_loss(dir: &Path) -> Option<Zxid> {
     let path = Some(dir.join(LOST_WRITES)).filter(|path| path.exists())?;
     let body = checked_text::read(&path).ok().flatten().unwrap_or_default();
     let committed = checked_text::pairs(&body).find(|(key, _)| *key == "committed");
@@ -100,7 +100,7 @@ pub(crate) fn unbind(dirs: &DataDirs) -> Result<(), StorageError> {
     let Some(mut identity) = load(dir)? else { return Ok(()) };
     identity.ensemble.is_bound = false;
     identity.members = None;
-    open_segments::note(dirs, &[])?;
+    open_segments::record(dirs, &[])?;
     save_positions(dir, &Positions::default(), true)?;
     save(dir, &identity)
 }

@@ -18,7 +18,7 @@ use crate::log::segments;
 const NOTED_MAX: usize = 10;
 
 /// Makes the ascending numbers durable. Must precede the first write to each of these segments.
-pub fn note(dirs: &DataDirs, sequences: &[u64]) -> Result<(), StorageError> {
+pub fn record(dirs: &DataDirs, sequences: &[u64]) -> Result<(), StorageError> {
     let newest = &sequences[sequences.len().saturating_sub(NOTED_MAX)..];
     let line = |sequence: &u64| format!("segment={sequence:x} {:x}\n", salt(&dirs.log, *sequence).unwrap_or(0));
     let body: String = newest.iter().map(line).collect();

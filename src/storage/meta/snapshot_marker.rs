@@ -67,18 +67,18 @@ fn migrate(snapshot_dir: &Path) -> Result<PathBuf, StorageError> {
 }
 
 /// Whether this directory has had a snapshot.
-pub fn is_noted(snapshot_dir: &Path) -> bool {
+pub fn is_recorded(snapshot_dir: &Path) -> bool {
     path(snapshot_dir).exists()
 }
 
 /// Notes that the log continues this snapshot. Call it once the snapshot is durable.
-pub fn note(snapshot_dir: &Path, taken: SnapshotId) -> Result<(), StorageError> {
+pub fn record(snapshot_dir: &Path, taken: SnapshotId) -> Result<(), StorageError> {
     write(snapshot_dir, &taken.to_text())
 }
 
-/// Like [`note`], for the snapshot that a start has loaded. On a full disk, a marker stays if `check` accepts it.
-pub(crate) fn note_loaded(snapshot_dir: &Path, loaded: SnapshotId) -> Result<(), StorageError> {
-    match note(snapshot_dir, loaded) {
+/// Like [`record`], for the snapshot that a start has loaded. On a full disk, a marker stays if `check` accepts it.
+pub(crate) fn record_loaded(snapshot_dir: &Path, loaded: SnapshotId) -> Result<(), StorageError> {
+    match record(snapshot_dir, loaded) {
         Err(error)
             if error.is_full() && agrees(&snapshot::list_by_name(snapshot_dir)?, &noted(snapshot_dir), loaded) =>
         {
@@ -95,9 +95,9 @@ fn agrees(snapshots: &[SnapshotFile], noted: &[SnapshotId], loaded: SnapshotId) 
     noted.contains(&loaded) || loaded.zxid != last.zxid && snapshots.iter().any(|file| file.zxid == last.zxid)
 }
 
-/// Notes that this snapshot is about to be written. The process may end before [`note`], and the next start finds the
+/// Notes that this snapshot is about to be written. The process may end before [`record`], and the next start finds the
 /// snapshot then.
-pub fn expect(snapshot_dir: &Path, next: SnapshotId) -> Result<(), StorageError> {
+pub fn record_pending(snapshot_dir: &Path, next: SnapshotId) -> Result<(), StorageError> {
     match noted(snapshot_dir).first() {
         Some(last) => write(snapshot_dir, &(last.to_text() + &next.to_text())),
         None => Ok(()),
@@ -214,7 +214,7 @@ mod tests {
         let dir = directory_of(name, 1..=100, &[50, 80]);
         let begun = start(&dir).unwrap().begun.expect("there is a snapshot").1;
         assert_eq!(begun.zxid, Zxid(80));
-        note(dir.path(), begun).unwrap();
+        record(dir.path(), begun).unwrap();
         let now = SystemTime::now();
         let hour = Duration::from_secs(3600);
         let mark = File::open(dir.path().join(RECOVERY_BASE)).unwrap();
@@ -265,7 +265,7 @@ mod tests {
         let last = start(&dir).unwrap().begun.unwrap().1;
         let until = Options { until: Some(Zxid(90)), ..Options::default() };
         let data_tree = recover(&DataDirs::same(dir.path()), &until).unwrap().data_tree;
-        expect(dir.path(), SnapshotId::of(data_tree.tree())).unwrap();
+        record_pending(dir.path(), SnapshotId::of(data_tree.tree())).unwrap();
         assert_eq!(noted(dir.path()), [last, SnapshotId::of(data_tree.tree())]);
         remove(&dir, "snapshot.");
         snapshot::write(dir.path(), &SnapshotSource::of(&data_tree, true), |_| {}).unwrap();
@@ -292,11 +292,11 @@ mod tests {
         for id in [1, 2].map(|zxid| SnapshotId { zxid: Zxid(zxid), digest: 7 }) {
             fs::write(dir.path().join(SNAPSHOT_TAKEN), with_checksum(&id.to_text())).unwrap();
             assert_eq!(noted(dir.path()), [id]);
-            note(dir.path(), id).unwrap();
+            record(dir.path(), id).unwrap();
             assert_eq!((noted(dir.path()), dir.names()), (vec![id], vec![RECOVERY_BASE.to_owned()]));
         }
         fs::write(dir.path().join(SNAPSHOT_TAKEN), "").unwrap();
-        assert!(forget(dir.path()).unwrap() && !is_noted(dir.path()));
+        assert!(forget(dir.path()).unwrap() && !is_recorded(dir.path()));
     }
 
     #[test]
@@ -326,6 +326,6 @@ mod tests {
         let trusting = Options { trust_empty: true, ..Options::default() };
         assert_eq!(recover(&DataDirs::same(dir.path()), &trusting).unwrap().data_tree.tree().zxid(), Zxid(100));
         forget_which(dir.path()).unwrap();
-        assert!(start(&dir).is_ok() && is_noted(dir.path()) && forget(dir.path()).unwrap());
+        assert!(start(&dir).is_ok() && is_recorded(dir.path()) && forget(dir.path()).unwrap());
     }
 }

@@ -16,7 +16,7 @@ use crate::apache::convert::{ApacheLogsWriter, WrittenLog};
 use crate::directory::{BEFORE_APACHE, CONVERTING, DataDirs};
 use crate::error::StorageError;
 use crate::fs::files::{self, Temp};
-use crate::log::{apache_guard, apache_log};
+use crate::log::{apache_blocker, apache_log};
 use crate::meta::snapshot_marker::SnapshotId;
 use crate::meta::{epoch, identity};
 use crate::open::{self, Flaw, Options, Plan};
@@ -82,7 +82,7 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
     let epochs = is_member.then(|| epoch::load(&dirs.snapshots, expected.0.zxid)).transpose()?;
     // With the guard, ringkeeper has held that election. Apache's leader would discard the converted transactions.
     let has_later_epoch = epochs.is_some_and(|epochs| epochs.current.0 > expected.0.zxid.epoch());
-    if has_later_epoch && !written.is_empty() && !apache_guard::is_set(&dirs.log) {
+    if has_later_epoch && !written.is_empty() && !apache_blocker::is_set(&dirs.log) {
         return Err(too_late(dirs, "an election has followed the last write, and Apache may have held it"));
     }
 
@@ -94,7 +94,7 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
         epoch::save(&dirs.snapshots, epochs, None)?;
     }
     identity::unbind(dirs)?;
-    apache_guard::remove(&dirs.log)?;
+    apache_blocker::remove(&dirs.log)?;
     let repeated = written.first().is_some_and(|log| log.first <= start.zxid);
     let converted = written.iter().map(|log| log.transactions).sum::<u64>() - u64::from(repeated);
     Ok(Prepared { data_tree: checked.data_tree, snapshot: start.path, copy, converted, moved })
@@ -139,7 +139,7 @@ fn convert_log(log_dir: &Path, plan: &Plan, is_first: bool, to: &Path) -> Result
     for file in plan.needed_logs()? {
         survey.file(&file, &mut |entry, _| match file.sequence {
             Some(_) => writer.append(entry.zxid, &entry.payload).map(Continue),
-            None => writer.file_ends().map(Continue),
+            None => writer.end_file().map(Continue),
         })?;
     }
     writer.finish()
@@ -231,7 +231,7 @@ mod tests {
     #[test]
     fn a_member_without_its_data_is_refused() {
         let dir = directory_of("for-apache-doubt", 1..=20, &[20]);
-        replace::doubt(dir.path()).unwrap();
+        replace::mark_in_doubt(dir.path()).unwrap();
         let names = dir.names();
         let error = prepare(&DataDirs::same(dir.path()), false, true, true).err().expect("it is refused").to_string();
         assert!(error.contains("has lost its data"), "{error}");
@@ -244,17 +244,17 @@ mod tests {
         let error = || prepare(&DataDirs::same(dir.path()), false, true, true).err().map(|error| error.to_string());
         dir.write("currentEpoch", "1");
         dir.write("acceptedEpoch", "1");
-        apache_guard::set(dir.path()).unwrap();
+        apache_blocker::set(dir.path()).unwrap();
         identity::discard(dir.path()).unwrap();
-        crate::meta::open_segments::note(&DataDirs::same(dir.path()), &[]).unwrap();
+        crate::meta::open_segments::record(&DataDirs::same(dir.path()), &[]).unwrap();
         assert!(error().is_some_and(|error| error.contains("in doubt (incomplete)")), "{:?}", error());
         let mut member = ringkeeper_core::zab::identity::Identity::default();
         member.ensemble.numbers = [7].into();
         member.ensemble.is_bound = true;
         identity::save(dir.path(), &member).unwrap();
-        crate::meta::open_segments::note(&DataDirs::same(dir.path()), &[0x99]).unwrap();
+        crate::meta::open_segments::record(&DataDirs::same(dir.path()), &[0x99]).unwrap();
         assert!(error().is_some_and(|error| error.contains("99 is missing")));
-        crate::meta::open_segments::note(&DataDirs::same(dir.path()), &[]).unwrap();
+        crate::meta::open_segments::record(&DataDirs::same(dir.path()), &[]).unwrap();
         assert_eq!(error(), None);
         member.ensemble.is_bound = false;
         assert_eq!(identity::load(dir.path()).unwrap(), Some(member));
@@ -268,11 +268,11 @@ mod tests {
         let names = dir.names();
         assert!(prepare(&dirs, false, true, true).is_err_and(|error| error.to_string().contains("too early")));
         assert_eq!(dir.names(), names);
-        apache_guard::set(dir.path()).unwrap();
-        apache_guard::remove_if_covered(&dirs, Zxid(20)).unwrap();
+        apache_blocker::set(dir.path()).unwrap();
+        apache_blocker::remove_if_covered(&dirs, Zxid(20)).unwrap();
         for converted in [10, 0] {
             assert_eq!(prepare(&dirs, false, true, true).unwrap().converted, converted);
-            assert!(!apache_guard::is_set(dir.path()));
+            assert!(!apache_blocker::is_set(dir.path()));
         }
     }
 }

@@ -21,7 +21,7 @@ pub const FILLER: &str = "import-counter";
 /// Most such children for all counters of a subtree together. Counters that would need more are reported.
 pub const FILLERS_MAX: u32 = 2_000_000;
 /// What no copy of a znode keeps.
-pub const NOT_KEPT: &str = "Versions, zxids and times are new.";
+pub const NOT_PRESERVED: &str = "Versions, zxids and times are new.";
 
 /// The warning about a counter of sequential names that stays too low.
 pub fn counter_warning(path: &str, counter: u32, why: &str) -> String {

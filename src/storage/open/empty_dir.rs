@@ -48,20 +48,20 @@ pub(crate) fn judge(dirs: &DataDirs, found: Zxid, may_begin: bool, digests: bool
     }
     if is_empty && !initialize.is_empty() {
         tracing::info!("Initialize file found, an empty database will not block voting participation");
-        replace::doubt_no_more(&dirs.snapshots)?;
+        replace::clear_in_doubt(&dirs.snapshots)?;
     } else if is_empty && !may_begin {
         tracing::warn!(
             "Unexpected empty data tree. If the ensemble is new, stop the server, create the empty file {}, and start it again",
             dirs.snapshots.with_file_name(INITIALIZE).display()
         );
-        replace::doubt(&dirs.snapshots)?;
+        replace::mark_in_doubt(&dirs.snapshots)?;
     }
     let begins = is_empty && !replace::is_in_doubt(&dirs.snapshots);
     if begins {
         // Later starts and backups need it.
         let empty = DataTree::new();
         snapshot::write(&dirs.snapshots, &SnapshotSource::of(&empty, digests), |_| {})?;
-        snapshot_marker::note(&dirs.snapshots, SnapshotId::of(empty.tree()))?;
+        snapshot_marker::record(&dirs.snapshots, SnapshotId::of(empty.tree()))?;
     }
     remove_initialize(dirs).map(drop)
 }
@@ -81,7 +81,7 @@ fn initialize_files(dirs: &DataDirs) -> Vec<PathBuf> {
 /// Logs that there is no data, and whether there was some before.
 fn tell(snapshot_dir: &Path) -> Result<(), StorageError> {
     let dir = snapshot_dir.display();
-    if snapshot_marker::forget(snapshot_dir)? || epoch::is_noted(snapshot_dir) {
+    if snapshot_marker::forget(snapshot_dir)? || epoch::is_recorded(snapshot_dir) {
         tracing::warn!(
             "There is neither a snapshot nor a log in {dir}, where a server has run before: this one begins without any data. If \
              files are missing, stop the server and restore them"
@@ -128,7 +128,7 @@ mod tests {
         assert_eq!(judged(&dir, 0, false), (vec!["snapshot.0".to_owned()], false), "from then on it has begun");
         fs::remove_file(dir.path().join("version-2/snapshot.0")).unwrap();
         assert_eq!(judged(&dir, 7, false), (vec![], false), "its log has transactions");
-        replace::doubt(&dir.path().join("version-2")).unwrap();
+        replace::mark_in_doubt(&dir.path().join("version-2")).unwrap();
         initialize();
         assert_eq!(judged(&dir, 7, false), (vec![], true), "what is there stays in doubt, and the file is used up");
     }

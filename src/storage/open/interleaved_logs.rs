@@ -113,11 +113,11 @@ fn needs_rest(log_dir: &Path, replay: &mut Replay<'_>, file: &LogFile) -> Result
         data_tree.apply(&first.header, &first.txn);
         first.digest.is_some_and(|digest| data_tree.tree().charset_of_digest(digest).is_some())
     };
-    if replay.data_tree.look_ahead(leads_there) {
+    if replay.data_tree.speculate(leads_there) {
         return Ok(false);
     }
     let settings = (replay.ignores_digests, replay.is_locked);
-    replay.data_tree.look_ahead(|data_tree| {
+    replay.data_tree.speculate(|data_tree| {
         let mut with_rest = Replay::on(std::mem::take(data_tree));
         (with_rest.ignores_digests, with_rest.is_locked) = settings;
         let applied = segments::apply_through(log_dir, &mut with_rest, file.after);

@@ -58,7 +58,7 @@ impl Recovery {
     }
 
     /// What the upkeep of the files has to know. Takes the segments with transactions out of the log.
-    pub fn take_found(&mut self) -> RecoveredFiles {
+    pub fn take_recovered_files(&mut self) -> RecoveredFiles {
         let Recovered { filled, spares, end, .. } = &mut self.log;
         let last = spares.last().map(|spare| spare.sequence).or(filled.last().map(|segment| segment.sequence));
         RecoveredFiles {
@@ -111,7 +111,7 @@ pub(super) fn load(
         // Requests the log from the disk while the processor works on the snapshot.
         if is_locked {
             let newest = sources.snapshots.first().map_or(Zxid::ZERO, |file| file.zxid);
-            scope.spawn(move || segments::ask_for(&dirs.log, newest));
+            scope.spawn(move || segments::prefetch(&dirs.log, newest));
         }
         let mut read = |file: &SnapshotFile| match skips_tree {
             true => without_tree(file),
@@ -124,7 +124,7 @@ pub(super) fn load(
         Ok(None) if !trust_empty => (Ok(None), missing_files::check_log_alone(dirs).err()),
         Ok(Some(loaded)) if is_without_log(&loaded, &dirs.log, sources)? => {
             borrowed.push(loaded.file.path.clone());
-            (at_its_word(loaded, trust_empty).map(Some), None)
+            (load_as_recorded(loaded, trust_empty).map(Some), None)
         }
         loaded => (loaded, None),
     };
@@ -184,7 +184,7 @@ pub(super) fn load(
     let mut recent = recent.unwrap_or_else(|| RecentChanges::new(from));
     // The replay skips changes that a snapshot of Apache's already contains.
     for (last, _) in fuzzy.iter().filter(|(last, _)| *last > from) {
-        recent.distrust(*last);
+        recent.mark_incomplete(*last);
     }
     data_tree.forget_digests();
     let fuzzy = fuzzy.filter(|(last, _)| *last > zxid && !trust_empty);
@@ -281,7 +281,7 @@ pub(crate) fn is_without_log(loaded: &Loaded, log_dir: &Path, sources: &Sources)
 
 /// Loads such a snapshot as the state after its last recorded transaction, if the digest confirms that. With `trust`,
 /// accepts it in any case.
-pub(crate) fn at_its_word(loaded: Loaded, trust: bool) -> Result<Loaded, StorageError> {
+pub(crate) fn load_as_recorded(loaded: Loaded, trust: bool) -> Result<Loaded, StorageError> {
     let Loaded { data_tree, file: named, last_recorded, .. } = loaded;
     // Frees the memory before loading it again.
     drop(data_tree);

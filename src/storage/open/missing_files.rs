@@ -33,7 +33,7 @@ pub fn check_log_alone(dirs: &DataDirs) -> Result<(), StorageError> {
         return Err(without_snapshots(dirs, remedy));
     }
     match segments::first_link(&dirs.log)? {
-        Some((_, link)) if link.zxid == Zxid::ZERO && snapshot_marker::is_noted(&dirs.snapshots) => {
+        Some((_, link)) if link.zxid == Zxid::ZERO && snapshot_marker::is_recorded(&dirs.snapshots) => {
             let remedy = "restore them; or set snapshot.trust.empty=true for one start: this log has all transactions from the first on, \
                           so no data is lost";
             Err(without_snapshots(dirs, remedy))

@@ -11,7 +11,7 @@ use super::sources::Sources;
 use crate::directory::{ACCEPTED_EPOCH, DataDirs};
 use crate::error::StorageError;
 use crate::history::fork::Side;
-use crate::history::{kept, replace};
+use crate::history::{archive, replace};
 use crate::log::apache_log;
 use crate::meta::{epoch, identity, open_segments, snapshot_marker};
 use crate::open::empty_dir;
@@ -22,7 +22,7 @@ pub(super) struct Records(Evidence);
 impl Records {
     pub(super) fn read(dirs: &DataDirs) -> Result<Records, StorageError> {
         let dir = &dirs.snapshots;
-        if kept::is_kept(dir) {
+        if archive::is_kept(dir) {
             // It has copies of only some of these files.
             return Ok(Records(Evidence::default()));
         }

@@ -10,9 +10,9 @@ use super::load::{Attempt, Recovery};
 use super::sources::Sources;
 use crate::directory::DataDirs;
 use crate::error::StorageError;
-use crate::history::kept;
+use crate::history::archive;
 use crate::log::replay::Continuity;
-use crate::log::{apache_guard, apache_log, released, segments};
+use crate::log::{apache_blocker, apache_log, released, segments};
 use crate::meta::{epoch, snapshot_marker};
 use crate::snapshot;
 
@@ -148,8 +148,8 @@ fn end_of_log(
     let log = &state.log;
     let dir = dirs.log.display();
     let unknown = format!("so the files cannot show whether writes have followed {}", state.last());
-    let is_apaches = !apache_log::list(&dirs.log)?.is_empty() && !apache_guard::is_set(&dirs.log);
-    let is_ours = snapshot_marker::is_noted(&dirs.snapshots);
+    let is_apaches = !apache_log::list(&dirs.log)?.is_empty() && !apache_blocker::is_set(&dirs.log);
+    let is_ours = snapshot_marker::is_recorded(&dirs.snapshots);
     if let Some(path) = log.gap_at_end(&dirs.log) {
         return Ok(Some((Flaw::Truncated, format!("{} is missing", path.display()))));
     }
@@ -159,10 +159,10 @@ fn end_of_log(
         (None, None) if dirs.log != dirs.snapshots => Some((Flaw::Suspect, format!("{dir} has no log, {unknown}"))),
         (None, None) => Some((Flaw::Suspect, format!("{dir} has no log, {unknown}. Name the dataLogDir with --log"))),
         (Some(_), None) if is_ours => Some((Flaw::Suspect, format!("{dir} has no spare segment, {unknown}"))),
-        (None, Some(spare)) if released::is_noted(&dirs.log, spare.sequence.saturating_sub(1), state.last()) => None,
+        (None, Some(spare)) if released::is_recorded(&dirs.log, spare.sequence.saturating_sub(1), state.last()) => None,
         (None, Some(spare)) if spare.sequence > 1 => {
             // A restore and a leader's snapshot remove the used segments too.
-            let replaced = kept::list(dirs)?.pop().and_then(|kept| kept.note).map(|note| note.last_segment);
+            let replaced = archive::list(dirs)?.pop().and_then(|kept| kept.note).map(|note| note.last_segment);
             let why = format!("{} is missing, {unknown}", segments::path(&dirs.log, spare.sequence - 1).display());
             match replaced {
                 Some(Some(last)) if last + 1 == spare.sequence => None,

@@ -85,7 +85,7 @@ impl CatchUp {
             quorum::put_committed(packets, entry.zxid, &entry.payload);
         }
         if self.last == self.through {
-            self.reader.leave_page_cache();
+            self.reader.evict_from_page_cache();
         }
         Ok(self.last < self.through)
     }
@@ -120,7 +120,7 @@ impl CatchUp {
 
     fn begin_next_segment(&mut self) -> Result<(), StorageError> {
         let end = self.reader.end();
-        self.reader.leave_page_cache();
+        self.reader.evict_from_page_cache();
         // A segment that was skipped, because it was too small for a record, has no link.
         let is_next = |(sequence, path): &(u64, PathBuf)| {
             *sequence > self.sequence && segments::link_of(*sequence, path).is_ok_and(|link| link.is_some())

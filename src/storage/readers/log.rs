@@ -12,7 +12,7 @@ use ringkeeper_core::types::Zxid;
 use super::{ApacheReader, Entry, Item, NativeReader, Window};
 use crate::error::{StorageError, if_there};
 use crate::log::apache_log::{self, FILE_HEADER_BYTES};
-use crate::log::{apache_guard, segments};
+use crate::log::{apache_blocker, segments};
 use crate::snapshot::compression::Compression;
 
 /// The type of a file, from its first bytes.
@@ -199,7 +199,9 @@ fn look_at(path: &Path) -> Result<(LogFile, Zxid), StorageError> {
 pub(super) fn wrong_kind(path: &Path, kind: &FileKind, wanted: &str, otherwise: &str) -> StorageError {
     let file = shell_word(&path.to_string_lossy()).into_owned();
     let (what, remedy) = match kind {
-        _ if apache_guard::is_guard(path) => ("only a marker for Apache".to_owned(), "Name its directory".to_owned()),
+        _ if apache_blocker::is_blocker(path) => {
+            ("only a marker for Apache".to_owned(), "Name its directory".to_owned())
+        }
         FileKind::Gzip if is_gzipped_log(path) => {
             let unpacked =
                 Some(path.with_extension("")).filter(|it| path.extension() == Some("gz".as_ref()) && !it.exists());

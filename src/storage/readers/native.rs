@@ -72,8 +72,8 @@ impl NativeReader {
         are_there && self.previous.is_some() && self.next.is_some_and(|next| next != self.end)
     }
 
-    pub fn leave_page_cache(&mut self) {
-        self.window.leave_page_cache();
+    pub fn evict_from_page_cache(&mut self) {
+        self.window.evict_from_page_cache();
     }
 
     /// The next record or break.
@@ -162,7 +162,7 @@ impl NativeReader {
         if self.is_over {
             return Ok(None);
         }
-        for position in format::places_behind(self.end) {
+        for position in format::positions_after(self.end) {
             let Some(header) = self.header_at(position)? else { continue };
             let is_next = match self.previous {
                 None => header.is(Kind::Link) && header.previous_crc() == self.end.crc,
@@ -190,7 +190,7 @@ impl NativeReader {
 
     /// The beginning of the record after the last one, if it is there.
     fn torn(&mut self) -> Result<Option<(u64, Zxid)>, StorageError> {
-        for position in format::places_behind(self.end) {
+        for position in format::positions_after(self.end) {
             if let Some(header) = self.header_at(position)?
                 && continues(&header, self.end)
             {

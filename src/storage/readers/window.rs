@@ -158,7 +158,7 @@ impl Window {
     }
 
     /// Asks the kernel to drop its cached pages of the file, which is written with direct I/O. Only a hint.
-    pub(crate) fn leave_page_cache(&self) {
+    pub(crate) fn evict_from_page_cache(&self) {
         let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
     }
 

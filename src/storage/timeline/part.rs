@@ -85,7 +85,7 @@ impl Part {
         let Some(file) = file else { return Ok(Base { replay: Replay::on(DataTree::new()), first: Zxid::ZERO }) };
         let mut loaded = snapshot::load_watched(file, |bytes| watch(file, bytes))?;
         if load::is_without_log(&loaded, &self.dirs.log, &self.sources)? {
-            loaded = load::at_its_word(loaded, false)?;
+            loaded = load::load_as_recorded(loaded, false)?;
         }
         let mut replay = Replay::on(loaded.data_tree);
         let mut first = loaded.last_recorded.unwrap_or(file.zxid);
@@ -184,7 +184,7 @@ impl Part {
 
     /// How the log continues this state up to `next`. `None` if it does not. Leaves the tree unchanged.
     pub fn leads_to(&self, data_tree: &mut DataTree, next: Zxid) -> Option<Continuity> {
-        data_tree.look_ahead(|data_tree| {
+        data_tree.speculate(|data_tree| {
             let end = self.replay(Replay::on(std::mem::take(data_tree)), next, &mut |_, _, _| Ok(()));
             *data_tree = end.data_tree;
             (end.last == next).then_some(end.continuity)

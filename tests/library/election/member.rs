@@ -11,7 +11,7 @@ use ringkeeper::config::{Config, EnsembleConfig, Runtime};
 use ringkeeper::runtime;
 use ringkeeper::shard::clock::Clock;
 use ringkeeper::shard::mesh::Queue;
-use ringkeeper::shard::quorum::election_links::{self, ElectionPort, Peers, Sockets};
+use ringkeeper::shard::quorum::election_links::{self, ElectionDriver, ElectionPort, Sockets};
 use ringkeeper::shard::quorum::resolver::Resolver;
 use ringkeeper_core::node::elections::{Event, Report};
 use ringkeeper_core::proto::election::ServerState;
@@ -75,7 +75,7 @@ impl Member {
             match report.unwrap_or_else(|_| panic!("server {} elects nobody in {WAIT_TIMEOUT:?}", self.id)) {
                 Report::Elected(elected) => return elected,
                 Report::Adopt(_)
-                | Report::VoterLooks(..)
+                | Report::VoterLooking(..)
                 | Report::LeaderSilent
                 | Report::LeaderSuspected(_)
                 | Report::LeaseGranted(_)
@@ -110,7 +110,7 @@ impl Drop for Member {
 /// Runs the server's connections. Passes on events and reports until the sender of events is dropped.
 async fn serve(config: EnsembleConfig, sockets: Sockets, events: Receiver<Event>, reports: Sender<Report>) {
     let (event_queue, report_queue) = (Rc::new(Queue::default()), Rc::new(Queue::default()));
-    let _peers = Peers::start(
+    let _peers = ElectionDriver::start(
         &config,
         false,
         ElectionPort { sockets, login: None },

@@ -167,7 +167,7 @@ impl Stage {
                 Effect::Adopt(verifier) => {
                     writeln!(trace, "{id} adopts configuration {:x}", verifier.version()).expect("a string takes it");
                 }
-                Effect::VoterLooks(voter, _) => writeln!(trace, "{id} sees {voter} look").expect("a string takes it"),
+                Effect::VoterLooking(voter, _) => writeln!(trace, "{id} sees {voter} look").expect("a string takes it"),
             }
         }
     }

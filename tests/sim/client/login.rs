@@ -57,7 +57,7 @@ impl World {
                 let token = response.token.clone();
                 self.client_sends_token(index, &token, Expected::Proof(response));
             }
-            (Expected::Proof(response), 0, Some(proof)) if response.is_answered_by(proof) => self.counts.logins += 1,
+            (Expected::Proof(response), 0, Some(proof)) if response.verifies_server(proof) => self.counts.logins += 1,
             (expected, err, token) => return Err(format!("{err} and {token:?} instead of {expected:?}")),
         }
         Ok(())

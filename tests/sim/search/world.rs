@@ -360,7 +360,9 @@ impl<'a> World<'a> {
 
     fn first_to_accept(&self, first: ServerId) -> Option<ServerId> {
         let mut round = self.servers.iter().cycle().skip(index(first)).take(self.servers.len());
-        round.find(|server| server.process.as_ref().is_some_and(|it| it.cnxns.welcomes())).map(|server| server.id)
+        round
+            .find(|server| server.process.as_ref().is_some_and(|it| it.cnxns.accepts_clients()))
+            .map(|server| server.id)
     }
 
     /// Begins the next operation. A client that has lost its connection only opens another one.
@@ -490,7 +492,7 @@ impl<'a> World<'a> {
                 }
                 election::Effect::Elected(elected) => Report::Elected(elected),
                 election::Effect::Adopt(members) => Report::Adopt(members),
-                election::Effect::VoterLooks(voter, epoch) => Report::VoterLooks(voter, epoch, Default::default()),
+                election::Effect::VoterLooking(voter, epoch) => Report::VoterLooking(voter, epoch, Default::default()),
             };
             self.handle(id, report.into_event())?;
         }
@@ -499,7 +501,7 @@ impl<'a> World<'a> {
 
     fn handle(&mut self, id: ServerId, event: Option<Event>) -> Result<(), Violation> {
         let (now, wall) = (self.now, self.wall());
-        let actions = self.server(id).running().node.happened(now, wall, event);
+        let actions = self.server(id).running().node.handle_events(now, wall, event);
         self.carry_out(id, actions)
     }
 
@@ -508,7 +510,7 @@ impl<'a> World<'a> {
         for action in actions {
             match action {
                 Action::Serve(Some(it)) => process.cnxns.serve(it.mode.name(), it.tree, it.epoch),
-                Action::Serve(None) => process.cnxns.unserve(),
+                Action::Serve(None) => process.cnxns.stop_serving(),
                 Action::DropTree => process.cnxns.drop_tree(),
                 Action::Hold(reads_until) => process.cnxns.hold(reads_until),
                 Action::Publish(batch) => {
@@ -519,11 +521,11 @@ impl<'a> World<'a> {
                     }
                     process.cnxns.committed(self.now, &batch);
                 }
-                Action::Answer(_, answer) => {
+                Action::Reply(_, answer) => {
                     if let OrderingReply::Moved(cnxn) = answer {
                         self.clients.note_move(id, cnxn);
                     }
-                    process.cnxns.answer(self.now, &answer);
+                    process.cnxns.on_ordering_reply(self.now, &answer);
                 }
                 Action::Elect(elections::Event::Role(event)) => self.votes.push_back((id, event)),
                 Action::Disk(work) => assert!(process.disk_work.replace(*work).is_none(), "one at a time"),
@@ -536,7 +538,7 @@ impl<'a> World<'a> {
                 Action::Backfill(_) | Action::Announce(..) => {}
                 // Grants arrive on the link too.
                 Action::Elect(elections::Event::Resign | elections::Event::Port(_)) => {}
-                Action::Elect(elections::Event::ElectionTakes(_)) => {}
+                Action::Elect(elections::Event::ElectionEstimate(_)) => {}
                 Action::Elect(_) | Action::Leave => unreachable!("no server is asked to stop"),
             }
         }
@@ -551,10 +553,10 @@ impl<'a> World<'a> {
             properties::check_acknowledged(&self.clients.writes[write], process.node.peer().view(), &self.servers)?;
         }
         let process = self.server(id).running();
-        if process.cnxns.asks() == 0 {
+        if process.cnxns.ordering_request_count() == 0 {
             return Ok(());
         }
-        let actions = process.node.happened(now, wall, process.cnxns.take_asks().map(Event::Request));
+        let actions = process.node.handle_events(now, wall, process.cnxns.take_ordering_requests().map(Event::Request));
         self.carry_out(id, actions)
     }
 

@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs 
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringkeeper_tools::address::is_closure;
+use ringkeeper_tools::address::is_closed_by_server;
 use ringkeeper_tools::admin_server::{Connector, Reply};
 use rustls::ClientConfig;
 use serde_json::Value;
@@ -41,7 +41,7 @@ pub fn named(servers: &[Server], tls: Option<&Arc<ClientConfig>>) -> Result<Vec<
     for (server, answer) in servers.iter().zip(in_parallel(servers, |server| named_by(server, tls))) {
         match answer {
             Ok(endpoints) => named.extend(endpoints),
-            Err(error) if is_closure(error.kind()) => refusals.push(format!("{server}: {error}")),
+            Err(error) if is_closed_by_server(error.kind()) => refusals.push(format!("{server}: {error}")),
             Err(_) => {}
         }
     }

@@ -24,7 +24,7 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use ringkeeper_core::proto::client::{ConnectRequest, ConnectResponse, XID_PING};
 use ringkeeper_core::proto::op::OpCode;
 use ringkeeper_core::types::{SessionId, Zxid};
-use ringkeeper_tools::address::{CONNECTION_LIMIT, is_closure};
+use ringkeeper_tools::address::{CONNECTION_LIMIT, is_closed_by_server};
 use ringkeeper_tools::secured::login::Exchange;
 use ringkeeper_tools::secured::socket::Socket;
 use rustls::ClientConfig;
@@ -162,7 +162,11 @@ enum Lost {
 
 impl From<io::Error> for Lost {
     fn from(error: io::Error) -> Lost {
-        if is_closure(error.kind()) { Lost::Closed(error.to_string()) } else { Lost::Connection(error.to_string()) }
+        if is_closed_by_server(error.kind()) {
+            Lost::Closed(error.to_string())
+        } else {
+            Lost::Connection(error.to_string())
+        }
     }
 }
 
@@ -676,7 +680,7 @@ pub fn ask(server: &Server, tls: Option<&Arc<ClientConfig>>, word: &str, patienc
     let mut answer = Vec::new();
     match stream.write_all(word.as_bytes()).and_then(|()| stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)) {
         Ok(1..) => Ok(answer),
-        Err(error) if !answer.is_empty() || !is_closure(error.kind()) => Err(error),
+        Err(error) if !answer.is_empty() || !is_closed_by_server(error.kind()) => Err(error),
         _ => {
             let tls = if tls.is_none() { ", or the port needs TLS" } else { "" };
             let why = format!("the server has closed the connection without an answer: {CONNECTION_LIMIT}{tls}");

@@ -138,7 +138,7 @@ fn set_acl(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure>
     let mut first_failure = None;
     let mut finish = |ticket: Result<PendingReply<'_, Stat>, Error>, progress: &Progress| {
         if let Err(error) = ticket.and_then(PendingReply::wait) {
-            progress.aside(|| context.out.line(&error));
+            progress.suspend(|| context.out.line(&error));
             let failure = Failure::from(error);
             context.out.push("errors", failure.json());
             first_failure.get_or_insert(failure);

@@ -240,7 +240,7 @@ fn find(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
         let name = if is_whole { &visit.path } else { &visit.path[visit.path.rfind('/').map_or(0, |at| at + 1)..] };
         if pattern.matches_with(name, options) {
             found += 1;
-            progress.aside(|| context.out.line(&visit.path));
+            progress.suspend(|| context.out.line(&visit.path));
             context.out.push("paths", visit.path);
             context.out.check()?;
         }

@@ -233,7 +233,7 @@ fn read(dirs: &[PathBuf], filter: &Filter) -> Result<Found, Failure> {
     let mut all = Found::default();
     for dir in dirs {
         let Found { events, is_cut, warnings, is_incomplete, gaps } =
-            filter.conclude(journal::read(&journal_dir(dir)?, filter, |_| {}), None);
+            filter.finish_query(journal::read(&journal_dir(dir)?, filter, |_| {}), None);
         if events.is_empty() && is_incomplete {
             return Err(Failure::malformed(warnings.join("\n")));
         }

@@ -8,7 +8,7 @@ use std::error::Error;
 use std::path::Path;
 use std::process::ExitCode;
 
-pub use crate::say::say;
+pub use crate::print::print_line;
 pub use crate::size::human_bytes;
 use crate::terminal::shell_word;
 

@@ -54,7 +54,7 @@ impl Progress {
     }
 
     /// Prints something on the same terminal, without the bar in between.
-    pub fn aside(&self, print: impl FnOnce()) {
+    pub fn suspend(&self, print: impl FnOnce()) {
         if self.bar.is_hidden() { print() } else { self.bar.suspend(print) }
     }
 

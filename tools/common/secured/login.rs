@@ -113,7 +113,7 @@ impl Exchange {
     }
 
     /// Handles an answer with its error code and body. Errors say why the login has failed.
-    pub fn on_answer(&mut self, err: i32, body: &[u8]) -> Result<Step, String> {
+    pub fn on_reply(&mut self, err: i32, body: &[u8]) -> Result<Step, String> {
         if err != 0 {
             return Err("the server refused the login".to_owned());
         }
@@ -124,7 +124,7 @@ impl Exchange {
             (Exchange::Tickets(initiator), Some(token)) => {
                 initiator.step(token).map(Step::Send).map_err(|refused| refused.to_string())
             }
-            (Exchange::Answered(response), Some(proof)) if response.is_answered_by(proof) => Ok(Step::Done),
+            (Exchange::Answered(response), Some(proof)) if response.verifies_server(proof) => Ok(Step::Done),
             (Exchange::Answered(_), Some(_)) => Err("the server does not know the password itself".to_owned()),
             (exchange @ Exchange::Begun { .. }, Some(challenge)) => {
                 let Exchange::Begun { user, password } = &*exchange else { unreachable!("it was looked at") };

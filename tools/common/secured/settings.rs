@@ -272,7 +272,7 @@ impl Tls {
             versions: options::versions(versions).map_err(unusable)?.used,
             suites: options::cipher_suites(self.text("ciphersuites")).map_err(unusable)?.used,
         };
-        if !stores.fit() {
+        if !stores.has_usable_suite() {
             return Err("zookeeper.ssl.ciphersuites has no suite for the enabled versions of TLS".to_owned());
         }
         let names_host = !self.text("hostnameVerification").eq_ignore_ascii_case("false");

@@ -19,7 +19,7 @@ use ringkeeper_storage::snapshot;
 use ringkeeper_storage::snapshot::compression::Compression;
 use ringkeeper_storage::timeline::{END, Range, Step, Timeline};
 use ringkeeper_tools::counted::counted;
-use ringkeeper_tools::offline::say;
+use ringkeeper_tools::offline::print_line;
 use rustix::fs::{FlockOperation, flock};
 
 use super::earlier::EarlierBackup;
@@ -85,7 +85,7 @@ impl Staging {
                     }
                     None => &server.timeline,
                 };
-                writer.file_ends()?;
+                writer.end_file()?;
                 // This transaction tells since when the state holds. After a gap, it would seem to continue the log.
                 if std::mem::take(&mut is_empty)
                     && let Some(entry) = origin.last_change(zxid).last()
@@ -108,7 +108,7 @@ impl Staging {
             server.verdict.get(Flaw::Mismatched).is_some() && server.verdict.at_least(Flaw::Incomplete).is_none();
         if is_loadable && end.max(ranges.last().map(|range| range.last)) < Some(last) {
             // The logged digest goes with the state, so that a restore from the backup warns too.
-            writer.file_ends()?;
+            writer.end_file()?;
             server.timeline.last_change(last).iter().try_for_each(|entry| writer.append(entry.zxid, &entry.payload))?;
             save_last()?;
             ranges.push(Range { first: last, last, ..Range::default() });
@@ -178,7 +178,7 @@ impl Staging {
             files::sync_dir(output).map(|()| target)
         };
         for (_, path, what) in new {
-            say(format_args!("{}: {what}", publish(&path)?.display()));
+            print_line(format_args!("{}: {what}", publish(&path)?.display()));
         }
         publish(&self.dir.join(COVERAGE))?;
         Ok(())

@@ -39,7 +39,7 @@ impl ZnodeRecord {
     /// `before` is a version of the tree shortly before the change.
     pub(super) fn of(before: &Tree, change: &Change<'_>) -> ZnodeRecord {
         let is_public = |list: &AclList| acl::check(list, perms::READ, &[]).is_ok();
-        let mut descent = before.descent(change.path).into_iter();
+        let mut descent = before.nodes_along(change.path).into_iter();
         let mut znode = descent.next();
         let mut end = 0;
         let mut public_bytes = 0;

@@ -13,7 +13,7 @@ fn during_a_restore() -> (World, CnxnId, CnxnId, Vec<String>) {
     let seen = world.cnxns.tree().zxid();
     restore(&mut world, watcher, seen, &paths);
     world.look();
-    world.cnxns.do_some();
+    world.cnxns.run_deferred();
     assert!((1..paths.len()).contains(&world.cnxns.watches().count()));
     (world, watcher, writer, paths)
 }
@@ -23,10 +23,10 @@ fn remaining_output(world: &mut World, id: CnxnId) -> (Vec<i32>, Option<CloseRea
     let mut xids = Vec::new();
     loop {
         xids.extend(world.replies(id).into_iter().map(|(xid, _)| xid));
-        if !world.cnxns.has_more() {
+        if !world.cnxns.has_deferred_work() {
             return (xids, world.cnxns.take_output(id, &mut Vec::new()));
         }
-        world.cnxns.do_some();
+        world.cnxns.run_deferred();
     }
 }
 
@@ -35,7 +35,7 @@ fn a_restore_does_not_continue_on_another_tree() {
     for stops_serving_first in [true, false] {
         let (mut world, watcher, ..) = during_a_restore();
         if stops_serving_first {
-            world.cnxns.unserve();
+            world.cnxns.stop_serving();
         }
         world.cnxns.drop_tree();
         assert_eq!(remaining_output(&mut world, watcher), (vec![], Some(CloseReason::NotServing)));
@@ -65,7 +65,7 @@ fn replies_behind_an_ended_job_are_dropped_and_earlier_ones_are_sent() {
     world.create(lister, 3, "/after");
     world.request(lister, 4, OpCode::CloseSession, |_| {});
     world.settle();
-    world.cnxns.unserve();
+    world.cnxns.stop_serving();
     assert_eq!(remaining_output(&mut world, lister), (vec![1], Some(CloseReason::SessionClosed)));
 }
 

@@ -40,10 +40,10 @@ fn large_reads_take_turns_in_order_and_small_ones_pass_them() {
     for (turn, id) in crowd.iter().enumerate() {
         assert_eq!(world.cnxns.watches().count(), 3 + (turn + 1) * paths.len());
         assert_eq!(world.replies(*id), [(-8, 0)]);
-        world.cnxns.do_some();
+        world.cnxns.run_deferred();
         world.look_once();
     }
-    assert!(!world.cnxns.has_more());
+    assert!(!world.cnxns.has_deferred_work());
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn reads_that_visit_many_znodes_take_turns_although_they_are_short() {
             let in_turn: usize = crowd.iter().map(|id| world.replies(*id).len()).sum();
             assert!((1..=5).contains(&in_turn), "{op:?}: {in_turn} in one turn");
             answered += in_turn;
-            world.cnxns.do_some();
+            world.cnxns.run_deferred();
         }
     }
 }
@@ -84,7 +84,7 @@ fn watches_that_are_restored_in_steps_miss_no_change_in_between() {
     restore(&mut world, watcher, seen, &paths);
     world.look_once();
     assert!(world.cnxns.needs_all_commits(), "a dormant shard would set the watches on an old version");
-    world.cnxns.do_some();
+    world.cnxns.run_deferred();
     assert!((1..paths.len() / 4).contains(&world.cnxns.watches().count()));
 
     // The first one has its watch by now, and the last one has not.

@@ -19,7 +19,7 @@ impl World {
         let mut requests = Vec::new();
         for _ in 0..ms / 100 {
             self.pass(100);
-            for ask in self.cnxns.take_asks().collect::<Vec<_>>() {
+            for ask in self.cnxns.take_ordering_requests().collect::<Vec<_>>() {
                 let OrderingRequest::Lease(request) = ask else { continue };
                 requests.push(request);
                 if let Some(grantor) = grantor {
@@ -32,14 +32,14 @@ impl World {
 
     pub(super) fn grant(&mut self, request: LeaseRequest, grantor: Grantor) {
         let grant = LeaseGrant { request, grantor, is_lagging: false };
-        self.cnxns.answer(self.now, &OrderingReply::Lease(grant));
+        self.cnxns.on_ordering_reply(self.now, &OrderingReply::Lease(grant));
     }
 
     /// Runs the ticks of a second, with the grants of a lagging link.
     fn lag(&mut self) {
         for request in self.run(1_000, None) {
             let grant = LeaseGrant { request, grantor: Grantor::Quorum, is_lagging: true };
-            self.cnxns.answer(self.now, &OrderingReply::Lease(grant));
+            self.cnxns.on_ordering_reply(self.now, &OrderingReply::Lease(grant));
         }
     }
 
@@ -61,7 +61,10 @@ fn a_client_that_pings_is_disconnected_without_a_grant() {
     world.run(LEASE_MS - 9_100, None);
     assert_eq!(world.cnxns.aborted(client), None);
     world.run(100, None);
-    assert_eq!((world.cnxns.aborted(client), world.cnxns.counters().let_go), (Some(CloseReason::LeaseExpired), 1));
+    assert_eq!(
+        (world.cnxns.aborted(client), world.cnxns.counters().closed_without_leader),
+        (Some(CloseReason::LeaseExpired), 1)
+    );
 }
 
 #[test]
@@ -146,7 +149,7 @@ fn unconfirmed_touches_are_sent_again_after_a_failover() {
     world.cnxns.hold(world.now);
     assert_eq!(world.run(1_000, None), []);
     world.cnxns.serve("follower", world.cnxns.tree().clone(), Epoch(2));
-    let asks: Vec<OrderingRequest> = world.cnxns.take_asks().collect();
+    let asks: Vec<OrderingRequest> = world.cnxns.take_ordering_requests().collect();
     assert!(matches!(&asks[..], [OrderingRequest::Touch(touches)] if touches[0].1 == heard), "{asks:?}");
     world.grant(lost, Grantor::Quorum);
     assert_eq!(world.run(100, Some(Grantor::Quorum)).len(), 1, "the old request does not count");
@@ -157,7 +160,7 @@ fn unconfirmed_touches_are_sent_again_after_a_failover() {
 #[test]
 fn a_lease_is_no_longer_than_the_timeout_that_a_new_leader_knows() {
     let (mut world, client) = member();
-    world.cnxns.answer(world.now, &OrderingReply::FirstTimeout(client, 4_000));
+    world.cnxns.on_ordering_reply(world.now, &OrderingReply::FirstTimeout(client, 4_000));
     world.run(5_000, Some(Grantor::Quorum));
     assert_eq!(world.cnxns.aborted(client), None, "it is renewed without a touch");
     world.run(3_800, None);

@@ -94,8 +94,8 @@ fn clients_that_do_not_read_long_replies_take_little_memory_and_are_closed() {
         multi_read(&mut world, id, 1, &[(OpCode::GetData, "/big"); 100], false);
     }
     world.look();
-    while world.cnxns.has_more() {
-        world.cnxns.do_some();
+    while world.cnxns.has_deferred_work() {
+        world.cnxns.run_deferred();
     }
     for id in readers {
         assert!((1..BYTES_PER_STEP + 2 * DATA_BYTES).contains(&world.cnxns.slots.get(id).unwrap().unsent()));

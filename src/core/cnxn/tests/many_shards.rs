@@ -65,12 +65,12 @@ impl Shards {
         while self
             .0
             .iter()
-            .any(|World { cnxns, .. }| cnxns.has_wakeups() || cnxns.has_more() || !cnxns.ready.is_empty())
+            .any(|World { cnxns, .. }| cnxns.has_wakeups() || cnxns.has_deferred_work() || !cnxns.ready.is_empty())
         {
             for shard in 0..self.0.len() {
                 self.0[shard].serve_ready();
                 for other in self.0[shard].cnxns.take_wakeups() {
-                    self.0[other].cnxns.woken();
+                    self.0[other].cnxns.on_wakeup();
                 }
             }
         }
@@ -107,7 +107,7 @@ impl Shards {
 impl World {
     /// Gives one turn to each connection that is woken. Their sockets take no output.
     fn serve_ready(&mut self) {
-        self.cnxns.do_some();
+        self.cnxns.run_deferred();
         for slot in self.cnxns.take_ready().collect::<Vec<Slot>>() {
             let Some(id) = self.cnxns.slots.at(slot).map(|cnxn| cnxn.id) else { continue };
             let progress = self.cnxns.received(self.now, id, &mut self.sockets.get_mut(&slot).unwrap().input);
@@ -117,7 +117,7 @@ impl World {
             self.cnxns.ready.retain(|woken| *woken != slot);
             self.cnxns.ready.extend((progress == Progress::Again).then_some(slot));
         }
-        for ask in self.cnxns.take_asks() {
+        for ask in self.cnxns.take_ordering_requests() {
             self.pipeline.handle(self.now, WallMs(1), ask);
         }
     }

@@ -186,7 +186,8 @@ fn an_auth_packet_is_answered_before_earlier_requests_as_by_apache() {
 #[test]
 fn requests_wait_for_the_verification_of_a_kerberos_token() {
     let mut settings = Settings::default();
-    let login = auth::Login { users: None, names: NameRules::default(), super_users: Vec::new(), keeps_failed: false };
+    let login =
+        auth::Login { users: None, names: NameRules::default(), super_users: Vec::new(), allows_failed_clients: false };
     settings.auth.sasl = Some(Arc::new(login));
     let mut world = World::new(settings);
     let client = world.client();
@@ -196,7 +197,7 @@ fn requests_wait_for_the_verification_of_a_kerberos_token() {
     world.look();
     assert_eq!(world.replies(client), []);
     let proof = Proof { principal: "ann".to_owned(), authorization: String::new() };
-    world.cnxns.judged(client, Ok(Step::Proved(proof)));
+    world.cnxns.on_gssapi_step(client, Ok(Step::Authenticated(proof)));
     world.look();
     assert_eq!(world.replies(client), [(1, 0), PING, (2, 0)]);
 }

@@ -93,7 +93,7 @@ fn the_driver_looks_for_the_end_of_the_stream_during_a_reconnect() {
     for (session, is_read) in [(SessionId(7), true), (SessionId::NONE, false)] {
         let id = world.reconnect(session);
         let input = &mut world.sockets.get_mut(&id.slot).unwrap().input;
-        assert_eq!(world.cnxns.begins_reconnect(id, input), is_read);
+        assert_eq!(world.cnxns.is_reconnect_handshake(id, input), is_read);
         assert_eq!(
             world.cnxns.received(world.now, id, input),
             if is_read { Progress::Need(1) } else { Progress::Paused }
@@ -104,7 +104,7 @@ fn the_driver_looks_for_the_end_of_the_stream_during_a_reconnect() {
 #[test]
 fn an_idle_connection_of_a_moved_session_stays_until_its_lease_ends() {
     let (mut world, client) = member();
-    world.cnxns.answer(world.now, &OrderingReply::Moved(client));
+    world.cnxns.on_ordering_reply(world.now, &OrderingReply::Moved(client));
     for _ in 0..3 {
         world.run(3_000, Some(Grantor::Quorum));
         assert!(world.ping(client));
@@ -122,11 +122,11 @@ fn a_connection_of_a_moved_session_is_closed_if_it_waits_or_is_replaced() {
             world.create(client, 1, "/a");
             world.look();
         }
-        world.cnxns.answer(world.now, &OrderingReply::Moved(client));
+        world.cnxns.on_ordering_reply(world.now, &OrderingReply::Moved(client));
         if !waits {
             let cnxn = world.reconnect(session.unwrap());
             world.cnxns.received(world.now, cnxn, &mut world.sockets.get_mut(&cnxn.slot).unwrap().input);
-            world.cnxns.answer(world.now, &OrderingReply::Attached { cnxn, session });
+            world.cnxns.on_ordering_reply(world.now, &OrderingReply::Attached { cnxn, session });
         }
         assert_eq!(world.cnxns.slots.get(client).unwrap().close, Some(CloseReason::SessionMoved));
     }

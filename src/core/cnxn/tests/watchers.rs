@@ -83,8 +83,8 @@ fn a_long_replay_takes_steps_waits_for_its_client_and_precedes_later_events() {
     world.create(writer, 1, "/later");
     world.settle();
     assert_eq!(world.replies(writer), [(1, 0)]);
-    while world.cnxns.has_more() {
-        world.cnxns.do_some();
+    while world.cnxns.has_deferred_work() {
+        world.cnxns.run_deferred();
     }
     assert!((1..OUTPUT_PAUSE_BYTES / 2).contains(&world.cnxns.slots.get(watcher).unwrap().unsent()));
     let paths: Vec<String> = world.frames(watcher, MISSED + 2).iter().map(|frame| event(frame).1).collect();
@@ -121,9 +121,9 @@ fn events_for_many_watchers_are_delivered_in_turns_and_others_pass_them() {
     assert_eq!(newcomer.slot, crowd[0].slot);
     world.cnxns.watches.watch_persistently("/a", writer.slot, false);
     let mut turns = 0;
-    while world.cnxns.has_more() {
+    while world.cnxns.has_deferred_work() {
         let sent = world.cnxns.counters().sent;
-        world.cnxns.do_some();
+        world.cnxns.run_deferred();
         assert!(world.cnxns.counters().sent - sent <= 2 * work::turn_units() as u64);
         turns += 1;
     }

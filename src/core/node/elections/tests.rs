@@ -208,7 +208,7 @@ fn a_leader_hears_of_broken_connections_when_a_voter_looks() {
     notification.state = ServerState::Looking;
     notification.vote.leader = ServerId(2);
     leader.drive(now, Input::Election(election::Event::Received { from: ServerId(2), notification }), &mut actions);
-    let expected = Report::VoterLooks(ServerId(2), Some(Epoch(1)), [ServerId(1)].into());
+    let expected = Report::VoterLooking(ServerId(2), Some(Epoch(1)), [ServerId(1)].into());
     assert!(actions.iter().any(|it| matches!(it, Action::Report(report) if *report == expected)), "{actions:?}");
 }
 
@@ -348,12 +348,12 @@ fn leaders_that_pause_in_turn_cause_one_election() {
 #[test]
 fn a_paused_leader_stays_while_an_election_would_be_slow() {
     let mut ensemble = Ensemble::new(3, None);
-    ensemble.handle(3, Event::ElectionTakes(1200));
+    ensemble.handle(3, Event::ElectionEstimate(1200));
     ensemble.run(200);
     ensemble.pause(&[3], 3000);
     ensemble.run(200);
     assert_eq!(ensemble.departures(), 0);
-    ensemble.handle(3, Event::ElectionTakes(1000));
+    ensemble.handle(3, Event::ElectionEstimate(1000));
     ensemble.run(200);
     ensemble.server(3).is_paused = true;
     ensemble.assert_replaced(3, FAILOVER_MS);

@@ -47,7 +47,7 @@ impl Closes {
 
     /// A close is passed on. `data_tree` has its session.
     pub(super) fn passed_on(&mut self, now: Instant, session: SessionId, data_tree: &DataTree) {
-        self.uncommitted.add((session, now), data_tree.work_to_end(session));
+        self.uncommitted.add((session, now), data_tree.close_session_work(session));
     }
 
     /// Forgets the closes of sessions that no longer exist.

@@ -212,7 +212,7 @@ fn a_write_larger_than_a_segment_is_accepted_only_once_its_segment_exists() {
     ordering.order(Instant(0), WallMs(0), Vec::from(released).drain(..));
     take_turn(&mut ordering);
     assert!(has(&ordering, "/large") && !ordering.is_stalled());
-    assert_eq!((ordering.log.current_sequence(), ordering.take_passed_over().len()), (Some(4), 2));
+    assert_eq!((ordering.log.current_sequence(), ordering.take_skipped_spares().len()), (Some(4), 2));
     assert!(!ordering.is_short_of_room(RESERVED_FOR_DELETES, 0, 0));
 }
 

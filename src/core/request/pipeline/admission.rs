@@ -11,7 +11,7 @@ use super::Pipeline;
 use crate::proto::client::perms;
 use crate::proto::op::WriteOp;
 use crate::request::messages::OrderingRequest;
-use crate::tree::EXPECTED_AT_ONCE;
+use crate::tree::PREFETCH_BATCH;
 use crate::work::Job;
 
 /// With more waiting requests, the oldest is ordered regardless of the budget. The limits for outstanding requests of
@@ -50,7 +50,7 @@ impl Pipeline {
     }
 
     /// Puts requests that were admitted before, and could not be ordered, in front of all others.
-    pub fn put_back(&mut self, mut asks: VecDeque<OrderingRequest>) {
+    pub fn requeue(&mut self, mut asks: VecDeque<OrderingRequest>) {
         asks.append(&mut self.deferred.asks);
         self.deferred = DeferredRequests { asks, ..DeferredRequests::default() };
     }
@@ -70,8 +70,8 @@ impl Pipeline {
             return None;
         }
         if self.deferred.expected == 0 {
-            self.expect(self.deferred.asks.iter().take(EXPECTED_AT_ONCE));
-            self.deferred.expected = self.deferred.asks.len().min(EXPECTED_AT_ONCE);
+            self.prefetch(self.deferred.asks.iter().take(PREFETCH_BATCH));
+            self.deferred.expected = self.deferred.asks.len().min(PREFETCH_BATCH);
         }
         let ask = self.deferred.asks.pop_front()?;
         self.deferred.expected -= 1;
@@ -119,7 +119,7 @@ impl Pipeline {
             let WriteOp::Create { path, .. } = part else { return true };
             // A client that may not create the quota must not be able to delay all writes.
             let may_create = |parent| self.rules.check_acl(parent, perms::CREATE, &request.writer.ids).is_ok();
-            let is_allowed = self.head.tree().descent(path).pop().is_some_and(may_create);
+            let is_allowed = self.head.tree().nodes_along(path).pop().is_some_and(may_create);
             !is_allowed || self.head.count_for_create(path, &mut self.work)
         });
         self.deferred.is_counting = !is_counted;

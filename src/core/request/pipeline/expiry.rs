@@ -73,7 +73,7 @@ impl Pipeline {
             self.answers.extend(local.expire(now).into_iter().map(OrderingReply::Ended));
         }
         self.sessions.advance_to(now);
-        let ended = self.expire_some(now, wall, room);
+        let ended = self.expire_batch(now, wall, room);
         if room.is_some() || self.serves_3_4 || self.is_counting() {
             return ended;
         }
@@ -86,20 +86,20 @@ impl Pipeline {
         ended
     }
 
-    /// Whether [`Pipeline::expire_some`] has work.
+    /// Whether [`Pipeline::expire_batch`] has work.
     #[inline]
     pub fn has_expired(&self) -> bool {
         self.sessions.has_expired() && self.expiring.has_room(UNCOMMITTED_END_TURNS) && !self.is_counting()
     }
 
     /// Ends further sessions that were expired at the last tick. See [`Pipeline::tick`].
-    pub fn expire_some(&mut self, now: Instant, wall: WallMs, room: Option<u64>) -> usize {
+    pub fn expire_batch(&mut self, now: Instant, wall: WallMs, room: Option<u64>) -> usize {
         let mut ended = 0;
         while !self.work.is_spent()
             && self.has_expired()
             && let Some((session, timeout_ms)) = self.sessions.next_expired()
         {
-            let units = self.head.work_to_end(session);
+            let units = self.head.close_session_work(session);
             if room.is_some_and(|room| self.bytes_with_end_of(session) as u64 > room) {
                 self.work.spend(units);
                 self.sessions.put_off(session, now);

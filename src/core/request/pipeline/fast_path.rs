@@ -258,7 +258,7 @@ mod tests {
 
     /// Commits all writes, and returns everything that they have caused.
     fn effects(pipeline: &mut Pipeline) -> String {
-        let Proposals { bytes, places } = pipeline.take_proposals(Proposals::default());
+        let Proposals { bytes, spans } = pipeline.take_proposals(Proposals::default());
         let batch = pipeline.commit(pipeline.head.tree().zxid());
         let mut walk = pipeline.head.tree().walk();
         let mut znodes = String::new();
@@ -267,11 +267,7 @@ mod tests {
             znodes += &format!("{path:?} {data:?} {:?} {:?}", znode.stat(), znode.acl());
         }
         znodes += &pipeline.head.tree().approximate_data_bytes().to_string();
-        format!(
-            "{bytes:?} {places:?} {znodes} {batch:?} {:?} {:?}",
-            pipeline.take_answers(),
-            pipeline.head.ephemerals()
-        )
+        format!("{bytes:?} {spans:?} {znodes} {batch:?} {:?} {:?}", pipeline.take_replies(), pipeline.head.ephemerals())
     }
 
     #[test]

@@ -7,7 +7,7 @@ use crate::proto::txn::{Txn, TxnHeader};
 use crate::request::precompute::{PrecomputedPart, PrecomputedParts};
 use crate::request::prepare;
 use crate::tree::quota::QuotaExceeded;
-use crate::tree::{EXPECTED_AT_ONCE, Outcome, PartHint};
+use crate::tree::{Outcome, PREFETCH_BATCH, PartHint};
 use crate::work::{Job, cost};
 
 impl Pipeline {
@@ -22,7 +22,7 @@ impl Pipeline {
         exceeded: &mut Vec<QuotaExceeded>,
     ) -> (Txn<'a>, Outcome<'a>) {
         // Of a precomputed multi, the first group was fetched together with other requests.
-        let fetched = if known.is_some() { EXPECTED_AT_ONCE } else { 0 };
+        let fetched = if known.is_some() { PREFETCH_BATCH } else { 0 };
         let known = match known {
             Some(known) => known,
             None => &PrecomputedParts::of(&parts),
@@ -32,8 +32,8 @@ impl Pipeline {
         let mut steps = parts.len();
         let mut at: usize = 0;
         let applied = self.head.apply_multi(header, parts, &mut self.results.changes, |head, part, txns| {
-            if at >= fetched && at.is_multiple_of(EXPECTED_AT_ONCE) {
-                head.tree().fetch_hinted(known.each[at..].iter().take(EXPECTED_AT_ONCE).map(|part| part.hint.lookup));
+            if at >= fetched && at.is_multiple_of(PREFETCH_BATCH) {
+                head.tree().fetch_hinted(known.each[at..].iter().take(PREFETCH_BATCH).map(|part| part.hint.lookup));
             }
             let PrecomputedPart { hint, checked } = known.each[at];
             at += 1;

@@ -100,7 +100,7 @@ impl BeforeSnapshot {
             let shown = acl.or(parent_acl.filter(|_| kind == ChangeKind::Deleted));
             let is_complete = acl.is_some() || shown.is_some_and(AclList::is_open);
             if !is_complete || (parent_acl.is_none() && kind != ChangeKind::Data) {
-                recent.distrust(*zxid);
+                recent.mark_incomplete(*zxid);
             }
             let acl = shown.unwrap_or(&nobody);
             let parent_acl = parent_acl.unwrap_or(&nobody);

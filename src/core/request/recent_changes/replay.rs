@@ -253,7 +253,7 @@ fn is_unchanged(tree: &Tree, watches: &[(&str, bool)], seen: Zxid) -> bool {
     watches.iter().all(|&(path, is_recursive)| {
         let Some(top) = tree.get(path) else {
             // Nothing was created or deleted where the path ends.
-            return tree.descent(path).last().is_some_and(|last| last.meta().pzxid <= seen);
+            return tree.nodes_along(path).last().is_some_and(|last| last.meta().pzxid <= seen);
         };
         let mut open = vec![top];
         checked += if is_recursive { top.descendant_count() } else { 0 };

@@ -66,7 +66,7 @@ pub struct PromotedState {
     pub missed: Option<CommitBatch>,
     pub answers: Vec<OrderingReply>,
     /// The requests of its clients, in order.
-    pub asks: Vec<OrderingRequest>,
+    pub requests: Vec<OrderingRequest>,
     /// The local sessions of its clients, if there are any.
     pub local: Option<LocalSessions>,
     /// The owners of sessions, as far as it knows them: its own clients' connections, and other servers.
@@ -152,7 +152,7 @@ impl Replica {
 
     /// Takes over a request that this server has not ordered as leader. A `sync` that it had forwarded to an earlier
     /// leader has no body any more, so its client is let go.
-    pub fn take_over(&mut self, now: Instant, ask: OrderingRequest) {
+    pub fn adopt_request(&mut self, now: Instant, ask: OrderingRequest) {
         let is_bare = matches!(&ask, OrderingRequest::Sync { forward: None, .. });
         match ask.cnxn() {
             Some(cnxn) if cnxn.is_learner() => {}
@@ -174,7 +174,7 @@ impl Replica {
     }
 
     /// Ends the service: there are no clients any more.
-    pub fn dismiss_clients(&mut self) {
+    pub fn drop_clients(&mut self) {
         let backlog = match &self.audience {
             ClientsState::Held(held) => {
                 Some(Box::new(Backlog::of(held.shown, self.committed(), &self.results.changes)))
@@ -282,7 +282,7 @@ impl Replica {
         if planted::is(Bug::LostRequestsForgotten) {
             self.forwards.clear();
         }
-        if planted::is(Bug::AskedAgainReversed) {
+        if planted::is(Bug::ResentInReverse) {
             self.forwards.reverse();
         }
         for waiting in self.waiting.values_mut().flatten().filter(|waiting| waiting.own.is_none()) {
@@ -311,8 +311,8 @@ impl Replica {
         PromotedState {
             missed,
             owners: elsewhere.chain(here.map(|(cnxn, session)| (session, cnxn))).collect(),
-            asks: self.unanswered().into_iter().map(OutstandingRequest::into_ask).collect(),
-            answers: self.take_answers(),
+            requests: self.unanswered().into_iter().map(OutstandingRequest::into_ask).collect(),
+            answers: self.take_replies(),
             local: self.local.take().filter(|_| held),
             timeouts_ms: std::mem::take(&mut self.renegotiated),
             data_tree: std::mem::take(&mut self.data_tree),
@@ -335,7 +335,7 @@ impl Replica {
     /// Gives up the clients if they have missed too much.
     pub(super) fn limit_held(&mut self) {
         if self.holds_clients() && self.results.len() > RESULTS_MAX {
-            self.dismiss_clients();
+            self.drop_clients();
         }
     }
 
@@ -348,7 +348,7 @@ impl Replica {
         self.let_go(|Waiting { request, own, .. }| {
             let op = OpCode::from_wire(request.op).filter(|op| op.is_write());
             let op = op.map(|op| WriteOp::decode_as(Dialect::Keeper, op, &request.body));
-            op.is_some_and(|op| op.is_keepers() || follows_3_4 && own.is_none() && op.is_newer_than_3_4())
+            op.is_some_and(|op| op.is_keeper_only() || follows_3_4 && own.is_none() && op.is_newer_than_3_4())
         });
     }
 
@@ -356,7 +356,7 @@ impl Replica {
     /// `proposed` a transaction to this server. To be called when this server returns to that leader, if it is an
     /// observer, which never gets proposals, or if the leader is Apache's, which goes on with all requests that it has
     /// received.
-    pub fn let_undecided_go(&mut self, proposed: &BTreeSet<(SessionId, i32)>) {
+    pub fn close_undecided(&mut self, proposed: &BTreeSet<(SessionId, i32)>) {
         let is_known = |request: &ForwardedRequest| proposed.contains(&(request.session, request.cxid));
         self.let_go(|waiting| waiting.is_forwarded && !is_known(&waiting.request));
     }

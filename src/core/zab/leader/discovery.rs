@@ -15,7 +15,7 @@ const EPOCHS_AHEAD_MAX: u32 = 1 << 20;
 
 impl Leader {
     /// Members that stay out because their data is of a later epoch than this leader's, or of another history.
-    pub fn members_with_newer_data(&self) -> BTreeSet<ServerId> {
+    pub fn diverged_members(&self) -> BTreeSet<ServerId> {
         let newer = self.diverged.epochs_of_data.iter().filter(|(_, epoch)| **epoch > self.epoch).map(|(sid, _)| *sid);
         let stays_out = |sid: &ServerId| self.learners().iter().all(|(learner, _)| learner != sid);
         newer.chain(self.diverged.foreign_histories.keys().copied()).filter(stays_out).collect()

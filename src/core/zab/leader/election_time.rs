@@ -25,7 +25,7 @@ impl Leader {
         });
         let election_ms = slowest_needed.map_or(0, |(ms, _)| STEPS * ms / PRECISION_MS * PRECISION_MS);
         if std::mem::replace(&mut self.election_ms, election_ms) != election_ms {
-            out.effects.push(Effect::ElectionTakes(election_ms));
+            out.effects.push(Effect::ElectionEstimate(election_ms));
         }
     }
 }

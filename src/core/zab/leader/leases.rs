@@ -46,7 +46,7 @@ impl Leader {
     ) {
         let due = std::mem::replace(&mut self.learner(link).reported, now).after_ms(self.settings.tick_ms / 2);
         if !touches.is_empty() && !planted::is(Bug::TouchesLost) {
-            out.asks.push(OrderingRequest::TouchedElsewhere(now.max(due), touches));
+            out.asks.push(OrderingRequest::TouchedAtLearner(now.max(due), touches));
         }
     }
 

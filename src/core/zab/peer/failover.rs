@@ -41,7 +41,7 @@ impl Peer {
     /// stops, or if its tree is wrong, they do not.
     pub(super) fn hold_clients(&mut self, replica: &mut Replica, reads_until: Instant) {
         if self.leaving.is_some() || self.integrity.is_tree_wrong() || planted::is(Bug::ClientsNotHeld) {
-            replica.dismiss_clients();
+            replica.drop_clients();
             return self.output.effects.push(Effect::Unserve);
         }
         // Without the failure detector, the clients would stay until `syncLimit`. Their leases protect them meanwhile.
@@ -57,7 +57,7 @@ impl Peer {
         if self.held_until.take().is_some() {
             tracing::info!("Closing the connections of all clients: {why}");
             self.output.effects.push(Effect::Unserve);
-            self.replica_mut().into_iter().for_each(Replica::dismiss_clients);
+            self.replica_mut().into_iter().for_each(Replica::drop_clients);
         }
     }
 

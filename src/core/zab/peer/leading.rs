@@ -119,7 +119,8 @@ impl Peer {
         self.integrity.become_authoritative();
         self.backoff.leader_found();
         self.output.effects.extend(replica.take_backlog().map(Effect::Backfill));
-        let PromotedState { mut data_tree, missed, answers, asks, local: kept, owners, timeouts_ms } = replica.lead();
+        let PromotedState { mut data_tree, missed, answers, requests, local: kept, owners, timeouts_ms } =
+            replica.lead();
         self.output.effects.extend(missed.map(Box::new).map(Effect::Publish));
         self.output.answers.extend(answers);
         set_config(&mut data_tree, &self.view, wall);
@@ -144,7 +145,7 @@ impl Peer {
         }
         leading.state = LeaderState::Ordering(Box::new(pipeline));
         self.catch_up_from(last);
-        for ask in asks {
+        for ask in requests {
             self.order(now, wall, ask);
         }
     }
@@ -163,11 +164,11 @@ impl Peer {
         }
         if pipeline.has_proposals() {
             let proposals = pipeline.take_shared_proposals();
-            self.counts.proposals += proposals.places.len() as u64;
+            self.counts.proposals += proposals.spans.len() as u64;
             leader.propose(now, &proposals, &mut out);
             self.output.log.push(Unlogged::Shared(proposals));
         }
-        for (behind, answer) in pipeline.take_answers_to_learners() {
+        for (behind, answer) in pipeline.take_learner_replies() {
             leader.answer(behind, answer);
         }
         leader.release_answers(leader.committed(), &mut out);
@@ -184,7 +185,7 @@ impl Peer {
         assert_eq!(pipeline.head().tree().zxid(), leader.last_proposed(), "the head has exactly the proposals");
         assert!(pipeline.committed() <= leader.committed(), "clients see only what a quorum has");
         assert_eq!(self.history.newest(), leader.committed(), "learners get exactly what is committed");
-        self.output.answers.append(&mut pipeline.take_answers());
+        self.output.answers.append(&mut pipeline.take_replies());
         self.output.answers.append(&mut out.answers);
         self.output.effects.append(&mut out.effects);
         if let Some(view) = out.view {

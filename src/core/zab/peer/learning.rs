@@ -232,7 +232,7 @@ impl Peer {
             let goes_on = self.lost_leader == Some((learner.leader(), learner.epoch()));
             let proposed = learner.proposed();
             if goes_on && (learner.is_observer() || replica.follows_apache()) {
-                replica.let_undecided_go(&proposed);
+                replica.close_undecided(&proposed);
             }
             replica.link_changed(*master != learner.leader(), goes_on && replica.follows_apache());
             replica.ask_again(&proposed);

@@ -8,9 +8,9 @@ use crate::types::{Instant, SessionId, WallMs};
 use crate::work::Job;
 
 impl Peer {
-    /// Whether [`Peer::do_some`] or [`Peer::expire_some`] has work.
+    /// Whether [`Peer::run_deferred`] or [`Peer::expire_batch`] has work.
     #[inline]
-    pub fn has_more(&self) -> bool {
+    pub fn has_deferred_work(&self) -> bool {
         match &self.role {
             Role::Leading(leading) => {
                 let LeaderState::Ordering(pipeline) = &leading.state else { return false };
@@ -22,11 +22,11 @@ impl Peer {
     }
 
     /// Orders deferred requests, or applies commits. A stopping leader leaves its deferred requests to the next one.
-    pub fn do_some(&mut self, now: Instant, wall: WallMs) {
+    pub fn run_deferred(&mut self, now: Instant, wall: WallMs) {
         self.at = (now, wall);
         if let Role::Following(following) = &self.role {
             let link = following.learner.link();
-            return self.as_learner(link, |learner, state, out| learner.do_some(state, out));
+            return self.as_learner(link, |learner, state, out| learner.run_deferred(state, out));
         }
         while self.leaving.is_none()
             && let Some(ask) = self.pipeline_mut().and_then(Pipeline::next_admitted)
@@ -35,14 +35,14 @@ impl Peer {
         }
     }
 
-    /// See [`Pipeline::expire_some`].
-    pub fn expire_some(&mut self, now: Instant, wall: WallMs) {
+    /// See [`Pipeline::expire_batch`].
+    pub fn expire_batch(&mut self, now: Instant, wall: WallMs) {
         if let Role::Leading(leading) = &mut self.role
             && leading.takes_writes()
             && self.leaving.is_none()
             && let LeaderState::Ordering(pipeline) = &mut leading.state
         {
-            self.counts.expired_sessions += pipeline.expire_some(now, wall, None) as u64;
+            self.counts.expired_sessions += pipeline.expire_batch(now, wall, None) as u64;
         }
     }
 

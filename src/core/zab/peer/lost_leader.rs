@@ -33,7 +33,7 @@ impl Peer {
         self.lost_leader = continued.map(|_| (learner.leader(), learner.epoch()));
         // An observer has become a follower. Unlike for other followers, the proposals do not show all of its requests.
         if continued.is_some_and(|lost| lost.was_relayed) && !learner.is_observer() {
-            replica.let_undecided_go(&learner.proposed());
+            replica.close_undecided(&learner.proposed());
         }
     }
 }

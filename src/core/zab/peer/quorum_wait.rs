@@ -47,7 +47,7 @@ impl Peer {
             _ => None,
         };
         let Some(request) = request else { return Some(ask) };
-        if !self.settings.reconfig || full.is_some() || leader.has_resigned() || planted::is(Bug::MembersNotAsked) {
+        if !self.settings.reconfig || full.is_some() || leader.has_resigned() || planted::is(Bug::MembersNotPinged) {
             return Some(ask);
         }
         let Ok(config) = leader.next_config(&request, pipeline.next_zxid(), &leader.heard()) else { return Some(ask) };

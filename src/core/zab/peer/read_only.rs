@@ -68,7 +68,7 @@ pub(super) fn answer_read_only(
         }
         OrderingRequest::Attach { cnxn, session, timeout_ms, password } => {
             if !sessions.contains(session) {
-                return vec![OrderingReply::TryAnother(cnxn)];
+                return vec![OrderingReply::SessionUnknown(cnxn)];
             }
             let attached = if password == session::password(session) {
                 sessions.attach(now, cnxn, session, timeout_ms)
@@ -91,9 +91,9 @@ pub(super) fn answer_read_only(
         }
         OrderingRequest::Sync { .. }
         | OrderingRequest::Revalidate { .. }
-        | OrderingRequest::TouchedElsewhere(..)
+        | OrderingRequest::TouchedAtLearner(..)
         | OrderingRequest::Lease(_)
-        | OrderingRequest::Gone(_) => Vec::new(),
+        | OrderingRequest::Disconnected(_) => Vec::new(),
     }
 }
 

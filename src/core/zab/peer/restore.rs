@@ -24,7 +24,7 @@ const SKIPS_EPOCHS: &str = "a restored state needs a later epoch";
 
 impl Peer {
     /// The epoch at whose end a restored state may replace all data, or the reason why that is not possible now.
-    pub fn may_begin_again(&self) -> Result<Epoch, String> {
+    pub fn check_restore(&self) -> Result<Epoch, String> {
         let Role::Leading(leading) = &self.role else {
             return Err(match self.master() {
                 Some(leader) => format!("this server does not lead: ask server {leader}"),
@@ -54,7 +54,7 @@ impl Peer {
     /// The leader accepts the epoch before, and begins again. So a quorum accepts the new epoch before this server
     /// votes with it. Otherwise this server could stop, and later win an election over servers that have gone on.
     pub(super) fn skip_epochs(&mut self, epoch: Epoch) {
-        let Ok(current) = self.may_begin_again() else { return };
+        let Ok(current) = self.check_restore() else { return };
         if current >= epoch {
             return;
         }
@@ -77,7 +77,7 @@ impl Peer {
     /// See [`Event::RestoreBackup`](super::Event::RestoreBackup).
     pub(super) fn begin_again(&mut self, data_tree: Box<DataTree>) {
         let zxid = data_tree.tree().zxid();
-        if self.may_begin_again().ok().map(last_of) != Some(zxid) {
+        if self.check_restore().ok().map(last_of) != Some(zxid) {
             return tracing::info!(
                 "Discarding the restored state at {zxid}: this server no longer leads, or leads in another epoch"
             );
@@ -102,7 +102,7 @@ pub fn last_of(epoch: Epoch) -> Zxid {
 }
 
 /// The first epoch whose last zxid is later than `zxid`.
-pub fn epoch_beyond(zxid: Zxid) -> Epoch {
+pub fn epoch_after(zxid: Zxid) -> Epoch {
     let epoch = Epoch(zxid.epoch());
     if zxid < last_of(epoch) { epoch } else { epoch.next() }
 }

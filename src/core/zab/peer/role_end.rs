@@ -51,7 +51,7 @@ impl Peer {
                     LeaderState::Ordering(mut pipeline) => {
                         self.all_committed &= !pipeline.has_proposals();
                         self.log_unproposed(&mut pipeline);
-                        let asked = pipeline.take_answers_to_learners().into_iter().map(|(_, answer)| answer);
+                        let asked = pipeline.take_learner_replies().into_iter().map(|(_, answer)| answer);
                         let unconfirmed = unconfirmed.into_iter().chain(asked.filter(|it| !it.to().is_learner()));
                         let mut deferred = pipeline.take_deferred();
                         if has_resigned {
@@ -64,9 +64,9 @@ impl Peer {
                         let mut replica = Box::new(Replica::of_leader(demoted, unconfirmed, self.ordering.digests));
                         let waiting = wait.map(|wait| wait.waiting).into_iter().chain(full.map(|full| full.waiting));
                         for ask in waiting.flatten().chain(deferred) {
-                            replica.take_over(self.at.0, ask);
+                            replica.adopt_request(self.at.0, ask);
                         }
-                        self.output.answers.extend(replica.take_answers());
+                        self.output.answers.extend(replica.take_replies());
                         self.forwarded_to = None;
                         self.hold_clients(&mut replica, reads_until);
                         replica
@@ -78,7 +78,7 @@ impl Peer {
                 tracing::info!("Shutdown Follower: {why}");
                 self.output.effects.push(Effect::Close(learner.link(), why.to_owned()));
                 if let Some(mut observers) = observers {
-                    observers.tell(replica.take_answers_to_learners(), &self.history, &mut self.output.effects);
+                    observers.tell(replica.take_learner_replies(), &self.history, &mut self.output.effects);
                     let closed =
                         observers.links().map(|link| Effect::Close(link, "this server stopped following".to_owned()));
                     self.output.effects.extend(closed);
@@ -89,7 +89,7 @@ impl Peer {
                 if replica.serves() {
                     self.lacks_keeper = replica.keeper_support() != KeeperSupport::Everywhere;
                     self.output.batches.extend(replica.take_batch());
-                    self.output.answers.extend(replica.take_answers());
+                    self.output.answers.extend(replica.take_replies());
                     replica.lose_leader();
                     let id = learner.leader();
                     let epoch = learner.epoch();

@@ -352,7 +352,7 @@ impl Cluster {
     fn events(&mut self, id: i64, events: impl IntoIterator<Item = Event>) {
         let (now, wall) = self.clocks(id);
         if let Some(node) = &mut self.server(id).node {
-            let actions = node.happened(now, wall, events);
+            let actions = node.handle_events(now, wall, events);
             self.carry_out(id, actions);
         }
     }
@@ -386,12 +386,12 @@ impl Cluster {
                 self.server(id).held = Some(tree);
             }
             Action::Publish(batch) => self.show(id, *batch),
-            Action::Answer(_, OrderingReply::Revalidated { .. }) => self.server(id).revalidated += 1,
-            Action::Answer(_, answer) => self.server(id).answers.push(answer),
+            Action::Reply(_, OrderingReply::Revalidated { .. }) => self.server(id).revalidated += 1,
+            Action::Reply(_, answer) => self.server(id).answers.push(answer),
             Action::Elect(elections::Event::Role(event)) => self.note_vote(id, event),
             Action::Elect(elections::Event::LeaderReplied) => self.server(id).leader_replies += 1,
             Action::Elect(elections::Event::Resign) => self.server(id).resignations += 1,
-            Action::Elect(elections::Event::ElectionTakes(ms)) => self.server(id).election_ms = ms,
+            Action::Elect(elections::Event::ElectionEstimate(ms)) => self.server(id).election_ms = ms,
             Action::Elect(elections::Event::Port(links::Event::SendGrant(to, token))) => {
                 self.server(to.0).early_grants.push(token);
             }
@@ -603,7 +603,7 @@ impl Cluster {
             self.event(id, Event::Elected(ServerId(elected), if id == elected { voters.clone() } else { heard }));
             let late = late.into_iter().filter(|_| id != elected);
             for voter in late {
-                self.event(id, Event::VoterLooks(voter, None, BTreeSet::new()));
+                self.event(id, Event::VoterLooking(voter, None, BTreeSet::new()));
             }
         }
     }
@@ -616,7 +616,7 @@ impl Cluster {
             self.servers.iter().filter(|(_, server)| server.looking.is_none()).map(|(id, _)| *id).collect();
         for (voter, epoch) in voters {
             for id in &others {
-                self.event(*id, Event::VoterLooks(voter, Some(epoch), BTreeSet::new()));
+                self.event(*id, Event::VoterLooking(voter, Some(epoch), BTreeSet::new()));
             }
         }
     }

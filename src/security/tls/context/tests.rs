@@ -53,8 +53,8 @@ impl Pair {
                     _ => (&mut self.server, &mut self.client),
                 };
                 let records = from.output();
-                let records = &records[..records.len().min(self.step).min(BUFFER_MIN - to.place())];
-                buffer[to.place()..][..records.len()].copy_from_slice(records);
+                let records = &records[..records.len().min(self.step).min(BUFFER_MIN - to.input_offset())];
+                buffer[to.input_offset()..][..records.len()].copy_from_slice(records);
                 let bytes = records.len();
                 from.advance(bytes);
                 moved += bytes;
@@ -133,12 +133,12 @@ fn corrupt_records_end_the_connection_with_an_alert() {
     let mut records = pair.client.output().to_vec();
     *records.last_mut().unwrap() ^= 1;
     let mut buffer = vec![0; BUFFER_MIN];
-    buffer[pair.server.place()..][..records.len()].copy_from_slice(&records);
+    buffer[pair.server.input_offset()..][..records.len()].copy_from_slice(&records);
     assert!(pair.server.open(&mut buffer, records.len()).is_err());
     assert!(!pair.server.output().is_empty());
     let plain = b"\0\0\0\x2dplain text to a secured port";
     let mut server = Channel::accept(settings("server.p12", "trust.p12").server().unwrap().config).unwrap();
-    buffer[server.place()..][..plain.len()].copy_from_slice(plain);
+    buffer[server.input_offset()..][..plain.len()].copy_from_slice(plain);
     assert!(server.open(&mut buffer, plain.len()).is_err());
 }
 

@@ -148,7 +148,7 @@ impl RevocationChecker {
                 Err(why) => reasons.push(why),
             }
         }
-        if self.settings.by_responder {
+        if self.settings.uses_ocsp {
             let answer = match stapled {
                 Some(answer) => read_stapled(answer, certificate, issuer, trust, now),
                 None => self.ask(certificate, issuer, trust, now).await,
@@ -165,10 +165,10 @@ impl RevocationChecker {
                 Err(why) => reasons.push(why),
             }
         }
-        if is_good && !self.settings.by_address {
+        if is_good && !self.settings.uses_crl {
             return Ok(false);
         }
-        if !self.settings.by_responder && !self.settings.by_address {
+        if !self.settings.uses_ocsp && !self.settings.uses_crl {
             if reasons.is_empty() {
                 reasons.push("there is no revocation list of its CA".to_owned());
             }

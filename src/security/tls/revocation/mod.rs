@@ -42,9 +42,9 @@ pub struct Settings {
     /// Lists in files of the operator.
     pub lists: Option<Location>,
     /// `ssl.crl`: download the lists that certificates name.
-    pub by_address: bool,
+    pub uses_crl: bool,
     /// `ssl.ocsp`: ask the responders that certificates name, and fall back to `ssl.crl`.
-    pub by_responder: bool,
+    pub uses_ocsp: bool,
 }
 
 struct CheckRequest {
@@ -110,9 +110,9 @@ impl Revocation {
     /// `ldap:` and `https:`.
     pub fn unsupported_addresses(&self, certificate: &[u8]) -> Vec<String> {
         let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return Vec::new() };
-        let Settings { by_address, by_responder, .. } = self.settings;
-        let responder = ocsp::responders(&parsed).into_iter().next().filter(|_| by_responder);
-        let points = list::points(&parsed).into_iter().filter(|_| by_address || by_responder);
+        let Settings { uses_crl, uses_ocsp, .. } = self.settings;
+        let responder = ocsp::responders(&parsed).into_iter().next().filter(|_| uses_ocsp);
+        let points = list::points(&parsed).into_iter().filter(|_| uses_crl || uses_ocsp);
         let addresses: Vec<String> = responder.into_iter().chain(points).collect();
         let has_list = self.lists().iter().any(|list| list.is_of_issuer(&parsed));
         if has_list || addresses.iter().any(|address| fetch::is_supported(address)) { Vec::new() } else { addresses }

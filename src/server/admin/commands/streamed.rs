@@ -91,7 +91,7 @@ impl Routes {
             json.field("error", &Value::Null)?;
             Ok(json.end_object()?)
         };
-        match self.replies.ask(name, job) {
+        match self.replies.enqueue(name, job) {
             Ok((reply, worker)) => {
                 worker.into_iter().for_each(Worker::start);
                 let content = Content::Stream(Stream { reply, name, failure });

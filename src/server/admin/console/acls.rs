@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 use super::Refusal;
 use super::guard::Viewer;
-use crate::control::inner_client::Write;
+use crate::control::in_process_client::Write;
 
 /// Entries of a list that the console accepts.
 const ENTRIES_MAX: usize = 100;

@@ -16,7 +16,7 @@ use super::guard::Viewer;
 use super::{ApiResult, Console, Refusal, acls, parameter, path_of};
 use crate::admin::commands::object;
 use crate::admin::http::{HttpRequest as Request, Upload};
-use crate::control::inner_client::{NoReply, Write};
+use crate::control::in_process_client::{NoReply, Write};
 
 /// Bytes of data that a browser can send. `jute.maxbuffer` may allow less.
 const DATA_BYTES_MAX: usize = 4 << 20;

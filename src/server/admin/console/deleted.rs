@@ -204,7 +204,7 @@ fn deleted_since(
         }
         let mut reader = match NativeReader::open(file) {
             // The segment was used again after it was listed.
-            Err(error) if error.is_absence() => continue,
+            Err(error) if error.is_not_found() => continue,
             reader => reader?,
         };
         while let Some(entry) = reader.next_written()?.filter(|entry| entry.zxid <= until) {
@@ -216,7 +216,7 @@ fn deleted_since(
             look(&subtree)?;
         }
         // The server writes the log without the page cache.
-        reader.leave_page_cache();
+        reader.evict_from_page_cache();
     }
     Ok(subtree.deleted)
 }

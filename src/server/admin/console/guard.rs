@@ -230,7 +230,7 @@ impl Viewer {
         if self.ids.iter().any(|id| id.scheme == "super" || (is_own(id) && Some(&*id.id) == console_login)) {
             return true;
         }
-        tree.descent(path).into_iter().any(is_named)
+        tree.nodes_along(path).into_iter().any(is_named)
     }
 
     /// Whether the viewer has an identity that clients need too.
@@ -297,7 +297,7 @@ impl Viewer {
         if self.has_shown_enough() && (self.skip_acl || self.ids.iter().any(|id| id.scheme == "super")) {
             return path.to_owned();
         }
-        let mut descent = tree.descent(path).into_iter();
+        let mut descent = tree.nodes_along(path).into_iter();
         let mut parent = descent.next();
         let mut end = 0;
         for name in path.split('/').skip(1).filter(|name| !name.is_empty()) {

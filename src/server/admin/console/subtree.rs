@@ -12,7 +12,7 @@ use ringkeeper_core::proto::txn::CreateKind;
 use ringkeeper_core::tree::path::is_within;
 use ringkeeper_core::tree::{OwnerKind, Tree, Znode, acl};
 use ringkeeper_core::types::Zxid;
-use ringkeeper_storage::offline::subtree::{self as json_lines, FILLER, FILLERS_MAX, NOT_KEPT};
+use ringkeeper_storage::offline::subtree::{self as json_lines, FILLER, FILLERS_MAX, NOT_PRESERVED};
 use serde_json::json;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -20,7 +20,7 @@ use super::guard::Viewer;
 use super::{ApiResult, Console, Refusal, parameter, path_of, znodes};
 use crate::admin::commands::object;
 use crate::admin::http::{HttpRequest as Request, HttpResponse};
-use crate::control::inner_client::Write;
+use crate::control::in_process_client::Write;
 
 /// Znodes that are created, copied or moved at once, and the size of their paths and data.
 pub(super) const ZNODES_MAX: usize = 10_000;
@@ -250,7 +250,7 @@ impl Console {
             };
             Some(json_lines::counter_warning(&path, counter, &why))
         });
-        std::iter::once(NOT_KEPT.to_owned()).chain(warnings).collect()
+        std::iter::once(NOT_PRESERVED.to_owned()).chain(warnings).collect()
     }
 
     /// Creates and deletes a child `missing` times, in transactions that leave nothing behind.

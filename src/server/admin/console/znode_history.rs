@@ -41,7 +41,7 @@ impl Console {
             }
             let mut reader = match NativeReader::open(&file) {
                 // The segment was used again after it was listed.
-                Err(error) if error.is_absence() => continue,
+                Err(error) if error.is_not_found() => continue,
                 reader => reader.map_err(failed)?,
             };
             let mut of_file = VecDeque::new();
@@ -64,7 +64,7 @@ impl Console {
             }
             // The server writes the log without the page cache, so it does not need the pages that this search has
             // read.
-            reader.leave_page_cache();
+            reader.evict_from_page_cache();
             oldest = first.or(oldest);
             found.extend(of_file.into_iter().rev());
         }

@@ -85,13 +85,13 @@ async fn handshake(stream: TcpStream, tls: &AdminTls) -> Result<Stream, String> 
     })?;
     // A certificate that the client sent on an earlier connection may have expired since.
     if let Some(shown) = stream.get_ref().1.peer_certificates() {
-        context.judge(shown).map_err(|error| trust::explain(&error))?;
+        context.verify_chain(shown).map_err(|error| trust::explain(&error))?;
     }
     Ok(Stream::Secured(Box::new(stream)))
 }
 
 /// Reloads the certificates for new connections when their files are replaced. Never ends.
-pub async fn follow_stores(tls: AdminTls) {
+pub async fn reload_stores(tls: AdminTls) {
     loop {
         sleep(RELOAD_INTERVAL).await;
         let source = Arc::clone(&tls.source);

@@ -79,7 +79,7 @@ fn answer(mut stream: UnixStream, monitor: &Monitor) -> io::Result<()> {
 }
 
 /// Checks the server that uses this data directory. Returns its state, or the reason for the failure.
-pub fn ask(data_dir: &Path, probe: Probe) -> Result<String, String> {
+pub fn check(data_dir: &Path, probe: Probe) -> Result<String, String> {
     let not_running = |_| format!("no server uses {}", data_dir.display());
     let mut stream = name(data_dir).and_then(|name| UnixStream::connect_addr(&name)).map_err(not_running)?;
     // While no server runs, any user can take the name. So the answer must come from root, from the user of this

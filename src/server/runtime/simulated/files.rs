@@ -53,7 +53,7 @@ impl<F: FnMut(bool)> Drop for PendingIo<F> {
 }
 
 /// Runs work that changes files on a helper thread.
-pub async fn at_files<T: 'static>(work: impl FnOnce() -> T + 'static) -> Option<T> {
+pub async fn file_io<T: 'static>(work: impl FnOnce() -> T + 'static) -> Option<T> {
     let Some(disk) = disk() else { return blocking(work).await };
     let run = async move {
         let mut done = None;

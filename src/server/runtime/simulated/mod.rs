@@ -24,7 +24,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use glommio::sync::Semaphore;
 
-pub use self::files::{Disk, LogFile, at_files};
+pub use self::files::{Disk, LogFile, file_io};
 use self::network::Network;
 pub use self::network::{Closer, Faults, Host, ListeningSocket, TappedWrite, TcpListener, TcpStream, Wiretap, host_at};
 use ringkeeper_core::random::SplitMix64;

@@ -248,12 +248,12 @@ fn a_process_that_ends_interrupts_its_work_on_files() {
     let process = simulation.start(0);
     let write = || async {
         let log = LogFile::open(Path::new("/dev/null")).expect("it is always there");
-        crate::runtime::at_files(|| ()).await;
+        crate::runtime::file_io(|| ()).await;
         log.write_durably(vec![0; 512], 0).await.expect("the disk takes everything")
     };
     assert_eq!(simulation.complete(process, write()), 512);
     assert!(simulation.now_us() >= 2_000_000, "the disk needs its time");
-    simulation.run_as(process, || drop((spawn(at_files(|| ())), spawn(write()))));
+    simulation.run_as(process, || drop((spawn(file_io(|| ())), spawn(write()))));
     while simulation.next_us().is_some_and(|next_us| next_us < simulation.now_us() + 500_000) {
         simulation.step();
     }

@@ -166,7 +166,7 @@ fn try_start(site: &ServerPaths<'_>) -> Result<PathBuf, StartFailure> {
     let refused = |error: &dyn fmt::Display| {
         let audit_file = Config::audit_file_of_refused(&site.path, site.environment);
         if let Some(file) = &audit_file {
-            audit_log::tell_of_failed_start(file);
+            audit_log::log_failed_start(file);
         }
         failed(error.to_string())
     };

@@ -78,14 +78,14 @@ fn purge_once(dirs: &DataDirs, keep: usize, console: &mut Console<'_>) -> Result
         // Apache creates the directories, and finds nothing in them.
         return Ok(writeln!(console.err, "There is no version-2 below the directory: nothing to purge")?);
     }
-    let Purgeable { files, corrupt } = purge::superfluous(dirs, keep, Purger::Command)?;
+    let Purgeable { files, corrupt } = purge::find_purgeable(dirs, keep, Purger::Command)?;
     for error in corrupt {
         writeln!(console.err, "A snapshot that stays does not count: {error}")?;
     }
     for path in &files {
         writeln!(console.out, "Removing file: {}\t{}", modified(path), path.display())?;
     }
-    coverage::note_pruning(dirs, &files)?;
+    coverage::record_pruning(dirs, &files)?;
     purge::remove(&files)?;
     Ok(())
 }

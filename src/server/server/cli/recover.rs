@@ -7,7 +7,7 @@ use std::path::{self, Path, PathBuf};
 use std::{fs, io};
 
 use ringkeeper_storage::directory::DataDirs;
-use ringkeeper_storage::history::kept::{self, Note};
+use ringkeeper_storage::history::archive::{self, Note};
 use ringkeeper_storage::history::replace;
 use ringkeeper_storage::offline::summary::Summary;
 use ringkeeper_storage::snapshot;
@@ -94,7 +94,7 @@ fn run(
     if let Some(name) = &arguments.set_aside {
         let config = load(Some(name))?;
         let _lock = stopped::lock(&config)?;
-        let kept = replace::give_up(&config.data_dirs(), config.ensemble.is_some())?;
+        let kept = replace::archive_all(&config.data_dirs(), config.ensemble.is_some())?;
         return Ok((format!("The data is now in {kept}. This server will start without it.\n"), EXIT_OK));
     }
     let of_config = |name| load(name).and_then(|config| read(&config.data_dirs(), Some(&config)));
@@ -154,7 +154,7 @@ fn read(dirs: &DataDirs, config: Option<&Config>) -> Result<Vec<Found>, Box<dyn 
     let plan = Summary::inspect(&present, trust_empty)?;
     let summary = Summary::of(&config.into_iter().fold(plan, data::with_config), &present, member)?;
     let mut all = vec![found(dirs, None, summary)];
-    for kept in kept::list(&present)? {
+    for kept in archive::list(&present)? {
         let mut summary = Summary::of(&Summary::inspect(&kept.dirs, true)?, &kept.dirs, member)?;
         let is_truncation = kept.note.is_some_and(|note| note.tail_segment.is_some());
         if is_truncation && snapshot::list_by_name(&kept.dirs.snapshots)?.is_empty() {

@@ -103,7 +103,7 @@ pub(super) fn health(outline: &Outline, probe: Probe, console: &mut Console<'_>)
 
 fn ask_socket(outline: &Outline, probe: Probe) -> Result<String, String> {
     let dir = outline.data_dir().ok_or("the configuration has no dataDir")?;
-    socket::ask(&dir, probe)
+    socket::check(&dir, probe)
 }
 
 /// The answer to a four-letter word, from the first of the host's addresses that accepts.

@@ -16,7 +16,10 @@ const METRICS_IDLE: Duration = Duration::from_secs(30);
 
 /// Binds the ports of the AdminServer and of Prometheus, and starts to answer requests there.
 pub(super) fn serve_http(config: &Config, monitor: &Arc<Monitor>, clock: Clock) -> Result<(), RunError> {
-    monitor.telemetry.keep_journal().map_err(|error| RunError::Admin(format!("no thread for the journal: {error}")))?;
+    monitor
+        .telemetry
+        .start_journal()
+        .map_err(|error| RunError::Admin(format!("no thread for the journal: {error}")))?;
     let mut ports = Vec::new();
     if let Some(admin) = &config.admin_server {
         let insecure = Arc::clone(&monitor.telemetry.insecure_connections);
@@ -24,11 +27,11 @@ pub(super) fn serve_http(config: &Config, monitor: &Arc<Monitor>, clock: Clock) 
         let routes = Arc::clone(&recorded);
         let place = admin.command_url.clone();
         let handler =
-            Arc::new(move |asked: http::HttpRequest| routes.answer_http(&place, clock.now(), clock.wall(), asked));
+            Arc::new(move |asked: http::HttpRequest| routes.handle_http(&place, clock.now(), clock.wall(), asked));
         let (addr, socket) = admin_socket(config, admin.addr);
         let place = |port: u16| format!("{}, port {port} and command URL {}", host(&addr), admin.command_url);
         let bound = socket.and_then(|socket| http::Port::new(socket, admin.idle_timeout, handler));
-        let bound = bound.map(|port| port.secured(admin.tls.clone(), insecure));
+        let bound = bound.map(|port| port.with_tls(admin.tls.clone(), insecure));
         match bound {
             Ok(bound) => {
                 tracing::info!("Started AdminServer on address {}", place(bound.number()));

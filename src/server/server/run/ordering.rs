@@ -28,7 +28,7 @@ use crate::shard::ordering::backups::Backups;
 use crate::shard::ordering::engine;
 use crate::shard::ordering::shutdown::GracefulShutdown;
 use crate::shard::quorum::link_owner::LinkedServer;
-use crate::shard::tls_setup::follow_stores;
+use crate::shard::tls_setup::reload_stores;
 use crate::shard::wiring::OrderingEnds;
 use crate::telemetry::announce::{self, WritableAnnouncer};
 use crate::telemetry::metrics::LogMetrics;
@@ -54,7 +54,7 @@ impl OrderingThread {
     pub(super) async fn run(self) {
         let OrderingThread { config, plan, mut settings, ends, member, mut recovery, .. } = self;
         let OrderingThread { monitor, metrics, clock, fatal, closing, .. } = self;
-        let found = recovery.take_found();
+        let found = recovery.take_recovered_files();
         let Recovery { data_tree, log: recovered, borrowed, history, differs_since, .. } = recovery;
         let tree = data_tree.tree().clone();
         let engine = match &config.ensemble {
@@ -93,7 +93,7 @@ impl OrderingThread {
 
 /// Tells the kernel and the allocator what this thread needs.
 async fn prepare_thread(plan: &Plan, ordering_shard: &OrderingShard) {
-    ordering_shard.metrics().ordering_runs_here();
+    ordering_shard.metrics().register_ordering_thread();
     if !plan.cores_if_busy.is_empty() {
         match AdaptiveAffinity::new(plan.ordering.0, plan.cores_if_busy.iter().map(|core| core.0).collect()) {
             Ok(affinity) => ordering_shard.adapt_affinity(affinity),
@@ -116,7 +116,7 @@ fn serve_operators(config: &Config, server: &LinkedServer, monitor: &Monitor, cl
     if let Some(tls) = config.ensemble.as_ref().and_then(|ensemble| ensemble.tls.as_ref()) {
         let source = Arc::clone(&tls.source);
         let names = ["The stores for TLS between servers", "The revocation lists for servers"];
-        runtime::spawn(follow_stores(move || source.refresh(), tls.revocation.clone(), names));
+        runtime::spawn(reload_stores(move || source.refresh(), tls.revocation.clone(), names));
     }
 }
 
@@ -126,7 +126,7 @@ async fn announce_start(config: &Config, ordering_shard: &OrderingShard) {
         while !ordering_shard.ordering().borrow().log.fits(0) {
             runtime::sleep(Duration::from_millis(client::TICK_MS / 10)).await;
         }
-        WritableAnnouncer::new(config).tell();
+        WritableAnnouncer::new(config).announce();
     }
-    announce::complete(config);
+    announce::started(config);
 }

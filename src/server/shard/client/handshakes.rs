@@ -93,7 +93,9 @@ impl Security {
         let channel = Channel::accept(context.config.clone()).map_err(io_error)?;
         let (channel, early) = shake_hands(&mut stream, channel, &self.turns).await?;
         context.check_resumed(&channel).map_err(|error| Failure::Reason(trust::explain(&error)))?;
-        if let (Some(revocation), Some(shown)) = (&self.tls.revocation, context.shown(channel.peer_certificates())) {
+        if let (Some(revocation), Some(shown)) =
+            (&self.tls.revocation, context.presented_chain(channel.peer_certificates()))
+        {
             revocation.check(shown).await.map_err(Failure::Reason)?;
         }
         let certificate = channel.peer_certificates().and_then(<[_]>::first);

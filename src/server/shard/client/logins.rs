@@ -29,6 +29,6 @@ pub async fn judge(shard: Rc<ClientShard>, keys: Arc<Credential>) {
             under_way.insert(cnxn, acceptor);
         }
         under_way.retain(|cnxn, _| shard.cnxns().borrow().is_open(*cnxn));
-        shard.judged(cnxn, step);
+        shard.on_gssapi_step(cnxn, step);
     }
 }

@@ -49,11 +49,11 @@ enum Served {
 impl ClientShard {
     /// Takes the words that connections have sent, and answers the quick ones.
     pub(super) fn take_words(&self) {
-        let texts = self.cnxns.borrow_mut().take_texts();
+        let texts = self.cnxns.borrow_mut().take_commands();
         for asked in texts {
             if asked.word.is_quick() {
                 let text = self.monitor.quick_word(&asked, self.number, &self.cnxns.borrow());
-                self.cnxns.borrow_mut().answer_text(asked.cnxn, text.as_bytes());
+                self.cnxns.borrow_mut().finish_text(asked.cnxn, text.as_bytes());
             } else {
                 self.ask_slow_word(asked);
             }
@@ -67,7 +67,7 @@ impl ClientShard {
         let number = self.number;
         let now = self.clock.now();
         let wall = self.clock.wall();
-        match self.monitor.words.ask(word.word(), move |out| monitor.write_word(word, number, now, wall, out)) {
+        match self.monitor.words.enqueue(word.word(), move |out| monitor.write_word(word, number, now, wall, out)) {
             Ok((reply, worker)) => {
                 if let Some(worker) = worker {
                     // A thread that this one starts would be pinned to its core.
@@ -76,7 +76,7 @@ impl ClientShard {
                 self.words.callers.borrow_mut().push_back(Caller { cnxn, reply, has_begun: false });
                 self.words.arrived.notify();
             }
-            Err(error) => self.cnxns.borrow_mut().answer_text(cnxn, failure_text(error).as_bytes()),
+            Err(error) => self.cnxns.borrow_mut().finish_text(cnxn, failure_text(error).as_bytes()),
         }
     }
 
@@ -130,11 +130,11 @@ impl Caller {
                 self.has_begun = true;
                 return Served::Continued;
             }
-            Poll::Ready(Ok(Piece { bytes, is_last: true })) => cnxns.answer_text(self.cnxn, &bytes),
+            Poll::Ready(Ok(Piece { bytes, is_last: true })) => cnxns.finish_text(self.cnxn, &bytes),
             Poll::Ready(Err(error)) => {
                 // The last piece may have ended within a line.
                 let line_end = if self.has_begun { "\n" } else { "" };
-                cnxns.answer_text(self.cnxn, format!("{line_end}{}", failure_text(error)).as_bytes());
+                cnxns.finish_text(self.cnxn, format!("{line_end}{}", failure_text(error)).as_bytes());
             }
         }
         Served::Ended

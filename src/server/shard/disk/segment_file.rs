@@ -12,7 +12,7 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
 
-use ringkeeper_core::log::records::{Allocate, Blocks, Memory, ordinary_memory};
+use ringkeeper_core::log::records::{Allocate, Blocks, Memory, heap_memory};
 use ringkeeper_storage::fs::mmap::MappedWriter;
 use rustix::fs::{FlockOperation, flock};
 use tracing::Dispatch;
@@ -109,7 +109,7 @@ fn keep_buffer(buffer: Vec<u8>) {
 fn spare_or_new_buffer(bytes: usize) -> Box<dyn Memory> {
     match SPARE_BUFFERS.with_borrow_mut(Vec::pop) {
         Some(spare) if spare.len() >= bytes => Box::new(spare),
-        _ => ordinary_memory(bytes),
+        _ => heap_memory(bytes),
     }
 }
 

@@ -28,7 +28,7 @@ use ringkeeper_core::zab::peer::{Event, Stored};
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::history::replace::StagedSnapshot;
-use ringkeeper_storage::log::{apache_guard, segments};
+use ringkeeper_storage::log::{apache_blocker, segments};
 use ringkeeper_storage::snapshot;
 use ringkeeper_storage::snapshot::compression::Compression;
 
@@ -183,23 +183,23 @@ impl Upkeep {
     /// Tells the ensemble's server which part that is.
     pub fn tell_stored(&self) {
         if self.ordering_shard.is_of_ensemble() {
-            self.ordering_shard.happened([Event::Stored(self.stored())]);
+            self.ordering_shard.handle_events([Event::Stored(self.stored())]);
         }
     }
 
-    /// Keeps the log after this transaction until [`Upkeep::needs_log_no_more`] for this link.
-    pub fn keep_log(&self, link: LearnerLinkId, after: Zxid) {
-        self.rules.borrow_mut().keep_log(link, after);
+    /// Keeps the log after this transaction until [`Upkeep::unpin_log`] for this link.
+    pub fn pin_log(&self, link: LearnerLinkId, after: Zxid) {
+        self.rules.borrow_mut().pin_log(link, after);
     }
 
-    /// Ends [`Upkeep::keep_log`] for this link.
-    pub fn needs_log_no_more(&self, link: LearnerLinkId) {
-        self.rules.borrow_mut().needs_log_no_more(link);
+    /// Ends [`Upkeep::pin_log`] for this link.
+    pub fn unpin_log(&self, link: LearnerLinkId) {
+        self.rules.borrow_mut().unpin_log(link);
     }
 
     /// Learners get nothing from the log up to this transaction, because it is damaged.
-    pub fn distrust_log(&self, through: Zxid) {
-        self.rules.borrow_mut().distrust_log(through);
+    pub fn mark_log_unreadable(&self, through: Zxid) {
+        self.rules.borrow_mut().mark_log_unreadable(through);
         self.tell_stored();
     }
 
@@ -207,10 +207,10 @@ impl Upkeep {
         let _nobody_else = self.segment_files.lock().await;
         let dir = self.dirs.log.clone();
         let to_look_at = self.dirs.log.clone();
-        if self.is_stopped.get() || runtime::blocking(move || apache_guard::is_set(&to_look_at)).await {
+        if self.is_stopped.get() || runtime::blocking(move || apache_blocker::is_set(&to_look_at)).await {
             return Ok(());
         }
-        runtime::at_files(move || apache_guard::set(&dir)).await
+        runtime::file_io(move || apache_blocker::set(&dir)).await
     }
 }
 

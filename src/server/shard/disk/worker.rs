@@ -32,11 +32,11 @@ impl DiskWorker {
     /// Does disk work step by step.
     pub async fn work(self: Rc<Self>, (mut work, mut step): (DiskWork, Step)) {
         loop {
-            self.ordering_shard.test_hook.tell(DriverEvent::DiskStep(self.ordering_shard.ordering(), &step));
+            self.ordering_shard.test_hook.emit(DriverEvent::DiskStep(self.ordering_shard.ordering(), &step));
             let done = match step {
                 Step::SaveEpochs(epochs) => self.save_epochs(epochs).await,
                 Step::SaveEpochsLater(epochs, pause_ms) => {
-                    self.ordering_shard.happened([Event::EpochsUnsaved]);
+                    self.ordering_shard.handle_events([Event::EpochsUnsaved]);
                     runtime::sleep(Duration::from_millis(pause_ms)).await;
                     self.save_epochs(epochs).await
                 }
@@ -47,9 +47,9 @@ impl DiskWorker {
                     .map(|(data_tree, differs)| StepResult::Read(Box::new(data_tree), differs)),
                 Step::Cut(zxid, is_own_tail) => self.upkeep.cut(zxid, is_own_tail).await.map(StepResult::Cut),
                 Step::Replace(source) => self.upkeep.replace(source).await.map(|()| StepResult::Written),
-                Step::KeepFiles => self.upkeep.keep_files().await.map(StepResult::Aside),
-                Step::SetAside => self.upkeep.set_aside().await.map(StepResult::Aside),
-                Step::Tell(event) => return self.ordering_shard.happened([event]),
+                Step::KeepFiles => self.upkeep.keep_files().await.map(StepResult::Moved),
+                Step::SetAside => self.upkeep.set_aside().await.map(StepResult::Moved),
+                Step::Emit(event) => return self.ordering_shard.handle_events([event]),
                 Step::Fail(why) => return self.ordering_shard.fail(why),
             };
             step = work.next(done.map_err(Failure::from));
@@ -59,7 +59,7 @@ impl DiskWorker {
     async fn save_epochs(&self, epochs: Epochs) -> Result<StepResult, StorageError> {
         let dir = self.snapshot_dir.clone();
         let saved = self.saved_epochs.take();
-        runtime::at_files(move || epoch::save(&dir, epochs, saved)).await?;
+        runtime::file_io(move || epoch::save(&dir, epochs, saved)).await?;
         self.saved_epochs.set(Some(epochs));
         Ok(StepResult::Written)
     }

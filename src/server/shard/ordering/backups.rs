@@ -19,7 +19,7 @@ use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::{Epoch, Zxid};
 use ringkeeper_core::zab::effect::Mode;
-use ringkeeper_core::zab::peer::restore::{epoch_beyond, last_of};
+use ringkeeper_core::zab::peer::restore::{epoch_after, last_of};
 use ringkeeper_core::zab::peer::{Event, Peer};
 use ringkeeper_storage::directory::BEFORE_RESTORE;
 use ringkeeper_storage::meta::epoch;
@@ -111,14 +111,14 @@ impl Backups {
     fn end_alone(&self, last: Zxid) -> Result<Zxid, String> {
         let ordering = self.ordering_shard.ordering().borrow();
         let (newest, _) = ordering.safe_state().ok_or("the server serves no clients at the moment")?;
-        Ok(last_of(epoch_beyond(last.max(newest.tree().zxid()))))
+        Ok(last_of(epoch_after(last.max(newest.tree().zxid()))))
     }
 
     async fn replace_alone(&self, data_tree: DataTree, source: SnapshotSource) -> Result<(), String> {
         self.ordering_shard.stop_serving();
         loop {
-            match self.ordering_shard.closing() {
-                ShutdownState::Waits => runtime::sleep(PAUSE).await,
+            match self.ordering_shard.shutdown_state() {
+                ShutdownState::Pending => runtime::sleep(PAUSE).await,
                 ShutdownState::Complete(_) => break,
                 ShutdownState::Incomplete => {
                     self.ordering_shard.serve_again(None);
@@ -128,7 +128,7 @@ impl Backups {
         }
         let dir = self.config.snapshot_dir();
         let next = Epoch(source.tree.zxid().epoch()).next();
-        if let Err(error) = runtime::at_files(move || epoch::raise(&dir, next)).await {
+        if let Err(error) = runtime::file_io(move || epoch::raise(&dir, next)).await {
             self.ordering_shard.serve_again(None);
             return Err(error.to_string());
         }
@@ -150,27 +150,27 @@ impl Backups {
 
     /// The last zxid of an epoch of this leader that is later than `last`.
     async fn end_of_epoch(&self, last: Zxid) -> Result<Zxid, String> {
-        let least = epoch_beyond(last);
+        let least = epoch_after(last);
         let begin = runtime::now();
-        let mut epoch = self.peer(Peer::may_begin_again)?;
+        let mut epoch = self.peer(Peer::check_restore)?;
         if epoch < least {
-            self.ordering_shard.happened([Event::SkipEpochs(least)]);
+            self.ordering_shard.handle_events([Event::SkipEpochs(least)]);
         }
         while epoch < least {
             if runtime::now() - begin > EPOCH_TIMEOUT {
                 return Err(format!("the ensemble did not reach epoch {least} within {EPOCH_TIMEOUT:?}"));
             }
             runtime::sleep(PAUSE).await;
-            epoch = self.peer(Peer::may_begin_again).unwrap_or(epoch);
+            epoch = self.peer(Peer::check_restore).unwrap_or(epoch);
         }
         Ok(last_of(epoch))
     }
 
     async fn begin_again(&self, data_tree: DataTree, zxid: Zxid) -> Result<(), String> {
-        if self.peer(Peer::may_begin_again).map(last_of) != Ok(zxid) {
+        if self.peer(Peer::check_restore).map(last_of) != Ok(zxid) {
             return Err("leadership changed during the restore, and the ensemble keeps its state: try again".to_owned());
         }
-        self.ordering_shard.happened([Event::RestoreBackup(Box::new(data_tree))]);
+        self.ordering_shard.handle_events([Event::RestoreBackup(Box::new(data_tree))]);
         loop {
             let (mode, committed) = self.peer(|peer| (peer.mode(), peer.state().map(|(_, committed)| committed)));
             match mode {

@@ -32,7 +32,7 @@ pub struct GracefulShutdown {
 
 impl GracefulShutdown {
     /// Requests a clean stop.
-    pub fn ask(&self) {
+    pub fn request(&self) {
         self.asked.store(true, Ordering::Release);
     }
 
@@ -50,8 +50,8 @@ pub async fn close_when_asked(closing: &GracefulShutdown, ordering_shard: Rc<Ord
     }
     ordering_shard.stop_ordering();
     let is_complete = loop {
-        match ordering_shard.closing() {
-            ordering::ShutdownState::Waits => runtime::sleep(POLL).await,
+        match ordering_shard.shutdown_state() {
+            ordering::ShutdownState::Pending => runtime::sleep(POLL).await,
             ordering::ShutdownState::Complete(zxid) => break Some(zxid),
             ordering::ShutdownState::Incomplete => break None,
         }

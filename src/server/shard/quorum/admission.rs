@@ -95,7 +95,7 @@ impl Admission {
                 Some(shown) if addresses.iter().any(|at| trust::is_for_server(shown, at.host.as_str())) => {}
                 _ => return Err(wrong_name("its host name")),
             }
-            check_revoked(tls, connecting.shown(channel)).await
+            check_revoked(tls, connecting.presented_chain(channel)).await
         };
         self.in_time(secure(stream, channel, &self.turns, check)).await
     }
@@ -123,7 +123,7 @@ impl Admission {
             let check = async |channel: &Channel| {
                 context.check_resumed(channel).map_err(|error| refused(&trust::explain(&error)))?;
                 self.check_name(tls, channel, ip)?;
-                check_revoked(tls, context.shown(channel.peer_certificates())).await
+                check_revoked(tls, context.presented_chain(channel.peer_certificates())).await
             };
             secure(stream, channel, &self.turns, check).await
         })

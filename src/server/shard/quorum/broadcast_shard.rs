@@ -118,7 +118,7 @@ impl BroadcastShard {
         pump_in(commands, move |message| match message {
             ToBroadcast::Commands(commands, bytes) => {
                 for command in commands {
-                    port.carry_out(command);
+                    port.execute(command);
                 }
                 commanded.fetch_sub(bytes, Relaxed);
             }
@@ -169,7 +169,7 @@ impl RemoteOwner {
 }
 
 impl LinkOwner for RemoteOwner {
-    fn happened(self: &Rc<Self>, events: impl IntoIterator<Item = Event>) {
+    fn handle_events(self: &Rc<Self>, events: impl IntoIterator<Item = Event>) {
         let (waiting, waiting_bytes) = &mut *self.events.borrow_mut();
         let before = waiting.len();
         waiting.extend(events);
@@ -187,39 +187,39 @@ impl LinkOwner for RemoteOwner {
         self.report(Report::Failed(why));
     }
 
-    fn to_send(&self, link: LearnerLinkId, message: Bytes) -> Bytes {
-        self.gossip.add_to(link, message)
+    fn before_send(&self, link: LearnerLinkId, message: Bytes) -> Bytes {
+        self.gossip.attach_to(link, message)
     }
 
-    fn received(&self, link: LearnerLinkId, packet: &mut Packet) {
-        self.gossip.take_from(link, packet);
+    fn after_receive(&self, link: LearnerLinkId, packet: &mut Packet) {
+        self.gossip.detach_from(link, packet);
     }
 
-    /// [`RemoteBroadcast::carry_out`] has done so, before the segments could be reused.
-    fn keep_log(&self, _: LearnerLinkId, _: Zxid) {}
+    /// [`RemoteBroadcast::execute`] has done so, before the segments could be reused.
+    fn pin_log(&self, _: LearnerLinkId, _: Zxid) {}
 
-    fn needs_log_no_more(&self, link: LearnerLinkId) {
+    fn unpin_log(&self, link: LearnerLinkId) {
         self.report(Report::NeedsLogNoMore(link));
     }
 
-    fn log_is_unread(&self, link: LearnerLinkId, through: Zxid) {
+    fn on_log_unreadable(&self, link: LearnerLinkId, through: Zxid) {
         self.report(Report::LogIsUnread(link, through));
     }
 
-    fn link_begins(&self, link: LearnerLinkId, remote: String) {
+    fn on_link_opened(&self, link: LearnerLinkId, remote: String) {
         self.telemetry.learner_connected(link, remote, self.clock.wall());
     }
 
-    fn link_is_gone(&self, link: LearnerLinkId) {
-        self.telemetry.learner_gone(link);
+    fn on_link_closed(&self, link: LearnerLinkId) {
+        self.telemetry.learner_disconnected(link);
         self.gossip.forget(link);
     }
 
-    fn messages_wait(&self, link: LearnerLinkId, messages: usize) {
+    fn record_queue_length(&self, link: LearnerLinkId, messages: usize) {
         self.telemetry.learner_queue(link, messages);
     }
 
-    fn message_waited(&self, link: LearnerLinkId, waited: Duration) {
+    fn record_queue_time(&self, link: LearnerLinkId, waited: Duration) {
         self.telemetry.learner_waited(link, waited);
     }
 }
@@ -267,12 +267,12 @@ impl BroadcastChannels {
 
 impl<S: LinkOwner> RemoteBroadcast<S> {
     /// Adds a command to the next message.
-    pub fn carry_out(&self, command: Command) {
+    pub fn execute(&self, command: Command) {
         let (commands, bytes) = &mut *self.commands.borrow_mut();
         *bytes += size_of::<Command>();
         match &command {
             Command::Send(_, Outgoing::Bytes(message)) => *bytes += message.len(),
-            Command::Send(link, Outgoing::Log(diff)) => self.server.keep_log(*link, diff.after),
+            Command::Send(link, Outgoing::Log(diff)) => self.server.pin_log(*link, diff.after),
             _ => {}
         }
         commands.push(command);
@@ -297,15 +297,15 @@ impl<S: LinkOwner> RemoteBroadcast<S> {
     fn take(&self, report: Report) {
         match report {
             Report::Events(events, bytes) => {
-                self.server.happened(events);
+                self.server.handle_events(events);
                 if self.server.is_busy() {
                     self.handled.push(bytes);
                 } else {
                     self.backlogs.reported.fetch_sub(bytes, Relaxed);
                 }
             }
-            Report::NeedsLogNoMore(link) => self.server.needs_log_no_more(link),
-            Report::LogIsUnread(link, through) => self.server.log_is_unread(link, through),
+            Report::NeedsLogNoMore(link) => self.server.unpin_log(link),
+            Report::LogIsUnread(link, through) => self.server.on_log_unreadable(link, through),
             Report::Failed(why) => self.server.fail(why),
             Report::Drained => self.drained.notify(),
         }

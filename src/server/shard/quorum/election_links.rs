@@ -1,6 +1,6 @@
 //! Drives [`Elections`]: the sockets of election ports, and the timer.
 //!
-//! [`Peers::start`] runs it on the current executor. It never waits for another server, so a slow, silent or invalid
+//! [`ElectionDriver::start`] runs it on the current executor. It never waits for another server, so a slow, silent or invalid
 //! connection delays no other.
 
 use std::cell::{Cell, RefCell};
@@ -133,7 +133,7 @@ fn bind_with_retries(
 }
 
 /// The elections on one executor.
-pub struct Peers {
+pub struct ElectionDriver {
     elections: RefCell<Elections>,
     wires: RefCell<BTreeMap<ElectionLinkId, Rc<Wire>>>,
     admission: Admission,
@@ -192,7 +192,7 @@ impl Wire {
     }
 }
 
-impl Peers {
+impl ElectionDriver {
     /// Starts elections on this executor. They accept from the sockets of the port (see [`bind`]), take `events`,
     /// and answer in `reports`. The first event must be [`ringkeeper_core::zab::election::Event::Look`]. Names are
     /// resolved on the executor's helper threads, at most one for each peer.
@@ -204,7 +204,7 @@ impl Peers {
         reports: Rc<Queue<Report>>,
         names: Rc<Resolver>,
         clock: Clock,
-    ) -> Rc<Peers> {
+    ) -> Rc<ElectionDriver> {
         let settings = Settings {
             my_id: ensemble.my_id,
             timing: ensemble.election,
@@ -215,7 +215,7 @@ impl Peers {
             leader_timeout_ms: ensemble.leader_timeout.map(|timeout| timeout.as_millis() as u64),
             hang_timeout_ms: ensemble.hang_timeout.as_millis() as u64,
         };
-        let peers = Rc::new(Peers {
+        let peers = Rc::new(ElectionDriver {
             elections: RefCell::new(Elections::new(settings, &ensemble.view)),
             wires: RefCell::default(),
             admission: Admission::new(ensemble, login, Rc::clone(&names), ensemble.hello_timeout),
@@ -262,8 +262,8 @@ impl Peers {
     }
 
     /// Lets a test look at the state of the elections.
-    pub fn look<T>(&self, look: impl FnOnce(&Elections) -> T) -> T {
-        look(&self.elections.borrow())
+    pub fn inspect<T>(&self, f: impl FnOnce(&Elections) -> T) -> T {
+        f(&self.elections.borrow())
     }
 
     /// A server whose connection has ended without the elections knowing it. There should never be one.
@@ -422,7 +422,7 @@ impl Peers {
     }
 }
 
-impl PortOwner for Peers {
+impl PortOwner for ElectionDriver {
     fn port(&self) -> &RefCell<MovingPort> {
         &self.port
     }
@@ -465,7 +465,7 @@ struct ElectionBuffers {
 impl ElectionBuffers {
     /// Runs a connection from the hello to its end.
     async fn hold(
-        peers: &Rc<Peers>,
+        peers: &Rc<ElectionDriver>,
         link: ElectionLinkId,
         wire: &Wire,
         mut stream: Stream,
@@ -489,7 +489,7 @@ impl ElectionBuffers {
     /// Sends the hello, and logs in if configured. Other output waits.
     async fn introduce(
         &mut self,
-        peers: &Peers,
+        peers: &ElectionDriver,
         wire: &Wire,
         stream: &mut Stream,
         addresses: &[HostPort],
@@ -508,7 +508,7 @@ impl ElectionBuffers {
     /// Reads the hello of a connecting server, and authenticates it if configured.
     async fn welcome(
         &mut self,
-        peers: &Rc<Peers>,
+        peers: &Rc<ElectionDriver>,
         link: ElectionLinkId,
         wire: &Wire,
         stream: &mut Stream,
@@ -555,7 +555,7 @@ impl ElectionBuffers {
     /// the connection.
     fn turn(
         &mut self,
-        peers: &Rc<Peers>,
+        peers: &Rc<ElectionDriver>,
         link: ElectionLinkId,
         wire: &Wire,
         stream: &mut Stream,

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ringkeeper_core::node::elections::{Event, Report};
 
-use super::election_links::{ElectionPort, Peers};
+use super::election_links::{ElectionDriver, ElectionPort};
 use super::resolver::Resolver;
 use crate::config::EnsembleConfig;
 use crate::runtime::{self, Receiver, Sender};
@@ -50,7 +50,7 @@ impl ElectionShard {
         reconfig_enabled: bool,
         names: Resolver,
         clock: Clock,
-    ) -> Rc<Peers> {
+    ) -> Rc<ElectionDriver> {
         let receiver = self.events.connect().await;
         let sender = self.reports.connect().await;
         let events = Rc::new(Queue::default());
@@ -59,7 +59,7 @@ impl ElectionShard {
         let reported = Rc::clone(&reports);
         runtime::spawn(pump_in(receiver, move |event| received.push(event)));
         runtime::spawn(async move { while sender.send(reported.next().await).await {} });
-        Peers::start(ensemble, reconfig_enabled, self.port, events, reports, Rc::new(names), clock)
+        ElectionDriver::start(ensemble, reconfig_enabled, self.port, events, reports, Rc::new(names), clock)
     }
 }
 

@@ -67,14 +67,14 @@ async fn save(dirs: DataDirs, saved: (Identity, Zxid), saves: Rc<Queue<Save>>, e
             Save::Positions { positions, .. } => committed = positions.own.zxid,
         }
         let identity = identity.clone();
-        let result = runtime::at_files(move || {
+        let result = runtime::file_io(move || {
             let dir = &dirs.snapshots;
             // Apache's guide for a restore moves the files of a running server away.
             if matches!(save, Save::Identity(_)) || identity.has_id() && !dir.join(IDENTITY).exists() {
                 identity::save(dir, &identity)?;
             }
             match save {
-                Save::Loss(zxid) => identity::note_loss(dir, zxid)?,
+                Save::Loss(zxid) => identity::record_loss(dir, zxid)?,
                 Save::Identity(_) => {}
                 Save::Positions { positions, is_durable } => identity::save_positions(dir, &positions, is_durable)?,
             }

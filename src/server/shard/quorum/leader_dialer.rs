@@ -75,7 +75,7 @@ impl<S: LinkOwner> LeaderDialer<S> {
                 Err(event) => break event,
             }
         };
-        self.links.server.happened([event]);
+        self.links.server.handle_events([event]);
     }
 
     /// Sets up TLS and logs in on an outgoing connection, if configured. Also returns the bytes that follow the login.

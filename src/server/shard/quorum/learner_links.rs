@@ -141,7 +141,7 @@ impl<S: LinkOwner> LearnerLinks<S> {
         loop {
             runtime::sleep(QUEUES_PAUSE).await;
             for (link, found) in self.links.borrow().iter() {
-                self.server.messages_wait(*link, found.out.waiting());
+                self.server.record_queue_length(*link, found.out.waiting());
                 found.times_next.set(true);
             }
         }
@@ -164,13 +164,13 @@ impl<S: LinkOwner> LearnerLinks<S> {
     pub fn send(&self, link: LearnerLinkId, outgoing: Outgoing) {
         let Some(found) = self.links.borrow().get(&link).cloned() else {
             if let Outgoing::Log(_) = outgoing {
-                self.server.needs_log_no_more(link);
+                self.server.unpin_log(link);
             }
             return;
         };
         let outgoing = match outgoing {
             Outgoing::Bytes(bytes) => {
-                let bytes = self.server.to_send(link, bytes);
+                let bytes = self.server.before_send(link, bytes);
                 Outgoing::Bytes(match found.adapt(&bytes) {
                     Cow::Owned(adapted) => adapted.into(),
                     Cow::Borrowed(_) => bytes,
@@ -179,7 +179,7 @@ impl<S: LinkOwner> LearnerLinks<S> {
             outgoing => outgoing,
         };
         if let Outgoing::Log(diff) = &outgoing {
-            self.server.keep_log(link, diff.after);
+            self.server.pin_log(link, diff.after);
         }
         let mut backlog = found.backlog.get();
         let added = backlog.add(&outgoing);
@@ -196,22 +196,22 @@ impl<S: LinkOwner> LearnerLinks<S> {
                 self.close(link, &why);
                 let server = Rc::clone(&self.server);
                 // Not directly, because the server is still handling an event.
-                runtime::spawn(async move { server.happened([Event::LinkLost(link, why)]) });
+                runtime::spawn(async move { server.handle_events([Event::LinkLost(link, why)]) });
             }
         }
     }
 
     /// Handles a part of the log that was promised to a learner and cannot be read. The learner connects again, and
     /// gets a snapshot instead.
-    fn log_is_unread(&self, link: LearnerLinkId, through: Zxid, why: &str) {
+    fn on_log_unreadable(&self, link: LearnerLinkId, through: Zxid, why: &str) {
         tracing::error!(
             "The log up to {through} cannot be sent to a learner: {why}. Learners that need this part of the log get a \
              snapshot instead"
         );
-        self.server.needs_log_no_more(link);
-        self.server.log_is_unread(link, through);
+        self.server.unpin_log(link);
+        self.server.on_log_unreadable(link, through);
         if self.links.borrow_mut().remove(&link).is_some() {
-            self.server.happened([Event::LinkLost(link, "its part of the log cannot be read".to_owned())]);
+            self.server.handle_events([Event::LinkLost(link, "its part of the log cannot be read".to_owned())]);
         }
     }
 
@@ -220,7 +220,7 @@ impl<S: LinkOwner> LearnerLinks<S> {
         if let Some(found) = self.links.borrow_mut().remove(&link) {
             tracing::info!("Closing link {link}: {why}");
             found.ended.set(true);
-            self.server.needs_log_no_more(link);
+            self.server.unpin_log(link);
             found.out.push(Queued::End);
             runtime::spawn(async move {
                 runtime::sleep(CLOSE_TIMEOUT).await;
@@ -238,7 +238,7 @@ impl<S: LinkOwner> LearnerLinks<S> {
         drop(stream.tcp().set_nodelay(true));
         stream.tcp().limit_backoff(RETRANSMIT_MS_MAX);
         let remote = stream.tcp().peer_addr().map_or_else(|error| error.to_string(), |addr| addr.to_string());
-        self.server.link_begins(id, remote);
+        self.server.on_link_opened(id, remote);
         let link = Rc::new(Link { closer: stream.tcp().closer().ok(), ..Link::default() });
         self.links.borrow_mut().insert(id, Rc::clone(&link));
         let stream = LearnerStream::new(stream);
@@ -247,7 +247,7 @@ impl<S: LinkOwner> LearnerLinks<S> {
         self.sending.set(self.sending.get() + 1);
         runtime::spawn(async move {
             if let Err(SendError::Unread(through, why)) = write_all(id, link, stream, &links).await {
-                links.log_is_unread(id, through, &why);
+                links.on_log_unreadable(id, through, &why);
             }
             links.sending.set(links.sending.get() - 1);
         });
@@ -258,16 +258,16 @@ impl<S: LinkOwner> LearnerLinks<S> {
             // Run after the caller has reported the link.
             future::yield_now().await;
             let error = links.read(id, read, incoming).await;
-            links.server.link_is_gone(id);
+            links.server.on_link_closed(id);
             // Report nothing if this side has closed it.
             if let Some(link) = links.links.borrow_mut().remove(&id) {
                 link.ended.set(true);
-                links.server.needs_log_no_more(id);
+                links.server.unpin_log(id);
                 link.out.push(Queued::End);
             } else {
                 return;
             }
-            links.server.happened([Event::LinkLost(id, error.to_string())]);
+            links.server.handle_events([Event::LinkLost(id, error.to_string())]);
         });
         id
     }
@@ -284,15 +284,15 @@ impl<S: LinkOwner> LearnerLinks<S> {
             let taken = incoming.take_events(&mut events);
             for event in &mut events {
                 if let Event::Packet(link, packet) = event {
-                    self.server.received(*link, packet);
-                    if !self.sends_create2 && packet.is_from_apaches_learner() {
+                    self.server.after_receive(*link, packet);
+                    if !self.sends_create2 && packet.is_from_apache_learner() {
                         self.links.borrow().get(link).inspect(|link| link.replaces_create2.set(true));
                     }
                 }
             }
             let is_more_wanted = events.is_empty();
             if !is_more_wanted {
-                self.server.happened(events.drain(..));
+                self.server.handle_events(events.drain(..));
                 events.shrink_to(EVENTS_KEPT);
             }
             if let Err(why) = taken {
@@ -330,7 +330,7 @@ impl<S: LinkOwner> Transfer<'_, S> {
     fn gets_on(&mut self) {
         if runtime::now() - self.told >= PROGRESS_PAUSE {
             self.told = runtime::now();
-            self.server.happened([Event::Progress(self.link)]);
+            self.server.handle_events([Event::Progress(self.link)]);
         }
     }
 }
@@ -364,7 +364,7 @@ async fn write_all<S: LinkOwner>(
             Some(Queued::Send(Outgoing::Snapshot(source))) => send_snapshot(&link, &stream, source, transfer).await?,
             Some(Queued::Send(Outgoing::Log(diff))) => {
                 let sent = send_log(&link, &stream, &links.log_dir, diff, transfer).await;
-                links.server.needs_log_no_more(id);
+                links.server.unpin_log(id);
                 if let Err(unsent) = sent {
                     // Messages after this one must not arrive without it.
                     stream.close().await;
@@ -374,7 +374,7 @@ async fn write_all<S: LinkOwner>(
             Some(Queued::Send(Outgoing::Committed(transactions))) => {
                 send_committed(&link, &stream, &links.rounds, transactions, transfer).await?;
             }
-            Some(Queued::Timer(since)) => links.server.message_waited(id, runtime::now() - since),
+            Some(Queued::Timer(since)) => links.server.record_queue_time(id, runtime::now() - since),
             Some(Queued::End) => {
                 stream.close().await;
                 return Ok(());

@@ -75,7 +75,7 @@ impl<S: LinkOwner> LearnerPort<S> {
         }
     }
 
-    pub fn carry_out(self: &Rc<Self>, command: Command) {
+    pub fn execute(self: &Rc<Self>, command: Command) {
         match command {
             Command::Send(link, outgoing) => self.links.send(link, outgoing),
             Command::Close(link, why) => self.links.close(link, &why),
@@ -131,7 +131,7 @@ impl<S: LinkOwner> LearnerPort<S> {
             _ if port.is_closed() => {}
             Ok((stream, received)) => {
                 let link = self.links.begin(stream, received, self.packet_bytes_max);
-                self.links.server.happened([Event::LearnerConnected(link)]);
+                self.links.server.handle_events([Event::LearnerConnected(link)]);
             }
             Err(error) => {
                 tracing::warn!("Refused the connection of {peer} to the learner port: {error}");

@@ -15,7 +15,7 @@ use crate::shard::ordering::OrderingShard;
 /// The server at this end of learner links.
 pub trait LinkOwner: 'static {
     /// Passes events to the server, in order.
-    fn happened(self: &Rc<Self>, events: impl IntoIterator<Item = Event>);
+    fn handle_events(self: &Rc<Self>, events: impl IntoIterator<Item = Event>);
 
     /// Whether the learner's disk or a client shard is behind, so that links are left unread.
     fn is_busy(&self) -> bool;
@@ -24,29 +24,29 @@ pub trait LinkOwner: 'static {
     fn fail(&self, why: String);
 
     /// Sees each message before it is sent, and may change it.
-    fn to_send(&self, link: LearnerLinkId, message: Bytes) -> Bytes;
+    fn before_send(&self, link: LearnerLinkId, message: Bytes) -> Bytes;
 
     /// Sees each packet before the server gets it, and may change it.
-    fn received(&self, link: LearnerLinkId, packet: &mut Packet);
+    fn after_receive(&self, link: LearnerLinkId, packet: &mut Packet);
 
-    /// Keeps the log after this transaction until [`LinkOwner::needs_log_no_more`] for this link.
-    fn keep_log(&self, link: LearnerLinkId, after: Zxid);
+    /// Keeps the log after this transaction until [`LinkOwner::unpin_log`] for this link.
+    fn pin_log(&self, link: LearnerLinkId, after: Zxid);
 
-    fn needs_log_no_more(&self, link: LearnerLinkId);
+    fn unpin_log(&self, link: LearnerLinkId);
 
     /// The log up to this transaction is unreadable, and was to be sent over this link. Learners get snapshots instead.
-    fn log_is_unread(&self, link: LearnerLinkId, through: Zxid);
+    fn on_log_unreadable(&self, link: LearnerLinkId, through: Zxid);
 
     /// A link begins. `remote` is the address of its other end.
-    fn link_begins(&self, link: LearnerLinkId, remote: String);
+    fn on_link_opened(&self, link: LearnerLinkId, remote: String);
 
-    fn link_is_gone(&self, link: LearnerLinkId);
+    fn on_link_closed(&self, link: LearnerLinkId);
 
     /// Reports for monitoring how many messages wait to be sent.
-    fn messages_wait(&self, link: LearnerLinkId, messages: usize);
+    fn record_queue_length(&self, link: LearnerLinkId, messages: usize);
 
     /// Reports for monitoring how long a message has waited.
-    fn message_waited(&self, link: LearnerLinkId, waited: Duration);
+    fn record_queue_time(&self, link: LearnerLinkId, waited: Duration);
 }
 
 /// The server, as the links on the core of its ordering shard see it.
@@ -56,8 +56,8 @@ pub struct LinkedServer {
 }
 
 impl LinkOwner for LinkedServer {
-    fn happened(self: &Rc<Self>, events: impl IntoIterator<Item = Event>) {
-        self.ordering_shard.happened(events);
+    fn handle_events(self: &Rc<Self>, events: impl IntoIterator<Item = Event>) {
+        self.ordering_shard.handle_events(events);
     }
 
     fn is_busy(&self) -> bool {
@@ -68,39 +68,39 @@ impl LinkOwner for LinkedServer {
         self.ordering_shard.fail(why);
     }
 
-    fn to_send(&self, link: LearnerLinkId, message: Bytes) -> Bytes {
-        self.ordering_shard.gossip.add_to(link, message)
+    fn before_send(&self, link: LearnerLinkId, message: Bytes) -> Bytes {
+        self.ordering_shard.gossip.attach_to(link, message)
     }
 
-    fn received(&self, link: LearnerLinkId, packet: &mut Packet) {
-        self.ordering_shard.gossip.take_from(link, packet);
+    fn after_receive(&self, link: LearnerLinkId, packet: &mut Packet) {
+        self.ordering_shard.gossip.detach_from(link, packet);
     }
 
-    fn keep_log(&self, link: LearnerLinkId, after: Zxid) {
-        self.upkeep.keep_log(link, after);
+    fn pin_log(&self, link: LearnerLinkId, after: Zxid) {
+        self.upkeep.pin_log(link, after);
     }
 
-    fn needs_log_no_more(&self, link: LearnerLinkId) {
-        self.upkeep.needs_log_no_more(link);
+    fn unpin_log(&self, link: LearnerLinkId) {
+        self.upkeep.unpin_log(link);
     }
 
-    fn log_is_unread(&self, _: LearnerLinkId, through: Zxid) {
-        self.upkeep.distrust_log(through);
+    fn on_log_unreadable(&self, _: LearnerLinkId, through: Zxid) {
+        self.upkeep.mark_log_unreadable(through);
     }
 
-    fn link_begins(&self, link: LearnerLinkId, remote: String) {
+    fn on_link_opened(&self, link: LearnerLinkId, remote: String) {
         self.ordering_shard.learner_connected(link, remote);
     }
 
-    fn link_is_gone(&self, link: LearnerLinkId) {
-        self.ordering_shard.learner_gone(link);
+    fn on_link_closed(&self, link: LearnerLinkId) {
+        self.ordering_shard.learner_disconnected(link);
     }
 
-    fn messages_wait(&self, link: LearnerLinkId, messages: usize) {
+    fn record_queue_length(&self, link: LearnerLinkId, messages: usize) {
         self.ordering_shard.learner_queue(link, messages);
     }
 
-    fn message_waited(&self, link: LearnerLinkId, waited: Duration) {
+    fn record_queue_time(&self, link: LearnerLinkId, waited: Duration) {
         self.ordering_shard.learner_waited(link, waited);
     }
 }

@@ -297,7 +297,7 @@ impl Ensemble {
                     send(index_of(to), Some(notification));
                 }
                 election::Effect::Elected(elected) => process.role = Role::Elected(index_of(elected.vote.leader)),
-                election::Effect::Adopt(_) | election::Effect::VoterLooks(..) => {}
+                election::Effect::Adopt(_) | election::Effect::VoterLooking(..) => {}
             }
         }
         if is_saved {

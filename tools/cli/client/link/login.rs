@@ -27,7 +27,7 @@ impl Link {
     /// Handles the answer to the last token.
     pub(super) fn on_token(&mut self, header: ReplyHeader, body: &[u8]) {
         let Some((_, mut exchange)) = self.login.take() else { return };
-        match exchange.on_answer(header.err, body) {
+        match exchange.on_reply(header.err, body) {
             Ok(Step::Send(token)) => self.put_token(&token, exchange),
             Ok(Step::Done) => {
                 let state = KeeperState::SaslAuthenticated;

@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use ringkeeper_core::proto::client::{Acl, Id, Stat, perms};
-use ringkeeper_storage::offline::subtree::NOT_KEPT;
+use ringkeeper_storage::offline::subtree::NOT_PRESERVED;
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::progress::Progress;
 
@@ -65,7 +65,7 @@ pub fn import(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failu
         context.out.note(&note);
         context.out.push("warnings", note);
     }
-    context.out.note(NOT_KEPT);
+    context.out.note(NOT_PRESERVED);
     context.out.put("path", root.as_str());
     context.out.put("created", created);
     context.out.put("set", set);

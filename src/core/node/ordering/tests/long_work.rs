@@ -65,8 +65,8 @@ impl Server {
     fn work(&mut self) -> usize {
         self.end_turn();
         let mut turns = 0;
-        while self.ordering.has_more() {
-            self.ordering.do_some(self.now, WallMs(0));
+        while self.ordering.has_deferred_work() {
+            self.ordering.run_deferred(self.now, WallMs(0));
             self.end_turn();
             turns += 1;
         }

@@ -59,7 +59,7 @@ fn a_winner_whose_voter_has_died_steps_down_when_another_one_looks() {
     c.server(2).looking = None;
     c.event(2, Event::Elected(ServerId(2), [1, 2].map(ServerId).into()));
     for (lost, steps_down) in [(BTreeSet::new(), false), ([ServerId(1)].into(), true)] {
-        c.event(2, Event::VoterLooks(ServerId(3), None, lost));
+        c.event(2, Event::VoterLooking(ServerId(3), None, lost));
         c.deliver_all();
         assert_eq!(c.server(2).looking.is_some(), steps_down);
     }
@@ -160,9 +160,9 @@ fn only_a_follower_that_is_not_synchronized_leaves_a_leader_that_looks_again() {
             c.cut.insert((3, 1));
             c.elect();
         }
-        c.event(1, Event::VoterLooks(ServerId(2), None, BTreeSet::new()));
+        c.event(1, Event::VoterLooking(ServerId(2), None, BTreeSet::new()));
         assert!(c.server(1).looking.is_none(), "that is not its leader");
-        c.event(1, Event::VoterLooks(ServerId(3), None, BTreeSet::new()));
+        c.event(1, Event::VoterLooking(ServerId(3), None, BTreeSet::new()));
         assert_eq!(c.server(1).looking.is_none(), is_synchronized);
     }
 }

@@ -115,7 +115,7 @@ fn a_write_is_cut_from_the_log(client_leaves: bool) -> Cluster {
     assert_eq!(c.servers[&1].unflushed().len(), 1);
     c.kill(3);
     if client_leaves {
-        c.event(1, Event::Request(OrderingRequest::Gone(CNXN)));
+        c.event(1, Event::Request(OrderingRequest::Disconnected(CNXN)));
         c.event(1, Event::Tick);
     }
     c.server(3).disk_stuck = false;
@@ -231,7 +231,7 @@ fn requests_of_closed_connections_are_dropped() {
         c.cut.insert((1, 3));
         c.create(1, session, 1, "/too_late");
         c.deliver_all();
-        let close = |c: &mut Cluster| c.event(1, Event::Request(OrderingRequest::Gone(CNXN)));
+        let close = |c: &mut Cluster| c.event(1, Event::Request(OrderingRequest::Disconnected(CNXN)));
         if is_closed_before {
             close(&mut c);
             c.event(1, Event::Tick);
@@ -540,7 +540,7 @@ fn a_replaced_leader_repeats_no_write_of_a_client_that_has_left() {
         c.event(3, Event::Packet(link, Packet::with(PacketKind::Revalidate, Zxid(-1), data)));
     };
     assert!(has_closed(&a_leader_is_falsely_suspected(moves_at_once, moves), 3));
-    let leaves = |c: &mut Cluster, _| c.event(3, Event::Request(OrderingRequest::Gone(CNXN)));
+    let leaves = |c: &mut Cluster, _| c.event(3, Event::Request(OrderingRequest::Disconnected(CNXN)));
     a_leader_is_falsely_suspected(two_writes, leaves).assert_everywhere("/a", false);
 }
 

@@ -164,7 +164,7 @@ fn a_server_without_a_leader_serves_read_only_clients() {
     let password = crate::session::password(global).to_vec();
     c.event(1, Event::Request(OrderingRequest::Attach { cnxn: CNXN, session: global, timeout_ms: 6_000, password }));
     assert!(
-        matches!(c.server(1).answers.drain(..).as_slice(), [OrderingReply::TryAnother(CNXN)]),
+        matches!(c.server(1).answers.drain(..).as_slice(), [OrderingReply::SessionUnknown(CNXN)]),
         "who knows if it lives"
     );
     c.ask(1, session, 7, OpCode::CloseSession, &[]);

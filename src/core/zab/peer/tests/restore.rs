@@ -1,7 +1,7 @@
 //! A restored backup replaces the data of an ensemble.
 
 use super::*;
-use crate::zab::peer::restore::{epoch_beyond, last_of};
+use crate::zab::peer::restore::{epoch_after, last_of};
 
 /// Three servers with a session, `/kept` and `/late`, and a backup from before `/late`.
 fn with_backup() -> (Cluster, DataTree) {
@@ -14,7 +14,7 @@ fn with_backup() -> (Cluster, DataTree) {
 }
 
 fn begin(c: &mut Cluster, backup: DataTree) -> Zxid {
-    let zxid = last_of(c.servers[&3].peer().may_begin_again().expect("it leads"));
+    let zxid = last_of(c.servers[&3].peer().check_restore().expect("it leads"));
     c.event(3, Event::RestoreBackup(Box::new(backup.begin_at(zxid))));
     zxid
 }
@@ -87,9 +87,9 @@ fn a_backup_may_come_from_a_later_epoch() {
     let (mut c, backup) = with_backup();
     let old = Epoch(70).zxid().next();
     let backup = backup.begin_at(old);
-    assert_eq!(epoch_beyond(old), Epoch(70));
-    assert_eq!(epoch_beyond(last_of(Epoch(70))), Epoch(71));
-    c.event(3, Event::SkipEpochs(epoch_beyond(old)));
+    assert_eq!(epoch_after(old), Epoch(70));
+    assert_eq!(epoch_after(last_of(Epoch(70))), Epoch(71));
+    c.event(3, Event::SkipEpochs(epoch_after(old)));
     c.run(2);
     assert_eq!(c.leader(), 3);
     let zxid = begin(&mut c, backup);
@@ -122,7 +122,7 @@ fn skipped_epochs_cost_no_write() {
 #[test]
 fn only_a_leader_without_apache_servers_can_restore() {
     let (mut c, backup) = with_backup();
-    let refusal = |c: &Cluster, id| c.servers[&id].peer().may_begin_again().unwrap_err();
+    let refusal = |c: &Cluster, id| c.servers[&id].peer().check_restore().unwrap_err();
     assert_eq!(refusal(&c, 1), "this server does not lead: ask server 3");
     c.kill(1);
     c.strangers.insert(1);

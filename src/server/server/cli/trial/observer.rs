@@ -208,7 +208,7 @@ impl RunningObserver {
             }
         }
         // A failure only leaves more files, and the free space is checked.
-        if let Ok(old) = purge::superfluous(&self.config.data_dirs(), SNAPSHOTS_KEPT, Purger::Server) {
+        if let Ok(old) = purge::find_purgeable(&self.config.data_dirs(), SNAPSHOTS_KEPT, Purger::Server) {
             let _ = purge::remove(&old.files);
         }
         Ok(())

@@ -89,7 +89,7 @@ impl Setup {
         let mut pipeline = self.pipeline.borrow_mut();
         pipeline.take_proposals(Default::default());
         let batch = pipeline.commit(Zxid(i64::MAX)).expect("there are writes");
-        self.shard.take(&ToClients::Committed(Arc::new(batch)));
+        self.shard.handle_message(&ToClients::Committed(Arc::new(batch)));
     }
 
     async fn receive(&mut self, replies: usize) {

@@ -19,7 +19,7 @@ impl Upkeep {
         in_use.extend(self.ordering_shard.disk().open_segments().into_iter().map(|(open, file)| (open, Some(file))));
         self.deleted.borrow_mut().retain(|known| in_use.contains_key(known));
         if self.needs_deleted() {
-            self.want_snapshot();
+            self.request_snapshot();
         }
         in_use.retain(|sequence, _| !self.deleted.borrow().contains(sequence));
         let dir = self.dirs.log.clone();
@@ -43,7 +43,7 @@ impl Upkeep {
         self.deleted.borrow_mut().extend(deleted);
         drop(alone);
         self.ordering_shard.segment_wanted.notify();
-        self.want_snapshot();
+        self.request_snapshot();
     }
 
     /// Whether transactions in deleted files are in no snapshot yet. Some may have been on their way to the disk when

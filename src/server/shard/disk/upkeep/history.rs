@@ -6,7 +6,7 @@ use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::history::{kept, replace, truncate};
+use ringkeeper_storage::history::{archive, replace, truncate};
 use ringkeeper_storage::meta::snapshot_marker::{self, SnapshotId};
 use ringkeeper_storage::{open, snapshot};
 
@@ -27,7 +27,7 @@ impl Upkeep {
         let _nobody_else = self.lock_log().await;
         self.note_filled().await;
         let dirs = self.dirs.clone();
-        let Some(cut) = runtime::at_files(move || truncate::cut(&dirs, zxid, salt)).await? else { return Ok(false) };
+        let Some(cut) = runtime::file_io(move || truncate::cut(&dirs, zxid, salt)).await? else { return Ok(false) };
         self.rules.borrow_mut().cut(zxid, cut.segments);
         self.ordering_shard.cut_log(cut.end).await;
         self.is_expiry_due.set(true);
@@ -45,7 +45,7 @@ impl Upkeep {
             let recovery = open::recover(&dirs, &options)?;
             Ok((recovery.data_tree, recovery.differs_since.is_some()))
         };
-        runtime::at_files(read).await
+        runtime::file_io(read).await
     }
 
     /// Keeps the old history, makes `source` durable as the only state, and starts the log again after it.
@@ -67,16 +67,16 @@ impl Upkeep {
         let is_kept = self.is_history_kept.take();
         let replace = move || {
             if !is_kept {
-                kept::before_replacement(&dirs, last, &source.tree)?;
+                archive::before_replacement(&dirs, last, &source.tree)?;
             }
             let is_done = prepared.map(|prepared| prepared.replace(&source, &dirs)).transpose()?;
             if is_done != Some(true) {
                 replace::replace(&dirs, &source, compression)?;
             }
-            snapshot_marker::note(&dirs.snapshots, taken)?;
+            snapshot_marker::record(&dirs.snapshots, taken)?;
             Ok::<_, StorageError>(newest_bytes(&dirs.snapshots))
         };
-        let snapshot_bytes = runtime::at_files(replace).await?;
+        let snapshot_bytes = runtime::file_io(replace).await?;
         self.rules.borrow_mut().replaced(Some((taken.zxid, snapshot_bytes)));
         self.is_expiry_due.set(true);
         self.tell_stored();
@@ -102,15 +102,15 @@ impl Upkeep {
     /// Abandons a prepared snapshot.
     pub async fn give_up_prepared(&self) {
         let prepared = self.prepared.take();
-        runtime::at_files(move || drop(prepared)).await;
+        runtime::file_io(move || drop(prepared)).await;
     }
 
-    /// See [`kept::before_conflict`].
+    /// See [`archive::before_conflict`].
     pub async fn keep_files(&self) -> Result<String, StorageError> {
         let _nobody_else = self.lock_files().await;
         let dirs = self.dirs.clone();
         self.is_history_kept.set(true);
-        runtime::at_files(move || kept::before_conflict(&dirs)).await
+        runtime::file_io(move || archive::before_conflict(&dirs)).await
     }
 
     /// See [`replace::set_aside`].
@@ -120,7 +120,7 @@ impl Upkeep {
         self.rules.borrow_mut().forget_files();
         self.rules.borrow_mut().replaced(None);
         let dirs = self.dirs.clone();
-        let aside = runtime::at_files(move || replace::set_aside(&dirs)).await;
+        let aside = runtime::file_io(move || replace::set_aside(&dirs)).await;
         self.ordering_shard.segment_wanted.notify();
         aside
     }
@@ -143,9 +143,9 @@ impl Upkeep {
         let bytes = self.rules.borrow().unused_retention_bytes();
         let expire = move || {
             let snapshots = retained.saturating_sub(snapshot::list_by_name(&dirs.snapshots)?.len());
-            kept::expire(&dirs, kept::Allowance { snapshots, bytes }, is_space_low)
+            archive::expire(&dirs, archive::RetentionBudget { snapshots, bytes }, is_space_low)
         };
-        let expired = runtime::at_files(expire).await;
+        let expired = runtime::file_io(expire).await;
         // While space is low, each check would repeat the warning.
         if let (Err(error), true) = (&expired, is_due) {
             tracing::warn!("Could not remove an older history: {error}");

@@ -62,11 +62,11 @@ impl Upkeep {
     }
 
     pub(super) async fn note_filled(&self) {
-        let passed_over = self.ordering_shard.ordering().borrow_mut().take_passed_over();
+        let passed_over = self.ordering_shard.ordering().borrow_mut().take_skipped_spares();
         for spare in passed_over {
             // An open file keeps its disk space after it is removed.
             self.ordering_shard.disk().close(spare.sequence).await;
-            self.rules.borrow_mut().give_back(spare);
+            self.rules.borrow_mut().recycle_spare(spare);
         }
         let in_use = self.rules.borrow_mut().note_filled(&mut self.ordering_shard.ordering().borrow_mut().log);
         if let Some(in_use) = in_use {
@@ -102,17 +102,17 @@ impl Upkeep {
             let made = segments::make(&dirs, segment, salt, &mut || has_time.load(Relaxed).then(&mut pause).is_some());
             (made, segments::free_bytes(&dirs.log))
         };
-        let ((made, is_old_there), free_bytes) = future::or(control, runtime::at_files(make)).await;
+        let ((made, is_old_there), free_bytes) = future::or(control, runtime::file_io(make)).await;
         self.rules.borrow_mut().set_free_bytes(free_bytes);
         if made.is_err() {
             self.rules.borrow_mut().segment_failed(segment, is_old_there);
         }
         let spare = made?;
         self.note_segments(Some(spare.sequence)).await;
-        self.rules.borrow_mut().segment_made(segment);
+        self.rules.borrow_mut().segment_prepared(segment);
         self.ordering_shard.add_spare(spare).await.map(|()| true).map_err(|source| {
             // Keep it for the next attempt. Otherwise each attempt would leave a file.
-            self.rules.borrow_mut().give_back(spare);
+            self.rules.borrow_mut().recycle_spare(spare);
             StorageError::Io { operation: "open", path: segments::path(&self.dirs.log, segment.sequence), source }
         })
     }
@@ -123,7 +123,7 @@ impl Upkeep {
         let has_time = || {
             let ordering = self.ordering_shard.ordering().borrow();
             has_backlog.store(ordering.log.waiting_bytes() >= ordering.log.batch_bytes_full(), Relaxed);
-            upkeep::has_time_for_zeros(&ordering.log, ordering.waits_for_room())
+            upkeep::has_time_for_zeros(&ordering.log, ordering.is_waiting_for_space())
         };
         while has_time() {
             runtime::sleep(ZEROS_CHECK_INTERVAL).await;

@@ -24,7 +24,7 @@ impl Upkeep {
         let _nobody_else = self.snapshot_files.lock().await;
         let dirs = self.dirs.clone();
         let keep = self.snapshots_kept;
-        let purged = runtime::at_files(move || purge_once(&dirs, keep)).await;
+        let purged = runtime::file_io(move || purge_once(&dirs, keep)).await;
         purged.inspect_err(|error| tracing::warn!("Could not purge old snapshots: {error}")).unwrap_or(false)
     }
 }
@@ -33,7 +33,7 @@ impl Upkeep {
 /// Returns whether there were any.
 fn purge_once(dirs: &DataDirs, keep: usize) -> Result<bool, StorageError> {
     tracing::info!("Purge task started.");
-    let found = purge::superfluous(dirs, keep, purge::Purger::Server)?;
+    let found = purge::find_purgeable(dirs, keep, purge::Purger::Server)?;
     for path in &found.files {
         tracing::info!("Removing file: {}", path.display());
     }

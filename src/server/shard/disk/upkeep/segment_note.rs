@@ -53,7 +53,7 @@ impl SegmentNote {
     async fn work_off(self: Rc<Self>) {
         while let Some(sequences) = self.next.take() {
             let dirs = self.dirs.clone();
-            if let Err(error) = runtime::at_files(move || open_segments::note(&dirs, &sequences)).await {
+            if let Err(error) = runtime::file_io(move || open_segments::record(&dirs, &sequences)).await {
                 tracing::warn!("{error}. A start may not notice if the end of the log is deleted");
             }
         }

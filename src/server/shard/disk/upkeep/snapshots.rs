@@ -36,18 +36,18 @@ impl Upkeep {
         if borrowed.is_empty() {
             return;
         }
-        apache_log::note_needed(borrowed);
+        apache_log::record_needed(borrowed);
         let files: Vec<String> = borrowed.iter().map(|path| path.display().to_string()).collect();
         tracing::warn!(
             "Until this log says \"Snapshot taken\", do not remove {}: this server has no snapshot of its own yet",
             files.join(", ")
         );
-        self.want_snapshot();
+        self.request_snapshot();
     }
 
     /// Takes a snapshot as soon as its transactions are safe.
-    pub fn want_snapshot(&self) {
-        self.rules.borrow_mut().want_snapshot();
+    pub fn request_snapshot(&self) {
+        self.rules.borrow_mut().request_snapshot();
         self.ordering_shard.safe_some.notify();
     }
 
@@ -130,10 +130,10 @@ impl Upkeep {
                 self.ordering_shard.ordering().borrow().safe_state().map(|(data_tree, _)| data_tree.tree().zxid());
             let is_current = newest.is_some_and(|zxid| self.rules.borrow().is_newest(zxid));
             let look = move || {
-                mtime::renew_all(&dirs.snapshots)?;
-                mtime::renew_all(&dirs.log)?;
+                mtime::touch_all(&dirs.snapshots)?;
+                mtime::touch_all(&dirs.log)?;
                 match mtime::old_snapshot(&dirs.snapshots)? {
-                    Some(newest) if is_current => mtime::renew(&newest.path).map(|()| false),
+                    Some(newest) if is_current => mtime::touch(&newest.path).map(|()| false),
                     old => Ok(old.is_some()),
                 }
             };
@@ -190,13 +190,13 @@ impl Upkeep {
         let metrics = Arc::clone(self.ordering_shard.metrics());
         let compression = self.compression;
         let begin = runtime::now();
-        self.ordering_shard.test_hook.tell(DriverEvent::Snapshot(source.tree.zxid()));
+        self.ordering_shard.test_hook.emit(DriverEvent::Snapshot(source.tree.zxid()));
         let write = move || {
             let taken = SnapshotId::of(&source.tree);
-            snapshot_marker::expect(&dir, taken)?;
+            snapshot_marker::record_pending(&dir, taken)?;
             let pace = leave_disk_to_flushes(&metrics, runtime::block_for);
             let written = snapshot::write_as(&dir, source, compression, pace)?;
-            snapshot_marker::note(&dir, taken).map(|()| written)
+            snapshot_marker::record(&dir, taken).map(|()| written)
         };
         let written = runtime::in_background(write)
             .await
@@ -225,7 +225,7 @@ impl Upkeep {
         let dir = self.dirs.snapshots.clone();
         // Whoever needs the directory next reports an error.
         if let Ok(found) = runtime::blocking(move || snapshot_zxids(&dir)).await {
-            self.rules.borrow_mut().found_snapshots(&found);
+            self.rules.borrow_mut().set_snapshots_on_disk(&found);
         }
     }
 }

@@ -23,7 +23,7 @@ impl Upkeep {
         let newest_filled = self.rules.borrow().newest_filled();
         let oldest_with_log = self.rules.borrow_mut().release(&self.ordering_shard.ordering().borrow().log, snapshots);
         if let Some(zxid) = oldest_with_log {
-            self.ordering_shard.test_hook.tell(DriverEvent::OlderLogReleased(zxid));
+            self.ordering_shard.test_hook.emit(DriverEvent::OlderLogReleased(zxid));
         }
         if let Some(zxid) = oldest_with_log.filter(|_| !self.has_warned_of_space.replace(true)) {
             tracing::warn!(
@@ -48,7 +48,8 @@ impl Upkeep {
         // A segment whose flush was pending when it filled is still open. Its removal would free no space.
         self.ordering_shard.disk().close_before(in_use.unwrap_or(newest_filled + 1)).await;
         let dir = self.dirs.log.clone();
-        if is_whole_log && let Err(error) = runtime::at_files(move || released::note(&dir, newest_filled, last)).await {
+        if is_whole_log && let Err(error) = runtime::file_io(move || released::record(&dir, newest_filled, last)).await
+        {
             tracing::warn!("{error}. Until the next write, the tools may report the removed log as lost");
         }
     }
@@ -96,7 +97,7 @@ impl Upkeep {
     async fn remove_segments(&self, sequences: Vec<u64>) {
         let dir = self.dirs.log.clone();
         if !sequences.is_empty()
-            && let Err(error) = runtime::at_files(move || segments::remove(&dir, &sequences)).await
+            && let Err(error) = runtime::file_io(move || segments::remove(&dir, &sequences)).await
         {
             tracing::warn!("Could not remove unused log segments: {error}");
         }

@@ -2,7 +2,7 @@
 
 use ringkeeper_core::node::ordering::Engine;
 use ringkeeper_storage::error::StorageError;
-use ringkeeper_storage::log::apache_guard;
+use ringkeeper_storage::log::apache_blocker;
 use ringkeeper_storage::meta::identity;
 use ringkeeper_storage::meta::snapshot_marker::{self, SnapshotId};
 use ringkeeper_storage::snapshot;
@@ -23,11 +23,11 @@ impl Upkeep {
         let dir = self.dirs.snapshots.clone();
         let compression = self.compression;
         let write = move || {
-            snapshot_marker::expect(&dir, SnapshotId::of(&source.tree))?;
+            snapshot_marker::record_pending(&dir, SnapshotId::of(&source.tree))?;
             snapshot::write_as(&dir, &source, compression, |_| {})?;
-            snapshot_marker::note(&dir, SnapshotId::of(&source.tree))
+            snapshot_marker::record(&dir, SnapshotId::of(&source.tree))
         };
-        runtime::at_files(write).await
+        runtime::file_io(write).await
     }
 
     /// At the end of a stop: lets the data guard protect the last commits too.
@@ -37,7 +37,7 @@ impl Upkeep {
             Engine::Standalone(_) => None,
         };
         let (Some(zxid), dir) = (zxid, self.dirs.snapshots.clone()) else { return };
-        if let Err(error) = runtime::at_files(move || identity::note_committed(&dir, zxid)).await {
+        if let Err(error) = runtime::file_io(move || identity::record_committed(&dir, zxid)).await {
             tracing::warn!("{error}");
         }
     }
@@ -48,7 +48,7 @@ impl Upkeep {
         let _nobody_else = self.segment_files.lock().await;
         let dirs = self.dirs.clone();
         let last = self.ordering_shard.ordering().borrow().log.last_zxid();
-        if let Err(error) = runtime::at_files(move || apache_guard::remove_if_covered(&dirs, last)).await {
+        if let Err(error) = runtime::file_io(move || apache_blocker::remove_if_covered(&dirs, last)).await {
             tracing::warn!("{error}. Before you start Apache here, run `ringkeeper prepare-apache`");
         }
     }

@@ -202,7 +202,7 @@ fn a_server_that_connects_again_takes_no_session_back() {
     let clusters = [(with_masters(true), 4, 5), (with_masters(false), 4, 5), (three_beside(&[3]), 1, 2)];
     for (mut c, old, new) in clusters {
         let session = c.open_session(old);
-        c.event(old, Event::Request(OrderingRequest::Gone(CNXN)));
+        c.event(old, Event::Request(OrderingRequest::Disconnected(CNXN)));
         move_to(&mut c, new, session);
         hang_up_on(&mut c, old);
         c.run(4);
@@ -425,7 +425,7 @@ fn a_local_session_continues_after_a_write_of_its_closed_connection() {
     c.create(1, session, 1, "/a");
     c.deliver_all();
     c.cut.clear();
-    c.event(1, Event::Request(OrderingRequest::Gone(CNXN)));
+    c.event(1, Event::Request(OrderingRequest::Disconnected(CNXN)));
     hang_up_on(&mut c, 1);
     shake_hands(&mut c, 1, CnxnId { slot: 8, ..CNXN }, session, 30_000);
     c.deliver_all();

@@ -7,7 +7,7 @@ use crate::terminal::printable;
 
 /// Prints a line to standard output. If the reader has closed it, as `head` does, the exit code still says how the work
 /// has ended.
-pub fn say(text: impl Display) {
+pub fn print_line(text: impl Display) {
     if let Err(error) = writeln!(io::stdout(), "{}", printable(&text.to_string()))
         && error.kind() != ErrorKind::BrokenPipe
     {

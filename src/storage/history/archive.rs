@@ -20,9 +20,9 @@ use serde::{Deserialize, Serialize};
 
 pub use self::confirmation::{Predecessor, predecessors};
 pub(crate) use self::retention::surplus;
-pub use self::retention::{Allowance, expire};
+pub use self::retention::{RetentionBudget, expire};
 use crate::directory::{
-    BEFORE_RESTORE, BEFORE_RESTORE_OLD, BEFORE_TRUNCATION, DataDirs, IDENTITY, KEPT_NOTE, LOG_DIR, OLDER_HISTORY,
+    ARCHIVE_NOTE, BEFORE_RESTORE, BEFORE_RESTORE_OLD, BEFORE_TRUNCATION, DataDirs, IDENTITY, LOG_DIR, OLDER_HISTORY,
     POSITIONS, SET_ASIDE,
 };
 use crate::error::{StorageError, if_there};
@@ -78,24 +78,21 @@ pub struct Note {
 }
 
 #[derive(Clone, Debug)]
-pub struct KeptHistory {
+pub struct Archive {
     pub dirs: DataDirs,
     /// `None` if an earlier release has kept the history, or if the file is unreadable. It then never expires.
     pub note: Option<Note>,
 }
 
-impl KeptHistory {
+impl Archive {
     /// Creates the next directory, durably. On a full disk, it may get no note.
-    pub fn create(dirs: &DataDirs, reason: Reason, tail_segment: Option<u64>) -> Result<KeptHistory, StorageError> {
-        KeptHistory::with_note(
-            dirs,
-            Note { reason, time: now(), tail_segment, last: None, base: None, last_segment: None },
-        )
+    pub fn create(dirs: &DataDirs, reason: Reason, tail_segment: Option<u64>) -> Result<Archive, StorageError> {
+        Archive::with_note(dirs, Note { reason, time: now(), tail_segment, last: None, base: None, last_segment: None })
     }
 
-    fn with_note(dirs: &DataDirs, note: Note) -> Result<KeptHistory, StorageError> {
+    fn with_note(dirs: &DataDirs, note: Note) -> Result<Archive, StorageError> {
         let number = names(dirs)?.last().map_or(0, |(number, _)| *number).saturating_add(1);
-        let mut kept = KeptHistory::open(dirs, &format!("{OLDER_HISTORY}.{number}"));
+        let mut kept = Archive::open(dirs, &format!("{OLDER_HISTORY}.{number}"));
         for dir in kept.parts() {
             files::create_dir(dir)?;
             files::sync_dir(dir.parent().expect("it has a name"))?;
@@ -110,17 +107,17 @@ impl KeptHistory {
         }
     }
 
-    fn open(dirs: &DataDirs, name: &str) -> KeptHistory {
+    fn open(dirs: &DataDirs, name: &str) -> Archive {
         let is_same = dirs.snapshots.canonicalize().ok() == dirs.log.canonicalize().ok();
         let log = dirs.log.join(name);
-        let note = fs::read(log.join(KEPT_NOTE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        let note = fs::read(log.join(ARCHIVE_NOTE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
         let snapshots = if is_same { log.clone() } else { dirs.snapshots.join(name) };
-        KeptHistory { dirs: DataDirs { snapshots, log }, note }
+        Archive { dirs: DataDirs { snapshots, log }, note }
     }
 
     fn write_note(&mut self, note: Note) -> Result<(), StorageError> {
         let text = serde_json::to_string(&note).expect("it has only numbers and names") + "\n";
-        files::replace(&self.dirs.log.join(KEPT_NOTE), text.as_bytes())?;
+        files::replace(&self.dirs.log.join(ARCHIVE_NOTE), text.as_bytes())?;
         self.note = Some(note);
         if self.dirs.snapshots == self.dirs.log {
             return Ok(());
@@ -162,19 +159,19 @@ impl KeptHistory {
     }
 }
 
-impl fmt::Display for KeptHistory {
+impl fmt::Display for Archive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.parts().map(|dir| dir.to_string_lossy()).collect::<Vec<_>>().join(" and "))
     }
 }
 
 /// All kept histories, oldest first. Those with the names of earlier releases come before the others.
-pub fn list(dirs: &DataDirs) -> Result<Vec<KeptHistory>, StorageError> {
+pub fn list(dirs: &DataDirs) -> Result<Vec<Archive>, StorageError> {
     let open = |(_, name): (u64, String)| {
-        let kept = KeptHistory::open(dirs, &name);
+        let kept = Archive::open(dirs, &name);
         match (kept.dirs.snapshots.exists(), kept.dirs.log.exists()) {
-            (false, _) => KeptHistory { dirs: DataDirs::same(&kept.dirs.log), ..kept },
-            (_, false) => KeptHistory { dirs: DataDirs::same(&kept.dirs.snapshots), ..kept },
+            (false, _) => Archive { dirs: DataDirs::same(&kept.dirs.log), ..kept },
+            (_, false) => Archive { dirs: DataDirs::same(&kept.dirs.snapshots), ..kept },
             _ => kept,
         }
     };
@@ -198,7 +195,7 @@ fn names(dirs: &DataDirs) -> Result<BTreeSet<(u64, String)>, StorageError> {
 pub(crate) fn is_kept(dir: &Path) -> bool {
     // `before-restore` is a symbolic link.
     let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
-    dir.join(KEPT_NOTE).exists() || dir.file_name().is_some_and(|it| it.to_string_lossy().starts_with(OLDER_HISTORY))
+    dir.join(ARCHIVE_NOTE).exists() || dir.file_name().is_some_and(|it| it.to_string_lossy().starts_with(OLDER_HISTORY))
 }
 
 /// Keeps the history that `replacement` is about to replace. Its log ends with `last`.
@@ -220,7 +217,7 @@ pub fn before_replacement(dirs: &DataDirs, last: Zxid, replacement: &Tree) -> Re
         base: base.map(|zxid| zxid.0),
         last_segment,
     };
-    let keep = |kept: KeptHistory| {
+    let keep = |kept: Archive| {
         // Copies delay the server. They are needless if the data guard has found no committed write missing.
         let is_proven = reason == Reason::CatchUp && dirs.snapshots.join(IDENTITY).exists();
         let needed = if is_proven { Vec::new() } else { files_from(dirs, base)? };
@@ -228,9 +225,9 @@ pub fn before_replacement(dirs: &DataDirs, last: Zxid, replacement: &Tree) -> Re
         unlinked.retain(|file| needed.contains(file));
         kept.add(&unlinked).map(|()| kept)
     };
-    let kept = match KeptHistory::with_note(dirs, note).and_then(keep) {
+    let kept = match Archive::with_note(dirs, note).and_then(keep) {
         // A purge may remove the directory meanwhile.
-        Err(error) if reason == Reason::CatchUp && (error.is_full() || error.is_absence()) => {
+        Err(error) if reason == Reason::CatchUp && (error.is_full() || error.is_not_found()) => {
             tracing::warn!("The history before the catch-up is not kept: {error}");
             return Ok(());
         }
@@ -279,7 +276,7 @@ pub fn before_conflict(dirs: &DataDirs) -> Result<String, StorageError> {
             places.push(earlier.to_string());
         }
     }
-    let kept = KeptHistory::create(dirs, Reason::Conflict, None)?;
+    let kept = Archive::create(dirs, Reason::Conflict, None)?;
     kept.add(&files_from(dirs, None)?)?;
     places.push(kept.to_string());
     Ok(places.join(" and "))

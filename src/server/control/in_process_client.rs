@@ -141,7 +141,7 @@ impl Control {
         let requests = BytesMut::from(&*requests(logins, write));
         // The list has at most one client for each answer of the console that is computed: see
         // `http::CONSOLE_HANDLERS_MAX`.
-        self.inner_clients.lock().push(InProcessClient { ip, requests, replies });
+        self.in_process_clients.lock().push(InProcessClient { ip, requests, replies });
         let deadline = std::time::Instant::now() + WRITE_TIMEOUT;
         let left = || deadline.saturating_duration_since(std::time::Instant::now());
         let mut received = BytesMut::new();
@@ -152,8 +152,8 @@ impl Control {
     }
 
     /// Clients that wait for a connection.
-    pub(crate) fn take_inner_clients(&self) -> Vec<InProcessClient> {
-        std::mem::take(&mut self.inner_clients.lock())
+    pub(crate) fn take_in_process_clients(&self) -> Vec<InProcessClient> {
+        std::mem::take(&mut self.in_process_clients.lock())
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use ringkeeper_core::types::Zxid;
 
-use super::{KeptHistory, Note, Reason, confirmation, files_from, list, now};
+use super::{Archive, Note, Reason, confirmation, files_from, list, now};
 use crate::directory::DataDirs;
 use crate::error::{StorageError, if_there};
 use crate::fs::files;
@@ -22,7 +22,7 @@ const LOW_SPACE_TAIL_BYTES_MAX: u64 = 16 << 20;
 /// What the present history leaves for the states before it. A kept snapshot stays, with its log, if either part
 /// allows that.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Allowance {
+pub struct RetentionBudget {
     /// So many of the newest snapshots stay.
     pub snapshots: usize,
     /// The newest snapshots stay as long as they and their logs fit into this.
@@ -51,8 +51,8 @@ fn count_max(reason: Reason) -> usize {
 }
 
 /// Removes the kept histories, or their parts, that exceed a limit. Returns whether there were any.
-pub fn expire(dirs: &DataDirs, allowance: Allowance, is_space_low: bool) -> Result<bool, StorageError> {
-    let mut expired = surplus(dirs, if is_space_low { Allowance::default() } else { allowance })?;
+pub fn expire(dirs: &DataDirs, allowance: RetentionBudget, is_space_low: bool) -> Result<bool, StorageError> {
+    let mut expired = surplus(dirs, if is_space_low { RetentionBudget::default() } else { allowance })?;
     let mut newer = Vec::new();
     let mut tail_bytes = 0;
     let tail_bytes_max = if is_space_low { LOW_SPACE_TAIL_BYTES_MAX } else { TAIL_BYTES_MAX };
@@ -91,7 +91,7 @@ pub fn expire(dirs: &DataDirs, allowance: Allowance, is_space_low: bool) -> Resu
 }
 
 /// The files and directories beyond the allowance, in the order of their removal. Only a catch-up loses its last state.
-pub(crate) fn surplus(dirs: &DataDirs, mut left: Allowance) -> Result<Vec<PathBuf>, StorageError> {
+pub(crate) fn surplus(dirs: &DataDirs, mut left: RetentionBudget) -> Result<Vec<PathBuf>, StorageError> {
     let mut surplus = Vec::new();
     for kept in list(dirs)?.into_iter().rev() {
         let Some(note) = kept.note else { continue };
@@ -117,7 +117,7 @@ pub(crate) fn surplus(dirs: &DataDirs, mut left: Allowance) -> Result<Vec<PathBu
     Ok(surplus)
 }
 
-impl KeptHistory {
+impl Archive {
     /// See [`files_from`]. There are none if a purge has removed the directory meanwhile.
     fn files(&self, snapshot: Option<Zxid>) -> Result<Vec<PathBuf>, StorageError> {
         Ok(if_there(files_from(&self.dirs, snapshot))?.unwrap_or_default())

@@ -19,7 +19,7 @@ use crate::open;
 use crate::snapshot::compression::Compression;
 use crate::testing::{create, directory_of, last_of};
 
-const AMPLE: Allowance = Allowance { snapshots: 0, bytes: u64::MAX };
+const AMPLE: RetentionBudget = RetentionBudget { snapshots: 0, bytes: u64::MAX };
 
 fn tree_of(zxids: impl IntoIterator<Item = i64>) -> DataTree {
     let mut data_tree = DataTree::new();
@@ -39,7 +39,7 @@ fn member(name: &str) -> (TempDir, Identity) {
     let ensemble = EnsembleId { numbers: [7].into(), is_bound: true, origin: Zxid::ZERO };
     let identity = Identity { ensemble, ..Identity::default() };
     identity::save(dir.path(), &identity).unwrap();
-    identity::note_committed(dir.path(), Zxid(100)).unwrap();
+    identity::record_committed(dir.path(), Zxid(100)).unwrap();
     (dir, identity)
 }
 
@@ -94,7 +94,7 @@ fn routine_histories_are_limited_and_evict_no_others() {
     let (dir, _) = member("kept-limits");
     let dirs = DataDirs::same(dir.path());
     identity::save_positions(dir.path(), &Positions::default(), false).unwrap();
-    let keep = |reason, tail| KeptHistory::create(&dirs, reason, tail)?.add(&needed_files(&dirs)?);
+    let keep = |reason, tail| Archive::create(&dirs, reason, tail)?.add(&needed_files(&dirs)?);
     let rare = [Reason::Replacement, Reason::Corruption, Reason::Restore, Reason::Conflict];
     rare.into_iter().try_for_each(|reason| keep(reason, None)).unwrap();
     (0..101).try_for_each(|_| keep(Reason::Truncation, Some(4))).unwrap();
@@ -133,7 +133,7 @@ fn a_history_of_two_directories_has_two_parts_and_old_kinds_never_expire() {
     expire(&dirs, AMPLE, true).unwrap();
     assert_eq!(reasons(&dirs), [Reason::Conflict; 2]);
     let kept = list(&dirs).unwrap().remove(4).dirs;
-    assert_eq!(directory::noted_log_dir(&kept.snapshots), Some(log.path().join("older-history.10")));
+    assert_eq!(directory::recorded_log_dir(&kept.snapshots), Some(log.path().join("older-history.10")));
     assert!(kept.snapshots.join("snapshot.32").exists());
     assert_eq!(last_of(&kept), 120);
 }
@@ -145,7 +145,7 @@ fn replace_by(dirs: &DataDirs, last: i64, replacement: &DataTree) {
 
 /// The snapshots of each kept history. Checks that those of [`member`] have their log.
 fn kept_snapshots(dirs: &DataDirs) -> Vec<Vec<i64>> {
-    let of = |kept: &KeptHistory| {
+    let of = |kept: &Archive| {
         let zxids: Vec<i64> = snapshot::list(&kept.dirs.snapshots).unwrap().iter().map(|file| file.zxid.0).collect();
         for next in zxids.iter().filter(|zxid| **zxid < 120).map(|zxid| Zxid(zxid + 1)) {
             let options = open::Options { until: Some(next), ..open::Options::default() };
@@ -164,14 +164,14 @@ fn catch_ups_lose_their_oldest_snapshots_to_the_budget_and_to_purges() {
     replace_by(&dirs, 130, &tree_of(1..=140));
     let files = list(&dirs).unwrap().into_iter().flat_map(|kept| files_from(&kept.dirs, None).unwrap());
     let bytes = files.map(|file| file.metadata().unwrap().len()).sum();
-    let removes = |snapshots, bytes| expire(&dirs, Allowance { snapshots, bytes }, false).unwrap();
+    let removes = |snapshots, bytes| expire(&dirs, RetentionBudget { snapshots, bytes }, false).unwrap();
     assert!(!removes(0, bytes) && !removes(4, 0));
     assert_eq!(kept_snapshots(&dirs), [vec![50, 40, 10], vec![130]]);
     assert!(removes(0, bytes - 1));
     assert_eq!(kept_snapshots(&dirs), [vec![50, 40], vec![130]]);
     assert!(!segments::path(&dir.path().join("older-history.1"), 1).exists());
     for (keep, expected) in [(3, &[[50], [130]][..]), (2, &[[130]]), (1, &[])] {
-        purge::remove(&purge::superfluous(&dirs, keep, Purger::Command).unwrap().files).unwrap();
+        purge::remove(&purge::find_purgeable(&dirs, keep, Purger::Command).unwrap().files).unwrap();
         assert_eq!(kept_snapshots(&dirs), expected);
     }
 }
@@ -182,7 +182,7 @@ fn a_history_that_may_be_the_only_copy_keeps_its_last_intact_snapshot() {
     for (replacement, at_first) in [(overwritten(), &[50, 40, 10][..]), (restored, &[50, 40])] {
         let (dir, _) = member("kept-base");
         let dirs = DataDirs::same(dir.path());
-        snapshot_marker::note(dir.path(), SnapshotId::of(tree_of(1..=40).tree())).unwrap();
+        snapshot_marker::record(dir.path(), SnapshotId::of(tree_of(1..=40).tree())).unwrap();
         replace_by(&dirs, 120, &replacement);
         assert_eq!(kept_snapshots(&dirs), [at_first]);
         expire(&dirs, AMPLE, true).unwrap();
@@ -206,7 +206,7 @@ fn a_predecessor_ends_with_its_last_committed_transaction() {
         assert_eq!(through(&Identity { lineage, ..identity.clone() }), expected, "an epoch began after {after}");
     }
     for (committed, expected) in [(130, 120), (1 << 32 | 500, 100)] {
-        identity::note_committed(dir.path(), Zxid(committed)).unwrap();
+        identity::record_committed(dir.path(), Zxid(committed)).unwrap();
         assert_eq!(through(&identity), Some(expected));
     }
     let ensemble = EnsembleId { numbers: [8].into(), ..identity.ensemble.clone() };
@@ -221,7 +221,7 @@ fn without_hard_links_only_what_may_be_lost_is_copied() {
     for (replacement, expected) in [(overwritten(), &[[50]][..]), (tree_of(1..=130), &[])] {
         let (dir, _) = member("kept-copied");
         let dirs = DataDirs::same(dir.path());
-        snapshot_marker::note(dir.path(), SnapshotId::of(tree_of(1..=50).tree())).unwrap();
+        snapshot_marker::record(dir.path(), SnapshotId::of(tree_of(1..=50).tree())).unwrap();
         let refuse = |step: files::Step<'_>| match step {
             files::Step::Link(..) => Err(std::io::ErrorKind::Unsupported.into()),
             _ => Ok(()),

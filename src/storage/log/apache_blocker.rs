@@ -8,7 +8,7 @@ use std::path::Path;
 
 use ringkeeper_core::types::Zxid;
 
-use crate::directory::{APACHE_GUARD, DataDirs};
+use crate::directory::{APACHE_BLOCKER, DataDirs};
 use crate::error::StorageError;
 use crate::fs::files;
 use crate::log::segments;
@@ -20,13 +20,13 @@ Stop ringkeeper, and run: ringkeeper prepare-apache ZOO_CFG
 Delete this file yourself only if that has succeeded, or in a copy without ringlog.*.
 ";
 
-pub fn is_guard(path: &Path) -> bool {
-    path.ends_with(APACHE_GUARD)
+pub fn is_blocker(path: &Path) -> bool {
+    path.ends_with(APACHE_BLOCKER)
 }
 
 /// Apache accepts an empty file, which a full disk may leave.
 pub fn is_set(log_dir: &Path) -> bool {
-    log_dir.join(APACHE_GUARD).metadata().is_ok_and(|file| file.len() == TEXT.len() as u64)
+    log_dir.join(APACHE_BLOCKER).metadata().is_ok_and(|file| file.len() == TEXT.len() as u64)
 }
 
 /// Creates the file durably, unless it exists.
@@ -34,12 +34,12 @@ pub fn set(log_dir: &Path) -> Result<(), StorageError> {
     if is_set(log_dir) {
         return Ok(());
     }
-    files::write(&log_dir.join(APACHE_GUARD), TEXT.as_bytes())?;
+    files::write(&log_dir.join(APACHE_BLOCKER), TEXT.as_bytes())?;
     files::sync_dir(log_dir)
 }
 
 pub fn remove(log_dir: &Path) -> Result<(), StorageError> {
-    files::discard(&log_dir.join(APACHE_GUARD)).map(drop)
+    files::discard(&log_dir.join(APACHE_BLOCKER)).map(drop)
 }
 
 /// Removes the file if Apache needs nothing of ringkeeper's log, which ends with `last`.
