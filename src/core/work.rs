@@ -1,8 +1,8 @@
 //! The budget that keeps each turn of a shard short.
 //!
 //! A shard serves nobody else while it works, so each turn has one [`WorkBudget`]. Whatever can be large spends from
-//! it, and stops when it is used up. The state machine then reports `has_deferred_work`. Its driver lets the runtime serve
-//! sockets, flushes and timers, and calls `run_deferred`, which continues with a new budget.
+//! it, and stops when it is used up. The state machine then reports `has_deferred_work`. Its driver lets the runtime
+//! serve sockets, flushes and timers, and calls `run_deferred`, which continues with a new budget.
 //!
 //! Work that cannot be divided, such as one transaction, may overdraw the budget. It then ends the turn.
 //!

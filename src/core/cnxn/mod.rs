@@ -462,7 +462,8 @@ impl Cnxns {
         self.asks.drain(..)
     }
 
-    /// Like [`Cnxns::take_ordering_requests`], for a message to another core. The next requests get as much memory as these took.
+    /// Like [`Cnxns::take_ordering_requests`], for a message to another core. The next requests get as much memory as
+    /// these took.
     pub fn pack_ordering_requests(&mut self) -> Vec<OrderingRequest> {
         let room = Vec::with_capacity(self.asks.len());
         std::mem::replace(&mut self.asks, room)

@@ -1000,8 +1000,7 @@ fn a_path_with_two_slashes_deletes_nothing() {
 
 #[test]
 fn a_large_reply_and_an_event_reach_the_client() {
-    let mut settings = Settings::default();
-    settings.frame_bytes_max = 2 * OUTPUT_MAX_BYTES;
+    let mut settings = Settings { frame_bytes_max: 2 * OUTPUT_MAX_BYTES, ..Settings::default() };
     settings.rules.txn_bytes_max = 2 * OUTPUT_MAX_BYTES;
     let mut world = World::new(settings);
     let reader = world.client();

@@ -244,8 +244,8 @@ impl Index {
         }
         if to - from == 1 {
             index.pieces = index.pieces.iter().flat_map(|piece| [Arc::clone(piece), Arc::clone(piece)]).collect();
-            from = 2 * from;
-            to = 2 * to;
+            from *= 2;
+            to *= 2;
         }
         let middle = (from + to) / 2;
         let is_left = |entry: &u64| index.place(hash_of(*entry)) < middle;

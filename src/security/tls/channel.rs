@@ -131,8 +131,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Decrypts `new` bytes of records, which the caller has read to [`Channel::input_offset`]. Returns the length of their
-    /// text, at the start of the buffer. Errors end the connection, and leave an alert in the output.
+    /// Decrypts `new` bytes of records, which the caller has read to [`Channel::input_offset`]. Returns the length of
+    /// their text, at the start of the buffer. Errors end the connection, and leave an alert in the output.
     pub fn open(&mut self, buffer: &mut [u8], new: usize) -> Result<usize, Error> {
         let end = self.input_offset() + new;
         buffer[RECORD_BYTES..self.input_offset()].copy_from_slice(&self.kept);

@@ -312,8 +312,8 @@ impl Settings {
         Ok(ServerContext { config: Arc::new(config), check, identity })
     }
 
-    /// Builds the configuration of a client. `names_host`: check the server's name. Asserts [`Settings::has_usable_suite`] and a
-    /// trust store.
+    /// Builds the configuration of a client. `names_host`: check the server's name. Asserts
+    /// [`Settings::has_usable_suite`] and a trust store.
     pub fn client(&self, names_host: bool) -> Result<Arc<ClientConfig>, Problem> {
         self.client_context(names_host).map(|context| context.config)
     }

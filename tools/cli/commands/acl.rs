@@ -148,10 +148,10 @@ fn set_acl(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure>
         progress.at(visited);
         visited += 1;
         under_way.push_back(client.set_acl_later(path, &list, version));
-        if under_way.len() > IN_FLIGHT_MAX {
-            if let Some(ticket) = under_way.pop_front() {
-                finish(ticket, &progress);
-            }
+        if under_way.len() > IN_FLIGHT_MAX
+            && let Some(ticket) = under_way.pop_front()
+        {
+            finish(ticket, &progress);
         }
         Ok(())
     });

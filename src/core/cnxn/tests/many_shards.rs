@@ -257,8 +257,8 @@ fn only_the_largest_watcher_is_closed_when_a_small_one_exceeds_the_limit() {
             let mut shards = Shards::new(count, &Settings { watch_unit, watches_max, ..Settings::default() });
             let clients = shards.clients(SMALL + 2);
             let paths = |client: usize, count| (0..count).map(move |at| format!("/{client:02}/{at:096}"));
-            for small in 0..SMALL {
-                shards.watch(clients[small], paths(small, 100));
+            for (small, client) in clients[..SMALL].iter().enumerate() {
+                shards.watch(*client, paths(small, 100));
             }
             shards.watch(clients[SMALL], paths(SMALL, 1000));
             shards.pass(100);

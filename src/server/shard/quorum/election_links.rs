@@ -1,7 +1,7 @@
 //! Drives [`Elections`]: the sockets of election ports, and the timer.
 //!
-//! [`ElectionDriver::start`] runs it on the current executor. It never waits for another server, so a slow, silent or invalid
-//! connection delays no other.
+//! [`ElectionDriver::start`] runs it on the current executor. It never waits for another server, so a slow, silent or
+//! invalid connection delays no other.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
