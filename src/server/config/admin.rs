@@ -136,7 +136,10 @@ pub(super) fn read(settings: &mut Settings, in_ensemble: bool) -> Result<Option<
 
 fn console(settings: &Settings) -> Result<Console, ConfigError> {
     let writes = settings.is_on(CONSOLE_WRITES);
-    if let Some(set) = settings.get(CONSOLE_WRITES).filter(|_| writes && !settings.is_on("audit.enable")) {
+    if writes
+        && !settings.is_on("audit.enable")
+        && let Some(set) = settings.get(CONSOLE_WRITES)
+    {
         return Err(
             set.invalid("each change belongs in the audit log, and there is none", "true with audit.enable=true")
         );

@@ -44,11 +44,17 @@ pub(super) fn read(
     let classes: Vec<String> =
         settings.latest("authProvider.*").values().map(|provider| provider.value.clone()).collect();
     let has = |name: &str| classes.iter().any(|class| class.to_ascii_lowercase().ends_with(name));
-    schemes.extend(has(".saslauthenticationprovider").then_some("sasl"));
-    schemes.extend((by_tls || has(".x509authenticationprovider")).then_some("x509"));
+    if has(".saslauthenticationprovider") {
+        schemes.insert("sasl");
+    }
+    if by_tls || has(".x509authenticationprovider") {
+        schemes.insert("x509");
+    }
     let (sasl, keytab) = login(settings, properties, schemes.contains("sasl"))?.unzip();
     let keytab = keytab.flatten();
-    schemes.extend(sasl.is_some().then_some("sasl"));
+    if sasl.is_some() {
+        schemes.insert("sasl");
+    }
     let enforced_schemes = enforced_schemes(settings, &schemes)?;
     if sasl.is_none() && enforced_schemes == ["sasl"] {
         let what = "clients must log in by SASL, but cannot: java.security.auth.login.config is not set to a file \

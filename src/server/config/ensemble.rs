@@ -193,8 +193,8 @@ pub(super) fn read(settings: &mut Settings) -> Result<Membership, ConfigError> {
         version = version_of(path);
     }
     let verifier = verifier(&lines)?.with_version(version);
-    if let Some(line) =
-        lines.iter().find(|line| line.value.contains('|')).filter(|_| !settings.is_on("multiAddress.enabled"))
+    if !settings.is_on("multiAddress.enabled")
+        && let Some(line) = lines.iter().find(|line| line.value.contains('|'))
     {
         let id = line.key.strip_prefix("server.").unwrap_or_default();
         let what = format!("Multiple address feature is disabled, but multiple addresses were specified for sid {id}");

@@ -97,8 +97,14 @@ impl Environment {
         let name = argument.or_else(|| self.get("ZOOCFG")).unwrap_or(DEFAULT_FILE);
         let directory = self.get("ZOOCFGDIR").map(Path::new);
         let looked_at: Vec<PathBuf> = if name.contains('/') {
-            let below = directory.filter(|_| argument.is_none() && !name.starts_with('/'));
-            [PathBuf::from(name)].into_iter().chain(below.map(|directory| directory.join(name))).collect()
+            let mut paths = vec![PathBuf::from(name)];
+            if argument.is_none()
+                && !name.starts_with('/')
+                && let Some(directory) = directory
+            {
+                paths.push(directory.join(name));
+            }
+            paths
         } else if let Some(directory) = directory {
             vec![directory.join(name)]
         } else {

@@ -88,7 +88,7 @@ impl JavaOptions {
             self.properties.remove(property.unwrap_or_default().0);
             let known = option.split(GAP).next().unwrap_or_default();
             let name = known.split('=').next().unwrap_or_default();
-            let loss = jvm_options::warning(known).filter(|_| !is_of_zookeeper(known));
+            let loss = if is_of_zookeeper(known) { None } else { jvm_options::warning(known) };
             return warn(false, loss.unwrap_or(format!("ignored: only zkServer.sh can read the value of {name}")));
         }
         self.properties.extend(property.map(|(name, value)| (name.to_owned(), value.to_owned())));
@@ -96,7 +96,9 @@ impl JavaOptions {
         let Some(key) = key_of(name) else {
             if let Some(meant) = meant_by(name) {
                 warn(false, format!("{name} is not read; did you mean `{meant}`?"));
-            } else if let Some(what) = jvm_options::warning(option).filter(|_| !is_of_zookeeper(option)) {
+            } else if let Some(what) = jvm_options::warning(option)
+                && !is_of_zookeeper(option)
+            {
                 warn(false, what);
             }
             return;

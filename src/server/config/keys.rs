@@ -196,7 +196,11 @@ pub fn find(name: &str) -> Option<&'static Key> {
         let rest = key.family().and_then(|prefix| name.strip_prefix(prefix));
         rest.is_some_and(|rest| key.support.is_honoured() || !is_about_security(rest))
     };
-    exact(name).or_else(|| all().filter(is_its_family).max_by_key(|key| key.name.len()).filter(|_| !is_misspelt()))
+    if let Some(key) = exact(name) {
+        return Some(key);
+    }
+    let family = all().filter(is_its_family).max_by_key(|key| key.name.len())?;
+    if is_misspelt() { None } else { Some(family) }
 }
 
 /// Beginnings of the words in the names of keys about TLS, SASL and ACLs.

@@ -66,9 +66,13 @@ pub(super) fn read(
 
 /// The `krb5.conf` that Java reads.
 fn file_of_java(settings: &Settings, properties: &BTreeMap<String, String>) -> PathBuf {
-    let home = properties.get("java.home").filter(|_| settings.set_text(FILE).is_none());
-    let own = home.and_then(|home| FILES_OF_JAVA.iter().map(|file| Path::new(home).join(file)).find(|it| it.exists()));
-    own.unwrap_or_else(|| settings.text(FILE).into())
+    if settings.set_text(FILE).is_none()
+        && let Some(home) = properties.get("java.home")
+        && let Some(file) = FILES_OF_JAVA.iter().map(|file| Path::new(home).join(file)).find(|it| it.exists())
+    {
+        return file;
+    }
+    settings.text(FILE).into()
 }
 
 /// The realm in Java's file, or else in the files of `KRB5_CONFIG`, which only the Kerberos library reads.

@@ -57,7 +57,9 @@ pub(super) fn resolve(text: &[u8], path: &Path, options: JavaOptions) -> Result<
             if let Some(login) = &mut login {
                 quorum_auth::admit(login, ensemble.view.current());
             }
-            if let (Some(tls), Some(me)) = (&tls, ensemble.view.current().member(ensemble.my_id)) {
+            if let Some(tls) = &tls
+                && let Some(me) = ensemble.view.current().member(ensemble.my_id)
+            {
                 quorum_tls::check_own_names(&mut settings, tls, me);
             }
             let ensemble = EnsembleConfig { login: login.map(Arc::new), tls, ..ensemble };

@@ -181,8 +181,11 @@ pub fn lost_options(running: &SystemProperties, path: &Path, environment: &Envir
             Some(kept) => is_overridden || is_same(known, kept, value),
             None => known.is_some_and(|known| is_same(Some(known), known.default, value)),
         };
+        if is_kept {
+            return None;
+        }
         let shown = secrets::shown(key, value).to_owned();
-        let loss = loss(known, key, value).filter(|_| !is_kept)?;
+        let loss = loss(known, key, value)?;
         Some(LostOption { name: name.clone(), key: key.to_owned(), value: value.clone(), shown, loss })
     };
     running.iter().filter_map(lost).collect()

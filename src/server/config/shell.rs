@@ -160,7 +160,8 @@ impl Evaluator {
         let outer = std::mem::replace(&mut self.frame, frame);
         let success = self.list(body);
         let inner = std::mem::replace(&mut self.frame, outer);
-        Ok(success?.filter(|_| !inner.may_have_returned))
+        let success = success?;
+        Ok(if inner.may_have_returned { None } else { success })
     }
 
     fn list(&mut self, list: &[Statement]) -> Result<Success, Unreadable> {
@@ -232,7 +233,9 @@ impl Evaluator {
             let mut success = Some(true);
             for word in assignments {
                 let assignment = self.expand(word)?;
-                success = success.filter(|_| assignment.gap.is_none());
+                if assignment.gap.is_some() {
+                    success = None;
+                }
                 self.declare(assignment)?;
             }
             return Ok(success);
@@ -353,7 +356,8 @@ impl Evaluator {
             return Err(self.unreadable("a variable with a computed or invalid name"));
         }
         if more.is_some() || !self.is_certain() {
-            let mut value = self.value(name).filter(|_| name != target).unwrap_or_default();
+            let appends = name != target;
+            let mut value = if appends { self.value(name).unwrap_or_default() } else { ShellValue::default() };
             value.append(ShellValue { text: more.unwrap_or_default().to_owned(), gap });
             self.assign(name, Some(value))?;
         }
@@ -399,7 +403,9 @@ impl Evaluator {
         let is_option = |word: &str| ["-X", "-D", HARMLESS_OPTIONS].iter().any(|start| word.starts_with(start));
         let has_options = OPTION_VARIABLES.contains(&name)
             || new.iter().chain(&self.value(name)).any(|value| value.text.split_ascii_whitespace().any(is_option));
-        let new = new.filter(|_| has_options && !is_read_by_java(name) && !self.is_in_loop);
+        if !has_options || is_read_by_java(name) || self.is_in_loop {
+            return None;
+        }
         let new = relevant(new?)?;
         let common = relevant(self.value(name).unwrap_or_default()).filter(|old| *old == new)?;
         if name != "CLIENT_JVMFLAGS" {
@@ -427,7 +433,7 @@ impl Evaluator {
         let values = words.iter().map(|word| self.expand(word)).collect::<Result<Vec<_>, _>>()?;
         let operands: Vec<&str> = values.iter().map(|value| value.text.as_str()).collect();
         let has_pattern = operands.len() > 2 && operands[operands.len() - 1].contains(['*', '?', '[', '(', '\\']);
-        Ok(self.test(&operands).filter(|_| !has_pattern))
+        Ok(if has_pattern { None } else { self.test(&operands) })
     }
 
     fn test(&self, operands: &[&str]) -> Success {

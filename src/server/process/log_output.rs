@@ -115,7 +115,9 @@ mod tests {
             tracing::subscriber::with_default(subscriber, || written.write_to(writer));
         });
         let log = |number: usize| (&*output).write_all(format!("line {number:06}\n").as_bytes()).unwrap();
-        (0..LINES).for_each(log);
+        for number in 0..LINES {
+            log(number);
+        }
         let mut seen = 0;
         let mut lost = 0;
         let mut last = None;

@@ -42,7 +42,7 @@ impl AdaptiveAffinity {
     }
 
     /// To be called by the same thread, several times a second.
-    pub fn look(&mut self) {
+    pub fn update(&mut self) {
         let now = super::now();
         if now - self.load.since >= PERIOD
             && let Ok(busy) = busy_time(&self.account)

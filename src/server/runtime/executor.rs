@@ -104,7 +104,9 @@ impl Executor {
         let builder = if self.stall_detector { stalls::detect_on_ring(builder) } else { builder };
         // A huge page counts as locked memory in full, for each ring that has registered a buffer in it.
         let executor = memory::with_small_pages(|| with_clear_warnings(|| builder.make()))?;
-        if let Some(core) = core.filter(|_| fixed.is_none()) {
+        if fixed.is_none()
+            && let Some(core) = core
+        {
             // Only now, or the helper threads would inherit the core.
             affinity::allow(&[core])?;
             if self.spin_before_park.is_some_and(|spin| !spin.is_zero()) {

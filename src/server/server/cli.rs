@@ -214,7 +214,9 @@ pub fn run(cli: &Cli, environment: &Environment, console: &mut Console<'_>) -> i
         Err(error) => return config_failure(&error, console).map(Outcome::Exit),
     };
     let site = ServerPaths::new(path, outline, environment);
-    if let (Verb::Status(_) | Verb::Health(_), Err(error)) = (&cli.verb, site.variables.require(LOCATION_VARIABLES)) {
+    if matches!(cli.verb, Verb::Status(_) | Verb::Health(_))
+        && let Err(error) = site.variables.require(LOCATION_VARIABLES)
+    {
         writeln!(console.err, "WARN {error}")?;
     }
     let code = match cli.verb {

@@ -13,7 +13,9 @@ pub fn open(config: &Config) -> Result<Recovery, StorageError> {
     let keep_history = config.ensemble.as_ref().map(|ensemble| ensemble.history);
     let options = Options { is_locked: true, keep_history, reads_before_snapshot: true, ..options(config) };
     let plan = open::inspect(&config.data_dirs(), &options)?;
-    if let Some(since) = plan.state.differs_since.filter(|_| plan.verdict.get(Flaw::Broken).is_none()) {
+    if let Some(since) = plan.state.differs_since
+        && plan.verdict.get(Flaw::Broken).is_none()
+    {
         tracing::warn!(
             "The data differs from the leader's digests since {since}. This server copies everything from a leader, and lets others \
              lead first"

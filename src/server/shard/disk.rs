@@ -173,7 +173,9 @@ impl Disk {
     pub async fn finish(&self, flush: Flush) -> io::Result<usize> {
         let Flush { file, blocks, position, full } = flush;
         let size = blocks.bytes;
-        if let Some(full) = full.filter(|_| !self.force_sync) {
+        if !self.force_sync
+            && let Some(full) = full
+        {
             self.settle(full).await?;
         }
         let written = file.flush(blocks, position, self.force_sync).await?;

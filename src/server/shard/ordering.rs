@@ -274,7 +274,9 @@ impl OrderingShard {
             self.telemetry.set_longest_turn(Shard::Ordering, runtime::longest_recent_turn());
             runtime::sleep(Duration::from_millis(TICK_MS)).await;
             self.ticked.notify();
-            self.affinity.borrow_mut().iter_mut().for_each(AdaptiveAffinity::look);
+            if let Some(affinity) = self.affinity.borrow_mut().as_mut() {
+                affinity.update();
+            }
             let now = self.clock.now();
             if self.control.take_reset() {
                 self.requests.turns.take();

@@ -103,7 +103,8 @@ impl Wiring {
         let budget_wakers = BudgetWakers::new(shards);
         for number in 0..shards {
             let presence = Arc::new(ShardLoad::new(is_audited));
-            let (sender, handed_over) = (number > 0).then(|| runtime::channel(CHANNEL_MESSAGES_MAX)).unzip();
+            let channel = (number > 0).then(|| runtime::channel(CHANNEL_MESSAGES_MAX));
+            let (sender, handed_over) = channel.unzip();
             recipients.push((sender, favours_local && local == Some(number), Arc::clone(&presence)));
             accesses.push(Access {
                 number,

@@ -89,10 +89,16 @@ impl Evaluator {
 
     fn expand_tildes(&self, text: &str, begins_word: bool, is_assignment: bool) -> ShellValue {
         let mut value = ShellValue::default();
-        let start = if is_assignment { text.find('=').map(|at| at + 1) } else { Some(0) }.filter(|_| begins_word);
+        let start = if !begins_word {
+            None
+        } else if is_assignment {
+            text.find('=').map(|at| at + 1)
+        } else {
+            Some(0)
+        };
         for (at, c) in text.char_indices() {
             if c == '~' && (start == Some(at) || is_assignment && text[..at].ends_with(':')) {
-                let home = self.value("HOME").filter(|_| text[at..].starts_with("~/"));
+                let home = if text[at..].starts_with("~/") { self.value("HOME") } else { None };
                 value.append(home.unwrap_or_else(|| self.unknown()));
             } else {
                 value.text.push(c);

@@ -153,12 +153,20 @@ impl End {
     }
 
     fn wake(&mut self) {
-        self.reader.take().into_iter().chain(self.writer.take()).for_each(Waker::wake);
+        wake(&mut self.reader);
+        wake(&mut self.writer);
     }
 
     fn fail(&mut self, failure: io::ErrorKind) {
         self.failure.get_or_insert(failure);
         self.wake();
+    }
+}
+
+/// Wakes the task that waits, if there is one.
+fn wake(waiting: &mut Option<Waker>) {
+    if let Some(waker) = waiting.take() {
+        waker.wake();
     }
 }
 
@@ -306,7 +314,7 @@ impl State {
             None => Piece::Refused,
             Some(listener) => {
                 listener.backlog.push_back(id);
-                listener.waiting.take().into_iter().for_each(Waker::wake);
+                wake(&mut listener.waiting);
                 let callee = &mut self.network.connections.get_mut(&id).expect("found above").ends[1];
                 callee.owner = Some(listener.process);
                 callee.is_connected = true;
@@ -404,7 +412,9 @@ impl State {
             let [one, other] = [0, 1].map(|side| ends[side].host);
             let is_silent = faults.is_blocked(one, other) || faults.is_blocked(other, one);
             let is_half = ends[0].owner.is_some() != ends[1].owner.is_some() && ends[1].is_connected;
-            if let Some(gone_after) = ends.iter().find_map(|end| end.gone_after).filter(|_| is_silent || is_half) {
+            if (is_silent || is_half)
+                && let Some(gone_after) = ends.iter().find_map(|end| end.gone_after)
+            {
                 planned.push((gone_after.as_micros() as u64, NetworkEvent::Probed(*id)));
             }
             for (side, end) in ends.iter_mut().enumerate() {
@@ -455,8 +465,8 @@ impl ListeningSocket {
                 return Err(io::ErrorKind::AddrInUse);
             }
             state.network.next += 1;
-            let (is_shut, backlog, waiting) = Default::default();
-            let listener = Listener { address, process, handles: 1, is_shut, backlog, waiting };
+            let listener =
+                Listener { address, process, handles: 1, is_shut: false, backlog: VecDeque::new(), waiting: None };
             state.network.listeners.insert(state.network.next, listener);
             Ok(ListeningSocket(state.network.next))
         });
@@ -473,7 +483,7 @@ impl ListeningSocket {
         with(|state| {
             if let Some(listener) = state.network.listeners.get_mut(&self.0) {
                 listener.is_shut = true;
-                listener.waiting.take().into_iter().for_each(Waker::wake);
+                wake(&mut listener.waiting);
             }
         });
     }
@@ -617,7 +627,7 @@ impl TcpStream {
                 end.input.drain(..got);
                 let other = state.network.end(self.id, 1 - self.side).expect("both ends are there");
                 other.unread -= got;
-                other.writer.take().into_iter().for_each(Waker::wake);
+                wake(&mut other.writer);
             }
             Poll::Ready(Ok(got))
         });

@@ -123,7 +123,8 @@ fn a_cut_delays_bytes_and_lets_attempts_to_connect_time_out() {
             let mut stream = dial().await.expect("it listens");
             cut.borrow_mut().cuts.insert((0, 1));
             let late = dial().await.err().map(|error| error.kind());
-            (ask(&mut stream).await.expect("the cut ends"), late)
+            let answer = ask(&mut stream).await.expect("the cut ends");
+            (answer, late)
         })
     });
     while simulation.next_us().is_some_and(|next| next < begin_us) {
@@ -153,7 +154,8 @@ fn a_process_that_ends_closes_its_sockets() {
         simulation.end(other, true);
         let (asked, dialled) = simulation.complete(process, async move {
             let asked = ask(&mut stream).await.is_err();
-            (asked, dial().await.err().map(|error| error.kind()))
+            let dialled = dial().await.err().map(|error| error.kind());
+            (asked, dialled)
         });
         assert!(asked, "nobody answers");
         assert_eq!(dialled, Some(io::ErrorKind::ConnectionRefused));
@@ -176,7 +178,8 @@ fn a_loss_of_power_is_noticed_by_probes() {
     simulation.faults_changed();
     let (end, waited) = simulation.complete(process, async move {
         let begin = runtime::now();
-        (stream.read(&mut [0]).await.err().map(|error| error.kind()), runtime::now() - begin)
+        let end = stream.read(&mut [0]).await.err().map(|error| error.kind());
+        (end, runtime::now() - begin)
     });
     assert_eq!(end, Some(io::ErrorKind::TimedOut));
     assert!(waited >= 8 * SECOND && waited < 10 * SECOND, "{waited:?}");

@@ -108,7 +108,8 @@ fn print_settings(config: &Config, is_complete: bool, out: &mut dyn io::Write) -
     };
     let lines = machine_defaults::effective(config);
     let (changed, defaults): (Vec<_>, Vec<_>) = lines.iter().partition(differs);
-    for line in changed.iter().chain(defaults.iter().filter(|_| is_complete)) {
+    let shown_defaults = if is_complete { &defaults[..] } else { &[] };
+    for line in changed.iter().chain(shown_defaults) {
         let place = line.place.as_ref().map_or_else(|| "default".to_owned(), ToString::to_string);
         writeln!(out, "{} = {} ({place})", one_line(&line.key), one_line(&line.value))?;
     }
@@ -138,6 +139,8 @@ fn print_lost_options(
         let count = counted(important.len(), "Java option");
         writeln!(err, "The running Apache server, process {pid}, has {count} that this configuration lacks:")?;
     }
-    important.iter().try_for_each(|option| writeln!(err, "WARN {}", option.advice()))?;
+    for option in &important {
+        writeln!(err, "WARN {}", option.advice())?;
+    }
     Ok((notes.len(), !important.is_empty()))
 }

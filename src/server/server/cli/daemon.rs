@@ -178,10 +178,12 @@ fn try_start(site: &ServerPaths<'_>) -> Result<PathBuf, StartFailure> {
     // waits for the port at each address of the host, and ends if it remains in use.
     let is_taken = port.as_ref().is_some_and(|port| status::ask(port, "srvr").is_ok());
     let alive_wait = if is_taken { START_TIMEOUT } else { ALIVE_WAIT };
-    let port = port.filter(|_| !is_taken);
+    let port = if is_taken { None } else { port };
 
     // The server creates the data directory itself.
-    if let Some(dir) = pid_file.parent().filter(|_| Some(pid_file) != default_pid_file(&site.outline).as_ref()) {
+    if let Some(dir) = pid_file.parent()
+        && Some(pid_file) != default_pid_file(&site.outline).as_ref()
+    {
         fs::create_dir_all(dir).map_err(|cause| {
             ("FAILED TO WRITE PID", format!("cannot create {} for ZOOPIDFILE: {cause}", dir.display()))
         })?;

@@ -16,10 +16,13 @@ pub(super) fn check(config: &Config) -> (Vec<String>, Option<String>) {
     let identity = identity::load(&dirs.snapshots).ok().flatten().unwrap_or_default();
     if let Some(ensemble) = config.ensemble.as_ref().filter(|ensemble| ensemble.data_guard) {
         let members = ensemble.view.current();
-        warnings.extend(identity.has_moved(members).then(|| data::HAS_MOVED.to_owned()));
-        warnings.extend(identity.former_members(ensemble.my_id, members).map(|_| {
-            "The voters have changed. This server will vote only beside at least half of the former ones".to_owned()
-        }));
+        if identity.has_moved(members) {
+            warnings.push(data::HAS_MOVED.to_owned());
+        }
+        if identity.former_members(ensemble.my_id, members).is_some() {
+            let what = "The voters have changed. This server will vote only beside at least half of the former ones";
+            warnings.push(what.to_owned());
+        }
     }
     let is_served = health::socket::is_served(&config.data_dir)
         || ApacheProcess::all().iter().any(|apache| apache.uses(&config.path));
@@ -27,8 +30,9 @@ pub(super) fn check(config: &Config) -> (Vec<String>, Option<String>) {
         return (warnings, None);
     } else if !dirs.log.is_dir() {
         let has_snapshot = snapshot::list_by_name(&dirs.snapshots).is_ok_and(|files| !files.is_empty());
-        let missing = format!("{} is missing. Writes after the newest snapshot may be lost", dirs.log.display());
-        warnings.extend(has_snapshot.then_some(missing));
+        if has_snapshot {
+            warnings.push(format!("{} is missing. Writes after the newest snapshot may be lost", dirs.log.display()));
+        }
         return (warnings, None);
     }
     let doubt = |plan: &Plan| plan.verdict.at_least(Flaw::Doubted).map(str::to_owned);

@@ -82,7 +82,9 @@ impl DataNeeds {
                  or more."
             ));
         }
-        if let Some(path) = self.ttl.as_ref().filter(|_| config.extended_types == ExtendedTypes::Off) {
+        if config.extended_types == ExtendedTypes::Off
+            && let Some(path) = &self.ttl
+        {
             unmet.push(format!("TTL znodes such as {path} would never expire: set extendedTypesEnabled=true."));
         }
         for (scheme, path) in &self.schemes {

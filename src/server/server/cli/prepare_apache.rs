@@ -51,7 +51,8 @@ pub(super) fn prepare_apache(config: &Config, console: &mut Console<'_>) -> io::
 }
 
 fn prepare(config: &Config) -> Result<Prepared, Box<dyn Error>> {
-    let (_lock, dirs) = (stopped::lock(config)?, config.data_dirs());
+    let _lock = stopped::lock(config)?;
+    let dirs = config.data_dirs();
     check_data_dirs(config)?;
     match for_apache::prepare(&dirs, config.snapshot.trust_empty, config.ensemble.is_some(), config.digest_enabled) {
         Err(error) if error.is_corruption() && config.ensemble.is_some() => Err(format!(

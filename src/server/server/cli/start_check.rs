@@ -95,10 +95,17 @@ fn check_locks(config: &Config, running: Pid, open: &BTreeSet<PathBuf>) -> Resul
     };
     let locked = [config.snapshot_dir(), config.log_dir()].into_iter().flat_map(fs::canonicalize).find(is_locked);
     // The files of another user's process are hidden, so the lock may be its own.
-    let locked = locked.filter(|_| !open.is_empty()).map(RunError::Locked);
-    let apache = other_server::writing_to(&config.log_dir()).filter(|(pid, _)| *pid != running.as_raw_pid() as u32);
-    let error = locked.or(apache.map(|(pid, file)| RunError::OtherServer(pid, file)));
-    error.map_or(Ok(()), |error| Err(error.to_string()))
+    if !open.is_empty()
+        && let Some(dir) = locked
+    {
+        return Err(RunError::Locked(dir).to_string());
+    }
+    if let Some((pid, file)) = other_server::writing_to(&config.log_dir())
+        && pid != running.as_raw_pid() as u32
+    {
+        return Err(RunError::OtherServer(pid, file).to_string());
+    }
+    Ok(())
 }
 
 fn open_files(process: Pid) -> BTreeSet<PathBuf> {

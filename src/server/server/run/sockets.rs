@@ -20,7 +20,10 @@ impl Sockets {
         let mut config = config.clone();
         let secured = config.client_tls.as_mut().and_then(|tls| tls.addr.as_mut());
         for (addr, socket) in [(config.client_addr.as_mut(), &self.clients), (secured, &self.secured)] {
-            if let (Some(addr @ ClientAddr { port: 0, .. }), Some(socket)) = (addr, socket) {
+            if let Some(addr) = addr
+                && addr.port == 0
+                && let Some(socket) = socket
+            {
                 addr.port = socket.port().unwrap_or(0);
             }
         }

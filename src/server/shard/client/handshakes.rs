@@ -93,8 +93,8 @@ impl Security {
         let channel = Channel::accept(context.config.clone()).map_err(io_error)?;
         let (channel, early) = shake_hands(&mut stream, channel, &self.turns).await?;
         context.check_resumed(&channel).map_err(|error| Failure::Reason(trust::explain(&error)))?;
-        if let (Some(revocation), Some(shown)) =
-            (&self.tls.revocation, context.presented_chain(channel.peer_certificates()))
+        if let Some(revocation) = &self.tls.revocation
+            && let Some(shown) = context.presented_chain(channel.peer_certificates())
         {
             revocation.check(shown).await.map_err(Failure::Reason)?;
         }

@@ -64,7 +64,9 @@ impl ClientPort {
         if wanted.is_none() && self.open.borrow().is_some() {
             tracing::info!("Closed the {word} port: the ensemble's configuration no longer names one for this server");
         }
-        if let Some(address) = wanted.as_ref().filter(|_| !self.can_open) {
+        if !self.can_open
+            && let Some(address) = &wanted
+        {
             return tracing::error!(
                 "Cannot open {address}, the {word} port in the ensemble's configuration: TLS for clients is not set up. \
                  Set ssl.keyStore.location and ssl.trustStore.location, run check-config, and restart the server"

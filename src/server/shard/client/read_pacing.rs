@@ -57,7 +57,9 @@ impl ReadPacer {
         if bytes > 0 {
             self.plan_pause(bytes, counts);
         }
-        if let Some(pause) = self.pause.as_mut().filter(|_| counts.unanswered > 0) {
+        if counts.unanswered > 0
+            && let Some(pause) = &mut self.pause
+        {
             ready!(pause.as_mut().poll(cx));
         }
         self.pause = None;

@@ -163,7 +163,9 @@ mod tests {
                     reader.await;
                 }
                 renewing.cancel();
-                (order.take(), flush.await.expect("it runs to its end"))
+                let order = order.take();
+                let passed_after = flush.await.expect("it runs to its end");
+                (order, passed_after)
             });
             assert!(order.into_iter().eq(0..burst), "{runtime:?}");
             assert!(passed_after <= burst / 4, "{runtime:?}: after {passed_after} reads");

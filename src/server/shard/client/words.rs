@@ -102,7 +102,10 @@ impl Words {
         let mut callers = self.callers.borrow_mut();
         let mut served = 0;
         for _ in 0..callers.len() {
-            let Some(mut caller) = callers.pop_front_if(|_| served < PIECES_PER_TURN_MAX) else { break };
+            if served >= PIECES_PER_TURN_MAX {
+                break;
+            }
+            let Some(mut caller) = callers.pop_front() else { break };
             match caller.serve(cnxns) {
                 Served::Waiting => callers.push_back(caller),
                 Served::Continued => {

@@ -52,8 +52,11 @@ pub(super) fn leave_disk_to_flushes(metrics: &LogMetrics, pause: impl Fn(Duratio
             backlog_bytes += flushed.saturating_sub(before);
             pause(chunk_time(flush, done_bytes, backlog_bytes).saturating_sub(now - chunk_begin));
         }
-        let lag_pauses = 0..LOG_TIMEOUT.as_millis() / CHUNK_TIME_MAX.as_millis();
-        for _ in lag_pauses.take_while(|_| metrics.is_log_lagging()) {
+        let lag_pauses_max = LOG_TIMEOUT.as_millis() / CHUNK_TIME_MAX.as_millis();
+        for _ in 0..lag_pauses_max {
+            if !metrics.is_log_lagging() {
+                break;
+            }
             pause(CHUNK_TIME_MAX);
         }
         chunk_begin = runtime::now();
@@ -72,7 +75,10 @@ pub(super) fn spread_zeros(
     let mut seen = metrics.flushed_bytes();
     let mut expected = seen;
     move || {
-        for _ in (0..BACKLOG_PAUSES_MAX).take_while(|_| has_backlog()) {
+        for _ in 0..BACKLOG_PAUSES_MAX {
+            if !has_backlog() {
+                break;
+            }
             pause(ZEROS_PAUSE);
         }
         if std::mem::replace(&mut seen, metrics.flushed_bytes()) == seen {

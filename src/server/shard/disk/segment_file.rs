@@ -132,9 +132,11 @@ impl SegmentFile {
                 let owned = path.to_owned();
                 let from = runtime::blocking(move || untrusted_from(&File::open(owned)?, 0)).await?;
                 let until = Cell::new(u64::MAX);
-                let explicit = match from.filter(|_| force_sync) {
-                    Some(from) => Some(Box::new(ExplicitSync { from, until, file: open_direct(path, 0).await? })),
-                    None => None,
+                let explicit = match from {
+                    Some(from) if force_sync => {
+                        Some(Box::new(ExplicitSync { from, until, file: open_direct(path, 0).await? }))
+                    }
+                    _ => None,
                 };
                 Ok(SegmentFile::Direct(file, explicit))
             }
@@ -177,7 +179,8 @@ impl SegmentFile {
 
     /// Ends explicit syncs from `at` on, if the extents of `file` allow that now. It must be this segment.
     pub async fn check_extents(&self, file: &Arc<File>, at: u64) -> io::Result<()> {
-        let (SegmentFile::Direct(_, Some(explicit)), file) = (self, Arc::clone(file)) else { return Ok(()) };
+        let SegmentFile::Direct(_, Some(explicit)) = self else { return Ok(()) };
+        let file = Arc::clone(file);
         if runtime::blocking(move || untrusted_from(&file, at)).await?.is_none() {
             explicit.until.set(at);
         }

@@ -134,15 +134,13 @@ impl Admission {
     ///
     /// Apache resolves the address to a name. Here, the name must be in the configuration.
     fn check_name(&self, tls: &QuorumTls, channel: &Channel, ip: IpAddr) -> io::Result<()> {
-        let shown = channel.peer_certificates().and_then(<[_]>::first).filter(|_| tls.checks_clients_names);
-        let is_known = |shown| {
-            trust::is_for_server(shown, &ip.to_string())
-                || self.names.any_server(|host| trust::is_for_server(shown, host))
-        };
-        match shown {
-            Some(shown) if !is_known(shown) => Err(wrong_name("the host name of any server of the ensemble")),
-            _ => Ok(()),
+        if !tls.checks_clients_names {
+            return Ok(());
         }
+        let Some(certificate) = channel.peer_certificates().and_then(<[_]>::first) else { return Ok(()) };
+        let is_known = trust::is_for_server(certificate, &ip.to_string())
+            || self.names.any_server(|host| trust::is_for_server(certificate, host));
+        if is_known { Ok(()) } else { Err(wrong_name("the host name of any server of the ensemble")) }
     }
 
     /// Whether connecting servers can log in.

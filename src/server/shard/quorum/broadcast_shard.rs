@@ -106,10 +106,17 @@ impl BroadcastShard {
         let commands = commands.connect().await;
         let reports = Rc::new(Outbox::new(reports.connect().await));
         runtime::spawn(Rc::clone(&reports).deliver());
-        let (events, arrived) = Default::default();
         let telemetry = Arc::clone(&monitor.telemetry);
         let gossip = Arc::clone(&monitor.gossip);
-        let owner = Rc::new(RemoteOwner { reports, reported, events, arrived, telemetry, gossip, clock });
+        let owner = Rc::new(RemoteOwner {
+            reports,
+            reported,
+            events: RefCell::default(),
+            arrived: Notify::default(),
+            telemetry,
+            gossip,
+            clock,
+        });
         runtime::spawn(Rc::clone(&owner).report_events());
         let links = LearnerLinks::start(owner, config.log_dir(), ensemble.sends_create2_in_multi, link_ids);
         let names = Rc::new(names);
@@ -256,8 +263,14 @@ impl BroadcastChannels {
     pub async fn connect<S: LinkOwner>(self, server: Rc<S>) -> Rc<RemoteBroadcast<S>> {
         let outbox = Rc::new(Outbox::new(self.commands.connect().await));
         runtime::spawn(Rc::clone(&outbox).deliver());
-        let (commands, handled, drained) = Default::default();
-        let remote = Rc::new(RemoteBroadcast { server, outbox, backlogs: self.backlogs, commands, handled, drained });
+        let remote = Rc::new(RemoteBroadcast {
+            server,
+            outbox,
+            backlogs: self.backlogs,
+            commands: RefCell::default(),
+            handled: Queue::default(),
+            drained: Notify::default(),
+        });
         let taker = Rc::clone(&remote);
         runtime::spawn(pump_in(self.reports.connect().await, move |report| taker.take(report)));
         runtime::spawn(Rc::clone(&remote).release_handled());

@@ -269,9 +269,11 @@ impl ElectionDriver {
     /// A server whose connection has ended without the elections knowing it. There should never be one.
     pub fn lost_peer(&self) -> Option<ServerId> {
         let elections = self.elections.borrow();
+        if elections.has_left() {
+            return None;
+        }
         let wires = self.wires.borrow();
-        let mut open = elections.links().owners().filter(|_| !elections.has_left());
-        open.find(|(link, _)| !wires.contains_key(link)).map(|(_, peer)| peer)
+        elections.links().owners().find(|(link, _)| !wires.contains_key(link)).map(|(_, peer)| peer)
     }
 
     fn has_left(&self) -> bool {

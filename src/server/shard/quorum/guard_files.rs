@@ -85,7 +85,7 @@ async fn save(dirs: DataDirs, saved: (Identity, Zxid), saves: Rc<Queue<Save>>, e
             Ok::<(), StorageError>(())
         });
         let error = result.await.err();
-        if let Some(error) = error.as_ref().filter(|_| is_written) {
+        if is_written && let Some(error) = &error {
             tracing::warn!("{error}. Trying again every second");
         }
         is_written = error.is_none();

@@ -130,8 +130,15 @@ enum Queued {
 
 impl<S: LinkOwner> LearnerLinks<S> {
     pub fn start(server: Rc<S>, log_dir: PathBuf, sends_create2: bool, ids: LinkIds) -> Rc<LearnerLinks<S>> {
-        let (rounds, links, sending) = Default::default();
-        let links = Rc::new(LearnerLinks { server, log_dir, sends_create2, rounds, links, ids, sending });
+        let links = Rc::new(LearnerLinks {
+            server,
+            log_dir,
+            sends_create2,
+            rounds: Rounds::default(),
+            links: RefCell::default(),
+            ids,
+            sending: Cell::new(0),
+        });
         runtime::spawn(Rc::clone(&links).tell_queues());
         links
     }
@@ -285,8 +292,11 @@ impl<S: LinkOwner> LearnerLinks<S> {
             for event in &mut events {
                 if let Event::Packet(link, packet) = event {
                     self.server.after_receive(*link, packet);
-                    if !self.sends_create2 && packet.is_from_apache_learner() {
-                        self.links.borrow().get(link).inspect(|link| link.replaces_create2.set(true));
+                    if !self.sends_create2
+                        && packet.is_from_apache_learner()
+                        && let Some(link) = self.links.borrow().get(link)
+                    {
+                        link.replaces_create2.set(true);
                     }
                 }
             }
@@ -430,7 +440,9 @@ async fn send_committed<S: LinkOwner>(
     let mut packets = Vec::new();
     while transactions.peek().is_some() {
         packets.clear();
-        while let Some((zxid, payload)) = transactions.next_if(|_| packets.len() < CHUNK_BYTES) {
+        while packets.len() < CHUNK_BYTES
+            && let Some((zxid, payload)) = transactions.next()
+        {
             quorum::put_committed(&mut packets, zxid, &payload);
         }
         for piece in link.adapt(&packets).chunks(CHUNK_BYTES) {

@@ -198,7 +198,9 @@ impl<S: LinkOwner> PortOwner for LearnerPort<S> {
 
 /// The addresses of one of the two ports of a server, from those of its quorum port.
 pub fn addresses_at(at: MasterPort, mut addresses: Vec<HostPort>, observer_master_port: Option<u16>) -> Vec<HostPort> {
-    if let (MasterPort::ObserverMaster, Some(port)) = (at, observer_master_port) {
+    if at == MasterPort::ObserverMaster
+        && let Some(port) = observer_master_port
+    {
         for address in &mut addresses {
             address.port = port;
         }

@@ -125,8 +125,10 @@ impl Resolver {
         }
         let compare = async {
             for (old, new) in old.iter().zip(&new) {
+                let old = self.look_up(old).await;
+                let new = self.look_up(new).await;
                 // A port is bound to the first address of its name.
-                match (self.look_up(old).await, self.look_up(new).await) {
+                match (old, new) {
                     (Ok(old), Ok(new)) if new.contains(&old[0]) => {}
                     _ => return false,
                 }
@@ -143,7 +145,7 @@ impl Resolver {
     /// The pending lookup of a host, or a new one. It continues without waiting tasks, for the next attempt.
     fn pending(self: &Rc<Self>, host: &Host) -> Rc<Lookup> {
         let is_shared = !planted::is(Bug::LookUpsNotShared);
-        if let Some(lookup) = self.pending.borrow().get(host).filter(|_| is_shared) {
+        if is_shared && let Some(lookup) = self.pending.borrow().get(host) {
             return Rc::clone(lookup);
         }
         let lookup = Lookup { begin: runtime::now(), result: OnceCell::new(), ended: Semaphore::new(0) };

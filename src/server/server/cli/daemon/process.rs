@@ -58,7 +58,7 @@ fn config_argument<'a>(ours: &str, program: &str, command_line: &'a str) -> Opti
     let is_ours = |path: &str| Path::new(path).file_name() == Path::new(ours).file_name();
     let is_ringkeeper = (is_ours(program) || is_ours(arguments.first()?)) && arguments.contains(&"start-foreground");
     let is_server = is_ringkeeper || arguments.iter().any(|argument| APACHE_CLASSES.contains(argument));
-    arguments.last().copied().filter(|_| is_server)
+    if is_server { arguments.last().copied() } else { None }
 }
 
 /// Sends SIGTERM and waits for the exit. It uses no pidfd, because Linux 4.18 (RHEL 8) may lack it.

@@ -23,7 +23,8 @@ pub(super) fn text(histories: &[Found]) -> String {
     let all: Vec<Numbered<'_>> = (1..).zip(histories).collect();
     let mut lines: Vec<String> = all.iter().flat_map(|numbered| describe(*numbered)).collect();
     let with_data: Vec<_> = all.iter().copied().filter(|(_, it)| it.summary.time_ms().is_some()).collect();
-    for group in groups(&with_data).iter().filter(|_| with_data.len() > 1) {
+    let groups = if with_data.len() > 1 { groups(&with_data) } else { Vec::new() };
+    for group in &groups {
         let newest = group.iter().min_by_key(|(_, it)| (age(it, group), !it.is_current));
         let (newest, _) = newest.expect("no group is empty");
         let numbers: Vec<String> = group.iter().map(|(number, _)| format!("[{number}]")).collect();
@@ -41,7 +42,9 @@ pub(super) fn text(histories: &[Found]) -> String {
         let others = all.iter().filter(|(other, _)| *other != number);
         let mut losses: Vec<String> = others.flat_map(|other| loss(*other, &chosen.summary)).collect();
         losses.extend(shortfall(&chosen.summary, &all).or_else(|| possible_shortfall((number, chosen), &all)));
-        lines.extend(losses.is_empty().then(|| "  Loses nothing of the histories above.".to_owned()));
+        if losses.is_empty() {
+            lines.push("  Loses nothing of the histories above.".to_owned());
+        }
         lines.extend(losses);
         lines.extend((1..).zip(steps(chosen, histories)).map(|(number, step)| format!("  {number}. {step}")));
     }
@@ -62,7 +65,9 @@ fn describe((number, found): Numbered<'_>) -> Vec<String> {
     about.extend(ensemble.first().map(|id| format!("ensemble {id}")));
     about.extend(doubt.as_ref().map(|why| format!("in doubt ({why})")));
     let mut lines = vec![format!("[{number}] {}:{}", found.host, found.snapshots.display())];
-    lines.extend((found.log != found.snapshots).then(|| format!("    with the log in {}", found.log.display())));
+    if found.log != found.snapshots {
+        lines.push(format!("    with the log in {}", found.log.display()));
+    }
     lines.push(format!("    {}", about.join(", ")));
     let time_ms = found.summary.time_ms();
     lines.extend(time_ms.map(|ms| format!("    ends at {}, last written at {}", Zxid(*last), time(ms))));
@@ -72,7 +77,11 @@ fn describe((number, found): Numbered<'_>) -> Vec<String> {
         None if time_ms.is_none() => "    empty".to_owned(),
         None => format!("    {}, such as {}", counted(*znodes, "znode"), top_level.join(" ")),
     });
-    lines.extend(found.summary.shortfall.iter().filter(|_| found.is_current).map(|why| format!("    {why}")));
+    if found.is_current
+        && let Some(why) = &found.summary.shortfall
+    {
+        lines.push(format!("    {why}"));
+    }
     let refusals = found.summary.refusal.iter().chain(&found.summary.obstacle);
     lines.extend(refusals.map(|why| format!("    a start does not accept it: {why}")));
     lines.push(String::new());
@@ -150,10 +159,12 @@ fn possible_shortfall((number, chosen): Numbered<'_>, all: &[Numbered<'_>]) -> O
     let intact_voters: BTreeSet<i64> = servers
         .clone()
         .filter(|&(number, it)| uncertain_end((number, it)).is_none() && it.summary.doubt.is_none())
-        .filter_map(|(_, it)| it.summary.owner.filter(|_| !it.summary.is_observer))
+        .filter(|(_, it)| !it.summary.is_observer)
+        .filter_map(|(_, it)| it.summary.owner)
         .collect();
     let is_majority = chosen.voters > 0 && intact_voters.len() > chosen.voters / 2;
-    uncertain_end((number, chosen)).or(servers.find_map(uncertain_end).filter(|_| !is_majority))
+    let own = uncertain_end((number, chosen));
+    if is_majority { own } else { own.or_else(|| servers.find_map(uncertain_end)) }
 }
 
 fn uncertain_end((number, Found { summary, .. }): Numbered<'_>) -> Option<String> {
@@ -170,7 +181,10 @@ fn needs_restore(found: &Found) -> bool {
 }
 
 fn steps(chosen: &Found, all: &[Found]) -> Vec<String> {
-    if let Some(why) = chosen.summary.obstacle.as_ref().filter(|_| !chosen.is_running && !needs_restore(chosen)) {
+    if !chosen.is_running
+        && !needs_restore(chosen)
+        && let Some(why) = &chosen.summary.obstacle
+    {
         return vec![format!("On {}, correct this, and run the command again: {why}", chosen.host)];
     }
     let is_in_the_way = |Found { summary, .. }: &Found| {
@@ -230,22 +244,29 @@ fn steps(chosen: &Found, all: &[Found]) -> Vec<String> {
         let stopped =
             others.iter().filter(|it| !it.is_running).filter_map(|it| Some((&it.host, it.data_dir.as_ref()?)));
         steps.extend(stopped.map(|(host, dir)| format!("Start the server of {} on {host}.", word(dir))));
-        steps.extend((chosen.voters > 1 && !is_everyone).then(|| format!("Start {others_too}")));
+        if chosen.voters > 1 && !is_everyone {
+            steps.push(format!("Start {others_too}"));
+        }
     } else {
         steps.push(format!("Start the server of {} on {host}, and then {others_too}", word(data_dir)));
     }
     // Servers in doubt vote by themselves once all voters run. Otherwise, just enough of them for a quorum are
     // confirmed, so that they cannot elect one of their own.
     let lacking = (chosen.voters / 2).saturating_sub(intact.len());
-    let own = Some(chosen).filter(|_| is_doubted && !needs_restore(chosen));
-    let waiting: Vec<&Found> = own.into_iter().chain(doubted.into_iter().take(lacking)).collect();
+    let mut waiting = Vec::new();
+    if is_doubted && !needs_restore(chosen) {
+        waiting.push(chosen);
+    }
+    waiting.extend(doubted.into_iter().take(lacking));
     if !is_everyone && !waiting.is_empty() {
         let condition = "Continue only if no server leads, and the voters that are not listed are lost for good.";
         steps.push(format!("{condition} Otherwise compare them too: they may have later writes."));
         steps.extend(waiting.iter().filter_map(|it| Some(stop_and_run(it, confirm(it.data_dir.as_ref()?)))));
         steps.push("Start those servers again.".to_owned());
     }
-    steps.extend(has_refusal.then(|| format!("Once it has written a snapshot, remove {TRUST_EMPTY} again.")));
+    if has_refusal {
+        steps.push(format!("Once it has written a snapshot, remove {TRUST_EMPTY} again."));
+    }
     if steps.is_empty() { vec!["Nothing to do: its server runs.".to_owned()] } else { steps }
 }
 

@@ -109,7 +109,9 @@ pub(super) fn observe(
         // The observer may be replacing its files. The next read tries again.
         let _ = tail.search();
         while let Ok(Some((_, entry))) = tail.read() {
-            entry.logged().iter().for_each(|logged| seen.traffic.add(logged));
+            if let Ok(logged) = entry.logged() {
+                seen.traffic.add(&logged);
+            }
         }
         seen.stopped = observer.measure(&mut seen).err();
         if told.elapsed() >= PROGRESS_INTERVAL {
@@ -195,7 +197,10 @@ impl RunningObserver {
         let Some(times) = order.times else { return Ok(()) };
         seen.leader_losses = order.counts.lookings - *seen.lookings_at_start.get_or_insert(order.counts.lookings);
         let have_passed = order.counts.passed_digest_mismatches > seen.digest_mismatches - seen.lasting_mismatches;
-        let since = seen.mismatch_since.filter(|_| !have_passed).unwrap_or_else(Instant::now);
+        let since = match seen.mismatch_since {
+            Some(since) if !have_passed => since,
+            _ => Instant::now(),
+        };
         seen.digest_mismatches = order.counts.digest_mismatches;
         seen.lasting_mismatches = order.counts.lasting_digest_mismatches();
         seen.mismatch_since = (seen.lasting_mismatches > 0).then_some(since);

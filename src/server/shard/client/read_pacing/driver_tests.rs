@@ -103,7 +103,9 @@ impl Setup {
 
 #[test]
 fn a_lone_request_after_a_stream_does_not_wait_for_a_pause() {
-    (1..=10).for_each(check_lone_requests_after_a_stream);
+    for seed in 1..=10 {
+        check_lone_requests_after_a_stream(seed);
+    }
 }
 
 fn check_lone_requests_after_a_stream(seed: u64) {

@@ -147,20 +147,23 @@ impl Upkeep {
         };
         let expired = runtime::file_io(expire).await;
         // While space is low, each check would repeat the warning.
-        if let (Err(error), true) = (&expired, is_due) {
+        if is_due && let Err(error) = &expired {
             tracing::warn!("Could not remove an older history: {error}");
         }
         expired.unwrap_or(false)
     }
 
     async fn lock_files(&self) -> impl Sized {
-        (self.snapshot_files.lock().await, self.lock_log().await)
+        let snapshots = self.snapshot_files.lock().await;
+        let log = self.lock_log().await;
+        (snapshots, log)
     }
 
     async fn lock_log(&self) -> impl Sized {
         let kept = self.kept_files.lock().await;
         // A quorum may wait for this server.
         self.has_time_for_zeros.store(false, Relaxed);
-        (kept, self.segment_files.lock().await)
+        let segments = self.segment_files.lock().await;
+        (kept, segments)
     }
 }

@@ -35,7 +35,10 @@ impl Upkeep {
         while disk.unwritten_segment().is_some() && runtime::now() < end {
             // The file must not be reused while zeros are in flight.
             let alone = self.segment_files.lock().await;
-            let Some(segment) = disk.unwritten_segment().filter(|_| !self.is_stopped.get()) else { return };
+            if self.is_stopped.get() {
+                return;
+            }
+            let Some(segment) = disk.unwritten_segment() else { return };
             let begin = runtime::now();
             if let Err(error) = segment.write_zeros().await {
                 tracing::warn!("Cannot fill a log segment with zeros, so flushes to it stay slower: {error}");

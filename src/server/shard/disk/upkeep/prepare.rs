@@ -99,7 +99,14 @@ impl Upkeep {
         let make = move || {
             let mut pause =
                 spread_zeros(&metrics, || has_backlog.load(Relaxed) && has_time.load(Relaxed), runtime::block_for);
-            let made = segments::make(&dirs, segment, salt, &mut || has_time.load(Relaxed).then(&mut pause).is_some());
+            let mut may_continue = || {
+                if !has_time.load(Relaxed) {
+                    return false;
+                }
+                pause();
+                true
+            };
+            let made = segments::make(&dirs, segment, salt, &mut may_continue);
             (made, segments::free_bytes(&dirs.log))
         };
         let ((made, is_old_there), free_bytes) = future::or(control, runtime::file_io(make)).await;

@@ -214,7 +214,9 @@ impl Upkeep {
         let dir = self.dirs.snapshots.clone();
         let found = runtime::blocking(move || snapshot_zxids(&dir)).await;
         // Each attempt to prepare a segment would repeat the warning.
-        if let (Err(error), false) = (&found, self.ordering_shard.ordering().borrow().out_of_segments) {
+        if let Err(error) = &found
+            && !self.ordering_shard.ordering().borrow().out_of_segments
+        {
             tracing::warn!("Could not remove unused log segments: {error}");
         }
         found.unwrap_or_default()

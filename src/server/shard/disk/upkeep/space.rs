@@ -25,7 +25,9 @@ impl Upkeep {
         if let Some(zxid) = oldest_with_log {
             self.ordering_shard.test_hook.emit(DriverEvent::OlderLogReleased(zxid));
         }
-        if let Some(zxid) = oldest_with_log.filter(|_| !self.has_warned_of_space.replace(true)) {
+        if let Some(zxid) = oldest_with_log
+            && !self.has_warned_of_space.replace(true)
+        {
             tracing::warn!(
                 "Space is low in {}, so the log is kept only from the snapshot at {zxid} on. Until there is more space, \
                  a start cannot fall back to an older snapshot, and a restore cannot reach the moments between those",

@@ -36,7 +36,8 @@ impl Upkeep {
             Engine::Ensemble(peer) => peer.guarded_zxid(),
             Engine::Standalone(_) => None,
         };
-        let (Some(zxid), dir) = (zxid, self.dirs.snapshots.clone()) else { return };
+        let Some(zxid) = zxid else { return };
+        let dir = self.dirs.snapshots.clone();
         if let Err(error) = runtime::file_io(move || identity::record_committed(&dir, zxid)).await {
             tracing::warn!("{error}");
         }
