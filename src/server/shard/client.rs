@@ -303,9 +303,12 @@ impl ClientShard {
         let listener = port.adopt(socket);
         while !port.is_closed() {
             match listener.shared_accept().await {
-                Ok(stream) if port.is_closed() && planted::is(Bug::AcceptCancelled) => std::mem::forget(stream),
                 // Also if the port was closed meanwhile.
                 Ok(stream) => {
+                    if planted::is(Bug::AcceptCancelled) && port.is_closed() {
+                        std::mem::forget(stream);
+                        return;
+                    }
                     if let Some(new_cnxn) = distributor.send(stream, protocol) {
                         self.admit(new_cnxn);
                     }

@@ -468,9 +468,12 @@ impl OrderingShard {
     /// Flushes a batch. `begin` is now, and its first transaction was appended at `since`.
     async fn flush(self: Rc<Self>, batch: Batch, flush: io::Result<Flush>, begin: Instant, since: Option<Instant>) {
         let flushed = async { self.disk.finish(flush?).await };
-        let written = match flushed.await {
+        let mut result = flushed.await;
+        if planted::is(Bug::FlushErrorIgnored) {
+            result = result.or(Ok(0));
+        }
+        let written = match result {
             Ok(written) => written,
-            Err(_) if planted::is(Bug::FlushErrorIgnored) => 0,
             Err(error) => {
                 return self.fail(format!(
                     "flushing {} transactions up to {} to log segment {:x} failed: {error}. They were not acknowledged; \

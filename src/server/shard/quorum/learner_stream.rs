@@ -51,9 +51,13 @@ impl LearnerStream {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the other end closed the connection"));
         }
         bytes.unsplit(room.split_to(got));
-        if !waited && !planted::is(Bug::ReadWithoutPause) {
-            // The next read may not wait either. Without this round, the shard would do nothing else until a whole
-            // snapshot is copied.
+        // The next read may not wait either. Without a yield, the shard would do nothing else until a whole snapshot is
+        // copied.
+        let mut must_yield = !waited;
+        if planted::is(Bug::ReadWithoutPause) {
+            must_yield = false;
+        }
+        if must_yield {
             rounds.pass().await;
         }
         Ok(())

@@ -144,9 +144,14 @@ impl Resolver {
 
     /// The pending lookup of a host, or a new one. It continues without waiting tasks, for the next attempt.
     fn pending(self: &Rc<Self>, host: &Host) -> Rc<Lookup> {
-        let is_shared = !planted::is(Bug::LookUpsNotShared);
-        if is_shared && let Some(lookup) = self.pending.borrow().get(host) {
-            return Rc::clone(lookup);
+        let mut running = self.pending.borrow().get(host).cloned();
+        let mut permits = 1;
+        if planted::is(Bug::LookUpsNotShared) {
+            running = None;
+            permits = 0;
+        }
+        if let Some(lookup) = running {
+            return lookup;
         }
         let lookup = Lookup { begin: runtime::now(), result: OnceCell::new(), ended: Semaphore::new(0) };
         let lookup = Rc::new(lookup);
@@ -157,7 +162,7 @@ impl Resolver {
         runtime::spawn(async move {
             let name = host.as_str().to_owned();
             let resolve = names.resolve;
-            let thread = names.threads.acquire_permit(is_shared.into()).await;
+            let thread = names.threads.acquire_permit(permits).await;
             let found = runtime::blocking(move || resolve(&name, 0)).await;
             drop(thread);
             names.pending.borrow_mut().remove(&host);
