@@ -24,7 +24,8 @@ use ringkeeper::telemetry::journal::log_tap::LogTap;
 use ringkeeper_common::arguments;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
-use tracing_subscriber::filter::LevelFilter;
+use tracing::Metadata;
+use tracing_subscriber::filter::{FilterFn, LevelFilter};
 use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
@@ -103,20 +104,8 @@ fn start(cli: &Cli) -> Result<u8, Box<dyn std::error::Error>> {
     // Before another thread gets a huge page. A ring's buffer in it would count as 2 MiB of locked memory.
     memory::choose_page_size()?;
     let log = LogOutput::start(std::io::stdout())?;
-    let output = tracing_subscriber::fmt::layer()
-        .with_target(false)
-        .with_writer(Arc::clone(&log))
-        .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stdout()));
     let tap = LogTap::default();
-    let subscriber = tracing_subscriber::registry().with(tap.clone().with_filter(LevelFilter::INFO));
-    match loaded.config.trace_format {
-        TraceFormat::Text => subscriber.with(output.with_filter(levels)).init(),
-        TraceFormat::Apache => {
-            let layout = ApacheLayout { my_id: loaded.config.ensemble.as_ref().map(|ensemble| ensemble.my_id) };
-            subscriber.with(output.with_ansi(false).event_format(layout).with_filter(levels)).init();
-        }
-        TraceFormat::Json => subscriber.with(output.json().with_filter(levels)).init(),
-    }
+    install_subscriber(&loaded.config, levels, &log, &tap);
     panics::end_the_process(Arc::clone(&log), http::THREAD);
     tracing::info!("Reading configuration from: {}", path.display());
     for warning in &loaded.warnings {
@@ -126,6 +115,28 @@ fn start(cli: &Cli) -> Result<u8, Box<dyn std::error::Error>> {
     tap.flush();
     log.flush();
     ended
+}
+
+/// Sends the log lines that pass `levels` to `log`, in the configured format, and those from INFO on to `tap`.
+fn install_subscriber(
+    config: &Config,
+    levels: FilterFn<impl Fn(&Metadata<'_>) -> bool + Send + Sync + 'static>,
+    log: &Arc<LogOutput>,
+    tap: &LogTap,
+) {
+    let output = tracing_subscriber::fmt::layer()
+        .with_target(false)
+        .with_writer(Arc::clone(log))
+        .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stdout()));
+    let subscriber = tracing_subscriber::registry().with(tap.clone().with_filter(LevelFilter::INFO));
+    match config.trace_format {
+        TraceFormat::Text => subscriber.with(output.with_filter(levels)).init(),
+        TraceFormat::Apache => {
+            let layout = ApacheLayout { my_id: config.ensemble.as_ref().map(|ensemble| ensemble.my_id) };
+            subscriber.with(output.with_ansi(false).event_format(layout).with_filter(levels)).init();
+        }
+        TraceFormat::Json => subscriber.with(output.json().with_filter(levels)).init(),
+    }
 }
 
 /// Applies the changes that environment files make to the variables of libraries.

@@ -252,14 +252,14 @@ impl World {
             let broadcast = has_broadcast_shard.then(|| {
                 let (shard, channels) = BroadcastShard::new();
                 let (config, ensemble, names) = (config.clone(), ensemble.clone(), names());
-                runtime::spawn(async move { shard.run((&config, &ensemble), None, names, (monitor, clock)).await });
+                runtime::spawn(async move { shard.run(&config, &ensemble, None, names, monitor, clock).await });
                 channels
             });
             let (owner, names) = (Rc::clone(&links), Rc::new(names()));
             let member = Some(Member { owner, elections, broadcast, login: None, names });
             let closing = Arc::<GracefulShutdown>::default();
             let (config, closes) = (config.clone(), Arc::clone(&closing));
-            runtime::spawn(async move { assembly.start(&config, (spares, &[]), member, closes).await });
+            runtime::spawn(async move { assembly.start(&config, spares, &[], member, closes).await });
             let ledger = Rc::clone(&ledger);
             Drivers { ordering_shard, upkeep, peers, links, closing, client_shards, ledger }
         };

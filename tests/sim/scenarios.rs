@@ -110,7 +110,7 @@ impl Fixture {
             let links = LearnerLinks::start(Rc::<Leader>::default(), PathBuf::new(), false, LinkIds::default());
             let names = Rc::new(Resolver::new(1));
             let admission = Rc::new(Admission::of_learner_port(&config, ensemble, None, Rc::clone(&names)));
-            let port = Rc::new(LearnerPort::new(Rc::clone(&links), (&config, ensemble), names, admission));
+            let port = Rc::new(LearnerPort::new(Rc::clone(&links), &config, ensemble, names, admission));
             port.execute(Command::Listen(MasterPort::Quorum, Vec::new()));
             runtime::sleep(60 * SOON).await;
             links.server.has_ended.get()

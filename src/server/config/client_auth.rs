@@ -193,15 +193,7 @@ fn login(
         let what = format!("the server's keys for Kerberos cannot be read: {file}: {cause}");
         return Err(refused(what, "keyTab=\"<file>\", with a key for zookeeper/<host>"));
     }
-    let users = keytab.is_none().then(|| {
-        let mut users = users(modules);
-        if let Some(password) = settings.set_text("SASLAuthenticationProvider.superPassword")
-            && let Some(of_super) = users.0.get_mut("super")
-        {
-            *of_super = password.to_string();
-        }
-        users
-    });
+    let users = keytab.is_none().then(|| users_with_super_password(settings, modules));
     if users.as_ref().is_some_and(|users| users.0.is_empty()) {
         let what = format!("section {section}: it contains no user, so no client can log in with a password");
         settings.warn(KeyLocation::File(path.clone()), what);
@@ -210,15 +202,30 @@ fn login(
         warn_of_readers(settings, path);
     }
     let names = principals::read(settings, properties, users.as_ref())?;
-    let is_super = |key: &str| key == "superUser" || key.starts_with("superUser.");
-    let super_users = settings.latest("superUser*").into_iter().filter(|(key, _)| is_super(key));
     let login = Login {
         users,
-        super_users: super_users.map(|(_, setting)| setting.value.clone()).collect(),
+        super_users: super_users(settings).collect(),
         names,
         allows_failed_clients: settings.is_on("allowSaslFailedClients"),
     };
     Ok(Some((login, keytab)))
+}
+
+/// The users of a section. `superPassword` replaces the password of the user `super`.
+fn users_with_super_password(settings: &Settings, modules: &[Module]) -> Users {
+    let mut users = users(modules);
+    if let Some(password) = settings.set_text("SASLAuthenticationProvider.superPassword")
+        && let Some(of_super) = users.0.get_mut("super")
+    {
+        *of_super = password.to_string();
+    }
+    users
+}
+
+fn super_users(settings: &Settings) -> impl Iterator<Item = String> {
+    let is_super = |key: &str| key == "superUser" || key.starts_with("superUser.");
+    let found = settings.latest("superUser*").into_iter().filter(move |(key, _)| is_super(key));
+    found.map(|(_, setting)| setting.value.clone())
 }
 
 /// Whether Java's Kerberos module would find the server's keys.

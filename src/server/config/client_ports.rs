@@ -78,22 +78,7 @@ pub(super) fn read(
 ) -> Result<Option<ClientAddr>, ConfigError> {
     let [port_key, address_key] = kind.keys();
     let host = settings.set_text(address_key).map(str::to_string);
-    let ip = |host: &String| look_up(host, &settings.place(address_key), address_key);
-    let own = match settings.set_number(port_key) {
-        // 0.0.0.0 is every interface, as without the key.
-        Some(port) => {
-            let ip = host.as_ref().map(ip).transpose()?.filter(|ip| !ip.is_unspecified());
-            Some(ClientAddr { ip, port })
-        }
-        None if host.is_none() => None,
-        None => {
-            return Err(ConfigError::Missing {
-                place: settings.place(address_key),
-                what: format!("{address_key} is set but {port_key} is not set"),
-                allowed: format!("{port_key}=<port>"),
-            });
-        }
-    };
+    let own = addr_of_keys(settings, kind)?;
     let Some((address, OwnLine { key, place, .. })) = line.and_then(|line| Some((kind.in_line(&line.member)?, line)))
     else {
         return Ok(own);
@@ -130,4 +115,23 @@ pub(super) fn read(
         settings.derive(address_key, address.host.as_str(), place);
     }
     Ok(Some(told))
+}
+
+/// The address that the keys of a port give.
+fn addr_of_keys(settings: &Settings, kind: PortKind) -> Result<Option<ClientAddr>, ConfigError> {
+    let [port_key, address_key] = kind.keys();
+    let host = settings.set_text(address_key);
+    match settings.set_number(port_key) {
+        Some(port) => {
+            let ip = host.map(|host| look_up(host, &settings.place(address_key), address_key)).transpose()?;
+            // 0.0.0.0 is every interface, as without the key.
+            Ok(Some(ClientAddr { ip: ip.filter(|ip| !ip.is_unspecified()), port }))
+        }
+        None if host.is_none() => Ok(None),
+        None => Err(ConfigError::Missing {
+            place: settings.place(address_key),
+            what: format!("{address_key} is set but {port_key} is not set"),
+            allowed: format!("{port_key}=<port>"),
+        }),
+    }
 }

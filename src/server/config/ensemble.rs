@@ -248,23 +248,7 @@ pub(super) fn config(
     let me = verifier.member(my_id).expect("it was looked up");
     let my_line = lines.iter().find(|line| Member::parse(&line.key, &line.value).as_ref() == Ok(me));
     let own_line = my_line.map(|line| line.own(me));
-    if let Some(set) = settings.get("peerType")
-        && PeerType::from_word(&set.value) != Some(me.peer_type)
-    {
-        let what = format!(
-            "Peer type from servers list ({}) doesn't match peerType ({}). Defaulting to servers list.",
-            me.peer_type.word().to_uppercase(),
-            set.value.to_uppercase(),
-        );
-        settings.warn(set.place.clone(), what);
-    }
-    let is_set = settings.get("peerType").is_some_and(|set| PeerType::from_word(&set.value) == Some(me.peer_type));
-    // A line without a type says nothing of it.
-    let names_type = |line: &&Line| line.value.to_ascii_lowercase().contains(me.peer_type.word());
-    let says_other = settings.get("peerType").is_some() && !is_set;
-    if let Some(line) = my_line.filter(|line| !is_set && (says_other || names_type(line))) {
-        settings.derive("peerType", me.peer_type.word(), &line.place);
-    }
+    derive_peer_type(settings, me, my_line);
     warn_of_odd_members(settings, &lines, &verifier);
     let mut view = QuorumView::new(verifier);
     // As in Apache. Otherwise a file from an earlier trial would bring its members back.
@@ -323,6 +307,27 @@ pub(super) fn config(
         tls: None,
     };
     Ok((config, own_line))
+}
+
+/// This server's line decides its type. Warns if the key `peerType` differs.
+fn derive_peer_type(settings: &mut Settings, me: &Member, my_line: Option<&Line>) {
+    if let Some(set) = settings.get("peerType")
+        && PeerType::from_word(&set.value) != Some(me.peer_type)
+    {
+        let what = format!(
+            "Peer type from servers list ({}) doesn't match peerType ({}). Defaulting to servers list.",
+            me.peer_type.word().to_uppercase(),
+            set.value.to_uppercase(),
+        );
+        settings.warn(set.place.clone(), what);
+    }
+    let is_set = settings.get("peerType").is_some_and(|set| PeerType::from_word(&set.value) == Some(me.peer_type));
+    // A line without a type says nothing of it.
+    let names_type = |line: &&Line| line.value.to_ascii_lowercase().contains(me.peer_type.word());
+    let says_other = settings.get("peerType").is_some() && !is_set;
+    if let Some(line) = my_line.filter(|line| !is_set && (says_other || names_type(line))) {
+        settings.derive("peerType", me.peer_type.word(), &line.place);
+    }
 }
 
 fn ticks(settings: &Settings, name: &str) -> Result<u32, ConfigError> {

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
+use ringkeeper_core::auth::jaas::Module;
 use ringkeeper_core::auth::kerberos::{Keytab, MODULE as KERBEROS_MODULE, Tickets};
 use ringkeeper_core::auth::quorum::{self, AcceptedCredentials, Account};
 use ringkeeper_core::zab::quorum::QuorumVerifier;
@@ -28,13 +29,7 @@ pub(super) fn read(
     settings: &mut Settings,
     properties: &BTreeMap<String, String>,
 ) -> Result<Option<quorum::Settings>, ConfigError> {
-    for (key, needed) in [(SERVER, ENABLED), (LEARNER, ENABLED), (SERVER, LEARNER)] {
-        if settings.is_on(key) && !settings.is_on(needed) {
-            let set = settings.get(key).expect("it is off by default");
-            let what = format!("{needed} is disabled, so cannot enable {key}");
-            return Err(set.invalid(what, format!("{key}=false, or {needed}=true too")));
-        }
-    }
+    check_switches(settings)?;
     if !settings.is_on(ENABLED) {
         return Ok(None);
     }
@@ -47,62 +42,14 @@ pub(super) fn read(
     };
     let names = ["server", "learner"].map(|side| settings.text(&format!("quorum.auth.{side}.saslLoginContext")));
     let (path, sections) = client_auth::sections(&file, names[0], properties)?;
-    let refused = |what: String, allowed: &str| ConfigError::Missing {
-        place: KeyLocation::File(path.clone()),
-        what,
-        allowed: allowed.to_string(),
-    };
+    let refused =
+        |(what, allowed): Refusal| ConfigError::Missing { place: KeyLocation::File(path.clone()), what, allowed };
     for name in names {
-        let Some(modules) = sections.get(name) else {
-            let what =
-                format!("there is no section {name}, which servers of the ensemble need to log in to each other");
-            return Err(refused(what, &format!("{name} {{ {DIGEST_MODULE} required …; }};")));
-        };
-        if let Some(module) = modules
-            .iter()
-            .find(|module| module.class != KERBEROS_MODULE && !PASSWORD_MODULES.contains(&module.class.as_str()))
-        {
-            return Err(refused(format!("section {name}: {} is not known", module.class), &MODULES.join(", ")));
-        }
+        check_section(name, sections.get(name)).map_err(refused)?;
     }
     let [server, learner] = names;
-    let by_kerberos = |name: &str| sections[name].iter().find(|module| module.class == KERBEROS_MODULE);
-    let check_keys = |name: &str, file: &str| match fs::File::open(file) {
-        Ok(_) => Ok(()),
-        Err(cause) => {
-            Err(refused(format!("section {name}: the keys for Kerberos cannot be read: {file}: {cause}"), KEYTAB))
-        }
-    };
-    let accepted = match by_kerberos(server) {
-        Some(module) => {
-            let keytab = Keytab::of(module, SERVICE);
-            check_keys(server, &keytab.file)?;
-            AcceptedCredentials::Tickets(keytab, BTreeSet::new())
-        }
-        None => AcceptedCredentials::Users(client_auth::users(&sections[server])),
-    };
-    if matches!(&accepted, AcceptedCredentials::Users(users) if users.0.is_empty()) {
-        return Err(refused(
-            format!("section {server}: it contains no user, so no server could log in"),
-            "user_<name>=\"<password>\"",
-        ));
-    }
-    let option = |key: &str| sections[learner].iter().find_map(|module| module.options.get(key)).cloned();
-    let account = match (by_kerberos(learner), option("username"), option("password")) {
-        (Some(module), _, _) => match Tickets::of(module) {
-            Ok(own) => {
-                own.keytab.as_ref().map_or(Ok(()), |file| check_keys(learner, file))?;
-                Account::Tickets { own, service: settings.text(SERVICE_PRINCIPAL).to_string() }
-            }
-            Err(what) => return Err(refused(format!("section {learner}: {what}"), KEYTAB)),
-        },
-        (None, Some(name), Some(password)) => Account::User { name, password },
-        _ => {
-            let what =
-                format!("section {learner}: the username or password for logging in to other servers is missing");
-            return Err(refused(what, "username=\"<name>\" password=\"<password>\""));
-        }
-    };
+    let accepted = accepted_credentials(server, &sections[server]).map_err(refused)?;
+    let account = account(settings, learner, &sections[learner]).map_err(refused)?;
     let has_passwords = matches!(accepted, AcceptedCredentials::Users(_)) || matches!(account, Account::User { .. });
     let account = settings.is_on(LEARNER).then_some(account);
     let login = quorum::Settings { accepted, required: settings.is_on(SERVER), account };
@@ -110,6 +57,83 @@ pub(super) fn read(
         client_auth::warn_of_readers(settings, path);
     }
     Ok(Some(login))
+}
+
+/// Errors: a key is on, and one that it depends on is off.
+fn check_switches(settings: &Settings) -> Result<(), ConfigError> {
+    for (key, needed) in [(SERVER, ENABLED), (LEARNER, ENABLED), (SERVER, LEARNER)] {
+        if settings.is_on(key) && !settings.is_on(needed) {
+            let set = settings.get(key).expect("it is off by default");
+            let what = format!("{needed} is disabled, so cannot enable {key}");
+            return Err(set.invalid(what, format!("{key}=false, or {needed}=true too")));
+        }
+    }
+    Ok(())
+}
+
+/// What is wrong in the JAAS file, and what is allowed there.
+type Refusal = (String, String);
+
+/// Errors: the section is missing, or has an unknown module.
+fn check_section(name: &str, modules: Option<&Vec<Module>>) -> Result<(), Refusal> {
+    let Some(modules) = modules else {
+        let what = format!("there is no section {name}, which servers of the ensemble need to log in to each other");
+        return Err((what, format!("{name} {{ {DIGEST_MODULE} required …; }};")));
+    };
+    let is_known =
+        |module: &Module| module.class == KERBEROS_MODULE || PASSWORD_MODULES.contains(&module.class.as_str());
+    match modules.iter().find(|module| !is_known(module)) {
+        Some(module) => Err((format!("section {name}: {} is not known", module.class), MODULES.join(", "))),
+        None => Ok(()),
+    }
+}
+
+/// The credentials that this server accepts from others, from the section `name`.
+fn accepted_credentials(name: &str, modules: &[Module]) -> Result<AcceptedCredentials, Refusal> {
+    if let Some(module) = kerberos_module(modules) {
+        let keytab = Keytab::of(module, SERVICE);
+        check_keytab(name, &keytab.file)?;
+        return Ok(AcceptedCredentials::Tickets(keytab, BTreeSet::new()));
+    }
+    let users = client_auth::users(modules);
+    if users.0.is_empty() {
+        let what = format!("section {name}: it contains no user, so no server could log in");
+        return Err((what, "user_<name>=\"<password>\"".to_owned()));
+    }
+    Ok(AcceptedCredentials::Users(users))
+}
+
+/// The account with which this server logs in to others, from the section `name`.
+fn account(settings: &Settings, name: &str, modules: &[Module]) -> Result<Account, Refusal> {
+    if let Some(module) = kerberos_module(modules) {
+        let own = Tickets::of(module).map_err(|what| (format!("section {name}: {what}"), KEYTAB.to_owned()))?;
+        if let Some(file) = &own.keytab {
+            check_keytab(name, file)?;
+        }
+        return Ok(Account::Tickets { own, service: settings.text(SERVICE_PRINCIPAL).to_string() });
+    }
+    let option = |key: &str| modules.iter().find_map(|module| module.options.get(key)).cloned();
+    match (option("username"), option("password")) {
+        (Some(name), Some(password)) => Ok(Account::User { name, password }),
+        _ => {
+            let what = format!("section {name}: the username or password for logging in to other servers is missing");
+            Err((what, "username=\"<name>\" password=\"<password>\"".to_owned()))
+        }
+    }
+}
+
+fn kerberos_module(modules: &[Module]) -> Option<&Module> {
+    modules.iter().find(|module| module.class == KERBEROS_MODULE)
+}
+
+fn check_keytab(section: &str, file: &str) -> Result<(), Refusal> {
+    match fs::File::open(file) {
+        Ok(_) => Ok(()),
+        Err(cause) => {
+            let what = format!("section {section}: the keys for Kerberos cannot be read: {file}: {cause}");
+            Err((what, KEYTAB.to_owned()))
+        }
+    }
 }
 
 /// Accepts tickets that name a host of these servers.

@@ -51,18 +51,8 @@ pub(super) fn resolve(text: &[u8], path: &Path, options: JavaOptions) -> Result<
     let tick_time = millis(&settings, "tickTime");
     let (ensemble, own_line) = match membership {
         Membership::Ensemble(lines) => {
-            let mut login = quorum_auth::read(&mut settings, &options.properties)?;
-            let tls = quorum_tls::read(&mut settings)?;
-            let (ensemble, own_line) = ensemble::config(&mut settings, lines, &data_dir, tick_time)?;
-            if let Some(login) = &mut login {
-                quorum_auth::admit(login, ensemble.view.current());
-            }
-            if let Some(tls) = &tls
-                && let Some(me) = ensemble.view.current().member(ensemble.my_id)
-            {
-                quorum_tls::check_own_names(&mut settings, tls, me);
-            }
-            let ensemble = EnsembleConfig { login: login.map(Arc::new), tls, ..ensemble };
+            let (ensemble, own_line) =
+                ensemble_config(&mut settings, lines, &options.properties, &data_dir, tick_time)?;
             (Some(ensemble), own_line)
         }
         Membership::Standalone(own_line) => {
@@ -119,26 +109,12 @@ pub(super) fn resolve(text: &[u8], path: &Path, options: JavaOptions) -> Result<
         krb5_conf: settings.set_text("java.security.krb5.conf").map(str::to_string),
         enforce_quota: settings.is_on("enforceQuota"),
         reconfig_enabled: settings.is_on("reconfigEnabled"),
-        extended_types: match (settings.is_on("extendedTypesEnabled"), settings.is_on("emulate353TTLNodes")) {
-            (false, _) => ExtendedTypes::Off,
-            (true, false) => ExtendedTypes::On,
-            (true, true) => ExtendedTypes::OnAsIn353,
-        },
-        containers: containers::Settings {
-            check_interval_ms: settings.number("znode.container.checkIntervalMs"),
-            per_minute_max: settings.number("znode.container.maxPerMinute"),
-            never_used_ms: settings.int("znode.container.maxNeverUsedIntervalMs"),
-        },
+        extended_types: extended_types(&settings),
+        containers: containers(&settings),
         admin_server,
         metrics_port,
         connection_throttle,
-        request_throttle: RequestThrottle {
-            requests_max: settings.number("request_throttle_max_requests"),
-            stall_ms: settings.number("request_throttle_stall_time"),
-            stale_dropped: settings.is_on("request_throttle_drop_stale")
-                && settings.is_on("request_stale_latency_check"),
-            wait_ms_max: settings.limit("throttled_op_wait_time"),
-        },
+        request_throttle: request_throttle(&settings),
         client_rates: rate_limits::read(&settings)?,
         large_request_bytes: settings.limit("largeRequestThreshold"),
         large_requests_bytes_max: settings.number("largeRequestMaxBytes"),
@@ -154,15 +130,8 @@ pub(super) fn resolve(text: &[u8], path: &Path, options: JavaOptions) -> Result<
         placement: overrides(&settings),
         spin_before_park: settings.set_number("ringkeeper.spinBeforeParkUs").map(Duration::from_micros),
         trace_filter,
-        trace_format: match settings.text("ringkeeper.logFormat") {
-            word if word.eq_ignore_ascii_case("json") => TraceFormat::Json,
-            word if word.eq_ignore_ascii_case("apache") => TraceFormat::Apache,
-            _ => TraceFormat::Text,
-        },
-        runtime: settings.set_text("ringkeeper.runtime").map(|word| match word.eq_ignore_ascii_case("epoll") {
-            true => Runtime::Epoll,
-            false => Runtime::IoUring,
-        }),
+        trace_format: trace_format(&settings),
+        runtime: runtime(&settings),
         audit_file,
         stall_detector: settings.is_on("ringkeeper.stallDetector"),
         data_dir,
@@ -170,7 +139,34 @@ pub(super) fn resolve(text: &[u8], path: &Path, options: JavaOptions) -> Result<
         effective: Vec::new(),
     };
     let effective = effective(&settings, &config);
-    let mut warnings = settings.warnings;
+    Ok(Loaded { config: Config { effective, ..config }, warnings: sorted(settings.warnings) })
+}
+
+/// The settings of an ensemble, with authentication between servers. Also returns this server's line.
+fn ensemble_config(
+    settings: &mut Settings,
+    lines: ensemble::Lines,
+    properties: &BTreeMap<String, String>,
+    data_dir: &Path,
+    tick_time: Duration,
+) -> Result<(EnsembleConfig, Option<ensemble::OwnLine>), ConfigError> {
+    let mut login = quorum_auth::read(settings, properties)?;
+    let tls = quorum_tls::read(settings)?;
+    let (ensemble, own_line) = ensemble::config(settings, lines, data_dir, tick_time)?;
+    if let Some(login) = &mut login {
+        quorum_auth::admit(login, ensemble.view.current());
+    }
+    if let Some(tls) = &tls
+        && let Some(me) = ensemble.view.current().member(ensemble.my_id)
+    {
+        quorum_tls::check_own_names(settings, tls, me);
+    }
+    let ensemble = EnsembleConfig { login: login.map(Arc::new), tls, ..ensemble };
+    Ok((ensemble, own_line))
+}
+
+/// Sorts warnings for the operator, and removes duplicates.
+fn sorted(mut warnings: Vec<Warning>) -> Vec<Warning> {
     // The last warnings are noticed most.
     warnings.sort_by_key(|warning| match &warning.place {
         KeyLocation::Line(_, line) => (warning.is_unenforced, *line),
@@ -179,7 +175,47 @@ pub(super) fn resolve(text: &[u8], path: &Path, options: JavaOptions) -> Result<
     // One store may serve both directions between servers.
     let mut seen = BTreeSet::new();
     warnings.retain(|warning| seen.insert(warning.to_string()));
-    Ok(Loaded { config: Config { effective, ..config }, warnings })
+    warnings
+}
+
+fn extended_types(settings: &Settings) -> ExtendedTypes {
+    match (settings.is_on("extendedTypesEnabled"), settings.is_on("emulate353TTLNodes")) {
+        (false, _) => ExtendedTypes::Off,
+        (true, false) => ExtendedTypes::On,
+        (true, true) => ExtendedTypes::OnAsIn353,
+    }
+}
+
+fn containers(settings: &Settings) -> containers::Settings {
+    containers::Settings {
+        check_interval_ms: settings.number("znode.container.checkIntervalMs"),
+        per_minute_max: settings.number("znode.container.maxPerMinute"),
+        never_used_ms: settings.int("znode.container.maxNeverUsedIntervalMs"),
+    }
+}
+
+fn request_throttle(settings: &Settings) -> RequestThrottle {
+    RequestThrottle {
+        requests_max: settings.number("request_throttle_max_requests"),
+        stall_ms: settings.number("request_throttle_stall_time"),
+        stale_dropped: settings.is_on("request_throttle_drop_stale") && settings.is_on("request_stale_latency_check"),
+        wait_ms_max: settings.limit("throttled_op_wait_time"),
+    }
+}
+
+fn trace_format(settings: &Settings) -> TraceFormat {
+    match settings.text("ringkeeper.logFormat") {
+        word if word.eq_ignore_ascii_case("json") => TraceFormat::Json,
+        word if word.eq_ignore_ascii_case("apache") => TraceFormat::Apache,
+        _ => TraceFormat::Text,
+    }
+}
+
+fn runtime(settings: &Settings) -> Option<Runtime> {
+    settings.set_text("ringkeeper.runtime").map(|word| match word.eq_ignore_ascii_case("epoll") {
+        true => Runtime::Epoll,
+        false => Runtime::IoUring,
+    })
 }
 
 /// Warns of a line that Apache's server ignores, because it reads this number only as a Java option. Says nothing if

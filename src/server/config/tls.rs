@@ -75,13 +75,7 @@ fn read(settings: &mut Settings, addr: Option<ClientAddr>, on_client_port: bool)
         what: what.to_string(),
         allowed: allowed.to_string(),
     };
-    let scheme = settings.text("ssl.authProvider");
-    let providers = settings.latest("authProvider.*");
-    let provider = providers.get(format!("authProvider.{scheme}").as_str());
-    if !scheme.eq_ignore_ascii_case("x509") && provider.is_none_or(|provider| provider.value != PROVIDER) {
-        let what = format!("No auth provider configured for the SSL authentication scheme '{scheme}'.");
-        return Err(invalid(settings, "ssl.authProvider", &what, "x509"));
-    }
+    check_provider(settings)?;
     let word = settings.text("ssl.clientAuth");
     let Some(mut client_auth) = ClientAuth::parse(word) else {
         return Err(invalid(settings, "ssl.clientAuth", "it is not known", "none, want, need"));
@@ -137,6 +131,18 @@ fn read(settings: &mut Settings, addr: Option<ClientAddr>, on_client_port: bool)
         drops_early: settings.is_on("netty.server.earlyDropSecureConnectionHandshakes"),
         checks_address: settings.is_on("ssl.clientHostnameVerification"),
     })
+}
+
+/// Errors: `ssl.authProvider` names another provider than that for x509.
+fn check_provider(settings: &Settings) -> Result<(), ConfigError> {
+    let scheme = settings.text("ssl.authProvider");
+    let providers = settings.latest("authProvider.*");
+    let provider = providers.get(format!("authProvider.{scheme}").as_str());
+    if !scheme.eq_ignore_ascii_case("x509") && provider.is_none_or(|provider| provider.value != PROVIDER) {
+        let what = format!("No auth provider configured for the SSL authentication scheme '{scheme}'.");
+        return Err(invalid(settings, "ssl.authProvider", &what, "x509"));
+    }
+    Ok(())
 }
 
 /// Matching versions and cipher suites, from the keys that begin with `prefix`.

@@ -213,24 +213,29 @@ pub fn run(cli: &Cli, environment: &Environment, console: &mut Console<'_>) -> i
         Ok(outline) => outline,
         Err(error) => return config_failure(&error, console).map(Outcome::Exit),
     };
-    let site = ServerPaths::new(path, outline, environment);
-    if matches!(cli.verb, Verb::Status(_) | Verb::Health(_))
+    control_server(&cli.verb, &ServerPaths::new(path, outline, environment), console).map(Outcome::Exit)
+}
+
+/// Executes a verb that needs only the outline of the configuration. Returns the exit code.
+fn control_server(verb: &Verb, site: &ServerPaths<'_>, console: &mut Console<'_>) -> io::Result<u8> {
+    if matches!(verb, Verb::Status(_) | Verb::Health(_))
         && let Err(error) = site.variables.require(LOCATION_VARIABLES)
     {
         writeln!(console.err, "WARN {error}")?;
     }
-    let code = match cli.verb {
-        Verb::Start(_) => daemon::start(&site, console)?,
-        Verb::Stop(_) => daemon::stop(&site, console)?,
-        Verb::Restart(_) => daemon::restart(&site, console)?,
+    let code = match *verb {
+        Verb::Start(_) => daemon::start(site, console)?,
+        Verb::Stop(_) => daemon::stop(site, console)?,
+        Verb::Restart(_) => daemon::restart(site, console)?,
         Verb::Status(_) => status::status(&site.outline, console)?,
         Verb::Health(Health { probe, .. }) => status::health(&site.outline, probe, console)?,
         Verb::PrintCmd(_) => {
             if let Err(error) = site.variables.require_for_command_line(&site.path, site.environment) {
-                return config_failure(&error, console).map(Outcome::Exit);
+                return config_failure(&error, console);
             }
             // As in zkServer.sh. If this fails, the printed command reports the missing directory.
-            let _ = site.console_log.parent().map(|dir| std::fs::create_dir_all(environment.working_dir.join(dir)));
+            let _ =
+                site.console_log.parent().map(|dir| std::fs::create_dir_all(site.environment.working_dir.join(dir)));
             writeln!(console.out, "{}", site.command_line())?;
             EXIT_OK
         }
@@ -241,10 +246,10 @@ pub fn run(cli: &Cli, environment: &Environment, console: &mut Console<'_>) -> i
         | Verb::Purge(_)
         | Verb::Recover(_)
         | Verb::Version => {
-            unreachable!("returned above")
+            unreachable!("`run` executes these")
         }
     };
-    Ok(Outcome::Exit(code))
+    Ok(code)
 }
 
 /// Prints Apache's line for any configuration error, then the error. Returns the exit code for it.

@@ -401,7 +401,7 @@ fn serve(
     let settings_of = |number| Settings { audit: audit.clone(), ..settings(config, number, nonce_seed) };
     for ends in wiring.remote {
         let number = ends.number();
-        let name = format!("clients-{}", ends.number());
+        let name = format!("clients-{number}");
         let executor = executor(plan.clients[number], name, CLIENT_RING_BYTES, CLIENTS_HELPER_THREADS, config);
         let config = config.clone();
         let settings = settings_of(number);
@@ -435,10 +435,15 @@ fn serve(
     let helpers = HELPER_THREADS + flushes_in_flight(config) + port_threads;
     let executor = executor(plan.ordering, "ordering".to_owned(), FLUSH_RING_BYTES, helpers, config);
     start(executor, plan, &mut rings, move || ordering.run())?;
+    wait_for_stop(&closing, stop)
+}
+
+/// Waits for a signal or a failure. After a signal, shuts down gracefully.
+fn wait_for_stop(closing: &GracefulShutdown, stop: &mpsc::Receiver<StopReason>) -> Result<(), RunError> {
     match stop.recv() {
         Ok(StopReason::Fatal(what)) => Err(RunError::Fatal(what)),
         Ok(StopReason::Storage(error)) => Err(RunError::Storage(error)),
-        Ok(StopReason::Signal(_)) | Err(_) => close(&closing, stop),
+        Ok(StopReason::Signal(_)) | Err(_) => close(closing, stop),
     }
 }
 

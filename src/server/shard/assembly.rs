@@ -65,7 +65,8 @@ impl Assembly {
     pub async fn start<S: LinkOwner>(
         self,
         config: &Config,
-        (spares, borrowed): (Vec<SpareSegment>, &[PathBuf]),
+        spares: Vec<SpareSegment>,
+        borrowed: &[PathBuf],
         member: Option<Member<S>>,
         closing: Arc<GracefulShutdown>,
     ) -> bool {

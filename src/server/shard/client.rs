@@ -669,28 +669,43 @@ impl ClientBuffers {
                     if !blocked && let ClientSendResult::Closed(reason) = self.write(shard, stream, id, cx)? {
                         return Poll::Ready(Ok(Some(reason)));
                     }
-                    let counts = shard.cnxns.borrow().request_counts(id);
-                    ready!(self.pacer.poll_resume(counts, cx));
-                    let is_long = frame_bytes > SHORT_READ_BYTES;
-                    let (quota, ticket) = if is_long {
-                        (&shard.long_read_quota, &mut self.long_ticket)
-                    } else {
-                        (&shard.read_quota, &mut self.ticket)
-                    };
-                    let bytes_max = if ticket.is_some() && !is_long { quota.first_read_bytes() } else { usize::MAX };
-                    if is_long || !has_read {
-                        ready!(quota.poll_acquire(ticket, cx));
-                    }
+                    ready!(self.read_paced(shard, stream, id, frame_bytes, has_read, cx))?;
                     has_read = true;
-                    quota.charge_bytes(ready!(self.read(shard, stream, bytes_max, cx))?);
-                    let shown = shard.presence.shown();
-                    if shown > Zxid::ZERO {
-                        shard.cnxns.borrow_mut().require_zxid(id, shown);
-                    }
                 }
             }
         }
         Poll::Ready(Ok(None))
+    }
+
+    /// Reads a part of a frame of `frame_bytes`, once the pacer and the quota allow it. `has_read`: in this turn.
+    #[inline(always)]
+    fn read_paced(
+        &mut self,
+        shard: &ClientShard,
+        stream: &mut ClientStream,
+        id: CnxnId,
+        frame_bytes: usize,
+        has_read: bool,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        let counts = shard.cnxns.borrow().request_counts(id);
+        ready!(self.pacer.poll_resume(counts, cx));
+        let is_long = frame_bytes > SHORT_READ_BYTES;
+        let (quota, ticket) = if is_long {
+            (&shard.long_read_quota, &mut self.long_ticket)
+        } else {
+            (&shard.read_quota, &mut self.ticket)
+        };
+        let bytes_max = if ticket.is_some() && !is_long { quota.first_read_bytes() } else { usize::MAX };
+        if is_long || !has_read {
+            ready!(quota.poll_acquire(ticket, cx));
+        }
+        quota.charge_bytes(ready!(self.read(shard, stream, bytes_max, cx))?);
+        let shown = shard.presence.shown();
+        if shown > Zxid::ZERO {
+            shard.cnxns.borrow_mut().require_zxid(id, shown);
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// Sends output until there is none or the socket is blocked.

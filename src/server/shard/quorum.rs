@@ -79,8 +79,7 @@ pub async fn join<S: LinkOwner>(
     };
     let to_election = elections.connect(take).await;
     if ensemble.data_guard
-        && let Err(error) =
-            guard_files::start((ensemble.my_id, config.data_dirs()), ordering_shard, &to_election, saves)
+        && let Err(error) = guard_files::start(ensemble.my_id, config.data_dirs(), ordering_shard, &to_election, saves)
     {
         return ordering_shard.fail(error.to_string());
     }
@@ -95,8 +94,7 @@ pub async fn join<S: LinkOwner>(
             Broadcast::Remote(channels.connect(owner).await)
         }
         None => {
-            let port =
-                LearnerPort::new(Rc::clone(&links), (config, ensemble), Rc::clone(&names), Rc::clone(&admission));
+            let port = LearnerPort::new(Rc::clone(&links), config, ensemble, Rc::clone(&names), Rc::clone(&admission));
             Broadcast::Local(Rc::new(port))
         }
     };

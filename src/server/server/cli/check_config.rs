@@ -46,22 +46,11 @@ pub(super) fn check(
         Err(error) => writeln!(console.err, "WARN {error}")?,
         Ok(()) => (of_data, refusal) = super::data_check::check(&config),
     }
-    let site = Outline::read(&config.path).map(|outline| ServerPaths::new(config.path.clone(), outline, environment));
-    let site = site.ok().filter(|site| site.variables.get("ZOOPIDFILE").is_some());
-    if let Some(Err(error)) = site.as_ref().map(daemon::check_pid_file) {
-        writeln!(console.err, "WARN `start` will fail: {error}")?;
-    }
+    warn_of_pid_file(&config, environment, console.err)?;
     let refusal = refusal.or_else(|| start_check::check_kerberos(&config).err());
     let cores = allowed_cores()?;
     let plan = placement::plan(&cores, &config.overrides());
-    if config.runtime != Some(Runtime::Epoll)
-        && let Err(reason) = ring_check::check(plan.as_ref().map_or(1, |plan| plan.shards.len()))
-    {
-        let instead = if config.runtime.is_none() { ring_check::ON_EPOLL } else { "The server will not start." };
-        writeln!(console.err, "WARN {instead} {reason}")?;
-        // As a start does, so that the settings show its flush engine.
-        runtime::choose(Runtime::Epoll);
-    }
+    check_runtime(&config, plan.as_ref().map_or(1, |plan| plan.shards.len()), console.err)?;
     let hazards: Vec<String> = config.hazards().iter().map(ToString::to_string).chain(of_data).collect();
     for hazard in &hazards {
         writeln!(console.err, "WARN {hazard}")?;
@@ -84,11 +73,8 @@ pub(super) fn check(
         writeln!(console.err, "WARN The server will not start. {error}")?;
     }
     if misleading.is_empty() && !loses_options && refusal.is_none() {
-        writeln!(
-            console.out,
-            "The configuration is valid, {}.",
-            counted(plain.len() + hazards.len() + notes, "warning")
-        )?;
+        let count = counted(plain.len() + hazards.len() + notes, "warning");
+        writeln!(console.out, "The configuration is valid, {count}.")?;
         return Ok(EXIT_OK);
     }
     if !misleading.is_empty() {
@@ -99,6 +85,29 @@ pub(super) fn check(
         writeln!(console.err, "WARN {warning}")?;
     }
     Ok(if arguments.strict { ConfigError::EXIT_CODE } else { EXIT_OK })
+}
+
+/// Warns if `start` could not write the file that `ZOOPIDFILE` names.
+fn warn_of_pid_file(config: &Config, environment: &Environment, err: &mut dyn io::Write) -> io::Result<()> {
+    let site = Outline::read(&config.path).map(|outline| ServerPaths::new(config.path.clone(), outline, environment));
+    let site = site.ok().filter(|site| site.variables.get("ZOOPIDFILE").is_some());
+    if let Some(Err(error)) = site.as_ref().map(daemon::check_pid_file) {
+        writeln!(err, "WARN `start` will fail: {error}")?;
+    }
+    Ok(())
+}
+
+/// Warns if so many shards cannot use io_uring.
+fn check_runtime(config: &Config, shards: usize, err: &mut dyn io::Write) -> io::Result<()> {
+    if config.runtime != Some(Runtime::Epoll)
+        && let Err(reason) = ring_check::check(shards)
+    {
+        let instead = if config.runtime.is_none() { ring_check::ON_EPOLL } else { "The server will not start." };
+        writeln!(err, "WARN {instead} {reason}")?;
+        // As a start does, so that the settings show its flush engine.
+        runtime::choose(Runtime::Epoll);
+    }
+    Ok(())
 }
 
 /// Prints the keys that differ from their defaults, and then the others.

@@ -20,6 +20,7 @@ use rustix::process::Pid;
 
 use self::process::{ServerProcess, terminate};
 use super::{Console, EXIT_FAILURE, EXIT_OK, ServerPaths, default_pid_file, server_command, start_check, status};
+use crate::config::outline::ClientPort;
 use crate::config::variable_names::LOCATION_VARIABLES;
 use crate::config::{Config, VERSION_DIR, check_data_dirs};
 use crate::telemetry::audit_log;
@@ -160,9 +161,12 @@ fn missing_without_autocreate(site: &ServerPaths<'_>) -> Option<String> {
 /// The word to print, and the explanation.
 type StartFailure = (&'static str, String);
 
+fn failed(remarks: String) -> StartFailure {
+    ("FAILED TO START", remarks)
+}
+
 /// Returns the pid file.
 fn try_start(site: &ServerPaths<'_>) -> Result<PathBuf, StartFailure> {
-    let failed = |remarks: String| ("FAILED TO START", remarks);
     let refused = |error: &dyn fmt::Display| {
         let audit_file = Config::audit_file_of_refused(&site.path, site.environment);
         if let Some(file) = &audit_file {
@@ -188,7 +192,19 @@ fn try_start(site: &ServerPaths<'_>) -> Result<PathBuf, StartFailure> {
             ("FAILED TO WRITE PID", format!("cannot create {} for ZOOPIDFILE: {cause}", dir.display()))
         })?;
     }
-    let said_before = fs::metadata(&site.console_log).map_or(0, |log| log.len());
+    spawn_and_wait(site, pid_file, port.as_ref(), alive_wait)?;
+    Ok(pid_file.clone())
+}
+
+/// Spawns the server, writes its pid file, and waits until it replies at `port`. Without a port, waits for
+/// `alive_wait`.
+fn spawn_and_wait(
+    site: &ServerPaths<'_>,
+    pid_file: &Path,
+    port: Option<&ClientPort>,
+    alive_wait: Duration,
+) -> Result<(), StartFailure> {
+    let log_bytes_before = fs::metadata(&site.console_log).map_or(0, |log| log.len());
     let mut server = spawn(site).map_err(|cause| {
         let log = site.console_log.display();
         failed(format!("cannot run the server with its output in {log}: {cause}"))
@@ -210,17 +226,17 @@ fn try_start(site: &ServerPaths<'_>) -> Result<PathBuf, StartFailure> {
                 // An error is ignored, because an old pid file does no harm.
                 let _ = fs::remove_file(pid_file);
             }
-            let tail = tail(&site.console_log, said_before);
+            let tail = tail(&site.console_log, log_bytes_before);
             return Err(failed(format!("the server ended with {exit}\n{tail}")));
         }
         let lived = started.elapsed();
         let answers = |port| status::ask(port, "srvr").is_ok_and(|answer| !answer.is_empty());
-        let ready = match &port {
+        let ready = match port {
             Some(port) => lived >= START_TIMEOUT || answers(port),
             None => lived >= alive_wait,
         };
         if ready && has_pid_file {
-            return Ok(pid_file.clone());
+            return Ok(());
         }
         if lived >= START_TIMEOUT {
             end(&mut server);

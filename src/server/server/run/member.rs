@@ -82,7 +82,7 @@ pub(super) fn start_shards(
         start(executor, plan, rings, move || async move {
             runtime::spawn(beat_forever(Shard::Broadcast, Arc::clone(&monitor.telemetry)));
             let (config, ensemble, login, known) = own;
-            shard.run((&config, &ensemble), login, Resolver::sharing(known, look_up_threads), (monitor, clock)).await;
+            shard.run(&config, &ensemble, login, Resolver::sharing(known, look_up_threads), monitor, clock).await;
         })?;
         broadcast = Some(channels);
     }

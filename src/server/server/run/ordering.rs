@@ -83,7 +83,7 @@ impl OrderingThread {
         let server = Rc::clone(&assembly.server);
         prepare_thread(&plan, &server.ordering_shard).await;
         let member = member.map(|ends| ends.into_member(Rc::clone(&server)));
-        if assembly.start(&config, (recovered.spares, &borrowed), member, closing).await {
+        if assembly.start(&config, recovered.spares, &borrowed, member, closing).await {
             serve_operators(&config, &server, &monitor, clock);
             announce_start(&config, &server.ordering_shard).await;
             std::future::pending::<()>().await;

@@ -97,10 +97,12 @@ impl BroadcastShard {
     /// Runs the shard on this executor, from [`BroadcastChannels::connect`] until the ordering shard is gone.
     pub async fn run(
         self,
-        (config, ensemble): (&Config, &EnsembleConfig),
+        config: &Config,
+        ensemble: &EnsembleConfig,
         login: Option<QuorumAuth>,
         names: Resolver,
-        (monitor, clock): (Arc<Monitor>, Clock),
+        monitor: Arc<Monitor>,
+        clock: Clock,
     ) {
         let BroadcastShard { commands, reports, backlogs: Backlogs { commanded, reported }, link_ids } = self;
         let commands = commands.connect().await;
@@ -121,7 +123,7 @@ impl BroadcastShard {
         let links = LearnerLinks::start(owner, config.log_dir(), ensemble.sends_create2_in_multi, link_ids);
         let names = Rc::new(names);
         let admission = Rc::new(Admission::of_learner_port(config, ensemble, login, Rc::clone(&names)));
-        let port = Rc::new(LearnerPort::new(Rc::clone(&links), (config, ensemble), names, admission));
+        let port = Rc::new(LearnerPort::new(Rc::clone(&links), config, ensemble, names, admission));
         pump_in(commands, move |message| match message {
             ToBroadcast::Commands(commands, bytes) => {
                 for command in commands {

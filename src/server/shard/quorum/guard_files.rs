@@ -20,7 +20,8 @@ use crate::shard::ordering::OrderingShard;
 
 /// Starts the guard from the files in `dirs`. Must precede the first election.
 pub fn start(
-    (me, dirs): (ServerId, DataDirs),
+    me: ServerId,
+    dirs: DataDirs,
     ordering_shard: &Rc<OrderingShard>,
     events: &Rc<Outbox<Event>>,
     saves: Rc<Queue<Save>>,

@@ -55,7 +55,8 @@ pub struct LearnerPort<S> {
 impl<S: LinkOwner> LearnerPort<S> {
     pub fn new(
         links: Rc<LearnerLinks<S>>,
-        (config, ensemble): (&Config, &EnsembleConfig),
+        config: &Config,
+        ensemble: &EnsembleConfig,
         names: Rc<Resolver>,
         admission: Rc<Admission>,
     ) -> LearnerPort<S> {

@@ -187,47 +187,22 @@ fn steps(chosen: &Found, all: &[Found]) -> Vec<String> {
     {
         return vec![format!("On {}, correct this, and run the command again: {why}", chosen.host)];
     }
-    let is_in_the_way = |Found { summary, .. }: &Found| {
-        let chosen_epoch = chosen.summary.epoch.max(Zxid(chosen.summary.last).epoch());
-        let would_win = summary.epoch > chosen_epoch && summary.last < chosen.summary.last;
-        // A member that waits for a leader's copy never votes, so a majority of them would wait for ever.
-        let is_contained = summary.loss(&chosen.summary) == Loss::Nothing
-            && !summary.is_foreign(&chosen.summary)
-            && !summary.awaits_copy
-            && !would_win;
-        // Without znodes or a fault, there is no directory.
-        (needs_restore(chosen) || !is_contained) && (summary.znodes > 0 || summary.fault.is_some())
-    };
     let (set_aside, others): (Vec<&Found>, Vec<&Found>) =
-        all.iter().filter(|it| it.is_current).partition(|it| is_in_the_way(it));
-    let config =
-        |it: &Found| it.config.as_deref().map_or_else(|| format!("ZOO_CFG  # of {}", word(&it.snapshots)), word);
-    let stop_and_run = |it: &Found, command: String| format!("On {}, stop the server, and run: {command}", it.host);
-    let mut steps: Vec<String> =
-        set_aside.iter().map(|it| stop_and_run(it, format!("ringkeeper recover --set-aside {}", config(it)))).collect();
+        all.iter().filter(|it| it.is_current).partition(|it| is_in_the_way(it, chosen));
+    let mut steps: Vec<String> = set_aside
+        .iter()
+        .map(|it| stop_and_run(it, format!("ringkeeper recover --set-aside {}", config_word(it))))
+        .collect();
     let (host, data_dir) = match &chosen.data_dir {
         Some(dir) if !chosen.summary.is_observer => (chosen.host.as_str(), dir.as_path()),
         _ => ("a voter", Path::new("DATADIR")),
     };
     if needs_restore(chosen) {
-        let mut source = word(&chosen.snapshots);
-        if chosen.summary.is_observer {
-            let copy =
-                format!("Copy the snapshots and logs of that history from {} into COPY on a voter.", chosen.host);
-            steps.insert(0, copy);
-            source = "COPY".to_owned();
-        } else if chosen.log != chosen.snapshots {
-            source = format!("--log {} {source}", word(&chosen.log));
-        }
-        if chosen.summary.shortfall.is_some() {
-            source = format!("--at {} {source}", Zxid(chosen.summary.last));
-        }
-        steps.push("Stop each member that is not listed, and use --set-aside there too.".to_owned());
-        steps.push(format!("On {host}, run: ringkeeper-snapshot restore -o {} {source}", word(data_dir)));
+        add_restore_steps(chosen, host, data_dir, &mut steps);
     }
     let has_refusal = chosen.summary.refusal.is_some() && !needs_restore(chosen);
     if has_refusal {
-        steps.push(stop_and_run(chosen, format!("printf '\\n{TRUST_EMPTY}\\n' >>{}", config(chosen))));
+        steps.push(stop_and_run(chosen, format!("printf '\\n{TRUST_EMPTY}\\n' >>{}", config_word(chosen))));
     }
     let confirm = |dir: &Path| format!("touch {}", word(&dir.join(INITIALIZE)));
     let is_peer = |it: &&&Found| !it.summary.is_observer && it.data_dir != chosen.data_dir;
@@ -268,6 +243,45 @@ fn steps(chosen: &Found, all: &[Found]) -> Vec<String> {
         steps.push(format!("Once it has written a snapshot, remove {TRUST_EMPTY} again."));
     }
     if steps.is_empty() { vec!["Nothing to do: its server runs.".to_owned()] } else { steps }
+}
+
+/// Whether the data of this server must be set aside, so that the ensemble continues with `chosen`.
+fn is_in_the_way(Found { summary, .. }: &Found, chosen: &Found) -> bool {
+    let chosen_epoch = chosen.summary.epoch.max(Zxid(chosen.summary.last).epoch());
+    let would_win = summary.epoch > chosen_epoch && summary.last < chosen.summary.last;
+    // A member that waits for a leader's copy never votes, so a majority of them would wait for ever.
+    let is_contained = summary.loss(&chosen.summary) == Loss::Nothing
+        && !summary.is_foreign(&chosen.summary)
+        && !summary.awaits_copy
+        && !would_win;
+    // Without znodes or a fault, there is no directory.
+    (needs_restore(chosen) || !is_contained) && (summary.znodes > 0 || summary.fault.is_some())
+}
+
+/// Adds the steps that restore `chosen` into `data_dir` on `host`.
+fn add_restore_steps(chosen: &Found, host: &str, data_dir: &Path, steps: &mut Vec<String>) {
+    let mut source = word(&chosen.snapshots);
+    if chosen.summary.is_observer {
+        let copy = format!("Copy the snapshots and logs of that history from {} into COPY on a voter.", chosen.host);
+        steps.insert(0, copy);
+        source = "COPY".to_owned();
+    } else if chosen.log != chosen.snapshots {
+        source = format!("--log {} {source}", word(&chosen.log));
+    }
+    if chosen.summary.shortfall.is_some() {
+        source = format!("--at {} {source}", Zxid(chosen.summary.last));
+    }
+    steps.push("Stop each member that is not listed, and use --set-aside there too.".to_owned());
+    steps.push(format!("On {host}, run: ringkeeper-snapshot restore -o {} {source}", word(data_dir)));
+}
+
+fn stop_and_run(found: &Found, command: String) -> String {
+    format!("On {}, stop the server, and run: {command}", found.host)
+}
+
+/// The configuration file in a command, or a placeholder for it.
+fn config_word(found: &Found) -> String {
+    found.config.as_deref().map_or_else(|| format!("ZOO_CFG  # of {}", word(&found.snapshots)), word)
 }
 
 fn word(path: &Path) -> String {
